@@ -6,13 +6,20 @@ use std::time::Duration;
 
 use axum::body::Bytes;
 use axum::http::StatusCode;
-use consensus::View;
+use consensus::{Cluster, Durability, View};
 
-use super::election::peers_of;
-use super::election::{Election, peer};
-use super::fence::write_reply;
-use super::identity::are_twins;
-use super::voters::Occasion;
+use crate::election::{Election, peer, peers_of};
+use crate::fence::{fence_here, write_reply};
+use crate::following::Follower;
+use crate::gating::confirmer::check_all_know_gated;
+use crate::handoff::Handoff;
+use crate::identity::{Identity, are_twins, check_is_no_copy};
+use crate::membership::bootstrap::{adopted, progress};
+use crate::membership::recovery::recover;
+use crate::peers::Peers;
+use crate::ports::Ports;
+use crate::voters::joining::Joining;
+use crate::voters::{Occasion, Voters};
 use litefs_api::NodeError;
 use litefs_api::client::{Client, ClientError};
 use litefs_api::cluster::{
@@ -21,6 +28,7 @@ use litefs_api::cluster::{
 };
 use litefs_api::status::Detail;
 use litefs_config::NodeUrl;
+use litefs_db::NodeContext;
 use litefs_decide::timing::ELECTION_NEWS;
 use litefs_store::identity::NEW_NODE;
 
@@ -28,9 +36,22 @@ use litefs_store::identity::NEW_NODE;
 const SETTLE: Duration = Duration::from_millis(500);
 /// How long a promotion may take.
 const PROMOTE: Duration = Duration::from_secs(10);
+const SEE_STATUS: &str = "see `litefs status`, and try again";
 
-pub(crate) struct Cluster {
+/// Answers the requests of other nodes and of the operator's commands.
+pub(crate) struct Endpoints {
     pub(crate) election: Arc<Election>,
+    pub(crate) cluster: Cluster,
+    pub(crate) peers: Peers,
+    pub(crate) ports: Arc<Ports>,
+    pub(crate) node: Arc<NodeContext>,
+    pub(crate) identity: Arc<Identity>,
+    pub(crate) follower: Arc<Follower>,
+    pub(crate) joining: Arc<Joining>,
+    pub(crate) voters: Arc<Voters>,
+    pub(crate) handoff: Arc<Handoff>,
+    /// The durability of a cluster that a recovery begins.
+    pub(crate) first_durability: Durability,
 }
 
 fn failed(what: &'static str) -> impl Fn(anyhow::Error) -> NodeError {
@@ -77,12 +98,12 @@ fn raft_error(error: consensus::Error) -> NodeError {
     }
 }
 
-impl Cluster {
+impl Endpoints {
     fn check_primary(&self) -> Result<(), NodeError> {
-        match self.election.ports.node.is_primary() {
+        match self.node.is_primary() {
             true => Ok(()),
             false => Err(NodeError::NotPrimary {
-                primary: self.election.ports.lag.primary_hostname(),
+                primary: self.ports.lag.primary_hostname(),
             }),
         }
     }
@@ -94,16 +115,10 @@ impl Cluster {
         if !view.voters.contains_key(&node) {
             return Ok(());
         }
-        let election = &self.election;
         let rest = view.voters.iter().filter(|(id, _)| **id != node);
         let asked = rest.map(|(id, member)| async {
-            let is_here = *id == election.node_id();
-            let answers = is_here
-                || election
-                    .peers
-                    .status(&member.url, Detail::Nodes)
-                    .await
-                    .is_ok();
+            let is_here = *id == self.node.node_id;
+            let answers = is_here || self.peers.status(&member.url, Detail::Nodes).await.is_ok();
             (format!("{} ({})", member.hostname, member.url), answers)
         });
         let rest = futures_util::future::join_all(asked).await;
@@ -136,7 +151,7 @@ impl Cluster {
     /// Hands the role over, and has the new primary remove this node.
     async fn leave_for_good(&self) -> Result<(), NodeError> {
         let id = show_id(self.election.node_id());
-        let handed = self.election.hand_over(None).await;
+        let handed = self.handoff.hand_over(None).await;
         let to = handed.map_err(|error| NodeError::Conflict {
             what: format!("node {id} is the primary, and no other node takes over: {error:#}"),
             remedy: "it stays a member; see `litefs status` and try again".to_owned(),
@@ -148,11 +163,8 @@ impl Cluster {
             ),
             remedy: "try again".to_owned(),
         };
-        let url = to
-            .url
-            .parse::<NodeUrl>()
-            .map_err(|e| failed(e.to_string()))?;
-        let client = Client::with_dialer(url, &self.election.ports.dialer);
+        let url = (to.url.parse::<NodeUrl>()).map_err(|e| failed(e.to_string()))?;
+        let client = Client::with_dialer(url, &self.ports.dialer);
         let path = format!("/v1/cluster/remove?node={id}");
         let deadline = tokio::time::Instant::now() + PROMOTE;
         loop {
@@ -171,32 +183,12 @@ impl Cluster {
 
     /// Tells all members whether to refuse a node.
     async fn mark(&self, node: u64, is_removed: bool) -> Result<(), NodeError> {
-        let cluster = &self.election.cluster;
-        let is_known = cluster.view().state.removed.contains(&node) == is_removed;
+        let is_known = self.cluster.view().state.removed.contains(&node) == is_removed;
         if is_known {
             return Ok(());
         }
         let mark = consensus::Command::SetRemoved { node, is_removed };
-        cluster.propose(mark).await.map_err(raft_error)
-    }
-
-    /// Follows the node that takes an epoch over, so that the stream waits there when writes open.
-    /// If that node loses the election, Raft names another.
-    fn expect_primary(&self, request: &FenceRequest) {
-        let election = &self.election;
-        let view = election.peers.with_addresses(election.cluster.view());
-        let sender = view
-            .voters
-            .iter()
-            .find(|(id, _)| show_id(**id) == request.node);
-        if let Some((id, member)) = sender
-            && request.epoch >= view.epoch.max(election.ports.newest_epoch())
-            && view.leader.as_ref().is_none_or(|(leader, _)| leader == id)
-            && *id != election.node_id()
-            && !election.ports.node.is_primary()
-        {
-            election.follow_url(&member.url);
-        }
+        self.cluster.propose(mark).await.map_err(raft_error)
     }
 
     /// Refuses a node that has the id of a member which still runs elsewhere.
@@ -214,13 +206,13 @@ impl Cluster {
         let Some(listed) = view.member(id) else {
             return Ok(());
         };
-        let checked = self.election.check_is_no_copy(found, listed).await;
+        let checked = check_is_no_copy(&self.peers, found, listed).await;
         checked.map_err(|error| NodeError::conflict(format!("{error:#}"), "then add it again"))
     }
 
     /// INV-COPY-1
     fn check_is_settled(&self) -> Result<(), NodeError> {
-        match self.election.roster.identity.is_settled() {
+        match self.election.is_settled() {
             true => Ok(()),
             false => Err(NodeError::NotReady(
                 "this node has another address than before, and may be a copy".to_owned(),
@@ -230,7 +222,7 @@ impl Cluster {
 
     fn check(&self, cluster_id: &str) -> Result<(), NodeError> {
         self.check_is_settled()?;
-        match self.election.ports.cluster_id() {
+        match self.ports.cluster_id() {
             Some(ours) if ours == cluster_id => Ok(()),
             ours => Err(NodeError::Conflict {
                 what: format!(
@@ -243,10 +235,10 @@ impl Cluster {
     }
 }
 
-impl ClusterApi for Cluster {
+impl ClusterApi for Endpoints {
     fn overview(&self) -> Overview {
         let election = &self.election;
-        let (view, node) = (election.cluster.view(), &election.ports.node);
+        let (view, node) = (self.cluster.view(), &self.node);
         let me = peer(election.node_id(), &election.me);
         let is_primary = node.is_known_as_primary();
         let primary = match &view.leader {
@@ -256,51 +248,47 @@ impl ClusterApi for Cluster {
             _ => None,
         };
         Overview {
-            cluster_id: election.ports.cluster_id(),
+            cluster_id: self.ports.cluster_id(),
             node: me,
             candidate: self.election.is_candidate(),
             is_witness: election.is_witness(),
-            is_member: election.cluster.is_initialized(),
+            is_member: self.cluster.is_initialized(),
             epoch: view.epoch,
-            accepted_epoch: election.ports.epochs.accepted(),
+            accepted_epoch: self.ports.epochs.accepted(),
             primary,
             is_primary,
             voters: peers_of(&view.voters),
             learners: peers_of(&view.learners),
             is_changing: view.voter_sets.len() > 1,
-            database_count: election.ports.database_count(),
+            database_count: self.ports.database_count(),
             unheld: match is_primary {
-                true => election.ports.unheld(),
+                true => self.ports.unheld(),
                 false => Vec::new(),
             },
-            peers: (!election.cluster.is_initialized())
-                .then(|| self.election.roster.joining.named()),
-            is_in_setup: is_primary && election.holds.any(),
-            illness: election.ports.condition().illness(),
-            is_draining: election.ports.condition().is_draining(),
-            adopted: super::bootstrap::adopted(&election.ports),
-            txid_sum: Some(super::bootstrap::progress(&election.ports).1),
-            process: Some(election.process()),
-            newcomers: election.newcomers().into_iter().map(show_id).collect(),
+            peers: (!self.cluster.is_initialized()).then(|| self.joining.named()),
+            is_in_setup: is_primary && self.handoff.holds.any(),
+            illness: self.ports.condition().illness(),
+            is_draining: self.ports.condition().is_draining(),
+            adopted: adopted(&self.ports),
+            txid_sum: Some(progress(&self.ports).1),
+            process: Some(self.identity.process()),
+            newcomers: self.voters.newcomers().into_iter().map(show_id).collect(),
             may_return: false,
             knows_gated: true,
         }
     }
 
     fn may_return(&self, node: u64) -> bool {
-        self.election.cluster.view().state.may_return(node)
+        self.cluster.view().state.may_return(node)
     }
 
     fn leave(&self, request: FenceRequest) -> Answering<'_, ()> {
         Box::pin(async move {
             self.check(&request.cluster_id)?;
             self.check_primary()?;
-            let election = self.election.clone();
+            let voters = self.voters.clone();
             // A change of the voters goes on even if the node that asked has stopped.
-            let reviewing = tokio::spawn(async move {
-                let mut review = election.roster.review.lock().await;
-                (election.review_members(&mut review, Occasion::Leaving)).await
-            });
+            let reviewing = tokio::spawn(async move { voters.review(Occasion::Leaving).await });
             let reviewed = reviewing.await.map_err(|e| failed("leave")(e.into()))?;
             reviewed.map_err(failed("leave"))
         })
@@ -308,10 +296,10 @@ impl ClusterApi for Cluster {
 
     fn recover(&self, survivors: Vec<String>) -> Answering<'_, ()> {
         Box::pin(async move {
-            let election = &self.election;
             let recovered = async {
-                match election.recover(self.overview(), &survivors).await? {
-                    Some(url) => election.peers.recover(&url, &survivors).await,
+                let (own, durability) = (self.overview(), self.first_durability);
+                match recover(&self.election, own, &survivors, &self.joining, durability).await? {
+                    Some(url) => self.peers.recover(&url, &survivors).await,
                     None => Ok(()),
                 }
             };
@@ -325,36 +313,35 @@ impl ClusterApi for Cluster {
     fn raft(&self, request: Bytes) -> Answering<'_, Bytes> {
         Box::pin(async move {
             self.check_is_settled()?;
-            Ok(self.election.cluster.handle(request).await)
+            Ok(self.cluster.handle(request).await)
         })
     }
 
     fn fence(&self, request: FenceRequest) -> Answering<'_, FenceReply> {
         Box::pin(async move {
             self.check(&request.cluster_id)?;
-            let election = self.election.clone();
-            let epoch = request.epoch;
+            let (roles, epoch) = (self.follower.roles.clone(), request.epoch);
             // Raft must confirm the epoch. An epoch without an election would lock the cluster out.
-            let mut views = self.election.cluster.watch();
-            let is_seen = self.election.ports.newest_epoch() >= epoch;
+            let mut views = self.cluster.watch();
+            let is_seen = self.ports.newest_epoch() >= epoch;
             let known = views.wait_for(|view| view.epoch >= epoch);
-            let patience = ELECTION_NEWS + election.peers.slack();
+            let patience = ELECTION_NEWS + self.peers.slack();
             if !is_seen && tokio::time::timeout(patience, known).await.is_err() {
                 return Err(NodeError::NotReady(format!(
                     "this node has not heard of an election in epoch {epoch}"
                 )));
             }
-            let report = tokio::task::spawn_blocking(move || election.fence_here(epoch))
+            let report = tokio::task::spawn_blocking(move || fence_here(&roles, epoch))
                 .await
                 .map_err(|e| failed("fence")(e.into()))?
                 .map_err(failed("fence"))?;
             let winner = parse_id(&request.node).map(|id| self.election.name_of(id));
             let winner = winner.unwrap_or_else(|_| request.node.clone());
             tracing::info!(epoch, winner, "fenced for a new epoch");
-            self.expect_primary(&request);
+            self.follower.expect_primary(&request);
             let mut reply = write_reply(&report);
             if self.election.is_witness() {
-                let note = self.election.ports.data_dir.witnessed();
+                let note = self.ports.data_dir.witnessed();
                 reply.witnessed = Some(note.map_err(failed("fence"))?);
             }
             Ok(reply)
@@ -362,14 +349,13 @@ impl ClusterApi for Cluster {
     }
 
     fn join(&self, request: JoinRequest) -> Answering<'_, JoinReply> {
-        Box::pin(async move { self.election.roster.joining.ask(&self.election, &request) })
+        Box::pin(async move { self.joining.ask(&self.election, &request) })
     }
 
     fn add(&self, url: String) -> Answering<'_, Added> {
         Box::pin(async move {
-            let election = &self.election;
             self.check_primary()?;
-            let asked = election.peers.overview(&url).await;
+            let asked = self.peers.overview(&url).await;
             let found = asked.map_err(|error| NodeError::Conflict {
                 what: format!("no node that elects its primary answers at {url}: {error:#}"),
                 remedy: "start `litefs mount` there with lease.type: raft, and check the address"
@@ -380,16 +366,16 @@ impl ClusterApi for Cluster {
                 is_candidate: found.candidate || found.is_witness,
             };
             let id = parse_id(&found.node.id)?;
-            let view = election.cluster.view();
+            let view = self.cluster.view();
             self.check_is_no_copy(&found, &view).await?;
             if (view.voters.get(&id)).is_some_and(|voter| voter.url == found.node.url) {
                 return Ok(added);
             }
-            let ours = election.ports.cluster_id().unwrap_or_default();
+            let ours = self.ports.cluster_id().unwrap_or_default();
             check_may_join(&found, &ours, &url)?;
             // Its members will talk to it there.
             let advertised = &found.node.url;
-            match election.peers.overview(advertised).await {
+            match self.peers.overview(advertised).await {
                 Ok(there) if there.node.id == found.node.id => {}
                 answer => {
                     let instead = match answer {
@@ -407,9 +393,9 @@ impl ClusterApi for Cluster {
             self.mark(id, false).await?;
             let invitation = Invitation {
                 cluster_id: ours,
-                url: election.me.url.clone(),
+                url: self.election.me.url.clone(),
             };
-            let invited = election.peers.invite(advertised, &invitation).await;
+            let invited = self.peers.invite(advertised, &invitation).await;
             invited.map_err(|error| NodeError::Conflict {
                 what: format!("the node at {url} does not join: {error:#}"),
                 remedy: "see its log".to_owned(),
@@ -424,7 +410,7 @@ impl ClusterApi for Cluster {
     }
 
     fn invite(&self, invitation: Invitation) -> Result<(), NodeError> {
-        if let Some(ours) = self.election.ports.cluster_id()
+        if let Some(ours) = self.ports.cluster_id()
             && ours != invitation.cluster_id
         {
             return Err(another_cluster("this node", &ours, &invitation.cluster_id));
@@ -434,68 +420,63 @@ impl ClusterApi for Cluster {
             by = invitation.url,
             "told to join"
         );
-        self.election.roster.joining.invited(invitation);
+        self.joining.invited(invitation);
         Ok(())
     }
 
     fn primary_elsewhere(&self) -> Option<String> {
         let election = &self.election;
-        if election.ports.node.is_primary() {
+        if self.node.is_primary() {
             return None;
         }
         // A node without a vote knows the primary only from its stream.
-        let led = election.cluster.view().leader;
+        let led = self.cluster.view().leader;
         match led.filter(|_| !election.is_outsider()) {
             Some((id, leader)) => (id != election.node_id()).then_some(leader.url),
-            None => election.target.borrow().clone(),
+            None => self.follower.target.borrow().clone(),
         }
     }
 
     fn remove(&self, node: u64) -> Answering<'_, ()> {
         Box::pin(async move {
             self.check_primary()?;
-            let view = self.election.cluster.view();
+            let view = self.cluster.view();
             if !view.is_member(node) {
                 if view.state.departed.iter().any(|(id, _)| *id == node) {
-                    self.election.roster.joining.forget(node);
+                    self.joining.forget(node);
                     return self.mark(node, true).await;
                 }
-                return Err(NodeError::Conflict {
-                    what: format!("node {} is not a member of this cluster", show_id(node)),
-                    remedy:
-                        "see `litefs cluster list`; a node without a vote needs no removal: stop it"
-                            .to_owned(),
-                });
+                return Err(NodeError::conflict(
+                    format!("node {} is not a member of this cluster", show_id(node)),
+                    "see `litefs cluster list`; a node without a vote needs no removal: stop it",
+                ));
             }
             self.check_majority_without(node, &view).await?;
             if node == self.election.node_id() {
                 return self.leave_for_good().await;
             }
             self.mark(node, true).await?;
-            self.election.roster.joining.forget(node);
-            let (election, name) = (self.election.clone(), self.election.name_of(node));
+            self.joining.forget(node);
+            let (voters, name) = (self.voters.clone(), self.election.name_of(node));
             // The removal goes on even if the client disconnects.
             let removing = tokio::spawn(async move {
-                let _review = election.roster.review.lock().await;
-                let view = election.cluster.view();
+                let _review = voters.review.lock().await;
+                let view = voters.cluster.view();
                 if !view.is_member(node) {
                     return Ok(()); // a review has dropped it meanwhile
                 }
                 if !view.voters.contains_key(&node) {
-                    return Ok(election.cluster.remove(node).await?);
+                    return Ok(voters.cluster.remove(node).await?);
                 }
                 let stay = view.voters.iter().filter(|(id, _)| **id != node);
                 let goal = stay.map(|(id, m)| (*id, m.url.clone())).collect();
-                let change = election.cluster.remove(node);
-                election.change_voters(goal, change).await
+                let change = voters.cluster.remove(node);
+                voters.change_voters(goal, change).await
             });
             let removed = removing.await.map_err(|e| failed("remove")(e.into()))?;
             removed.map_err(|error| match error.downcast::<consensus::Error>() {
                 Ok(error) => raft_error(error),
-                Err(error) => NodeError::Conflict {
-                    what: format!("{error:#}"),
-                    remedy: "see `litefs status`, and try again".to_owned(),
-                },
+                Err(error) => NodeError::conflict(format!("{error:#}"), SEE_STATUS),
             })?;
             tracing::info!(node = name, id = show_id(node), "a node was removed");
             Ok(())
@@ -504,7 +485,7 @@ impl ClusterApi for Cluster {
 
     fn opened(&self, request: FenceRequest) {
         if self.check(&request.cluster_id).is_ok() {
-            self.expect_primary(&request);
+            self.follower.expect_primary(&request);
         }
     }
 
@@ -519,18 +500,18 @@ impl ClusterApi for Cluster {
     fn set_durability(
         &self,
         db: Option<String>,
-        value: Option<consensus::Durability>,
+        value: Option<Durability>,
     ) -> Answering<'_, Vec<String>> {
         Box::pin(async move {
-            if value == Some(consensus::Durability::Gated) {
-                self.election.check_all_know_gated().await?;
+            if value == Some(Durability::Gated) {
+                check_all_know_gated(&self.election, &self.voters.replicas).await?;
             }
             let set = consensus::Command::SetDurability {
                 db: db.clone(),
                 value,
             };
-            let mut views = self.election.cluster.watch();
-            let done = self.election.cluster.propose(set).await;
+            let mut views = self.cluster.watch();
+            let done = self.cluster.propose(set).await;
             done.map_err(raft_error)?;
             let is_known = views.wait_for(|view| match &db {
                 Some(db) => view.state.databases.get(db).copied() == value,
@@ -539,17 +520,17 @@ impl ClusterApi for Cluster {
             // A later request may have changed the setting again.
             let _ = tokio::time::timeout(SETTLE, is_known).await;
             // The promise of `gated` begins before the command returns.
-            if self.election.ports.node.is_primary() {
-                self.election.ports.switch_gates_on();
+            if self.node.is_primary() {
+                self.ports.switch_gates_on();
             }
-            self.election.ports.warn_of_unheld();
-            Ok(self.election.ports.unheld())
+            self.ports.warn_of_unheld();
+            Ok(self.ports.unheld())
         })
     }
 
     fn set_preferred_region(&self, region: String) -> Answering<'_, ()> {
         Box::pin(async move {
-            let cluster = &self.election.cluster;
+            let cluster = &self.cluster;
             let view = cluster.view();
             let regions: BTreeSet<&str> = (view.voters.values().chain(view.learners.values()))
                 .map(|member| member.region.as_str())
@@ -578,7 +559,7 @@ impl ClusterApi for Cluster {
     fn handoff(&self, to: Option<u64>) -> Answering<'_, Peer> {
         Box::pin(async move {
             self.check_primary()?;
-            match self.election.hand_over_unless_held(to).await {
+            match self.handoff.hand_over_unless_held(to).await {
                 Ok(Some(peer)) => Ok(peer),
                 Ok(None) => Err(NodeError::Conflict {
                     what: format!(
@@ -601,8 +582,8 @@ impl ClusterApi for Cluster {
     fn hold(&self) -> Answering<'_, Box<dyn Send>> {
         Box::pin(async move {
             // A handoff that has begun ends first, so the command sees its result.
-            let _no_handoff = self.election.roles.handing_over.lock().await;
-            Ok(Box::new(self.election.holds.take()) as Box<dyn Send>)
+            let _no_handoff = self.handoff.handing_over.lock().await;
+            Ok(Box::new(self.handoff.holds.take()) as Box<dyn Send>)
         })
     }
 
@@ -610,20 +591,18 @@ impl ClusterApi for Cluster {
         Box::pin(async move {
             let election = &self.election;
             let me = peer(election.node_id(), &election.me);
-            if election.ports.node.is_primary() {
+            if self.node.is_primary() {
                 return Ok(me);
             }
             if election.is_witness() {
-                return Err(NodeError::Conflict {
-                    what: "a witness has no databases, and is never the primary".to_owned(),
-                    remedy: "promote a candidate".to_owned(),
-                });
+                let what = "a witness has no databases, and is never the primary";
+                return Err(NodeError::conflict(what, "promote a candidate"));
             }
-            if !election.roster.identity.is_settled() {
+            if !election.is_settled() {
                 let what = "this node has a new address, and may run on a copy of a volume";
                 return Err(NodeError::conflict(what, "see its log"));
             }
-            let view = election.cluster.view();
+            let view = self.cluster.view();
             let id = election.node_id();
             if !view.is_member(id) || !election.is_candidate() {
                 let remedy = match self.election.is_candidate() {
@@ -633,35 +612,32 @@ impl ClusterApi for Cluster {
                 let what = "this node does not vote in its cluster";
                 return Err(NodeError::conflict(what, remedy));
             }
-            if election.ports.condition().is_draining() {
+            if self.ports.condition().is_draining() {
                 let remedy = "run `litefs drain --undo` first";
                 return Err(NodeError::conflict("this node drains", remedy));
             }
             // `litefs run -promote` holds the role. It may be the very program that keeps failing.
-            if !election.holds.any() {
-                election.ports.condition().pardon_programs();
+            if !self.handoff.holds.any() {
+                self.ports.condition().pardon_programs();
             }
-            if let Some(illness) = election.ports.condition().illness() {
+            if let Some(illness) = self.ports.condition().illness() {
                 let what = format!("this node is ill: {}", illness.why);
                 return Err(NodeError::conflict(what, illness.cause.remedy()));
             }
             let Some((_, leader)) = view.leader else {
                 return Err(NodeError::NotReady("no primary is known".to_owned()));
             };
-            let patience = PROMOTE + election.roles.programs.handoff_delay();
-            let handed = election
-                .peers
-                .handoff(&leader.url, election.node_id(), patience)
-                .await;
+            let patience = PROMOTE + self.handoff.roles.programs.handoff_delay();
+            let handed = self.peers.handoff(&leader.url, id, patience).await;
             handed.map_err(|error| match format!("{error:#}") {
                 why if why.contains(HELD) => NodeError::conflict(
                     format!("{HELD}, on {}", leader.hostname),
                     "try again when it has ended",
                 ),
-                why => NodeError::conflict(why, "see `litefs status`, and try again"),
+                why => NodeError::conflict(why, SEE_STATUS),
             })?;
             let deadline = tokio::time::Instant::now() + PROMOTE;
-            while !election.ports.node.is_known_as_primary() {
+            while !self.node.is_known_as_primary() {
                 if tokio::time::Instant::now() > deadline {
                     return Err(NodeError::NotReady(
                         "this node did not become the primary".to_owned(),

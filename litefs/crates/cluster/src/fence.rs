@@ -2,98 +2,89 @@
 //! the order of the steps.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::Ordering;
 
 use anyhow::Context;
 use consensus::NodeId;
 
-use super::election::Election;
+use crate::ports::Ports;
+use crate::roles::Roles;
 use litefs_api::cluster::{FenceReply, Standing as StandingText, parse_id, show_id};
 use litefs_base::DbName;
 use litefs_db::range::Origin;
 use litefs_decide::choice::{Report, Standing};
 use litefs_decide::fence::Step;
 
-impl Election {
-    /// Ends older epochs on this node, and reports its positions. Blocks.
-    pub(super) fn fence_here(&self, epoch: u64) -> anyhow::Result<Report> {
-        let (ports, roles) = (&self.ports, &self.roles);
-        let (mut next, mut turn, mut report) = (Some(Step::FIRST), roles.turn(), None);
-        while let Some(step) = next {
-            match step {
-                Step::FinishLogged => self.finish_logged(),
-                Step::ReportAndSync => {
-                    report = Some(self.report());
-                    ports.store.sync_logs()?;
-                }
-                Step::RecordEpoch => ports.observe_epoch(epoch)?,
-                Step::Demote(patience) => {
-                    let left = roles.demote(turn, patience);
-                    roles
-                        .has_old_writers
-                        .store(!left.is_empty(), Ordering::Release);
-                }
-                Step::EndBorrowing(patience) => {
-                    if let Some(loans) = roles.loans.get() {
-                        loans.end_borrowing(patience);
-                    }
-                }
-                Step::Report => report = Some(self.report()),
+/// Ends older epochs on this node, and reports its positions. Blocks.
+pub(crate) fn fence_here(roles: &Roles, epoch: u64) -> anyhow::Result<Report> {
+    let ports = &roles.ports;
+    let (mut next, mut turn, mut report) = (Some(Step::FIRST), roles.turn(), None);
+    while let Some(step) = next {
+        match step {
+            Step::FinishLogged => finish_logged(ports),
+            Step::ReportAndSync => {
+                report = Some(report_of(ports));
+                ports.store.sync_logs()?;
             }
-            turn = roles.turn(); // before the role is read (INV-ROLE-8)
-            next = step.next(epoch, || *ports.epochs.seen.read(), ports.primary_epoch());
+            Step::RecordEpoch => ports.observe_epoch(epoch)?,
+            Step::Demote(patience) => _ = roles.note_old_writers(&roles.demote(turn, patience)),
+            Step::EndBorrowing(patience) => {
+                if let Some(loans) = roles.loans.get() {
+                    loans.end_borrowing(patience);
+                }
+            }
+            Step::Report => report = Some(report_of(ports)),
         }
-        report.context("the fence ended without a report")
+        turn = roles.turn(); // before the role is read (INV-ROLE-8)
+        next = step.next(epoch, || *ports.epochs.seen.read(), ports.primary_epoch());
     }
+    report.context("the fence ended without a report")
+}
 
-    fn finish_logged(&self) {
-        let seen = self.ports.newest_epoch();
-        for db in self.ports.store.all() {
-            if let Err(error) = db.replica().finish_logged(seen) {
-                tracing::warn!(db = %db.name(), error = litefs_base::chain(&error), "the files are behind the log");
-            }
+fn finish_logged(ports: &Ports) {
+    let seen = ports.newest_epoch();
+    for db in ports.store.all() {
+        if let Err(error) = db.replica().finish_logged(seen) {
+            tracing::warn!(db = %db.name(), error = litefs_base::chain(&error), "the files are behind the log");
         }
     }
+}
 
-    fn report(&self) -> Report {
-        let mut is_damaged = self.ports.store.has_broken();
-        let accepted = self.ports.epochs.accepted();
-        let databases = self.ports.store.all().into_iter().filter_map(|db| {
-            // The winner may need a snapshot with the queue. If this fails, the log still has it.
-            let _ = db.replica().show_all();
-            db.history().disown_loans_before(self.ports.newest_epoch());
-            let pos = db.sound_pos();
-            is_damaged |= pos.is_none();
-            let epoch = db
-                .log()
-                .end()
-                .map_or(0, |end| match pos == Some(end.pos()) {
-                    true => end.epoch,
-                    // The log belongs to a snapshot that is not in the files.
-                    false => end.epoch.min(accepted),
-                });
-            let pos = pos?;
-            let standing = Standing {
-                pos,
-                epoch,
-                made_in: db.history().epoch_at(pos.txid),
-                disowned_after: db.history().disowned_after(pos.txid),
-                is_awaited: db.gate().is_ahead(),
-                committed_ms: Origin::in_log(db.log(), pos).map(|it| it.timestamp_ms),
-            };
-            (standing.pos.txid.0 > 0).then(|| (db.name().clone(), standing))
+fn report_of(ports: &Ports) -> Report {
+    let mut is_damaged = ports.store.has_broken();
+    let accepted = ports.epochs.accepted();
+    let databases = ports.store.all().into_iter().filter_map(|db| {
+        // The winner may need a snapshot with the queue. If this fails, the log still has it.
+        let _ = db.replica().show_all();
+        db.history().disown_loans_before(ports.newest_epoch());
+        let pos = db.sound_pos();
+        is_damaged |= pos.is_none();
+        let end = db.log().end();
+        let epoch = end.map_or(0, |end| match pos == Some(end.pos()) {
+            true => end.epoch,
+            // The log belongs to a snapshot that is not in the files.
+            false => end.epoch.min(accepted),
         });
-        let mut databases: BTreeMap<DbName, Standing> = databases.collect();
-        for (name, ended) in self.ports.store.all_ended() {
-            let (pos, epoch) = (ended.pos, ended.epoch);
-            databases.entry(name).or_insert(Standing::new(pos, epoch));
-        }
-        Report {
-            node: self.node_id(),
-            accepted_epoch: accepted,
-            databases,
-            is_damaged,
-        }
+        let pos = pos?;
+        let standing = Standing {
+            pos,
+            epoch,
+            made_in: db.history().epoch_at(pos.txid),
+            disowned_after: db.history().disowned_after(pos.txid),
+            is_awaited: db.gate().is_ahead(),
+            committed_ms: Origin::in_log(db.log(), pos).map(|it| it.timestamp_ms),
+        };
+        (standing.pos.txid.0 > 0).then(|| (db.name().clone(), standing))
+    });
+    let mut databases: BTreeMap<DbName, Standing> = databases.collect();
+    for (name, ended) in ports.store.all_ended() {
+        let (pos, epoch) = (ended.pos, ended.epoch);
+        databases.entry(name).or_insert(Standing::new(pos, epoch));
+    }
+    Report {
+        node: ports.node.node_id,
+        accepted_epoch: accepted,
+        databases,
+        is_damaged,
     }
 }
 

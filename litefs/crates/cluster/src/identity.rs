@@ -15,14 +15,17 @@
 //! it. The other one is *barred*: it stops, and its data directory does not start again.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use consensus::Member;
 use futures_util::future::join_all;
 use parking_lot::Mutex;
+use tokio::sync::watch;
 
-use super::election::Election;
+use crate::election::Election;
+use crate::peers::Peers;
+use crate::ports::Ports;
 use litefs_api::cluster::{Invitation, Overview, Process, show_id};
 use litefs_decide::copies::{self, Answers, Heard};
 use litefs_store::identity::NEW_NODE;
@@ -31,56 +34,17 @@ use litefs_store::identity::NEW_NODE;
 const QUIET: Duration = Duration::from_secs(2);
 
 /// What tells this process from others with the same id.
-#[derive(Debug)]
-pub(crate) struct Identity {
-    instance: u64,
-    started: Instant,
+pub struct Identity {
+    pub(crate) election: Arc<Election>,
+    pub(crate) peers: Peers,
+    pub(crate) ports: Arc<Ports>,
+    pub(crate) target: watch::Sender<Option<String>>,
+    pub(crate) instance: u64,
+    pub(crate) started: Instant,
     /// The address at which the data directory was last used, if that is another one.
-    former: Option<String>,
-    /// `Peers` shares this, and sends no message of Raft's without it.
-    is_settled: Arc<AtomicBool>,
-    is_leaving: AtomicBool,
+    pub(crate) former: Option<String>,
     /// Why this node must stop. A leaf lock.
-    barred: Mutex<Option<String>>,
-}
-
-impl Identity {
-    pub(super) fn new(former: Option<String>) -> Identity {
-        Identity {
-            instance: rand::random(),
-            started: Instant::now(),
-            is_settled: Arc::new(AtomicBool::new(former.is_none())),
-            former,
-            is_leaving: AtomicBool::new(false),
-            barred: Mutex::default(),
-        }
-    }
-
-    pub(super) fn settled_flag(&self) -> Arc<AtomicBool> {
-        self.is_settled.clone()
-    }
-
-    pub(super) fn is_settled(&self) -> bool {
-        self.is_settled.load(Ordering::Acquire)
-    }
-
-    pub(super) fn uptime(&self) -> Duration {
-        self.started.elapsed()
-    }
-
-    pub(super) fn begin_to_leave(&self) {
-        self.is_leaving.store(true, Ordering::Release);
-    }
-
-    pub(super) fn is_leaving(&self) -> bool {
-        self.is_leaving.load(Ordering::Acquire)
-    }
-
-    /// Returns why this node has stopped by itself, and what to do.
-    pub(crate) fn barred(&self) -> Option<String> {
-        let why = self.barred.lock().clone()?;
-        Some(format!("{why}. {NEW_NODE}"))
-    }
+    pub(crate) barred: Mutex<Option<String>>,
 }
 
 /// Returns whether two answers are from two processes with one id.
@@ -102,26 +66,35 @@ fn best_of(nodes: &[Overview]) -> Heard {
     nodes.iter().map(heard).max().unwrap_or(Heard::Nobody)
 }
 
-impl Election {
+impl Identity {
+    pub(super) fn uptime(&self) -> Duration {
+        self.started.elapsed()
+    }
+
+    /// Returns why this node has stopped by itself, and what to do.
+    pub fn barred(&self) -> Option<String> {
+        let why = self.barred.lock().clone()?;
+        Some(format!("{why}. {NEW_NODE}"))
+    }
+
     /// Describes this process to other nodes.
     pub(super) fn process(&self) -> Process {
-        let identity = &self.roster.identity;
         Process {
-            instance: show_id(identity.instance),
-            uptime_ms: u64::try_from(identity.uptime().as_millis()).unwrap_or(u64::MAX),
-            is_settled: identity.is_settled(),
+            instance: show_id(self.instance),
+            uptime_ms: u64::try_from(self.uptime().as_millis()).unwrap_or(u64::MAX),
+            is_settled: self.election.is_settled(),
             is_ready: *self.ports.ready.borrow(),
-            is_leaving: identity.is_leaving(),
+            is_leaving: self.election.is_leaving(),
             seen_epoch: self.ports.newest_epoch(),
-            log_end: self.cluster.log_end(),
+            log_end: self.election.cluster.log_end(),
         }
     }
 
     /// Returns whether an answer is from another process with this node's id.
     pub(super) fn is_twin(&self, node: &Overview) -> bool {
-        let is_this =
-            |process: &Process| process.instance == show_id(self.roster.identity.instance);
-        node.node.id == show_id(self.node_id()) && !node.process.as_ref().is_some_and(is_this)
+        let is_this = |process: &Process| process.instance == show_id(self.instance);
+        node.node.id == show_id(self.election.node_id())
+            && !node.process.as_ref().is_some_and(is_this)
     }
 
     /// Stops this node if its original answers at an address (INV-COPY-2).
@@ -139,36 +112,14 @@ impl Election {
         }
     }
 
-    /// Refuses a member's new address while the member still answers at the listed one.
-    pub(super) async fn check_is_no_copy(
-        &self,
-        moved: &Overview,
-        listed: &Member,
-    ) -> anyhow::Result<()> {
-        if listed.url.is_empty() || listed.url == moved.node.url {
-            return Ok(());
-        }
-        let original = self.peers.overview(&listed.url).await;
-        anyhow::ensure!(
-            !original.is_ok_and(|original| are_twins(moved, &original) && is_settled(&original)),
-            "{} at {} runs on a copy of the data directory of {} at {}, and does not get its \
-             place. {NEW_NODE}",
-            moved.node.hostname,
-            moved.node.url,
-            listed.hostname,
-            listed.url
-        );
-        Ok(())
-    }
-
     /// Settles a node that has moved, if it can (INV-COPY-1). `named` has the addresses of its
     /// `lease.peers`, and of an invitation.
     ///
     /// # Errors
     /// The node waits, and the error says for what.
     pub(super) async fn settle(&self, named: &[String]) -> anyhow::Result<()> {
-        let (view, identity) = (self.cluster.view(), &self.roster.identity);
-        let Some(former) = identity.former.as_ref() else {
+        let view = self.election.cluster.view();
+        let Some(former) = self.former.as_ref() else {
             return Ok(());
         };
         let members = view.voters.values().chain(view.learners.values());
@@ -182,13 +133,13 @@ impl Election {
             self.others_of_cluster(&remembered)
         );
         let is_alone =
-            view.voters.keys().eq([&self.node_id()]) || self.ports.cluster_id().is_none();
+            view.voters.keys().eq([&self.election.node_id()]) || self.ports.cluster_id().is_none();
         let has_moved = copies::has_moved(Answers {
             named: best_of(&named),
             remembered: best_of(&remembered),
             is_alone,
         });
-        if identity.barred.lock().is_some() || !has_moved && identity.uptime() < QUIET {
+        if self.barred.lock().is_some() || !has_moved && self.uptime() < QUIET {
             return Ok(());
         }
         anyhow::ensure!(
@@ -198,31 +149,13 @@ impl Election {
              copy, it must not vote. {NEW_NODE}"
         );
         tracing::info!(from = former, "this node has moved");
-        self.ports.data_dir.set_address(&self.me.url)?;
-        identity.is_settled.store(true, Ordering::Release);
+        self.ports.data_dir.set_address(&self.election.me.url)?;
+        self.peers.is_settled.store(true, Ordering::Release);
         Ok(())
     }
 
-    /// Tells a node that waits at a new address that its cluster looks for it there.
-    pub(super) async fn invite_if_moved(&self, node: &Overview) {
-        if !is_settled(node) && node.cluster_id == self.ports.cluster_id() {
-            self.invite(&node.node.url).await;
-        }
-    }
-
-    /// Invites the node at an address. The caller's next round tries again.
-    pub(super) async fn invite(&self, url: &str) {
-        if let Some(cluster_id) = self.ports.cluster_id() {
-            let invitation = Invitation {
-                cluster_id,
-                url: self.me.url.clone(),
-            };
-            let _ = self.peers.invite(url, &invitation).await;
-        }
-    }
-
     async fn others_of_cluster(&self, urls: &[String]) -> Vec<Overview> {
-        let (ours, me) = (self.ports.cluster_id(), show_id(self.node_id()));
+        let (ours, me) = (self.ports.cluster_id(), show_id(self.election.node_id()));
         let asked = urls.iter().filter(|url| !url.is_empty());
         let answers = join_all(asked.map(|url| self.peers.overview(url))).await;
         let answers = answers.into_iter().flatten();
@@ -233,22 +166,12 @@ impl Election {
 
     /// Takes this node out of its cluster for good, and stops it.
     pub(super) async fn bar(&self, why: String) {
-        self.roster
-            .identity
-            .is_settled
-            .store(false, Ordering::Release);
+        self.peers.is_settled.store(false, Ordering::Release);
         self.target.send_replace(None);
-        if self
-            .roster
-            .identity
-            .barred
-            .lock()
-            .replace(why.clone())
-            .is_some()
-        {
+        if self.barred.lock().replace(why.clone()).is_some() {
             return;
         }
-        self.cluster.shutdown().await;
+        self.election.cluster.shutdown().await;
         tracing::error!("{why}; this node stops");
         if let Err(error) = self.ports.data_dir.bar(&why) {
             tracing::error!(error = format!("{error:#}"), "note that the node is barred");
@@ -256,5 +179,45 @@ impl Election {
         // The node and its programs stop as they do for an operator. A process may signal itself.
         let this = rustix::process::getpid();
         let _ = rustix::process::kill_process(this, rustix::process::Signal::TERM);
+    }
+}
+
+/// Refuses a member's new address while the member still answers at the listed one.
+pub(crate) async fn check_is_no_copy(
+    peers: &Peers,
+    moved: &Overview,
+    listed: &Member,
+) -> anyhow::Result<()> {
+    if listed.url.is_empty() || listed.url == moved.node.url {
+        return Ok(());
+    }
+    let original = peers.overview(&listed.url).await;
+    anyhow::ensure!(
+        !original.is_ok_and(|original| are_twins(moved, &original) && is_settled(&original)),
+        "{} at {} runs on a copy of the data directory of {} at {}, and does not get its \
+         place. {NEW_NODE}",
+        moved.node.hostname,
+        moved.node.url,
+        listed.hostname,
+        listed.url
+    );
+    Ok(())
+}
+
+/// Tells a node that waits at a new address that its cluster looks for it there.
+pub(crate) async fn invite_if_moved(election: &Election, node: &Overview) {
+    if !is_settled(node) && node.cluster_id == election.ports.cluster_id() {
+        invite(election, &node.node.url).await;
+    }
+}
+
+/// Invites the node at an address. The caller's next round tries again.
+pub(crate) async fn invite(election: &Election, url: &str) {
+    if let Some(cluster_id) = election.ports.cluster_id() {
+        let invitation = Invitation {
+            cluster_id,
+            url: election.me.url.clone(),
+        };
+        let _ = election.peers.invite(url, &invitation).await;
     }
 }

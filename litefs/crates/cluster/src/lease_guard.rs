@@ -8,14 +8,18 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use consensus::{Durability, Lease};
+use consensus::{Cluster, Durability, Lease};
+use tokio::sync::watch;
 
-use super::election::{Election, LOOK, POLL};
+use crate::election::{Election, LOOK, POLL};
+use crate::ports::Ports;
+use crate::roles::{Call, Roles};
 use litefs_base::complaint::is_news;
 use litefs_base::observations::span_ms;
-use litefs_db::{CommitWait, DbError};
+use litefs_db::{CommitWait, DbError, NodeContext};
 use litefs_decide::timing::GUARD_GRACE;
 use litefs_decide::{doubts, epochs};
+use litefs_store::Store;
 
 /// A replica sleeps longer after so many looks without a lease and without writers. The thread that
 /// ends a turn notes its writers a moment after the turn.
@@ -44,20 +48,24 @@ impl Rest {
     }
 }
 
-/// A message to the lease guard.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Call {
-    Look,
-    Stop,
+/// The parts that the thread `lease` uses.
+pub(crate) struct LeaseGuard {
+    pub(crate) election: Arc<Election>,
+    pub(crate) cluster: Cluster,
+    pub(crate) ports: Arc<Ports>,
+    pub(crate) node: Arc<NodeContext>,
+    pub(crate) store: Arc<Store>,
+    pub(crate) roles: Arc<Roles>,
+    pub(crate) target: watch::Sender<Option<String>>,
 }
 
-impl Election {
+impl LeaseGuard {
     /// Ends the epoch when the lease ends, whatever else this process is doing. Runs until
     /// [`Call::Stop`].
-    pub(crate) fn guard(&self, calls: &std::sync::mpsc::Receiver<Call>) {
+    pub(crate) fn run(&self, calls: &std::sync::mpsc::Receiver<Call>) {
         use std::sync::mpsc::RecvTimeoutError;
         let mut calm_count = 0_u32;
-        let node = &self.ports.node;
+        let node = &self.node;
         let mut reported_turn = None;
         let mut rest = Rest {
             commit_count: 0,
@@ -76,7 +84,7 @@ impl Election {
                 if node.is_primary()
                     && view.is_leader
                     && view.epoch == epoch
-                    && self.lease().is_none()
+                    && self.election.lease().is_none()
                     && !node.role.is_draining.load(Ordering::Acquire)
                 {
                     tracing::warn!(
@@ -91,10 +99,7 @@ impl Election {
                 }
                 let left = self.roles.demote(turn, GUARD_GRACE);
                 self.roles.holders.look(&left);
-                let had_left = self
-                    .roles
-                    .has_old_writers
-                    .swap(!left.is_empty(), Ordering::AcqRel);
+                let had_left = self.roles.note_old_writers(&left);
                 // An ill disk keeps databases too, and has its own line in the log.
                 let is_written = !left.is_empty() && !self.ports.condition().has_ill_disk();
                 if is_written && reported_turn.replace(turn) != Some(turn) {
@@ -113,7 +118,7 @@ impl Election {
                 self.settle_doubts();
             }
             self.roles
-                .open_left(epoch, || self.lease().map(|lease| lease.epoch));
+                .open_left(epoch, || self.election.epoch_of_lease());
             let lease = self.cluster.checked_lease();
             let leads = node.is_primary() && lease.is_some_and(|lease| lease.is_confirmed);
             if let Some(lease) = lease.filter(|_| leads) {
@@ -155,16 +160,16 @@ impl Election {
         }
         let left = lease.until.saturating_duration_since(Instant::now());
         span_ms(self.cluster.timing().lease.saturating_sub(left).as_millis())
-            .min(self.ports.node.hooks.observations.unconfirmed_ms())
+            .min(self.node.hooks.observations.unconfirmed_ms())
     }
 
     /// Settles commits that did not get their quorum in time. Blocks.
     fn settle_doubts(&self) {
-        let node = &self.ports.node;
+        let node = &self.node;
         // Clear the flag first, so that a later doubt starts another round.
         node.role.has_doubts.store(false, Ordering::Release);
         let mut locked = Vec::new();
-        for db in self.ports.store.all() {
+        for db in self.store.all() {
             if !db.is_writable() || !db.primary().is_in_doubt() {
                 continue;
             }
@@ -190,27 +195,25 @@ impl Election {
             doubts::note(&mut self.roles.doubtful.lock(), db, pos, Arc::ptr_eq);
         }
         self.roles.holders.look(&locked);
-        for db in self.ports.store.all() {
+        for db in self.store.all() {
             // INV-ROLE-6: this epoch began with it.
             let unconfirmed = db.unconfirmed_pos().filter(|_| !db.is_writable());
             if let Some(pos) = unconfirmed.filter(|_| !self.roles.is_lent(&db)) {
                 doubts::note(&mut self.roles.doubtful.lock(), db, pos, Arc::ptr_eq);
             }
         }
-        let epoch = self.ports.node.role.epoch.load(Ordering::Acquire);
+        let epoch = self.node.role.epoch.load(Ordering::Acquire);
         let mut doubtful = self.roles.doubtful.lock();
         // Another epoch has decided about the others.
-        doubtful.retain(|(db, pos)| self.is_primary_in(epoch) && db.logged_pos() == *pos);
+        doubtful.retain(|(db, pos)| self.election.is_primary_in(epoch) && db.logged_pos() == *pos);
         let confirmed: Vec<_> = doubtful
             .extract_if(.., |(db, pos)| {
-                self.lease().is_some() && self.quorum.has(db.history(), *pos)
+                self.election.lease().is_some() && self.election.quorum.has(db.history(), *pos)
             })
             .collect();
         let dbs: Vec<_> = confirmed.iter().map(|(db, _)| db.clone()).collect();
-        let leased_epoch = || self.lease().map(|lease| lease.epoch);
-        let reopened = self
-            .roles
-            .reopen_each_unless_draining(epoch, leased_epoch, &dbs);
+        let leased_epoch = || self.election.epoch_of_lease();
+        let reopened = (self.roles).reopen_each_unless_draining(epoch, leased_epoch, &dbs);
         for ((db, pos), reopened) in confirmed.into_iter().zip(reopened) {
             match reopened {
                 Ok(false) => doubtful.push((db, pos)),

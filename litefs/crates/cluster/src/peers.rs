@@ -42,7 +42,7 @@ pub struct Peers {
     farthest: Arc<Mutex<Duration>>,
     moved: Arc<Mutex<HashMap<NodeId, Moved>>>,
     /// Whether this node may send messages of Raft's (INV-COPY-1).
-    is_settled: Arc<AtomicBool>,
+    pub(crate) is_settled: Arc<AtomicBool>,
 }
 
 /// A member's new address. If all members move, Raft needs these to elect the leader that updates
@@ -62,11 +62,6 @@ impl Peers {
             moved: Arc::default(),
             is_settled: Arc::default(),
         }
-    }
-
-    /// Sends the messages of Raft's while this flag is set.
-    pub(super) fn with_raft(self, is_settled: Arc<AtomicBool>) -> Peers {
-        Peers { is_settled, ..self }
     }
 
     /// Sets the longest round trip to a member.
@@ -131,7 +126,7 @@ impl Peers {
     }
 
     /// Has the primary review its members, which may take a change of the voters.
-    pub async fn leave(&self, url: &str, request: &FenceRequest) -> anyhow::Result<()> {
+    pub(crate) async fn leave(&self, url: &str, request: &FenceRequest) -> anyhow::Result<()> {
         let patience = ASK * 2 + self.slack() * 3;
         let left = self.post(url, "/v1/cluster/leave", request, patience).await;
         left.map(|_: serde_json::Value| ())
@@ -178,7 +173,7 @@ impl Peers {
         self.post(url, "/v1/cluster/fence", request, patience).await
     }
 
-    pub async fn join(&self, url: &str, request: &JoinRequest) -> anyhow::Result<JoinReply> {
+    pub(crate) async fn join(&self, url: &str, request: &JoinRequest) -> anyhow::Result<JoinReply> {
         self.post(url, "/v1/cluster/join", request, ASK).await
     }
 
@@ -187,11 +182,11 @@ impl Peers {
         invited.map(|_: serde_json::Value| ())
     }
 
-    pub async fn opened(&self, url: &str, request: &FenceRequest) -> anyhow::Result<()> {
+    pub(crate) async fn opened(&self, url: &str, request: &FenceRequest) -> anyhow::Result<()> {
         self.tell(url, "/v1/cluster/opened", request).await
     }
 
-    pub async fn accepted(&self, url: &str, request: &FenceRequest) -> anyhow::Result<()> {
+    pub(crate) async fn accepted(&self, url: &str, request: &FenceRequest) -> anyhow::Result<()> {
         self.tell(url, "/v1/cluster/accepted", request).await
     }
 

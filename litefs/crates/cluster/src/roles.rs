@@ -14,15 +14,15 @@ use anyhow::Context;
 use ltx::Pos;
 use parking_lot::{Mutex, MutexGuard};
 
-use super::lease_guard::Call;
-use super::ports::{Ports, StoreSink};
-use super::primary_programs::PrimaryPrograms;
+use crate::ports::{Ports, StoreSink};
+use crate::primary_programs::PrimaryPrograms;
 use litefs_base::complaint::is_news;
 use litefs_base::{DbName, chain, parallel};
 use litefs_cut_off::lock_holders::Holders;
 use litefs_db::{Db, DbError, NodeContext, Standing};
 use litefs_decide::epochs;
 use litefs_mount::watcher::Watcher;
+use litefs_store::Store;
 use litefs_store::data_dir::DataDir;
 
 /// How long one try to revoke writes may take while other databases wait.
@@ -50,15 +50,23 @@ pub trait Forwarding: Send + Sync {
     fn end_borrowing(&self, patience: Duration);
 }
 
+/// A message to the lease guard.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Call {
+    Look,
+    Stop,
+}
+
 /// Changes the role of this node, one change at a time.
 pub struct Roles {
     pub ports: Arc<Ports>,
+    node: Arc<NodeContext>,
+    store: Arc<Store>,
     data_dir: DataDir,
     pub sink: Arc<StoreSink>,
     pub watcher: Arc<Watcher>,
     pub programs: Arc<PrimaryPrograms>,
-    /// Allows one handoff at a time. Order: first.
-    pub(super) handing_over: tokio::sync::Mutex<()>,
+
     /// Databases with a commit in doubt, and the position after it. Order: before `changing`.
     pub(super) doubtful: Mutex<Vec<(Arc<Db>, Pos)>>,
     /// Held while the role changes, or a database is reopened, lent or borrowed. Order: after
@@ -96,13 +104,14 @@ impl Roles {
         holders: Arc<Holders>,
     ) -> Arc<Roles> {
         Arc::new(Roles {
+            node: ports.node.clone(),
+            store: ports.store.clone(),
             data_dir: ports.data_dir.clone(),
-
             sink: StoreSink::new(ports.clone()),
             ports,
             watcher,
             programs,
-            handing_over: tokio::sync::Mutex::default(),
+
             doubtful: Mutex::default(),
             changing: Mutex::default(),
             has_old_writers: AtomicBool::new(false),
@@ -122,26 +131,22 @@ impl Roles {
     /// The disk fails.
     pub(super) fn begin_promotion(&self, epoch: u64) -> anyhow::Result<Promotion<'_>> {
         let _changing = self.changing.lock();
-        let node = &self.ports.node;
+        let node = &self.node;
         // These three wait for the disk independently. All must finish before `begin_session`.
         std::thread::scope(|scope| {
             let noting = scope.spawn(|| self.data_dir.set_was_primary(true));
             let accepting = scope.spawn(|| self.ports.epochs.accept(epoch));
-            let prepared = for_grant(self.ports.store.all(), |db| {
+            let prepared = for_grant(self.store.all(), |db| {
                 db.write_access().prepare_for_writers()
             });
             prepared.into_iter().collect::<Result<(), _>>()?;
-            let joined = noting
-                .join()
-                .map_err(|_| anyhow::anyhow!("a thread panicked"))?;
-            joined?;
-            let joined = accepting
-                .join()
-                .map_err(|_| anyhow::anyhow!("a thread panicked"))?;
+            let panicked = |_| anyhow::anyhow!("a thread panicked");
+            noting.join().map_err(panicked)??;
+            let joined = accepting.join().map_err(panicked)?;
             joined.context("record the start of this epoch")
         })?;
         node.role.was_primary.store(true, Ordering::Release);
-        let are_compared = !self.ports.store.has_broken();
+        let are_compared = !self.store.has_broken();
         self.data_dir.begin_session(true, are_compared)?;
         Ok(Promotion { epoch, _changing })
     }
@@ -157,7 +162,7 @@ impl Roles {
         leased_epoch: impl Fn(u64) -> Option<u64>,
     ) -> anyhow::Result<bool> {
         let Promotion { epoch, _changing } = promotion;
-        let node = &self.ports.node;
+        let node = &self.node;
         let seen = self.ports.epochs.seen.read();
         if !epochs::may_open(epoch, *seen, leased_epoch(*seen)) {
             drop(seen);
@@ -168,8 +173,8 @@ impl Roles {
         let has_unconfirmed = |db: &Arc<Db>| {
             db.unconfirmed_pos().is_some() && node.commit_wait_of(db.name()).is_some()
         };
-        let standing =
-            (self.ports).first_standing(self.ports.store.all().iter().any(has_unconfirmed));
+        let is_unconfirmed = self.store.all().iter().any(has_unconfirmed);
+        let standing = first_standing(&self.data_dir, is_unconfirmed);
         self.ports.lag.led(0);
         node.role.standing.set(standing);
         self.ports.switch_gates_on();
@@ -180,7 +185,7 @@ impl Roles {
             loans.recall(); // also in a new turn of the same epoch
         }
         *self.closed.lock() = None;
-        for_grant(self.ports.store.all(), |db| {
+        for_grant(self.store.all(), |db| {
             db.write_access().loan_ended();
             db.history().disown_loans_before(epoch);
             if has_unconfirmed(db) {
@@ -194,7 +199,7 @@ impl Roles {
         });
         drop(seen);
         self.wake_guard(); // it settles the doubts
-        self.watcher.take_in(&self.ports.store);
+        self.watcher.take_in(&self.store);
         if standing == Standing::Primary {
             self.make_known(epoch);
         }
@@ -214,7 +219,7 @@ impl Roles {
     fn make_known(&self, epoch: u64) {
         self.ports.observe_opening(epoch);
         self.ports.lag.set_primary(None);
-        self.ports.node.invalidate_name(".primary".as_ref());
+        self.node.invalidate_name(".primary".as_ref());
         self.ports.change_role(|role| {
             (role.is_primary, role.followed, role.epoch) = (true, None, epoch);
         });
@@ -223,7 +228,7 @@ impl Roles {
     /// Learns that a new cluster has its voters. The lease guard then settles its first commits.
     pub(super) fn founded(&self) {
         let _changing = self.changing.lock();
-        let node = &self.ports.node;
+        let node = &self.node;
         if node.is_founding() {
             node.role.standing.set(Standing::Settling);
             node.role.has_doubts.store(true, Ordering::Release);
@@ -234,7 +239,7 @@ impl Roles {
     /// Learns that no commit is in doubt any more in an epoch.
     pub(crate) fn settled(&self, epoch: u64) {
         let _changing = self.changing.lock();
-        let node = &self.ports.node;
+        let node = &self.node;
         if node.role.standing.get() == Standing::Settling
             && node.role.epoch.load(Ordering::Acquire) == epoch
         {
@@ -245,7 +250,7 @@ impl Roles {
     }
 
     /// Returns whether programs of another node write a database.
-    pub fn is_lent(&self, db: &Db) -> bool {
+    pub(crate) fn is_lent(&self, db: &Db) -> bool {
         self.loans
             .get()
             .is_some_and(|loans| loans.is_lent(db.name()))
@@ -322,7 +327,7 @@ impl Roles {
         db: &Arc<Db>,
     ) -> Result<bool, DbError> {
         let _changing = self.changing.lock();
-        if self.ports.node.role.is_draining.load(Ordering::Acquire) {
+        if self.node.role.is_draining.load(Ordering::Acquire) {
             return Ok(false);
         }
         self.reopen_locked(epoch, leased_epoch, [db])
@@ -337,7 +342,7 @@ impl Roles {
         dbs: &[Arc<Db>],
     ) -> Vec<Result<bool, DbError>> {
         let _changing = (!dbs.is_empty()).then(|| self.changing.lock());
-        let is_draining = self.ports.node.role.is_draining.load(Ordering::Acquire);
+        let is_draining = self.node.role.is_draining.load(Ordering::Acquire);
         parallel::map(dbs, |db| {
             Ok(!is_draining && self.reopen_locked(epoch, &leased_epoch, [db])?)
         })
@@ -349,11 +354,8 @@ impl Roles {
         leased_epoch: impl Fn() -> Option<u64>,
         dbs: impl IntoIterator<Item = &'a Arc<Db>>,
     ) -> Result<bool, DbError> {
-        let node = &self.ports.node;
-        let primary = node
-            .is_primary()
-            .then(|| node.role.epoch.load(Ordering::Acquire));
-        if !epochs::may_reopen(epoch, primary, leased_epoch()) {
+        let node = &self.node;
+        if !epochs::may_reopen(epoch, self.ports.primary_epoch(), leased_epoch()) {
             return Ok(false);
         }
         for db in dbs {
@@ -385,14 +387,13 @@ impl Roles {
         leased_epoch: impl Fn() -> Option<u64>,
         patience: Duration,
     ) -> anyhow::Result<()> {
-        let node = &self.ports.node;
-        let goes_on = || node.is_primary() && node.role.epoch.load(Ordering::Acquire) == epoch;
+        let goes_on = || self.ports.primary_epoch() == Some(epoch);
         let deadline = Instant::now() + patience;
         let mut hold = HOLD;
         let mut missing: Option<Arc<Db>> = None;
         loop {
-            self.watcher.take_in(&self.ports.store);
-            let mut open = self.ports.store.all();
+            self.watcher.take_in(&self.store);
+            let mut open = self.store.all();
             // The others are read-only until it is known whether a quorum has their last commit.
             open.retain(|db| db.is_writable());
             if let Some(db) = &missing {
@@ -431,7 +432,7 @@ impl Roles {
     /// belong to that turn.
     pub(crate) fn demote(&self, turn: u64, patience: Duration) -> Vec<Arc<Db>> {
         let _changing = self.changing.lock();
-        let node = &self.ports.node;
+        let node = &self.node;
         if node.is_primary() && self.turn() != turn {
             return Vec::new();
         }
@@ -440,7 +441,7 @@ impl Roles {
         }
         let was_primary = node.role.standing.set(Standing::Replica) != Standing::Replica;
         let deadline = Instant::now() + patience;
-        let mut left: Vec<Arc<Db>> = self.ports.store.all();
+        let mut left: Vec<Arc<Db>> = self.store.all();
         let mut failed: Vec<(Arc<Db>, DbError)> = Vec::new();
         loop {
             failed.clear();
@@ -492,6 +493,11 @@ impl Roles {
         left
     }
 
+    /// Notes the databases that `demote` has left. Returns whether any were left before.
+    pub(crate) fn note_old_writers(&self, left: &[Arc<Db>]) -> bool {
+        (self.has_old_writers).swap(!left.is_empty(), Ordering::AcqRel)
+    }
+
     /// Returns whether a change of the role is under way. Nothing of another primary may be applied
     /// before it is written down that this node is a replica: a start would take the files for
     /// newer than the log.
@@ -501,7 +507,7 @@ impl Roles {
 
     /// Returns whether this node is a replica, and nothing is left of a turn as the primary.
     pub(super) fn is_plain_replica(&self) -> bool {
-        !self.ports.node.is_primary()
+        !self.node.is_primary()
             && !self.is_changing()
             && !self.has_old_writers.load(Ordering::Acquire)
     }
@@ -509,15 +515,24 @@ impl Roles {
     /// From now on a transaction is in the log before it is in the files: should this node die, the
     /// log is right.
     fn say_replica(&self, is_quiet: bool) -> anyhow::Result<()> {
-        for db in self.ports.store.all() {
+        for db in self.store.all() {
             if let Err(error) = db.sync_log()
                 && !is_quiet
             {
                 tracing::warn!(db = %db.name(), error = chain(&error), "cannot sync the log");
             }
         }
-        let are_compared = !self.ports.store.has_broken();
+        let are_compared = !self.store.has_broken();
         self.data_dir.begin_session(false, are_compared)
+    }
+}
+
+/// Returns the standing with which this node opens writes.
+fn first_standing(data_dir: &DataDir, has_unconfirmed: bool) -> Standing {
+    match (data_dir.founding(), has_unconfirmed) {
+        (Some(_), _) => Standing::Founding,
+        (None, true) => Standing::Settling,
+        (None, false) => Standing::Primary,
     }
 }
 

@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use tokio::task::{AbortHandle, JoinSet};
 
-use super::election::Election;
+use crate::following::Follower;
 use litefs_api::HttpDial;
 use litefs_api::standby::Standby;
 use litefs_replication::receive::{Dial, DialError, Dialing};
@@ -35,18 +35,18 @@ impl Standbys {
     }
 
     /// Follows the list of voters. Runs until the process ends.
-    pub async fn run(self: Arc<Self>, election: Arc<Election>) {
-        let (mut tasks, mut views) = (JoinSet::new(), election.cluster.watch());
+    pub async fn run(self: Arc<Self>, follower: Arc<Follower>) {
+        let (mut tasks, mut views) = (JoinSet::new(), follower.election.cluster.watch());
         let mut kept: HashMap<String, AbortHandle> = HashMap::new();
         loop {
-            let urls = election.voter_urls();
+            let urls = follower.election.voter_urls();
             for (url, task) in kept.extract_if(|url, _| !urls.contains(url)) {
                 task.abort();
                 self.open.lock().remove(&url);
             }
             while tasks.try_join_next().is_some() {}
             for url in urls {
-                let keep = |url: &String| self.clone().keep(election.clone(), url.clone());
+                let keep = |url: &String| self.clone().keep(follower.clone(), url.clone());
                 kept.entry(url)
                     .or_insert_with_key(|url| tasks.spawn(keep(url)));
             }
@@ -57,10 +57,10 @@ impl Standbys {
     }
 
     /// Keeps one connection open, and opens another when a stream has taken it.
-    async fn keep(self: Arc<Self>, election: Arc<Election>, url: String) {
+    async fn keep(self: Arc<Self>, follower: Arc<Follower>, url: String) {
         loop {
             let pause = match Standby::open(&self.dial, &url).await {
-                Ok(standby) => self.offer(standby, &election, &url).await,
+                Ok(standby) => self.offer(standby, &follower, &url).await,
                 Err(DialError::Refused { .. }) => RETRY_REFUSED,
                 // The stream and the election report a voter that cannot be reached.
                 Err(_) => RETRY,
@@ -70,13 +70,13 @@ impl Standbys {
     }
 
     /// Waits until a stream takes a connection, or it ends. Returns the pause before the next.
-    async fn offer(&self, mut standby: Standby, election: &Election, url: &str) -> Duration {
+    async fn offer(&self, mut standby: Standby, follower: &Follower, url: &str) -> Duration {
         let (claim, mut claimed) = oneshot::channel();
         self.open.lock().insert(url.to_owned(), claim);
         loop {
             tokio::select! {
                 elected = standby.elected() => match elected {
-                    Ok(()) => election.heard_of_primary(url),
+                    Ok(()) => follower.heard_of_primary(url),
                     Err(_) => return RETRY,
                 },
                 taker = &mut claimed => {

@@ -15,11 +15,12 @@ use ltx::{Checksum, Pos};
 use tokio::sync::watch;
 use tokio::task::{JoinHandle, JoinSet};
 
-use super::election::{Election, LOOK};
-use super::fence::read_reply;
-use super::fetch::FetchSink;
-use super::roles::Promotion;
-use super::witness;
+use crate::election::{Election, LOOK};
+use crate::fence::{fence_here, read_reply};
+use crate::fetch::FetchSink;
+use crate::ports::Ports;
+use crate::roles::{Promotion, Roles};
+use crate::witness;
 use litefs_api::HttpDial;
 use litefs_api::cluster::{FenceReply, show_id};
 use litefs_base::{DbName, chain};
@@ -29,6 +30,7 @@ use litefs_decide::epochs;
 use litefs_decide::takeover::{Action, Event, Positions, Stream, Takeover, Won, fetch_outcome};
 use litefs_decide::timing::FENCE_PATIENCE;
 use litefs_replication::receive::{ReceiveConfig, Receiver};
+use litefs_store::Store;
 
 /// The queue of one attempt. Each action adds at most one event. `None` cancels the attempt.
 type Events = mpsc::Sender<Option<Event>>;
@@ -82,7 +84,7 @@ impl Drop for CancelOnDrop {
 }
 
 struct Attempt<'a> {
-    election: &'a Arc<Election>,
+    winner: &'a Arc<Winner>,
     epoch: u64,
     view: View,
     early: EarlyFences,
@@ -101,7 +103,7 @@ impl Attempt<'_> {
         clock: Instant,
         queue: &mpsc::Receiver<Option<Event>>,
     ) {
-        let (election, epoch) = (self.election, self.epoch);
+        let (election, epoch) = (&self.winner.election, self.epoch);
         let farthest = election.cluster.round_trips().into_values().max();
         let to_majority = election.cluster.round_trip_to_majority(election.node_id());
         let accepted = election.ports.epochs.accepted();
@@ -133,15 +135,15 @@ impl Attempt<'_> {
                 Ok(None) | Err(mpsc::RecvTimeoutError::Disconnected) => return,
                 Err(mpsc::RecvTimeoutError::Timeout) => Event::Timer,
             };
-            let leased = self.election.lease().map(|lease| lease.epoch);
+            let leased = election.epoch_of_lease();
             actions = takeover.handle(event, clock.elapsed(), leased);
         }
     }
 
     fn perform(&mut self, action: Action) -> anyhow::Result<()> {
-        let (election, epoch) = (self.election.clone(), self.epoch);
+        let (winner, election, epoch) = (self.winner, self.winner.election.clone(), self.epoch);
         match action {
-            Action::Unfollow => drop(election.target.send_replace(None)),
+            Action::Unfollow => drop(winner.target.send_replace(None)),
             Action::Fence { node, patience } => {
                 let (url, early) = (self.url_of(node), self.early.replies.remove(&node));
                 self.spawn(async move {
@@ -160,14 +162,12 @@ impl Attempt<'_> {
                     Event::Answered { node, answer }
                 });
             }
-            Action::FenceHere => self.send(Event::FencedHere(election.fence_here(epoch)?)),
+            Action::FenceHere => self.send(Event::FencedHere(fence_here(&winner.roles, epoch)?)),
             Action::Resume => tracing::info!(epoch, "the lease is back in the same epoch"),
             Action::Prepare(wanted) => {
                 self.requests.abort_all();
-                let wanted = election.note_removed(epoch, wanted)?;
-                let mut dbs = wanted
-                    .iter()
-                    .filter_map(|w| election.ports.store.get(w.db.as_str()));
+                let wanted = winner.note_removed(epoch, wanted)?;
+                let mut dbs = (wanted.iter()).filter_map(|w| winner.store.get(w.db.as_str()));
                 let writable = dbs.find(|db| db.is_writable()).map(|db| db.name().clone());
                 self.send(Event::Prepared { wanted, writable });
             }
@@ -175,42 +175,39 @@ impl Attempt<'_> {
                 for (db, pos) in &wanted {
                     // Programs here may see the wanted position. Then its commit is another one,
                     // or an unconfirmed commit follows it. Only a snapshot ends either.
-                    if let Some(here) = election.ports.store.get(db.as_str()) {
+                    if let Some(here) = winner.store.get(db.as_str()) {
                         here.replica().note_twin(*pos);
                     }
                     tracing::info!(%db, from = election.name_of(node), %pos, epoch, "fetching newer transactions from another node");
                 }
-                let url = self.url_of(node);
+                let (winner, url) = (winner.clone(), self.url_of(node));
                 self.spawn(async move {
-                    let result = election.fetch(epoch, &url, wanted).await;
+                    let result = winner.fetch(epoch, &url, wanted).await;
                     Event::Fetched { node, result }
                 });
             }
             Action::Accept => {
-                for db in election.ports.store.all() {
+                for db in winner.store.all() {
                     db.replica().note_chosen();
                 }
-                self.promotion = Some(self.election.roles.begin_promotion(epoch)?);
+                self.promotion = Some(winner.roles.begin_promotion(epoch)?);
                 self.send(Event::Accepted);
             }
             Action::Open => {
                 let promotion = self.promotion.take().context("the epoch is not accepted")?;
                 let state = &self.view.state;
                 let levels = state.databases.values().chain([&state.durability]);
-                election
-                    .ports
-                    .begin_opening(self.is_handed, levels.copied());
-                let is_open = election
-                    .roles
-                    .open_writes(promotion, |seen| election.leased_epoch(seen))?;
+                winner.ports.begin_opening(self.is_handed, levels.copied());
+                let leased_epoch = |seen| election.leased_epoch(seen);
+                let is_open = winner.roles.open_writes(promotion, leased_epoch)?;
                 self.send(Event::Opened { is_open });
             }
             Action::Announce => {
                 let elapsed_ms = self.began.elapsed().as_millis();
                 tracing::info!(epoch, elapsed_ms, "writes are open");
                 election.opened.send_replace(epoch);
-                election.ports.warn_of_unheld();
-                election.announce(epoch, &self.view);
+                winner.ports.warn_of_unheld();
+                winner.announce(epoch, &self.view);
             }
             Action::Warn(error) => {
                 tracing::warn!(epoch, error, "elected, but writes cannot be opened yet");
@@ -246,7 +243,16 @@ impl Attempt<'_> {
     }
 }
 
-impl Election {
+/// Makes this node the primary after it has won an election.
+pub(crate) struct Winner {
+    pub(crate) election: Arc<Election>,
+    pub(crate) ports: Arc<Ports>,
+    pub(crate) store: Arc<Store>,
+    pub(crate) roles: Arc<Roles>,
+    pub(crate) target: watch::Sender<Option<String>>,
+}
+
+impl Winner {
     /// Makes one attempt to become the primary of an epoch. Times count from `clock`.
     pub(super) async fn take_over(
         self: &Arc<Self>,
@@ -261,7 +267,7 @@ impl Election {
         let this = self.clone();
         let running = tokio::task::spawn_blocking(move || {
             let attempt = Attempt {
-                election: &this,
+                winner: &this,
                 epoch,
                 view,
                 early,
@@ -287,20 +293,13 @@ impl Election {
         let (removed, wanted): (Vec<Wanted>, Vec<Wanted>) =
             wanted.into_iter().partition(is_removed);
         let when_ms = litefs_base::clock::wall_ms();
-        let removed: Vec<(DbName, Ended)> = removed
-            .into_iter()
-            .map(|w| {
-                (
-                    w.db,
-                    Ended {
-                        pos: w.pos,
-                        epoch,
-                        when_ms,
-                    },
-                )
-            })
-            .collect();
-        self.ports.store.note_ended(&removed)?;
+        let ended = |pos| Ended {
+            pos,
+            epoch,
+            when_ms,
+        };
+        let removed: Vec<_> = removed.into_iter().map(|w| (w.db, ended(w.pos))).collect();
+        self.store.note_ended(&removed)?;
         Ok(wanted)
     }
 
@@ -314,7 +313,7 @@ impl Election {
         });
         let mut stream = sink.stream.subscribe();
         let config = ReceiveConfig {
-            hostname: self.me.hostname.clone(),
+            hostname: self.election.me.hostname.clone(),
             ..ReceiveConfig::default()
         };
         let dial = HttpDial {
@@ -328,14 +327,12 @@ impl Election {
         let mut twins = wanted.clone();
         twins.retain(|db, pos| self.ports.logged_pos(db) == *pos);
         loop {
-            let state = ended
-                .take()
-                .unwrap_or_else(|| stream.borrow_and_update().clone());
-            let has_lease = self.lease().is_some_and(|lease| lease.epoch == epoch);
+            let state = (ended.take()).unwrap_or_else(|| stream.borrow_and_update().clone());
+            let has_lease = self.election.epoch_of_lease() == Some(epoch);
             // A twin's position does not show whether the other commit has arrived.
             let is_caught_up = state == Stream::CaughtUp;
             let is_twin = |db: &DbName| {
-                let here = self.ports.store.get(db.as_str());
+                let here = self.store.get(db.as_str());
                 twins.contains_key(db) && !is_caught_up
                     || here.is_some_and(|here| here.replica().is_twin())
             };
@@ -360,11 +357,11 @@ impl Election {
 
     /// Tells all members that writes are open. Those of release 0d54981 connect only then.
     fn announce(&self, epoch: u64, view: &View) {
-        let request = self.request(epoch);
+        let request = self.election.request(epoch);
         let all = view.voters.iter().chain(&view.learners);
-        for (id, member) in all.filter(|(id, _)| **id != self.node_id()) {
-            let (peers, request, url, id) =
-                (self.peers.clone(), request.clone(), member.url.clone(), *id);
+        for (id, member) in all.filter(|(id, _)| **id != self.election.node_id()) {
+            let (peers, request) = (self.election.peers.clone(), request.clone());
+            let (url, id) = (member.url.clone(), *id);
             tokio::spawn(async move {
                 if let Err(error) = peers.opened(&url, &request).await {
                     tracing::debug!(

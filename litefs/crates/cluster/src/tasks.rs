@@ -1,30 +1,69 @@
-//! The tasks of a node that elects its primary: Raft, the election loop, and the lease guard.
+//! Makes the parts of a node that elects its primary, and starts their tasks.
+//!
+//! A part knows only those above it in this table. `scripts/shape` refuses a circle.
+//!
+//! | part | job |
+//! |---|---|
+//! | `Election` | says who this node is, and whether it has the lease |
+//! | `Identity` | tells a node that has moved from a copy |
+//! | `Follower` | points the receiver at the primary |
+//! | `Winner` | takes over after an election |
+//! | `LeaseGuard` | ends the role with the lease |
+//! | `Confirmer` | confirms gated commits |
+//! | `Voters` | watches and changes the members |
+//! | `Handoff` | gives the role away |
+//! | `Members` | finds this node's cluster, or begins one |
+//! | `Endpoints` | answers requests |
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Instant;
 
 use anyhow::Context;
 use consensus::{Options, View};
 use parking_lot::Mutex;
+use tokio::spawn;
 use tokio::sync::watch;
 
-use super::dns::Resolver;
-use super::election::{Election, member_of};
-use super::endpoints::Cluster;
-use super::identity::Identity;
-use super::lease_guard::Call;
-use super::membership::Members;
-use super::peers::Peers;
-use super::placement::Hold;
-use super::ports::StoreSource;
-use super::roles::Roles;
+use crate::dns::Resolver;
+use crate::election::{Election, member_of};
+use crate::endpoints::Endpoints;
+use crate::following::{Follower, tell_accepted};
+use crate::gating::confirmer::{self, Confirmer};
+use crate::handoff::holds::Hold;
+use crate::handoff::promote_at_start::take_role;
+use crate::handoff::{Handoff, give_away, placement};
+use crate::identity::Identity;
+use crate::lease_guard::LeaseGuard;
+use crate::membership::{Members, Times, neighbours};
+use crate::peers::Peers;
+use crate::ports::StoreSource;
+use crate::roles::{Call, Roles};
+use crate::takeover::Winner;
+use crate::voters::Voters;
+use crate::voters::joining::Joining;
+use crate::{election_loop, warnings, witness};
 use litefs_api::cluster::ClusterApi;
 use litefs_config::{Resolved, Role};
 use litefs_replication::replicas::Replicas;
 use litefs_store::data_dir::DataDir;
 
+/// Builds a part. It gets clones of the variables before the semicolon. Its own state follows.
+macro_rules! part {
+    ($part:ident: $($shared:ident)*; $($own:tt)*) => {
+        $part { $($shared: $shared.clone(),)* $($own)* }
+    };
+}
+
+/// All parts. Each task gets only those that it needs.
 pub struct Elected {
-    election: Arc<Election>,
+    pub election: Arc<Election>,
+    pub identity: Arc<Identity>,
+    pub follower: Arc<Follower>,
+    pub(crate) voters: Arc<Voters>,
+    pub handoff: Arc<Handoff>,
+    pub api: Arc<dyn ClusterApi>,
     config: Resolved,
     /// Keeps the role here until the setup commands of `exec` have ended.
     setup: Arc<Mutex<Option<Hold>>>,
@@ -82,15 +121,17 @@ impl Elected {
         if address.is_none() {
             data_dir.set_address(&me.url)?;
         }
-        let identity = Identity::new(address.filter(|former| *former != me.url));
-        let peers = Peers::new(&roles.ports.dialer).with_raft(identity.settled_flag());
-        let ports = roles.ports.clone();
+        let (former, started) = (address.filter(|former| *former != me.url), Instant::now());
+        let ports = &roles.ports;
+        let (node, store) = (&ports.node, &ports.store);
+        let peers = Peers::new(&ports.dialer);
+        peers.is_settled.store(former.is_none(), Ordering::Release);
         if config.lease.role == Role::Witness {
-            super::witness::check_is_empty(&ports)?;
+            witness::check_is_empty(store, data_dir)?;
         }
         let cluster = consensus::Cluster::open(Options {
             dir: data_dir.raft(),
-            node_id: ports.node.node_id,
+            node_id: node.node_id,
             me,
             ttl: config.lease.election.ttl,
             transport: Arc::new(peers.clone()),
@@ -100,25 +141,29 @@ impl Elected {
         if let Some(security) = ports.dialer.security() {
             let security = security.clone();
             let shut_out = move |view: &View| security.set_removed(removed(view));
-            tokio::spawn(follow(cluster.watch(), shut_out));
+            spawn(follow(cluster.watch(), shut_out));
         }
-        let election = Election::new(cluster, config, identity, roles, peers, replicas, target);
+        let election = Election::new(&cluster, config, ports, &peers, &replicas);
+        let joining = Arc::new(Joining::new(&config.lease.election.peers));
+        let identity = Arc::new(part! { Identity: election peers ports target;
+        instance: rand::random(), started, former, barred: Mutex::default() });
+        let follower = Arc::new(part! { Follower: election roles target; });
+        let voters = Arc::new(
+            part! { Voters: election cluster peers ports node replicas joining;
+            review: <_>::default(), changing: <_>::default(), opened_at: Instant::now().into() },
+        );
+        let handoff = Arc::new(
+            part! { Handoff: election cluster peers ports node store roles
+            replicas voters; handing_over: <_>::default(), holds: <_>::default() },
+        );
+        let first_durability = config.durability.unwrap_or_default();
+        let api = Arc::new(
+            part! { Endpoints: election cluster peers ports node identity follower
+            joining voters handoff; first_durability },
+        );
         let has_setup = wants_role(config) && config.exec.len() > 1;
-        Ok(Elected {
-            setup: Arc::new(Mutex::new(has_setup.then(|| election.holds.take()))),
-            election,
-            config: config.clone(),
-        })
-    }
-
-    pub fn api(&self) -> Arc<dyn ClusterApi> {
-        Arc::new(Cluster {
-            election: self.election.clone(),
-        })
-    }
-
-    pub fn election(&self) -> Arc<Election> {
-        self.election.clone()
+        let setup = Arc::new(Mutex::new(has_setup.then(|| handoff.holds.take())));
+        Ok(part! { Elected: election identity follower voters handoff config; api, setup })
     }
 
     /// Returns a check of whether other nodes may need this node's vote, now or later.
@@ -132,8 +177,8 @@ impl Elected {
 
     /// Asks for the primary's role if `lease.promote` says so. The task ends with the outcome.
     pub fn promote(&self) -> Option<tokio::task::JoinHandle<()>> {
-        wants_role(&self.config)
-            .then(|| tokio::spawn(super::promote_at_start::take_role(self.election())))
+        let (election, programs) = (self.election.clone(), self.follower.roles.programs.clone());
+        wants_role(&self.config).then(|| spawn(take_role(election, programs)))
     }
 
     /// Returns the hook that lets other nodes have the role again.
@@ -144,38 +189,42 @@ impl Elected {
 
     /// Begins to take part.
     pub fn run(&self, source: Arc<StoreSource>) -> anyhow::Result<Guard> {
+        let (election, identity, follower) = (&self.election, &self.identity, &self.follower);
+        let (voters, handoff) = (&self.voters, &self.handoff);
+        let peers = &self.config.lease.election.peers;
+        let (cluster, quorum, joining) = (&election.cluster, &election.quorum, &voters.joining);
+        let Follower { roles, target, .. } = &**follower;
+        let ports = &roles.ports;
+        let (node, store) = (&ports.node, &ports.store);
         let (calls, called) = std::sync::mpsc::channel();
-        let _ = self.election.roles.guard.set(calls.clone());
-        let election = self.election.clone();
-        let thread = std::thread::Builder::new()
-            .name("lease".into())
-            .spawn(move || election.guard(&called))?;
-        tokio::spawn(self.election.clone().run());
-        tokio::spawn(self.election.clone().tell_accepted());
+        let _ = roles.guard.set(calls.clone());
+        let guard = part! { LeaseGuard: election cluster ports node store roles target; };
+        let thread = std::thread::Builder::new().name("lease".into());
+        let thread = thread.spawn(move || guard.run(&called))?;
+        let winner = Arc::new(part! { Winner: election ports store roles target; });
+        let acting = election_loop::run(winner, follower.clone(), handoff.clone());
+        spawn(acting);
+        spawn(tell_accepted(election.clone()));
         let refuse_streams = move |view: &View| source.set_expelled(view.state.expelled.clone());
-        tokio::spawn(follow(self.election.cluster.watch(), refuse_streams));
-        tokio::spawn(super::warnings::run(self.election()));
-        let peers = self.config.lease.election.peers.clone();
-        tokio::spawn(super::neighbours::run(self.election(), peers));
+        spawn(follow(cluster.watch(), refuse_streams));
+        spawn(warnings::run(election.clone(), voters.clone()));
+        let looking = neighbours::run(identity.clone(), voters.clone(), peers.clone());
+        spawn(looking);
         // A copy that has the same litefs.yml advertises the address of its original.
-        let election = self.election();
-        tokio::spawn(async move { election.look_for_original(&election.me.url).await });
-        tokio::spawn(super::gating::confirmer::run(self.election()));
-        tokio::spawn(super::placement::run(self.election()));
-        tokio::spawn(super::give_away::run(self.election()));
-        if self.election.is_witness() {
-            tokio::spawn(super::witness::keep_notes(self.election()));
+        let (this, url) = (identity.clone(), election.me.url.clone());
+        spawn(async move { this.look_for_original(&url).await });
+        let gates = part! { Confirmer: cluster ports node store quorum; };
+        spawn(confirmer::run(Arc::new(gates)));
+        spawn(placement::run(handoff.clone()));
+        spawn(give_away::run(handoff.clone()));
+        if election.is_witness() {
+            spawn(witness::keep_notes(election.clone()));
         }
-        let members = Members {
-            election: self.election.clone(),
-            peers: self.config.lease.election.peers.clone(),
-            resolver: Resolver::default(),
-            started_at: std::time::Instant::now(),
-            followed_at: std::time::Instant::now(),
-            asked_at: std::time::Instant::now(),
-            resigned_at: None,
-        };
-        tokio::spawn(members.run());
+        let first_durability = self.config.durability.unwrap_or_default();
+        let times = Times::new(Instant::now());
+        let members = part! { Members: election ports node identity follower joining voters handoff
+        peers; first_durability, resolver: Resolver::default(), times };
+        spawn(members.run());
         Ok(Guard { calls, thread })
     }
 }

@@ -9,7 +9,7 @@ use consensus::View;
 use futures_util::future::join_all;
 
 use super::election::Election;
-use super::voters::names;
+use super::voters::{Voters, names};
 use litefs_api::cluster::show_id;
 use litefs_api::status::{TWO_VOTERS, silent_voters_warning, ttl_too_short, without_vote};
 use litefs_base::complaint::Complaint;
@@ -44,7 +44,7 @@ impl Lasting {
 }
 
 /// Runs until the process ends.
-pub(super) async fn run(election: Arc<Election>) {
+pub(super) async fn run(election: Arc<Election>, voters: Arc<Voters>) {
     let [mut two, mut waiting, mut short, mut silent, mut minority] =
         [(); 5].map(|()| Lasting::default());
     let mut is_observed = false;
@@ -53,7 +53,7 @@ pub(super) async fn run(election: Arc<Election>) {
         let (cluster, view) = (&election.cluster, election.cluster.view());
         let has_two = (view.voters.len() == 2).then(|| TWO_VOTERS.to_owned());
         two.look(has_two, "", PASSING + election.peers.slack() * 4);
-        let asking = election.roster.joining.waiting(&view);
+        let asking = voters.joining.waiting(&view);
         let lacks_votes = (!asking.is_empty()).then(|| without_vote(&asking, view.voters.len()));
         waiting.look(lacks_votes, "", JOINING);
         let too_short = |needed| ttl_too_short(cluster.timing().lease, needed);
@@ -61,8 +61,8 @@ pub(super) async fn run(election: Arc<Election>) {
         short.look(too_short, "", Duration::from_secs(2));
 
         let is_primary = election.ports.node.is_primary();
-        let absent = absent_voters(&election, &view);
-        let margin = election.margin(&view);
+        let absent = absent_voters(&voters, &view);
+        let margin = voters.margin(&view);
         let margin = margin.filter(|_| is_primary && !absent.is_empty());
         let warning = margin.map(|margin| silent_voters_warning(&absent, margin));
         if silent.look(warning, &absent, Duration::ZERO) && is_primary {
@@ -87,9 +87,8 @@ pub(super) async fn run(election: Arc<Election>) {
 }
 
 /// Names the voters that this node does not hear. Only a primary hears any.
-fn absent_voters(election: &Election, view: &View) -> String {
-    let voters = view.voters.iter();
-    let absent = voters.filter(|(id, _)| election.is_absent(**id));
+fn absent_voters(voters: &Voters, view: &View) -> String {
+    let absent = (view.voters.iter()).filter(|(id, _)| voters.is_absent(**id));
     names(absent.map(|(_, member)| member))
 }
 

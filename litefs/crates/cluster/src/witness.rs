@@ -7,21 +7,21 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::election::Election;
-use super::ports::Ports;
+use crate::election::Election;
 use litefs_api::cluster::FenceReply;
 use litefs_api::status::Detail;
 use litefs_decide::witness::Floor;
-use litefs_store::data_dir::Witnessed;
+use litefs_store::Store;
+use litefs_store::data_dir::{DataDir, Witnessed};
 
 /// How often the primary is asked. An answer is written down only when the next one arrives, so
 /// a replica that lags by less than this can always take over.
 const NOTE_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Refuses to make a witness of a node whose copies may have counted for commits.
-pub(crate) fn check_is_empty(ports: &Ports) -> anyhow::Result<()> {
+pub(crate) fn check_is_empty(store: &Store, data_dir: &DataDir) -> anyhow::Result<()> {
     anyhow::ensure!(
-        ports.store.all().is_empty() && ports.data_dir.accepted_epoch() == 0,
+        store.all().is_empty() && data_dir.accepted_epoch() == 0,
         "lease.witness: data.dir belongs to a node with databases: give the witness an empty one"
     );
     Ok(())
@@ -45,12 +45,9 @@ pub(crate) async fn keep_notes(election: Arc<Election>) {
 }
 
 async fn ask_primary(election: &Election) -> Option<Witnessed> {
-    let view = election.peers.with_addresses(election.cluster.view());
-    let status = election
-        .peers
-        .status(&view.leader?.1.url, Detail::Databases)
-        .await
-        .ok()?;
+    let view = election.view_with_addresses();
+    let url = view.leader?.1.url;
+    let status = election.peers.status(&url, Detail::Databases).await.ok()?;
     let is_ours = status.cluster_id == Some(election.cluster.cluster_id());
     let positions = status.databases.into_iter().map(|db| (db.name, db.pos));
     (status.is_primary && is_ours).then(|| Witnessed {
@@ -62,7 +59,7 @@ async fn ask_primary(election: &Election) -> Option<Witnessed> {
 /// Gives the lead to a candidate. The caller tries again as long as this node leads, and keeps the
 /// last warning in `said`.
 pub(crate) async fn pass_lead_on(election: &Election, said: &mut String) {
-    let view = election.peers.with_addresses(election.cluster.view());
+    let view = election.view_with_addresses();
     let candidates = view.voters.iter().map(|(id, member)| {
         Box::pin(async move {
             let overview = election.peers.overview(&member.url).await?;

@@ -20,8 +20,8 @@ use litefs_api::{
     Event, Export, MetricKind, MetricsText, NodeApi, NodeError, NodeInfo, PrimaryInfo,
 };
 use litefs_base::{DbName, chain};
-use litefs_cluster::election::Election;
 use litefs_cluster::ports::Ports;
+use litefs_cluster::tasks::Elected;
 use litefs_db::files::owner;
 use litefs_db::{Db, OnPosition};
 use litefs_replication::replicas::Replicas;
@@ -41,7 +41,7 @@ pub(super) struct Api {
     pub(super) mount: PathBuf,
     pub(super) replicas: Arc<Replicas>,
     pub(super) events: broadcast::Sender<Event>,
-    pub(super) election: Option<Arc<Election>>,
+    pub(super) elected: Option<Arc<Elected>>,
     pub(super) leased_epoch: LeasedEpoch,
     pub(super) backups: Arc<Backups>,
     /// The address of the node that this one follows.
@@ -59,10 +59,8 @@ impl Api {
     }
 
     fn find(&self, name: &DbName) -> Result<Arc<Db>, NodeError> {
-        self.ports
-            .store
-            .get(name.as_str())
-            .filter(|db| db.published().page_count > 0)
+        let db = self.ports.store.get(name.as_str());
+        db.filter(|db| db.published().page_count > 0)
             .ok_or_else(|| NodeError::NotFound(name.clone()))
     }
 
@@ -206,11 +204,8 @@ impl Api {
     }
 
     pub(super) fn tmp(&self) -> Result<(PathBuf, File), NodeError> {
-        let path = self
-            .ports
-            .data_dir
-            .tmp()
-            .join(format!("{:016x}.db", rand::random::<u64>()));
+        let tmp = self.ports.data_dir.tmp();
+        let path = tmp.join(format!("{:016x}.db", rand::random::<u64>()));
         let file = OpenOptions::new()
             .read(true)
             .write(true)
@@ -444,7 +439,7 @@ impl NodeApi for Api {
     }
 
     fn metrics(&self, text: &mut MetricsText) {
-        let is_witness = self.election.as_ref().is_some_and(|e| e.is_witness());
+        let is_witness = self.elected.iter().any(|e| e.election.is_witness());
         let lag = self.ports.lag.ms(self.is_primary() || is_witness) as f64 / 1000.0;
         let help = "How far behind the primary this node is.";
         text.single("litefs_lag_seconds", MetricKind::Gauge, help, lag);
@@ -470,8 +465,8 @@ impl NodeApi for Api {
         let epoch = self.ports.role.borrow().epoch as f64;
         let help = "Newest epoch that this node has seen.";
         text.single("litefs_epoch", MetricKind::Gauge, help, epoch);
-        if let Some(election) = &self.election {
-            election.metrics(text);
+        if let Some(elected) = &self.elected {
+            elected.metrics(text);
         }
     }
 }

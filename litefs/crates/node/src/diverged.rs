@@ -11,26 +11,27 @@ use super::diverged_index::DivergedIndex;
 use litefs_api::diverged::{Detail, DivergedApi, RangeSummary, Summary};
 use litefs_api::{Event, Export, MetricKind, MetricsText, NodeError};
 use litefs_base::chain;
-use litefs_cluster::ports::Ports;
-use litefs_db::OnDiverged;
+
 use litefs_db::log::Error as LogError;
+use litefs_db::{NodeContext, OnDiverged};
 use litefs_security::encryption::Key;
 use litefs_store::Store;
 use litefs_store::diverged::{self, Kept};
 
 /// The entries of this node.
 pub(super) struct Diverged {
-    pub(super) ports: Arc<Ports>,
+    pub(super) node: Arc<NodeContext>,
+    pub(super) store: Arc<Store>,
     pub(super) index: Arc<DivergedIndex>,
 }
 
 impl Diverged {
     fn key(&self) -> Option<Key> {
-        self.ports.node.log_options.key
+        self.node.log_options.key
     }
 
     fn find(&self, id: &str) -> Result<Kept, NodeError> {
-        Ok(diverged::find(&self.ports.node.dirs.metas, id)?)
+        Ok(diverged::find(&self.node.dirs.metas, id)?)
     }
 }
 
@@ -64,7 +65,7 @@ fn record(record: &litefs_db::log::Record) -> Result<RangeSummary, String> {
 
 impl DivergedApi for Diverged {
     fn list(&self) -> Result<Vec<Summary>, NodeError> {
-        let metas = &self.ports.node.dirs.metas;
+        let metas = &self.node.dirs.metas;
         let known = self.index.ids();
         let all = diverged::list(metas).map_err(io(format!("read {}", metas.display())))?;
         let listed = BTreeSet::from_iter(all.iter().map(|kept| &kept.entry.id));
@@ -96,7 +97,7 @@ impl DivergedApi for Diverged {
         // Show the readable records, even if a later one is damaged.
         let problem = &mut detail.summary.problem;
         *problem = problem.take().or(wrong);
-        if with_pages && let Some(db) = self.ports.store.get(&kept.entry.database) {
+        if with_pages && let Some(db) = self.store.get(&kept.entry.database) {
             let (_, now) = db.checksums();
             let differing = kept
                 .differing_pages(self.key(), &now)
@@ -164,7 +165,7 @@ impl DivergedApi for Diverged {
 
     fn discard(&self, id: &str) -> Result<String, NodeError> {
         let kept = self.find(id)?;
-        kept.discard(&*self.ports.node.disk)
+        kept.discard(&*self.node.disk)
             .map_err(io(format!("remove {}", kept.path.display())))?;
         let entry = kept.entry;
         self.index.forget(&entry.id);

@@ -34,7 +34,7 @@ struct Wait {
 pub(super) async fn until_programs_may_start(config: &Resolved, joined: &Joined) {
     let wait = Wait {
         ports: joined.roles.ports.clone(),
-        election: joined.elected.as_ref().map(|elected| elected.election()),
+        election: joined.election(),
         fixed_url: config.lease.advertise_url.to_string(),
     };
     if config.skip_sync {
@@ -115,7 +115,7 @@ impl Wait {
                 "waiting for the primary at {url}: start it, or check lease.advertise-url"
             ));
         };
-        let view = election.peers.with_addresses(election.cluster.view());
+        let view = election.view_with_addresses();
         if view.voters.is_empty() {
             let urls = election.voter_urls();
             return (!urls.is_empty()).then(|| {

@@ -160,7 +160,7 @@ async fn run_joined(
     if let Some(exporter) = exporter {
         exporter.stop().await;
     }
-    match joined.elected.as_ref().and_then(|e| e.election().barred()) {
+    match joined.elected.as_ref().and_then(|e| e.identity.barred()) {
         Some(why) => Err(anyhow::anyhow!(why)),
         None => code,
     }

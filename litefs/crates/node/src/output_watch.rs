@@ -13,30 +13,29 @@ use tokio::time::Instant;
 use litefs_base::clock::next_second;
 use litefs_base::illness::{Condition, HeldOutput, Hold};
 use litefs_base::timeouts::COMMIT_PATIENCE;
-use litefs_cluster::ports::Ports;
+
 use litefs_db::Db;
 use litefs_proxy::{Front, Marking};
+use litefs_store::Store;
 
 /// Output counts as held after this time. A mark begins up to a second after the cause, so the node
 /// says it before the first response fails. A large commit gets more time, as its responses do.
 const HELD_AFTER: Duration = COMMIT_PATIENCE.saturating_sub(Duration::from_secs(2));
 
 /// Watches until the task is dropped.
-pub(super) async fn run(front: Arc<Front>, ports: Arc<Ports>) {
+pub(super) async fn run(front: Arc<Front>, store: Arc<Store>, condition: Arc<Condition>) {
     let mut watch = Watch::default();
     loop {
         tokio::time::sleep_until(next_second().deadline()).await;
-        let names = |cause| databases(&ports, cause);
+        let names = |cause| databases(&store, cause);
         let more_time = || front.snapshot_time();
-        watch
-            .look(front.mark(), more_time, ports.condition(), names)
-            .await;
+        watch.look(front.mark(), more_time, &condition, names).await;
     }
 }
 
 /// Returns the databases that a mark waits for.
-fn databases(ports: &Ports, cause: Hold) -> Vec<String> {
-    let found = ports.store.matching(|db: &Db| match cause {
+fn databases(store: &Store, cause: Hold) -> Vec<String> {
+    let found = store.matching(|db: &Db| match cause {
         _ if !db.gate().is_in_marks() => false,
         Hold::Uncaptured => db.is_writable() && !db.primary().has_no_news(),
         Hold::Unconfirmed => db.gate().is_ahead(),

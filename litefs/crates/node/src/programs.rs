@@ -28,7 +28,7 @@ pub(super) async fn run(
     lock: Option<std::fs::File>,
 ) -> anyhow::Result<i32> {
     let programs = programs(config, joined, lock);
-    let promotion = joined.elected.as_ref().and_then(Elected::promote);
+    let promotion = joined.elected.as_deref().and_then(Elected::promote);
     let asking = promotion
         .as_ref()
         .map(tokio::task::JoinHandle::abort_handle);
@@ -44,7 +44,7 @@ pub(super) async fn run(
 /// A program that fails before the node has caught up may only lack a primary. Such a failure does
 /// not end the node, make it ill, or release the role that `lease.promote` holds for the setup.
 fn programs(config: &Resolved, joined: &Joined, lock: Option<std::fs::File>) -> Programs {
-    let (elected, ports) = (joined.elected.as_ref(), &joined.roles.ports);
+    let (elected, ports) = (joined.elected.as_deref(), &joined.roles.ports);
     let (ready, skips_sync) = (ports.ready.subscribe(), config.skip_sync);
     let is_excused = move || !skips_sync && !*ready.borrow();
     let vote_is_needed = elected.map(Elected::vote_is_needed);

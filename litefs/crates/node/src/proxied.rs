@@ -12,14 +12,18 @@ use litefs_base::{Changes, DbName, chain};
 use litefs_cluster::election::Election;
 use litefs_cluster::ports::Ports;
 use litefs_cluster::primary_programs::PrimaryPrograms;
+use litefs_db::NodeContext;
 use litefs_proxy::token::Standing;
 use litefs_proxy::{Identity, InFlight, Primary, ProxyNode, Waiting};
+use litefs_store::Store;
 
 /// How often a request looks whether a majority has confirmed the lease.
 const POLL: Duration = Duration::from_millis(2);
 
 pub(super) struct Proxied {
     pub(super) ports: Arc<Ports>,
+    pub(super) node: Arc<NodeContext>,
+    pub(super) store: Arc<Store>,
     pub(super) region: String,
     pub(super) marks: Arc<litefs_cluster::gating::marks::Marks>,
     pub(super) programs: Arc<PrimaryPrograms>,
@@ -31,10 +35,10 @@ pub(super) struct Proxied {
 impl ProxyNode for Proxied {
     fn identity(&self) -> Identity {
         Identity {
-            id: self.ports.node.node_id,
-            hostname: self.ports.node.hostname.clone(),
+            id: self.node.node_id,
+            hostname: self.node.hostname.clone(),
             region: self.region.clone(),
-            forwards_writes: self.ports.node.role.forwards_writes,
+            forwards_writes: self.node.role.forwards_writes,
         }
     }
 
@@ -44,7 +48,7 @@ impl ProxyNode for Proxied {
     }
 
     fn commit_count(&self) -> u64 {
-        self.ports.node.role.commit_count.load(Ordering::Acquire)
+        self.node.role.commit_count.load(Ordering::Acquire)
     }
 
     fn cluster_id(&self) -> Option<String> {
@@ -52,10 +56,10 @@ impl ProxyNode for Proxied {
     }
 
     fn primary(&self) -> Primary {
-        if self.ports.node.takes_writes() && !self.programs.holds_requests() {
+        if self.node.takes_writes() && !self.programs.holds_requests() {
             return Primary::Here;
         }
-        if !self.ports.node.is_primary()
+        if !self.node.is_primary()
             && let Some(url) = self.ports.condition().primary_url()
         {
             return Primary::At(url);
@@ -64,9 +68,7 @@ impl ProxyNode for Proxied {
         // A node that takes over still follows the former primary, which would refuse the request.
         let target = self.target.borrow().clone();
         match target {
-            Some(url) if !self.ports.node.is_primary() && !self.is_taking_over() => {
-                Primary::At(url)
-            }
+            Some(url) if !self.node.is_primary() && !self.is_taking_over() => Primary::At(url),
             _ => Primary::Unknown,
         }
     }
@@ -87,7 +89,7 @@ impl ProxyNode for Proxied {
             let leader = view.leader.as_ref();
             view.is_candidate || leader.is_some_and(|(id, _)| *id == view.node_id)
         };
-        !self.ports.node.is_primary() && self.election.as_ref().is_some_and(is_elected)
+        !self.node.is_primary() && self.election.as_ref().is_some_and(is_elected)
     }
 
     fn primary_changed(&self) -> Waiting {
@@ -108,18 +110,12 @@ impl ProxyNode for Proxied {
     }
 
     fn leased_epoch(&self) -> Option<u64> {
-        let node = &self.ports.node;
-        if !node.is_primary() {
-            return None;
-        }
-        let epoch = node.role.epoch.load(Ordering::Acquire);
-        match &self.election {
-            Some(election) => election
-                .lease()
-                .filter(|lease| lease.epoch == epoch)
-                .map(|_| epoch),
-            None => Some(epoch),
-        }
+        let epoch = self.ports.primary_epoch()?;
+        let has_lease = self
+            .election
+            .iter()
+            .all(|e| e.epoch_of_lease() == Some(epoch));
+        has_lease.then_some(epoch)
     }
 
     fn confirm_epoch(&self) -> BoxFuture<'_, Option<u64>> {
@@ -146,11 +142,11 @@ impl ProxyNode for Proxied {
     }
 
     fn lag_ms(&self) -> Option<i64> {
-        self.ports.lag.known_ms(self.ports.node.is_primary())
+        self.ports.lag.known_ms(self.node.is_primary())
     }
 
     fn has_caught_up(&self) -> bool {
-        self.ports.node.is_primary() && !self.ports.node.is_founding() || *self.ports.ready.borrow()
+        self.node.is_primary() && !self.node.is_founding() || *self.ports.ready.borrow()
     }
 
     fn awaits_vote(&self) -> bool {
@@ -170,14 +166,14 @@ impl ProxyNode for Proxied {
     }
 
     fn databases(&self) -> Vec<DbName> {
-        let all = self.ports.store.all();
+        let all = self.store.all();
         all.iter().map(|db| db.name().clone()).collect()
     }
 
     fn standing(&self, name: &DbName) -> Option<Standing> {
-        let Some(db) = self.ports.store.get(name.as_str()) else {
+        let Some(db) = self.store.get(name.as_str()) else {
             // A client may have seen it.
-            let ended = self.ports.store.ended(name)?;
+            let ended = self.store.ended(name)?;
             return Some(Standing {
                 pos: ended.pos,
                 epoch: ended.epoch,
@@ -186,7 +182,7 @@ impl ProxyNode for Proxied {
         };
         let at = db.published();
         // A client may know of a primary's unconfirmed commit. Its request waits until `is_seen`.
-        let unconfirmed = at.unconfirmed.filter(|_| self.ports.node.is_primary());
+        let unconfirmed = at.unconfirmed.filter(|_| self.node.is_primary());
         let pos = unconfirmed.unwrap_or(at.pos);
         (pos.txid.0 > 0).then(|| Standing {
             pos,
@@ -196,7 +192,7 @@ impl ProxyNode for Proxied {
     }
 
     fn newest_visible(&self, name: &DbName) -> Option<Standing> {
-        let db = self.ports.store.get(name.as_str());
+        let db = self.store.get(name.as_str());
         let arriving = db.and_then(|db| {
             let at = db.published();
             Some(Standing {
@@ -206,23 +202,23 @@ impl ProxyNode for Proxied {
             })
         });
         // The standing of a primary includes its last commit in any case.
-        (arriving.filter(|_| !self.ports.node.is_primary())).or_else(|| self.standing(name))
+        (arriving.filter(|_| !self.node.is_primary())).or_else(|| self.standing(name))
     }
 
     fn may_come(&self, db: &DbName) -> bool {
         let is_companion = ["-wal", "-shm", "-journal", "-pos"]
             .iter()
             .any(|suffix| db.as_str().ends_with(suffix));
-        !is_companion && (self.ports.node.is_primary() || self.ports.follows(db))
+        !is_companion && (self.node.is_primary() || self.ports.follows(db))
     }
 
     fn is_captured(&self, name: &DbName) -> bool {
-        let db = self.ports.store.get(name.as_str());
+        let db = self.store.get(name.as_str());
         db.is_none_or(|db| !db.is_writable() || db.primary().has_no_news())
     }
 
     fn capture(&self, name: &DbName) {
-        let Some(db) = self.ports.store.get(name.as_str()) else {
+        let Some(db) = self.store.get(name.as_str()) else {
             return;
         };
         if let Err(error) = db
@@ -236,19 +232,18 @@ impl ProxyNode for Proxied {
     }
 
     fn is_seen(&self, name: &DbName) -> bool {
-        let Some(db) = self.ports.store.get(name.as_str()) else {
+        let Some(db) = self.store.get(name.as_str()) else {
             return true;
         };
         db.is_last_seen()
     }
 
     fn is_gating(&self) -> bool {
-        self.ports.node.gates().is_any_on()
+        self.node.gates().is_any_on()
     }
 
     fn is_gated(&self, name: &DbName) -> bool {
-        self.is_gating()
-            && (self.ports.store.get(name.as_str())).is_some_and(|db| db.gate().is_on())
+        self.is_gating() && (self.store.get(name.as_str())).is_some_and(|db| db.gate().is_on())
     }
 
     fn mark(&self) -> Option<litefs_proxy::Marking> {
@@ -256,21 +251,21 @@ impl ProxyNode for Proxied {
     }
 
     fn history(&self) -> u64 {
-        self.ports.node.gates().history()
+        self.node.gates().history()
     }
 
     fn uncaptured_at(&self) -> Option<std::time::Instant> {
-        *self.ports.node.role.uncaptured_at.lock()
+        *self.node.role.uncaptured_at.lock()
     }
 
     fn uncaptured(&self) -> Option<DbName> {
         self.uncaptured_at()?;
-        let mut all = self.ports.store.uncaptured().into_iter();
+        let mut all = self.store.uncaptured().into_iter();
         Some(all.find(|db| db.gate().is_on())?.name().clone())
     }
 
     fn is_program_outdated(&self) -> bool {
-        self.ports.node.gates().are_programs_outdated()
+        self.node.gates().are_programs_outdated()
     }
 
     fn snapshot_time(&self) -> Duration {
@@ -279,10 +274,10 @@ impl ProxyNode for Proxied {
     }
 
     fn gate_len(&self) -> usize {
-        self.ports.node.memory.for_output()
+        self.node.memory.for_output()
     }
 
     fn changes(&self) -> Changes {
-        self.ports.node.hub.subscribe()
+        self.node.hub.subscribe()
     }
 }

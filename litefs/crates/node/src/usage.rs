@@ -8,6 +8,7 @@ use cost::usage::{BackupUsage, Usage};
 use litefs_base::clock;
 use litefs_base::memory::budget;
 use litefs_cluster::ports::Ports;
+use litefs_db::Db;
 use litefs_store::destination::Destination;
 
 /// The moment from which the node counts.
@@ -39,10 +40,8 @@ impl Start {
             backup: backup.and_then(|destination| of_backup(destination)),
             ..Usage::default()
         };
-        for db in ports
-            .store
-            .matching(|db| backup.is_none_or(|it| it.takes(db.name())))
-        {
+        let is_taken = |db: &Db| backup.is_none_or(|it| it.takes(db.name()));
+        for db in ports.store.matching(is_taken) {
             let at = db.published();
             let len = u64::from(at.page_count) * u64::from(at.page_size);
             usage.database_bytes += len;

@@ -28,7 +28,9 @@ use litefs_base::complaint::is_news;
 use litefs_base::files::with_suffix;
 use litefs_base::timeouts::LOAN_IDLE;
 use litefs_base::{DbName, chain};
+use litefs_cluster::ports::Epochs;
 use litefs_cluster::roles::{Forwarding, Roles};
+use litefs_db::NodeContext;
 use litefs_db::{Db, DbError};
 use litefs_net::{NODE_IDLE, Pool};
 use litefs_store::Loans;
@@ -124,7 +126,9 @@ enum Answer {
 /// The replica's side of all loans.
 pub struct Borrower {
     pub(super) this: Weak<Borrower>,
-    pub(super) roles: Arc<Roles>,
+    roles: Arc<Roles>,
+    pub(super) node: Arc<NodeContext>,
+    epochs: Arc<Epochs>,
     pool: Pool,
     runtime: Handle,
     /// Ends all requests. Session threads outlive the runtime, whose timers panic once it stops.
@@ -151,6 +155,8 @@ impl Borrower {
         Arc::new_cyclic(|this| Borrower {
             this: this.clone(),
             pool: Pool::new(&roles.ports.dialer),
+            node: roles.ports.node.clone(),
+            epochs: roles.ports.epochs.clone(),
             roles,
             runtime: Handle::current(),
             stopped: CancellationToken::new(),
@@ -388,7 +394,7 @@ impl Borrower {
     fn renew(&self, borrowed: Arc<Borrowed>, first_at: Instant) {
         let this = self.this.clone();
         let mut role = self.roles.ports.role.subscribe();
-        let mut changes = self.roles.ports.node.hub.subscribe();
+        let mut changes = self.node.hub.subscribe();
         self.runtime.spawn(async move {
             let mut renew_at = tokio::time::Instant::from_std(first_at);
             let mut is_closing = false;
@@ -623,7 +629,7 @@ impl Borrower {
         done.and_then(|()| {
             // Keep this lock until the commit is logged. A fenced node has reported its positions,
             // and they must stay true.
-            let seen = self.roles.ports.epochs.seen.read();
+            let seen = self.epochs.seen.read();
             ensure!(*seen == borrowed.epoch, "another node is the primary now");
             *borrowed.used_at.lock() = Instant::now();
             ensure!(
@@ -649,7 +655,7 @@ impl Loans for Borrower {
     }
 
     fn wanted(&self, db: &Arc<Db>) {
-        let node = &self.roles.ports.node;
+        let node = &self.node;
         if node.is_primary() {
             self.lender.wait_for(db);
         } else if node.role.forwards_writes

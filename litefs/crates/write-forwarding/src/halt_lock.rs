@@ -155,7 +155,7 @@ impl Borrower {
         let path = with_suffix(&db.paths().mounted, "-lock");
         let mut how = OpenOptions::new();
         how.read(true).write(true);
-        let node = &self.roles.ports.node;
+        let node = &self.node;
         let file = node.in_mount(|| how.open(&path))?;
         let mut lock = HaltLock {
             owner: Owner::Program,
@@ -249,7 +249,7 @@ impl HaltLock {
 
     fn take_unless_free(&mut self, borrower: &Borrower) {
         let is_free = || !borrower.locks.lent.lock().contains(self.db.name());
-        if borrower.roles.ports.node.is_primary() && is_free() {
+        if borrower.node.is_primary() && is_free() {
             return;
         }
         if self.try_lock() {
@@ -274,7 +274,7 @@ impl HaltLock {
 
     /// Finds the lock's owner, and borrows or returns the database accordingly.
     fn look(&mut self, borrower: &Borrower) {
-        if borrower.roles.ports.node.is_primary() {
+        if borrower.node.is_primary() {
             return self.look_on_primary(borrower);
         }
         match self.owner {
@@ -340,7 +340,7 @@ impl HaltLock {
 
     /// Returns whether a program waits for the lock.
     fn is_waited_for(&self, borrower: &Borrower) -> bool {
-        let node = &borrower.roles.ports.node;
+        let node = &borrower.node;
         if node.role.forwards_writes {
             // Locks are served by us, and not by the kernel.
             let path = with_suffix(&self.db.paths().relative, "-lock");

@@ -18,10 +18,12 @@ use litefs_api::loans::{Loan, LoansApi, Taken};
 use litefs_base::complaint::is_news;
 use litefs_base::timeouts::LOAN_TTL;
 use litefs_base::{DbName, chain};
+use litefs_cluster::ports::Epochs;
 use litefs_cluster::roles::{Roles, is_undecided};
 use litefs_db::log::ltx_meta;
 use litefs_db::range::{LtxRange, Wants};
-use litefs_db::{Db, DbError, record_from_log};
+use litefs_db::{Db, DbError, NodeContext, record_from_log};
+use litefs_store::Store;
 
 /// How long a request waits for the database's current writer.
 const PATIENCE: Duration = Duration::from_secs(2);
@@ -35,6 +37,9 @@ const RETRY: Duration = Duration::from_secs(1);
 pub struct Lender {
     this: Weak<Lender>,
     roles: Arc<Roles>,
+    node: Arc<NodeContext>,
+    store: Arc<Store>,
+    epochs: Arc<Epochs>,
     leased_epoch: LeasedEpoch,
     runtime: Handle,
     /// Order: after `taking`, before `wanted`, `turns`, `Locks::open` and the locks of the
@@ -55,6 +60,9 @@ impl Lender {
     pub fn new(roles: Arc<Roles>, leased_epoch: LeasedEpoch) -> Arc<Lender> {
         Arc::new_cyclic(|this| Lender {
             this: this.clone(),
+            node: roles.ports.node.clone(),
+            store: roles.ports.store.clone(),
+            epochs: roles.ports.epochs.clone(),
             roles,
             leased_epoch,
             runtime: Handle::current(),
@@ -67,8 +75,7 @@ impl Lender {
     }
 
     fn leased_epoch(&self) -> Option<u64> {
-        let ports = &self.roles.ports;
-        (self.leased_epoch)(*ports.epochs.seen.read()).filter(|_| ports.node.takes_writes())
+        (self.leased_epoch)(*self.epochs.seen.read()).filter(|_| self.node.takes_writes())
     }
 
     fn epoch(&self) -> Result<u64, NodeError> {
@@ -78,7 +85,7 @@ impl Lender {
     }
 
     fn db(&self, name: &DbName) -> Result<Arc<Db>, NodeError> {
-        let db = self.roles.ports.store.get(name.as_str());
+        let db = self.store.get(name.as_str());
         db.filter(|db| db.published().page_count > 0)
             .ok_or_else(|| NodeError::NotFound(name.clone()))
     }
@@ -300,7 +307,7 @@ impl LoansApi for Lender {
             .roles
             .reopen(lent.epoch, || self.leased_epoch(), [&db])
             .map_err(|error| disk_error(&format!("take {name} back"), &error))?;
-        let node = &self.roles.ports.node;
+        let node = &self.node;
         if !is_open && node.takes_writes() && node.role.epoch.load(Ordering::Acquire) == lent.epoch
         {
             // The lease may come back in time: `watch` tries again.
@@ -331,11 +338,11 @@ impl LoansApi for Lender {
             db: name.clone(),
             why: e.to_string(),
         })?;
-        let ports = &self.roles.ports;
+
         let pos = {
             // Keep this lock until the commit is logged. A fenced node has reported its positions,
             // and they must stay true.
-            let seen = ports.epochs.seen.read();
+            let seen = self.epochs.seen.read();
             let epoch = (self.leased_epoch)(*seen)
                 .ok_or_else(|| refused("this node is not the primary any more".into()))?;
             let _taking = self.taking.read();
@@ -345,13 +352,13 @@ impl LoansApi for Lender {
             }
             let mut meta = record_from_log(&meta);
             meta.epoch = epoch;
-            let wait = ports.node.commit_wait_of(name);
+            let wait = self.node.commit_wait_of(name);
             let wants = Wants {
                 // Sync as SQLite would. With `quorum`, the wait for a majority syncs instead.
                 sync: !wait.is_some_and(|wait| wait.hides(name)),
                 hides_last: wait.is_some_and(|wait| wait.hides(name)),
             };
-            if db.unconfirmed_pos() == Some(meta.pre_pos()) && is_undecided(&ports.node, &db) {
+            if db.unconfirmed_pos() == Some(meta.pre_pos()) && is_undecided(&self.node, &db) {
                 let why = format!("no majority has the last transaction of {name} yet");
                 return Err(NodeError::NotReady(why));
             }
@@ -404,7 +411,7 @@ fn disk_error(what: &str, error: &DbError) -> NodeError {
 
 impl std::fmt::Debug for Lender {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let is_primary = self.roles.ports.node.is_primary();
+        let is_primary = self.node.is_primary();
         f.debug_struct("Lender")
             .field("is_primary", &is_primary)
             .finish_non_exhaustive()

@@ -8,15 +8,19 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use consensus::{Durability, View};
+use consensus::{Cluster, Durability, View};
 use futures_util::future::OptionFuture;
 
 use crate::election::Election;
+use crate::ports::Ports;
+use crate::quorum::Quorum;
 use litefs_api::NodeError;
 use litefs_base::complaint::is_news;
 use litefs_base::{Changes, DbName, chain, parallel};
-use litefs_db::{CommitWait, Db, DbError};
+use litefs_db::{CommitWait, Db, DbError, NodeContext};
 use litefs_decide::epochs;
+use litefs_replication::replicas::Replicas;
+use litefs_store::Store;
 
 /// When a database is tried again whose disk has failed, or whose gate is on its way off.
 const RETRY: Duration = Duration::from_millis(250);
@@ -43,15 +47,24 @@ impl Circumstances {
     }
 }
 
+/// The parts that the confirmer's task uses.
+pub(crate) struct Confirmer {
+    pub(crate) cluster: Cluster,
+    pub(crate) ports: Arc<Ports>,
+    pub(crate) node: Arc<NodeContext>,
+    pub(crate) store: Arc<Store>,
+    pub(crate) quorum: Arc<Quorum>,
+}
+
 /// Runs until the process ends.
-pub(crate) async fn run(election: Arc<Election>) {
-    let (node, store) = (&election.ports.node, &election.ports.store);
-    let (mut views, mut roles) = (election.cluster.watch(), election.ports.role.subscribe());
+pub(crate) async fn run(confirmer: Arc<Confirmer>) {
+    let (ports, node, store) = (&confirmer.ports, &confirmer.node, &confirmer.store);
+    let (mut views, mut roles) = (confirmer.cluster.watch(), ports.role.subscribe());
     let (mut known, mut changes) = (Circumstances::default(), None::<Changes>);
     let (mut due, mut failed) = (Vec::<DbName>::new(), Vec::<DbName>::new());
     let mut retry_at = Instant::now();
     loop {
-        let now = Circumstances::of(&views.borrow_and_update(), election.ports.primary_epoch());
+        let now = Circumstances::of(&views.borrow_and_update(), ports.primary_epoch());
         let is_needed =
             now.primary_epoch.is_some() && (node.has_gated() || node.gates().is_any_on());
         // Other clusters pay nothing for a commit. Subscribe first, and list after.
@@ -65,8 +78,8 @@ pub(crate) async fn run(election: Arc<Election>) {
         };
         due.clear();
         if !dbs.is_empty() {
-            let election = election.clone();
-            let round = tokio::task::spawn_blocking(move || election.sync_gated(dbs));
+            let confirmer = confirmer.clone();
+            let round = tokio::task::spawn_blocking(move || confirmer.sync_gated(dbs));
             failed.extend(round.await.unwrap_or_default());
             failed.sort_unstable();
             failed.dedup();
@@ -86,11 +99,11 @@ pub(crate) async fn run(election: Arc<Election>) {
     }
 }
 
-impl Election {
+impl Confirmer {
     /// Switches the gates of the primary as the cluster's settings say. Blocks.
     fn switch_gates(&self, dbs: &[Arc<Db>]) {
         let is_current = self.cluster.watch().borrow().is_current;
-        for db in dbs.iter().filter(|_| self.ports.node.is_primary()) {
+        for db in dbs.iter().filter(|_| self.node.is_primary()) {
             if self.quorum.is_gated(db.name()) {
                 db.status().switch_gate_on();
             } else if is_current
@@ -115,39 +128,6 @@ impl Election {
             && (self.ports.is_unheld(db.name()) || !is_captured() || db.gate().is_ahead())
     }
 
-    /// Refuses `gated` unless every member and every replica knows it. An older node would show
-    /// commits that are not confirmed.
-    pub(crate) async fn check_all_know_gated(&self) -> Result<(), NodeError> {
-        let refuse = |what: String, remedy: &str| NodeError::Conflict {
-            what: format!("the durability stays as it is: {what}"),
-            remedy: remedy.to_owned(),
-        };
-        let is_old = |name: &str| {
-            let what = format!("{name} runs a version of litefs that does not know `gated`");
-            refuse(what, "upgrade all nodes first")
-        };
-        let view = self.peers.with_addresses(self.cluster.view());
-        let others =
-            (view.voters.iter().chain(&view.learners)).filter(|(id, _)| **id != self.node_id());
-        let asked = others.map(|(_, member)| async move {
-            match self.peers.overview(&member.url).await {
-                Ok(overview) if overview.knows_gated => Ok(()),
-                Ok(_) => Err(is_old(&member.hostname)),
-                Err(error) => Err(refuse(
-                    format!(
-                        "{} does not say whether it knows `gated` ({error:#})",
-                        member.hostname
-                    ),
-                    "start that node, or remove it with `litefs cluster remove`",
-                )),
-            }
-        });
-        futures_util::future::try_join_all(asked).await?;
-        self.replicas
-            .without_gates()
-            .map_or(Ok(()), |name| Err(is_old(&name)))
-    }
-
     /// Has this node count for the commits of gated databases. Returns those to look at again.
     /// Blocks.
     fn sync_gated(&self, mut dbs: Vec<Arc<Db>>) -> Vec<DbName> {
@@ -169,7 +149,7 @@ impl Election {
     }
 
     fn sync_one(&self, db: &Db) -> Result<(), DbError> {
-        let epoch = self.ports.node.role.epoch.load(Ordering::Acquire);
+        let epoch = self.node.role.epoch.load(Ordering::Acquire);
         let end = db.log().end_pos();
         db.gate().keep_on()?;
         let counted = self.quorum.synced_txid(epoch, db.name());
@@ -180,4 +160,40 @@ impl Election {
         }
         Ok(())
     }
+}
+
+/// Refuses `gated` unless every member and every replica knows it. An older node would show
+/// commits that are not confirmed.
+pub(crate) async fn check_all_know_gated(
+    election: &Election,
+    replicas: &Replicas,
+) -> Result<(), NodeError> {
+    let refuse = |what: String, remedy: &str| NodeError::Conflict {
+        what: format!("the durability stays as it is: {what}"),
+        remedy: remedy.to_owned(),
+    };
+    let is_old = |name: &str| {
+        let what = format!("{name} runs a version of litefs that does not know `gated`");
+        refuse(what, "upgrade all nodes first")
+    };
+    let view = election.view_with_addresses();
+    let others =
+        (view.voters.iter().chain(&view.learners)).filter(|(id, _)| **id != election.node_id());
+    let asked = others.map(|(_, member)| async move {
+        match election.peers.overview(&member.url).await {
+            Ok(overview) if overview.knows_gated => Ok(()),
+            Ok(_) => Err(is_old(&member.hostname)),
+            Err(error) => Err(refuse(
+                format!(
+                    "{} does not say whether it knows `gated` ({error:#})",
+                    member.hostname
+                ),
+                "start that node, or remove it with `litefs cluster remove`",
+            )),
+        }
+    });
+    futures_util::future::try_join_all(asked).await?;
+    replicas
+        .without_gates()
+        .map_or(Ok(()), |name| Err(is_old(&name)))
 }

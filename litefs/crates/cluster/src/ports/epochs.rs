@@ -56,7 +56,7 @@ impl Epochs {
     ///
     /// # Errors
     /// Disk.
-    pub fn accept(&self, epoch: u64) -> anyhow::Result<bool> {
+    pub(crate) fn accept(&self, epoch: u64) -> anyhow::Result<bool> {
         self.store.sync_logs()?;
         // Keep this lock until the epoch is on disk. A fenced node has already reported the epoch
         // that it accepted, and the answer must stay true.

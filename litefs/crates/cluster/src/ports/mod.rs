@@ -5,7 +5,7 @@
 //! | [`StoreSource`] | the store as a primary sends it |
 //! | [`StoreSink`] | the store as a replica fills it |
 //! | [`Epochs`] | the epochs that decide which primary this node listens to |
-//! | [`Ports`] | what these share with the rest of `cluster` |
+//! | [`Ports`] | the state that these share with the rest of `cluster` |
 
 mod epochs;
 mod last_sign;
@@ -36,6 +36,8 @@ pub use self::{epochs::Epochs, last_sign::LastRun, sink::StoreSink, source::Stor
 pub const STATIC_EPOCH: u64 = 1;
 
 /// This node's store, together with its cluster state, such as the cluster id and the epochs.
+///
+/// A task that needs only the store, the node or the data directory holds that instead.
 pub struct Ports {
     pub dialer: litefs_net::Dialer,
     pub node: Arc<NodeContext>,
@@ -121,12 +123,7 @@ impl Ports {
 
     /// Records the id of this node's cluster on disk.
     pub(crate) fn adopt_cluster_id(&self, id: &str) -> Result<(), SinkError> {
-        self.data_dir
-            .set_cluster_id(id)
-            .map_err(|e| SinkError::Io {
-                what: format!("{e:#}"),
-                source: std::io::Error::other("cluster id"),
-            })?;
+        (self.data_dir.set_cluster_id(id)).map_err(not_written("cluster id"))?;
         *self.cluster_id.lock() = Some(id.to_owned());
         Ok(())
     }
@@ -145,10 +142,7 @@ impl Ports {
             });
         }
         if epoch > *seen {
-            self.data_dir.set_epoch(epoch).map_err(|e| SinkError::Io {
-                what: format!("{e:#}"),
-                source: std::io::Error::other("epoch"),
-            })?;
+            (self.data_dir.set_epoch(epoch)).map_err(not_written("epoch"))?;
             *seen = epoch;
             self.change_role(|role| role.epoch = role.epoch.max(epoch));
         }
@@ -199,11 +193,8 @@ impl Ports {
     /// Returns the databases whose commits should wait and do not: programs opened their WALs
     /// before that was decided, and have kept them open since.
     pub fn unheld(&self) -> Vec<String> {
-        let unheld = self
-            .store
-            .all()
-            .into_iter()
-            .filter(|db| self.is_unheld(db.name()));
+        let all = self.store.all().into_iter();
+        let unheld = all.filter(|db| self.is_unheld(db.name()));
         unheld.map(|db| db.name().to_string()).collect()
     }
 
@@ -233,7 +224,7 @@ impl Ports {
 
     /// Returns where a database is, with what readers do not see yet; one that was removed long ago
     /// is where it ended.
-    pub fn logged_pos(&self, name: &DbName) -> Pos {
+    pub(crate) fn logged_pos(&self, name: &DbName) -> Pos {
         match self.store.get(name.as_str()) {
             Some(db) => db.logged_pos(),
             None => self.store.ended(name).map_or(Pos::ZERO, |ended| ended.pos),
@@ -245,6 +236,13 @@ impl Ports {
     pub fn newest_epoch(&self) -> u64 {
         let seen = self.epochs.seen.try_read_recursive();
         seen.map_or_else(|| self.role.borrow().epoch, |seen| *seen)
+    }
+}
+
+fn not_written(file: &'static str) -> impl Fn(anyhow::Error) -> SinkError {
+    move |error| SinkError::Io {
+        what: format!("{error:#}"),
+        source: std::io::Error::other(file),
     }
 }
 

@@ -15,12 +15,16 @@ use litefs_db::log::Error as LogError;
 use litefs_db::packed::unpack_alone;
 use litefs_db::range::Upstream;
 use litefs_db::range::{Applied, LtxRange, SnapshotStart};
-use litefs_db::{Db, DbError, Ended, IncomingSnapshot};
+use litefs_db::{Db, DbError, Ended, IncomingSnapshot, NodeContext};
 use litefs_replication::{Batch, Milestone, PrimaryInfo, Sink, SinkError, SnapshotWriter};
+use litefs_store::Store;
 
 /// Writes the data that a replica receives from its primary into the store.
 pub struct StoreSink {
     ports: Arc<Ports>,
+    node: Arc<NodeContext>,
+    store: Arc<Store>,
+    epochs: Arc<Epochs>,
     sender: Sender,
     /// The sender's epochs of each database. A leaf lock.
     upstreams: Mutex<HashMap<DbName, Arc<Upstream>>>,
@@ -69,6 +73,9 @@ impl StoreSink {
 
     fn of(ports: Arc<Ports>, paused: Arc<Paused>, sender: Sender) -> Arc<StoreSink> {
         Arc::new(StoreSink {
+            node: ports.node.clone(),
+            store: ports.store.clone(),
+            epochs: ports.epochs.clone(),
             ports,
             sender,
             upstreams: Mutex::default(),
@@ -83,7 +90,7 @@ impl StoreSink {
 
     /// Tells the records of incidents that this node has caught up, unless it has only reconnected.
     fn observe_catching_up(&self, primary: String) {
-        let epoch = self.ports.epochs.followed.load(Ordering::Acquire);
+        let epoch = self.epochs.followed.load(Ordering::Acquire);
         let stale_ms = self.ports.lag.current_ms_ago().map(span_ms);
         let is_new = self.caught_up_epoch.swap(epoch, Ordering::AcqRel) != epoch;
         if is_new || stale_ms.is_none_or(|ms| ms >= RECONNECT_MS) {
@@ -92,14 +99,14 @@ impl StoreSink {
                 primary,
                 stale_ms,
             };
-            self.ports.node.hooks.observations.note(what);
+            self.node.hooks.observations.note(what);
         }
     }
 
     /// Switches off the gates of those `ungated` databases that have the primary's history now.
     fn end_gates(&self, has_history: impl Fn(&DbName) -> bool) {
         let end = |name: &DbName| {
-            let db = self.ports.store.get(name.as_str());
+            let db = self.store.get(name.as_str());
             // After a failure of the disk, the next heartbeat tries again.
             db.is_none_or(|db| db.replica().set_gated(false).is_ok())
         };
@@ -114,15 +121,15 @@ impl StoreSink {
     /// Returns a database that the primary sends, behind its gate if it has one. The caller holds
     /// the guard from `Epochs::check`.
     fn db(&self, name: &DbName) -> Result<Arc<Db>, SinkError> {
-        if self.ports.store.has_broken() && self.ports.store.why_broken(name.as_str()).is_some() {
-            let opened = self.ports.store.open_broken(name);
+        if self.store.has_broken() && self.store.why_broken(name.as_str()).is_some() {
+            let opened = self.store.open_broken(name);
             opened.map_err(|e| sink_error(name, e))?;
-            if !self.ports.store.has_broken() {
+            if !self.store.has_broken() {
                 let noted = self.ports.data_dir.begin_session(false, true);
                 noted.map_err(|e| SinkError::Invalid(format!("{name}: {e:#}")))?;
             }
         }
-        let (node, store) = (&self.ports.node, &self.ports.store);
+        let (node, store) = (&self.node, &self.store);
         let db = store.get_or_create(name).map_err(|e| sink_error(name, e))?;
         let upstream = self.upstreams.lock().get(name).cloned();
         upstream.inspect(|it| db.history().set_upstream(it.clone()));
@@ -174,7 +181,7 @@ impl Sink for StoreSink {
     }
 
     fn node_id(&self) -> u64 {
-        self.ports.node.node_id
+        self.node.node_id
     }
 
     fn epoch(&self) -> u64 {
@@ -187,7 +194,7 @@ impl Sink for StoreSink {
 
     fn positions(&self) -> Vec<(DbName, Pos)> {
         // The next primary may have another history, so the queues end here (INV-GATE-4).
-        for db in self.ports.store.all() {
+        for db in self.store.all() {
             if let Err(error) = db.replica().show_all() {
                 tracing::warn!(db = %db.name(), error = chain(&error), "the files are behind the log");
             }
@@ -196,7 +203,7 @@ impl Sink for StoreSink {
     }
 
     fn has_gated(&self) -> bool {
-        self.ports.node.gates().is_any_on()
+        self.node.gates().is_any_on()
     }
 
     fn set_gated(
@@ -205,19 +212,13 @@ impl Sink for StoreSink {
         sender_epoch: u64,
         is_on: bool,
     ) -> Result<Applied, SinkError> {
-        let _epoch = self.ports.epochs.check(sender_epoch)?;
-        let told = &self.ports.node.gates().told;
+        let _epoch = self.epochs.check(sender_epoch)?;
+        let told = &self.node.gates().told;
         match is_on {
             true => told.lock().insert(name.clone(), (0, Pos::ZERO)),
             false => told.lock().remove(name),
         };
-        if !is_on
-            && self
-                .ports
-                .store
-                .get(name.as_str())
-                .is_none_or(|db| !db.gate().is_on())
-        {
+        if !is_on && (self.store.get(name.as_str())).is_none_or(|db| !db.gate().is_on()) {
             return Ok(self.applied(name));
         }
         let db = self.db(name)?;
@@ -233,8 +234,8 @@ impl Sink for StoreSink {
     }
 
     fn confirmed(&self, name: &DbName, sender_epoch: u64, pos: Pos) -> Result<Applied, SinkError> {
-        let _epoch = self.ports.epochs.check(sender_epoch)?;
-        let told = &self.ports.node.gates().told;
+        let _epoch = self.epochs.check(sender_epoch)?;
+        let told = &self.node.gates().told;
         told.lock().insert(name.clone(), (sender_epoch, pos));
         let db = self.db(name)?;
         db.replica().tell_descent();
@@ -243,10 +244,10 @@ impl Sink for StoreSink {
     }
 
     fn is_twin(&self, name: &DbName, upstream: &Arc<Upstream>) -> Result<bool, SinkError> {
-        let _epoch = self.ports.epochs.check(upstream.epoch)?;
+        let _epoch = self.epochs.check(upstream.epoch)?;
         (self.upstreams.lock()).insert(name.clone(), upstream.clone());
-        let db = self.ports.store.get(name.as_str());
-        let Some(db) = db.filter(|_| !self.ports.node.is_primary()) else {
+        let db = self.store.get(name.as_str());
+        let Some(db) = db.filter(|_| !self.node.is_primary()) else {
             return Ok(false);
         };
         db.history().set_upstream(upstream.clone());
@@ -258,21 +259,13 @@ impl Sink for StoreSink {
     }
 
     fn take_new_damage(&self) -> bool {
-        self.ports
-            .node
-            .role
-            .has_new_damage
-            .swap(false, Ordering::AcqRel)
+        self.node.role.has_new_damage.swap(false, Ordering::AcqRel)
     }
 
     fn asked_for_pages(&self) {
-        self.ports
-            .node
-            .hooks
-            .repairs
-            .is_asked
-            .store(true, Ordering::Release);
-        self.ports.node.hooks.repairs.wake.notify_one();
+        let repairs = &self.node.hooks.repairs;
+        repairs.is_asked.store(true, Ordering::Release);
+        repairs.wake.notify_one();
     }
 
     fn filter(&self) -> DatabaseFilter {
@@ -280,7 +273,7 @@ impl Sink for StoreSink {
     }
 
     fn apply(&self, name: &DbName, batch: Batch) -> Result<Applied, SinkError> {
-        let _epoch = self.ports.epochs.check(batch.sender_epoch)?;
+        let _epoch = self.epochs.check(batch.sender_epoch)?;
         let db = self.db(name)?;
         let end = batch
             .records
@@ -296,16 +289,16 @@ impl Sink for StoreSink {
     }
 
     fn drop_db(&self, name: &DbName, sender_epoch: u64, at: Pos) -> Result<Applied, SinkError> {
-        let _epoch = self.ports.epochs.check(sender_epoch)?;
+        let _epoch = self.epochs.check(sender_epoch)?;
         self.paused.lock().remove(name);
         let ended = Ended {
             pos: at,
             epoch: sender_epoch,
             when_ms: litefs_base::clock::wall_ms(),
         };
-        let noted = self.ports.store.note_ended(&[(name.clone(), ended)]);
+        let noted = self.store.note_ended(&[(name.clone(), ended)]);
         noted.map_err(|e| sink_error(name, e))?;
-        if self.ports.store.ended(name).is_some() {
+        if self.store.ended(name).is_some() {
             return Ok(Applied {
                 pos: at,
                 durable: at,
@@ -326,8 +319,8 @@ impl Sink for StoreSink {
         unconfirmed: Pos,
         took_place: bool,
     ) -> Result<Applied, SinkError> {
-        let _epoch = self.ports.epochs.check(sender_epoch)?;
-        let Some(db) = self.ports.store.get(name.as_str()) else {
+        let _epoch = self.epochs.check(sender_epoch)?;
+        let Some(db) = self.store.get(name.as_str()) else {
             return Ok(Applied::default());
         };
         db.replica()
@@ -342,8 +335,8 @@ impl Sink for StoreSink {
         sender_epoch: u64,
         permissions: Permissions,
     ) -> Result<(), SinkError> {
-        let _epoch = self.ports.epochs.check(sender_epoch)?;
-        if !permissions.is_private() && self.ports.store.get(name.as_str()).is_none() {
+        let _epoch = self.epochs.check(sender_epoch)?;
+        if !permissions.is_private() && self.store.get(name.as_str()).is_none() {
             return Ok(());
         }
         let db = self.db(name)?;
@@ -353,9 +346,9 @@ impl Sink for StoreSink {
     }
 
     fn settle_unknown(&self, name: &DbName) -> Result<bool, SinkError> {
-        let epoch = self.ports.epochs.followed.load(Ordering::Acquire);
-        let _epoch = self.ports.epochs.check(epoch)?;
-        let gated = (self.ports.store.get(name.as_str())).filter(|db| db.gate().is_on());
+        let epoch = self.epochs.followed.load(Ordering::Acquire);
+        let _epoch = self.epochs.check(epoch)?;
+        let gated = (self.store.get(name.as_str())).filter(|db| db.gate().is_on());
         let is_removed = gated.map_or(Ok(false), |db| {
             db.replica().remove_if_never_confirmed(epoch)
         });
@@ -372,7 +365,7 @@ impl Sink for StoreSink {
     }
 
     fn page_checksums(&self, name: &DbName) -> Result<Option<Vec<u64>>, SinkError> {
-        let Some(db) = self.ports.store.get(name.as_str()) else {
+        let Some(db) = self.store.get(name.as_str()) else {
             return Ok(None);
         };
         db.replica().show_all().map_err(|e| sink_error(name, e))?;
@@ -400,7 +393,7 @@ impl Sink for StoreSink {
         name: &DbName,
         s: SnapshotStart,
     ) -> Result<Box<dyn SnapshotWriter>, SinkError> {
-        let epoch = self.ports.epochs.check(s.sender_epoch)?;
+        let epoch = self.epochs.check(s.sender_epoch)?;
         let db = self.db(name)?;
         drop(epoch);
         db.leave_out_of_marks();
@@ -429,7 +422,7 @@ impl Sink for StoreSink {
         };
         tracing::info!(db = %name, start = %s.start, pages = s.page_count, difference = s.is_delta, next = %s.next, "snapshot begins");
         Ok(Box::new(Writer {
-            epochs: self.ports.epochs.clone(),
+            epochs: self.epochs.clone(),
             paused: self.paused.clone(),
             sender: self.sender,
             sender_epoch: s.sender_epoch,
@@ -439,15 +432,15 @@ impl Sink for StoreSink {
     }
 
     fn applied(&self, name: &DbName) -> Applied {
-        let Some(db) = self.ports.store.get(name.as_str()) else {
-            let ended = self.ports.store.ended(name).map(|ended| ended.pos);
+        let Some(db) = self.store.get(name.as_str()) else {
+            let ended = self.store.ended(name).map(|ended| ended.pos);
             return ended.map_or_else(Applied::default, |pos| Applied { pos, durable: pos });
         };
         // A pending commit may already be here, with no later record to trigger its
         // acknowledgement. Commits do not wait for a node without a vote, which never learns the
         // settings.
-        if self.ports.node.role.is_candidate
-            && self.ports.node.commit_wait_of(name).is_some()
+        if self.node.role.is_candidate
+            && self.node.commit_wait_of(name).is_some()
             && let Err(error) = db.replica().sync_applied()
         {
             tracing::warn!(db = %name, error = chain(&error), "not acknowledged as being on disk");
@@ -465,12 +458,7 @@ impl Sink for StoreSink {
             self.end_gates(|_| true);
             // The primary may later create a database with the name of one that only this node has.
             if !self.has_own.load(Ordering::Acquire)
-                && self
-                    .ports
-                    .node
-                    .role
-                    .was_primary
-                    .swap(false, Ordering::AcqRel)
+                && self.node.role.was_primary.swap(false, Ordering::AcqRel)
                 && let Err(error) = self.ports.data_dir.set_was_primary(false)
             {
                 tracing::warn!(
@@ -478,26 +466,19 @@ impl Sink for StoreSink {
                     "cannot forget that this node was primary"
                 );
             }
-            self.ports
-                .epochs
-                .accept_soon(self.ports.epochs.followed.load(Ordering::Acquire));
-            self.ports
-                .ready
-                .send_if_modified(|ready| !std::mem::replace(ready, true));
+            (self.epochs).accept_soon(self.epochs.followed.load(Ordering::Acquire));
+            (self.ports.ready).send_if_modified(|ready| !std::mem::replace(ready, true));
         }
     }
 
     fn connected(&self, primary: &PrimaryInfo) {
         self.has_own.store(false, Ordering::Release);
-        self.ports.node.gates().told.lock().clear();
+        self.node.gates().told.lock().clear();
         self.ungated.lock().clear();
         *self.ports.opening.lock() = None;
-        self.ports.node.hooks.observations.await_commit(None);
+        self.node.hooks.observations.await_commit(None);
         *self.behind.lock() = Some(primary.hostname.clone());
-        self.ports
-            .epochs
-            .followed
-            .store(primary.epoch, Ordering::Release);
+        self.epochs.followed.store(primary.epoch, Ordering::Release);
         self.ports.is_connected.store(true, Ordering::Release);
         self.ports.lag.set_primary(Some(primary.hostname.clone()));
         self.ports.change_role(|role| {
@@ -505,8 +486,8 @@ impl Sink for StoreSink {
                 role.followed = Some(primary.hostname.clone());
             }
         });
-        self.ports.node.invalidate_name(".primary".as_ref());
-        self.ports.node.hooks.repairs.wake.notify_one();
+        self.node.invalidate_name(".primary".as_ref());
+        self.node.hooks.repairs.wake.notify_one();
         tracing::info!(primary = %primary.hostname, epoch = primary.epoch, "following the primary");
     }
 

@@ -18,6 +18,7 @@ use litefs_db::{Db, DbError, NodeContext, OutgoingSnapshot};
 use litefs_decide::epoch_table::EpochTable;
 use litefs_decide::history::{self, Lead};
 use litefs_replication::{Fetch, Milestone, SnapshotReader, SnapshotRequest, Source, SourceError};
+use litefs_store::Store;
 
 fn source_error(db: &DbName, error: DbError) -> SourceError {
     match error {
@@ -31,22 +32,28 @@ fn source_error(db: &DbName, error: DbError) -> SourceError {
 
 /// Reads the data that a primary sends to its replicas from the store.
 pub struct StoreSource {
-    pub ports: Arc<Ports>,
+    pub(crate) ports: Arc<Ports>,
+    node: Arc<NodeContext>,
+    store: Arc<Store>,
     /// The voters that a recovery has shut out. A leaf lock.
     expelled: Mutex<BTreeSet<u64>>,
 }
 
 impl StoreSource {
     pub fn new(ports: Arc<Ports>) -> Arc<StoreSource> {
-        let expelled = Mutex::default();
-        Arc::new(StoreSource { ports, expelled })
+        Arc::new(StoreSource {
+            node: ports.node.clone(),
+            store: ports.store.clone(),
+            ports,
+            expelled: Mutex::default(),
+        })
     }
 
     /// Returns the epochs of a database. The commits that follow will be of the epoch `next`.
     pub(crate) fn epoch_table(&self, name: &DbName, next: Option<u64>) -> Option<EpochTable> {
-        let Some(db) = self.ports.store.get(name.as_str()) else {
+        let Some(db) = self.store.get(name.as_str()) else {
             let mut table = EpochTable::default();
-            table.begin(self.ports.store.ended(name)?.pos.txid, next);
+            table.begin(self.store.ended(name)?.pos.txid, next);
             return Some(table);
         };
         // A log that is being opened again may lack its end for a moment.
@@ -66,7 +73,7 @@ impl Source for StoreSource {
     }
 
     fn node_id(&self) -> u64 {
-        self.ports.node.node_id
+        self.node.node_id
     }
 
     fn epoch(&self) -> Option<u64> {
@@ -82,13 +89,13 @@ impl Source for StoreSource {
     }
 
     fn databases(&self) -> Vec<(DbName, Pos)> {
-        let all = self.ports.store.all();
+        let all = self.store.all();
         let all = all.iter().map(|db| (db.name().clone(), db.logged_pos()));
         all.filter(|(_, pos)| pos.txid.0 > 0).collect()
     }
 
     fn changes(&self) -> Changes {
-        self.ports.node.hub.subscribe()
+        self.node.hub.subscribe()
     }
 
     fn read_after(
@@ -97,8 +104,8 @@ impl Source for StoreSource {
         after: Pos,
         max_bytes: usize,
     ) -> Result<Fetch, SourceError> {
-        let Some(db) = self.ports.store.get(name.as_str()) else {
-            return Ok(match self.ports.store.ended(name) {
+        let Some(db) = self.store.get(name.as_str()) else {
+            return Ok(match self.store.ended(name) {
                 Some(ended) if ended.pos == after => Fetch::UpToDate,
                 Some(ended) => Fetch::Dropped { at: ended.pos },
                 None => Fetch::Unknown,
@@ -157,11 +164,11 @@ impl Source for StoreSource {
     }
 
     fn pack(&self, name: &DbName, record: &LtxRange, packing: Packing) -> Bytes {
-        self.ports.node.packed.shortest(name, record, packing)
+        self.node.packed.shortest(name, record, packing)
     }
 
     fn note_far_replica(&self) {
-        self.ports.node.packed.want();
+        self.node.packed.want();
     }
 
     fn open_snapshot(
@@ -169,11 +176,8 @@ impl Source for StoreSource {
         name: &DbName,
         request: SnapshotRequest,
     ) -> Result<Box<dyn SnapshotReader>, SourceError> {
-        let db = self
-            .ports
-            .store
-            .get(name.as_str())
-            .ok_or_else(|| SourceError::NotFound(name.clone()))?;
+        let db = self.store.get(name.as_str());
+        let db = db.ok_or_else(|| SourceError::NotFound(name.clone()))?;
         if let Some(unconfirmed) = db.unconfirmed_pos()
             && (unconfirmed == request.replica_at || unconfirmed.txid < request.replica_at.txid)
         {
@@ -189,7 +193,7 @@ impl Source for StoreSource {
                 .map_err(|e| source_error(name, e))?;
         Ok(Box::new(Reader {
             name: name.clone(),
-            node: self.ports.node.clone(),
+            node: self.node.clone(),
             db,
             reader,
             first_pass: true,
@@ -197,26 +201,26 @@ impl Source for StoreSource {
     }
 
     fn wants(&self, db: &DbName) -> Wants {
-        let wait = self.ports.node.commit_wait_of(db);
+        let wait = self.node.commit_wait_of(db);
         // Its commits do not wait yet, so a record does not confirm the one before it.
         let stays_gated = || {
-            self.ports.node.gates().is_any_on()
-                && (self.ports.store.get(db.as_str())).is_some_and(|db| db.gate().is_on())
+            self.node.gates().is_any_on()
+                && (self.store.get(db.as_str())).is_some_and(|db| db.gate().is_on())
                 && self.ports.is_unheld(db)
         };
         Wants {
             // A commit in doubt is synced also if the durability has changed since.
             sync: wait.is_some()
-                || self.ports.node.is_gated(db)
-                || self.ports.node.role.has_doubts.load(Ordering::Acquire),
+                || self.node.is_gated(db)
+                || self.node.role.has_doubts.load(Ordering::Acquire),
             hides_last: wait.is_some_and(|wait| wait.hides(db)) && !stays_gated(),
         }
     }
 
     fn decided(&self, name: &DbName, unconfirmed: Pos) -> Option<bool> {
-        let db = self.ports.store.get(name.as_str())?;
+        let db = self.store.get(name.as_str())?;
         let end = db.log().end_pos();
-        match self.ports.node.commit_wait_of(name) {
+        match self.node.commit_wait_of(name) {
             _ if unconfirmed.txid < end.txid => None, // the next record tells
             // While a log that could not be synced is opened again, it may lack its end for a
             // moment.
@@ -227,11 +231,11 @@ impl Source for StoreSource {
     }
 
     fn confirmed(&self, name: &DbName, epoch: u64) -> Option<Pos> {
-        let store = &self.ports.store;
+        let store = &self.store;
         match store.get(name.as_str()) {
             Some(db) => db.gate().confirmed_in(epoch),
             // A database leaves the store only once its removal is confirmed.
-            None => Some(store.ended(name)?.pos).filter(|_| self.ports.node.is_gated(name)),
+            None => Some(store.ended(name)?.pos).filter(|_| self.node.is_gated(name)),
         }
     }
 
@@ -240,15 +244,15 @@ impl Source for StoreSource {
     }
 
     fn origin(&self, name: &DbName, pos: Pos) -> Option<Origin> {
-        Origin::in_log(self.ports.store.get(name.as_str())?.log(), pos)
+        Origin::in_log(self.store.get(name.as_str())?.log(), pos)
     }
 
     fn confirmations(&self) -> Option<Changes> {
-        Some(self.ports.node.gates().news.subscribe())
+        Some(self.node.gates().news.subscribe())
     }
 
     fn permissions(&self, name: &DbName) -> Option<Permissions> {
-        let db = self.ports.store.get(name.as_str())?;
+        let db = self.store.get(name.as_str())?;
         db.files().permissions(db.published())
     }
 
@@ -335,7 +339,7 @@ mod tests {
     use litefs_base::DatabaseFilter;
     use litefs_db::Trust;
     use litefs_db::range::RangeMeta;
-    use litefs_store::Store;
+
     use litefs_store::data_dir::DataDir;
     use ltx::PageSize;
     use ltx::{Encoder, Header, HeaderFlags, Txid, page_checksum};

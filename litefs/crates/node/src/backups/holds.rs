@@ -14,7 +14,8 @@ use tokio::task::{JoinHandle, spawn_blocking};
 
 use litefs_api::status::Detail;
 use litefs_cluster::peers::Peers;
-use litefs_cluster::ports::Ports;
+use litefs_db::NodeContext;
+use litefs_store::Store;
 use litefs_store::destination::Destination;
 
 /// The bounds of the time between two questions, which is a quarter of `data.retention`.
@@ -23,13 +24,14 @@ const LONGEST_PAUSE: Duration = Duration::from_secs(30);
 
 /// Moves the holds as the backup advances. `primary` is the primary's address. Never ends.
 pub(super) async fn follow(
-    ports: &Ports,
+    node: &NodeContext,
+    store: &Arc<Store>,
+    peers: Peers,
     destination: &Arc<Destination>,
     primary: &watch::Receiver<Option<String>>,
 ) {
-    let (store, peers) = (&ports.store, Peers::new(&ports.dialer));
-    let pause = (ports.node.log_options.retention_age / 4).clamp(SHORTEST_PAUSE, LONGEST_PAUSE);
-    let mut changes = ports.node.hub.subscribe();
+    let pause = (node.log_options.retention_age / 4).clamp(SHORTEST_PAUSE, LONGEST_PAUSE);
+    let mut changes = node.hub.subscribe();
     let mut changed = HashSet::<_>::from_iter(store.all().iter().map(|db| db.name().clone()));
     let (mut noted, mut noted_at) = (Vec::new(), Instant::now());
     let mut epoch = 0;

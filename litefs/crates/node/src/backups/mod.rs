@@ -14,6 +14,7 @@ use std::time::{Duration, Instant};
 
 use backup::writer::{Backup, Counters, Health, Settings};
 use backup::{Error, Identity};
+use consensus::Cluster;
 use incident::{Topic, What};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, broadcast, watch};
@@ -24,8 +25,9 @@ use litefs_api::backup::BackupStatus;
 use litefs_api::cluster::show_id;
 use litefs_api::{Event, MetricKind, MetricsText};
 use litefs_base::timeouts::LAST_UPLOAD;
-use litefs_cluster::election::Election;
+
 use litefs_cluster::inheritance;
+use litefs_cluster::peers::Peers;
 use litefs_cluster::ports::Ports;
 use litefs_store::destination::Destination;
 use litefs_write_forwarding::LeasedEpoch;
@@ -53,7 +55,8 @@ pub(super) struct Backups {
 pub(super) struct Seat {
     /// The address of this node's API.
     pub(super) url: String,
-    pub(super) election: Option<Arc<Election>>,
+    /// `None` under a static lease.
+    pub(super) cluster: Option<Cluster>,
     pub(super) leased_epoch: LeasedEpoch,
     pub(super) events: broadcast::Sender<Event>,
     /// The address of the primary, if this node may become the primary itself.
@@ -98,13 +101,10 @@ impl Backups {
             return;
         };
         let (mut roles, process) = (self.ports.role.subscribe(), rand::random::<u64>());
+        let (node, store, dialer) = (&self.ports.node, &self.ports.store, &self.ports.dialer);
         let hold = || async {
-            match seat
-                .primary
-                .as_ref()
-                .filter(|_| destination.store().is_ok())
-            {
-                Some(primary) => holds::follow(&self.ports, destination, primary).await,
+            match (seat.primary.as_ref()).filter(|_| destination.store().is_ok()) {
+                Some(url) => holds::follow(node, store, Peers::new(dialer), destination, url).await,
                 None => std::future::pending().await,
             }
         };
@@ -114,7 +114,7 @@ impl Backups {
                 () = hold() => None,
             };
             let Some(epoch) = epoch else { return };
-            let view = (seat.election.as_ref()).map(|election| election.cluster.view());
+            let view = seat.cluster.as_ref().map(Cluster::view);
             let expelled = view.iter().flat_map(|view| &view.state.expelled);
             let identity = Identity {
                 cluster: self.ports.cluster_id().unwrap_or_default(),
@@ -162,8 +162,8 @@ impl Backups {
             }
         };
         let follow = async {
-            if let (Some(election), Ok(writer)) = (&seat.election, &writer) {
-                follow_state(election, writer, decided).await;
+            if let (Some(cluster), Ok(writer)) = (&seat.cluster, &writer) {
+                follow_state(cluster, writer, decided).await;
             }
         };
         tokio::join!(
@@ -323,8 +323,8 @@ impl Backups {
 
 /// Tells the writer of new settings. Makes the cluster forget its origin once the claim is decided,
 /// so that a copy which was refused does not ask again when its original is out of reach.
-async fn follow_state(election: &Election, writer: &Backup, mut decided: watch::Receiver<bool>) {
-    let mut views = election.cluster.watch();
+async fn follow_state(cluster: &Cluster, writer: &Backup, mut decided: watch::Receiver<bool>) {
+    let mut views = cluster.watch();
     let mut told = views.borrow().state.clone();
     loop {
         let state = views.borrow_and_update().state.clone();
@@ -334,7 +334,7 @@ async fn follow_state(election: &Election, writer: &Backup, mut decided: watch::
         if *decided.borrow_and_update() && !state.origin.is_empty() {
             let forget = consensus::Command::SetOrigin(String::new());
             // This fails only if the role is lost. The next primary then does it.
-            let _ = election.cluster.propose(forget).await;
+            let _ = cluster.propose(forget).await;
         }
         told = state;
         tokio::select! {

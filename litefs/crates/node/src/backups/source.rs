@@ -6,6 +6,7 @@ use std::time::Duration;
 use backup::writer::{Database, Node, Pages};
 use backup::{Error, Identity, Private, State};
 use bytes::Bytes;
+use consensus::Cluster;
 use ltx::{PageSize, Pgno, Pos, Txid};
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, watch};
@@ -14,7 +15,7 @@ use super::Seat;
 use super::pulse::Pulse;
 use litefs_api::status::Detail;
 use litefs_base::{DbName, Permissions, chain, clock};
-use litefs_cluster::election::Election;
+
 use litefs_cluster::inheritance;
 use litefs_cluster::peers::Peers;
 use litefs_cluster::ports::Ports;
@@ -29,7 +30,7 @@ const READ_LEN: usize = 256 << 10;
 pub(super) struct Source {
     ports: Arc<Ports>,
     destination: Arc<Destination>,
-    election: Option<Arc<Election>>,
+    cluster: Option<Cluster>,
     leased_epoch: LeasedEpoch,
     me: Identity,
     news: Arc<Notify>,
@@ -50,7 +51,7 @@ impl Source {
         Source {
             ports: ports.clone(),
             destination: destination.clone(),
-            election: seat.election.clone(),
+            cluster: seat.cluster.clone(),
             leased_epoch: seat.leased_epoch.clone(),
             me: me.clone(),
             news,
@@ -67,7 +68,7 @@ impl Node for Source {
     }
 
     fn lease(&self) -> Duration {
-        (self.election.as_ref()).map_or(Duration::ZERO, |election| election.cluster.timing().lease)
+        (self.cluster.as_ref()).map_or(Duration::ZERO, |cluster| cluster.timing().lease)
     }
 
     fn names(&self) -> Vec<String> {
@@ -97,15 +98,12 @@ impl Node for Source {
     }
 
     fn settings(&self) -> Option<serde_json::Value> {
-        inheritance::settings(&self.election.as_ref()?.cluster.view().state)
+        inheritance::settings(&self.cluster.as_ref()?.view().state)
     }
 
     fn is_alive(&self, writer: &Identity) -> bool {
         let is_own = writer.cluster == self.me.cluster;
-        let view = self
-            .election
-            .as_ref()
-            .map(|election| election.cluster.view());
+        let view = self.cluster.as_ref().map(Cluster::view);
         let mut members = view
             .iter()
             .flat_map(|view| view.voters.values().chain(view.learners.values()));
@@ -123,7 +121,7 @@ impl Node for Source {
     }
 
     fn origin(&self) -> Option<String> {
-        let state = (self.election.as_ref()).map(|election| election.cluster.view().state);
+        let state = self.cluster.as_ref().map(|cluster| cluster.view().state);
         let agreed = (state.map(|state| state.origin.clone())).filter(|it| !it.is_empty());
         let origin = agreed.or_else(|| Some(self.destination.origin()?.cluster));
         origin.filter(|_| !*self.decided.borrow())

@@ -1,8 +1,9 @@
 //! Drains the node before a stop, and waits until nothing stands against the stop.
 //!
 //! A drain only sets a flag in `Condition`. The node then acts as an ill node does: it fails its
-//! health check, `reports` tells the voters, and `cluster::give_away` moves the role. It keeps its
-//! vote and serves each request that still arrives, so a drain can be undone at any moment.
+//! health check, `reports` tells the voters, and `cluster::handoff::give_away` moves the role.
+//! It keeps its vote and serves each request that still arrives, so a drain can be undone at any
+//! moment.
 
 mod obstacles;
 
@@ -16,7 +17,9 @@ use litefs_api::client::Client;
 use litefs_api::cluster::Answering;
 use litefs_api::drain::{DrainApi, Drained};
 use litefs_api::status::{Detail, NodeRole, Status, StatusApi};
+use litefs_base::illness::Condition;
 use litefs_cluster::ports::Ports;
+use litefs_net::Dialer;
 use litefs_proxy::Front;
 use litefs_write_forwarding::Borrower;
 use obstacles::{Obstacle, Work};
@@ -26,7 +29,9 @@ const LOOK: Duration = Duration::from_millis(250);
 const LEAST_UPLOAD: Duration = Duration::from_secs(2);
 
 pub(super) struct Drain {
-    ports: Arc<Ports>,
+    condition: Arc<Condition>,
+    hostname: String,
+    dialer: Dialer,
     status: Arc<Desk>,
     front: Arc<Front>,
     borrower: Arc<Borrower>,
@@ -34,13 +39,15 @@ pub(super) struct Drain {
 
 impl Drain {
     pub(super) fn new(
-        ports: &Arc<Ports>,
+        ports: &Ports,
         status: &Arc<Desk>,
         front: &Arc<Front>,
         borrower: &Arc<Borrower>,
     ) -> Arc<Drain> {
         Arc::new(Drain {
-            ports: ports.clone(),
+            condition: ports.condition().clone(),
+            hostname: ports.node.hostname.clone(),
+            dialer: ports.dialer.clone(),
             status: status.clone(),
             front: front.clone(),
             borrower: borrower.clone(),
@@ -48,10 +55,7 @@ impl Drain {
     }
 
     fn set(&self, is_draining: bool) {
-        match (
-            self.ports.condition().set_draining(is_draining),
-            is_draining,
-        ) {
+        match (self.condition.set_draining(is_draining), is_draining) {
             (false, true) => tracing::info!("this node drains before a stop"),
             (true, false) => tracing::info!("this node no longer drains"),
             _ => {}
@@ -59,9 +63,9 @@ impl Drain {
     }
 
     fn result(&self, obstacles: &[Obstacle]) -> Drained {
-        let is_draining = self.ports.condition().is_draining();
+        let is_draining = self.condition.is_draining();
         Drained {
-            node: self.ports.node.hostname.clone(),
+            node: self.hostname.clone(),
             is_draining,
             is_safe_to_stop: is_draining && obstacles.is_empty(),
             obstacles: obstacles.iter().map(Obstacle::to_string).collect(),
@@ -74,7 +78,7 @@ impl Drain {
         let Some(primary) = primary.filter(|_| status.backup.is_some()) else {
             return Ok(());
         };
-        let client = Client::with_dialer(primary.node.url.parse()?, &self.ports.dialer);
+        let client = Client::with_dialer(primary.node.url.parse()?, &self.dialer);
         let uploading = client.post("/v1/backup/now", http_body_util::Empty::<Bytes>::new());
         match tokio::time::timeout(patience, uploading).await {
             Ok(uploaded) => Ok(uploaded.map(drop)?),
@@ -90,7 +94,7 @@ impl DrainApi for Drain {
             let deadline = Instant::now() + timeout;
             let (mut seen, mut seen_at) = (self.front.requests(), Instant::now());
             let mut has_uploaded = false;
-            while self.ports.condition().is_draining() {
+            while self.condition.is_draining() {
                 tokio::time::sleep(LOOK).await;
                 let status = self.status.status(Detail::Nodes).await?;
                 let requests = self.front.requests();

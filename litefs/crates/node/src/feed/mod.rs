@@ -23,8 +23,9 @@ use self::database::Feed;
 use litefs_api::NodeError;
 use litefs_api::changes::{Backlog, ChangesApi, Subscription};
 use litefs_base::DbName;
-use litefs_cluster::ports::Ports;
+
 use litefs_db::TapRoom;
+use litefs_store::Store;
 
 /// How long a feed outlives its last listener, so that a listener that reconnects can resume.
 const LINGER: Duration = Duration::from_secs(30);
@@ -33,7 +34,9 @@ const TICK: Duration = Duration::from_secs(1);
 
 /// The feeds of a node.
 pub(super) struct Feeds {
-    ports: Arc<Ports>,
+    store: Arc<Store>,
+    /// The memory of all feeds, in bytes.
+    room_len: usize,
     /// A leaf lock.
     state: Arc<Mutex<State>>,
 }
@@ -55,9 +58,12 @@ impl State {
 }
 
 impl Feeds {
-    pub(super) fn new(ports: Arc<Ports>) -> Arc<Feeds> {
-        let state = Arc::default();
-        Arc::new(Feeds { ports, state })
+    pub(super) fn new(store: Arc<Store>, room_len: usize) -> Arc<Feeds> {
+        Arc::new(Feeds {
+            store,
+            room_len,
+            state: Arc::default(),
+        })
     }
 
     /// Ends all feeds and the streams of their listeners.
@@ -71,12 +77,12 @@ impl Feeds {
 
 impl ChangesApi for Feeds {
     fn is_private(&self, name: &DbName) -> bool {
-        let db = self.ports.store.get(name.as_str());
+        let db = self.store.get(name.as_str());
         db.is_some_and(|db| super::backups::private(&db).is_some())
     }
 
     fn subscribe(&self, name: &DbName) -> Result<Subscription, NodeError> {
-        if self.ports.store.get(name.as_str()).is_none() {
+        if self.store.get(name.as_str()).is_none() {
             return Err(NodeError::NotFound(name.clone()));
         }
         let refusal = |what: String| NodeError::Conflict {
@@ -91,9 +97,9 @@ impl ChangesApi for Feeds {
             return Ok(backlog.subscribe());
         }
         if state.thread.is_none() {
-            let (ports, shared) = (self.ports.clone(), self.state.clone());
+            let (store, room_len, shared) = (self.store.clone(), self.room_len, self.state.clone());
             let spawned = (thread::Builder::new().name("feed".to_owned()))
-                .spawn(move || run_guarded(&ports, &shared))
+                .spawn(move || run_guarded(&store, room_len, &shared))
                 .map_err(|error| {
                     refusal(format!("cannot start the thread of the feed: {error}"))
                 })?;
@@ -108,19 +114,19 @@ impl ChangesApi for Feeds {
 }
 
 /// Ends all streams after a panic. Otherwise their listeners would miss changes silently.
-fn run_guarded(ports: &Ports, state: &Mutex<State>) {
-    if catch_unwind(AssertUnwindSafe(|| run(ports, state))).is_err() {
+fn run_guarded(store: &Store, room_len: usize, state: &Mutex<State>) {
+    if catch_unwind(AssertUnwindSafe(|| run(store, room_len, state))).is_err() {
         let mut state = state.lock();
         state.end_streams();
         state.thread = None;
     }
 }
 
-fn run(ports: &Ports, state: &Mutex<State>) {
+fn run(store: &Store, room_len: usize, state: &Mutex<State>) {
     // A third each for the queues, the backlogs, and the caches of pages.
-    let share_len = ports.node.memory.for_feeds() / 3;
+    let share_len = room_len / 3;
     let (room, mut feeds) = (TapRoom::new(share_len), Vec::new());
-    while update(&mut feeds, ports, &room, state) {
+    while update(&mut feeds, store, &room, state) {
         let own_len = share_len / feeds.len().max(1);
         let waits = feeds.iter_mut().filter_map(|feed| feed.work(own_len));
         thread::park_timeout(waits.fold(TICK, Duration::min));
@@ -128,8 +134,8 @@ fn run(ports: &Ports, state: &Mutex<State>) {
 }
 
 /// Starts and ends feeds. Returns `false` if none is left.
-fn update(feeds: &mut Vec<Feed>, ports: &Ports, room: &Arc<TapRoom>, state: &Mutex<State>) -> bool {
-    let db_of = |name: &DbName| ports.store.get(name.as_str());
+fn update(feeds: &mut Vec<Feed>, store: &Store, room: &Arc<TapRoom>, state: &Mutex<State>) -> bool {
+    let db_of = |name: &DbName| store.get(name.as_str());
     let mut ended = Vec::new();
     let new = std::mem::take(&mut state.lock().new);
     for (name, backlog) in new {

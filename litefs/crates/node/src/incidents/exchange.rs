@@ -51,7 +51,7 @@ impl Recorder {
     fn members(&self) -> Nodes {
         let mut nodes = self.keepers();
         if let Some(election) = &self.election {
-            let view = self.peers.with_addresses(election.cluster.view());
+            let view = election.view_with_addresses();
             let members = view.voters.into_iter().chain(view.learners);
             let others = members.filter(|(id, m)| *id != election.node_id() && !m.url.is_empty());
             nodes.extend(others.map(|(_, m)| (m.url.trim_end_matches('/').to_owned(), m.hostname)));

@@ -32,6 +32,7 @@ use litefs_cluster::election::Election;
 use litefs_cluster::peers::Peers;
 use litefs_cluster::ports::{LastRun, Ports, STATIC_EPOCH};
 use litefs_config::Resolved;
+use litefs_db::NodeContext;
 use litefs_db::Trust;
 use litefs_replication::replicas::Replicas;
 use litefs_store::data_dir::{DataDir, LastSession};
@@ -48,6 +49,7 @@ const MAX_WHY_LEN: usize = 400;
 
 pub(crate) struct Recorder {
     ports: Arc<Ports>,
+    node: Arc<NodeContext>,
     election: Option<Arc<Election>>,
     peers: Peers,
     me: Peer,
@@ -89,11 +91,7 @@ pub(super) fn last_run(data_dir: &DataDir, session: &LastSession) -> LastRun {
 pub(super) fn observe_start(ports: &Ports) {
     let LastRun { ending, alive_ms } = ports.last_run;
     let down_ms = (ending != Ending::Clean).then(|| span_ms(clock::wall_ms() - alive_ms));
-    ports
-        .node
-        .hooks
-        .observations
-        .note(What::Started { ending, down_ms });
+    (ports.node.hooks.observations).note(What::Started { ending, down_ms });
     if ports.node.is_primary() {
         ports.begin_opening(false, [consensus::Durability::Async]);
         ports.observe_opening(STATIC_EPOCH);
@@ -143,6 +141,7 @@ impl Recorder {
             peers: (election.as_ref())
                 .map_or_else(|| Peers::new(&ports.dialer), |e| e.peers.clone()),
             ports: ports.clone(),
+            node: ports.node.clone(),
             election,
             me: me.clone(),
             target: target.subscribe(),
@@ -187,7 +186,7 @@ impl Recorder {
 
     /// Reports the diverged transactions that the last run saved right before it died. Blocks.
     fn find_unreported_losses(&self, since_ms: i64) {
-        let node = &self.ports.node;
+        let node = &self.node;
         let kept = litefs_store::diverged::list(&node.dirs.metas).unwrap_or_default();
         self.collect();
         for entry in kept.into_iter().map(|kept| kept.entry) {
@@ -209,14 +208,14 @@ impl Recorder {
 
     async fn keep_collecting(self: Arc<Self>) {
         loop {
-            self.ports.node.hooks.observations.until_noted().await;
+            self.node.hooks.observations.until_noted().await;
             self.collect();
         }
     }
 
     /// Turns the new observations into facts.
     fn collect(&self) {
-        let new = self.ports.node.hooks.observations.collect();
+        let new = self.node.hooks.observations.collect();
         if new.is_empty() {
             return;
         }
@@ -246,7 +245,7 @@ impl Recorder {
 
     fn note_change(&self, state: &mut State) {
         state.pending = state.journal.pending();
-        let observations = &self.ports.node.hooks.observations;
+        let observations = &self.node.hooks.observations;
         *observations.incidents_ms.lock() = state.journal.incident_times();
         *observations.silent_since_ms.lock() = state.journal.silences().collect();
         self.changed.notify_one();
@@ -306,7 +305,7 @@ impl Recorder {
     pub(super) async fn stop(self: Arc<Self>) {
         self.tasks.lock().abort_all();
         watch::begin_program_trouble(&self);
-        self.ports.node.hooks.observations.note(What::Stopping);
+        self.node.hooks.observations.note(What::Stopping);
         self.collect();
         let calling = async {
             self.tell_webhook();

@@ -78,7 +78,7 @@ pub(super) fn begin_program_trouble(recorder: &Recorder) {
     if let Some(why) = recorder.ports.condition().program_failure()
         && !is_pending(recorder, &recorder.me.id, Some(&Topic::Program))
     {
-        recorder.ports.node.hooks.observations.note(What::Trouble {
+        recorder.node.hooks.observations.note(What::Trouble {
             topic: Topic::Program,
             why: why.replace("keeps failing", "ended"),
             remedy: "fix the program; the node's page in the dashboard has its last output"
@@ -117,12 +117,7 @@ impl Watch {
     }
 
     fn note(&self, ago_ms: u32, what: What) {
-        self.recorder
-            .ports
-            .node
-            .hooks
-            .observations
-            .note_past(ago_ms, what);
+        (self.recorder.node.hooks.observations).note_past(ago_ms, what);
     }
 
     /// A new node, a witness and a removed node lack no primary. An ill disk is its own incident.
@@ -217,16 +212,12 @@ impl Watch {
             let view = election.cluster.view();
             for (id, member) in view.voters.iter().chain(&view.learners) {
                 let of_stream = others.get(&show_id(*id)).and_then(|other| other.silence);
+                let of_raft = election.cluster.silence_of(*id);
                 let other = Other {
                     name: member.hostname.clone(),
                     votes: view.voters.contains_key(id),
                     is_member: true,
-                    silence: election
-                        .cluster
-                        .silence_of(*id)
-                        .into_iter()
-                        .chain(of_stream)
-                        .min(),
+                    silence: of_raft.into_iter().chain(of_stream).min(),
                 };
                 others.insert(show_id(*id), other);
             }

@@ -31,7 +31,7 @@ const GIVE_BACK: Duration = Duration::from_secs(3);
 pub(crate) struct Joined {
     pub(crate) roles: Arc<Roles>,
     /// `None` under a static lease.
-    pub(crate) elected: Option<Elected>,
+    pub(crate) elected: Option<Arc<Elected>>,
     pub(super) source: Arc<StoreSource>,
     pub(super) replicas: Arc<Replicas>,
     pub(super) events: broadcast::Sender<Event>,
@@ -54,22 +54,15 @@ impl Joined {
         opened: &Opened,
         mounted: &Mounted,
     ) -> anyhow::Result<Joined> {
-        let Opened {
-            node,
-            store,
-            data_dir,
-            dialer,
-            survivors,
-            last_run,
-        } = opened;
+        let (node, store, data_dir) = (&opened.node, &opened.store, &opened.data_dir);
         let ports = Ports::new(
             node.clone(),
             store.clone(),
             data_dir.clone(),
             mounted.lag.clone(),
-            dialer.clone(),
+            opened.dialer.clone(),
             config.lease.databases.clone(),
-            *last_run,
+            opened.last_run,
         )?;
         crate::incidents::observe_start(&ports);
         let (events, _) = broadcast::channel(1024);
@@ -89,16 +82,17 @@ impl Joined {
             ports.clone(),
             mounted.watcher.clone(),
             PrimaryPrograms::new(&config.exec),
-            Holders::new(survivors.clone(), data_dir.clone()),
+            Holders::new(opened.survivors.clone(), data_dir.clone()),
         );
         let elected = match config.lease.role.is_elected() {
             true => {
                 let (roles, replicas, target) = (roles.clone(), replicas.clone(), target.clone());
-                Some(Elected::start(config, data_dir, roles, replicas, target).await?)
+                let elected = Elected::start(config, data_dir, roles, replicas, target);
+                Some(Arc::new(elected.await?))
             }
             false => None,
         };
-        let leased_epoch: LeasedEpoch = match elected.as_ref().map(Elected::election) {
+        let leased_epoch: LeasedEpoch = match elected.as_ref().map(|it| it.election.clone()) {
             Some(election) => Arc::new(move |seen| election.open_epoch(seen)),
             None => Arc::new(move |_| ports.primary_epoch()),
         };
@@ -126,8 +120,8 @@ impl Joined {
         })
     }
 
-    pub(super) fn election(&self) -> Option<Arc<Election>> {
-        self.elected.as_ref().map(Elected::election)
+    pub(crate) fn election(&self) -> Option<Arc<Election>> {
+        self.elected.as_ref().map(|it| it.election.clone())
     }
 
     /// Starts to follow, to act on elections, and to maintain the databases. The API must be
@@ -139,8 +133,8 @@ impl Joined {
                 dialer: ports.dialer.clone(),
                 ..HttpDial::default()
             });
-            if let Some(election) = self.election() {
-                tokio::spawn(standbys.clone().run(election));
+            if let Some(elected) = &self.elected {
+                tokio::spawn(standbys.clone().run(elected.follower.clone()));
             }
             let receiver = Receiver::new(
                 self.roles.sink.clone(),
@@ -161,7 +155,7 @@ impl Joined {
             }
         }
         let run = |elected: &Elected| elected.run(self.source.clone());
-        self.lease_guard = self.elected.as_ref().map(run).transpose()?;
+        self.lease_guard = self.elected.as_deref().map(run).transpose()?;
         tokio::spawn(disk_watch::run(
             ports.data_dir.probe(),
             ports.condition().clone(),
@@ -201,7 +195,7 @@ impl Joined {
         }
         let is_primary = self.roles.ports.node.is_primary();
         if let Some(elected) = &self.elected {
-            elected.election().cluster.shutdown().await;
+            elected.election.cluster.shutdown().await;
         }
         if let Some(receiving) = self.receiving {
             receiving.abort();

@@ -132,7 +132,7 @@ impl Opened {
     }
 
     /// Fills a fixed primary from its backup at its first start. An elected cluster does that when
-    /// it begins (`cluster::bootstrap`).
+    /// it begins (`cluster::membership::bootstrap`).
     pub(crate) async fn fill_from_backup(&self) -> anyhow::Result<()> {
         let backup = self.store.backup.get().cloned();
         let Some(backup) = backup.filter(|it| self.node.is_primary() && it.is_filling()) else {

@@ -13,11 +13,12 @@ use crate::drain::Drain;
 use crate::feed::Feeds;
 use crate::incidents::Recorder;
 use crate::restores::Restores;
-use crate::{diverged, proxied, status, verify};
+use crate::{diverged, output_watch, proxied, status, verify};
 use litefs_api::Server;
 use litefs_api::cluster::Member;
 use litefs_api::table::{Handlers, Reports, table};
 use litefs_cluster::fetch::FetchSource;
+use litefs_cluster::gating::marks::Marks;
 use litefs_cluster::ports::Ports;
 use litefs_config::{Resolved, Role};
 use litefs_net::LocalClients;
@@ -50,7 +51,7 @@ pub(crate) struct Serving {
 fn seat(config: &Resolved, joined: &Joined) -> Seat {
     Seat {
         url: config.lease.advertise_url.to_string(),
-        election: joined.election(),
+        cluster: joined.election().map(|it| it.cluster.clone()),
         leased_epoch: joined.leased_epoch.clone(),
         events: joined.events.clone(),
         primary: config.is_candidate().then(|| joined.target.subscribe()),
@@ -94,28 +95,21 @@ fn desk(
 
 impl Serving {
     pub(crate) fn start(config: &Resolved, joined: &Joined, listeners: Listeners) -> Serving {
-        let Joined {
-            roles,
-            elected,
-            replicas,
-            target,
-            lender,
-            ..
-        } = joined;
-        let ports = &roles.ports;
-        let (dialer, hostname) = (&ports.dialer, &ports.node.hostname);
+        let (elected, replicas, target) = (&joined.elected, &joined.replicas, &joined.target);
+        let ports = &joined.roles.ports;
+        let (dialer, node, store) = (&ports.dialer, &ports.node, &ports.store);
         let sender = Sender::new(joined.source.clone(), replicas.clone(), send_config(ports));
         let for_winner = elected.as_ref().map(|_| sender_for_winner(joined));
         let backups = Backups::new(ports.clone());
         let api = Arc::new(Api {
             backups: backups.clone(),
             ports: ports.clone(),
-            hostname: hostname.clone(),
+            hostname: node.hostname.clone(),
             is_candidate: config.is_candidate(),
             mount: config.fuse.dir.clone(),
             replicas: replicas.clone(),
             events: joined.events.clone(),
-            election: joined.election(),
+            elected: elected.clone(),
             leased_epoch: joined.leased_epoch.clone(),
             target: target.subscribe(),
         });
@@ -136,12 +130,12 @@ impl Serving {
             .with_names(litefs_api::OwnNames::new(config.lease.host_names()))
             .with_net(dialer.clone(), listeners.local);
         let verifier = verify::Verifier::new(
-            ports.clone(),
+            ports,
             replicas.clone(),
             joined.election(),
             target.subscribe(),
         );
-        let feeds = Feeds::new(ports.clone());
+        let feeds = Feeds::new(store.clone(), node.memory.for_feeds());
         let advising = desk.clone().advise_on_durability(config);
         let handlers = Handlers {
             server: server.clone(),
@@ -153,18 +147,19 @@ impl Serving {
                 status: desk,
             },
             diverged: Arc::new(diverged::Diverged {
-                ports: ports.clone(),
+                node: node.clone(),
+                store: store.clone(),
                 index: joined.diverged.clone(),
             }),
             verifier: verifier.clone(),
             backup: Arc::new(Restores {
                 api,
-                watcher: roles.watcher.clone(),
+                watcher: joined.roles.watcher.clone(),
             }),
-            loans: lender.clone(),
+            loans: joined.lender.clone(),
             illness: ports.clone(),
             member: match elected {
-                Some(elected) => Member::Elected(elected.api(), dialer.clone()),
+                Some(elected) => Member::Elected(elected.api.clone(), dialer.clone()),
                 None => Member::Static(fixed_primary),
             },
             standby: (joined.election()).map(|it| (sender.clone(), it.opened.subscribe())),
@@ -175,7 +170,8 @@ impl Serving {
         let http = tokio::spawn(async move { server.serve(listeners.port, table, stopped).await });
         let mut tasks = verifier.start();
         tasks.spawn(backups.clone().follow_role(seat(config, joined)));
-        tasks.spawn(crate::output_watch::run(front.clone(), ports.clone()));
+        let condition = ports.condition().clone();
+        tasks.spawn(output_watch::run(front.clone(), store.clone(), condition));
         tasks.spawn(advising);
         Serving {
             front,
@@ -192,35 +188,25 @@ impl Serving {
     /// Returns loans and hands the role over while other nodes can reach this one, then closes the
     /// port.
     pub(crate) async fn stop(self, config: &Resolved, joined: &Joined) {
-        let Serving {
-            front,
-            sender,
-            stop_http,
-            http,
-            backups,
-            recorder,
-            feeds,
-            tasks,
-        } = self;
-        let recording = tokio::spawn(recorder.stop());
-        drop(tasks);
+        let recording = tokio::spawn(self.recorder.stop());
+        drop(self.tasks);
         let node = &joined.roles.ports.node;
         joined.return_loans().await;
-        let clients = tokio::spawn(front.stop());
-        backups.close().await;
+        let clients = tokio::spawn(self.front.stop());
+        self.backups.close().await;
         if let Some(elected) = &joined.elected {
             let was_primary = node.is_primary();
-            elected.election().leave().await;
+            elected.handoff.leave().await;
             if was_primary && !node.is_primary() && config.proxy.is_some() {
                 tokio::time::sleep(LINGER).await;
             }
         }
-        sender.close();
-        feeds.close();
-        let _ = stop_http.send(());
+        self.sender.close();
+        self.feeds.close();
+        let _ = self.stop_http.send(());
         // The proxy logs the clients that it cuts off.
         let _ = clients.await;
-        if let Err(error) = http.await {
+        if let Err(error) = self.http.await {
             tracing::warn!(%error, "http server");
         }
         // A panic is in the log.
@@ -232,21 +218,17 @@ impl Serving {
 fn front(config: &Resolved, joined: &Joined) -> Arc<litefs_proxy::Front> {
     let ports = &joined.roles.ports;
     // The settings may have changed, so that no primary confirms a database here any more.
-    let is_fixed = joined.elected.is_none() && ports.node.is_primary();
-    for db in ports
-        .store
-        .matching(|db| is_fixed || !ports.follows(db.name()))
-    {
+    let (node, store) = (&ports.node, &ports.store);
+    let is_fixed = joined.elected.is_none() && node.is_primary();
+    for db in store.matching(|db| is_fixed || !ports.follows(db.name())) {
         // A marker that stays is tried again at the next start.
         let _ = db.gate().switch_off();
     }
     let node = proxied::Proxied {
         region: config.lease.election.region.clone(),
-        marks: litefs_cluster::gating::marks::Marks::new(
-            ports.node.clone(),
-            ports.store.clone(),
-            joined.roles.watcher.clone(),
-        ),
+        marks: Marks::new(node.clone(), store.clone(), joined.roles.watcher.clone()),
+        node: node.clone(),
+        store: store.clone(),
         programs: joined.roles.programs.clone(),
         ports: ports.clone(),
         election: joined.election(),

@@ -23,8 +23,10 @@ use litefs_base::{DbName, chain};
 use litefs_cluster::election::Election;
 use litefs_cluster::ports::Ports;
 use litefs_db::repair::Checked;
-use litefs_db::{Db, DbError};
+use litefs_db::{Db, DbError, NodeContext};
+use litefs_net::Dialer;
 use litefs_replication::replicas::Replicas;
+use litefs_store::Store;
 
 /// How many bytes of a database are checked at a time.
 const PIECE_LEN: u32 = 1 << 20;
@@ -36,7 +38,9 @@ const POLL: Duration = Duration::from_millis(10);
 
 /// Checks and heals the databases of this node.
 pub(super) struct Verifier {
-    ports: Arc<Ports>,
+    node: Arc<NodeContext>,
+    store: Arc<Store>,
+    dialer: Dialer,
     replicas: Arc<Replicas>,
     election: Option<Arc<Election>>,
     /// The address of the node that this one follows.
@@ -47,13 +51,15 @@ pub(super) struct Verifier {
 
 impl Verifier {
     pub(super) fn new(
-        ports: Arc<Ports>,
+        ports: &Ports,
         replicas: Arc<Replicas>,
         election: Option<Arc<Election>>,
         target: watch::Receiver<Option<String>>,
     ) -> Arc<Verifier> {
         Arc::new(Verifier {
-            ports,
+            node: ports.node.clone(),
+            store: ports.store.clone(),
+            dialer: ports.dialer.clone(),
             replicas,
             election,
             target,
@@ -64,7 +70,7 @@ impl Verifier {
     /// Starts the background work. It ends when the result is dropped.
     pub(super) fn start(self: &Arc<Self>) -> JoinSet<()> {
         let mut tasks = JoinSet::new();
-        tasks.spawn(patrol::run(self.ports.store.clone()));
+        tasks.spawn(patrol::run(self.store.clone()));
         tasks.spawn(self.clone().repair());
         tasks
     }
@@ -89,7 +95,7 @@ impl Verifier {
 impl VerifyApi for Verifier {
     async fn verify(self: Arc<Self>, name: Option<DbName>) -> Result<Verified, NodeError> {
         let is_meant = |other: &DbName| name.as_ref().is_none_or(|name| name == other);
-        let (mut dbs, mut broken) = (self.ports.store.all(), self.ports.store.broken());
+        let (mut dbs, mut broken) = (self.store.all(), self.store.broken());
         dbs.retain(|db| is_meant(db.name()) && db.published().page_count > 0);
         broken.retain(|(name, _)| is_meant(name));
         if let Some(name) = name.filter(|_| dbs.is_empty() && broken.is_empty()) {

@@ -32,7 +32,7 @@ const REPORT_PAUSE: Duration = Duration::from_secs(4);
 
 impl Verifier {
     pub(super) async fn repair(self: Arc<Self>) {
-        let pool = Pool::new(&self.ports.dialer);
+        let pool = Pool::new(&self.dialer);
         let woken = || self.signals().wake.notified();
         // The replicas that were asked, and how many pages had been found by then.
         let (mut asked, mut asked_at) = (BTreeSet::new(), 0);
@@ -44,7 +44,7 @@ impl Verifier {
                 pause = PAUSES.0;
                 continue;
             }
-            let dbs = self.ports.store.all().into_iter();
+            let dbs = self.store.all().into_iter();
             let found = dbs.map(|db| db.activity().damaged_count.load(Ordering::Relaxed));
             let is_new = std::mem::replace(&mut asked_at, found.sum::<u64>()) != asked_at;
             if self.is_requested.swap(false, Ordering::AcqRel) || is_new {
@@ -70,11 +70,11 @@ impl Verifier {
     }
 
     pub(super) fn signals(&self) -> &Repairs {
-        &self.ports.node.hooks.repairs
+        &self.node.hooks.repairs
     }
 
     fn has_damage(&self) -> bool {
-        let dbs = self.ports.store.all();
+        let dbs = self.store.all();
         dbs.iter().any(|db| db.damaged_count() > 0)
     }
 
@@ -83,7 +83,7 @@ impl Verifier {
         let Some(election) = &self.election else {
             return BTreeMap::new();
         };
-        let view = election.peers.with_addresses(election.cluster.view());
+        let view = election.view_with_addresses();
         let all = view.voters.into_iter().chain(view.learners);
         let others = all.filter(|(id, _)| *id != view.node_id);
         others.map(|(id, member)| (id, member.url)).collect()
@@ -119,7 +119,7 @@ impl Verifier {
     }
 
     fn mend_from_logs(&self) {
-        let dbs = self.ports.store.all();
+        let dbs = self.store.all();
         for db in dbs.iter().filter(|db| db.damaged_count() > 0) {
             db.repair().forget_replaced_damage();
             if let Err(error) = db.repair().mend_from_log() {
@@ -164,7 +164,7 @@ impl Verifier {
         let mut message = Exchange::default();
         let mut len = 0;
         for Pages { name, pages } in wanted.iter().take(MAX_DB_COUNT) {
-            let Some(db) = self.ports.store.get(name).filter(|_| len < BATCH_LEN) else {
+            let Some(db) = self.store.get(name).filter(|_| len < BATCH_LEN) else {
                 continue;
             };
             let pages = pages.iter().take(MAX_WANTED_COUNT);
@@ -177,7 +177,7 @@ impl Verifier {
             let (name, pages) = (name.clone(), pages.collect());
             (message.copies).extend((!copies.is_empty()).then_some(Pages { name, pages }));
         }
-        let mut dbs = self.ports.store.all();
+        let mut dbs = self.store.all();
         dbs.retain(|db| db.damaged_count() > 0);
         dbs.sort_by(|a, b| a.name().cmp(b.name()));
         dbs.truncate(MAX_DB_COUNT);
@@ -197,7 +197,7 @@ impl Verifier {
     /// Heals pages with another node's copies, and returns how many. Blocks.
     pub(super) fn take_copies(&self, copies: Vec<Pages<String>>, source: &str) -> usize {
         let heal = |Pages { name, pages }: Pages<String>| {
-            let db = (self.ports.store.get(&name)).filter(|db| db.damaged_count() > 0)?;
+            let db = (self.store.get(&name)).filter(|db| db.damaged_count() > 0)?;
             let pages = pages.iter();
             let pages = pages.filter_map(|(no, text)| {
                 Some((Pgno::new(*no)?, HEX.decode(text.as_bytes()).ok()?))
@@ -211,7 +211,7 @@ impl Verifier {
     }
 
     fn report_unhealed(&self) {
-        for db in self.ports.store.all() {
+        for db in self.store.all() {
             if let Some((first, _)) = db.damage().damaged_pages(1).first() {
                 tracing::error!(
                     db = %db.name(), pages = db.damaged_count(), %first,

@@ -10,9 +10,7 @@ use std::time::Duration;
 
 use consensus::{Command, Durability};
 
-use super::membership::Members;
-use super::ports::Ports;
-use litefs_db::Standing;
+use super::Members;
 use litefs_decide::beginning::is_founded;
 
 /// After this time the log says what the node waits for.
@@ -21,21 +19,19 @@ const QUIET: Duration = Duration::from_secs(5);
 impl Members {
     /// Ends the founding once enough nodes vote. Only the primary calls this.
     pub(super) async fn look_after_founding(&self) -> anyhow::Result<()> {
-        let (election, ports) = (&self.election, &self.election.ports);
-        if !ports.node.is_founding() {
+        let (election, ports) = (&self.election, &self.ports);
+        if !self.node.is_founding() {
             return Ok(());
         }
-        let (view, first) = (election.cluster.view(), election.roster.first_durability);
+        let (view, first) = (election.cluster.view(), self.first_durability);
         if view.state.durability == Durability::Async && first != Durability::Async {
             // The last run ended before it had set the durability.
             let (db, value) = (None, Some(first));
-            (election
-                .cluster
-                .propose(Command::SetDurability { db, value }))
-            .await?;
+            let set = Command::SetDurability { db, value };
+            election.cluster.propose(set).await?;
         }
         let wanted = (ports.data_dir.founding()).filter(|_| !self.peers.is_empty());
-        let waited = election.roster.opened_at.lock().elapsed();
+        let waited = self.voters.opened_at.lock().elapsed();
         if !is_founded(wanted.unwrap_or(1), &view.voter_sets, waited) {
             anyhow::ensure!(
                 waited < QUIET,
@@ -45,24 +41,13 @@ impl Members {
             );
             return Ok(());
         }
-        let election = election.clone();
+        let (election, roles) = (election.clone(), self.follower.roles.clone());
         tokio::task::spawn_blocking(move || {
             election.ports.data_dir.set_founding(None)?;
-            election.roles.founded();
+            roles.founded();
             election.quorum.confirm_all();
             Ok(())
         })
         .await?
-    }
-}
-
-impl Ports {
-    /// Returns the standing with which this node opens writes.
-    pub(super) fn first_standing(&self, has_unconfirmed: bool) -> Standing {
-        match (self.data_dir.founding(), has_unconfirmed) {
-            (Some(_), _) => Standing::Founding,
-            (None, true) => Standing::Settling,
-            (None, false) => Standing::Primary,
-        }
     }
 }

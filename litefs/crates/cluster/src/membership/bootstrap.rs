@@ -5,11 +5,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use anyhow::Context;
-use consensus::Reform;
+use consensus::{Durability, Reform};
 
-use super::election::Election;
-use super::inheritance;
-use super::membership::{Answer, Members};
+use super::{Answer, Members};
+use crate::election::Election;
+use crate::inheritance;
 use crate::ports::Ports;
 use litefs_api::cluster::{NamedPeer, Overview, show_id};
 use litefs_api::status::DbStanding;
@@ -25,7 +25,7 @@ impl Members {
     /// Begins a cluster, if that is this node's to do (INV-BEGIN-1).
     pub(crate) async fn begin(&self, overviews: Vec<Answer>) -> anyhow::Result<()> {
         let election = &self.election;
-        if overviews.is_empty() && self.started_at.elapsed() < LISTEN {
+        if overviews.is_empty() && self.times.started_at.elapsed() < LISTEN {
             return Ok(());
         }
         let mut peers = Vec::new();
@@ -40,10 +40,10 @@ impl Members {
         let me = show_id(self.election.node_id());
         let own = Newcomer {
             is_candidate: election.is_candidate(),
-            progress: Some(progress(&election.ports)),
-            databases: self.election.ports.positions().len() as u64,
-            has_cluster_id: self.election.ports.cluster_id().is_some(),
-            adopted: by_name(&adopted(&self.election.ports)),
+            progress: Some(progress(&self.ports)),
+            databases: self.ports.positions().len() as u64,
+            has_cluster_id: self.ports.cluster_id().is_some(),
+            adopted: by_name(&adopted(&self.ports)),
             names: Some(peers.iter().map(|peer| peer.node.id.clone()).collect()),
         };
         let found = self.find_all(&me, peers).await?;
@@ -65,7 +65,8 @@ impl Members {
                 let candidate_count = all.values().filter(|node| node.is_candidate).count();
                 let witness_count = found.values().filter(|node| node.is_witness).count();
                 let voter_count = first_voter_count(candidate_count, witness_count);
-                (election.begin_cluster(seen.unwrap_or_default(), voter_count)).await
+                let seen = seen.unwrap_or_default();
+                begin_cluster(election, seen, voter_count, self.first_durability).await
             }
             Beginner::Other(_) => Ok(()),
             Beginner::Behind { node, db } => anyhow::bail!(
@@ -92,15 +93,10 @@ impl Members {
         &self,
         others: impl Iterator<Item = &Overview>,
     ) -> anyhow::Result<bool> {
-        let (ports, mut others) = (&self.election.ports, others);
+        let (ports, mut others) = (&self.ports, others);
         let has_past = others.any(|other| other.database_count > 0 || other.cluster_id.is_some());
-        let Some(backup) = ports
-            .store
-            .backup
-            .get()
-            .cloned()
-            .filter(|_| ports.cluster_id().is_none())
-        else {
+        let backup = ports.store.backup.get().cloned();
+        let Some(backup) = backup.filter(|_| ports.cluster_id().is_none()) else {
             return Ok(false);
         };
         let store = ports.store.clone();
@@ -170,46 +166,50 @@ impl Members {
     }
 }
 
-impl Election {
-    /// Makes this node a cluster of one. `seen` is the newest epoch of the nodes that will join.
-    /// Unless the durability is `async`, writes wait until there are `voter_count` voters.
-    pub(super) async fn begin_cluster(&self, seen: u64, voter_count: usize) -> anyhow::Result<()> {
-        let origin = self.ports.store.backup.get().and_then(|it| it.origin());
-        let commands = inheritance::first_commands(origin, self.roster.first_durability)?;
-        let id = match self.ports.cluster_id() {
-            Some(id) => id,
-            None => {
-                let id = format!("LFSC{:016X}", rand::random::<u64>());
-                self.ports.adopt_cluster_id(&id)?;
-                id
-            }
-        };
-        tracing::info!(cluster = id, "beginning a cluster");
-        let is_durable = commands.iter().any(inheritance::is_durable);
-        (self.ports.data_dir).set_founding(is_durable.then_some(voter_count))?;
-        self.cluster.initialize(id).await?;
-        for command in commands {
-            self.cluster.propose(command).await?;
+/// Makes this node a cluster of one. `seen` is the newest epoch of the nodes that will join.
+/// Unless the durability is `async`, writes wait until there are `voter_count` voters.
+pub(super) async fn begin_cluster(
+    election: &Election,
+    seen: u64,
+    voter_count: usize,
+    durability: Durability,
+) -> anyhow::Result<()> {
+    let ports = &election.ports;
+    let origin = ports.store.backup.get().and_then(|it| it.origin());
+    let commands = inheritance::first_commands(origin, durability)?;
+    let id = match ports.cluster_id() {
+        Some(id) => id,
+        None => {
+            let id = format!("LFSC{:016X}", rand::random::<u64>());
+            ports.adopt_cluster_id(&id)?;
+            id
         }
-        match seen.max(self.ports.newest_epoch()) > 1 {
-            true => self.skip_epochs(seen).await,
-            false => Ok(()),
-        }
+    };
+    tracing::info!(cluster = id, "beginning a cluster");
+    let is_durable = commands.iter().any(inheritance::is_durable);
+    (ports.data_dir).set_founding(is_durable.then_some(voter_count))?;
+    election.cluster.initialize(id).await?;
+    for command in commands {
+        election.cluster.propose(command).await?;
     }
-
-    /// Takes a cluster of one past an epoch, and past this node's own. Raft begins with epoch 1,
-    /// and databases refuse an epoch older than one that they have seen.
-    pub(super) async fn skip_epochs(&self, seen: u64) -> anyhow::Result<()> {
-        let reform = Reform {
-            epoch: seen.max(self.ports.newest_epoch()),
-            ..Reform::default()
-        };
-        Ok(self.cluster.reform(reform).await?)
+    match seen.max(ports.newest_epoch()) > 1 {
+        true => skip_epochs(election, seen).await,
+        false => Ok(()),
     }
 }
 
+/// Takes a cluster of one past an epoch, and past this node's own. Raft begins with epoch 1,
+/// and databases refuse an epoch older than one that they have seen.
+pub(super) async fn skip_epochs(election: &Election, seen: u64) -> anyhow::Result<()> {
+    let reform = Reform {
+        epoch: seen.max(election.ports.newest_epoch()),
+        ..Reform::default()
+    };
+    Ok(election.cluster.reform(reform).await?)
+}
+
 /// Returns how far a node's databases have come: its accepted epoch, and the sum of their TXIDs.
-pub(super) fn progress(ports: &Ports) -> (u64, u64) {
+pub(crate) fn progress(ports: &Ports) -> (u64, u64) {
     let txids = ports.store.all().into_iter().map(|db| db.pos().txid.0);
     let accepted = ports.epochs.accepted();
     (accepted, txids.fold(0, u64::saturating_add))

@@ -9,19 +9,33 @@
 //! left or fallen silent. If an operator has removed it, it waits for `litefs cluster add`. A node
 //! never joins a cluster other than its own, even when invited.
 
+pub(crate) mod bootstrap;
+mod founding;
+pub(crate) mod neighbours;
+pub(crate) mod recovery;
+
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use consensus::View;
+use consensus::{Durability, View};
 use tokio_util::sync::CancellationToken;
 
-use super::dns::Resolver;
-use super::election::{Election, peer};
+use self::bootstrap::skip_epochs;
+use crate::dns::Resolver;
+use crate::election::{Election, peer};
+use crate::following::Follower;
+use crate::handoff::Handoff;
+use crate::handoff::leaving::ask_to_be_dropped;
+use crate::identity::{Identity, invite_if_moved};
+use crate::ports::Ports;
+use crate::voters::joining::Joining;
+use crate::voters::{Occasion, Voters};
 use litefs_api::cluster::{Invitation, JoinRequest, NamedPeer, Overview, Peer, parse_id, show_id};
 use litefs_api::status::{Protection, two_clusters};
 use litefs_base::complaint::Complaint;
 use litefs_config::NodeUrl;
+use litefs_db::NodeContext;
 
 const LOOK: Duration = Duration::from_millis(200);
 /// How often a node without a vote asks its primary for the voters.
@@ -38,21 +52,46 @@ const TOGETHER: Duration = Duration::from_secs(3);
 const EXPELLED: &str = "the cluster has gone on without this node (litefs cluster recover)";
 
 /// An address, and the overview of the node there or why there is none.
-pub(super) type Answer = (String, anyhow::Result<Overview>);
+type Answer = (String, anyhow::Result<Overview>);
 
-/// The loop that finds peers and joins their cluster. On the primary it runs `voters`.
+/// The loop that finds peers and joins their cluster. On the primary it calls `Voters`.
 pub(crate) struct Members {
     pub(crate) election: Arc<Election>,
+    pub(crate) ports: Arc<Ports>,
+    pub(crate) node: Arc<NodeContext>,
+    pub(crate) identity: Arc<Identity>,
+    pub(crate) follower: Arc<Follower>,
+    pub(crate) joining: Arc<Joining>,
+    pub(crate) voters: Arc<Voters>,
+    pub(crate) handoff: Arc<Handoff>,
+    /// The durability of a cluster that this node begins.
+    pub(crate) first_durability: Durability,
     pub(crate) peers: Vec<NodeUrl>,
     pub(crate) resolver: Resolver,
+    pub(crate) times: Times,
+}
+
+/// The moments that the loop remembers.
+pub(crate) struct Times {
     /// When other nodes could first reach this one.
-    pub(crate) started_at: Instant,
+    started_at: Instant,
     /// When this node last had a stream, or was the primary.
-    pub(crate) followed_at: Instant,
+    followed_at: Instant,
     /// When this node last asked other nodes.
-    pub(crate) asked_at: Instant,
+    asked_at: Instant,
     /// When this node last asked to lose its vote.
-    pub(crate) resigned_at: Option<Instant>,
+    resigned_at: Option<Instant>,
+}
+
+impl Times {
+    pub(crate) fn new(now: Instant) -> Times {
+        Times {
+            started_at: now,
+            followed_at: now,
+            asked_at: now,
+            resigned_at: None,
+        }
+    }
 }
 
 impl Members {
@@ -62,9 +101,7 @@ impl Members {
         loop {
             views.mark_unchanged();
             let farthest = self.election.cluster.round_trips().into_values().max();
-            self.election
-                .peers
-                .set_farthest(farthest.unwrap_or_default());
+            (self.election.peers).set_farthest(farthest.unwrap_or_default());
             let error = self.look().await.err().map(|error| format!("{error:#}"));
             match &error {
                 Some(error) if complaint.admit(error, Instant::now()) => {
@@ -77,7 +114,7 @@ impl Members {
             if error.is_none() && self.is_calm() {
                 tokio::select! {
                     _ = views.changed() => {}
-                    () = self.election.roster.joining.arrived.notified() => {}
+                    () = self.joining.arrived.notified() => {}
                     () = litefs_base::clock::next_second() => {}
                 }
             }
@@ -93,49 +130,48 @@ impl Members {
         if view.voters.get(&view.node_id) != Some(&election.me) || election.is_outsider() {
             return false;
         }
-        if !election.ports.node.is_primary() {
-            return election.cluster.is_led()
-                && election.ports.is_connected.load(Ordering::Acquire);
+        if !self.node.is_primary() {
+            return election.cluster.is_led() && self.ports.is_connected.load(Ordering::Acquire);
         }
         let lease = election.cluster.timing().lease;
         let mut members = view.voters.keys().chain(view.learners.keys());
-        !election.ports.node.is_founding()
-            && election.roster.joining.requests().is_empty()
-            && members.all(|id| election.silence_of(*id) < lease)
+        !self.node.is_founding()
+            && self.joining.requests().is_empty()
+            && members.all(|id| self.voters.silence_of(*id) < lease)
     }
 
     async fn look(&mut self) -> anyhow::Result<()> {
         let election = self.election.clone();
-        let invitation = election.roster.joining.invitation.lock().clone();
+        let invitation = self.joining.invitation.lock().clone();
         if election.cluster.is_expelled() {
-            election.bar(EXPELLED.to_owned()).await;
+            self.identity.bar(EXPELLED.to_owned()).await;
         }
-        if !election.roster.identity.is_settled() {
+        if !election.is_settled() {
             let (named, _) = self.named_urls(invitation.as_ref()).await;
-            return election.settle(&named).await;
+            return self.identity.settle(&named).await;
         }
         let view = election.cluster.view();
-        if election.ports.node.is_primary() {
-            self.followed_at = Instant::now();
+        if self.node.is_primary() {
+            self.times.followed_at = Instant::now();
             self.settled();
-            let reviewed = election.look_after_members().await;
+            let reviewed = self.look_after_members().await;
             self.look_after_founding().await.and(reviewed)?;
             return self.remember_own_voters(&view).await;
         }
-        if view.voters.keys().eq([&view.node_id]) && view.epoch < election.ports.newest_epoch() {
-            return election.skip_epochs(0).await; // the cluster's beginning was interrupted
+        if view.voters.keys().eq([&view.node_id]) && view.epoch < self.ports.newest_epoch() {
+            return skip_epochs(&self.election, 0).await; // the cluster's beginning was interrupted
         }
         if invitation.is_none() && self.is_content(&view).await? {
             return Ok(());
         }
-        let target = election.target.subscribe();
+        let target = self.follower.target.subscribe();
         let mut overviews = self.ask_all(&view, invitation.as_ref()).await;
-        *election.roster.joining.named.lock() = overviews.iter().map(named).collect();
+        *self.joining.named.lock() = overviews.iter().map(named).collect();
         self.ask_named_primary(&mut overviews).await;
         if target.has_changed()? {
             return Ok(()); // a new primary has announced itself since the first response
         }
-        let ours = election.ports.cluster_id();
+        let ours = self.ports.cluster_id();
         let wanted = ours
             .clone()
             .or(invitation.as_ref().map(|i| i.cluster_id.clone()));
@@ -146,7 +182,7 @@ impl Members {
             .filter(|o| invitation.is_none() || !is_of_another(o))
             .partition(|o| o.cluster_id.is_some() && ours.is_some() && o.cluster_id != ours);
         for other in &others {
-            election.invite_if_moved(other).await;
+            invite_if_moved(&self.election, other).await;
             let id = parse_id(&other.node.id)?;
             let Some(member) = view.member(id) else {
                 continue;
@@ -162,7 +198,7 @@ impl Members {
         }
         // An address that this node remembers may have gone to another cluster. The node follows
         // its own all the same.
-        let no_strangers = check_no_strangers(&strangers, &election);
+        let no_strangers = check_no_strangers(&strangers, &self.ports);
         if ours.is_none() && invitation.is_none() {
             check_one_cluster(&others)?;
         }
@@ -176,7 +212,7 @@ impl Members {
                 return following.await.and(no_strangers);
             }
             Some(primary) if primary.url != election.me.url => {
-                election.look_for_original(&primary.url).await;
+                self.identity.look_for_original(&primary.url).await;
             }
             _ => {}
         }
@@ -187,18 +223,27 @@ impl Members {
         // Nodes that start together miss each other for a moment, which is worth no warning.
         let begun = self.begin(overviews).await;
         begun.or_else(|error| {
-            (self.started_at.elapsed() < TOGETHER)
+            (self.times.started_at.elapsed() < TOGETHER)
                 .then_some(())
                 .ok_or(error)
         })
     }
 
+    /// Does what is due for the members. Only the primary calls this.
+    async fn look_after_members(&self) -> anyhow::Result<()> {
+        let view = self.election.cluster.view();
+        match view.stays(self.node.node_id) {
+            true => self.voters.review(Occasion::Routine).await,
+            false => self.handoff.make_way(&view).await,
+        }
+    }
+
     /// Says whether this node has the place that it wants, and a primary.
     async fn is_content(&mut self, view: &View) -> anyhow::Result<bool> {
         let election = self.election.clone();
-        let is_connected = election.ports.is_connected.load(Ordering::Acquire);
+        let is_connected = self.ports.is_connected.load(Ordering::Acquire);
         if is_connected {
-            self.followed_at = Instant::now();
+            self.times.followed_at = Instant::now();
         }
         let id = election.node_id();
         let listed = view.member(id);
@@ -210,11 +255,12 @@ impl Members {
             return Ok(false);
         }
         if election.is_witness() {
-            election.ports.ready.send_replace(true);
+            self.ports.ready.send_replace(true);
         }
         // A member that Raft's heartbeats do not reach may have been dropped, or replaced by a
         // copy.
-        let is_content = election.cluster.is_led() && self.followed_at.elapsed() < WITHOUT_STREAM;
+        let is_content =
+            election.cluster.is_led() && self.times.followed_at.elapsed() < WITHOUT_STREAM;
         if is_content {
             self.remember_own_voters(view).await?;
         }
@@ -229,23 +275,23 @@ impl Members {
 
     /// Says whether the node that this one follows is still the primary. Asks it now and then.
     async fn is_primary_there(&mut self) -> anyhow::Result<bool> {
-        if self.asked_at.elapsed() < REFRESH {
+        if self.times.asked_at.elapsed() < REFRESH {
             return Ok(true);
         }
-        let Some(url) = self.election.target.borrow().clone() else {
+        let Some(url) = self.follower.target.borrow().clone() else {
             return Ok(false);
         };
         let overview = self.election.peers.overview(&url).await;
         let Some(primary) = overview.ok().filter(|overview| overview.is_primary) else {
             return Ok(false);
         };
-        self.asked_at = Instant::now();
+        self.times.asked_at = Instant::now();
         self.remember_voters(&primary).await.map(|()| true)
     }
 
     /// Keeps the voters of a primary, if it is that of this node's cluster.
     async fn remember_voters(&self, primary: &Overview) -> anyhow::Result<()> {
-        if primary.cluster_id != self.election.ports.cluster_id() {
+        if primary.cluster_id != self.ports.cluster_id() {
             return Ok(());
         }
         let urls = primary.voters.iter().map(|voter| voter.url.clone());
@@ -270,18 +316,18 @@ impl Members {
             members.find(|member| member.id == me.id)
         });
         if let Some(listed) = listed.filter(|listed| listed.url != me.url) {
-            election.look_for_original(&listed.url).await;
+            self.identity.look_for_original(&listed.url).await;
         }
         if own_word.is_some() {
             let is_out = listed.is_none() && !view.voters.is_empty();
-            election.roster.outsider.store(is_out, Ordering::Release);
+            election.is_outsider.store(is_out, Ordering::Release);
         }
         // A voter in a newer epoch already follows the candidate that has fenced it.
         let is_news = others
             .iter()
             .any(|o| o.primary.is_some() && o.epoch >= view.epoch);
         if view.leader.is_none() && is_news || election.is_outsider() {
-            election.follow_url(&primary.url);
+            self.follower.follow_url(&primary.url);
         }
         let Some(own_word) = own_word else {
             // A primary says that it is one only once a majority has its last commit. Beside a
@@ -297,11 +343,8 @@ impl Members {
         };
         if listed.is_some() && election.is_witness() {
             // No stream tells a witness that its primary is there.
-            self.followed_at = Instant::now();
-            election
-                .ports
-                .lag
-                .set_primary(Some(primary.hostname.clone()));
+            self.times.followed_at = Instant::now();
+            self.ports.lag.set_primary(Some(primary.hostname.clone()));
         }
         if listed.is_some() || !election.wants_vote() {
             self.settled();
@@ -312,7 +355,7 @@ impl Members {
             listed == Some(&me) && (own_word.process.is_some() || own_word.voters.contains(&me));
         match election.wants_vote() {
             false if listed.is_some() => self.resign(own_word).await?,
-            true if !has_place && !election.roster.identity.is_leaving() => {
+            true if !has_place && !election.is_leaving() => {
                 if election.is_outsider() && !is_invited {
                     self.check_may_return(own_word).await?;
                 }
@@ -325,10 +368,10 @@ impl Members {
 
     /// Asks the primary to take the vote of this node, which is no candidate any more.
     async fn resign(&mut self, primary: &Overview) -> anyhow::Result<()> {
-        if self.resigned_at.is_none_or(|at| at.elapsed() >= REFRESH) {
-            self.resigned_at = Some(Instant::now());
+        if (self.times.resigned_at).is_none_or(|at| at.elapsed() >= REFRESH) {
+            self.times.resigned_at = Some(Instant::now());
             tracing::debug!("this node is no candidate, and gives its vote up");
-            self.election.ask_to_be_dropped(&primary.node.url).await?;
+            ask_to_be_dropped(&self.election, &primary.node.url).await?;
         }
         Ok(())
     }
@@ -339,7 +382,7 @@ impl Members {
         if election.peers.may_return(url, election.node_id()).await? {
             return Ok(());
         }
-        let fate = match Protection::of(&election.ports.dialer) {
+        let fate = match Protection::of(&self.ports.dialer) {
             Protection::Tls => format!("{hostname} sends it nothing"),
             _ => format!("it follows {hostname} without a vote"),
         };
@@ -353,7 +396,7 @@ impl Members {
 
     /// Forgets an invitation that has served its purpose.
     fn settled(&self) {
-        *self.election.roster.joining.invitation.lock() = None;
+        *self.joining.invitation.lock() = None;
     }
 
     /// Returns the addresses of `lease.peers` and of an invitation, and the names that have none.
@@ -377,7 +420,7 @@ impl Members {
 
     /// Adds the answer of the primary that the others name, unless it has been asked.
     async fn ask_named_primary(&self, answers: &mut Vec<Answer>) {
-        let ours = self.election.ports.cluster_id();
+        let ours = self.ports.cluster_id();
         let known = answers
             .iter()
             .filter_map(|(_, answer)| answer.as_ref().ok());
@@ -424,7 +467,7 @@ impl Members {
                 () = enough => Err(anyhow::anyhow!("{url} answers later than the primary")),
             };
             // A new node hears all its peers, because they may belong to two clusters.
-            let is_ours = |o: &Overview| o.cluster_id == election.ports.cluster_id();
+            let is_ours = |o: &Overview| o.cluster_id == self.ports.cluster_id();
             if overview.as_ref().is_ok_and(|o| o.is_primary && is_ours(o)) {
                 has_primary.cancel();
             }
@@ -442,13 +485,13 @@ impl Members {
     async fn ask_to_join(&self, url: &str) -> anyhow::Result<()> {
         let election = &self.election;
         let request = JoinRequest {
-            cluster_id: election.ports.cluster_id(),
+            cluster_id: self.ports.cluster_id(),
             node: peer(election.node_id(), &election.me),
         };
         let reply = election.peers.join(url, &request).await?;
         if election.is_witness() && request.cluster_id.is_none() {
             // Other nodes learn it from their stream.
-            election.ports.adopt_cluster_id(&reply.cluster_id)?;
+            self.ports.adopt_cluster_id(&reply.cluster_id)?;
         }
         Ok(())
     }
@@ -468,12 +511,12 @@ fn named((url, overview): &Answer) -> NamedPeer {
 }
 
 /// Names a peer that belongs to another cluster than this node.
-fn check_no_strangers(strangers: &[&Overview], election: &Election) -> anyhow::Result<()> {
+fn check_no_strangers(strangers: &[&Overview], ports: &Ports) -> anyhow::Result<()> {
     let Some(other) = strangers.first() else {
         return Ok(());
     };
     let theirs = other.cluster_id.as_deref().unwrap_or_default();
-    let own_count = election.ports.positions().len() as u64;
+    let own_count = ports.positions().len() as u64;
     let advice = two_clusters(theirs, other.database_count, own_count);
     anyhow::bail!("{} at {}: {advice}", other.node.hostname, other.node.url)
 }

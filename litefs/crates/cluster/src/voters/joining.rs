@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use consensus::{Member, NodeId, View};
 use parking_lot::Mutex;
 
-use super::election::Election;
+use crate::election::Election;
 use litefs_api::NodeError;
 use litefs_api::cluster::{Invitation, JoinReply, JoinRequest, NamedPeer, parse_id};
 use litefs_config::NodeUrl;
@@ -18,11 +18,11 @@ const FORGET: Duration = Duration::from_secs(10);
 #[derive(Debug, Default)]
 pub(crate) struct Joining {
     asked: Mutex<HashMap<NodeId, (Member, Instant)>>,
-    pub(super) invitation: Mutex<Option<Invitation>>,
+    pub(crate) invitation: Mutex<Option<Invitation>>,
     /// The nodes that `lease.peers` names, with their ids if known.
-    pub(super) named: Mutex<Vec<NamedPeer>>,
+    pub(crate) named: Mutex<Vec<NamedPeer>>,
     /// Announces a request or an invitation to the loop.
-    pub(super) arrived: tokio::sync::Notify,
+    pub(crate) arrived: tokio::sync::Notify,
 }
 
 impl Joining {
@@ -50,7 +50,7 @@ impl Joining {
     }
 
     /// Returns the nodes that have asked lately.
-    pub(super) fn requests(&self) -> BTreeMap<NodeId, Member> {
+    pub(crate) fn requests(&self) -> BTreeMap<NodeId, Member> {
         let mut asked = self.asked.lock();
         asked.retain(|_, (_, at)| at.elapsed() < FORGET);
         let requests = asked.iter().map(|(id, (member, _))| (*id, member.clone()));
@@ -58,7 +58,7 @@ impl Joining {
     }
 
     /// Returns the names of the nodes that keep asking for a vote.
-    pub(super) fn waiting(&self, view: &View) -> Vec<String> {
+    pub(crate) fn waiting(&self, view: &View) -> Vec<String> {
         let requests = self.requests();
         let waiting = requests.iter().filter(|(id, _)| !view.is_member(**id));
         waiting.map(|(_, member)| member.hostname.clone()).collect()

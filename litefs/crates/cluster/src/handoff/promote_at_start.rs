@@ -8,7 +8,8 @@ use std::time::{Duration, Instant};
 
 use anyhow::Context;
 
-use super::election::Election;
+use crate::election::Election;
+use crate::primary_programs::PrimaryPrograms;
 use litefs_base::timeouts::PROMOTE_AT_START;
 
 /// How long one handoff may take.
@@ -18,7 +19,7 @@ const RETRY: Duration = Duration::from_secs(1);
 const POLL: Duration = Duration::from_millis(50);
 
 /// Returns once this node is the primary, or has given up.
-pub(crate) async fn take_role(election: Arc<Election>) {
+pub(crate) async fn take_role(election: Arc<Election>, programs: Arc<PrimaryPrograms>) {
     // The election owns the sender, so the wait cannot fail.
     let _ = election.ports.ready.subscribe().wait_for(|is| *is).await;
     let mut deadline = Instant::now() + PROMOTE_AT_START;
@@ -33,7 +34,7 @@ pub(crate) async fn take_role(election: Arc<Election>) {
             tracing::warn!(error = why, "lease.promote: the primary keeps its role");
             return;
         }
-        match ask(&election).await {
+        match ask(&election, &programs).await {
             Ok(Answer::Coming) => {}
             Ok(Answer::InSetup) => {
                 if !std::mem::replace(&mut has_waited, true) {
@@ -54,9 +55,9 @@ enum Answer {
     InSetup,
 }
 
-async fn ask(election: &Election) -> anyhow::Result<Answer> {
+async fn ask(election: &Election, programs: &PrimaryPrograms) -> anyhow::Result<Answer> {
     let (me, peers) = (election.node_id(), &election.peers);
-    let view = peers.with_addresses(election.cluster.view());
+    let view = election.view_with_addresses();
     anyhow::ensure!(view.is_member(me), "this node has no vote");
     let (id, leader) = view.leader.context("no primary is known")?;
     if id == me {
@@ -65,7 +66,7 @@ async fn ask(election: &Election) -> anyhow::Result<Answer> {
     if peers.overview(&leader.url).await?.is_in_setup {
         return Ok(Answer::InSetup);
     }
-    let patience = HANDOFF + election.roles.programs.handoff_delay();
+    let patience = HANDOFF + programs.handoff_delay();
     let handed = peers.handoff(&leader.url, me, patience).await;
     if handed.is_err() {
         tokio::time::sleep(RETRY).await;

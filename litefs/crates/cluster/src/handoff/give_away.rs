@@ -21,7 +21,7 @@ use consensus::NodeId;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 
-use super::election::Election;
+use super::Handoff;
 use litefs_api::cluster::{Overview, show_id};
 use litefs_base::illness::Cause;
 use litefs_base::timeouts::DRAIN;
@@ -35,10 +35,10 @@ const RETRY: Duration = Duration::from_secs(1);
 const LONGEST_RETRY: Duration = Duration::from_secs(60);
 
 /// Runs until the process ends.
-pub(super) async fn run(election: Arc<Election>) {
+pub(crate) async fn run(handoff: Arc<Handoff>) {
     let (mut said, mut pause) = (String::new(), RETRY);
     loop {
-        let condition = election.ports.condition();
+        let condition = handoff.ports.condition();
         if !condition.is_unfit() {
             (said, pause) = (String::new(), RETRY);
             condition.until_unfit().await;
@@ -47,13 +47,13 @@ pub(super) async fn run(election: Arc<Election>) {
         // A program that runs again may only have lacked the role.
         let cause = condition.acute_illness().map(|illness| illness.cause);
         let must_go = cause.is_some() || condition.is_draining();
-        let Some(lease) = election.lease().filter(|_| must_go) else {
+        let Some(lease) = handoff.election.lease().filter(|_| must_go) else {
             said.clear();
             continue;
         };
-        if let Err(error) = election.give_away(lease.epoch, cause).await {
+        if let Err(error) = handoff.give_away(lease.epoch, cause).await {
             let error = format!("{error:#}");
-            if error != said && election.lease().is_some() {
+            if error != said && handoff.election.lease().is_some() {
                 let state = if cause.is_some() { "is ill" } else { "drains" };
                 tracing::warn!(
                     error,
@@ -75,10 +75,10 @@ pub(super) async fn run(election: Arc<Election>) {
     }
 }
 
-impl Election {
+impl Handoff {
     async fn give_away(self: &Arc<Self>, epoch: u64, cause: Option<Cause>) -> anyhow::Result<()> {
         let to = self.find_successor(cause).await?;
-        let is_open = self.is_primary_in(epoch);
+        let is_open = self.election.is_primary_in(epoch);
         if !cause.is_some_and(Cause::is_of_disk) {
             // The election loop sees to an epoch that is not open yet.
             if is_open {
@@ -99,14 +99,14 @@ impl Election {
             }
         }
         let turn = self.roles.turn();
-        if self.lease().is_none_or(|lease| lease.epoch != epoch) {
+        if self.election.epoch_of_lease() != Some(epoch) {
             return Ok(());
         }
-        let is_draining = &self.ports.node.role.is_draining;
+        let is_draining = &self.node.role.is_draining;
         is_draining.store(true, Ordering::Release);
         let left = self.transfer_undrained(epoch, to).await;
         is_draining.store(false, Ordering::Release);
-        if self.lease().is_none() {
+        if self.election.lease().is_none() {
             // The lease guard may be waiting for the disk, and so may this thread.
             let roles = self.roles.clone();
             tokio::task::spawn_blocking(move || {
@@ -122,7 +122,7 @@ impl Election {
     /// Returns the best voter if it can take over at once, or else `willing`. A drain has the time
     /// to choose, and no reason to stop writes for a node that is behind.
     async fn ready_successor(&self, willing: NodeId) -> anyhow::Result<NodeId> {
-        let view = self.peers.with_addresses(self.cluster.view());
+        let view = self.election.view_with_addresses();
         if let Ok(best) = self.choose(&view, None)
             && let Some(member) = view.voters.get(&best)
             && (self.peers.overview(&member.url).await).is_ok_and(|it| it.is_willing())
@@ -131,12 +131,12 @@ impl Election {
             return Ok(best);
         }
         let is_close = self.until_close_behind(willing).await;
-        is_close.with_context(|| format!("wait for {}", self.name_of(willing)))?;
+        is_close.with_context(|| format!("wait for {}", self.election.name_of(willing)))?;
         Ok(willing)
     }
 
     /// Passes the lead on instead of taking over, if this node is not well. Returns whether it did.
-    pub(super) async fn passes_lead_on(&self, epoch: u64) -> bool {
+    pub(crate) async fn passes_lead_on(&self, epoch: u64) -> bool {
         if !self.ports.condition().is_unfit() {
             return false;
         }
@@ -145,12 +145,15 @@ impl Election {
             return false;
         };
         let _ = self.transfer_undrained(epoch, to).await;
-        self.lease().is_none()
+        self.election.lease().is_none()
     }
 
     async fn find_successor(&self, cause: Option<Cause>) -> anyhow::Result<NodeId> {
-        let view = self.peers.with_addresses(self.cluster.view());
-        let others = view.voters.iter().filter(|(id, _)| **id != self.node_id());
+        let view = self.election.view_with_addresses();
+        let others = view
+            .voters
+            .iter()
+            .filter(|(id, _)| **id != self.node.node_id);
         let asked = others.map(|(id, member)| async {
             let is_it = |overview: &Overview| overview.node.id == show_id(*id);
             let overview = self.peers.overview(&member.url).await;
@@ -158,7 +161,7 @@ impl Election {
         });
         let mut asked: FuturesUnordered<_> = asked.collect();
         let mut search = Search::new(&view.voter_sets);
-        search.hear(self.node_id(), cause, false);
+        search.hear(self.node.node_id, cause, false);
         while let Some(answer) = asked.next().await {
             let Some((id, overview)) = answer else {
                 continue;
@@ -191,7 +194,7 @@ impl Election {
         epoch: u64,
         to: NodeId,
     ) -> anyhow::Result<()> {
-        let store = self.ports.store.clone();
+        let store = self.store.clone();
         let revoking = tokio::task::spawn_blocking(move || {
             for db in store.all() {
                 // The lease guard tries again, and logs the error.
@@ -206,7 +209,7 @@ impl Election {
 
     /// Ends the lease, and has a voter stand for election at once.
     async fn transfer_undrained(&self, epoch: u64, to: NodeId) -> anyhow::Result<()> {
-        let view = self.peers.with_addresses(self.cluster.view());
+        let view = self.election.view_with_addresses();
         let member = view.voters.get(&to).context("the node is not a voter")?;
         tracing::warn!(
             epoch,
@@ -221,7 +224,7 @@ impl Election {
             }
         };
         tokio::select! {
-            transferred = self.give_up(epoch, self.cluster.transfer(to)) => {
+            transferred = self.election.give_up(epoch, self.cluster.transfer(to)) => {
                 transferred.context("transfer the lead")
             }
             () = has_taken_over => Ok(()),

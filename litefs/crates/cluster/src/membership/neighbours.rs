@@ -11,8 +11,9 @@ use std::time::Duration;
 use consensus::Member;
 use futures_util::future::join_all;
 
-use super::dns::Resolver;
-use super::election::Election;
+use crate::dns::Resolver;
+use crate::identity::{Identity, invite, invite_if_moved};
+use crate::voters::Voters;
 use litefs_api::cluster::{Overview, parse_id};
 use litefs_api::status::two_clusters;
 use litefs_config::NodeUrl;
@@ -25,24 +26,25 @@ const DEPARTED_COUNT: usize = 3;
 const STARTING: Duration = Duration::from_secs(30);
 
 /// Runs until the process ends.
-pub(super) async fn run(election: Arc<Election>, peers: Vec<NodeUrl>) {
+pub(crate) async fn run(identity: Arc<Identity>, voters: Arc<Voters>, peers: Vec<NodeUrl>) {
+    let election = &identity.election;
     let (resolver, mut suspects) = (Resolver::default(), Vec::new());
     for round in (0..SELDOM).cycle() {
         litefs_base::clock::next_second().await;
         if !election.ports.node.is_primary() {
-            election.roster.rivals.lock().clear();
+            election.rivals.lock().clear();
             continue;
         }
         let view = election.cluster.view();
         let members = || view.voters.iter().chain(&view.learners);
-        let absent = members().filter(|(id, _)| election.is_absent(**id));
+        let absent = members().filter(|(id, _)| voters.is_absent(**id));
         let absent: Vec<&Member> = absent.map(|(_, member)| member).collect();
         let departed = view.state.departed.iter().rev().take(DEPARTED_COUNT);
         let departed: Vec<&Member> = departed.map(|(_, member)| member).collect();
         let mut urls: Vec<String> = absent.iter().map(|member| member.url.clone()).collect();
         let mut unnamed: Vec<&Member> = Vec::new();
         let is_quiet = absent.is_empty() && suspects.is_empty();
-        if round == 0 || election.roster.identity.uptime() < STARTING || !is_quiet {
+        if round == 0 || identity.uptime() < STARTING || !is_quiet {
             // `membership` reports a name that cannot be resolved.
             let mut named = resolver.urls(&peers).await;
             let is_other = |member: &&&Member| !named.contains(&member.url);
@@ -64,17 +66,17 @@ pub(super) async fn run(election: Arc<Election>, peers: Vec<NodeUrl>) {
             let is_old = node.process.is_none()
                 && parse_id(&node.node.id).is_ok_and(|id| view.state.may_return(id));
             if is_empty && absent.iter().chain(&departed).any(is_like) || is_old {
-                election.invite(url).await;
+                invite(election, url).await;
             }
-            election.invite_if_moved(&node).await;
-            found.extend(rival(&election, &node));
+            invite_if_moved(election, &node).await;
+            found.extend(rival(&identity, &node));
         }
         found.sort_unstable();
         found.dedup();
         // A primary that was deposed a moment ago may not know it yet, so a rival must last.
         let lasting = found.iter().filter(|warning| suspects.contains(*warning));
         let lasting: Vec<String> = lasting.cloned().collect();
-        let before = std::mem::replace(&mut *election.roster.rivals.lock(), lasting.clone());
+        let before = std::mem::replace(&mut *election.rivals.lock(), lasting.clone());
         for warning in lasting.iter().filter(|warning| !before.contains(warning)) {
             tracing::warn!("{warning}");
         }
@@ -83,15 +85,15 @@ pub(super) async fn run(election: Arc<Election>, peers: Vec<NodeUrl>) {
 }
 
 /// Returns a warning if this node belongs to another cluster, or is a second primary.
-fn rival(election: &Election, other: &Overview) -> Option<String> {
-    let (ours, theirs) = (election.ports.cluster_id()?, other.cluster_id.as_ref()?);
+fn rival(identity: &Identity, other: &Overview) -> Option<String> {
+    let (ours, theirs) = (identity.ports.cluster_id()?, other.cluster_id.as_ref()?);
     let name = format!("{} at {}", other.node.hostname, other.node.url);
     if *theirs != ours {
-        let own_count = election.ports.positions().len() as u64;
+        let own_count = identity.ports.positions().len() as u64;
         let advice = two_clusters(theirs, other.database_count, own_count);
         return Some(format!("{name}: {advice}"));
     }
-    let is_another = other.node.url != election.me.url || election.is_twin(other);
+    let is_another = other.node.url != identity.election.me.url || identity.is_twin(other);
     (other.is_primary && is_another).then(|| {
         format!(
             "there are two primaries: {name} accepts writes too, probably on a copy of a volume. \

@@ -6,19 +6,29 @@
 //!
 //! INV-ELECT-3 holds here: a node gets a vote only after it has caught up.
 
+mod change;
+pub(crate) mod joining;
+
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
-use consensus::{Command, Member, NodeId, View};
+use consensus::{Cluster, Command, Member, NodeId, View};
 use futures_util::future::join_all;
+use parking_lot::Mutex;
 
-use super::election::Election;
+use self::joining::Joining;
+use crate::election::Election;
+use crate::identity::check_is_no_copy;
+use crate::peers::Peers;
+use crate::ports::Ports;
 use litefs_api::cluster::{Overview, show_id};
 use litefs_base::timeouts::VOTER_SILENCE;
+use litefs_db::NodeContext;
 use litefs_decide::seats::{self, Fitness, Node, Seat, Seats};
+use litefs_replication::replicas::Replicas;
 
 /// How soon the members are asked again while one of them is doubtful, or a change has failed.
 const AGAIN: Duration = Duration::from_secs(1);
@@ -60,22 +70,47 @@ pub(super) enum Occasion {
 /// The nodes that ask to join and have caught up.
 type Newcomers = BTreeMap<NodeId, (Member, Overview)>;
 
-impl Election {
-    /// Does what is due for the members. Only the primary calls this.
-    pub(super) async fn look_after_members(self: &Arc<Self>) -> anyhow::Result<()> {
+/// Watches the members, and changes them on the primary.
+pub(crate) struct Voters {
+    pub(crate) election: Arc<Election>,
+    pub(crate) cluster: Cluster,
+    pub(crate) peers: Peers,
+    pub(crate) ports: Arc<Ports>,
+    pub(crate) node: Arc<NodeContext>,
+    pub(crate) replicas: Arc<Replicas>,
+    pub(crate) joining: Arc<Joining>,
+    /// Allows one review of the members at a time. Order: after `Handoff::handing_over`.
+    pub(crate) review: tokio::sync::Mutex<Review>,
+    /// Allows one change of the voters at a time. Order: after `review`.
+    pub(crate) changing: tokio::sync::Mutex<()>,
+    /// When this node last began to take over. A leaf lock.
+    pub(crate) opened_at: Mutex<Instant>,
+}
+
+impl Voters {
+    /// Waits for the review that is under way, and makes another.
+    pub(super) async fn review(&self, occasion: Occasion) -> anyhow::Result<()> {
+        let mut review = self.review.lock().await;
+        self.review_members(&mut review, occasion).await
+    }
+
+    /// Returns the nodes that follow this node, and have lately asked it to become members. A
+    /// former primary has no streams, so it counts the nodes that followed it before.
+    pub(super) fn newcomers(&self) -> Vec<NodeId> {
+        let follows = |id| {
+            let replica = self.replicas.list().into_iter().find(|r| r.node_id == id);
+            replica.is_some_and(|replica| replica.is_connected || !self.node.is_primary())
+        };
+        let asked = self.joining.requests().into_keys();
         let view = self.cluster.view();
-        if !view.stays(self.node_id()) {
-            return self.make_way(&view).await;
-        }
-        let mut review = self.roster.review.lock().await;
-        self.review_members(&mut review, Occasion::Routine).await
+        (asked.filter(|id| !view.is_member(*id) && follows(*id))).collect()
     }
 
     /// Returns how long a member has not answered this primary.
     pub(super) fn silence_of(&self, id: NodeId) -> Duration {
-        let since_takeover = self.roster.opened_at.lock().elapsed();
+        let since_takeover = self.opened_at.lock().elapsed();
         match self.cluster.silence_of(id) {
-            _ if id == self.node_id() => Duration::ZERO,
+            _ if id == self.node.node_id => Duration::ZERO,
             Some(silence) => silence.min(since_takeover),
             None => since_takeover,
         }
@@ -89,7 +124,7 @@ impl Election {
     /// failed, because it takes no commit.
     pub(super) fn margin(&self, view: &View) -> Option<i64> {
         let condition = self.ports.condition();
-        let has_ill_disk = |id| match id == self.node_id() {
+        let has_ill_disk = |id| match id == self.node.node_id {
             true => condition.has_ill_disk(),
             false => condition
                 .illness_of(id)
@@ -110,7 +145,7 @@ impl Election {
         review: &mut Review,
         occasion: Occasion,
     ) -> anyhow::Result<()> {
-        if !self.ports.node.is_primary() {
+        if !self.node.is_primary() {
             // A handoff has had the lock.
             anyhow::ensure!(
                 occasion == Occasion::Routine,
@@ -159,7 +194,7 @@ impl Election {
 
     /// Ends a change of the voters that a former leader began.
     async fn finish_change(&self) -> anyhow::Result<()> {
-        let view = self.peers.with_addresses(self.cluster.view());
+        let view = self.election.view_with_addresses();
         let [_, .., last] = &view.voter_sets[..] else {
             return Ok(());
         };
@@ -177,13 +212,13 @@ impl Election {
 
     /// Records the new addresses of members. Returns the newcomers, and why others must wait.
     async fn hear_requests(&self) -> anyhow::Result<(Newcomers, Vec<String>)> {
-        let (view, me) = (self.cluster.view(), self.node_id());
-        let mut asked = self.roster.joining.requests();
-        asked.insert(me, self.me.clone());
+        let (view, me) = (self.cluster.view(), self.node.node_id);
+        let mut asked = self.joining.requests();
+        asked.insert(me, self.election.me.clone());
         asked.retain(|id, member| {
             let is_served = view.member(*id) == Some(member);
             if is_served {
-                self.roster.joining.forget(*id);
+                self.joining.forget(*id);
             }
             !is_served
         });
@@ -194,7 +229,7 @@ impl Election {
             match (answer, view.member(id)) {
                 (Ok(overview), _) if overview.node.id != show_id(id) => {}
                 (Ok(overview), Some(known)) => {
-                    match self.check_is_no_copy(&overview, known).await {
+                    match check_is_no_copy(&self.peers, &overview, known).await {
                         Ok(()) => drop(changed.insert(id, member)),
                         Err(error) => failures.push(format!("{error:#}")),
                     }
@@ -218,7 +253,7 @@ impl Election {
     }
 
     fn has_caught_up(&self, node: &Overview) -> bool {
-        let epoch = self.ports.node.role.epoch.load(Ordering::Acquire);
+        let epoch = self.node.role.epoch.load(Ordering::Acquire);
         // Release 0d54981 does not tell of its process.
         let is_ready = node.process.as_ref().is_none_or(|process| process.is_ready);
         node.is_witness || node.accepted_epoch == epoch && is_ready
@@ -249,7 +284,7 @@ impl Election {
         newcomers: &Newcomers,
         occasion: Occasion,
     ) -> Vec<Node> {
-        let me = self.node_id();
+        let me = self.node.node_id;
         let members = view.voters.iter().chain(&view.learners);
         let others = members.clone();
         let asked = others.filter(|(id, _)| **id != me && !self.is_absent(**id));
@@ -333,22 +368,6 @@ impl Election {
             true => change.await.context("change the standbys"),
             false => self.change_voters(goal, change).await,
         }
-    }
-
-    /// Gives the role to a voter that stays: this node was elected while it was being removed, and
-    /// must not lead without a vote.
-    async fn make_way(self: &Arc<Self>, view: &View) -> anyhow::Result<()> {
-        let connected = self.replicas.list();
-        let follows = |id| connected.iter().any(|r| r.is_connected && r.node_id == id);
-        let stay = view
-            .voters
-            .iter()
-            .filter(|(id, _)| view.stays(**id) && follows(**id));
-        let best = stay.max_by_key(|(id, member)| (view.state.preference(member), **id));
-        let (to, _) = best.context(
-            "this node is being removed, and stays the primary until a remaining voter follows it",
-        )?;
-        self.hand_over(Some(*to)).await.map(drop)
     }
 }
 

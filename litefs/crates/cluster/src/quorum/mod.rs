@@ -6,8 +6,10 @@
 //! - INV-QUORUM-2: this node counts towards the majority once its own log is on disk.
 //! - INV-QUORUM-3: commits wait while the node does not know the cluster's settings.
 //! - INV-QUORUM-4: while the voters change, a commit needs a majority of both the old and the new
-//!   voters. Earlier commits reach both majorities before the change begins (`election`), because a
+//!   voters. Earlier commits reach both majorities before the change begins (`voters`), because a
 //!   later takeover may ask only the new voters.
+
+mod metrics;
 
 use std::collections::{BTreeSet, HashMap};
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
@@ -20,8 +22,8 @@ use ltx::{Pos, Txid};
 use parking_lot::{Condvar, Mutex};
 use tokio::sync::watch;
 
-use super::ports::Ports;
-use super::quorum_metrics::WaitMetrics;
+use self::metrics::WaitMetrics;
+use crate::ports::Ports;
 use litefs_base::DbName;
 use litefs_base::timeouts::{ADMISSION, COMMIT_PATIENCE, snapshot_time};
 use litefs_db::range::Applied;
@@ -268,10 +270,7 @@ impl Quorum {
             if may_return {
                 return true;
             }
-            let holds = self
-                .cluster
-                .lease()
-                .is_some_and(|lease| lease.epoch == epoch);
+            let holds = (self.cluster.lease()).is_some_and(|lease| lease.epoch == epoch);
             // The durability has become `async`, so replicas may never report a sync of this
             // commit.
             if holds && !self.waits(db.name()) {

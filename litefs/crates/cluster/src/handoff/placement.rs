@@ -2,12 +2,12 @@
 
 use std::collections::HashMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use consensus::NodeId;
 
-use super::election::Election;
+use super::Handoff;
 use litefs_api::cluster::show_id;
 use litefs_decide::placement::{Move, Voter, choose};
 use litefs_decide::timing::HANDOFF_PATIENCE;
@@ -15,35 +15,8 @@ use litefs_decide::timing::HANDOFF_PATIENCE;
 /// An attempt to move the role delays forwarded writes, so the pause doubles with each that fails.
 const MAX_PAUSE: Duration = Duration::from_secs(300);
 
-/// Counts the commands that need the primary's role on this node: `litefs run -promote`, and the
-/// setup commands of `exec`.
-#[derive(Debug, Default, Clone)]
-pub(crate) struct Holds(Arc<AtomicUsize>);
-
-/// Keeps the role on this node, once it has it, until this is dropped. A failover and a stop of the
-/// node still end the role.
-#[derive(Debug)]
-pub(crate) struct Hold(Holds);
-
-impl Holds {
-    pub(crate) fn take(&self) -> Hold {
-        self.0.fetch_add(1, Ordering::AcqRel);
-        Hold(self.clone())
-    }
-
-    pub(crate) fn any(&self) -> bool {
-        self.0.load(Ordering::Acquire) > 0
-    }
-}
-
-impl Drop for Hold {
-    fn drop(&mut self) {
-        self.0.0.fetch_sub(1, Ordering::AcqRel);
-    }
-}
-
 /// Hands the role to a voter that has been the better one for a while. Runs until the process ends.
-pub(super) async fn run(election: Arc<Election>) {
+pub(crate) async fn run(handoff: Arc<Handoff>) {
     let mut planned: Option<(Move, u64, Instant)> = None;
     // Voters that are no candidates, with the turn in which they said so.
     let mut unfit: HashMap<NodeId, u64> = HashMap::new();
@@ -51,12 +24,12 @@ pub(super) async fn run(election: Arc<Election>) {
     let mut failed: Option<(u64, Duration)> = None;
     loop {
         litefs_base::clock::next_second().await;
-        let turn = election.roles.turn();
+        let turn = handoff.roles.turn();
         // A voter that has connected again may have another setting.
-        let connected = connected(&election);
+        let connected = connected(&handoff);
         unfit.retain(|id, of| *of == turn && connected.contains(id));
         let fit = connected.into_iter().filter(|id| !unfit.contains_key(id));
-        planned = match (better_voter(&election, fit), planned) {
+        planned = match (better_voter(&handoff, fit), planned) {
             (Some(now), Some((before, of, since))) if (now, turn) == (before, of) => {
                 Some((now, turn, since))
             }
@@ -69,7 +42,7 @@ pub(super) async fn run(election: Arc<Election>) {
         let Some((to, ..)) = planned.take_if(is_due) else {
             continue;
         };
-        match carry_out(&election, to).await {
+        match carry_out(&handoff, to).await {
             Ok(true) => {}
             Ok(false) => drop(unfit.insert(to.voter(), turn)),
             Err(error) => {
@@ -82,35 +55,35 @@ pub(super) async fn run(election: Arc<Election>) {
 }
 
 /// Returns the replicas that follow this node, are well, and do not drain.
-fn connected(election: &Election) -> Vec<NodeId> {
-    let replicas = election.replicas.connected().into_iter();
+fn connected(handoff: &Handoff) -> Vec<NodeId> {
+    let replicas = handoff.replicas.connected().into_iter();
     replicas
-        .filter(|id| !election.ports.condition().is_reported_unfit(*id))
+        .filter(|id| !handoff.ports.condition().is_reported_unfit(*id))
         .collect()
 }
 
-fn better_voter(election: &Election, others: impl Iterator<Item = NodeId>) -> Option<Move> {
-    if !election.ports.node.is_primary() || election.holds.any() {
+fn better_voter(handoff: &Handoff, others: impl Iterator<Item = NodeId>) -> Option<Move> {
+    if !handoff.node.is_primary() || handoff.holds.any() {
         return None;
     }
-    let view = election.cluster.view();
+    let view = handoff.cluster.view();
     let voter = |id: NodeId| {
         Some(Voter {
             id,
             preference: view.state.preference(view.voters.get(&id)?),
-            to_majority: election.cluster.round_trip_to_majority(id),
+            to_majority: handoff.cluster.round_trip_to_majority(id),
         })
     };
-    choose(&voter(election.node_id())?, others.filter_map(voter))
+    choose(&voter(handoff.node.node_id)?, others.filter_map(voter))
 }
 
 /// Returns whether the voter is a candidate. It may have been restarted with another setting.
-async fn carry_out(election: &Arc<Election>, to: Move) -> anyhow::Result<bool> {
-    let view = election.peers.with_addresses(election.cluster.view());
+async fn carry_out(handoff: &Arc<Handoff>, to: Move) -> anyhow::Result<bool> {
+    let view = handoff.election.view_with_addresses();
     let Some(member) = view.voters.get(&to.voter()) else {
         return Ok(false);
     };
-    let overview = election.peers.overview(&member.url).await?;
+    let overview = handoff.peers.overview(&member.url).await?;
     if !overview.candidate {
         return Ok(false);
     }
@@ -119,20 +92,18 @@ async fn carry_out(election: &Arc<Election>, to: Move) -> anyhow::Result<bool> {
     }
     anyhow::ensure!(!overview.is_draining, "it drains");
     // Programs cannot write while a handoff waits for a voter that is far behind.
-    election.until_close_behind(to.voter()).await?;
-    election.roles.stops_lending.store(true, Ordering::Release);
-    let moved = move_unless_lent(election, to, &member.hostname).await;
-    (election.roles.stops_lending).store(false, Ordering::Release);
+    handoff.until_close_behind(to.voter()).await?;
+    handoff.roles.stops_lending.store(true, Ordering::Release);
+    let moved = move_unless_lent(handoff, to, &member.hostname).await;
+    (handoff.roles.stops_lending).store(false, Ordering::Release);
     moved.map(|()| true)
 }
 
 /// A handoff ends loans, and a commit on its way fails then. Nobody has asked for this move, so it
 /// waits for a moment without loans.
-async fn move_unless_lent(election: &Arc<Election>, to: Move, name: &str) -> anyhow::Result<()> {
-    let (roles, patience) = (
-        election.roles.clone(),
-        HANDOFF_PATIENCE + election.peers.slack(),
-    );
+async fn move_unless_lent(handoff: &Arc<Handoff>, to: Move, name: &str) -> anyhow::Result<()> {
+    let roles = handoff.roles.clone();
+    let patience = HANDOFF_PATIENCE + handoff.peers.slack();
     let are_back = tokio::task::spawn_blocking(move || roles.await_loans(patience)).await?;
     anyhow::ensure!(are_back, "a program on another node is writing");
     let why = match to {
@@ -140,6 +111,6 @@ async fn move_unless_lent(election: &Arc<Election>, to: Move, name: &str) -> any
         Move::Nearer(_) => "it reaches a majority sooner",
     };
     tracing::info!(to = name, why, "moving the primary's role");
-    election.hand_over_unless_held(Some(to.voter())).await?;
+    handoff.hand_over_unless_held(Some(to.voter())).await?;
     Ok(())
 }

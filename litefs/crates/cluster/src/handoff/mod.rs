@@ -5,26 +5,55 @@
 //!                                              └─ not in time ─▶ programs write here again
 //! ```
 
+pub(crate) mod give_away;
+pub(crate) mod holds;
+pub(crate) mod leaving;
+pub(crate) mod placement;
+pub(crate) mod promote_at_start;
+
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
-use consensus::{NodeId, View};
+use consensus::{Cluster, NodeId, View};
 use ltx::{Checksum, Pos};
 
-use super::election::{Election, POLL, peer};
-use super::voters::{Occasion, Review};
+use self::holds::Holds;
+use crate::election::{Election, POLL, peer};
+use crate::peers::Peers;
+use crate::ports::Ports;
+use crate::roles::Roles;
+use crate::voters::{Occasion, Review, Voters};
 use litefs_api::cluster::{Peer, show_id};
 use litefs_base::timeouts::{DRAIN, REVOKE_ALL};
+use litefs_db::NodeContext;
 use litefs_db::range::Applied;
-use litefs_decide::placement::{self, Voter};
+use litefs_decide::placement::{Voter, best};
 use litefs_decide::timing::{FENCE_PATIENCE, HANDOFF_PATIENCE};
+use litefs_replication::replicas::Replicas;
+use litefs_store::Store;
 
 /// How long the stream may take to send `Decided` for the last commit.
 const DECIDED: Duration = Duration::from_millis(20);
 
-impl Election {
+/// Gives the role of the primary away.
+pub struct Handoff {
+    pub(crate) election: Arc<Election>,
+    pub(crate) cluster: Cluster,
+    pub(crate) peers: Peers,
+    pub(crate) ports: Arc<Ports>,
+    pub(crate) node: Arc<NodeContext>,
+    pub(crate) store: Arc<Store>,
+    pub(crate) roles: Arc<Roles>,
+    pub(crate) replicas: Arc<Replicas>,
+    pub(crate) voters: Arc<Voters>,
+    /// Allows one handoff at a time. Order: first.
+    pub(crate) handing_over: tokio::sync::Mutex<()>,
+    pub(crate) holds: Holds,
+}
+
+impl Handoff {
     /// Gives the role to another voter: no commit is lost, and programs wait for a moment.
     ///
     /// # Errors
@@ -33,21 +62,21 @@ impl Election {
         // The handoff goes on even if the client disconnects, because writers wait until it ends.
         let this = self.clone();
         let handing = tokio::spawn(async move {
-            let _one = this.roles.handing_over.lock().await;
+            let _one = this.handing_over.lock().await;
             this.hand_over_now(to).await
         });
         handing.await?
     }
 
-    /// Like [`hand_over`](Election::hand_over), but returns `None` while a command holds the role.
+    /// Like [`hand_over`](Handoff::hand_over), but returns `None` while a command holds the role.
     pub(crate) async fn hand_over_unless_held(
         self: &Arc<Self>,
         to: Option<NodeId>,
     ) -> anyhow::Result<Option<Peer>> {
         let this = self.clone();
         let handing = tokio::spawn(async move {
-            let _one = this.roles.handing_over.lock().await;
-            match this.holds.any() && this.ports.node.is_primary() {
+            let _one = this.handing_over.lock().await;
+            match this.holds.any() && this.node.is_primary() {
                 true => Ok(None),
                 false => this.hand_over_now(to).await.map(Some),
             }
@@ -55,10 +84,9 @@ impl Election {
         handing.await?
     }
 
-    /// The caller holds `Roles::handing_over`.
+    /// The caller holds `handing_over`.
     async fn hand_over_now(self: &Arc<Self>, to: Option<NodeId>) -> anyhow::Result<Peer> {
-        let node = self.ports.node.clone();
-        let turn = self.roles.turn();
+        let (node, turn) = (&self.node, self.roles.turn());
         anyhow::ensure!(node.is_primary(), "this node is not the primary");
         let _seated = self.seat_standby(to).await?;
         let view = self.cluster.view();
@@ -72,11 +100,7 @@ impl Election {
                 Err(_) => tokio::time::sleep(10 * POLL).await,
             }
         };
-        let member = view
-            .voters
-            .get(&to)
-            .context("the node is not a voter")?
-            .clone();
+        let member = view.voters.get(&to).context("the node is not a voter")?;
         // Programs go on writing while a new stream gets going. A node that stays behind may need
         // the pause to catch up, so the handoff is tried all the same.
         let is_close = self.until_close_behind(to).await.is_ok();
@@ -87,7 +111,7 @@ impl Election {
         let handed = match drained {
             Ok(()) => {
                 let transfer = self.cluster.transfer_drained(to);
-                let transferred = self.give_up(epoch, transfer).await;
+                let transferred = self.election.give_up(epoch, transfer).await;
                 transferred.context("transfer the lead")
             }
             Err(error) if self.is_fault_of_disk(&error) => {
@@ -101,19 +125,28 @@ impl Election {
             tokio::task::spawn_blocking(move || this.take_back(turn, epoch)).await?;
             return Err(error);
         }
-        let left = {
-            let this = self.clone();
-            tokio::task::spawn_blocking(move || this.roles.demote(turn, HANDOFF_PATIENCE)).await?
-        };
-        self.roles
-            .has_old_writers
-            .store(!left.is_empty(), Ordering::Release);
+        let roles = self.roles.clone();
+        let left = tokio::task::spawn_blocking(move || roles.demote(turn, HANDOFF_PATIENCE));
+        self.roles.note_old_writers(&left.await?);
         tracing::info!(
             to = member.hostname,
             elapsed_ms = began.elapsed().as_millis(),
             "handed the primary's role over"
         );
-        Ok(peer(to, &member))
+        Ok(peer(to, member))
+    }
+
+    /// Gives the role to a voter that stays: this node was elected while it was being removed, and
+    /// must not lead without a vote.
+    pub(crate) async fn make_way(self: &Arc<Self>, view: &View) -> anyhow::Result<()> {
+        let connected = self.replicas.list();
+        let follows = |id| connected.iter().any(|r| r.is_connected && r.node_id == id);
+        let stay = (view.voters.iter()).filter(|(id, _)| view.stays(**id) && follows(**id));
+        let best = stay.max_by_key(|(id, member)| (view.state.preference(member), **id));
+        let (to, _) = best.context(
+            "this node is being removed, and stays the primary until a remaining voter follows it",
+        )?;
+        self.hand_over(Some(*to)).await.map(drop)
     }
 
     /// Gives a vote to the next primary, if it stands by. No vote moves while the guard lives.
@@ -123,7 +156,7 @@ impl Election {
     ) -> anyhow::Result<Option<tokio::sync::MutexGuard<'_, Review>>> {
         // A review may wait for this node's disk, which may be the reason for the handoff.
         let patience = FENCE_PATIENCE + self.peers.slack() * 2;
-        let Ok(mut review) = tokio::time::timeout(patience, self.roster.review.lock()).await else {
+        let Ok(mut review) = tokio::time::timeout(patience, self.voters.review.lock()).await else {
             return Ok(None);
         };
         let Some(to) = to.filter(|to| self.cluster.view().learners.contains_key(to)) else {
@@ -132,10 +165,8 @@ impl Election {
         // After a recent change of the primary, the standby may not have caught up yet.
         let deadline = Instant::now() + FENCE_PATIENCE + self.peers.slack();
         while !self.cluster.view().voters.contains_key(&to) && Instant::now() < deadline {
-            let seated = self
-                .review_members(&mut review, Occasion::Handoff(to))
-                .await;
-            seated.context("give the standby a vote")?;
+            let seating = (self.voters).review_members(&mut review, Occasion::Handoff(to));
+            seating.await.context("give the standby a vote")?;
             tokio::time::sleep(20 * POLL).await;
         }
         // Programs go on writing while the new voter and the others connect to each other.
@@ -145,9 +176,9 @@ impl Election {
 
     /// Programs write again in an epoch that was not given away after all.
     fn take_back(&self, turn: u64, epoch: u64) {
-        let leased_epoch = || self.lease().map(|lease| lease.epoch);
+        let leased_epoch = || self.election.epoch_of_lease();
         let mut goes_on = true;
-        let mut all = self.ports.store.all();
+        let mut all = self.store.all();
         let doubtful = self.roles.doubtful.lock();
         // Databases in doubt stay read-only until a quorum has their last commit.
         all.retain(|db| !doubtful.iter().any(|(other, _)| Arc::ptr_eq(db, other)));
@@ -159,20 +190,18 @@ impl Election {
             }
         }
         if goes_on {
-            self.roles.watcher.take_in(&self.ports.store);
-        } else if self.is_primary_in(epoch) {
+            self.roles.watcher.take_in(&self.store);
+        } else if self.election.is_primary_in(epoch) {
             // If the lease comes back, a new takeover opens all databases.
             let left = self.roles.demote(turn, Duration::ZERO);
-            self.roles
-                .has_old_writers
-                .store(!left.is_empty(), Ordering::Release);
+            self.roles.note_old_writers(&left);
         }
     }
 
     pub(super) fn choose(&self, view: &View, to: Option<NodeId>) -> anyhow::Result<NodeId> {
         let connected = self.replicas.connected();
         if let Some(to) = to {
-            anyhow::ensure!(to != self.node_id(), "this node is the primary already");
+            anyhow::ensure!(to != self.node.node_id, "this node is the primary already");
             anyhow::ensure!(
                 view.voters.contains_key(&to),
                 "node {} does not vote in this cluster",
@@ -197,7 +226,7 @@ impl Election {
         let others = view.voters.iter().filter(|(id, _)| connected.contains(id));
         let is_any_well = others.clone().any(|(id, _)| is_well(id));
         let others = others.filter(|(id, _)| is_well(id) || !is_any_well);
-        let best = placement::best(others.map(|(id, member)| Voter {
+        let best = best(others.map(|(id, member)| Voter {
             id: *id,
             preference: view.state.preference(member),
             to_majority: self.cluster.round_trip_to_majority(*id),
@@ -211,7 +240,7 @@ impl Election {
     /// That takes longer than a few round trips and a second.
     pub(super) async fn until_close_behind(&self, to: NodeId) -> anyhow::Result<()> {
         let deadline = Instant::now() + HANDOFF_PATIENCE + self.peers.slack();
-        let all = self.ports.store.all();
+        let all = self.store.all();
         let positions: Vec<Pos> = all.iter().map(|db| db.pos()).collect();
         for (db, pos) in all.iter().zip(positions) {
             let has_it = |applied: Applied| applied.pos.txid >= pos.txid;
@@ -231,18 +260,18 @@ impl Election {
     async fn drain(self: &Arc<Self>, epoch: u64, to: NodeId, is_close: bool) -> anyhow::Result<()> {
         let this = self.clone();
         let revoked = tokio::task::spawn_blocking(move || {
-            this.roles
-                .await_loans(HANDOFF_PATIENCE + this.peers.slack());
+            let patience = HANDOFF_PATIENCE + this.peers.slack();
+            this.roles.await_loans(patience);
             if let Some(loans) = this.roles.loans.get() {
                 loans.recall();
             }
-            let leased_epoch = || this.lease().map(|lease| lease.epoch);
+            let leased_epoch = || this.election.epoch_of_lease();
             this.roles.revoke_all(epoch, leased_epoch, REVOKE_ALL)
         });
         revoked.await??;
         let began = Instant::now();
         let deadline = began + DRAIN;
-        for db in self.ports.store.all() {
+        for db in self.store.all() {
             let (pos, end) = (db.pos(), db.logged_pos());
             if end.txid.0 == 0 {
                 continue;
@@ -255,10 +284,7 @@ impl Election {
             };
             loop {
                 let acked = self.replicas.acked(db.name());
-                let applied = acked
-                    .iter()
-                    .find(|acked| acked.0 == to)
-                    .map(|acked| acked.1);
+                let applied = acked.iter().find(|it| it.0 == to).map(|it| it.1);
                 // Responses that wait here would fail if this node stopped after the handoff.
                 let is_confirmed = !db.gate().is_ahead();
                 if is_confirmed
@@ -273,10 +299,13 @@ impl Election {
                 }
                 // The node's fence finds a commit that a majority has. Its own acknowledgement may
                 // take far longer than the commit takes to get there.
-                if is_close && began.elapsed() >= DECIDED && self.quorum.is_on_majority(&db, end) {
+                if is_close
+                    && began.elapsed() >= DECIDED
+                    && self.election.quorum.is_on_majority(&db, end)
+                {
                     break;
                 }
-                anyhow::ensure!(self.is_primary_in(epoch), "the epoch ended");
+                anyhow::ensure!(self.election.is_primary_in(epoch), "the epoch ended");
                 anyhow::ensure!(
                     Instant::now() < deadline,
                     "{} did not reach {pos} on node {} within {DRAIN:?}",

@@ -4,13 +4,15 @@
 //! A deploy may stop the old machines before the new ones are members. So the node waits for those.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use consensus::{NodeId, View};
 use futures_util::future::join_all;
 
-use super::election::{Election, LOOK};
-use super::voters::Occasion;
+use super::Handoff;
+use crate::election::{Election, LOOK};
+use crate::voters::Occasion;
 use litefs_api::cluster::parse_id;
 use litefs_base::timeouts::{LAST_HANDOFF, NEWCOMERS};
 use litefs_decide::placement::{self, Voter};
@@ -24,15 +26,15 @@ fn has_spare_member(view: &View) -> bool {
     view.voters.len() + view.learners.len() > 3
 }
 
-impl Election {
+impl Handoff {
     /// Hands the role over, if this node has it. If that fails, the node stops Raft, so that the
     /// others need not wait for its last request before they elect. The lease guard keeps running.
     pub async fn leave(self: &Arc<Self>) {
-        self.roster.identity.begin_to_leave();
-        if !self.roster.identity.is_settled() {
+        self.election.is_leaving.store(true, Ordering::Release);
+        if !self.election.is_settled() {
             return;
         }
-        if self.ports.node.is_primary() && self.cluster.view().voters.len() >= 2 {
+        if self.node.is_primary() && self.cluster.view().voters.len() >= 2 {
             let handing = async { self.hand_over(self.staying_voter().await).await };
             match tokio::time::timeout(LAST_HANDOFF, handing).await {
                 Ok(Ok(_)) => {}
@@ -61,73 +63,51 @@ impl Election {
         }
     }
 
-    /// Returns the nodes that follow this node, and have lately asked it to become members. A former
-    /// primary has no streams, so it counts the nodes that followed it before.
-    pub(super) fn newcomers(&self) -> Vec<NodeId> {
-        let follows = |id| {
-            let replica = self.replicas.list().into_iter().find(|r| r.node_id == id);
-            replica.is_some_and(|replica| replica.is_connected || !self.ports.node.is_primary())
-        };
-        let asked = self.roster.joining.requests().into_keys();
-        let view = self.cluster.view();
-        (asked.filter(|id| !view.is_member(*id) && follows(*id))).collect()
-    }
-
     /// Returns the newcomers that need this node's vote. It asks all voters, because the primary
     /// that has heard the newcomers may have handed its role over a moment ago.
     async fn newcomers_of_cluster(&self) -> Vec<NodeId> {
-        let mut view = self.peers.with_addresses(self.cluster.view());
-        if view.voters.remove(&self.node_id()).is_none() {
+        let mut view = self.election.view_with_addresses();
+        if view.voters.remove(&self.node.node_id).is_none() {
             return Vec::new();
         }
         let asked = (view.voters.values()).map(|voter| self.peers.overview(&voter.url));
         let overviews = join_all(asked).await.into_iter().flatten();
         let ids = overviews.flat_map(|overview| overview.newcomers);
         (ids.filter_map(|id| parse_id(&id).ok()))
-            .chain(self.newcomers())
+            .chain(self.voters.newcomers())
             .collect()
     }
 
     async fn until_members(&self, ids: &[NodeId]) {
-        while !self.is_outsider() && ids.iter().any(|id| !self.cluster.view().is_member(*id)) {
+        while !self.election.is_outsider()
+            && ids.iter().any(|id| !self.cluster.view().is_member(*id))
+        {
             tokio::time::sleep(LOOK).await;
         }
     }
 
     async fn give_vote_up(self: &Arc<Self>) {
         loop {
-            let view = self.peers.with_addresses(self.cluster.view());
-            if !has_spare_member(&view) || self.is_outsider() {
+            let view = self.election.view_with_addresses();
+            if !has_spare_member(&view) || self.election.is_outsider() {
                 return;
             }
-            if self.ports.node.is_primary() {
+            if self.node.is_primary() {
                 // Another node that stops has handed the role to this one. New nodes get their
                 // votes first. If that fails, an old voter may still take the role.
-                let mut review = self.roster.review.lock().await;
-                let _ = self.review_members(&mut review, Occasion::Leaving).await;
-                drop(review);
+                let _ = self.voters.review(Occasion::Leaving).await;
                 let Some(to) = self.staying_voter().await else {
                     return;
                 };
                 // The next round tries again.
                 let _ = self.hand_over(Some(to)).await;
-            } else if let Some((_, leader)) = view.leader.filter(|(id, _)| *id != self.node_id())
-                && self.ask_to_be_dropped(&leader.url).await.is_ok()
+            } else if let Some((_, leader)) = view.leader.filter(|(id, _)| *id != self.node.node_id)
+                && ask_to_be_dropped(&self.election, &leader.url).await.is_ok()
             {
                 return;
             }
             tokio::time::sleep(LOOK).await;
         }
-    }
-
-    /// Has the primary review its members, and waits for the outcome.
-    pub(super) async fn ask_to_be_dropped(&self, url: &str) -> anyhow::Result<()> {
-        // A primary of release 0d54981 drops no member.
-        if self.peers.overview(url).await?.process.is_none() {
-            return Ok(());
-        }
-        let request = self.request(self.cluster.view().epoch);
-        self.peers.leave(url, &request).await
     }
 
     /// Returns the best voter that does not stop too. With three members, any voter will do.
@@ -150,4 +130,14 @@ impl Election {
         let staying = join_all(asked).await.into_iter().flatten();
         placement::best(staying).map(|voter| voter.id)
     }
+}
+
+/// Has the primary review its members, and waits for the outcome.
+pub(crate) async fn ask_to_be_dropped(election: &Election, url: &str) -> anyhow::Result<()> {
+    // A primary of release 0d54981 drops no member.
+    if election.peers.overview(url).await?.process.is_none() {
+        return Ok(());
+    }
+    let request = election.request(election.cluster.view().epoch);
+    election.peers.leave(url, &request).await
 }
