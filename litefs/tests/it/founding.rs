@@ -1,4 +1,4 @@
-//! A new cluster is safe from its first commit (`cluster::founding`).
+//! A new cluster is safe from its first commit (`cluster::membership::founding`).
 
 use std::path::Path;
 

@@ -1,7 +1,7 @@
 //! Whether a node is ill, and why. An ill node cannot do a primary's job.
 //!
 //! `node::disk_watch` reports the disk, and `exec` reports the programs. Health, the log, metrics
-//! and status show the result, and `cluster::give_away` acts on it. A node that drains
+//! and status show the result, and `cluster::handoff::give_away` acts on it. A node that drains
 //! (`node::drain`) is not ill, but it avoids the primary's role in the same way.
 
 use std::collections::HashMap;

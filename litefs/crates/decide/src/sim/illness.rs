@@ -1,4 +1,4 @@
-//! Disks that hang or turn read-only. The steps follow `cluster::give_away`.
+//! Disks that hang or turn read-only. The steps follow `cluster::handoff::give_away`.
 //!
 //! A node with such a disk still answers heartbeats. It commits, acknowledges and votes for nothing.
 

@@ -1,4 +1,5 @@
-//! The birth of a cluster: one node begins it, and the others ask to vote (`cluster::founding`).
+//! The birth of a cluster: one node begins it, and the others ask to vote
+//! (`cluster::membership::founding`).
 
 use std::collections::BTreeSet;
 
