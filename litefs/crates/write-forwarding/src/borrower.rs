@@ -357,10 +357,11 @@ impl Borrower {
     fn open(&self, borrowed: &Borrowed, pos: Pos) -> anyhow::Result<()> {
         let deadline = Instant::now() + CATCH_UP;
         let db = &borrowed.db;
-        // An equal position counts only once the stream has compared the histories (INV-LOST-5).
+        // An equal position counts only if the histories agree (INV-LOST-5). Compare them here: the
+        // last loan may have left a lost commit since the stream has done that.
         let is_compared =
             || pos == Pos::ZERO || db.history().upstream_epoch() == Some(borrowed.epoch);
-        while !is_compared() || db.logged_pos() != pos || db.replica().is_twin() {
+        while !is_compared() || db.logged_pos() != pos || db.replica().check_descent() {
             ensure!(
                 Instant::now() < deadline && !borrowed.ended.is_cancelled(),
                 "this node has not reached the primary's position {pos}"

@@ -13,7 +13,7 @@ use std::sync::Arc;
 use ltx::Txid;
 
 use crate::log::{Log, RecordMeta};
-use crate::range::{Origin, Upstream};
+use crate::range::{LtxRange, Origin, Upstream, ltx_header};
 use crate::{DbFiles, History};
 use litefs_base::disk::OpenMode;
 use litefs_decide::epoch_table::{Descent, EpochTable};
@@ -163,6 +163,21 @@ impl History {
         self.save_epochs(epochs, known.loan_epoch);
     }
 
+    /// Notes a commit of this borrower that the stream brings back before the lender's answer.
+    ///
+    /// The lender may have made an equal commit in the same millisecond. So the LTX header must
+    /// name this node: the lender logs the file as it was sent.
+    pub(crate) fn note_accepted_if_own(&self, record: &LtxRange) {
+        let pos = record.meta.post_pos();
+        let is_own = |ours: RecordMeta| {
+            let header = ltx_header(&ours, self.files.node.node_id);
+            ours.pos() == pos && record.ltx.starts_with(&header.encode())
+        };
+        if self.accepted_upto().is_some() && self.log.meta_ending_at(pos.txid).is_some_and(is_own) {
+            self.note_accepted(pos.txid);
+        }
+    }
+
     /// Returns the last TXID before the commits that the lender has not accepted yet, if any.
     pub(crate) fn accepted_upto(&self) -> Option<Txid> {
         Some(self.epochs.lock().unaccepted?.after)
@@ -275,6 +290,24 @@ mod tests {
             let found = open(tmp.path()).history.disowned_after(Txid(3));
             assert_eq!(found, disowned_after.map(Txid));
         }
+    }
+
+    #[test]
+    fn an_equal_commit_of_the_lender_in_the_same_millisecond_is_no_acceptance() {
+        let tmp = tempfile::tempdir().unwrap();
+        let (db, meta) = (open(tmp.path()), removal(2, 3));
+        db.history.note_own(Txid::ZERO, &removal(1, 3));
+        db.history.note_unaccepted(Txid(1), &meta);
+        log(&db, meta);
+        let made_by = |node_id| LtxRange {
+            meta: crate::range::from_log(&meta),
+            ltx: ltx_header(&meta, node_id).encode().to_vec().into(),
+        };
+        let own_id = db.history.files.node.node_id;
+        db.history.note_accepted_if_own(&made_by(!own_id));
+        assert_eq!(db.history.accepted_upto(), Some(Txid(1)));
+        db.history.note_accepted_if_own(&made_by(own_id));
+        assert_eq!(db.history.accepted_upto(), None);
     }
 
     #[test]

@@ -222,15 +222,8 @@ impl Primary<'_> {
                 .forwarded
                 .as_ref()
                 .is_some_and(|forwarded| forwarded.ltx == last.ltx);
-            let (made_at, last) = (last.meta.timestamp_ms, last.meta.post_pos());
-            // A commit that was logged before it was sent can come back before the lender's answer.
-            let logged = self
-                .history
-                .accepted_upto()
-                .and_then(|_| self.log.meta_ending_at(last.txid));
-            if logged.is_some_and(|ours| ours.pos() == last && ours.timestamp_ms == made_at) {
-                self.history.note_accepted(last.txid);
-            }
+            self.history.note_accepted_if_own(last);
+            let last = last.meta.post_pos();
             if is_ours {
                 self.log_forwarded(inner, last)?;
             }
