@@ -15,6 +15,7 @@ fn metric(node: &Node, series: &str) -> Option<u64> {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn the_log_of_a_failover_is_short_and_a_lost_majority_is_explained() {
     let dir = testkit::fixture!();
     let mut cluster = Cluster::start(dir.path(), 3, &Options::default());
@@ -36,7 +37,7 @@ fn the_log_of_a_failover_is_short_and_a_lost_majority_is_explained() {
     cluster.nodes[third].kill();
     let [one, other] = [first, third].map(|index| format!("node{index}"));
     wait_for("a warning that names the missing voters", || {
-        let parts = ["WARN", "has no majority", &one, &other];
+        let parts = ["WARN", "needs a majority", &one, &other];
         has_line(&cluster.nodes[second].log(), &parts)
     });
     cluster.nodes[third].launch();

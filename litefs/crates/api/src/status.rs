@@ -6,7 +6,6 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Duration;
 
 use axum::Json;
 use axum::extract::{Query, State};
@@ -24,12 +23,13 @@ use super::verdict::Verdict;
 use litefs_base::illness::{HeldOutput, Illness};
 
 /// How the primary is found.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum LeaseType {
     /// The configuration names it.
     Static,
     /// The candidates elect it.
+    #[default]
     Raft,
 }
 
@@ -71,34 +71,6 @@ impl Protection {
     }
 }
 
-/// The warning of `litefs status` and of the log for a cluster of two voters.
-pub const TWO_VOTERS: &str = "this cluster has two voters, so writes stop whenever either is down: \
-    add a third candidate, or a witness (lease.witness: true)";
-
-/// The warning of `litefs status` and of the log for candidates that have no vote.
-#[must_use]
-pub fn without_vote(names: &[String], voter_count: usize) -> String {
-    let (names, all) = (names.join(", "), voter_count + names.len());
-    format!(
-        "only {voter_count} of {all} candidates vote; without a vote: {names}. A candidate gets \
-         its vote once it has caught up; if it does not, see its log and that of the primary"
-    )
-}
-
-/// The warning of `litefs status` and of the log for voters that do not answer.
-#[must_use]
-pub fn silent_voters_warning(names: &str, margin: i64) -> String {
-    let margin = match margin {
-        ..0 => "too few voters are well".to_owned(),
-        0 => "writes stop if one more fails".to_owned(),
-        _ => format!("{margin} more may fail"),
-    };
-    format!(
-        "voters do not answer: {names}; {margin}. Start them again, or start a new node: it takes \
-         the vote of a silent one"
-    )
-}
-
 /// Says what to do about a node of another cluster. The counts are of databases.
 #[must_use]
 pub fn two_clusters(theirs: &str, their_count: u64, own_count: u64) -> String {
@@ -114,16 +86,6 @@ pub fn two_clusters(theirs: &str, their_count: u64, own_count: u64) -> String {
         "it belongs to cluster {theirs} and has {their_count} databases; this node is of another \
          cluster and has {own_count}. If the two clusters are meant to be apart, correct \
          lease.peers. If not, {remedy}"
-    )
-}
-
-/// The warning of `litefs status` and of the log for a `lease.ttl` that is too short.
-#[must_use]
-pub fn ttl_too_short(ttl: Duration, needed: Duration) -> String {
-    let (ttl, needed) = (ttl.as_millis(), needed.as_millis());
-    format!(
-        "lease.ttl is {ttl}ms, and the round trips and stalls between the voters need {needed}ms: \
-         remove lease.ttl, so that the lease follows them, or raise it"
     )
 }
 
@@ -355,7 +317,7 @@ impl NodeRole {
 }
 
 /// Answer of `GET /v1/status`.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Status {
     /// How the cluster is. It is missing with `detail=nodes`, and from release 0d54981.

@@ -15,7 +15,8 @@ use litefs_api::cluster::Peer;
 pub(super) use litefs_api::status::label;
 use litefs_api::status::{Detail, NodeRow, Status};
 use litefs_base::clock;
-use litefs_doctor::verdict::{unheld_warning, verdict};
+use litefs_doctor::problems::unheld_warning;
+use litefs_doctor::verdict::verdict;
 pub(super) use nodes::show_nodes;
 
 /// The node gives the others two seconds to answer, and more across regions.

@@ -1,15 +1,14 @@
-//! Finds the traps of a cluster as a whole, and adds those that each node has found by itself.
+//! Finds the traps of a cluster as a whole. Adds its problems, and the traps that each node has
+//! found by itself.
 
 use std::collections::BTreeMap;
 
-use super::settings::THIRD_VOTER;
+use super::problems::{Found, lag_ms, name, problems};
 use super::{Finding, checks, some_of};
 use litefs_api::status::{NodeRole, NodeRow, NodeStatus, Status};
 
 /// From this round trip on, nodes are in different regions.
 const FAR_MS: u64 = 20;
-/// A replica that lacks commits, and has not been caught up for so long, is behind.
-pub(super) const BEHIND_MS: u64 = 5000;
 /// A replica hears its primary once a second, so a lag below that may be none.
 const EXPOSED_MS: u64 = 2000;
 
@@ -18,23 +17,10 @@ pub fn check(status: &Status, heard: &[&NodeStatus]) -> Vec<Finding> {
     let primary = heard
         .iter()
         .find(|node| Some(&node.node.id) == status.primary.as_ref());
-    let mut found: Vec<Finding> = voters(status).into_iter().flatten().collect();
-    let of_nodes = status.nodes.iter().flat_map(|row| {
-        let found = node(status, row).into_iter();
-        found.map(|finding| finding.on(name(row)))
-    });
-    found.extend(of_nodes);
-    found.extend(
-        primary
-            .into_iter()
-            .flat_map(|node| distance(status, node))
-            .flatten(),
-    );
-    found.extend(
-        [mixed_versions(status), not_waiting(status)]
-            .into_iter()
-            .flatten(),
-    );
+    let problems = problems(status).into_iter();
+    let mut found = Vec::from_iter(problems.filter_map(Found::into_finding));
+    let far = primary.into_iter().flat_map(|node| distance(status, node));
+    found.extend(far.flatten().chain(mixed_versions(status)));
     let checkups = heard
         .iter()
         .filter_map(|node| Some((node, node.checkup.as_ref()?)));
@@ -51,24 +37,17 @@ pub fn check(status: &Status, heard: &[&NodeStatus]) -> Vec<Finding> {
              credentials to their environment (docs/operate/backups.md).",
         ));
     }
-    if let Some(problem) = status
-        .backup
-        .as_ref()
-        .and_then(|it| it.health.problem.as_ref())
-    {
-        let fix = "Remove the cause, and check with `litefs backup verify`.";
-        found.push(checks::BACKUP_FAILS.found(problem, fix));
-    }
     let is_default = primary.is_some_and(|primary| has_default_durability(primary));
     let has_witness = status.nodes.iter().any(|row| row.is_witness && row.votes);
     for (node, checkup) in checkups {
         let unused = checkup.durability.as_deref().filter(|_| is_default);
         found.extend(unused_durability(unused).map(|it| it.on(&node.node.hostname)));
-        // A node guesses the voters and the durability from its file. The cluster knows them.
+        // A node guesses the voters and the durability from its file. The cluster knows them. Release
+        // 0.3 reports diverged transactions twice.
         let own = checkup
             .findings
             .iter()
-            .filter(|one| !checks::TWO_VOTERS.is_of(one))
+            .filter(|one| !checks::TWO_VOTERS.is_of(one) && !checks::DIVERGED.is_of(one))
             .filter(|one| !needs_cluster(one) || is_default && !has_witness);
         found.extend(own.map(|finding| finding.clone().on(&node.node.hostname)));
     }
@@ -94,116 +73,6 @@ fn unused_durability(of_file: Option<&str>) -> Option<Finding> {
         format!("litefs.yml says `durability: {level}`, and the cluster has `async`"),
         format!("Run `litefs cluster durability {level}`."),
     ))
-}
-
-/// Makes a sentence of advice that begins in lowercase.
-fn sentence(advice: &str) -> String {
-    let (first, rest) = advice.split_at_checked(1).unwrap_or(("", advice));
-    format!("{}{rest}.", first.to_ascii_uppercase())
-}
-
-pub(super) fn name(row: &NodeRow) -> &str {
-    match row.node.hostname.is_empty() {
-        true => &row.node.url,
-        false => &row.node.hostname,
-    }
-}
-
-fn voters(status: &Status) -> [Option<Finding>; 4] {
-    let voter_count = status.nodes.iter().filter(|row| row.votes).count();
-    let no_primary = status.primary.is_none().then(|| {
-        checks::NO_PRIMARY.found(
-            "this node reaches no primary",
-            "Start the other nodes, or mend the network. If most voters are gone for good, run \
-             `litefs cluster recover`.",
-        )
-    });
-    let two = (voter_count == 2).then(|| checks::TWO_VOTERS.found("two nodes vote", THIRD_VOTER));
-    let absent = (voter_count == 1 && !status.silent_peers.is_empty()).then(|| {
-        checks::SILENT_NODE.found(
-            format!(
-                "one node votes, and {} does not respond",
-                some_of(&status.silent_peers)
-            ),
-            "Start the other nodes, or correct lease.peers.",
-        )
-    });
-    let rival = status.rivals.first().map(|rival| {
-        checks::OTHER_CLUSTER.found(
-            rival,
-            "Correct lease.peers, or stop one of the two clusters.",
-        )
-    });
-    [no_primary, two, absent, rival]
-}
-
-fn node(status: &Status, row: &NodeRow) -> Vec<Finding> {
-    let mut found = Vec::new();
-    // Followers may sleep.
-    if row.role == NodeRole::Unreachable && row.votes {
-        let fix = match status.primary {
-            Some(_) => "Start it again. Or start a new node, which takes the vote of a silent one.",
-            None => "Start it again, unless the cluster was recovered elsewhere.",
-        };
-        found.push(checks::SILENT_NODE.found("a voter does not respond", fix));
-    }
-    if let Some(illness) = &row.illness {
-        let fix = match illness.cause.is_of_disk() {
-            true => "Remove that cause. The node then recovers by itself.",
-            false => "Its output shows the cause. The dashboard has the last lines.",
-        };
-        found.push(checks::ILL_NODE.found(illness.to_string(), fix));
-    }
-    if let Some(held) = &row.held_output {
-        found.push(checks::HELD_OUTPUT.found(held.to_string(), sentence(held.cause.remedy())));
-    }
-    if let Some((ms, needed)) = row.lease_length.and_then(|l| Some((l.ms, l.needed_ms?))) {
-        let problem = format!("lease.ttl is {ms}ms, and the voters need {needed}ms");
-        let fix = "Remove lease.ttl. The lease then follows the round trips and stalls.";
-        found.push(checks::SHORT_LEASE.found(problem, fix));
-    }
-    if !row.damaged.is_empty() {
-        let problem = format!("the disk has damaged {}", some_of(row.damaged.keys()));
-        let fix = "Start the other nodes, and run `litefs verify` on this one.";
-        found.push(checks::DAMAGED_PAGES.found(problem, fix));
-    }
-    found.extend(not_replicated(row));
-    let lag_ms = lag_ms(status, row);
-    if let Some(ms) = lag_ms.filter(|ms| *ms >= BEHIND_MS && row.role != NodeRole::Unreachable) {
-        let fix = "End long read transactions on it, and check its disk and its link. Its log \
-                   says what it waits for.";
-        found.push(checks::LAGGING.found(format!("it is {} s behind", ms / 1000), fix));
-    }
-    found
-}
-
-/// Returns how old the oldest commit is that a node lacks, at most.
-pub fn lag_ms(status: &Status, row: &NodeRow) -> Option<u64> {
-    let copies = status.databases.iter().flat_map(|db| &db.copies);
-    let behind = copies.filter(|copy| copy.node == row.node.id && copy.behind > Some(0));
-    behind.filter_map(|copy| copy.lag_ms).max()
-}
-
-fn not_replicated(row: &NodeRow) -> Vec<Finding> {
-    let mut by_advice: BTreeMap<&str, Vec<&String>> = BTreeMap::new();
-    let import = "the file was copied into the mount; use `litefs import --name NAME FILE`";
-    let copied = row
-        .local
-        .iter()
-        .chain(&row.replaced)
-        .map(|path| (path, import));
-    let others = row
-        .unreplicated
-        .iter()
-        .map(|(path, advice)| (path, advice.as_str()));
-    for (path, advice) in copied.chain(others) {
-        by_advice.entry(advice).or_default().push(path);
-    }
-    let finding = |(advice, paths): (&str, Vec<&String>)| {
-        let fix = sentence(advice);
-        checks::NOT_REPLICATED.found(format!("not replicated: {}", some_of(paths)), fix)
-    };
-    by_advice.into_iter().map(finding).collect()
 }
 
 /// Finds what the distance between the voters costs, with either durability.
@@ -279,17 +148,5 @@ fn mixed_versions(status: &Status) -> Option<Finding> {
     (nodes.len() > 1).then(|| {
         let problem = format!("the nodes run {}", Vec::from_iter(each).join("; "));
         checks::MIXED_VERSIONS.found(problem, "Upgrade the older nodes, one after the other.")
-    })
-}
-
-fn not_waiting(status: &Status) -> Option<Finding> {
-    (!status.unheld.is_empty()).then(|| {
-        checks::NOT_WAITING.found(
-            format!(
-                "programs opened {} before the durability changed",
-                some_of(&status.unheld)
-            ),
-            "Restart all programs on the primary.",
-        )
     })
 }

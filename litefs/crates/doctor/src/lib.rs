@@ -6,7 +6,8 @@
 //! | `machine` | the kernel, the disk and the limits, as `host` has measured them | yes |
 //! | `usage` | the databases of a node, and what its proxy has seen | no |
 //! | `cluster` | the status of all nodes | no |
-//! | `verdict` | the same, for what is wrong now: the first lines of `litefs status` | no |
+//! | `problems` | the same, for what is wrong now | no |
+//! | `verdict` | the problems: the first lines of `litefs status`, and the log's warnings | no |
 //!
 //! Only `host` does I/O. `checks` has the name and the reason of every check.
 //!
@@ -18,6 +19,7 @@ mod checks;
 pub mod cluster;
 pub mod host;
 pub mod machine;
+pub mod problems;
 pub mod settings;
 pub mod usage;
 pub mod verdict;

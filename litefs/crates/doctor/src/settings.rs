@@ -281,7 +281,7 @@ pub fn default_async(config: &Resolved) -> Option<Finding> {
     })
 }
 
-pub(super) const THIRD_VOTER: &str =
+const THIRD_VOTER: &str =
     "Add a third node. On a machine without room for the data, give it `lease.witness: true`.";
 
 /// Finds the keys that are for debugging.

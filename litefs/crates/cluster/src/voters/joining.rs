@@ -6,9 +6,9 @@ use std::time::{Duration, Instant};
 use consensus::{Member, NodeId, View};
 use parking_lot::Mutex;
 
-use crate::election::Election;
+use crate::election::{Election, peer};
 use litefs_api::NodeError;
-use litefs_api::cluster::{Invitation, JoinReply, JoinRequest, NamedPeer, parse_id};
+use litefs_api::cluster::{Invitation, JoinReply, JoinRequest, NamedPeer, Peer, parse_id};
 use litefs_config::NodeUrl;
 
 /// A request to join is forgotten unless the node repeats it within this time.
@@ -57,11 +57,11 @@ impl Joining {
         requests.collect()
     }
 
-    /// Returns the names of the nodes that keep asking for a vote.
-    pub(crate) fn waiting(&self, view: &View) -> Vec<String> {
+    /// Returns the nodes that keep asking for a vote.
+    pub(crate) fn waiting(&self, view: &View) -> Vec<Peer> {
         let requests = self.requests();
         let waiting = requests.iter().filter(|(id, _)| !view.is_member(**id));
-        waiting.map(|(_, member)| member.hostname.clone()).collect()
+        waiting.map(|(id, member)| peer(*id, member)).collect()
     }
 
     /// Forgets that a node asked.

@@ -5,7 +5,7 @@ use indicatif::HumanBytes;
 use super::primary;
 use crate::table::{dash, table};
 use litefs_api::status::{NodeRole, NodeRow, Status, label};
-use litefs_doctor::cluster::lag_ms;
+use litefs_doctor::problems::lag_ms;
 
 /// Returns the table of `litefs cluster list`, and then what is wrong with the nodes.
 pub(crate) fn show_nodes(status: &Status) -> String {

@@ -1,7 +1,7 @@
 //! A healthy cluster, which tests of the verdict and of its text make ill.
 
 use litefs_api::cluster::Peer;
-use litefs_api::status::{DbCopy, DbDiverged, DbRow, LeaseType, NodeRole, NodeRow, Status};
+use litefs_api::status::{DbCopy, DbDiverged, DbRow, NodeRole, NodeRow, Status};
 
 /// 1970-01-01T01:00:00Z.
 pub const NOW_MS: i64 = 3_600_000;
@@ -44,24 +44,11 @@ pub fn healthy() -> Status {
     };
     let roles = [NodeRole::Primary, NodeRole::Voter, NodeRole::Voter];
     Status {
-        database_counts: None,
-        verdict: None,
         time_ms: Some(NOW_MS),
-        primary_heard_ms_ago: None,
-        lease: LeaseType::Raft,
         cluster_id: Some("LFSC1".to_owned()),
         epoch: 3,
         durability: Some("quorum".to_owned()),
-        preferred_region: String::new(),
-        is_changing: false,
-        unheld: Vec::new(),
-        incidents_ms: Vec::new(),
-        silent_peers: Vec::new(),
         failure_tolerance: Some(1),
-        departed: Vec::new(),
-        rivals: Vec::new(),
-        findings: None,
-        backup: None,
         asked: format!("{:016X}", 1),
         primary: Some(format!("{:016X}", 1)),
         nodes: (1..).zip(roles).map(|(no, role)| row(no, role)).collect(),
@@ -70,6 +57,7 @@ pub fn healthy() -> Status {
             durability: Some("async".to_owned()),
             copies: (1..=3).map(copy).collect(),
         }],
+        ..Status::default()
     }
 }
 

@@ -1,8 +1,7 @@
 use super::sample::{NOW_MS, healthy, kept, row, silence};
 use super::*;
 use litefs_api::backup::BackupStatus;
-use litefs_api::status::DbDiverged;
-use litefs_api::status::LeaseLength;
+use litefs_api::status::{DbDiverged, LeaseLength, NodeRole, NodeRow, Protection};
 use litefs_base::illness::{Cause, HeldOutput, Hold, Illness};
 
 type Change = fn(&mut Status);
@@ -85,7 +84,7 @@ fn each_fault_gives_its_state_and_its_problems_with_the_worst_first() {
         (|s| s.nodes[0].damaged = [("a.db".into(), 2)].into(), Degraded, "damaged-pages", "a.db has 2 damaged page(s) on n1"),
         (|s| lag(s, 4999), Healthy, "", ""),
         (|s| lag(s, 5000), Degraded, "lagging", "n2 is up to 5 s behind"),
-        (|s| s.nodes[1].local = vec!["b.db".into()], Degraded, "not-replicated", "of n2: b.db."),
+        (|s| s.nodes[1].local = vec!["b.db".into()], Degraded, "not-replicated", "of n2: b.db: the file was copied"),
         (fail_backup, Degraded, "backup", "the backup has a problem: the bucket is gone"),
         (|s| s.rivals = vec!["a rival".into()], Degraded, "other-cluster", "a rival"),
         (|s| s.nodes.truncate(2), Degraded, "two-voters", "has two voters"),
@@ -125,6 +124,41 @@ fn each_fault_gives_its_state_and_its_problems_with_the_worst_first() {
 fn lag(status: &mut Status, ms: u64) {
     let copy = &mut status.databases[0].copies[1];
     (copy.behind, copy.lag_ms) = (Some(1), Some(ms));
+}
+
+#[test]
+fn the_doctor_reports_each_problem_under_its_released_id() {
+    #[rustfmt::skip]
+    let cases: &[(Change, &str)] = &[
+        (|_| {}, ""),
+        (|s| silence(s, 2, None), "silent-node n3"),
+        (|s| (0..2).for_each(|i| silence(s, i, None)), "no-primary silent-node n1 n2"),
+        (|s| hold(&mut s.nodes[1], Hold::Uncaptured), "held-output n2"),
+        (|s| s.nodes[1].diverged = Some(vec![kept("a.db", None, 1)]), "diverged-transactions n2"),
+        (|s| s.nodes[0].damaged = [("a.db".into(), 2)].into(), "damaged-pages n1"),
+        (|s| lag(s, 5000), "lagging-replica n2"),
+        (|s| { lag(s, 5000); fill_disk(&mut s.nodes[1]) }, "ill-node n2"),
+        (|s| s.nodes[1].local = vec!["b.db".into()], "not-replicated n2"),
+        (fail_backup, "backup-fails"),
+        (|s| s.rivals = vec!["a rival".into()], "other-cluster"),
+        (|s| s.nodes.truncate(2), "two-voters"),
+        (|s| { one_voter(s, false); s.silent_peers = vec!["http://sin".into()] }, "silent-node"),
+        (|s| s.nodes[0].lease_length = Some(LeaseLength { ms: 1, needed_ms: Some(2) }), "short-lease n1"),
+        (|s| s.unheld = vec!["a.db".into()], "commits-do-not-wait"),
+    ];
+    for (change, expected) in cases {
+        let mut status = healthy();
+        change(&mut status);
+        let mut findings = crate::cluster::check(&status, &[]);
+        findings.retain(|finding| finding.id != "no-backup");
+        let words =
+            (findings.iter()).flat_map(|it| [it.id.clone()].into_iter().chain(it.nodes.clone()));
+        assert_eq!(Vec::from_iter(words).join(" "), *expected);
+        let problems = verdict(&status).problems;
+        let is_told =
+            |it: &crate::Finding| problems.iter().any(|p| p.text.starts_with(&it.problem));
+        assert!(findings.first().is_none_or(is_told), "{expected}");
+    }
 }
 
 #[test]

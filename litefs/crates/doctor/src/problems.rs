@@ -1,0 +1,446 @@
+//! The one list of what is wrong with a cluster now.
+//!
+//! [`problems`] reads only a status. The verdict, the findings of `litefs doctor` and the warnings
+//! in the log are all made from it, so one fault has one text. A problem has a time only if a node
+//! has measured it. Scripts search the texts, so their beginnings must stay.
+
+use std::collections::BTreeMap;
+
+use crate::checks::{self, Check};
+use crate::{Finding, some_of};
+use litefs_api::status::{LeaseType, NodeRole, NodeRow, Protection, Status, label};
+use litefs_api::verdict::{Problem, State};
+
+/// A replica that lacks commits, and has not been caught up for so long, is behind.
+const BEHIND_MS: u64 = 5000;
+
+/// One thing that is wrong, before it becomes a [`Problem`] or a [`Finding`].
+pub(crate) struct Found<'a> {
+    /// Released names: `kind` in the verdict, and the id of `check` in `litefs doctor`.
+    pub(crate) kind: &'static str,
+    check: Option<Check>,
+    state: State,
+    what: String,
+    /// What to do, without a full stop. With a capital letter it is a sentence of its own.
+    advice: String,
+    since_ms: Option<i64>,
+    rows: Vec<&'a NodeRow>,
+    databases: Vec<String>,
+}
+
+impl<'a> Found<'a> {
+    /// Returns a problem of the whole cluster that makes it degraded.
+    fn new(kind: &'static str, what: impl Into<String>, advice: impl Into<String>) -> Self {
+        Found {
+            kind,
+            check: None,
+            state: State::Degraded,
+            what: what.into(),
+            advice: advice.into(),
+            since_ms: None,
+            rows: Vec::new(),
+            databases: Vec::new(),
+        }
+    }
+
+    fn on(mut self, rows: &[&'a NodeRow]) -> Self {
+        self.rows = rows.to_vec();
+        self
+    }
+
+    fn checked_as(mut self, check: impl Into<Option<Check>>) -> Self {
+        self.check = check.into();
+        self
+    }
+
+    fn since(self, since_ms: Option<i64>) -> Self {
+        Found { since_ms, ..self }
+    }
+
+    fn down_if(mut self, is_down: bool) -> Self {
+        self.state = if is_down { State::Down } else { self.state };
+        self
+    }
+
+    fn text(&self) -> String {
+        let is_sentence = self.advice.starts_with(char::is_uppercase);
+        let joint = if is_sentence { ". " } else { ": " };
+        format!("{}{joint}{}", self.what, self.advice)
+    }
+
+    pub(crate) fn into_problem(self) -> Problem {
+        let ids = self.rows.iter().map(|row| row.node.id.clone());
+        Problem {
+            kind: self.kind.to_owned(),
+            state: self.state,
+            text: self.text(),
+            since_ms: self.since_ms,
+            nodes: ids.filter(|id| !id.is_empty()).collect(),
+            databases: self.databases,
+        }
+    }
+
+    pub(crate) fn into_finding(self) -> Option<Finding> {
+        let (first, rest) = (self.advice.split_at_checked(1)).unwrap_or(("", &self.advice));
+        let fix = format!("{}{rest}.", first.to_ascii_uppercase());
+        let mut finding = self.check?.found(self.what, fix);
+        // The rows of this kind are the cause. All nodes lack the primary.
+        if self.kind != "no-majority" {
+            finding.nodes = self.rows.iter().map(|row| name(row).to_owned()).collect();
+        }
+        Some(finding)
+    }
+}
+
+/// Returns all problems. It ignores `status.verdict` and `status.findings`.
+pub(crate) fn problems(status: &Status) -> Vec<Found<'_>> {
+    let mut found = Vec::from_iter(no_primary(status));
+    found.extend(silent_voters(status));
+    found.extend(status.nodes.iter().filter_map(diverged));
+    for row in &status.nodes {
+        found.extend(illness(status, row));
+        found.extend(held_output(status, row));
+        found.extend(damaged(row));
+        found.extend(lagging(status, row));
+        found.extend(not_replicated(row));
+    }
+    found.extend(backup(status));
+    found.extend(other_clusters(status));
+    found.extend(seats(status));
+    found.extend(short_lease(status));
+    found.extend((!status.unheld.is_empty()).then(|| unheld(&status.unheld)));
+    found.extend(notes(status));
+    found
+}
+
+/// Says which databases do not have the durability that was set, and what to do.
+pub fn unheld_warning(names: &[String]) -> String {
+    unheld(names).text()
+}
+
+/// Returns how old the oldest commit is that a node lacks, at most.
+pub fn lag_ms(status: &Status, row: &NodeRow) -> Option<u64> {
+    let copies = status.databases.iter().flat_map(|db| &db.copies);
+    let behind = copies.filter(|copy| copy.node == row.node.id && copy.behind > Some(0));
+    behind.filter_map(|copy| copy.lag_ms).max()
+}
+
+pub(crate) fn name(row: &NodeRow) -> &str {
+    match row.node.hostname.is_empty() {
+        true => &row.node.url,
+        false => &row.node.hostname,
+    }
+}
+
+fn names(rows: &[&NodeRow]) -> String {
+    Vec::from_iter(rows.iter().map(|row| name(row))).join(", ")
+}
+
+fn rows(status: &Status, is_wanted: impl Fn(&NodeRow) -> bool) -> Vec<&NodeRow> {
+    status.nodes.iter().filter(|row| is_wanted(row)).collect()
+}
+
+/// Returns how many members vote, and those of them that do not respond.
+fn voters(status: &Status) -> (usize, Vec<&NodeRow>) {
+    let silent = rows(status, |row| row.votes && row.role == NodeRole::Unreachable);
+    (rows(status, |row| row.votes).len(), silent)
+}
+
+/// Turns an age into a time. Nodes report ages, so their clocks need not be in sync.
+fn before(status: &Status, age_ms: Option<u64>) -> Option<i64> {
+    status.time_ms?.checked_sub_unsigned(age_ms?)
+}
+
+/// Returns when the first of these nodes fell silent, if that is known of each.
+fn silent_since(status: &Status, silent: &[&NodeRow]) -> Option<i64> {
+    let times = silent.iter().map(|row| before(status, row.heard_ms_ago));
+    // `None` is the least.
+    times.min().flatten()
+}
+
+/// Returns a durability in use that needs a majority.
+fn waiting_level(status: &Status) -> Option<&'static str> {
+    (["gated", "quorum"].into_iter()).find(|level| status.uses(level))
+}
+
+fn no_primary(status: &Status) -> Option<Found<'_>> {
+    const WHAT: &str = "this node reaches no primary, so it cannot write";
+    if status.primary.is_some() {
+        return None;
+    }
+    let (voter_count, silent) = voters(status);
+    let there_count = voter_count - silent.len();
+    let found = if voter_count > 0 && there_count <= voter_count / 2 {
+        let what = format!(
+            "this node reaches {there_count} of the {voter_count} members that vote, and a primary \
+             needs a majority"
+        );
+        let advice = format!(
+            "start the others ({}), or mend the network. If they are gone for good, run `litefs \
+             cluster recover`, which loses the commits that only they have. If the cluster was \
+             recovered elsewhere, start no others, and stop this node",
+            names(&silent)
+        );
+        Found::new("no-majority", what, advice).on(&silent)
+    } else {
+        let advice = match status.lease {
+            LeaseType::Static => "start the primary, or mend the network",
+            LeaseType::Raft => {
+                "an election takes seconds; if this lasts, see the logs of the nodes"
+            }
+        };
+        Found::new("no-primary", WHAT, advice)
+    };
+    let found = found.checked_as(checks::NO_PRIMARY).down_if(true);
+    Some(found.since(before(status, status.primary_heard_ms_ago)))
+}
+
+fn silent_voters(status: &Status) -> Vec<Found<'_>> {
+    let (voter_count, silent) = voters(status);
+    if silent.is_empty() {
+        return Vec::new();
+    }
+    let witnesses = rows(status, |row| row.votes && row.is_witness);
+    let copy_count = (voter_count - silent.len()).saturating_sub(witnesses.len());
+    let lacks_copies = copy_count <= voter_count / 2 && waiting_level(status).is_some();
+    let no_copy = Found::new(
+        "no-second-copy",
+        "too few voters with data respond, and a witness confirms no commit. So `quorum` commits \
+         fail, and with `gated` all responses fail after the next commit",
+        "Start the others, or accept losses with `litefs cluster durability async`",
+    );
+    let margin = match status.failure_tolerance.unwrap_or_default() {
+        margin if margin < 0 || lacks_copies => "too few voters are well".to_owned(),
+        0 => "writes stop if one more fails".to_owned(),
+        margin => format!("{margin} more may fail"),
+    };
+    let advice = match status.primary {
+        Some(_) => "Start them again, or start a new node: it takes the vote of a silent one",
+        None => "Start them again, unless the cluster was recovered elsewhere",
+    };
+    let what = format!("voters do not answer: {}; {margin}", names(&silent));
+    let voters = Found::new("silent-voters", what, advice).checked_as(checks::SILENT_NODE);
+    let found = lacks_copies.then(|| no_copy.down_if(true)).into_iter();
+    let since_ms = silent_since(status, &silent);
+    Vec::from_iter((found.chain([voters])).map(|found| found.on(&silent).since(since_ms)))
+}
+
+fn held_output<'a>(status: &Status, row: &'a NodeRow) -> Option<Found<'a>> {
+    let held = row.held_output.as_ref()?;
+    let what = format!("{} cannot respond: {held}", label(&row.node));
+    let mut found = Found::new("held-output", what, held.cause.remedy()).on(&[row]);
+    found.databases.clone_from(&held.databases);
+    let found = found.checked_as(checks::HELD_OUTPUT);
+    let found = found.down_if(row.role == NodeRole::Primary);
+    Some(found.since(before(status, Some(held.for_ms))))
+}
+
+fn diverged(row: &NodeRow) -> Option<Found<'_>> {
+    let kept = row.diverged.as_ref().filter(|kept| !kept.is_empty())?;
+    let counted = kept.iter().map(|db| match db.tx_count {
+        Some(count) if db.is_exact => format!("{count} of {}", db.database),
+        Some(count) => format!("up to {count} of {}", db.database),
+        None => format!("an unknown number of {}", db.database),
+    });
+    let what = format!(
+        "{} keeps diverged transactions, which the cluster has lost: {}",
+        name(row),
+        some_of(counted),
+    );
+    let command = match row.node.url.as_str() {
+        "" => "`litefs lost list` on that node".to_owned(),
+        url => format!("`litefs lost list --url {url}`"),
+    };
+    let advice = format!("Run {command}, export what you need, and then discard the entries");
+    let mut found = Found::new("diverged", what, advice).on(&[row]);
+    found.databases = kept.iter().map(|db| db.database.clone()).collect();
+    let since_ms = kept.iter().map(|db| db.since_ms).min().flatten();
+    Some(found.checked_as(checks::DIVERGED).since(since_ms))
+}
+
+fn illness<'a>(status: &Status, row: &'a NodeRow) -> Option<Found<'a>> {
+    let illness = row.illness.as_ref()?;
+    let what = format!("{} is ill: {}", label(&row.node), illness.why);
+    let found = Found::new("ill-node", what, illness.cause.remedy()).on(&[row]);
+    let found = found.down_if(row.role == NodeRole::Primary && illness.cause.is_of_disk());
+    let since_ms = before(status, row.ill_for_ms);
+    Some(found.checked_as(checks::ILL_NODE).since(since_ms))
+}
+
+fn damaged(row: &NodeRow) -> impl Iterator<Item = Found<'_>> {
+    row.damaged.iter().map(move |(db, count)| {
+        let node = label(&row.node);
+        let what =
+            format!("{db} has {count} damaged page(s) on {node}, and no good copy has come yet");
+        let advice = "start the other nodes, or see docs/operate/damaged-disks.md";
+        let mut found = Found::new("damaged-pages", what, advice).on(&[row]);
+        found.databases.push(db.clone());
+        found.checked_as(checks::DAMAGED_PAGES)
+    })
+}
+
+/// A lag is an upper bound, so it does not tell since when the node is behind.
+fn lagging<'a>(status: &Status, row: &'a NodeRow) -> Option<Found<'a>> {
+    // An ill disk is the cause, and has its own problem.
+    let has_ill_disk = row.illness.as_ref().is_some_and(|it| it.cause.is_of_disk());
+    let is_behind =
+        |ms: &u64| *ms >= BEHIND_MS && row.role != NodeRole::Unreachable && !has_ill_disk;
+    let seconds = lag_ms(status, row).filter(is_behind)? / 1000;
+    let what = format!("{} is up to {seconds} s behind", name(row));
+    let advice = "end long read transactions on it, and check its disk and its link";
+    let found = Found::new("lagging", what, advice).on(&[row]);
+    Some(found.checked_as(checks::LAGGING))
+}
+
+fn not_replicated(row: &NodeRow) -> impl Iterator<Item = Found<'_>> {
+    const IMPORT: &str = "the file was copied into the mount; use `litefs import --name NAME FILE`";
+    let copied = (row.local.iter().chain(&row.replaced)).map(|path| (path, IMPORT));
+    let others = (row.unreplicated.iter()).map(|(path, advice)| (path, advice.as_str()));
+    let mut by_advice: BTreeMap<&str, Vec<&String>> = BTreeMap::new();
+    for (path, advice) in copied.chain(others) {
+        by_advice.entry(advice).or_default().push(path);
+    }
+    by_advice.into_iter().map(move |(advice, paths)| {
+        let (node, paths) = (name(row), some_of(paths));
+        let what = format!("no other node gets these files of {node}: {paths}");
+        let found = Found::new("not-replicated", what, advice).on(&[row]);
+        found.checked_as(checks::NOT_REPLICATED)
+    })
+}
+
+fn backup(status: &Status) -> Option<Found<'_>> {
+    let backup = status.backup.as_ref()?;
+    let why = backup.health.problem.as_ref()?.trim_end_matches('.');
+    let what = format!("the backup has a problem: {why}");
+    let advice = "Remove the cause, and check with `litefs backup verify`";
+    let found = Found::new("backup", what, advice).checked_as(checks::BACKUP_FAILS);
+    Some(found.since(before(status, backup.problem_for_ms)))
+}
+
+fn other_clusters(status: &Status) -> impl Iterator<Item = Found<'_>> {
+    const ADVICE: &str = "Correct lease.peers, or see docs/operate/troubleshooting.md";
+    let strangers = rows(status, |row| row.role == NodeRole::Stranger);
+    // A stranger's row has the same advice.
+    let is_new = |rival: &&String| !strangers.iter().any(|row| rival.contains(&row.node.url));
+    let rivals = status.rivals.iter().filter(is_new);
+    let advice = "See docs/operate/troubleshooting.md";
+    let mut found = Vec::from_iter(rivals.map(|it| Found::new("other-cluster", it, advice)));
+    if !strangers.is_empty() {
+        let names = names(&strangers);
+        let what = format!("nodes of another cluster are among the peers: {names}");
+        found.push(Found::new("other-cluster", what, ADVICE).on(&strangers));
+    }
+    (found.into_iter()).map(|found| found.checked_as(checks::OTHER_CLUSTER))
+}
+
+/// Finds what keeps the cluster from surviving the failure of a node, although its voters respond.
+fn seats(status: &Status) -> Vec<Found<'_>> {
+    let (voter_count, _) = voters(status);
+    let candidates = rows(status, |row| {
+        row.candidate && row.role == NodeRole::Follower && !row.stands_by
+    });
+    let mut waiting = Vec::from_iter(candidates.iter().map(|row| row.node.hostname.clone()));
+    let witnesses = rows(status, |row| row.is_witness && !row.votes);
+    let mut found = Vec::new();
+    if voter_count == 1 {
+        // With more voters, such an address is more often one that is out of date.
+        let silent = status.silent_peers.iter();
+        waiting.extend(silent.map(|url| format!("{url} (no answer)")));
+        if let Some(level) = waiting_level(status).filter(|_| !waiting.is_empty()) {
+            let what = format!(
+                "one node is the whole majority, so a `{level}` commit is only on its disk"
+            );
+            found.push(Found::new("quorum-of-one", what, "let the others join"));
+        }
+    }
+    let few = match voter_count {
+        1.. if !waiting.is_empty() => {
+            let (names, all) = (waiting.join(", "), voter_count + waiting.len());
+            let what =
+                format!("only {voter_count} of {all} candidates vote; without a vote: {names}");
+            let advice = "A candidate gets its vote once it has caught up; if it does not, see its \
+                          log and that of the primary";
+            Found::new("without-vote", what, advice).on(&candidates)
+        }
+        2 if !witnesses.is_empty() => {
+            let advice = "if that lasts, see its log and that of the primary";
+            Found::new("without-vote", "the witness has no vote yet", advice).on(&witnesses)
+        }
+        2 => Found::new(
+            "two-voters",
+            "this cluster has two voters, so writes stop whenever either is down",
+            "add a third candidate, or a witness (lease.witness: true)",
+        ),
+        _ => return found,
+    };
+    found.push(few.checked_as(match voter_count {
+        1 if !status.silent_peers.is_empty() => Some(checks::SILENT_NODE),
+        2 => Some(checks::TWO_VOTERS),
+        _ => None,
+    }));
+    found
+}
+
+fn short_lease(status: &Status) -> Option<Found<'_>> {
+    let too_short = |row: &NodeRow| Some((row.lease_length?.needed_ms?, row.lease_length?.ms));
+    let (needed, ttl) = status.nodes.iter().filter_map(too_short).max()?;
+    let what = format!(
+        "lease.ttl is {ttl}ms, and the round trips and stalls between the voters need {needed}ms"
+    );
+    let advice = "remove lease.ttl, so that the lease follows them, or raise it";
+    let found = Found::new("short-lease", what, advice).checked_as(checks::SHORT_LEASE);
+    Some(found.on(&rows(status, |row| too_short(row).is_some())))
+}
+
+fn unheld(names: &[String]) -> Found<'static> {
+    let what = format!(
+        "commits of {} do not wait for other nodes yet: programs on the primary opened them \
+         before the durability changed",
+        names.join(", ")
+    );
+    let advice = "Restart all of these programs, or have them all reopen the databases";
+    let mut found = Found::new("not-waiting", what, advice).checked_as(checks::NOT_WAITING);
+    found.databases = names.to_vec();
+    found
+}
+
+/// Finds what the operator should know, and may have intended.
+fn notes(status: &Status) -> Vec<Found<'_>> {
+    let mut found = Vec::new();
+    let mut note = |kind, what: &str, advice: &str, rows: Vec<_>| {
+        if !rows.is_empty() {
+            let what = format!("{what} {}", names(&rows));
+            let mut note = Found::new(kind, what, advice).on(&rows);
+            note.state = State::Healthy;
+            // Only a silent node has that age.
+            found.push(note.since(silent_since(status, &rows)));
+        }
+    };
+    note(
+        "silent-followers",
+        "nodes without a vote do not answer:",
+        "Start them, unless they sleep or are gone",
+        rows(status, |it| !it.votes && it.role == NodeRole::Unreachable),
+    );
+    note(
+        "draining",
+        "nodes drain, and fail their health check:",
+        "Stop them, or run `litefs drain --undo` there",
+        rows(status, |row| row.is_draining),
+    );
+    // Only a node that has responded has a protection.
+    let is_untold = |it: &NodeRow| it.protection.is_some() && it.diverged.is_none();
+    note(
+        "diverged-unknown",
+        "nodes that are starting or of an older release do not report diverged transactions:",
+        "Run `litefs lost list` there",
+        rows(status, |row| is_untold(row) && !row.is_witness),
+    );
+    // `litefs doctor` finds these in litefs.yml, also without a node.
+    for kind in [Protection::Open, Protection::Mixed] {
+        let open = rows(status, |row| row.protection == Some(kind));
+        let warning = kind.warning().unwrap_or_default();
+        note("open-port", "open port on", &warning, open);
+    }
+    found
+}
