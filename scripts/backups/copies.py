@@ -7,6 +7,7 @@ from typing import Any
 
 from .databases import Database, State, timestamp, writing
 from .nodes import Cluster, attempt, mounted, run, until
+from .relay import Fault
 from .scene import DB, Scene, Skip, expect, expect_refusal, quick, slow
 
 
@@ -190,3 +191,20 @@ def a_damaged_page_does_not_block_a_restore(scene: Scene) -> None:
     until("the restart", node.is_primary)
     node.cli("restore", "--db", DB, "--timestamp", "now", "--into-cluster")
     expect(Database(node, DB).query("select x from t") == "good-good", "the page stays damaged")
+
+
+@quick
+def a_past_state_is_refused_while_the_primary_has_never_read_its_backup(scene: Scene) -> None:
+    node, db = scene.single()
+    past = db.insert()
+    db.insert()
+    scene.expect_backed_up(db)
+    scene.relay.fail(Fault.OUTAGE)
+    node.crash()
+    node.start()
+    until("the restart", node.is_primary)
+    node.cli("branch", DB, "present.db")
+    for at in (past.txid, timestamp(past.time)):
+        expect_refusal(node.attempt("branch", DB, "past.db", "--at", at), "not read its backup")
+    scene.relay.heal()
+    node.cli("branch", DB, "past.db", "--at", past.txid)

@@ -30,7 +30,7 @@ mod tests;
 pub mod writer;
 
 pub use catalog::{
-    Catalog, Change, Contents, History, Listing, Member, Plan, check_is_empty, private,
+    Catalog, Change, Contents, History, Lineage, Listing, Member, Plan, check_is_empty, private,
 };
 pub use claim::{Identity, Private};
 pub use download::Pace;

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use backup::store::Files;
-use backup::{Catalog, Error, Pace, PartialFile, Plan, State, Target, show_time};
+use backup::{Catalog, Error, Lineage, Pace, PartialFile, Plan, State, Target, show_time};
 use rustix::fs::{CWD, RenameFlags, renameat_with};
 use sqlite_format::header::{DB_HEADER_LEN, DbHeader};
 
@@ -98,15 +98,10 @@ impl Restores {
         let (path, backups) = (Remove(path), &self.api.backups);
         let count = if purpose == Purpose::Restore { 2 } else { 1 };
         let (db, destination) = (self.database(name), backups.destination());
-        // The log knows nothing of the commits that the cluster has lost.
-        let has_forked = || {
-            backups
-                .writer()
-                .is_ok_and(|it| it.has_forked(name.as_str()))
-        };
         let from_log = match wanted.target {
             _ if wanted.history.is_some() => Ok(None),
-            Target::Time(_) if has_forked() => Ok(None),
+            // The log knows nothing of the commits that the cluster has lost.
+            Target::Time(_) if self.lineage(name)?.has_forked => Ok(None),
             target => self.copy_from_log(name, target, &file, count),
         };
         let from_log = match from_log {
@@ -142,9 +137,9 @@ impl Restores {
                 (state, "backup", plan.diverged.is_some())
             }
         };
-        if private.is_none() && db.is_some_and(|db| db.pos() != state.pos) {
-            let writer = backups.writer().ok();
-            private = writer.and_then(|it| it.was_private(name.as_str(), state.pos.txid));
+        let is_past = |db: Arc<Db>| wanted.target != Target::Newest && db.pos() != state.pos;
+        if private.is_none() && (source == "backup" || db.is_some_and(is_past)) {
+            private = self.lineage(name)?.was_private(state.pos.txid);
         }
         Ok(Copy {
             path,
@@ -153,6 +148,23 @@ impl Restores {
             source,
             is_diverged,
             private,
+        })
+    }
+
+    /// Returns what the backup knows of a database's past. Without that, a past state could be of
+    /// another history than the one that clients saw, or become readable for other users.
+    fn lineage(&self, name: &DbName) -> Result<Lineage, NodeError> {
+        let (backups, name) = (&self.api.backups, name.as_str());
+        let Ok(destination) = backups.destination() else {
+            return Ok(Lineage::default());
+        };
+        let known = backups.writer().ok().and_then(|it| it.lineage(name));
+        let read = || Lineage::read(&**destination.store()?, name);
+        known.map_or_else(read, Ok).map_err(|error| {
+            NodeError::conflict(
+                format!("this primary has not read its backup yet, which knows more of the past of {name} than the log: {error}"),
+                "mend the store. To go by the log alone, restart the primary without the section `backup`",
+            )
         })
     }
 

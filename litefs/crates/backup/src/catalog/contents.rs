@@ -3,7 +3,7 @@
 use ltx::{Checksum, Pos, Txid};
 
 use super::{Catalog, History, Plan};
-use crate::claim::{self, Listed, Private};
+use crate::claim::{self, Listed, Private, WasPrivate};
 use crate::layout::{Folder, SNAPSHOTS, State};
 use crate::store::{Files, Store};
 use crate::{Error, Target};
@@ -51,13 +51,48 @@ impl Contents {
     }
 }
 
+/// What a backup knows of a database's past, and its log does not.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Lineage {
+    /// The backup has states of it that the cluster has left.
+    pub has_forked: bool,
+    /// Its permissions, if it is private now.
+    private: Option<Private>,
+    was_private: Option<WasPrivate>,
+}
+
+impl Lineage {
+    pub(crate) fn of(listed: &Listed) -> Lineage {
+        Lineage {
+            has_forked: listed.has_forked,
+            private: listed.private,
+            was_private: listed.was_private,
+        }
+    }
+
+    /// Reads it from the claim.
+    ///
+    /// # Errors
+    /// As [`Contents::read`].
+    pub fn read(files: &dyn Files, db: &str) -> Result<Lineage, Error> {
+        let listed = claim::read(files)?.and_then(|(_, mut claim)| claim.databases.remove(db));
+        Ok(listed.as_ref().map(Lineage::of).unwrap_or_default())
+    }
+
+    /// Returns the permissions of a state that was private, of a database that is not any more.
+    #[must_use]
+    pub fn was_private(&self, txid: Txid) -> Option<Private> {
+        self.was_private?.at(txid)
+    }
+}
+
 /// Returns the permissions that a backup has for a state of a database, if it is private.
 ///
 /// # Errors
 /// As [`Contents::read`].
 pub fn private(files: &dyn Files, db: &str, txid: Txid) -> Result<Option<Private>, Error> {
-    let listed = claim::read(files)?.and_then(|(_, mut claim)| claim.databases.remove(db));
-    Ok(listed.and_then(|it| it.private.or_else(|| it.was_private?.at(txid))))
+    let lineage = Lineage::read(files, db)?;
+    Ok(lineage.private.or(lineage.was_private(txid)))
 }
 
 /// Checks that a URL without a claim has no databases either. A copy may have left `.litefs` out.

@@ -15,7 +15,7 @@ use std::collections::VecDeque;
 use ltx::{HEADER_LEN, Txid};
 use txlog::Record;
 
-pub use contents::{Contents, Listing, Member, check_is_empty, private};
+pub use contents::{Contents, Lineage, Listing, Member, check_is_empty, private};
 
 use crate::layout::{Break, File, Folder, Label, Number, SNAPSHOTS, State, TOP_LEVEL};
 use crate::store::{Files, PAGE_COUNT, list_all};

@@ -214,5 +214,6 @@ fn of_two_lost_histories_the_newer_is_named_until_it_is_decided() {
     assert!(has_problem(&backup, &format!("--history {newer} ")));
     backup.accept(Some("a"), Some(newer), soon()).unwrap();
     assert_eq!(backup.health().problem, None);
-    assert!(backup.has_forked("a"));
+    assert!(backup.lineage("a").unwrap().has_forked);
+    assert!(crate::Lineage::read(&*store, "a").unwrap().has_forked);
 }

@@ -44,7 +44,7 @@ use serde::{Deserialize, Serialize};
 pub use port::{Database, Node, Pages};
 
 use crate::store::Store;
-use crate::{Error, Identity, Private, State, show_time};
+use crate::{Error, Identity, Lineage, State, show_time};
 use board::Standing;
 use term::Term;
 
@@ -369,21 +369,17 @@ impl Backup {
 
     /// Returns whether the backup has commits of a database that the cluster has lost, and about
     /// which nobody has decided.
-    #[must_use]
-    pub fn is_ahead(&self, name: &str) -> bool {
+    #[cfg(test)]
+    pub(crate) fn is_ahead(&self, name: &str) -> bool {
         self.term.figures.lock().lost.contains_key(name)
     }
 
-    /// Returns whether the backup has states of a database that the cluster has left.
+    /// Returns what the claim says of a database. It is unknown until this writer has the claim.
     #[must_use]
-    pub fn has_forked(&self, name: &str) -> bool {
-        self.term.figures.lock().forked.contains(name)
-    }
-
-    /// Returns the permissions of a state that was private, of a database that is not any more.
-    #[must_use]
-    pub fn was_private(&self, name: &str, txid: Txid) -> Option<Private> {
-        self.term.figures.lock().were_private.get(name)?.at(txid)
+    pub fn lineage(&self, name: &str) -> Option<Lineage> {
+        let figures = self.term.figures.lock();
+        let lineages = figures.lineages.as_ref()?;
+        Some(lineages.get(name).copied().unwrap_or_default())
     }
 
     /// Describes the commits that the backup has and the cluster lacks.

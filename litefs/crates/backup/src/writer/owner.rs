@@ -16,10 +16,10 @@ use super::dating::Dating;
 use super::look::Looks;
 use super::term::Term;
 use super::threads;
-use crate::Error;
 use crate::claim::{self, Applicant, Claim, Identity, Listed, Lost, Private, Rejoined};
 use crate::mutants::mutated;
 use crate::stints::Past;
+use crate::{Error, Lineage};
 
 /// A write that opens one database opens this share of all. So thousands of databases that wake up
 /// one by one cause few writes of a large claim.
@@ -102,11 +102,9 @@ impl Term {
         let lost = |(name, listed): (&String, &Listed)| Some((*listed.lost.last()?, name.clone()));
         let lost = claim.databases.iter().filter_map(lost);
         figures.lost = lost.map(|(lost, name)| (name, lost)).collect();
-        let forked = claim.databases.iter().filter(|(_, it)| it.has_forked);
-        figures.forked = forked.map(|(name, _)| name.clone()).collect();
-        let was_private =
-            |(name, it): (&String, &Listed)| it.was_private.map(|it| (name.clone(), it));
-        figures.were_private = claim.databases.iter().filter_map(was_private).collect();
+        let lineages = (claim.databases.iter()).map(|(name, it)| (name, Lineage::of(it)));
+        let lineages = lineages.filter(|(_, it)| *it != Lineage::default());
+        figures.lineages = Some(lineages.map(|(name, it)| (name.clone(), it)).collect());
         (owner.claim, owner.generation, owner.is_in_doubt) = (claim, generation, false);
         owner.clock = Some(Clock::new(now, store_ms, owner.clock));
         Ok(())

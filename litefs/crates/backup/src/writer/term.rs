@@ -3,7 +3,7 @@
 //! Locks, in the order in which they are taken: `verifying` or `looking`, `snapshotting`, `large`,
 //! `owner`, `board`. `cache`, `datings` and `figures` are leaves. No request is made under `board`.
 
-use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
+use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -19,9 +19,9 @@ use super::owner::Owner;
 use super::port::{Database, SharedNode};
 use super::threads;
 use super::{Settings, line};
-use crate::Error;
-use crate::claim::{Lost, WasPrivate};
+use crate::claim::Lost;
 use crate::store::Store;
+use crate::{Error, Lineage};
 
 /// So many databases are uploaded at a time.
 const MAX_WORKER_COUNT: usize = 8;
@@ -63,10 +63,8 @@ pub(super) struct Figures {
     pub(super) lost: BTreeMap<String, Lost>,
     /// The databases of the claim that the cluster lacks, with their ends unless they were removed.
     pub(super) lacked: BTreeMap<String, Option<Lost>>,
-    /// The databases whose backup has more than one history.
-    pub(super) forked: HashSet<String>,
-    /// The databases that were private, and are not any more.
-    pub(super) were_private: HashMap<String, WasPrivate>,
+    /// Of each database, once this writer has the claim.
+    pub(super) lineages: Option<HashMap<String, Lineage>>,
     /// When the store has last failed.
     pub(super) cut_off_ms: Option<i64>,
     pub(super) agenda: Agenda,
