@@ -1,7 +1,7 @@
 define HELP
 make demo               a shared board in six regions on this machine
-make test               everything that CI runs
-make test-long          the same, with the tests that take a minute or more
+make test               what CI runs: a slice of every kind of test
+make nightly            the long form of each, with new seeds
 make lint               the formatter, the linters and the type checkers
 make check [C=crate]    the linters and the tests that need no mount; or only the tests of a crate
 make it T=name          the integration tests whose name contains that
@@ -25,10 +25,11 @@ PACKAGES := sqlite3 libsqlite3-dev fuse3 gcc python3-venv
 PROFILE := measure
 BIN = target/$(PROFILE)
 BUILD = cargo build --profile $(PROFILE)
-RUN_TESTS = cargo $$(cargo nextest --version >/dev/null 2>&1 && echo nextest run --ignore-default-filter || echo test)
+export PATH := $(PATH):$(abspath target/tools/nextest/bin)
 SUITES := matrix regions gated backups upgrade incidents platform small
 PARTS := backup board conformance dashboard deploy kernels monitoring openapi traces
 
+NEXTEST := $(if $(shell command -v cargo-nextest),,target/tools/nextest/bin/cargo-nextest)
 LITESTREAM := target/tools/bin/litestream
 STORES := target/tools/stores/bin/weed
 PROMETHEUS := target/tools/prometheus
@@ -38,7 +39,7 @@ LINTERS := target/tools/lint/installed
 WEB_LINTERS := target/tools/web/installed
 PLAYWRIGHT := target/tools/browser/installed
 
-.PHONY: help demo test test-long lint check it sim jepsen e2e bench fuzz audit dist tools setup $(PARTS:%=e2e-%)
+.PHONY: help demo test nightly lint check it sim jepsen e2e bench fuzz audit dist tools setup $(PARTS:%=e2e-%)
 
 help:
 	@:$(info $(HELP))
@@ -50,23 +51,21 @@ demo: setup $(APPS)/python
 
 # Tests
 
-test it: PACKAGES += curl iproute2
-test: PACKAGES += valgrind
-test: tools $(LINTERS) $(WEB_LINTERS) $(PLAYWRIGHT) $(STORES)
-	@scripts/test $(TEST)
+test nightly it: PACKAGES += curl iproute2
+test nightly: PACKAGES += valgrind
+test nightly: setup
+	@$(MAKE) -s -j3 tools $(NEXTEST) $(LINTERS) $(WEB_LINTERS) $(PLAYWRIGHT) $(STORES)
+	@scripts/test $(if $(filter nightly,$@),--nightly)
 
-test-long: TEST := --long
-test-long: test
-
-test lint: PACKAGES += shellcheck $(if $(shell command -v npm),,npm)
+test nightly lint: PACKAGES += shellcheck $(if $(shell command -v npm),,npm)
 lint: $(LINTERS) $(WEB_LINTERS)
 	@scripts/lint
 
-check: $(if $(C),setup,lint)
-	$(RUN_TESTS) $(if $(C),--package $(C),--workspace) --lib
+check: $(if $(C),setup,lint) $(NEXTEST)
+	cargo nextest run $(if $(C),--package $(C),--workspace) --lib
 
-it: setup
-	$(RUN_TESTS) --package litefs --test it $(T)
+it: setup $(NEXTEST)
+	cargo nextest run --package litefs --test it $(if $(T),--run-ignored all $(T))
 
 sim:
 	LITEFS_SIM_SEED=$(SEED) cargo test -p litefs-decide sim::tests::a_seed_replays -- --nocapture
@@ -82,7 +81,7 @@ audit:
 	@command -v cargo-deny >/dev/null || cargo install --locked cargo-deny
 	cargo deny check --hide-inclusion-graph $(AUDIT)
 
-test dist e2e-deploy: PACKAGES += binutils buildah rpm
+test nightly dist e2e-deploy: PACKAGES += binutils buildah rpm
 dist: setup
 	@scripts/dist
 
@@ -101,7 +100,7 @@ JEPSEN_platform := --seconds 60 --jobs 3 --pace-ms 40
 JEPSEN_small := --seconds 60 --jobs 4 --pace-ms 200
 CHAOS = $(BIN)/litefs-jepsen --litefs $(BIN)/litefs
 
-test jepsen: PACKAGES += iproute2 nftables e2fsprogs libfaketime
+test nightly jepsen: PACKAGES += iproute2 nftables e2fsprogs libfaketime
 jepsen: setup $(if $(filter backups,$(SUITE)),$(STORES))
 	$(if $(filter $(SUITES),$(SUITE)),,$(error SUITE is one of: $(SUITES)))
 	$(BUILD) -p litefs -p litefs-jepsen
@@ -127,7 +126,7 @@ e2e-backup: setup $(LITESTREAM) $(STORES)
 	$(BUILD) -p litefs
 	@scripts/check-backup $(BIN)/litefs all
 
-test e2e-board e2e-dashboard: PACKAGES += chromium iproute2
+test nightly e2e-board e2e-dashboard: PACKAGES += chromium iproute2
 e2e-board: setup $(PLAYWRIGHT) $(APPS)/python
 	$(BUILD) -p litefs
 	@target/tools/browser/bin/python scripts/check-board $(BIN)/litefs
@@ -147,7 +146,7 @@ e2e-deploy: dist
 	@export LITEFS_BIN=target/$$(uname -m)-unknown-linux-gnu/release/litefs; \
 	scripts/check-dist all; status=$$?; scripts/check-init $$LITEFS_BIN all && exit $$status
 
-test e2e-kernels: PACKAGES += qemu-system-x86 e2fsprogs xz-utils zstd
+nightly e2e-kernels: PACKAGES += qemu-system-x86 e2fsprogs xz-utils zstd
 e2e-kernels: setup
 	@scripts/kernels
 
@@ -178,6 +177,12 @@ setup:
 	  if [ $$(id -u) = 0 ]; then apt-get update -qq && DEBIAN_FRONTEND=noninteractive apt-get install -y -qq $$missing >/dev/null; \
 	  else echo "please install:$$missing   (sudo apt-get install$$missing)"; exit 1; fi; fi
 	@command -v cargo >/dev/null || { echo "please install Rust: https://rustup.rs"; exit 1; }
+
+# Debian has no package of it. Without micromamba it is compiled.
+target/tools/nextest/bin/cargo-nextest: | setup
+	@command -v micromamba >/dev/null && \
+	  micromamba create -qy --prefix $(abspath target/tools/nextest) --override-channels --channel conda-forge cargo-nextest || \
+	  cargo install --locked --debug --root target/tools/nextest cargo-nextest
 
 $(LITESTREAM): | setup
 	@python3 -m venv target/tools/venv && \

@@ -1,89 +1,38 @@
 //! Many seeds, one seed again, and the same with faults put in on purpose.
 //!
-//! `LITEFS_CONSENSUS_SEED=n` replays one seed and prints its story; `LITEFS_CONSENSUS_SEEDS=n` sets how many
-//! are run, `LITEFS_CONSENSUS_FIRST=n` where they begin.
+//! `testkit::seeds` says which seeds run, and how to replay one.
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::ops::Range;
+
+use testkit::seeds;
 
 use super::chaos::{self, Failure, Report};
 use super::mutants::{self, Mutant};
 
-fn env(name: &str) -> Option<u64> {
-    std::env::var(name).ok()?.parse().ok()
-}
-
-/// Runs seeds on all processors until one fails.
-fn run_seeds(first: u64, count: u64, mutant: Option<Mutant>) -> Result<Vec<Report>, Failure> {
-    let next = AtomicU64::new(first);
-    let worst = AtomicU64::new(u64::MAX);
-    let threads = std::thread::available_parallelism().map_or(1, usize::from);
-    let work = || {
+/// Runs seeds until one fails. A panic counts as a failure, because a mutant may cause one.
+fn run_seeds(chosen: Range<u64>, mutant: Option<Mutant>) -> Result<Vec<Report>, Failure> {
+    seeds::run(chosen, |seed| {
         mutants::set(mutant);
-        let mut done = Vec::new();
-        loop {
-            let seed = next.fetch_add(1, Ordering::Relaxed);
-            if seed >= first + count || seed > worst.load(Ordering::Relaxed) {
-                return Ok(done);
-            }
-            match std::panic::catch_unwind(|| chaos::run(seed)) {
-                Ok(Ok(report)) => done.push(report),
-                Ok(Err(failure)) => {
-                    worst.fetch_min(seed, Ordering::Relaxed);
-                    return Err(failure);
-                }
-                Err(_) => {
-                    worst.fetch_min(seed, Ordering::Relaxed);
-                    return Err(Failure {
-                        seed,
-                        what: "panic, see above".to_owned(),
-                        story: String::new(),
-                    });
-                }
-            }
-        }
-    };
-    let results: Vec<_> = std::thread::scope(|scope| {
-        let threads: Vec<_> = (0..threads).map(|_| scope.spawn(work)).collect();
-        threads
-            .into_iter()
-            .map(|t| t.join().expect("no panic"))
-            .collect()
-    });
-    let mut reports = Vec::new();
-    let mut failures = Vec::new();
-    for result in results {
-        match result {
-            Ok(more) => reports.extend(more),
-            Err(failure) => failures.push(failure),
-        }
-    }
-    match failures.into_iter().min_by_key(|failure| failure.seed) {
-        Some(failure) => Err(failure),
-        None => Ok(reports),
-    }
+        std::panic::catch_unwind(|| chaos::run(seed)).unwrap_or_else(|_| {
+            let (what, story) = ("panic, see above".to_owned(), String::new());
+            Err(Failure { seed, what, story })
+        })
+    })
 }
 
 fn explain(failure: &Failure) -> String {
     let Failure { seed, what, story } = failure;
     format!(
         "{story}\nseed {seed}: {what}\n\
-         replay: LITEFS_CONSENSUS_SEED={seed} cargo test -p consensus replays -- --nocapture"
+         replay: LITEFS_SIM_SEED={seed} cargo test -p consensus replays -- --nocapture"
     )
 }
 
 #[test]
 fn whatever_happens_the_invariants_hold() {
-    let count = env("LITEFS_CONSENSUS_SEEDS").unwrap_or(500);
-    invariants_hold(env("LITEFS_CONSENSUS_FIRST").unwrap_or(0), count);
-}
-
-#[test]
-fn the_invariants_hold_for_further_seeds() {
-    invariants_hold(500, 1000);
-}
-
-fn invariants_hold(first: u64, count: u64) {
-    let reports = match run_seeds(first, count, None) {
+    let chosen = seeds::choose(50, 1500);
+    let count = chosen.end - chosen.start;
+    let reports = match run_seeds(chosen, None) {
         Ok(reports) => reports,
         Err(failure) => panic!("{}", explain(&failure)),
     };
@@ -97,14 +46,14 @@ fn invariants_hold(first: u64, count: u64) {
 
 #[test]
 fn a_seed_replays() {
-    if let Some(seed) = env("LITEFS_CONSENSUS_SEED") {
+    if let Some(seed) = seeds::variable("LITEFS_SIM_SEED") {
         match chaos::run(seed) {
             Ok(report) => println!("seed {seed}: {report:?}"),
             Err(failure) => panic!("{}", explain(&failure)),
         }
         return;
     }
-    for seed in 0..20 {
+    for seed in seeds::choose(4, 20) {
         let (a, b) = (chaos::run(seed), chaos::run(seed));
         assert_eq!(a.expect("holds"), b.expect("holds"), "seed {seed}");
     }
@@ -112,7 +61,7 @@ fn a_seed_replays() {
 
 /// Returns the first seed that notices a fault.
 fn found(mutant: Mutant, within: u64) {
-    match run_seeds(0, within, Some(mutant)) {
+    match run_seeds(0..within, Some(mutant)) {
         Ok(_) => panic!("{mutant:?} is not found by {within} seeds"),
         Err(failure) => println!("{mutant:?}: seed {}: {}", failure.seed, failure.what),
     }
@@ -122,6 +71,7 @@ macro_rules! mutant_is_found {
     ($($name:ident: $mutant:ident within $within:literal,)*) => {
         $(
             #[test]
+            #[ignore = "nightly"]
             fn $name() {
                 found(Mutant::$mutant, $within);
             }

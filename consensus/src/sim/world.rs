@@ -111,7 +111,7 @@ impl World {
             slots: BTreeMap::new(),
             start: tokio::time::Instant::now(),
             log: Vec::new(),
-            tells: std::env::var_os("LITEFS_CONSENSUS_SEED").is_some(),
+            tells: std::env::var_os("LITEFS_SIM_SEED").is_some(),
         }
     }
 

@@ -106,7 +106,7 @@ impl Volume for Hooked {
 
 /// A program that locks the volume's byte, and ends as it is told.
 #[test]
-fn lock_program() {
+fn child_takes_a_lock() {
     let Some(told) = Program::told() else { return };
     let file = open(told[0].as_ref());
     fcntl(&file, libc::F_SETLK, libc::F_WRLCK, WRITE).unwrap();
@@ -137,7 +137,7 @@ fn a_volume_lends_its_own_lock() {
     };
     for end in ["unlock", "close", "kill"] {
         let told = format!("{}\n{end}", mount.path("file").display());
-        let mut program = Program::start("hooks::lock_program", &told);
+        let mut program = Program::start("hooks::child_takes_a_lock", &told);
         program.hear("done");
         assert_eq!(mount.holders("file").is_empty(), end == "unlock");
         match end {

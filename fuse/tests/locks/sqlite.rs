@@ -26,7 +26,7 @@ fn number(db: &Connection, sql: &str) -> usize {
 
 /// A program that writes, reads, or holds the lock of a writer.
 #[test]
-fn sqlite_program() {
+fn child_uses_sqlite() {
     let Some(told) = Program::told() else { return };
     let db = connect(told[0].as_ref());
     let write =
@@ -69,7 +69,7 @@ fn share(journal_mode: &str) {
     .unwrap();
     let start = |what: &str| {
         let told = format!("{}\n{what}", path.display());
-        Program::start("sqlite::sqlite_program", &told)
+        Program::start("sqlite::child_uses_sqlite", &told)
     };
     let mut killed = start("hold");
     killed.hear("writing");

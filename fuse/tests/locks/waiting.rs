@@ -12,7 +12,7 @@ const BYTE: (i64, i64) = (120, 1);
 
 /// A program that takes a lock, says so, and waits.
 #[test]
-fn lock_program() {
+fn child_takes_a_lock() {
     let Some(told) = Program::told() else { return };
     let file = open(told[0].as_ref());
     say("started");
@@ -24,7 +24,7 @@ fn lock_program() {
 fn program(mount: &TestMount, command: i32) -> Program {
     let path = mount.path("file");
     Program::start(
-        "waiting::lock_program",
+        "waiting::child_takes_a_lock",
         &format!("{}\n{command}", path.display()),
     )
 }

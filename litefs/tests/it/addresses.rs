@@ -18,6 +18,7 @@ fn listed(at: &Node, of: usize) -> String {
 
 /// Containers that are made anew get other names or addresses, maybe each other's.
 #[test]
+#[ignore = "nightly"]
 fn all_nodes_can_move_at_once() {
     let dir = testkit::fixture!();
     let mut cluster = Cluster::start(dir.path(), 3, &Options::default());
@@ -72,6 +73,7 @@ fn a_primary_that_has_moved_is_followed_where_it_is() {
 
 /// One that asks to be a member, and that the primary cannot reach, keeps no other from it.
 #[test]
+#[ignore = "nightly"]
 fn a_node_with_a_wrong_address_keeps_no_other_from_voting() {
     let dir = testkit::fixture!();
     let mut cluster = Cluster::start(dir.path(), 1, &Options::default());

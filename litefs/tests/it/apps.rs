@@ -35,6 +35,7 @@ fn a_chat_over_websockets_survives_its_primary() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn a_chat_in_six_regions_loses_nothing_and_shows_no_error_when_its_primary_is_killed() {
     let dir = regions::fixture!();
     let python = Path::new(env!("CARGO_TARGET_TMPDIR")).join("../tools/apps/python/bin/python");
@@ -80,6 +81,7 @@ fn a_chat_in_six_regions_loses_nothing_and_shows_no_error_when_its_primary_is_ki
 }
 
 #[test]
+#[ignore = "nightly"]
 fn a_django_site_with_sessions_survives_its_primary() {
     survives(&App {
         folder: "django",
@@ -91,6 +93,7 @@ fn a_django_site_with_sessions_survives_its_primary() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn a_json_api_in_node_survives_its_primary() {
     survives(&App {
         folder: "node",

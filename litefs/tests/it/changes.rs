@@ -277,6 +277,7 @@ fn with_gated_a_commit_is_announced_only_once_it_is_confirmed() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn with_quorum_a_commit_is_announced_only_once_it_is_confirmed() {
     for mode in ["wal", "delete"] {
         let dir = testkit::fixture!();

@@ -200,6 +200,7 @@ fn durability_is_set_by_any_node() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn the_primary_moves_to_the_preferred_region_and_returns_to_it() {
     let dir = testkit::fixture!();
     let mut cluster = Cluster::start(dir.path(), 3, &Options::default());
@@ -236,6 +237,7 @@ fn the_primary_moves_to_the_preferred_region_and_returns_to_it() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn a_removed_node_follows_without_a_vote_until_it_is_added() {
     let dir = testkit::fixture!();
     let mut cluster = Cluster::start(dir.path(), 3, &Options::default());
@@ -314,6 +316,7 @@ fn a_removal_that_leaves_no_majority_is_refused() {
 
 /// A node that runs and finds nobody is taken in; one that has a cluster is not.
 #[test]
+#[ignore = "nightly"]
 fn a_node_is_added_unless_it_belongs_to_another_cluster() {
     let dir = testkit::fixture!();
     let ports = free_ports(4);
@@ -490,6 +493,7 @@ fn is_mounted_below(dir: &std::path::Path) -> bool {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn bench_failover_measures_and_leaves_nothing() {
     let dir = testkit::fixture!();
     let words = ["--kills", "1", "--handoffs", "2", "--durability", "quorum"];
@@ -597,6 +601,7 @@ fn import_works_on_every_node() {
 
 /// It is more than the log holds, and programs have the database open.
 #[test]
+#[ignore = "nightly"]
 fn a_large_file_replaces_a_database_whose_commits_wait() {
     let dir = testkit::fixture!();
     let large = dir.path().join("large.db");

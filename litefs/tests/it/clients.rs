@@ -89,7 +89,7 @@ done
 
 /// What the test program does when it is started as a client.
 #[test]
-fn rust_client() {
+fn child_is_a_client() {
     let Ok(args) = std::env::var("LITEFS_TEST_CLIENT") else {
         return;
     };
@@ -197,7 +197,7 @@ impl Process {
 
     fn rust(what: &str, path: &Path, stop: &Path) -> Process {
         let mut command = Command::new(std::env::current_exe().unwrap());
-        command.args(["--exact", "clients::rust_client", "--nocapture"]);
+        command.args(["--exact", "clients::child_is_a_client", "--nocapture"]);
         let args = format!("{what}\n{}\n{}", path.display(), stop.display());
         command.env("LITEFS_TEST_CLIENT", args);
         Process::start(&format!("rust {what}"), command, "")
@@ -233,11 +233,13 @@ impl Drop for Process {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn shell_python_and_rust_write_and_read_at_once() {
     together("");
 }
 
 #[test]
+#[ignore = "nightly"]
 fn shell_python_and_rust_write_and_read_at_once_without_passthrough() {
     together(", passthrough: \"off\"");
 }
@@ -288,6 +290,7 @@ fn together(fuse_keys: &str) {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn a_client_that_dies_in_a_transaction_leaves_nothing() {
     testkit::require_mount!();
     let Some(python) = Programs::find().python else {
@@ -329,6 +332,7 @@ fn a_client_that_dies_in_a_transaction_leaves_nothing() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn the_position_read_after_a_commit_is_that_of_the_commit() {
     let dir = testkit::fixture!();
     let primary = Node::primary(dir.path(), "");

@@ -133,6 +133,7 @@ fn a_replica_shows_no_file_that_lost_its_header_with_the_power() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn a_replica_shows_no_file_that_lost_other_pages_with_the_power() {
     assert_damage_is_not_shown(|bytes| bytes[4096..].fill(0));
 }

@@ -159,11 +159,13 @@ fn damage_at_a_start_is_healed(mode: &str) {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn a_primary_in_wal_mode_that_starts_with_a_damaged_page_gets_it_from_its_replica() {
     damage_at_a_start_is_healed("wal");
 }
 
 #[test]
+#[ignore = "nightly"]
 fn a_primary_in_a_rollback_mode_that_starts_with_a_damaged_page_gets_it_from_its_replica() {
     damage_at_a_start_is_healed("delete");
 }
@@ -185,6 +187,7 @@ fn a_running_primary_makes_no_commit_of_a_flipped_bit_in_the_schema() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn a_journal_that_programs_keep_does_not_make_a_commit_of_damage_after_a_power_cut() {
     for mode in ["truncate", "persist"] {
         let dir = testkit::fixture!();
@@ -246,6 +249,7 @@ fn a_commit_without_the_counter_outlasts_a_log_that_has_lost_it() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn nodes_that_all_lose_power_heal_each_other() {
     let dir = testkit::fixture!();
     let mut cluster = Cluster::start(dir.path(), 3, &Options::default());
@@ -292,6 +296,7 @@ fn replicas_keep_their_copy_where_nobody_can_tell_damage_from_a_commit() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn commits_that_the_log_lacks_stay_beside_a_damaged_page() {
     for mode in ["wal", "delete"] {
         let dir = testkit::fixture!();
@@ -378,6 +383,7 @@ fn verify_heals_running_nodes(mode: &str) {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn verify_heals_a_running_primary_and_replica_in_wal_mode() {
     verify_heals_running_nodes("wal");
 }

@@ -73,12 +73,14 @@ fn wait_for_a_row(cluster: &Cluster, name: &str) {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn a_commit_larger_than_the_log_holds_can_be_in_doubt() {
     large_commits_in_doubt(&[("old.db", "wal", 70_000_000, false)]);
 }
 
 /// The last commit has more frames than the log holds, and fewer pages.
 #[test]
+#[ignore = "nightly"]
 fn every_kind_of_commit_larger_than_the_log_holds_can_be_in_doubt() {
     large_commits_in_doubt(&[
         ("new.db", "delete", 70_000_000, false),

@@ -112,6 +112,7 @@ fn start_behind_gates(dir: &Path) -> (Cluster, Vec<Relay>) {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn voters_tell_a_killed_primary_from_a_stopped_one() {
     let dir = testkit::fixture!();
     let mut cluster = Cluster::start(dir.path(), 3, &options("quorum"));

@@ -69,6 +69,7 @@ const FILL: &str = "
     INSERT INTO t(user, body) SELECT random() % 5000, randomblob(40) FROM n";
 
 #[test]
+#[ignore = "nightly"]
 fn a_small_commit_costs_a_far_replica_few_bytes_however_the_program_writes() {
     let dir = regions::fixture!();
     let world = with_fixed_primary(dir.path(), &["lhr", "fra"], "");
@@ -133,6 +134,7 @@ fn a_far_replica_gets_large_commits_and_snapshots_compressed() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn a_quorum_commit_waits_while_its_bytes_arrive() {
     let dir = regions::fixture!();
     let options = Options {
@@ -149,6 +151,7 @@ fn a_quorum_commit_waits_while_its_bytes_arrive() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn a_borrowers_commit_may_take_longer_than_a_request_usually_does() {
     let dir = regions::fixture!();
     let world = with_fixed_primary(dir.path(), &["lhr", "fra"], "write-forwarding: sqlite");

@@ -93,6 +93,7 @@ pub(crate) fn oldest_in_log(meta: &Path) -> u64 {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn a_replica_behind_the_log_gets_a_delta_snapshot_beside_its_readers() {
     let dir = testkit::fixture!();
     let options = Options {

@@ -45,6 +45,7 @@ fn kept_rows(node: &Node, name: &str) -> Vec<String> {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn a_program_in_exclusive_mode_cannot_commit_for_long_where_the_role_is_lost() {
     let dir = testkit::fixture!();
     if !is_on_ext4(dir.path()) {
@@ -115,6 +116,7 @@ fn a_program_in_exclusive_mode_cannot_commit_for_long_where_the_role_is_lost() {
 
 /// One commit without a majority must not be the end of the program's commits.
 #[test]
+#[ignore = "nightly"]
 fn a_program_in_exclusive_mode_can_write_again_after_a_commit_without_a_quorum() {
     let dir = testkit::fixture!();
     if !is_on_ext4(dir.path()) {
@@ -160,6 +162,7 @@ fn a_program_in_exclusive_mode_can_write_again_after_a_commit_without_a_quorum()
 
 /// Its journal would undo what the next primary commits.
 #[test]
+#[ignore = "nightly"]
 fn a_handoff_waits_for_a_transaction_without_posix_locks() {
     let dir = testkit::fixture!();
     let cluster = Cluster::start(dir.path(), 3, &Options::default());
@@ -191,6 +194,7 @@ fn a_handoff_waits_for_a_transaction_without_posix_locks() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn commits_into_a_removed_wal_reach_the_next_primary() {
     let dir = testkit::fixture!();
     if !is_on_ext4(dir.path()) {

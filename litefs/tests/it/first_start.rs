@@ -24,6 +24,7 @@ fn begins(nodes: &[&Node]) -> usize {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn a_node_that_is_not_named_by_its_peer_joins_that_one_whichever_starts_first() {
     testkit::require_mount!();
     // Which of them would begin was a matter of their random ids.

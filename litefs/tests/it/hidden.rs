@@ -49,6 +49,7 @@ fn start_again(node: &mut Node) {
 /// The primary and one replica are left of five: that replica has the commit, and nobody sees it. (litefs-jepsen, partition-half,
 /// seed 5113.)
 #[test]
+#[ignore = "nightly"]
 fn a_replica_that_is_alone_with_its_primary_shows_no_commit() {
     testkit::require_mount!();
     for mode in ["wal", "delete"] {
@@ -138,6 +139,7 @@ fn the_last_commit_becomes_visible_without_a_further_write() {
 
 /// The transaction that makes a database is in doubt: to everybody there is none yet, and later there is one or not.
 #[test]
+#[ignore = "nightly"]
 fn the_first_commit_of_a_database_can_be_in_doubt() {
     testkit::require_mount!();
     for mode in ["delete", "wal"] {
@@ -171,6 +173,7 @@ fn the_first_commit_of_a_database_can_be_in_doubt() {
 
 /// jepsen, `large+schema+vacuum`, `power-disk-primary`, seed 13069: the others needed longer than the node waited for them.
 #[test]
+#[ignore = "nightly"]
 fn a_node_shows_no_older_state_after_a_power_cut_while_it_waits_for_its_peers() {
     let dir = testkit::fixture!();
     let mut cluster = Cluster::start(dir.path(), 3, &quorum());

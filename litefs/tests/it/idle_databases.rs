@@ -103,6 +103,7 @@ fn a_start_after_a_kill_syncs_the_volume_and_no_idle_database() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn a_former_primary_syncs_no_idle_database_when_the_role_returns() {
     const COUNT: usize = 40;
     let dir = testkit::fixture!();
@@ -179,11 +180,13 @@ fn untouched_databases_follow(options: &Options) {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn a_handoff_opens_no_untouched_database_and_misses_no_later_commit() {
     untouched_databases_follow(&steady());
 }
 
 #[test]
+#[ignore = "nightly"]
 fn untouched_databases_follow_without_passthrough() {
     untouched_databases_follow(&Options {
         fuse_keys: ", passthrough: \"off\"".into(),

@@ -67,6 +67,7 @@ fn status(node: &Node) -> String {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn a_primary_with_a_full_disk_gives_its_role_away_and_gets_it_only_once_it_has_room() {
     let dir = testkit::fixture!();
     let Some(image) = Image::new(dir.path(), "disk", 32) else {
@@ -143,6 +144,7 @@ impl Drop for Frozen {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn a_primary_whose_disk_hangs_gives_its_role_away_and_follows_afterwards() {
     let dir = testkit::fixture!();
     let Some(image) = Image::new(dir.path(), "disk", 32) else {
@@ -180,6 +182,7 @@ fn a_fixed_primary_says_that_it_or_its_replica_is_out_of_inodes() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn a_node_whose_migration_keeps_failing_gives_back_the_role_that_it_took() {
     let dir = testkit::fixture!();
     let mut cluster = three(dir.path(), Options::default());
@@ -201,6 +204,7 @@ fn a_node_whose_migration_keeps_failing_gives_back_the_role_that_it_took() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn the_role_comes_to_rest_when_no_node_is_well() {
     let dir = testkit::fixture!();
     let options = Options {

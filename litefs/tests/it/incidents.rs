@@ -72,6 +72,7 @@ fn webhook() -> (String, Arc<Mutex<Vec<Value>>>) {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn a_failover_tells_every_node_for_how_long_writes_stopped_and_which_commits_were_lost() {
     let dir = testkit::fixture!();
     let mut cluster = Cluster::start(dir.path(), 3, &calm(""));
@@ -137,6 +138,7 @@ fn a_failover_tells_every_node_for_how_long_writes_stopped_and_which_commits_wer
 }
 
 #[test]
+#[ignore = "nightly"]
 fn the_gap_of_a_failover_is_the_one_that_a_writer_saw_and_a_lost_majority_lasts_until_a_voter_is_back()
  {
     let dir = testkit::fixture!();
@@ -175,6 +177,7 @@ fn the_gap_of_a_failover_is_the_one_that_a_writer_saw_and_a_lost_majority_lasts_
 }
 
 #[test]
+#[ignore = "nightly"]
 fn a_deploy_leaves_no_incident_and_a_silent_voter_calls_the_webhook_twice() {
     let dir = testkit::fixture!();
     let (keys, bodies) = webhook();
@@ -211,6 +214,7 @@ fn a_deploy_leaves_no_incident_and_a_silent_voter_calls_the_webhook_twice() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn a_replica_of_a_fixed_primary_reports_its_full_disk_there() {
     let dir = testkit::fixture!();
     let Some(image) = Image::new(dir.path(), "disk", 32) else {

@@ -69,6 +69,7 @@ fn a_commit_that_the_wal_index_never_showed_reaches_no_replica() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn a_killed_writers_commit_that_a_majority_has_stays_whatever_comes_next() {
     testkit::require_mount!();
     for keys in BOTH_PATHS {

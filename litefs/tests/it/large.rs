@@ -41,6 +41,7 @@ fn larges(db: &Connection) -> i64 {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn a_large_commit_that_returned_outlives_its_primary() {
     testkit::require_mount!();
     // In the last one, SQLite writes a page in the WAL again, and then the checksums of all that follow.
@@ -72,6 +73,7 @@ fn a_large_commit_that_returned_outlives_its_primary() {
 
 /// The wal-index never shows its commit.
 #[test]
+#[ignore = "nightly"]
 fn a_writer_killed_during_a_large_pending_commit_leaves_the_database_writable() {
     let Some(shell) = crate::find_program("sqlite3", "SQLITE3") else {
         return;
@@ -113,6 +115,7 @@ fn a_writer_killed_during_a_large_pending_commit_leaves_the_database_writable() 
 
 /// When the log begins anew and the files are as before; when the commit is in the WAL, and nobody was told; when it is taken back.
 #[test]
+#[ignore = "nightly"]
 fn a_large_commit_stays_atomic_when_its_daemon_dies() {
     let dir = testkit::fixture!();
     if !is_on_ext4(dir.path()) {
@@ -135,6 +138,7 @@ fn a_large_commit_stays_atomic_when_its_daemon_dies() {
 
 /// Its journal undoes the commit with which the log begins.
 #[test]
+#[ignore = "nightly"]
 fn a_node_killed_during_a_large_journal_commit_keeps_earlier_commits() {
     let dir = testkit::fixture!();
     if !is_on_ext4(dir.path()) {
@@ -221,6 +225,7 @@ fn a_long_transaction_under_an_exclusive_lock_does_not_keep_the_daemon_busy() {
 
 /// Its wal-index is in its own memory: no other program ever sees the commit there.
 #[test]
+#[ignore = "nightly"]
 fn a_large_commit_under_an_exclusive_lock_is_kept() {
     let dir = testkit::fixture!();
     let (cluster, primary, _) = start(dir.path(), "wal", None);

@@ -168,6 +168,7 @@ fn the_halt_lock_of_run_needs_no_api() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn with_promote_each_node_is_the_primary_throughout_its_migration() {
     let dir = testkit::fixture!();
     if find_program("sqlite3", "SQLITE3").is_none() {

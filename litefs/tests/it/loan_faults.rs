@@ -209,6 +209,7 @@ fn a_program_whose_commits_cannot_be_forwarded_is_stopped() {
 
 /// The kernel writes back whatever it likes before the power goes.
 #[test]
+#[ignore = "nightly"]
 fn forwarded_commits_survive_a_power_cut_of_a_fixed_primary() {
     testkit::require_mount!();
     for (mode, reads) in [("wal", true), ("wal", false), ("delete", false)] {

@@ -346,6 +346,7 @@ fn nodes_that_want_the_lock_at_the_same_time_take_turns() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn a_program_waits_for_the_halt_lock_as_long_as_another_holds_it() {
     testkit::require_mount!();
     let Nodes { _dir, nodes } = Nodes::start("static", "wal");
@@ -367,6 +368,7 @@ fn a_program_waits_for_the_halt_lock_as_long_as_another_holds_it() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn commits_of_a_borrower_survive_a_failover() {
     testkit::require_mount!();
     for mode in ["wal", "delete"] {

@@ -64,6 +64,7 @@ fn assert_empty(dir: &Path) {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn the_quick_start_works_as_it_stands_in_the_manual() {
     let dir = testkit::fixture!();
     let page = fs::read_to_string(top().join("docs/start/quick-start.md")).unwrap();
@@ -78,6 +79,7 @@ fn the_quick_start_works_as_it_stands_in_the_manual() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn the_demo_survives_the_death_of_its_primary_and_leaves_nothing() {
     let dir = testkit::fixture!();
     if !top().join("target/tools/apps/python/bin/python").exists() {
@@ -95,11 +97,13 @@ fn the_demo_survives_the_death_of_its_primary_and_leaves_nothing() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn the_commands_for_operating_a_cluster_work() {
     follow("operations", &["sqlite3"]);
 }
 
 #[test]
+#[ignore = "nightly"]
 fn the_commands_for_migrations_and_jobs_work() {
     follow("jobs", &["sqlite3", "python3"]);
 }
@@ -110,11 +114,13 @@ fn the_commands_for_diverged_transactions_bring_a_row_back() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn the_commands_for_backups_restore_a_deleted_row() {
     follow("backups", &["litestream", "sqlite3", "curl"]);
 }
 
 #[test]
+#[ignore = "nightly"]
 fn the_cost_is_predicted_from_a_description_and_from_counters() {
     follow("cost", &["sqlite3", "python3", "iconv"]);
 }
@@ -125,21 +131,25 @@ fn the_commands_for_a_secret_and_a_token_work() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn the_doctor_finds_the_traps_of_a_file_and_of_a_machine() {
     follow("traps", &["cc", "setpriv", "prlimit"]);
 }
 
 #[test]
+#[ignore = "nightly"]
 fn the_doctor_finds_nothing_in_a_healthy_cluster_and_then_each_trap() {
     follow("doctor", &["sqlite3", "python3", "curl"]);
 }
 
 #[test]
+#[ignore = "nightly"]
 fn the_doctor_says_what_far_voters_cost() {
     follow("distance", &[]);
 }
 
 #[test]
+#[ignore = "nightly"]
 fn a_local_cluster_runs_a_program_for_a_user_who_is_not_root() {
     follow(
         "dev",

@@ -19,6 +19,7 @@ fn rows(node: &Node, name: &str) -> i64 {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn a_database_named_like_a_position_or_lock_file_reaches_all_nodes() {
     let dir = testkit::fixture!();
     let mut cluster = Cluster::start(dir.path(), 2, &Options::default());

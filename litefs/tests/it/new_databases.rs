@@ -16,6 +16,7 @@ fn is_busy(result: rusqlite::Result<()>) -> bool {
 
 /// An application that starts on all nodes, and makes its tables where they are missing.
 #[test]
+#[ignore = "nightly"]
 fn a_program_on_a_replica_waits_to_make_a_database_and_finds_what_the_primary_made() {
     testkit::require_mount!();
     for mode in ["wal", "delete"] {
@@ -46,6 +47,7 @@ fn a_program_on_a_replica_waits_to_make_a_database_and_finds_what_the_primary_ma
 
 /// Programs on all nodes make one database after the other; each waits for its node's turn.
 #[test]
+#[ignore = "nightly"]
 fn databases_are_made_throughout_handoffs() {
     let dir = testkit::fixture!();
     let cluster = Cluster::start(dir.path(), 3, &Options::default());
@@ -159,6 +161,7 @@ fn a_database_that_a_program_waits_for_is_not_reported_as_local() {
 
 /// A database of more than 64 MiB begins its log anew, so that other nodes get it as a snapshot.
 #[test]
+#[ignore = "nightly"]
 fn a_snapshot_is_written_into_the_file_that_programs_have_open() {
     let dir = testkit::fixture!();
     let cluster = Cluster::start(dir.path(), 2, &Options::default());
@@ -190,6 +193,7 @@ fn a_snapshot_is_written_into_the_file_that_programs_have_open() {
 
 /// What programs have open is filled in place, not renamed into place: a node that dies meanwhile has a part of it.
 #[test]
+#[ignore = "nightly"]
 fn a_node_that_dies_while_it_fills_an_open_file_has_all_of_it_later() {
     let dir = testkit::fixture!();
     let mut cluster = Cluster::start(dir.path(), 3, &Options::default());
@@ -257,6 +261,7 @@ fn a_database_copied_to_a_replica_is_named_and_taken_in_later() {
 
 /// Copies come in while the role goes back and forth: each is on all nodes, or named.
 #[test]
+#[ignore = "nightly"]
 fn a_handoff_loses_no_database_that_was_copied_into_the_mount() {
     let dir = testkit::fixture!();
     let cluster = Cluster::start(dir.path(), 2, &Options::default());

@@ -38,6 +38,7 @@ fn exercise(primary: &Node, replica: &Node, mode: &str) {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn every_journal_mode_reaches_a_replica() {
     let dir = testkit::fixture!();
     let primary = Node::primary(dir.path(), "");
@@ -163,6 +164,7 @@ fn dropped_renamed_copied_and_resized_databases_follow() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn a_transaction_larger_than_a_range_reaches_a_replica() {
     testkit::require_mount!();
     for mode in ["wal", "delete"] {
@@ -219,6 +221,7 @@ fn a_new_replica_does_not_wait_for_a_transaction_under_way() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn a_database_made_again_with_another_page_size_is_compacted() {
     let dir = testkit::fixture!();
     let primary = Node::primary_with(

@@ -74,6 +74,7 @@ fn run_promote_keeps_the_role_until_its_program_ends_and_the_next_one_waits() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn a_node_without_a_vote_remembers_the_voters_when_its_only_peer_is_gone() {
     let dir = testkit::fixture!();
     let mut cluster = Cluster::start(dir.path(), 3, &Options::default());
@@ -102,6 +103,7 @@ fn a_node_without_a_vote_remembers_the_voters_when_its_only_peer_is_gone() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn the_role_leaves_a_far_voter_for_one_that_is_near_a_majority() {
     let dir = regions::fixture!();
     let world = Regions::start(dir.path(), &["gru", "lhr", "fra"], &Options::default());
@@ -121,6 +123,7 @@ fn the_role_leaves_a_far_voter_for_one_that_is_near_a_majority() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn the_role_moves_to_a_preferred_node_only_while_no_database_is_lent() {
     let dir = testkit::fixture!();
     let mut cluster = Cluster::start(dir.path(), 3, &patient());

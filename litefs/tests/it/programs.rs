@@ -65,6 +65,7 @@ fn a_program_has_the_limit_of_open_files_that_litefs_was_started_with() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn a_program_that_fails_does_not_take_its_nodes_vote() {
     let dir = testkit::fixture!();
     let may_run = dir.path().join("may-run");

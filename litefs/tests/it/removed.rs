@@ -106,6 +106,7 @@ fn a_replica_that_was_away_for_longer_than_history_is_kept_loses_what_was_remove
 
 /// A node that never heard of the databases becomes the primary, and a name is used again there.
 #[test]
+#[ignore = "nightly"]
 fn a_new_node_leads_after_databases_were_removed() {
     testkit::require_mount!();
     for options in [Options::default(), brief()] {

@@ -93,6 +93,7 @@ fn a_user_who_may_only_read_sees_each_commit_on_a_replica() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn removing_the_wal_on_a_replica_succeeds_and_changes_nothing() {
     for keys in PATHS {
         let dir = testkit::fixture!();

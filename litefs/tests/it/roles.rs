@@ -136,6 +136,7 @@ impl Drop for StopOnDrop<'_> {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn pools_go_on_across_handoffs_without_an_error() {
     testkit::require_mount!();
     for mode in ["wal", "delete"] {
@@ -312,6 +313,7 @@ impl Drop for SqlAlchemy {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn a_pool_replaces_its_connections_after_the_daemon_is_killed() {
     testkit::require_mount!();
     for mode in ["wal", "delete"] {
@@ -454,6 +456,7 @@ fn dies_in_a_handoff(step: &str, is_primary: bool, mode: &str) {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn a_handoff_survives_the_death_of_either_side() {
     testkit::require_mount!();
     for mode in ["wal", "delete"] {
@@ -509,6 +512,7 @@ fn pass_on(mut from: std::net::TcpStream, mut to: std::net::TcpStream, delay: Du
 
 /// Voters on three continents: an answer takes 160 ms.
 #[test]
+#[ignore = "nightly"]
 fn voters_far_away_from_each_other_name_the_ttl_that_they_need_and_elect_without_one() {
     testkit::require_mount!();
     const DELAY: Duration = Duration::from_millis(80);

@@ -111,6 +111,7 @@ fn every_rollback_mode_and_vfs_reads_each_commit_from_the_file() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn readers_without_a_busy_timeout_see_whole_commits_and_no_error() {
     for keys in BOTH_PATHS {
         let dir = testkit::fixture!();
@@ -139,6 +140,7 @@ fn readers_without_a_busy_timeout_see_whole_commits_and_no_error() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn a_long_reader_keeps_its_state_while_others_see_new_commits() {
     for keys in BOTH_PATHS {
         let dir = testkit::fixture!();
@@ -189,6 +191,7 @@ fn a_long_reader_keeps_its_state_through_checkpoints_of_a_new_primary() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn removing_the_companions_on_a_new_primary_undoes_no_commit() {
     for keys in BOTH_PATHS {
         let dir = testkit::fixture!();
@@ -302,6 +305,7 @@ fn an_open_connection_sees_commits_that_leave_the_change_counter_alone() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn a_new_primary_keeps_the_journal_mode_and_page_size_that_programs_set() {
     for keys in BOTH_PATHS {
         let dir = testkit::fixture!();
@@ -331,6 +335,7 @@ fn a_new_primary_keeps_the_journal_mode_and_page_size_that_programs_set() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn an_idle_connection_finds_the_wal_whatever_other_connections_do_on_a_new_primary() {
     for (keys, checkpoint) in BOTH_PATHS.into_iter().zip(["TRUNCATE", "PASSIVE"]) {
         let dir = testkit::fixture!();

@@ -53,6 +53,7 @@ fn cpu(node: &Node) -> Duration {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn one_node_serves_hundreds_of_databases() {
     const COUNT: usize = 200;
     let dir = testkit::fixture!();
@@ -132,6 +133,7 @@ fn one_node_serves_hundreds_of_databases() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn idle_nodes_use_next_to_no_processor_time() {
     const COUNT: usize = 50;
     const SPAN: Duration = Duration::from_secs(5);
@@ -226,6 +228,7 @@ fn a_large_database_comes_to_a_new_replica_beside_a_writer_and_starts_at_once() 
 
 /// The snapshot of what changed goes from its file into the WAL of the readers, not through memory.
 #[test]
+#[ignore = "nightly"]
 fn a_large_change_comes_to_a_replica_in_use_without_taking_memory() {
     testkit::require_mount!();
     const MIB: i64 = 300;

@@ -136,6 +136,7 @@ fn the_secret_is_changed_while_a_replica_follows_and_borrows() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn a_removed_node_gets_no_data_until_it_is_added_again() {
     let dir = testkit::fixture!();
     let mut options = with_secret(dir.path(), "");

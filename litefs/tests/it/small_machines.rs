@@ -64,6 +64,7 @@ fn with_least_memory(mut options: Options) -> Options {
 
 /// The second copy is that of the upkeep, if it seals the record while that is still on its way.
 #[test]
+#[ignore = "nightly"]
 fn a_transaction_within_the_budget_is_in_memory_twice_at_most() {
     for (mode, mut options) in [
         ("wal", Options::default()),
@@ -102,6 +103,7 @@ fn a_transaction_within_the_budget_is_in_memory_twice_at_most() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn a_transaction_beyond_the_budget_goes_from_disk_to_disk() {
     for (mode, options) in [
         ("wal", Options::default()),
@@ -125,6 +127,7 @@ fn a_transaction_beyond_the_budget_goes_from_disk_to_disk() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn busy_databases_give_their_caches_back_when_memory_is_short() {
     let dir = testkit::fixture!();
     let primary = Node::primary_with(dir.path(), with_least_memory(Options::default()));
@@ -138,6 +141,7 @@ fn busy_databases_give_their_caches_back_when_memory_is_short() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn quiet_databases_give_their_memory_back() {
     let dir = testkit::fixture!();
     let primary = Node::primary(dir.path(), "");
@@ -155,6 +159,7 @@ fn quiet_databases_give_their_memory_back() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn the_log_gives_way_before_a_commit_fails_on_a_small_volume() {
     let dir = testkit::fixture!();
     let images = ["p", "r"].map(|name| Image::new(dir.path(), name, 100));
@@ -253,6 +258,7 @@ fn a_replica_truncates_the_wal_of_a_large_transaction_under_an_open_connection()
 
 /// The replica has room for the changed pages once. It is killed at each step of writing them.
 #[test]
+#[ignore = "nightly"]
 fn a_replica_without_room_for_a_wal_follows_under_an_open_connection() {
     let dir = testkit::fixture!();
     let Some(image) = Image::new(dir.path(), "volume", 60) else {
@@ -358,6 +364,7 @@ fn a_snapshot_that_met_a_full_disk_is_whole_once_there_is_room() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn a_handoff_opens_no_idle_database() {
     let dir = testkit::fixture!();
     let cluster = Cluster::start(dir.path(), 3, &Options::default());

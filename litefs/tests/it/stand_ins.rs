@@ -64,6 +64,7 @@ fn rename(node: &Node, from: &str, to: &str) {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn a_database_that_is_copied_in_pieces_reaches_replicas_when_it_is_whole() {
     let dir = testkit::fixture!();
     let primary = Node::primary(dir.path(), "");
@@ -98,6 +99,7 @@ fn a_database_that_is_copied_in_pieces_reaches_replicas_when_it_is_whole() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn a_copy_that_is_broken_off_is_not_replicated_and_the_file_is_named() {
     let dir = testkit::fixture!();
     let mut primary = Node::primary(dir.path(), "");
@@ -126,6 +128,7 @@ fn a_copy_that_is_broken_off_is_not_replicated_and_the_file_is_named() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn a_file_that_sqlite_cannot_read_takes_the_place_of_a_database_and_stays() {
     testkit::require_mount!();
     let foreign: Vec<u8> = (0..100_000)
@@ -188,6 +191,7 @@ fn a_restart_at_once_leaves_the_file_that_took_the_place_of_a_database() {
 
 /// In a cluster the file stays where it is, or is kept, whichever way the role goes.
 #[test]
+#[ignore = "nightly"]
 fn a_change_of_the_primary_writes_over_no_file_that_took_the_place_of_a_database() {
     testkit::require_mount!();
     let foreign = vec![7; 50_000];
@@ -220,6 +224,7 @@ fn a_change_of_the_primary_writes_over_no_file_that_took_the_place_of_a_database
 }
 
 #[test]
+#[ignore = "nightly"]
 fn a_handoff_waits_for_a_copy_under_way_and_a_failover_leaves_no_part_of_it() {
     let dir = testkit::fixture!();
     let mut cluster = Cluster::start(dir.path(), 3, &Options::default());
@@ -313,6 +318,7 @@ fn transactions_that_go_with_a_removed_wal_are_kept() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn a_primary_that_stops_right_after_a_database_was_encrypted_hands_its_role_over() {
     let dir = testkit::fixture!();
     let options = Options {

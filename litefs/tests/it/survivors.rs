@@ -279,6 +279,7 @@ fn where_files_cannot_be_fenced_the_node_waits_for_the_program() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn programs_never_find_the_bare_directory_while_a_daemon_is_replaced() {
     let dir = testkit::fixture!();
     let mut primary = Node::primary(dir.path(), "");
@@ -443,6 +444,7 @@ fn after_a_restart_no_connection_is_told_that_a_healthy_database_is_damaged() {
 
 /// What a program would read on from files that are no longer those of the database is the past: it gets an error.
 #[test]
+#[ignore = "nightly"]
 fn a_program_that_outlived_the_daemon_reads_no_older_state() {
     let dir = testkit::fixture!();
     if !is_on_ext4(dir.path()) {

@@ -100,6 +100,7 @@ fn fail_over_to_a_twin(durability: &str, mode: &str, afterwards: &str) {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn a_former_primary_at_the_position_of_the_next_one_takes_its_contents() {
     fail_over_to_a_twin("gated", "wal", "");
     fail_over_to_a_twin("async", "delete", "");
@@ -111,12 +112,14 @@ fn so_does_one_whose_position_the_next_primary_has_passed() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn so_does_one_whose_commit_had_no_majority() {
     fail_over_to_a_twin("quorum", "wal", "");
     fail_over_to_a_twin("quorum", "delete", "INSERT INTO t VALUES (1)");
 }
 
 #[test]
+#[ignore = "nightly"]
 fn so_does_one_that_takes_over_before_it_has_followed() {
     for (durability, mode, later_rows) in [
         ("gated", "wal", 0),
@@ -150,7 +153,8 @@ fn so_does_one_that_takes_over_before_it_has_followed() {
 }
 
 #[test]
-fn a_winner_gives_up_its_unconfirmed_commit_if_the_last_epoch_began_without_it() {
+#[ignore = "nightly"]
+fn a_winner_gives_up_its_hidden_commit_if_the_last_epoch_began_without_it() {
     let dir = testkit::fixture!();
     let (mut cluster, old, next, _) = lose_a_commit(dir.path(), "quorum", "wal");
     // A commit with a majority shows that the third node has accepted the epoch.

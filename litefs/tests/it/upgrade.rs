@@ -203,12 +203,14 @@ fn one_elected_node_takes_over_the_data_of_litefs() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn two_elected_nodes_take_over_the_data_of_litefs() {
     let dir = testkit::fixture!();
     check_elected(dir.path(), &[Old::Replica, Old::Primary]);
 }
 
 #[test]
+#[ignore = "nightly"]
 fn the_former_primary_of_litefs_wins_over_a_stale_and_an_empty_node() {
     let dir = testkit::fixture!();
     check_elected(dir.path(), &[Old::Behind, Old::Nothing, Old::Primary]);

@@ -52,6 +52,7 @@ fn run_until_it_ends(node: &mut Node) -> String {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn a_copy_that_has_met_its_original_never_takes_its_place_and_joins_as_a_new_node() {
     let dir = testkit::fixture!();
     let mut cluster = three(dir.path());
@@ -76,6 +77,7 @@ fn a_copy_that_has_met_its_original_never_takes_its_place_and_joins_as_a_new_nod
 }
 
 #[test]
+#[ignore = "nightly"]
 fn a_staging_copy_leaves_production_alone_while_its_original_is_away_and_becomes_a_cluster() {
     let dir = testkit::fixture!();
     let mut cluster = three(dir.path());
@@ -132,6 +134,7 @@ fn a_node_that_returns_after_its_copy_has_moved_into_its_place_stops() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn a_restored_voter_is_noticed_and_votes_again_once_it_has_caught_up() {
     let dir = testkit::fixture!();
     // Only the primary that knew the voter notices, so a busy machine must not cause an election.
@@ -169,6 +172,7 @@ fn a_restored_voter_is_noticed_and_votes_again_once_it_has_caught_up() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn nodes_that_have_lost_their_raft_files_go_on_with_the_newest_data() {
     let dir = testkit::fixture!();
     let mut cluster = three(dir.path());
@@ -206,6 +210,7 @@ fn nodes_that_have_lost_their_raft_files_go_on_with_the_newest_data() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn a_first_node_with_a_new_disk_and_no_peers_joins_its_cluster() {
     let dir = testkit::fixture!();
     let mut cluster = three(dir.path());

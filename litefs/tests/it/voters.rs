@@ -70,6 +70,7 @@ fn rows(cluster: &Cluster) -> i64 {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn three_new_machines_go_on_when_the_three_old_ones_stop_or_are_killed_at_once() {
     testkit::require_mount!();
     for signal in [libc::SIGTERM, libc::SIGKILL] {
@@ -108,6 +109,7 @@ fn old_machines_that_stop_wait_until_the_new_ones_are_members() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn old_machines_wait_for_the_new_ones_also_after_their_primary_has_handed_over() {
     old_machines_stop_early(true);
 }
@@ -145,6 +147,7 @@ fn old_machines_stop_early(is_primary_first: bool) {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn a_silent_voter_loses_its_vote_to_a_new_node_and_returns_unless_it_is_removed() {
     let dir = testkit::fixture!();
     let mut cluster = Cluster::start(dir.path(), 3, &quorum());
@@ -219,6 +222,7 @@ fn a_voter_that_is_no_candidate_any_more_loses_its_vote_and_follows() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn the_survivors_recover_with_their_newest_commit_and_the_lost_voters_stay_out() {
     let dir = testkit::fixture!();
     let mut cluster = Cluster::start(dir.path(), 3, &quorum());

@@ -69,6 +69,7 @@ fn with_only_a_stale_node(dir: &Path) -> Cluster {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn with_a_witness_writes_go_on_without_any_one_node() {
     let dir = testkit::fixture!();
     let mut cluster = start(dir.path(), "async");
@@ -107,6 +108,7 @@ fn an_elected_witness_passes_the_lead_on() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn a_witness_makes_a_stale_node_wait_for_the_former_primary() {
     let dir = testkit::fixture!();
     let mut cluster = with_only_a_stale_node(dir.path());
@@ -115,6 +117,7 @@ fn a_witness_makes_a_stale_node_wait_for_the_former_primary() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn a_stale_node_takes_over_once_the_note_of_the_witness_is_removed() {
     let dir = testkit::fixture!();
     let cluster = with_only_a_stale_node(dir.path());
@@ -123,6 +126,7 @@ fn a_stale_node_takes_over_once_the_note_of_the_witness_is_removed() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn a_witness_is_no_copy_for_a_quorum_commit() {
     let dir = testkit::fixture!();
     let mut cluster = start(dir.path(), "quorum");
@@ -141,6 +145,7 @@ fn a_witness_is_no_copy_for_a_quorum_commit() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn beside_a_witness_a_dead_node_is_replaced_at_another_address() {
     let dir = testkit::fixture!();
     let mut cluster = start(dir.path(), "async");
@@ -161,6 +166,7 @@ fn beside_a_witness_a_dead_node_is_replaced_at_another_address() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn a_third_full_node_takes_the_vote_of_the_witness() {
     let dir = testkit::fixture!();
     let mut cluster = start(dir.path(), "quorum");
@@ -178,6 +184,7 @@ fn a_third_full_node_takes_the_vote_of_the_witness() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn two_voters_are_warned_of_and_neither_can_become_a_witness() {
     let dir = testkit::fixture!();
     let mut cluster = Cluster::start(dir.path(), 2, &Options::default());

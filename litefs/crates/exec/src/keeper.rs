@@ -248,7 +248,11 @@ pub(super) fn command(inherited: &[RawFd], argv: &[OsString]) -> Command {
     // Also right where the file was replaced by another version.
     let mut keeper = Command::new("/proc/self/exe");
     if cfg!(test) {
-        keeper.args(["keeper::tests::keeps_a_program", "--exact", "--nocapture"]);
+        keeper.args([
+            "keeper::tests::child_keeps_a_program",
+            "--exact",
+            "--nocapture",
+        ]);
     } else {
         // A name of its own: `killall litefs` is not for it.
         keeper.arg0("keeper").arg("keep");
@@ -275,7 +279,7 @@ mod tests {
 
     /// Not a test: the keepers of the other tests, which start this binary again.
     #[test]
-    fn keeps_a_program() {
+    fn child_keeps_a_program() {
         let args = std::env::args_os().skip_while(|arg| arg != "--").skip(1);
         let args: Vec<OsString> = args.collect();
         if !args.is_empty() {

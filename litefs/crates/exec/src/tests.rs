@@ -210,7 +210,7 @@ fn line_with(output: &mut impl std::io::BufRead, mark: &str) -> String {
 
 /// Helper: runs the given script under a supervisor, as the daemon would; ends with its code.
 #[tokio::test]
-async fn helper_supervises() {
+async fn child_supervises() {
     let Ok(script) = std::env::var(HELPER) else {
         return;
     };
@@ -222,7 +222,7 @@ async fn helper_supervises() {
 
 /// Helper: has nothing left to run, and waits to be told to stop; ends with 40 more than its code.
 #[tokio::test]
-async fn helper_is_idle() {
+async fn child_is_idle() {
     if std::env::var(HELPER).is_err() {
         return;
     }
@@ -236,7 +236,7 @@ async fn helper_is_idle() {
 
 /// Helper: as a process that inherits orphans, makes one and reaps it.
 #[test]
-fn helper_inherits_orphans() {
+fn child_inherits_orphans() {
     if std::env::var(HELPER).is_err() {
         return;
     }
@@ -278,7 +278,7 @@ fn signals_of_the_daemon_are_forwarded() {
         let code = 100 + raw;
         let script =
             format!("sleep 1000 & trap \"kill $!; exit {code}\" {raw}; echo up:$$; wait; exit 1");
-        let mut daemon = helper("helper_supervises", &script);
+        let mut daemon = helper("child_supervises", &script);
         let mut output = BufReader::new(daemon.stdout.take().unwrap());
         line_with(&mut output, "up:");
         rustix::process::kill_process(Pid::from_child(&daemon), signal).unwrap();
@@ -298,7 +298,7 @@ fn all_that_a_program_has_started_dies_with_a_killed_daemon() {
     let script = format!(
         "setsid sleep 1000 & (sleep 1000 &) ; {other_user} sleep 1000 & echo up:$$; exec {other_user} tail -f /dev/null"
     );
-    let mut daemon = helper("helper_supervises", &script);
+    let mut daemon = helper("child_supervises", &script);
     let mut output = BufReader::new(daemon.stdout.take().unwrap());
     let child: i32 = line_with(&mut output, "up:").parse().unwrap();
     assert!(Path::new(&format!("/proc/{child}")).exists());
@@ -362,7 +362,7 @@ async fn a_stop_ends_the_pause_before_a_program_is_started_again() {
 #[test]
 fn a_daemon_with_nothing_in_the_background_stops_when_told() {
     // The first program ends well and the second is for candidates only.
-    let mut daemon = helper("helper_is_idle", "1");
+    let mut daemon = helper("child_is_idle", "1");
     let mut output = BufReader::new(daemon.stdout.take().unwrap());
     line_with(&mut output, "idle:");
     rustix::process::kill_process(Pid::from_child(&daemon), Signal::TERM).unwrap();
@@ -371,7 +371,7 @@ fn a_daemon_with_nothing_in_the_background_stops_when_told() {
 
 #[test]
 fn orphans_are_reaped_when_seen_twice() {
-    let mut inheritor = helper("helper_inherits_orphans", "1");
+    let mut inheritor = helper("child_inherits_orphans", "1");
     assert_eq!(inheritor.wait().unwrap().code(), Some(42));
 }
 

@@ -111,6 +111,7 @@ fn found(mutant: Mutant, bounds: Bounds) {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn no_confirmed_commit_is_lost() {
     for bounds in [cluster(2, 3, 1), cluster(3, 1, 1), cluster(3, 2, 0)] {
         holds::<3>(bounds);
@@ -125,6 +126,7 @@ fn no_released_commit_is_lost() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn the_promise_holds_for_equal_positions() {
     holds::<3>(counter(request(2, 2, 0)));
     holds::<3>(counter(cluster(3, 2, 0)));

@@ -1,6 +1,6 @@
 //! Compares the tracker with SQLite itself, on random schemas and transactions.
 //!
-//! `LITEFS_ROWS_TRANSACTIONS` sets the length of the run, and `LITEFS_ROWS_SEED` its first seed.
+//! `testkit::seeds` says which seeds run.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -307,12 +307,8 @@ fn run_seed(seed: u64) -> (usize, usize) {
 
 #[test]
 fn a_copy_that_reads_only_what_is_named_equals_the_database() {
-    let setting = |name, default| std::env::var(name).map_or(default, |it| it.parse().unwrap());
-    let (first, count) = (
-        setting("LITEFS_ROWS_SEED", 0),
-        setting("LITEFS_ROWS_TRANSACTIONS", 2000),
-    );
-    let seeds = first..first + u64::div_ceil(count, TRANSACTIONS_PER_SEED);
+    let seeds = testkit::seeds::choose(4, 40);
+    let count = (seeds.end - seeds.start) * TRANSACTIONS_PER_SEED;
     let (named, whole) =
         (seeds.map(run_seed)).fold((0, 0), |sum, one| (sum.0 + one.0, sum.1 + one.1));
     println!("{count} transactions: {named} rows named exactly, {whole} tables named as a whole");

@@ -1,4 +1,4 @@
-//! The fixture of tests that mount a file system, and the one way to skip a test.
+//! The fixture of tests that mount a file system, the one way to skip a test, and their [`seeds`].
 //!
 //! Rust's test harness cannot skip a test while it runs: a test that returns early has passed. So
 //! every skip goes through [`note_skip`], and `scripts/test` corrects its counts from these notes.
@@ -7,6 +7,8 @@
 //! |---|---|
 //! | `LITEFS_TEST_SKIPS` | a file that gets the line `test<TAB>reason` for each skip |
 //! | `LITEFS_TEST_MUST_MOUNT` | if set, a test that cannot mount fails; `.ci/run` sets it |
+
+pub mod seeds;
 
 use std::fs::{self, File};
 use std::io::Write;

@@ -21,14 +21,14 @@ fn take_trace(path: &Path, seen: &mut usize) -> BTreeMap<String, u64> {
     counts
 }
 
-/// Chooses the call of a step that is deadly, by the seed in `LITEFS_TEST_SEED`; an early one without.
+/// Chooses the call of a step that is deadly, by the seed. Without a seed it is an early one.
 struct Luck(Option<u64>);
 
 impl Luck {
     fn new() -> Luck {
-        let seed = std::env::var("LITEFS_TEST_SEED").ok();
-        eprintln!("LITEFS_TEST_SEED: {seed:?}");
-        Luck(seed.map(|seed| seed.parse().unwrap()))
+        let seed = testkit::seeds::first();
+        eprintln!("LITEFS_SIM_FIRST: {seed:?}");
+        Luck(seed)
     }
 
     /// Chooses one of the calls that were counted in a life.
@@ -629,6 +629,7 @@ const UNREACHED_BY_REPLICA: &[(&str, &str)] = &[
 ];
 
 #[test]
+#[ignore = "nightly"]
 fn a_primary_killed_at_every_step_keeps_what_it_acknowledged() {
     testkit::require_mount!();
     let after = [
@@ -641,6 +642,7 @@ fn a_primary_killed_at_every_step_keeps_what_it_acknowledged() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn a_replica_killed_at_every_step_becomes_the_same_and_shows_no_state_that_never_was() {
     testkit::require_mount!();
     let after = [

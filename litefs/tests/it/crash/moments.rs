@@ -3,6 +3,7 @@
 use super::*;
 
 #[test]
+#[ignore = "nightly"]
 fn a_replica_killed_while_a_page_size_changes_has_the_old_state_or_the_new() {
     let dir = testkit::fixture!();
     let primary = Node::primary(dir.path(), "");
@@ -56,6 +57,7 @@ fn a_replica_killed_while_a_page_size_changes_has_the_old_state_or_the_new() {
 
 /// Half of a difference over the old state is no state at all, and the primary may be gone.
 #[test]
+#[ignore = "nightly"]
 fn a_replica_killed_while_it_installs_a_delta_snapshot_has_the_new_state() {
     let dir = testkit::fixture!();
     let primary = Node::primary(dir.path(), "");
@@ -198,7 +200,7 @@ fn a_replica_that_was_away_catches_up_from_compacted_records() {
 
 /// A program of its own, so that it can be killed: writes acknowledged states, then half of the next, and waits.
 #[test]
-fn program_in_the_middle_of_a_transaction() {
+fn child_stops_in_a_transaction() {
     let (Ok(path), Ok(mode)) = (std::env::var(PROGRAM_DB), std::env::var(PROGRAM_MODE)) else {
         return;
     };
@@ -231,7 +233,7 @@ fn die_in_the_middle(node: &Node, name: &str, mode: &str) {
         .args([
             "--exact",
             "--nocapture",
-            "crash::moments::program_in_the_middle_of_a_transaction",
+            "crash::moments::child_stops_in_a_transaction",
         ])
         .env(PROGRAM_DB, node.path(name))
         .env(PROGRAM_MODE, mode)
@@ -247,6 +249,7 @@ fn die_in_the_middle(node: &Node, name: &str, mode: &str) {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn a_program_killed_in_a_transaction_leaves_none_of_it() {
     let dir = testkit::fixture!();
     let mut primary = Node::primary(dir.path(), "");

@@ -4,6 +4,7 @@ use super::*;
 
 /// Everything is killed at once, again and again; what a program was told is there afterwards.
 #[test]
+#[ignore = "nightly"]
 fn a_commit_of_a_quorum_survives_the_primary() {
     testkit::require_mount!();
     for mode in ["wal", "delete"] {
@@ -38,6 +39,7 @@ fn a_commit_of_a_quorum_survives_the_primary() {
 
 /// Without a majority a commit is refused, and takes place everywhere or nowhere once there is one again.
 #[test]
+#[ignore = "nightly"]
 fn a_commit_without_a_quorum_is_in_doubt_until_there_is_one() {
     testkit::require_mount!();
     for mode in ["wal", "delete", "truncate", "persist"] {
@@ -245,6 +247,7 @@ fn a_pending_commit_stays_atomic_when_its_daemon_dies() {
 
 /// With a bound on what others lack, a primary that is alone stops, and no more is lost with it than that.
 #[test]
+#[ignore = "nightly"]
 fn bounded_durability_loses_no_more_than_its_bound() {
     const BOUND: i64 = 5;
     testkit::require_mount!();

@@ -48,6 +48,7 @@ fn a_primary_that_is_killed_is_followed_by_another() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn a_killed_primary_is_replaced_in_a_rollback_mode() {
     testkit::require_mount!();
     survives_kills(&Options::default(), "delete");

@@ -50,12 +50,14 @@ fn survives_handoffs(mode: &str) {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn a_handoff_loses_no_transaction_and_fails_none() {
     testkit::require_mount!();
     survives_handoffs("wal");
 }
 
 #[test]
+#[ignore = "nightly"]
 fn a_handoff_loses_no_transaction_in_a_rollback_mode() {
     testkit::require_mount!();
     survives_handoffs("delete");
@@ -112,6 +114,7 @@ fn only_commits_are_captured_in_a_rollback_mode_after_a_change_of_roles() {
 /// Of a database in a rollback mode, what came while its node was a replica is in a WAL, which a program finds also if it opened the
 /// database before, and reads it only now.
 #[test]
+#[ignore = "nightly"]
 fn the_first_reader_after_a_change_of_roles_sees_every_commit() {
     testkit::require_mount!();
     for keys in ["", "durability: quorum\n"] {
@@ -150,6 +153,7 @@ fn the_first_reader_after_a_change_of_roles_sees_every_commit() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn a_handoff_waits_for_no_program_that_sits_in_a_transaction() {
     let dir = testkit::fixture!();
     let cluster = Cluster::start(dir.path(), 2, &Options::default());
@@ -179,6 +183,7 @@ fn a_handoff_waits_for_no_program_that_sits_in_a_transaction() {
 /// A primary that stops, and whose role nobody can take, because a program sits in a transaction, lets the others elect one while it
 /// waits for its last requests.
 #[test]
+#[ignore = "nightly"]
 fn a_stopping_primary_does_not_block_the_election() {
     let dir = testkit::fixture!();
     let mut cluster = Cluster::start(dir.path(), 3, &Options::default());
@@ -237,6 +242,7 @@ fn a_handoff_completes_after_its_caller_has_gone() {
 /// One program writes two databases at once (ATTACH), another is in a transaction of one of them nearly all the time. A
 /// handoff that held one database while it waited for the other kept the first program from ending.
 #[test]
+#[ignore = "nightly"]
 fn a_handoff_finds_its_moment_between_transactions_of_several_databases() {
     testkit::require_mount!();
     const HELD: Duration = Duration::from_millis(300);
@@ -301,6 +307,7 @@ fn a_handoff_finds_its_moment_between_transactions_of_several_databases() {
 /// A node that is told to stop while programs have its databases open: they must not be told that something is committed
 /// which then nobody has. (litefs-jepsen, rolling.)
 #[test]
+#[ignore = "nightly"]
 fn writes_on_a_stopping_node_are_refused_or_kept() {
     testkit::require_mount!();
     for mode in ["delete", "wal"] {

@@ -140,6 +140,7 @@ fn damage(what: &str, mode: &str, harm: impl Fn(&Node), says: &[&str], kept: Opt
 }
 
 #[test]
+#[ignore = "nightly"]
 fn a_flipped_bit_in_the_log_is_healed_and_the_damaged_part_kept() {
     testkit::require_mount!();
     let harm = |node: &Node| {
@@ -152,6 +153,7 @@ fn a_flipped_bit_in_the_log_is_healed_and_the_damaged_part_kept() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn flipped_bits_in_page_checksums_are_noticed() {
     testkit::require_mount!();
     let harm = |node: &Node| {
@@ -191,6 +193,7 @@ fn a_damaged_database_name_is_reported_and_its_directory_kept() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn damaged_files_about_the_node_do_not_keep_it_from_starting() {
     testkit::require_mount!();
     for file in ["session", "epoch"] {
@@ -201,6 +204,7 @@ fn damaged_files_about_the_node_do_not_keep_it_from_starting() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn a_damaged_database_file_is_healed_from_the_log_or_the_primary() {
     testkit::require_mount!();
     for mode in ["wal", "delete"] {
@@ -242,6 +246,7 @@ fn a_primary_notices_that_its_database_was_replaced_while_it_was_stopped() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn a_snapshot_is_sent_instead_of_a_damaged_sealed_file() {
     testkit::require_mount!();
     let mut pair = Pair::new("wal");

@@ -42,6 +42,7 @@ fn through(fates: &'static [Fate]) {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn replication_resumes_after_the_stream_is_cut_anywhere() {
     testkit::require_mount!();
     through(&[
@@ -78,6 +79,7 @@ fn a_byte_that_changed_on_the_way_is_noticed_and_nothing_of_it_applied() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn replication_survives_a_stalled_or_slow_stream() {
     testkit::require_mount!();
     static FATES: &[Fate] = &[Fate::Stall(400_000)];

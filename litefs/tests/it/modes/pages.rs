@@ -3,6 +3,7 @@
 use super::*;
 
 #[test]
+#[ignore = "nightly"]
 fn every_page_size_reaches_a_replica() {
     let pair = Pair::start(testkit::fixture!(), true);
     for shift in 9..=16 {
@@ -158,6 +159,7 @@ fn auto_vacuum_shrinks_a_replica() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn a_large_database_shrinks_and_grows_again() {
     let pair = Pair::start(testkit::fixture!(), true);
     for mode in ["wal", "delete"] {
@@ -166,6 +168,7 @@ fn a_large_database_shrinks_and_grows_again() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn a_large_database_shrinks_and_grows_without_passthrough() {
     let pair = Pair::start(testkit::fixture!(), false);
     for mode in ["wal", "delete"] {
@@ -193,6 +196,7 @@ fn shrink_and_grow(pair: &Pair, mode: &str) {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn a_database_that_grows_past_the_lock_page_reaches_a_replica() {
     let pair = Pair::start(testkit::fixture!(), true);
     let free = rustix::fs::statvfs(pair.primary.dir.as_path()).unwrap();

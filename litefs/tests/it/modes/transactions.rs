@@ -55,6 +55,7 @@ fn a_commit_whose_frames_have_no_checksums_reaches_a_replica() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn a_program_alone_with_its_database_never_finds_it_busy() {
     for passthrough in [true, false] {
         let pair = Pair::start(testkit::fixture!(), passthrough);
@@ -79,6 +80,7 @@ fn a_program_alone_with_its_database_never_finds_it_busy() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn a_reader_keeps_its_snapshot_whatever_the_journal_mode() {
     for (passthrough, mode) in [(true, "delete"), (false, "truncate"), (true, "wal")] {
         let pair = Pair::start(testkit::fixture!(), passthrough);
@@ -104,6 +106,7 @@ fn a_reader_keeps_its_snapshot_whatever_the_journal_mode() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn transactions_across_two_databases_reach_a_replica() {
     let pair = Pair::start(testkit::fixture!(), true);
     for mode in ["delete", "wal", "truncate", "persist"] {
@@ -159,6 +162,7 @@ fn transactions_across_two_databases_reach_a_replica() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn a_rolled_back_transaction_is_not_replicated() {
     let pair = Pair::start(testkit::fixture!(), true);
     for mode in ["wal", "delete", "truncate", "persist"] {
@@ -197,6 +201,7 @@ fn a_rolled_back_transaction_is_not_replicated() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn a_replica_follows_many_savepoints() {
     let pair = Pair::start(testkit::fixture!(), true);
     for mode in ["wal", "delete", "truncate", "persist"] {
@@ -205,6 +210,7 @@ fn a_replica_follows_many_savepoints() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn a_replica_follows_many_savepoints_without_passthrough() {
     let pair = Pair::start(testkit::fixture!(), false);
     for mode in ["wal", "delete", "persist"] {
@@ -280,6 +286,7 @@ impl Dice {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn random_histories_reach_a_replica() {
     let pair = Pair::start(testkit::fixture!(), true);
     for seed in [1, 2, 3, 4, 5, 6] {
@@ -288,6 +295,7 @@ fn random_histories_reach_a_replica() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn random_histories_reach_a_replica_without_passthrough() {
     let pair = Pair::start(testkit::fixture!(), false);
     for seed in [7, 8, 9] {
@@ -345,12 +353,14 @@ fn random_history(pair: &Pair, seed: u64) {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn a_large_wal_reaches_a_replica() {
     let pair = Pair::start(testkit::fixture!(), true);
     large_wal(&pair);
 }
 
 #[test]
+#[ignore = "nightly"]
 fn a_large_wal_reaches_a_replica_without_passthrough() {
     let pair = Pair::start(testkit::fixture!(), false);
     large_wal(&pair);

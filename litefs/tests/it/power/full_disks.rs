@@ -108,6 +108,7 @@ fn a_full_disk_of_a_primary_loses_nothing_and_ends_without_a_restart() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn a_full_disk_of_a_replica_disturbs_nobody_and_ends_without_a_restart() {
     let dir = testkit::fixture!();
     let Some(image) = Image::new(dir.path(), "disk", 128) else {

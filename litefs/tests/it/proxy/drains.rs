@@ -57,6 +57,7 @@ fn behind_a_balancer(proxies: &[u16], change: impl FnOnce(&dyn Fn()) + Send) -> 
 }
 
 #[test]
+#[ignore = "nightly"]
 fn a_drained_node_can_be_killed_under_load_and_no_request_fails() {
     let dir = testkit::fixture!();
     let (mut cluster, proxies) = rolling::start(dir.path());
@@ -99,6 +100,7 @@ fn a_drained_node_can_be_killed_under_load_and_no_request_fails() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn a_draining_node_leads_only_if_no_other_can_and_the_majority_is_guarded() {
     let dir = testkit::fixture!();
     let Sites {

@@ -145,6 +145,7 @@ fn is_silent(tcp: &TcpStream) -> bool {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn a_commit_returns_at_once_and_all_output_waits_for_a_majority() {
     let dir = testkit::fixture!();
     for (name, fuse_keys) in [("default", ""), ("cached", ", passthrough: \"off\"")] {
@@ -178,6 +179,7 @@ fn a_commit_returns_at_once_and_all_output_waits_for_a_majority() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn no_client_learns_of_a_lost_commit_and_the_program_forgets_it() {
     let dir = testkit::fixture!();
     // The next primary has another history of the first, and has never heard of the second.
@@ -253,6 +255,7 @@ fn a_replica_hides_what_is_not_confirmed_and_keeps_it_for_the_next_primary() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn every_kind_of_change_is_confirmed_and_restarts_no_program() {
     let dir = testkit::fixture!();
     let world = Gated::start(dir.path(), 3, "", "write-forwarding: sqlite\n");

@@ -112,6 +112,7 @@ fn nodes_without_a_program_say_so() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn writes_wait_for_the_next_primary() {
     let dir = testkit::fixture!();
     let mut sites = three(dir.path(), ", primary-redirect-timeout: 20s");

@@ -83,6 +83,7 @@ fn a_handoff_loses_neither_a_request_nor_the_memory_of_a_program_that_follows_th
 }
 
 #[test]
+#[ignore = "nightly"]
 fn a_program_for_the_primary_runs_again_after_a_failed_handoff_and_ends_with_the_lease() {
     let dir = testkit::fixture!();
     let mut site = Counters::start(dir.path());

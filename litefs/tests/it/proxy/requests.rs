@@ -46,6 +46,7 @@ fn a_forwarded_request_may_have_as_many_headers_as_a_local_one() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn nodes_reach_a_primary_that_clients_keep_busy() {
     testkit::require_mount!();
     const MOST: usize = 4096;

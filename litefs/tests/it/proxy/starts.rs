@@ -54,6 +54,7 @@ fn an_empty_node_without_a_primary_is_starting_and_keeps_requests_from_its_progr
 }
 
 #[test]
+#[ignore = "nightly"]
 fn a_node_that_wakes_alone_names_the_missing_voters_and_serves_reads() {
     let dir = testkit::fixture!();
     let mut sites = three(dir.path(), ", primary-redirect-timeout: 25s");
@@ -78,6 +79,7 @@ fn a_node_that_wakes_alone_names_the_missing_voters_and_serves_reads() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn the_health_of_a_fixed_primary_names_its_full_disk_until_there_is_room() {
     let dir = testkit::fixture!();
     let Some(image) = crate::power::Image::new(dir.path(), "disk", 16) else {

@@ -688,11 +688,13 @@ fn compare(fuse_keys: &str) {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn ordinary_files_behave_as_in_a_plain_directory() {
     compare("");
 }
 
 #[test]
+#[ignore = "nightly"]
 fn ordinary_files_behave_the_same_without_passthrough() {
     compare(", passthrough: \"off\"");
 }

@@ -42,6 +42,7 @@ const TRIES: &str = r#"
     echo no >here; mkdir nodir; rm -f f666; mv f666 f667; ln f666 own/hard; truncate -s 0 f644; : >own/new; ls own"#;
 
 #[test]
+#[ignore = "nightly"]
 fn file_permissions_apply_to_other_users() {
     testkit::require_mount!();
     for fuse_keys in [

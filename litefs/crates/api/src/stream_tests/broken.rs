@@ -109,6 +109,7 @@ async fn cut_everywhere(cuts_replies: bool) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "nightly"]
 async fn cut_at_every_byte_from_the_primary() {
     cut_everywhere(true).await;
 }

@@ -1,9 +1,8 @@
 //! The tests run many seeds, with all rules kept and with mutants.
 //!
-//! `LITEFS_SIM_SEED=n` replays one seed and prints its story. `LITEFS_SIM_SEEDS=n` sets the number
-//! of seeds, and `LITEFS_SIM_FIRST=n` the first one.
+//! `testkit::seeds` says which seeds run, and how to replay one.
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use testkit::seeds::{self, variable};
 
 use super::chaos::{self, Failure, Report};
 use super::distance::FIRST_FAR_SEED;
@@ -13,52 +12,13 @@ use super::mutants::{ALL, Mutant, set};
 use super::raft::Durability;
 use super::world::{Counts, MS};
 
-fn env(name: &str) -> Option<u64> {
-    std::env::var(name).ok()?.parse().ok()
-}
-
-/// Runs seeds on all processors until one fails.
+/// Runs seeds until one fails.
 fn run_seeds(first: u64, count: u64, mutants: &[Mutant]) -> Result<Vec<Report>, Failure> {
-    let next = AtomicU64::new(first);
-    let worst = AtomicU64::new(u64::MAX);
-    let threads = std::thread::available_parallelism().map_or(1, usize::from);
-    let work = || {
+    seeds::run(first..first + count, |seed| {
         set(mutants);
-        let mut done = Vec::new();
-        loop {
-            let seed = next.fetch_add(1, Ordering::Relaxed);
-            if seed >= first + count || seed > worst.load(Ordering::Relaxed) {
-                return Ok(done);
-            }
-            match chaos::run(seed, false) {
-                Ok(report) => done.push(report),
-                Err(_) => {
-                    worst.fetch_min(seed, Ordering::Relaxed);
-                    // Again, for its story.
-                    return chaos::run(seed, true).map(|report| vec![report]);
-                }
-            }
-        }
-    };
-    let results: Vec<_> = std::thread::scope(|scope| {
-        let threads: Vec<_> = (0..threads).map(|_| scope.spawn(work)).collect();
-        threads
-            .into_iter()
-            .map(|t| t.join().expect("no panic"))
-            .collect()
-    });
-    let mut reports = Vec::new();
-    let mut failures = Vec::new();
-    for result in results {
-        match result {
-            Ok(more) => reports.extend(more),
-            Err(failure) => failures.push(failure),
-        }
-    }
-    match failures.into_iter().min_by_key(|failure| failure.seed) {
-        Some(failure) => Err(failure),
-        None => Ok(reports),
-    }
+        // A failure runs again, for its story.
+        chaos::run(seed, false).map_err(|first| chaos::run(seed, true).err().unwrap_or(first))
+    })
 }
 
 fn explain(failure: &Failure) -> String {
@@ -70,13 +30,8 @@ fn explain(failure: &Failure) -> String {
 }
 
 #[test]
-fn the_invariants_hold_for_further_seeds() {
-    invariants_hold(500, 500);
-}
-
-#[test]
 fn whatever_happens_the_invariants_hold() {
-    let counts = invariants_hold(0, 500);
+    let counts = invariants_hold(0, 50, 1000);
     for reached in [
         "a candidate fences, and loses",
         "a stream outlasts a lapse of the lease",
@@ -89,7 +44,7 @@ fn whatever_happens_the_invariants_hold() {
 
 #[test]
 fn across_regions_the_invariants_hold() {
-    let counts = invariants_hold(FIRST_FAR_SEED, 60);
+    let counts = invariants_hold(FIRST_FAR_SEED, 4, 60);
     for reached in ["commits of a quorum", "packets that are sent again"] {
         assert!(counts.contains_key(reached), "no {reached}");
     }
@@ -97,7 +52,7 @@ fn across_regions_the_invariants_hold() {
 
 #[test]
 fn while_a_platform_replaces_machines_the_invariants_hold() {
-    let counts = invariants_hold(FIRST_PLATFORM_SEED, 150);
+    let counts = invariants_hold(FIRST_PLATFORM_SEED, 15, 150);
     for reached in ["machines destroyed", "changes of the voters"] {
         assert!(counts.contains_key(reached), "no {reached}");
     }
@@ -105,7 +60,7 @@ fn while_a_platform_replaces_machines_the_invariants_hold() {
 
 #[test]
 fn while_a_platform_restores_volumes_the_invariants_hold() {
-    let counts = invariants_hold(FIRST_VOLUME_SEED, 150);
+    let counts = invariants_hold(FIRST_VOLUME_SEED, 15, 150);
     for reached in [
         "volumes restored",
         "logs that rot",
@@ -118,7 +73,7 @@ fn while_a_platform_restores_volumes_the_invariants_hold() {
 
 #[test]
 fn with_gated_no_released_commit_is_lost() {
-    let counts = invariants_hold(FIRST_GATED_SEED, 12);
+    let counts = invariants_hold(FIRST_GATED_SEED, 8, 100);
     for reached in [
         "responses released on a primary",
         "responses released on a replica",
@@ -127,13 +82,13 @@ fn with_gated_no_released_commit_is_lost() {
         assert!(counts.contains_key(reached), "no {reached}");
     }
     for first in [FIRST_PLATFORM_SEED, FIRST_VOLUME_SEED, FIRST_FAR_SEED] {
-        invariants_hold(FIRST_GATED_SEED + first, 2);
+        invariants_hold(FIRST_GATED_SEED + first, 1, 10);
     }
 }
 
 #[test]
 fn equal_positions_confirm_no_lost_commit() {
-    let counts = invariants_hold(FIRST_COUNTER_SEED, 6);
+    let counts = invariants_hold(FIRST_COUNTER_SEED, 6, 60);
     for reached in ["twins", "commits whose descent cannot be shown"] {
         assert!(counts.contains_key(reached), "no {reached}");
     }
@@ -159,11 +114,13 @@ fn a_new_cluster_survives_its_first_node_unless_that_confirms_alone() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn votes_that_move_without_a_barrier_are_found() {
     assert!(run_seeds(FIRST_PLATFORM_SEED, 300, &[Mutant::NoBarrier]).is_err());
 }
 
 #[test]
+#[ignore = "nightly"]
 fn broken_rules_for_ill_and_restored_disks_are_found() {
     for mutant in [
         Mutant::IllPrimaryStays,
@@ -176,6 +133,7 @@ fn broken_rules_for_ill_and_restored_disks_are_found() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn across_regions_a_broken_takeover_is_found() {
     for mutant in [Mutant::FenceSkipped, Mutant::OpensBeforeFetch] {
         let found = run_seeds(FIRST_FAR_SEED, 60, &[mutant]);
@@ -183,10 +141,10 @@ fn across_regions_a_broken_takeover_is_found() {
     }
 }
 
-/// Runs seeds, and prints and returns what they reached.
-fn invariants_hold(first: u64, count: u64) -> Counts {
-    let count = env("LITEFS_SIM_SEEDS").unwrap_or(count);
-    let first = first + env("LITEFS_SIM_FIRST").unwrap_or(0);
+/// Runs the seeds of one kind, which begin at `base`. Prints and returns what they reached.
+fn invariants_hold(base: u64, quick_count: u64, nightly_count: u64) -> Counts {
+    let chosen = seeds::choose(quick_count, nightly_count);
+    let (first, count) = (base + chosen.start, chosen.end - chosen.start);
     let reports = match run_seeds(first, count, &[]) {
         Ok(reports) => reports,
         Err(failure) => panic!("{}", explain(&failure)),
@@ -221,14 +179,14 @@ fn an_old_primary_catches_up_after_a_commit_that_outlived_its_role() {
 
 #[test]
 fn a_seed_replays() {
-    if let Some(seed) = env("LITEFS_SIM_SEED") {
+    if let Some(seed) = variable("LITEFS_SIM_SEED") {
         match chaos::run(seed, true) {
             Ok(report) => println!("seed {seed}: {report:?}"),
             Err(failure) => panic!("{}", explain(&failure)),
         }
         return;
     }
-    for seed in (0..20).chain([FIRST_FAR_SEED]) {
+    for seed in seeds::choose(3, 20).chain([FIRST_FAR_SEED]) {
         let (a, b) = (chaos::run(seed, false), chaos::run(seed, false));
         assert_eq!(a.expect("holds"), b.expect("holds"), "seed {seed}");
     }
@@ -250,17 +208,16 @@ fn found(mutants: &[Mutant], first: u64, within: u64) {
 
 /// `LITEFS_SIM_MUTANTS=A,B` says which rules are off at once.
 #[test]
-fn faults_that_are_asked_for_are_found() {
-    let Ok(names) = std::env::var("LITEFS_SIM_MUTANTS") else {
-        return;
-    };
+#[ignore = "a tool"]
+fn tool_searches_for_mutants() {
+    let names = std::env::var("LITEFS_SIM_MUTANTS").expect("LITEFS_SIM_MUTANTS names mutants");
     let named = |name: &str| ALL.into_iter().find(|m| format!("{m:?}") == name);
     let all: Vec<Mutant> = names
         .split(',')
         .map(|name| named(name).expect("the name of a fault"))
         .collect();
-    let within = env("LITEFS_SIM_SEEDS").unwrap_or(2000);
-    match env("LITEFS_SIM_FIRST") {
+    let within = variable("LITEFS_SIM_SEEDS").unwrap_or(2000);
+    match variable("LITEFS_SIM_FIRST") {
         Some(FIRST_GATED_SEED) => found_with_gated(all[0], within),
         _ => found(&all, 0, within),
     }
@@ -296,6 +253,7 @@ macro_rules! mutant_is_found {
     ($($name:ident: $($mutant:ident)and+ within $within:literal $(from $first:literal)?,)*) => {
         $(
             #[test]
+            #[ignore = "nightly"]
             fn $name() {
                 found(&[$(Mutant::$mutant),+], 0 $(+ $first)?, $within);
             }

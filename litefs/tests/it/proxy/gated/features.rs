@@ -30,6 +30,7 @@ impl Gated {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn a_lost_commit_is_not_confirmed_by_an_equal_one_of_the_next_primary() {
     let dir = testkit::fixture!();
     // A large transaction resets the next primary's log. A restart leaves it only its files.
@@ -67,6 +68,7 @@ fn a_lost_commit_is_not_confirmed_by_an_equal_one_of_the_next_primary() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn a_mark_covers_files_that_were_just_copied_renamed_or_emptied() {
     let dir = testkit::fixture!();
     let (wal, journal) = (template(dir.path(), "wal"), template(dir.path(), "delete"));
@@ -105,6 +107,7 @@ fn a_mark_covers_files_that_were_just_copied_renamed_or_emptied() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn an_import_waits_for_a_majority_and_holds_output_only_once_a_program_opens_it() {
     let dir = testkit::fixture!();
     let world = Gated::start(dir.path(), 3, "", "");

@@ -1,10 +1,6 @@
 //! A random life of one backup, with the shipped claim, writer and catalog. A seed decides all.
 //!
-//! | variable | meaning |
-//! |---|---|
-//! | `LITEFS_SIM_SEEDS`, `LITEFS_SIM_FIRST` | how many seeds are run, and from which one on |
-//! | `LITEFS_SIM_SEED` | the seed whose story `a_seed_replays` tells |
-//!
+//! `testkit::seeds` says which seeds run, and how to replay one.
 //! docs/internals/backup-simulation.md says what holds, and what the model leaves out.
 
 mod bucket;
@@ -19,23 +15,18 @@ mod world;
 use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
+use testkit::seeds::{self, variable};
+
 use crate::mutants::{self, Mutant};
 use crate::writer::stepped;
 use story::{EVENTS, Story};
 use world::World;
 
-const SEED_COUNT: u64 = 48;
+/// So many seeds reach every kind of event.
+const SEED_COUNT: u64 = 400;
 const STEP_COUNT: usize = 20;
 /// A mutant must be noticed within so many seeds.
 const SEARCHED_COUNT: u64 = 200;
-
-fn variable(name: &str) -> Option<u64> {
-    let text = std::env::var(name).ok()?;
-    Some(
-        text.parse()
-            .unwrap_or_else(|_| panic!("{name} is no number")),
-    )
-}
 
 /// Returns the story of a seed, and the check that has failed, if one has.
 fn run(seed: u64) -> (Story, Option<String>) {
@@ -65,10 +56,10 @@ fn run_steps(seed: u64, step: fn(&mut World)) -> (Story, Option<String>) {
 
 #[test]
 fn each_reported_state_stays_restorable_through_a_random_life() {
-    let first = variable("LITEFS_SIM_FIRST").unwrap_or(0);
-    let count = variable("LITEFS_SIM_SEEDS").unwrap_or(SEED_COUNT);
+    let chosen = seeds::choose(16, SEED_COUNT);
+    let count = chosen.end - chosen.start;
     let (mut counts, mut failures) = (BTreeMap::new(), Vec::new());
-    for seed in first..first + count {
+    for seed in chosen {
         let (story, failure) = run(seed);
         failures.extend(failure.map(|text| format!("LITEFS_SIM_SEED={seed}: {text}")));
         for (event, count) in story.counts() {
@@ -91,7 +82,7 @@ fn each_reported_state_stays_restorable_through_a_random_life() {
 
 #[test]
 fn a_seed_replays() {
-    let seeds = variable("LITEFS_SIM_SEED").map_or(0..6, |seed| seed..seed + 1);
+    let seeds = variable("LITEFS_SIM_SEED").map_or(seeds::choose(2, 6), |seed| seed..seed + 1);
     for seed in seeds {
         let (story, failure) = run(seed);
         println!("{}", story.text());
@@ -115,6 +106,7 @@ fn assert_noticed(mutant: Mutant, rule: &str) {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn a_mutant_that_hides_or_mistakes_a_history_is_noticed() {
     use Mutant::*;
     for mutant in [
@@ -130,6 +122,7 @@ fn a_mutant_that_hides_or_mistakes_a_history_is_noticed() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn a_mutant_that_reports_success_without_a_restorable_state_is_noticed() {
     use Mutant::*;
     for mutant in [LookIsBlind, SnapshotUnread, LagIgnored] {
@@ -138,6 +131,7 @@ fn a_mutant_that_reports_success_without_a_restorable_state_is_noticed() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn a_mutant_that_moves_the_ownership_by_accident_is_noticed() {
     use Mutant::*;
     for mutant in [

@@ -1,0 +1,31 @@
+# The long tests, each night with new seeds. The log begins with the seed.
+name: nightly
+on:
+  schedule:
+    - cron: "17 2 * * *"
+  workflow_dispatch:
+permissions:
+  contents: read
+
+jobs:
+  nightly:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 180
+    # The tests install Debian's packages, mount, and make network namespaces and loop devices.
+    container:
+      image: rust:1-bookworm
+      options: --privileged --init --volume /dev:/dev --volume /mnt/tmp:/tmp
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - run: chmod 1777 /tmp && rustup toolchain install && make nightly
+        env:
+          LITEFS_TEST_MUST_MOUNT: 1
+      - if: failure()
+        uses: actions/upload-artifact@v4
+        with:
+          name: logs
+          path: |
+            target/jepsen
+            target/conformance-*.log
