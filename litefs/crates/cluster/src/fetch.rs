@@ -150,11 +150,11 @@ impl Sink for FetchSink {
         &self,
         db: &DbName,
         sender_epoch: u64,
-        unconfirmed: Pos,
+        hidden: Pos,
         took_place: bool,
     ) -> Result<Applied, SinkError> {
         self.check(db)?;
-        self.sink.decided(db, sender_epoch, unconfirmed, took_place)
+        self.sink.decided(db, sender_epoch, hidden, took_place)
     }
 
     fn set_permissions(

@@ -197,8 +197,8 @@ impl LeaseGuard {
         self.roles.holders.look(&locked);
         for db in self.store.all() {
             // INV-ROLE-6: this epoch began with it.
-            let unconfirmed = db.unconfirmed_pos().filter(|_| !db.is_writable());
-            if let Some(pos) = unconfirmed.filter(|_| !self.roles.is_lent(&db)) {
+            let hidden = db.hidden_pos().filter(|_| !db.is_writable());
+            if let Some(pos) = hidden.filter(|_| !self.roles.is_lent(&db)) {
                 doubts::note(&mut self.roles.doubtful.lock(), db, pos, Arc::ptr_eq);
             }
         }

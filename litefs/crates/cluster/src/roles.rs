@@ -170,11 +170,10 @@ impl Roles {
             return Ok(false);
         }
         node.role.epoch.store(epoch, Ordering::Release);
-        let has_unconfirmed = |db: &Arc<Db>| {
-            db.unconfirmed_pos().is_some() && node.commit_wait_of(db.name()).is_some()
-        };
-        let is_unconfirmed = self.store.all().iter().any(has_unconfirmed);
-        let standing = first_standing(&self.data_dir, is_unconfirmed);
+        let has_hidden =
+            |db: &Arc<Db>| db.hidden_pos().is_some() && node.commit_wait_of(db.name()).is_some();
+        let is_hidden = self.store.all().iter().any(has_hidden);
+        let standing = first_standing(&self.data_dir, is_hidden);
         self.ports.lag.led(0);
         node.role.standing.set(standing);
         self.ports.switch_gates_on();
@@ -188,7 +187,7 @@ impl Roles {
         for_grant(self.store.all(), |db| {
             db.write_access().loan_ended();
             db.history().disown_loans_before(epoch);
-            if has_unconfirmed(db) {
+            if has_hidden(db) {
                 // INV-ROLE-6: should this node die now, another may go on without it.
                 return node.role.has_doubts.store(true, Ordering::Release);
             }
@@ -528,8 +527,8 @@ impl Roles {
 }
 
 /// Returns the standing with which this node opens writes.
-fn first_standing(data_dir: &DataDir, has_unconfirmed: bool) -> Standing {
-    match (data_dir.founding(), has_unconfirmed) {
+fn first_standing(data_dir: &DataDir, has_hidden: bool) -> Standing {
+    match (data_dir.founding(), has_hidden) {
         (Some(_), _) => Standing::Founding,
         (None, true) => Standing::Settling,
         (None, false) => Standing::Primary,
@@ -548,12 +547,12 @@ fn for_grant<R: Send>(all: Vec<Arc<Db>>, step: impl Fn(&Arc<Db>) -> R + Sync) ->
     done.into_iter().flatten().collect()
 }
 
-/// Returns whether a database has an unconfirmed commit that no majority is known to have.
+/// Returns whether a database has a hidden commit that no majority is known to have.
 pub fn is_undecided(node: &NodeContext, db: &Db) -> bool {
     let wait = node.commit_wait_of(db.name());
-    db.unconfirmed_pos()
+    db.hidden_pos()
         .zip(wait)
-        .is_some_and(|(unconfirmed, wait)| !wait.has(db.history(), unconfirmed))
+        .is_some_and(|(hidden, wait)| !wait.has(db.history(), hidden))
 }
 
 /// Revokes writes to each database as soon as it is free, while the epoch lasts. Fails with a

@@ -174,7 +174,7 @@ impl Attempt<'_> {
             Action::Fetch { node, wanted } => {
                 for (db, pos) in &wanted {
                     // Programs here may see the wanted position. Then its commit is another one,
-                    // or an unconfirmed commit follows it. Only a snapshot ends either.
+                    // or a hidden commit follows it. Only a snapshot ends either.
                     if let Some(here) = winner.store.get(db.as_str()) {
                         here.replica().note_twin(*pos);
                     }

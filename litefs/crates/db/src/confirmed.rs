@@ -54,7 +54,7 @@ impl Db {
         };
         // Replicas acknowledge only what they are sent. A takeover has settled earlier epochs.
         let is_inherited = last.epoch < node.role.epoch.load(Ordering::Acquire)
-            && self.unconfirmed_pos().is_none()
+            && self.hidden_pos().is_none()
             && !node.is_founding();
         // A commit begins only once a majority has the one before it.
         match is_inherited || wait.has(self.history(), last.pos()) {

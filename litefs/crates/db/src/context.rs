@@ -134,7 +134,7 @@ pub enum Standing {
     Replica,
     /// The node has begun a cluster, and confirms nothing until other nodes vote (INV-BEGIN-3).
     Founding,
-    /// The new primary has unconfirmed commits that may have been acknowledged. It does not call
+    /// The new primary has hidden commits that may have been acknowledged. It does not call
     /// itself the primary until its readers see them.
     Settling,
     /// The node is the primary, and reports itself as the primary.

@@ -283,9 +283,9 @@ impl Db {
             return None;
         }
         let end = self.log.end_pos();
-        let is_unconfirmed = inner.unconfirmed_pos() == Some(end);
+        let is_hidden = inner.hidden_pos() == Some(end);
         let queued = inner.as_read_only().and_then(|inner| inner.queue.end());
-        if is_unconfirmed || queued == Some(end) {
+        if is_hidden || queued == Some(end) {
             return Some(end); // INV-HIDE-3, INV-GATE-4
         }
         (inner.pos.txid != end.txid || inner.pos == end).then_some(inner.pos)
@@ -297,17 +297,17 @@ impl Db {
         &self.status.activity
     }
 
-    /// Returns the position after the unconfirmed commit, if there is one.
+    /// Returns the position after the hidden commit, if there is one.
     #[must_use]
-    pub fn unconfirmed_pos(&self) -> Option<Pos> {
-        self.published().unconfirmed
+    pub fn hidden_pos(&self) -> Option<Pos> {
+        self.published().hidden
     }
 
-    /// Returns the newest position, including an unconfirmed commit.
+    /// Returns the newest position, including a hidden commit.
     #[must_use]
     pub fn logged_pos(&self) -> Pos {
         let published = self.published();
-        published.unconfirmed.unwrap_or(published.pos)
+        published.hidden.unwrap_or(published.pos)
     }
 
     /// Returns whether programs here see the last logged transaction.
@@ -321,8 +321,7 @@ impl Db {
             let Some(inner) = self.state.try_lock() else {
                 return false;
             };
-            if inner.in_doubt().is_some()
-                || inner.unconfirmed_pos().is_some() && self.node.is_primary()
+            if inner.in_doubt().is_some() || inner.hidden_pos().is_some() && self.node.is_primary()
             {
                 return false;
             }

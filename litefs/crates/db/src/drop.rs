@@ -44,7 +44,7 @@ impl Db {
             let inner = self.state.try_lock()?;
             let is_at_rest = inner.page_count == 0
                 && inner.pos == ended.pos
-                && inner.unconfirmed_pos().is_none()
+                && inner.hidden_pos().is_none()
                 && inner.forwarded().is_none()
                 && inner.as_writable().is_none_or(|w| w.oversized.is_none())
                 && inner.in_doubt().is_none()
@@ -119,7 +119,7 @@ impl Db {
             .restart_log(&base_after(ended), Older::Remove)?;
         inner.pos = ended.pos;
         self.status
-            .publish(&self.log, &inner, inner.unconfirmed_pos(), ended.when_ms);
+            .publish(&self.log, &inner, inner.hidden_pos(), ended.when_ms);
         // A new log is on disk. A gated removal is confirmed only once replicas say so.
         *self.status.durable.lock() = ended.pos;
         Ok(())

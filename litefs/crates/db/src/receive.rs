@@ -75,9 +75,9 @@ impl Db {
         let Some(first) = new.first() else {
             return Ok(step);
         };
-        let unconfirmed = (inner.as_read_only())
-            .and_then(|state| state.unconfirmed.as_ref())
-            .filter(|unconfirmed| unconfirmed.end == first.meta.pre_pos());
+        let hidden = (inner.as_read_only())
+            .and_then(|state| state.hidden.as_ref())
+            .filter(|hidden| hidden.end == first.meta.pre_pos());
         let queue = (inner.as_read_only().map(|state| &state.queue))
             .filter(|queue| queue.end() == Some(first.meta.pre_pos()));
         let frame_of = |pgno| inner.as_read_only()?.frame_of(pgno);
@@ -104,7 +104,7 @@ impl Db {
             }
             let mut read_old = |pgno, page: &mut [u8]| {
                 let newer = in_step.get(&pgno).map(|page| page.as_slice().into());
-                let newer = newer.or_else(|| unconfirmed?.page(pgno));
+                let newer = newer.or_else(|| hidden?.page(pgno));
                 let newer = newer.or_else(|| queue?.page(pgno));
                 match newer.filter(|newer| newer.len() == page.len()) {
                     Some(newer) => page.copy_from_slice(&newer),
@@ -121,7 +121,7 @@ impl Db {
             };
             let ltx = match format::unpack(&record.meta, &record.ltx, &mut read_old, &mut each) {
                 Ok(ltx) => ltx.into(),
-                Err(_) if unconfirmed.is_none() && first.meta.pre_pos() != inner.pos => {
+                Err(_) if hidden.is_none() && first.meta.pre_pos() != inner.pos => {
                     let (have, want) = (inner.pos, first.meta.pre_pos());
                     return Err(DbError::PosMismatch { have, want });
                 }

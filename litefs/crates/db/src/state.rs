@@ -11,10 +11,10 @@
 //! | the database | on the primary | on a replica |
 //! |---|---|---|
 //! | `Writable` | the usual case | borrowed, or a program has not ended its transaction yet |
-//! | `ReadOnly` | lent, being handed over, or its last commit is unconfirmed | the usual case |
+//! | `ReadOnly` | lent, being handed over, or its last commit is hidden | the usual case |
 //!
 //! Only the [`Content`] carries over from one state to the other. When writes are revoked, a commit
-//! in doubt becomes the unconfirmed commit in `ReadOnly`.
+//! in doubt becomes the hidden commit in `ReadOnly`.
 //!
 //! Three other pieces of state can persist across these transitions, so they are separate enums:
 //! `status::Loan`, `status::CutOff`, and `files::content::Lifecycle`.
@@ -175,8 +175,8 @@ impl Inner {
         self.as_writable()?.forwarded.as_ref()
     }
 
-    pub(super) fn unconfirmed_pos(&self) -> Option<Pos> {
-        self.as_read_only()?.unconfirmed_pos()
+    pub(super) fn hidden_pos(&self) -> Option<Pos> {
+        self.as_read_only()?.hidden_pos()
     }
 
     pub(super) fn replica_wal(&mut self) -> Option<&mut ReplicaWal> {

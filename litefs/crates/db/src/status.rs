@@ -163,8 +163,8 @@ impl Status {
     }
 
     /// Like [`publish`](Self::publish), but keeps the last transaction's timestamp.
-    pub(super) fn publish_again(&self, log: &Log, inner: &Content, unconfirmed: Option<Pos>) {
-        self.publish(log, inner, unconfirmed, self.published().timestamp_ms);
+    pub(super) fn publish_again(&self, log: &Log, inner: &Content, hidden: Option<Pos>) {
+        self.publish(log, inner, hidden, self.published().timestamp_ms);
     }
 
     /// Returns the newest position.
@@ -187,7 +187,7 @@ impl Status {
         &self,
         log: &Log,
         inner: &Content,
-        unconfirmed: Option<Pos>,
+        hidden: Option<Pos>,
         timestamp_ms: i64,
     ) {
         let now = Published {
@@ -196,7 +196,7 @@ impl Status {
             timestamp_ms,
             page_count: inner.page_count,
             page_size: inner.page_size.map_or(0, PageSize::get),
-            unconfirmed,
+            hidden,
             arriving: None,
         };
         let before = std::mem::replace(&mut *self.published.lock(), now);

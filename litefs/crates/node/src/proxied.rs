@@ -181,9 +181,9 @@ impl ProxyNode for Proxied {
             });
         };
         let at = db.published();
-        // A client may know of a primary's unconfirmed commit. Its request waits until `is_seen`.
-        let unconfirmed = at.unconfirmed.filter(|_| self.node.is_primary());
-        let pos = unconfirmed.unwrap_or(at.pos);
+        // A client may know of a primary's hidden commit. Its request waits until `is_seen`.
+        let hidden = at.hidden.filter(|_| self.node.is_primary());
+        let pos = hidden.unwrap_or(at.pos);
         (pos.txid.0 > 0).then(|| Standing {
             pos,
             epoch: at.epoch_at(pos, db.log()),

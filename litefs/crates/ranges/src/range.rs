@@ -133,7 +133,7 @@ pub struct LtxRange {
 pub struct Wants {
     /// The replica syncs the records before it acknowledges them.
     pub sync: bool,
-    /// The last record is unconfirmed. Readers see it once the primary confirms it or sends
+    /// The last record is hidden. Readers see it once the primary confirms it or sends
     /// another.
     pub hides_last: bool,
 }
@@ -143,7 +143,7 @@ pub struct Wants {
 pub struct Applied {
     /// Visible to readers here.
     pub pos: Pos,
-    /// Survives power loss here. Ahead of `pos` by an unconfirmed commit ([`Wants::hides_last`]).
+    /// Survives power loss here. Ahead of `pos` by a hidden commit ([`Wants::hides_last`]).
     pub durable: Pos,
 }
 
@@ -180,8 +180,8 @@ pub struct Published {
     pub page_count: u32,
     /// Bytes per page; 0 while there are none.
     pub page_size: u32,
-    /// The position after the unconfirmed commit, if there is one.
-    pub unconfirmed: Option<Pos>,
+    /// The position after the hidden commit, if there is one.
+    pub hidden: Option<Pos>,
     /// The position whose pages a replica is writing. Readers may see them already.
     pub arriving: Option<Pos>,
 }

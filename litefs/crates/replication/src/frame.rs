@@ -84,7 +84,7 @@ pub enum Kind {
     Bye = 44,
     /// Positions of the primary's history, before a snapshot.
     History = 45,
-    /// The outcome of the replica's unconfirmed commit.
+    /// The outcome of the replica's hidden commit.
     Decided = 46,
     /// The mode and the owner of a database.
     Permissions = 47,

@@ -71,7 +71,7 @@ pub(super) enum What {
     },
     Decided {
         sender_epoch: u64,
-        unconfirmed: Pos,
+        hidden: Pos,
         took_place: bool,
     },
     Unknown,
@@ -525,10 +525,10 @@ impl Lane {
             }
             Job::Single(What::Decided {
                 sender_epoch,
-                unconfirmed,
+                hidden,
                 took_place,
             }) => {
-                work.applied = sink.decided(&self.db, *sender_epoch, *unconfirmed, *took_place)?;
+                work.applied = sink.decided(&self.db, *sender_epoch, *hidden, *took_place)?;
             }
             Job::Single(What::Permissions(epoch, permissions)) => {
                 sink.set_permissions(&self.db, *epoch, *permissions)?

@@ -157,10 +157,10 @@ pub trait Source: Send + Sync + 'static {
     fn wants(&self, _db: &DbName) -> Wants {
         Wants::default()
     }
-    /// Returns the outcome of a replica's unconfirmed commit: `true` if a majority has it, `false`
+    /// Returns the outcome of a replica's hidden commit: `true` if a majority has it, `false`
     /// if it is not in this history. Returns `None` while it is in doubt, or if a later record will
     /// tell.
-    fn decided(&self, _db: &DbName, _unconfirmed: Pos) -> Option<bool> {
+    fn decided(&self, _db: &DbName, _hidden: Pos) -> Option<bool> {
         None
     }
     /// Returns the position of a gated database that is confirmed in an epoch, which may be zero.
@@ -319,7 +319,7 @@ pub trait Sink: Send + Sync + 'static {
     /// # Errors
     /// As [`Sink::apply`].
     fn drop_db(&self, db: &DbName, sender_epoch: u64, at: Pos) -> Result<Applied, SinkError>;
-    /// Takes the outcome from [`Source::decided`], and shows or discards the unconfirmed commit.
+    /// Takes the outcome from [`Source::decided`], and shows or discards the hidden commit.
     ///
     /// # Errors
     /// As [`Sink::apply`].
@@ -327,7 +327,7 @@ pub trait Sink: Send + Sync + 'static {
         &self,
         db: &DbName,
         _sender_epoch: u64,
-        _unconfirmed: Pos,
+        _hidden: Pos,
         _took_place: bool,
     ) -> Result<Applied, SinkError> {
         Ok(self.applied(db))

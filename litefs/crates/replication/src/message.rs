@@ -245,14 +245,14 @@ pub enum Message {
         /// At most [`MAX_MILESTONES`].
         milestones: Vec<Milestone>,
     },
-    /// The outcome of the unconfirmed commit that the replica's `Ack` reported.
+    /// The outcome of the hidden commit that the replica's `Ack` reported.
     Decided {
         /// See [`Message::Nak`].
         generation: u32,
         /// Epoch of the sender.
         sender_epoch: u64,
         /// Where the commit ends.
-        unconfirmed: Pos,
+        hidden: Pos,
         /// A majority has it; otherwise it is not in the primary's history.
         took_place: bool,
     },
@@ -441,14 +441,9 @@ impl Message {
             Message::Decided {
                 generation,
                 sender_epoch,
-                unconfirmed,
+                hidden,
                 took_place,
-            } => body(&(
-                *generation,
-                *sender_epoch,
-                pos_out(*unconfirmed),
-                *took_place,
-            )),
+            } => body(&(*generation, *sender_epoch, pos_out(*hidden), *took_place)),
             Message::Heartbeat {
                 now_ms,
                 is_caught_up,
@@ -586,7 +581,7 @@ fn decode_control(kind: Kind, flags: u8, f: &mut Fields<'_>) -> Result<Message, 
         Kind::Decided => Message::Decided {
             generation: f.read()?,
             sender_epoch: f.read()?,
-            unconfirmed: f.pos()?,
+            hidden: f.pos()?,
             took_place: f.read()?,
         },
         Kind::Record | Kind::RecordPart | Kind::Pages | Kind::PackedPages | Kind::Checksums => {

@@ -139,7 +139,7 @@ fn one_of_each() -> Vec<Message> {
         Message::Decided {
             generation: 1,
             sender_epoch: 4,
-            unconfirmed: pos(6, 2),
+            hidden: pos(6, 2),
             took_place: true,
         },
         Message::Permissions {

@@ -326,7 +326,7 @@ impl Registration {
         }
         self.with(|entry| {
             let went_back = |(db, pos): &(DbName, Pos)| {
-                // A replica may begin before its last commit, if that was unconfirmed.
+                // A replica may begin before its last commit, if that was hidden.
                 (entry.dbs.get(db)).is_some_and(|had| had.acked.durable.txid.0 > pos.txid.0 + 1)
             };
             if positions.iter().any(went_back) {

@@ -15,15 +15,15 @@
 //!   snapshot delays nobody;
 //! - `peer` is where the replica will be once it has applied all that was sent in this generation.
 
+mod hidden;
 mod snapshots;
-mod unconfirmed;
 
 use std::collections::{HashMap, VecDeque};
 use std::time::{Duration, Instant};
 
 use ltx::{Pgno, Pos};
 
-use self::unconfirmed::UnconfirmedCommits;
+use self::hidden::HiddenCommits;
 use super::frame::{FrameError, Kind};
 use super::message::{MAX_RECORD_LEN, MAX_STREAMS, Message, PagePacker, RecordStart};
 use super::{Fetch, SnapshotRequest};
@@ -112,8 +112,8 @@ pub enum Turn {
         stream: u16,
         /// The database.
         db: DbName,
-        /// The position after the replica's unconfirmed commit.
-        unconfirmed: Pos,
+        /// The position after the replica's hidden commit.
+        hidden: Pos,
     },
 }
 
@@ -141,7 +141,7 @@ pub struct SendSession {
     unsettled: usize,
     nak_count: u64,
     retries: Vec<(Instant, u16)>,
-    unconfirmed: UnconfirmedCommits,
+    hidden: HiddenCommits,
     frames: Vec<(u16, Message)>,
     closed_snapshots: Vec<u16>,
     /// Bytes that one turn sends at most, on a link that is too narrow for `turn_bytes`.
@@ -232,7 +232,7 @@ impl SendSession {
             unsettled: 0,
             nak_count: 0,
             retries: Vec::new(),
-            unconfirmed: UnconfirmedCommits::default(),
+            hidden: HiddenCommits::default(),
             frames: Vec::new(),
             closed_snapshots: Vec::new(),
             slice_len: usize::MAX,
@@ -316,7 +316,7 @@ impl SendSession {
         self.in_flight -= freed;
         self.end_huge(stream, done_bytes);
         if !is_gated {
-            self.unconfirmed.acked(stream, applied, is_complete);
+            self.hidden.acked(stream, applied, is_complete);
         }
         self.touch(stream);
         Ok(())
@@ -361,11 +361,11 @@ impl SendSession {
     /// Returns what to do next, if anything.
     pub fn next_turn(&mut self, now: Instant) -> Option<Turn> {
         self.resume_retries(now);
-        if let Some((stream, unconfirmed)) = self.unconfirmed.take_due(now) {
+        if let Some((stream, hidden)) = self.hidden.take_due(now) {
             return Some(Turn::Decide {
                 stream,
                 db: self.at(stream).name.clone(),
-                unconfirmed,
+                hidden,
             });
         }
         while let Some(stream) = self.ready.pop_front() {
@@ -381,44 +381,44 @@ impl SendSession {
     #[must_use]
     pub fn deadline(&self) -> Option<Instant> {
         let retries = self.retries.iter().map(|(at, _)| *at);
-        retries.chain(self.unconfirmed.deadline()).min()
+        retries.chain(self.hidden.deadline()).min()
     }
 
     /// Returns whether the replica has yet to be told the outcome of a commit.
     #[must_use]
     pub fn has_undecided(&self) -> bool {
-        self.unconfirmed.has_undecided()
+        self.hidden.has_undecided()
     }
 
     /// Checks the undecided commits at the next turn.
     pub fn decide_now(&mut self, now: Instant) {
-        self.unconfirmed.check_by(now);
+        self.hidden.check_by(now);
     }
 
     /// Checks the undecided commits soon, because some replica has acknowledged something.
     pub fn decide_soon(&mut self, now: Instant) {
-        self.unconfirmed.check_by(now + unconfirmed::FIRST_PAUSE);
+        self.hidden.check_by(now + hidden::FIRST_PAUSE);
     }
 
-    /// Tells a replica the outcome of its unconfirmed commit.
-    pub fn decided(&mut self, stream: u16, unconfirmed: Pos, took_place: bool) {
+    /// Tells a replica the outcome of its hidden commit.
+    pub fn decided(&mut self, stream: u16, hidden: Pos, took_place: bool) {
         // A replica that discards the commit resets its log. If earlier commits have diverged too,
         // it needs that log to find and to count them. The snapshot then replaces them all.
         if !took_place && !self.at(stream).is_settled {
             return;
         }
         // The record comes first, because the replica's own commit may be a twin of it.
-        if took_place && self.at(stream).peer.txid < unconfirmed.txid {
+        if took_place && self.at(stream).peer.txid < hidden.txid {
             return;
         }
         let decided = Message::Decided {
             generation: self.at(stream).generation,
             sender_epoch: self.epoch,
-            unconfirmed,
+            hidden,
             took_place,
         };
         self.frames.push((stream, decided));
-        self.unconfirmed.told(stream);
+        self.hidden.told(stream);
     }
 
     /// Tells the replica whether a database is gated, and its confirmed position.
@@ -429,7 +429,7 @@ impl SendSession {
         let db = self.at(stream);
         if pos.is_some() && !db.is_gated {
             db.is_dirty = true; // it may have been dropped
-            self.unconfirmed.forget(stream);
+            self.hidden.forget(stream);
             self.touch(stream);
         }
         self.at(stream).is_gated = pos.is_some();
@@ -691,7 +691,7 @@ impl SendSession {
                 db.backlog.pop_front();
                 if db.wants.hides_last {
                     let pos = db.peer;
-                    self.unconfirmed.add(stream, pos);
+                    self.hidden.add(stream, pos);
                 }
             }
             self.send(stream, message);

@@ -1,7 +1,7 @@
 use bytes::Bytes;
 use ltx::{Checksum, PageSize, Txid};
 
-use super::unconfirmed::{FIRST_PAUSE, LONGEST_PAUSE};
+use super::hidden::{FIRST_PAUSE, LONGEST_PAUSE};
 use super::*;
 use litefs_ranges::range::RangeMeta;
 
@@ -589,9 +589,9 @@ mod model {
     }
 }
 
-/// A replica learns the outcome of an unconfirmed commit, unless another commit follows.
+/// A replica learns the outcome of a hidden commit, unless another commit follows.
 #[test]
-fn a_replica_soon_learns_that_its_unconfirmed_commit_is_decided() {
+fn a_replica_soon_learns_that_its_hidden_commit_is_decided() {
     let mut s = session(&["a"]);
     let begin = Instant::now();
     assert_eq!(fetch_of(&mut s), (1, pos(1)));
@@ -607,7 +607,7 @@ fn a_replica_soon_learns_that_its_unconfirmed_commit_is_decided() {
     assert_eq!(s.deadline(), Some(begin + FIRST_PAUSE));
     let turn = s.next_turn(begin + FIRST_PAUSE);
     assert!(
-        matches!(turn, Some(Turn::Decide { stream: 1, unconfirmed, .. }) if unconfirmed == pos(2)),
+        matches!(turn, Some(Turn::Decide { stream: 1, hidden, .. }) if hidden == pos(2)),
         "{turn:?}"
     );
     // Not known yet: asked again, ever more rarely.
@@ -656,7 +656,7 @@ fn a_far_replica_is_told_the_outcome_once_and_before_its_own_acknowledgement() {
     s.decide_soon(now);
     let turn = s.next_turn(now + FIRST_PAUSE);
     assert!(
-        matches!(turn, Some(Turn::Decide { unconfirmed, .. }) if unconfirmed == pos(3)),
+        matches!(turn, Some(Turn::Decide { hidden, .. }) if hidden == pos(3)),
         "{turn:?}"
     );
     s.decided(1, pos(3), true);

@@ -358,7 +358,7 @@ impl LoansApi for Lender {
                 sync: !wait.is_some_and(|wait| wait.hides(name)),
                 hides_last: wait.is_some_and(|wait| wait.hides(name)),
             };
-            if db.unconfirmed_pos() == Some(meta.pre_pos()) && is_undecided(&self.node, &db) {
+            if db.hidden_pos() == Some(meta.pre_pos()) && is_undecided(&self.node, &db) {
                 let why = format!("no majority has the last transaction of {name} yet");
                 return Err(NodeError::NotReady(why));
             }

@@ -316,7 +316,7 @@ impl Sink for StoreSink {
         &self,
         name: &DbName,
         sender_epoch: u64,
-        unconfirmed: Pos,
+        hidden: Pos,
         took_place: bool,
     ) -> Result<Applied, SinkError> {
         let _epoch = self.epochs.check(sender_epoch)?;
@@ -324,7 +324,7 @@ impl Sink for StoreSink {
             return Ok(Applied::default());
         };
         db.replica()
-            .decided(unconfirmed, took_place, Some(sender_epoch))
+            .decided(hidden, took_place, Some(sender_epoch))
             .map_err(|e| sink_error(name, e))?;
         Ok(db.status().applied())
     }

@@ -178,13 +178,13 @@ impl Source for StoreSource {
     ) -> Result<Box<dyn SnapshotReader>, SourceError> {
         let db = self.store.get(name.as_str());
         let db = db.ok_or_else(|| SourceError::NotFound(name.clone()))?;
-        if let Some(unconfirmed) = db.unconfirmed_pos()
-            && (unconfirmed == request.replica_at || unconfirmed.txid < request.replica_at.txid)
+        if let Some(hidden) = db.hidden_pos()
+            && (hidden == request.replica_at || hidden.txid < request.replica_at.txid)
         {
             // The replica shows this commit, so a majority has it. The snapshot must not take the
             // replica back behind it (INV-HIDE-4). That also holds for a replica that is further
             // on, because a commit begins only once a majority has the one before it.
-            let shown = db.replica().decided(unconfirmed, true, None);
+            let shown = db.replica().decided(hidden, true, None);
             shown.map_err(|e| source_error(name, e))?;
         }
         let have = request.have.unwrap_or_default();
@@ -217,14 +217,14 @@ impl Source for StoreSource {
         }
     }
 
-    fn decided(&self, name: &DbName, unconfirmed: Pos) -> Option<bool> {
+    fn decided(&self, name: &DbName, hidden: Pos) -> Option<bool> {
         let db = self.store.get(name.as_str())?;
         let end = db.log().end_pos();
         match self.node.commit_wait_of(name) {
-            _ if unconfirmed.txid < end.txid => None, // the next record tells
+            _ if hidden.txid < end.txid => None, // the next record tells
             // While a log that could not be synced is opened again, it may lack its end for a
             // moment.
-            _ if unconfirmed != end => (end == db.logged_pos()).then_some(false),
+            _ if hidden != end => (end == db.logged_pos()).then_some(false),
             Some(wait) => wait.has(db.history(), end).then_some(true),
             None => Some(true),
         }
@@ -401,7 +401,7 @@ mod tests {
         LtxRange { meta, ltx }
     }
 
-    /// INV-PACK-1. The second record needs the page of the first, which may be unconfirmed.
+    /// INV-PACK-1. The second record needs the page of the first, which may be hidden.
     #[test]
     fn a_delta_is_applied_only_on_the_pages_that_it_was_made_for() {
         use litefs_db::packed::format::pack;
@@ -447,20 +447,20 @@ mod tests {
 
     /// The replica was told that a majority has the commit; the node that it follows now was not.
     #[test]
-    fn a_snapshot_has_the_unconfirmed_commit_that_its_receiver_has_shown() {
-        snapshot_has_the_unconfirmed_commit(|unconfirmed| unconfirmed);
+    fn a_snapshot_has_the_hidden_commit_that_its_receiver_has_shown() {
+        snapshot_has_the_hidden_commit(|hidden| hidden);
     }
 
     /// The receiver was the primary, and was killed in its next commit.
     #[test]
-    fn a_snapshot_has_the_unconfirmed_commit_that_its_receiver_has_passed() {
-        snapshot_has_the_unconfirmed_commit(|unconfirmed| Pos {
-            txid: ltx::Txid(unconfirmed.txid.0 + 1),
-            ..unconfirmed
+    fn a_snapshot_has_the_hidden_commit_that_its_receiver_has_passed() {
+        snapshot_has_the_hidden_commit(|hidden| Pos {
+            txid: ltx::Txid(hidden.txid.0 + 1),
+            ..hidden
         });
     }
 
-    fn snapshot_has_the_unconfirmed_commit(receiver_at: fn(Pos) -> Pos) {
+    fn snapshot_has_the_hidden_commit(receiver_at: fn(Pos) -> Pos) {
         let tmp = tempfile::tempdir().unwrap();
         let ports = ports(tmp.path());
         let name: DbName = "a.db".parse().unwrap();
@@ -474,14 +474,14 @@ mod tests {
         let first = record(Pos::ZERO, &page(1));
         let shown = first.meta.post_pos();
         let second = record(shown, &page(2));
-        let unconfirmed = second.meta.post_pos();
+        let hidden = second.meta.post_pos();
         let wants = |hides_last| Wants {
             sync: false,
             hides_last,
         };
         db.apply(&[first], 1, wants(false)).unwrap();
         db.apply(&[second], 1, wants(true)).unwrap();
-        assert_eq!((db.pos(), db.unconfirmed_pos()), (shown, Some(unconfirmed)));
+        assert_eq!((db.pos(), db.hidden_pos()), (shown, Some(hidden)));
 
         let snapshot_for = |replica_at| {
             let request = SnapshotRequest {
@@ -493,12 +493,12 @@ mod tests {
         };
         assert_eq!(snapshot_for(shown), shown, "nobody needs it shown yet");
         let rival = Pos {
-            txid: unconfirmed.txid,
+            txid: hidden.txid,
             ..shown
         };
         assert_eq!(snapshot_for(rival), shown, "another commit proves nothing");
-        assert_eq!(snapshot_for(receiver_at(unconfirmed)), unconfirmed);
-        assert_eq!((db.pos(), db.unconfirmed_pos()), (unconfirmed, None));
+        assert_eq!(snapshot_for(receiver_at(hidden)), hidden);
+        assert_eq!((db.pos(), db.hidden_pos()), (hidden, None));
     }
 
     /// Readers see what the winner of an election fetches, so a power cut must not take it away.

@@ -17,7 +17,7 @@ pub(crate) enum Marker {
     Healing,
     /// The database is lent, so the log is right even on a primary (INV-LOAN-2).
     Lent,
-    /// The last record of the log may be an unconfirmed commit.
+    /// The last record of the log may be a hidden commit.
     HidesLast,
     /// Another file took the database's place, or the file may not be whole yet.
     Replaced,

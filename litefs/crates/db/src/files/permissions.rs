@@ -54,7 +54,7 @@ impl DbFiles {
     /// Returns the permissions to send to other nodes; `None` if the file is gone.
     #[must_use]
     pub fn permissions(&self, published: Published) -> Option<Permissions> {
-        if published.page_count == 0 && published.unconfirmed.is_some() {
+        if published.page_count == 0 && published.hidden.is_some() {
             // The first commit is only in the log so far.
             let stored = stored(&self.paths.meta).ok()?;
             return Some(stored.unwrap_or(Permissions::with_mode(0o644)));

@@ -11,7 +11,7 @@
 //! has to be rewritten.
 //!
 //! INV-HELD-1: a commit in doubt is in the log and not in the files. Nothing is captured meanwhile.
-//! When writes are revoked, `write_access::in_doubt` turns it into an unconfirmed commit. The
+//! When writes are revoked, `write_access::in_doubt` turns it into a hidden commit. The
 //! cluster then decides whether to keep the commit. A node that stops before that keeps the commit
 //! at its next start.
 //!

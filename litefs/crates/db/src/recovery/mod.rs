@@ -161,15 +161,15 @@ impl Recovery<'_> {
         self.status.publish(
             self.log,
             inner,
-            inner.unconfirmed_pos(),
+            inner.hidden_pos(),
             self.log.end().map_or(0, |end| end.timestamp_ms),
         );
-        if let Some(unconfirmed) = inner.unconfirmed_pos() {
+        if let Some(hidden) = inner.hidden_pos() {
             let _ = self
                 .replica
                 .reader_state
-                .unconfirmed_at_start
-                .set((std::time::Instant::now(), unconfirmed));
+                .hidden_at_start
+                .set((std::time::Instant::now(), hidden));
         }
     }
 }

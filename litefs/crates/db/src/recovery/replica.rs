@@ -65,7 +65,7 @@ impl Recovery<'_> {
             if !self.heal_from_log(inner, &nothing)? {
                 // Programs would take what is left for an ordinary file.
                 self.files.move_files_aside()?;
-                inner.unconfirmed = None;
+                inner.hidden = None;
                 inner.forget_pages();
                 self.status.publish_again(self.log, inner, None);
             }

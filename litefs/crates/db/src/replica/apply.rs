@@ -151,10 +151,10 @@ impl Replica<'_> {
     /// The disk or the log fails.
     pub fn sync_applied(&self) -> Result<(), DbError> {
         let mut locked = self.state.lock();
-        let unconfirmed = (locked.role()).and_then(|it| it.unconfirmed_pos().or(it.queue.end()));
+        let hidden = (locked.role()).and_then(|it| it.hidden_pos().or(it.queue.end()));
         let inner = locked.content();
         let is_replica = !self.status.is_writable() || self.status.is_borrowed();
-        let end = unconfirmed.unwrap_or(inner.pos);
+        let end = hidden.unwrap_or(inner.pos);
         if is_replica && self.log.end_pos() == end && inner.trouble.is_none() {
             self.history.sync()?;
             *self.status.durable.lock() = end;
@@ -204,7 +204,7 @@ impl Replica<'_> {
         *self.status.twin.lock() = None;
         (self.status.gate).change(|known| known.will_drop(sender_epoch, at));
         // The drop ends the history that the queue belongs to.
-        (inner.unconfirmed, inner.queue) = Default::default();
+        (inner.hidden, inner.queue) = Default::default();
         *self.status.durable.lock() = Pos::ZERO;
         let merged = Merged::empty(page_size);
         self.install(&mut inner, &merged, Vec::new(), at, meta.timestamp_ms)?;
@@ -323,7 +323,7 @@ impl Replica<'_> {
             return Ok(());
         };
         let is_current = self.log.end().is_none_or(|end| end.epoch >= seen);
-        if inner.unconfirmed_pos().is_none() && is_current {
+        if inner.hidden_pos().is_none() && is_current {
             self.finish_delta(&mut inner)?;
         }
         self.finish_locked(&mut inner)
@@ -331,7 +331,7 @@ impl Replica<'_> {
 
     pub(crate) fn finish_locked(&self, inner: &mut ReadOnly) -> Result<(), DbError> {
         self.show_whole_queue(inner)?;
-        if inner.unconfirmed_pos().is_some() {
+        if inner.hidden_pos().is_some() {
             return Ok(()); // the files have all earlier commits
         }
         while inner.pos.txid < self.log.end_pos().txid {
@@ -446,7 +446,7 @@ impl Replica<'_> {
             inner.pos.post_apply_checksum = actual.total();
             inner.checksums = actual;
             self.status
-                .publish_again(self.log, inner, inner.unconfirmed_pos());
+                .publish_again(self.log, inner, inner.hidden_pos());
         }
     }
 
@@ -505,7 +505,7 @@ impl Replica<'_> {
     }
 
     /// Applies a borrower's commit (INV-LOAN-1), unless it is already the last one here. Returns
-    /// the position after it. It confirms an unconfirmed commit that it follows.
+    /// the position after it. It confirms a hidden commit that it follows.
     ///
     /// # Errors
     /// Returns `PosMismatch` if the record does not begin at the expected position. The other
@@ -539,8 +539,8 @@ impl Replica<'_> {
         locked
             .role()
             .map_or(Ok(()), |inner| self.finish_locked(inner))?;
-        let unconfirmed = locked.role().and_then(|inner| inner.unconfirmed_pos());
-        let have = unconfirmed.unwrap_or(locked.content().pos);
+        let hidden = locked.role().and_then(|inner| inner.hidden_pos());
+        let have = hidden.unwrap_or(locked.content().pos);
         let (want, end) = (record.meta.pre_pos(), record.meta.post_pos());
         if end == have {
             if wants.sync {
@@ -555,7 +555,7 @@ impl Replica<'_> {
         let inner = locked
             .role()
             .ok_or_else(|| self.files.busy(Busy::Writing))?;
-        self.show_unconfirmed(inner)?;
+        self.show_hidden(inner)?;
         (self.history).set_upstream(Arc::new(Upstream::primary_of(epoch)));
         let frames = WalFrames::Written(&|pgno| inner.frame_of(pgno));
         OldPages::new(self.files, inner, frames).keep_delta(&record.meta, &record.ltx);

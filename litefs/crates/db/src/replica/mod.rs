@@ -7,7 +7,7 @@
 //! | module | job |
 //! |---|---|
 //! | `apply` | checks a range, logs it, and writes its pages |
-//! | `unconfirmed` | a logged commit that readers do not see yet |
+//! | `hidden` | a logged commit that readers do not see yet |
 //! | `queue` | the logged ranges of a gated database that readers do not see yet |
 //! | `install` | finishes the installation of a snapshot |
 //! | `pages` | the source of those pages, in memory or in a file |
@@ -24,6 +24,7 @@ mod apply;
 mod empty_file;
 mod file_writer;
 mod foreign_writes;
+pub(super) mod hidden;
 pub(super) mod install;
 pub(super) mod old_file;
 pub(super) mod pages;
@@ -34,7 +35,6 @@ mod rollback_mode;
 mod seal;
 mod shm;
 pub(super) mod twin;
-pub(super) mod unconfirmed;
 pub(super) mod wal_writer;
 
 use parking_lot::MappedMutexGuard;
@@ -72,6 +72,6 @@ impl<'a> Replica<'a> {
 
     fn publish(&self, inner: &ReadOnly, timestamp_ms: i64) {
         self.status
-            .publish(self.log, inner, inner.unconfirmed_pos(), timestamp_ms);
+            .publish(self.log, inner, inner.hidden_pos(), timestamp_ms);
     }
 }

@@ -189,7 +189,7 @@ impl Replica<'_> {
         self.status.switch_gate_on();
         self.status.gate.keep_on()?;
         if let Some(inner) = self.state.lock().role() {
-            self.show_unconfirmed(inner)?; // a commit from the time of `quorum`
+            self.show_hidden(inner)?; // a commit from the time of `quorum`
         }
         self.sync_applied()
     }

@@ -8,9 +8,9 @@ use std::time::Instant;
 use ltx::{Pgno, Pos};
 use parking_lot::Mutex;
 
+use super::hidden::Hidden;
 use super::old_file::OldFile;
 use super::readers::{Handles, Readers, Serving};
-use super::unconfirmed::Unconfirmed;
 use super::wal_writer::ReplicaWal;
 use crate::Content;
 
@@ -21,7 +21,7 @@ pub(crate) struct ReadOnly {
     /// How litefs serves readers. Change this field through `Replica::set_readers`.
     pub(crate) readers: Readers,
     /// A commit that is logged, and that readers do not see yet (INV-HIDE-1).
-    pub(crate) unconfirmed: Option<Unconfirmed>,
+    pub(crate) hidden: Option<Hidden>,
     /// The ranges of a gated database that are logged, and that readers do not see yet.
     pub(crate) queue: super::queue::Queue,
     /// The position at which the files were last synced.
@@ -43,9 +43,9 @@ impl DerefMut for ReadOnly {
 }
 
 impl ReadOnly {
-    /// Returns the position after the unconfirmed commit, if there is one.
-    pub(crate) fn unconfirmed_pos(&self) -> Option<Pos> {
-        Some(self.unconfirmed.as_ref()?.end)
+    /// Returns the position after the hidden commit, if there is one.
+    pub(crate) fn hidden_pos(&self) -> Option<Pos> {
+        Some(self.hidden.as_ref()?.end)
     }
 
     /// Returns the WAL that litefs writes for readers, if there is one.
@@ -86,8 +86,8 @@ pub(crate) struct ReaderState {
     pub(crate) is_hiding_noted: AtomicBool,
     /// A program without POSIX locks has written the database while it was read-only.
     pub(crate) has_lockless_writer: AtomicBool,
-    /// The commit that was unconfirmed when the database was opened.
-    pub(crate) unconfirmed_at_start: OnceLock<(Instant, Pos)>,
+    /// The commit that was hidden when the database was opened.
+    pub(crate) hidden_at_start: OnceLock<(Instant, Pos)>,
     /// The position of files that a start could not restore. No reader may see them.
     pub(crate) unrestored_at_start: OnceLock<(Instant, Pos)>,
 }

@@ -11,7 +11,7 @@ use crate::files::content::Lifecycle;
 use crate::role_lock::Locked;
 use crate::{DbError, DbFiles, ReadOnly, Replica, steps};
 
-/// How long after a start programs wait for an unconfirmed commit. Then they read the state before
+/// How long after a start programs wait for a hidden commit. Then they read the state before
 /// it.
 const PATIENCE_AT_START: Duration = Duration::from_secs(15);
 /// How long after the start an open waits for pages from the primary.
@@ -286,14 +286,13 @@ impl Replica<'_> {
         copied.and(checked)
     }
 
-    /// Waits, shortly after a start, for the primary to decide about the unconfirmed commit.
+    /// Waits, shortly after a start, for the primary to decide about the hidden commit.
     /// Programs may have seen that commit before a power cut.
     fn wait_for_confirmation(&self) {
-        let Some((since, unconfirmed)) = self.reader_state.unconfirmed_at_start.get() else {
+        let Some((since, hidden)) = self.reader_state.hidden_at_start.get() else {
             return;
         };
-        while self.status.published().unconfirmed == Some(*unconfirmed)
-            && since.elapsed() < PATIENCE_AT_START
+        while self.status.published().hidden == Some(*hidden) && since.elapsed() < PATIENCE_AT_START
         {
             std::thread::sleep(POLL);
         }

@@ -25,8 +25,8 @@ impl Replica<'_> {
             return Descent::Unknown;
         };
         let published = self.status.published();
-        // The unconfirmed commit is decided apart. A queue counts, because it will be shown.
-        let end = match published.unconfirmed {
+        // The hidden commit is decided apart. A queue counts, because it will be shown.
+        let end = match published.hidden {
             Some(_) => published.pos.txid,
             None => published.pos.txid.max(self.log.end_pos().txid),
         };

@@ -355,7 +355,7 @@ impl IncomingSnapshot {
             false => db.history.restart_log(&meta, older)?,
         }
         db.history.note_received(Txid::ZERO, &meta, 0);
-        inner.unconfirmed = None;
+        inner.hidden = None;
         litefs_base::disk::crash_point(steps::COPY_LOGGED);
         if bypasses_wal {
             self.bypass_wal(&mut inner, page_count, target)?;
@@ -388,12 +388,12 @@ impl IncomingSnapshot {
     ) -> Result<Older, DbError> {
         let db = &self.db;
         let (diverged, winner) = (db.history.diverged(), (self.sender_epoch, target));
-        let unconfirmed = inner.unconfirmed_pos();
+        let hidden = inner.hidden_pos();
         let is_replaced = |end: &Pos| {
             ![self.start, target].contains(end)
                 || db.history.descent_at(end.txid) == Descent::Parted
         };
-        if let Some(last) = unconfirmed.filter(is_replaced)
+        if let Some(last) = hidden.filter(is_replaced)
             && db.node.role.was_primary.load(Ordering::Acquire)
         {
             let fork = match diverged.relation(inner, &self.history) {

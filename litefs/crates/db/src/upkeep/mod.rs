@@ -71,10 +71,10 @@ impl Upkeep<'_> {
         }
         let end = self.log.end_pos();
         if let Some(inner) = inner.read_only()
-            && inner.unconfirmed_pos().is_some_and(|pos| pos != end)
+            && inner.hidden_pos().is_some_and(|pos| pos != end)
         {
-            inner.unconfirmed = None; // the primary sends it again
-            self.replica.publish_unconfirmed(inner);
+            inner.hidden = None; // the primary sends it again
+            self.replica.publish_hidden(inner);
         }
         // A replica logs first, and applies the missing records later.
         let is_ahead = !self.status.is_writable() && end.txid > inner.pos.txid;

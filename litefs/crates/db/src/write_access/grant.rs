@@ -15,7 +15,7 @@ impl WriteAccess<'_> {
     /// # Errors
     /// The disk fails.
     pub fn prepare_for_writers(&self) -> Result<(), DbError> {
-        let is_marked = self.status.published().unconfirmed.is_some();
+        let is_marked = self.status.published().hidden.is_some();
         let settle: fn(&Self) -> Result<(), DbError> = Self::settle_files;
         let mut steps = vec![settle];
         if is_marked {
@@ -24,7 +24,7 @@ impl WriteAccess<'_> {
         if let Err(error) = litefs_base::parallel::try_each(&steps, |step| step(self)) {
             tracing::error!(db = %self.name, error = litefs_base::chain(&error), "the files are behind the log");
             self.files.mark(Marker::Healing)?;
-        } else if self.status.published().unconfirmed.is_some()
+        } else if self.status.published().hidden.is_some()
             && !(is_marked && self.files.is_marked(Marker::Healing))
         {
             self.files.mark(Marker::Healing)?;
@@ -37,7 +37,7 @@ impl WriteAccess<'_> {
     pub fn is_quick_to_grant(&self) -> bool {
         const SLOW: [Marker; 3] = [Marker::Healing, Marker::Installing, Marker::DivergedSaved];
         self.state.try_lock().is_some_and(|inner| {
-            inner.unconfirmed_pos().is_none()
+            inner.hidden_pos().is_none()
                 && !inner.has_readers()
                 && !inner.as_read_only().is_some_and(ReadOnly::is_unsynced)
                 && self.status.loan() != Loan::Lent
@@ -54,7 +54,7 @@ impl WriteAccess<'_> {
         let Some(inner) = locked.read_only() else {
             return Ok(());
         };
-        if inner.unconfirmed_pos().is_none() {
+        if inner.hidden_pos().is_none() {
             // No node that the takeover asked has more than this snapshot.
             self.replica.finish_delta(inner)?;
         }
@@ -65,7 +65,7 @@ impl WriteAccess<'_> {
             });
         }
         self.sync_for_writers(inner)?;
-        match inner.unconfirmed_pos().is_none() && self.files.is_marked(Marker::Healing) {
+        match inner.hidden_pos().is_none() && self.files.is_marked(Marker::Healing) {
             true => self.files.end_healing(),
             false => Ok(()),
         }
@@ -93,13 +93,13 @@ impl WriteAccess<'_> {
         let Some(inner) = locked.read_only() else {
             return Ok(());
         };
-        let was_unconfirmed = inner.unconfirmed_pos().is_some();
-        if was_unconfirmed {
+        let was_hidden = inner.hidden_pos().is_some();
+        if was_hidden {
             // This also retries a commit that a full disk kept from the files.
-            self.replica.show_unconfirmed(inner)?;
+            self.replica.show_hidden(inner)?;
         }
         self.files.check_is_finished(inner)?;
-        if was_unconfirmed {
+        if was_hidden {
             self.files.sync()?;
             inner.synced = Some(inner.pos);
             self.files.unmark(Marker::Healing)?;

@@ -1,4 +1,4 @@
-//! Turns a commit in doubt into an unconfirmed commit, when writes are revoked (INV-HELD-1).
+//! Turns a commit in doubt into a hidden commit, when writes are revoked (INV-HELD-1).
 
 use std::fs::File;
 use std::os::unix::fs::FileExt;
@@ -7,20 +7,20 @@ use ltx::{Pgno, Pos, page_checksum};
 
 use crate::history::merged::Merged;
 use crate::log::Older;
+use crate::replica::hidden::Hidden;
 use crate::replica::readers::Readers;
-use crate::replica::unconfirmed::Unconfirmed;
 use crate::replica::wal_writer::ReplicaWal;
 use crate::{Content, DbError, Marker, PageChecksums, Writable, WriteAccess};
 
 impl WriteAccess<'_> {
-    /// Turns the commit in doubt into an unconfirmed commit, for the readers of `wal` or of the
+    /// Turns the commit in doubt into a hidden commit, for the readers of `wal` or of the
     /// file.
     pub(super) fn hide_in_doubt(
         &self,
         inner: &mut Writable,
         wal: Option<&ReplicaWal>,
         doubtful: Option<Merged>,
-    ) -> Result<Option<Unconfirmed>, DbError> {
+    ) -> Result<Option<Hidden>, DbError> {
         let (Some(merged), Some(before)) = (doubtful, inner.in_doubt()) else {
             return Ok(None);
         };
@@ -65,11 +65,11 @@ impl WriteAccess<'_> {
             post_apply_checksum: inner.checksums.total(),
             ..before
         };
-        Ok(Some(Unconfirmed::new(end, timestamp_ms, merged)))
+        Ok(Some(Hidden::new(end, timestamp_ms, merged)))
     }
 
     /// Revokes writes while the first transaction of a database is in doubt, and makes it
-    /// unconfirmed. `reserved` holds the locks on the empty file (INV-ROLE-4).
+    /// hidden. `reserved` holds the locks on the empty file (INV-ROLE-4).
     ///
     /// An oversized transaction was only in the files, and its program has rolled it back. A
     /// primary then records a drop, unless a majority has the transaction. A former primary forgets
@@ -109,8 +109,8 @@ impl WriteAccess<'_> {
         inner.page_count = 0;
         inner.page_size = None;
         inner.checksums = PageChecksums::new(merged.page_size);
-        let unconfirmed = Unconfirmed::new(end, timestamp_ms, merged);
-        self.become_read_only(&mut locked, Readers::EmptyFile(reserved), Some(unconfirmed));
+        let hidden = Hidden::new(end, timestamp_ms, merged);
+        self.become_read_only(&mut locked, Readers::EmptyFile(reserved), Some(hidden));
         Ok(true)
     }
 

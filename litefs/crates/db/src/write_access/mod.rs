@@ -5,7 +5,7 @@
 //! |---|---|
 //! | this one | the two transitions, and loans |
 //! | `revoke`, `grant` | take and release SQLite's write locks |
-//! | `in_doubt` | turns a commit in doubt into an unconfirmed one |
+//! | `in_doubt` | turns a commit in doubt into a hidden one |
 //! | `cut_off` | programs that never release their locks |
 //! | `unopened` | a database that no program has open |
 
@@ -20,8 +20,8 @@ use std::time::Duration;
 use parking_lot::RwLock;
 
 use crate::log::Log;
+use crate::replica::hidden::Hidden;
 use crate::replica::readers::Readers;
-use crate::replica::unconfirmed::Unconfirmed;
 use crate::status::{CutOff, Loan};
 use crate::{
     DbError, DbFiles, DbPaths, History, Inner, Marker, NodeContext, Primary, Programs, ReadOnly,
@@ -48,12 +48,7 @@ pub struct WriteAccess<'a> {
 
 impl WriteAccess<'_> {
     /// Makes litefs the writer. Programs cannot write, and their commits are captured (INV-ROLE-1).
-    fn become_read_only(
-        &self,
-        inner: &mut Inner,
-        readers: Readers,
-        unconfirmed: Option<Unconfirmed>,
-    ) {
+    fn become_read_only(&self, inner: &mut Inner, readers: Readers, hidden: Option<Hidden>) {
         // Only a program without locks can have written since its writes were revoked.
         if let Err(error) = self.files.write_back() {
             inner.trouble = Some(litefs_base::chain(&error));
@@ -64,14 +59,14 @@ impl WriteAccess<'_> {
         *inner = Inner::ReadOnly(Box::new(ReadOnly {
             content,
             readers,
-            unconfirmed,
+            hidden,
             queue: Default::default(),
             synced: None,
         }));
         *self.status.cut_off.lock() = CutOff::None;
-        if inner.unconfirmed_pos().is_some() {
+        if inner.hidden_pos().is_some() {
             self.status
-                .publish_again(self.log, inner, inner.unconfirmed_pos());
+                .publish_again(self.log, inner, inner.hidden_pos());
         }
         let mut handles = self.replica.reader_state.handles.lock();
         handles.serving = serving;
@@ -86,7 +81,7 @@ impl WriteAccess<'_> {
     /// closes files in the mount.
     #[must_use]
     fn become_writable(&self, inner: &mut Inner) -> Inner {
-        debug_assert!(inner.unconfirmed_pos().is_none(), "INV-ROLE-6");
+        debug_assert!(inner.hidden_pos().is_none(), "INV-ROLE-6");
         inner.cursor = inner.replica_wal().map(|wal| wal.cursor());
         // A file without captured pages may be a copy that is still to be captured.
         let is_all_in_file = inner.cursor.is_none() && inner.page_count > 0;

@@ -377,8 +377,8 @@ impl WriteAccess<'_> {
         self.node
             .invalidate(|inv| inv.attributes(&self.paths.relative));
         let readers = Readers::of_file(self.files, main)?;
-        let unconfirmed = self.hide_in_doubt(inner, None, doubtful)?;
-        self.become_read_only(&mut locked, readers, unconfirmed);
+        let hidden = self.hide_in_doubt(inner, None, doubtful)?;
+        self.become_read_only(&mut locked, readers, hidden);
         Ok(Try::Revoked)
     }
 
@@ -388,8 +388,8 @@ impl WriteAccess<'_> {
         wal: ReplicaWal,
         doubtful: Option<Merged>,
     ) -> Result<(), DbError> {
-        let unconfirmed = self.hide_in_doubt(inner.writable()?, Some(&wal), doubtful)?;
-        self.become_read_only(inner, Readers::Wal(Box::new(wal)), unconfirmed);
+        let hidden = self.hide_in_doubt(inner.writable()?, Some(&wal), doubtful)?;
+        self.become_read_only(inner, Readers::Wal(Box::new(wal)), hidden);
         Ok(())
     }
 

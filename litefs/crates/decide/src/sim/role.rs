@@ -114,7 +114,7 @@ impl World {
         true
     }
 
-    /// Opens the databases to programs. One with an unconfirmed commit stays closed until a
+    /// Opens the databases to programs. One with a hidden commit stays closed until a
     /// majority has that (INV-ROLE-6).
     pub(crate) fn promote_all(&mut self, id: Id) {
         let node = self.node(id);

@@ -60,7 +60,7 @@ pub(crate) struct Copy {
     pub(crate) reset_at: usize,
     /// Has a commit that did not get its quorum.
     pub(crate) is_in_doubt: bool,
-    /// Whether the last commit of the log is unconfirmed (adr/0012).
+    /// Whether the last commit of the log is hidden (adr/0012).
     pub(crate) hides_last: bool,
 }
 

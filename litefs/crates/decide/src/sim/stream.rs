@@ -623,7 +623,7 @@ impl World {
         Some(node.disk.dbs.get_mut(db)?.epochs.follow(after.txid, theirs))
     }
 
-    /// Shows the unconfirmed commits. A mark stands for `Decided`, since the model has no readers.
+    /// Shows the hidden commits. A mark stands for `Decided`, since the model has no readers.
     fn show_all(&mut self, id: Id, no: u64) {
         let dbs = self.node(id).disk.dbs.iter_mut();
         let shown: Vec<DbName> = dbs

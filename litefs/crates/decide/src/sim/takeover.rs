@@ -16,7 +16,7 @@ use crate::timing::FENCE_PATIENCE;
 use litefs_base::DbName;
 
 /// The syncs of `Roles::begin_promotion`: the logs, the accepted epoch, and the session. The model
-/// has no database files and no unconfirmed commits, which need more.
+/// has no database files and no hidden commits, which need more.
 const ACCEPT_SYNCS: u64 = 3;
 
 /// An action that takes time. The attempt cannot end before it does.

@@ -188,7 +188,7 @@ impl Database for Open {
     fn private(&self, last: Option<Private>) -> Option<Private> {
         let at = self.db.published();
         let found = self.db.files().permissions(at);
-        match found.filter(|_| at.page_count > 0 || at.unconfirmed.is_some()) {
+        match found.filter(|_| at.page_count > 0 || at.hidden.is_some()) {
             Some(found) => if_private(found),
             None => last,
         }

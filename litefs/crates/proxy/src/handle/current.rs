@@ -144,7 +144,7 @@ impl Proxy {
     }
 
     /// Returns the positions that programs here must see before a read: those that this client, or
-    /// any client, may have seen. A commit in doubt from the last epoch stays unconfirmed for
+    /// any client, may have seen. A commit in doubt from the last epoch stays hidden for
     /// longer than any bound.
     fn must_show(&self, token: &Token, level: Consistency) -> Token {
         match level {

@@ -240,12 +240,12 @@ impl Inbound {
             Message::Decided {
                 generation,
                 sender_epoch,
-                unconfirmed,
+                hidden,
                 took_place,
             } => {
                 let decided = What::Decided {
                     sender_epoch,
-                    unconfirmed,
+                    hidden,
                     took_place,
                 };
                 (generation, decided)

@@ -352,13 +352,9 @@ impl Writer {
                 let done = fetched.map(|fetch| self.session.fetched(stream, fetch, wants));
                 (stream, done)
             }
-            Turn::Decide {
-                stream,
-                db,
-                unconfirmed,
-            } => {
-                if let Some(took_place) = source.decided(&db, unconfirmed) {
-                    self.session.decided(stream, unconfirmed, took_place);
+            Turn::Decide { stream, db, hidden } => {
+                if let Some(took_place) = source.decided(&db, hidden) {
+                    self.session.decided(stream, hidden, took_place);
                 }
                 return Ok(false);
             }

@@ -1,16 +1,16 @@
-//! The unconfirmed commit: a replica logs it, and hides it until a majority has it (adr/0012).
+//! The hidden commit: a replica logs it, and shows it once a majority has it (adr/0012).
 //!
 //! ```text
 //! record ─▶ log, synced ─▶ ack ─▶ primary counts ─▶ next record, or `Decided` ─▶ files, readers
 //!                                              └─▶ another history: the log drops the commit
 //! ```
 //! Invariants:
-//! - INV-HIDE-1: no part of an unconfirmed commit is in the files. Readers, page checksums and the
+//! - INV-HIDE-1: no part of a hidden commit is in the files. Readers, page checksums and the
 //!   position show the state before it. Only the log is ahead.
 //! - INV-HIDE-2: the commit becomes visible once a majority of the voters has it on disk. The
 //!   primary confirms this explicitly, or by sending the next record. A node that becomes the
 //!   primary hides the commit until it can confirm it itself.
-//! - INV-HIDE-3: a node includes its unconfirmed commit when it acknowledges, and when it reports
+//! - INV-HIDE-3: a node includes its hidden commit when it acknowledges, and when it reports
 //!   to the winner of an election.
 
 use std::sync::atomic::Ordering;
@@ -27,7 +27,7 @@ use litefs_decide::epoch_table::Descent;
 
 /// A commit that is logged and that readers do not see.
 #[derive(Debug)]
-pub(crate) struct Unconfirmed {
+pub(crate) struct Hidden {
     /// The position after the commit.
     pub(crate) end: Pos,
     timestamp_ms: i64,
@@ -35,9 +35,9 @@ pub(crate) struct Unconfirmed {
     sums: Vec<(Pgno, Checksum)>,
 }
 
-impl Unconfirmed {
-    pub(crate) fn new(end: Pos, timestamp_ms: i64, merged: Merged) -> Unconfirmed {
-        Unconfirmed {
+impl Hidden {
+    pub(crate) fn new(end: Pos, timestamp_ms: i64, merged: Merged) -> Hidden {
+        Hidden {
             end,
             timestamp_ms,
             sums: merged.sums(),
@@ -58,7 +58,7 @@ impl Unconfirmed {
 }
 
 impl Replica<'_> {
-    /// Shows the unconfirmed commit if the records follow it, and discards it if they replace it.
+    /// Shows the hidden commit if the records follow it, and discards it if they replace it.
     pub(super) fn decide_by_next_ranges(
         &self,
         inner: &mut ReadOnly,
@@ -66,29 +66,29 @@ impl Replica<'_> {
         sender_epoch: u64,
         hides_last: bool,
     ) -> Result<(), DbError> {
-        let (Some(unconfirmed), Some(first), Some(last)) = (
-            inner.unconfirmed_pos(),
+        let (Some(hidden), Some(first), Some(last)) = (
+            inner.hidden_pos(),
             records.first().map(|record| &record.meta),
             records.last().map(|record| record.meta.post_pos()),
         ) else {
             return Ok(());
         };
-        let has_parted = match self.history.descent_at(unconfirmed.txid) {
-            Descent::Unknown => self.differs_from_unconfirmed(inner, &records[0])?,
+        let has_parted = match self.history.descent_at(hidden.txid) {
+            Descent::Unknown => self.differs_from_hidden(inner, &records[0])?,
             descent => descent == Descent::Parted,
         };
         if has_parted && first.pre_pos() == inner.pos {
-            return self.discard_unconfirmed(inner, Some((sender_epoch, last)));
+            return self.discard_hidden(inner, Some((sender_epoch, last)));
         }
-        if last == unconfirmed && hides_last {
+        if last == hidden && hides_last {
             return Ok(()); // it is sent again
         }
-        let is_among = records.iter().any(|r| r.meta.post_pos() == unconfirmed);
-        if is_among || first.pre_pos() == unconfirmed {
-            return self.show_unconfirmed(inner);
+        let is_among = records.iter().any(|r| r.meta.post_pos() == hidden);
+        if is_among || first.pre_pos() == hidden {
+            return self.show_hidden(inner);
         }
         let is_spanned = |r: &LtxRange| {
-            (r.meta.min_txid..r.meta.max_txid).contains(&unconfirmed.txid)
+            (r.meta.min_txid..r.meta.max_txid).contains(&hidden.txid)
                 && r.meta.max_txid > r.meta.min_txid
         };
         if records.iter().any(is_spanned) {
@@ -99,21 +99,16 @@ impl Replica<'_> {
             });
         }
         match first.pre_pos() == inner.pos {
-            true => self.discard_unconfirmed(inner, Some((sender_epoch, last))),
+            true => self.discard_hidden(inner, Some((sender_epoch, last))),
             false => Ok(()), // the caller finds that they do not fit
         }
     }
 
-    /// Returns whether a record has the position of the unconfirmed commit, but other pages. A CRC
+    /// Returns whether a record has the position of the hidden commit, but other pages. A CRC
     /// is linear, so the same change at the same offset of two pages gives the same position.
-    fn differs_from_unconfirmed(
-        &self,
-        inner: &ReadOnly,
-        record: &LtxRange,
-    ) -> Result<bool, DbError> {
+    fn differs_from_hidden(&self, inner: &ReadOnly, record: &LtxRange) -> Result<bool, DbError> {
         let ends = (record.meta.pre_pos(), record.meta.post_pos());
-        let Some(ours) = (inner.unconfirmed.as_ref()).filter(|it| ends == (inner.pos, it.end))
-        else {
+        let Some(ours) = (inner.hidden.as_ref()).filter(|it| ends == (inner.pos, it.end)) else {
             return Ok(false);
         };
         let theirs = Merged::of(self.files, std::slice::from_ref(record))?;
@@ -121,7 +116,7 @@ impl Replica<'_> {
         Ok(theirs.is_some_and(|theirs| theirs.sums().into_iter().any(differs)))
     }
 
-    /// Logs the next record as the unconfirmed commit. Some records cannot wait and are applied at
+    /// Logs the next record as the hidden commit. Some records cannot wait and are applied at
     /// once, such as a drop or a new page size.
     pub(super) fn hide(
         &self,
@@ -131,8 +126,8 @@ impl Replica<'_> {
         sync: bool,
     ) -> Result<Pos, DbError> {
         let (end, begin) = (record.meta.post_pos(), record.meta.pre_pos());
-        let is_unconfirmed = inner.unconfirmed_pos() == Some(end);
-        if !is_unconfirmed {
+        let is_hidden = inner.hidden_pos() == Some(end);
+        if !is_hidden {
             let logged = self.log.end_pos();
             let is_other_size = inner.page_count > 0
                 && inner.page_size.map(ltx::PageSize::get) != Some(record.meta.page_size);
@@ -148,9 +143,8 @@ impl Replica<'_> {
             let Some(merged) = Merged::of(self.files, std::slice::from_ref(record))? else {
                 return Ok(inner.pos);
             };
-            let unconfirmed = Unconfirmed::new(end, record.meta.timestamp_ms, merged);
-            let total =
-                (inner.checksums).total_after(unconfirmed.merged.page_count, &unconfirmed.sums);
+            let hidden = Hidden::new(end, record.meta.timestamp_ms, merged);
+            let total = (inner.checksums).total_after(hidden.merged.page_count, &hidden.sums);
             if total != end.post_apply_checksum {
                 let (have, want) = (inner.pos, begin);
                 return Err(DbError::PosMismatch { have, want });
@@ -159,8 +153,8 @@ impl Replica<'_> {
             if logged != end {
                 self.append_records(std::slice::from_ref(record))?;
             }
-            inner.unconfirmed = Some(unconfirmed);
-            self.publish_unconfirmed(inner);
+            inner.hidden = Some(hidden);
+            self.publish_hidden(inner);
         }
         if sync {
             self.history.sync()?;
@@ -169,67 +163,61 @@ impl Replica<'_> {
         Ok(inner.pos)
     }
 
-    /// Shows the unconfirmed commit to readers, because a majority has it.
+    /// Shows the hidden commit to readers, because a majority has it.
     ///
     /// # Errors
-    /// The disk fails. The commit stays unconfirmed, and the call can be repeated.
-    pub(crate) fn show_unconfirmed(&self, inner: &mut ReadOnly) -> Result<(), DbError> {
-        let Some(unconfirmed) = inner.unconfirmed.take() else {
+    /// The disk fails. The commit stays hidden, and the call can be repeated.
+    pub(crate) fn show_hidden(&self, inner: &mut ReadOnly) -> Result<(), DbError> {
+        let Some(hidden) = inner.hidden.take() else {
             return Ok(());
         };
-        if self.log.end_pos() != unconfirmed.end {
-            self.publish_unconfirmed(inner); // the log lost it
+        if self.log.end_pos() != hidden.end {
+            self.publish_hidden(inner); // the log lost it
             return Ok(());
         }
-        let sums = unconfirmed.sums.clone();
-        let shown = self.install(
-            inner,
-            &unconfirmed.merged,
-            sums,
-            unconfirmed.end,
-            unconfirmed.timestamp_ms,
-        );
+        let sums = hidden.sums.clone();
+        let shown = self.install(inner, &hidden.merged, sums, hidden.end, hidden.timestamp_ms);
         if shown.is_err() {
             // The disk may be full. Keep the commit for the next try.
-            inner.unconfirmed = Some(unconfirmed);
+            inner.hidden = Some(hidden);
         }
         shown
     }
 
-    /// Shows or discards the unconfirmed commit, once its outcome is known. `winner` is the epoch
+    /// Shows or discards the hidden commit, once its outcome is known. `winner` is the epoch
     /// of the primary that decided, if that is another node.
     ///
     /// # Errors
     /// The disk or the log fails.
     pub fn decided(
         &self,
-        unconfirmed: Pos,
+        hidden: Pos,
         took_place: bool,
         winner: Option<u64>,
     ) -> Result<(), DbError> {
         let Some(mut inner) = self.state.lock().into_role() else {
             return Ok(());
         };
-        if inner.unconfirmed_pos() != Some(unconfirmed) {
+        if inner.hidden_pos() != Some(hidden) {
             return Ok(()); // something followed it, or took its place
         }
         match took_place {
-            true => self.show_unconfirmed(&mut inner),
+            true => self.show_hidden(&mut inner),
             false => {
                 let here = inner.pos;
-                self.discard_unconfirmed(&mut inner, winner.map(|epoch| (epoch, here)))
+                self.discard_hidden(&mut inner, winner.map(|epoch| (epoch, here)))
             }
         }
     }
 
-    /// Discards an unconfirmed commit that the primary lacks, and resets the log to the readers'
+    /// Discards a hidden commit that the primary lacks, and resets the log to the readers'
     /// position. A commit that this node may have made itself is saved as diverged.
-    fn discard_unconfirmed(
+    fn discard_hidden(
         &self,
         inner: &mut ReadOnly,
         winner: Option<(u64, Pos)>,
     ) -> Result<(), DbError> {
-        let Some(last) = inner.unconfirmed_pos() else {
+        let Some(last) = inner.hidden_pos() else {
             return Ok(());
         };
         let older = match self.node.role.was_primary.load(Ordering::Acquire) {
@@ -252,13 +240,13 @@ impl Replica<'_> {
         };
         self.history.continue_log(inner.pos.txid, &meta, older)?;
         *self.status.durable.lock() = inner.pos;
-        inner.unconfirmed = None;
-        self.publish_unconfirmed(inner);
+        inner.hidden = None;
+        self.publish_hidden(inner);
         tracing::info!(db = %self.name, pos = %inner.pos, was = %last, "discarded a commit that did not reach a majority");
         Ok(())
     }
 
-    /// Notes on disk whether the last commit may be unconfirmed, so that recovery does not show it.
+    /// Notes on disk whether the last commit may be hidden, so that recovery does not show it.
     pub(super) fn note_hiding(&self, is_on: bool) -> Result<(), DbError> {
         if self.reader_state.is_hiding_noted.load(Ordering::Acquire) == is_on {
             return Ok(());
@@ -273,9 +261,9 @@ impl Replica<'_> {
         Ok(())
     }
 
-    /// Makes the last record of the log unconfirmed at a start, if it may have been so before. A
+    /// Makes the last record of the log hidden at a start, if it may have been so before. A
     /// power cut leaves no trace of a confirmation. `inner` is the state before the record. Returns
-    /// whether the record is unconfirmed now.
+    /// whether the record is hidden now.
     pub(crate) fn hide_again(
         &self,
         inner: &mut ReadOnly,
@@ -293,40 +281,40 @@ impl Replica<'_> {
         let Some(merged) = Merged::of(self.files, &[record])? else {
             return Ok(false);
         };
-        inner.unconfirmed = Some(Unconfirmed::new(meta.pos(), meta.timestamp_ms, merged));
+        inner.hidden = Some(Hidden::new(meta.pos(), meta.timestamp_ms, merged));
         Ok(true)
     }
 
-    /// Returns whether the files have the commit that recovery took for unconfirmed. Readers saw it
+    /// Returns whether the files have the commit that recovery took for hidden. Readers saw it
     /// then, so the position moves past it.
     pub(crate) fn was_shown(&self, inner: &mut ReadOnly, actual: &PageChecksums) -> bool {
-        let Some(unconfirmed) = &inner.unconfirmed else {
+        let Some(hidden) = &inner.hidden else {
             return false;
         };
-        let was_shown = actual.total() == unconfirmed.end.post_apply_checksum
-            && actual.page_count() == unconfirmed.merged.page_count;
+        let was_shown = actual.total() == hidden.end.post_apply_checksum
+            && actual.page_count() == hidden.merged.page_count;
         was_shown && self.give_up_hiding(inner)
     }
 
-    /// Moves the position past the unconfirmed commit, which the files have or will get by healing.
+    /// Moves the position past the hidden commit, which the files have or will get by healing.
     /// Returns whether there was one.
     pub(crate) fn give_up_hiding(&self, inner: &mut ReadOnly) -> bool {
-        let Some(unconfirmed) = inner.unconfirmed.take() else {
+        let Some(hidden) = inner.hidden.take() else {
             return false;
         };
-        let merged = &unconfirmed.merged;
+        let merged = &hidden.merged;
         inner.advance(
-            unconfirmed.end,
+            hidden.end,
             merged.page_size,
             merged.page_count,
-            &unconfirmed.sums,
+            &hidden.sums,
         );
         true
     }
 
-    /// Publishes whether there is an unconfirmed commit.
-    pub(crate) fn publish_unconfirmed(&self, inner: &ReadOnly) {
-        self.status.published.lock().unconfirmed = inner.unconfirmed_pos();
+    /// Publishes whether there is a hidden commit.
+    pub(crate) fn publish_hidden(&self, inner: &ReadOnly) {
+        self.status.published.lock().hidden = inner.hidden_pos();
         if self.node.is_primary() {
             // Replicas get the commit from the log.
             self.node.hub.publish(self.name);

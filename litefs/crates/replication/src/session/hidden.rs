@@ -1,4 +1,4 @@
-//! Decides when to check whether a majority has a replica's unconfirmed commit.
+//! Decides when to check whether a majority has a replica's hidden commit.
 //!
 //! The checks begin when the commit is sent. A far replica thus learns the outcome as soon as the
 //! nearest majority has the commit, and not a round trip after its own acknowledgement.
@@ -16,9 +16,9 @@ pub(super) const LONGEST_PAUSE: Duration = Duration::from_millis(100);
 /// The pause before an outcome is sent again that the replica has not acknowledged.
 const REPEAT_PAUSE: Duration = Duration::from_secs(1);
 
-/// The unconfirmed commit of each database on one replica, by stream id.
+/// The hidden commit of each database on one replica, by stream id.
 #[derive(Debug, Default)]
-pub(super) struct UnconfirmedCommits(BTreeMap<u16, Check>);
+pub(super) struct HiddenCommits(BTreeMap<u16, Check>);
 
 #[derive(Debug)]
 struct Check {
@@ -30,7 +30,7 @@ struct Check {
     is_told: bool,
 }
 
-impl UnconfirmedCommits {
+impl HiddenCommits {
     /// Notes a commit that the replica hides, or will hide once it has arrived.
     pub(super) fn add(&mut self, stream: u16, pos: Pos) {
         let check = Check {
