@@ -104,11 +104,11 @@ checks! {
     REPLICA_SOCKETS "websockets-on-replicas" Danger
         "A handler on a replica cannot write, and does not share its memory with other nodes. The \
          app looks healthy, and loses edits.";
-    DIVERGED "diverged-transactions" Danger
-        "Programs were told that these commits took place, and the cluster does not have them.";
     NOT_CHECKED "not-checked" Warning
         "Its disk is slow or hangs, or its machine is busy. It may have further findings.";
 
+    DIVERGED "diverged-transactions" Danger
+        "Programs were told that these commits took place, and the cluster does not have them.";
     NO_PRIMARY "no-primary" Danger
         "No node takes writes.";
     SILENT_NODE "silent-node" Danger
