@@ -25,7 +25,7 @@ use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use openraft::async_runtime::watch::WatchReceiver as _;
 use openraft::errors::{Fatal, RaftError};
-use openraft::raft::{VoteRequest, VoteResponse};
+use openraft::raft::VoteResponse;
 use openraft::type_config::{AsyncRuntime as _, TypeConfigExt};
 use openraft::{RaftTypeConfig, ServerState};
 use parking_lot::Mutex;
@@ -36,7 +36,7 @@ use crate::member::{NOBODY, NodeId};
 use crate::mutation::mutated;
 use crate::promise::Made;
 use crate::raft::{LogId, RaftInstant, TypeConfig, Vote};
-use crate::wire::{Answer, Rpc};
+use crate::wire::{Answer, Rpc, VoteRequest};
 
 /// Keeps two voters from standing at the same time. This is about order, not about safety.
 #[derive(Debug, Default)]
@@ -56,7 +56,7 @@ struct Standing {
 }
 
 impl Standing {
-    fn would_grant(&self, rpc: &VoteRequest<TypeConfig>) -> bool {
+    fn would_grant(&self, rpc: &VoteRequest) -> bool {
         rpc.vote >= self.vote && rpc.last_log_id >= self.last_log_id
     }
 
@@ -138,7 +138,7 @@ impl Cluster {
     async fn ask_voter(
         &self,
         id: NodeId,
-        rpc: VoteRequest<TypeConfig>,
+        rpc: VoteRequest,
     ) -> (NodeId, Option<VoteResponse<TypeConfig>>) {
         let (peer, patience) = (self.inner.network.peer(id), self.inner.distances.patience());
         match peer.call(Rpc::PreVote(rpc), patience).await {
@@ -156,7 +156,8 @@ impl Cluster {
         let is_free = !own.is_leader && inner.promise.latest() == made;
         if is_free && leader.term > own.vote.leader_id.term {
             let vote = Vote::new(leader.term, leader.voted_for);
-            self.give(VoteRequest::new(vote, own.last_log_id)).await?;
+            self.give(VoteRequest::new(vote, own.last_log_id), &own)
+                .await?;
         }
         Ok(())
     }
@@ -171,7 +172,7 @@ impl Cluster {
             if own.is_leader && own.vote.leader_id.term == epoch {
                 let vote = Vote::new(epoch + 1, NOBODY);
                 cluster
-                    .give(VoteRequest::new(vote, own.last_log_id))
+                    .give(VoteRequest::new(vote, own.last_log_id), &own)
                     .await?;
             }
             Ok::<(), Fatal<TypeConfig>>(())
@@ -194,7 +195,7 @@ impl Cluster {
     /// Says whether this node would elect a candidate.
     pub(crate) async fn would_elect(
         &self,
-        rpc: VoteRequest<TypeConfig>,
+        rpc: VoteRequest,
     ) -> Result<VoteResponse<TypeConfig>, Fatal<TypeConfig>> {
         let (inner, candidate) = (&self.inner, rpc.vote.leader_id.voted_for);
         // The request for the vote itself comes a round trip later.
@@ -217,7 +218,7 @@ impl Cluster {
     /// Answers a request for this node's vote. Returns the lease that it grants with the vote.
     pub(crate) async fn vote(
         &self,
-        rpc: VoteRequest<TypeConfig>,
+        rpc: VoteRequest,
         asked: Option<Duration>,
     ) -> Result<(VoteResponse<TypeConfig>, Option<Duration>), Fatal<TypeConfig>> {
         let (inner, vote) = (&self.inner, rpc.vote);
@@ -233,7 +234,7 @@ impl Cluster {
         }
         // A response that is on its way must not bring this node's own lease back.
         (inner.leases).surrender(vote.leader_id.term.saturating_sub(1));
-        let response = self.give(rpc).await?;
+        let response = self.give(rpc, &own).await?;
         let granted = asked.filter(|_| response.vote_granted).map(|asked| {
             match mutated!(VoteWithoutPromise) {
                 true => asked,
@@ -244,11 +245,20 @@ impl Cluster {
     }
 
     /// Passes a request for a vote to Raft, past openraft's own check of the leader's lease.
+    ///
+    /// That lease never ends here (`raft_config`). openraft skips the check for a transfer from the
+    /// vote that this node has (`handle_vote_req` in its engine/engine_impl.rs). So it may refuse
+    /// if that vote has changed since `own`.
     async fn give(
         &self,
-        mut rpc: VoteRequest<TypeConfig>,
+        rpc: VoteRequest,
+        own: &Standing,
     ) -> Result<VoteResponse<TypeConfig>, Fatal<TypeConfig>> {
-        rpc.leadership_transfer = true;
+        let rpc = openraft::raft::VoteRequest {
+            vote: rpc.vote,
+            last_log_id: rpc.last_log_id,
+            leadership_transfer_from: Some(own.vote),
+        };
         let given = self.inner.raft.vote(rpc).await;
         given.map_err(|error| match error {
             RaftError::Fatal(fatal) => fatal,

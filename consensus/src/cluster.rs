@@ -10,7 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use openraft::async_runtime::watch::WatchReceiver as _;
 use openraft::errors::{ChangeMembershipError, ClientWriteError, Fatal, RaftError};
-use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
+use openraft::raft::AppendEntriesRequest;
 use openraft::type_config::TypeConfigExt;
 use openraft::{Config, SnapshotPolicy, StepDownPolicy};
 use parking_lot::RwLock;
@@ -33,7 +33,7 @@ use crate::storage::{Dir, Identity, LogStore};
 use crate::timing::millis;
 use crate::transport::{BoxFuture, Transport};
 use crate::view::View;
-use crate::wire::{self, Answer, Refusal, Reply, Rpc};
+use crate::wire::{self, Answer, AppendResponse, Refusal, Reply, Rpc};
 
 /// How often a call checks for a response that it waits for.
 pub(crate) const POLL: Duration = Duration::from_millis(1);
@@ -144,7 +144,10 @@ impl Cluster {
             state_machine,
         )
         .await
-        .map_err(stopped)?;
+        .map_err(|error| match error {
+            RaftError::Fatal(fatal) => stopped(fatal),
+            RaftError::APIError(config) => refused(&config),
+        })?;
         let (heartbeats, asked) = mpsc::channel(1);
         let metrics = raft.metrics();
         let feed = ViewFeed {
@@ -473,13 +476,13 @@ impl Cluster {
 
     /// Passes entries of a leader on to Raft.
     ///
-    /// openraft answers once all that it has accepted is on disk. A heartbeat brings nothing that
-    /// would have to be, and the leader's lease must not depend on this disk. So it is answered as
-    /// soon as Raft has accepted its leader.
+    /// openraft holds its responses back while a snapshot goes to the disk: they queue behind
+    /// `PurgeLog` (`condition` in its engine/command.rs). The leader's lease must not depend on
+    /// this disk. So a heartbeat is answered as soon as Raft has accepted its leader.
     async fn append(
         &self,
         rpc: AppendEntriesRequest<TypeConfig>,
-    ) -> Result<AppendEntriesResponse<TypeConfig>, RaftError<TypeConfig>> {
+    ) -> Result<AppendResponse, RaftError<TypeConfig>> {
         let raft = &self.inner.raft;
         let is_heartbeat = rpc.entries.is_empty() && !mutated!(HeartbeatWaits);
         let (leader, last) = (rpc.vote, rpc.prev_log_id);
@@ -499,8 +502,8 @@ impl Cluster {
         tokio::select! {
             // Raft gets the entries first, then the question.
             biased;
-            answer = raft.append_entries(rpc) => answer,
-            true = is_heard => Ok(AppendEntriesResponse::Success),
+            answer = raft.append_entries(rpc) => answer.map(AppendResponse::from),
+            true = is_heard => Ok(AppendResponse::Success),
         }
     }
 
@@ -613,10 +616,13 @@ impl Cluster {
             RaftError::Fatal(fatal) => stopped(fatal),
             RaftError::APIError(ClientWriteError::ForwardToLeader(_)) => self.not_leader(),
             RaftError::APIError(ClientWriteError::LogEntryDiscarded(_)) => Error::Unknown,
-            RaftError::APIError(ClientWriteError::ChangeMembershipError(
-                ChangeMembershipError::InProgress(_)
-                | ChangeMembershipError::UncommittedLeaderLog(_),
-            )) => Error::ChangeInProgress,
+            RaftError::APIError(
+                ClientWriteError::ChangeMembershipError(
+                    ChangeMembershipError::InProgress(_)
+                    | ChangeMembershipError::UncommittedLeaderLog(_),
+                )
+                | ClientWriteError::PreconditionFailed(_),
+            ) => Error::ChangeInProgress,
             RaftError::APIError(other) => refused(&other),
         }
     }
@@ -636,18 +642,22 @@ pub(crate) fn refused(error: &dyn fmt::Display) -> Error {
 
 /// Returns the settings of openraft.
 ///
-/// Its times are fixed at its start, and cannot follow the distance. So it gets no ticks, and
-/// limits that are never reached. `heartbeat`, `succession` and `campaign` take their place.
+/// Its times are fixed at its start, and cannot follow the distance. So its timers are off, and
+/// its limits are never reached. `heartbeat`, `succession` and `campaign` take their place.
 fn raft_config() -> Result<Arc<Config>, Error> {
     const DAY_MS: u64 = 24 * 3600 * 1000;
     let config = Config {
         cluster_name: "litefs".to_owned(),
         enable_tick: false,
+        // Elections have a timer of their own. With it, a lone voter would stand at once
+        // (`election_wake_at` in openraft's core/raft_core.rs).
+        enable_elect: false,
         heartbeat_interval: DAY_MS,
         election_timeout_min: DAY_MS + 1,
         // openraft takes entries only for this long after a majority has answered its own requests.
         election_timeout_max: 100 * 365 * DAY_MS,
-        // Otherwise a leader that restarts goes on in its old epoch, which it may have surrendered.
+        // Otherwise a leader that restarts stands at once, without the wait of INV-LEASE-2 and
+        // without a pre-vote (`startup` in openraft's engine/engine_impl.rs).
         enable_leader_restore: Some(mutated!(LeaderRestored)),
         // Otherwise openraft transfers by itself, and the lease would not be surrendered first.
         removed_leader_step_down: StepDownPolicy::Never,
@@ -657,7 +667,7 @@ fn raft_config() -> Result<Arc<Config>, Error> {
         snapshot_policy: SnapshotPolicy::LogsSinceLast(256),
         max_in_snapshot_log_to_keep: 64,
         purge_batch_size: 64,
-        backoff: "20ms 40ms 80ms ...500ms".to_owned(),
+        backoff: Some("20ms 40ms 80ms ...500ms".to_owned()),
         ..Config::default()
     };
     Ok(Arc::new(config.validate().map_err(|e| refused(&e))?))

@@ -1,7 +1,7 @@
 //! The leader's heartbeats, which renew its lease.
 //!
-//! openraft sends one heartbeat at a time to each member, and drops a response that takes longer
-//! than the interval. These go out at each interval, and a late response counts.
+//! openraft sends one heartbeat at a time to each member, at an interval that is fixed at its
+//! start. These go out at each interval, and a late response counts.
 //!
 //! Heartbeats renew the followers' promises. A leader that is heard, and hears nobody, would so
 //! prevent every election. But a leader that was only stalled needs a heartbeat to get its lease
@@ -18,7 +18,7 @@ use std::time::Duration;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use openraft::async_runtime::watch::WatchReceiver as _;
-use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
+use openraft::raft::AppendEntriesRequest;
 use openraft::type_config::TypeConfigExt;
 use tokio::sync::mpsc;
 
@@ -27,7 +27,7 @@ use crate::member::NodeId;
 use crate::mutation::mutated;
 use crate::raft::{RaftInstant, TypeConfig, Vote};
 use crate::timing::{DEFAULT_LEASE, Timing};
-use crate::wire::{Answer, Rpc};
+use crate::wire::{Answer, AppendResponse, Rpc};
 
 /// The heartbeats that a leader sends after it has noticed the end of its lease. Followers that
 /// hear none of them are electing another leader by then.
@@ -164,11 +164,11 @@ impl Cluster {
         let patience = inner.distances.timing().promise * 2;
         let answer = peer.call(rpc, patience).await;
         // A heartbeat names only an entry that the member has acknowledged.
-        if let Ok(Answer::Append(AppendEntriesResponse::Conflict)) = answer {
+        if let Ok(Answer::Append(AppendResponse::Conflict)) = answer {
             inner.noticed.reverted.lock().insert(to);
         }
         match answer {
-            Ok(Answer::Append(AppendEntriesResponse::Success)) | Err(_) => {}
+            Ok(Answer::Append(AppendResponse::Success)) | Err(_) => {}
             // The member has a newer vote, or another log. Raft learns that by a heartbeat of its
             // own. If Raft has stopped, the view says why.
             Ok(_) => drop(inner.raft.trigger().heartbeat().await),

@@ -4,9 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use openraft::ChangeMembers;
 use openraft::async_runtime::watch::WatchReceiver as _;
+use openraft::errors::{ClientWriteError, RaftError};
 use openraft::type_config::TypeConfigExt;
+use openraft::{ChangeMembers, EntryPayload, Membership, Precondition};
 
 use crate::cluster::{Cluster, POLL, refused, stopped};
 use crate::error::Error;
@@ -165,14 +166,44 @@ impl Cluster {
         self.until_writable().await?;
         let cluster = self.clone();
         let task = TypeConfig::spawn(async move {
-            let inner = &cluster.inner;
-            let result = inner.raft.change_membership(change, retain).await;
-            let result = result.map(|_| ()).map_err(|e| cluster.write_error(e));
+            let result = cluster.write_change(change, retain).await;
+            let result = result.map_err(|e| cluster.write_error(e));
             // The next change, and the lease, go by the metrics. If this fails, Raft has stopped.
             let _ = cluster.metrics_are_current().await;
             result
         });
         task.await.map_err(|e| refused(&e))?
+    }
+
+    /// Commits a change. New voters are committed together with the present ones first.
+    ///
+    /// openraft skips that joint step if all old and new majorities intersect (`next_membership` in
+    /// its raft_state/membership_state). litefs counts majorities of its own by `View::voter_sets`,
+    /// and every release sees the same steps there.
+    async fn write_change(
+        &self,
+        change: Change,
+        retain: bool,
+    ) -> Result<(), RaftError<TypeConfig, ClientWriteError<TypeConfig>>> {
+        let raft = &self.inner.raft;
+        let mut unchanged = None;
+        if let Change::ReplaceAllVoters(goal) = &change {
+            let present = raft.with_raft_state(|state| state.membership_state.effective().clone());
+            let present = present.await?;
+            let mut last_membership_log_id = *present.log_id();
+            if let Some(joint) = joint_step(present.membership(), goal, retain) {
+                let unchanged = [Precondition::LastMembershipLogId {
+                    last_membership_log_id,
+                }];
+                let written = raft.append_membership(joint, EntryPayload::Blank, unchanged);
+                last_membership_log_id = Some(written.await?.log_id);
+            }
+            unchanged = Some(Precondition::LastMembershipLogId {
+                last_membership_log_id,
+            });
+        }
+        raft.change_membership_if(change, retain, unchanged).await?;
+        Ok(())
     }
 
     /// Waits until the metrics show the members as they are now.
@@ -318,6 +349,24 @@ impl Cluster {
         };
         self.transfer(best.ok_or(Error::OnlyVoter)?).await
     }
+}
+
+/// Returns the members between the present ones and new voters. Returns `None` if the goal is one
+/// of the present sets of voters, or has a node that is no member, which Raft then refuses.
+fn joint_step(
+    present: &Membership<NodeId, Member>,
+    goal: &BTreeSet<NodeId>,
+    retain: bool,
+) -> Option<Membership<NodeId, Member>> {
+    let sets = present.get_joint_config();
+    let last = sets.last().filter(|_| !sets.contains(goal))?;
+    let mut nodes: BTreeMap<_, _> = present.nodes().map(|(id, m)| (*id, m.clone())).collect();
+    for id in present.voter_ids() {
+        if !(retain || last.contains(&id) || goal.contains(&id)) {
+            nodes.remove(&id);
+        }
+    }
+    Membership::new(vec![last.clone(), goal.clone()], nodes).ok()
 }
 
 fn shut_down() -> Error {

@@ -14,8 +14,8 @@ use openraft::OptionalSend;
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{RPCOption, RaftNetworkFactory, v2::RaftNetworkV2};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderRequest,
-    TransferLeaderResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendResult, SnapshotResponse, TransferLeaderRequest,
+    TransferLeaderResponse, VoteResponse,
 };
 use openraft::type_config::TypeConfigExt;
 use parking_lot::{Mutex, RwLock};
@@ -30,7 +30,7 @@ use crate::raft::{RaftInstant, Snapshot, SnapshotData, TypeConfig, Vote};
 use crate::storage::{Identity, LogStore};
 use crate::timing::millis;
 use crate::transport::Transport;
-use crate::wire::{self, Answer, Refusal, Request, Rpc};
+use crate::wire::{self, Answer, AppendResponse, Refusal, Request, Rpc, VoteRequest};
 
 /// All members, and whether they vote.
 pub(crate) type Members = Arc<RwLock<BTreeMap<NodeId, (Member, bool)>>>;
@@ -40,7 +40,7 @@ pub(crate) type Members = Arc<RwLock<BTreeMap<NodeId, (Member, bool)>>>;
 pub(crate) struct Network {
     pub(crate) transport: Arc<dyn Transport>,
     pub(crate) identity: Arc<RwLock<Identity>>,
-    /// Where members are now, and which vote; openraft does not tell a connection that its peer has moved.
+    /// Where members are now, and which vote. Each request looks its receiver up here.
     pub(crate) members: Members,
     pub(crate) distances: Arc<Distances>,
     pub(crate) leases: Arc<Leases>,
@@ -168,7 +168,7 @@ impl Peer {
         }
         Ok(reply.map(|(answer, granted)| {
             let granted = match answer {
-                Answer::Append(AppendEntriesResponse::HigherVote(_)) => None,
+                Answer::Append(AppendResponse::HigherVote(_)) => None,
                 Answer::Append(_) if mutated!(LeaseAsAsked) => Some(asked),
                 // An older node grants the configured lease, or refuses the request.
                 Answer::Append(_) => granted.or(Some(configured)),
@@ -225,9 +225,10 @@ impl RaftNetworkV2<TypeConfig> for Peer {
         &mut self,
         rpc: AppendEntriesRequest<TypeConfig>,
         _option: RPCOption,
-    ) -> Result<AppendEntriesResponse<TypeConfig>, RPCError<TypeConfig>> {
+    ) -> Result<AppendResult<TypeConfig>, RPCError<TypeConfig>> {
+        let (prev, last) = (rpc.prev_log_id, rpc.last_log_id());
         match self.call(Rpc::Append(rpc), self.patience()).await? {
-            Answer::Append(answer) => Ok(answer),
+            Answer::Append(answer) => answer.into_result(prev, last).ok_or_else(mismatch),
             _ => Err(mismatch()),
         }
     }
@@ -236,11 +237,11 @@ impl RaftNetworkV2<TypeConfig> for Peer {
     /// gets no response before the disk has it (INV-RAFT-1).
     async fn vote(
         &mut self,
-        rpc: VoteRequest<TypeConfig>,
+        rpc: openraft::raft::VoteRequest<TypeConfig>,
         _option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
         let vote = rpc.vote;
-        let asking = self.call(Rpc::Vote(rpc), self.patience() * 4);
+        let asking = self.call(Rpc::Vote(rpc.into()), self.patience() * 4);
         let (answer, kept) = tokio::join!(biased; asking, self.keep_own_vote(&vote));
         kept.map_err(|e| RPCError::Network(NetworkError::new(&e)))?;
         match answer? {

@@ -10,7 +10,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
+use openraft::raft::AppendEntriesRequest;
 use openraft::{EntryPayload, Membership};
 
 use crate::cluster::{Cluster, refused, stopped};
@@ -75,8 +75,8 @@ impl Cluster {
             entries,
         };
         match inner.raft.append_entries(request).await {
-            Ok(AppendEntriesResponse::Success) => {}
-            Ok(other) => return Err(refused(&other)),
+            Ok(Ok(_)) => {}
+            Ok(Err(rejected)) => return Err(refused(&rejected)),
             Err(error) => return Err(refused(&error)),
         }
         if is_alone {

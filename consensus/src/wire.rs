@@ -2,19 +2,22 @@
 //!
 //! JSON, because openraft's types bring serde, messages are few and small, and fields that a version does not know
 //! are skipped. The version grows only when an older node would misunderstand.
+//!
+//! The tests hold every message to the bytes of `testdata/messages-v1.txt`. Where openraft's type
+//! has other bytes, or none, this module has its own.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderRequest,
-    TransferLeaderResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendError, AppendResult, SnapshotResponse, TransferLeaderRequest,
+    TransferLeaderResponse, VoteResponse,
 };
 use serde::{Deserialize, Serialize};
 
 use crate::member::NodeId;
-use crate::raft::{SnapshotData, SnapshotMeta, TypeConfig, Vote};
+use crate::raft::{LogId, SnapshotData, SnapshotMeta, TypeConfig, Vote};
 use crate::storage::Identity;
 use crate::timing::millis;
 
@@ -53,8 +56,8 @@ pub(crate) struct Request {
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Rpc {
     Append(AppendEntriesRequest<TypeConfig>),
-    PreVote(VoteRequest<TypeConfig>),
-    Vote(VoteRequest<TypeConfig>),
+    PreVote(VoteRequest),
+    Vote(VoteRequest),
     /// Asks for the receiver's round trips. Older nodes refuse it, which does no harm.
     Probe,
     Snapshot {
@@ -77,6 +80,83 @@ impl Rpc {
     }
 }
 
+/// A request for a vote, or the question whether the receiver would give it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct VoteRequest {
+    pub(crate) vote: Vote,
+    pub(crate) last_log_id: Option<LogId>,
+    /// Whether a leader has asked for this election, and has given up its lease.
+    ///
+    /// openraft's request names that leader, so that a late request cannot depose a later one. The
+    /// term does that here: it is the leader's plus one, and a term has only one leader.
+    #[serde(default)]
+    pub(crate) leadership_transfer: bool,
+}
+
+impl VoteRequest {
+    /// Makes the request of an election that no leader has asked for.
+    pub(crate) fn new(vote: Vote, last_log_id: Option<LogId>) -> VoteRequest {
+        VoteRequest {
+            vote,
+            last_log_id,
+            leadership_transfer: false,
+        }
+    }
+}
+
+impl From<openraft::raft::VoteRequest<TypeConfig>> for VoteRequest {
+    fn from(rpc: openraft::raft::VoteRequest<TypeConfig>) -> VoteRequest {
+        VoteRequest {
+            leadership_transfer: rpc.leadership_transfer_from.is_some(),
+            ..VoteRequest::new(rpc.vote, rpc.last_log_id)
+        }
+    }
+}
+
+/// The response to entries, or to a heartbeat.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum AppendResponse {
+    /// The receiver has the leader's log on disk, up to the end of the request.
+    Success,
+    /// The receiver has it up to this entry. Version 1 allows this, and no release sends it.
+    PartialSuccess(Option<LogId>),
+    /// The receiver lacks the entry before those of the request.
+    Conflict,
+    /// The receiver has this newer vote.
+    HigherVote(Vote),
+}
+
+impl From<AppendResult<TypeConfig>> for AppendResponse {
+    fn from(result: AppendResult<TypeConfig>) -> AppendResponse {
+        match result {
+            // Raft accepts all entries or none (`append_entries` in its engine/engine_impl.rs).
+            Ok(_) => AppendResponse::Success,
+            // Without the hint, the leader finds the last common entry by a binary search.
+            Err(AppendError::Conflict { .. }) => AppendResponse::Conflict,
+            Err(AppendError::HigherVote(vote)) => AppendResponse::HigherVote(vote),
+        }
+    }
+}
+
+impl AppendResponse {
+    /// Returns what this says about a request with the entries after `prev` up to `last`. Returns
+    /// `None` if it cannot be the response to that request.
+    pub(crate) fn into_result(
+        self,
+        prev: Option<LogId>,
+        last: Option<LogId>,
+    ) -> Option<AppendResult<TypeConfig>> {
+        match self {
+            AppendResponse::Success => Some(Ok(last)),
+            AppendResponse::PartialSuccess(end) => (prev..=last).contains(&end).then_some(Ok(end)),
+            AppendResponse::Conflict => {
+                prev.map(|log_id| Err(AppendError::Conflict { log_id, hint: None }))
+            }
+            AppendResponse::HigherVote(vote) => Some(Err(AppendError::HigherVote(vote))),
+        }
+    }
+}
+
 /// An answer, and the lease that it grants.
 pub(crate) type Reply = (Answer, Option<Duration>);
 
@@ -94,7 +174,7 @@ pub(crate) struct Response {
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Answer {
-    Append(AppendEntriesResponse<TypeConfig>),
+    Append(AppendResponse),
     Vote(VoteResponse<TypeConfig>),
     RoundTripsMs(BTreeMap<NodeId, u64>),
     Snapshot(SnapshotResponse<TypeConfig>),
@@ -248,4 +328,84 @@ fn decode<T: for<'a> Deserialize<'a>>(bytes: &[u8]) -> Result<T, Refusal> {
         });
     }
     serde_json::from_slice(bytes).map_err(unreadable)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A name and a message in each line, written by litefs with openraft 0.10.0-alpha.37.
+    const MESSAGES: &str = include_str!("../testdata/messages-v1.txt");
+
+    fn messages() -> impl Iterator<Item = (&'static str, &'static str)> {
+        MESSAGES.lines().map(|line| line.split_once(' ').unwrap())
+    }
+
+    fn message(name: &str) -> &'static [u8] {
+        messages().find(|m| m.0 == name).unwrap().1.as_bytes()
+    }
+
+    fn log_id(index: u64) -> LogId {
+        LogId::new_term_index(2, index)
+    }
+
+    fn append_response(name: &str) -> AppendResponse {
+        match decode_reply(message(name)) {
+            Ok((Answer::Append(response), _)) => response,
+            other => panic!("{name}: {other:?}"),
+        }
+    }
+
+    #[test]
+    fn each_message_of_version_1_is_read_and_written_with_the_same_bytes() {
+        assert_eq!(messages().count(), 20);
+        for (name, json) in messages() {
+            assert_eq!(reencode(json.as_bytes()), Some(json.into()), "{name}");
+        }
+    }
+
+    #[test]
+    fn a_request_for_a_vote_says_whether_a_leader_has_asked_for_it() {
+        let leader = Vote::new_committed(2, 2);
+        for (name, from) in [("vote", None), ("vote_by_transfer", Some(leader))] {
+            let Rpc::Vote(read) = decode_request(message(name)).unwrap().rpc else {
+                panic!("{name} is no vote");
+            };
+            assert_eq!(read.leadership_transfer, from.is_some());
+            let of_raft = openraft::raft::VoteRequest {
+                vote: Vote::new(3, 1),
+                last_log_id: Some(log_id(4)),
+                leadership_transfer_from: from,
+            };
+            assert_eq!(read, of_raft.into());
+        }
+    }
+
+    #[test]
+    fn a_response_to_entries_means_the_same_to_both_sides() {
+        let (prev, last) = (Some(log_id(2)), Some(log_id(4)));
+        let conflict = AppendError::Conflict {
+            log_id: log_id(2),
+            hint: None,
+        };
+        for (name, result) in [
+            ("success", Ok(last)),
+            ("conflict", Err(conflict)),
+            ("higher_vote", Err(AppendError::HigherVote(Vote::new(3, 2)))),
+        ] {
+            let read = append_response(name);
+            assert_eq!(read, result.clone().into(), "{name}");
+            assert_eq!(read.into_result(prev, last), Some(result), "{name}");
+        }
+        let partial = append_response("partial_success").into_result(prev, last);
+        assert_eq!(partial, Some(Ok(Some(log_id(3)))));
+    }
+
+    #[test]
+    fn a_response_that_does_not_fit_its_request_is_dropped() {
+        let partial = append_response("partial_success");
+        assert_eq!(partial.into_result(None, Some(log_id(2))), None);
+        assert_eq!(partial.into_result(Some(log_id(4)), Some(log_id(5))), None);
+        assert_eq!(append_response("conflict").into_result(None, None), None);
+    }
 }

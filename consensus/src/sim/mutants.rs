@@ -17,7 +17,7 @@ pub(crate) enum Mutant {
     LeaseTooLong,
     /// A leader that transfers goes on until its lease ends (INV-LEASE-3).
     TransferKeepsLease,
-    /// A leader that restarts goes on in its epoch.
+    /// A leader that restarts stands at once. That breaks no invariant: see `plots::restart`.
     LeaderRestored,
     /// A node without a log votes (INV-RAFT-2).
     EmptyVotes,
@@ -43,7 +43,7 @@ pub(crate) enum Mutant {
     OwnVoteNotAwaited,
     /// Raft's loop waits until entries are on disk.
     AppendWaits,
-    /// A heartbeat is answered once all entries are on disk.
+    /// A heartbeat is answered only by Raft, which may wait for a snapshot to reach the disk.
     HeartbeatWaits,
     /// A follower takes a refused connection for the end of its promise (INV-LEASE-5).
     HintEndsPromise,

@@ -210,6 +210,16 @@ impl Instant for SimInstant {
     fn now() -> SimInstant {
         now()
     }
+
+    fn checked_add(&self, d: Duration) -> Option<SimInstant> {
+        let nanos = u64::try_from(d.as_nanos()).ok()?;
+        self.0.checked_add(nanos).map(SimInstant)
+    }
+
+    fn checked_sub(&self, d: Duration) -> Option<SimInstant> {
+        let nanos = u64::try_from(d.as_nanos()).ok()?;
+        self.0.checked_sub(nanos).map(SimInstant)
+    }
 }
 
 impl Add<Duration> for SimInstant {

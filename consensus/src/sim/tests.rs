@@ -140,5 +140,4 @@ mutant_is_found! {
     a_lease_over_a_suspension_is_found: IgnoresSuspension within 500,
     a_lease_over_a_pause_by_the_host_is_found: IgnoresJumps within 500,
     a_refused_connection_that_ends_a_promise_is_found: HintEndsPromise within 200,
-    a_restored_leader_is_found: LeaderRestored within 200,
 }

@@ -1,16 +1,17 @@
 //! The files, cut and damaged at every byte, on disks that fail; and openraft's own suite.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use openraft::storage::{IOFlushed, RaftLogStorage};
 use openraft::testing::log::{StoreBuilder, Suite};
 use openraft::vote::RaftLeaderId;
-use openraft::{EntryPayload, RaftLogReader, StorageError};
+use openraft::{EntryPayload, Membership, RaftLogReader, StorageError};
 
 use super::*;
 use crate::command::{Command, Proposal};
 use crate::disk::RealDisk;
-use crate::raft::{Entry, LogId, Vote};
+use crate::raft::{Entry, LogId, StoredMembership, Vote};
 use crate::sim::disk::SimDisk;
 use crate::sim::{runtime, world};
 use crate::state_machine::StateMachine;
@@ -339,5 +340,86 @@ fn a_directory_of_an_earlier_release_may_have_promised_two_seconds() {
         dir.save_promise(Duration::from_secs(9)).await.unwrap();
         let (_, found) = open(old, path).await.unwrap();
         assert_eq!(found.longest_lease, Duration::from_secs(9));
+    });
+}
+
+/// The files that `write_sample` wrote with openraft 0.10.0-alpha.37.
+const FILES_V1: [(&str, &[u8]); 4] = [
+    (
+        "identity",
+        include_bytes!("../../testdata/raft-v1/identity"),
+    ),
+    ("log", include_bytes!("../../testdata/raft-v1/log")),
+    ("promise", include_bytes!("../../testdata/raft-v1/promise")),
+    (
+        "snapshot",
+        include_bytes!("../../testdata/raft-v1/snapshot"),
+    ),
+];
+
+/// Writes each kind of file, record and entry.
+async fn write_sample(path: &Path) {
+    let members = |sets: &[&[NodeId]]| {
+        let sets = sets.iter().map(|set| set.iter().copied().collect());
+        let nodes = BTreeMap::from([1, 2].map(|id| (id, world::member(id))));
+        Membership::new(sets.collect(), nodes).unwrap()
+    };
+    let (dir, mut found) = open(Arc::new(RealDisk), path).await.unwrap();
+    found.identity.cluster_id = "c3".to_owned();
+    dir.save_identity(&found.identity).await.unwrap();
+    let meta = SnapshotMeta {
+        last_log_id: Some(log_id(1, 1)),
+        last_membership: StoredMembership::new(Some(log_id(1, 1)), members(&[&[1, 2]])),
+    };
+    let data = serde_json::to_string(&crate::ClusterState::default()).unwrap();
+    let snapshot = StoredSnapshot { meta, data };
+    dir.save_snapshot(&snapshot).await.unwrap();
+    let log = &mut found.log;
+    log.purge(log_id(1, 1)).await.unwrap();
+    log.flush().await.unwrap();
+    log.save_vote(&Vote::new(2, 1)).await.unwrap();
+    log.save_vote(&Vote::new_committed(2, 1)).await.unwrap();
+    let payloads = [
+        EntryPayload::Blank,
+        entry(2, 3).payload,
+        EntryPayload::Membership(members(&[&[1, 2], &[1]])),
+        EntryPayload::Membership(members(&[&[1]])),
+        EntryPayload::Blank,
+    ];
+    let entries = payloads.into_iter().zip(2..).map(|(payload, index)| {
+        let log_id = log_id(2, index);
+        Entry { log_id, payload }
+    });
+    log.append(entries, IOFlushed::noop()).await.unwrap();
+    log.truncate_after(Some(log_id(2, 5))).await.unwrap();
+    log.save_committed(Some(log_id(2, 4))).await.unwrap();
+    log.flush().await.unwrap();
+}
+
+#[tokio::test]
+async fn the_files_have_the_bytes_of_format_1() {
+    let temp = tempfile::tempdir().unwrap();
+    write_sample(temp.path()).await;
+    for (name, bytes) in FILES_V1 {
+        let written = std::fs::read(temp.path().join(name)).unwrap();
+        assert_eq!(written, bytes, "{name}");
+    }
+}
+
+#[test]
+fn a_node_leads_again_from_files_of_format_1() {
+    world::run(6, |mut world| async move {
+        world.add(1..=1);
+        for (name, bytes) in FILES_V1 {
+            let path = Path::new("/raft").join(name);
+            world.disk(1).replace(&path, bytes).unwrap();
+        }
+        world.start(1).await.unwrap();
+        assert_eq!(world.leader().await, 1);
+        let view = world.view(1);
+        assert!(view.epoch > 2);
+        assert_eq!(view.state.cluster_id, "c3");
+        assert_eq!(view.voters, [(1, world::member(1))].into());
+        assert_eq!(view.learners, [(2, world::member(2))].into());
     });
 }

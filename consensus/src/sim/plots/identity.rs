@@ -1,12 +1,11 @@
 use bytes::Bytes;
-use openraft::raft::VoteRequest;
 
 use super::{ms, with_cluster};
 use crate::error::Error;
 use crate::raft::Vote;
 use crate::sim::world::World;
 use crate::storage::Identity;
-use crate::wire::{self, Refusal, Request, Rpc};
+use crate::wire::{self, Refusal, Request, Rpc, VoteRequest};
 
 fn request(cluster_id: &str, to: u64) -> Bytes {
     let identity = Identity {

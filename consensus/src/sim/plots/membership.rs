@@ -236,3 +236,17 @@ fn a_leader_that_is_being_removed_leaves_the_end_of_that_to_a_voter_that_stays()
         assert_eq!(world.leader().await, 3);
     });
 }
+
+#[test]
+fn a_change_of_one_voter_passes_through_the_old_and_the_new_voters_together() {
+    with_cluster(3, 1, |world| async move {
+        let removal = world.call(1, |c| async move { c.remove(3).await });
+        let (old, new) = (BTreeSet::from([1, 2, 3]), BTreeSet::from([1, 2]));
+        world.disk(2).set_sync_ms(50..51);
+        let is_joint = |w: &World| w.view(1).voter_sets == [old.clone(), new.clone()];
+        assert!(world.until(ms(1000), is_joint).await);
+        removal.await.unwrap().unwrap();
+        assert_eq!(world.view(1).voter_sets, [new]);
+        assert!(!world.view(1).is_member(3));
+    });
+}

@@ -1,13 +1,12 @@
 use openraft::impls::leader_id_std;
-use openraft::raft::VoteRequest;
 use openraft::vote::RaftLeaderId;
 
 use super::{ms, with_cluster, with_mutant};
-use crate::raft::{LogId, TypeConfig, Vote};
+use crate::raft::{LogId, Vote};
 use crate::sim::mutants::Mutant;
 use crate::sim::world::{World, member};
 use crate::storage::Identity;
-use crate::wire::{self, Answer, Refusal, Request, Rpc};
+use crate::wire::{self, Answer, Refusal, Request, Rpc, VoteRequest};
 
 /// Asks node 3 whether it would elect node 2 in a far epoch.
 async fn ask(world: &World) -> Result<Answer, Refusal> {
@@ -18,7 +17,7 @@ async fn ask(world: &World) -> Result<Answer, Refusal> {
 async fn ask_for(
     world: &World,
     candidate: u64,
-    rpc: fn(VoteRequest<TypeConfig>) -> Rpc,
+    rpc: fn(VoteRequest) -> Rpc,
 ) -> Result<Answer, Refusal> {
     let leader = leader_id_std::LeaderId::new(1, 1).to_committed();
     let last = Some(LogId::new(leader, 1000));
@@ -246,4 +245,21 @@ fn the_restart_of_the_only_other_voter_does_not_depose_the_leader() {
             assert_eq!(world.lease(1).unwrap().epoch, 1, "{away_ms}");
         });
     }
+}
+
+/// Returns whether a leader that restarts without reaching any voter begins a new epoch.
+fn stands_after_restart() -> bool {
+    with_cluster(3, 1, |mut world| async move {
+        let epoch = world.view(1).epoch;
+        world.kill(1);
+        world.net.part(&[1], &[2, 3]);
+        world.start(1).await.unwrap();
+        world.until(ms(3000), |w| w.view(1).epoch > epoch).await
+    })
+}
+
+#[test]
+fn a_leader_that_restarts_stands_only_after_a_pre_vote() {
+    assert!(!stands_after_restart());
+    assert!(with_mutant(Mutant::LeaderRestored, stands_after_restart));
 }

@@ -88,9 +88,38 @@ fn a_setting_that_takes_a_second_to_write_does_not_cost_the_leader_its_role() {
     assert!(!with_mutant(Mutant::AppendWaits, || keeps_its_lease(&[
         2, 3
     ])));
-    assert!(!with_mutant(Mutant::HeartbeatWaits, || keeps_its_lease(&[
-        2, 3
-    ])));
+}
+
+/// Returns whether a leader keeps its lease while the only other voter that runs takes a second to
+/// write a snapshot.
+fn keeps_its_lease_over_a_snapshot() -> bool {
+    with_cluster(3, 1, |mut world| async move {
+        let epoch = world.lease(1).unwrap().epoch;
+        world.net.part(&[3], &[1, 2]);
+        for n in 0..400 {
+            let command = Command::SetPreferredRegion(format!("r{n}"));
+            let proposal = world.on(1, |c| async move { c.propose(command).await });
+            proposal.await.unwrap();
+        }
+        // The leader purges its log once the requests for those entries have failed.
+        world.sleep(ms(20_000)).await;
+        slow_down(&world, &[3], 1000);
+        world.net.heal();
+        world.kill(2);
+        let is_over = |w: &World| w.lease(1).is_none_or(|lease| lease.epoch != epoch);
+        let lost = world.until(ms(20_000), is_over).await;
+        assert!(lost || world.disk(3).file("snapshot").is_some());
+        !lost
+    })
+}
+
+#[test]
+fn a_snapshot_that_takes_a_second_to_write_does_not_cost_the_leader_its_role() {
+    assert!(keeps_its_lease_over_a_snapshot());
+    assert!(!with_mutant(
+        Mutant::HeartbeatWaits,
+        keeps_its_lease_over_a_snapshot
+    ));
 }
 
 #[test]
