@@ -117,7 +117,9 @@ impl Store {
         let deadline = Instant::now() + PATIENCE;
         loop {
             let _ = self.request("PUT", "", "");
-            let Err(error) = self.request("PUT", "/ready", &" ".repeat(4096)) else {
+            // A new SeaweedFS takes one object, and then stalls for 15 s while it makes volumes.
+            let put = || self.request("PUT", "/ready", &" ".repeat(4096));
+            let Err(error) = put().and_then(|_| put()) else {
                 return Ok(());
             };
             crate::interrupt::check()?;

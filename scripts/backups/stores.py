@@ -94,7 +94,9 @@ class S3:
         with contextlib.suppress(OSError):
             self.request("PUT")
         with contextlib.suppress(OSError):
-            self.request("PUT", "ready", bytes(4096))
+            # A new SeaweedFS takes one object, and then stalls for 15 s while it makes volumes.
+            for _ in range(2):
+                self.request("PUT", "ready", bytes(4096))
             return True
         return False
 
