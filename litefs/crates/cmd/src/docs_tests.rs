@@ -355,6 +355,8 @@ fn every_command_in_the_manual_is_run_with_its_flags_by_an_integration_test() {
 #[test]
 fn every_make_target_and_script_in_the_manual_exists() {
     let makefile = read("Makefile");
+    let phony = makefile.lines().filter(|line| line.starts_with(".PHONY:"));
+    let targets = Vec::from_iter(phony.flat_map(str::split_whitespace));
     for page in pages() {
         let blocks = page.blocks();
         let lines = blocks
@@ -362,7 +364,7 @@ fn every_make_target_and_script_in_the_manual_exists() {
             .flat_map(|(_, text)| text.lines().map(str::to_owned));
         for line in lines.chain(page.spans()) {
             let exists = match line.split_whitespace().collect::<Vec<_>>()[..] {
-                ["make", target, ..] => makefile.contains(&format!("\n{target}:")),
+                ["make", target, ..] => targets.contains(&target),
                 [path, ..] if path.starts_with("scripts/") || path.starts_with("benches/") => {
                     top().join(path).exists()
                 }

@@ -297,13 +297,14 @@ mod tests {
         let tmp = tempfile::tempdir().unwrap();
         let (db, meta) = (open(tmp.path()), removal(2, 3));
         db.history.note_own(Txid::ZERO, &removal(1, 3));
-        db.history.note_unaccepted(Txid(1), &meta);
-        log(&db, meta);
+        log(&db, removal(1, 3));
         let made_by = |node_id| LtxRange {
             meta: crate::range::from_log(&meta),
             ltx: ltx_header(&meta, node_id).encode().to_vec().into(),
         };
         let own_id = db.history.files.node.node_id;
+        db.history.note_unaccepted(Txid(1), &meta);
+        db.history.append(&meta, &made_by(own_id).ltx).unwrap();
         db.history.note_accepted_if_own(&made_by(!own_id));
         assert_eq!(db.history.accepted_upto(), Some(Txid(1)));
         db.history.note_accepted_if_own(&made_by(own_id));
