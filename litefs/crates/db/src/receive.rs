@@ -68,7 +68,7 @@ impl Db {
     /// Unpacks the first records, at least one.
     fn unpack_step(&self, records: &[LtxRange]) -> Result<Vec<LtxRange>, DbError> {
         let inner = self.state.lock();
-        // `apply` does not read the records that this node has already.
+        // `apply` reads no pages of the records that this node has already.
         let is_known = |record: &&LtxRange| record.meta.max_txid <= inner.pos.txid;
         let mut step: Vec<LtxRange> = records.iter().take_while(is_known).cloned().collect();
         let new = &records[step.len()..];

@@ -13,6 +13,7 @@ use std::sync::Arc;
 use ltx::Txid;
 
 use crate::log::{Log, RecordMeta};
+use crate::packed::format;
 use crate::range::{LtxRange, Origin, Upstream, ltx_header};
 use crate::{DbFiles, History};
 use litefs_base::disk::OpenMode;
@@ -171,7 +172,8 @@ impl History {
         let pos = record.meta.post_pos();
         let is_own = |ours: RecordMeta| {
             let header = ltx_header(&ours, self.files.node.node_id);
-            ours.pos() == pos && record.ltx.starts_with(&header.encode())
+            let sent = format::header(&record.meta, &record.ltx);
+            ours.pos() == pos && (record.ltx.starts_with(&header.encode()) || sent == Some(header))
         };
         if self.accepted_upto().is_some() && self.log.meta_ending_at(pos.txid).is_some_and(is_own) {
             self.note_accepted(pos.txid);
@@ -294,20 +296,31 @@ mod tests {
 
     #[test]
     fn an_equal_commit_of_the_lender_in_the_same_millisecond_is_no_acceptance() {
+        accepts_only_its_own(|range| range);
+        accepts_only_its_own(|LtxRange { meta, ltx }| {
+            let ltx = format::pack(&meta, &ltx, &mut |_, _| false).unwrap().into();
+            LtxRange { meta, ltx }
+        });
+    }
+
+    fn accepts_only_its_own(as_sent: fn(LtxRange) -> LtxRange) {
         let tmp = tempfile::tempdir().unwrap();
         let (db, meta) = (open(tmp.path()), removal(2, 3));
         db.history.note_own(Txid::ZERO, &removal(1, 3));
         log(&db, removal(1, 3));
-        let made_by = |node_id| LtxRange {
-            meta: crate::range::from_log(&meta),
-            ltx: ltx_header(&meta, node_id).encode().to_vec().into(),
+        let made_by = |node_id| {
+            let encoder = ltx::Encoder::new(ltx_header(&meta, node_id), Vec::new()).unwrap();
+            LtxRange {
+                meta: crate::range::from_log(&meta),
+                ltx: encoder.finish(Some(Checksum::EMPTY)).unwrap().into(),
+            }
         };
         let own_id = db.history.files.node.node_id;
         db.history.note_unaccepted(Txid(1), &meta);
         db.history.append(&meta, &made_by(own_id).ltx).unwrap();
-        db.history.note_accepted_if_own(&made_by(!own_id));
+        db.history.note_accepted_if_own(&as_sent(made_by(!own_id)));
         assert_eq!(db.history.accepted_upto(), Some(Txid(1)));
-        db.history.note_accepted_if_own(&made_by(own_id));
+        db.history.note_accepted_if_own(&as_sent(made_by(own_id)));
         assert_eq!(db.history.accepted_upto(), None);
     }
 
