@@ -64,14 +64,7 @@ pub(super) async fn run(election: Arc<Election>, voters: Arc<Voters>) {
         if silent.look(&found, "silent-voters", Duration::ZERO) && is_primary {
             tracing::info!(voters = names(view.voters.values()), "all voters answer");
         }
-        // While the voters change, most of them may respond and still be too few.
-        let is_plain = found.iter().any(|it| it.kind == "no-majority");
-        let kind = if is_plain {
-            "no-majority"
-        } else {
-            "no-primary"
-        };
-        if minority.look(&found, kind, RESTARTING) {
+        if minority.look(&found, "no-majority", RESTARTING) {
             tracing::info!("this node reaches a primary or a majority again");
         }
         let lasts = (minority.since).is_some_and(|since| since.elapsed() >= RESTARTING);
@@ -122,7 +115,8 @@ fn status(
     Status {
         // Which node it is does not matter here.
         primary: missing.is_none().then(String::new),
-        failure_tolerance: voters.margin(view),
+        is_changing: view.voter_sets.len() > 1,
+        failure_tolerance: missing.map_or_else(|| voters.margin(view), |_| Some(-1)),
         nodes: voting.chain(asking).collect(),
         ..Status::default()
     }

@@ -42,12 +42,13 @@ pub fn check(status: &Status, heard: &[&NodeStatus]) -> Vec<Finding> {
     for (node, checkup) in checkups {
         let unused = checkup.durability.as_deref().filter(|_| is_default);
         found.extend(unused_durability(unused).map(|it| it.on(&node.node.hostname)));
-        // A node guesses the voters and the durability from its file. The cluster knows them. Release
-        // 0.3 reports diverged transactions twice.
+        // A node guesses the voters and the durability from its file. The cluster knows them.
         let own = checkup
             .findings
             .iter()
-            .filter(|one| !checks::TWO_VOTERS.is_of(one) && !checks::DIVERGED.is_of(one))
+            .filter(|one| !checks::TWO_VOTERS.is_of(one))
+            // Its own finding is for nodes of 0.3, and for the time until it has counted them.
+            .filter(|one| !checks::DIVERGED.is_of(one) || node.diverged.is_none())
             .filter(|one| !needs_cluster(one) || is_default && !has_witness);
         found.extend(own.map(|finding| finding.clone().on(&node.node.hostname)));
     }

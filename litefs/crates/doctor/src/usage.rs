@@ -10,6 +10,8 @@ pub struct Usage {
     pub databases: Vec<DbName>,
     /// On the primary: those of the recently written databases that have a rollback journal.
     pub in_rollback_mode: Vec<DbName>,
+    /// The databases with diverged transactions on this node.
+    pub diverged: Vec<DbName>,
     /// The program should listen at `proxy.target` by now, and does not.
     pub is_program_silent: bool,
     /// A path whose reads failed on this replica, and succeeded on the primary.
@@ -31,8 +33,15 @@ pub fn check(config: &Resolved, usage: &Usage) -> Vec<Finding> {
             ),
         )
     });
+    let diverged = (!usage.diverged.is_empty()).then(|| {
+        checks::DIVERGED.found(
+            format!("a failover has left commits of {} behind", names(&usage.diverged)),
+            "On that node, run `litefs lost list`. Export what you need, and then discard the entry.",
+        )
+    });
     let of_proxy = config.proxy.iter().flat_map(|proxy| proxied(proxy, usage));
-    rollback.into_iter().chain(of_proxy.flatten()).collect()
+    let found = [rollback, diverged].into_iter().chain(of_proxy);
+    found.flatten().collect()
 }
 
 /// Returns the finding of a node whose checks did not end in time.

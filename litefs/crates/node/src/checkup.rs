@@ -129,10 +129,13 @@ impl Checker {
         let databases = databases.iter().map(|(db, _)| db);
         let sampled = databases.clone().take(SAMPLED_COUNT);
         let in_rollback_mode = sampled.filter(|db| self.ports.node.is_primary() && has_journal(db));
+        let diverged =
+            (all.iter()).filter(|db| litefs_store::diverged::count(&db.paths().meta) > 0);
         let seen = self.front.sightings();
         let usage = Usage {
             in_rollback_mode: in_rollback_mode.map(|db| db.name().clone()).collect(),
             databases: databases.map(|db| db.name().clone()).collect(),
+            diverged: diverged.map(|db| db.name().clone()).collect(),
             is_program_silent: seen
                 .unheard_target
                 .is_some_and(|target| !host::listens(&target)),
