@@ -7,7 +7,6 @@ use std::time::{Duration, Instant};
 use anyhow::Result;
 
 use crate::checker::PROOF;
-use crate::checker::alive::GUARANTEE as ALIVE;
 use crate::distance::Links::{self, Clean, Jitter, Lossy, Narrow, Rough};
 use crate::durability::Durability::{self, Async, Gated, Quorum};
 use crate::nemesis::FAULTS;
@@ -474,17 +473,10 @@ impl Ran {
         })
     }
 
-    /// Returns whether a slow machine may be the only cause of a failure: the run did not end, was
-    /// too slow, or did too little to prove anything.
-    fn is_about_time(&self) -> bool {
-        match self {
-            Ran::Skipped(_) => false,
-            Ran::Ended(outcomes) => {
-                let all = &outcomes.anomalies;
-                !all.is_empty() && all.iter().all(|a| [ALIVE, PROOF].contains(&a.guarantee))
-            }
-            Ran::Failed(_) => true,
-        }
+    /// Returns whether the run's only fault is that it did too little to prove anything.
+    fn proves_too_little(&self) -> bool {
+        matches!(self, Ran::Ended(outcomes) if !outcomes.anomalies.is_empty()
+            && outcomes.anomalies.iter().all(|it| it.guarantee == PROOF))
     }
 }
 
@@ -667,8 +659,8 @@ pub(crate) fn small(base: &Plan, runs: usize, jobs: u8) -> Result<bool> {
     run_all(base, (0..).zip(cells).collect(), jobs, false)
 }
 
-/// Executes the first `runs` runs of the slice. A run is repeated once if a slow machine may have
-/// caused its failure. Returns whether all was well.
+/// Executes the first `runs` runs of the slice. A run is repeated once if it proves too little,
+/// as on a busy machine. Returns whether all was well.
 pub(crate) fn slice(base: &Plan, runs: usize, jobs: u8) -> Result<bool> {
     let cells = SLICE.map(|(workload, fault)| cell(workload, fault, Quorum));
     let cells = [SLICE_FAR].into_iter().chain(cells).chain(SLICE_GATED);
@@ -690,13 +682,8 @@ fn run_all(base: &Plan, cells: Vec<(u64, Cell)>, jobs: u8, twice: bool) -> Resul
             let plan = cell.plan(base, number)?;
             let started = Instant::now();
             let mut ran = Ran::of(&plan)?;
-            if twice && ran.is_about_time() {
-                match &ran {
-                    Ran::Failed(error) => println!("{cell}: {error:#}"),
-                    Ran::Ended(outcomes) => run::print_anomalies(&plan, outcomes),
-                    Ran::Skipped(_) => {}
-                }
-                println!("{cell}: once more, since a slow machine may be why");
+            if twice && ran.proves_too_little() {
+                println!("{cell}: once more, since it did too little to prove anything");
                 ran = Ran::of(&plan)?;
             }
             table().add(&plan, &ran, started.elapsed());

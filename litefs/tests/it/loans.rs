@@ -368,7 +368,6 @@ fn a_program_waits_for_the_halt_lock_as_long_as_another_holds_it() {
 }
 
 #[test]
-#[ignore = "nightly"]
 fn commits_of_a_borrower_survive_a_failover() {
     testkit::require_mount!();
     for mode in ["wal", "delete"] {

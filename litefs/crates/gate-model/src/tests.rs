@@ -111,7 +111,6 @@ fn found(mutant: Mutant, bounds: Bounds) {
 }
 
 #[test]
-#[ignore = "nightly"]
 fn no_confirmed_commit_is_lost() {
     for bounds in [cluster(2, 3, 1), cluster(3, 1, 1), cluster(3, 2, 0)] {
         holds::<3>(bounds);

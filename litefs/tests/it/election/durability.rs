@@ -4,7 +4,6 @@ use super::*;
 
 /// Everything is killed at once, again and again; what a program was told is there afterwards.
 #[test]
-#[ignore = "nightly"]
 fn a_commit_of_a_quorum_survives_the_primary() {
     testkit::require_mount!();
     for mode in ["wal", "delete"] {

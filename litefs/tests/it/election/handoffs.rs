@@ -50,7 +50,6 @@ fn survives_handoffs(mode: &str) {
 }
 
 #[test]
-#[ignore = "nightly"]
 fn a_handoff_loses_no_transaction_and_fails_none() {
     testkit::require_mount!();
     survives_handoffs("wal");

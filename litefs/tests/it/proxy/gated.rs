@@ -179,7 +179,6 @@ fn a_commit_returns_at_once_and_all_output_waits_for_a_majority() {
 }
 
 #[test]
-#[ignore = "nightly"]
 fn no_client_learns_of_a_lost_commit_and_the_program_forgets_it() {
     let dir = testkit::fixture!();
     // The next primary has another history of the first, and has never heard of the second.
