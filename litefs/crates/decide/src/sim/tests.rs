@@ -173,6 +173,8 @@ fn with_syncs_of_200_ms_another_node_opens_writes_within_3_s() {
 #[test]
 fn an_old_primary_catches_up_after_a_commit_that_outlived_its_role() {
     assert!((0..5).all(chaos::heals_after_a_late_commit));
+    // Here the next primary has used the same TXID by then.
+    assert!(run_seeds(152_653_961, 1, &[]).is_ok());
     set(&[Mutant::LateCommitsUntold]);
     assert!(!(0..5).all(chaos::heals_after_a_late_commit));
 }

@@ -7,6 +7,7 @@ use ltx::Txid;
 
 use super::Invariant;
 use crate::sim::client::News;
+use crate::sim::store::Copy;
 use crate::sim::world::{Id, Node, World};
 
 #[derive(Default)]
@@ -70,6 +71,12 @@ fn compare(epoch: u64, one: &Node, other: &Node) -> Result<(), String> {
         let Some(theirs) = other.disk.dbs.get(db) else {
             continue;
         };
+        // A program of a former primary may still end its transaction. That node compares the
+        // histories again once it has revoked the writes (`epochs::must_reconnect`).
+        let is_open = |node: &Node, copy: &Copy| copy.is_primary && !node.process.is_primary;
+        if is_open(one, copy) || is_open(other, theirs) {
+            continue;
+        }
         let txid = Txid(copy.log.len().min(theirs.log.len()) as u64);
         let (a, b) = (copy.pos_at(txid), theirs.pos_at(txid));
         if a != b || copy.id_at(txid) != theirs.id_at(txid) && !copy.is_dropped() {
