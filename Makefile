@@ -65,7 +65,7 @@ check: $(if $(C),setup,lint) $(NEXTEST)
 	cargo nextest run $(if $(C),--package $(C),--workspace) --lib
 
 it: setup $(NEXTEST)
-	cargo nextest run --package litefs --test it $(if $(T),--run-ignored all $(T))
+	LITEFS_TEST_MUST_MOUNT=1 cargo nextest run --package litefs --test it $(if $(T),--run-ignored all $(T))
 
 sim:
 	LITEFS_SIM_SEED=$(SEED) cargo test -p litefs-decide sim::tests::a_seed_replays -- --nocapture
