@@ -1,4 +1,4 @@
-//! Who this node is in its cluster, and its lease.
+//! This node's membership in its cluster, and its lease.
 //!
 //! This is the lowest part of a node that elects its primary. It knows none of the others.
 //! `tasks` lists the parts, and connects them.

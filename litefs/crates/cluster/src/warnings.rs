@@ -113,7 +113,7 @@ fn status(
             ..NodeRow::default()
         });
     Status {
-        // Which node it is does not matter here.
+        // The rules ask only whether there is a primary, so it needs no id.
         primary: missing.is_none().then(String::new),
         is_changing: view.voter_sets.len() > 1,
         failure_tolerance: missing.map_or_else(|| voters.margin(view), |_| Some(-1)),

@@ -47,7 +47,7 @@ pub fn check(status: &Status, heard: &[&NodeStatus]) -> Vec<Finding> {
             .findings
             .iter()
             .filter(|one| !checks::TWO_VOTERS.is_of(one))
-            // Its own finding is for nodes of 0.3, and for the time until it has counted them.
+            // A node's own finding counts only until its status lists the diverged transactions.
             .filter(|one| !checks::DIVERGED.is_of(one) || node.diverged.is_none())
             .filter(|one| !needs_cluster(one) || is_default && !has_witness);
         found.extend(own.map(|finding| finding.clone().on(&node.node.hostname)));

@@ -21,7 +21,8 @@ pub(crate) struct Found<'a> {
     check: Option<Check>,
     state: State,
     what: String,
-    /// What to do, without a full stop. With a capital letter it is a sentence of its own.
+    /// The remedy, without a full stop. It follows `what` after a colon, or as a new sentence if it
+    /// begins with a capital letter.
     advice: String,
     since_ms: Option<i64>,
     rows: Vec<&'a NodeRow>,
@@ -84,7 +85,7 @@ impl<'a> Found<'a> {
         let (first, rest) = (self.advice.split_at_checked(1)).unwrap_or(("", &self.advice));
         let fix = format!("{}{rest}.", first.to_ascii_uppercase());
         let mut finding = self.check?.found(self.what, fix);
-        // The rows of this kind are the cause. All nodes lack the primary.
+        // For this kind the rows are the silent voters, but the finding is about the whole cluster.
         if self.kind != "no-majority" {
             finding.nodes = self.rows.iter().map(|row| name(row).to_owned()).collect();
         }

@@ -51,7 +51,7 @@ impl Contents {
     }
 }
 
-/// What a backup knows of a database's past, and its log does not.
+/// The forks and permissions in a database's past. The backup records them, and the log does not.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Lineage {
     /// The backup has states of it that the cluster has left.
