@@ -172,7 +172,9 @@ fn no_primary(status: &Status) -> Option<Found<'_>> {
     let (voter_count, silent) = voters(status);
     let there_count = voter_count - silent.len();
     // While the voters change, a primary needs a majority of the old ones and of the new ones.
-    let lacks_one = status.is_changing && status.failure_tolerance.is_some_and(|it| it < 0);
+    // Ill disks lower the tolerance too, and a recovery is no remedy for them.
+    let is_short = status.failure_tolerance.is_some_and(|it| it < 0);
+    let lacks_one = status.is_changing && is_short && !silent.is_empty();
     let found = if voter_count > 0 && (there_count <= voter_count / 2 || lacks_one) {
         let what = format!(
             "this node reaches {there_count} of the {voter_count} members that vote, and a primary \

@@ -27,6 +27,11 @@ fn lose_second_copy(status: &mut Status, durability: &str) {
     silence(status, 1, None);
 }
 
+fn lose_joint_majority(status: &mut Status) {
+    (status.primary, status.is_changing) = (None, true);
+    status.failure_tolerance = Some(-1);
+}
+
 fn fail_backup(status: &mut Status) {
     let health = ::backup::writer::Health {
         problem: Some("the bucket is gone".to_owned()),
@@ -56,6 +61,8 @@ fn each_fault_gives_its_state_and_its_problems_with_the_worst_first() {
         (|s| silence(s, 2, None), Degraded, "silent-voters", "n3; writes stop if one more fails"),
         (|s| silence(s, 0, None), Down, "no-primary silent-voters", "an election takes"),
         (|s| (0..2).for_each(|i| silence(s, i, None)), Down, "no-majority", "reaches 1 of the 3"),
+        (|s| { lose_joint_majority(s); silence(s, 0, None) }, Down, "no-majority", "the others (n1)"),
+        (lose_joint_majority, Down, "no-primary", "an election takes"),
         (|s| fill_disk(&mut s.nodes[1]), Degraded, "ill-node", "is ill: the disk is full: remove"),
         (|s| { silence(s, 2, None); fill_disk(&mut s.nodes[0]) }, Down, "ill-node silent-voters", "n1"),
         (|s| hold(&mut s.nodes[0], Hold::Unconfirmed), Down, "held-output", "(a.db): start the voters"),
