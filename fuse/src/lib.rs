@@ -15,7 +15,7 @@
 //!   (INV-FUSE-1); the kernel answers EIO otherwise.
 //! - File locks stay in the kernel, on the FUSE inode, unless [`MountOptions::user_space_locks`]
 //!   asks for them. With that option, [`Volume::before_lock`] tells the volume about a lock
-//!   before the lock is granted.
+//!   before the lock is granted. Without it, [`LockTrace`] tells of the locks that were refused.
 //! - The kernel keeps names for an hour, and attributes of files for [`KEEP_FILE_ATTRIBUTES`]. Code
 //!   that changes the backing directory directly must report that through [`Invalidator`]. Code
 //!   that reads a file which programs may write opens it as [`Current`].
@@ -28,6 +28,7 @@ mod guard;
 mod inode;
 mod last_resort;
 mod lock_table;
+mod lock_trace;
 mod mirror;
 mod mount;
 mod notify;
@@ -44,6 +45,7 @@ pub use cache::{Current, CurrentMetadata};
 pub use fuser::Errno;
 pub use guard::{Guard, abort_connection, for_each_descriptor};
 pub use last_resort::end_dead_connections;
+pub use lock_trace::{LockTrace, LockTracing, TracedLock};
 pub use mirror::KEEP_FILE_ATTRIBUTES;
 pub use mount::{
     MountInfo, MountOptions, Mounted, clean_stale_mount, is_mounted, is_stale_mount, mount,

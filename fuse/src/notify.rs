@@ -263,6 +263,12 @@ impl Invalidator {
         self.node(path).map(|node| node.ino)
     }
 
+    /// Returns the path of the file that the kernel knows by a number, if it still has one.
+    #[must_use]
+    pub fn path_of(&self, ino: u64) -> Option<std::path::PathBuf> {
+        self.inodes.get(ino)?.live_path()
+    }
+
     /// Returns how many handles are open on the file behind a path, in all processes.
     #[must_use]
     pub fn handle_count(&self, path: &Path) -> u32 {

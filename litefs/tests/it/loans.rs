@@ -421,9 +421,9 @@ fn forwarded_commits_survive_a_kill_of_a_fixed_primary() {
 }
 
 /// Programs that know nothing of any lock but SQLite's count on three nodes at the same time.
-fn count_everywhere(lease: &str, mode: &str) {
+fn count_everywhere(lease: &str, mode: &str, kind: &str) {
     const EACH: i64 = 25;
-    let Nodes { _dir, nodes } = Nodes::with(lease, mode, "write-forwarding: sqlite\n");
+    let Nodes { _dir, nodes } = Nodes::with(lease, mode, &format!("write-forwarding: {kind}\n"));
     insert(&nodes[0].open("a.db"), "0").unwrap();
     for replica in &nodes[1..] {
         assert_same(&nodes[0], replica, "a.db");
@@ -450,14 +450,14 @@ fn count_everywhere(lease: &str, mode: &str) {
 #[test]
 fn with_write_forwarding_any_program_writes_on_any_node() {
     testkit::require_mount!();
-    count_everywhere("static", "wal");
-    count_everywhere("static", "delete");
+    count_everywhere("static", "wal", "sqlite-blocking");
+    count_everywhere("static", "delete", "sqlite");
 }
 
 #[test]
 fn write_forwarding_works_with_an_elected_primary() {
     testkit::require_mount!();
-    count_everywhere("raft", "wal");
+    count_everywhere("raft", "wal", "sqlite");
 }
 
 /// The kernel serves what such a connection writes; SQLite syncs the WAL at each commit, which we see.
@@ -601,7 +601,8 @@ fn a_forwarded_transaction_may_last_longer_than_a_loan() {
 fn a_transaction_that_read_first_can_write_on_the_primary_right_after_a_loan() {
     testkit::require_mount!();
     for mode in ["wal", "delete"] {
-        let Nodes { _dir, nodes } = Nodes::with("static", mode, "write-forwarding: sqlite\n");
+        let Nodes { _dir, nodes } =
+            Nodes::with("static", mode, "write-forwarding: sqlite-blocking\n");
         for _ in 0..10 {
             assert_same(&nodes[0], &nodes[1], "a.db");
             insert(&nodes[1].open("a.db"), "forwarded").unwrap();

@@ -52,6 +52,7 @@ mod power;
 mod programs;
 mod proxy;
 mod recovery;
+mod refused_locks;
 mod regions;
 mod removed;
 mod replica_files;

@@ -55,6 +55,28 @@ fn sh(node: &Node, script: &str) -> String {
 }
 
 #[test]
+fn a_node_without_root_forwards_writes_in_the_slow_way_and_says_so() {
+    let dir = testkit::fixture!();
+    if let Some(missing) = TOOLS.iter().find(|t| find_program(t, "").is_none()) {
+        testkit::skip!("{missing} is not installed");
+    }
+    fs::set_permissions(dir.path(), fs::Permissions::from_mode(0o755)).unwrap();
+    fs::copy(env!("CARGO_BIN_EXE_litefs"), dir.path().join("litefs")).unwrap();
+    let mut options = options(dir.path());
+    options.keys += "write-forwarding: sqlite\n";
+    let primary = Node::primary_with(dir.path(), options.clone());
+    let replica = Node::replica_with(dir.path(), "replica", &primary, options);
+    sh(&primary, "sqlite3 a.db 'CREATE TABLE t(v)'");
+    wait_for("the database", || {
+        !sh(&replica, "find . -name a.db -size +0").is_empty()
+    });
+    sh(&replica, "sqlite3 a.db 'INSERT INTO t VALUES(7)'");
+    assert_eq!(sh(&primary, "sqlite3 a.db 'SELECT v FROM t'"), "7\n");
+    let said = crate::refused_locks::doctor(&replica);
+    assert!(said.contains("slow-write-forwarding"), "{said}");
+}
+
+#[test]
 fn nodes_without_root_replicate_and_survive_their_daemon() {
     testkit::require_mount!();
     if let Some(missing) = TOOLS.iter().find(|t| find_program(t, "").is_none()) {

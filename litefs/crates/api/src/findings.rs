@@ -54,4 +54,7 @@ pub struct Checkup {
     /// The `durability` of its litefs.yml, if the file has the key.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub durability: Option<String>,
+    /// The kind of write forwarding that is in use, if any.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub write_forwarding: Option<String>,
 }

@@ -423,6 +423,9 @@ pub struct NodeRow {
     /// How it guards its port, if it was asked.
     #[serde(default)]
     pub protection: Option<Protection>,
+    /// The kind of write forwarding that it uses, if it has told its findings.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub write_forwarding: Option<String>,
     /// How old its state is at most, in milliseconds.
     pub lag_ms: Option<u64>,
     /// Why it is ill, if it is.

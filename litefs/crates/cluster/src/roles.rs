@@ -76,6 +76,8 @@ pub struct Roles {
     pub(super) has_old_writers: AtomicBool,
     /// When a failure to leave the role was last logged. The lease guard tries ten times a second.
     complained_at: Mutex<Option<Instant>>,
+    /// When it last stopped being the primary. A leaf lock.
+    left_at: Mutex<Option<Instant>>,
     /// How often this node has become the primary.
     turns: AtomicU64,
     /// Programs that may have to be cut off.
@@ -116,6 +118,7 @@ impl Roles {
             changing: Mutex::default(),
             has_old_writers: AtomicBool::new(false),
             complained_at: Mutex::default(),
+            left_at: Mutex::default(),
             turns: AtomicU64::new(0),
             holders,
             closed: Mutex::default(),
@@ -123,6 +126,12 @@ impl Roles {
             loans: OnceLock::new(),
             guard: OnceLock::new(),
         })
+    }
+
+    /// Returns whether the requests and jobs of this node's last turn as the primary have had time
+    /// to end.
+    pub fn has_long_been_replica(&self) -> bool {
+        (self.left_at.lock()).is_none_or(|at| at.elapsed() > Duration::from_secs(30))
     }
 
     /// Syncs all databases, and records that this node begins an epoch as its primary. Blocks.
@@ -439,6 +448,9 @@ impl Roles {
             node.gates().note_led();
         }
         let was_primary = node.role.standing.set(Standing::Replica) != Standing::Replica;
+        if was_primary {
+            *self.left_at.lock() = Some(Instant::now());
+        }
         let deadline = Instant::now() + patience;
         let mut left: Vec<Arc<Db>> = self.store.all();
         let mut failed: Vec<(Arc<Db>, DbError)> = Vec::new();

@@ -1,5 +1,6 @@
 //! `litefs doctor`: shows the findings for a configuration or for a running cluster.
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use anyhow::Context as _;
@@ -37,6 +38,9 @@ pub(super) struct Args {
 struct Report {
     checked: Vec<String>,
     findings: Vec<Finding>,
+    /// The nodes with write forwarding, by the kind that is in use there.
+    #[serde(rename = "writeForwarding", skip_serializing_if = "BTreeMap::is_empty")]
+    write_forwarding: BTreeMap<String, Vec<String>>,
 }
 
 pub(super) fn run(args: &Args) -> anyhow::Result<i32> {
@@ -105,6 +109,12 @@ fn check_cluster(url: &NodeUrl, report: &mut Report) -> anyhow::Result<()> {
         .checked
         .push(format!("the running cluster ({})", names.join(", ")));
     report.findings.extend(findings);
+    for row in status.nodes {
+        if let Some(kind) = row.write_forwarding {
+            let names = report.write_forwarding.entry(kind).or_default();
+            names.push(row.node.hostname);
+        }
+    }
     Ok(())
 }
 
@@ -143,6 +153,14 @@ fn show(report: &Report) -> String {
         out += &paragraph("  why    ", &finding.reason);
         out += &paragraph("  fix    ", &finding.fix);
         out.push('\n');
+    }
+    for (kind, names) in &report.write_forwarding {
+        let cost = match kind.as_str() {
+            "sqlite" => "locks stay in the kernel",
+            _ => "each lock passes through litefs",
+        };
+        let names = names.join(", ");
+        out += &format!("Write forwarding on {names} is `{kind}`: {cost}.\n");
     }
     let count = doctor::count_in_words(&report.findings);
     out += &format!("Checked {}: {count}.\n", report.checked.join(" and "));

@@ -30,6 +30,7 @@ mod resolved;
 mod scalar;
 mod security;
 mod size;
+mod write_forwarding;
 
 use std::path::{Path, PathBuf};
 
@@ -55,6 +56,7 @@ pub use resolved::{
 };
 pub use security::{SecretSource, Security};
 pub use size::ByteSize;
+pub use write_forwarding::WriteForwarding;
 
 /// Command-line flags that override or complete the file.
 #[derive(Debug, Clone, Default, clap::Args)]

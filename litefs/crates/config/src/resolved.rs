@@ -5,6 +5,7 @@ use super::{
     ConfigError, DURABILITY_REMEDY, DatabaseFilter, ListenAddr, NodeUrl, Overrides, file,
     parse_durability,
 };
+use crate::WriteForwarding;
 use consensus::Durability;
 use std::ffi::OsString;
 use std::num::NonZeroU16;
@@ -49,9 +50,8 @@ pub struct Resolved {
     pub lease: Lease,
     /// When commits return, in a cluster that this node begins. Without the key, that is `async`.
     pub durability: Option<Durability>,
-    /// Whether programs write databases on this node though another is the primary
-    /// (`write-forwarding: sqlite`).
-    pub forwards_writes: bool,
+    /// How programs write databases on this node while another is the primary.
+    pub write_forwarding: WriteForwarding,
     /// What is logged, and how.
     pub log: Log,
     /// The HTTP proxy, if there is to be one.
@@ -256,7 +256,7 @@ impl Resolved {
         let is_primary_only = exec.iter().any(|command| command.if_primary);
         let mut resolved = Self {
             durability,
-            forwards_writes: write_forwarding(file.write_forwarding.as_deref())?,
+            write_forwarding: WriteForwarding::parse(file.write_forwarding.as_deref())?,
             exec,
             exit_on_error: flag(file.exit_on_error, true),
             skip_sync: flag(file.skip_sync, false),
@@ -556,19 +556,6 @@ fn is_elected(lease_type: Option<&str>) -> Result<bool, ConfigError> {
         Some(other) => format!("`{other}` is not a type of lease"),
     };
     Err(ConfigError::setting("lease.type", problem, LEASE_REMEDY))
-}
-
-fn write_forwarding(text: Option<&str>) -> Result<bool, ConfigError> {
-    match text {
-        // YAML readers take a bare `off` for a boolean.
-        None | Some("off" | "false") => Ok(false),
-        Some("sqlite") => Ok(true),
-        Some(other) => Err(ConfigError::setting(
-            "write-forwarding",
-            format!("`{other}` is not a way to forward writes"),
-            "write sqlite or off",
-        )),
-    }
 }
 
 fn durability(

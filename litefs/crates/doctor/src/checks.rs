@@ -100,7 +100,13 @@ checks! {
     SILENT_PROGRAM "program-not-listening" Danger
         "This node's program serves no request.";
     WRITING_READS "gets-that-write" Warning
-        "On a replica such a request waits for the busy timeout, and then runs a second time.";
+        "Until a replica has learned such a path, the request runs there first, and then again on \
+         the primary. The first run may keep the program busy for its busy timeout.";
+    FAILED_WRITE "failed-write" Danger
+        "The write did not take place. A visitor may have got a page that looks right.";
+    SLOW_QUERIES "slow-write-forwarding" Warning
+        "Each of SQLite's locks then passes through litefs. The smallest queries take up to 20 \
+         times as long.";
     REPLICA_SOCKETS "websockets-on-replicas" Danger
         "A handler on a replica cannot write, and does not share its memory with other nodes. The \
          app looks healthy, and loses edits.";

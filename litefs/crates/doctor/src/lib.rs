@@ -5,6 +5,7 @@
 //! | `settings` | a litefs.yml | yes |
 //! | `machine` | the kernel, the disk and the limits, as `host` has measured them | yes |
 //! | `usage` | the databases of a node, and what its proxy has seen | no |
+//! | `writes` | the writes of programs on a replica | no |
 //! | `cluster` | the status of all nodes | no |
 //! | `problems` | the same, for what is wrong now | no |
 //! | `verdict` | the problems: the first lines of `litefs status`, and the log's warnings | no |
@@ -23,6 +24,7 @@ pub mod problems;
 pub mod settings;
 pub mod usage;
 pub mod verdict;
+pub mod writes;
 
 pub use litefs_api::findings::{Finding, Severity};
 

@@ -195,7 +195,7 @@ fn server_on_replicas(config: &Resolved) -> Option<&ExecCommand> {
 
 fn replica_writes(config: &Resolved) -> Option<Finding> {
     let program = server_on_replicas(config)?.argv[0].display();
-    (config.proxy.is_none() && !config.forwards_writes).then(|| {
+    (config.proxy.is_none() && !config.write_forwarding.is_on()).then(|| {
         checks::REPLICA_WRITES.found(
             format!("{program} runs on every node, and nothing takes its writes to the primary"),
             "For a web program, add `proxy: {addr: \":8080\", target: \"localhost:PORT\", db: \
@@ -223,7 +223,7 @@ fn migration_on_replicas(config: &Resolved) -> Option<Finding> {
         words.iter().any(migrates) && !words.iter().take(2).any(takes_role)
     };
     let program = on_replicas(config).iter().find(is_migration)?.argv[0].display();
-    (!config.lease.election.promote && !config.forwards_writes).then(|| {
+    (!config.lease.election.promote && !config.write_forwarding.is_on()).then(|| {
         checks::MIGRATION_ON_REPLICAS.found(
             format!("{program} migrates the database on every node"),
             "Make the migration an entry of its own with `if-candidate: true`, and add \

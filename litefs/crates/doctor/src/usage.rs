@@ -1,5 +1,7 @@
 //! Finds the traps that show only once programs use a node.
 
+use std::collections::BTreeSet;
+
 use super::{Finding, checks, some_of};
 use litefs_base::DbName;
 use litefs_config::{Proxy, Resolved};
@@ -14,8 +16,10 @@ pub struct Usage {
     pub diverged: Vec<DbName>,
     /// The program should listen at `proxy.target` by now, and does not.
     pub is_program_silent: bool,
-    /// A path whose reads failed on this replica, and succeeded on the primary.
-    pub writing_path: Option<String>,
+    /// Paths whose reads could not write on this replica, and wrote on the primary.
+    pub writing_paths: Vec<String>,
+    /// The database and the program of a write that has failed on this replica, as far as known.
+    pub failed_write: Option<(Option<DbName>, Option<String>)>,
     /// A path at which this replica's program has accepted a WebSocket.
     pub socket_path: Option<String>,
 }
@@ -40,7 +44,9 @@ pub fn check(config: &Resolved, usage: &Usage) -> Vec<Finding> {
         )
     });
     let of_proxy = config.proxy.iter().flat_map(|proxy| proxied(proxy, usage));
-    let found = [rollback, diverged].into_iter().chain(of_proxy);
+    let failed = (usage.failed_write.as_ref())
+        .map(|(db, program)| super::writes::failed(config, db.as_ref(), program.as_deref()));
+    let found = [rollback, diverged, failed].into_iter().chain(of_proxy);
     found.flatten().collect()
 }
 
@@ -75,13 +81,18 @@ fn proxied(proxy: &Proxy, usage: &Usage) -> [Option<Finding>; 4] {
         )
     });
     let forward = |path| format!("Add `always-forward: [{:?}]` under proxy.", pattern(path));
-    let writing = usage.writing_path.as_deref().map(|path| {
+    let patterns = BTreeSet::from_iter(usage.writing_paths.iter().map(|path| pattern(path)));
+    let patterns = Vec::from_iter(patterns);
+    let writing = (!patterns.is_empty()).then(|| {
         checks::WRITING_READS.found(
             format!(
                 "a GET of {} failed on a replica, and worked on the primary",
-                pattern(path)
+                patterns.join(", ")
             ),
-            forward(path) + " If any page may write, add `write-forwarding: sqlite`.",
+            format!(
+                "Add `always-forward: {patterns:?}` under proxy. If any page may write, add \
+                 `write-forwarding: sqlite`."
+            ),
         )
     });
     let sockets =

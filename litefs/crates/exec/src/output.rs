@@ -13,7 +13,7 @@ use std::io::{self, IsTerminal as _, PipeReader, Read as _, Write as _};
 use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::fs::FileTypeExt as _;
 use std::process::Command;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -29,6 +29,22 @@ const PIPE_LEN: usize = 64 << 10;
 /// Stands in the copy where output was dropped.
 const GAP: &[u8] = b"[litefs: the program wrote too fast, and some output is missing here]\n";
 
+/// SQLite's messages for a write on a replica (`sqlite3ErrStr` in main.c).
+const REFUSED_WRITE: [&str; 2] = ["database is locked", "write a readonly database"];
+
+static ON_REFUSED_WRITE: OnceLock<Box<dyn Fn() + Send + Sync>> = OnceLock::new();
+
+/// Calls `tell` for each line in which a program says that SQLite has refused a write.
+pub fn on_refused_write(tell: impl Fn() + Send + Sync + 'static) {
+    let _ = ON_REFUSED_WRITE.set(Box::new(tell));
+}
+
+fn look_for_refused_write(line: &str) {
+    if REFUSED_WRITE.iter().any(|text| line.contains(text)) {
+        ON_REFUSED_WRITE.get().inspect(|tell| tell());
+    }
+}
+
 /// Returns whether programs write to a terminal, so that their output is not copied.
 #[must_use]
 pub fn is_terminal() -> bool {
@@ -39,7 +55,10 @@ pub fn is_terminal() -> bool {
 pub(super) fn collect() -> io::Result<OwnedFd> {
     let (from, to) = io::pipe()?;
     fcntl_setfl(&to, OFlags::NONBLOCK)?;
-    let keep = |line: &str| RECENT.lock().push(Source::Program, line, clock::wall_ms());
+    let keep = |line: &str| {
+        look_for_refused_write(line);
+        RECENT.lock().push(Source::Program, line, clock::wall_ms());
+    };
     thread::Builder::new()
         .name("output".into())
         .spawn(move || for_each_line(io::BufReader::new(from), keep))?;

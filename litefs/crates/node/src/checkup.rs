@@ -18,6 +18,9 @@ use litefs_doctor::machine::{self, Load};
 use litefs_doctor::usage::{self, Usage};
 use litefs_doctor::{self as doctor, Finding, host, settings};
 use litefs_proxy::Front;
+use litefs_write_forwarding::Refusals;
+
+use crate::phases::Locks;
 
 /// `litefs status` takes a result that is younger than so many times the duration of its check. So
 /// a status that is asked for all the time costs little, however many databases there are.
@@ -36,6 +39,8 @@ pub(super) struct Checker {
     config: Resolved,
     ports: Arc<Ports>,
     front: Arc<Front>,
+    locks: Locks,
+    refusals: Arc<Refusals>,
     /// Held during a check. Has the time of a sync, which only thorough checks measure.
     running: Arc<tokio::sync::Mutex<Option<Duration>>>,
     /// The last result, and until when it is fresh. A leaf lock.
@@ -44,11 +49,18 @@ pub(super) struct Checker {
 
 impl Checker {
     /// Makes the checker, and logs what the settings and the machine show.
-    pub(super) fn start(config: &Resolved, ports: Arc<Ports>, front: Arc<Front>) -> Arc<Checker> {
+    pub(super) fn start(
+        config: &Resolved,
+        ports: Arc<Ports>,
+        front: Arc<Front>,
+        (locks, refusals): (Locks, Arc<Refusals>),
+    ) -> Arc<Checker> {
         let checker = Arc::new(Checker {
             config: config.clone(),
             ports,
             front,
+            locks,
+            refusals,
             running: Arc::default(),
             last: Mutex::default(),
         });
@@ -139,7 +151,8 @@ impl Checker {
             is_program_silent: seen
                 .unheard_target
                 .is_some_and(|target| !host::listens(&target)),
-            writing_path: seen.writing_path,
+            writing_paths: seen.writing_paths,
+            failed_write: self.refusals.failed_write().map(|it| (it.db, it.program)),
             socket_path: seen.socket_path,
         };
         let mut findings = self.of_node(sync_time, load);
@@ -150,6 +163,15 @@ impl Checker {
             findings: doctor::arrange(findings, &ignored),
             ignored,
             durability: self.config.durability.map(show_durability),
+            write_forwarding: self.config.write_forwarding.is_on().then(|| {
+                let is_blocking = self.locks.are_served();
+                if is_blocking {
+                    "sqlite-blocking"
+                } else {
+                    "sqlite"
+                }
+                .to_owned()
+            }),
             has_backup: Some(
                 exported_ms.is_some_and(|ms| clock::wall_ms() - ms < BACKUP_MS)
                     || host::is_running("litestream")
@@ -166,6 +188,9 @@ impl Checker {
         measured.sync_time = sync_time;
         let mut findings = settings::check(&self.config, &host::surroundings());
         findings.extend(machine::check(&self.config, &measured, load));
+        if let Locks::Served { why: Some(why) } = &self.locks {
+            findings.push(litefs_doctor::writes::slow_queries(why));
+        }
         findings
     }
 }

@@ -14,8 +14,9 @@ use litefs_cluster::ports::Ports;
 use litefs_cluster::primary_programs::PrimaryPrograms;
 use litefs_db::NodeContext;
 use litefs_proxy::token::Standing;
-use litefs_proxy::{Identity, InFlight, Primary, ProxyNode, Waiting};
+use litefs_proxy::{Identity, InFlight, Primary, ProxyNode, Waiting, WriteAttempts};
 use litefs_store::Store;
+use litefs_write_forwarding::{Borrower, Refusals};
 
 /// How often a request looks whether a majority has confirmed the lease.
 const POLL: Duration = Duration::from_millis(2);
@@ -27,6 +28,8 @@ pub(super) struct Proxied {
     pub(super) region: String,
     pub(super) marks: Arc<litefs_cluster::gating::marks::Marks>,
     pub(super) programs: Arc<PrimaryPrograms>,
+    pub(super) borrower: Arc<Borrower>,
+    pub(super) refusals: Arc<Refusals>,
     pub(super) election: Option<Arc<Election>>,
     /// The address of the node that this one follows.
     pub(super) target: watch::Receiver<Option<String>>,
@@ -39,6 +42,7 @@ impl ProxyNode for Proxied {
             hostname: self.node.hostname.clone(),
             region: self.region.clone(),
             forwards_writes: self.node.role.forwards_writes,
+            sees_refused_writes: self.refusals.is_tracing(),
         }
     }
 
@@ -49,6 +53,35 @@ impl ProxyNode for Proxied {
 
     fn commit_count(&self) -> u64 {
         self.node.role.commit_count.load(Ordering::Acquire)
+    }
+
+    fn write_attempts(&self) -> WriteAttempts {
+        let latest = self.refusals.latest();
+        WriteAttempts {
+            began_at: latest.began_at,
+            refused_at: latest.refused_at,
+            repeated_at: latest.repeated_at,
+            granted_at: latest.granted_at,
+            expected_until: latest.expected_until,
+        }
+    }
+
+    fn next_write_attempt(&self) -> Waiting {
+        Box::pin(self.refusals.noted.clone().notified_owned())
+    }
+
+    fn note_repeated(&self) {
+        self.refusals.note_repeated();
+    }
+
+    fn make_writable(&self, name: &DbName) -> BoxFuture<'_, Option<Box<dyn Send>>> {
+        let db = self.store.get(name.as_str());
+        Box::pin(async move {
+            let db = db.filter(|db| self.borrower.would_refuse(db))?;
+            let borrower = self.borrower.clone();
+            let kept = tokio::task::spawn_blocking(move || borrower.prepare(&db));
+            Some(Box::new(kept.await.ok()??) as Box<dyn Send>)
+        })
     }
 
     fn cluster_id(&self) -> Option<String> {

@@ -570,6 +570,8 @@ fn members_of(
                 primary_round_trip_ms: None,
                 version: Some(status.version.clone()),
                 protection: Some(status.protection),
+                write_forwarding: (status.checkup.as_ref())
+                    .and_then(|it| it.write_forwarding.clone()),
                 lag_ms: status.lag_ms,
                 illness: status.illness.clone(),
                 held_output: status.held_output.clone(),

@@ -15,6 +15,7 @@ use tokio::time::Sleep;
 
 use super::hold::{self, Held};
 use super::port::InFlight;
+use super::read_ahead::ReadAhead;
 use super::requests::Running;
 use super::server::Busy;
 
@@ -251,14 +252,14 @@ enum Kind {
     /// The body has failed, and the next poll says so.
     Broken(Option<BodyError>),
     Ours(Option<Bytes>),
-    Theirs(Incoming),
+    Theirs(ReadAhead),
     /// The body of this node's program, while it is held.
-    Held(Box<Held<Incoming>>),
+    Held(Box<Held<ReadAhead>>),
 }
 
 impl AnswerBody {
     /// What another server sends.
-    pub(super) fn theirs(body: Incoming, in_flight: Option<InFlight>) -> AnswerBody {
+    pub(super) fn theirs(body: ReadAhead, in_flight: Option<InFlight>) -> AnswerBody {
         AnswerBody {
             kind: Kind::Theirs(body),
             _in_flight: in_flight,
@@ -281,7 +282,7 @@ impl AnswerBody {
     }
 
     /// Holds the body of the program. An upgrade has none, but its head waits too.
-    pub(super) fn hold(&mut self, hold: hold::Hold) -> Box<Held<Incoming>> {
+    pub(super) fn hold(&mut self, hold: hold::Hold) -> Box<Held<ReadAhead>> {
         let source = match std::mem::replace(&mut self.kind, Kind::Ours(None)) {
             Kind::Theirs(body) => Some(body),
             other => {
@@ -293,7 +294,7 @@ impl AnswerBody {
     }
 
     /// Takes back the result of [`hold`](AnswerBody::hold), once the head may leave.
-    pub(super) fn release(&mut self, held: Box<Held<Incoming>>) {
+    pub(super) fn release(&mut self, held: Box<Held<ReadAhead>>) {
         if !held.is_end_stream() {
             self.kind = Kind::Held(held);
         }

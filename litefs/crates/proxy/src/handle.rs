@@ -10,7 +10,8 @@
 //! ```
 //!
 //! `current` has the waits of a read. `start`, `detour` and `home` have the other reasons for which
-//! a request goes to another node, and `relay` sends it there. `issue` makes the token.
+//! a request goes to another node, and `relay` sends it there. `writing` finds the reads that write.
+//! `issue` makes the token.
 //!
 //! Invariants:
 //! - INV-PROXY-1: a request that may change something reaches a program at most once. The proxy
@@ -30,6 +31,7 @@ mod issue;
 mod relay;
 mod sightings;
 mod start;
+mod writing;
 
 use std::net::IpAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -55,6 +57,7 @@ use super::links::{Link, SendError};
 use super::nodes::Nodes;
 use super::port::{Identity, Primary, ProxyNode};
 use super::positions::Positions;
+use super::read_ahead::ReadAhead;
 use super::rules::{self, Class};
 use super::token::Token;
 use super::{cookies, cors, grpc, requests, sessions, spans, upgrade};
@@ -94,6 +97,7 @@ pub(super) struct Proxy {
     /// Whether this node's program has answered a request since the node's start.
     has_program_answered: AtomicBool,
     learned: detour::Learned,
+    writing: writing::Writing,
     /// The bytes that responses may still read ahead while they wait for their marks.
     gate_room: Arc<tokio::sync::Semaphore>,
     /// A leaf lock.
@@ -104,7 +108,7 @@ pub(super) struct Proxy {
 
 /// What became of a request that this node's program should answer.
 enum Local {
-    Answered(Response<Incoming>),
+    Answered(Response<ReadAhead>),
     /// The program does not answer. The client gets an error, or the primary's response.
     Failed(Answer),
     /// This node is not primary any more, and the program has not seen the request.
@@ -166,6 +170,7 @@ impl Proxy {
             have_programs_started: AtomicBool::new(false),
             has_program_answered: AtomicBool::new(false),
             learned: detour::Learned::default(),
+            writing: writing::Writing::default(),
             sightings: parking_lot::Mutex::default(),
             split_session_warning: Once::new(),
             wrong_name_warning: Once::new(),
@@ -507,8 +512,17 @@ impl Proxy {
             }
             _ => None,
         };
-        self.answer(inbound, token, class, level, leased_epoch)
-            .await
+        let is_likely_to_write = inbound.detour == Some(Detour::Write);
+        if (class == Class::Write || is_likely_to_write) && self.node.primary() == Primary::Here {
+            self.make_writable().await;
+        }
+        let before = self.before();
+        let answer = self.answer(inbound, token, class, level, leased_epoch);
+        let mut answer = answer.await?;
+        if is_likely_to_write {
+            self.tell_of_commit(&mut answer, before);
+        }
+        Some(answer)
     }
 
     /// Has this node's program answer. Nothing if a write came after this node was primary, or if a
@@ -526,8 +540,12 @@ impl Proxy {
             true => Reason::Primary,
             false => Reason::Current,
         };
-        let commit_count = self.node.commit_count();
-        match self.to_target(inbound, reason).await {
+        let before = self.before();
+        let local = match reason {
+            Reason::Current => self.read_unless_stuck(inbound, reason, before).await,
+            _ => self.to_target(inbound, reason).await,
+        };
+        match local {
             Local::NotPrimary => None,
             Local::Answered(_)
                 if leased_epoch.is_some() && self.node.leased_epoch() != leased_epoch =>
@@ -536,7 +554,9 @@ impl Proxy {
             }
             Local::Answered(mut answer) => {
                 if reason == Reason::Current && self.node.leased_epoch().is_none() {
-                    if let Some(second) = self.second_answer(inbound, &answer, commit_count).await {
+                    let has_given_up = self.has_given_up(inbound, &mut answer, before).await;
+                    let second = self.second_answer(inbound, &answer, before, has_given_up);
+                    if let Some(second) = second.await {
                         return Some(second);
                     }
                     // A session that began elsewhere does not move here when its cookie is renewed.
@@ -604,7 +624,7 @@ impl Proxy {
                     if let Some(in_flight) = in_flight {
                         answer.extensions_mut().insert(in_flight);
                     }
-                    return Local::Answered(answer);
+                    return Local::Answered(answer.map(ReadAhead::from));
                 }
                 Err(error) => error,
             };

@@ -14,6 +14,8 @@ pub(super) const REFUSED: HeaderName = HeaderName::from_static("litefs-refused")
 ///
 /// [`Detour`]: super::inbound::Detour
 pub(super) const DETOUR: HeaderName = HeaderName::from_static("litefs-detour");
+/// Marks the response to a read that was likely to write, if the primary committed meanwhile.
+pub(super) const COMMITTED: HeaderName = HeaderName::from_static("litefs-committed");
 /// Name the node that served a response, and its region.
 pub(super) const NODE: HeaderName = HeaderName::from_static("litefs-node");
 pub(super) const REGION: HeaderName = HeaderName::from_static("litefs-region");

@@ -34,6 +34,8 @@ const EXPECT_IS_OURS: &str = ";expect";
 pub(super) enum Detour {
     /// The primary's program may have a better response.
     Primary,
+    /// The request is a read that is likely to write. Earlier releases take it for `Primary`.
+    Write,
     /// The request's session lives on that node, which need not be the primary.
     Home,
 }
@@ -94,9 +96,10 @@ impl Inbound {
     ) -> Result<(Inbound, String), Box<Answer>> {
         let mut inbound = Inbound::new(request, timeout)?;
         inbound.is_grpc = inbound.headers.remove(grpc::BETWEEN_NODES).is_some();
-        inbound.detour = (inbound.headers.remove(headers::DETOUR)).map(|to| match to == "home" {
-            true => Detour::Home,
-            false => Detour::Primary,
+        inbound.detour = (inbound.headers.remove(headers::DETOUR)).map(|to| match to.as_bytes() {
+            b"home" => Detour::Home,
+            b"write" => Detour::Write,
+            _ => Detour::Primary,
         });
         let mark = inbound.headers.remove(headers::FORWARDED_BY_NODE);
         let mark = mark
@@ -245,6 +248,7 @@ impl Inbound {
         if let Some(detour) = detour {
             let to = HeaderValue::from_static(match detour {
                 Detour::Primary => "primary",
+                Detour::Write => "write",
                 Detour::Home => "home",
             });
             request.headers_mut().insert(headers::DETOUR, to);

@@ -40,11 +40,13 @@ mod nodes;
 mod peer;
 mod port;
 mod positions;
+mod read_ahead;
 mod requests;
 mod room;
 mod rules;
 mod server;
 mod sessions;
+mod shapes;
 mod socket;
 mod spans;
 #[cfg(test)]
@@ -74,7 +76,9 @@ use server::Running;
 pub use api::{Waited, check_pos, routes, wait_path};
 pub use confirmed::{Confirmed, confirmed_path};
 pub use handle::Sightings;
-pub use port::{Confirming, Identity, InFlight, Marking, Primary, ProxyNode, Waiting};
+pub use port::{
+    Confirming, Identity, InFlight, Marking, Primary, ProxyNode, Waiting, WriteAttempts,
+};
 pub use requests::Requests;
 
 /// How often the primary is asked for its positions. That also keeps one pooled connection open.

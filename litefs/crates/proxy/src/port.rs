@@ -2,6 +2,7 @@
 
 use std::future::Future;
 use std::pin::Pin;
+use std::time::Instant;
 
 use super::token::Standing;
 use litefs_base::illness::{HeldOutput, Illness};
@@ -30,6 +31,23 @@ pub struct Identity {
     pub region: String,
     /// Whether its programs can write while it is a replica (`write-forwarding: sqlite`).
     pub forwards_writes: bool,
+    /// Whether it hears at once of each write that it refuses to a program.
+    pub sees_refused_writes: bool,
+}
+
+/// The latest attempts of programs to write the databases of `proxy.db` on this replica.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct WriteAttempts {
+    /// When a thread last made its first attempt.
+    pub began_at: Option<Instant>,
+    /// When any thread last made one.
+    pub refused_at: Option<Instant>,
+    /// When a thread last made a further one.
+    pub repeated_at: Option<Instant>,
+    /// When the node last borrowed a database for a thread that still waited.
+    pub granted_at: Option<Instant>,
+    /// A thread that has made no further attempt by then has the lock, or has given up.
+    pub expected_until: Option<Instant>,
 }
 
 /// What somebody waits for.
@@ -43,6 +61,24 @@ pub trait ProxyNode: Send + Sync + 'static {
     fn url_of(&self, id: u64) -> Option<String>;
     /// Counts the captured commits of programs on this node.
     fn commit_count(&self) -> u64;
+    /// Returns the attempts up to this moment.
+    fn write_attempts(&self) -> WriteAttempts {
+        WriteAttempts::default()
+    }
+    /// Ends when they may have changed, since the call.
+    fn next_write_attempt(&self) -> Waiting {
+        Box::pin(std::future::pending())
+    }
+    /// Notes that a request runs again, because a write in it was refused.
+    fn note_repeated(&self) {}
+    /// Gets a lent database back, or borrows it until the result is dropped. It gives up after a
+    /// few seconds.
+    fn make_writable(
+        &self,
+        _db: &DbName,
+    ) -> futures_util::future::BoxFuture<'_, Option<Box<dyn Send>>> {
+        Box::pin(async { None })
+    }
     /// Identity of the cluster, once it is known.
     fn cluster_id(&self) -> Option<String>;
     /// Where writes go.

@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::task::Poll;
 
 use futures_util::{FutureExt as _, StreamExt as _, TryStreamExt as _};
-use hyper::body::Incoming;
 use hyper::upgrade::Upgraded;
 use hyper::{Response, StatusCode, Version};
 use hyper_util::rt::TokioIo;
@@ -19,6 +18,7 @@ use super::headers;
 use super::hold::{Chunks, Hold};
 use super::inbound::Inbound;
 use super::port::{InFlight, Primary, ProxyNode};
+use super::read_ahead::ReadAhead;
 use super::socket::LINGER;
 
 /// Bytes that are read at a time from an upgraded connection.
@@ -28,7 +28,7 @@ const READ_LEN: usize = 8 << 10;
 /// `as_primary` is primary no more: the client connects again, and comes to the node that is.
 pub(super) fn pass(
     inbound: &mut Inbound,
-    mut answer: Response<Incoming>,
+    mut answer: Response<impl Into<ReadAhead>>,
     as_primary: Option<Arc<dyn ProxyNode>>,
 ) -> Answer {
     // The version belongs to one connection (RFC 9110, 6.2). hyper adapts it to the client's.
@@ -36,7 +36,7 @@ pub(super) fn pass(
     let in_flight = answer.extensions_mut().remove::<InFlight>();
     if answer.status() != StatusCode::SWITCHING_PROTOCOLS {
         headers::strip_hop_by_hop(answer.headers_mut());
-        return answer.map(|body| AnswerBody::theirs(body, in_flight));
+        return answer.map(|body| AnswerBody::theirs(body.into(), in_flight));
     }
     let Some(client) = inbound.upgrade.take() else {
         return say(

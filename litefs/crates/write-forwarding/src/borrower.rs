@@ -7,7 +7,7 @@
 
 use std::collections::{HashMap, HashSet};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail, ensure};
@@ -21,7 +21,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::Lender;
 use super::halt_lock::Locks;
-use crate::terms;
+use crate::{Refusals, terms};
 use litefs_api::client::path_with_queries;
 use litefs_api::loans::{Loan, Taken};
 use litefs_base::complaint::is_news;
@@ -74,6 +74,8 @@ struct Borrowed {
     /// or after [`LOAN_IDLE`] without a write.
     is_kept: AtomicBool,
     is_wanted: AtomicBool,
+    /// Each request of the proxy that is to write has a clone.
+    requests: Arc<()>,
     used_at: Mutex<Instant>,
     has_commit: AtomicBool,
     /// Wakes the task that renews the loan.
@@ -93,12 +95,14 @@ impl Borrowed {
         }
     }
 
-    /// Returns whether no program needs it now.
-    fn is_spare(&self) -> bool {
+    /// Returns whether no program needs it now. `is_expected`: one is about to ask for the lock.
+    fn is_spare(&self, is_expected: bool) -> bool {
         let is_wanted = self.is_wanted.load(Ordering::Acquire);
         let keep_for = match self.has_commit.load(Ordering::Acquire) {
             true if is_wanted => Duration::ZERO,
             false if is_wanted => FIRST_COMMIT,
+            false if is_expected => return false,
+            _ if Arc::strong_count(&self.requests) > 1 => return false,
             _ => LOAN_IDLE,
         };
         // A thread holds `sent` while it sends.
@@ -143,6 +147,9 @@ pub struct Borrower {
     /// Takes the borrower's place while this node is the primary.
     pub(super) lender: Arc<Lender>,
     pub(super) locks: Arc<Locks>,
+    /// The daemon serves the mount's locks, and the kernel does not.
+    pub(super) serves_locks: bool,
+    pub(super) refusals: OnceLock<Arc<Refusals>>,
 }
 
 impl Borrower {
@@ -151,6 +158,7 @@ impl Borrower {
         roles: Arc<Roles>,
         lender: Arc<Lender>,
         target: watch::Sender<Option<String>>,
+        serves_locks: bool,
     ) -> Arc<Borrower> {
         Arc::new_cyclic(|this| Borrower {
             this: this.clone(),
@@ -166,6 +174,8 @@ impl Borrower {
             queued: Mutex::default(),
             locks: lender.locks.clone(),
             lender,
+            serves_locks,
+            refusals: OnceLock::new(),
         })
     }
 
@@ -211,6 +221,40 @@ impl Borrower {
 
     fn of(&self, db: &Db) -> Option<Arc<Borrowed>> {
         self.borrowed.lock().get(db.name()).cloned()
+    }
+
+    /// Returns whether a database is on loan, or is being asked for.
+    pub(super) fn is_at(&self, db: &DbName) -> bool {
+        self.asking.lock().contains(db) || self.borrowed.lock().contains_key(db)
+    }
+
+    /// Returns whether this node is a replica that hears its primary. Around a change of the
+    /// primary, any program's write may fail.
+    pub(super) fn follows_a_primary(&self) -> bool {
+        !self.node.is_primary()
+            && self.roles.ports.lag.primary_hostname().is_some()
+            && self.roles.has_long_been_replica()
+    }
+
+    /// Borrows a database for a program that waits in its busy handler.
+    pub(super) fn borrow_soon(self: &Arc<Self>, db: &Arc<Db>) {
+        if !self.asking.lock().contains(db.name()) && !self.stopped.is_cancelled() {
+            let (this, db) = (self.clone(), db.clone());
+            self.runtime.spawn_blocking(move || this.wanted(&db));
+        }
+    }
+
+    /// Returns whether a program that asked for a database's write lock now would be refused,
+    /// although this node can get that database.
+    pub fn would_refuse(&self, db: &Db) -> bool {
+        !self.serves_locks && (!self.node.is_primary() || self.lender.is_lent(db.name()))
+    }
+
+    /// Gets a database before a program asks for its lock. A loan lasts while the result does,
+    /// unless another node wants it. Blocks.
+    pub fn prepare(&self, db: &Arc<Db>) -> Option<Arc<()>> {
+        self.wanted(db);
+        Some(self.of(db)?.requests.clone())
     }
 
     /// Returns whether a database is borrowed for a program with the halt lock.
@@ -336,6 +380,7 @@ impl Borrower {
             is_closed: AtomicBool::new(false),
             is_kept: AtomicBool::new(is_kept),
             is_wanted: AtomicBool::new(loan.is_wanted),
+            requests: Arc::default(),
             used_at: Mutex::new(Instant::now() + CATCH_UP),
             has_commit: AtomicBool::new(false),
             changed: Notify::new(),
@@ -424,7 +469,9 @@ impl Borrower {
                     }
                     return;
                 }
-                if !is_closing && borrowed.is_spare() {
+                let refusals = this.refusals.get();
+                let is_expected = refusals.is_some_and(|it| it.expects(borrowed.db.name()));
+                if !is_closing && borrowed.is_spare(is_expected) {
                     // This waits for a transaction that is open, so the loan is renewed meanwhile.
                     is_closing = true;
                     let (this, borrowed) = (this.clone(), borrowed.clone());
@@ -659,11 +706,15 @@ impl Loans for Borrower {
         let node = &self.node;
         if node.is_primary() {
             self.lender.wait_for(db);
-        } else if node.role.forwards_writes
-            && let Err(error) = self.borrow(db, false)
-        {
-            let error = format!("{error:#}");
-            tracing::info!(db = %db.name(), error, "a program wants to write; the primary does not lend the database");
+        } else if node.role.forwards_writes {
+            let borrowed = self.borrow(db, false);
+            if let Some(refusals) = self.refusals.get() {
+                refusals.note_loan(db.name(), borrowed.is_ok());
+            }
+            if let Err(error) = borrowed {
+                let error = format!("{error:#}");
+                tracing::info!(db = %db.name(), error, "a program wants to write; the primary does not lend the database");
+            }
         }
     }
 

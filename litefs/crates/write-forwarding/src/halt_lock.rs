@@ -341,7 +341,7 @@ impl HaltLock {
     /// Returns whether a program waits for the lock.
     fn is_waited_for(&self, borrower: &Borrower) -> bool {
         let node = &borrower.node;
-        if node.role.forwards_writes {
+        if borrower.serves_locks {
             // Locks are served by us, and not by the kernel.
             let path = with_suffix(&self.db.paths().relative, "-lock");
             let byte = fuse::LockRange {

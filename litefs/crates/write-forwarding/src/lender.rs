@@ -38,7 +38,7 @@ pub struct Lender {
     this: Weak<Lender>,
     roles: Arc<Roles>,
     node: Arc<NodeContext>,
-    store: Arc<Store>,
+    pub(super) store: Arc<Store>,
     epochs: Arc<Epochs>,
     leased_epoch: LeasedEpoch,
     runtime: Handle,
@@ -129,16 +129,20 @@ impl Lender {
     pub(super) fn wait_for(&self, db: &Db) {
         let deadline = Instant::now() + PATIENCE;
         // The loan ends after litefs has released SQLite's locks.
-        while Instant::now() < deadline {
-            let lent = self.lent.lock();
-            if !lent.contains_key(db.name()) {
-                return;
-            }
-            self.wanted.lock().insert(db.name().clone());
-            self.with_turns(db.name(), |turns| turns.local_waits(Instant::now()));
-            drop(lent);
+        while Instant::now() < deadline && self.local_waits(db.name()) {
             std::thread::sleep(POLL);
         }
+    }
+
+    /// Asks for a database back, for a program here. Returns whether it is lent.
+    pub(super) fn local_waits(&self, name: &DbName) -> bool {
+        let lent = self.lent.lock();
+        let is_lent = lent.contains_key(name);
+        if is_lent {
+            self.wanted.lock().insert(name.clone());
+            self.with_turns(name, |turns| turns.local_waits(Instant::now()));
+        }
+        is_lent
     }
 
     fn with_turns<T>(&self, name: &DbName, call: impl FnOnce(&mut Turns) -> T) -> T {

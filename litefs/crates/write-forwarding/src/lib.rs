@@ -1,21 +1,26 @@
 //! Write forwarding: a node that is not the primary borrows a database to write it.
 //!
 //! `lender` is the primary's side and `borrower` the replica's. `halt_lock` turns a lock on
-//! `NAME-lock` into a loan. The invariants are in `db::primary::forwarded`, and the user
+//! `NAME-lock` into a loan, and `refusals` does so with a refused lock of SQLite.
+//! The invariants are in `db::primary::forwarded`, and the user
 //! documentation is in docs/develop/write-forwarding.md.
 //!
 //! This crate knows `cluster` and the parts below that.
 
+mod attempts;
 mod borrower;
 mod halt_lock;
 mod lender;
+mod refusals;
 mod terms;
 mod turns;
 
 use std::sync::Arc;
 
+pub use attempts::Latest;
 pub use borrower::Borrower;
 pub use lender::Lender;
+pub use refusals::{FailedWrite, Refusals};
 
 /// Takes the highest epoch seen, and returns the epoch in which this node may act as the primary.
 pub type LeasedEpoch = Arc<dyn Fn(u64) -> Option<u64> + Send + Sync>;

@@ -42,7 +42,7 @@ pub(super) struct State {
     pub(super) go_on: Notify,
     pub(super) is_open: AtomicBool,
     /// One of its handlers writes at a time: SQLite's own queue is not a fair one.
-    writing: tokio::sync::Mutex<()>,
+    pub(super) writing: Arc<tokio::sync::Mutex<()>>,
 }
 
 type Body = UnsyncBoxBody<Bytes, Infallible>;
@@ -57,7 +57,7 @@ impl App {
             requests: AtomicUsize::new(0),
             go_on: Notify::new(),
             is_open: AtomicBool::new(false),
-            writing: tokio::sync::Mutex::new(()),
+            writing: Arc::default(),
         });
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         listener.set_nonblocking(true).unwrap();
@@ -140,12 +140,21 @@ impl State {
     }
 
     async fn insert(&self, value: String) -> Result<(), Response<Body>> {
-        let _one = self.writing.lock().await;
+        let one = self.writing.clone().lock_owned().await;
         self.sql(move |db| {
+            // The write goes on if the client leaves.
+            let _one = &one;
             db.execute("INSERT INTO t(v) VALUES(?1)", [&value])
                 .map(drop)
         })
         .await
+    }
+
+    /// Writes in a transaction that has read, which SQLite does not retry, and ignores an error.
+    async fn insert_hastily(&self) {
+        let sql = "BEGIN; CREATE TEMP TABLE n AS SELECT count(*) FROM t;
+                   INSERT INTO t(v) VALUES(random()); COMMIT";
+        let _ = self.sql(|db| db.execute_batch(sql)).await;
     }
 
     async fn wait(&self) {
@@ -158,9 +167,31 @@ impl State {
 
 async fn answer(state: &Arc<State>, request: Request<Incoming>) -> Response<Body> {
     state.requests.fetch_add(1, Ordering::AcqRel);
-    route(state, request)
-        .await
-        .unwrap_or_else(|refused| refused)
+    let answer = match request.uri().path().split('/').nth(1) {
+        Some(kind @ ("visit" | "hasty" | "hasty-at-the-end")) => write(state, kind).await,
+        _ => route(state, request).await,
+    };
+    answer.unwrap_or_else(|refused| refused)
+}
+
+/// Pages that write with any method.
+async fn write(state: &Arc<State>, kind: &str) -> Result<Response<Body>, Response<Body>> {
+    let name = state.name.clone();
+    if kind == "visit" {
+        let value = state.requests.load(Ordering::Acquire);
+        state.insert(format!("{name} {value}")).await?;
+        return Ok(text(StatusCode::OK, format!("{name} visited")));
+    }
+    if kind == "hasty" {
+        state.insert_hastily().await;
+        return Ok(text(StatusCode::OK, name));
+    }
+    let state = state.clone();
+    let page = futures_util::stream::iter([Ok(Frame::data(Bytes::from(name)))]);
+    let end = futures_util::stream::once(async move { state.insert_hastily().await });
+    let frames = page.chain(end.filter_map(|()| async { None }));
+    let response = Response::builder().header("content-type", "text/html");
+    Ok((response.body(BodyExt::boxed_unsync(StreamBody::new(frames)))).unwrap())
 }
 
 async fn route(

@@ -70,7 +70,7 @@ fn a_node_without_its_program_is_unhealthy_and_has_the_primary_answer() {
 }
 
 /// Returns the cookies of a browser whose session began with this response.
-fn session_of(answer: &Answer) -> String {
+pub(super) fn session_of(answer: &Answer) -> String {
     let home = answer.head.split_once("__litefs_node=").unwrap().1;
     let home = home.split(';').next().unwrap();
     format!("Cookie: PHPSESSID=1; __litefs_node={home}\r\n")

@@ -5,9 +5,11 @@ use std::time::Duration;
 
 use tokio::sync::{broadcast, watch};
 
+use super::mounted::Locks;
 use super::{Mounted, Opened};
 use crate::diverged_index::DivergedIndex;
 use crate::{api, bare_dir, disk_watch, diverged, reports, upkeep};
+use anyhow::Context as _;
 use litefs_api::{Event, HttpDial};
 use litefs_cluster::election::Election;
 use litefs_cluster::ports::{Ports, StoreSource};
@@ -19,7 +21,7 @@ use litefs_config::{Resolved, Role};
 use litefs_cut_off::lock_holders::Holders;
 use litefs_replication::receive::{ReceiveConfig, Receiver};
 use litefs_replication::replicas::Replicas;
-use litefs_write_forwarding::{Borrower, LeasedEpoch, Lender};
+use litefs_write_forwarding::{Borrower, LeasedEpoch, Lender, Refusals};
 
 /// How long a node that elects its primary waits at first before it connects to it again.
 const ELECTED_RECONNECT: Duration = Duration::from_millis(20);
@@ -41,10 +43,34 @@ pub(crate) struct Joined {
     pub(super) leased_epoch: LeasedEpoch,
     pub(super) lender: Arc<Lender>,
     pub(super) borrower: Arc<Borrower>,
+    pub(super) refusals: Arc<Refusals>,
+    pub(super) locks: Locks,
     receiving: Option<tokio::task::JoinHandle<()>>,
     lease_guard: Option<Guard>,
     /// The thread ends when the sender is dropped.
     upkeep: Option<(mpsc::Sender<()>, std::thread::JoinHandle<()>)>,
+}
+
+/// Has the kernel and the programs' output tell of refused writes.
+fn watch_refusals(
+    config: &Resolved,
+    mounted: &Mounted,
+    borrower: &Arc<Borrower>,
+) -> anyhow::Result<Arc<Refusals>> {
+    let traced = match &mounted.locks {
+        Locks::Traced(tracing) => {
+            let connection = mounted.connection;
+            Some((tracing, connection.context("find the mount in /proc")?))
+        }
+        _ => None,
+    };
+    let databases = config.proxy.as_ref().map(|proxy| proxy.databases.clone());
+    let is_proxied = move |db: &_| databases.as_ref().is_some_and(|all| all.matches(db));
+    let refusals = Refusals::start(borrower, traced, Box::new(is_proxied));
+    let refusals = refusals.context("trace the locks of the mount")?;
+    let told = refusals.clone();
+    litefs_exec::output::on_refused_write(move || told.note_reported());
+    Ok(refusals)
 }
 
 impl Joined {
@@ -97,7 +123,8 @@ impl Joined {
             None => Arc::new(move |_| ports.primary_epoch()),
         };
         let lender = Lender::new(roles.clone(), leased_epoch.clone());
-        let borrower = Borrower::new(roles.clone(), lender.clone(), target.clone());
+        let serves_locks = mounted.locks.are_served();
+        let borrower = Borrower::new(roles.clone(), lender.clone(), target.clone(), serves_locks);
         if node.role.forwards_writes {
             borrower.keep_connected();
         }
@@ -105,6 +132,8 @@ impl Joined {
         let _ = store.loans.set(borrower.clone());
         Ok(Joined {
             source: StoreSource::new(roles.ports.clone()),
+            refusals: watch_refusals(config, mounted, &borrower)?,
+            locks: mounted.locks.clone(),
             roles,
             elected,
             replicas,
@@ -201,6 +230,7 @@ impl Joined {
             receiving.abort();
         }
         self.borrower.stopped.cancel();
+        self.refusals.stop();
         let upkeep = self.upkeep.map(|(stop, thread)| {
             drop(stop);
             thread

@@ -8,21 +8,58 @@ use super::{Claimed, Opened};
 use litefs_base::chain;
 use litefs_base::lag::Lag;
 use litefs_base::mounts::MountRecord;
-use litefs_config::{Passthrough, Resolved, Role};
+use litefs_config::{Passthrough, Resolved, Role, WriteForwarding};
 use litefs_cut_off::last_writers::LastWriters;
 use litefs_db::NodeContext;
 use litefs_mount::LiteVolume;
 use litefs_mount::watcher::{Running, Watcher};
 use litefs_store::data_dir::DataDir;
 
+/// How the daemon learns that a program wants to write.
+#[derive(Debug, Clone)]
+pub(crate) enum Locks {
+    /// They stay in the kernel, which reports those that it refuses.
+    Traced(Arc<fuse::LockTracing>),
+    /// The daemon serves them all. `why` says what keeps it from tracing, unless that was asked for.
+    Served { why: Option<String> },
+    /// They stay in the kernel, and the daemon hears of none.
+    Unseen,
+}
+
+impl Locks {
+    fn choose(config: &Resolved) -> Locks {
+        let has_proxy = config.proxy.as_ref().is_some_and(|it| !it.is_primary_only);
+        match (config.write_forwarding, config.lease.role) {
+            (_, Role::Witness) => Locks::Unseen,
+            (WriteForwarding::Blocking, _) => Locks::Served { why: None },
+            (WriteForwarding::Sqlite, _) => match fuse::LockTracing::probe() {
+                Ok(tracing) => Locks::Traced(tracing),
+                Err(error) => Locks::Served {
+                    why: Some(error.to_string()),
+                },
+            },
+            // Other nodes refuse a write before it takes a lock, or never.
+            (WriteForwarding::Off, Role::Candidate) if has_proxy => {
+                fuse::LockTracing::probe().map_or(Locks::Unseen, Locks::Traced)
+            }
+            (WriteForwarding::Off, _) => Locks::Unseen,
+        }
+    }
+
+    pub(crate) fn are_served(&self) -> bool {
+        matches!(self, Locks::Served { .. })
+    }
+}
+
 pub(crate) struct Mounted {
+    pub(super) locks: Locks,
     pub(super) lag: Arc<Lag>,
     pub(super) watcher: Arc<Watcher>,
     /// A witness has no mount.
     mount: Option<fuse::Mounted>,
     /// Former mounts that are still in use, and then this one.
     mounts: Vec<MountRecord>,
-    connection: Option<u32>,
+    pub(super) connection: Option<u32>,
     watching: Option<Running>,
 }
 
@@ -49,6 +86,7 @@ impl Mounted {
             data_dir.fenced(),
             config.fuse.list_virtual,
         );
+        let locks = Locks::choose(config);
         let mount = || {
             let _ = node.mount.bare.set(clear_mount_point(config)?);
             let mounted = fuse::mount(
@@ -59,7 +97,7 @@ impl Mounted {
                     allow_other: config.fuse.allow_other,
                     passthrough: config.fuse.passthrough == Passthrough::Auto,
                     threads: usize::from(config.fuse.threads.get()),
-                    user_space_locks: config.forwards_writes,
+                    user_space_locks: locks.are_served(),
                 },
             )
             .inspect_err(|_| release_bare(node))?;
@@ -74,6 +112,7 @@ impl Mounted {
         let connection = own.as_ref().and_then(MountRecord::connection);
         mounts.extend(own);
         Ok(Mounted {
+            locks,
             lag,
             watcher,
             mount,
@@ -125,7 +164,7 @@ impl Mounted {
         } else if let Some(connection) = self.connection {
             let writers = LastWriters::of(node, &data_dir.fenced(), self.connection);
             let writers = writers.filter(|_| is_in_use);
-            if node.role.forwards_writes {
+            if self.locks.are_served() {
                 // This process serves the locks, so closing its own files in the mount would
                 // deadlock.
                 fuse::abort_connection(connection).context("end the mount")?;

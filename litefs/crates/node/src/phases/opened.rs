@@ -212,7 +212,7 @@ fn make_context(
         role: NodeRole {
             standing,
             is_candidate: role == Role::Candidate,
-            forwards_writes: config.forwards_writes,
+            forwards_writes: config.write_forwarding.is_on(),
             was_primary: AtomicBool::new(data_dir.was_primary()),
             was_replica: AtomicBool::new(was_replica),
             epoch: AtomicU64::new(data_dir.epoch()),

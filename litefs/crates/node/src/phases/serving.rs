@@ -81,9 +81,10 @@ fn desk(
     backups: &Arc<Backups>,
 ) -> Arc<status::Desk> {
     let ports = &joined.roles.ports;
+    let writes = (joined.locks.clone(), joined.refusals.clone());
     let desk = status::Desk::new(
         config,
-        Checker::start(config, ports.clone(), front.clone()),
+        Checker::start(config, ports.clone(), front.clone(), writes),
         backups.clone(),
         ports.clone(),
         joined.replicas.clone(),
@@ -230,6 +231,8 @@ fn front(config: &Resolved, joined: &Joined) -> Arc<litefs_proxy::Front> {
         node: node.clone(),
         store: store.clone(),
         programs: joined.roles.programs.clone(),
+        borrower: joined.borrower.clone(),
+        refusals: joined.refusals.clone(),
         ports: ports.clone(),
         election: joined.election(),
         target: joined.target.subscribe(),

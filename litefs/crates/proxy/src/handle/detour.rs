@@ -5,52 +5,42 @@
 //! did before. A detour is tried once. It waits for no election and for no program.
 //!
 //! INV-PROXY-7: a read runs a second time only if no program on this node committed during the
-//! first, and the first failed or began a session on a plain page.
+//! first. The first has failed, has begun a session on a plain page, or waits for a write lock that
+//! this node will not give.
 
 use std::hash::Hash;
 use std::time::{Duration, Instant};
 
-use hyper::body::Incoming;
 use hyper::header::HOST;
 use hyper::{HeaderMap, Method, Response, StatusCode};
 
-use super::Proxy;
+use super::writing::Before;
+use super::{Local, Proxy, Reason};
 use crate::answer::{Answer, body_lost};
 use crate::inbound::{Detour, Inbound};
 use crate::memory::Memory;
 use crate::port::Primary;
+use crate::read_ahead::ReadAhead;
 use crate::sessions;
 use litefs_config::Redirect;
 
 /// How long the primary may take to better a response that this node already has.
 const SECOND_ANSWER: Duration = Duration::from_secs(10);
-/// How long a URL goes straight to the primary after it failed here and succeeded there.
-const WRITING: Duration = Duration::from_secs(300);
 /// How long a page goes straight to the primary after it last began a session.
 const BEGINNING: Duration = Duration::from_secs(7 * 24 * 3600);
 
 /// The reads that belong on the primary, as earlier ones have shown.
 pub(super) struct Learned {
-    /// URLs that seem to write. Each try on a replica would cost the program's busy timeout.
-    writing: Memory,
     /// Pages that begin a session. Its writes will need it on the primary.
     beginning: Memory,
-    /// Paths that the log has named.
-    logged: Memory,
 }
 
 impl Default for Learned {
     fn default() -> Learned {
         Learned {
-            writing: Memory::new(WRITING),
             beginning: Memory::new(BEGINNING),
-            logged: Memory::new(WRITING),
         }
     }
-}
-
-fn url(inbound: &Inbound) -> impl Hash {
-    (inbound.headers.get(HOST), inbound.path.as_str())
 }
 
 /// Identifies a URL without the values in its query, which differ between visitors.
@@ -79,12 +69,16 @@ impl Proxy {
                 return Some(answer);
             }
         }
-        let Learned {
-            writing, beginning, ..
-        } = &self.learned;
-        if self.has_session(inbound) || writing.contains(url(inbound), inbound.started) {
+        if self.node.primary() == Primary::Here {
+            return None;
+        }
+        if self.is_writing(inbound) {
+            return self.write_on_primary(inbound).await;
+        }
+        if self.has_session(inbound) {
             return self.detour(inbound).await;
         }
+        let beginning = &self.learned.beginning;
         if inbound.method == Method::OPTIONS || !beginning.contains(page(inbound), inbound.started)
         {
             return None;
@@ -98,13 +92,47 @@ impl Proxy {
         Some(answer)
     }
 
+    /// Returns whether the operator lets a read run twice.
+    pub(super) fn may_run_twice(&self, inbound: &Inbound) -> bool {
+        inbound.method != Method::OPTIONS && !self.config.routing.retry_on_primary.is_empty()
+    }
+
+    /// Hands a read to this node's program. The primary answers if that program gets stuck at a write.
+    pub(super) async fn read_unless_stuck(
+        &self,
+        inbound: &mut Inbound,
+        reason: Reason,
+        before: Before,
+    ) -> Local {
+        let may_get_stuck = self.me.sees_refused_writes
+            && !self.me.forwards_writes
+            && inbound.is_safe()
+            && self.may_run_twice(inbound)
+            && self.primary_for_detour(inbound).is_some();
+        if may_get_stuck {
+            tokio::select! {
+                biased;
+                local = self.to_target(inbound, reason) => return local,
+                () = self.stuck(before) => self.note_stuck(inbound, before),
+            }
+            if let Some(mut answer) = self.write_on_primary(inbound).await {
+                if reason == Reason::Home {
+                    sessions::set_home(answer.headers_mut(), None);
+                }
+                return Local::Failed(answer);
+            }
+        }
+        self.to_target(inbound, reason).await
+    }
+
     /// Returns the primary's response, if it is to replace the one of this node's program.
-    /// `commit_count` is the node's from before that program ran.
+    /// `has_given_up` says that a write of that program has failed.
     pub(super) async fn second_answer(
         &self,
         inbound: &mut Inbound,
-        first: &Response<Incoming>,
-        commit_count: u64,
+        first: &Response<ReadAhead>,
+        before: Before,
+        has_given_up: bool,
     ) -> Option<Answer> {
         if inbound.method == Method::OPTIONS {
             return None;
@@ -117,14 +145,23 @@ impl Proxy {
         // A form needs its session on the primary. A redirect or a query may have used up a code.
         let is_plain_page = status == StatusCode::OK && inbound.path.query().is_none();
         let moves_session = begins_session && is_plain_page && !self.me.forwards_writes;
-        let has_failed = (self.config.routing.retry_on_primary).contains(&status.as_u16());
-        if !(has_failed || moves_session) || self.has_committed_since(commit_count).await {
+        let has_given_up = has_given_up && self.may_run_twice(inbound);
+        let has_failed =
+            has_given_up || (self.config.routing.retry_on_primary).contains(&status.as_u16());
+        if !(has_failed || moves_session) || self.has_committed_since(before.commit_count).await {
             return None;
         }
-        let second = tokio::time::timeout(SECOND_ANSWER, self.detour(inbound));
-        let mut second = second.await.ok()??;
-        if status.is_server_error() && second.status() < StatusCode::BAD_REQUEST {
-            self.note_writing(inbound, status);
+        let second = async {
+            match has_given_up {
+                true => self.write_on_primary(inbound).await,
+                false => self.detour(inbound).await,
+            }
+        };
+        let mut second = tokio::time::timeout(SECOND_ANSWER, second).await.ok()??;
+        let is_mended = status.is_server_error() && second.status() < StatusCode::BAD_REQUEST;
+        if is_mended {
+            self.suspect(&inbound.path);
+            self.note_writing(inbound.path.path());
         }
         let is_trouble = |status: StatusCode| {
             status.is_server_error() || status == StatusCode::TOO_MANY_REQUESTS
@@ -138,6 +175,9 @@ impl Proxy {
             // The request may have to write, so it would fail at home every time.
             sessions::set_home(second.headers_mut(), None);
         }
+        if is_better && (has_given_up || is_mended) {
+            self.node.note_repeated();
+        }
         is_better.then_some(second)
     }
 
@@ -149,34 +189,26 @@ impl Proxy {
         self.node.commit_count() != commit_count
     }
 
-    fn note_writing(&self, inbound: &Inbound, status: StatusCode) {
-        let (path, now) = (inbound.path.path(), Instant::now());
-        self.learned.writing.insert(url(inbound), now);
-        if !self.learned.logged.contains(path, now) {
-            self.learned.logged.insert(path, now);
-            self.sightings.lock().writing_path = Some(path.to_owned());
-            tracing::warn!(
-                path,
-                status = status.as_u16(),
-                "a read failed on this replica and succeeded on the primary; if it writes, add \
-                 its path to proxy.always-forward, or set `write-forwarding: sqlite`"
-            );
-        }
-    }
-
     /// Has the primary's program answer a read, if that is possible now.
     pub(super) async fn detour(&self, inbound: &mut Inbound) -> Option<Answer> {
+        self.detour_as(inbound, Detour::Primary).await
+    }
+
+    pub(super) async fn detour_as(&self, inbound: &mut Inbound, detour: Detour) -> Option<Answer> {
+        let url = self.primary_for_detour(inbound)?;
+        inbound.had_detour = true;
+        self.detour_to(inbound, &url, detour).await
+    }
+
+    fn primary_for_detour(&self, inbound: &Inbound) -> Option<String> {
         let Primary::At(url) = self.node.primary() else {
             return None;
         };
-        if self.config.redirect == Redirect::FlyReplay
-            || self.confirm.is_primary_silent()
-            || !inbound.body.is_empty()
-            || std::mem::replace(&mut inbound.had_detour, true)
-        {
-            return None;
-        }
-        self.detour_to(inbound, &url, Detour::Primary).await
+        let is_possible = self.config.redirect == Redirect::Forward
+            && !self.confirm.is_primary_silent()
+            && inbound.body.is_empty()
+            && !inbound.had_detour;
+        is_possible.then_some(url)
     }
 
     /// Has the program of a session's home answer, if that is possible now.
@@ -187,7 +219,7 @@ impl Proxy {
     }
 
     async fn detour_to(&self, inbound: &mut Inbound, url: &str, detour: Detour) -> Option<Answer> {
-        let is_safe = self.may_repeat(inbound, Some(detour)) || detour == Detour::Primary;
+        let is_safe = self.may_repeat(inbound, Some(detour)) || detour != Detour::Home;
         let answer = self.to_node(inbound, url, Some(detour)).await.ok()?;
         (!is_safe || answer.status() != StatusCode::BAD_GATEWAY).then_some(answer)
     }

@@ -46,17 +46,43 @@ impl Proxy {
             true => Kind::Write { is_at_home: true },
             false => self.kind(class, level, token),
         };
-        let commit_count = self.node.commit_count();
-        let mut answer = match self.to_target(inbound, Reason::Home).await {
-            Local::Answered(answer) => answer,
-            Local::Failed(answer) => return Some(answer),
-            Local::NotPrimary => return None,
+        // The session is not on the primary, so this node borrows the database for a write.
+        let mut is_writing = is_write || self.me.forwards_writes && self.is_writing(inbound);
+        let mut answer = loop {
+            let _loan = match is_writing {
+                true => self.make_writable().await,
+                false => None,
+            };
+            let before = self.before();
+            let mut answer = match self.read_unless_stuck(inbound, Reason::Home, before).await {
+                Local::Answered(answer) => answer,
+                Local::Failed(answer) => return Some(answer),
+                Local::NotPrimary => return None,
+            };
+            if is_write {
+                break answer;
+            }
+            let has_given_up = self.has_given_up(inbound, &mut answer, before).await;
+            let has_committed = self.node.commit_count() != before.commit_count;
+            if is_writing {
+                self.note_outcome(inbound, has_committed);
+            } else if has_given_up
+                && !has_committed
+                && self.me.forwards_writes
+                && self.may_run_twice(inbound)
+                && inbound.body.is_whole()
+            {
+                self.node.note_repeated();
+                is_writing = true;
+                continue;
+            }
+            // Only this node knows whether its program committed, so it asks the primary itself.
+            // A page that looks right is better than one without its session.
+            match self.second_answer(inbound, &answer, before, false).await {
+                Some(second) => return Some(second),
+                None => break answer,
+            }
         };
-        // Only this node knows whether its program committed, so it asks the primary itself.
-        if !is_write && let Some(second) = self.second_answer(inbound, &answer, commit_count).await
-        {
-            return Some(second);
-        }
         if is_write || self.sets_session(answer.headers()) {
             sessions::set_home(answer.headers_mut(), Some(self.me.id));
         }

@@ -3,7 +3,6 @@
 //! INV-PROXY-6: a token that leaves out a position for lack of room has a moment that covers it.
 
 use hyper::Response;
-use hyper::body::Incoming;
 use hyper::header::HeaderValue;
 
 use super::held::HeldAnswer;
@@ -12,6 +11,7 @@ use crate::answer::Answer;
 use crate::headers::POSITION;
 use crate::inbound::Inbound;
 use crate::moment::Moment;
+use crate::read_ahead::ReadAhead;
 use crate::token::{ISSUED_LEN, Token};
 use crate::{caching, cookies, upgrade};
 use litefs_base::DbName;
@@ -21,7 +21,7 @@ impl Proxy {
     pub(super) async fn finish(
         &self,
         inbound: &mut Inbound,
-        answer: Response<Incoming>,
+        answer: Response<ReadAhead>,
         caller: &Token,
         kind: Kind,
     ) -> Answer {

@@ -8,11 +8,14 @@ use super::Proxy;
 use crate::inbound::Inbound;
 use crate::port::Primary;
 
+const MAX_PATH_COUNT: usize = 16;
+
 /// Signs that a program is not set up for several nodes. They last until the node stops.
 #[derive(Debug, Clone, Default)]
 pub struct Sightings {
-    /// A path whose read has failed on this replica, and succeeded on the primary.
-    pub writing_path: Option<String>,
+    /// Paths whose reads could not write on this replica, and wrote on the primary. Their first
+    /// segments differ.
+    pub writing_paths: Vec<String>,
     /// A path at which this replica's program has accepted a WebSocket.
     pub socket_path: Option<String>,
     /// `proxy.target`, if the program should run here and has not served a request yet.
@@ -28,6 +31,21 @@ impl Proxy {
             unheard_target: is_unheard.then(|| self.config.target.to_string()),
             ..self.sightings.lock().clone()
         }
+    }
+
+    /// Notes a read that only the primary could serve.
+    pub(super) fn note_writing(&self, path: &str) {
+        let is_alike = |known: &String| known.split('/').nth(1) == path.split('/').nth(1);
+        let paths = &mut self.sightings.lock().writing_paths;
+        if self.me.forwards_writes || paths.len() == MAX_PATH_COUNT || paths.iter().any(is_alike) {
+            return;
+        }
+        paths.push(path.to_owned());
+        tracing::warn!(
+            path,
+            "a read failed on this replica and succeeded on the primary; if it writes, add its \
+             path to proxy.always-forward, or set `write-forwarding: sqlite`"
+        );
     }
 
     /// Notes a response of this node's program, if it opens a WebSocket that cannot write.

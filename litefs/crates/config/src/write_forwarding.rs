@@ -1,0 +1,40 @@
+//! The values of `write-forwarding`.
+
+use crate::ConfigError;
+
+/// How a program writes on a replica.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum WriteForwarding {
+    /// Only with the halt lock.
+    Off,
+    /// The node borrows the database while the program waits in its busy timeout. Locks stay in the
+    /// kernel, if the node can trace them. Otherwise this is `Blocking`.
+    Sqlite,
+    /// The daemon serves all locks, and grants a writer's once it has borrowed the database.
+    Blocking,
+}
+
+impl WriteForwarding {
+    pub(crate) fn parse(text: Option<&str>) -> Result<WriteForwarding, ConfigError> {
+        match text.map(str::to_ascii_lowercase).as_deref() {
+            // YAML readers take a bare `off` for a boolean.
+            None | Some("off" | "false") => Ok(WriteForwarding::Off),
+            Some("sqlite") => Ok(WriteForwarding::Sqlite),
+            Some("sqlite-blocking") => Ok(WriteForwarding::Blocking),
+            Some(_) => Err(ConfigError::setting(
+                "write-forwarding",
+                format!(
+                    "`{}` is not a way to forward writes",
+                    text.unwrap_or_default()
+                ),
+                "write sqlite, sqlite-blocking or off",
+            )),
+        }
+    }
+
+    /// Returns whether any program may write on a replica.
+    #[must_use]
+    pub fn is_on(self) -> bool {
+        self != WriteForwarding::Off
+    }
+}

@@ -1,0 +1,112 @@
+//! Write forwarding with locks in the kernel: the node hears only of the lock that it refuses.
+
+use std::process::Command;
+use std::time::Duration;
+
+use rusqlite::{Connection, ErrorCode};
+
+use crate::election::create;
+use crate::harness::{Node, Options, assert_same, wait_for};
+use crate::loans::{count, insert};
+
+/// Skips the test where the kernel or the rights do not allow it.
+macro_rules! require_tracing {
+    () => {
+        if let Err(why) = fuse::LockTracing::probe() {
+            testkit::skip!("locks cannot be traced: {why}");
+        }
+    };
+}
+pub(crate) use require_tracing;
+
+pub(crate) fn doctor(node: &Node) -> String {
+    let url = format!("http://127.0.0.1:{}", node.port);
+    let mut command = Command::new(env!("CARGO_BIN_EXE_litefs"));
+    let said = command.args(["doctor", "--url", &url]).output().unwrap();
+    String::from_utf8(said.stdout).unwrap()
+}
+
+fn pair(dir: &std::path::Path, kind: &str) -> (Node, Node) {
+    let options = Options {
+        keys: format!("write-forwarding: {kind}\n"),
+        ..Options::default()
+    };
+    let primary = Node::primary_with(dir, options.clone());
+    let replica = Node::replica_with(dir, "replica", &primary, options);
+    drop(create(&primary, "a.db", "wal"));
+    assert_same(&primary, &replica, "a.db");
+    (primary, replica)
+}
+
+fn impatient(node: &Node) -> Connection {
+    let db = node.open("a.db");
+    db.busy_timeout(Duration::ZERO).unwrap();
+    db
+}
+
+#[test]
+fn queries_need_no_daemon_and_a_writer_gets_the_database() {
+    let dir = testkit::fixture!();
+    require_tracing!();
+    let (primary, replica) = pair(dir.path(), "sqlite");
+    let db = replica.open("a.db");
+    insert(&db, "row").unwrap();
+    assert_eq!(count(&primary.open("a.db")), 1);
+    let inode = std::os::unix::fs::MetadataExt::ino(&replica.path("a.db-shm").metadata().unwrap());
+    let locks = std::fs::read_to_string("/proc/locks").unwrap();
+    let ours = format!(" {} ", std::process::id());
+    let is_ours = |line: &str| line.contains(&ours) && line.contains(&format!(":{inode} 128"));
+    assert!(locks.lines().any(is_ours), "{locks}");
+    assert!(doctor(&replica).contains("is `sqlite`: locks stay in the kernel"));
+}
+
+#[test]
+fn a_program_that_gives_up_at_once_causes_no_loan_and_is_named() {
+    let dir = testkit::fixture!();
+    require_tracing!();
+    let (primary, replica) = pair(dir.path(), "sqlite");
+    let refused = insert(&impatient(&replica), "row").unwrap_err();
+    assert_eq!(refused.sqlite_error_code(), Some(ErrorCode::DatabaseBusy));
+    wait_for("the finding", || doctor(&primary).contains("failed-write"));
+    assert!(doctor(&primary).contains("`write-forwarding: sqlite-blocking`"));
+    assert!(!primary.log().contains("lent to another node"));
+}
+
+#[test]
+fn a_program_with_a_loop_of_its_own_writes() {
+    let dir = testkit::fixture!();
+    let (primary, replica) = pair(dir.path(), "sqlite");
+    wait_for("a write", || {
+        // The pause is longer than an idle loan, and is what is tested.
+        std::thread::sleep(Duration::from_millis(400));
+        insert(&impatient(&replica), "row").is_ok()
+    });
+    assert_eq!(count(&primary.open("a.db")), 1);
+}
+
+#[test]
+fn the_blocking_kind_serves_a_program_without_a_busy_timeout() {
+    let dir = testkit::fixture!();
+    let (primary, replica) = pair(dir.path(), "sqlite-blocking");
+    insert(&impatient(&replica), "row").unwrap();
+    assert_eq!(count(&primary.open("a.db")), 1);
+    let said = doctor(&replica);
+    assert!(said.contains("is `sqlite-blocking`") && !said.contains("slow-write-forwarding"));
+}
+
+/// Such a reader sometimes finds the header of the wal-index half written, and asks for WRITE.
+#[test]
+fn a_busy_reader_is_not_taken_for_a_writer() {
+    let dir = testkit::fixture!();
+    require_tracing!();
+    let (primary, replica) = pair(dir.path(), "sqlite");
+    let (reader, writer) = (replica.open("a.db"), primary.open("a.db"));
+    std::thread::scope(|scope| {
+        scope.spawn(move || while count(&reader) < 300 {});
+        for _ in 0..300 {
+            insert(&writer, "row").unwrap();
+            std::thread::sleep(Duration::from_millis(2));
+        }
+    });
+    assert!(!primary.log().contains("lent to another node"));
+}
