@@ -16,6 +16,7 @@ mod rolling;
 mod sessions;
 mod starts;
 mod tokens;
+mod workers;
 
 use std::io::{Read, Write};
 use std::path::Path;

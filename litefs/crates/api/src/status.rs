@@ -20,6 +20,7 @@ use super::findings::{Checkup, Finding};
 use super::routes::{Kind, Need, Route, Table};
 use super::summary::{Choice, Counters, DbCounts, Pick};
 use super::verdict::Verdict;
+use litefs_base::entries::EntryStatus;
 use litefs_base::illness::{HeldOutput, Illness};
 
 /// How the primary is found.
@@ -137,6 +138,9 @@ pub struct NodeStatus {
     /// Why it is ill, if it is.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub illness: Option<Illness>,
+    /// The entries of its `exec`, once they may start. Release 0ef0da9 does not tell.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub programs: Vec<EntryStatus>,
     /// Why it cannot respond, if it holds the output of its programs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub held_output: Option<HeldOutput>,
@@ -428,6 +432,9 @@ pub struct NodeRow {
     /// Why it is ill, if it is.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub illness: Option<Illness>,
+    /// The entries of its `exec`, once they may start. Release 0ef0da9 does not tell.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub programs: Vec<EntryStatus>,
     /// Why it cannot respond, if it holds the output of its programs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub held_output: Option<HeldOutput>,

@@ -5,11 +5,14 @@
 //! (`node::drain`) is not ill, but it avoids the primary's role in the same way.
 
 use std::collections::HashMap;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
+
+use super::entries::Entries;
 
 /// A program that fails so often in a row makes its node ill.
 const FAILURE_COUNT: u32 = 3;
@@ -177,7 +180,7 @@ impl std::fmt::Display for HeldOutput {
 /// What happened to a program of `exec`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ProgramEvent {
-    /// The last entry is being started. It is meant to stay.
+    /// An entry is being started. A [`Condition`] hears this only of the last one, which stays.
     LastStarted,
     /// An entry ended with success.
     Succeeded,
@@ -189,7 +192,7 @@ pub enum ProgramEvent {
 
 /// The recent failures of the programs.
 #[derive(Debug, Default)]
-struct Failures {
+pub(crate) struct Failures {
     count: u32,
     /// The reason and the time of the last failure, while the node is ill.
     illness: Option<(String, Instant)>,
@@ -204,7 +207,7 @@ struct Failures {
 }
 
 impl Failures {
-    fn note(&mut self, event: ProgramEvent, now: Instant) {
+    pub(crate) fn note(&mut self, event: ProgramEvent, now: Instant) {
         self.settle(now);
         let ran = self.running_since.take().map(|since| now - since);
         match event {
@@ -235,7 +238,15 @@ impl Failures {
         }
     }
 
-    fn illness(&mut self, now: Instant) -> Option<Illness> {
+    /// Returns whether the program has failed, and has not run for long enough since.
+    fn is_unproven(&mut self, now: Instant) -> bool {
+        self.settle(now);
+        let ran = self.running_since.map_or(Duration::ZERO, |at| now - at);
+        let is_of_start = self.last_run < STEADY;
+        self.count > 0 && (ran < PROOF || is_of_start && ran < self.last_run * 2)
+    }
+
+    pub(crate) fn illness(&mut self, now: Instant) -> Option<Illness> {
         self.settle(now);
         let (cause, why) = (Cause::Program, self.illness.as_ref()?.0.clone());
         Some(Illness { cause, why })
@@ -245,6 +256,8 @@ impl Failures {
 /// The condition of this node, and what other nodes have reported of theirs.
 #[derive(Debug, Default)]
 pub struct Condition {
+    /// What each entry of `exec` does.
+    pub entries: Arc<Entries>,
     state: Mutex<State>,
     /// Announces that this node may have become ill, or begun to drain.
     worsened: Notify,
@@ -347,6 +360,12 @@ impl Condition {
         let programs = &mut self.state.lock().programs;
         programs.settle(Instant::now());
         (programs.count > 0).then(|| programs.last_why.clone())
+    }
+
+    /// Returns whether a program has failed, and may be about to fail again.
+    #[must_use]
+    pub fn has_unproven_program(&self) -> bool {
+        self.state.lock().programs.is_unproven(Instant::now())
     }
 
     /// Returns whether the disk is ill.
@@ -511,6 +530,21 @@ mod tests {
             ("L0 F40 L41 F81 L83 F123 L127", 187, false),
         ] {
             assert_eq!(is_ill(story, end), expected, "{story} at {end}");
+        }
+    }
+
+    #[test]
+    fn a_program_is_unproven_from_its_first_failure_until_it_has_outlasted_its_last_run() {
+        for (ran_before, runs, expected) in
+            [(3, 5, true), (3, 6, false), (900, 4, true), (900, 5, false)]
+        {
+            let (mut failures, began) = (Failures::default(), Instant::now());
+            let at = |second| began + Duration::from_secs(second);
+            failures.note(ProgramEvent::LastStarted, began);
+            assert!(!failures.is_unproven(began));
+            failures.note(ProgramEvent::Failed(String::new()), at(ran_before));
+            failures.note(ProgramEvent::LastStarted, at(ran_before));
+            assert_eq!(failures.is_unproven(at(ran_before + runs)), expected);
         }
     }
 

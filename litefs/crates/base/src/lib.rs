@@ -8,6 +8,7 @@ pub mod complaint;
 pub mod cpu_quota;
 pub mod db_filter;
 mod db_name;
+pub mod entries;
 mod error_text;
 pub mod files;
 pub mod history;

@@ -5,6 +5,7 @@
 //! handoff:   hold new requests ─▶ finish running ones ─▶ end the program ─▶ revoke writes
 //! failover:  revoke writes ─▶ end the program
 //! ```
+//! Background entries beside a web server end before requests are held, so the site goes on.
 
 use std::convert::Infallible;
 use std::sync::{Arc, OnceLock};
@@ -27,6 +28,8 @@ const ENDING: Duration = Duration::from_secs(1);
 /// Holds requests, and starts and ends those entries.
 pub struct PrimaryPrograms {
     has_entries: bool,
+    /// Whether the program behind the proxy is one of them.
+    is_primary_only: bool,
     supervisor: OnceLock<Arc<Supervisor>>,
     /// The epoch in which they run. A handoff holds this lock, after `handing_over`.
     running_in: Mutex<Option<u64>>,
@@ -38,7 +41,7 @@ pub struct PrimaryPrograms {
 /// Keeps the programs from starting again until a handoff has succeeded or failed.
 pub(crate) struct Stopped<'a> {
     programs: &'a PrimaryPrograms,
-    _running_in: MutexGuard<'a, Option<u64>>,
+    running_in: MutexGuard<'a, Option<u64>>,
 }
 
 impl Drop for Stopped<'_> {
@@ -52,6 +55,7 @@ impl PrimaryPrograms {
     pub fn new(commands: &[ExecCommand]) -> Arc<PrimaryPrograms> {
         Arc::new(PrimaryPrograms {
             has_entries: commands.iter().any(|command| command.if_primary),
+            is_primary_only: commands.last().is_some_and(|command| command.if_primary),
             supervisor: OnceLock::new(),
             running_in: Mutex::default(),
             holds_requests: watch::Sender::new(false),
@@ -71,7 +75,7 @@ impl PrimaryPrograms {
             let now = role.borrow_and_update().clone();
             let epoch = (self.has_entries && now.is_primary).then_some(now.epoch);
             if running_in.take_if(|old| Some(*old) != epoch).is_some() {
-                self.holds_requests.send_replace(true);
+                self.holds_requests.send_replace(self.is_primary_only);
                 self.end(GRACE_WITHOUT_ROLE).await;
                 self.holds_requests.send_replace(false);
                 continue;
@@ -90,15 +94,21 @@ impl PrimaryPrograms {
 
     /// Ends the programs while they can still write.
     pub(crate) async fn stop_for_handoff(&self) -> Stopped<'_> {
-        let mut running_in = self.running_in.lock().await;
-        self.finish_requests().await;
-        if running_in.take().is_some() {
+        // Made first: a caller that gives up must leave the programs free to start again.
+        let mut stopped = Stopped {
+            programs: self,
+            running_in: self.running_in.lock().await,
+        };
+        if self.is_primary_only {
+            self.finish_requests().await;
+        }
+        if stopped.running_in.take().is_some() {
             self.end(HANDOFF_GRACE).await;
         }
-        Stopped {
-            programs: self,
-            _running_in: running_in,
+        if !self.is_primary_only {
+            self.finish_requests().await;
         }
+        stopped
     }
 
     /// Returns how much longer a handoff may take because of the programs.
@@ -116,10 +126,16 @@ impl PrimaryPrograms {
         let _ = tokio::time::timeout(RUNNING_REQUESTS, self.holds_requests.closed()).await;
     }
 
-    /// Finishes the running requests before a stopping node asks its programs to end.
+    /// Ends the primary's workers, and finishes the running requests. A stopping node then asks its
+    /// other programs to end.
     pub async fn before_stop(self: &Arc<Self>) {
+        if let Some(supervisor) = self.supervisor.get().cloned() {
+            // A panic is in the log.
+            let _ =
+                tokio::task::spawn_blocking(move || supervisor.retire_workers(HANDOFF_GRACE)).await;
+        }
         self.finish_requests().await;
-        if !self.has_entries {
+        if !self.is_primary_only {
             let this = self.clone();
             tokio::spawn(async move {
                 tokio::time::sleep(ENDING).await;
@@ -133,7 +149,7 @@ impl PrimaryPrograms {
     }
 
     pub fn begin_request(&self, is_write: bool) -> Option<InFlight> {
-        (self.has_entries || is_write)
+        (self.is_primary_only || is_write)
             .then(|| Arc::new(self.holds_requests.subscribe()) as InFlight)
     }
 

@@ -202,6 +202,9 @@ pub(crate) struct ExecLine {
     pub(crate) if_candidate: bool,
     #[serde(deserialize_with = "flag")]
     pub(crate) if_primary: bool,
+    #[serde(deserialize_with = "flag")]
+    pub(crate) background: bool,
+    pub(crate) name: Option<String>,
 }
 
 impl ExecLine {

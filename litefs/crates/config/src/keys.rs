@@ -6,6 +6,8 @@ pub const KEYS: &[&str] = &[
     "exec.cmd",
     "exec.if-candidate",
     "exec.if-primary",
+    "exec.background",
+    "exec.name",
     "exit-on-error",
     "skip-sync",
     "strict-verify",

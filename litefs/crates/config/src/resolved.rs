@@ -59,14 +59,28 @@ pub struct Resolved {
 }
 
 /// One program to run.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ExecCommand {
     /// Program and arguments; never empty.
     pub argv: Vec<OsString>,
     /// Run only where the node is a candidate.
     pub if_candidate: bool,
-    /// Run only while the node is the primary. All later commands have this too.
+    /// Run only while the node is the primary. Without `background`, all later commands have this
+    /// too.
     pub if_primary: bool,
+    /// The list goes on without waiting for this command. The last command never has this.
+    pub background: bool,
+    /// Stands before each line of its output. A command with `background` always has one.
+    pub name: Option<String>,
+}
+
+impl ExecCommand {
+    /// Returns what messages call this command.
+    #[must_use]
+    pub fn label(&self) -> String {
+        let program = || Some(self.argv.first()?.to_string_lossy().into_owned());
+        self.name.clone().or_else(program).unwrap_or_default()
+    }
 }
 
 /// Section `data`.
@@ -253,7 +267,7 @@ impl Resolved {
         let http = Http::from_file(file.http.unwrap_or_default())?;
         let durability = durability(file.durability.as_deref(), file.lease.as_ref())?;
         let exec = exec_commands(file.exec.unwrap_or_default(), overrides)?;
-        let is_primary_only = exec.iter().any(|command| command.if_primary);
+        let is_primary_only = exec.last().is_some_and(|command| command.if_primary);
         let mut resolved = Self {
             durability,
             forwards_writes: write_forwarding(file.write_forwarding.as_deref())?,
@@ -622,11 +636,13 @@ fn exec_commands(exec: file::Exec, overrides: &Overrides) -> Result<Vec<ExecComm
     if !overrides.command.is_empty() {
         return Ok(vec![ExecCommand {
             argv: overrides.command.clone(),
-            if_candidate: false,
-            if_primary: false,
+            ..ExecCommand::default()
         }]);
     }
-    let mut from_first = exec.0.iter().skip_while(|line| !line.if_primary);
+    let mut from_first = exec
+        .0
+        .iter()
+        .skip_while(|line| !line.if_primary || line.background);
     if let Some(line) = from_first.find(|line| !line.if_primary) {
         return Err(ConfigError::setting(
             "exec.if-primary",
@@ -634,7 +650,38 @@ fn exec_commands(exec: file::Exec, overrides: &Overrides) -> Result<Vec<ExecComm
             "move it before that entry, or give it `if-primary: true` too",
         ));
     }
-    exec.0.iter().map(exec_command).collect()
+    if exec.0.last().is_some_and(|line| line.background) {
+        return Err(ConfigError::setting(
+            "exec.background",
+            "the last entry has it, but litefs waits for that entry",
+            "put the web server last, without `background`, and the background entries before it",
+        ));
+    }
+    let commands: Result<Vec<_>, _> = exec.0.iter().map(exec_command).collect();
+    named(commands?)
+}
+
+/// Checks the names, and calls a background command without one after its program and its place.
+fn named(mut commands: Vec<ExecCommand>) -> Result<Vec<ExecCommand>, ConfigError> {
+    const MAX_NAME_LEN: usize = 40;
+    let mut seen = std::collections::BTreeSet::new();
+    for (no, command) in (1..).zip(&mut commands) {
+        if command.background && command.name.is_none() {
+            let program = Path::new(&command.argv[0]).file_name().unwrap_or_default();
+            command.name = Some(format!("{}.{no}", program.display()));
+        } else if let Some(name) = &command.name {
+            let is_plain = |c: char| c.is_alphanumeric() || "-_. ".contains(c);
+            let fits = (1..=MAX_NAME_LEN).contains(&name.chars().count());
+            if !fits || !name.chars().all(is_plain) || !seen.insert(name.clone()) {
+                return Err(ConfigError::setting(
+                    "exec.name",
+                    format!("entry {no} has no usable name"),
+                    "give each entry its own, of 1 to 40 letters, digits, blanks and `-_.`",
+                ));
+            }
+        }
+    }
+    Ok(commands)
 }
 
 fn exec_command(line: &file::ExecLine) -> Result<ExecCommand, ConfigError> {
@@ -658,6 +705,8 @@ fn exec_command(line: &file::ExecLine) -> Result<ExecCommand, ConfigError> {
         argv,
         if_candidate: line.if_candidate,
         if_primary: line.if_primary,
+        background: line.background,
+        name: line.name.clone(),
     })
 }
 

@@ -91,8 +91,7 @@ backup: {url: "https://x"}
         config.exec,
         [ExecCommand {
             argv,
-            if_candidate: false,
-            if_primary: false,
+            ..ExecCommand::default()
         }]
     );
     assert_eq!((config.exit_on_error, config.skip_sync), (false, true));
@@ -142,8 +141,7 @@ fn flags_override_the_file() {
         config.exec,
         [ExecCommand {
             argv: overrides.command.clone(),
-            if_candidate: false,
-            if_primary: false,
+            ..ExecCommand::default()
         }]
     );
     assert!(config.fuse.debug && config.fuse.skip_unmount);
@@ -373,5 +371,40 @@ fn the_manual_has_a_row_for_every_key() {
             "no row for {}",
             key
         );
+    }
+}
+
+fn with_exec(entries: &str) -> Result<Resolved, ConfigError> {
+    let proxy = "proxy: {addr: ':8080', target: 'localhost:3000', db: app.db}";
+    let text = format!("lease: {{type: static, candidate: true}}\n{proxy}\nexec: [{entries}]");
+    parse(&text, &Overrides::default(), &Env::new([], "a".to_owned()))
+}
+
+#[test]
+fn a_worker_on_the_primary_leaves_the_web_server_on_every_node() {
+    let config = with_exec("{cmd: bin/jobs, background: true, if-primary: true}, {cmd: web}");
+    let config = config.unwrap();
+    assert!(!config.proxy.unwrap().is_primary_only);
+    let labels = Vec::from_iter(config.exec.iter().map(ExecCommand::label));
+    assert_eq!(labels, ["jobs.1", "web"]);
+}
+
+#[test]
+fn background_entries_that_cannot_work_and_unusable_names_are_refused() {
+    for (entries, key) in [
+        (
+            "{cmd: web}, {cmd: jobs, background: true}",
+            "exec.background",
+        ),
+        (
+            "{cmd: a, if-primary: true}, {cmd: b, background: true}, {cmd: c, if-primary: true}",
+            "exec.if-primary",
+        ),
+        ("{cmd: a, name: x}, {cmd: b, name: x}", "exec.name"),
+        ("{cmd: a, name: ''}", "exec.name"),
+        ("{cmd: a, name: 'a`b'}", "exec.name"),
+    ] {
+        let error = with_exec(entries).unwrap_err().to_string();
+        assert!(error.starts_with(key), "{entries}: {error}");
     }
 }

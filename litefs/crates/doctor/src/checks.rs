@@ -115,6 +115,10 @@ checks! {
         "The cluster survives fewer failures than it was built for.";
     ILL_NODE "ill-node" Danger
         "An ill node cannot become the primary.";
+    FAILING_WORKER "failing-worker" Danger
+        "Its jobs are not done. The site goes on, and the primary keeps its role.";
+    WAITING_ENTRY "entry-never-starts" Warning
+        "Without `background`, an entry of exec must end before the next one starts.";
     HELD_OUTPUT "held-output" Danger
         "Clients of this node wait, and then get 502 or 503.";
     OTHER_CLUSTER "other-cluster" Danger

@@ -10,6 +10,8 @@ use crate::checks::{self, Check};
 use crate::{Finding, some_of};
 use litefs_api::status::{LeaseType, NodeRole, NodeRow, Protection, Status, label};
 use litefs_api::verdict::{Problem, State};
+use litefs_base::entries::{LONG_SETUP, NEVER_ENDS, Phase};
+use litefs_base::illness::STEADY;
 
 /// A replica that lacks commits, and has not been caught up for so long, is behind.
 const BEHIND_MS: u64 = 5000;
@@ -100,6 +102,8 @@ pub(crate) fn problems(status: &Status) -> Vec<Found<'_>> {
     found.extend(status.nodes.iter().filter_map(diverged));
     for row in &status.nodes {
         found.extend(illness(status, row));
+        found.extend(failing_workers(row));
+        found.extend(waiting_entry(status, row));
         found.extend(held_output(status, row));
         found.extend(damaged(row));
         found.extend(lagging(status, row));
@@ -270,6 +274,40 @@ fn illness<'a>(status: &Status, row: &'a NodeRow) -> Option<Found<'a>> {
     let found = found.down_if(row.role == NodeRole::Primary && illness.cause.is_of_disk());
     let since_ms = before(status, row.ill_for_ms);
     Some(found.checked_as(checks::ILL_NODE).since(since_ms))
+}
+
+fn failing_workers(row: &NodeRow) -> impl Iterator<Item = Found<'_>> {
+    let workers = row.programs.iter().filter(|entry| entry.is_background);
+    workers.filter_map(move |entry| {
+        let (worker, failure) = (&entry.name, entry.failure.as_ref()?);
+        let what = format!(
+            "the background program `{worker}` keeps failing on {} ({failure})",
+            name(row)
+        );
+        let advice = "fix the program, whose output is on the node's page in the dashboard";
+        let found = Found::new("failing-worker", what, advice).on(&[row]);
+        Some(found.checked_as(checks::FAILING_WORKER))
+    })
+}
+
+/// Finds an entry that keeps a later one from starting. In its first minute it may be a migration.
+fn waiting_entry<'a>(status: &Status, row: &'a NodeRow) -> Option<Found<'a>> {
+    let mut entries = row.programs.iter();
+    let running = entries.find(|it| !it.is_background && it.phase == Phase::Running)?;
+    let waiting = entries.find(|it| it.phase == Phase::Waiting)?;
+    let ran = std::time::Duration::from_millis(running.for_ms);
+    let what = format!(
+        "the entry `{}` of exec has not started on {}, because `{}` before it has not ended",
+        waiting.name,
+        name(row),
+        running.name
+    );
+    let mut found = Found::new("entry-never-starts", what, NEVER_ENDS).on(&[row]);
+    if ran < STEADY {
+        found.state = State::Healthy;
+    }
+    let found = found.since(before(status, Some(running.for_ms)));
+    (ran >= LONG_SETUP).then(|| found.checked_as(checks::WAITING_ENTRY))
 }
 
 fn damaged(row: &NodeRow) -> impl Iterator<Item = Found<'_>> {

@@ -179,18 +179,15 @@ fn database_outside(config: &Resolved, around: &Surroundings) -> Option<Finding>
 }
 
 /// Returns the programs that also run while this node may be elected, and is a replica.
-fn on_replicas(config: &Resolved) -> &[ExecCommand] {
+fn on_replicas(config: &Resolved) -> impl Iterator<Item = &ExecCommand> {
     let has_peers = config.lease.role == Role::Candidate && !config.lease.election.peers.is_empty();
-    let everywhere = config.exec.iter().filter(|command| !command.if_primary);
-    &config.exec[..everywhere.filter(|_| has_peers).count()]
+    (config.exec.iter()).filter(move |command| has_peers && !command.if_primary)
 }
 
 /// Returns the program that stays, if it also runs on replicas.
 fn server_on_replicas(config: &Resolved) -> Option<&ExecCommand> {
-    let commands = on_replicas(config);
-    commands
-        .last()
-        .filter(|_| commands.len() == config.exec.len())
+    let last = config.exec.last().filter(|command| !command.if_primary);
+    on_replicas(config).next().and(last)
 }
 
 fn replica_writes(config: &Resolved) -> Option<Finding> {
@@ -222,7 +219,7 @@ fn migration_on_replicas(config: &Resolved) -> Option<Finding> {
             |word: &String| word.ends_with("litefs") || word.ends_with("litefs-exec.sh");
         words.iter().any(migrates) && !words.iter().take(2).any(takes_role)
     };
-    let program = on_replicas(config).iter().find(is_migration)?.argv[0].display();
+    let program = on_replicas(config).find(is_migration)?.argv[0].display();
     (!config.lease.election.promote && !config.forwards_writes).then(|| {
         checks::MIGRATION_ON_REPLICAS.found(
             format!("{program} migrates the database on every node"),

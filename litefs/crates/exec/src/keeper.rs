@@ -104,11 +104,11 @@ type Program = Arc<Mutex<Option<Pid>>>;
 
 /// Runs a program and looks after what it starts, until nothing of it is left. `inherited` are the
 /// descriptors that the node has left open: the socket to the node, the pipe for a copy of the
-/// output, and others that are to stay open for as long.
+/// output, and others that are to stay open for as long. `name` stands before each line of output.
 ///
 /// # Errors
 /// The first one is no socket: only litefs starts a keeper.
-fn keep(inherited: &[RawFd], command: &[OsString]) -> io::Result<()> {
+fn keep(inherited: &[RawFd], name: Option<&str>, command: &[OsString]) -> io::Result<()> {
     for fd in inherited {
         // The program is not to have them. SAFETY: by value.
         if *fd <= 2 || unsafe { libc::fcntl(*fd, libc::F_SETFD, libc::FD_CLOEXEC) } == -1 {
@@ -126,7 +126,7 @@ fn keep(inherited: &[RawFd], command: &[OsString]) -> io::Result<()> {
     let _ = rustix::thread::set_name(c"keeper");
     rustix::process::set_child_subreaper(Some(getpid()))?;
     leave_signals_to_the_node();
-    let (child, taps) = match start(command, &copy) {
+    let (child, taps) = match start(command, name, &copy) {
         Ok(started) => started,
         Err(error) => {
             let errno = error.raw_os_error().unwrap_or(libc::EINVAL);
@@ -159,11 +159,15 @@ fn leave_signals_to_the_node() {
     }
 }
 
-fn start(command: &[OsString], copy: &File) -> io::Result<(std::process::Child, Taps)> {
+fn start(
+    command: &[OsString],
+    name: Option<&str>,
+    copy: &File,
+) -> io::Result<(std::process::Child, Taps)> {
     let (program, args) = command.split_first().ok_or(io::ErrorKind::InvalidInput)?;
     let mut command = Command::new(program);
     command.args(args);
-    let taps = Taps::attach(&mut command, copy)?;
+    let taps = Taps::attach(&mut command, name, copy)?;
     let parent = getpid();
     // SAFETY: between fork and exec only two system calls are made; nothing allocates or locks.
     unsafe { command.pre_exec(move || die_with(parent)) };
@@ -244,7 +248,7 @@ fn end_all(program: &Program, grace: Duration) {
 }
 
 /// The command line of a keeper, for which `inherited` are left open.
-pub(super) fn command(inherited: &[RawFd], argv: &[OsString]) -> Command {
+pub(super) fn command(inherited: &[RawFd], name: Option<&str>, argv: &[OsString]) -> Command {
     // Also right where the file was replaced by another version.
     let mut keeper = Command::new("/proc/self/exe");
     if cfg!(test) {
@@ -258,7 +262,8 @@ pub(super) fn command(inherited: &[RawFd], argv: &[OsString]) -> Command {
         keeper.arg0("keeper").arg("keep");
     }
     let inherited: Vec<String> = inherited.iter().map(ToString::to_string).collect();
-    keeper.arg("--").arg(inherited.join(",")).args(argv);
+    let name = name.map(|name| format!(":{name}")).unwrap_or_default();
+    keeper.arg("--").arg(inherited.join(",") + &name).args(argv);
     keeper
 }
 
@@ -267,10 +272,11 @@ pub(super) fn command(inherited: &[RawFd], argv: &[OsString]) -> Command {
 /// # Errors
 /// As [`keep`].
 pub fn run(args: &[OsString]) -> io::Result<()> {
-    let (inherited, command) = args.split_first().ok_or(io::ErrorKind::InvalidInput)?;
-    let inherited = inherited.to_str().unwrap_or_default().split(',');
+    let (first, command) = args.split_first().ok_or(io::ErrorKind::InvalidInput)?;
+    let mut parts = first.to_str().unwrap_or_default().splitn(2, ':');
+    let inherited = parts.next().unwrap_or_default().split(',');
     let inherited: Result<Vec<RawFd>, _> = inherited.map(str::parse).collect();
-    keep(&inherited.map_err(io::Error::other)?, command)
+    keep(&inherited.map_err(io::Error::other)?, parts.next(), command)
 }
 
 #[cfg(test)]

@@ -47,7 +47,7 @@ impl Kept {
             lock.map(|lock| lock.as_raw_fd()),
         ];
         let open: Vec<RawFd> = inherited.into_iter().flatten().collect();
-        let mut keeper = keeper::command(&open, &command.argv);
+        let mut keeper = keeper::command(&open, command.name.as_deref(), &command.argv);
         // These belong to the node, which reports to systemd itself (sd_notify(3)).
         for name in ["NOTIFY_SOCKET", "WATCHDOG_USEC", "WATCHDOG_PID"] {
             keeper.env_remove(name);
@@ -119,6 +119,13 @@ impl Kept {
         let mut state = self.state.lock();
         (self.changed).wait_while(&mut state, |s| s.ended.is_none() && !s.is_gone);
         state.ended.ok_or_else(lost)
+    }
+
+    /// Waits for the program to end, and returns whether it did so in time.
+    pub(super) fn ends_within(&self, patience: Duration) -> bool {
+        let runs = |state: &mut State| state.ended.is_none() && !state.is_gone;
+        let waited = (self.changed).wait_while_for(&mut self.state.lock(), runs, patience);
+        !waited.timed_out()
     }
 
     /// Has a signal sent to the program, if it has not ended.

@@ -1,7 +1,7 @@
 //! The programs a node runs: `exec` of the config file, or what follows `--`.
 //!
-//! All but the last run one after another, each to its successful end; the last runs in the
-//! background, and its exit code becomes ours. What holds:
+//! They run one after another, each to its successful end. The last one stays, and its exit code
+//! becomes ours. Entries with `background` run beside the later ones. What holds:
 //! - **No program outlives us**, nor does anything that it has started: each has a [`keeper`] that
 //!   sees to it.
 //! - **A signal never hits a stranger** (INV-KEEP-1).
@@ -15,6 +15,7 @@
 //!
 //! This crate knows only `base` and `config`.
 
+mod background;
 pub mod keeper;
 mod kept;
 mod limits;
@@ -24,7 +25,9 @@ mod reap;
 mod restart;
 mod signals;
 
+use std::collections::BTreeMap;
 use std::fs::File;
+use std::ops::Range;
 use std::os::unix::process::ExitStatusExt as _;
 use std::process::ExitStatus;
 use std::sync::Arc;
@@ -36,7 +39,9 @@ use rustix::process::Signal;
 use tokio::sync::watch;
 
 use kept::Kept;
+use litefs_base::entries::{Entries, EntryStatus, LONG_SETUP, NEVER_ENDS, Phase};
 use litefs_base::illness::{ProgramEvent, STEADY};
+use litefs_base::timeouts::EXEC_GRACE;
 use litefs_config::ExecCommand;
 
 pub use limits::raise_file_limit;
@@ -101,8 +106,10 @@ pub struct Programs {
     pub outlives: Box<dyn Fn() -> bool + Send>,
     /// Is called when all commands but the last have ended.
     pub after_setup: Box<dyn Fn() + Send>,
-    /// Is told how each program fares.
+    /// Is told how each program without `background` fares.
     pub report: Box<dyn Fn(ProgramEvent) + Send>,
+    /// Gets all commands, and what each of them does.
+    pub entries: Arc<Entries>,
     /// A file that stays open for as long as anything of the programs is left.
     pub lock: Option<File>,
 }
@@ -149,6 +156,8 @@ struct Current {
     has_role: bool,
     turn: primary::Turn,
     last: restart::Last,
+    /// The entries with `background`, by their index in the list.
+    workers: BTreeMap<usize, background::Worker>,
 }
 
 impl Current {
@@ -165,6 +174,23 @@ impl Supervisor {
     /// If the thread cannot be started. What becomes of the programs is told by [`Self::wait`].
     pub fn start(programs: Programs) -> io::Result<Self> {
         let shared = Arc::<Shared>::default();
+        for (index, command) in programs.commands.iter().enumerate() {
+            let is_skipped = command.if_candidate && !programs.is_candidate;
+            programs.entries.add(EntryStatus {
+                phase: if is_skipped {
+                    Phase::Done
+                } else {
+                    Phase::Waiting
+                },
+                name: command.label(),
+                is_background: command.background,
+                if_primary: command.if_primary,
+                ..EntryStatus::default()
+            });
+            if command.background && !is_skipped {
+                shared.current.lock().worker(index).if_primary = command.if_primary;
+            }
+        }
         let (tell, progress) = watch::channel(Progress::Busy);
         let runner = Runner {
             programs,
@@ -191,15 +217,19 @@ impl Supervisor {
 
     /// Sends `signal` to the running program; returns whether there is one.
     ///
-    /// After a signal that asks to stop (INT, TERM, QUIT) no further program is started.
+    /// After a signal that asks to stop (INT, TERM, QUIT) no further program is started, and
+    /// background programs get TERM. Other signals are not for them: a HUP would end most.
     pub fn signal(&self, signal: Signal) -> bool {
         let mut current = self.shared.current.lock();
         if asks_to_stop(signal) {
             current.stopping = true;
+            current.ask_workers_to_end(background::ALL);
             self.shared.news.notify_all();
+        } else if signal == Signal::KILL {
+            current.kill_workers(background::ALL);
         }
         let Some(program) = &current.program else {
-            return false;
+            return current.workers.values().any(|it| it.program.is_some());
         };
         if let Err(error) = program.signal(signal) {
             tracing::warn!(?signal, %error, "signal not delivered");
@@ -210,7 +240,9 @@ impl Supervisor {
     /// Starts a program that failed at once, if it is to be started again: what it needs may be
     /// there now.
     pub fn hurry(&self) {
-        self.shared.current.lock().hurry = true;
+        let mut current = self.shared.current.lock();
+        current.hurry = true;
+        current.workers.values_mut().for_each(|it| it.hurry = true);
         self.shared.news.notify_all();
     }
 
@@ -296,28 +328,62 @@ struct Runner {
 }
 
 impl Runner {
+    /// Runs the list, and returns once its background programs have ended too.
     fn run_all(&self) -> Progress {
+        let (shared, entries) = (&*self.shared, &*self.programs.entries);
+        let (commands, lock) = (&self.programs.commands, self.programs.lock.as_ref());
+        thread::scope(|scope| {
+            let indexes = Vec::from_iter(shared.current.lock().workers.keys().copied());
+            let spawned = indexes.into_iter().try_for_each(|index| {
+                let command = &commands[index];
+                let run = move || background::run(shared, index, command, lock, entries);
+                let spawned = (thread::Builder::new().name("exec".into())).spawn_scoped(scope, run);
+                (spawned.map(drop)).map_err(|source| ExecError::start(&command.label(), source))
+            });
+            let end = spawned.map_or_else(Progress::Failed, |()| self.run_list());
+            let mut current = shared.current.lock();
+            if matches!(end, Progress::Idle) && !current.workers.is_empty() {
+                // The last entry is for candidates only.
+                shared.news.wait_while(&mut current, |it| !it.stopping);
+            }
+            let is_told = std::mem::replace(&mut current.stopping, true);
+            current.ask_workers_to_end(background::ALL);
+            shared.news.notify_all();
+            shared.await_workers(&mut current, background::ALL, Instant::now() + EXEC_GRACE);
+            match end {
+                Progress::Idle if is_told => Progress::Ended(0),
+                end => end,
+            }
+        })
+    }
+
+    fn run_list(&self) -> Progress {
         let commands = &self.programs.commands;
-        let (everywhere, on_primary) =
-            commands.split_at(commands.partition_point(|c| !c.if_primary));
-        match self.run_each(everywhere, on_primary.is_empty()) {
-            Progress::Idle if !on_primary.is_empty() => self.run_in_turns(on_primary),
+        let first_on_primary = commands.iter().position(|c| c.if_primary && !c.background);
+        let on_primary = first_on_primary.unwrap_or(commands.len())..commands.len();
+        match self.run_each(0..on_primary.start) {
+            Progress::Idle if !on_primary.is_empty() => self.run_in_turns(&on_primary),
             end => end,
         }
     }
 
-    /// Runs commands in their order. `has_last` says that they end with the last entry of `exec`.
-    fn run_each(&self, commands: &[ExecCommand], has_last: bool) -> Progress {
-        for (index, command) in commands.iter().enumerate() {
-            let is_last = has_last && index + 1 == commands.len();
+    /// Runs a part of the list in its order.
+    fn run_each(&self, indexes: Range<usize>) -> Progress {
+        for index in indexes {
+            let (command, is_last) = self.command(index);
             if is_last {
                 (self.programs.after_setup)();
             }
             if command.if_candidate && !self.programs.is_candidate {
-                tracing::info!(program = %program(command), "not a candidate, program skipped");
+                tracing::info!(program = %command.label(), "not a candidate, program skipped");
                 continue;
             }
-            let code = match self.run(command, is_last) {
+            if command.background {
+                self.shared.current.lock().worker(index).is_due = true;
+                self.shared.news.notify_all();
+                continue;
+            }
+            let code = match self.run(index) {
                 Ok(Some(code)) => code,
                 Ok(None) => return Progress::Ended(0),
                 Err(error) => return Progress::Failed(error),
@@ -332,34 +398,39 @@ impl Runner {
         }
     }
 
+    /// Returns a command, and whether it is the last one.
+    fn command(&self, index: usize) -> (&ExecCommand, bool) {
+        let commands = &self.programs.commands;
+        (&commands[index], index + 1 == commands.len())
+    }
+
     /// Runs a program to its end, again and again if it fails and the node goes on; nothing if we
     /// were told to stop meanwhile.
-    fn run(&self, command: &ExecCommand, is_last: bool) -> Result<Option<i32>, ExecError> {
+    fn run(&self, index: usize) -> Result<Option<i32>, ExecError> {
         let (report, mut pause) = (&self.programs.report, PAUSE);
+        let (command, is_last) = self.command(index);
         loop {
             let began = Instant::now();
+            self.programs.entries.note(index, ProgramEvent::LastStarted);
             if is_last {
                 report(ProgramEvent::LastStarted);
             }
             let end = self.run_once(command, is_last);
             let is_restarted = self.end_last();
-            if self.shared.current.lock().is_ending() {
-                report(ProgramEvent::Stopped);
-                return end;
-            }
-            if is_restarted {
-                report(ProgramEvent::Stopped);
-                continue;
-            }
-            let failure = match &end {
-                Ok(Some(0) | None) => {
-                    report(ProgramEvent::Succeeded);
-                    return end;
-                }
-                Ok(Some(code)) => format!("exit code {code}"),
-                Err(error) => litefs_base::chain(error),
+            let is_ending = self.shared.current.lock().is_ending();
+            let event = match is_ending || is_restarted {
+                true => ProgramEvent::Stopped,
+                false => event_of(&end),
             };
-            let why = format!("program `{}` keeps failing ({failure})", program(command));
+            self.programs.entries.note(index, event.clone());
+            let ProgramEvent::Failed(failure) = event else {
+                report(event);
+                if is_restarted && !is_ending {
+                    continue;
+                }
+                return end;
+            };
+            let why = format!("program `{}` keeps failing ({failure})", command.label());
             report(ProgramEvent::Failed(why));
             if !(self.programs.outlives)() {
                 return end;
@@ -368,10 +439,11 @@ impl Runner {
                 pause = PAUSE;
             }
             tracing::warn!(
-                program = %program(command), failure, again_in = ?pause,
+                program = %command.label(), failure, again_in = ?pause,
                 "program failed; this node keeps its vote, and starts the program again"
             );
             if !self.pause(pause) {
+                self.programs.entries.note(index, ProgramEvent::Stopped);
                 return Ok(None);
             }
             pause = (2 * pause).min(LONGEST_PAUSE);
@@ -389,7 +461,7 @@ impl Runner {
 
     /// Runs a program to its end; nothing if we were told to stop before it started.
     fn run_once(&self, command: &ExecCommand, is_last: bool) -> Result<Option<i32>, ExecError> {
-        let name = program(command);
+        let name = command.label();
         let failed = |source| ExecError::start(&name, source);
         let mut current = self.shared.current.lock();
         if current.is_ending() {
@@ -403,16 +475,9 @@ impl Runner {
         current.all.retain(|program| !program.is_gone());
         current.all.push(kept.clone());
         drop(current);
-        let started = kept.wait_started();
-        if let Ok(pid) = started {
-            tracing::info!(program = %name, pid, "program started");
-        }
-        let ended = started.map(|_| kept.wait_ended());
+        let end = await_end(&kept, &name, !is_last);
         self.shared.current.lock().program = None;
-        let ended = ended.map_err(failed)?;
-        let status = ended.map_err(|source| ExecError::wait(&name, source))?;
-        let code = exit_code(status);
-        tracing::info!(program = %name, code, "program ended");
+        let code = end?;
         if code != 0 {
             // Its workers would keep its port.
             kept.ask_to_end();
@@ -430,12 +495,30 @@ pub fn exit_code(status: ExitStatus) -> i32 {
         .unwrap_or(1)
 }
 
-fn program(command: &ExecCommand) -> String {
-    command
-        .argv
-        .first()
-        .map(|program| program.to_string_lossy().into_owned())
-        .unwrap_or_default()
+/// Waits for a program to start and to end. Returns its exit code.
+fn await_end(kept: &Kept, name: &str, has_followers: bool) -> Result<i32, ExecError> {
+    let pid = (kept.wait_started()).map_err(|source| ExecError::start(name, source))?;
+    tracing::info!(program = %name, pid, "program started");
+    if has_followers && !kept.ends_within(LONG_SETUP) {
+        tracing::warn!(
+            program = %name,
+            "this entry of exec still runs, and the later entries start only when it has ended. \
+             {NEVER_ENDS}"
+        );
+    }
+    let status = (kept.wait_ended()).map_err(|source| ExecError::wait(name, source))?;
+    let code = exit_code(status);
+    tracing::info!(program = %name, code, "program ended");
+    Ok(code)
+}
+
+/// Says how a program has ended by itself.
+fn event_of(end: &Result<Option<i32>, ExecError>) -> ProgramEvent {
+    match end {
+        Ok(Some(0) | None) => ProgramEvent::Succeeded,
+        Ok(Some(code)) => ProgramEvent::Failed(format!("exit code {code}")),
+        Err(error) => ProgramEvent::Failed(litefs_base::chain(error)),
+    }
 }
 
 #[cfg(test)]

@@ -6,8 +6,10 @@
 //! ```
 //! The keeper copies because it lives as long as any process of the program, and does nothing else.
 //! So a node that is busy, paused or dead cannot block a program or break its pipe. A terminal is
-//! left to the program, and its output is not copied.
+//! left to the program, and its output is not copied. A program with a name always gets pipes,
+//! and the keeper puts the name before each of its lines.
 
+use std::borrow::Cow;
 use std::fs::File;
 use std::io::{self, IsTerminal as _, PipeReader, Read as _, Write as _};
 use std::os::fd::{AsFd, OwnedFd};
@@ -52,17 +54,23 @@ pub(super) struct Taps(Vec<Arc<Tap>>);
 
 struct Tap {
     from: PipeReader,
+    /// Stands before each line.
+    prefix: Option<String>,
     /// Held from a read until its bytes are written. A leaf lock.
     passing: Mutex<()>,
 }
 
 impl Taps {
     /// Gives `command` pipes in place of this process's stdout and stderr.
-    pub(super) fn attach(command: &mut Command, copy: &File) -> io::Result<Taps> {
+    pub(super) fn attach(
+        command: &mut Command,
+        name: Option<&str>,
+        copy: &File,
+    ) -> io::Result<Taps> {
         let (stdout, stderr, mut taps) = (io::stdout(), io::stderr(), Taps::default());
         let (out, err) = (fstat(&stdout)?, fstat(&stderr)?);
-        if !stdout.is_terminal() {
-            let pipe = taps.open(&stdout, copy)?;
+        if name.is_some() || !stdout.is_terminal() {
+            let pipe = taps.open(&stdout, name, copy)?;
             // With two pipes for one file, their lines would change places.
             if (out.st_dev, out.st_ino) == (err.st_dev, err.st_ino) {
                 command.stderr(pipe.try_clone()?).stdout(pipe);
@@ -70,18 +78,27 @@ impl Taps {
             }
             command.stdout(pipe);
         }
-        if !stderr.is_terminal() {
-            command.stderr(taps.open(&stderr, copy)?);
+        if name.is_some() || !stderr.is_terminal() {
+            command.stderr(taps.open(&stderr, name, copy)?);
         }
         Ok(taps)
     }
 
-    fn open(&mut self, to: impl AsFd, copy: &File) -> io::Result<io::PipeWriter> {
+    fn open(
+        &mut self,
+        to: impl AsFd,
+        name: Option<&str>,
+        copy: &File,
+    ) -> io::Result<io::PipeWriter> {
         let (from, pipe) = io::pipe()?;
         // A program that has changed its user may open /dev/stdout again, which checks this mode.
         let _ = fchmod(&pipe, Mode::from_raw_mode(0o666));
-        let passing = Mutex::default();
-        let tap = Arc::new(Tap { from, passing });
+        let (prefix, passing) = (name.map(|name| format!("{name} | ")), Mutex::default());
+        let tap = Arc::new(Tap {
+            from,
+            prefix,
+            passing,
+        });
         let (to, copy) = (to.as_fd().try_clone_to_owned()?, copy.try_clone()?);
         self.0.push(tap.clone());
         thread::Builder::new().spawn(move || tap.pass_on(&to.into(), &copy))?;
@@ -108,6 +125,7 @@ impl Tap {
     /// Runs until all processes have closed the pipe.
     fn pass_on(&self, to: &File, mut copy: &File) {
         let (mut buffer, mut has_gap) = (vec![0; PIPE_LEN], false);
+        let mut is_in_line = false;
         let is_pipe = to.metadata().is_ok_and(|it| it.file_type().is_fifo());
         loop {
             wait_for(&self.from, PollFlags::IN);
@@ -118,16 +136,32 @@ impl Tap {
                 // A signal. No other error is possible for a blocking pipe (read(2)).
                 Err(_) => continue,
             };
-            for piece in pieces(&buffer[..len]) {
+            let bytes = match &self.prefix {
+                Some(prefix) => Cow::Owned(prefixed(prefix, &buffer[..len], &mut is_in_line)),
+                None => Cow::Borrowed(&buffer[..len]),
+            };
+            for piece in pieces(&bytes) {
                 has_gap = has_gap && copy.write(GAP).is_err() || copy.write(piece).is_err();
             }
             // A file or a socket takes a long write whole.
             match is_pipe {
-                true => pieces(&buffer[..len]).for_each(|piece| write_patiently(to, piece)),
-                false => write_patiently(to, &buffer[..len]),
+                true => pieces(&bytes).for_each(|piece| write_patiently(to, piece)),
+                false => write_patiently(to, &bytes),
             }
         }
     }
+}
+
+/// Puts `prefix` before each line that begins in `bytes`.
+fn prefixed(prefix: &str, bytes: &[u8], is_in_line: &mut bool) -> Vec<u8> {
+    let mut all = Vec::new();
+    for line in bytes.split_inclusive(|byte| *byte == b'\n') {
+        if !std::mem::replace(is_in_line, !line.ends_with(b"\n")) {
+            all.extend(prefix.as_bytes());
+        }
+        all.extend(line);
+    }
+    all
 }
 
 fn wait_for(file: impl AsFd, event: PollFlags) {
@@ -176,11 +210,19 @@ mod tests {
     }
 
     #[test]
+    fn a_line_gets_its_name_once_however_it_is_read() {
+        let mut is_in_line = false;
+        let parts =
+            ["a\nb", "c", "\n\n"].map(|it| prefixed("w | ", it.as_bytes(), &mut is_in_line));
+        assert_eq!(parts.concat(), b"w | a\nw | bc\nw | \n");
+    }
+
+    #[test]
     fn a_node_that_reads_no_copy_neither_blocks_the_program_nor_costs_it_output() {
         let (_unread, copy) = io::pipe().unwrap();
         fcntl_setfl(&copy, OFlags::NONBLOCK).unwrap();
         let (file, mut taps) = (tempfile::NamedTempFile::new().unwrap(), Taps::default());
-        let mut pipe = taps.open(&file, &OwnedFd::from(copy).into()).unwrap();
+        let mut pipe = taps.open(&file, None, &OwnedFd::from(copy).into()).unwrap();
         let output = "a line\n".repeat(200_000);
         pipe.write_all(output.as_bytes()).unwrap();
         taps.flush(Duration::from_secs(60));

@@ -1,9 +1,10 @@
-//! Restarts the last program of `exec`, whose memory may hold a commit that a failover has lost.
+//! Restarts the programs that stay, whose memory may hold a commit that a failover has lost.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use rustix::process::Signal;
 
+use super::background::ALL;
 use super::{Current, Runner, Supervisor, end_all};
 
 /// The state of the last entry of `exec`.
@@ -17,21 +18,22 @@ pub(super) enum Last {
 }
 
 impl Supervisor {
-    /// Restarts the last program if it runs: TERM, and KILL after `grace`. Blocks until its old
-    /// processes are gone.
+    /// Restarts the last program and the background programs, if they run: TERM, and KILL after
+    /// `grace`. Blocks until their old processes are gone.
     pub fn restart(&self, grace: Duration) {
-        let mut current = self.shared.current.lock();
-        if current.last != Last::Running {
-            return;
+        let (mut current, deadline) = (self.shared.current.lock(), Instant::now() + grace);
+        current.ask_workers_to_end(ALL);
+        if current.last == Last::Running {
+            current.last = Last::Restarting;
+            // A keeper that is gone has no program left.
+            let _ = current.program.as_ref().map(|it| it.signal(Signal::TERM));
         }
-        current.last = Last::Restarting;
         let is_restarting = |current: &mut Current| current.last == Last::Restarting;
-        // A keeper that is gone has no program left.
-        let _ = current.program.as_ref().map(|it| it.signal(Signal::TERM));
-        (self.shared.news).wait_while_for(&mut current, is_restarting, grace);
+        (self.shared.news).wait_while_until(&mut current, is_restarting, deadline);
         if is_restarting(&mut current) {
             let _ = current.program.as_ref().map(|it| it.signal(Signal::KILL));
         }
+        self.shared.await_workers(&mut current, ALL, deadline);
         self.shared.news.wait_while(&mut current, is_restarting);
     }
 }

@@ -1,5 +1,7 @@
 //! Supervision of real `/bin/sh` children. They tell how far they are through files and pipes.
 
+mod background;
+
 use super::*;
 use rustix::process::Pid;
 use std::collections::HashSet;
@@ -13,8 +15,7 @@ const PATIENCE: Duration = Duration::from_secs(60);
 fn sh(script: &str) -> ExecCommand {
     ExecCommand {
         argv: ["sh", "-c", script].map(Into::into).to_vec(),
-        if_candidate: false,
-        if_primary: false,
+        ..ExecCommand::default()
     }
 }
 
@@ -37,6 +38,7 @@ fn start_on(commands: &[ExecCommand], is_candidate: bool, outlives: bool) -> Sup
         outlives: Box::new(move || outlives),
         after_setup: Box::new(|| {}),
         report: Box::new(drop),
+        entries: Arc::default(),
         lock: None,
     };
     Supervisor::start(programs).unwrap()
@@ -127,8 +129,7 @@ async fn with_nothing_in_the_background_it_is_idle() {
 async fn a_program_that_does_not_exist_is_named() {
     let command = ExecCommand {
         argv: vec!["/no/such/program".into()],
-        if_candidate: false,
-        if_primary: false,
+        ..ExecCommand::default()
     };
     let error = start(&[command], true).wait().await.unwrap_err();
     assert_eq!(error.to_string(), "start program `/no/such/program`");

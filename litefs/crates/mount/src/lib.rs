@@ -284,9 +284,10 @@ impl fuse::Volume for LiteVolume {
         }
         match path.to_str()? {
             ".primary" => {
-                let host = self
-                    .lag
-                    .primary_hostname()
+                // LiteFS's clients, such as litefs-js, take a missing file for "this node is the
+                // primary", and some an empty one too. No host has this name (RFC 6761, 6.4).
+                let unknown = || (!self.node.is_primary()).then(|| "unknown.invalid".to_owned());
+                let host = (self.lag.primary_hostname().or_else(unknown))
                     .filter(|_| !self.node.is_known_as_primary())?;
                 text(format!("{host}\n"), self.lag.primary_ms())
             }

@@ -69,6 +69,7 @@ fn programs(config: &Resolved, joined: &Joined, lock: Option<std::fs::File>) -> 
         outlives: Box::new(outlives),
         after_setup: Box::new(after_setup),
         report: Box::new(report),
+        entries: ports.condition().entries.clone(),
         lock,
     }
 }

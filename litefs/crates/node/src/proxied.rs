@@ -157,6 +157,10 @@ impl ProxyNode for Proxied {
         self.ports.condition().acute_illness()
     }
 
+    fn has_unproven_program(&self) -> bool {
+        self.ports.condition().has_unproven_program()
+    }
+
     fn held_output(&self) -> Option<HeldOutput> {
         self.ports.condition().held_output()
     }

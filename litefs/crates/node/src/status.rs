@@ -139,6 +139,7 @@ impl Desk {
                 None => self.ports.epochs.followed.load(Ordering::Acquire),
             },
             illness: self.ports.condition().illness(),
+            programs: self.ports.condition().entries.list(),
             held_output: self.ports.condition().held_output(),
             is_draining: self.ports.condition().is_draining()
                 || self.election.iter().any(|e| e.is_leaving()),
@@ -572,6 +573,7 @@ fn members_of(
                 protection: Some(status.protection),
                 lag_ms: status.lag_ms,
                 illness: status.illness.clone(),
+                programs: status.programs.clone(),
                 held_output: status.held_output.clone(),
                 is_draining: status.is_draining,
                 error: None,

@@ -90,6 +90,10 @@ pub trait ProxyNode: Send + Sync + 'static {
     fn illness(&self) -> Option<Illness> {
         None
     }
+    /// Returns whether this node's program has failed, and may be about to fail again.
+    fn has_unproven_program(&self) -> bool {
+        false
+    }
     /// Returns why this node holds the output of its programs, if it has done so for too long.
     fn held_output(&self) -> Option<HeldOutput> {
         None

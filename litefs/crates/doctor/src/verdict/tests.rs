@@ -195,3 +195,53 @@ fn a_state_of_a_later_release_counts_as_degraded() {
     let later: State = serde_json::from_str("\"on_fire\"").unwrap();
     assert_eq!(later, State::Degraded);
 }
+
+#[test]
+fn a_failing_worker_and_an_entry_that_never_starts_are_problems() {
+    use litefs_base::entries::{EntryStatus, Phase};
+    let entry = |phase, for_ms, is_background: bool| EntryStatus {
+        phase,
+        for_ms,
+        is_background,
+        failure: (phase == Phase::Restarting).then(|| "exit code 7".to_owned()),
+        ..EntryStatus::default()
+    };
+    let (web, waiting) = (
+        |ms| entry(Phase::Running, ms, false),
+        entry(Phase::Waiting, 0, false),
+    );
+    for (programs, kind, state) in [
+        (
+            [entry(Phase::Waiting, 0, true), web(99_000)],
+            None,
+            State::Healthy,
+        ),
+        (
+            [entry(Phase::Running, 99_000, true), waiting.clone()],
+            None,
+            State::Healthy,
+        ),
+        (
+            [entry(Phase::Restarting, 0, true), web(0)],
+            Some("failing-worker"),
+            State::Degraded,
+        ),
+        ([web(9000), waiting.clone()], None, State::Healthy),
+        (
+            [web(10_000), waiting.clone()],
+            Some("entry-never-starts"),
+            State::Healthy,
+        ),
+        (
+            [web(60_000), waiting.clone()],
+            Some("entry-never-starts"),
+            State::Degraded,
+        ),
+    ] {
+        let mut status = sample::healthy();
+        status.nodes[0].programs = programs.to_vec();
+        let verdict = verdict(&status);
+        let first = verdict.problems.first().map(|it| it.kind.as_str());
+        assert_eq!((first, verdict.state), (kind, state), "{programs:?}");
+    }
+}

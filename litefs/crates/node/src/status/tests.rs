@@ -29,6 +29,7 @@ fn node(n: u64, databases: &[(&str, u64, i64)]) -> NodeStatus {
         epoch: 4,
         lag_ms: Some(7),
         illness: None,
+        programs: Vec::new(),
         held_output: None,
         is_draining: false,
         is_async_chosen: false,

@@ -1,4 +1,5 @@
-//! Has the primary answer reads while this node cannot: it is starting, far behind, or ill.
+//! Has the primary answer reads while this node cannot: it is starting, far behind or ill, or its
+//! program crashes.
 
 use std::sync::atomic::Ordering;
 use std::time::Instant;
@@ -35,7 +36,19 @@ impl Proxy {
 
     /// Has the primary answer until this node has databases for its program. Returns nothing from
     /// then on, also to a request that was waiting for a primary.
+    ///
+    /// A program that has crashed is starting too. Servers such as Gunicorn listen before they load
+    /// the program, so a request would wait there for the next crash.
     pub(super) async fn answer_while_starting(&self, inbound: &mut Inbound) -> Option<Answer> {
+        if self.node.has_unproven_program() && self.progress().can_forward {
+            let answer = match self.config.redirect {
+                Redirect::FlyReplay => self.replay(),
+                _ => self.detour(inbound).await,
+            };
+            if answer.is_some() {
+                return answer;
+            }
+        }
         let deadline = inbound.started + self.config.timeouts.primary_redirect;
         while !self.have_programs_started.load(Ordering::Acquire) && !self.node.has_caught_up() {
             let changed = self.node.primary_changed();
