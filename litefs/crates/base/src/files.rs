@@ -16,6 +16,40 @@ pub fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
     s.into()
 }
 
+/// Reads a whole file that is expected to be small.
+///
+/// # Errors
+/// It cannot be read, or has more than 16 MiB.
+pub fn read_small(path: impl AsRef<Path>) -> std::io::Result<Vec<u8>> {
+    read_at_most(path.as_ref(), 16)
+}
+
+/// Reads the same as text.
+///
+/// # Errors
+/// As [`read_small`], or it is not UTF-8.
+pub fn read_small_text(path: impl AsRef<Path>) -> std::io::Result<String> {
+    let text = String::from_utf8(read_small(path)?);
+    text.map_err(|error| std::io::Error::new(std::io::ErrorKind::InvalidData, error))
+}
+
+/// Reads a whole file, which may be a pipe.
+///
+/// # Errors
+/// It cannot be read, or is longer.
+pub fn read_at_most(path: &Path, mib: u64) -> std::io::Result<Vec<u8>> {
+    use std::io::Read as _;
+    let mut bytes = Vec::new();
+    (File::open(path)?.take((mib << 20) + 1)).read_to_end(&mut bytes)?;
+    match bytes.len() as u64 > mib << 20 {
+        true => Err(std::io::Error::new(
+            std::io::ErrorKind::FileTooLarge,
+            format!("it has more than {mib} MiB, which is the limit for this file"),
+        )),
+        false => Ok(bytes),
+    }
+}
+
 /// Fills `buf` from a file. Any part of `buf` beyond the end of the file is filled with zeros.
 pub fn read_padded(file: &File, buf: &mut [u8], offset: u64) -> std::io::Result<()> {
     let len = read_full(file, buf, offset)?;

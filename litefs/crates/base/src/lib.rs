@@ -23,6 +23,7 @@ pub mod parallel;
 mod permissions;
 pub mod progress;
 pub mod recent_lines;
+pub mod shell;
 pub mod timeouts;
 pub mod version;
 mod wal_policy;

@@ -132,6 +132,7 @@ fn check_file(config: &Resolved, args: &Args, report: &mut Report) {
         let mut measured = host::measure(config, None);
         measured.sync_time = host::sync_time(config);
         found.extend(machine::check(config, &measured, Load::default()));
+        found.extend(host::unusable_files(config));
     }
     found.splice(..0, std::mem::take(&mut report.findings));
     report.findings = doctor::arrange(found, &config.log.ignored_checks);

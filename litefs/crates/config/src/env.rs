@@ -63,6 +63,10 @@ impl Env {
         &self.os_hostname
     }
 
+    pub(crate) fn all(&self) -> impl Iterator<Item = (&str, &str)> {
+        (self.vars.iter()).map(|(name, value)| (name.as_str(), value.as_str()))
+    }
+
     fn value(&self, name: &str) -> &str {
         self.get(name).unwrap_or(self.unset)
     }

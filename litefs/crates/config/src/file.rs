@@ -220,10 +220,24 @@ impl ExecLine {
 impl File {
     /// Parses the expanded text of a config file; an empty file has no key set.
     pub(crate) fn parse(text: &str) -> Result<Self, ConfigError> {
+        check_brackets(text)?;
         match yaml_serde::from_str::<Option<Self>>(text) {
             Ok(file) => Ok(file.unwrap_or_default()),
             Err(error) => Err(explain(text, &error)),
         }
+    }
+}
+
+/// The scanner looks at all open brackets for each token (`yaml_parser_stale_simple_keys` in
+/// libyaml). Only the scanner knows which ones are closed, so all count.
+pub(crate) fn check_brackets(text: &str) -> Result<(), ConfigError> {
+    const MAX_COUNT: usize = 1000;
+    match text.matches(['[', '{']).count() - text.matches("${").count() > MAX_COUNT {
+        true => Err(ConfigError::Yaml {
+            line: None,
+            problem: format!("it has more than {MAX_COUNT} `[` and `{{`: use indented lines"),
+        }),
+        false => Ok(()),
     }
 }
 

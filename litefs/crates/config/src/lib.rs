@@ -19,6 +19,7 @@ mod encoding;
 mod env;
 mod error;
 mod file;
+mod hidden;
 mod if_copied;
 mod keys;
 mod otlp;
@@ -113,6 +114,25 @@ pub fn parse(text: &str, overrides: &Overrides, env: &Env) -> Result<Resolved, C
         };
         Resolved::from_file(file::File::parse(&expanded)?, overrides, env.os_hostname())
     })
+    .map_err(|mut error| {
+        error.hide(text, env);
+        error
+    })
+}
+
+/// Refuses YAML that would take long to parse, or much memory.
+///
+/// # Errors
+/// It has too many brackets, or its aliases expand too far.
+pub fn check_yaml_size(text: &str) -> Result<(), ConfigError> {
+    file::check_brackets(text)?;
+    match aliases::expand_too_far(text) {
+        true => Err(ConfigError::Yaml {
+            line: None,
+            problem: "its aliases repeat too much text: write it out, or shorten it".to_owned(),
+        }),
+        false => Ok(()),
+    }
 }
 
 /// Returns the keys of an expanded config file as they stand there. Only their form is checked.
@@ -160,7 +180,7 @@ fn find(searched: &[PathBuf]) -> Result<(PathBuf, String), ConfigError> {
 
 /// Reads a text file, in any encoding that editors use.
 pub fn read(path: &Path) -> Result<String, ConfigError> {
-    let bytes = std::fs::read(path).map_err(|source| ConfigError::Read {
+    let bytes = litefs_base::files::read_at_most(path, 1).map_err(|source| ConfigError::Read {
         path: path.to_owned(),
         source,
     })?;

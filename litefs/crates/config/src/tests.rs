@@ -408,3 +408,12 @@ fn background_entries_that_cannot_work_and_unusable_names_are_refused() {
         assert!(error.starts_with(key), "{entries}: {error}");
     }
 }
+
+#[test]
+fn deep_brackets_and_endless_files_are_refused() {
+    let text = format!("exec: {}", "[\"]\",".repeat(100_000));
+    let error = parse(&text, &Overrides::default(), &Env::default()).unwrap_err();
+    assert!(error.to_string().contains("more than 1000"), "{error}");
+    let error = crate::read("/dev/zero".as_ref()).unwrap_err();
+    assert!(litefs_base::chain(&error).contains("more than 1 MiB"));
+}

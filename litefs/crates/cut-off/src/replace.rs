@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 
 use super::survivors::{Survivor, main_of};
 use super::{frozen, mapped_index};
-use litefs_base::files::{if_found, with_suffix};
+use litefs_base::files::{if_found, read_small_text, with_suffix};
 use litefs_db::DbError;
 
 /// Why programs could not be cut off.
@@ -83,7 +83,7 @@ pub fn replace(main: &Path, tmp: &Path, marker: &Path, may_write: bool) -> Resul
 
 /// Makes files writable again that an interrupted [`cut_off`] or `last_writers` left immutable.
 pub fn resume(marker: &Path) {
-    let Ok(text) = fs::read_to_string(marker) else {
+    let Ok(text) = read_small_text(marker) else {
         return;
     };
     for path in text.lines().map(Path::new) {

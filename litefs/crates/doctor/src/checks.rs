@@ -89,6 +89,8 @@ checks! {
         "The kernel kills litefs or the program when both are busy.";
     FEW_FILES "few-open-files" Warning
         "Each database and each client takes descriptors. Opens fail when they are used up.";
+    UNUSABLE_FILE "unusable-file" Danger
+        "The node does not start without it.";
     READABLE_SECRET "readable-secret" Danger
         "Every user of the machine can act as a node of the cluster.";
 

@@ -4,7 +4,7 @@ use std::fs::{self, File};
 use std::io;
 use std::net::{TcpStream, ToSocketAddrs as _};
 use std::os::unix::fs::{FileExt as _, MetadataExt as _};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use rustix::fs::{Mode, OFlags};
@@ -13,7 +13,10 @@ use rustix::thread::{CapabilitySet, capabilities};
 
 use super::machine::{FileSystem, Machine, NoPassthrough, SLOW_SYNC};
 use super::settings::Surroundings;
-use litefs_config::{Passthrough, Resolved, SecretSource};
+use super::{Finding, checks};
+use litefs_config::{Env, Passthrough, Resolved, SecretSource};
+use litefs_security::encryption::Keys;
+use litefs_security::{Secrets, Tokens, read_text};
 
 /// A disk is slow only if so many syncs in a row are, or all that fit into this time.
 const SYNC_TRIES: usize = 5;
@@ -41,6 +44,43 @@ pub fn measure(config: &Resolved, has_passthrough: Option<bool>) -> Machine {
         file_limit: getrlimit(Resource::Nofile).maximum,
         secret_mode,
     }
+}
+
+/// Reads the secret, token and key files as a start would. A file that only another user may read
+/// is not judged.
+pub fn unusable_files(config: &Resolved) -> Vec<Finding> {
+    type Parse = fn(&str) -> Result<(), String>;
+    let security = config.security.as_ref();
+    let secret = security.and_then(|security| match &security.secret {
+        SecretSource::File(path) => Some(path),
+        SecretSource::Variable(_) => None,
+    });
+    let tokens = security.and_then(|security| security.tokens_file.as_ref());
+    let keys = config.data.encryption_key_file.as_ref();
+    let files: [(&str, _, Parse); 3] = [
+        ("security.secret-file", secret, |text| {
+            Secrets::parse(text).map(drop).map_err(|it| it.to_string())
+        }),
+        ("security.tokens-file", tokens, |text| {
+            Tokens::parse(text).map(drop).map_err(|it| it.to_string())
+        }),
+        ("data.encryption-key-file", keys, |text| {
+            (Keys::parse(text.as_bytes()).map(drop)).map_err(|it| it.to_string())
+        }),
+    ];
+    let check = |(key, path, parse): (&str, Option<&PathBuf>, Parse)| {
+        let why = match read_text(path?) {
+            Err(error) if error.kind() == io::ErrorKind::PermissionDenied => return None,
+            Err(error) => error.to_string(),
+            Ok(text) => parse(&text).err()?,
+        };
+        let problem = format!("{key}, {}, cannot be used: {why}", path?.display());
+        Some(checks::UNUSABLE_FILE.found(
+            Env::from_process().hide(&problem),
+            "Copy the file from another node, or correct the path.",
+        ))
+    };
+    files.into_iter().filter_map(check).collect()
 }
 
 /// Returns the directory, or the nearest one above it that exists.

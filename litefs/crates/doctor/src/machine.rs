@@ -159,8 +159,8 @@ fn readable_secret(config: &Resolved, machine: &Machine) -> Option<Finding> {
         return None;
     };
     (machine.secret_mode? & libc::S_IROTH != 0).then(|| {
-        let path = path.display();
-        let problem = format!("everybody can read {path}");
+        let problem = format!("everybody can read {}", path.display());
+        let path = litefs_base::shell::word(path);
         checks::READABLE_SECRET.found(problem, format!("Run `chmod 600 {path}`."))
     })
 }

@@ -258,7 +258,7 @@ fn diverged(row: &NodeRow) -> Option<Found<'_>> {
     );
     let command = match row.node.url.as_str() {
         "" => "`litefs lost list` on that node".to_owned(),
-        url => format!("`litefs lost list --url {url}`"),
+        url => format!("`litefs lost list --url {}`", litefs_base::shell::word(url)),
     };
     let advice = format!("Run {command}, export what you need, and then discard the entries");
     let mut found = Found::new("diverged", what, advice).on(&[row]);

@@ -62,7 +62,10 @@ impl<T: Clone + PartialEq> Followed<T> {
         let content = read_text(path)
             .map_err(SecurityError::from)
             .and_then(|text| parse(&text));
-        content.map_err(|error| format!("{}: {error}", path.display()))
+        content.map_err(|error| {
+            // `secret-file: ${SECRET}` is a likely slip.
+            config::Env::from_process().hide(&format!("{}: {error}", path.display()))
+        })
     }
 
     /// Returns new content once it was read twice: a program may be half way through writing it.

@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use litefs_base::cache_note::CacheNote;
 use litefs_base::disk::{Disk, RealDisk};
+use litefs_base::files::{read_small, read_small_text};
 use litefs_base::mounts::MountRecord;
 use litefs_db::Trust;
 pub use litefs_decide::witness::Witnessed;
@@ -152,7 +153,7 @@ impl DataDir {
     /// Returns the mounts of this boot that programs may still have files of.
     pub fn mounts(&self) -> Vec<MountRecord> {
         let now = boot_id();
-        let mounts: Vec<MountRecord> = fs::read(self.root.join("mounts"))
+        let mounts: Vec<MountRecord> = read_small(self.root.join("mounts"))
             .ok()
             .and_then(|bytes| serde_json::from_slice(&bytes).ok())
             .unwrap_or_default();
@@ -256,7 +257,7 @@ impl DataDir {
     }
 
     fn read_session(&self) -> Option<Session> {
-        let bytes = fs::read(self.session()).ok()?;
+        let bytes = read_small(self.session()).ok()?;
         let session = serde_json::from_slice(&bytes);
         if let Err(error) = &session {
             tracing::error!(
@@ -300,7 +301,7 @@ impl DataDir {
     /// The file is damaged: another identity would part this node from its cluster.
     pub fn cluster_id(&self) -> anyhow::Result<Option<String>> {
         let path = self.root.join("clusterid");
-        let bytes = match fs::read(&path) {
+        let bytes = match read_small(&path) {
             Ok(bytes) => bytes,
             Err(e) if e.kind() == ErrorKind::NotFound => return Ok(None),
             Err(e) => return Err(e).with_context(|| format!("read {}", path.display())),
@@ -325,7 +326,9 @@ impl DataDir {
     /// Returns the highest epoch seen.
     pub fn epoch(&self) -> u64 {
         let path = self.root.join("epoch");
-        let Ok(bytes) = fs::read(&path) else { return 0 };
+        let Ok(bytes) = read_small(&path) else {
+            return 0;
+        };
         let text = String::from_utf8_lossy(&bytes);
         text.trim().parse().unwrap_or_else(|error| {
             tracing::error!(
@@ -340,7 +343,7 @@ impl DataDir {
     /// Returns the newest epoch in which this node has caught up with its primary's start; zero if
     /// that is unknown.
     pub fn accepted_epoch(&self) -> u64 {
-        fs::read_to_string(self.root.join("accepted-epoch"))
+        read_small_text(self.root.join("accepted-epoch"))
             .ok()
             .and_then(|text| text.trim().parse().ok())
             .unwrap_or(0)
@@ -357,7 +360,7 @@ impl DataDir {
     /// Disk, or the file is damaged: another identity would be another node to the cluster.
     pub fn node_id(&self) -> anyhow::Result<u64> {
         let path = self.root.join("node-id");
-        match fs::read_to_string(&path) {
+        match read_small_text(&path) {
             Ok(text) => u64::from_str_radix(text.trim(), 16).with_context(|| {
                 format!(
                     "{} holds {:?}, which is not a node id: write into it the id that `litefs \
@@ -379,7 +382,7 @@ impl DataDir {
     /// Returns the note of a witness. It is read each time, because an operator may remove it.
     pub fn witnessed(&self) -> anyhow::Result<Witnessed> {
         let path = self.root.join("witnessed");
-        let read = || match fs::read(&path) {
+        let read = || match read_small(&path) {
             Err(e) if e.kind() == ErrorKind::NotFound => Ok(Witnessed::default()),
             bytes => anyhow::Ok(serde_json::from_slice(&bytes?)?),
         };
@@ -396,7 +399,7 @@ impl DataDir {
     /// Returns the addresses of the voters that this node has heard of. They are only
     /// hints, so a file that cannot be read counts as empty.
     pub fn voters(&self) -> Vec<String> {
-        let text = fs::read_to_string(self.root.join("voters")).unwrap_or_default();
+        let text = read_small_text(self.root.join("voters")).unwrap_or_default();
         text.split_whitespace().map(str::to_owned).collect()
     }
 
@@ -409,7 +412,7 @@ impl DataDir {
 
     /// Returns how many voters a cluster that this node has begun waits for, while it does.
     pub fn founding(&self) -> Option<usize> {
-        let text = fs::read_to_string(self.root.join("founding")).ok()?;
+        let text = read_small_text(self.root.join("founding")).ok()?;
         Some(text.trim().parse().unwrap_or(2))
     }
 
@@ -469,7 +472,7 @@ impl DataDir {
 
     /// Returns when a replica was last known to follow, in milliseconds of the wall clock.
     pub fn replicas_seen_ms(&self) -> Option<i64> {
-        let text = fs::read_to_string(self.root.join("replicas-seen")).ok()?;
+        let text = read_small_text(self.root.join("replicas-seen")).ok()?;
         text.trim().parse().ok()
     }
 
@@ -528,7 +531,7 @@ fn write_over(path: &Path, bytes: &[u8]) -> std::io::Result<()> {
 }
 
 fn boot_id() -> String {
-    fs::read_to_string("/proc/sys/kernel/random/boot_id")
+    read_small_text("/proc/sys/kernel/random/boot_id")
         .unwrap_or_default()
         .trim()
         .to_owned()

@@ -19,7 +19,7 @@ use parking_lot::Mutex;
 
 use super::data_dir::DataDir;
 use super::{Store, make_meta, steps};
-use litefs_base::files::if_found;
+use litefs_base::files::{if_found, read_small_text};
 use litefs_base::{DbName, parallel};
 use litefs_config as config;
 use litefs_db::files::owner;
@@ -64,7 +64,7 @@ impl Destination {
     pub fn open(settings: &config::Backup, keys: &Keys, data_dir: &DataDir) -> Destination {
         let key = keys.current.filter(|_| settings.encrypts);
         let location = settings.location.clone().map_err(Error::Refused);
-        let seen = fs::read_to_string(data_dir.file(SEEN)).ok();
+        let seen = read_small_text(data_dir.file(SEEN)).ok();
         let is_seen = (location.as_ref()).is_ok_and(|it| seen == Some(format!("{it}\n")));
         let store = location.and_then(|location| backup::store::open(&location, is_seen));
         Destination {
@@ -117,7 +117,7 @@ impl Destination {
     }
 
     fn marker(&self) -> Option<String> {
-        let text = fs::read_to_string(self.data_dir.file(MARKER)).ok()?;
+        let text = read_small_text(self.data_dir.file(MARKER)).ok()?;
         Some(text.trim().to_owned())
     }
 

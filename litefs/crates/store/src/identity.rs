@@ -18,7 +18,7 @@ use consensus::{Error, Fault};
 use super::data_dir::DataDir;
 use litefs_base::chain;
 use litefs_base::disk::{Disk, RealDisk};
-use litefs_base::files::if_found;
+use litefs_base::files::{if_found, read_small};
 use litefs_config::IfCopied;
 
 /// What to do with a data directory that must not be the node that it was.
@@ -125,7 +125,7 @@ impl DataDir {
 }
 
 fn read_line(path: &Path) -> Option<String> {
-    let text = String::from_utf8_lossy(&fs::read(path).ok()?).into_owned();
+    let text = String::from_utf8_lossy(&read_small(path).ok()?).into_owned();
     Some(text.trim().to_owned()).filter(|line| !line.is_empty())
 }
 

@@ -34,7 +34,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use parking_lot::{Mutex, RwLock};
 
 use litefs_base::disk::{Disk, OpenMode};
-use litefs_base::files::is_database;
+use litefs_base::files::{is_database, read_small_text};
 use litefs_base::{DbName, chain, parallel};
 use litefs_db::{Db, DbError, NodeContext, Trust};
 
@@ -520,7 +520,7 @@ fn name_file(name: &DbName) -> String {
 }
 
 fn read_name(path: &Path) -> Result<DbName, String> {
-    let text = fs::read_to_string(path).map_err(|e| e.to_string())?;
+    let text = read_small_text(path).map_err(|e| e.to_string())?;
     let (name, crc) = text.rsplit_once(CRC_LINE).ok_or("cut short")?;
     if crc.trim_end() != format!("{:08x}", crc32fast::hash(name.as_bytes())) {
         return Err("crc-32 mismatch".to_owned());

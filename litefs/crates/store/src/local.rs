@@ -40,8 +40,8 @@ impl Store {
         tracing::warn!(
             db = %relative.display(),
             "a database was copied to a node that is not the primary: only this node has it, and no program can write it. It becomes the \
-             cluster's once this node is the primary; to have it everywhere now, `litefs import --name {} FILE`",
-            relative.display()
+             cluster's once this node is the primary; to have it everywhere now, `litefs import {} FILE`",
+            litefs_base::shell::flag("name", &relative.to_string_lossy())
         );
     }
 

@@ -87,9 +87,7 @@ pub(crate) fn import_command(meta: &Path) -> String {
 
 /// Writes a path as a shell reads it.
 fn quoted(path: impl AsRef<Path>) -> String {
-    let word = path.as_ref().to_string_lossy();
-    // Only a word with a NUL cannot be quoted, and no path has one.
-    shlex::try_quote(&word).map_or_else(|_| word.to_string(), Into::into)
+    litefs_base::shell::word(path.as_ref())
 }
 
 /// Lists a directory in the order of its names. A missing directory is empty.

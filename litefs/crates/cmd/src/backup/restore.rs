@@ -18,6 +18,7 @@ use crate::{DEFAULT_PORT, block_on, import};
 use litefs_api::backup::{BackedUp, Copied, show_privacy};
 use litefs_base::disk::{Disk, RealDisk};
 use litefs_base::files::{if_found, with_suffix};
+use litefs_base::shell;
 use litefs_base::{DbName, parallel, progress};
 use litefs_config::NodeUrl;
 
@@ -338,23 +339,13 @@ fn import_into_cluster(
 fn report_cluster(args: &Args, db: &DbName, done: &Copied) -> Done {
     when::warn_if_diverged(done.is_diverged);
     let (db, url) = (db.as_str(), &args.source.node.url);
-    let undo = done.undo_txid.as_ref().and_then(|txid| {
-        let (flag, url_text) = (format!("--db={db}"), url.to_string());
-        let name = if db.starts_with('-') {
-            vec![&flag[..]]
-        } else {
-            vec!["--db", db]
-        };
-        let mut words = [
-            &["litefs", "restore"],
-            &name[..],
-            &["--txid", txid, "--into-cluster"],
-        ]
-        .concat();
+    let undo = done.undo_txid.as_ref().map(|txid| {
+        let (db, txid) = (shell::flag("db", db), shell::word(txid));
+        let mut line = format!("litefs restore {db} --txid {txid} --into-cluster");
         if *url != NodeUrl::new("localhost", DEFAULT_PORT) {
-            words.extend(["--url", &url_text]);
+            line += &format!(" {}", shell::flag("url", &url.to_string()));
         }
-        shlex::try_join(words).ok()
+        line
     });
     let state = when::words(&done.txid, &done.timestamp, done.bytes);
     let next = undo

@@ -12,6 +12,7 @@ use super::steps;
 use crate::files::inspect::has_sound_header;
 use crate::{Content, Damage, Stamp};
 use litefs_base::disk::OpenMode;
+use litefs_base::files::read_small;
 
 const COUNTER_LEN: usize = 4;
 
@@ -51,8 +52,7 @@ impl Damage {
 
     /// Returns whether the database file is as the note says, at the current position.
     pub(crate) fn is_as_noted(&self, inner: &Content) -> bool {
-        let (Some(stamp), Ok(noted)) = (self.files.stamp(), std::fs::read(self.at_rest_path()))
-        else {
+        let (Some(stamp), Ok(noted)) = (self.files.stamp(), read_small(self.at_rest_path())) else {
             return false;
         };
         let now = encode(inner.pos, stamp);

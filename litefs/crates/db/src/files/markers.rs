@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicU16, Ordering};
 
 use crate::{DbError, DbFiles, steps};
 use litefs_base::disk::OpenMode;
+use litefs_base::files::read_small_text;
 use litefs_base::parallel;
 
 /// A marker. Its file exists while the condition holds.
@@ -106,7 +107,7 @@ impl DbFiles {
 
     /// Returns the text of a marker, if it exists and can be read.
     pub(crate) fn read_marker(&self, marker: Marker) -> Option<String> {
-        let read = || std::fs::read_to_string(self.marker_path(marker)).ok();
+        let read = || read_small_text(self.marker_path(marker)).ok();
         self.may_be_marked(marker).then(read)?
     }
 

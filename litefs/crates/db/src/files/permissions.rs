@@ -3,7 +3,7 @@
 //! The primary sends a database's permissions before its pages. A replica stores those of a private
 //! database beside the log. So the file never appears with a wider mode, even after a crash.
 
-use std::fs::{self, File, Metadata};
+use std::fs::{File, Metadata};
 use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
@@ -11,11 +11,11 @@ use std::path::Path;
 use super::owner::{give, ids};
 use crate::{DbError, DbFiles, Marker, Published, steps};
 use litefs_base::Permissions;
-use litefs_base::files::{if_found, open_regular, with_suffix};
+use litefs_base::files::{if_found, open_regular, read_small, with_suffix};
 
 /// Returns the stored permissions. A damaged file counts as missing.
 fn stored(meta: &Path) -> io::Result<Option<Permissions>> {
-    let bytes = if_found(fs::read(meta.join(Marker::Private.file_name())))?;
+    let bytes = if_found(read_small(meta.join(Marker::Private.file_name())))?;
     Ok(bytes.and_then(|bytes| serde_json::from_slice(&bytes).ok()))
 }
 

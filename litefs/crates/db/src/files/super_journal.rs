@@ -24,6 +24,7 @@ use sqlite_format::journal;
 
 use crate::{NodeContext, steps};
 use litefs_base::disk::{OpenMode, crash_point};
+use litefs_base::files::read_small;
 
 /// What a restart does with the transaction of a super-journal. The value is a count of empty names
 /// at the end of the file, which SQLite skips (`pager_delsuper`).
@@ -54,7 +55,7 @@ impl NodeContext {
     /// Returns the journals, relative to the mount, that a super-journal lists and that name it.
     #[must_use]
     pub fn journals_of(&self, super_journal: &Path) -> Vec<PathBuf> {
-        let list = std::fs::read(self.dirs.files.join(super_journal)).unwrap_or_default();
+        let list = read_small(self.dirs.files.join(super_journal)).unwrap_or_default();
         let names_it = |path: &PathBuf| {
             let file = File::open(self.dirs.files.join(path)).ok();
             let named = file.and_then(|file| journal::super_journal(&file).ok()?);
@@ -102,7 +103,7 @@ impl NodeContext {
 
     /// Returns the mark of a super-journal.
     pub(crate) fn super_journal_mark(&self, path: &Path) -> Mark {
-        let list = std::fs::read(self.dirs.files.join(path)).unwrap_or_default();
+        let list = read_small(self.dirs.files.join(path)).unwrap_or_default();
         match list[..] {
             [.., 0, 0, 0] => Mark::Undo,
             [.., 0, 0] => Mark::Keep,

@@ -17,6 +17,7 @@ use crate::packed::format;
 use crate::range::{LtxRange, Origin, Upstream, ltx_header};
 use crate::{DbFiles, History};
 use litefs_base::disk::OpenMode;
+use litefs_base::files::read_small;
 use litefs_decide::epoch_table::{Descent, EpochTable};
 
 /// The disk step of this module.
@@ -51,7 +52,7 @@ struct Unaccepted {
 impl Epochs {
     /// Reads the file. Without a true one, no epoch is known.
     pub(super) fn read(files: &DbFiles, log: &Log) -> Epochs {
-        let bytes = std::fs::read(files.paths.meta.join(FILE)).unwrap_or_default();
+        let bytes = read_small(files.paths.meta.join(FILE)).unwrap_or_default();
         let Some((table, covers)) = EpochTable::decode(&bytes) else {
             return Epochs::default();
         };

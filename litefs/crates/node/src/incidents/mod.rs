@@ -27,6 +27,7 @@ use super::backups::Backups;
 use litefs_api::cluster::Peer;
 use litefs_base::clock;
 use litefs_base::complaint::is_news;
+use litefs_base::files::read_small;
 use litefs_base::observations::span_ms;
 use litefs_cluster::election::Election;
 use litefs_cluster::peers::Peers;
@@ -99,7 +100,7 @@ pub(super) fn observe_start(ports: &Ports) {
 }
 
 fn load(path: &Path) -> Journal {
-    let read = match std::fs::read(path) {
+    let read = match read_small(path) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Journal::default(),
         read => read.map_err(|error| error.to_string()),
     };

@@ -7,7 +7,7 @@
 //! is built under another name, synced, and renamed.
 
 use std::collections::BTreeMap;
-use std::fs::{self, File};
+use std::fs::File;
 use std::path::{Path, PathBuf};
 
 use ltx::Txid;
@@ -16,6 +16,7 @@ use super::recovery::{last_ltx, positions_until, recover};
 use super::{Error, if_found, is_original, list, quoted};
 use crate::{make_meta, steps};
 use litefs_base::disk::{Disk, OpenMode, RealDisk};
+use litefs_base::files::read_small;
 use litefs_base::{DbName, chain};
 use litefs_db::files::owner;
 use litefs_db::log::{LogOptions, ltx_meta};
@@ -52,7 +53,7 @@ pub fn data_root(root: &Path) -> Result<PathBuf, Error> {
         return Ok(ours);
     }
     let path = ours.join(ADOPTED);
-    let read = || Ok(serde_json::from_slice(&fs::read(&path)?)?);
+    let read = || Ok(serde_json::from_slice(&read_small(&path)?)?);
     let then: Txids = read().map_err(DbError::io("read", &path))?;
     let is_newer = |(name, txid): &(String, u64)| Some(txid) > then.get(name);
     match now.into_iter().find(is_newer) {
@@ -103,7 +104,7 @@ fn build(root: &Path, new: &Path, is_shared: bool) -> Result<(), Error> {
         })?;
     }
     let finish = || {
-        if let Some(id) = if_found(fs::read(root.join("clusterid")))? {
+        if let Some(id) = if_found(read_small(root.join("clusterid")))? {
             RealDisk.write_synced(steps::ADOPT_WRITE, &new.join("clusterid"), &id)?;
         }
         RealDisk.write_synced(
