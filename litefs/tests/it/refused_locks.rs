@@ -110,3 +110,18 @@ fn a_busy_reader_is_not_taken_for_a_writer() {
     });
     assert!(!primary.log().contains("lent to another node"));
 }
+
+#[test]
+fn a_start_script_can_let_writes_fail_for_a_while() {
+    let dir = testkit::fixture!();
+    let (primary, mut replica) = pair(dir.path(), "sqlite");
+    std::fs::write(replica.path(".no-write-forwarding"), "").unwrap();
+    let db = replica.open("a.db");
+    db.busy_timeout(Duration::from_millis(300)).unwrap();
+    insert(&db, "refused").unwrap_err();
+    drop(db);
+    replica.stop();
+    replica.launch();
+    insert(&replica.open("a.db"), "after a restart").unwrap();
+    assert_eq!(count(&primary.open("a.db")), 1);
+}

@@ -15,6 +15,10 @@ impl init::Product for Litefs {
         config::decode_text(bytes).map_err(|error| chain(&error))
     }
 
+    fn check_yaml_size(&self, text: &str) -> Result<(), String> {
+        config::check_yaml_size(text).map_err(|error| chain(&error))
+    }
+
     fn check_config(&self, text: &str, env: &[(&str, &str)]) -> Result<(), String> {
         let variables = env.iter().map(|(k, v)| ((*k).to_owned(), (*v).to_owned()));
         let env = Env::new(variables, "node1".to_owned());

@@ -60,14 +60,18 @@ pub struct Args {
     /// Command line that migrates the database, or "none".
     #[arg(long, value_name = "CMD", help_heading = "The program", value_parser = command)]
     migrate: Option<String>,
+    /// A program that runs beside it, on the primary. May be repeated; or "none".
+    #[arg(long, value_name = "NAME: CMD", help_heading = "The program", value_parser = worker)]
+    worker: Vec<String>,
     /// User that runs the program.
     #[arg(long, value_name = "USER[:GROUP]", help_heading = "The program", value_parser = line)]
     user: Option<String>,
     /// Nodes that run the program.
     #[arg(long, value_parser = ["all", "primary"], help_heading = "The program")]
     runs_on: Option<String>,
-    /// Let the program write on replicas too. That slows every query down.
-    #[arg(long, value_parser = ["off", "sqlite"], help_heading = "The program")]
+    /// How the program writes on replicas. The default is sqlite. sqlite-blocking also serves a
+    /// program without a busy timeout, and slows every query down.
+    #[arg(long, value_parser = ["off", "sqlite", "sqlite-blocking"], help_heading = "The program")]
     write_forwarding: Option<String>,
 
     /// The Dockerfile, relative to the project.
@@ -130,6 +134,7 @@ impl Args {
             ("database", list(&self.database)),
             ("database-env", self.database_env.clone()),
             ("migrate", self.migrate.clone()),
+            ("worker", list(&self.worker)),
             ("user", self.user.clone()),
             ("runs-on", self.runs_on.clone()),
             ("write-forwarding", self.write_forwarding.clone()),
@@ -164,6 +169,13 @@ fn line(text: &str) -> Result<String, String> {
 fn command(text: &str) -> Result<String, String> {
     let is_right = shlex::split(text).is_some_and(|words| !words.is_empty());
     accept(text, is_right, "name a program, and close every quote")
+}
+
+fn worker(text: &str) -> Result<String, String> {
+    let (name, rest) = text.split_once(':').unwrap_or_default();
+    let is_entry = crate::inspect::workers::is_name(name) && command(rest).is_ok();
+    let remedy = "write it as a line of a Procfile, such as 'jobs: bin/jobs'";
+    accept(&line(text)?, is_entry || text == "none", remedy)
 }
 
 fn name(text: &str) -> Result<String, String> {

@@ -14,6 +14,7 @@ use crate::{Error, Product};
 const MAX_DIRS: usize = 2000;
 const MAX_SOURCES: usize = 3000;
 const MAX_SOURCE_LEN: u64 = 256 << 10;
+const MAX_TEXT_LEN: u64 = 1 << 20;
 const SOURCE_TYPES: &str = "py js mjs cjs ts mts go rs ex exs rb php prisma ini";
 const SKIPPED_DIRS: &str = "node_modules vendor target deps _build build dist venv env public \
     static assets tmp test tests spec e2e __tests__ testdata fixtures examples docs scripts";
@@ -71,7 +72,18 @@ impl<'a> Project<'a> {
     }
 
     pub(crate) fn text(&self, path: &str) -> Option<String> {
+        let about = fs::metadata(self.dir.join(path));
+        if about.is_ok_and(|it| !it.is_dir() && (!it.is_file() || it.len() > MAX_TEXT_LEN)) {
+            let problem = "it has more than 1 MiB, or is no regular file";
+            self.failure.replace(Some(Error::syntax(path, problem)));
+            return None;
+        }
         self.bytes(path).map(|bytes| self.decode(&bytes))
+    }
+
+    /// Refuses YAML that would take too long to parse.
+    pub(crate) fn check_yaml_size(&self, path: &str, text: &str) -> Result<(), Error> {
+        (self.product.check_yaml_size(text)).map_err(|problem| Error::syntax(path, problem))
     }
 
     /// Tells whether the file's lines end with CRLF, in any encoding.

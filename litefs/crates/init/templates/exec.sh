@@ -8,10 +8,13 @@ mount=@mount@
 
 if [ "$1" = --migrate ]; then
   shift
-  # A migration with nothing to do succeeds on a replica, and the role stays where it is. With write
-  # forwarding that attempt could write, at the same time as those of other nodes.
-  if [ -e "$mount/.primary" ] && ! grep -qs '^write-forwarding:.*sqlite' /etc/litefs.yml; then
-    sh "$0" "$@" && exit
+  # A migration with nothing to do succeeds on a replica, and the role stays where it is. That try
+  # must not write: another node may be migrating too.
+  if [ -e "$mount/.primary" ]; then
+    : >"$mount/.no-write-forwarding"
+    sh "$0" "$@" && is_done=yes || is_done=
+    rm -f "$mount/.no-write-forwarding"
+    [ -z "$is_done" ] || exit 0
     echo "litefs: the migration has to write, so it runs again with this node as the primary" >&2
   fi
   exec litefs run --promote --wait 10m -- sh "$0" "$@"

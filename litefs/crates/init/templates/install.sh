@@ -21,10 +21,28 @@ link() {
   ln -sfn "$1" "$2"
 }
 
-@steps@put 600 @secret@ /etc/litefs.secret
-put 644 @config@ /etc/litefs.yml
+# Prints the name by which the other machines reach this one: the entry with its host name, or
+# with one of its addresses.
+own_name() {
+  host=$(echo "${HOSTNAME:-$(uname -n)}" | tr '[:upper:]' '[:lower:]')
+  for name; do [ "$name" != "$host" ] || { echo "$name" && return; }; done
+  for name; do [ "${name%%.*}" != "${host%%.*}" ] || { echo "$name" && return; }; done
+  case $* in *.*) ;; *) echo "$host" && return ;; esac
+  for name; do
+    for address in $(getent ahosts "$name" | cut -d ' ' -f 1); do
+      case " $(hostname -I) " in *" $address "*) echo "$name" && return ;; esac
+    done
+  done
+  echo "$host is none of $*: say how they reach it, with sudo LITEFS_HOST=NAME sh $0" >&2
+  return 1
+}
+
+name=${LITEFS_HOST:-$(own_name @machines@)}
 unit=$(mktemp)
 trap 'rm "$unit"' EXIT
+@steps@put 600 @secret@ /etc/litefs.secret
+sed "/advertise-url/s/\${HOSTNAME}/$name/" @config@ >"$unit"
+put 644 "$unit" /etc/litefs.yml
 { cat @drop_in@; printf 'WorkingDirectory=%s\n' "$PWD" | sed 's/%/%%/g'; } >"$unit"
 put 644 "$unit" "$drop_in"
 

@@ -42,8 +42,16 @@ spec:
     metadata:
       labels: {app.kubernetes.io/name: "@name@"}
     spec:
-      terminationGracePeriodSeconds: 60 # time for the primary to hand its role over
+      terminationGracePeriodSeconds: 75 # time to drain, and for the primary to hand its role over
       enableServiceLinks: false # their variables, such as APP_PORT, may be the program's own
+      affinity: # with `required` in place of `preferred`, the pods wait for three hosts
+        podAntiAffinity:
+          preferredDuringSchedulingIgnoredDuringExecution:
+            - weight: 100
+              podAffinityTerm:
+                topologyKey: kubernetes.io/hostname
+                labelSelector:
+                  matchLabels: {app.kubernetes.io/name: "@name@"}
       topologySpreadConstraints:
         - topologyKey: topology.kubernetes.io/zone
           maxSkew: 1
@@ -55,6 +63,11 @@ spec:
           image: @image@
           imagePullPolicy: @pull@
           securityContext: {privileged: true} # for /dev/fuse and the mount
+          resources:
+            requests: {cpu: 100m, memory: 256Mi}
+          lifecycle:
+            preStop: # clients still arrive for a moment after the pod has left its Service
+              exec: {command: [litefs, drain, --idle, 5s, --timeout, 15s]}
           ports:
             - {name: http, containerPort: @port@}
             - {name: litefs, containerPort: 20202}

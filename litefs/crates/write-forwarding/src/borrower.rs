@@ -53,6 +53,8 @@ const REVOKE_TRY: Duration = Duration::from_millis(20);
 /// SQLite's busy handler, which sleeps for up to 100 ms.
 const FIRST_COMMIT: Duration = Duration::from_millis(200);
 const POLL: Duration = Duration::from_micros(300);
+/// While the mount has this file, only the halt lock causes a loan.
+const NO_FORWARDING: &str = ".no-write-forwarding";
 
 /// A database that this node has on loan.
 struct Borrowed {
@@ -160,6 +162,11 @@ impl Borrower {
         target: watch::Sender<Option<String>>,
         serves_locks: bool,
     ) -> Arc<Borrower> {
+        // A script that was killed may have left it.
+        let node = &roles.ports.node;
+        if std::fs::remove_file(node.dirs.files.join(NO_FORWARDING)).is_ok() {
+            node.invalidate_name(NO_FORWARDING.as_ref());
+        }
         Arc::new_cyclic(|this| Borrower {
             this: this.clone(),
             pool: Pool::new(&roles.ports.dialer),
@@ -234,6 +241,12 @@ impl Borrower {
         !self.node.is_primary()
             && self.roles.ports.lag.primary_hostname().is_some()
             && self.roles.has_long_been_replica()
+            && !self.are_writes_to_fail()
+    }
+
+    /// A start script makes this file while it tries whether a migration has anything to write.
+    fn are_writes_to_fail(&self) -> bool {
+        self.node.dirs.files.join(NO_FORWARDING).exists()
     }
 
     /// Borrows a database for a program that waits in its busy handler.
@@ -706,7 +719,7 @@ impl Loans for Borrower {
         let node = &self.node;
         if node.is_primary() {
             self.lender.wait_for(db);
-        } else if node.role.forwards_writes {
+        } else if node.role.forwards_writes && !self.are_writes_to_fail() {
             let borrowed = self.borrow(db, false);
             if let Some(refusals) = self.refusals.get() {
                 refusals.note_loan(db.name(), borrowed.is_ok());

@@ -6,6 +6,7 @@
 use super::framework::Framework;
 use super::{MOUNT, Program, mentions, own_value};
 use crate::plan::{Fact, Reasons};
+use crate::quote;
 use crate::read::Inputs;
 use crate::read::source::Mention;
 
@@ -53,9 +54,15 @@ pub(super) fn find(
 /// Gives a database its place in the mount.
 fn place(inputs: &Inputs<'_>, fact: &Fact<Mention>, all: &mut Databases, reasons: &mut Reasons) {
     let (Fact { value, reason, .. }, old) = (fact, &fact.value.location);
-    let path = &old.path;
+    let Some(path) = &old.file() else {
+        let problem = format!("drivers read the `%` in {} differently", old.path);
+        return reasons.lack("database", format!("{problem}: {REMEDY}"));
+    };
     let in_mount = path.strip_prefix(&format!("{MOUNT}/"));
-    let name = in_mount.unwrap_or(old.name()).to_owned();
+    let name = in_mount
+        .or(path.rsplit('/').next())
+        .unwrap_or_default()
+        .to_owned();
     if !value.is_certain || name.is_empty() {
         let problem = format!("{reason} names {path}, which may not be the whole path");
         return reasons.lack("database", format!("{problem}: {REMEDY}"));
@@ -67,7 +74,7 @@ fn place(inputs: &Inputs<'_>, fact: &Fact<Mention>, all: &mut Databases, reasons
     let is_on_volume = volume.is_some_and(|volume| whole.starts_with(volume));
     let how = match &value.variable {
         Some(variable) => {
-            let value = format!("{}{new}{}", old.scheme, old.query);
+            let value = old.with_file(&new);
             all.env.push((variable.clone(), value));
             format!("{variable} is set to it")
         }
@@ -92,9 +99,10 @@ fn place(inputs: &Inputs<'_>, fact: &Fact<Mention>, all: &mut Databases, reasons
         return;
     }
     if in_mount.is_none() {
-        let old = if is_on_volume { path } else { "FILE" };
+        let old = quote::shell(if is_on_volume { path } else { "FILE" });
+        let word = quote::shell(&name);
         reasons.warn_of_first_deploy(&format!(
-            "{name} starts empty. If you have data, run `litefs import --name {name} {old}` on a \
+            "{name} starts empty. If you have data, run `litefs import --name {word} {old}` on a \
              node before users come."
         ));
     }

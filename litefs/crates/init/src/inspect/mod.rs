@@ -7,6 +7,7 @@ mod mentions;
 mod placement;
 mod ports;
 mod program;
+pub(crate) mod workers;
 
 use crate::args::Target;
 use crate::plan::{Fact, Reasons};
@@ -93,6 +94,9 @@ fn warn_of_files(inputs: &Inputs<'_>, framework: &Framework, reasons: &mut Reaso
         "shrine",
         "multer",
         "pillow",
+        "wagtail",
+        "activestorage",
+        "formidable",
     ];
     signs.extend(
         uploaders
@@ -100,9 +104,17 @@ fn warn_of_files(inputs: &Inputs<'_>, framework: &Framework, reasons: &mut Reaso
             .filter(|it| framework.uses(it))
             .map(str::to_owned),
     );
+    let settings = [
+        "MEDIA_ROOT",
+        "UPLOAD_FOLDER",
+        "UPLOAD_DIR",
+        "move_uploaded_file",
+    ];
+    let has = |name: &&str| inputs.sources.iter().any(|file| file.text.contains(*name));
+    signs.extend(settings.into_iter().filter(has).map(str::to_owned));
     if !signs.is_empty() && inputs.config.is_none() {
         reasons.warn(format!(
-            "The program may keep other files than databases ({}). They are not replicated, and \
+            "The program may keep uploads or other files ({}). They are not replicated, and \
              a deploy may discard them. Keep them in the database or in shared storage.",
             signs.join(", ")
         ));
@@ -187,7 +199,7 @@ fn regions(inputs: &Inputs<'_>, reasons: &mut Reasons) -> Vec<String> {
 /// Notes a gap unless the target builds the last stage of a Dockerfile.
 fn check_image(inputs: &Inputs<'_>, reasons: &mut Reasons) {
     let of_fly = |key| inputs.fly.as_ref()?.string(&["build", key]);
-    let stage = of_fly("build-target");
+    let stage = of_fly("build_target").or(of_fly("build-target"));
     let remedy = match &inputs.dockerfile {
         _ if !inputs.target.has_image() => return,
         _ if of_fly("image").or(of_fly("builder")).is_some() => {

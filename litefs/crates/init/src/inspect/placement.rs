@@ -36,7 +36,8 @@ const SOCKETS: [(&str, &str); 2] = [("phoenix_live_view", "/live/*"), ("rails", 
 #[derive(Debug, Default)]
 pub(crate) struct Placement {
     pub(crate) is_primary_only: bool,
-    pub(crate) forwards_writes: bool,
+    /// The value of the key, unless it is `off`.
+    pub(crate) write_forwarding: Option<String>,
     pub(crate) always_forward: Option<&'static str>,
 }
 
@@ -80,26 +81,46 @@ pub(super) fn find(
         );
         reasons.say("forward", path, &reason);
     }
-    let forwards_writes = inputs
-        .flag("write-forwarding")
-        .is_some_and(|it| it.value == "sqlite");
-    if forwards_writes {
-        let reason = "--write-forwarding; small queries and commits get up to 20 times slower";
-        reasons.say("writes", "on any node", reason);
-    } else {
-        reasons.warn(
-            "Writes outside of requests fail on replicas, such as those of jobs and of each start. \
-             If the program has such writes, use --runs-on primary, or --write-forwarding sqlite, \
-             which makes small queries about 20 times slower.",
-        );
+    let usual = || {
+        let reason = "it may write in a GET or at its start. Give it a busy timeout; see \
+                      --write-forwarding";
+        Fact::new("sqlite".to_owned(), reason)
+    };
+    let Fact { value, reason, .. } = inputs.flag("write-forwarding").unwrap_or_else(usual);
+    let write_forwarding = Some(value).filter(|kind| kind != "off");
+    match write_forwarding {
+        Some(_) => reasons.say("writes", "on any node", &reason),
+        None => reasons.warn(
+            "Writes outside of requests fail on replicas, such as those of each start. If the \
+             program has such writes, use --runs-on primary, or --write-forwarding sqlite.",
+        ),
     }
+    warn_of_sessions(inputs, reasons);
     if framework.uses("solid_cache") {
         reasons.warn("Solid Cache writes during reads. Give each node a cache of its own instead.");
     }
     Placement {
         is_primary_only,
-        forwards_writes,
+        write_forwarding,
         always_forward,
+    }
+}
+
+fn warn_of_sessions(inputs: &Inputs<'_>, reasons: &mut Reasons) {
+    let example = inputs.project.text(".env.example").unwrap_or_default();
+    let mut lines = example.lines();
+    let of_example = || lines.find_map(|line| line.strip_prefix("SESSION_DRIVER=").map(Into::into));
+    let driver: Option<String> =
+        (inputs.variable("SESSION_DRIVER").map(|it| it.value)).or_else(of_example);
+    match driver.as_deref().map(|it| it.trim_matches([' ', '"', '\''])) {
+        Some("database") => reasons.warn(
+            "With SESSION_DRIVER=database every page writes, so the primary serves them all. With \
+             `cookie`, each region serves its own.",
+        ),
+        Some("file") => reasons.warn(
+            "With SESSION_DRIVER=file each node has its own sessions, and logins fail. Use `cookie`.",
+        ),
+        _ => {}
     }
 }
 

@@ -1,6 +1,7 @@
 //! Finds the program's command, its migration and its user.
 
 use super::framework::Framework;
+use super::workers::{self, Worker};
 use crate::plan::{Fact, Reasons};
 use crate::quote;
 use crate::read::config::OwnConfig;
@@ -11,6 +12,7 @@ use crate::read::{Inputs, words};
 pub(crate) struct Program {
     pub(crate) command: Vec<String>,
     pub(crate) migration: Option<Vec<String>>,
+    pub(crate) workers: Vec<Worker>,
     /// Nothing for root.
     pub(crate) user: Option<String>,
 }
@@ -24,7 +26,7 @@ pub(super) fn keep_own(inputs: &Inputs<'_>, own: &OwnConfig, reasons: &mut Reaso
         return reasons.lack("command", remedy);
     }
     reasons.say("command", "as it is", &format!("{path} is yours"));
-    let flags = "command migrate user runs-on database database-env".split(' ');
+    let flags = "command migrate worker user runs-on database database-env".split(' ');
     for flag in flags.filter(|flag| inputs.flag(flag).is_some()) {
         reasons.warn(format!("--{flag} has no effect: edit {path}."));
     }
@@ -64,7 +66,6 @@ pub(super) fn find(
             "php-fpm speaks no HTTP: start a web server too, with --command",
         );
     }
-    warn_of_processes(inputs, reasons);
     let release = inputs.fly.as_ref();
     let release = release.and_then(|fly| fly.string(&["deploy", "release_command"]));
     let migration = (inputs.flag("migrate"))
@@ -75,6 +76,7 @@ pub(super) fn find(
         .unwrap_or_else(|| Fact::new("none".to_owned(), "none was found; see --migrate"));
     let migration = Some(reasons.settle("migrate", migration)).filter(|line| line != "none");
     Some(Program {
+        workers: workers::find(inputs, &command, reasons),
         command,
         migration: migration.map(|line| words::of_shell_line(&line, &[])),
         user: user(inputs, reasons),
@@ -138,19 +140,6 @@ fn procfile(inputs: &Inputs<'_>, process: &str) -> Option<Fact> {
     let (_, line) = entries.find(|(name, line)| *name == process && !line.trim().is_empty())?;
     let reason = format!("{process} in Procfile");
     Some(Fact::new(line.trim().to_owned(), reason))
-}
-
-fn warn_of_processes(inputs: &Inputs<'_>, reasons: &mut Reasons) {
-    let text = inputs.project.text("Procfile").unwrap_or_default();
-    let names = text
-        .lines()
-        .filter_map(|line| Some(line.split_once(':')?.0));
-    for name in names.filter(|it| !matches!(*it, "web" | "release") && !it.starts_with('#')) {
-        reasons.warn(format!(
-            "litefs starts one command. `{name}` of the Procfile runs only if that command starts \
-             it. If it does, and `{name}` writes, use --runs-on primary."
-        ));
-    }
 }
 
 /// Returns the variables that the program needs and the project does not set.

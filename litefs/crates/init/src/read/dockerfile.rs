@@ -125,7 +125,10 @@ impl Stage {
 
     fn apply(&mut self, keyword: &str, rest: &str, escape: char, globals: Option<&Stage>) {
         let known = [self.args.as_slice(), &self.env].concat();
-        let words = words::of_instruction(rest, escape, &known);
+        let words = match keyword {
+            "RUN" => Vec::new(),
+            _ => words::of_instruction(rest, escape, &known),
+        };
         let pair = |word: &String| {
             let (name, value) = word.split_once('=')?;
             Some((name.to_owned(), value.to_owned()))
@@ -177,6 +180,27 @@ impl Stage {
             is_shell_form: list.is_none(),
             words: list.unwrap_or_else(|| words::of_shell_line(text, &self.shell)),
         }
+    }
+}
+
+/// Says which limit a Dockerfile is past. Each stage and each `$` copies variables.
+pub(crate) fn excess(text: &str) -> Option<&'static str> {
+    let all = instructions(text, '\\');
+    let is_stage = |line: &&String| {
+        line.get(..5)
+            .is_some_and(|it| it.eq_ignore_ascii_case("FROM "))
+    };
+    let dollar_count = |line: &String| match line.get(..4) {
+        Some(keyword) if keyword.eq_ignore_ascii_case("RUN ") => 0,
+        _ => line.matches('$').count(),
+    };
+    match () {
+        () if all.iter().filter(is_stage).count() > 300 => Some("it has more than 300 stages"),
+        () if all.len() > 2000 => Some("it has more than 2000 instructions"),
+        () if all.iter().map(dollar_count).sum::<usize>() > 2000 => {
+            Some("it uses variables more than 2000 times")
+        }
+        () => None,
     }
 }
 

@@ -1,6 +1,9 @@
 //! Reads a fly.toml. `render::fly` edits it.
+//!
+//! flyctl accepts several spellings of some keys (internal/appconfig/patches.go). Its rules for
+//! process groups are in processgroups.go there.
 
-use toml_edit::{DocumentMut, Item};
+use toml_edit::{ArrayOfTables, DocumentMut, Item, Table, Value};
 
 use crate::Error;
 
@@ -15,8 +18,22 @@ pub(crate) type Overrides = (Option<Vec<String>>, Option<Vec<String>>);
 
 impl FlyToml {
     pub(crate) fn parse(text: &str) -> Result<Self, Error> {
-        let parsed = text.parse().map(Self);
-        parsed.map_err(|error| Error::syntax("fly.toml", error))
+        let parsed = text.parse::<DocumentMut>();
+        let mut top = parsed.map_err(|error| Error::syntax("fly.toml", error))?;
+        if top.contains_key("mount") {
+            let all = [top.remove("mount"), top.remove("mounts")];
+            top["mounts"] = list(all.iter().flat_map(|it| tables(it.as_ref())));
+        }
+        if top.get("services").is_some_and(Item::is_table_like) {
+            top["services"] = list(tables(top.get("services")));
+        }
+        if top.get("env").is_some_and(|env| !env.is_table_like()) {
+            top["env"] = Item::Table(tables(top.get("env")).into_iter().flatten().collect());
+        }
+        if top.get("processes").is_some_and(|it| !it.is_table_like()) {
+            top.remove("processes");
+        }
+        Ok(Self(top))
     }
 
     pub(crate) fn item(&self, keys: &[&str]) -> Option<&Item> {
@@ -30,14 +47,42 @@ impl FlyToml {
 
     /// Returns the table of the service that takes HTTP requests.
     pub(crate) fn service(&self) -> Option<&Item> {
-        let first = || self.0.get("services")?.get(0);
-        self.0.get("http_service").or_else(first)
+        let listed = || self.0.get("services")?.get(self.service_index());
+        self.0.get("http_service").or_else(listed)
+    }
+
+    /// Returns the first of `services` that has an HTTP handler, or else the first.
+    pub(crate) fn service_index(&self) -> usize {
+        let has_http = |service: &Table| {
+            let ports = tables(service.get("ports"));
+            (ports.iter()).any(|port| names(port.get("handlers")).contains(&"http"))
+        };
+        let services = tables(self.0.get("services"));
+        services.iter().position(has_http).unwrap_or(0)
     }
 
     /// Returns the port of the program, unless the service already leads to litefs's proxy.
     pub(crate) fn port(&self) -> Option<u16> {
-        let port = self.service()?.get("internal_port")?.as_integer()?;
-        port.try_into().ok().filter(|_| !self.checks_litefs())
+        let port = text(self.service()?.get("internal_port")?)?;
+        port.parse().ok().filter(|_| !self.checks_litefs())
+    }
+
+    /// Returns `kill_timeout` if it is at least a minute. A text is one of Go's durations.
+    pub(crate) fn long_kill_timeout(&self) -> Option<&Value> {
+        let older = || self.item(&["experimental", "kill_timeout"]);
+        let item = self.item(&["kill_timeout"]).or_else(older)?;
+        let (text, mut seconds) = (text(item)?.replace("ms", "u"), 0.0);
+        for part in text.split_inclusive(char::is_alphabetic) {
+            let number = part.trim_end_matches(char::is_alphabetic);
+            seconds += number.parse::<f64>().ok()?
+                * match &part[number.len()..] {
+                    "h" => 3600.0,
+                    "m" => 60.0,
+                    "s" | "" => 1.0,
+                    _ => 0.001,
+                };
+        }
+        item.as_value().filter(|_| seconds >= 60.0)
     }
 
     pub(crate) fn checks_litefs(&self) -> bool {
@@ -46,11 +91,7 @@ impl FlyToml {
 
     pub(crate) fn env(&self) -> Vec<(String, String)> {
         let table = self.0.get("env").and_then(Item::as_table_like);
-        let entry = |(name, value): (&str, &Item)| {
-            let number = value.as_integer().map(|number| number.to_string());
-            let value = number.or_else(|| Some(value.as_str()?.to_owned()))?;
-            Some((name.to_owned(), value))
-        };
+        let entry = |(name, value): (&str, &Item)| Some((name.to_owned(), text(value)?));
         table
             .iter()
             .flat_map(|it| it.iter())
@@ -58,11 +99,35 @@ impl FlyToml {
             .collect()
     }
 
-    /// Returns the directory at which the volume is mounted.
+    /// Returns the directory at which the nodes' volume is mounted.
     pub(crate) fn volume(&self) -> Option<String> {
-        let mounts = self.0.get("mounts")?;
-        let dir = mounts.get(0).unwrap_or(mounts).get("destination")?;
-        Some(dir.as_str()?.trim_end_matches('/').to_owned())
+        let mounts = tables(self.0.get("mounts"));
+        let mount = mounts.iter().find(|it| self.is_for(it, self.web_group()))?;
+        let dir = mount.get("destination")?.as_str()?;
+        Some(dir.trim_end_matches('/').to_owned())
+    }
+
+    /// A section that names no group belongs to `app`, or else to the first in the alphabet.
+    fn is_for(&self, section: &Table, group: &str) -> bool {
+        let (all, named) = (self.groups(), names(section.get("processes")));
+        let default = all.iter().min_by_key(|it| (**it != "app", **it));
+        named.contains(&group) || named.is_empty() && default.is_none_or(|it| *it == group)
+    }
+
+    /// Returns the other groups that have neither a service nor a volume.
+    pub(crate) fn plain_groups(&self) -> Vec<&str> {
+        let (mounts, services) = (self.0.get("mounts"), self.0.get("services"));
+        let (mounts, services) = (tables(mounts), tables(services));
+        let is_plain = |group: &&str| {
+            *group != self.web_group()
+                && !mounts.iter().any(|mount| self.is_for(mount, group))
+                && !(services.iter()).any(|it| names(it.get("processes")).contains(group))
+        };
+        self.groups().into_iter().filter(is_plain).collect()
+    }
+
+    pub(crate) fn command_of(&self, group: &str) -> Option<Vec<String>> {
+        self.words(&["processes", group])
     }
 
     pub(crate) fn groups(&self) -> Vec<&str> {
@@ -77,7 +142,9 @@ impl FlyToml {
     /// Returns the process group that takes HTTP requests.
     pub(crate) fn web_group(&self) -> &str {
         let named = || self.service()?.get("processes")?.get(0)?.as_str();
-        named().or(self.groups().first().copied()).unwrap_or("app")
+        let usual = |group: &&str| (*group != "app", *group != "web");
+        let likely = || self.groups().into_iter().min_by_key(usual);
+        named().or_else(likely).unwrap_or("app")
     }
 
     pub(crate) fn start(&self) -> Overrides {
@@ -104,4 +171,32 @@ impl FlyToml {
         };
         (!words.is_empty()).then_some(words)
     }
+}
+
+/// Returns copies of the tables of a section, which may be one table or a list, inline or not.
+pub(crate) fn tables(section: Option<&Item>) -> Vec<Table> {
+    match section.cloned().map(Item::into_array_of_tables) {
+        Some(Ok(all)) => all.into_iter().collect(),
+        Some(Err(one)) => one.into_table().into_iter().collect(),
+        None => Vec::new(),
+    }
+}
+
+pub(crate) fn list(tables: impl IntoIterator<Item = Table>) -> Item {
+    Item::ArrayOfTables(ArrayOfTables::from_iter(tables))
+}
+
+fn names(list: Option<&Item>) -> Vec<&str> {
+    let values = list.and_then(Item::as_array).into_iter().flatten();
+    values.filter_map(Value::as_str).collect()
+}
+
+fn text(item: &Item) -> Option<String> {
+    Some(match item.as_value()? {
+        Value::String(text) => text.value().clone(),
+        Value::Integer(number) => number.value().to_string(),
+        Value::Float(number) => number.value().to_string(),
+        Value::Boolean(flag) => flag.value().to_string(),
+        _ => return None,
+    })
 }

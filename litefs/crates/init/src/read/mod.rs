@@ -81,7 +81,9 @@ impl<'a> Inputs<'a> {
             inputs.fly = Some(FlyToml::parse(&text)?);
         }
         if let (Target::Compose, Some(path)) = (target, project.first(&COMPOSE_FILES)) {
-            inputs.service = Service::parse(path, &project.text(path).unwrap_or_default())?;
+            let text = project.text(path).unwrap_or_default();
+            project.check_yaml_size(path, &text)?;
+            inputs.service = Service::parse(path, &text)?;
         }
         if target.has_image() {
             inputs.dockerfile = inputs.read_dockerfile()?;
@@ -131,14 +133,23 @@ impl<'a> Inputs<'a> {
     }
 
     fn read_dockerfile(&self) -> Result<Option<Dockerfile>, Error> {
+        // flyctl joins the path to the project's directory, also if it begins with a slash.
+        let of_fly = || self.fly.as_ref()?.string(&["build", "dockerfile"]);
         let named = (self.flag("dockerfile").map(|flag| flag.value))
-            .or_else(|| self.fly.as_ref()?.string(&["build", "dockerfile"]))
+            .or_else(|| Some(of_fly()?.trim_start_matches('/').to_owned()))
             .or_else(|| self.service.as_ref()?.dockerfile());
         let Some(path) = named.as_deref().or(self.project.first(&DOCKERFILES)) else {
             return Ok(None);
         };
         let (path, text) = self.named_file(path, "name the Dockerfile with --dockerfile")?;
-        Ok(Some(Dockerfile::parse(path, &text)))
+        match dockerfile::excess(&text) {
+            Some(problem) => Err(Error::file(
+                path,
+                problem,
+                "name a shorter one with --dockerfile",
+            )),
+            None => Ok(Some(Dockerfile::parse(path, &text))),
+        }
     }
 
     fn read_config(&self) -> Result<Option<OwnConfig>, Error> {
@@ -149,6 +160,7 @@ impl<'a> Inputs<'a> {
             return Ok(None);
         };
         let (path, text) = self.named_file(path, "name your litefs.yml with --config")?;
+        self.project.check_yaml_size(path, &text)?;
         let is_generated = self
             .memory
             .digests

@@ -3,6 +3,8 @@
 //! A wrong path would leave the real database unreplicated. So a line that builds its path from
 //! unknown parts yields only a hint.
 
+use percent_encoding::{AsciiSet, CONTROLS, percent_decode_str, utf8_percent_encode};
+
 const ENDINGS: [&str; 4] = [".db", ".sqlite", ".sqlite3", ".db3"];
 const SCHEMES: [&str; 8] = [
     "sqlite+aiosqlite:///",
@@ -62,6 +64,28 @@ impl Location {
         let is_named = found.scheme.starts_with("sqlite") && !found.name().is_empty();
         let is_file = !found.path.contains(':') && !text.contains(char::is_control);
         (is_file && (is_named || ENDINGS.iter().any(has_ending))).then_some(found)
+    }
+
+    /// Returns the path of the file. SQLite decodes a `file:` URI (sqlite.org/uri.html, 3.1).
+    /// Other schemes belong to drivers, of which only some do that.
+    pub(crate) fn file(&self) -> Option<String> {
+        let decoded = percent_decode_str(&self.path).decode_utf8().ok();
+        match self.scheme.as_str() {
+            "" => Some(self.path.clone()),
+            "file:" | "file://" => decoded.map(Into::into),
+            _ => decoded.filter(|it| *it == self.path).map(Into::into),
+        }
+        .filter(|path| !path.contains(char::is_control))
+    }
+
+    /// Returns the text by which the program opens another file in the same way.
+    pub(crate) fn with_file(&self, path: &str) -> String {
+        const SPECIAL: &AsciiSet = &CONTROLS.add(b' ').add(b'%').add(b'?').add(b'#');
+        let path = match self.scheme.starts_with("file:") {
+            true => utf8_percent_encode(path, SPECIAL).to_string(),
+            false => path.to_owned(),
+        };
+        format!("{}{path}{}", self.scheme, self.query)
     }
 
     pub(crate) fn name(&self) -> &str {

@@ -54,8 +54,8 @@ fn new(cx: &Context<'_>) -> String {
             text(path)
         );
     }
-    if app.placement.forwards_writes {
-        more += "write-forwarding: sqlite # the program may write on any node\n";
+    if let Some(kind) = &app.placement.write_forwarding {
+        more += &format!("write-forwarding: {kind} # the program may write on any node\n");
     }
     // In a container, an entry point may change the user where init cannot see it.
     let has_user = app.program.as_ref().is_some_and(|it| it.user.is_some());
@@ -146,7 +146,11 @@ fn security(target: Target) -> &'static str {
 /// Containers name their node in `LITEFS_NODE`, because images often set `HOSTNAME`.
 fn lease(cx: &Context<'_>) -> String {
     let name = &cx.app.name;
-    let domain = format!(".{name}-nodes.${{LITEFS_NAMESPACE}}.svc.cluster.local");
+    // A pod's search list completes the name in any cluster. Nodes that run keep their addresses.
+    let old = cx.inputs.project.text(cx.config_path()).unwrap_or_default();
+    let end = Some(".cluster.local").filter(|end| old.contains(end));
+    let end = end.unwrap_or_default();
+    let domain = format!(".{name}-nodes.${{LITEFS_NAMESPACE}}.svc{end}");
     let first: Vec<String> = cx.app.regions.iter().take(3).cloned().collect();
     let (node, suffix, peers) = match cx.inputs.target {
         Target::Fly => {
@@ -202,8 +206,13 @@ fn exec(cx: &Context<'_>) -> String {
     };
     let migration = program.migration.as_ref();
     let migration = migration.map_or(String::new(), |it| entry(migrate, it, if_migrating));
+    let workers = String::from_iter(program.workers.iter().map(|worker| {
+        let name = text(&worker.name);
+        let keys = format!("    name: {name}\n    background: true\n    if-primary: true\n");
+        entry(start, &worker.command, &keys)
+    }));
     format!(
-        "exec:\n{migration}{}",
+        "exec:\n{migration}{workers}{}",
         entry(start, &program.command, if_starting)
     )
 }

@@ -6,7 +6,7 @@ use super::config::MOVE_FROM_LITEFS;
 use super::{Context, Deployment, SECRET, image};
 use crate::changes::{Output, Share};
 use crate::plan::{Commands, Reasons};
-use crate::read::fly::{FlyToml, HEALTH_PATH};
+use crate::read::fly::{FlyToml, HEALTH_PATH, list, tables};
 use crate::{Error, quote};
 
 pub(super) fn deployment(cx: &Context<'_>, reasons: &mut Reasons) -> Result<Deployment, Error> {
@@ -34,18 +34,26 @@ fn edit(cx: &Context<'_>, old: &FlyToml, new: &mut DocumentMut) -> Option<()> {
         set(top, "primary_region", region.as_str());
     }
     set(top, "kill_signal", "SIGTERM");
-    let timeout = old.item(&["kill_timeout"]).and_then(Item::as_integer);
-    set(top, "kill_timeout", timeout.unwrap_or(0).max(60));
+    let timeout = old.long_kill_timeout().cloned();
+    set(top, "kill_timeout", timeout.unwrap_or(60.into()));
     if cx.dockerfile_path() != "Dockerfile" || old.item(&["build", "dockerfile"]).is_some() {
         set(table(top, "build")?, "dockerfile", cx.dockerfile_path());
     }
     for (name, value) in &app.env {
         set(table(top, "env")?, name, value.as_str());
     }
+    for group in old.groups().into_iter().filter(|it| is_worker(cx, old, it)) {
+        remove_group(top, group);
+    }
     if old.volume().is_none() {
-        let mounts = table(top, "mounts")?;
-        set(mounts, "source", "litefs");
-        set(mounts, "destination", app.data_dir.as_str());
+        let mut mount = Table::from_iter([("source", "litefs"), ("destination", &app.data_dir)]);
+        if !old.groups().is_empty() {
+            set(&mut mount, "processes", Value::from_iter([old.web_group()]));
+        }
+        top["mounts"] = match tables(top.get("mounts")) {
+            others if others.is_empty() => Item::Table(mount),
+            others => list(others.into_iter().chain([mount])),
+        };
     }
     let deploy = table(top, "deploy")?;
     set(deploy, "strategy", "rolling");
@@ -73,10 +81,40 @@ fn edit(cx: &Context<'_>, old: &FlyToml, new: &mut DocumentMut) -> Option<()> {
     edit_service(cx, old, top)
 }
 
+/// Returns whether litefs starts a group's command now.
+fn is_worker(cx: &Context<'_>, old: &FlyToml, group: &str) -> bool {
+    let mut workers = cx.app.program.iter().flat_map(|it| &it.workers);
+    workers.any(|worker| worker.name == group) && old.plain_groups().contains(&group)
+}
+
+/// Removes a group's name everywhere, and the sections that were only for it.
+fn remove_group(table: &mut dyn TableLike, group: &str) -> bool {
+    let mut is_needed = true;
+    let mut unneeded = Vec::new();
+    for (key, item) in table.iter_mut() {
+        if key.get() == "processes" {
+            if let Some(names) = item.as_array_mut().filter(|names| !names.is_empty()) {
+                names.retain(|name| name.as_str() != Some(group));
+                is_needed = !names.is_empty();
+            } else if let Some(groups) = item.as_table_like_mut() {
+                groups.remove(group);
+            }
+        } else if let Some(all) = item.as_array_of_tables_mut() {
+            let mut kept =
+                Vec::from_iter(all.iter_mut().map(|it| remove_group(it, group))).into_iter();
+            all.retain(|_| kept.next() == Some(true));
+        } else if (item.as_table_like_mut()).is_some_and(|inner| !remove_group(inner, group)) {
+            unneeded.push(key.get().to_owned());
+        }
+    }
+    unneeded.iter().for_each(|key| drop(table.remove(key)));
+    is_needed
+}
+
 fn edit_service(cx: &Context<'_>, old: &FlyToml, top: &mut Table) -> Option<()> {
     let (service, checks) = match old.service().is_some() && !top.contains_key("http_service") {
         true => (
-            top.get_mut("services")?.get_mut(0)?.as_table_like_mut()?,
+            (top.get_mut("services")?.get_mut(old.service_index()))?.as_table_like_mut()?,
             "http_checks",
         ),
         false => (table(top, "http_service")?, "checks"),
@@ -123,7 +161,7 @@ fn warn(cx: &Context<'_>, old: &FlyToml, reasons: &mut Reasons) {
     if cx.inputs.fly.is_some() && cx.inputs.config.is_none() && is_first_run {
         reasons.warn_of_first_deploy(
             "if the app already runs, keep only the Machine with your data until it has litefs. \
-             A Machine without a volume has to be replaced.",
+             A Machine without a volume has to be replaced: run `fly volumes create litefs` first.",
         );
     }
     if let (Some((name, _)), Some(_)) = (app.databases.env.first(), &cx.inputs.fly) {
@@ -132,9 +170,21 @@ fn warn(cx: &Context<'_>, old: &FlyToml, reasons: &mut Reasons) {
         ));
     }
     for group in old.groups().iter().filter(|it| **it != old.web_group()) {
+        if is_worker(cx, old, group) {
+            reasons.warn_of_first_deploy(&format!(
+                "Fly removes the Machines of the process group `{group}`, because litefs starts \
+                 its program on the primary. Give the nodes the memory for both."
+            ));
+            continue;
+        }
+        let why = match old.plain_groups().contains(group) {
+            true => "stays as it is",
+            false => "has a service or a volume of its own",
+        };
         reasons.warn(format!(
-            "The process group `{group}` gets no litefs, so it has no database, and a new cluster \
-             waits for its Machines. Start its program from `exec` in litefs.yml instead."
+            "The process group `{group}` {why}, and gets no litefs. It has no database, and a new \
+             cluster waits for its Machines. It runs as root and without the image's ENTRYPOINT. \
+             Remove the group, and name its program with --worker."
         ));
     }
     let is_on_volume = |volume| std::path::Path::new(&app.data_dir).starts_with(volume);

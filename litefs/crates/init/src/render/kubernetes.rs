@@ -106,6 +106,12 @@ fn commands(cx: &Context<'_>, image: &str, is_pushed: bool) -> Commands {
         "kubectl create secret generic {name}-litefs --from-file=secret={SECRET} \
          --dry-run=client -o yaml | kubectl apply -f -"
     ));
+    // With `Parallel`, a rollout stops a pod even if another is down (`updateStatefulSet` in
+    // pkg/controller/statefulset). No disruption budget applies to it.
+    steps.push(format!(
+        "(! kubectl get statefulset/{name} >/dev/null 2>&1 || kubectl rollout status \
+         statefulset/{name} --timeout=2m)"
+    ));
     steps.push(format!("kubectl apply -f {MANIFESTS}"));
     // A new image under the old name changes nothing that `apply` sees.
     steps.push(format!("kubectl rollout restart statefulset/{name}"));

@@ -12,7 +12,7 @@ pub(super) fn deployment(cx: &Context<'_>, reasons: &mut Reasons) -> Deployment 
     let app = cx.app;
     reasons.warn(format!(
         "Each machine needs the litefs package, and this directory with {SECRET}. The machines \
-         must reach each other by their host names, on port 20202. Put the program's own \
+         must reach each other by the names in `regions`, on port 20202. Put the program's own \
          variables into /etc/litefs.env."
     ));
     let variable = |(name, value): &(String, String)| {
@@ -31,6 +31,7 @@ pub(super) fn deployment(cx: &Context<'_>, reasons: &mut Reasons) -> Deployment 
     }
     let values = [
         ("steps", &*steps),
+        ("machines", &quote::shell_line(&app.regions).to_lowercase()),
         ("config", &shell(cx.config_path())),
         ("secret", SECRET),
         ("drop_in", DROP_IN),
@@ -51,7 +52,7 @@ pub(super) fn deployment(cx: &Context<'_>, reasons: &mut Reasons) -> Deployment 
     let commands = Commands {
         deploy: format!("sudo sh {INSTALL}    # on each machine"),
         doctor: "sudo litefs doctor".to_owned(),
-        add_region: format!("sudo sh {INSTALL}    # on the new machine"),
+        add_region: format!("sudo LITEFS_HOST=NEW sh {INSTALL}    # on the new machine"),
     };
     (files, commands)
 }

@@ -1,6 +1,7 @@
 //! Runs the command on small projects in temporary directories.
 
 mod parsers;
+mod platforms;
 mod projects;
 mod runs;
 
@@ -42,6 +43,10 @@ impl Product for Fake {
                 .to_vec(),
         };
         String::from_utf8(text).map_err(|error| error.to_string())
+    }
+
+    fn check_yaml_size(&self, _: &str) -> Result<(), String> {
+        Ok(())
     }
 
     fn check_config(&self, text: &str, _: &[(&str, &str)]) -> Result<(), String> {

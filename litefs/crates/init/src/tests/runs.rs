@@ -266,15 +266,21 @@ fn a_service_on_loopback_stays_there() {
 }
 
 #[test]
-fn write_forwarding_is_on_only_when_asked_for() {
+fn a_program_on_all_nodes_may_write_there_unless_that_is_refused() {
     let dir = Dir::with(&NODE);
     dir.init("");
+    dir.assert_has("litefs.yml", &["write-forwarding: sqlite "]);
+    assert!(dir.init("--write-forwarding off").says("fail on replicas"));
     assert!(!dir.read("litefs.yml").contains("write-forwarding"));
-    assert!(
-        dir.init("--write-forwarding sqlite")
-            .says("20 times slower")
-    );
-    dir.assert_has("litefs.yml", &["write-forwarding: sqlite"]);
+}
+
+#[test]
+fn sessions_in_the_database_and_uploads_are_named() {
+    let dir = Dir::with(&NODE);
+    dir.write(".env.example", "SESSION_DRIVER=database\n");
+    dir.write("site/settings.py", "MEDIA_ROOT = 'media'\n");
+    let report = dir.init("");
+    assert!(report.says("every page writes") && report.says("other files (MEDIA_ROOT)"));
 }
 
 #[test]

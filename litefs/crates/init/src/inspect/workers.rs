@@ -1,0 +1,105 @@
+//! Finds the programs that run beside the web server, on the primary.
+
+use crate::plan::{Fact, Reasons};
+use crate::quote;
+use crate::read::{Inputs, words};
+
+/// Entries of a Procfile that a platform does not keep running.
+const ONE_OFF: [&str; 7] = [
+    "web",
+    "release",
+    "postdeploy",
+    "migrate",
+    "console",
+    "shell",
+    "rake",
+];
+/// These start all entries of a Procfile by themselves.
+const RUNNERS: [&str; 6] = [
+    "foreman", "honcho", "overmind", "hivemind", "forego", "goreman",
+];
+
+/// A program that does no HTTP.
+#[derive(Debug)]
+pub(crate) struct Worker {
+    pub(crate) name: String,
+    pub(crate) command: Vec<String>,
+}
+
+/// Returns the workers of the flag, of Fly's process groups, or else of the Procfile.
+pub(super) fn find(inputs: &Inputs<'_>, web: &[String], reasons: &mut Reasons) -> Vec<Worker> {
+    let flag = inputs.flag("worker");
+    if flag.as_ref().is_some_and(|flag| flag.value == "none") {
+        reasons.say("worker", "none", "--worker");
+        return Vec::new();
+    }
+    let lines = |fact: Fact| {
+        let line = |line: &str| Fact::new(line.to_owned(), &fact.reason);
+        Vec::from_iter(fact.value.lines().map(line))
+    };
+    let mut found = of_groups(inputs);
+    let is_moved = !found.is_empty();
+    found.extend(flag.into_iter().flat_map(lines));
+    if found.is_empty() {
+        found = of_procfile(inputs, web, reasons);
+    }
+    let (mut workers, mut kept) = (Vec::<Worker>::new(), Vec::new());
+    for fact in &found {
+        let (name, line) = fact.value.split_once(':').unwrap_or_default();
+        if workers.iter().all(|worker| worker.name != name) {
+            let reason = format!("{}; it runs on the primary; see --worker", fact.reason);
+            reasons.say("worker", &fact.value, &reason);
+            kept.push(fact.value.as_str());
+            workers.push(Worker {
+                name: name.to_owned(),
+                command: words::of_shell_line(line.trim(), &[]),
+            });
+        }
+    }
+    if is_moved {
+        let fact = Fact::new(kept.join("\n"), found[0].reason.clone());
+        reasons.kept.push(("worker", fact));
+    }
+    workers
+}
+
+/// A group gets the image's `ENTRYPOINT` before its command, as `CMD` does.
+fn of_groups(inputs: &Inputs<'_>) -> Vec<Fact> {
+    let (Some(fly), Some(image)) = (&inputs.fly, &inputs.dockerfile) else {
+        return Vec::new();
+    };
+    let of_group = |group: &str| {
+        let line = quote::shell_line(&image.command(Some(fly.command_of(group)?)));
+        let fact = Fact::new(format!("{group}: {line}"), "a process group in fly.toml");
+        (!line.contains('\n') && is_name(group)).then_some(fact)
+    };
+    fly.plain_groups()
+        .into_iter()
+        .filter_map(of_group)
+        .collect()
+}
+
+fn of_procfile(inputs: &Inputs<'_>, web: &[String], reasons: &mut Reasons) -> Vec<Fact> {
+    let text = inputs.project.text("Procfile").unwrap_or_default();
+    let entries = text.lines().filter_map(|line| line.split_once(':'));
+    let is_worker = |(name, line): &(&str, &str)| {
+        is_name(name) && !ONE_OFF.contains(name) && !line.trim().is_empty()
+    };
+    let fact =
+        |(name, line): (&str, &str)| Fact::new(format!("{name}: {}", line.trim()), "Procfile");
+    let found = Vec::from_iter(entries.filter(is_worker).map(fact));
+    let runner = (RUNNERS.iter()).find(|runner| web.iter().any(|word| word.contains(*runner)));
+    let Some(runner) = runner.filter(|_| !found.is_empty()) else {
+        return found;
+    };
+    reasons.warn(format!(
+        "{runner} starts the Procfile's workers on every node, so each job may run several times. \
+         Name the web server alone with --command, and litefs starts them on the primary."
+    ));
+    Vec::new()
+}
+
+pub(crate) fn is_name(text: &str) -> bool {
+    let is_allowed = |c: char| c.is_ascii_alphanumeric() || "-_".contains(c);
+    (1..=40).contains(&text.len()) && text.chars().all(is_allowed)
+}

@@ -1,0 +1,131 @@
+//! The files of each platform, in the spellings that it accepts.
+
+use super::*;
+
+const WEB: &str = "app = 'shop'\n[processes]\nweb = 'node shop.js'\n";
+const SERVICE: &str = "[http_service]\ninternal_port = 3000\nprocesses = ['web']\n";
+
+fn fly(text: &str) -> (Dir, Report, toml_edit::DocumentMut) {
+    let dir = Dir::with(&[NODE[0], ("fly.toml", text)]);
+    let report = dir.init("");
+    assert_eq!(dir.init("").0["outcome"], "up-to-date", "{}", report.0);
+    let written = dir.read("fly.toml").parse().unwrap();
+    (dir, report, written)
+}
+
+#[test]
+fn a_process_group_becomes_a_worker_on_the_primary() {
+    let vm = "[[vm]]\nmemory = '1gb'\nprocesses = ['jobs']\n[[vm]]\nprocesses = ['web', 'jobs']\n";
+    let (dir, _, written) = fly(&format!("{WEB}jobs = 'node jobs.js'\n{SERVICE}{vm}"));
+    let entry =
+        "cmd: \"node jobs.js\"\n    name: \"jobs\"\n    background: true\n    if-primary: true";
+    dir.assert_has("litefs.yml", &[entry]);
+    assert!(!written.to_string().contains("jobs"), "{written}");
+    assert_eq!(written["vm"].as_array_of_tables().unwrap().len(), 1);
+}
+
+#[test]
+fn the_nodes_get_a_volume_although_another_group_has_one() {
+    for own in ["processes = ['celery']\n", ""] {
+        let mount = format!("[mount]\nsource = 's'\ndestination = '/scratch'\n{own}");
+        let (_, report, written) = fly(&format!("{WEB}celery = 'celery'\n{SERVICE}{mount}"));
+        assert!(report.says("`celery` has a service or a volume"));
+        let ours = &written["mounts"][1];
+        assert_eq!(ours["destination"].as_str(), Some("/var/lib/litefs"));
+        assert_eq!(ours["processes"][0].as_str(), Some("web"));
+    }
+}
+
+#[test]
+fn a_fly_toml_is_read_in_every_spelling_that_flyctl_accepts() {
+    let (dir, report, written) = fly("app = 'shop'\nprocesses = []\n\
+        mount = [{source = 'data', destination = '/disk/'}]\n\
+        [build]\ndockerfile = '/Dockerfile'\n[[env]]\nDEBUG = false\n\
+        [experimental]\nkill_timeout = '5m0s'\n\
+        [[services]]\ninternal_port = 22\n\
+        [[services]]\ninternal_port = '4000'\n[[services.ports]]\nhandlers = ['tls', 'http']\n");
+    assert_eq!(report.value("port"), "4000");
+    dir.assert_has("litefs.yml", &["/disk/litefs"]);
+    assert_eq!(written["kill_timeout"].as_str(), Some("5m0s"));
+    assert_eq!(
+        written["services"][0]["internal_port"].as_integer(),
+        Some(22)
+    );
+    assert_eq!(written["env"]["DEBUG"].as_bool(), Some(false));
+    let (_, report, _) = fly("[services]\ninternal_port = 4000\n");
+    assert_eq!(report.value("port"), "4000");
+    for (given, want) in [("'5s'", "60"), ("'1m30s'", "'1m30s'"), ("90.0", "90.0")] {
+        let (_, _, written) = fly(&format!("kill_timeout = {given}\n"));
+        assert_eq!(written["kill_timeout"].to_string().trim(), want);
+    }
+    let dir = Dir::with(&[NODE[0], ("fly.toml", "[build]\nbuild_target = 'other'\n")]);
+    assert!(dir.init("").says("remove `build-target`"));
+}
+
+#[test]
+fn the_workers_of_a_procfile_are_started_once() {
+    let procfile = "web: node shop.js\r\nmail: node mail.js --all\r\nconsole: node\r\n#old: x\r\n";
+    let dir = Dir::with(&[NODE[0], ("Procfile", procfile)]);
+    assert_eq!(dir.init("").value("worker"), "mail: node mail.js --all");
+    let report = dir.init("--command 'foreman start'");
+    assert!(report.value("worker").is_empty() && report.says("each job may run several times"));
+    assert_eq!(dir.init("--worker 'a: b c'").value("worker"), "a: b c");
+    dir.init("--worker none");
+    assert!(!dir.read("litefs.yml").contains("background"));
+}
+
+#[test]
+fn a_machine_advertises_its_entry_of_the_regions() {
+    let dir = Dir::with(&[]);
+    let flags =
+        "--command app --port 3000 --database-env DB --regions fra.a.test,iad.a.test,sin.a.test";
+    dir.init(flags);
+    let install = |variable: (&str, &str)| {
+        let mut sh = std::process::Command::new("sh");
+        sh.arg(dir.path(".litefs/install.sh"));
+        let sh = sh.env("DESTDIR", dir.path("root")).envs([variable]);
+        sh.output().unwrap().status.success()
+    };
+    assert!(!install(("HOSTNAME", "gru")));
+    assert!(install(("HOSTNAME", "IAD")));
+    dir.assert_has("root/etc/litefs.yml", &["url: \"http://iad.a.test:20202"]);
+    assert!(install(("LITEFS_HOST", "gru.a.test")));
+    dir.assert_has("root/etc/litefs.yml", &["url: \"http://gru.a.test:20202"]);
+}
+
+#[test]
+fn pods_avoid_each_others_host_and_drain_before_they_stop() {
+    let dir = Dir::with(&NODE);
+    assert!(dir.init("--target kubernetes").says("rollout status"));
+    let wanted = ["kubernetes.io/hostname", "[litefs, drain"];
+    dir.assert_has("deploy/litefs.k8s.yml", &wanted);
+}
+
+#[test]
+fn a_uri_names_the_file_that_sqlite_opens() {
+    let dir = Dir::with(&[("Dockerfile", "FROM node\nEXPOSE 3000\nCMD [\"shop\"]\n")]);
+    dir.init("--database file:data/my%20shop.db?mode=rwc");
+    dir.assert_has("Dockerfile", &["'/litefs/my shop.db' 'data/my shop.db'"]);
+    dir.init("--database-env URL");
+    dir.assert_has("Dockerfile", &["file:/litefs/my%20shop.db?mode=rwc"]);
+    dir.assert_has("litefs.yml", &["db: [\"my shop.db\"]"]);
+    assert_eq!(
+        dir.init("--database sqlite:a%20b.db").value("database"),
+        "?"
+    );
+}
+
+#[test]
+fn a_file_past_a_limit_is_refused_in_words() {
+    for (path, text) in [
+        ("Dockerfile", "FROM a\n".repeat(400)),
+        ("Dockerfile", "ENV A=1\n".repeat(3000)),
+        ("package.json", " ".repeat(2 << 20)),
+    ] {
+        let dir = Dir::with(&NODE);
+        dir.write(path, text);
+        let error = dir.converse("", None).unwrap_err();
+        let text = error.to_string();
+        assert!(error.is_usage() && text.starts_with(path) && text.contains("more than"));
+    }
+}
