@@ -27,7 +27,7 @@ BIN = target/$(PROFILE)
 BUILD = cargo build --profile $(PROFILE)
 export PATH := $(PATH):$(abspath target/tools/nextest/bin)
 SUITES := matrix regions gated backups upgrade incidents platform small
-PARTS := backup board conformance dashboard deploy kernels monitoring openapi traces
+PARTS := applications backup board conformance dashboard deploy kernels monitoring openapi traces
 
 NEXTEST := $(if $(shell command -v cargo-nextest),,target/tools/nextest/bin/cargo-nextest)
 LITESTREAM := target/tools/bin/litestream
@@ -120,6 +120,11 @@ endif
 
 e2e: $(addprefix e2e-,$(filter $(PARTS),$(PART)))
 	@:$(if $^,,$(error PART is one of: $(PARTS)))
+
+# NAMES='ghost gitea' chooses some.
+e2e-applications: setup
+	$(BUILD) -p litefs
+	@scripts/check-applications $(BIN)/litefs $(NAMES)
 
 e2e-backup: PACKAGES += iproute2 e2fsprogs libfaketime xfsprogs
 e2e-backup: setup $(LITESTREAM) $(STORES)

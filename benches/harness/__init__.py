@@ -11,5 +11,6 @@
 | `distance`, `sites`, `outages` | for `regions`: the network, nodes on it, and their faults |
 | `sqlbench` | runs one workload of benches/sqlbench.c |
 | `processes`, `programs` | starts and ends processes; finds and compiles programs |
+| `install` | installs the programs of others, for the checks in scripts/ |
 | `report` | Markdown |
 """

@@ -8,10 +8,10 @@ import json
 import shutil
 import urllib.request
 
+from harness.install import TOOLS, npm
 from harness.nodes import HTTP
-from harness.processes import Process
+from harness.processes import Failure, Process
 from replicas.cluster import free_port
-from replicas.install import TOOLS, Failed, npm
 
 from .databases import Database, file_digest
 from .nodes import run
@@ -24,7 +24,7 @@ SERVER = TOOLS / "azurite/node_modules/azurite/dist/src/blob/main.js"
 
 def install() -> None:
     if shutil.which("npm"):
-        with contextlib.suppress(Failed):  # the check is skipped then
+        with contextlib.suppress(Failure):  # the check is skipped then
             npm("azurite", "3.35.0")
 
 

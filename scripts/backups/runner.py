@@ -17,9 +17,9 @@ from collections import Counter
 from pathlib import Path
 from typing import Any
 
+from harness.install import TOP
 from harness.processes import Failure, scratch
 from replicas.cluster import PORTS
-from replicas.install import TOP
 
 from . import stores
 from .nodes import attempt, run

@@ -9,11 +9,11 @@ import time
 import urllib.request
 from collections.abc import Callable, Iterator
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 from harness import nodes
-
-from .install import Failed, run
+from harness.install import run
+from harness.processes import Failure
 
 PATIENCE = 120  # seconds
 DIRECT = urllib.request.ProxyHandler({})
@@ -47,7 +47,7 @@ def wait_until(what: str, is_true: Callable[[], object]) -> None:
             if is_true():
                 return
         time.sleep(pause := min(pause * 1.5, 0.2))
-    raise Failed(f"not within {PATIENCE} s: {what}")
+    raise Failure(f"not within {PATIENCE} s: {what}")
 
 
 class Node(nodes.Node):
@@ -55,14 +55,13 @@ class Node(nodes.Node):
         super().__init__(setup.litefs, home, free_port())
         self.log = setup.logs / f"{home.parent.name}-{self.name}.log"
         self.log.write_text("")
-        self.proxy_port, self.program_port = free_port(), free_port()
 
     def is_primary(self) -> bool:
         return self.is_running() and json.loads(get(f"{self.url}/info"))["isPrimary"]
 
     def is_ready(self) -> bool:
         if not self.is_running():
-            raise Failed(f"node {self.name} has ended: see {self.log}")
+            raise Failure(f"node {self.name} has ended: see {self.log}")
         status = json.loads(get(f"{self.url}/v1/status"))
         voter_count = sum(node["votes"] for node in status["nodes"])
         is_settled = voter_count == 3 and status["primary"] and not status["isChanging"]
@@ -75,8 +74,7 @@ class Cluster:
         self.nodes = [Node(setup, directory / name) for name in "abc"]
 
     @contextlib.contextmanager
-    def running(self, keys: Callable[[Node], dict[str, Any]] = lambda _: {}) -> Iterator["Cluster"]:
-        """Runs the nodes with more keys in their litefs.yml. Their data stays for the next run."""
+    def running(self) -> Iterator["Cluster"]:
         settings = {
             "fuse": {"passthrough": "auto" if self.setup.passthrough else "off"},
             "log": {"timestamp": True},
@@ -84,7 +82,7 @@ class Cluster:
         }
         with contextlib.ExitStack() as stack:
             for node in self.nodes:
-                node.configure(self.nodes, settings, keys(node))
+                node.configure(self.nodes, settings)
                 stack.callback(node.stop, PATIENCE)
                 node.start()
             self.wait_until_ready()

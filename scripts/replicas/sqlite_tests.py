@@ -9,8 +9,10 @@ import shutil
 import subprocess
 from pathlib import Path
 
+from harness.install import TOP, run
+from harness.processes import Failure
+
 from .cluster import Cluster, Setup
-from .install import TOP, Failed, run
 from .tally import Tally
 
 # Tests of queries, and of changes that an open reader must notice: schema, size, moved pages.
@@ -40,12 +42,12 @@ def answers(home: Path, name: str, mode: str, writer: Path, reader: Path) -> dic
             timeout=PER_FILE,
         )
     except subprocess.TimeoutExpired as error:
-        raise Failed(f"{name}.test did not end within {PER_FILE} s in {writer}") from error
+        raise Failure(f"{name}.test did not end within {PER_FILE} s in {writer}") from error
     shutil.rmtree(writer)
     lines = done.stderr.split("\n")
     found = dict(line.split("\t")[1:] for line in lines if line.startswith("query\t"))
     if not found:
-        raise Failed(f"{name}.test ran no query in {reader}: {done.stderr[-400:]}")
+        raise Failure(f"{name}.test ran no query in {reader}: {done.stderr[-400:]}")
     failures = [line for line in done.stdout.splitlines() if line.startswith("!Failures")]
     found["end"] = f"status {done.returncode} {failures}"
     return {f"{name} {case}": answer for case, answer in found.items()}
@@ -63,7 +65,7 @@ def check(setup: Setup, top: Path, names: list[str], tally: Tally) -> None:
                 try:
                     plain |= answers(home, name, mode, top / below, top / below)
                     mount |= answers(home, name, mode, primary.mount / below, replica.mount / below)
-                except Failed as error:
+                except Failure as error:
                     tally.add(below, 1, [str(error)])
             error_count = sum(answer.startswith("error") for answer in plain.values())
             subject = (

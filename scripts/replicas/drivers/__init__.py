@@ -10,8 +10,9 @@ import sqlite3
 from pathlib import Path
 from typing import NamedTuple
 
+from harness.processes import Failure
+
 from ..cluster import Cluster, Setup
-from ..install import Failed
 from ..tally import Tally
 from .catalog import DRIVERS, NOT_INSTALLED
 from .client import Client
@@ -123,7 +124,7 @@ def compare(name: str, clients: list[Client], cluster: Cluster, top: Path, tally
             mount |= Story(case, Replicated(cluster, file), clients).tell()
         # Two equal errors would show nothing.
         if errors := [item for item in plain.items() if not item[1].startswith("ok")]:
-            raise Failed(f"the client fails in a plain directory: {errors[0]}")
+            raise Failure(f"the client fails in a plain directory: {errors[0]}")
         tally.compare(f"{name}, {mode}", plain, mount)
 
 
@@ -133,12 +134,12 @@ def check(setup: Setup, top: Path, names: list[str], tally: Tally) -> None:
             tally.skip(*NOT_INSTALLED[name])
         try:
             command = DRIVERS[name].install()
-        except Failed as error:
+        except Failure as error:
             tally.skip(name, error)
             continue
         try:
             with Cluster(setup, top / name).running() as cluster, contextlib.ExitStack() as stack:
                 clients = [stack.enter_context(Client(command)) for _ in range(4)]
                 compare(name, clients, cluster, top, tally)
-        except (Failed, OSError, sqlite3.Error) as error:
+        except (Failure, OSError, sqlite3.Error) as error:
             tally.add(name, 1, [str(error)])

@@ -5,7 +5,8 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import NamedTuple
 
-from ..install import conda, debian, npm, once, run
+from harness.install import conda, debian, npm, once, run
+
 from .client import Command
 
 CLIENTS = Path(__file__).with_name("clients")

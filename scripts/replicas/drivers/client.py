@@ -8,8 +8,9 @@ import select
 import subprocess
 from pathlib import Path
 
+from harness.processes import Failure
+
 from ..cluster import PATIENCE
-from ..install import Failed
 
 Command = list[str | Path]
 
@@ -32,7 +33,7 @@ class Client:
         print(request, file=self.process.stdin, flush=True)
         readable, _, _ = select.select([self.process.stdout], [], [], PATIENCE)
         if not readable or not (answer := self.process.stdout.readline()):
-            raise Failed(f"the client does not answer `{request}`")
+            raise Failure(f"the client does not answer `{request}`")
         return answer.strip()
 
     def open(self, way: str, path: Path) -> str:

@@ -1,4 +1,4 @@
-"""Installs the programs under test, once: Debian's packages, and all others under target/."""
+"""Installs the programs of others, once: Debian's packages, and all others under target/."""
 
 import os
 import shutil
@@ -7,18 +7,16 @@ import sys
 from collections.abc import Callable, Mapping
 from pathlib import Path
 
+from .processes import Failure
+
 TOP = Path(__file__).resolve().parents[2]
-TOOLS = TOP / "target" / "tools" / "replicas"
-
-
-class Failed(Exception):
-    """A command or a step of a test has failed. The text says how."""
+TOOLS = (TOP / "target/tools/applications").resolve()
 
 
 def run(*argv: str | Path, cwd: Path | None = None, env: Mapping[str, str] | None = None) -> str:
     """Runs a command with more variables in its environment, and returns its output."""
     if not shutil.which(argv[0]):
-        raise Failed(f"{argv[0]} is not installed")
+        raise Failure(f"{argv[0]} is not installed")
     done = subprocess.run(
         argv,
         cwd=cwd,
@@ -29,14 +27,14 @@ def run(*argv: str | Path, cwd: Path | None = None, env: Mapping[str, str] | Non
     )
     if done.returncode:
         said = (done.stdout + done.stderr).strip()[-800:]
-        raise Failed(f"{' '.join(map(str, argv))} ended with {done.returncode}: {said}")
+        raise Failure(f"{' '.join(map(str, argv))} ended with {done.returncode}: {said}")
     return done.stdout
 
 
 def debian(*packages: str) -> None:
     try:
         states = run("dpkg-query", "--show", "--showformat", "${db:Status-Status} ", *packages)
-    except Failed:
+    except Failure:
         states = "unknown"
     if set(states.split()) != {"installed"}:
         apt = ("apt-get", "-qq", "-o", "DPkg::Lock::Timeout=600", "--no-install-recommends")
@@ -70,6 +68,40 @@ def conda(name: str, version: str) -> Path:
     """Returns the `bin` of a program from conda-forge."""
     create = ("micromamba", "create", "--yes", "--override-channels", "--channel", "conda-forge")
     return once(name, version, lambda home: run(*create, "-p", home, f"{name}={version}")) / "bin"
+
+
+def unpacked(suite: str, *packages: str) -> Path:
+    """Returns a directory with the files of Debian's packages, whose services so do not start.
+
+    The first package names the directory, and has its version in the file `version`. Links lead
+    into the directory where it has their targets. The machine's lists of packages do not change.
+    """
+
+    def make(home: Path) -> None:
+        known = run("apt-get", "indextargets", "--format", "$(REPO_URI)").split()
+        if not (archive := next((uri for uri in known if uri.endswith("/debian/")), None)):
+            raise Failure("no Debian archive among this machine's package sources")
+        apt = home / "apt"
+        (apt / "lists").mkdir(parents=True)
+        keyring = "/usr/share/keyrings/debian-archive-keyring.gpg"
+        (apt / "list").write_text(f"deb [signed-by={keyring}] {archive} {suite} main\n")
+        places = {"Etc::sourcelist": apt / "list", "Etc::sourceparts": "-"}
+        places |= {"State::lists": apt / "lists", "State::status": os.devnull, "Cache": apt}
+        options = [f"-oDir::{key}={value}" for key, value in places.items()]
+        run("apt-get", "-qq", *options, "update")
+        run("apt-get", "-qq", *options, "download", *packages, cwd=apt)
+        for deb in apt.glob("*.deb"):
+            run("dpkg-deb", "--extract", deb, home)
+        (first,) = apt.glob(f"{packages[0]}_*.deb")
+        (home / "version").write_text(run("dpkg-deb", "--field", first, "Version"))
+        shutil.rmtree(apt)
+        for link in [path for path in home.rglob("*") if path.is_symlink()]:
+            target = os.path.normpath("/" / link.parent.relative_to(home) / link.readlink())
+            link.unlink()
+            is_unpacked = os.path.lexists(f"{home}{target}")
+            link.symlink_to(f"{home}{target}" if is_unpacked else target)
+
+    return once(packages[0], " ".join([suite, *packages]), make)
 
 
 def npm(name: str, version: str, build: Callable[[Path], object] | None = None) -> Path:

@@ -1,0 +1,58 @@
+"""The rate of one page at a replica, with `write-forwarding: sqlite` and without the key.
+
+Two clusters run side by side, and one client asks them in turns. A change of the machine's speed
+so reaches both sides of a ratio.
+"""
+
+import re
+import statistics
+import time
+from contextlib import ExitStack
+
+from harness.processes import Failure
+
+from .application import Application, Item
+from .browser import Browser
+from .cluster import FAR, Setup, running
+from .visit import Visit
+
+KEY = "write-forwarding: sqlite"
+ROUND_COUNT, SECONDS = 20, 1.0
+
+
+def pages_per_second(browser: Browser, item: Item) -> float:
+    count, begin = 0, time.monotonic()
+    while (seconds := time.monotonic() - begin) < SECONDS:
+        page = browser.get(item.path)
+        page.find(re.escape(item.text))
+        if page.headers["Litefs-Node"] != FAR:
+            raise Failure(f"{FAR} forwards {item.path}, so its rate says nothing about a replica")
+        count += 1
+    return count / seconds
+
+
+def measure(setup: Setup, name: str, application: Application) -> None:
+    with ExitStack() as stack:
+        sides = []
+        for label, key in (("with", KEY), ("without", "")):
+            config = f"durability: gated\n{key}\n"
+            cluster = stack.enter_context(running(setup, name, application, label, config))
+            if (KEY in cluster.config(FAR)) != bool(key):
+                raise Failure(f"litefs dev has not started {FAR} {label} `{KEY}`")
+            visit = Visit(application, cluster)
+            browser = visit.warm_up()
+            browser.port = cluster.regions()[FAR].port
+            visit.write(browser)
+            item = visit.items[browser.user][-1]
+            visit.read(browser)
+            sides.append((browser, item))
+        rates: tuple[list[float], list[float]] = ([], [])
+        for round_no in range(ROUND_COUNT):
+            for side in (0, 1) if round_no % 2 else (1, 0):
+                rates[side].append(pages_per_second(*sides[side]))
+    low, median, high = statistics.quantiles(a / b for a, b in zip(*rates, strict=True))
+    print(
+        f"{name}, GET {item.path} in {FAR}: {statistics.median(rates[0]):.1f} pages a second with"
+        f" `{KEY}`, {statistics.median(rates[1]):.1f} without the key.\n"
+        f"Ratio: median {median:.2f} of {ROUND_COUNT} rounds, quartiles {low:.2f} and {high:.2f}."
+    )

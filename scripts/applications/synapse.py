@@ -1,0 +1,64 @@
+"""Matrix Synapse by its API. It does not federate."""
+
+import json
+from pathlib import Path
+from urllib.parse import quote
+
+from harness.install import pip
+
+from .application import PASSWORD, SECRET, Application, Item, text_of, write_start
+from .browser import HOST, Browser
+
+API = "/_matrix/client/v3"
+OFTEN = {"per_second": 100, "burst_count": 100}
+CONFIG = {
+    "server_name": HOST,
+    "signing_key": f"ed25519 a_key {'A' * 43}",
+    "macaroon_secret_key": SECRET,
+    "enable_registration": True,
+    "enable_registration_without_verification": True,
+    "rc_message": OFTEN,
+    "rc_registration": OFTEN,
+    "report_stats": False,
+    "trusted_key_servers": [],
+    "federation_domain_whitelist": [],
+}
+
+
+class Synapse(Application):
+    language, version = "Python", "1.163.2"
+    line = "--if-primary"  # it keeps caches and the next ids in memory
+    first_path = "/health"
+
+    def install(self) -> None:
+        self.bin = pip("synapse", f"matrix-synapse=={self.version}")
+
+    def create(self, project: Path) -> None:
+        (project / "homeserver.yaml").write_text(json.dumps(CONFIG))
+        write_start(
+            project,
+            f"""
+            cat >$LITEFS_REGION.yaml <<END
+            database: {{name: sqlite3, args: {{database: "$DATABASE_PATH"}}}}
+            listeners:
+            - {{type: http, bind_addresses: [127.0.0.1], port: $PORT, resources: [names: [client]]}}
+            END
+            exec {self.bin}/synapse_homeserver -c homeserver.yaml -c $LITEFS_REGION.yaml
+            """,
+        )
+
+    def sign_up(self, browser: Browser) -> None:
+        user = {"username": browser.user, "password": PASSWORD, "auth": {"type": "m.login.dummy"}}
+        browser.post_json(f"{API}/register", user)
+
+    def log_in(self, browser: Browser) -> None:
+        login = {"type": "m.login.password", "user": browser.user, "password": PASSWORD}
+        token = browser.post_json(f"{API}/login", login).json()["access_token"]
+        browser.headers["Authorization"] = f"Bearer {token}"
+        room = browser.post_json(f"{API}/createRoom", {}).json()["room_id"]
+        browser.place = f"{API}/rooms/{quote(room)}"
+
+    def write(self, browser: Browser, name: str) -> Item:
+        message = {"msgtype": "m.text", "body": text_of(name)}
+        event = browser.post_json(f"{browser.place}/send/m.room.message", message).json()
+        return Item(f"{browser.place}/event/{quote(event['event_id'])}", text_of(name))

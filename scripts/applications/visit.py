@@ -1,0 +1,185 @@
+"""A visitor in Singapore signs up, logs in, writes and reads, through a kill of the primary.
+The visitor then goes on through the node's restart and a handoff.
+
+A second visitor does the same at the primary, and each request is compared with its twin.
+
+A program is slow at its first requests, with or without litefs. So a third visitor warms the
+programs up first, at their own ports. The proxies see nothing of that: the first request of each
+kind that they get is the one from Singapore, and it counts.
+"""
+
+import contextlib
+import itertools
+import re
+import time
+from collections.abc import Callable, Iterator
+from functools import partial
+from typing import NamedTuple
+
+from harness.processes import Failure, wait
+
+from .application import USERS, Application, Item
+from .browser import Browser, Request
+from .cluster import FAR, PATIENCE, REGIONS, Cluster, listens, primary_of
+
+FAILOVER = 120  # seconds, after which the failover counts as failed
+
+
+class Twins(NamedTuple):
+    """One request, in Singapore and at the primary. Times are in seconds."""
+
+    name: str
+    far: float
+    near: float
+    round_trip: float
+
+    def extra(self) -> float:
+        """Returns how many round trips longer the request took in Singapore."""
+        return (self.far - self.near) / self.round_trip
+
+
+class Result(NamedTuple):
+    twins: dict[tuple[str, int], Twins]  # by the step, and the request's index in it
+    pause: float  # the most seconds between two acknowledged writes, around the kill
+    failed_count: int  # of the visitor's attempts during the failover
+
+
+@contextlib.contextmanager
+def step(name: str) -> Iterator[None]:
+    try:
+        yield
+    except Failure as failure:
+        raise Failure(f"{name}: {failure}") from failure
+
+
+def responds(port: int, path: str) -> bool:
+    with contextlib.suppress(Failure):
+        return bool(Browser("", port).get(path))
+    return False
+
+
+class Visit:
+    def __init__(self, application: Application, cluster: Cluster) -> None:
+        self.application, self.cluster = application, cluster
+        self.items: dict[str, list[Item]] = {user: [] for user in USERS}
+        self.names = (f"item{no:04}" for no in itertools.count())
+        self.twins: dict[tuple[str, int], Twins] = {}
+
+    def write(self, browser: Browser) -> None:
+        self.items[browser.user].append(self.application.write(browser, next(self.names)))
+
+    def read(self, browser: Browser, item: Item | None = None) -> None:
+        item = item or self.items[browser.user][-1]
+        browser.get(item.path).find(re.escape(item.text))
+
+    def first_steps(self) -> dict[str, Callable[[Browser], None]]:
+        return {
+            "sign up": self.application.sign_up,
+            "log in": self.application.log_in,
+            "write": self.write,
+            "read": self.read,
+            "write again": self.write,
+            "read again": self.read,
+        }
+
+    def warm_up(self) -> Browser:
+        """Opens the site, and returns a visitor who has logged in and written."""
+        primary, *replicas = map(self.cluster.program_port, REGIONS)
+        if "if-primary: true" in self.cluster.config(FAR):
+            replicas = []
+        for port in (primary, *replicas):
+            has_started = partial(responds, port, self.application.first_path)
+            wait("each copy of the program to start", has_started, 0.5, PATIENCE)
+        browser = Browser(USERS[0], primary)
+        with step("without the proxy"):
+            self.application.open(Browser("owner", primary))
+            for action in self.first_steps().values():
+                action(browser)
+        paths = dict.fromkeys(it.path for it in browser.requests if it.method == "GET")
+        for browser.port, path in itertools.product(replicas, paths):
+            with contextlib.suppress(Failure):  # without the proxy, a replica may be behind
+                browser.get(path)
+        return browser
+
+    def compare(
+        self, steps: dict[str, Callable[[Browser], None]], far: Browser, near: Browser
+    ) -> None:
+        regions = self.cluster.regions()
+        far.port, near.port = regions[FAR].port, primary_of(regions).port
+        requests: dict[tuple[str, str], list[Request]] = {}
+        for browser, (name, action) in itertools.product((far, near), steps.items()):
+            browser.requests = requests[browser.user, name] = []
+            with step(f"{name}, {f'in {FAR}' if browser is far else 'at the primary'}"):
+                action(browser)
+            browser.requests = []
+        if regions[FAR].is_primary:
+            return
+        for name in steps:
+            there, here = requests[far.user, name], requests[near.user, name]
+            if len(there) != len(here):
+                raise Failure(f"{name}: the visitors made different requests: {there}, {here}")
+            for index, (a, b) in enumerate(zip(there, here, strict=True)):
+                label = f"{name}: {a.method} {a.path}"
+                self.twins[name, index] = Twins(
+                    label, a.seconds, b.seconds, regions[FAR].round_trip
+                )
+
+    def go_through_kill(self, far: Browser) -> tuple[float, int]:
+        """Writes and reads until both work with the next primary. Only so long may they fail."""
+        regions = self.cluster.regions()
+        if regions[FAR].is_primary:
+            raise Failure(f"{FAR} has become the primary before the kill")
+        old = primary_of(regions).port
+        self.write(far)
+        written, failed_count = [time.monotonic()], 0
+        self.cluster.press("k")
+        while True:
+            was_killed = not listens(old)
+            try:
+                self.write(far)
+                written.append(time.monotonic())
+                self.read(far)
+                if was_killed:
+                    return max(b - a for a, b in itertools.pairwise(written)), failed_count
+                problem = "the primary still runs"
+            except Failure as failure:
+                time.sleep(0.2)  # as a visitor who tries again
+                if listens(old):
+                    raise Failure(f"before it: {failure}") from failure
+                problem, failed_count = str(failure), failed_count + 1
+                print(f"  during the failover: {problem[:200]}")
+            if time.monotonic() > written[0] + FAILOVER:
+                raise Failure(f"after {FAILOVER} s: {problem}")
+
+    def go_through_handoff(self, far: Browser) -> None:
+        """Restarts the killed node and hands the role over. No request may fail meanwhile."""
+
+        def work() -> None:
+            self.write(far)
+            self.read(far)
+
+        with step("the restart"):
+            self.cluster.press("r")
+            self.cluster.wait_for_line("Repaired ", meanwhile=work)
+        with step("the handoff"):
+            self.cluster.press("2h" if self.cluster.regions()[REGIONS[0]].is_primary else "1h")
+            self.cluster.wait_for_line("Handed over ", meanwhile=work)
+
+    def read_all(self, browser: Browser) -> None:
+        with step("read all that was acknowledged"):
+            for item in self.items[browser.user]:
+                self.read(browser, item)
+
+    def run(self) -> Result:
+        self.warm_up()
+        far, near = Browser(USERS[1], 0), Browser(USERS[2], 0)
+        self.compare(self.first_steps(), far, near)
+        with step("the kill"):
+            pause, failed_count = self.go_through_kill(far)
+        self.read_all(far)
+        self.cluster.wait_for_line("Killed ")
+        self.compare({"write after the kill": self.write, "read after it": self.read}, far, near)
+        if not self.application.fails_while_starting:
+            self.go_through_handoff(far)
+            self.read_all(far)
+        return Result(self.twins, pause, failed_count)

@@ -1,0 +1,65 @@
+"""Wagtail's project template on Gunicorn. Its editor and its search write in GETs."""
+
+from pathlib import Path
+
+from harness.install import pip, run
+
+from .application import (
+    FIRST_DATABASE,
+    GUNICORN,
+    PASSWORD,
+    USERS,
+    Application,
+    Item,
+    text_of,
+    write_start,
+)
+from .browser import Browser
+
+# The template reads this file last.
+LOCAL_SETTINGS = """
+import os
+from .base import DATABASES
+
+DATABASES["default"]["NAME"] = os.environ["DATABASE_PATH"]
+WAGTAIL_ENABLE_UPDATE_CHECK = False
+WAGTAIL_GRAVATAR_PROVIDER_URL = None
+"""
+
+
+class Wagtail(Application):
+    language, version = "Python", "8.0.1"
+
+    def install(self) -> None:
+        self.bin = pip("wagtail", f"wagtail=={self.version}", "django==5.2.19", GUNICORN)
+
+    def create(self, project: Path) -> None:
+        run(self.bin / "wagtail", "start", "cms", project)
+        (project / "cms/settings/local.py").write_text(LOCAL_SETTINGS)
+        manage = (self.bin / "python", project / "manage.py")
+        env = {
+            "DATABASE_PATH": f"{project}/{FIRST_DATABASE}",
+            "DJANGO_SUPERUSER_PASSWORD": PASSWORD,
+        }
+        run(*manage, "migrate", env=env)
+        for user in USERS:
+            names = ("--username", user, "--email", f"{user}@example.com")
+            run(*manage, "createsuperuser", "--noinput", *names, env=env)
+        write_start(
+            project,
+            f"""
+            exec {self.bin}/gunicorn --no-control-socket --bind 127.0.0.1:$PORT cms.wsgi
+            """,
+        )
+
+    def log_in(self, browser: Browser) -> None:
+        fields = {"username": browser.user, "password": PASSWORD}
+        browser.submit("/admin/login/", fields).find("/admin/logout/")
+
+    def write(self, browser: Browser, name: str) -> Item:
+        fields = {"title": text_of(name), "slug": name, "action-publish": "1"}
+        listing = browser.submit("/admin/pages/add/home/homepage/3/", fields)
+        editor = listing.find(r'(?s)class="success".*?(/admin/pages/\d+/edit/)')
+        browser.get(editor).find(text_of(name))
+        browser.get(f"/search/?query={name}").find(text_of(name))
+        return Item(f"/{name}/", text_of(name))
