@@ -122,6 +122,7 @@ e2e: $(addprefix e2e-,$(filter $(PARTS),$(PART)))
 	@:$(if $^,,$(error PART is one of: $(PARTS)))
 
 # NAMES='ghost gitea' chooses some.
+e2e-applications: PACKAGES += iproute2
 e2e-applications: setup
 	$(BUILD) -p litefs
 	@scripts/check-applications $(BIN)/litefs $(NAMES)

@@ -1,7 +1,6 @@
 """One `litefs dev` in three regions, around a copy of an application's project."""
 
 import inspect
-import os
 import re
 import shlex
 import shutil
@@ -12,6 +11,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import NamedTuple
 
+from harness.distance import CLONE_NEWNET, LIBC, enter
 from harness.install import once, run
 from harness.processes import Failure, scratch, wait
 
@@ -86,6 +86,19 @@ class Cluster:
         return int(re.findall(r"target: \S+:(\d+)", self.config(region))[0])
 
 
+@contextmanager
+def only_loopback() -> Iterator[None]:
+    """Enters a new network, so that no mail or report of an application leaves the machine."""
+    with open("/proc/thread-self/ns/net") as home:
+        if LIBC.unshare(CLONE_NEWNET):
+            raise Failure("cannot make a network namespace")
+        try:
+            run("ip", "link", "set", "lo", "up")
+            yield
+        finally:
+            enter(home.fileno())
+
+
 def primary_of(regions: dict[str, Region]) -> Region:
     if not (found := [region for region in regions.values() if region.is_primary]):
         raise Failure("litefs dev names no primary")
@@ -116,7 +129,7 @@ def running(
         shutil.copytree(template(name, application), project, symlinks=True)
         if config:
             (project / "litefs.yml").write_text(config)
-        if application.refuses_root and os.getuid() == 0:
+        if application.refuses_root:
             litefs, user = Path(shutil.copy(litefs, top / "litefs")), [*AS_NOBODY]
             run("chown", "--recursive", "--no-dereference", "nobody", top)
         flags = ["--regions", ",".join(REGIONS), "--port", "0", "--dir", str(top / "cluster")]

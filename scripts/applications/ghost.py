@@ -51,7 +51,7 @@ class Ghost(Application):
             "logging": {"transports": ["stdout"], "level": "warn"},
             "security": {"staffDeviceVerification": False},  # it sends a code by mail
             "privacy": {"useTinfoil": True},
-            "updateCheck": {"enabled": False, "url": ""},
+            "updateCheck": {"url": ""},
             "explore": {"update_url": "", "testimonials_url": ""},
         }
         (project / "config.production.json").write_text(json.dumps(config))

@@ -13,7 +13,7 @@ from harness.processes import Failure
 
 from .application import Application, Item
 from .browser import Browser
-from .cluster import FAR, Setup, running
+from .cluster import FAR, Setup, only_loopback, running
 from .visit import Visit
 
 KEY = "write-forwarding: sqlite"
@@ -32,7 +32,7 @@ def pages_per_second(browser: Browser, item: Item) -> float:
 
 
 def measure(setup: Setup, name: str, application: Application) -> None:
-    with ExitStack() as stack:
+    with only_loopback(), ExitStack() as stack:
         sides = []
         for label, key in (("with", KEY), ("without", "")):
             config = f"durability: gated\n{key}\n"

@@ -19,7 +19,7 @@ from .browser import Browser
 GEMS = """actionpack-action-caching actionpack-xml-parser addressable bundler coderay commonmarker
     html-pipeline jquery-rails mini-magick mocha net-ldap rails rails-observers rbpdf redcarpet
     request-store rmagick roadie-rails rotp rouge rqrcode sanitize sqlite3 task-list zip"""
-# The file that Redmine's makers give as an example has no timeout either.
+# As in Debian's template, there is no busy timeout.
 DATABASE = 'production: {adapter: sqlite3, database: "<%= ENV["DATABASE_PATH"] %>"}\n'
 SEED = """
 Redmine::DefaultData::Loader.load("en")
