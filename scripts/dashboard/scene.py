@@ -141,7 +141,7 @@ def shown(page: Page) -> dict[str, object]:
 
 def printed(node: Node) -> dict[str, object]:
     """Reads the same from `litefs status`: from its text where that has it, else from its JSON."""
-    text, status = output(node.attempt("status")), node.cli("status")
+    text, status = output(node.attempt("status", "--wide")), node.cli("status")
     line = dict(re.findall(r"(?m)^([a-z]+(?: fail)?)  +(.*)$", text))
     table = re.findall(r"(?m)^(\w+) +([a-z ]+?) +http://\S+ +(\S+) +\d+ +(\S+)", text)
 

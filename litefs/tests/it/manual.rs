@@ -158,6 +158,12 @@ fn a_local_cluster_runs_a_program_for_a_user_who_is_not_root() {
 }
 
 #[test]
+#[ignore = "nightly"]
+fn a_local_cluster_runs_what_init_wrote_and_names_the_programs_traps() {
+    follow("dev_project", &["python3", "curl"]);
+}
+
+#[test]
 fn the_files_of_init_have_no_finding() {
     follow("init", &[]);
 }

@@ -54,7 +54,7 @@ fn the_log_and_the_status_name_unreplicated_data_until_it_is_mended() {
     fs::rename(&latin, primary.path("café.db")).unwrap();
     fs::remove_file(primary.path("link.db")).unwrap();
     fs::remove_file(primary.path("outside/a.db")).unwrap();
-    fs::remove_dir_all(primary.path("uploads/0")).unwrap();
+    fs::remove_dir_all(primary.path("uploads")).unwrap();
     wait_until_named(&replica, &[]);
     assert_same(&primary, &replica, "café.db");
     let log = primary.log();

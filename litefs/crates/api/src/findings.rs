@@ -54,4 +54,7 @@ pub struct Checkup {
     /// The `durability` of its litefs.yml, if the file has the key.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub durability: Option<String>,
+    /// What it has seen its program do, if it has looked.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub conduct: Option<crate::conduct::Conduct>,
 }

@@ -15,6 +15,7 @@ pub mod browsers;
 pub mod changes;
 pub mod client;
 pub mod cluster;
+pub mod conduct;
 mod connection;
 mod credentials;
 pub mod dashboard;

@@ -121,9 +121,22 @@ pub(super) fn run(args: &Args) -> anyhow::Result<i32> {
             return Ok(exit::USAGE);
         }
     };
-    let report = match args.described.regions.is_empty() {
+    let mut described = description(&args.described);
+    if described.candidates.is_empty()
+        && let Some(local) = crate::dev::LocalCluster::at(&args.node.url)
+    {
+        eprintln!(
+            "litefs: `litefs dev` runs on this machine, whose size and traffic predict nothing. \
+             This is the bill of its regions while idle. Name a load with `litefs cost --regions {} \
+             --commits 2`.",
+            local.candidates.join(",")
+        );
+        described.durability = parse_durability(&local.durability).unwrap_or(Durability::Async);
+        (described.candidates, described.followers) = (local.candidates, local.followers);
+    }
+    let report = match described.candidates.is_empty() {
         true => super::block_on(measure(args, &choices, &prices))?,
-        false => cost::described(&description(&args.described), &choices, &prices)?,
+        false => cost::described(&described, &choices, &prices)?,
     };
     Ok(args.output.done(&report, &serde_json::to_value(&report)?))
 }

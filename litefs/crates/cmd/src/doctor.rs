@@ -1,6 +1,6 @@
 //! `litefs doctor`: shows the findings for a configuration or for a running cluster.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use anyhow::Context as _;
 
@@ -12,6 +12,8 @@ use litefs_doctor::machine::{self, Load};
 use litefs_doctor::{self as doctor, Finding, Severity, host, settings};
 
 const WIDTH: usize = 100;
+/// The packages install the manual in this directory, as `docs`.
+const INSTALLED_DOCS: &str = "/usr/share/doc/litefs";
 
 /// Say what will cause trouble in production, and what to change.
 ///
@@ -61,15 +63,11 @@ pub(super) fn run(args: &Args) -> anyhow::Result<i32> {
     })
 }
 
-/// Loads the file. It may need variables that only its platform sets.
+/// Loads the file. A variable that only its platform sets, such as a host name, gets a stand-in.
 fn load(args: &Args) -> Result<Resolved, ConfigError> {
     let load = |env: &Env| config::load(args.config.as_deref(), &Overrides::default(), env);
     let env = Env::from_process();
-    load(&env).or_else(|error| {
-        let config = load(&env.with_unset_as("1")).map_err(|_| error)?;
-        eprintln!("litefs: the file needs variables that are not set here, so each counts as 1");
-        Ok(config)
-    })
+    load(&env).or_else(|error| load(&env.with_unset_as("1")).map_err(|_| error))
 }
 
 /// Asks the node at the port of this machine's litefs.yml. Checks the file if none listens there.
@@ -95,7 +93,7 @@ fn check_whatever_is_here(
 }
 
 fn check_cluster(url: &NodeUrl, report: &mut Report) -> anyhow::Result<()> {
-    let client = Client::new(url.clone());
+    let client = Client::new(crate::dev::running_node(url));
     let status = super::block_on(super::status::ask_for(&client, Detail::Checked))?;
     let findings = status.findings.with_context(|| {
         format!("the node at {url} is of an older release: upgrade it, or ask another with --url")
@@ -130,18 +128,7 @@ fn check_file(config: &Resolved, args: &Args, report: &mut Report) {
 fn show(report: &Report) -> String {
     let mut out = String::new();
     for finding in &report.findings {
-        let severity = match finding.severity {
-            Severity::Danger => "DANGER ",
-            Severity::Warning => "warning",
-        };
-        let nodes = match finding.nodes.is_empty() {
-            true => String::new(),
-            false => format!(" on {}", finding.nodes.join(", ")),
-        };
-        out += &format!("{severity}  {}{nodes}\n", finding.id);
-        out += &paragraph("  found  ", &finding.problem);
-        out += &paragraph("  why    ", &finding.reason);
-        out += &paragraph("  fix    ", &finding.fix);
+        out += &show_finding(finding);
         out.push('\n');
     }
     let count = doctor::count_in_words(&report.findings);
@@ -152,8 +139,27 @@ fn show(report: &Report) -> String {
     out
 }
 
+pub(super) fn show_finding(finding: &Finding) -> String {
+    let severity = match finding.severity {
+        Severity::Danger => "DANGER ",
+        Severity::Warning => "warning",
+    };
+    let nodes = match finding.nodes.is_empty() {
+        true => String::new(),
+        false => format!(" on {}", finding.nodes.join(", ")),
+    };
+    let fix = match Path::new(INSTALLED_DOCS).join("docs").is_dir() {
+        true => (finding.fix).replace("docs/operate/", &format!("{INSTALLED_DOCS}/docs/operate/")),
+        false => finding.fix.clone(),
+    };
+    format!("{severity}  {}{nodes}\n", finding.id)
+        + &paragraph("  found  ", &finding.problem)
+        + &paragraph("  why    ", &finding.reason)
+        + &paragraph("  fix    ", &fix)
+}
+
 /// Wraps a text behind its label. Text between backticks stays on one line, so it can be copied.
-fn paragraph(label: &str, text: &str) -> String {
+pub(super) fn paragraph(label: &str, text: &str) -> String {
     let (mut out, mut line) = (String::new(), label.to_owned());
     let mut is_code = false;
     let words = text.split(|c| {

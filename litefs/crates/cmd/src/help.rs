@@ -10,9 +10,10 @@ use clap::{Command, CommandFactory as _};
 const EXAMPLES: &[(&str, &[&str])] = &[
     ("", &["dev -- python3 app.py", "init", "doctor"]),
     ("dev", &[
+        "dev",
         "dev -- node server.js",
         "dev --regions fra,ams,lhr,syd -- ./server --port {port} --database {db}",
-        "dev --setup 'bin/rails db:prepare' -- bin/rails server --pid {dir}.pid",
+        "dev --setup 'bin/rails db:prepare' -- bin/rails server",
     ]),
     ("doctor", &["doctor", "doctor --config litefs.yml --skip-machine"]),
     ("mount", &["mount -- myapp --database /litefs/app.db"]),
@@ -62,9 +63,36 @@ const EXAMPLES: &[(&str, &[&str])] = &[
     ("completions", &["completions bash"]),
 ];
 
+/// The commands by the user's task.
+#[rustfmt::skip]
+const GROUPS: &[(&str, &[&str])] = &[
+    ("Begin", &["dev", "init", "doctor"]),
+    ("Run a node and its programs", &["mount", "run", "wait", "changes"]),
+    ("Watch", &["status", "dashboard", "incidents", "cost"]),
+    ("Copy and restore data", &["import", "export", "backup", "restore", "branch", "verify", "lost"]),
+    ("Change the cluster", &["cluster", "handoff", "promote", "drain", "secret", "token"]),
+    ("Other", &["bench", "version", "completions"]),
+];
+
 /// Returns the whole command line, with an example under the help of each command.
 pub(super) fn command() -> Command {
-    with_examples(super::Cli::command(), "")
+    let command = with_examples(super::Cli::command(), "");
+    // clap has only one heading for all subcommands.
+    let mut groups = String::new();
+    for (heading, names) in GROUPS {
+        groups += &format!("{heading}:\n");
+        for sub in names
+            .iter()
+            .filter_map(|name| command.find_subcommand(name))
+        {
+            let about = sub.get_about().map(ToString::to_string).unwrap_or_default();
+            groups += &format!("  {:<13}{about}\n", sub.get_name());
+        }
+        groups.push('\n');
+    }
+    command.help_template(format!(
+        "{{about}}\n\n{{usage-heading}} {{usage}}\n\n{groups}Options:\n{{options}}{{after-help}}"
+    ))
 }
 
 fn with_examples(command: Command, path: &str) -> Command {
@@ -112,6 +140,15 @@ pub(super) fn manpages(args: &ManpagesArgs) -> anyhow::Result<i32> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_help_lists_every_command_once_in_a_group() {
+        let help = command().render_help().to_string();
+        for sub in command().get_subcommands().filter(|it| !it.is_hide_set()) {
+            let line = format!("\n  {:<13}", sub.get_name());
+            assert_eq!(help.matches(&line).count(), 1, "{line} in {help}");
+        }
+    }
 
     #[test]
     fn every_command_has_an_example_that_is_understood() {

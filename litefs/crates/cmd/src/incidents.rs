@@ -45,7 +45,7 @@ enum Command {
 }
 
 pub(super) async fn run(args: &Args) -> anyhow::Result<i32> {
-    let client = Client::new(args.url.clone());
+    let client = Client::new(crate::dev::running_node(&args.url));
     let all: Incidents = ask(&client, "/v1/incidents").await?;
     let text = match &args.command {
         None | Some(Command::List) if args.json => serde_json::to_string_pretty(&all)? + "\n",

@@ -92,6 +92,8 @@ enum Command {
     Manpages(help::ManpagesArgs),
     #[command(hide = true)]
     Keep(keep::Args),
+    #[command(hide = true)]
+    Rebind(dev::rebind::Args),
 }
 
 /// Which node to ask.
@@ -163,6 +165,7 @@ pub fn main(args: impl IntoIterator<Item = OsString>, node: RunNode) -> i32 {
         Command::Completions(args) => help::completions(&args),
         Command::Manpages(args) => help::manpages(&args),
         Command::Keep(args) => keep::run(&args),
+        Command::Rebind(args) => dev::rebind::run(&args),
     };
     exit_code(end)
 }

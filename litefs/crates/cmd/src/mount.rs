@@ -23,6 +23,9 @@ pub(super) struct Args {
     /// For `litefs dev`: dial other nodes from this address.
     #[arg(long, hide = true)]
     dial_from: Option<std::net::IpAddr>,
+    /// For `litefs dev`: leave this database out of the status and of incidents.
+    #[arg(long, hide = true)]
+    probe_db: Option<String>,
 }
 
 /// Reads the configuration and hands it to `node`; returns the exit code.
@@ -36,6 +39,9 @@ pub(super) fn run(
     crate::logging::init(&config, log_file.transpose()?)?;
     if let Some(address) = args.dial_from {
         litefs_net::SOURCE.get_or_init(|| address);
+    }
+    if let Some(name) = &args.probe_db {
+        litefs_api::conduct::PROBE_DB.get_or_init(|| name.clone());
     }
     if env.get("LITEFS_CLOUD_TOKEN").is_some() {
         tracing::warn!("LITEFS_CLOUD_TOKEN has no effect: backup is not in this version");

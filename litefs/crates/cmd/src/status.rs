@@ -39,37 +39,59 @@ pub(super) struct Args {
     /// List every database, also if there are more than 50.
     #[arg(long)]
     all: bool,
+    /// Also show addresses, versions, ids, TXIDs and checksums.
+    #[arg(long)]
+    wide: bool,
     /// Report every two seconds until interrupted. With --json, each report is one line.
     #[arg(long)]
     watch: bool,
 }
 
-pub(super) async fn run(args: &Args) -> anyhow::Result<i32> {
-    let client = Client::new(args.node.url.clone());
-    if args.watch {
-        return watch(&client, args).await;
+/// How much of a status the text shows.
+#[derive(Debug, Clone, Copy)]
+struct View {
+    lists_all: bool,
+    is_wide: bool,
+}
+
+impl Args {
+    fn view(&self) -> View {
+        View {
+            lists_all: self.all,
+            is_wide: self.wide,
+        }
     }
-    let status = completed(ask(&client).await?, clock::wall_ms());
+
+    fn client(&self) -> Client {
+        Client::new(crate::dev::running_node(&self.node.url))
+    }
+}
+
+pub(super) async fn run(args: &Args) -> anyhow::Result<i32> {
+    if args.watch {
+        return watch(args).await;
+    }
+    let status = completed(ask(&args.client()).await?, clock::wall_ms());
     match args.json {
         true => println!("{}", serde_json::to_string_pretty(&status)?),
-        false => print!("{}", report::show(&status, args.all)),
+        false => print!("{}", report::show(&status, args.view())),
     }
     Ok(0)
 }
 
 /// Reports until the reader of the output has left. It goes on while the node does not respond.
-async fn watch(client: &Client, args: &Args) -> anyhow::Result<i32> {
+async fn watch(args: &Args) -> anyhow::Result<i32> {
     let mut out = std::io::stdout();
     let (before, after) = match (args.json, out.is_terminal()) {
         (false, true) => (CLEAR, ""),
         _ => ("", "\n"),
     };
     loop {
-        let asked = ask(client).await;
+        let asked = ask(&args.client()).await;
         let now_ms = clock::wall_ms();
         let text = match (asked.map(|status| completed(status, now_ms)), args.json) {
             (Ok(status), true) => serde_json::to_string(&status)?,
-            (Ok(status), false) => report::show(&status, args.all),
+            (Ok(status), false) => report::show(&status, args.view()),
             (Err(error), true) => {
                 serde_json::json!({ "timeMs": now_ms, "error": format!("{error:#}") }).to_string()
             }

@@ -3,6 +3,16 @@
 /// Lays rows out below a header, as wide as each column needs; two spaces between columns, none at
 /// the end of a line.
 pub(super) fn table<const N: usize>(header: [&str; N], rows: &[[String; N]]) -> String {
+    table_without(&[], header, rows)
+}
+
+/// The same, without the columns that have these headers.
+pub(super) fn table_without<const N: usize>(
+    hidden: &[&str],
+    header: [&str; N],
+    rows: &[[String; N]],
+) -> String {
+    let is_shown = header.map(|text| !hidden.contains(&text));
     let mut widths = header.map(|text| text.chars().count());
     for row in rows {
         for (width, text) in widths.iter_mut().zip(row) {
@@ -13,7 +23,8 @@ pub(super) fn table<const N: usize>(header: [&str; N], rows: &[[String; N]]) -> 
     let mut out = String::new();
     for row in std::iter::once(&header).chain(rows) {
         let mut line = String::new();
-        for (text, width) in row.iter().zip(widths) {
+        let cells = row.iter().zip(widths).zip(is_shown);
+        for (text, width) in cells.filter_map(|(cell, is_shown)| is_shown.then_some(cell)) {
             line.push_str(&format!("{text:<width$}  "));
         }
         out.push_str(line.trim_end());

@@ -95,6 +95,8 @@ checks! {
     ROLLBACK_JOURNAL "rollback-journal" Warning
         "In the mount, WAL mode commits several times faster. Its readers on replicas never hold \
          replication up.";
+    NO_DATABASE "no-database" Warning
+        "Only databases in the mount are replicated, so litefs protects nothing of this program.";
     WRONG_PROXY_DB "wrong-proxy-db" Danger
         "The proxy waits for the wrong database, so clients do not see their own writes.";
     SILENT_PROGRAM "program-not-listening" Danger
@@ -121,6 +123,14 @@ checks! {
         "Two clusters with the same peers take writes apart from each other.";
     NOT_REPLICATED "not-replicated" Danger
         "Only one node has these files. They are gone after a failover, or with its machine.";
+    LOCAL_FILES "files-on-one-node" Warning
+        "Each machine has its own files. A visitor of another region does not get them, and a \
+         deploy or a failover can lose them.";
+    REGIONS_DIFFER "regions-differ" Danger
+        "The response depends on the memory or the files of one node. A page that is private in \
+         one region can be public in another.";
+    FAILS_ON_REPLICAS "program-fails-on-replicas" Danger
+        "Visitors of these regions wait for the primary, and these nodes cannot take its role.";
     DAMAGED_PAGES "damaged-pages" Danger
         "Queries that read these pages fail on this node.";
     NOT_WAITING "commits-do-not-wait" Danger

@@ -21,6 +21,7 @@ pub fn check(status: &Status, heard: &[&NodeStatus]) -> Vec<Finding> {
     let mut found = Vec::from_iter(problems.filter_map(Found::into_finding));
     let far = primary.into_iter().flat_map(|node| distance(status, node));
     found.extend(far.flatten().chain(mixed_versions(status)));
+    found.extend(super::program::compare(heard));
     let checkups = heard
         .iter()
         .filter_map(|node| Some((node, node.checkup.as_ref()?)));

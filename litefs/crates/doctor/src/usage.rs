@@ -97,7 +97,7 @@ fn proxied(proxy: &Proxy, usage: &Usage) -> [Option<Finding>; 4] {
 }
 
 /// Returns a pattern for a path. It drops all but the first segment, which may hold a key.
-fn pattern(path: &str) -> String {
+pub fn pattern(path: &str) -> String {
     const MAX_SEGMENT_LEN: usize = 24;
     let path = path.trim_start_matches('/');
     let (first, rest) = path.split_once('/').map_or((path, ""), |(a, _)| (a, "/*"));

@@ -114,6 +114,14 @@ fn make_plan(args: &Args, project: &Project<'_>, product: &dyn Product) -> Resul
     Ok(plan)
 }
 
+/// Returns the working directory and the variables of a Dockerfile's last stage, for `litefs dev`.
+/// They lack what `litefs init` has added.
+#[must_use]
+pub fn image_settings(dockerfile: &str) -> (String, Vec<(String, String)>) {
+    let stage = read::dockerfile::Dockerfile::parse("Dockerfile", dockerfile).stage;
+    (stage.workdir, stage.env)
+}
+
 /// Runs the parsers of this crate on any bytes.
 #[doc(hidden)]
 pub fn fuzz(bytes: &[u8]) {

@@ -9,6 +9,8 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
+use super::conduct::Watcher;
+use litefs_api::conduct::is_probe;
 use litefs_api::findings::Checkup;
 use litefs_base::{clock, files};
 use litefs_cluster::ports::Ports;
@@ -36,6 +38,7 @@ pub(super) struct Checker {
     config: Resolved,
     ports: Arc<Ports>,
     front: Arc<Front>,
+    watcher: Arc<Watcher>,
     /// Held during a check. Has the time of a sync, which only thorough checks measure.
     running: Arc<tokio::sync::Mutex<Option<Duration>>>,
     /// The last result, and until when it is fresh. A leaf lock.
@@ -45,7 +48,11 @@ pub(super) struct Checker {
 impl Checker {
     /// Makes the checker, and logs what the settings and the machine show.
     pub(super) fn start(config: &Resolved, ports: Arc<Ports>, front: Arc<Front>) -> Arc<Checker> {
+        let data = &config.data.dir;
+        let data = data.canonicalize().unwrap_or_else(|_| data.clone());
+        let own_dirs = [ports.node.dirs.real_mount.clone(), data];
         let checker = Arc::new(Checker {
+            watcher: Watcher::start(config, own_dirs, &front),
             config: config.clone(),
             ports,
             front,
@@ -116,7 +123,7 @@ impl Checker {
 
     /// Blocks.
     fn check(&self, sync_time: Option<Duration>) -> Checkup {
-        let all = self.ports.store.all();
+        let all = (self.ports.store).matching(|db| !is_probe(db.name().as_str()));
         let mut databases = Vec::from_iter(all.iter().map(|db| (db, db.published())));
         databases.retain(|(_, at)| at.page_count > 0);
         databases.sort_by_key(|(_, at)| std::cmp::Reverse(at.timestamp_ms));
@@ -131,6 +138,7 @@ impl Checker {
         let in_rollback_mode = sampled.filter(|db| self.ports.node.is_primary() && has_journal(db));
         let diverged =
             (all.iter()).filter(|db| litefs_store::diverged::count(&db.paths().meta) > 0);
+        let in_mount = Vec::from_iter(databases.clone().copied());
         let seen = self.front.sightings();
         let usage = Usage {
             in_rollback_mode: in_rollback_mode.map(|db| db.name().clone()).collect(),
@@ -144,11 +152,15 @@ impl Checker {
         };
         let mut findings = self.of_node(sync_time, load);
         findings.extend(usage::check(&self.config, &usage));
+        let (of_program, conduct) =
+            (self.watcher).check(&in_mount, self.front.pages(), usage.is_program_silent);
+        doctor::program::replace_guess(&mut findings, of_program);
         let ignored = self.config.log.ignored_checks.clone();
         let exported_ms = self.ports.data_dir.exported_ms();
         Checkup {
             findings: doctor::arrange(findings, &ignored),
             ignored,
+            conduct: Some(conduct),
             durability: self.config.durability.map(show_durability),
             has_backup: Some(
                 exported_ms.is_some_and(|ms| clock::wall_ms() - ms < BACKUP_MS)

@@ -38,6 +38,9 @@ impl DivergedIndex {
     }
 
     pub(super) fn add(&self, entry: &Entry) {
+        if litefs_api::conduct::is_probe(&entry.database) {
+            return;
+        }
         let one = DbDiverged {
             database: entry.database.clone(),
             entry_count: 1,

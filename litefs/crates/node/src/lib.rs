@@ -13,6 +13,7 @@ mod api;
 mod backups;
 mod bare_dir;
 mod checkup;
+mod conduct;
 mod disk_watch;
 mod diverged;
 mod diverged_index;

@@ -113,7 +113,8 @@ impl Desk {
         let lag = self.ports.lag.known_ms(is_primary);
         let is_whole = detail.has_databases() && pick.is_none();
         let is_picked = |name: &DbName| pick.is_some_and(|pick| pick.has(name.as_str()));
-        let databases = (self.ports.store).matching(|db| is_whole || is_picked(db.name()));
+        let mut databases = (self.ports.store).matching(|db| is_whole || is_picked(db.name()));
+        databases.retain(|db| !litefs_api::conduct::is_probe(db.name().as_str()));
         let names = (!is_whole).then(|| databases.iter().map(|db| db.name().clone()).collect());
         let databases = databases.iter().map(|db| (db.name(), db.published()));
         let state = view.as_ref().map(|v| &v.state);

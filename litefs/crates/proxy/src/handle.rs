@@ -27,6 +27,7 @@ mod detour;
 mod held;
 mod home;
 mod issue;
+mod pages;
 mod relay;
 mod sightings;
 mod start;
@@ -90,6 +91,7 @@ pub(super) struct Proxy {
     grpc_target: Link,
     health: Health,
     pub(super) requests: requests::Counter,
+    pub(super) pages: pages::Pages,
     have_programs_started: AtomicBool,
     /// Whether this node's program has answered a request since the node's start.
     has_program_answered: AtomicBool,
@@ -163,6 +165,7 @@ impl Proxy {
             grpc_target: Link::to_grpc_target(),
             health: Health::default(),
             requests: requests::Counter::default(),
+            pages: pages::Pages::default(),
             have_programs_started: AtomicBool::new(false),
             has_program_answered: AtomicBool::new(false),
             learned: detour::Learned::default(),
@@ -521,6 +524,7 @@ impl Proxy {
         level: Consistency,
         leased_epoch: Option<u64>,
     ) -> Option<Answer> {
+        self.pages.asked.notify_waiters();
         let kind = self.kind(class, level, token);
         let reason = match class == Class::Write || leased_epoch.is_some() {
             true => Reason::Primary,
@@ -535,6 +539,7 @@ impl Proxy {
                 None
             }
             Local::Answered(mut answer) => {
+                self.pages.note(inbound, answer.status());
                 if reason == Reason::Current && self.node.leased_epoch().is_none() {
                     if let Some(second) = self.second_answer(inbound, &answer, commit_count).await {
                         return Some(second);

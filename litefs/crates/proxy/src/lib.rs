@@ -142,6 +142,18 @@ impl Front {
         (self.proxy.as_ref()).map_or_else(Sightings::default, |proxy| proxy.sightings())
     }
 
+    /// Returns the program's last responses to GETs.
+    #[must_use]
+    pub fn pages(&self) -> Vec<litefs_api::conduct::Page> {
+        (self.proxy.as_ref()).map_or_else(Vec::new, |proxy| proxy.pages.all())
+    }
+
+    /// Returns what wakes its waiters when the program gets a request, if there is a proxy.
+    #[must_use]
+    pub fn program_is_asked(&self) -> Option<Arc<tokio::sync::Notify>> {
+        self.proxy.as_ref().map(|proxy| proxy.pages.asked.clone())
+    }
+
     /// Counts the proxy's requests, if there is a proxy.
     #[must_use]
     pub fn requests(&self) -> Option<Requests> {

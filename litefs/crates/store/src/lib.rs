@@ -43,6 +43,7 @@ pub use loans::Loans;
 pub use original::ltx_v1::read as read_ltx_v1;
 use removed::Removed;
 pub use removed::steps as removed_steps;
+pub use unreplicated::is_scratch;
 
 /// Names of the disk operations on the directories of databases.
 pub mod steps {

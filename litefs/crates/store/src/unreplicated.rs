@@ -14,8 +14,8 @@ use std::time::Duration;
 use sqlite_format::header::DB_HEADER_LEN;
 
 use super::Store;
-use litefs_base::DbName;
 use litefs_base::files::is_database;
+use litefs_base::{DbName, clock};
 use litefs_db::{Db, UNCAPTURED_ADVICE};
 
 /// The most names that a walk reads in all, below one top directory, and behind one link.
@@ -24,8 +24,14 @@ const NAMES_PER_TREE: u32 = 1000;
 const NAMES_PER_LINK: usize = 100;
 const MIN_PAUSE: Duration = Duration::from_secs(2);
 const PAUSE_PER_NAME: Duration = Duration::from_millis(10);
-/// A directory is reported from this many ordinary files on.
+/// A directory is reported from this many ordinary files on, or from its first upload.
 const MANY_FILES: u32 = 10;
+/// A younger file may be a database that is being copied.
+const MIN_UPLOAD_AGE_MS: i64 = 1000;
+/// Programs keep all kinds of files beside a database. There, only these are uploads.
+const UPLOAD_EXTENSIONS: [&str; 12] = [
+    "avif", "docx", "gif", "heic", "jpeg", "jpg", "mp3", "mp4", "pdf", "png", "svg", "webp",
+];
 const MAX_PATHS_PER_CAUSE: usize = 20;
 
 /// The reason why a path is not replicated.
@@ -50,7 +56,7 @@ impl Cause {
                  mount, and link to it from outside"
             }
             Cause::OrdinaryFiles => {
-                "the directory has many files that are not databases, and other nodes lack them \
+                "the directory has files that are not databases, and other nodes lack them \
                  after a failover; keep uploads in a database or in shared storage"
             }
         }
@@ -213,6 +219,7 @@ impl Walk<'_> {
                 match self.store.why_unfit(&path) {
                     Some(cause) => drop(self.found.insert(path, cause)),
                     None if file_count >= MANY_FILES || is_database(&entry.path()) => {}
+                    None if is_upload(&path, &entry) => file_count += MANY_FILES,
                     None => file_count += 1,
                 }
             }
@@ -267,6 +274,33 @@ impl Walk<'_> {
     }
 }
 
+/// Returns whether the last name of a path is that of a log, a lock, a cache or the like. No other
+/// node needs such a file.
+#[must_use]
+pub fn is_scratch(path: &Path) -> bool {
+    const NAMES: [&str; 6] = ["log", "logs", "pids", ".next", ".vite", "nohup.out"];
+    #[rustfmt::skip]
+    const ENDS: [&str; 11] =
+        [".log", ".lock", ".pid", ".pyc", ".tmp", ".swp", "~", "-wal", "-shm", "-journal", "-lock"];
+    let name = path.file_name().unwrap_or_default().to_string_lossy();
+    let name = name.to_ascii_lowercase();
+    NAMES.contains(&&*name) || ENDS.iter().any(|end| name.ends_with(end)) || name.contains("cache")
+}
+
+/// Returns whether one ordinary file is reason enough to report its directory.
+fn is_upload(path: &Path, entry: &fs::DirEntry) -> bool {
+    let is_hidden = |name: &std::ffi::OsStr| name.as_encoded_bytes().starts_with(b".");
+    let extension = path.extension().unwrap_or_default().to_ascii_lowercase();
+    let is_settled = |file: fs::Metadata| {
+        let written_ms = file.modified().ok().and_then(clock::ms_of);
+        file.len() > 0 && written_ms.is_some_and(|ms| clock::wall_ms() - ms >= MIN_UPLOAD_AGE_MS)
+    };
+    (path.iter().count() > 1 || UPLOAD_EXTENSIONS.iter().any(|known| extension == *known))
+        && !path.ancestors().any(is_scratch)
+        && !path.iter().any(is_hidden)
+        && entry.metadata().is_ok_and(is_settled)
+}
+
 fn entries(dir: &Path) -> impl Iterator<Item = fs::DirEntry> + use<> {
     fs::read_dir(dir)
         .into_iter()
@@ -292,6 +326,30 @@ fn show(path: &Path) -> String {
 mod tests {
     use super::*;
     use litefs_db::{NodeContext, Trust};
+
+    #[test]
+    fn the_first_upload_is_reported_and_a_log_or_a_lock_is_not() {
+        let dir = tempfile::tempdir().unwrap();
+        let [files, metas, mount] = ["files", "dbs", "mnt"].map(|name| dir.path().join(name));
+        fs::create_dir(&metas).unwrap();
+        for path in [
+            "storage/1/a",
+            "logs/a",
+            "run/a.pid",
+            ".notify/a",
+            "types.d.ts",
+        ] {
+            let path = files.join(path);
+            fs::create_dir_all(path.parent().unwrap()).unwrap();
+            fs::write(&path, "text").unwrap();
+            let file = fs::File::open(path).unwrap();
+            file.set_modified(std::time::UNIX_EPOCH).unwrap();
+        }
+        let node = Arc::new(NodeContext::new(files, metas, mount));
+        let store = Store::open(node, Trust::Nothing).unwrap();
+        store.survey();
+        assert!(store.unreplicated().keys().eq(["storage"]));
+    }
 
     #[test]
     fn a_wide_directory_is_reported_without_being_read_to_its_end() {

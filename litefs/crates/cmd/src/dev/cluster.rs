@@ -3,6 +3,8 @@
 //! ```text
 //! DIR/fra          a region's mount
 //! DIR/.nodes/fra   its litefs.yml, log and data
+//! DIR/files/fra    its copy of the project
+//! DIR/tmp/fra      its TMPDIR
 //! ```
 //! In a new cluster the first region starts alone. Its program can so create its tables before
 //! the copies on replicas start.
@@ -18,7 +20,10 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, bail, ensure};
 use wan::Region;
 
+use super::files::Copies;
+use super::local::LocalCluster;
 use super::plan::{self, Plan, Ports, Site};
+use super::program::{LITEFS, MIGRATED, SCRIPT};
 use super::relay::{self, Network, Relay, Uplink};
 use super::{Args, say};
 use crate::node_process::{NodeProcess, is_interrupted, wait_until};
@@ -32,9 +37,13 @@ const FIRST_RELAY_PORT: u16 = 20302;
 const FIRST_PROGRAM_PORT: u16 = 20402;
 /// How long the first program may take to listen, before the others start anyway.
 const HEAD_START: Duration = Duration::from_secs(15);
+/// The same, if other entries of `exec` run before it.
+const LONG_HEAD_START: Duration = Duration::from_secs(60);
 const FORMING: Duration = Duration::from_secs(120);
 const REQUEST: Duration = Duration::from_secs(20);
 const END: Duration = Duration::from_secs(40);
+/// This file in the nodes' directory says that all regions have the files of the setup.
+const SPREAD: &str = "spread";
 const CALM_POLL: Duration = Duration::from_millis(50);
 
 pub(super) struct Node {
@@ -44,6 +53,8 @@ pub(super) struct Node {
     pub(super) process: NodeProcess,
     /// Has its litefs.yml, log and data.
     home: PathBuf,
+    /// Its programs run here.
+    work: PathBuf,
 }
 
 pub(super) struct Cluster {
@@ -54,6 +65,9 @@ pub(super) struct Cluster {
     pub(super) is_kept: bool,
     import: Option<PathBuf>,
     setup: Option<String>,
+    project: PathBuf,
+    /// The copies of the project, and when to look for edits again.
+    copies: Option<(Copies, Instant)>,
     /// Keeps a second `litefs dev` out of the directory.
     _lock: File,
 }
@@ -69,14 +83,16 @@ impl Cluster {
         let network = Network::start(&plan.regions, relays).context("start the network")?;
         let dir = make_dir(args.dir.as_deref())?;
         let lock = claim(&dir, &plan).with_context(|| format!("use {}", dir.display()))?;
+        let project = std::env::current_dir().context("find this directory")?;
         let nodes = ports.into_iter().enumerate().map(|(index, ports)| Node {
             index,
             name: plan.name(index),
             ports,
             process: NodeProcess::new(dir.join(plan.name(index))),
             home: dir.join(".nodes").join(plan.name(index)),
+            work: project.clone(),
         });
-        Ok(Cluster {
+        let mut cluster = Cluster {
             nodes: nodes.collect(),
             plan,
             network,
@@ -84,22 +100,111 @@ impl Cluster {
             is_kept: args.dir.is_some(),
             import,
             setup: args.setup.clone(),
+            project,
+            copies: None,
             _lock: lock,
-        })
+        };
+        cluster.make_copies(args.shared_files)?;
+        cluster.write_script().context("write the script of exec")?;
+        cluster.announce();
+        Ok(cluster)
+    }
+
+    fn make_copies(&mut self, is_shared: bool) -> anyhow::Result<()> {
+        if !self.plan.has_program() {
+            return Ok(());
+        }
+        let links = &self.plan.program.links;
+        // These directories are no project, and hold much else.
+        let wide = [std::env::home_dir(), Some("/tmp".into())];
+        let is_wide = (wide.iter().flatten()).any(|dir| dir.starts_with(&self.project));
+        if is_shared || is_wide || self.project.starts_with(&self.dir) {
+            ensure!(
+                links.is_empty(),
+                "a link into the mount needs a copy of this directory for each region: run this in \
+                 the project's own directory, without --shared-files"
+            );
+            say(
+                "All regions share this directory, so a file that the program writes here is in all.",
+            );
+            return Ok(());
+        }
+        let regions = self.nodes.iter();
+        let regions = Vec::from_iter(regions.map(|node| (&*node.name, node.process.mount())));
+        let copies = Copies::make(&self.project, &self.dir.join("files"), &regions, links)
+            .context("copy this directory for each region (--shared-files needs no copy)")?;
+        for path in &copies.shared {
+            let path = path.display();
+            say(format_args!(
+                "{path} is too large to copy, so all regions share it with you."
+            ));
+        }
+        for (path, _) in links.iter().filter(|(path, _)| path.is_file()) {
+            if self.import.is_none() && !self.nodes[0].home.join("data").exists() {
+                let path = plan::quote(&path.to_string_lossy());
+                say(format_args!(
+                    "{path} begins empty, as in production. `--import {path}` brings yours in."
+                ));
+            }
+        }
+        for (node, dir) in self.nodes.iter_mut().zip(&copies.dirs) {
+            node.work.clone_from(dir);
+        }
+        self.copies = Some((copies, Instant::now()));
+        Ok(())
+    }
+
+    pub(super) fn has_copies(&self) -> bool {
+        self.copies.is_some()
+    }
+
+    /// Updates the copies. In a large project that happens less often.
+    pub(super) fn pass_edits_on(&mut self) {
+        let began = Instant::now();
+        if let Some((copies, due)) = self.copies.as_mut().filter(|(_, due)| *due <= began) {
+            let failed = copies.update().inspect_err(|error| {
+                say(format_args!(
+                    "An edit does not reach the regions: {error:#}"
+                ));
+            });
+            *due = Instant::now() + failed.map_or(REQUEST, |()| END.min(began.elapsed() * 20));
+        }
+    }
+
+    fn nodes_dir(&self) -> PathBuf {
+        self.dir.join(".nodes")
+    }
+
+    /// Writes what entries of `exec` call, and removes the signs of an earlier run.
+    fn write_script(&self) -> io::Result<()> {
+        let nodes = self.nodes_dir();
+        for name in [LITEFS, MIGRATED, SPREAD] {
+            // A first run has none of them.
+            let _ = fs::remove_file(nodes.join(name));
+        }
+        std::os::unix::fs::symlink(std::env::current_exe()?, nodes.join(LITEFS))?;
+        fs::write(nodes.join(SCRIPT), include_str!("exec.sh"))
+    }
+
+    fn announce(&self) {
+        let mut candidates = Vec::from_iter(self.plan.regions.iter().map(Region::to_string));
+        let local = LocalCluster {
+            followers: candidates.split_off(self.plan.candidate_count),
+            candidates,
+            durability: self.plan.durability.clone(),
+            ports: self.nodes.iter().map(|node| node.ports.api).collect(),
+        };
+        local.announce();
     }
 
     /// Returns once every node has joined, and has caught up.
     pub(super) fn start(&mut self) -> anyhow::Result<()> {
         let (all, is_new) = (self.peers(), !self.nodes[0].home.join("data").exists());
-        let names = Vec::from_iter(self.nodes.iter().map(|node| node.name.as_str())).join(", ");
-        say(format_args!(
-            "Starting {names}, with durability {}.",
-            self.plan.durability
-        ));
-        self.plan.durability_note().into_iter().for_each(say);
         let done = self.dir.join(".nodes/setup-status");
         fs::write(&done, "").with_context(|| format!("write {}", done.display()))?;
         let script = self.setup_script(&done)?;
+        let copies = self.copies.as_ref().filter(|_| self.setup.is_some());
+        let before = copies.map(|(copies, _)| copies.list_first());
         self.launch(0, if is_new { &all[..1] } else { &all }, Some(&script))?;
         if !is_new {
             self.start_stopped()?;
@@ -113,9 +218,17 @@ impl Cluster {
                 }
             }
         })?;
+        if let Some(((copies, _), before)) = self.copies.as_ref().zip(before) {
+            copies.spread(&before)?;
+        }
+        fs::write(self.nodes_dir().join(SPREAD), "").context("end the setup")?;
+        let began = Instant::now();
         self.wait_for_first_program()?;
+        // The other copies start at once, and share the processors.
+        let patience = (began.elapsed() * 2).max(HEAD_START / 3);
         self.start_stopped()?;
         self.until_formed()?;
+        self.wait_for_other_programs(patience)?;
         let path = path_with_query("/v1/cluster/durability", "value", &self.plan.durability);
         let set =
             self.nodes[0].ask(async |client| client.post_json::<serde_json::Value>(&path).await);
@@ -127,7 +240,7 @@ impl Cluster {
     /// Returns the script that imports and sets up, and then writes its exit code into `done`.
     fn setup_script(&self, done: &Path) -> anyhow::Result<String> {
         let litefs = std::env::current_exe().context("find this program")?;
-        let (url, data) = (self.nodes[0].url().to_string(), PathBuf::new());
+        let (url, nodes) = (self.nodes[0].url().to_string(), self.nodes_dir());
         let mut steps = vec!["true".to_owned()];
         steps.extend(self.import.as_ref().map(|file| {
             let (litefs, file) = (litefs.to_string_lossy(), file.to_string_lossy());
@@ -142,29 +255,53 @@ impl Cluster {
             ])
         }));
         steps.extend(self.setup.as_ref().map(|setup| {
-            let setup = self
-                .plan
-                .fill(self.nodes[0].site(&data, &data), setup, plan::quote);
+            let setup = self.plan.fill(
+                self.nodes[0].site(&nodes, &self.project),
+                setup,
+                plan::quote,
+            );
             plan::line(["sh", "-c", &setup])
         }));
         let done = plan::quote(&done.to_string_lossy());
+        let spread = plan::quote(&nodes.join(SPREAD).to_string_lossy());
         Ok(format!(
-            "{}; code=$?; echo $code >{done}; exit $code",
+            "{}; code=$?; echo $code >{done}; [ $code = 0 ] || exit $code; \
+             until [ -e {spread} ]; do sleep 0.05; done",
             steps.join(" && ")
         ))
     }
 
     fn wait_for_first_program(&mut self) -> anyhow::Result<()> {
+        let (program, migrated) = (&self.plan.program, self.nodes_dir().join(MIGRATED));
+        let patience = match program.has_several_entries() && !program.migrates() {
+            true => LONG_HEAD_START,
+            false => HEAD_START,
+        };
+        if program.migrates() {
+            self.wait_for("the migration", Duration::MAX, |_| Ok(migrated.exists()))?;
+        }
         let began = Instant::now();
         self.wait_for("the program", Duration::MAX, |cluster| {
-            Ok(cluster.port_hint().is_none() || began.elapsed() > HEAD_START)
+            Ok(cluster.port_hint().is_none() || began.elapsed() > patience)
+        })
+    }
+
+    /// Until its program listens, a replica leaves its requests to the primary, and shows no trap.
+    fn wait_for_other_programs(&mut self, patience: Duration) -> anyhow::Result<()> {
+        if !self.plan.has_proxy() || self.plan.program.is_primary_only() {
+            return Ok(());
+        }
+        let began = Instant::now();
+        self.wait_for("the programs", Duration::MAX, |cluster| {
+            let mut listening = cluster.nodes.iter().map(Node::has_listening_program);
+            let first = listening.next();
+            Ok(listening.all(|it| Some(it) == first) || began.elapsed() > patience)
         })
     }
 
     /// Says what to do if no copy of the program listens where its proxy expects it.
     pub(super) fn port_hint(&self) -> Option<&'static str> {
-        let listens = |node: &Node| TcpStream::connect(("localhost", node.ports.program)).is_ok();
-        (self.plan.has_program() && !self.nodes.iter().any(listens)).then_some(
+        (self.plan.has_proxy() && !self.nodes.iter().any(Node::has_listening_program)).then_some(
             "WARNING: no copy of the program listens on its port yet, so these addresses do not \
              work.\nEach copy needs its own port: let it read $PORT, or put {port} into its command.",
         )
@@ -226,8 +363,11 @@ impl Cluster {
 
     fn launch(&mut self, index: usize, peers: &[Ports], setup: Option<&str>) -> anyhow::Result<()> {
         let node = &self.nodes[index];
-        let (data, secret) = (node.home.join("data"), self.dir.join(".nodes/secret"));
-        let (site, config) = (node.site(&data, &secret), node.home.join("litefs.yml"));
+        let (nodes, tmp) = (self.nodes_dir(), self.dir.join("tmp").join(&node.name));
+        let (site, config) = (
+            node.site(&nodes, &self.project),
+            node.home.join("litefs.yml"),
+        );
         fs::create_dir_all(&node.home)
             .and_then(|()| fs::write(&config, self.plan.config(site, peers, setup)))
             .with_context(|| format!("write {}", config.display()))?;
@@ -239,8 +379,15 @@ impl Cluster {
         let mut command = NodeProcess::command(&config)?;
         command
             .envs(variables)
+            .envs(self.plan.program.variables(site))
             .stdout(input.try_clone()?)
             .stderr(input);
+        if self.has_copies() {
+            fs::create_dir_all(&tmp).with_context(|| format!("make {}", tmp.display()))?;
+            command.current_dir(&node.work);
+            command.env("PWD", &node.work).env("TMPDIR", tmp);
+        }
+        command.args(["--probe-db", super::probes::DB]);
         // Python would hold its output back, because a pipe is no terminal.
         command.env("PYTHONUNBUFFERED", "1");
         command.arg("--log-file").arg(node.home.join("log"));
@@ -308,14 +455,20 @@ impl Drop for Cluster {
 }
 
 impl Node {
-    fn site<'a>(&'a self, data: &'a Path, secret: &'a Path) -> Site<'a> {
+    fn site<'a>(&'a self, nodes: &'a Path, project: &'a Path) -> Site<'a> {
         Site {
             index: self.index,
             ports: self.ports,
             mount: self.process.mount(),
-            data,
-            secret,
+            nodes,
+            home: &self.home,
+            project,
+            work: &self.work,
         }
+    }
+
+    pub(super) fn has_listening_program(&self) -> bool {
+        TcpStream::connect(("localhost", self.ports.program)).is_ok()
     }
 
     pub(super) fn url(&self) -> NodeUrl {

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use super::cluster::Cluster;
+use super::cluster::{Cluster, Node};
 use super::outcome::Outcome;
 use super::probes::{self, Probes};
 use super::relay::{SLOWDOWN, Uplink};
@@ -121,7 +121,8 @@ impl Drills {
         }
         let is_gated = cluster.plan.durability.trim().eq_ignore_ascii_case("gated");
         let gates = cluster.nodes.iter().map(|it| is_gated.then(|| it.client()));
-        let probes = Probes::start(mounts.iter().cloned().zip(gates));
+        let gates = Vec::from_iter(gates);
+        let probes = Probes::start(mounts.iter().cloned().zip(gates.clone()));
         let has_baseline = || {
             let reads = probes.reads();
             let last_read = |region| reads.iter().rfind(|read| read.region == region);
@@ -150,7 +151,9 @@ impl Drills {
             writes.len() >= COMMIT_COUNT && writes[0].ended.elapsed() > SETTLING
         };
         let _ = wait_until("commits", AFTER, || Ok(is_settled()));
-        let (writes, reads) = (probes.writes(), probes.reads());
+        let has_proxy = cluster.plan.has_proxy();
+        let reads = probes.last_reads(if has_proxy { &gates } else { &[] });
+        let writes = probes.writes();
         drop(probes);
         self.primary = cluster.primary();
         let outcome = Outcome {
@@ -162,10 +165,36 @@ impl Drills {
                 .primary
                 .and_then(|i| Some((i, probes::ids(&mounts[i]).ok()?))),
         };
+        let line = match has_proxy && cluster.plan.program.is_primary_only() {
+            true => format!(
+                "{}. {}.",
+                outcome.of_writes(),
+                of_pages(cluster, self.primary)
+            ),
+            false => outcome.line(),
+        };
         if !is_interrupted() {
-            say(format_args!("{done}. {}", outcome.line()));
+            say(format_args!("{done}. {line}"));
         }
         Ok(())
+    }
+}
+
+/// Says where pages come from, if the program runs on the primary only.
+fn of_pages(cluster: &Cluster, primary: Option<usize>) -> String {
+    let Some(primary) = primary.map(|index| &cluster.nodes[index]) else {
+        return "No region serves pages".to_owned();
+    };
+    let is_apart = |(index, node): &(usize, &Node)| {
+        node.name != primary.name
+            && (!node.process.is_started() || cluster.network.uplink(*index) == Uplink::Cut)
+    };
+    let apart = cluster.nodes.iter().enumerate().filter(is_apart);
+    let apart = apart.map(|(_, node)| format!("; {} serves none", node.name));
+    let (name, apart) = (&primary.name, String::from_iter(apart));
+    match primary.has_listening_program() {
+        true => format!("Pages come from the program in {name}{apart}"),
+        false => format!("Pages wait until the program in {name} has started{apart}"),
     }
 }
 

@@ -6,20 +6,31 @@
 //! ```
 //! | module | job |
 //! |---|---|
-//! | `plan` | turns the flags into each node's settings, without I/O |
+//! | `project` | reads litefs.yml, and what `litefs init` has put into the image |
+//! | `plan`, `program` | turn that and the flags into each node's settings and programs |
+//! | `rebind` | gives each region's program its own port |
+//! | `files` | gives each region its own copy of the project |
 //! | `cluster` | starts, kills and stops the nodes |
 //! | `relay` | the network between the regions |
 //! | `keys`, `drills` | reads the user's keys, and carries them out |
 //! | `probes`, `outcome` | writes and reads during a drill; says what became of that |
+//! | `findings` | prints what the nodes find out about the program |
+//! | `local` | tells other commands of this cluster |
 //!
 //! It needs no privilege beyond FUSE: the nodes are ordinary processes on loopback.
 
 mod cluster;
 mod drills;
+mod files;
+mod findings;
 mod keys;
+mod local;
 mod outcome;
 mod plan;
 mod probes;
+mod program;
+mod project;
+pub(crate) mod rebind;
 mod relay;
 
 use std::path::PathBuf;
@@ -35,7 +46,9 @@ use cluster::{Cluster, Node};
 use drills::Drills;
 use keys::Keys;
 use litefs_base::DbName;
+pub(crate) use local::{LocalCluster, running_node};
 use plan::Plan;
+use project::Project;
 
 /// How often the nodes are looked at while no key is pressed.
 const LOOK: Duration = Duration::from_millis(250);
@@ -48,8 +61,9 @@ fn say(line: impl std::fmt::Display) {
 
 /// Run a cluster across regions on this machine, with a copy of your program in each.
 ///
-/// Each region gets a node, a mount and a proxy, with the real delays between them. Keys kill the
-/// primary, cut a region off, slow it down, or hand the role over.
+/// Each region gets a node, a mount, a proxy and a copy of this directory, with the real delays
+/// between them. It runs what litefs.yml names, or CMD, and says what would go wrong in production.
+/// Keys kill the primary, cut a region off, slow it down, or hand the role over.
 ///
 /// The program finds its port in $PORT and its database in $DATABASE_PATH. $LITEFS_DIR is the mount,
 /// $LITEFS_REGION the region, and $LITEFS_URL the node's API. In CMD, {port}, {db}, {dir}, {region}
@@ -85,11 +99,24 @@ pub(super) struct Args {
     /// litefs.yml. Without that file, it is gated for a program, and quorum without one.
     #[arg(long, value_name = "LEVEL")]
     durability: Option<String>,
-    /// Take the proxy's rules, write-forwarding and if-primary from this file. The default is
-    /// ./litefs.yml, if it exists.
+    /// The value of write-forwarding; none leaves the key out. The default is that of litefs.yml.
+    /// Without that file, it is sqlite.
+    #[arg(long, value_name = "VALUE")]
+    write_forwarding: Option<String>,
+    /// Make this path, at which the program opens a database, a link into each region's mount.
+    #[arg(long, value_name = "PATH")]
+    link: Vec<String>,
+    /// Set a key of litefs.yml on all nodes, such as proxy.consistency=strong.
+    #[arg(long, value_name = "KEY=VALUE")]
+    set: Vec<String>,
+    /// Run all copies of the program in this directory itself.
+    #[arg(long, conflicts_with = "link")]
+    shared_files: bool,
+    /// Take the programs and their settings from this file. The default is ./litefs.yml, if it
+    /// exists.
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
-    /// The program. Without one, there are only the mounts.
+    /// The program, in place of exec of litefs.yml. Without either, there are only the mounts.
     #[arg(last = true, value_name = "CMD")]
     command: Vec<String>,
 }
@@ -99,11 +126,12 @@ fn parse_region(name: &str) -> Result<Region, String> {
 }
 
 pub(super) fn run(args: &Args) -> anyhow::Result<i32> {
-    let plan = Plan::new(args, read_config(args)?.as_deref())?;
+    let plan = Plan::new(args, &Project::read(args.config.as_deref())?)?;
     if let Some((problem, fix)) = litefs_doctor::host::mount_obstacle() {
         bail!("cannot mount: {problem}. {fix}");
     }
     stop_on_signals()?;
+    say(plan.summary());
     let served = Cluster::prepare(plan, args).and_then(|mut cluster| {
         cluster.start()?;
         serve(&mut cluster)
@@ -114,28 +142,12 @@ pub(super) fn run(args: &Args) -> anyhow::Result<i32> {
     }
 }
 
-/// Returns the project's litefs.yml, with its variables replaced.
-fn read_config(args: &Args) -> anyhow::Result<Option<String>> {
-    let here = Some(PathBuf::from("litefs.yml")).filter(|path| path.exists());
-    let Some(path) = args.config.clone().or(here) else {
-        return Ok(None);
-    };
-    let text = litefs_config::read(&path)?;
-    say(format_args!(
-        "Using the proxy's rules and the durability of {}.",
-        path.display()
-    ));
-    Ok(Some(litefs_config::expand(
-        &text,
-        &litefs_config::Env::from_process(),
-    )?))
-}
-
 fn serve(cluster: &mut Cluster) -> anyhow::Result<()> {
     let keys = Keys::open();
     let mut drills = Drills::default();
     let dashboard = start_dashboard(cluster)?;
     greet(cluster, &dashboard, keys.is_terminal());
+    let _findings = findings::watch(cluster.nodes.iter().map(Node::client).collect());
     while !is_interrupted() {
         match keys.next(LOOK) {
             Some('q') => break,
@@ -144,6 +156,7 @@ fn serve(cluster: &mut Cluster) -> anyhow::Result<()> {
             None => drills.notice_primary(cluster),
         }
         cluster.notice_ends()?;
+        cluster.pass_edits_on();
     }
     Ok(())
 }
@@ -174,7 +187,7 @@ fn greet(cluster: &Cluster, dashboard: &str, has_keys: bool) {
             None if primary.is_some() => "primary".to_owned(),
             None => "replica".to_owned(),
         };
-        let app = match plan.has_program() {
+        let app = match plan.has_proxy() {
             true => format!("http://localhost:{}", node.ports.proxy),
             false => "-".to_owned(),
         };
@@ -199,9 +212,19 @@ fn greet(cluster: &Cluster, dashboard: &str, has_keys: bool) {
     say(format_args!(
         "The nodes' logs are in {dir}/.nodes. Try `litefs status --url {api}`."
     ));
+    if cluster.has_copies() {
+        say(format_args!(
+            "Each region runs in its own copy of this directory, in {dir}/files. Your edits reach them."
+        ));
+    }
     say(format_args!("The dashboard is at {dashboard}"));
     if !plan.has_program() {
-        say("No program runs: name one behind `--`. Only the primary's mount takes writes.");
+        say(match plan.forwards_writes() {
+            true => "No program runs: name one behind `--`. Every mount takes writes.",
+            false => {
+                "No program runs: name one behind `--`. Only the primary's mount takes writes."
+            }
+        });
     } else if let Some(hint) = cluster.port_hint() {
         say(hint);
     }

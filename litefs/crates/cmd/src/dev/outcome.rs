@@ -38,7 +38,7 @@ impl Outcome<'_> {
         format!("{}. {}.", self.of_writes(), self.of_reads())
     }
 
-    fn of_writes(&self) -> String {
+    pub(super) fn of_writes(&self) -> String {
         let Some((primary, ids)) = &self.primary else {
             return "No node takes writes: a primary needs a majority".to_owned();
         };

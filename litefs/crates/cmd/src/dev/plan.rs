@@ -6,6 +6,9 @@ use serde_json::{Map, Value, json};
 use wan::Region;
 
 use super::Args;
+use super::program::Program;
+use super::project::Project;
+use crate::doctor::paragraph;
 use litefs_base::DbName;
 use litefs_config::{self as config, ConfigError, Env, Overrides};
 
@@ -14,11 +17,13 @@ const MAX_NODE_COUNT: usize = 9;
 /// The keys of `proxy` that belong to a platform, and not to the program.
 const PLATFORM_KEYS: [&str; 3] = ["addr", "target", "redirect"];
 /// These checks of `litefs doctor` would be about `litefs dev`, and not about the program.
-const IGNORED_CHECKS: [&str; 4] = [
-    "no-backup",
-    "no-passthrough",
-    "volatile-data-dir",
-    "writes-fail-on-replicas",
+const IGNORED_CHECKS: [&str; 3] = ["no-backup", "no-passthrough", "volatile-data-dir"];
+/// These keys of the project's file are passed on as they are.
+const PASSED_KEYS: [&str; 4] = [
+    "memory",
+    "fuse.list-virtual",
+    "fuse.replica-wal",
+    "skip-sync",
 ];
 
 /// The settings that all nodes share.
@@ -30,10 +35,16 @@ pub(super) struct Plan {
     pub(super) db: DbName,
     pub(super) durability: String,
     origin: Origin,
-    command: Vec<String>,
-    is_primary_only: bool,
-    proxy: Map<String, Value>,
-    write_forwarding: Value,
+    pub(super) program: Program,
+    proxy: Option<Map<String, Value>>,
+    write_forwarding: Option<String>,
+    /// Each candidate takes the role at its start.
+    promotes: bool,
+    ignored: Vec<Value>,
+    /// Further keys, by their dotted paths.
+    more: Vec<(String, Value)>,
+    file: Option<String>,
+    unset: Vec<String>,
 }
 
 /// Where the durability comes from.
@@ -64,13 +75,17 @@ pub(super) struct Site<'a> {
     pub(super) index: usize,
     pub(super) ports: Ports,
     pub(super) mount: &'a Path,
-    pub(super) data: &'a Path,
-    pub(super) secret: &'a Path,
+    /// The directory of all nodes' files, and this node's in it.
+    pub(super) nodes: &'a Path,
+    pub(super) home: &'a Path,
+    /// The user's directory, and the one in which this node's programs run.
+    pub(super) project: &'a Path,
+    pub(super) work: &'a Path,
 }
 
 impl Plan {
-    /// `project` is the text of the project's litefs.yml. Only its keys for the program count.
-    pub(super) fn new(args: &Args, project: Option<&str>) -> Result<Plan, ConfigError> {
+    /// Of the project's litefs.yml, only the keys for the program count.
+    pub(super) fn new(args: &Args, project: &Project) -> Result<Plan, ConfigError> {
         let regions = [&args.regions[..], &args.followers].concat();
         if regions.len() > MAX_NODE_COUNT {
             let remedy = "name up to nine, together with those of --followers";
@@ -80,43 +95,89 @@ impl Plan {
                 remedy,
             ));
         }
-        let project = project
-            .map(config::document)
-            .transpose()?
-            .unwrap_or_default();
-        let mut proxy = project["proxy"].as_object().cloned().unwrap_or_default();
+        let (program, file) = (Program::new(args, project)?, &project.settings);
+        let mut proxy = file["proxy"].as_object().cloned().unwrap_or_default();
+        let has_proxy = !args.command.is_empty() || program.exists() && !proxy.is_empty();
         proxy.retain(|key, _| !PLATFORM_KEYS.contains(&key.as_str()));
-        let names = &project["proxy"]["db"];
-        let named = names
-            .as_str()
-            .or(names[0].as_str())
-            .filter(|db| !db.contains(['*', '?']));
-        let db = args.db.clone().or_else(|| named?.parse().ok());
-        // Clients see their own writes in every database, whatever the program calls it.
-        proxy.insert("db".to_owned(), json!(["**"]));
-        let last = project["exec"]
-            .as_array()
-            .and_then(|entries| entries.last());
-        let named = (args.durability.as_deref()).or(project["durability"].as_str());
+        let names = &file["proxy"]["db"];
+        let named = (names.as_str().or(names[0].as_str())).filter(|db| !db.contains(['*', '?']));
+        let linked = program.links.first().map(|(_, name)| name.as_str());
+        let db = args.db.clone().or_else(|| named.or(linked)?.parse().ok());
+        if !program.is_from_file || args.db.is_some() || !args.link.is_empty() {
+            // Clients see their own writes in every database, whatever the program calls it.
+            proxy.insert("db".to_owned(), json!(["**"]));
+        }
+        let named = (args.durability.as_deref()).or(file["durability"].as_str());
         let (durability, origin) = match named {
             Some(named) => (named, Origin::User),
-            None if !project.is_null() => ("async", Origin::MissingKey),
+            None if project.file.is_some() => ("async", Origin::MissingKey),
             // Without a program there is no proxy.
-            None if args.command.is_empty() => ("quorum", Origin::Dev),
+            None if !has_proxy => ("quorum", Origin::Dev),
             None => ("gated", Origin::Dev),
         };
+        let forwarding = (args.write_forwarding.as_deref())
+            .or(file["write-forwarding"].as_str())
+            .or(project.file.is_none().then_some("sqlite"));
+        let passed = PASSED_KEYS.into_iter().filter_map(|key| {
+            let value = key.split('.').fold(file, |value, name| &value[name]);
+            (!value.is_null()).then(|| Ok((key.to_owned(), value.clone())))
+        });
+        let more = passed.chain(args.set.iter().map(|pair| setting(pair)));
+        let ignored = &file["doctor"]["ignore"];
         let plan = Plan {
             regions,
             candidate_count: args.regions.len(),
             db: db.unwrap_or_else(|| "app.db".parse().expect("the name is valid")),
             durability: durability.to_owned(),
             origin,
-            command: args.command.clone(),
-            is_primary_only: args.if_primary || last.is_some_and(|e| is_true(&e["if-primary"])),
-            proxy,
-            write_forwarding: project["write-forwarding"].clone(),
+            proxy: has_proxy.then_some(proxy),
+            write_forwarding: (forwarding.filter(|it| *it != "none")).map(str::to_owned),
+            promotes: program.is_from_file && is_true(&file["lease"]["promote"]),
+            ignored: match ignored {
+                Value::String(_) => vec![ignored.clone()],
+                _ => ignored.as_array().cloned().unwrap_or_default(),
+            },
+            more: more.collect::<Result<_, _>>()?,
+            file: project.file.as_ref().map(|it| it.display().to_string()),
+            unset: match program.is_from_file {
+                true => project.unset.clone(),
+                false => Vec::new(),
+            },
+            program,
         };
         plan.check().map(|()| plan)
+    }
+
+    /// Says what the cluster runs, and with which settings.
+    pub(super) fn summary(&self) -> String {
+        let names = Vec::from_iter((0..self.regions.len()).map(|index| self.name(index)));
+        let from = self.file.as_ref().map(|file| format!(", from {file}"));
+        let mut lines = self.program.summary();
+        let note = self.durability_note().map(|note| format!(". {note}"));
+        let durability = format!("{}{}", self.durability, note.unwrap_or_default());
+        lines.push(("durability", durability));
+        lines.push(match &self.write_forwarding {
+            Some(value) if self.forwards_writes() => (
+                "write-forwarding",
+                format!("{value}. Any node may write. Give the program a busy timeout of 10 s."),
+            ),
+            _ => (
+                "write-forwarding",
+                "off. Only the primary may write.".into(),
+            ),
+        });
+        let rules = self.proxy.iter().flatten().filter(|(key, _)| *key != "db");
+        let rules = rules.map(|(key, value)| format!("proxy.{key}: {value}"));
+        let more = (self.more.iter()).map(|(key, value)| format!("{key}: {value}"));
+        lines.extend(rules.chain(more).map(|text| ("with", text)));
+        if !self.unset.is_empty() {
+            let names = self.unset.join(", ");
+            let text = format!("exec uses variables that are not set here: {names}. Export them.");
+            lines.push(("WARNING", text));
+        }
+        let lines = (lines.iter()).map(|(label, text)| paragraph(&format!("  {label:<18}"), text));
+        let (names, from) = (names.join(", "), from.unwrap_or_default());
+        format!("Starting {names}{from}:\n{}", String::from_iter(lines))
     }
 
     /// Refuses now what every node would refuse.
@@ -130,8 +191,10 @@ impl Plan {
                 program: 4,
             },
             mount: Path::new("/mount"),
-            data: Path::new("/data"),
-            secret: Path::new("/secret"),
+            nodes: Path::new("/dev/.nodes"),
+            home: Path::new("/dev/.nodes/fra"),
+            project: Path::new("/project"),
+            work: Path::new("/work"),
         };
         let overrides = Overrides {
             no_expand_env: true,
@@ -155,8 +218,8 @@ impl Plan {
     }
 
     /// Says what a durability costs that the user has not named.
-    pub(super) fn durability_note(&self) -> Option<&'static str> {
-        Some(match (self.origin, self.has_program()) {
+    fn durability_note(&self) -> Option<&'static str> {
+        Some(match (self.origin, self.has_proxy()) {
             (Origin::User, _) | (Origin::MissingKey, false) => return None,
             (Origin::MissingKey, true) => {
                 "A failover can lose commits that clients have seen. Add `durability: gated` to \
@@ -173,7 +236,15 @@ impl Plan {
     }
 
     pub(super) fn has_program(&self) -> bool {
-        !self.command.is_empty()
+        self.program.exists()
+    }
+
+    pub(super) fn has_proxy(&self) -> bool {
+        self.proxy.is_some()
+    }
+
+    pub(super) fn forwards_writes(&self) -> bool {
+        (self.write_forwarding.iter()).any(|value| !value.trim().eq_ignore_ascii_case("off"))
     }
 
     /// Returns the variables of a region's program, each with its placeholder.
@@ -209,16 +280,13 @@ impl Plan {
         let url = |ports: &Ports| format!("http://127.0.0.1:{}", ports.relay);
         let mut exec =
             Vec::from_iter(setup.map(|script| json!({"cmd": line(["sh", "-c", script])})));
-        let words = self
-            .command
-            .iter()
-            .map(|word| self.fill(site, word, str::to_owned));
+        let fill = |word: &str| self.fill(site, word, str::to_owned);
         match self.has_program() {
-            true => exec.push(json!({"cmd": line(words), "if-primary": self.is_primary_only})),
+            true => exec.extend(self.program.exec(site, fill)),
             // A node ends with its last program.
             false => exec.extend(setup.map(|_| json!({"cmd": "sleep 2147483647"}))),
         }
-        let mut proxy = self.proxy.clone();
+        let mut proxy = self.proxy.clone().unwrap_or_default();
         proxy.insert(
             "addr".into(),
             format!("127.0.0.1:{}", site.ports.proxy).into(),
@@ -229,34 +297,67 @@ impl Plan {
         );
         proxy.insert("served-by".into(), true.into());
         let own_choice = (self.origin == Origin::Dev).then_some("far-quorum");
-        let ignored = Vec::from_iter(IGNORED_CHECKS.into_iter().chain(own_choice));
-        let config = json!({
-            "data": {"dir": site.data.to_string_lossy()},
+        let of_sleep = (!self.has_program()).then_some("writes-fail-on-replicas");
+        let ignored = IGNORED_CHECKS.into_iter().chain(own_choice).chain(of_sleep);
+        let mut ignored = Vec::from_iter(ignored.map(Value::from));
+        ignored.extend(self.ignored.iter().cloned());
+        let is_candidate = site.index < self.candidate_count;
+        let mut config = json!({
+            "data": {"dir": site.home.join("data").to_string_lossy()},
             "fuse": {"dir": site.mount.to_string_lossy()},
             "http": {"addr": format!("127.0.0.1:{}", site.ports.api)},
-            "security": {"secret-file": site.secret.to_string_lossy()},
+            "security": {"secret-file": site.nodes.join("secret").to_string_lossy()},
             "lease": {
                 "type": "raft",
                 "hostname": self.name(site.index),
                 "region": self.regions[site.index].to_string(),
                 "advertise-url": url(&site.ports),
                 "peers": Vec::from_iter(peers.iter().map(url)),
-                "candidate": site.index < self.candidate_count,
-                "promote": setup.is_some(),
+                "candidate": is_candidate,
+                "promote": setup.is_some() || self.promotes && is_candidate,
             },
             "durability": self.durability,
             "write-forwarding": self.write_forwarding,
-            "proxy": self.has_program().then_some(proxy),
+            "proxy": self.has_proxy().then_some(proxy),
             "exec": exec,
             "log": {"timestamp": true},
             "doctor": {"ignore": ignored},
         });
+        for (key, value) in &self.more {
+            let place = key.split('.').fold(&mut config, |section, name| {
+                if !section.is_object() {
+                    *section = json!({});
+                }
+                &mut section[name]
+            });
+            match (place.as_array_mut(), value.as_array()) {
+                (Some(list), Some(more)) => list.extend(more.iter().cloned()),
+                _ => *place = value.clone(),
+            }
+        }
         yaml_serde::to_string(&config).expect("JSON is YAML")
     }
 }
 
+/// Reads the value of `--set`.
+fn setting(pair: &str) -> Result<(String, Value), ConfigError> {
+    let refuse = |problem, remedy| ConfigError::setting("--set", problem, remedy);
+    let read = (pair.split_once('='))
+        .and_then(|(key, value)| Some((key.trim(), yaml_serde::from_str(value).ok()?)));
+    match read {
+        None => Err(refuse(
+            "it is not understood",
+            "write KEY=VALUE, with a value in YAML",
+        )),
+        Some(("durability" | "write-forwarding", _)) => {
+            Err(refuse("this key has a flag of its own", "use that flag"))
+        }
+        Some((key, value)) => Ok((key.to_owned(), value)),
+    }
+}
+
 /// Reads a switch as the nodes do.
-fn is_true(value: &Value) -> bool {
+pub(super) fn is_true(value: &Value) -> bool {
     let word = value.as_str().map(str::to_ascii_lowercase);
     value == true || matches!(word.as_deref(), Some("true" | "yes" | "on" | "y"))
 }
@@ -274,7 +375,11 @@ pub(super) fn line(words: impl IntoIterator<Item = impl AsRef<str>>) -> String {
 mod tests {
     use clap::Parser as _;
 
+    use super::super::project::Image;
     use super::*;
+
+    const DOCKERFILE: &str =
+        "FROM x\nWORKDIR /app\nENV A_URL=file:/litefs/a.db A_HOME=/opt/a A_MODE=b";
 
     fn plan(words: &[&str], project: Option<&str>) -> Result<Plan, ConfigError> {
         #[derive(clap::Parser)]
@@ -282,11 +387,16 @@ mod tests {
             #[command(flatten)]
             args: Args,
         }
-        Plan::new(&Cli::parse_from([&["dev"], words].concat()).args, project)
+        let parse = |text| {
+            let has = |path: &str| (path == "Dockerfile").then(|| DOCKERFILE.to_owned());
+            Project::parse(Path::new("litefs.yml"), text, Image::read(has), Vec::new())
+        };
+        let project = project.map(parse).transpose()?.unwrap_or_default();
+        Plan::new(&Cli::parse_from([&["dev"], words].concat()).args, &project)
     }
 
-    fn resolved(plan: &Plan) -> config::Resolved {
-        let site = Site {
+    fn site() -> Site<'static> {
+        Site {
             index: 1,
             ports: Ports {
                 api: 11,
@@ -295,9 +405,15 @@ mod tests {
                 program: 14,
             },
             mount: Path::new("/my dir/$HOME"),
-            data: Path::new("/data"),
-            secret: Path::new("/secret"),
-        };
+            nodes: Path::new("/d/.nodes"),
+            home: Path::new("/d/.nodes/iad"),
+            project: Path::new("/project"),
+            work: Path::new("/work"),
+        }
+    }
+
+    fn resolved(plan: &Plan) -> config::Resolved {
+        let site = site();
         let overrides = Overrides {
             no_expand_env: true,
             ..Overrides::default()
@@ -381,6 +497,58 @@ mod tests {
     }
 
     #[test]
+    fn the_programs_of_a_file_get_the_regions_paths_and_port_and_keep_their_keys() {
+        let project = "proxy: {addr: ':80', target: 'localhost:8000', db: a.db}\nexec:\n\
+            - {cmd: sh /etc/litefs-exec.sh --migrate /app/migrate, if-candidate: true}\n\
+            - {cmd: litefs run --promote -- seed}\n\
+            - {cmd: 'web -b :8000 /litefs/a.db'}";
+        let fixed = plan(&[], Some(&project.replace(" -b :8000", ""))).unwrap();
+        let plan = plan(&[], Some(project)).unwrap();
+        let exec = resolved(&plan).exec;
+        let lines = exec.iter().map(|it| it.argv.join(" ".as_ref()));
+        assert_eq!(
+            Vec::from_iter(lines),
+            [
+                "sh /d/.nodes/litefs-exec.sh --migrate /work/migrate",
+                "/d/.nodes/litefs run --url=http://127.0.0.1:11 --promote -- seed",
+                "web -b :14 /my dir/$HOME/a.db"
+            ]
+        );
+        assert!(exec[0].if_candidate && plan.program.migrates());
+        assert_eq!(
+            resolved(&fixed).exec[2].argv[1..5],
+            ["rebind", "8000", "14", "--"]
+        );
+        let variables = [("A_MODE", "b"), ("A_URL", "file:/my dir/$HOME/a.db")];
+        let variables = variables.map(|(name, value)| (name.to_owned(), value.to_owned()));
+        assert_eq!(plan.program.variables(site()), variables);
+    }
+
+    #[test]
+    fn writes_are_forwarded_unless_a_flag_or_a_file_says_otherwise() {
+        for (words, project, forwards) in [
+            (&["--", "app"][..], None, true),
+            (&["--write-forwarding", "none"], None, false),
+            (&[], Some("exec: app"), false),
+            (&[], Some("write-forwarding: sqlite"), true),
+            (&["--write-forwarding", "sqlite"], Some("exec: app"), true),
+        ] {
+            let plan = plan(words, project).unwrap();
+            assert_eq!(resolved(&plan).forwards_writes, forwards, "{words:?}");
+            assert_eq!(plan.summary().contains("Any node may write"), forwards);
+        }
+    }
+
+    #[test]
+    fn a_key_of_the_command_line_needs_no_file_and_adds_to_a_list_of_one() {
+        let words = ["--set", "proxy.always-forward=[\"/a/*\"]", "--", "app"];
+        for (project, count) in [(None, 1), (Some("proxy: {always-forward: [/b]}"), 2)] {
+            let proxy = resolved(&plan(&words, project).unwrap()).proxy.unwrap();
+            assert_eq!(proxy.routing.always_forward.len(), count);
+        }
+    }
+
+    #[test]
     fn a_region_may_have_several_nodes() {
         let plan = plan(&["--regions", "fra,FRA,sin", "--followers", "fra"], None).unwrap();
         let names = [0, 1, 2, 3].map(|index| plan.name(index));
@@ -404,6 +572,9 @@ mod tests {
                 "nine",
             ),
             (&["--durability", "sometimes"], None, "durability"),
+            (&["--write-forwarding", "some"], None, "write-forwarding"),
+            (&["--set", "fuse.thread=2"], None, "fuse.threads"),
+            (&["--link", "../a.db"], None, "--link"),
             (
                 &["--", "app"],
                 Some("proxy: {alway-forward: []}"),

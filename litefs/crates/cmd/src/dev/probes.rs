@@ -1,6 +1,6 @@
 //! Writes and reads a database in every region during a drill.
 //!
-//! Each region has a writer and a reader. A writer succeeds only while its node is the primary.
+//! Each region has a writer and a reader. A writer writes only while its node is the primary.
 //! They use a database of their own, and keep it open only for one statement.
 
 use std::collections::HashSet;
@@ -16,7 +16,7 @@ use super::outcome::{Read, Write};
 use litefs_api::client::Client;
 use litefs_proxy::{Confirmed, confirmed_path};
 
-const DB: &str = "litefs-dev.db";
+pub(super) const DB: &str = "litefs-dev.db";
 const PAUSE: Duration = Duration::from_millis(25);
 const CONFIRMING: Duration = Duration::from_secs(2);
 
@@ -91,6 +91,24 @@ impl Probes {
         self.0.writes.lock().clone()
     }
 
+    /// Ends the reads with what a client would get now. With `gated`, a node responds only once its
+    /// last commit is confirmed.
+    pub(super) fn last_reads(&self, nodes: &[Option<Client>]) -> Vec<Read> {
+        let fails = |node: &Option<Client>| confirm(node.as_ref(), None).is_err();
+        let failed = std::thread::scope(|scope| {
+            let asked = Vec::from_iter(nodes.iter().map(|node| scope.spawn(move || fails(node))));
+            Vec::from_iter(asked.into_iter().map(|it| it.join().unwrap_or(true)))
+        });
+        let regions = (0..nodes.len()).filter(|region| failed[*region]);
+        let mut reads = self.reads();
+        reads.extend(regions.map(|region| Read {
+            region,
+            at: Instant::now(),
+            newest_id: None,
+        }));
+        reads
+    }
+
     pub(super) fn reads(&self) -> Vec<Read> {
         self.0.reads.lock().clone()
     }
@@ -125,8 +143,11 @@ impl Shared {
             });
             anyhow::Ok(())
         };
-        // A replica refuses every write.
-        let _ = commit();
+        // With write forwarding, a replica would take the database away from the primary's probe.
+        if !mount.join(".primary").exists() {
+            // A failure shows as a pause between two commits.
+            let _ = commit();
+        }
     }
 
     fn read(&self, region: usize, (mount, _): &Target) {

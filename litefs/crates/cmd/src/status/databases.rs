@@ -2,18 +2,19 @@
 
 use std::collections::BTreeSet;
 
-use crate::table::table;
+use super::View;
+use crate::table::table_without;
 use litefs_api::status::{DbCopy, DbRow, Status};
 
 /// The most databases that are listed without `--all`.
 const MAX_LISTED_COUNT: usize = 50;
 
 /// Lists the databases. Of many, it lists only the first ones that are behind or have a problem.
-pub(super) fn show_databases(status: &Status, lists_all: bool) -> String {
+pub(super) fn show_databases(status: &Status, view: View) -> String {
     let mut listed: Vec<&DbRow> = status.databases.iter().collect();
     let count = listed.len();
-    if lists_all || count <= MAX_LISTED_COUNT {
-        return table_of(&listed, status);
+    if view.lists_all || count <= MAX_LISTED_COUNT {
+        return table_of(&listed, status, view);
     }
     let is_level = |copy: &DbCopy| ["primary", "level"].contains(&standing(copy, status).as_str());
     let is_level = |db: &DbRow| db.copies.iter().all(is_level);
@@ -23,7 +24,7 @@ pub(super) fn show_databases(status: &Status, lists_all: bool) -> String {
     listed.retain(|db| troubled.contains(&db.name) || !is_level(db));
     listed.sort_by_key(|db| !troubled.contains(&db.name));
     listed.truncate(MAX_LISTED_COUNT);
-    let table = (!listed.is_empty()).then(|| table_of(&listed, status));
+    let table = (!listed.is_empty()).then(|| table_of(&listed, status, view));
     format!(
         "{}{level_count} of {count} databases are level on all nodes that answer; `litefs status \
          --all` lists every database\n",
@@ -31,7 +32,7 @@ pub(super) fn show_databases(status: &Status, lists_all: bool) -> String {
     )
 }
 
-fn table_of(databases: &[&DbRow], status: &Status) -> String {
+fn table_of(databases: &[&DbRow], status: &Status, view: View) -> String {
     let mut rows = Vec::new();
     for db in databases {
         for (i, copy) in db.copies.iter().enumerate() {
@@ -61,7 +62,11 @@ fn table_of(databases: &[&DbRow], status: &Status) -> String {
         "CHECKSUM",
         "BEHIND",
     ];
-    table(header, &rows)
+    let hidden: &[&str] = match view.is_wide {
+        true => &[],
+        false => &["TXID", "CHECKSUM"],
+    };
+    table_without(hidden, header, &rows)
 }
 
 /// How a copy stands to the primary's, in words.

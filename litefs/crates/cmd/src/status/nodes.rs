@@ -2,8 +2,8 @@
 
 use indicatif::HumanBytes;
 
-use super::primary;
-use crate::table::{dash, table};
+use super::{View, primary};
+use crate::table::{dash, table, table_without};
 use litefs_api::status::{NodeRole, NodeRow, Status, label};
 use litefs_doctor::problems::lag_ms;
 
@@ -14,7 +14,7 @@ pub(crate) fn show_nodes(status: &Status) -> String {
 }
 
 /// Returns the same with measurements, by region. The primary's region is the first.
-pub(super) fn show_by_region(status: &Status) -> String {
+pub(super) fn show_by_region(status: &Status, view: View) -> String {
     let home = primary(status).map(|row| &row.node.region);
     let mut rows = Vec::from_iter(&status.nodes);
     rows.sort_by_key(|row| {
@@ -31,7 +31,11 @@ pub(super) fn show_by_region(status: &Status) -> String {
     #[rustfmt::skip]
     let header =
         ["NODE", "ROLE", "URL", "REGION", "PRIORITY", "VERSION", "ID", "LAG", "FREE", "ROUND TRIP"];
-    table(header, &Vec::from_iter(rows)) + &remarks(status)
+    let hidden: &[&str] = match view.is_wide {
+        true => &[],
+        false => &["URL", "PRIORITY", "VERSION", "ID"],
+    };
+    table_without(hidden, header, &Vec::from_iter(rows)) + &remarks(status)
 }
 
 fn cells(row: &NodeRow) -> [String; 7] {

@@ -9,14 +9,14 @@ use indicatif::HumanDuration;
 
 use super::databases::show_databases;
 use super::nodes::show_by_region;
-use super::primary;
+use super::{View, primary};
 use litefs_api::events::rfc3339;
 use litefs_api::status::{LeaseType, Status, label};
 use litefs_api::verdict::{Problem, State};
 use litefs_doctor::count_in_words;
 
 /// Returns the report of a status that has its verdict.
-pub(super) fn show(status: &Status, lists_all: bool) -> String {
+pub(super) fn show(status: &Status, view: View) -> String {
     let all = status.verdict.iter().flat_map(|verdict| &verdict.problems);
     let (notes, warnings): (Vec<_>, Vec<_>) = all.partition(|it| it.state == State::Healthy);
     let mut out = headline(status, warnings.len());
@@ -26,12 +26,12 @@ pub(super) fn show(status: &Status, lists_all: bool) -> String {
     if !warnings.is_empty() {
         out.push('\n');
     }
-    out.push_str(&show_cluster(status));
+    out.push_str(&show_cluster(status, view));
     out.push('\n');
-    out.push_str(&show_by_region(status));
+    out.push_str(&show_by_region(status, view));
     if !status.databases.is_empty() {
         out.push('\n');
-        out.push_str(&show_databases(status, lists_all));
+        out.push_str(&show_databases(status, view));
     }
     if !notes.is_empty() {
         out.push('\n');
@@ -83,7 +83,7 @@ fn show_problem(status: &Status, problem: &Problem) -> String {
 }
 
 /// Returns the lines about the cluster as a whole.
-fn show_cluster(status: &Status) -> String {
+fn show_cluster(status: &Status, view: View) -> String {
     let margin = status.failure_tolerance.filter(|margin| *margin >= 0);
     let may_fail = margin.map(|margin| match margin {
         0 => "no node".to_owned(),
@@ -118,7 +118,9 @@ fn show_cluster(status: &Status) -> String {
         ("incidents", incidents),
         ("doctor", doctor),
     ];
-    let known = (lines.into_iter()).filter_map(|(name, value)| Some(line(name, &value?)));
+    let is_shown = |name: &str| view.is_wide || !["cluster", "asked", "lease"].contains(&name);
+    let shown = lines.into_iter().filter(|(name, _)| is_shown(name));
+    let known = shown.filter_map(|(name, value)| Some(line(name, &value?)));
     known.collect()
 }
 

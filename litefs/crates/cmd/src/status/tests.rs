@@ -3,7 +3,9 @@ use litefs_api::status::{LeaseLength, Protection};
 use litefs_doctor::verdict::sample::{NOW_MS, healthy, kept, silence};
 
 fn text(status: &Status, lists_all: bool) -> String {
-    report::show(&completed(status.clone(), NOW_MS), lists_all)
+    let is_wide = false;
+    let view = View { lists_all, is_wide };
+    report::show(&completed(status.clone(), NOW_MS), view)
 }
 
 #[test]
@@ -40,7 +42,28 @@ a.db      async       n1    0000000000000007  8000000000000000  primary
                       n2    0000000000000007  8000000000000000  3 tx, 12 ms
                       n3    0000000000000007  8000000000000000  level
 ";
-    assert_eq!(text(&status, false), expected);
+    let (lists_all, is_wide) = (false, true);
+    let whole = completed(status.clone(), NOW_MS);
+    assert_eq!(report::show(&whole, View { lists_all, is_wide }), expected);
+    let narrow = "\
+verdict     healthy
+time        1970-01-01T01:00:00Z
+may fail    1 more node
+primary     n1 (http://n1:20202)
+epoch       3
+durability  quorum
+
+NODE  ROLE     REGION  LAG   FREE      ROUND TRIP
+n1    primary  iad     0 ms  3.00 GiB  -
+n3    voter    iad     0 ms  -         <1 ms
+n2    voter    fra     0 ms  -         86 ms
+
+DATABASE  DURABILITY  NODE  BEHIND
+a.db      async       n1    primary
+                      n2    3 tx, 12 ms
+                      n3    level
+";
+    assert_eq!(text(&status, false), narrow);
     let listed = show_nodes(&status);
     assert!(listed.contains("VERSION  ID\nn1 ") && listed.contains("01\nn2 "));
 }

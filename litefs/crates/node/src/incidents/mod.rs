@@ -222,7 +222,13 @@ impl Recorder {
         let mut state = self.state.lock();
         for (time_ms, mut what) in new {
             match &mut what {
-                What::Diverged { url, .. } => url.clone_from(&self.me.url),
+                What::Diverged { url, entries, .. } => {
+                    entries.retain(|it| !litefs_api::conduct::is_probe(&it.database));
+                    if entries.is_empty() {
+                        continue;
+                    }
+                    url.clone_from(&self.me.url);
+                }
                 What::Trouble { why, .. } => *why = why.chars().take(MAX_WHY_LEN).collect(),
                 _ => {}
             }

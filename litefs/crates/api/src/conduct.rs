@@ -1,0 +1,64 @@
+//! What a node has seen its program do. `litefs doctor` compares these records of all nodes.
+
+use std::collections::BTreeMap;
+use std::sync::OnceLock;
+
+use serde::{Deserialize, Serialize};
+
+/// The database in which `litefs dev` probes this node. Reports leave it out.
+pub static PROBE_DB: OnceLock<String> = OnceLock::new();
+
+/// Returns whether a database belongs to `litefs dev`, and not to the user.
+#[must_use]
+pub fn is_probe(name: &str) -> bool {
+    PROBE_DB.get().is_some_and(|probe| probe == name)
+}
+
+/// One node's record.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct Conduct {
+    /// When the node began to watch, in milliseconds since 1970.
+    pub since_ms: i64,
+    /// The files that the program has written in its working directory, by their place there.
+    /// Nothing if the node does not know them.
+    pub files: Option<BTreeMap<String, Written>>,
+    /// A digest of the positions of all databases.
+    pub state: u32,
+    /// The GETs that the program has served in that state.
+    pub pages: Vec<Page>,
+}
+
+/// The files in one place.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct Written {
+    /// A digest of their names and contents. It is too short to reveal a secret.
+    pub digest: u16,
+    /// When the newest was written, in milliseconds since 1970.
+    pub last_ms: i64,
+    /// The path of the oldest one whose name cannot be a key.
+    pub example: Option<String>,
+}
+
+/// The program's last response to one GET.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct Page {
+    /// A digest of the URL and of the client's credentials.
+    pub request: u32,
+    /// The path. Only the first segment leaves the node, because the others may hold a key.
+    pub path: String,
+    /// The status of the response.
+    pub status: u16,
+    /// When it was served, in milliseconds since 1970.
+    pub at_ms: i64,
+}
+
+/// Returns the 32-bit FNV-1a hash of some parts. All releases must agree on it.
+pub fn digest<'a>(parts: impl IntoIterator<Item = &'a [u8]>) -> u32 {
+    let bytes = parts.into_iter().flat_map(|part| part.iter().chain(&[0]));
+    bytes.fold(0x811c_9dc5, |hash, byte| {
+        (hash ^ u32::from(*byte)).wrapping_mul(0x0100_0193)
+    })
+}

@@ -1,0 +1,395 @@
+//! Gives each region a copy of the project's directory, and passes the user's edits on to them.
+//!
+//! ```text
+//! DIR/files/fra/PARENT/PROJECT   the copy; links beside it and its parent keep `../..` working
+//! DIR/files/copied.json          what the copies have got, for the next run
+//! ```
+//! Links alone would not do: programs resolve the path of their source, and write beside it. An
+//! overlay would need privileges. Installed packages are links, because they are large.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::{self, File};
+use std::io;
+use std::os::unix::fs::{MetadataExt as _, symlink};
+use std::path::{Component, Path, PathBuf};
+use std::time::{Duration, SystemTime};
+
+use anyhow::{Context as _, ensure};
+use serde::{Deserialize, Serialize};
+
+use super::program::Link;
+
+/// A top directory with more names or bytes is shared. So are all after `TOTAL` times as much.
+const MAX_NAME_COUNT: usize = 20_000;
+const MAX_LEN: u64 = 256 << 20;
+const TOTAL: usize = 3;
+const MAX_NEIGHBOUR_COUNT: usize = 1000;
+/// A directory with one of these holds installed packages or build products.
+const SIGNS_OF_PACKAGES: [&str; 3] = ["pyvenv.cfg", "conda-meta", "CACHEDIR.TAG"];
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+enum Entry {
+    Dir,
+    File {
+        len: u64,
+        mode: u32,
+        modified: SystemTime,
+    },
+    /// A relative target begins at the top of the copy.
+    Link(PathBuf),
+}
+
+/// Each path below the top. A directory sorts before its contents.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(super) struct Listing(BTreeMap<PathBuf, Entry>);
+
+pub(super) struct Copies {
+    project: PathBuf,
+    /// Has `copied.json`.
+    top: PathBuf,
+    pub(super) dirs: Vec<PathBuf>,
+    /// The paths that lead into the mount.
+    links: Vec<PathBuf>,
+    /// The top directories that are too large for a copy.
+    pub(super) shared: BTreeSet<PathBuf>,
+    copied: Listing,
+}
+
+impl Copies {
+    /// Makes or updates a copy below `top` for each region, which is a name and a mount.
+    pub(super) fn make(
+        project: &Path,
+        top: &Path,
+        regions: &[(&str, &Path)],
+        links: &[Link],
+    ) -> anyhow::Result<Copies> {
+        let before = fs::read(top.join("copied.json")).unwrap_or_default();
+        let mut copies = Copies {
+            project: project.to_owned(),
+            top: top.to_owned(),
+            dirs: Vec::new(),
+            links: links.iter().map(|(path, _)| path.clone()).collect(),
+            shared: BTreeSet::new(),
+            copied: serde_json::from_slice(&before).unwrap_or_default(),
+        };
+        for (name, _) in regions {
+            let (dir, is_new) = surround(project, top.join(name))?;
+            if is_new {
+                copies.copied = Listing::default();
+            }
+            copies.dirs.push(dir);
+        }
+        copies.update()?;
+        for (dir, (_, mount)) in copies.dirs.iter().zip(regions) {
+            for (path, name) in links {
+                let linked = link_database(dir, path, &mount.join(name));
+                linked.with_context(|| format!("link {} into the mount", path.display()))?;
+            }
+        }
+        Ok(copies)
+    }
+
+    /// Passes on what has changed in the project since the last call.
+    pub(super) fn update(&mut self) -> anyhow::Result<()> {
+        let mut shared = std::mem::take(&mut self.shared);
+        let now = self.list(&self.project, &mut shared);
+        self.shared = shared;
+        if now.0 == self.copied.0 {
+            return Ok(());
+        }
+        for dir in &self.dirs {
+            pass_on(&self.project, &self.copied, &now, dir)?;
+        }
+        self.copied = now;
+        // Without it, the next run copies everything again.
+        let _ =
+            serde_json::to_vec(&self.copied).map(|it| fs::write(self.top.join("copied.json"), it));
+        Ok(())
+    }
+
+    pub(super) fn list_first(&self) -> Listing {
+        self.list(&self.dirs[0], &mut BTreeSet::new())
+    }
+
+    /// Gives all copies what the first one has got since it was listed, as a build would.
+    pub(super) fn spread(&self, before: &Listing) -> anyhow::Result<()> {
+        let now = self.list_first();
+        // The first copy too, so that its files count as deployed.
+        (self.dirs.iter().rev()).try_for_each(|dir| pass_on(&self.dirs[0], before, &now, dir))
+    }
+
+    fn list(&self, top: &Path, shared: &mut BTreeSet<PathBuf>) -> Listing {
+        let device = top.metadata().map(|it| it.dev()).unwrap_or_default();
+        let (mut all, mut total_len) = (Listing::default(), 0);
+        for name in names(top, Path::new("")) {
+            let mut tree = Tree {
+                top,
+                device,
+                links: &self.links,
+                entries: BTreeMap::new(),
+                len: 0,
+            };
+            let has_room =
+                all.0.len() < TOTAL * MAX_NAME_COUNT && total_len < TOTAL as u64 * MAX_LEN;
+            let is_copied = !shared.contains(&name) && tree.add(&name);
+            if is_copied && (has_room || tree.entries.len() <= 1) {
+                total_len += tree.len;
+                all.0.extend(tree.entries);
+            } else {
+                all.0.insert(name.clone(), Entry::Link(top.join(&name)));
+                shared.insert(name);
+            }
+        }
+        all
+    }
+}
+
+/// The entries below one name at the top.
+struct Tree<'a> {
+    top: &'a Path,
+    device: u64,
+    links: &'a [PathBuf],
+    entries: BTreeMap<PathBuf, Entry>,
+    len: u64,
+}
+
+impl Tree<'_> {
+    /// Adds a path and all below it. Returns false if the tree is too large.
+    fn add(&mut self, path: &Path) -> bool {
+        let whole = self.top.join(path);
+        let is_of_database = |link: &PathBuf| {
+            let ends = ["", "-wal", "-shm", "-journal"];
+            (ends.iter()).any(|end| litefs_base::files::with_suffix(link, end) == path)
+        };
+        let file = whole.symlink_metadata().ok();
+        let Some(file) = file.filter(|_| !self.links.iter().any(is_of_database)) else {
+            return true;
+        };
+        let has = |name: &str| whole.join(name).exists();
+        let entry = match (file.file_type(), file.modified()) {
+            (kind, _) if kind.is_symlink() => Entry::Link(self.target_of(&whole)),
+            (kind, Ok(modified)) if kind.is_file() => {
+                let (len, mode) = (file.len(), file.mode());
+                self.len += len;
+                Entry::File {
+                    len,
+                    mode,
+                    modified,
+                }
+            }
+            // A socket, a pipe, or the directory of a local cluster.
+            (kind, _) if !kind.is_dir() || has(".nodes/regions") => return true,
+            _ if path.ends_with(".git")
+                || path.ends_with(".litefs")
+                || path.parent().is_some_and(|it| it.ends_with("node_modules"))
+                || file.dev() != self.device
+                || SIGNS_OF_PACKAGES.into_iter().any(has) =>
+            {
+                Entry::Link(whole)
+            }
+            _ => Entry::Dir,
+        };
+        let mut below = match entry {
+            Entry::Dir => names(self.top, path),
+            _ => Vec::new(),
+        };
+        // Tools write these, and each region gets its own.
+        below.retain(|it| {
+            !it.ends_with("node_modules/.cache") && !it.ends_with("node_modules/.vite")
+        });
+        self.entries.insert(path.to_owned(), entry);
+        self.entries.len() <= MAX_NAME_COUNT
+            && self.len <= MAX_LEN
+            && below.iter().all(|path| self.add(path))
+    }
+
+    /// A link to a place in the project leads to that place in the copy.
+    fn target_of(&self, link: &Path) -> PathBuf {
+        let mut target = link.parent().unwrap_or(link).to_owned();
+        for part in link.read_link().unwrap_or_default().components() {
+            match part {
+                Component::ParentDir => drop(target.pop()),
+                part => target.push(part),
+            }
+        }
+        target.strip_prefix(self.top).unwrap_or(&target).to_owned()
+    }
+}
+
+/// Returns the paths in a directory below `top`, in order.
+fn names(top: &Path, dir: &Path) -> Vec<PathBuf> {
+    let entries = fs::read_dir(top.join(dir)).into_iter().flatten();
+    let entries = entries.map_while(Result::ok);
+    let mut names = Vec::from_iter(entries.map(|entry| dir.join(entry.file_name())));
+    names.sort();
+    names
+}
+
+/// Makes the two directories above a copy, with links to the project's neighbours. Returns the
+/// directory of the copy, and whether it is new.
+fn surround(project: &Path, mut dir: PathBuf) -> anyhow::Result<(PathBuf, bool)> {
+    let levels = project.ancestors().take(2);
+    let levels = Vec::from_iter(levels.filter_map(|it| it.parent().zip(it.file_name())));
+    let whole = (levels.iter().rev()).fold(dir.clone(), |dir, (_, name)| dir.join(name));
+    // A run from a neighbour of this project has left links to this one.
+    if whole.canonicalize().is_ok_and(|real| real != whole) {
+        fs::remove_dir_all(&dir).with_context(|| format!("remove {}", dir.display()))?;
+    }
+    let is_new = !whole.exists();
+    fs::create_dir_all(&whole).with_context(|| format!("make {}", whole.display()))?;
+    for (parent, own) in levels.into_iter().rev() {
+        for name in names(parent, Path::new(""))
+            .iter()
+            .take(MAX_NEIGHBOUR_COUNT)
+        {
+            // It fails for the project's own name, and for a link of an earlier run.
+            let _ = symlink(parent.join(name), dir.join(name));
+        }
+        dir.push(own);
+    }
+    Ok((dir, is_new))
+}
+
+/// Returns whether a change at this path stays in the copy, and follows no link out of it.
+fn is_inside(copy: &Path, path: &Path) -> bool {
+    let mut above = path.ancestors().skip(1);
+    let real = above.find_map(|dir| copy.join(dir).canonicalize().ok());
+    real.is_some_and(|dir| dir.starts_with(copy))
+}
+
+fn link_database(copy: &Path, path: &Path, target: &Path) -> anyhow::Result<()> {
+    ensure!(
+        is_inside(copy, path),
+        "all regions share its directory: let the program open $DATABASE_PATH instead"
+    );
+    let link = copy.join(path);
+    fs::create_dir_all(link.parent().unwrap_or(copy))?;
+    remove(&link)?;
+    Ok(symlink(target, link)?)
+}
+
+fn remove(path: &Path) -> io::Result<()> {
+    match path.symlink_metadata() {
+        Ok(file) if file.is_dir() => fs::remove_dir_all(path),
+        Ok(_) => fs::remove_file(path),
+        Err(_) => Ok(()),
+    }
+}
+
+/// Repeats in `copy` what has changed in `from` between two listings.
+fn pass_on(from: &Path, before: &Listing, now: &Listing, copy: &Path) -> anyhow::Result<()> {
+    let is_source = from == copy;
+    let gone = before.0.keys().filter(|path| !now.0.contains_key(*path));
+    for path in gone
+        .rev()
+        .filter(|path| !is_source && is_inside(copy, path))
+    {
+        // A directory stays if the program has files in it.
+        let _ = fs::remove_file(copy.join(path)).or_else(|_| fs::remove_dir(copy.join(path)));
+    }
+    let changed = (now.0.iter()).filter(|(path, entry)| before.0.get(*path) != Some(entry));
+    for (path, entry) in changed.filter(|(path, _)| is_inside(copy, path)) {
+        let to = copy.join(path);
+        let done = match entry {
+            Entry::File { modified, .. } => copy_file(&from.join(path), &to, *modified),
+            _ if is_source => Ok(()),
+            Entry::Dir if to.symlink_metadata().is_ok_and(|it| it.is_dir()) => Ok(()),
+            Entry::Dir => remove(&to).and_then(|()| fs::create_dir(&to)),
+            Entry::Link(target) => remove(&to).and_then(|()| symlink(copy.join(target), &to)),
+        };
+        match done.as_ref().map_err(io::Error::kind) {
+            // The file has gone meanwhile, or the program could not read it either.
+            Err(io::ErrorKind::NotFound | io::ErrorKind::PermissionDenied) => {}
+            _ => done.with_context(|| format!("write {}", to.display()))?,
+        }
+    }
+    Ok(())
+}
+
+/// Replaces a file in one step, so that a reloading server never reads half of it. The copy keeps a
+/// time before its birth, which tells the node that the program has not written it.
+fn copy_file(from: &Path, to: &Path, modified: SystemTime) -> io::Result<()> {
+    let new = to.with_file_name(".litefs-dev.tmp");
+    fs::copy(from, &new)?;
+    let latest = SystemTime::UNIX_EPOCH + litefs_base::clock::since_1970();
+    File::open(&new)?.set_modified(modified.min(latest - Duration::from_secs(1)))?;
+    if to.symlink_metadata().is_ok_and(|it| it.is_dir()) {
+        fs::remove_dir_all(to)?;
+    }
+    #[expect(clippy::disallowed_methods, reason = "a copy need not survive a crash")]
+    fs::rename(new, to)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn write(path: &Path, text: &str) {
+        fs::create_dir_all(path.parent().unwrap()).unwrap();
+        fs::write(path, text).unwrap();
+    }
+
+    #[test]
+    fn each_region_has_its_own_files_and_gets_edits_and_the_project_stays_unchanged() {
+        let dir = tempfile::tempdir().unwrap();
+        let top = dir.path().canonicalize().unwrap();
+        let project = top.join("apps/web");
+        for path in [
+            "app.py",
+            "old.py",
+            "data/site.db",
+            "../../lib.py",
+            "env/pyvenv.cfg",
+        ] {
+            write(&project.join(path), "user");
+        }
+        write(&project.join("node_modules/a/index.js"), "user");
+        symlink(project.join("data"), project.join("current")).unwrap();
+        let regions = [("fra", Path::new("/fra")), ("sin", Path::new("/sin"))];
+        let links = [("data/site.db".into(), "site.db".to_owned())];
+        let make = || Copies::make(&project, &top.join("files"), &regions, &links).unwrap();
+        let mut copies = make();
+        let [fra, sin] = [0, 1].map(|index| copies.dirs[index].clone());
+        let text = |dir: &Path, path: &str| fs::read_to_string(dir.join(path)).ok();
+        let target = sin.join("data/site.db").read_link().unwrap();
+        assert_eq!(target, Path::new("/sin/site.db"));
+        assert!(sin.join("env").is_symlink() && sin.join("node_modules/a").is_symlink());
+        assert_eq!(text(&sin, "../../lib.py").unwrap(), "user");
+
+        let before = copies.list_first();
+        write(&fra.join("built/app.js"), "setup");
+        copies.spread(&before).unwrap();
+        assert_eq!(text(&sin, "built/app.js").unwrap(), "setup");
+        assert_eq!(text(&fra, "built/app.js").unwrap(), "setup");
+
+        write(&fra.join("current/upload"), "fra");
+        write(&project.join("app.py"), "edited");
+        copies.update().unwrap();
+        assert_eq!(text(&sin, "app.py").unwrap(), "edited");
+        assert_eq!(
+            text(&sin, "data/upload").or(text(&project, "data/upload")),
+            None
+        );
+
+        fs::remove_file(project.join("old.py")).unwrap();
+        make();
+        assert_eq!(text(&fra, "old.py"), None);
+        assert_eq!(text(&fra, "data/upload").unwrap(), "fra");
+        assert_eq!(text(&project, "data/site.db").unwrap(), "user");
+    }
+
+    #[test]
+    fn a_directory_that_is_too_large_is_shared_and_gets_no_link() {
+        let dir = tempfile::tempdir().unwrap();
+        let top = dir.path().canonicalize().unwrap();
+        let project = top.join("a/web");
+        write(&project.join("data/site.db"), "user");
+        let large = File::create(project.join("data/film")).unwrap();
+        large.set_len(MAX_LEN + 1).unwrap();
+        let regions = [("fra", Path::new("/fra"))];
+        let make = |links: &[Link]| Copies::make(&project, &top.join("files"), &regions, links);
+        assert_eq!(make(&[]).unwrap().shared, ["data".into()].into());
+        assert!(make(&[("data/site.db".into(), "site.db".into())]).is_err());
+        assert!(!project.join("data/site.db").is_symlink());
+    }
+}

@@ -1,0 +1,315 @@
+//! Adapts the project's programs to one region: their paths, their port and their variables.
+//!
+//! | in production | in a region |
+//! |---|---|
+//! | `fuse.dir` | its mount |
+//! | the image's `WORKDIR` | its copy of the project |
+//! | the port of `proxy.target` | its own, in the command or else by `rebind` |
+//! | the script of `litefs init` | `exec.sh` |
+
+use std::path::{Component, Path, PathBuf};
+
+use serde_json::{Value, json};
+
+use super::Args;
+use super::plan::{Site, is_true, line};
+use super::project::Project;
+use litefs_config::ConfigError;
+
+const INIT_SCRIPT: &str = "/etc/litefs-exec.sh";
+/// In the nodes' directory: the script, a link to this executable, and the sign of a migration.
+pub(super) const SCRIPT: &str = "litefs-exec.sh";
+pub(super) const LITEFS: &str = "litefs";
+pub(super) const MIGRATED: &str = "migrated";
+
+/// A link in each copy of the project, and the name of its database in the mount.
+pub(super) type Link = (PathBuf, String);
+
+#[derive(Debug)]
+pub(super) struct Program {
+    /// The words of each entry of `exec`, and its keys. Unknown keys are passed on.
+    entries: Vec<(Vec<String>, Value)>,
+    pub(super) is_from_file: bool,
+    /// The port, the mount and the working directory of production.
+    port: Option<u16>,
+    mount: String,
+    work_dir: String,
+    variables: Vec<(String, String)>,
+    pub(super) links: Vec<Link>,
+    /// Paths that production links into the mount, and that lie outside the project.
+    unlinked: Vec<String>,
+}
+
+impl Program {
+    pub(super) fn new(args: &Args, project: &Project) -> Result<Program, ConfigError> {
+        let (settings, image) = (&project.settings, &project.image);
+        let of_file = entries_of(&settings["exec"])?;
+        let is_primary_only =
+            (of_file.last()).is_some_and(|(_, keys)| is_true(&keys["if-primary"]));
+        let is_from_file = args.command.is_empty() && !of_file.is_empty();
+        let mut entries = match args.command.is_empty() {
+            true => of_file,
+            false => vec![(args.command.clone(), json!({}))],
+        };
+        if let Some((_, keys)) = entries.last_mut() {
+            keys["if-primary"] = (args.if_primary || is_primary_only).into();
+        }
+        let target = settings["proxy"]["target"].as_str().unwrap_or_default();
+        let mount = settings["fuse"]["dir"].as_str().unwrap_or("/litefs");
+        let mut program = Program {
+            entries,
+            is_from_file,
+            port: target.rsplit(':').next().and_then(|port| port.parse().ok()),
+            mount: mount.trim_end_matches('/').to_owned(),
+            work_dir: image.work_dir.clone(),
+            variables: Vec::new(),
+            links: Vec::new(),
+            unlinked: Vec::new(),
+        };
+        if project.file.is_none() {
+            program.mount.clear();
+        }
+        let variables = image.variables.clone().into_iter();
+        program.variables =
+            (variables.filter(|(name, value)| program.takes(name, value))).collect();
+        for (target, path) in &image.links {
+            let name = Path::new(target).strip_prefix(&program.mount).ok();
+            match inside(path, &program.work_dir).zip(name) {
+                Some((path, name)) => program.links.push((path, name.display().to_string())),
+                None => program.unlinked.push(path.clone()),
+            }
+        }
+        for path in &args.link {
+            let link = inside(path, "").and_then(|path| {
+                let name = path.file_name()?.to_str()?.to_owned();
+                Some((path, name))
+            });
+            let remedy = "name a file below this directory, by its relative path";
+            let refuse = || ConfigError::setting("--link", format!("{path} is not fit"), remedy);
+            program.links.push(link.ok_or_else(refuse)?);
+        }
+        Ok(program)
+    }
+
+    /// A variable of the image counts if it leads into the mount. For the image's own command the
+    /// others count too, unless the user has set them or they name the image's files.
+    fn takes(&self, name: &str, value: &str) -> bool {
+        let without = |dir: &str| moved(value, &[(dir, Path::new("x"))]);
+        let is_path = |part: &str| part.starts_with('/') && !part.starts_with("//");
+        without(&self.mount) != value
+            || self.is_from_file
+                && !["PORT", "PATH"].contains(&name)
+                && std::env::var_os(name).is_none()
+                && !without(&self.work_dir).split([':', '=', ' ']).any(is_path)
+    }
+
+    pub(super) fn exists(&self) -> bool {
+        !self.entries.is_empty()
+    }
+
+    pub(super) fn is_primary_only(&self) -> bool {
+        (self.entries.last()).is_some_and(|(_, keys)| is_true(&keys["if-primary"]))
+    }
+
+    /// Returns whether an entry migrates through the script of `litefs init`.
+    pub(super) fn migrates(&self) -> bool {
+        let mut all = self.entries.iter();
+        all.any(|(words, _)| words.windows(2).any(|it| it == [INIT_SCRIPT, "--migrate"]))
+    }
+
+    pub(super) fn has_several_entries(&self) -> bool {
+        self.entries.len() > 1
+    }
+
+    /// Returns a label and a text for each thing that was taken.
+    pub(super) fn summary(&self) -> Vec<(&'static str, String)> {
+        let entry = |(words, keys): &(Vec<String>, Value)| {
+            let (label, words) = match &Vec::from_iter(words.iter().map(String::as_str))[..] {
+                [_, INIT_SCRIPT, "--migrate", rest @ ..] => ("migrates", line(rest)),
+                [_, INIT_SCRIPT, rest @ ..] | rest => ("runs", line(rest)),
+            };
+            let keys = keys.as_object().into_iter().flatten();
+            let keys = keys.filter(|(_, value)| is_true(value));
+            (
+                label,
+                keys.fold(words, |text, (key, _)| format!("{text} ({key})")),
+            )
+        };
+        let mut lines = Vec::from_iter(self.entries.iter().map(entry));
+        for (path, name) in &self.links {
+            lines.push((
+                "links",
+                format!("{} to {name} in the mount", path.display()),
+            ));
+        }
+        let names = Vec::from_iter(self.variables.iter().map(|(name, _)| name.as_str()));
+        lines.extend((!names.is_empty()).then(|| ("sets", names.join(", "))));
+        for path in &self.unlinked {
+            let text = format!(
+                "{path} lies outside the project, so it cannot be a link for each region. Let the \
+                 program open $DATABASE_PATH, or a relative path."
+            );
+            lines.push(("WARNING", text));
+        }
+        lines
+    }
+
+    /// Replaces the directories of production and of the project with those of a region.
+    fn localise(&self, site: Site<'_>, text: &str) -> String {
+        let (cluster, project) = (site.nodes.parent().unwrap_or(site.nodes), site.project);
+        let work_dir = if self.is_from_file {
+            &*self.work_dir
+        } else {
+            ""
+        };
+        let dirs = [
+            (&*cluster.to_string_lossy(), cluster),
+            (&self.mount, site.mount),
+            (&project.to_string_lossy(), site.work),
+            (work_dir, site.work),
+        ];
+        moved(text, &dirs)
+    }
+
+    pub(super) fn variables(&self, site: Site<'_>) -> Vec<(String, String)> {
+        let localise =
+            |(name, value): &(String, String)| (name.clone(), self.localise(site, value));
+        self.variables.iter().map(localise).collect()
+    }
+
+    /// Returns a region's entries of `exec`. `fill` replaces the placeholders in a word.
+    pub(super) fn exec(&self, site: Site<'_>, fill: impl Fn(&str) -> String) -> Vec<Value> {
+        let in_nodes = |name| site.nodes.join(name).display().to_string();
+        let entry = |(index, (words, keys)): (usize, &(Vec<String>, Value))| {
+            let mut words = Vec::from_iter(words.iter().map(|word| match &**word {
+                INIT_SCRIPT => in_nodes(SCRIPT),
+                word => self.localise(site, word),
+            }));
+            if matches!(&words[..], [litefs, run, ..] if litefs.ends_with("litefs") && run == "run")
+                && !words.iter().any(|word| word.contains("-url"))
+            {
+                let own = [in_nodes(LITEFS), "run".into(), "--url={url}".into()];
+                words.splice(..2, own);
+            }
+            let is_server = self.is_from_file && index + 1 == self.entries.len();
+            if let Some(port) = self.port.filter(|_| is_server) {
+                put_port(&mut words, port);
+                if !words.iter().any(|word| word.contains("{port}")) {
+                    let rebind = ["rebind", &port.to_string(), "{port}", "--"].map(String::from);
+                    words.splice(..0, [in_nodes(LITEFS)].into_iter().chain(rebind));
+                }
+            }
+            let mut keys = keys.clone();
+            keys["cmd"] = line(words.iter().map(|word| fill(word))).into();
+            keys
+        };
+        self.entries.iter().enumerate().map(entry).collect()
+    }
+}
+
+/// Reads `exec` in each of its forms. The nodes' parser has accepted it.
+fn entries_of(exec: &Value) -> Result<Vec<(Vec<String>, Value)>, ConfigError> {
+    let entry = |entry: &Value| {
+        let cmd = entry.as_str().or(entry["cmd"].as_str()).unwrap_or_default();
+        let refuse = || ConfigError::setting("exec", "an entry has an unclosed quote", "close it");
+        let keys = entry.as_object().cloned().unwrap_or_default();
+        Ok((shlex::split(cmd).ok_or_else(refuse)?, Value::Object(keys)))
+    };
+    match exec {
+        Value::Array(entries) => entries.iter().map(entry).collect(),
+        Value::String(cmd) if cmd.trim().is_empty() => Ok(Vec::new()),
+        Value::Null => Ok(Vec::new()),
+        one => Ok(vec![entry(one)?]),
+    }
+}
+
+/// Returns a path relative to the project, if it lies inside. `work_dir` stands for the project.
+fn inside(path: &str, work_dir: &str) -> Option<PathBuf> {
+    let path = Path::new(path);
+    let parts = path.strip_prefix(work_dir).unwrap_or(path).components();
+    let parts = parts.filter(|part| *part != Component::CurDir);
+    let is_name = |part| matches!(part, Component::Normal(_));
+    parts.clone().all(is_name).then(|| parts.collect())
+}
+
+/// Replaces directories at the beginning of the absolute paths in a text, also in URLs of files.
+fn moved(text: &str, dirs: &[(&str, &Path)]) -> String {
+    let is_of_name = |c: char| c.is_alphanumeric() || "-_.}".contains(c);
+    let (mut out, mut at) = (String::new(), 0);
+    while let Some(next) = text[at..].chars().next() {
+        let (before, rest) = text.split_at(at);
+        let begins_path = match before.ends_with('/') {
+            true => before.ends_with("://") || before.ends_with(":///"),
+            false => !before.ends_with(is_of_name),
+        };
+        let is_here = |(from, _): &&(&str, &Path)| {
+            let after = rest.strip_prefix(from).filter(|_| from.len() > 1);
+            begins_path && after.is_some_and(|after| !after.starts_with(is_of_name))
+        };
+        match dirs.iter().find(is_here) {
+            Some((from, to)) => {
+                out += &to.to_string_lossy();
+                at += from.len();
+            }
+            None => {
+                out.push(next);
+                at += next.len_utf8();
+            }
+        }
+    }
+    out
+}
+
+/// Writes `{port}` for the number in `HOST:8000`, `--port 8000`, `PORT=8000` and `-p 8000`.
+fn put_port(words: &mut [String], port: u16) {
+    let (port, mut before) = (port.to_string(), String::new());
+    for word in words {
+        let mut parts = word.split(&port);
+        let mut new = parts.next().unwrap_or_default().to_owned();
+        for after in parts {
+            let text = format!("{before} {new}").to_ascii_lowercase();
+            let flag = text.trim_end_matches([' ', '=']);
+            let is_port = (text.ends_with(':') || flag.ends_with("port") || flag.ends_with(" -p"))
+                && !after.starts_with(|c: char| c.is_ascii_digit());
+            new.extend([if is_port { "{port}" } else { &port }, after]);
+        }
+        before = format!(" {word}");
+        *word = new;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_whole_directory_at_the_beginning_of_a_path_is_moved() {
+        for (text, expected) in [
+            ("/litefs", "/m"),
+            ("--db=/litefs/a.db /litefs/b", "--db=/m/a.db /m/b"),
+            ("sqlite:////litefs/a.db", "sqlite:////m/a.db"),
+            ("file:/litefs/a.db?x=1", "file:/m/a.db?x=1"),
+            ("/litefs-old /var/lib/litefs ./litefs {dir}/litefs", ""),
+            ("http://litefs/é", ""),
+        ] {
+            let expected = if expected.is_empty() { text } else { expected };
+            assert_eq!(moved(text, &[("/litefs", Path::new("/m"))]), expected);
+        }
+    }
+
+    #[test]
+    fn only_a_number_that_is_the_port_is_replaced() {
+        for (before, after) in [
+            (
+                "a -b 0.0.0.0:80 --port 80 -p 80",
+                "a -b 0.0.0.0:{port} --port {port} -p {port}",
+            ),
+            ("env PORT=80 a --port=80", "env PORT={port} a --port={port}"),
+            ("a --timeout 80 :8080 :180", "a --timeout 80 :8080 :180"),
+        ] {
+            let mut words = shlex::split(before).unwrap();
+            put_port(&mut words, 80);
+            assert_eq!(words.join(" "), after);
+        }
+    }
+}

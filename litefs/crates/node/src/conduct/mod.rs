@@ -1,0 +1,168 @@
+//! Watches what the programs of `exec` do, for `litefs doctor`. It knows no framework.
+//!
+//! | module | finds | looks |
+//! |---|---|---|
+//! | `open_files` | databases outside the mount | at each check, and during some requests |
+//! | `written_files` | files in the working directory | at each check |
+//!
+//! Some programs open their database only for a request, as those in PHP do. So the first requests
+//! are sampled, and after them one in a while. An idle node does nothing.
+
+mod open_files;
+mod written_files;
+
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+
+use litefs_api::conduct::{Conduct, Page, digest};
+use litefs_base::clock;
+use litefs_config::Resolved;
+use litefs_db::Db;
+use litefs_doctor::Finding;
+use litefs_doctor::program::{self, Databases};
+use litefs_proxy::Front;
+
+/// So many requests are sampled without a pause.
+const FIRST_REQUESTS: u32 = 100;
+const PAUSE: Duration = Duration::from_secs(10);
+/// The open files are read for so long after a request has begun.
+const SAMPLING: Duration = Duration::from_millis(60);
+const PROCESSES_FRESH: Duration = Duration::from_secs(2);
+const MAX_DATABASE_COUNT: usize = 10;
+/// A program may take so long to notice a commit.
+const SETTLING_MS: i64 = 2000;
+
+pub(super) struct Watcher {
+    since_ms: i64,
+    mount: PathBuf,
+    /// The mount and the data directory, without links.
+    own_dirs: [PathBuf; 2],
+    /// Nothing if no program runs.
+    work_dir: Option<PathBuf>,
+    /// The databases that a program had open outside the mount. A leaf lock.
+    outside: Mutex<BTreeSet<PathBuf>>,
+}
+
+impl Watcher {
+    pub(super) fn start(config: &Resolved, own_dirs: [PathBuf; 2], front: &Front) -> Arc<Self> {
+        let watcher = Arc::new(Watcher {
+            since_ms: clock::wall_ms(),
+            mount: config.fuse.dir.clone(),
+            own_dirs,
+            work_dir: (std::env::current_dir().ok()).filter(|_| !config.exec.is_empty()),
+            outside: Mutex::default(),
+        });
+        if let Some(asked) = front
+            .program_is_asked()
+            .filter(|_| watcher.work_dir.is_some())
+        {
+            tokio::spawn(watcher.clone().sample_requests(asked));
+        }
+        watcher
+    }
+
+    /// Runs until the runtime ends.
+    async fn sample_requests(self: Arc<Self>, asked: Arc<tokio::sync::Notify>) {
+        let mut known: Option<(Instant, Vec<u32>)> = None;
+        for count in 0.. {
+            asked.notified().await;
+            let watcher = self.clone();
+            let sample = move || {
+                // The search for processes may outlast the request, so the known ones come first.
+                let (at, processes) = known.unwrap_or_else(open_files::processes_now);
+                let began = Instant::now();
+                while began.elapsed() < SAMPLING {
+                    let look = Instant::now();
+                    watcher.look_at(&processes);
+                    std::thread::sleep((look.elapsed() * 4).clamp(SAMPLING / 60, SAMPLING));
+                }
+                match at.elapsed() < PROCESSES_FRESH {
+                    true => (at, processes),
+                    false => open_files::processes_now(),
+                }
+            };
+            known = tokio::task::spawn_blocking(sample).await.ok();
+            if count >= FIRST_REQUESTS {
+                tokio::time::sleep(PAUSE).await;
+            }
+        }
+    }
+
+    fn look_at(&self, processes: &[u32]) {
+        for path in open_files::databases(processes, &self.own_dirs) {
+            let mut outside = self.outside.lock();
+            if outside.len() < MAX_DATABASE_COUNT {
+                outside.insert(path);
+            }
+        }
+    }
+
+    /// Returns this node's findings and its record. `databases` are those in the mount. Blocks.
+    pub(super) fn check(
+        &self,
+        databases: &[&Arc<Db>],
+        pages: Vec<Page>,
+        is_starting: bool,
+    ) -> (Vec<Finding>, Conduct) {
+        let has_served = !pages.is_empty();
+        let mut conduct = self.of_pages(databases, pages);
+        let Some(work_dir) = &self.work_dir else {
+            return (Vec::new(), conduct);
+        };
+        self.look_at(&open_files::processes_now().1);
+        let mut outside = self.outside.lock().clone();
+        // Beside a replicated database, a program may read a table of its own, such as GeoIP.
+        outside.retain(|path| {
+            path.symlink_metadata().is_ok_and(|file| file.is_file())
+                && (databases.is_empty() || self.was_written(path))
+        });
+        // A directory that has the node's own files is not the program's alone.
+        let is_shared = self.own_dirs.iter().any(|dir| dir.starts_with(work_dir));
+        let walk = (!is_shared).then(|| written_files::walk(work_dir, self.since_ms));
+        if let Some(walk) = walk.flatten() {
+            // Otherwise such a file is more likely an export.
+            outside.extend(walk.databases.into_iter().filter(|_| databases.is_empty()));
+            // Until it listens, a program may still build what all nodes will have.
+            conduct.files = (!is_starting).then_some(walk.places);
+        }
+        let short = |path: &PathBuf| path.strip_prefix(work_dir).unwrap_or(path).to_owned();
+        let seen = Databases {
+            outside: outside.iter().take(MAX_DATABASE_COUNT).map(short).collect(),
+            is_mount_unused: databases.is_empty() && has_served,
+        };
+        (program::check_databases(&self.mount, &seen), conduct)
+    }
+
+    fn was_written(&self, database: &Path) -> bool {
+        let wal = litefs_base::files::with_suffix(database, "-wal");
+        [database, &wal].into_iter().any(|path| {
+            let file = path.metadata().ok().filter(|file| file.len() > 0);
+            file.and_then(|file| clock::ms_of(file.modified().ok()?)) >= Some(self.since_ms)
+        })
+    }
+
+    /// Keeps the pages that were served well after the last commit.
+    fn of_pages(&self, databases: &[&Arc<Db>], mut pages: Vec<Page>) -> Conduct {
+        let (mut state, mut changed_ms) = (0_u32, 0);
+        for db in databases {
+            let at = db.published();
+            let position = format!("{} {}", db.name(), at.pos);
+            state = state.wrapping_add(digest([position.as_bytes()]));
+            changed_ms = at.timestamp_ms.max(changed_ms);
+        }
+        pages.retain(|page| page.at_ms >= changed_ms.saturating_add(SETTLING_MS));
+        for page in &mut pages {
+            page.path = litefs_doctor::usage::pattern(&page.path);
+        }
+        Conduct {
+            since_ms: self.since_ms,
+            files: None,
+            state,
+            pages,
+        }
+    }
+}

@@ -1,0 +1,94 @@
+//! Remembers the program's last responses to GETs, which `litefs doctor` compares between nodes.
+//!
+//! Only requests of clients count. No request is repeated for this.
+
+use hyper::{HeaderMap, Method, StatusCode, header};
+use parking_lot::Mutex;
+
+use crate::headers::raw_cookies;
+use crate::inbound::Inbound;
+use litefs_api::conduct::{Page, digest};
+
+const MAX_PAGE_COUNT: usize = 64;
+/// A header may choose the response if its name has one of these parts.
+const CHOOSING: [&str; 4] = ["accept", "auth", "key", "token"];
+
+#[derive(Default)]
+pub(crate) struct Pages {
+    /// The oldest is the first. A leaf lock.
+    last: Mutex<Vec<Page>>,
+    /// Tells its waiters that the program gets a request.
+    pub(crate) asked: std::sync::Arc<tokio::sync::Notify>,
+}
+
+impl Pages {
+    pub(crate) fn all(&self) -> Vec<Page> {
+        self.last.lock().clone()
+    }
+
+    pub(super) fn note(&self, inbound: &Inbound, status: StatusCode) {
+        let Some(status) = comparable(status).filter(|_| inbound.method == Method::GET) else {
+            return;
+        };
+        let request = identity(inbound.path.as_str(), &inbound.headers);
+        // A busy proxy rather misses a response than waits.
+        let Some(mut last) = self.last.try_lock() else {
+            return;
+        };
+        last.retain(|page| page.request != request);
+        if last.len() == MAX_PAGE_COUNT {
+            last.remove(0);
+        }
+        last.push(Page {
+            request,
+            path: inbound.path.path().chars().take(64).collect(),
+            status,
+            at_ms: litefs_base::clock::wall_ms(),
+        });
+    }
+}
+
+/// Returns the status, unless it depends on the client's cache or on the node's load.
+fn comparable(status: StatusCode) -> Option<u16> {
+    match status.as_u16() {
+        206 | 304 => Some(200),
+        ..200 | 408 | 412 | 416 | 429 | 500.. => None,
+        status => Some(status),
+    }
+}
+
+/// Returns a digest that is the same for the same request at any node.
+fn identity(url: &str, headers: &HeaderMap) -> u32 {
+    let host = headers
+        .get(header::HOST)
+        .map_or(&[][..], |it| it.as_bytes());
+    let host = host.split(|byte| *byte == b':').next().unwrap_or_default();
+    let is_ours = |cookie: &[u8]| cookie.starts_with(b"__txid") || cookie.starts_with(b"__litefs");
+    let cookies = raw_cookies(headers).filter(|cookie| !is_ours(cookie));
+    let choosing = (headers.iter())
+        .filter(|(name, _)| CHOOSING.iter().any(|part| name.as_str().contains(part)))
+        .map(|(_, value)| value.as_bytes());
+    // A sum does not depend on the order.
+    (cookies.chain(choosing).map(|part| digest([part])))
+        .fold(digest([url.as_bytes(), host]), u32::wrapping_add)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn requests_are_the_same_only_with_the_same_url_and_credentials() {
+        let of = |url, pairs: &[(&'static str, &str)]| {
+            let pairs = (pairs.iter()).map(|(name, value)| (name.parse(), value.parse()));
+            let headers = pairs.map(|(name, value)| (name.unwrap(), value.unwrap()));
+            identity(url, &HeaderMap::from_iter(headers))
+        };
+        let plain = of("/", &[("host", "a:8080")]);
+        assert_eq!(plain, of("/", &[("host", "a:81"), ("cookie", "__txid=1")]));
+        assert_ne!(plain, of("/?page=2", &[("host", "a")]));
+        for other in ["cookie", "authorization", "x-api-key"] {
+            assert_ne!(plain, of("/", &[("host", "a"), (other, "id=1")]));
+        }
+    }
+}
