@@ -6,6 +6,7 @@
 //! | `machine` | the kernel, the disk and the limits, as `host` has measured them | yes |
 //! | `usage` | the databases of a node, and what its proxy has seen | no |
 //! | `writes` | the writes of programs on a replica | no |
+//! | `program` | the databases, files and responses of the program, also across nodes | no |
 //! | `cluster` | the status of all nodes | no |
 //! | `problems` | the same, for what is wrong now | no |
 //! | `verdict` | the problems: the first lines of `litefs status`, and the log's warnings | no |
@@ -21,6 +22,7 @@ pub mod cluster;
 pub mod host;
 pub mod machine;
 pub mod problems;
+pub mod program;
 pub mod settings;
 pub mod usage;
 pub mod verdict;

@@ -9,6 +9,8 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
+use super::conduct::Watcher;
+use litefs_api::conduct::is_probe;
 use litefs_api::findings::Checkup;
 use litefs_base::{clock, files};
 use litefs_cluster::ports::Ports;
@@ -41,6 +43,7 @@ pub(super) struct Checker {
     front: Arc<Front>,
     locks: Locks,
     refusals: Arc<Refusals>,
+    watcher: Arc<Watcher>,
     /// Held during a check. Has the time of a sync, which only thorough checks measure.
     running: Arc<tokio::sync::Mutex<Option<Duration>>>,
     /// The last result, and until when it is fresh. A leaf lock.
@@ -55,7 +58,11 @@ impl Checker {
         front: Arc<Front>,
         (locks, refusals): (Locks, Arc<Refusals>),
     ) -> Arc<Checker> {
+        let data = &config.data.dir;
+        let data = data.canonicalize().unwrap_or_else(|_| data.clone());
+        let own_dirs = [ports.node.dirs.real_mount.clone(), data];
         let checker = Arc::new(Checker {
+            watcher: Watcher::start(config, own_dirs, &front),
             config: config.clone(),
             ports,
             front,
@@ -128,7 +135,7 @@ impl Checker {
 
     /// Blocks.
     fn check(&self, sync_time: Option<Duration>) -> Checkup {
-        let all = self.ports.store.all();
+        let all = (self.ports.store).matching(|db| !is_probe(db.name().as_str()));
         let mut databases = Vec::from_iter(all.iter().map(|db| (db, db.published())));
         databases.retain(|(_, at)| at.page_count > 0);
         databases.sort_by_key(|(_, at)| std::cmp::Reverse(at.timestamp_ms));
@@ -143,6 +150,7 @@ impl Checker {
         let in_rollback_mode = sampled.filter(|db| self.ports.node.is_primary() && has_journal(db));
         let diverged =
             (all.iter()).filter(|db| litefs_store::diverged::count(&db.paths().meta) > 0);
+        let in_mount = Vec::from_iter(databases.clone().copied());
         let seen = self.front.sightings();
         let usage = Usage {
             in_rollback_mode: in_rollback_mode.map(|db| db.name().clone()).collect(),
@@ -157,21 +165,21 @@ impl Checker {
         };
         let mut findings = self.of_node(sync_time, load);
         findings.extend(usage::check(&self.config, &usage));
+        let (of_program, conduct) =
+            (self.watcher).check(&in_mount, self.front.pages(), usage.is_program_silent);
+        doctor::program::replace_guess(&mut findings, of_program);
         let ignored = self.config.log.ignored_checks.clone();
         let exported_ms = self.ports.data_dir.exported_ms();
+        let kind = match self.locks.are_served() {
+            true => "sqlite-blocking",
+            false => "sqlite",
+        };
         Checkup {
             findings: doctor::arrange(findings, &ignored),
             ignored,
+            conduct: Some(conduct),
             durability: self.config.durability.map(show_durability),
-            write_forwarding: self.config.write_forwarding.is_on().then(|| {
-                let is_blocking = self.locks.are_served();
-                if is_blocking {
-                    "sqlite-blocking"
-                } else {
-                    "sqlite"
-                }
-                .to_owned()
-            }),
+            write_forwarding: (self.config.write_forwarding.is_on()).then(|| kind.to_owned()),
             has_backup: Some(
                 exported_ms.is_some_and(|ms| clock::wall_ms() - ms < BACKUP_MS)
                     || host::is_running("litestream")
