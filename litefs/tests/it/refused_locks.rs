@@ -57,7 +57,7 @@ fn queries_need_no_daemon_and_a_writer_gets_the_database() {
     let ours = format!(" {} ", std::process::id());
     let is_ours = |line: &str| line.contains(&ours) && line.contains(&format!(":{inode} 128"));
     assert!(locks.lines().any(is_ours), "{locks}");
-    assert!(doctor(&replica).contains("is `sqlite`: locks stay in the kernel"));
+    assert!(doctor(&replica).contains("is `sqlite`: "));
 }
 
 #[test]

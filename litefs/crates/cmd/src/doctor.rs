@@ -106,7 +106,12 @@ fn check_cluster(url: &NodeUrl, report: &mut Report) -> anyhow::Result<()> {
     report
         .checked
         .push(format!("the running cluster ({})", names.join(", ")));
-    report.findings.extend(findings);
+    for mut finding in findings {
+        if *url != NodeUrl::new("localhost", super::DEFAULT_PORT) {
+            finding.fix = with_url(&finding.fix, url);
+        }
+        report.findings.push(finding);
+    }
     for row in status.nodes {
         if let Some(kind) = row.write_forwarding {
             let names = report.write_forwarding.entry(kind).or_default();
@@ -114,6 +119,30 @@ fn check_cluster(url: &NodeUrl, report: &mut Report) -> anyhow::Result<()> {
         }
     }
     Ok(())
+}
+
+/// Makes the commands of a fix ask the node that this command has asked.
+fn with_url(fix: &str, url: &NodeUrl) -> String {
+    const OF_CLUSTER: [&str; 6] = [
+        "cluster",
+        "status",
+        "backup",
+        "incidents",
+        "doctor",
+        "verify",
+    ];
+    let flag = litefs_base::shell::flag("url", &url.to_string());
+    let complete = |part: &str| {
+        let name = part
+            .strip_prefix("litefs ")
+            .and_then(|it| it.split(' ').next());
+        let has_place = part.contains("--url") || part.contains("--config");
+        match name.is_some_and(|name| OF_CLUSTER.contains(&name)) && !has_place {
+            true => format!("{part} {flag}"),
+            false => part.to_owned(),
+        }
+    };
+    Vec::from_iter(fix.split('`').map(complete)).join("`")
 }
 
 fn check_file(config: &Resolved, args: &Args, report: &mut Report) {
@@ -144,8 +173,8 @@ fn show(report: &Report) -> String {
     }
     for (kind, names) in &report.write_forwarding {
         let cost = match kind.as_str() {
-            "sqlite" => "locks stay in the kernel",
-            _ => "each lock passes through litefs",
+            "sqlite" => "a write waits in the program's busy timeout",
+            _ => "each lock passes through litefs, which slows queries",
         };
         let names = names.join(", ");
         out += &format!("Write forwarding on {names} is `{kind}`: {cost}.\n");
@@ -198,6 +227,15 @@ pub(super) fn paragraph(label: &str, text: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_command_in_a_fix_names_a_node_that_is_not_the_usual_one() {
+        let fix = "Run `litefs cluster durability gated`, not `litefs init`.";
+        assert_eq!(
+            with_url(fix, &NodeUrl::new("a", 1)),
+            "Run `litefs cluster durability gated --url http://a:1`, not `litefs init`."
+        );
+    }
 
     #[test]
     fn a_command_in_a_fix_is_not_broken_and_no_control_character_reaches_the_terminal() {

@@ -20,12 +20,7 @@ pub struct Databases {
 }
 
 pub fn check_databases(mount: &Path, seen: &Databases) -> Vec<Finding> {
-    let quote = |path: &Path| {
-        let path = path.to_string_lossy();
-        shlex::try_quote(&path)
-            .map(String::from)
-            .unwrap_or_default()
-    };
+    let quote = |path: &Path| litefs_base::shell::word(path);
     let outside = seen.outside.iter().map(|path| {
         let inside = quote(&mount.join(path.file_name().unwrap_or_default()));
         let path = quote(path);

@@ -27,13 +27,12 @@ pub struct Usage {
 pub fn check(config: &Resolved, usage: &Usage) -> Vec<Finding> {
     let rollback = usage.in_rollback_mode.first().map(|first| {
         let path = config.fuse.dir.join(first.as_str());
-        let path = shlex::try_quote(&path.to_string_lossy()).map(String::from);
         checks::ROLLBACK_JOURNAL.found(
             format!("not in WAL mode: {}", names(&usage.in_rollback_mode)),
             format!(
                 "Run `litefs run --promote -- sqlite3 {} 'PRAGMA journal_mode = WAL'`, and set \
                  that mode in the program.",
-                path.unwrap_or_default()
+                litefs_base::shell::word(path)
             ),
         )
     });

@@ -436,9 +436,9 @@ impl fuse::Volume for LiteVolume {
             && (self.owner_by(path, "-shm")).is_some_and(|db| !db.is_writable())
     }
 
-    fn before_lock(&self, path: &Path, _request: &LockRequest) -> Result<(), Errno> {
+    fn before_lock(&self, path: &Path, request: &LockRequest) -> Result<(), Errno> {
         if let (Some(db), Some(loans)) = (self.owner_by(path, "-shm"), self.store.loans.get()) {
-            loans.wanted(&db);
+            loans.wanted(&db, request.pid, request.caller.pid);
         }
         // The lock itself decides whether the program may write. litefs holds it while writes are
         // revoked.

@@ -170,9 +170,9 @@ impl Checker {
         doctor::program::replace_guess(&mut findings, of_program);
         let ignored = self.config.log.ignored_checks.clone();
         let exported_ms = self.ports.data_dir.exported_ms();
-        let kind = match self.locks.are_served() {
-            true => "sqlite-blocking",
-            false => "sqlite",
+        let kind = match self.refusals.is_tracing() {
+            true => "sqlite",
+            false => "sqlite-blocking",
         };
         Checkup {
             findings: doctor::arrange(findings, &ignored),

@@ -14,8 +14,8 @@ pub trait Loans: Send + Sync {
     /// Handles a program's close of a halt lock.
     fn lock_closed(&self, db: &Db);
     /// Borrows a database that a program is about to write. Returns once it is writable, or after a
-    /// timeout. Uses the mount.
-    fn wanted(&self, db: &Arc<Db>);
+    /// timeout. Uses the mount. `process` and `thread` are the program's ids.
+    fn wanted(&self, db: &Arc<Db>, process: u32, thread: u32);
     /// Sends the primary the commits that it lacks, and the pending commit that begins at `before`.
     ///
     /// Returns whether the primary accepted them. The pending commit is then logged here too.

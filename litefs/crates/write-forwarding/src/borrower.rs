@@ -249,24 +249,42 @@ impl Borrower {
         self.node.dirs.files.join(NO_FORWARDING).exists()
     }
 
+    /// Borrows a database, or waits until a lent one is back. Gives up after a few seconds.
+    fn obtain(&self, db: &Arc<Db>) {
+        let node = &self.node;
+        if node.is_primary() {
+            self.lender.wait_for(db);
+        } else if node.role.forwards_writes && !self.are_writes_to_fail() {
+            let borrowed = self.borrow(db, false);
+            if let Some(refusals) = self.refusals.get() {
+                refusals.note_loan(db.name(), borrowed.is_ok());
+            }
+            if let Err(error) = borrowed {
+                let error = format!("{error:#}");
+                tracing::info!(db = %db.name(), error, "a program wants to write; the primary does not lend the database");
+            }
+        }
+    }
+
     /// Borrows a database for a program that waits in its busy handler.
     pub(super) fn borrow_soon(self: &Arc<Self>, db: &Arc<Db>) {
         if !self.asking.lock().contains(db.name()) && !self.stopped.is_cancelled() {
             let (this, db) = (self.clone(), db.clone());
-            self.runtime.spawn_blocking(move || this.wanted(&db));
+            self.runtime.spawn_blocking(move || this.obtain(&db));
         }
     }
 
     /// Returns whether a program that asked for a database's write lock now would be refused,
     /// although this node can get that database.
     pub fn would_refuse(&self, db: &Db) -> bool {
-        !self.serves_locks && (!self.node.is_primary() || self.lender.is_lent(db.name()))
+        (self.refusals.get()).is_some_and(|it| it.is_tracing())
+            && (!self.node.is_primary() || self.lender.is_lent(db.name()))
     }
 
     /// Gets a database before a program asks for its lock. A loan lasts while the result does,
     /// unless another node wants it. Blocks.
     pub fn prepare(&self, db: &Arc<Db>) -> Option<Arc<()>> {
-        self.wanted(db);
+        self.obtain(db);
         Some(self.of(db)?.requests.clone())
     }
 
@@ -715,19 +733,10 @@ impl Loans for Borrower {
         self.locks.closed(db);
     }
 
-    fn wanted(&self, db: &Arc<Db>) {
-        let node = &self.node;
-        if node.is_primary() {
-            self.lender.wait_for(db);
-        } else if node.role.forwards_writes && !self.are_writes_to_fail() {
-            let borrowed = self.borrow(db, false);
-            if let Some(refusals) = self.refusals.get() {
-                refusals.note_loan(db.name(), borrowed.is_ok());
-            }
-            if let Err(error) = borrowed {
-                let error = format!("{error:#}");
-                tracing::info!(db = %db.name(), error, "a program wants to write; the primary does not lend the database");
-            }
+    fn wanted(&self, db: &Arc<Db>, process: u32, thread: u32) {
+        match self.refusals.get().filter(|it| it.is_tracing()) {
+            Some(refusals) => refusals.imitate(db, process, thread),
+            None => self.obtain(db),
         }
     }
 

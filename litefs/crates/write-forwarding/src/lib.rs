@@ -20,7 +20,7 @@ use std::sync::Arc;
 pub use attempts::Latest;
 pub use borrower::Borrower;
 pub use lender::Lender;
-pub use refusals::{FailedWrite, Refusals};
+pub use refusals::{FailedWrite, Refusals, Source};
 
 /// Takes the highest epoch seen, and returns the epoch in which this node may act as the primary.
 pub type LeasedEpoch = Arc<dyn Fn(u64) -> Option<u64> + Send + Sync>;

@@ -6,8 +6,8 @@
 //! | primary that has lent the database | the node asks for it back |
 //! | any replica | the proxy learns which reads write, and `doctor` names the writes that failed |
 
-use std::io;
-use std::os::fd::AsFd as _;
+use std::io::{self, Read as _, Write as _};
+use std::os::fd::AsFd;
 use std::path::Path;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
@@ -46,6 +46,18 @@ pub struct FailedWrite {
     pub program: Option<String>,
 }
 
+/// Where a node hears of the locks that it refuses.
+#[derive(Debug, Clone, Copy)]
+pub enum Source<'a> {
+    /// Nowhere. The mount may serve its locks, and then delays a writer's until the loan.
+    None,
+    /// From the kernel, for the FUSE connection with this number.
+    Kernel(&'a Arc<LockTracing>, u32),
+    /// From the mount, which serves its locks and refuses them as the kernel would. So a program
+    /// behaves under `litefs dev` without root as it will in production.
+    Mount,
+}
+
 /// Says whether the proxy's program uses a database.
 type IsProxied = Box<dyn Fn(&DbName) -> bool + Send + Sync>;
 
@@ -58,7 +70,8 @@ pub struct Refusals {
     state: Mutex<State>,
     /// Wakes its waiters at each attempt and each loan.
     pub noted: Arc<Notify>,
-    /// The thread ends when this is closed. A leaf lock.
+    is_tracing: bool,
+    /// A byte wakes the thread, which ends when this is closed. A leaf lock.
     stop: Mutex<Option<io::PipeWriter>>,
 }
 
@@ -73,25 +86,29 @@ struct State {
 }
 
 impl Refusals {
-    /// Begins to trace the locks of a FUSE connection, if `traced` names one.
+    /// Begins to listen to a source.
     ///
     /// # Errors
     /// The process has no descriptors or threads left.
     pub fn start(
         borrower: &Arc<Borrower>,
-        traced: Option<(&Arc<LockTracing>, u32)>,
+        source: Source<'_>,
         is_proxied: IsProxied,
     ) -> io::Result<Arc<Refusals>> {
-        let trace = traced.map(|(it, connection)| it.trace(connection, shm::RECOVER.start));
+        let trace = match source {
+            Source::Kernel(it, connection) => Some(it.trace(connection, shm::RECOVER.start)?),
+            Source::None | Source::Mount => None,
+        };
         let refusals = Arc::new(Refusals {
             borrower: Arc::downgrade(borrower),
-            trace: trace.transpose()?,
+            trace,
+            is_tracing: !matches!(source, Source::None),
             is_proxied,
             state: Mutex::default(),
             noted: Arc::default(),
             stop: Mutex::default(),
         });
-        if refusals.trace.is_some() {
+        if refusals.is_tracing {
             let ((stopped, stop), this) = (io::pipe()?, refusals.clone());
             *refusals.stop.lock() = Some(stop);
             let thread = std::thread::Builder::new().name("refusals".into());
@@ -106,9 +123,18 @@ impl Refusals {
         self.stop.lock().take();
     }
 
-    /// Returns whether the kernel reports refused locks to this node.
+    /// Returns whether this node refuses a writer's lock at once, and hears of that.
     pub fn is_tracing(&self) -> bool {
-        self.trace.is_some()
+        self.is_tracing
+    }
+
+    /// Handles a lock that the mount is about to refuse.
+    pub(crate) fn imitate(&self, db: &Arc<Db>, pid: u32, thread: u32) {
+        if let Some(borrower) = self.borrower.upgrade() {
+            self.act(&mut self.state.lock(), &borrower, db, (pid, thread));
+        }
+        // Only a thread that has ended takes no byte.
+        let _ = self.stop.lock().as_mut().map(|pipe| pipe.write(&[0]));
     }
 
     /// Returns the latest attempts, with all that programs have made before the call.
@@ -164,12 +190,12 @@ impl Refusals {
         self.noted.notify_waiters();
     }
 
-    fn run(&self, stopped: &io::PipeReader) {
+    fn run(&self, mut stopped: &io::PipeReader) {
         let rings = self.trace.iter().flat_map(LockTrace::descriptors);
-        let files = [stopped.as_fd()].into_iter().chain(rings);
+        let files = [io::PipeReader::as_fd(stopped)].into_iter().chain(rings);
         let mut files = Vec::from_iter(files.map(|fd| PollFd::from_borrowed_fd(fd, PollFlags::IN)));
         let mut is_idle = true;
-        while files[0].revents().is_empty() {
+        while files[0].revents().is_empty() || !matches!(stopped.read(&mut [0; 256]), Ok(0)) {
             // Only a signal can make it fail.
             let _ = poll(&mut files, (!is_idle).then_some(&LOOK));
             std::thread::sleep(BATCH);
@@ -190,14 +216,20 @@ impl Refusals {
         {
             for lock in of_writers(&locks, std::process::id()) {
                 if let Some(db) = database_of(&borrower, lock).filter(|db| !db.is_writable()) {
-                    self.act(&mut state, &borrower, &db, lock);
+                    self.act(&mut state, &borrower, &db, (lock.pid, lock.thread));
                 }
             }
         }
         state
     }
 
-    fn act(&self, state: &mut State, borrower: &Arc<Borrower>, db: &Arc<Db>, lock: &TracedLock) {
+    fn act(
+        &self,
+        state: &mut State,
+        borrower: &Arc<Borrower>,
+        db: &Arc<Db>,
+        (pid, thread): (u32, u32),
+    ) {
         let node = &borrower.node;
         if node.is_primary() {
             borrower.lender.local_waits(db.name());
@@ -205,12 +237,11 @@ impl Refusals {
         }
         let attempt = Attempt {
             db: db.name(),
-            thread: lock.thread,
+            thread,
             is_proxied: (self.is_proxied)(db.name()),
             commit_count: node.role.commit_count.load(Ordering::Acquire),
         };
-        let is_repeated =
-            (state.attempts).note(&attempt, Instant::now(), || program_name(lock.pid));
+        let is_repeated = (state.attempts).note(&attempt, Instant::now(), || program_name(pid));
         if !borrower.follows_a_primary() {
             state.attempts.excuse(db.name());
         }

@@ -101,8 +101,9 @@ fn remarks(status: &Status) -> String {
         for db in &row.local {
             out.push_str(&format!(
                 "only on {}: {db}, copied there while another node was the primary; it is replicated once that node is the primary, or \
-                 now by `litefs import --name {db} FILE`\n",
-                label(&row.node)
+                 now by `litefs import {} FILE`\n",
+                label(&row.node),
+                litefs_base::shell::flag("name", db.as_str())
             ));
         }
     }

@@ -21,7 +21,7 @@ use litefs_config::{Resolved, Role};
 use litefs_cut_off::lock_holders::Holders;
 use litefs_replication::receive::{ReceiveConfig, Receiver};
 use litefs_replication::replicas::Replicas;
-use litefs_write_forwarding::{Borrower, LeasedEpoch, Lender, Refusals};
+use litefs_write_forwarding::{Borrower, LeasedEpoch, Lender, Refusals, Source};
 
 /// How long a node that elects its primary waits at first before it connects to it again.
 const ELECTED_RECONNECT: Duration = Duration::from_millis(20);
@@ -57,16 +57,17 @@ fn watch_refusals(
     mounted: &Mounted,
     borrower: &Arc<Borrower>,
 ) -> anyhow::Result<Arc<Refusals>> {
-    let traced = match &mounted.locks {
+    let source = match &mounted.locks {
         Locks::Traced(tracing) => {
-            let connection = mounted.connection;
-            Some((tracing, connection.context("find the mount in /proc")?))
+            let connection = mounted.connection.context("find the mount in /proc")?;
+            Source::Kernel(tracing, connection)
         }
-        _ => None,
+        Locks::Imitated => Source::Mount,
+        Locks::Served { .. } | Locks::Unseen => Source::None,
     };
     let databases = config.proxy.as_ref().map(|proxy| proxy.databases.clone());
     let is_proxied = move |db: &_| databases.as_ref().is_some_and(|all| all.matches(db));
-    let refusals = Refusals::start(borrower, traced, Box::new(is_proxied));
+    let refusals = Refusals::start(borrower, source, Box::new(is_proxied));
     let refusals = refusals.context("trace the locks of the mount")?;
     let told = refusals.clone();
     litefs_exec::output::on_refused_write(move || told.note_reported());

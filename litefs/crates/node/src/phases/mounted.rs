@@ -22,6 +22,8 @@ pub(crate) enum Locks {
     Traced(Arc<fuse::LockTracing>),
     /// The daemon serves them all. `why` says what keeps it from tracing, unless that was asked for.
     Served { why: Option<String> },
+    /// The daemon serves them all, and programs see what they would with `Traced`.
+    Imitated,
     /// They stay in the kernel, and the daemon hears of none.
     Unseen,
 }
@@ -34,6 +36,8 @@ impl Locks {
             (WriteForwarding::Blocking, _) => Locks::Served { why: None },
             (WriteForwarding::Sqlite, _) => match fuse::LockTracing::probe() {
                 Ok(tracing) => Locks::Traced(tracing),
+                // Only the nodes of `litefs dev` have a probe.
+                Err(_) if litefs_api::conduct::PROBE_DB.get().is_some() => Locks::Imitated,
                 Err(error) => Locks::Served {
                     why: Some(error.to_string()),
                 },
@@ -47,7 +51,7 @@ impl Locks {
     }
 
     pub(crate) fn are_served(&self) -> bool {
-        matches!(self, Locks::Served { .. })
+        matches!(self, Locks::Served { .. } | Locks::Imitated)
     }
 }
 
