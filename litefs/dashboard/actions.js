@@ -1,11 +1,12 @@
-// What the page can do: a handoff and a backup, each after a confirmation; and copying a postmortem.
+// What the page can do: a handoff, a backup and a dismissal, each after a confirmation; and
+// copying a postmortem.
 
 import { explain, get, post, Refusal } from "./api.js";
 import { byId, h, prose } from "./dom.js";
 import { count } from "./format.js";
 import { nameOf, nodeWith } from "./nodes.js";
 
-/** @import { Child, State, Status } from "./types.js" */
+/** @import { Child, Incident, State, Status } from "./types.js" */
 
 const dialog = /** @type {HTMLDialogElement} */ (byId("dialog"));
 const NEEDS_ADMIN =
@@ -21,11 +22,11 @@ function successors(status) {
   );
 }
 
-/** A button without the role stays in reach of the keyboard, and says why. @param {State} state @param {string} action @param {string} label */
-function adminButton({ role }, action, label) {
+/** A button without the role stays in reach of the keyboard, and says why. @param {State} state @param {string} action @param {string} label @param {string} [id] */
+function adminButton({ role }, action, label, id) {
   return h(
     role === "admin" ? "button" : "button.locked",
-    { type: "button", "data-action": action },
+    { type: "button", "data-action": action, "data-id": id },
     label,
   );
 }
@@ -116,6 +117,22 @@ export function backUp(state, status) {
   confirmThen(state, "Back up now", effect, async () => {
     const { databases } = await (await post("v1/backup/now")).json();
     return `The backup has every commit of ${count(databases.length, "database")}.`;
+  });
+}
+
+/** @param {State} state @param {Incident} incident */
+export function dismissButton(state, { id, kind, endedMs }) {
+  return (
+    kind === "silent-node" && endedMs === null && adminButton(state, "dismiss", "Dismiss…", id)
+  );
+}
+
+/** @param {State} state @param {string} id */
+export function dismiss(state, id) {
+  const effect = "The cluster no longer misses this node. It can still come back by itself.";
+  confirmThen(state, "Dismiss", h("p", {}, effect), async () => {
+    await post(`v1/incidents/${encodeURIComponent(id)}/dismiss`);
+    return "The incident has ended.";
   });
 }
 

@@ -1,16 +1,18 @@
-// Draws the live charts. The nodes keep only counters, so a chart begins when the page opens.
+// Draws the live charts. They begin with the nodes' own readings, and go on with each status.
 
 import { h } from "./dom.js";
-import { bytes, duration, number } from "./format.js";
+import { bytes, duration, number, percent } from "./format.js";
 import { lagOf } from "./nodes.js";
 
-/** @import { Counters, Sample, Status } from "./types.js" */
+/** @import { Counters, Frame, Sample, Status } from "./types.js" */
 /** @typedef {Exclude<keyof Sample, "timeMs">} Measure */
 
 export const LONGEST_SPAN_MS = 600_000;
 const SHORTEST_SPAN_MS = 30_000;
 /** A line breaks where two samples are further apart, as after a hidden tab. */
-const GAP_MS = 15_000;
+export const GAP_MS = 15_000;
+/** The time between two readings of a node (node/src/status/readings.rs). */
+const STEP_MS = 5000;
 
 /** @param {(number | null)[]} values */
 function highest(values) {
@@ -18,31 +20,89 @@ function highest(values) {
   return known.length ? Math.max(...known) : null;
 }
 
-/** Compares two statuses. @param {Status | undefined} before @param {Status} now @returns {Sample} */
-export function sampleOf(before, now) {
-  const earlier = new Map(before?.nodes.map((node) => [node.id, node.counters]));
-  const elapsedMs = now.timeMs - (before?.timeMs ?? 0);
+/** @param {Status} status @returns {Frame} */
+export function frameOf({ timeMs, nodes }) {
+  const frame = { timeMs, isPast: false, nodes: new Map() };
+  for (const node of nodes) {
+    const lagMs = node.role === "primary" ? null : lagOf(node);
+    frame.nodes.set(node.id, { lagMs, tripMs: node.primaryRoundTripMs, counters: node.counters });
+  }
+  return frame;
+}
+
+/** Lines up the nodes' readings, which each node takes at its own moments. @param {Status} history */
+export function pastFrames({ timeMs, nodes }) {
+  /** @type {Frame[]} */
+  const frames = [];
+  for (const { id, readings = [] } of nodes) {
+    const newest = readings.at(-1)?.msAgo ?? 0;
+    for (const reading of readings) {
+      const index = Math.round((reading.msAgo - newest) / STEP_MS);
+      frames[index] ??= { timeMs: timeMs - index * STEP_MS, isPast: true, nodes: new Map() };
+      frames[index].nodes.set(id, reading);
+    }
+  }
+  return frames.filter(Boolean).reverse();
+}
+
+/**
+ * Returns by how much a counter has grown between two frames, on all nodes or on some.
+ * @param {Frame} before
+ * @param {Frame} now
+ * @param {keyof Counters} key
+ * @param {string[]} ids
+ */
+export function growth(before, now, key, ids = [...now.nodes.keys()]) {
+  const steps = ids.flatMap((id) => {
+    const [old, next] = [before, now].map((frame) => frame.nodes.get(id)?.counters?.[key]);
+    // A counter that has shrunk belongs to a node that restarted.
+    return old !== undefined && next !== undefined && next >= old ? [next - old] : [];
+  });
+  const isKnown = steps.length > 0 && now.timeMs - before.timeMs < GAP_MS;
+  return isKnown ? steps.reduce((sum, step) => sum + step) : null;
+}
+
+/** @param {number | null} sum @param {number | null} count */
+export function mean(sum, count) {
+  return count && sum !== null ? sum / count : null;
+}
+
+/** @param {Frame} before @param {Frame} now @returns {Sample} */
+function sampleOf(before, now) {
   /** @param {keyof Counters} key */
-  const growth = (key) => {
-    const steps = now.nodes.flatMap(({ id, counters }) => {
-      const old = earlier.get(id);
-      // A counter that has shrunk belongs to a node that restarted.
-      return old && counters && counters[key] >= old[key] ? [counters[key] - old[key]] : [];
-    });
-    const isKnown = steps.length > 0 && elapsedMs > 0 && elapsedMs < GAP_MS;
-    return isKnown ? steps.reduce((sum, step) => sum + step) : null;
-  };
-  /** @param {number | null} total */
-  const rate = (total) => (total === null ? null : (total * 1000) / elapsedMs);
-  const [waitCount, waitUs] = [growth("waitCount"), growth("waitUs")];
+  const grown = (key) => growth(before, now, key);
+  /** @param {keyof Counters} key */
+  const rate = (key) => mean(grown(key), (now.timeMs - before.timeMs) / 1000);
+  const [readings, requestCount] = [[...now.nodes.values()], grown("requestCount")];
   return {
     timeMs: now.timeMs,
-    commits: rate(growth("commitCount")),
-    bytes: rate(growth("sentBytes")),
-    lagMs: highest(now.nodes.filter((node) => node.role !== "primary").map(lagOf)),
-    waitMs: waitCount && waitUs !== null ? waitUs / waitCount / 1000 : null,
-    tripMs: highest(now.nodes.map((node) => node.primaryRoundTripMs)),
+    commits: rate("commitCount"),
+    bytes: rate("sentBytes"),
+    lagMs: highest(readings.map((reading) => reading.lagMs)),
+    waitMs: mean(grown("waitUs"), (grown("waitCount") ?? 0) * 1000),
+    tripMs: highest(readings.map((reading) => reading.tripMs)),
+    requests: rate("requestCount"),
+    errors: rate("errorCount"),
+    responseMs: mean(grown("requestUs"), (requestCount ?? 0) * 1000),
+    forwarded: mean(grown("forwardedCount"), requestCount),
   };
+}
+
+/**
+ * Pairs each frame with the next. Readings have no exact time, so none is paired with a status.
+ * @param {Frame[]} frames
+ * @returns {[Frame, Frame][]}
+ */
+export function stepsOf(frames) {
+  return frames.flatMap((now, index) => {
+    const before = frames[index - 1];
+    return before && before.isPast === now.isPast ? [[before, now]] : [];
+  });
+}
+
+/** @param {Frame[]} frames */
+export function samplesOf(frames) {
+  return stepsOf(frames).map(([before, now]) => sampleOf(before, now));
 }
 
 /** Splits samples into stretches without a gap. @param {Sample[]} samples @param {Measure} measure */
@@ -90,13 +150,28 @@ function chart(samples, measure, title, meaning, show) {
   );
 }
 
+/** @param {number} value */
+export const perSecond = (value) => `${number(value)}/s`;
+
+/** What the visitors of all regions get. @param {Sample[]} samples */
+export function programCharts(samples) {
+  return h(
+    "div.charts",
+    {},
+    chart(samples, "requests", "Requests", "through the proxies", perSecond),
+    chart(samples, "errors", "Errors", "status 500 or more", perSecond),
+    chart(samples, "responseMs", "Response time", "mean, to the first byte", duration),
+    chart(samples, "forwarded", "Forwarded", "served by another node", percent),
+  );
+}
+
 /** @param {Sample[]} samples */
 export function charts(samples) {
   const hasWaits = samples.some((sample) => sample.waitMs !== null);
   return h(
     "div.charts",
     {},
-    chart(samples, "commits", "Commits", "of all databases", (value) => `${number(value)}/s`),
+    chart(samples, "commits", "Commits", "of all databases", perSecond),
     chart(samples, "lagMs", "Lag", "of the replica that is furthest behind", duration),
     hasWaits
       ? chart(samples, "waitMs", "Latency", "a commit's mean wait for other nodes", duration)

@@ -62,9 +62,36 @@ function patchElement(old, next) {
   patch(old, [...next.childNodes]);
 }
 
-/** Shows the parts of a text between backticks as code. @param {string} text @returns {Child} */
+/** A quoted word of a shell, or an escaped character. Either may hold a backtick. */
+const QUOTED = /(?<![\p{L}\d])(?:\$'(?:\\.|[^'\\])*'|'[^']*'|"(?:\\.|[^"\\])*")|\\./suy;
+
+/** Returns where the code that begins at `from` ends, or -1. @param {string} text @param {number} from */
+function endOfCode(text, from) {
+  for (let at = from; at < text.length; ) {
+    if (text[at] === "`") return at;
+    QUOTED.lastIndex = at;
+    at += QUOTED.exec(text)?.[0].length ?? 1;
+  }
+  return text.indexOf("`", from);
+}
+
+/**
+ * Shows the parts of a text between backticks as code. A backtick in a name stays text: it stands
+ * inside a word, or inside the quotes of a command.
+ * @param {string} text
+ * @returns {Child}
+ */
 export function prose(text) {
-  return text.split(/`([^`]+)`/).map((part, index) => (index % 2 ? h("code", {}, part) : part));
+  /** @type {Child[]} */
+  const parts = [];
+  let done = 0;
+  for (const { index } of text.matchAll(/(?<=^|[\s(])`/g)) {
+    const end = index < done ? -1 : endOfCode(text, index + 1);
+    if (end <= index + 1) continue;
+    parts.push(text.slice(done, index), h("code", {}, text.slice(index + 1, end)));
+    done = end + 1;
+  }
+  return [...parts, text.slice(done)];
 }
 
 /** @param {string} title @param {Child} aside @param {Child[]} content */

@@ -44,3 +44,8 @@ export function time(ms) {
 export function ago(ms, nowMs) {
   return nowMs - ms < 1000 ? "just now" : `${duration(Math.round((nowMs - ms) / 1000) * 1000)} ago`;
 }
+
+/** @param {number} share */
+export function percent(share) {
+  return `${number(share * 100)} %`;
+}

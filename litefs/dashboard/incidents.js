@@ -1,14 +1,16 @@
 // The list of incidents, and the story of one.
 
+import { dismissButton } from "./actions.js";
 import { badge, card, empty, facts, h, prose, table } from "./dom.js";
 import { ago, clock, count, duration, number, time } from "./format.js";
 
-/** @import { Fetched, Incident, Incidents, Lost } from "./types.js" */
+/** @import { Fetched, Incident, Incidents, Lost, State } from "./types.js" */
 
 /** @param {Incident} incident */
-function badges({ endedMs, lost, writesStoppedMs }) {
+function badges({ endedMs, lost, pagesStoppedMs, writesStoppedMs }) {
   return [
     endedMs === null ? badge("bad", "ongoing") : badge("plain", "over"),
+    pagesStoppedMs != null && badge("warn", `no pages for ${duration(pagesStoppedMs)}`),
     writesStoppedMs !== null && badge("plain", `writes stopped ${duration(writesStoppedMs)}`),
     lost.length > 0 && badge("warn", "transactions lost"),
   ];
@@ -72,8 +74,9 @@ function lostRow({ node, database, entry, count: txCount, isExact, first, last }
   ];
 }
 
-/** @param {Fetched<Incidents>} fetched @param {string} id */
-export function incidentView(fetched, id) {
+/** @param {State} state @param {string} id */
+export function incidentView(state, id) {
+  const fetched = state.incidents;
   const incident = fetched.value?.incidents.find((it) => it.id === id);
   if (!incident) {
     return card(
@@ -97,11 +100,14 @@ export function incidentView(fetched, id) {
     h("div.title", {}, h("h1", {}, prose(incident.title)), h("p.item-head", {}, badges(incident))),
     card(
       "What happened",
-      h(
-        "button",
-        { type: "button", "data-action": "postmortem", "data-id": id },
-        "Copy as Markdown",
-      ),
+      [
+        dismissButton(state, incident),
+        h(
+          "button",
+          { type: "button", "data-action": "postmortem", "data-id": id },
+          "Copy as Markdown",
+        ),
+      ],
       facts([
         ["Incident", h("code", {}, id)],
         ["Began", time(beganMs)],

@@ -4,6 +4,7 @@ import { badge, card, empty, facts, h, searchField } from "./dom.js";
 import { findingsCard, problemList } from "./findings.js";
 import { bytes, clock, duration, time } from "./format.js";
 import { lagOf, nameOf, nodeWith, problemsOf, roleBadge } from "./nodes.js";
+import { programsCard } from "./traffic.js";
 
 /** @import { Line, Logs, NodeRow, State, Status } from "./types.js" */
 
@@ -123,6 +124,7 @@ export function nodeView(state, status, id) {
   return [
     h("div.title", {}, h("h1", {}, nameOf(node)), roleBadge(node)),
     checks(state, status, node),
+    programsCard(node),
     logCard(state),
     findings.length > 0 && findingsCard(findings),
   ];

@@ -1,8 +1,8 @@
 // Keeps the state, asks the node for news, and draws the view that the address names.
 
-import { backUp, copyPostmortem, handOver } from "./actions.js";
+import { backUp, copyPostmortem, dismiss, handOver } from "./actions.js";
 import { explain, get, poll, Refusal } from "./api.js";
-import { LONGEST_SPAN_MS, sampleOf } from "./charts.js";
+import { frameOf, GAP_MS, LONGEST_SPAN_MS, pastFrames } from "./charts.js";
 import { databasesView } from "./databases.js";
 import { badge, byId, empty, h, patch } from "./dom.js";
 import { findingsCard } from "./findings.js";
@@ -19,7 +19,7 @@ const state = {
   status: {},
   incidents: {},
   logs: {},
-  samples: [],
+  frames: [],
   role: null,
   search: "",
   logSource: "all",
@@ -30,7 +30,7 @@ const VIEWS = {
   overview: (status) => overview(state, status),
   nodes: (status, id) => (id ? nodeView(state, status, id) : nodesView(status)),
   databases: (status) => databasesView(state, status),
-  incidents: (_, id) => (id ? incidentView(state.incidents, id) : incidentsCard(state.incidents)),
+  incidents: (_, id) => (id ? incidentView(state, id) : incidentsCard(state.incidents)),
   doctor: (status) => findingsCard(status.findings),
 };
 
@@ -95,8 +95,18 @@ function draw() {
   if (isFollowing) document.getElementById("log")?.scrollTo(0, 1e9);
 }
 
-/** The status of the last sample. @type {Status | undefined} */
-let sampled;
+/** Puts the nodes' own readings before a status. @param {number} untilMs */
+async function askHistory(untilMs) {
+  try {
+    const past = pastFrames(await (await get("v1/status", { detail: "history" })).json());
+    const shiftMs = untilMs - 1 - (past.at(-1)?.timeMs ?? 0);
+    for (const frame of past) frame.timeMs += shiftMs;
+    state.frames = [...past, ...state.frames.filter((frame) => frame.timeMs >= untilMs)];
+    draw();
+  } catch {
+    // The charts begin with that status.
+  }
+}
 
 const askStatus = poll(2000, async () => {
   try {
@@ -105,14 +115,11 @@ const askStatus = poll(2000, async () => {
     /** @type {Status} */
     const status = await (await get("v1/status", { detail: "summary", db })).json();
     if (!status.databaseCounts) throw new Refusal(200, "the node is of an older release");
-    const recent = state.samples.filter(
-      (sample) => status.timeMs - sample.timeMs < LONGEST_SPAN_MS,
-    );
+    const recent = state.frames.filter((frame) => status.timeMs - frame.timeMs < LONGEST_SPAN_MS);
+    const pauseMs = Math.abs(status.timeMs - (recent.at(-1)?.timeMs ?? 0));
     // A search or a change of the view asks early, and a rate over a moment would jump.
-    if (!sampled || Math.abs(status.timeMs - sampled.timeMs) >= 1000) {
-      state.samples = [...recent, sampleOf(sampled, status)];
-      sampled = status;
-    }
+    if (pauseMs >= 1000) state.frames = [...recent, frameOf(status)];
+    if (pauseMs >= GAP_MS) askHistory(status.timeMs);
     state.status = { value: status };
   } catch (error) {
     state.status.error = explain(error);
@@ -173,6 +180,7 @@ addEventListener("click", ({ target }) => {
   const [{ action, id = "" } = {}, status] = [button?.dataset, state.status.value];
   if (action === "theme") switchTheme();
   if (action === "postmortem") copyPostmortem(id);
+  if (action === "dismiss") dismiss(state, id);
   if (action === "handoff" && status) handOver(state, status);
   if (action === "backup" && status) backUp(state, status);
   if (action === "source") {
@@ -202,5 +210,5 @@ addEventListener("keydown", (event) => {
   }
 });
 
-byId("dialog").addEventListener("close", askStatus);
+for (const ask of [askStatus, askIncidents]) byId("dialog").addEventListener("close", ask);
 navigate();

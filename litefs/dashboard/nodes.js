@@ -35,7 +35,8 @@ export function problemsOf(status, node) {
 
 /** @param {Status} status @param {NodeRow} node */
 export function toneOf(status, node) {
-  if (node.illness || (node.role === "unreachable" && node.votes)) return "bad";
+  const isMissed = node.votes || status.missing?.some(({ id }) => id === node.id);
+  if (node.illness || (node.role === "unreachable" && isMissed)) return "bad";
   if (problemsOf(status, node).some((problem) => problem.state !== "healthy")) return "warn";
   return node.role === "unreachable" ? "plain" : "good";
 }

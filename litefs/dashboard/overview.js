@@ -1,7 +1,7 @@
-// The first screen: the verdict, the facts that `litefs status` prints, regions and charts.
+// The first screen: the verdict, what visitors get, the facts of `litefs status`, and replication.
 
 import { backupButton, handoffButton } from "./actions.js";
-import { charts } from "./charts.js";
+import { charts, programCharts, samplesOf } from "./charts.js";
 import { backupInWords } from "./databases.js";
 import { h } from "./dom.js";
 import { findingsCard, problemList } from "./findings.js";
@@ -9,6 +9,7 @@ import { ago, count, number, time } from "./format.js";
 import { incidentsCard } from "./incidents.js";
 import { nameOf, nodeWith } from "./nodes.js";
 import { regionsCard } from "./regions.js";
+import { trafficCard } from "./traffic.js";
 
 /** @import { Child, State, Status } from "./types.js" */
 
@@ -46,11 +47,18 @@ export function unknownBanner(error, last) {
 /** @param {Status} status */
 function verdictBanner(status) {
   const { state, problems } = status.verdict;
-  const dangerCount = status.findings.filter((it) => it.severity === "danger").length;
+  const open = [
+    problems.length > 0 && count(problems.length, "note"),
+    status.findings.length > 0 && `${count(status.findings.length, "finding")} of the doctor`,
+  ].filter(Boolean);
   const meaning = {
-    healthy: `Nothing needs you now.${dangerCount ? ` Doctor warns of ${count(dangerCount, "danger")}.` : ""}`,
+    healthy: open.length
+      ? `Nothing fails now. Read ${open.join(" and ")} below.`
+      : "Nothing needs you now.",
     degraded: "Writes work, and something needs you.",
-    down: "This node reaches no primary that can write.",
+    down: status.nodes.some((node) => node.role === "unreachable")
+      ? "This node reaches no primary that can write. It may be the one that is cut off: look at another node's dashboard first."
+      : "This node reaches no primary that can write.",
   }[state];
   return banner(TONES[state], headline(status), meaning, problemList(problems, status.timeMs));
 }
@@ -118,10 +126,12 @@ function tiles(state, status) {
 
 /** @param {State} state @param {Status} status */
 export function overview(state, status) {
+  const samples = samplesOf(state.frames);
   return [
     !state.status.error && verdictBanner(status),
+    h("div.halves", {}, trafficCard(state.frames, status), programCharts(samples)),
     tiles(state, status),
-    h("div.halves", {}, regionsCard(status), charts(state.samples)),
+    h("div.halves", {}, regionsCard(status), charts(samples)),
     h("div.halves", {}, incidentsCard(state.incidents, 3), findingsCard(status.findings, 3)),
   ];
 }

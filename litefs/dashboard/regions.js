@@ -1,6 +1,6 @@
 // Draws the regions with their nodes, and a link from the primary's region to each other one.
 
-import { card, h } from "./dom.js";
+import { badge, card, h } from "./dom.js";
 import { count, duration, roundTrip } from "./format.js";
 import { byRegion, lagOf, nameOf, nodeLink, nodeWith, roleBadge, toneOf } from "./nodes.js";
 
@@ -17,10 +17,13 @@ function regionBox(status, { name, nodes }) {
     if (isPlain && status.nodes.length > MAX_DETAILED_COUNT)
       return h("li.brief", {}, nodeLink(status, node));
     const lagMs = node.role === "primary" ? null : lagOf(node);
-    const note = node.illness ? "ill" : lagMs !== null && `lag ${duration(lagMs)}`;
-    return h("li", {}, nodeLink(status, node), roleBadge(node), h("span.muted", {}, note));
+    const note = node.illness
+      ? badge("bad", "ill")
+      : h("span.muted", {}, lagMs !== null && `lag ${duration(lagMs)}`);
+    return h("li", {}, nodeLink(status, node), roleBadge(node), note);
   });
-  return h("div.region", {}, h("h3", {}, name || "no region"), h("ul", {}, lines));
+  const isNamed = nodes.every((node) => nameOf(node).toLowerCase() === name.toLowerCase());
+  return h("div.region", {}, !isNamed && h("h3", {}, name || "no region"), h("ul", {}, lines));
 }
 
 /** @param {Status} status @param {Region} region */
@@ -31,21 +34,36 @@ function linkTo(status, { nodes }) {
   const known = trips.filter((ms) => ms !== null);
   const ms = Math.min(...known);
   if (!known.length)
-    return { tone: nodes.some((node) => node.votes) ? "bad" : "plain", text: "no link", ms };
+    return {
+      tone: nodes.some((node) => toneOf(status, node) === "bad") ? "bad" : "plain",
+      text: "no link",
+      ms,
+    };
   return { tone: status.primary ? "accent" : "plain", text: roundTrip(ms), ms };
+}
+
+/** Returns the primary's region, and then the others from near to far. @param {Status} status */
+export function regionsOf(status) {
+  // The row of a former member has no region, and a former primary has no row.
+  const missing = status.missing ?? [];
+  const former = new Map([...missing, ...status.departed].map(({ id, region }) => [id, region]));
+  const rowless = missing.filter(({ id }) => !nodeWith(status, id));
+  const nodes = [
+    ...status.nodes.map((it) => ({ ...it, region: it.region || former.get(it.id) || "" })),
+    ...rowless.map((it) => /** @type {NodeRow} */ ({ ...it, role: "unreachable" })),
+  ];
+  const origin = nodeWith(status, status.primary ?? status.asked);
+  const regions = byRegion({ ...status, nodes }, origin);
+  // Steps keep regions at one distance from changing places all the time.
+  const step = (/** @type {Region} */ it) => Math.min(Math.floor(linkTo(status, it).ms / 10), 1e3);
+  return [...regions.slice(0, 1), ...regions.slice(1).sort((a, b) => step(a) - step(b))];
 }
 
 /** @param {Status} status */
 export function regionsCard(status) {
-  // The row of a former member has no region.
-  const former = new Map(status.departed.map(({ id, region }) => [id, region]));
-  const nodes = status.nodes.map((it) => ({ ...it, region: it.region || former.get(it.id) || "" }));
   const origin = nodeWith(status, status.primary ?? status.asked);
-  const [home, ...others] = byRegion({ ...status, nodes }, origin);
+  const [home, ...others] = regionsOf(status);
   const links = others.map((region) => ({ region, ...linkTo(status, region) }));
-  // Coarse steps keep near regions from changing places all the time.
-  const step = (/** @type {number} */ ms) => Math.min(Math.floor(ms / 50), 100);
-  links.sort((a, b) => step(a.ms) - step(b.ms));
   // All rows are equally high, so each curve ends at the middle of its row.
   const curves = links.map(({ tone }, index) => {
     const y = ((index + 0.5) / links.length) * 100;
@@ -59,7 +77,7 @@ export function regionsCard(status) {
     "Regions",
     [
       count(status.nodes.length, "node"),
-      origin && links.length > 0 && `, round trips from ${nameOf(origin)}`,
+      origin && links.length > 0 && `, by round trip from ${nameOf(origin)}`,
     ],
     h(
       links.length ? "div.map" : "div",

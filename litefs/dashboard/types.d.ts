@@ -26,6 +26,35 @@ export interface Counters {
   sentBytes: number;
   waitCount: number;
   waitUs: number;
+  requestCount?: number;
+  errorCount?: number;
+  forwardedCount?: number;
+  requestUs?: number;
+}
+
+/** A node at one moment. */
+export interface Reading {
+  lagMs: number | null;
+  tripMs: number | null;
+  counters?: Counters | undefined;
+}
+
+/** All nodes at one moment, by id. */
+export interface Frame {
+  timeMs: number;
+  /** Whether the nodes have recorded it by themselves. */
+  isPast: boolean;
+  nodes: Map<string, Reading>;
+}
+
+export interface Program {
+  name: string;
+  isBackground: boolean;
+  ifPrimary: boolean;
+  phase: "running" | "restarting" | "done" | "waiting";
+  forMs: number;
+  failureCount: number;
+  failure: string | null;
 }
 
 export interface NodeRow {
@@ -45,6 +74,8 @@ export interface NodeRow {
   illness?: { cause: string; why: string };
   error: string | null;
   counters?: Counters;
+  programs?: Program[];
+  readings?: (Reading & { msAgo: number })[];
 }
 
 export interface Copy {
@@ -88,6 +119,7 @@ export interface Status {
   primary: string | null;
   nodes: NodeRow[];
   departed: { id: string; region: string }[];
+  missing?: { id: string; hostname: string; region: string }[];
   databases: Database[];
   databaseCounts: { all: number; matching: number; behind: number };
 }
@@ -111,6 +143,7 @@ export interface Incident {
   nodes: string[];
   writesStoppedMs: number | null;
   commitGapMs: number | null;
+  pagesStoppedMs?: number | null;
   impact: string;
   lost: Lost[];
   advice: string;
@@ -152,6 +185,10 @@ export interface Sample {
   lagMs: number | null;
   waitMs: number | null;
   tripMs: number | null;
+  requests: number | null;
+  errors: number | null;
+  responseMs: number | null;
+  forwarded: number | null;
 }
 
 /** Everything that the views draw. */
@@ -159,7 +196,7 @@ export interface State {
   status: Fetched<Status>;
   incidents: Fetched<Incidents>;
   logs: Fetched<Logs>;
-  samples: Sample[];
+  frames: Frame[];
   role: Role | null;
   /** The text of the search field on the present view. */
   search: string;

@@ -72,6 +72,36 @@ def the_charts_follow_the_commits(scene: Scene) -> None:
         expect(part(page, "Lag").locator(".value")).to_have_text(re.compile(r"\d m?s$"))
 
 
+def the_first_screen_shows_the_requests_from_before_it_opened(scene: Scene) -> None:
+    node = scene.cluster.nodes[2]
+
+    def counted() -> list[int]:
+        own = node.ask("/v1/status?only=node&detail=history")
+        return [reading["counters"]["requestCount"] for reading in own["readings"]]
+
+    until("a reading", counted)
+    assert code_of(f"http://{scene.proxies[2]}/", **{"Litefs-Position": "?"}) == 400
+    until("a reading with the request", lambda: counted()[-1] == 1)
+    page = scene.open(scene.cluster.nodes[0].url)
+    expect(part(page, "Requests").locator(".axis")).to_contain_text("peak 0.2/s")
+    row = part(page, "Visitors").get_by_role("row").filter(has_text="iad")
+    expect(row).to_contain_text(re.compile(r"sh.*/s0 %.* ms0 %"))
+    open_node(page, node)
+    expect(part(page, "Programs")).to_contain_text("running")
+
+
+def a_command_keeps_the_backticks_and_blanks_of_its_names(scene: Scene) -> None:
+    page = scene.open(scene.cluster.primary().url)
+    codes = """async text => {
+        const { h, prose } = await import("./dashboard/dom.js");
+        const shown = document.body.appendChild(h("p", {}, prose(text)));
+        return [...shown.querySelectorAll("code")].map(code => code.innerText);
+    }"""
+    for command in ("a '/m/o`b  c.db' 'x'", "a \"o'b\"'`c'", "a $'o\\'`\\n'", "it's"):
+        text = f"o`b.db fails. Run `{command}`, or the node's `b`."
+        assert page.evaluate(codes, text) == [command, "b"], command
+
+
 def another_nodes_log_output_and_health_show_as_text(scene: Scene) -> None:
     asked, other = scene.cluster.nodes[:2]
     page = scene.open(asked.url)
@@ -234,6 +264,8 @@ def the_relay_serves_only_the_page_and_only_with_its_key(scene: Scene) -> None:
 WITHOUT_SECRET: list[Check] = [
     a_healthy_cluster_looks_as_in_the_status,
     the_charts_follow_the_commits,
+    the_first_screen_shows_the_requests_from_before_it_opened,
+    a_command_keeps_the_backticks_and_blanks_of_its_names,
     another_nodes_log_output_and_health_show_as_text,
     the_keyboard_a_small_screen_and_the_dark_theme_work,
     another_site_can_link_to_it_and_do_nothing_else,

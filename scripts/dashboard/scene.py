@@ -33,6 +33,7 @@ class Scene:
     browser: Browser
     top: Path
     stack: contextlib.ExitStack
+    proxies: list[str] = field(default_factory=list)  # their addresses, in the order of the nodes
     errors: list[str] = field(default_factory=list)  # of scripts, and of the pages' policy
 
     def open(self, address: str, **options: Any) -> Page:
@@ -93,15 +94,17 @@ def scene(litefs: Path, browser: Browser, has_secret: bool) -> Iterator[Scene]:
         if has_secret:
             settings["security"] = make_secret(litefs, top)
         cluster = Cluster(litefs, top, settings, voter_count=3)
+        proxies = []
         for node, region in zip(cluster.nodes, ("fra", "fra", "iad"), strict=True):
             ports = {name: f"127.0.0.1:{free_port()}" for name in ("addr", "target")}
+            proxies.append(ports["addr"])
             own = {"lease": {"ttl": "2s", "region": region}, "proxy": {**ports, "db": "*"}}
             node.configure(cluster.nodes, settings, own)
         stack.enter_context(cluster)
         Database(cluster.primary(), DB).create()
         cluster.catch_up(DB)
         cluster.primary().cli("backup", "now")
-        yield Scene(cluster, browser, top, stack)
+        yield Scene(cluster, browser, top, stack, proxies)
 
 
 def part(page: Page, name: str) -> Any:

@@ -9,7 +9,7 @@ use serde_json::Value;
 
 use crate::cli_cluster::{fails, succeeds};
 use crate::election::{create, pause, signal};
-use crate::harness::{Cluster, Node, Options, wait_for};
+use crate::harness::{Cluster, Node, Options, free_ports, wait_for};
 use crate::lost::insert;
 use crate::power::Image;
 
@@ -260,4 +260,48 @@ fn a_program_that_takes_its_only_node_down_and_a_failing_backup_are_recorded() {
     std::fs::remove_file(&store).unwrap();
     succeeds(&node, &["backup", "now"]);
     incident(&node, "backup", true);
+}
+
+#[test]
+#[ignore = "nightly"]
+fn a_lost_region_degrades_the_cluster_after_its_vote_has_moved_and_until_it_is_dismissed() {
+    let dir = testkit::fixture!();
+    let ports = free_ports(4);
+    let node = |i: usize| {
+        let mut options = calm("");
+        options.lease_keys += &format!(", region: r{i}");
+        Node::elector(dir.path(), i, &ports, options)
+    };
+    let mut nodes = Vec::from_iter((0..4).map(node));
+    nodes.iter_mut().for_each(Node::spawn);
+    nodes.iter_mut().for_each(Node::wait_until_ready);
+    let mut cluster = Cluster { nodes };
+    let status = |node: &Node| -> Value {
+        serde_json::from_str(&node.ask("GET", "/v1/status").unwrap()).unwrap()
+    };
+    wait_for("three voters and a standby", || {
+        let now = status(&cluster.nodes[0]);
+        let stands_by = |row: &Value| row["standsBy"] == true;
+        now["failureTolerance"] == 1 && now["nodes"].as_array().unwrap().iter().any(stands_by)
+    });
+    let lost = cluster.primary();
+    let asked = cluster.others(lost)[0];
+    cluster.nodes[lost].kill();
+    let asked = &cluster.nodes[asked];
+    wait_for("the vote to move", || {
+        status(asked)["verdict"]["problems"][0]["kind"] == "missing-node"
+    });
+    // The primary gives up on nodes only after its first ten seconds.
+    let open = incident(asked, "silent-node", false);
+    wait_for("the primary to settle", || {
+        let now = status(asked);
+        assert_eq!(now["verdict"]["state"], "degraded", "{now}");
+        now["timeMs"].as_i64().unwrap() - open["beganMs"].as_i64().unwrap() > 18_000
+    });
+    succeeds(
+        asked,
+        &["incidents", "dismiss", open["id"].as_str().unwrap()],
+    );
+    wait_for("health", || status(asked)["verdict"]["state"] == "healthy");
+    assert_eq!(incident(asked, "silent-node", true)["id"], open["id"]);
 }

@@ -39,6 +39,7 @@ const FILES: &[(&str, &str)] = files![
     "overview.js",
     "regions.js",
     "style.css",
+    "traffic.js",
 ];
 
 /// The page loads only its own files, and no other page may frame it or keep a handle on it. With

@@ -46,6 +46,8 @@ pub struct Facts {
 pub trait IncidentsApi: Send + Sync + 'static {
     /// Asks the other nodes for their facts, and derives the incidents.
     fn incidents(&self) -> Answering<'_, Incidents>;
+    /// Ends the incident of a silent node that is gone for good, and returns its record.
+    fn dismiss(&self, id: String) -> Answering<'_, Incident>;
     /// Takes another node's facts, and returns those that it lacks.
     ///
     /// # Errors
@@ -68,6 +70,11 @@ pub fn routes(node: Option<Node>) -> Table {
             .required("id", "the incident's id")
             .optional("format", "`markdown` returns a postmortem instead of JSON")
             .to(show),
+        Route::post("/v1/incidents/{id}/dismiss", Need::ADMIN, Kind::Report)
+            .does("ends the incident of a silent node that is gone for good")
+            .see(PAGE)
+            .required("id", "the incident's id")
+            .to(dismiss),
         Route::post("/v1/incidents/facts", Need::Node, Kind::Report)
             .does("exchanges the observations that incidents are made of")
             .takes(Content::Json)
@@ -104,6 +111,13 @@ async fn show(
             remedy: "ask for `json` or `markdown`".to_owned(),
         }),
     }
+}
+
+async fn dismiss(
+    State(node): State<Node>,
+    Path(id): Path<String>,
+) -> Result<Json<Incident>, NodeError> {
+    node.dismiss(id).await.map(Json)
 }
 
 async fn exchange(

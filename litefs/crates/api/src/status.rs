@@ -11,6 +11,7 @@ use axum::Json;
 use axum::extract::{Query, State};
 use axum::response::{IntoResponse, Response};
 use cost::usage::Usage;
+pub use incident::Silence;
 use serde::{Deserialize, Serialize};
 
 use super::backup::BackupStatus;
@@ -18,7 +19,7 @@ use super::cluster::{Answering, Peer};
 use super::error::NodeError;
 use super::findings::{Checkup, Finding};
 use super::routes::{Kind, Need, Route, Table};
-use super::summary::{Choice, Counters, DbCounts, Pick};
+use super::summary::{Choice, Counters, DbCounts, Pick, Reading};
 use super::verdict::Verdict;
 use litefs_base::entries::EntryStatus;
 use litefs_base::illness::{HeldOutput, Illness};
@@ -200,6 +201,9 @@ pub struct NodeStatus {
     /// Of the primary: warnings about other clusters and other primaries among its peers.
     #[serde(default)]
     pub rivals: Vec<String>,
+    /// Of the primary: the nodes that it misses.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub missing: Vec<Silence>,
     /// What `litefs doctor` has found on it. Release 0d54981 does not tell.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub checkup: Option<Checkup>,
@@ -228,6 +232,9 @@ pub struct NodeStatus {
     /// How many databases it has, if `databases` lacks some.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub database_count: Option<usize>,
+    /// With `detail=history`: its counters of the last minutes, oldest first.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub readings: Vec<Reading>,
     /// With `detail=summary`: what it has counted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub counters: Option<Counters>,
@@ -363,6 +370,9 @@ pub struct Status {
     /// Former members that left or fell silent. They join again by themselves.
     #[serde(default)]
     pub departed: Vec<Peer>,
+    /// Nodes that the primary no longer hears, and that were not stopped, replaced or dismissed.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub missing: Vec<Silence>,
     /// Warnings about other clusters and other primaries among the primary's peers.
     #[serde(default)]
     pub rivals: Vec<String>,
@@ -471,6 +481,9 @@ pub struct NodeRow {
     /// Of an unreachable node: how long ago the primary last heard it, in milliseconds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub heard_ms_ago: Option<u64>,
+    /// With `detail=history`: its counters of the last minutes, oldest first.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub readings: Vec<Reading>,
     /// With `detail=summary`: what it has counted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub counters: Option<Counters>,
@@ -514,6 +527,8 @@ pub enum Detail {
     Nodes,
     /// The same, with the counters from which `litefs cost` predicts.
     Usage,
+    /// The same, with the readings that the dashboard's charts begin with.
+    History,
     /// No findings.
     Databases,
     /// Each node first repeats all checks of `litefs doctor`.
@@ -530,7 +545,13 @@ impl Detail {
     /// Returns whether the status lists the databases.
     #[must_use]
     pub fn has_databases(self) -> bool {
-        !matches!(self, Detail::Nodes | Detail::Usage)
+        !matches!(self, Detail::Nodes | Detail::Usage | Detail::History)
+    }
+
+    /// Returns whether the status has the findings of `litefs doctor`.
+    #[must_use]
+    pub fn has_findings(self) -> bool {
+        self.has_databases() && self != Detail::Databases
     }
 
     /// Returns its part of a query.
@@ -539,6 +560,7 @@ impl Detail {
         match self {
             Detail::Nodes => "detail=nodes",
             Detail::Usage => "detail=usage",
+            Detail::History => "detail=history",
             Detail::Databases => "detail=databases",
             Detail::Checked => "detail=checked",
             Detail::Summary => "detail=summary",
@@ -565,7 +587,7 @@ pub trait StatusApi: Send + Sync + 'static {
 pub fn routes(node: Option<Arc<dyn StatusApi>>) -> Table {
     let detail = "`databases` leaves the findings out, and `nodes` the databases too. With \
                   `checked`, the nodes first repeat all checks of `litefs doctor`. `usage` is `nodes` \
-                  with the counters of `litefs cost`. `summary` has counters, few databases, and no \
+                  with the counters of `litefs cost`, and `history` with those of ten minutes. `summary` has counters, few databases, and no \
                   copies that have caught up";
     let route = Route::get("/v1/status", Need::Observer, Kind::Report)
         .does("asks all nodes for their state")

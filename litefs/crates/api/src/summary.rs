@@ -60,6 +60,28 @@ pub struct Counters {
     pub wait_count: u64,
     /// The sum of those waits, in microseconds.
     pub wait_us: u64,
+    /// Responses of its proxy to clients. Health checks do not count.
+    pub request_count: u64,
+    /// Those with a status of 500 or more.
+    pub error_count: u64,
+    /// Those that another node made.
+    pub forwarded_count: u64,
+    /// The sum of the times until they began, in microseconds.
+    pub request_us: u64,
+}
+
+/// A node's counters at a moment in the past.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct Reading {
+    /// How long ago that was, in milliseconds.
+    pub ms_ago: u64,
+    /// Its lag, if it was a replica that knew it.
+    pub lag_ms: Option<u64>,
+    /// The longest round trip to a replica, if it was the primary.
+    pub trip_ms: Option<u64>,
+    /// What it had counted.
+    pub counters: Counters,
 }
 
 /// Returns whether a database's name contains `text`, in any letter case.

@@ -2,10 +2,9 @@
 //!
 //! Noting one never waits and does no I/O. `node::incidents` collects them.
 
-use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicI64, Ordering};
 
-use incident::{LostEntry, What};
+use incident::{LostEntry, Silence, What};
 use parking_lot::Mutex;
 
 use super::clock;
@@ -27,8 +26,8 @@ pub struct Observations {
     confirmed_ms: AtomicI64,
     /// When each known incident began, for the status. A leaf lock.
     pub incidents_ms: Mutex<Vec<i64>>,
-    /// Since when each silent node is silent, by its id. A leaf lock.
-    pub silent_since_ms: Mutex<BTreeMap<String, i64>>,
+    /// The nodes whose silence is an incident now. A leaf lock.
+    pub silences: Mutex<Vec<Silence>>,
 }
 
 /// The gap between the commits around a failover. It begins at a time of [`clock::boot_ms`].

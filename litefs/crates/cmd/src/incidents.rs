@@ -1,4 +1,4 @@
-//! `litefs incidents`: lists the incidents of a cluster, and shows one.
+//! `litefs incidents`: lists the incidents of a cluster, shows one, and dismisses one.
 
 use std::io::Write as _;
 use std::time::Duration;
@@ -42,6 +42,11 @@ enum Command {
         /// Id of the incident, or its first digits.
         id: String,
     },
+    /// End the incident of a silent node that is gone for good. The cluster no longer misses it.
+    Dismiss {
+        /// Id of the incident, or its first digits.
+        id: String,
+    },
 }
 
 pub(super) async fn run(args: &Args) -> anyhow::Result<i32> {
@@ -54,8 +59,11 @@ pub(super) async fn run(args: &Args) -> anyhow::Result<i32> {
             Vec::from_iter(all.incidents.iter().map(|it| it.to_markdown(all.time_ms))).join("\n")
         }
         None | Some(Command::List) => list(&all),
-        Some(Command::Show { id }) => {
-            let incident = find(&client, &all, id.trim()).await?;
+        Some(command @ (Command::Show { id } | Command::Dismiss { id })) => {
+            let mut incident = find(&client, &all, id.trim()).await?;
+            if let Command::Dismiss { .. } = command {
+                incident = dismiss(&client, &incident.id).await?;
+            }
             match (args.json, args.markdown) {
                 (true, _) => serde_json::to_string_pretty(&incident)? + "\n",
                 (_, true) => incident.to_markdown(all.time_ms),
@@ -84,6 +92,19 @@ async fn ask<T: serde::de::DeserializeOwned>(client: &Client, path: &str) -> any
             bail!(
                 "the node at {url} is of a release that records no incidents: upgrade it, or ask another node"
             )
+        }
+        response => Ok(response?),
+    }
+}
+
+async fn dismiss(client: &Client, id: &str) -> anyhow::Result<Incident> {
+    let (path, url) = (format!("/v1/incidents/{id}/dismiss"), client.url());
+    let asked = tokio::time::timeout(PATIENCE, client.post_large_json(&path)).await;
+    match asked.ok().with_context(|| {
+        format!("the node at {url} does not respond within {PATIENCE:?}: repeat the command")
+    })? {
+        Err(ClientError::Status { status, .. }) if status == 404 => {
+            bail!("the node at {url} is of a release that cannot dismiss: ask an upgraded node")
         }
         response => Ok(response?),
     }

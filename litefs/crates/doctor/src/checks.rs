@@ -113,6 +113,8 @@ checks! {
         "No node takes writes.";
     SILENT_NODE "silent-node" Danger
         "The cluster survives fewer failures than it was built for.";
+    MISSING_NODE "missing-node" Danger
+        "Its visitors get errors or old data, or have to travel to another region.";
     ILL_NODE "ill-node" Danger
         "An ill node cannot become the primary.";
     FAILING_WORKER "failing-worker" Danger

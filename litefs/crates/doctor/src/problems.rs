@@ -99,6 +99,7 @@ impl<'a> Found<'a> {
 pub(crate) fn problems(status: &Status) -> Vec<Found<'_>> {
     let mut found = Vec::from_iter(no_primary(status));
     found.extend(silent_voters(status));
+    found.extend(missing(status));
     found.extend(status.nodes.iter().filter_map(diverged));
     for row in &status.nodes {
         found.extend(illness(status, row));
@@ -232,6 +233,38 @@ fn silent_voters(status: &Status) -> Vec<Found<'_>> {
     let found = lacks_copies.then(|| no_copy.down_if(true)).into_iter();
     let since_ms = silent_since(status, &silent);
     Vec::from_iter((found.chain([voters])).map(|found| found.on(&silent).since(since_ms)))
+}
+
+/// Finds the silent nodes without a vote. A former voter is one once a standby has taken its vote.
+fn missing(status: &Status) -> impl Iterator<Item = Found<'_>> {
+    let primary = rows(status, |row| {
+        row.role == NodeRole::Primary && !row.node.url.is_empty()
+    });
+    let url = primary
+        .first()
+        .map(|row| format!(" --url {}", row.node.url));
+    status.missing.iter().filter_map(move |node| {
+        let known = rows(status, |row| row.node.id == node.id);
+        if (known.iter()).any(|row| row.votes || row.role != NodeRole::Unreachable) {
+            return None;
+        }
+        let what = match node.region.is_empty() || node.region == node.hostname {
+            true => format!("{} is cut off or down", node.hostname),
+            false => format!("{} in {} is cut off or down", node.hostname, node.region),
+        };
+        let advice = format!(
+            "Start it, mend its network, or start a node in its place. If it is gone for good, run \
+             `litefs incidents dismiss {}{}`",
+            node.incident,
+            url.as_deref().unwrap_or_default()
+        );
+        let found = Found::new("missing-node", what, advice).on(&known);
+        Some(
+            found
+                .checked_as(checks::MISSING_NODE)
+                .since(Some(node.since_ms)),
+        )
+    })
 }
 
 fn held_output<'a>(status: &Status, row: &'a NodeRow) -> Option<Found<'a>> {
@@ -463,7 +496,10 @@ fn notes(status: &Status) -> Vec<Found<'_>> {
         "silent-followers",
         "nodes without a vote do not answer:",
         "Start them, unless they sleep or are gone",
-        rows(status, |it| !it.votes && it.role == NodeRole::Unreachable),
+        rows(status, |it| {
+            let is_missing = status.missing.iter().any(|node| node.id == it.node.id);
+            !it.votes && it.role == NodeRole::Unreachable && !is_missing
+        }),
     );
     note(
         "draining",

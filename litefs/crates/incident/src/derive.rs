@@ -1,7 +1,7 @@
 //! Collects the incidents that the rules find, and gives each its timeline.
 
 use crate::words::{describe, plain};
-use crate::{Fact, Incident, Kind, Line, Lost, losses, outages, silences, troubles};
+use crate::{Fact, Incident, Kind, Line, Lost, What, losses, outages, silences, troubles};
 
 /// Older incidents are forgotten.
 const MAX_COUNT: usize = 100;
@@ -43,7 +43,7 @@ pub(crate) fn drafts(facts: &[Fact]) -> Vec<Draft<'_>> {
     all
 }
 
-fn show_id(fact: &Fact) -> String {
+pub(crate) fn show_id(fact: &Fact) -> String {
     format!("{:08x}", fact.id)
 }
 
@@ -64,6 +64,13 @@ impl<'a> Draft<'a> {
             impact: String::new(),
             advice: String::new(),
         }
+    }
+
+    /// Returns the length of an outage that has ended, if pages need a primary.
+    pub(crate) fn pages_stopped_ms(&self) -> Option<i64> {
+        let last = self.facts.last()?;
+        let is_outage = last.needs_primary && matches!(last.what, What::Opened { .. });
+        Some(self.end.filter(|_| is_outage)?.time_ms - self.began_ms)
     }
 
     pub(crate) fn timeline(&self, all: &'a [Fact]) -> Vec<&'a Fact> {
@@ -112,6 +119,7 @@ impl<'a> Draft<'a> {
             nodes,
             writes_stopped_ms: self.writes_stopped_ms,
             commit_gap_ms: self.commit_gap_ms,
+            pages_stopped_ms: self.pages_stopped_ms(),
             impact: plain(self.impact.trim()),
             lost: self.lost,
             advice: plain(self.advice.trim()),

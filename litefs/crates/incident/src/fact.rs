@@ -14,6 +14,12 @@ pub struct Fact {
     pub node: String,
     /// The host name of that node.
     pub name: String,
+    /// The region of that node; empty if it has none, or does not tell.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub region: String,
+    /// Whether that node's proxy serves no page without a primary and its program.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub needs_primary: bool,
     /// The observation.
     pub what: What,
 }
@@ -53,6 +59,8 @@ pub enum What {
     /// The node has made its first commit after a failover. The newest commit that it took over is
     /// `gap_ms` older.
     Committed { gap_ms: u32 },
+    /// The program of this primary serves pages. Only a node with `needs_primary` notes that.
+    Served,
     /// An operator has let the cluster go on without its majority.
     Recovered,
     /// No majority has renewed the lease of this primary.

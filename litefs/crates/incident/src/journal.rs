@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 
 use crate::derive::drafts;
-use crate::{Fact, Incident, Kind, Topic, What, silences, troubles};
+use crate::{Fact, Incident, Kind, Silence, Topic, What, silences, troubles};
 
 const VERSION: u32 = 1;
 /// The bytes of JSON for the facts of incidents, and for all others.
@@ -200,11 +200,21 @@ impl Journal {
             .collect()
     }
 
-    /// Returns the id of each node that is silent now, and since when it is.
-    pub fn silences(&self) -> impl Iterator<Item = (String, i64)> {
+    /// Returns the nodes that are silent now.
+    pub fn silences(&self) -> impl Iterator<Item = Silence> {
         (drafts(&self.facts).into_iter())
             .filter(|draft| draft.kind == Kind::SilentNode && draft.end.is_none())
-            .map(|draft| (draft.facts[0].subject().to_owned(), draft.began_ms))
+            .map(|draft| Silence::of(&self.facts, &draft))
+    }
+
+    /// Returns whether a silent node was told to stop, or was replaced by one of the nodes with the
+    /// ids `present`. Returns `None` if the journal has no such silence.
+    #[must_use]
+    pub fn has_left(&self, node: &str, present: &[&str], now_ms: i64) -> Option<bool> {
+        let mut beginnings = self.beginnings().into_iter();
+        let (first, _) =
+            beginnings.find(|(fact, topic)| topic.is_none() && fact.subject() == node)?;
+        Some(silences::has_left(&self.facts, first, present, now_ms))
     }
 
     /// Returns the incidents, newest first.

@@ -26,4 +26,5 @@ mod words;
 pub use fact::{Ending, Fact, LostEntry, Promise, Topic, What};
 pub use journal::{Journal, Pending};
 pub use record::{Incident, Kind, Line, Lost};
+pub use silences::Silence;
 pub use words::{plain, show_duration, show_time};

@@ -1,6 +1,6 @@
 //! Finds the times without a primary: failovers and lost majorities.
 //!
-//! An outage ends when a node opens writes. It began at the last sign of the former primary that
+//! An outage ends when a node opens writes, or serves pages if those need it. It began at the last sign of the former primary that
 //! any node had. A node that reaches no primary shows an outage that lasts, unless a primary has
 //! noted that this node is silent.
 
@@ -59,10 +59,11 @@ fn lasting<'a>(before: Option<&'a Fact>, cuts: Vec<&'a Fact>) -> Draft<'a> {
     let lacking = missing(&cuts);
     let mut draft = Draft::new(Kind::Failover, cuts, None);
     draft.began_ms = began_ms(&draft.facts).unwrap_or(draft.began_ms);
-    draft.impact = format!(
-        "Writes fail on {}. Reads there work, and may show old data.",
-        list(&names)
-    );
+    let reads = match draft.facts.iter().any(|cut| cut.needs_primary) {
+        true => "No page is served there.",
+        false => "Reads there may show old data. With `gated` they may fail.",
+    };
+    draft.impact = format!("Writes fail on {}. {reads}", list(&names));
     if let Some((cut, missing)) = lacking {
         draft.kind = Kind::LostMajority;
         draft.impact += " What the missing voters have on their volumes is not lost yet.";
@@ -186,7 +187,7 @@ fn ended<'a>(
         ),
     };
     add_commit_gap(&mut draft, all, opened, stopped_ms);
-    draft.impact += &reads(&followers);
+    add_reads(&mut draft, all, opened, &followers);
     let crashed = add_crashes(&mut draft, all, opened);
     let suspects = match (lacking, former) {
         (Some((_, missing)), _) => missing.to_owned(),
@@ -264,6 +265,27 @@ fn add_crashes<'a>(draft: &mut Draft<'a>, all: &'a [Fact], opened: &Fact) -> Vec
     }
     draft.nodes.extend(others);
     names
+}
+
+/// Says what visitors got. Where pages need a primary, the outage lasts until one serves them.
+fn add_reads<'a>(draft: &mut Draft<'a>, all: &'a [Fact], opened: &'a Fact, followers: &[&Fact]) {
+    if !opened.needs_primary {
+        draft.impact += &reads(followers);
+        return;
+    }
+    let mut later = all.iter().skip_while(|fact| fact.id != opened.id);
+    draft.end = later.find(|fact| match fact.what {
+        What::Served => true,
+        What::Opened { .. } => !fact.needs_primary,
+        _ => false,
+    });
+    draft.impact += &match draft.pages_stopped_ms() {
+        Some(ms) => format!("No page was served for {}. ", show_duration(ms)),
+        None => format!(
+            "No page is served until the program on {} responds. ",
+            opened.name
+        ),
+    };
 }
 
 fn reads(followers: &[&Fact]) -> String {

@@ -72,6 +72,9 @@ pub struct Incident {
     /// steadily. Slow disks and the clients' own pauses make it longer than `writes_stopped_ms`.
     #[serde(default)]
     pub commit_gap_ms: Option<i64>,
+    /// For how long no node served a page, once one does again. `None` if reads went on.
+    #[serde(default)]
+    pub pages_stopped_ms: Option<i64>,
     /// How reads and writes suffered, and what was lost.
     pub impact: String,
     /// The lost transactions that nodes have reported.

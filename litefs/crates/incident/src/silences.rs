@@ -3,12 +3,68 @@
 //! The primary sees a silence, and the node itself sees the other two. Reports that overlap are one
 //! incident.
 
-use crate::derive::Draft;
+use serde::{Deserialize, Serialize};
+
+use crate::derive::{Draft, show_id};
 use crate::words::show_duration;
 use crate::{Ending, Fact, Kind, What};
 
 /// A node reports its crash or its return this much later than the primary hears it, at most.
 const LATE_MS: i64 = 10_000;
+
+/// A silent node has left after this time, if another node serves its region.
+const LEFT_MS: i64 = 600_000;
+
+/// A node that is silent now, and that has not left.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct Silence {
+    /// The id of the node.
+    pub id: String,
+    /// Its host name.
+    pub hostname: String,
+    /// Its region; empty if that is not known.
+    pub region: String,
+    /// The id of the incident.
+    pub incident: String,
+    /// When the silence began, in milliseconds since 1970.
+    pub since_ms: i64,
+}
+
+impl Silence {
+    pub(crate) fn of(all: &[Fact], draft: &Draft<'_>) -> Silence {
+        let first = draft.facts[0];
+        Silence {
+            id: first.subject().to_owned(),
+            hostname: first.subject_name().to_owned(),
+            region: region_of(all, first.subject()).to_owned(),
+            incident: show_id(first),
+            since_ms: draft.began_ms,
+        }
+    }
+}
+
+fn region_of<'a>(all: &'a [Fact], node: &str) -> &'a str {
+    let mut own = all.iter().rev().filter(|fact| fact.node == node);
+    (own.find(|fact| !fact.region.is_empty())).map_or("", |fact| &fact.region)
+}
+
+/// Returns whether nobody needs to miss a silent node: it was told to stop, or one of the nodes
+/// `present` has its place. `first` begins its silence.
+pub(crate) fn has_left(all: &[Fact], first: &Fact, present: &[&str], now_ms: i64) -> bool {
+    let (node, region) = (first.subject(), region_of(all, first.subject()));
+    let last = all.iter().rfind(|fact| fact.node == node);
+    let replaces = |other: &&str| {
+        let oldest = all.iter().find(|fact| fact.node == *other);
+        let is_new = oldest.is_some_and(|fact| {
+            fact.time_ms >= first.time_ms && matches!(fact.what, What::Started { .. })
+        });
+        let is_near = region.is_empty() || region == region_of(all, other);
+        oldest.is_some_and(|fact| fact.name == first.subject_name())
+            || is_near && (is_new || now_ms - first.time_ms >= LEFT_MS)
+    };
+    last.is_some_and(|fact| fact.what == What::Stopping) || present.iter().any(replaces)
+}
 
 /// The facts of one absence, oldest first.
 pub(crate) struct Span<'a> {
@@ -150,7 +206,9 @@ fn draft<'a>(all: &'a [Fact], span: &Span<'a>, began_ms: i64) -> Draft<'a> {
     draft.advice = match (span.end, span.ending()) {
         (None, _) => format!(
             "Start {name}, repair its network, or start a new node in its place. `litefs status` \
-             says how many more nodes may fail."
+             says how many more nodes may fail. If {name} is gone for good, run `litefs incidents \
+             dismiss {}`.",
+            show_id(first)
         ),
         (Some(_), Some(Ending::Killed)) => {
             format!("Find the cause in the logs of {name}. If it lacked memory, `dmesg` says so.")

@@ -11,6 +11,8 @@ fn story(facts: Vec<(i64, &str, What)>) -> Journal {
         time_ms: T + second * 1000,
         node: node.to_uppercase(),
         name: node.to_owned(),
+        region: String::new(),
+        needs_primary: false,
         what,
     });
     let mut journal = Journal::default();
@@ -180,7 +182,7 @@ fn an_outage_with_two_power_cuts_begins_at_the_first() {
 
 #[test]
 fn a_former_primary_is_silent_from_its_last_sign_until_it_is_back() {
-    let silences = |facts| Vec::from_iter(story(facts).silences());
+    let silences = |facts| Vec::from_iter(story(facts).silences().map(|it| (it.id, it.since_ms)));
     assert_eq!(
         silences(failover()[..4].to_vec()),
         [("A".to_owned(), T + 100_500)]
@@ -442,6 +444,8 @@ fn a_record_claims_no_more_than_the_nodes_know() {
         time_ms: T + 200_000,
         node: node.clone(),
         name: name.clone(),
+        region: String::new(),
+        needs_primary: false,
         what,
     });
     journal.merge(facts.collect(), 0);
@@ -596,5 +600,65 @@ proptest! {
         for incident in Journal::from_bytes(&file).unwrap_or_default().incidents() {
             prop_assert!(incident.to_markdown(T).starts_with("# "));
         }
+    }
+}
+
+/// Changes each fact of a story.
+fn story_with(facts: Vec<(i64, &str, What)>, change: impl Fn(&mut Fact)) -> Journal {
+    let (mut facts, mut journal) = (story(facts).facts().to_vec(), Journal::default());
+    facts.iter_mut().for_each(change);
+    journal.merge(facts, 0);
+    journal
+}
+
+#[test]
+fn where_pages_need_a_primary_a_failover_lasts_until_one_is_served() {
+    let mut facts = vec![
+        first(),
+        (1, "a", What::Served),
+        (102, "b", opened(2, Some("a"), false, 1500)),
+    ];
+    let failover = |facts: &Vec<_>| {
+        only(
+            &story_with(facts.clone(), |fact| fact.needs_primary = true),
+            Kind::Failover,
+        )
+    };
+    let booting = failover(&facts);
+    assert_eq!((booting.ended_ms, booting.pages_stopped_ms), (None, None));
+    assert!(booting.impact.contains("No page is served"), "{booting:?}");
+    facts.push((108, "b", What::Served));
+    let over = failover(&facts);
+    assert_eq!(
+        (over.writes_stopped_ms, over.pages_stopped_ms),
+        (Some(1500), Some(7500))
+    );
+    assert_eq!(over.ended_ms, Some(T + 108_000));
+    assert!(!over.impact.contains("Reads went on"), "{over:?}");
+}
+
+#[test]
+fn a_silent_node_has_left_only_if_it_was_stopped_or_its_region_has_another() {
+    let start = |second, node| (second, node, started(Ending::Clean));
+    for (other, now, expected) in [
+        (start(0, "iad1"), 99_999, false),
+        (start(150, "iad1"), 99_999, false),
+        (start(0, "sin2"), 699, false),
+        (start(0, "sin2"), 700, true),
+        (start(150, "sin2"), 151, true),
+        ((90, "sin1", What::Stopping), 101, true),
+    ] {
+        let id = other.1.to_uppercase();
+        let present = Vec::from_iter(["FRA1", &id].into_iter().filter(|id| *id != "SIN1"));
+        let facts = vec![
+            start(0, "fra1"),
+            start(0, "sin1"),
+            (100, "fra1", silent("sin1")),
+            other,
+        ];
+        let journal = story_with(facts, |fact| fact.region = fact.name[..3].to_owned());
+        let has_left = journal.has_left("SIN1", &present, T + now * 1000);
+        assert_eq!(has_left, Some(expected), "{id} at {now}");
+        assert_eq!(journal.silences().next().unwrap().region, "sin");
     }
 }

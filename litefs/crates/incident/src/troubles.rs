@@ -64,7 +64,9 @@ fn draft<'a>(all: &'a [Fact], span: &Span<'a>) -> Option<Draft<'a>> {
         Topic::Program => (
             Kind::Program,
             format!("The program on {name} failed: {why}"),
-            format!("{name} serves no requests until its program runs. No data is affected."),
+            format!(
+                "Until its program runs, {name} serves no page. A replica leaves its reads to the primary. No data is affected."
+            ),
         ),
         Topic::Backup => (
             Kind::Backup,

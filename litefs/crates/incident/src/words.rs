@@ -62,6 +62,7 @@ pub(crate) fn describe(what: &What) -> String {
         } => format!("takes the role that {former} hands over, and opens writes in epoch {epoch}"),
         What::Opened { epoch, .. } => format!("opens writes as the primary of epoch {epoch}"),
         What::Committed { .. } => "makes its first commit".to_owned(),
+        What::Served => "serves pages".to_owned(),
         What::Recovered => "recovers the cluster without its majority".to_owned(),
         What::LeaseEnded { .. } => "stops writes: no majority has renewed its lease".to_owned(),
         What::Followed { primary, .. } => format!("has caught up with {primary}"),

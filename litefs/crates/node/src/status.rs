@@ -1,5 +1,6 @@
 //! Builds the answer of `GET /v1/status`: asks all nodes, then calls [`put_together`].
 
+mod readings;
 mod summary;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -16,7 +17,7 @@ use super::diverged_index::DivergedIndex;
 use litefs_api::cluster::{Answering, Peer, show_id};
 use litefs_api::status::{
     DbCopy, DbRow, DbStanding, Detail, LeaseLength, LeaseType, NodeRole, NodeRow, NodeStatus,
-    ReplicaSeen, Status, StatusApi, two_clusters,
+    ReplicaSeen, Silence, Status, StatusApi, two_clusters,
 };
 use litefs_api::summary::{Choice, Pick};
 use litefs_base::illness::Condition;
@@ -30,6 +31,7 @@ use litefs_config::{NodeUrl, Resolved, Role, show_durability};
 use litefs_decide::seats::margin;
 use litefs_doctor::verdict::verdict;
 use litefs_doctor::{self as doctor, Finding};
+use litefs_proxy::Front;
 use litefs_replication::replicas::{ReplicaStatus, Replicas};
 
 /// How long a disconnected replica is listed. A member is always listed.
@@ -51,6 +53,8 @@ pub(super) struct Desk {
     configured: Vec<NodeUrl>,
     resolver: Resolver,
     checker: Arc<Checker>,
+    front: Arc<Front>,
+    readings: readings::Readings,
     backups: Arc<Backups>,
     diverged: Arc<DivergedIndex>,
 }
@@ -58,7 +62,7 @@ pub(super) struct Desk {
 impl Desk {
     pub(super) fn new(
         config: &Resolved,
-        checker: Arc<Checker>,
+        front: Arc<Front>,
         backups: Arc<Backups>,
         ports: Arc<Ports>,
         replicas: Arc<Replicas>,
@@ -82,6 +86,7 @@ impl Desk {
             priority: lease.election.priority,
         };
         Desk {
+            checker: Checker::start(config, ports.clone(), front.clone()),
             // Voters keep their connections open.
             peers: (election.as_ref())
                 .map_or_else(|| Peers::new(&ports.dialer), |e| e.peers.clone()),
@@ -93,7 +98,8 @@ impl Desk {
             me,
             configured,
             resolver: Resolver::default(),
-            checker,
+            front,
+            readings: readings::Readings::default(),
             backups,
             diverged,
             target: watch::channel(None).1,
@@ -103,6 +109,22 @@ impl Desk {
     /// Tells it where the primary is, which chooses the databases of a summary.
     pub(super) fn following(self, target: watch::Receiver<Option<String>>) -> Desk {
         Desk { target, ..self }
+    }
+
+    fn known_epoch(&self, of_election: Option<u64>, is_primary: bool) -> u64 {
+        match of_election {
+            Some(epoch) => epoch.max(self.ports.newest_epoch()),
+            None if is_primary => self.ports.node.role.epoch.load(Ordering::Acquire),
+            None => self.ports.epochs.followed.load(Ordering::Acquire),
+        }
+    }
+
+    /// Only the primary notes that a node is back, so the others' records may be out of date.
+    fn missing(&self, is_primary: bool) -> Vec<Silence> {
+        match is_primary {
+            true => self.ports.node.hooks.observations.silences.lock().clone(),
+            false => Vec::new(),
+        }
     }
 
     /// Does not block.
@@ -133,11 +155,7 @@ impl Desk {
                 ms: millis(election.cluster.timing().lease),
                 needed_ms: election.cluster.needed_ttl().map(millis),
             }),
-            epoch: match &view {
-                Some(view) => view.epoch.max(self.ports.newest_epoch()),
-                None if is_primary => node.role.epoch.load(Ordering::Acquire),
-                None => self.ports.epochs.followed.load(Ordering::Acquire),
-            },
+            epoch: self.known_epoch(view.as_ref().map(|view| view.epoch), is_primary),
             illness: self.ports.condition().illness(),
             programs: self.ports.condition().entries.list(),
             held_output: self.ports.condition().held_output(),
@@ -190,6 +208,11 @@ impl Desk {
                 .collect(),
             replicas: self.replicas_seen(names),
             rivals: self.election.iter().flat_map(|e| e.rivals()).collect(),
+            missing: self.missing(is_primary),
+            readings: match detail {
+                Detail::History => self.readings.list(),
+                _ => Vec::new(),
+            },
             checkup: None,
             usage: (detail == Detail::Usage).then(|| self.start.usage(&self.ports)),
             backup: self.backups.status(),
@@ -258,9 +281,9 @@ impl Desk {
 
     /// Returns this node's status with its findings.
     async fn checked_status(&self, detail: Detail, pick: Option<&Pick>) -> NodeStatus {
-        let checkup = match detail {
-            Detail::Nodes | Detail::Usage | Detail::Databases => None,
-            _ => self.checker.checkup(detail == Detail::Checked).await,
+        let checkup = match detail.has_findings() {
+            true => self.checker.checkup(detail == Detail::Checked).await,
+            false => None,
         };
         NodeStatus {
             checkup,
@@ -305,9 +328,7 @@ impl Desk {
         let from_primary =
             (detail == Detail::Summary).then(|| summary::trips_of_primary(&own, &answers));
         let mut status = put_together(own, answers);
-        status
-            .findings
-            .take_if(|_| matches!(detail, Detail::Nodes | Detail::Usage | Detail::Databases));
+        status.findings.take_if(|_| !detail.has_findings());
         for row in &mut status.nodes {
             row.round_trip_ms = trips.get(&row.node.id).copied().map(millis);
             if let Some(trips) = &from_primary {
@@ -348,17 +369,10 @@ impl Desk {
         let view = cluster.view();
         let ids = view.voters.keys().chain(view.learners.keys());
         // A new primary has never heard the former one. The records of incidents have.
-        let recorded = self
-            .ports
-            .node
-            .hooks
-            .observations
-            .silent_since_ms
-            .lock()
-            .clone();
+        let recorded = self.ports.node.hooks.observations.silences.lock().clone();
         let ago_ms = |id: u64| match cluster.silence_of(id) {
             Some(silence) => Some(millis(silence)),
-            None => (clock::wall_ms() - recorded.get(&show_id(id))?)
+            None => (clock::wall_ms() - recorded.iter().find(|it| it.id == show_id(id))?.since_ms)
                 .try_into()
                 .ok(),
         };
@@ -518,6 +532,7 @@ fn put_together(own: NodeStatus, answers: Vec<Answer>) -> Status {
         findings: None,
         failure_tolerance: (voter_count > 0).then(|| margin(voter_count, answering.count())),
         departed: Vec::new(),
+        missing: primary.map(|it| it.missing.clone()).unwrap_or_default(),
         rivals: heard.iter().flat_map(|s| s.rivals.clone()).collect(),
         incidents_ms: Vec::new(),
         silent_peers: silent.map(|(url, _)| url.clone()).collect(),
@@ -586,6 +601,7 @@ fn members_of(
                 usage: status.usage.clone(),
                 diverged: status.diverged.clone(),
                 heard_ms_ago: None,
+                readings: status.readings.clone(),
                 counters: status.counters,
             },
             databases: by_name(&status.databases),

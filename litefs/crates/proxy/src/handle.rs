@@ -219,6 +219,9 @@ impl Proxy {
             },
         };
         self.forget_home(&inbound, class == Class::Write, &mut answer);
+        if class != Class::Health {
+            self.requests.note_response(started, &answer);
+        }
         if self.config.debug {
             tracing::info!(
                 %method, path = path.path(), ?class, status = answer.status().as_u16(),
@@ -269,6 +272,7 @@ impl Proxy {
             false => (self.answer_as_primary(&mut inbound, &token, class, level, deadline)).await,
         };
         let answer = answer.unwrap_or_else(|| Refusal::NotPrimary.answer());
+        self.requests.note_own(&answer);
         let answer = answer.map(|body| body.counted(running));
         match inbound.is_grpc {
             true => self.deliver(&mut inbound, grpc::pack(answer)),

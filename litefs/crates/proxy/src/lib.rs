@@ -148,6 +148,13 @@ impl Front {
         self.proxy.as_ref().map(|proxy| proxy.requests.read())
     }
 
+    /// Returns once this node's program serves pages, or at once without a proxy.
+    pub async fn until_serving(&self) {
+        if let Some(proxy) = &self.proxy {
+            proxy.until_serving().await;
+        }
+    }
+
     /// Begins to take a mark, as a response does. Returns nothing if a response could leave now.
     #[must_use]
     pub fn mark(&self) -> Option<Marking> {

@@ -6,6 +6,8 @@
 
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
 
 use anyhow::Context as _;
 use axum::body::Body;
@@ -17,8 +19,12 @@ use http_body_util::Empty;
 use subtle::ConstantTimeEq as _;
 
 use litefs_api::client::{Client, ClientError};
+use litefs_api::status::NodeStatus;
 use litefs_api::{NodeError, OwnNames, browsers, dashboard};
 use litefs_net::Origin;
+
+/// How long a node may take to say whether it is the primary.
+const GLANCE: Duration = Duration::from_millis(500);
 
 /// Listens for a browser.
 pub(crate) struct Relay {
@@ -29,8 +35,10 @@ pub(crate) struct Relay {
 
 struct Shared {
     key: String,
-    /// The first node that accepts a connection gets the request.
     nodes: Vec<Client>,
+    /// The node that was the primary last. From there on, the first node that accepts a connection
+    /// gets the request.
+    first_index: AtomicUsize,
 }
 
 impl Relay {
@@ -43,7 +51,11 @@ impl Relay {
         Ok(Relay {
             local: listener.local_addr()?,
             listener,
-            shared: Arc::new(Shared { key, nodes }),
+            shared: Arc::new(Shared {
+                key,
+                nodes,
+                first_index: AtomicUsize::new(0),
+            }),
         })
     }
 
@@ -85,12 +97,34 @@ impl Shared {
         if takes_over || !is_of_dashboard(request.method(), request.uri().path()) {
             return Err(forbidden("the dashboard does not use this route"));
         }
+        if self.nodes.len() > 1 && request.uri().path() == "/v1/status" {
+            self.follow_primary().await;
+        }
         self.ask(request.method(), target).await
+    }
+
+    /// A node that is cut off knows only its own side, so the page shows the primary's.
+    async fn follow_primary(&self) {
+        for (index, node) in self.in_order() {
+            let asking = node.get_json::<NodeStatus>("/v1/status?only=node&detail=nodes");
+            if let Ok(Ok(NodeStatus {
+                is_primary: true, ..
+            })) = tokio::time::timeout(GLANCE, asking).await
+            {
+                return self.first_index.store(index, Ordering::Relaxed);
+            }
+        }
+    }
+
+    fn in_order(&self) -> impl Iterator<Item = (usize, &Client)> {
+        let ring = self.nodes.iter().enumerate().cycle();
+        ring.skip(self.first_index.load(Ordering::Relaxed))
+            .take(self.nodes.len())
     }
 
     async fn ask(&self, method: &Method, target: &str) -> Result<Response, NodeError> {
         let mut why = String::new();
-        for node in &self.nodes {
+        for (_, node) in self.in_order() {
             let sent = match *method {
                 Method::POST => node.post(target, Empty::<Bytes>::new()).await,
                 _ => node.get(target).await,
@@ -117,7 +151,10 @@ fn is_of_dashboard(method: &Method, path: &str) -> bool {
                 | ["v1", "status" | "role" | "logs" | "incidents"]
                 | ["v1", "incidents", _]
         ),
-        Method::POST => matches!(parts[..], ["handoff"] | ["v1", "backup", "now"]),
+        Method::POST => matches!(
+            parts[..],
+            ["handoff"] | ["v1", "backup", "now"] | ["v1", "incidents", _, "dismiss"]
+        ),
         _ => false,
     }
 }

@@ -245,3 +245,26 @@ fn a_failing_worker_and_an_entry_that_never_starts_are_problems() {
         assert_eq!((first, verdict.state), (kind, state), "{programs:?}");
     }
 }
+
+#[test]
+fn a_region_that_is_cut_off_degrades_the_cluster_although_it_has_no_vote() {
+    let mut status = healthy();
+    status.missing.push(litefs_api::status::Silence {
+        id: format!("{:016X}", 4),
+        hostname: "n4".to_owned(),
+        region: "sin".to_owned(),
+        incident: "3fa90000".to_owned(),
+        since_ms: 5,
+    });
+    let cut_off = verdict(&status);
+    assert_eq!(cut_off.state, State::Degraded);
+    let text = &cut_off.problems[0].text;
+    assert!(text.starts_with("n4 in sin is cut off"), "{text}");
+    assert!(
+        text.ends_with("dismiss 3fa90000 --url http://n1:20202`"),
+        "{text}"
+    );
+    status.nodes.push(row(4, NodeRole::Follower));
+    status.nodes[3].stands_by = true;
+    assert_eq!(verdict(&status).state, State::Healthy);
+}

@@ -10,6 +10,7 @@ use std::collections::BTreeMap;
 
 use anyhow::ensure;
 use futures_util::future::join_all;
+use incident::{Incident, What};
 
 use super::Recorder;
 use litefs_api::NodeError;
@@ -131,6 +132,30 @@ impl IncidentsApi for Recorder {
                 unreached,
                 incidents: self.state.lock().journal.incidents(),
             })
+        })
+    }
+
+    fn dismiss(&self, id: String) -> Answering<'_, Incident> {
+        Box::pin(async move {
+            let find = |all: Vec<Incident>| {
+                let found = all.into_iter().find(|it| it.is_called(&id));
+                found.ok_or_else(|| NodeError::NoIncident(id.clone()))
+            };
+            let incident = find(self.incidents().await?.incidents)?;
+            if incident.ended_ms.is_some() {
+                return Ok(incident);
+            }
+            let silence =
+                (self.state.lock().journal.silences()).find(|it| it.incident == incident.id);
+            let silence = silence.ok_or_else(|| NodeError::Conflict {
+                what: format!("incident {} is not about a silent node", incident.id),
+                remedy: "remove its cause, and it ends by itself".to_owned(),
+            })?;
+            let (id, name) = (silence.id, silence.hostname);
+            self.node.hooks.observations.note(What::Gone { id, name });
+            self.collect();
+            self.exchange_with(self.keepers()).await;
+            find(self.state.lock().journal.incidents())
         })
     }
 

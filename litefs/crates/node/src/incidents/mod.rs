@@ -31,9 +31,10 @@ use litefs_base::observations::span_ms;
 use litefs_cluster::election::Election;
 use litefs_cluster::peers::Peers;
 use litefs_cluster::ports::{LastRun, Ports, STATIC_EPOCH};
-use litefs_config::Resolved;
+use litefs_config::{Consistency, Resolved};
 use litefs_db::NodeContext;
 use litefs_db::Trust;
+use litefs_proxy::Front;
 use litefs_replication::replicas::Replicas;
 use litefs_store::data_dir::{DataDir, LastSession};
 use webhook::Webhook;
@@ -53,6 +54,8 @@ pub(crate) struct Recorder {
     election: Option<Arc<Election>>,
     peers: Peers,
     me: Peer,
+    /// Whether the proxy serves no page without a primary and its program.
+    needs_primary: bool,
     /// The address of the node that this one follows.
     target: tokio::sync::watch::Receiver<Option<String>>,
     /// Order: after `saving`.
@@ -61,6 +64,8 @@ pub(crate) struct Recorder {
     saving: Mutex<()>,
     changed: Notify,
     observed: Notify,
+    /// Announces that this node has opened writes.
+    opened: Notify,
     webhook: Option<Webhook>,
     tasks: Mutex<JoinSet<()>>,
 }
@@ -144,6 +149,8 @@ impl Recorder {
             node: ports.node.clone(),
             election,
             me: me.clone(),
+            needs_primary: (config.proxy.iter())
+                .any(|it| it.is_primary_only || it.consistency == Consistency::Strong),
             target: target.subscribe(),
             state: Mutex::new(State {
                 pending: journal.pending(),
@@ -153,6 +160,7 @@ impl Recorder {
             saving: Mutex::default(),
             changed: Notify::new(),
             observed: Notify::new(),
+            opened: Notify::new(),
             webhook: config.log.webhook.clone().map(Webhook::new),
             tasks: Mutex::default(),
         });
@@ -171,6 +179,20 @@ impl Recorder {
         tasks.spawn(recorder.clone().keep_telling());
         *recorder.tasks.lock() = tasks;
         recorder
+    }
+
+    /// Notes when the program serves pages again, each time that this node has opened writes.
+    pub(super) async fn watch_pages(self: Arc<Self>, front: Arc<Front>) {
+        loop {
+            self.opened.notified().await;
+            let mut role = self.ports.role.subscribe();
+            let role_ended =
+                async { while role.changed().await.is_ok() && self.node.is_primary() {} };
+            tokio::select! {
+                () = front.until_serving() => self.node.hooks.observations.note(What::Served),
+                () = role_ended => {}
+            }
+        }
     }
 
     /// Returns the time of this node's newest fact.
@@ -224,6 +246,7 @@ impl Recorder {
             match &mut what {
                 What::Diverged { url, .. } => url.clone_from(&self.me.url),
                 What::Trouble { why, .. } => *why = why.chars().take(MAX_WHY_LEN).collect(),
+                What::Opened { .. } if self.needs_primary => self.opened.notify_one(),
                 _ => {}
             }
             let (id, node, name) = (rand::random(), self.me.id.clone(), self.me.hostname.clone());
@@ -234,6 +257,8 @@ impl Recorder {
                     time_ms,
                     node,
                     name,
+                    region: self.me.region.clone(),
+                    needs_primary: self.needs_primary,
                     what,
                 },
                 clock::wall_ms(),
@@ -247,7 +272,7 @@ impl Recorder {
         state.pending = state.journal.pending();
         let observations = &self.node.hooks.observations;
         *observations.incidents_ms.lock() = state.journal.incident_times();
-        *observations.silent_since_ms.lock() = state.journal.silences().collect();
+        *observations.silences.lock() = state.journal.silences().collect();
         self.changed.notify_one();
     }
 

@@ -11,7 +11,7 @@ use incident::{Ending, Pending, Topic, What};
 
 use super::Recorder;
 use crate::backups::Backups;
-use litefs_api::cluster::show_id;
+use litefs_api::cluster::{parse_id, show_id};
 use litefs_base::clock;
 use litefs_base::illness::{Cause, STEADY};
 use litefs_base::observations::span_ms;
@@ -21,7 +21,7 @@ use litefs_replication::replicas::Replicas;
 /// stop gets the time of a deploy. Other nodes that were told to stop may be sleeping.
 const SILENCE: Duration = Duration::from_secs(5);
 const DEPLOY: Duration = Duration::from_secs(60);
-/// A node without a vote that is silent for so long has left.
+/// A node without a vote that is silent for so long begins no incident, and its troubles end.
 const LEFT: Duration = Duration::from_secs(600);
 /// A node that has just started, or has just become the primary, needs so long to know its state.
 const SETTLING: Duration = Duration::from_secs(10);
@@ -249,11 +249,28 @@ impl Watch {
                 self.note(0, What::Back { id, name });
             } else if leading >= SETTLING
                 && !other.is_some_and(|other| other.is_member)
-                && silence.is_none_or(|silence| silence >= LEFT)
+                && self.has_left(&it.node, silence, &others)
             {
                 self.note(0, What::Gone { id, name });
             }
         }
+    }
+
+    /// Returns whether a node that is no member has left. That it has lost its vote does not show
+    /// that: its region may be cut off.
+    fn has_left(
+        &self,
+        id: &str,
+        silence: Option<Duration>,
+        others: &BTreeMap<String, Other>,
+    ) -> bool {
+        let recorder = &self.recorder;
+        let heard = (others.iter()).filter(|(_, it)| it.silence.is_some_and(|it| it < JUST_NOW));
+        let present = Vec::from_iter(heard.map(|(id, _)| id.as_str()).chain([&*recorder.me.id]));
+        let is_removed = (recorder.election.iter().zip(parse_id(id).ok()))
+            .any(|(election, id)| election.cluster.view().state.is_shut_out(id));
+        let has_left = (recorder.state.lock().journal).has_left(id, &present, clock::wall_ms());
+        is_removed || has_left.unwrap_or_else(|| silence.is_none_or(|silence| silence >= LEFT))
     }
 
     /// Returns whether the silence of a node is an incident that the journal lacks.
@@ -286,6 +303,10 @@ impl Watch {
             Some(What::Stopping) => other.votes && silence >= DEPLOY,
             Some(What::Started { .. }) => !is_pending && u128::from(age_ms) >= SILENCE.as_millis(),
             Some(What::Silent { .. }) => !is_pending,
+            // A node that was dismissed is missed again only if it was heard since.
+            Some(What::Gone { .. }) => {
+                (other.silence).is_some_and(|it| it.as_millis() < age_ms.into())
+            }
             _ => true,
         }
     }

@@ -8,7 +8,6 @@ use tokio::sync::oneshot;
 use super::Joined;
 use crate::api::Api;
 use crate::backups::{Backups, Seat};
-use crate::checkup::Checker;
 use crate::drain::Drain;
 use crate::feed::Feeds;
 use crate::incidents::Recorder;
@@ -83,7 +82,7 @@ fn desk(
     let ports = &joined.roles.ports;
     let desk = status::Desk::new(
         config,
-        Checker::start(config, ports.clone(), front.clone()),
+        front.clone(),
         backups.clone(),
         ports.clone(),
         joined.replicas.clone(),
@@ -137,6 +136,7 @@ impl Serving {
         );
         let feeds = Feeds::new(store.clone(), node.memory.for_feeds());
         let advising = desk.clone().advise_on_durability(config);
+        let reading = desk.clone().keep_reading();
         let handlers = Handlers {
             server: server.clone(),
             drain: Drain::new(ports, &desk, &front, &joined.borrower),
@@ -173,6 +173,8 @@ impl Serving {
         let condition = ports.condition().clone();
         tasks.spawn(output_watch::run(front.clone(), store.clone(), condition));
         tasks.spawn(advising);
+        tasks.spawn(reading);
+        tasks.spawn(recorder.clone().watch_pages(front.clone()));
         Serving {
             front,
             sender,

@@ -78,11 +78,16 @@ impl Desk {
     pub(super) fn counters(&self) -> Counters {
         let waits = self.election.as_ref().map(|e| e.quorum.waits.totals());
         let (wait_count, wait_us) = waits.unwrap_or_default();
+        let requests = self.front.requests().unwrap_or_default();
         Counters {
             commit_count: self.ports.node.role.commit_count.load(Ordering::Relaxed),
             sent_bytes: litefs_replication::frame::sent_len(),
             wait_count,
             wait_us,
+            request_count: requests.response_count,
+            error_count: requests.error_count,
+            forwarded_count: requests.forwarded_count,
+            request_us: requests.response_us,
         }
     }
 }

@@ -30,6 +30,8 @@ fn node(n: u64, databases: &[(&str, u64, i64)]) -> NodeStatus {
         lag_ms: Some(7),
         illness: None,
         programs: Vec::new(),
+        missing: Vec::new(),
+        readings: Vec::new(),
         held_output: None,
         is_draining: false,
         is_async_chosen: false,

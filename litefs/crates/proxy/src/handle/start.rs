@@ -2,7 +2,9 @@
 //! program crashes.
 
 use std::sync::atomic::Ordering;
-use std::time::Instant;
+use std::time::{Duration, Instant};
+
+use tokio::net::TcpStream;
 
 use super::{Proxy, RETRY};
 use crate::answer::{Answer, body_lost, still_starting};
@@ -10,6 +12,9 @@ use crate::health::Progress;
 use crate::inbound::Inbound;
 use crate::port::Primary;
 use litefs_config::{Consistency, Redirect};
+
+/// The longest pause between two looks at a program that serves nothing.
+const LONGEST_LOOK: Duration = Duration::from_secs(2);
 
 impl Proxy {
     /// Learns that the node's programs start, whether it has caught up or not.
@@ -23,6 +28,22 @@ impl Proxy {
             .health
             .state(&self.config, &*self.node, self.progress());
         state.await.1
+    }
+
+    /// Returns once this node's program serves pages. One that listens while requests wait may
+    /// still be loading.
+    pub(crate) async fn until_serving(&self) {
+        let (before, began) = (self.requests.read().served_count, Instant::now());
+        let target = self.config.target.authority().as_str();
+        loop {
+            let now = self.requests.read();
+            if now.served_count > before
+                || now.running_count == 0 && TcpStream::connect(target).await.is_ok()
+            {
+                return;
+            }
+            tokio::time::sleep((began.elapsed() / 50).clamp(RETRY, LONGEST_LOOK)).await;
+        }
     }
 
     pub(super) fn progress(&self) -> Progress {
