@@ -23,6 +23,7 @@ const EXAMPLES: &[(&str, &[&str])] = &[
     ("incidents", &["incidents", "incidents show 3fa9c21e --markdown"]),
     ("incidents list", &["incidents list --json"]),
     ("incidents show", &["incidents show 3fa9c21e"]),
+    ("incidents dismiss", &["incidents dismiss 3fa9c21e"]),
     ("cluster", &["cluster list"]),
     ("cluster list", &["cluster list --json"]),
     ("cluster add", &["cluster add http://node4:20202"]),
