@@ -82,9 +82,10 @@ fn desk(
 ) -> Arc<status::Desk> {
     let ports = &joined.roles.ports;
     let writes = (joined.locks.clone(), joined.refusals.clone());
+    let checker = Checker::start(config, ports.clone(), front.clone(), writes);
     let desk = status::Desk::new(
         config,
-        Checker::start(config, ports.clone(), front.clone(), writes),
+        (front.clone(), checker),
         backups.clone(),
         ports.clone(),
         joined.replicas.clone(),
@@ -138,6 +139,7 @@ impl Serving {
         );
         let feeds = Feeds::new(store.clone(), node.memory.for_feeds());
         let advising = desk.clone().advise_on_durability(config);
+        let reading = desk.clone().keep_reading();
         let handlers = Handlers {
             server: server.clone(),
             drain: Drain::new(ports, &desk, &front, &joined.borrower),
@@ -174,6 +176,8 @@ impl Serving {
         let condition = ports.condition().clone();
         tasks.spawn(output_watch::run(front.clone(), store.clone(), condition));
         tasks.spawn(advising);
+        tasks.spawn(reading);
+        tasks.spawn(recorder.clone().watch_pages(front.clone()));
         Serving {
             front,
             sender,
