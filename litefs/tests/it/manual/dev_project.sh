@@ -77,5 +77,5 @@ prints 'lhr' litefs cost
 if { litefs status && litefs incidents --json; } | grep litefs-dev.db; then exit 1; fi
 echo q >&3
 ended 0
-[ "$(grep -c '^DANGER  regions-differ' ../out)" = 1 ]
+[ "$(grep -c '^DANGER *regions-differ' ../out)" = 1 ]
 [ "$before" = "$(find . -printf '%p %s %T@\n')" ]
