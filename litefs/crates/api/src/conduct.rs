@@ -53,6 +53,8 @@ pub struct Page {
     pub status: u16,
     /// When it was served, in milliseconds since 1970.
     pub at_ms: i64,
+    /// When this status replaced another one on this node. 0 if it never has.
+    pub changed_ms: i64,
 }
 
 /// Returns the 32-bit FNV-1a hash of some parts. All releases must agree on it.

@@ -104,7 +104,12 @@ fn differing_files(nodes: &[(&str, &Conduct)]) -> Vec<Finding> {
 
 fn differing_pages(nodes: &[(&str, &Conduct)]) -> Option<Finding> {
     let differ = |a: &Page, b: &Page| {
-        a.request == b.request && a.status != b.status && a.at_ms.abs_diff(b.at_ms) < COMPARABLE_MS
+        // The other node may have changed its status too since it was asked, as after a deploy.
+        let lasts = a.at_ms >= b.changed_ms && b.at_ms >= a.changed_ms;
+        a.request == b.request
+            && a.status != b.status
+            && lasts
+            && a.at_ms.abs_diff(b.at_ms) < COMPARABLE_MS
     };
     let pairs = (nodes.iter().enumerate())
         .flat_map(|(index, a)| nodes[index + 1..].iter().map(move |b| (a, b)));
@@ -206,6 +211,7 @@ mod tests {
                 path: "/".into(),
                 status,
                 at_ms,
+                changed_ms: 0,
             }],
             ..Conduct::default()
         };
@@ -218,6 +224,12 @@ mod tests {
         ] {
             let found = differing_pages(&[("a", &with((1, 7, 302, 0))), ("b", &with(other))]);
             assert_eq!(found.is_some(), is_found, "{other:?}");
+        }
+        let mut changed = with((1, 7, 200, 5000));
+        changed.pages[0].changed_ms = 5000;
+        for (at_ms, is_found) in [(0, false), (6000, true)] {
+            let found = differing_pages(&[("a", &with((1, 7, 302, at_ms))), ("b", &changed)]);
+            assert_eq!(found.is_some(), is_found);
         }
     }
 }

@@ -264,15 +264,18 @@ fn moved(text: &str, dirs: &[(&str, &Path)]) -> String {
 fn put_port(words: &mut [String], port: u16) {
     let (port, mut before) = (port.to_string(), String::new());
     for word in words {
-        let mut parts = word.split(&port);
-        let mut new = parts.next().unwrap_or_default().to_owned();
-        for after in parts {
-            let text = format!("{before} {new}").to_ascii_lowercase();
-            let flag = text.trim_end_matches([' ', '=']);
-            let is_port = (text.ends_with(':') || flag.ends_with("port") || flag.ends_with(" -p"))
-                && !after.starts_with(|c: char| c.is_ascii_digit());
-            new.extend([if is_port { "{port}" } else { &port }, after]);
+        let (mut new, mut done) = (String::new(), 0);
+        for (at, _) in word.match_indices(&port) {
+            let text = format!("{before} {}", &word[..at]).to_ascii_lowercase();
+            let (flag, end) = (text.trim_end_matches([' ', '=']), at + port.len());
+            if (text.ends_with(':') || flag.ends_with("port") || flag.ends_with(" -p"))
+                && !word[end..].starts_with(|c: char| c.is_ascii_digit())
+            {
+                new.extend([&word[done..at], "{port}"]);
+                done = end;
+            }
         }
+        new += &word[done..];
         before = format!(" {word}");
         *word = new;
     }

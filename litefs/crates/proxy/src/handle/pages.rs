@@ -35,7 +35,13 @@ impl Pages {
         let Some(mut last) = self.last.try_lock() else {
             return;
         };
-        last.retain(|page| page.request != request);
+        let at_ms = litefs_base::clock::wall_ms();
+        let former = last.iter().position(|page| page.request == request);
+        let changed_ms = match former.map(|index| last.remove(index)) {
+            Some(former) if former.status != status => at_ms,
+            Some(former) => former.changed_ms,
+            None => 0,
+        };
         if last.len() == MAX_PAGE_COUNT {
             last.remove(0);
         }
@@ -43,7 +49,8 @@ impl Pages {
             request,
             path: inbound.path.path().chars().take(64).collect(),
             status,
-            at_ms: litefs_base::clock::wall_ms(),
+            at_ms,
+            changed_ms,
         });
     }
 }
