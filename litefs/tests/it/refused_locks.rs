@@ -67,8 +67,8 @@ fn a_program_that_gives_up_at_once_causes_no_loan_and_is_named() {
     let (primary, replica) = pair(dir.path(), "sqlite");
     let refused = insert(&impatient(&replica), "row").unwrap_err();
     assert_eq!(refused.sqlite_error_code(), Some(ErrorCode::DatabaseBusy));
-    wait_for("the finding", || doctor(&primary).contains("failed-write"));
-    assert!(doctor(&primary).contains("`write-forwarding: sqlite-blocking`"));
+    wait_for("the finding", || doctor(&replica).contains("failed-write"));
+    assert!(doctor(&replica).contains("`write-forwarding: sqlite-blocking`"));
     assert!(!primary.log().contains("lent to another node"));
 }
 

@@ -406,6 +406,12 @@ impl Proxy {
         if let Some(answer) = self.answer_while_stale(inbound, level).await {
             return answer;
         }
+        if self.me.forwards_writes
+            && self.is_home(inbound)
+            && let Some(answer) = self.answer_at_home(inbound, &token, class, level).await
+        {
+            return answer;
+        }
         loop {
             let span = (inbound.span).child("wait for position", traces::Kind::Internal);
             let current = self.make_current(inbound.started, &token, level).await;

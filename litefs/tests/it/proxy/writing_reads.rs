@@ -53,7 +53,7 @@ fn a_write_that_fails_behind_a_200_is_made_on_the_primary() {
         let replica = sites.proxies[sites.cluster.others(primary)[0]];
         for path in ["/hasty/1", "/hasty-at-the-end/1"] {
             let answer = get(replica, path, "");
-            assert_eq!(answer.body, format!("node{primary}"), "{path}{more}");
+            assert_eq!(answer.body.trim(), format!("node{primary}"), "{path}{more}");
         }
         let node = &sites.cluster.nodes[primary];
         assert_eq!(rows(node, "SELECT count(*) FROM t"), 2);

@@ -46,6 +46,11 @@ impl Proxy {
             true => Kind::Write { is_at_home: true },
             false => self.kind(class, level, token),
         };
+        // A client's own read goes to the primary while the program does not listen.
+        let reason = match is_write || inbound.detour.is_some() {
+            true => Reason::Home,
+            false => Reason::Current,
+        };
         // The session is not on the primary, so this node borrows the database for a write.
         let mut is_writing = is_write || self.me.forwards_writes && self.is_writing(inbound);
         let mut answer = loop {
@@ -54,7 +59,7 @@ impl Proxy {
                 false => None,
             };
             let before = self.before();
-            let mut answer = match self.read_unless_stuck(inbound, Reason::Home, before).await {
+            let mut answer = match self.read_unless_stuck(inbound, reason, before).await {
                 Local::Answered(answer) => answer,
                 Local::Failed(answer) => return Some(answer),
                 Local::NotPrimary => return None,
