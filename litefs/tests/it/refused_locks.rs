@@ -1,6 +1,7 @@
 //! Write forwarding with locks in the kernel: the node hears only of the lock that it refuses.
 
 use std::process::Command;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use rusqlite::{Connection, ErrorCode};
@@ -124,4 +125,32 @@ fn a_start_script_can_let_writes_fail_for_a_while() {
     replica.launch();
     insert(&replica.open("a.db"), "after a restart").unwrap();
     assert_eq!(count(&primary.open("a.db")), 1);
+}
+
+#[test]
+fn a_program_that_never_pauses_lets_other_nodes_write() {
+    let dir = testkit::fixture!();
+    let (primary, replica) = pair(dir.path(), "sqlite");
+    for (busy, other) in [(&replica, &primary), (&primary, &replica)] {
+        let (is_over, db) = (AtomicBool::new(false), busy.open("a.db"));
+        db.pragma_update(None, "synchronous", "off").unwrap();
+        std::thread::scope(|scope| {
+            let is_over = &is_over;
+            scope.spawn(move || {
+                let mut update = db.prepare("INSERT INTO t(v) VALUES('busy')").unwrap();
+                while !is_over.load(Ordering::Acquire) {
+                    update.execute([]).unwrap();
+                }
+            });
+            let db = other.open("a.db");
+            let written = (0..4).try_for_each(|_| {
+                let before = count(&db);
+                wait_for("the other node's turn", || count(&db) > before);
+                insert(&db, "rare").map(drop)
+            });
+            is_over.store(true, Ordering::Release);
+            written.unwrap();
+        });
+    }
+    assert_same(&primary, &replica, "a.db");
 }

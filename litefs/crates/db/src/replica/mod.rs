@@ -33,7 +33,7 @@ pub(super) mod read_only;
 pub(super) mod readers;
 mod rollback_mode;
 mod seal;
-mod shm;
+pub(crate) mod shm;
 pub(super) mod twin;
 pub(super) mod wal_writer;
 

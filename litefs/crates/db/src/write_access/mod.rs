@@ -13,6 +13,7 @@ pub mod cut_off;
 mod grant;
 mod in_doubt;
 mod revoke;
+mod turnstile;
 mod unopened;
 
 use std::time::Duration;

@@ -23,6 +23,7 @@ use std::time::{Duration, Instant};
 use ltx::Pgno;
 use sqlite_format::locks::{LockKind, LockRange, OfdLocks, db, shm};
 
+use super::turnstile::seize_fairly;
 use crate::files::inspect::is_wal_mode;
 use crate::files::locks::{keep_readers_out, lock_index, seize};
 use crate::files::rollback::Rollback;
@@ -139,7 +140,16 @@ impl WriteAccess<'_> {
             let _ = index.unlock(shm::DMS);
             let _ = main.unlock(db::SHARED);
         };
-        if !seize(&index, shm::WRITE, until).map_err(io())? {
+        // A loan's commits are few, so the pauses between them are too rare to wait for.
+        let is_ours = match files
+            .shm
+            .as_ref()
+            .filter(|_| self.node.role.forwards_writes)
+        {
+            Some(file) => seize_fairly(file, &self.files.node, until),
+            None => seize(&index, shm::WRITE, until),
+        };
+        if !is_ours.map_err(io())? {
             give_back();
             return Ok(Try::Blocked(Busy::Lock("WRITE")));
         }
