@@ -19,6 +19,7 @@ class Item(NamedTuple):
 
     path: str
     text: str
+    other_paths: tuple[str, ...] = ()  # these show the text too
 
 
 def text_of(name: str) -> str:
@@ -68,4 +69,4 @@ class Application(ABC):
 
     @abstractmethod
     def write(self, browser: Browser, name: str) -> Item:
-        """Writes something that needs the login."""
+        """Writes something that needs the login, and returns as soon as that is acknowledged."""

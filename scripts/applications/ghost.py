@@ -79,5 +79,4 @@ class Ghost(Application):
     def write(self, browser: Browser, name: str) -> Item:
         post = {"title": name, "html": f"<p>{text_of(name)}</p>", "status": "published"}
         made = browser.post_json(f"{API}/posts/?source=html", {"posts": [post]}).json()["posts"][0]
-        browser.get(f"{API}/posts/{made['id']}/")
-        return Item(f"/{made['slug']}/", text_of(name))
+        return Item(f"/{made['slug']}/", text_of(name), (f"{API}/posts/{made['id']}/",))

@@ -39,5 +39,4 @@ class Isso(Application):
     def write(self, browser: Browser, name: str) -> Item:
         comment = {"text": text_of(name), "author": browser.user, "title": "A post"}
         browser.post_json("/new?uri=/post", comment)
-        browser.get("/?uri=/post").find(text_of(name))
-        return Item("/admin/?mode=1", text_of(name))
+        return Item("/?uri=/post", text_of(name), ("/admin/?mode=1",))

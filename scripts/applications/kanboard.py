@@ -60,7 +60,6 @@ class Kanboard(Application):
         form, save = path("TaskCreation", "show", project), path("TaskCreation", "save", project)
         column = browser.get(form).find(r'(?s)name="column_id".*?value="(\d+)"')
         fields = {"title": name, "description": text_of(name), "column_id": column}
-        browser.submit(form, fields, save).find(name)
-        found = browser.get(path("Search", "index", f"&search={name}"))
-        task = found.find(r"task_id=(\d+)")
-        return Item(path("TaskView", "show", f"&task_id={task}"), text_of(name))
+        task = browser.submit(form, fields, save).find(rf"task_id=(\d+)[^>]*>{name}<")
+        search = path("Search", "index", f"&search={name}")
+        return Item(path("TaskView", "show", f"&task_id={task}"), f">{name}<", (search,))

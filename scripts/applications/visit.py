@@ -70,7 +70,8 @@ class Visit:
 
     def read(self, browser: Browser, item: Item | None = None) -> None:
         item = item or self.items[browser.user][-1]
-        browser.get(item.path).find(re.escape(item.text))
+        for path in (item.path, *item.other_paths):
+            browser.get(path).find(re.escape(item.text))
 
     def first_steps(self) -> dict[str, Callable[[Browser], None]]:
         return {

@@ -60,6 +60,4 @@ class Wagtail(Application):
         fields = {"title": text_of(name), "slug": name, "action-publish": "1"}
         listing = browser.submit("/admin/pages/add/home/homepage/3/", fields)
         editor = listing.find(r'(?s)class="success".*?(/admin/pages/\d+/edit/)')
-        browser.get(editor).find(text_of(name))
-        browser.get(f"/search/?query={name}").find(text_of(name))
-        return Item(f"/{name}/", text_of(name))
+        return Item(f"/{name}/", text_of(name), (editor, f"/search/?query={name}"))
