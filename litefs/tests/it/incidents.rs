@@ -277,7 +277,8 @@ fn a_lost_region_degrades_the_cluster_after_its_vote_has_moved_and_until_it_is_d
     nodes.iter_mut().for_each(Node::wait_until_ready);
     let mut cluster = Cluster { nodes };
     let status = |node: &Node| -> Value {
-        serde_json::from_str(&node.ask("GET", "/v1/status").unwrap()).unwrap()
+        let response = node.ask("GET", "/v1/status").unwrap();
+        serde_json::from_str(response.split_once("\r\n\r\n").unwrap().1).unwrap()
     };
     wait_for("three voters and a standby", || {
         let now = status(&cluster.nodes[0]);
