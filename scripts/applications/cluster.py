@@ -24,7 +24,7 @@ AS_NOBODY = ("setpriv", "--reuid=nobody", "--regid=nogroup", "--clear-groups", "
 ROW = re.compile(r"(?m)^\d (\w+) +(primary|replica|down)(?:, (\d+) ms away)? +http://\w+:(\d+)")
 
 # The litefs.yml of each project, until `litefs dev` chooses these keys by itself. Then: "".
-UNTIL_DEV_CHOOSES = "durability: gated\nwrite-forwarding: sqlite\n"
+UNTIL_DEV_CHOOSES = ""
 
 
 class Setup(NamedTuple):

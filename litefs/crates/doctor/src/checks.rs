@@ -104,8 +104,8 @@ checks! {
     SILENT_PROGRAM "program-not-listening" Danger
         "This node's program serves no request.";
     WRITING_READS "gets-that-write" Warning
-        "Until a replica has learned such a path, the request runs there first, and then again on \
-         the primary. The first run may keep the program busy for its busy timeout.";
+        "Each replica has to learn such a path after its start. The first request is slow, or runs \
+         there and again on the primary.";
     FAILED_WRITE "failed-write" Danger
         "The write did not take place. A visitor may have got a page that looks right.";
     SLOW_QUERIES "slow-write-forwarding" Warning

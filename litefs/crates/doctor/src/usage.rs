@@ -42,7 +42,10 @@ pub fn check(config: &Resolved, usage: &Usage) -> Vec<Finding> {
             "On that node, run `litefs lost list`. Export what you need, and then discard the entry.",
         )
     });
-    let of_proxy = config.proxy.iter().flat_map(|proxy| proxied(proxy, usage));
+    let of_proxy = config
+        .proxy
+        .iter()
+        .flat_map(|proxy| proxied(config, proxy, usage));
     let failed = (usage.failed_write.as_ref())
         .map(|(db, program)| super::writes::failed(config, db.as_ref(), program.as_deref()));
     let found = [rollback, diverged, failed].into_iter().chain(of_proxy);
@@ -61,7 +64,7 @@ fn names(databases: &[DbName]) -> String {
     some_of(databases.iter().map(DbName::as_str))
 }
 
-fn proxied(proxy: &Proxy, usage: &Usage) -> [Option<Finding>; 4] {
+fn proxied(config: &Resolved, proxy: &Proxy, usage: &Usage) -> [Option<Finding>; 4] {
     let names_one = usage.databases.iter().any(|db| proxy.databases.matches(db));
     let wrong_db = usage.databases.first().filter(|_| !names_one).map(|first| {
         checks::WRONG_PROXY_DB.found(
@@ -83,16 +86,18 @@ fn proxied(proxy: &Proxy, usage: &Usage) -> [Option<Finding>; 4] {
     let patterns = BTreeSet::from_iter(usage.writing_paths.iter().map(|path| pattern(path)));
     let patterns = Vec::from_iter(patterns);
     let writing = (!patterns.is_empty()).then(|| {
-        checks::WRITING_READS.found(
-            format!(
-                "a GET of {} failed on a replica, and worked on the primary",
-                patterns.join(", ")
+        let paths = patterns.join(", ");
+        let fix = format!("Add `always-forward: {patterns:?}` under proxy.");
+        match config.write_forwarding.is_on() {
+            true => checks::WRITING_READS.found(
+                format!("a GET of {paths} made several commits on a replica, at a round trip each"),
+                fix,
             ),
-            format!(
-                "Add `always-forward: {patterns:?}` under proxy. If any page may write, add \
-                 `write-forwarding: sqlite`."
+            false => checks::WRITING_READS.found(
+                format!("a GET of {paths} failed on a replica, and worked on the primary"),
+                fix + " If any page may write, add `write-forwarding: sqlite`.",
             ),
-        )
+        }
     });
     let sockets =
         usage.socket_path.as_deref().map(|path| {

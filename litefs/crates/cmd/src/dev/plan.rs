@@ -540,7 +540,11 @@ mod tests {
             (&["--write-forwarding", "sqlite"], Some("exec: app"), true),
         ] {
             let plan = plan(words, project).unwrap();
-            assert_eq!(resolved(&plan).forwards_writes, forwards, "{words:?}");
+            assert_eq!(
+                resolved(&plan).write_forwarding.is_on(),
+                forwards,
+                "{words:?}"
+            );
             assert_eq!(plan.summary().contains("Any node may write"), forwards);
         }
     }

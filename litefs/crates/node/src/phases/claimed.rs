@@ -89,7 +89,7 @@ fn open_data_dir(config: &Resolved) -> anyhow::Result<DataDir> {
     if litefs_db::files::owner::can_bypass_mount(&files) {
         tracing::warn!(
             "every user can change the databases' files past the mount: run `chmod 700 {}`",
-            litefs_base::shell::word(root)
+            litefs_base::shell::word(&root)
         );
     }
     DataDir::open(&root)

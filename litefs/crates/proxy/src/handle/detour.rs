@@ -161,6 +161,8 @@ impl Proxy {
         let is_mended = status.is_server_error() && second.status() < StatusCode::BAD_REQUEST;
         if is_mended {
             self.suspect(&inbound.path);
+        }
+        if is_mended && !self.me.forwards_writes {
             self.note_writing(inbound.path.path());
         }
         let is_trouble = |status: StatusCode| {

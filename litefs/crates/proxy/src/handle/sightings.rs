@@ -13,8 +13,8 @@ const MAX_PATH_COUNT: usize = 16;
 /// Signs that a program is not set up for several nodes. They last until the node stops.
 #[derive(Debug, Clone, Default)]
 pub struct Sightings {
-    /// Paths whose reads could not write on this replica, and wrote on the primary. Their first
-    /// segments differ.
+    /// Paths whose reads could not write on this replica, or made several commits there. Their
+    /// first segments differ.
     pub writing_paths: Vec<String>,
     /// A path at which this replica's program has accepted a WebSocket.
     pub socket_path: Option<String>,
@@ -33,14 +33,17 @@ impl Proxy {
         }
     }
 
-    /// Notes a read that only the primary could serve.
+    /// Notes a read that only the primary can serve, or serve quickly.
     pub(super) fn note_writing(&self, path: &str) {
         let is_alike = |known: &String| known.split('/').nth(1) == path.split('/').nth(1);
         let paths = &mut self.sightings.lock().writing_paths;
-        if self.me.forwards_writes || paths.len() == MAX_PATH_COUNT || paths.iter().any(is_alike) {
+        if paths.len() == MAX_PATH_COUNT || paths.iter().any(is_alike) {
             return;
         }
         paths.push(path.to_owned());
+        if self.me.forwards_writes {
+            return;
+        }
         tracing::warn!(
             path,
             "a read failed on this replica and succeeded on the primary; if it writes, add its \

@@ -77,7 +77,7 @@ impl Proxy {
         let mut answer = self.detour_as(inbound, Detour::Write).await?;
         let has_committed = answer.headers_mut().remove(COMMITTED).is_some();
         self.note_outcome(inbound, has_committed);
-        if has_committed {
+        if has_committed && !self.me.forwards_writes {
             self.note_writing(inbound.path.path());
         }
         Some(answer)
@@ -133,6 +133,11 @@ impl Proxy {
             return false;
         }
         self.suspect(&inbound.path);
+        // Each commit costs a round trip. The writes of a session at home cannot go elsewhere.
+        if self.node.commit_count() > before.commit_count + 1 && has_begun && !self.is_home(inbound)
+        {
+            self.note_writing(inbound.path.path());
+        }
         let Some(until) = attempts.expected_until.filter(|_| has_begun) else {
             return false;
         };
