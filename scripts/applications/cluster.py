@@ -23,9 +23,6 @@ PATIENCE = 300  # seconds
 AS_NOBODY = ("setpriv", "--reuid=nobody", "--regid=nogroup", "--clear-groups", "--reset-env")
 ROW = re.compile(r"(?m)^\d (\w+) +(primary|replica|down)(?:, (\d+) ms away)? +http://\w+:(\d+)")
 
-# The litefs.yml of each project, until `litefs dev` chooses these keys by itself. Then: "".
-UNTIL_DEV_CHOOSES = ""
-
 
 class Setup(NamedTuple):
     litefs: Path
@@ -118,7 +115,7 @@ def template(name: str, application: Application) -> Path:
 
 @contextmanager
 def running(
-    setup: Setup, name: str, application: Application, label: str, config: str = UNTIL_DEV_CHOOSES
+    setup: Setup, name: str, application: Application, label: str, config: str = ""
 ) -> Iterator[Cluster]:
     """Runs the cluster. `label` names its logs, and `config` is the project's litefs.yml."""
     logs = setup.logs / f"{name}-{label}"

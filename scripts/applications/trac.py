@@ -12,6 +12,7 @@ from .browser import Browser
 
 class Trac(Application):
     language, version = "Python", "1.6"
+    line = """--set 'proxy.always-forward=["/login"]'"""
 
     def install(self) -> None:
         self.bin = pip("trac", f"trac=={self.version}", "setuptools<81")  # for pkg_resources
@@ -24,9 +25,8 @@ class Trac(Application):
         write_start(
             project,
             f"""
-            cp -rT trac $LITEFS_REGION
-            sed -i "s|^database = .*|database = sqlite:$DATABASE_PATH|" $LITEFS_REGION/conf/trac.ini
-            exec {self.bin}/tracd -s -b 127.0.0.1 -p $PORT --basic-auth '*,htpasswd,' $LITEFS_REGION
+            sed -i "s|^database = .*|database = sqlite:$DATABASE_PATH|" trac/conf/trac.ini
+            exec {self.bin}/tracd -s -b 127.0.0.1 -p $PORT --basic-auth '*,htpasswd,' trac
             """,
         )
 

@@ -34,23 +34,29 @@ impl Env {
 }
 
 impl ConfigError {
+    /// Hides the long values of this process's variables.
+    #[must_use]
+    pub fn without_secrets(mut self) -> ConfigError {
+        let env = Env::from_process();
+        self.edit(&|text| env.hide(text));
+        self
+    }
+
     /// Hides the values of the variables that `file` names.
     pub(crate) fn hide(&mut self, file: &str, env: &Env) {
         let is_secret = |name: &str, value: &str| {
             let names_it = |line: &str| line.contains('$') && line.contains(name);
             value.len() >= MIN_LEN && file.lines().any(names_it)
         };
+        self.edit(&|text| env.hide_some(text, is_secret));
+    }
+
+    fn edit(&mut self, change: &dyn Fn(&str) -> String) {
         match self {
-            Self::Yaml { problem: text, .. } | Self::UnknownKey { key: text, .. } => {
-                *text = env.hide_some(text, is_secret);
-            }
-            Self::Setting {
-                problem, remedy, ..
-            } => {
-                *problem = env.hide_some(problem, is_secret);
-                *remedy = env.hide(remedy);
-            }
-            Self::ForLiteFs { changes } => changes.iter_mut().for_each(|it| it.hide(file, env)),
+            Self::Yaml { problem: text, .. }
+            | Self::UnknownKey { key: text, .. }
+            | Self::Setting { problem: text, .. } => *text = change(text),
+            Self::ForLiteFs { changes } => changes.iter_mut().for_each(|it| it.edit(change)),
             _ => {}
         }
     }

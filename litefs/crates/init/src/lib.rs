@@ -120,7 +120,8 @@ fn make_plan(args: &Args, project: &Project<'_>, product: &dyn Product) -> Resul
 /// They lack what `litefs init` has added.
 #[must_use]
 pub fn image_settings(dockerfile: &str) -> (String, Vec<(String, String)>) {
-    let stage = read::dockerfile::Dockerfile::parse("Dockerfile", dockerfile).stage;
+    let text = Some(dockerfile).filter(|text| read::dockerfile::excess(text).is_none());
+    let stage = read::dockerfile::Dockerfile::parse("Dockerfile", text.unwrap_or_default()).stage;
     (stage.workdir, stage.env)
 }
 

@@ -8,7 +8,7 @@ use futures_util::future::BoxFuture;
 use tokio::sync::watch;
 
 use litefs_base::illness::{HeldOutput, Illness};
-use litefs_base::{Changes, DbName, chain};
+use litefs_base::{Changes, DatabaseFilter, DbName, chain};
 use litefs_cluster::election::Election;
 use litefs_cluster::ports::Ports;
 use litefs_cluster::primary_programs::PrimaryPrograms;
@@ -74,14 +74,13 @@ impl ProxyNode for Proxied {
         self.refusals.note_repeated();
     }
 
-    fn make_writable(&self, name: &DbName) -> BoxFuture<'_, Option<Box<dyn Send>>> {
-        let db = self.store.get(name.as_str());
-        Box::pin(async move {
-            let db = db.filter(|db| self.borrower.would_refuse(db))?;
-            let borrower = self.borrower.clone();
-            let kept = tokio::task::spawn_blocking(move || borrower.prepare(&db));
-            Some(Box::new(kept.await.ok()??) as Box<dyn Send>)
-        })
+    fn make_writable(
+        &self,
+        all: &DatabaseFilter,
+        only: Option<&DbName>,
+    ) -> BoxFuture<'_, Option<Box<dyn Send>>> {
+        let loan = self.borrower.prepare(all, only);
+        Box::pin(async move { Some(Box::new(loan.await?) as Box<dyn Send>) })
     }
 
     fn cluster_id(&self) -> Option<String> {

@@ -526,14 +526,14 @@ impl Proxy {
             _ => None,
         };
         let is_likely_to_write = inbound.detour == Some(Detour::Write);
-        if (class == Class::Write || is_likely_to_write) && self.node.primary() == Primary::Here {
-            self.make_writable().await;
+        if class == Class::Write || is_likely_to_write {
+            self.wait_for_loans().await;
         }
         let before = self.before();
         let answer = self.answer(inbound, token, class, level, leased_epoch);
         let mut answer = answer.await?;
         if is_likely_to_write {
-            self.tell_of_commit(&mut answer, before);
+            self.tell_of_commit(inbound, &mut answer, before);
         }
         Some(answer)
     }

@@ -42,7 +42,7 @@ pub struct WriteAttempts {
     pub began_at: Option<Instant>,
     /// When any thread last made one.
     pub refused_at: Option<Instant>,
-    /// When a thread last made a further one.
+    /// When a thread last made one that shows a busy handler.
     pub repeated_at: Option<Instant>,
     /// When the node last borrowed a database for a thread that still waited.
     pub granted_at: Option<Instant>,
@@ -71,11 +71,12 @@ pub trait ProxyNode: Send + Sync + 'static {
     }
     /// Notes that a request runs again, because a write in it was refused.
     fn note_repeated(&self) {}
-    /// Gets a lent database back, or borrows it until the result is dropped. It gives up after a
-    /// few seconds.
+    /// Gets lent databases back, or borrows the likeliest until the result is dropped. It gives up
+    /// after a few seconds. `only` is the one database that `all` matches, if so.
     fn make_writable(
         &self,
-        _db: &DbName,
+        _all: &litefs_base::DatabaseFilter,
+        _only: Option<&DbName>,
     ) -> futures_util::future::BoxFuture<'_, Option<Box<dyn Send>>> {
         Box::pin(async { None })
     }

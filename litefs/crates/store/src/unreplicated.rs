@@ -219,7 +219,7 @@ impl Walk<'_> {
                 match self.store.why_unfit(&path) {
                     Some(cause) => drop(self.found.insert(path, cause)),
                     None if file_count >= MANY_FILES || is_database(&entry.path()) => {}
-                    None if is_upload(&path, &entry) => file_count += MANY_FILES,
+                    None if is_upload(self.store, &path, &entry) => file_count += MANY_FILES,
                     None => file_count += 1,
                 }
             }
@@ -288,14 +288,19 @@ pub fn is_scratch(path: &Path) -> bool {
 }
 
 /// Returns whether one ordinary file is reason enough to report its directory.
-fn is_upload(path: &Path, entry: &fs::DirEntry) -> bool {
+fn is_upload(store: &Store, path: &Path, entry: &fs::DirEntry) -> bool {
     let is_hidden = |name: &std::ffi::OsStr| name.as_encoded_bytes().starts_with(b".");
     let extension = path.extension().unwrap_or_default().to_ascii_lowercase();
     let is_settled = |file: fs::Metadata| {
         let written_ms = file.modified().ok().and_then(clock::ms_of);
         file.len() > 0 && written_ms.is_some_and(|ms| clock::wall_ms() - ms >= MIN_UPLOAD_AGE_MS)
     };
-    (path.iter().count() > 1 || UPLOAD_EXTENSIONS.iter().any(|known| extension == *known))
+    let is_apart = |dir: &Path| {
+        let is_here = |db: &Arc<Db>| db.paths().relative.parent() == Some(dir);
+        dir != Path::new("") && !store.below(dir).iter().any(is_here)
+    };
+    (UPLOAD_EXTENSIONS.iter().any(|known| extension == *known)
+        || path.parent().is_some_and(is_apart))
         && !path.ancestors().any(is_scratch)
         && !path.iter().any(is_hidden)
         && entry.metadata().is_ok_and(is_settled)

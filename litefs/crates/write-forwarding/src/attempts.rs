@@ -17,6 +17,10 @@ const WAKING: Duration = Duration::from_millis(50);
 const PAUSE: Duration = Duration::from_millis(100).saturating_add(WAKING);
 /// Attempts belong to one series if they are at most so far apart. A program may have its own loop.
 const LONGEST_GAP: Duration = Duration::from_millis(1100);
+/// The proxy has dealt with a request by then, so a later attempt is that of a program's own loop.
+const OWN_LOOP: Duration = Duration::from_millis(250);
+/// A busy handler makes so many attempts within 8 ms. Fewer may be those of several requests.
+const PATIENT_COUNT: u32 = 4;
 /// So many waiting threads of a database are told apart.
 const MAX_THREAD_COUNT: usize = 64;
 
@@ -27,7 +31,7 @@ pub struct Latest {
     pub began_at: Option<Instant>,
     /// When any thread last made one.
     pub refused_at: Option<Instant>,
-    /// When a thread last made a further one.
+    /// When a thread last made one that shows a busy handler.
     pub repeated_at: Option<Instant>,
     /// When the node last borrowed a database for a thread that still waited.
     pub granted_at: Option<Instant>,
@@ -47,8 +51,11 @@ pub(crate) struct Series {
     pub(crate) program: Option<String>,
     /// The program has got the lock, or no primary lent the database.
     pub(crate) is_excused: bool,
-    /// The last attempt of each thread.
-    threads: HashMap<u32, Instant>,
+    count: u32,
+    /// When a loan was last worth asking for.
+    asked_at: Option<Instant>,
+    /// The last attempt of each thread, and the count of its attempts.
+    threads: HashMap<u32, (Instant, u32)>,
 }
 
 /// One refused lock.
@@ -66,7 +73,7 @@ pub(crate) struct Attempts {
 }
 
 impl Attempts {
-    /// Notes an attempt. Returns whether it repeats one, so that a loan is worth asking for.
+    /// Notes an attempt. Returns whether the program waits, so that a loan is worth asking for.
     pub(crate) fn note(
         &mut self,
         attempt: &Attempt<'_>,
@@ -81,6 +88,8 @@ impl Attempts {
             commit_count: attempt.commit_count,
             program: program(),
             is_excused: false,
+            count: 0,
+            asked_at: None,
             threads: HashMap::new(),
         });
         let gap = match is_repeated {
@@ -89,21 +98,32 @@ impl Attempts {
         };
         series.last_at = now;
         series.expected_until = series.expected_until.max(now + gap + PAUSE);
-        series.threads.retain(|_, at| now - *at < PAUSE);
-        let is_new = !series.threads.contains_key(&attempt.thread);
-        if !is_new || series.threads.len() < MAX_THREAD_COUNT {
-            series.threads.insert(attempt.thread, now);
+        series.threads.retain(|_, (at, _)| now - *at < PAUSE);
+        let count = series.threads.get(&attempt.thread).map_or(1, |it| it.1 + 1);
+        if count > 1 || series.threads.len() < MAX_THREAD_COUNT {
+            series.threads.insert(attempt.thread, (now, count));
         }
+        series.count += 1;
+        // A few in a row may be those of requests that have each given up.
+        let waits = series.count >= PATIENT_COUNT || gap >= OWN_LOOP;
+        let asks = waits && series.asked_at.is_none_or(|at| now - at >= WAKING);
+        series.asked_at = asks.then_some(now).or(series.asked_at);
+        let (is_new, is_patient) = (count == 1, count >= PATIENT_COUNT);
         if attempt.is_proxied {
             self.latest = Latest {
                 began_at: is_new.then_some(now).or(self.latest.began_at),
                 refused_at: Some(now),
-                repeated_at: (!is_new).then_some(now).or(self.latest.repeated_at),
+                repeated_at: is_patient.then_some(now).or(self.latest.repeated_at),
                 granted_at: self.latest.granted_at,
                 expected_until: Some(now + PAUSE),
             };
         }
-        is_repeated
+        asks
+    }
+
+    /// Forgets the series without a waiting thread, because the proxy repeats their requests.
+    pub(crate) fn forget_given_up(&mut self, now: Instant) {
+        self.series.retain(|_, it| now < it.last_at + PAUSE);
     }
 
     /// Returns whether a program is likely to ask for a database's lock again.
@@ -169,8 +189,10 @@ mod tests {
         let at = |ms| begin + Duration::from_millis(ms);
         assert!(!note(&mut attempts, "app.db", 1, at(0)));
         assert!(!note(&mut attempts, "other.db", 1, at(1)));
-        assert!(note(&mut attempts, "app.db", 1, at(1)));
-        assert!(!note(&mut attempts, "app.db", 1, at(2000)));
+        let asks = [1, 3, 8, 18, 103].map(|ms| note(&mut attempts, "app.db", 1, at(ms)));
+        assert_eq!(asks, [false, false, true, false, true]);
+        attempts.forget_given_up(at(300));
+        assert!(!note(&mut attempts, "app.db", 1, at(600)));
     }
 
     #[test]

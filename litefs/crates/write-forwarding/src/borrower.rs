@@ -250,7 +250,7 @@ impl Borrower {
     }
 
     /// Borrows a database, or waits until a lent one is back. Gives up after a few seconds.
-    fn obtain(&self, db: &Arc<Db>) {
+    pub(super) fn obtain(&self, db: &Arc<Db>) {
         let node = &self.node;
         if node.is_primary() {
             self.lender.wait_for(db);
@@ -274,17 +274,8 @@ impl Borrower {
         }
     }
 
-    /// Returns whether a program that asked for a database's write lock now would be refused,
-    /// although this node can get that database.
-    pub fn would_refuse(&self, db: &Db) -> bool {
-        (self.refusals.get()).is_some_and(|it| it.is_tracing())
-            && (!self.node.is_primary() || self.lender.is_lent(db.name()))
-    }
-
-    /// Gets a database before a program asks for its lock. A loan lasts while the result does,
-    /// unless another node wants it. Blocks.
-    pub fn prepare(&self, db: &Arc<Db>) -> Option<Arc<()>> {
-        self.obtain(db);
+    /// Returns a handle that keeps a loan, unless another node wants the database.
+    pub(super) fn keep(&self, db: &Db) -> Option<Arc<()>> {
         Some(self.of(db)?.requests.clone())
     }
 
@@ -519,6 +510,10 @@ impl Borrower {
                     // large, so the loan is renewed meanwhile.
                     let (this, borrowed) = (this.clone(), borrowed.clone());
                     tokio::task::spawn_blocking(move || this.send_logged(&borrowed));
+                }
+                if Arc::strong_count(&borrowed.requests) > 1 {
+                    // Only a renewal or a commit tells that another node waits.
+                    renew_at = renew_at.min(tokio::time::Instant::now() + LOAN_IDLE);
                 }
                 if tokio::time::Instant::now() < renew_at {
                     continue;

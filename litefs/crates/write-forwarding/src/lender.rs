@@ -149,6 +149,10 @@ impl Lender {
         call(self.turns.lock().entry(name.clone()).or_default())
     }
 
+    pub(super) fn lends_any(&self) -> bool {
+        !self.lent.lock().is_empty()
+    }
+
     /// Returns whether a database is lent, or being taken back.
     pub(crate) fn is_lent(&self, name: &DbName) -> bool {
         self.lent.lock().contains_key(name)

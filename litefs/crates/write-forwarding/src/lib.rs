@@ -12,6 +12,7 @@ mod borrower;
 mod halt_lock;
 mod lender;
 mod refusals;
+mod requests;
 mod terms;
 mod turns;
 

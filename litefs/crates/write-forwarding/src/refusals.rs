@@ -144,7 +144,9 @@ impl Refusals {
 
     /// Notes that the proxy has a request run again, because a write in it was refused.
     pub fn note_repeated(&self) {
-        self.state.lock().repeated_at = Some(Instant::now());
+        let (mut state, now) = (self.state.lock(), Instant::now());
+        state.repeated_at = Some(now);
+        state.attempts.forget_given_up(now);
     }
 
     /// Notes that a program's output tells of a refused write. That is the only sign without a
@@ -158,10 +160,9 @@ impl Refusals {
             return;
         }
         let (mut state, now) = (self.state.lock(), Instant::now());
+        // Clients can put such words into an access log, so no request runs again for them.
         state.attempts.latest = Latest {
             began_at: Some(now),
-            refused_at: Some(now),
-            expected_until: Some(now),
             ..Latest::default()
         };
         state.judge_report(now);

@@ -119,11 +119,13 @@ impl Cluster {
         let wide = [std::env::home_dir(), Some("/tmp".into())];
         let is_wide = (wide.iter().flatten()).any(|dir| dir.starts_with(&self.project));
         if is_shared || is_wide || self.project.starts_with(&self.dir) {
-            ensure!(
-                links.is_empty(),
-                "a link into the mount needs a copy of this directory for each region: run this in \
-                 the project's own directory, without --shared-files"
-            );
+            for (path, _) in links {
+                say(format_args!(
+                    "WARNING: {} is no link into the mount, because that needs a copy of this \
+                     directory for each region. Let the program open $DATABASE_PATH.",
+                    path.display()
+                ));
+            }
             say(
                 "All regions share this directory, so a file that the program writes here is in all.",
             );

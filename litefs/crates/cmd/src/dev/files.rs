@@ -10,7 +10,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::io;
-use std::os::unix::fs::{MetadataExt as _, symlink};
+use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, symlink};
 use std::path::{Component, Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
@@ -63,6 +63,12 @@ impl Copies {
         regions: &[(&str, &Path)],
         links: &[Link],
     ) -> anyhow::Result<Copies> {
+        // The copies lose the protection of the directories above the project.
+        let private = fs::DirBuilder::new()
+            .recursive(true)
+            .mode(0o700)
+            .create(top);
+        private.with_context(|| format!("make {}", top.display()))?;
         let before = fs::read(top.join("copied.json")).unwrap_or_default();
         let mut copies = Copies {
             project: project.to_owned(),

@@ -181,7 +181,9 @@ impl Plan {
             let text = format!("exec uses variables that are not set here: {names}. Export them.");
             lines.push(("WARNING", text));
         }
-        let lines = (lines.iter()).map(|(label, text)| paragraph(&format!("  {label:<18}"), text));
+        let env = Env::from_process();
+        let lines = (lines.iter())
+            .map(|(label, text)| paragraph(&format!("  {label:<18}"), &env.hide(text)));
         let (names, from) = (names.join(", "), from.unwrap_or_default());
         format!("Starting {names}{from}:\n{}", String::from_iter(lines))
     }
@@ -207,7 +209,8 @@ impl Plan {
             ..Overrides::default()
         };
         let env = Env::new([], String::new());
-        config::parse(&self.config(site, &[], None), &overrides, &env).map(drop)
+        let parsed = config::parse(&self.config(site, &[], None), &overrides, &env);
+        parsed.map(drop).map_err(ConfigError::without_secrets)
     }
 
     /// Returns the name of a node: `fra`, or `fra-2` for the second one in that region.

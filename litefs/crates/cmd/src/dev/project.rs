@@ -69,7 +69,8 @@ impl Project {
         let read = |env: Env| config::document(&config::expand(text, &env)?);
         // The keys of the platform may be invalid without its variables. They are not used here.
         let mut settings = read(env(None))
-            .or_else(|error| read(env(None).with_unset_as("1")).map_err(|_| error))?;
+            .or_else(|error| read(env(None).with_unset_as("1")).map_err(|_| error))
+            .map_err(ConfigError::without_secrets)?;
         let is_used = |name: &&str| {
             env(None).get(name).is_none()
                 && read(env(Some(name))).is_ok_and(|other| other["exec"] != settings["exec"])

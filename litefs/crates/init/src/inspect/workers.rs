@@ -1,9 +1,12 @@
 //! Finds the programs that run beside the web server, on the primary.
 
+use crate::memory::digest;
 use crate::plan::{Fact, Reasons};
 use crate::quote;
 use crate::read::{Inputs, words};
 
+/// Under this name, later runs find the groups that have left fly.toml.
+const MOVED: &str = "process-groups";
 /// Entries of a Procfile that a platform does not keep running.
 const ONE_OFF: [&str; 7] = [
     "web",
@@ -37,28 +40,27 @@ pub(super) fn find(inputs: &Inputs<'_>, web: &[String], reasons: &mut Reasons) -
         let line = |line: &str| Fact::new(line.to_owned(), &fact.reason);
         Vec::from_iter(fact.value.lines().map(line))
     };
-    let mut found = of_groups(inputs);
-    let is_moved = !found.is_empty();
-    found.extend(flag.into_iter().flat_map(lines));
+    let mut moved = of_groups(inputs);
+    moved.extend(inputs.flag(MOVED).into_iter().flat_map(lines));
+    if let Some(first) = moved.first() {
+        let all = Vec::from_iter(moved.iter().map(|fact| fact.value.as_str())).join("\n");
+        reasons.kept.push((MOVED, Fact::new(all, &first.reason)));
+    }
+    let mut found = Vec::from_iter(flag.into_iter().flat_map(lines).chain(moved));
     if found.is_empty() {
         found = of_procfile(inputs, web, reasons);
     }
-    let (mut workers, mut kept) = (Vec::<Worker>::new(), Vec::new());
+    let mut workers = Vec::<Worker>::new();
     for fact in &found {
         let (name, line) = fact.value.split_once(':').unwrap_or_default();
         if workers.iter().all(|worker| worker.name != name) {
             let reason = format!("{}; it runs on the primary; see --worker", fact.reason);
             reasons.say("worker", &fact.value, &reason);
-            kept.push(fact.value.as_str());
             workers.push(Worker {
                 name: name.to_owned(),
                 command: words::of_shell_line(line.trim(), &[]),
             });
         }
-    }
-    if is_moved {
-        let fact = Fact::new(kept.join("\n"), found[0].reason.clone());
-        reasons.kept.push(("worker", fact));
     }
     workers
 }
@@ -68,6 +70,12 @@ fn of_groups(inputs: &Inputs<'_>) -> Vec<Fact> {
     let (Some(fly), Some(image)) = (&inputs.fly, &inputs.dockerfile) else {
         return Vec::new();
     };
+    // An edited litefs.yml stays as it is, so it would not get the worker.
+    let written = inputs.memory.digests.get("litefs.yml");
+    let found = inputs.project.text("litefs.yml");
+    if found.is_some_and(|text| written != Some(&digest(text.as_bytes()))) {
+        return Vec::new();
+    }
     let of_group = |group: &str| {
         let line = quote::shell_line(&image.command(Some(fly.command_of(group)?)));
         let fact = Fact::new(format!("{group}: {line}"), "a process group in fly.toml");

@@ -117,7 +117,8 @@ impl FlyToml {
     /// Returns the other groups that have neither a service nor a volume.
     pub(crate) fn plain_groups(&self) -> Vec<&str> {
         let (mounts, services) = (self.0.get("mounts"), self.0.get("services"));
-        let (mounts, services) = (tables(mounts), tables(services));
+        let services = [tables(services), tables(self.0.get("http_service"))].concat();
+        let mounts = tables(mounts);
         let is_plain = |group: &&str| {
             *group != self.web_group()
                 && !mounts.iter().any(|mount| self.is_for(mount, group))

@@ -23,7 +23,13 @@ pub(super) fn deployment(cx: &Context<'_>, reasons: &mut Reasons) -> Result<Depl
     let settings = (&app.name, region, dockerfile, app.ports.public(), &app.env);
     let reason = "volume, port, health check, time to stop, no autostop";
     let output = Output::text("fly.toml", new.to_string(), reason);
-    let output = output.with_share(Share::Settings(format!("{settings:?}")));
+    let moves_group = old.groups().iter().any(|group| is_worker(cx, &old, group));
+    let output = output.with_share(
+        match moves_group || cx.inputs.fly.is_some() && old.volume().is_none() {
+            true => Share::Additions,
+            false => Share::Settings(format!("{settings:?}")),
+        },
+    );
     Ok((vec![output], commands(cx, &old, reasons)))
 }
 

@@ -21,7 +21,26 @@ fn a_process_group_becomes_a_worker_on_the_primary() {
         "cmd: \"node jobs.js\"\n    name: \"jobs\"\n    background: true\n    if-primary: true";
     dir.assert_has("litefs.yml", &[entry]);
     assert!(!written.to_string().contains("jobs"), "{written}");
+    let report = dir.init("--worker 'mail: mail'");
+    assert_eq!(report.value("worker"), "mail: mail, jobs: node jobs.js");
     assert_eq!(written["vm"].as_array_of_tables().unwrap().len(), 1);
+}
+
+#[test]
+fn a_later_group_runs_in_exactly_one_place() {
+    for is_edited in [false, true] {
+        let (dir, _, _) = fly(&format!("{WEB}{SERVICE}"));
+        dir.replace("fly.toml", "[processes]\n", "[processes]\njobs = 'jobs'\n");
+        if is_edited {
+            dir.replace("litefs.yml", "proxy:", "skip-sync: false\nproxy:");
+        }
+        dir.init("");
+        let has_it = |path| dir.read(path).contains("jobs");
+        assert_eq!(
+            (has_it("fly.toml"), has_it("litefs.yml")),
+            (is_edited, !is_edited)
+        );
+    }
 }
 
 #[test]

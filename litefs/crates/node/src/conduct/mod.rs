@@ -26,8 +26,9 @@ use litefs_doctor::Finding;
 use litefs_doctor::program::{self, Databases};
 use litefs_proxy::Front;
 
-/// So many requests are sampled without a pause.
-const FIRST_REQUESTS: u32 = 100;
+/// So many samples have a short pause. They take up to 4 % of a core.
+const FIRST_REQUESTS: u32 = 30;
+const SHORT_PAUSE: Duration = Duration::from_millis(250);
 const PAUSE: Duration = Duration::from_secs(10);
 /// The open files are read for so long after a request has begun.
 const SAMPLING: Duration = Duration::from_millis(60);
@@ -86,9 +87,12 @@ impl Watcher {
                 }
             };
             known = tokio::task::spawn_blocking(sample).await.ok();
-            if count >= FIRST_REQUESTS {
-                tokio::time::sleep(PAUSE).await;
-            }
+            let pause = if count < FIRST_REQUESTS {
+                SHORT_PAUSE
+            } else {
+                PAUSE
+            };
+            tokio::time::sleep(pause).await;
         }
     }
 

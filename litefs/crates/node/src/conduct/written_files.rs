@@ -108,7 +108,9 @@ fn summary(top: &Path, mut files: Vec<File>) -> Written {
         ])
     };
     let [a, b, c, d] = (files.iter().map(of_file).fold(0, u32::wrapping_add)).to_le_bytes();
-    let example = files.iter().find(|(_, path, _)| is_plain(path));
+    // A deeper path may have a person's name.
+    let is_fit = |path: &Path| is_plain(path) && path.iter().count() <= 2;
+    let example = files.iter().find(|(_, path, _)| is_fit(path));
     Written {
         digest: u16::from_le_bytes([a ^ c, b ^ d]),
         last_ms: files.last().map_or(0, |(ms, ..)| *ms),
@@ -145,7 +147,7 @@ mod tests {
         assert_eq!(
             Vec::from_iter(places.map(|(place, it)| (place.as_str(), it.example.as_deref()))),
             [
-                ("media/", Some("media/a/cat.png")),
+                ("media/", None),
                 ("secret.key", Some("secret.key")),
                 ("sessions/", None)
             ]

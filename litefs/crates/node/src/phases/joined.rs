@@ -57,18 +57,22 @@ fn watch_refusals(
     mounted: &Mounted,
     borrower: &Arc<Borrower>,
 ) -> anyhow::Result<Arc<Refusals>> {
-    let source = match &mounted.locks {
-        Locks::Traced(tracing) => {
-            let connection = mounted.connection.context("find the mount in /proc")?;
-            Source::Kernel(tracing, connection)
-        }
-        Locks::Imitated => Source::Mount,
-        Locks::Served { .. } | Locks::Unseen => Source::None,
+    let start = |source: Source<'_>| {
+        let databases = config.proxy.as_ref().map(|proxy| proxy.databases.clone());
+        let is_proxied = move |db: &_| databases.as_ref().is_some_and(|all| all.matches(db));
+        Refusals::start(borrower, source, Box::new(is_proxied)).map_err(anyhow::Error::from)
     };
-    let databases = config.proxy.as_ref().map(|proxy| proxy.databases.clone());
-    let is_proxied = move |db: &_| databases.as_ref().is_some_and(|all| all.matches(db));
-    let refusals = Refusals::start(borrower, source, Box::new(is_proxied));
-    let refusals = refusals.context("trace the locks of the mount")?;
+    let refusals = match &mounted.locks {
+        Locks::Traced(tracing) => (mounted.connection.context("find the mount in /proc"))
+            .and_then(|connection| start(Source::Kernel(tracing, connection))),
+        Locks::Imitated => start(Source::Mount),
+        Locks::Served { .. } | Locks::Unseen => start(Source::None),
+    };
+    let refusals = match refusals {
+        // Only write forwarding depends on the trace.
+        Err(_) if !config.write_forwarding.is_on() => start(Source::None)?,
+        refusals => refusals.context("trace the locks of the mount")?,
+    };
     let told = refusals.clone();
     litefs_exec::output::on_refused_write(move || told.note_reported());
     Ok(refusals)

@@ -16,7 +16,7 @@ use hyper::{HeaderMap, Method, Response, StatusCode};
 
 use super::writing::Before;
 use super::{Local, Proxy, Reason};
-use crate::answer::{Answer, body_lost};
+use crate::answer::{Answer, body_lost, outcome_unknown};
 use crate::inbound::{Detour, Inbound};
 use crate::memory::Memory;
 use crate::port::Primary;
@@ -69,10 +69,8 @@ impl Proxy {
                 return Some(answer);
             }
         }
-        if self.node.primary() == Primary::Here {
-            return None;
-        }
         if self.is_writing(inbound) {
+            self.wait_for_loans().await;
             return self.write_on_primary(inbound).await;
         }
         if self.has_session(inbound) {
@@ -94,7 +92,9 @@ impl Proxy {
 
     /// Returns whether the operator lets a read run twice.
     pub(super) fn may_run_twice(&self, inbound: &Inbound) -> bool {
-        inbound.method != Method::OPTIONS && !self.config.routing.retry_on_primary.is_empty()
+        inbound.is_safe()
+            && inbound.method != Method::OPTIONS
+            && !self.config.routing.retry_on_primary.is_empty()
     }
 
     /// Hands a read to this node's program. The primary answers if that program gets stuck at a write.
@@ -106,20 +106,27 @@ impl Proxy {
     ) -> Local {
         let may_get_stuck = self.me.sees_refused_writes
             && !self.me.forwards_writes
-            && inbound.is_safe()
             && self.may_run_twice(inbound)
+            && !self.is_home(inbound)
             && self.primary_for_detour(inbound).is_some();
         if may_get_stuck {
-            tokio::select! {
+            let may_write = tokio::select! {
                 biased;
                 local = self.to_target(inbound, reason) => return local,
-                () = self.stuck(before) => self.note_stuck(inbound, before),
+                may_write = self.stuck(before) => may_write,
+            };
+            self.node.note_repeated();
+            if may_write {
+                self.suspect(&inbound.path);
             }
-            if let Some(mut answer) = self.write_on_primary(inbound).await {
-                if reason == Reason::Home {
-                    sessions::set_home(answer.headers_mut(), None);
+            match self.write_on_primary(inbound).await {
+                Some(answer) => return Local::Failed(answer),
+                // The first handler waits on, and this node may be about to become the primary.
+                None if may_write => {
+                    let why = "it waits to write, and the primary does not respond";
+                    return Local::Failed(outcome_unknown("the program", why));
                 }
-                return Local::Failed(answer);
+                None => {}
             }
         }
         self.to_target(inbound, reason).await
@@ -145,15 +152,20 @@ impl Proxy {
         // A form needs its session on the primary. A redirect or a query may have used up a code.
         let is_plain_page = status == StatusCode::OK && inbound.path.query().is_none();
         let moves_session = begins_session && is_plain_page && !self.me.forwards_writes;
-        let has_given_up = has_given_up && self.may_run_twice(inbound);
-        let has_failed =
-            has_given_up || (self.config.routing.retry_on_primary).contains(&status.as_u16());
-        if !(has_failed || moves_session) || self.has_committed_since(before.commit_count).await {
+        // A page that looks right is better than one without its session.
+        let has_given_up = has_given_up && self.may_run_twice(inbound) && !self.is_home(inbound);
+        let has_failed = (self.config.routing.retry_on_primary).contains(&status.as_u16());
+        if !(has_failed || has_given_up || moves_session)
+            || self.has_committed_since(before.commit_count).await
+        {
             return None;
         }
         let second = async {
             match has_given_up {
-                true => self.write_on_primary(inbound).await,
+                true => {
+                    self.node.note_repeated();
+                    self.write_on_primary(inbound).await
+                }
                 false => self.detour(inbound).await,
             }
         };
@@ -171,13 +183,17 @@ impl Proxy {
         let replaces_session = self.home(inbound).is_some() && self.sets_session(second.headers());
         let is_better = match has_failed {
             true => is_trouble(status) || !(is_trouble(second.status()) || replaces_session),
+            // The write may have been another request's, and this one may have used up a code.
+            false if has_given_up => {
+                is_trouble(status) || second.status() < StatusCode::BAD_REQUEST
+            }
             false => second.status() == status,
         };
         if status.is_server_error() && self.home(inbound).is_some() && !self.me.forwards_writes {
             // The request may have to write, so it would fail at home every time.
             sessions::set_home(second.headers_mut(), None);
         }
-        if is_better && (has_given_up || is_mended) {
+        if is_mended {
             self.node.note_repeated();
         }
         is_better.then_some(second)

@@ -59,7 +59,7 @@ impl Proxy {
                 false => None,
             };
             let before = self.before();
-            let mut answer = match self.read_unless_stuck(inbound, reason, before).await {
+            let mut answer = match self.to_target(inbound, reason).await {
                 Local::Answered(answer) => answer,
                 Local::Failed(answer) => return Some(answer),
                 Local::NotPrimary => return None,
@@ -82,8 +82,10 @@ impl Proxy {
                 continue;
             }
             // Only this node knows whether its program committed, so it asks the primary itself.
-            // A page that looks right is better than one without its session.
-            match self.second_answer(inbound, &answer, before, false).await {
+            match self
+                .second_answer(inbound, &answer, before, has_given_up)
+                .await
+            {
                 Some(second) => return Some(second),
                 None => break answer,
             }

@@ -30,6 +30,11 @@ impl Pages {
         let Some(status) = comparable(status).filter(|_| inbound.method == Method::GET) else {
             return;
         };
+        // Observers see the digest, and could guess a password with it.
+        let credentials = inbound.headers.get(header::AUTHORIZATION);
+        if credentials.is_some_and(|it| it.as_bytes().to_ascii_lowercase().starts_with(b"basic")) {
+            return;
+        }
         let request = identity(inbound.path.as_str(), &inbound.headers);
         // A busy proxy rather misses a response than waits.
         let Some(mut last) = self.last.try_lock() else {

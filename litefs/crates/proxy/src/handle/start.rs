@@ -61,7 +61,8 @@ impl Proxy {
     /// A program that has crashed is starting too. Servers such as Gunicorn listen before they load
     /// the program, so a request would wait there for the next crash.
     pub(super) async fn answer_while_starting(&self, inbound: &mut Inbound) -> Option<Answer> {
-        if self.node.has_unproven_program() && self.progress().can_forward {
+        if self.node.has_unproven_program() && self.progress().can_forward && !self.is_home(inbound)
+        {
             let answer = match self.config.redirect {
                 Redirect::FlyReplay => self.replay(),
                 _ => self.detour(inbound).await,

@@ -21,11 +21,14 @@ use super::Proxy;
 use crate::answer::Answer;
 use crate::headers::COMMITTED;
 use crate::inbound::{Detour, Inbound};
+use crate::port::Primary;
 use crate::read_ahead::ReadAhead;
 use crate::shapes::Shapes;
 
 /// Other reads have so long to end before all that still run count as stuck.
 const STUCK: Duration = Duration::from_millis(20);
+/// The same for a read that came after the wait had begun.
+const IN_LINE: Duration = Duration::from_millis(500);
 /// A write that begins so soon after a response may belong to it.
 const AFTERWARDS: Duration = Duration::from_millis(50);
 /// PHP saves a session after the page's last byte, and only then ends the response. So a page
@@ -87,32 +90,33 @@ impl Proxy {
         (self.writing.shapes).note_outcome(&inbound.path, has_committed);
     }
 
-    /// On the primary: tells the replica whether any program committed during its read.
-    pub(super) fn tell_of_commit(&self, answer: &mut Answer, before: Before) {
+    /// On the primary: waits until the program's databases are back.
+    pub(super) async fn wait_for_loans(&self) {
+        if self.node.primary() == Primary::Here {
+            self.make_writable().await;
+        }
+    }
+
+    /// On the primary: tells the replica whether any program committed during its read. The reads of
+    /// this node's own clients then wait for loans too.
+    pub(super) fn tell_of_commit(&self, inbound: &Inbound, answer: &mut Answer, before: Before) {
         if self.node.commit_count() != before.commit_count {
+            self.writing.shapes.suspect(&inbound.path);
             (answer.headers_mut()).insert(COMMITTED, HeaderValue::from_static("1"));
         }
     }
 
-    /// Ends once a program has waited for a while for a lock that it will not get.
-    pub(super) async fn stuck(&self, before: Before) {
-        let mut first_at = None;
+    /// Ends once a program has waited for a while for a lock that it will not get. Returns whether
+    /// that wait began during the read. Otherwise the read may stand in line behind it.
+    pub(super) async fn stuck(&self, before: Before) -> bool {
         loop {
-            let next = self.node.next_write_attempt();
-            if let Some(at) = (self.node.write_attempts().refused_at).filter(|at| *at > before.at)
-                && at >= *first_at.get_or_insert(at) + STUCK
-            {
-                return;
+            let (next, attempts) = (self.node.next_write_attempt(), self.node.write_attempts());
+            let began_at = attempts.began_at.filter(|at| *at > before.at);
+            let due = began_at.map_or(before.at + IN_LINE, |at| at + STUCK);
+            if attempts.repeated_at >= Some(due) {
+                return began_at.is_some();
             }
             next.await;
-        }
-    }
-
-    /// Notes that a read has been given up as stuck. It may only have waited behind another one.
-    pub(super) fn note_stuck(&self, inbound: &Inbound, before: Before) {
-        self.node.note_repeated();
-        if self.node.write_attempts().began_at > Some(before.at) {
-            self.suspect(&inbound.path);
         }
     }
 
@@ -127,27 +131,31 @@ impl Proxy {
         self.wait_for_end_of_page(answer).await;
         let (answered_at, attempts) = (Instant::now(), self.node.write_attempts());
         let has_begun = attempts.began_at > Some(before.at);
-        if !has_begun && self.node.commit_count() == before.commit_count {
+        let commit_count = self.node.commit_count() - before.commit_count;
+        let was_refused = attempts.refused_at > Some(before.at);
+        if has_begun || commit_count > 0 {
+            self.suspect(&inbound.path);
+        } else if !was_refused {
             self.writing.shapes.acquit(&inbound.path);
             *self.writing.last.lock() = Some((inbound.path.clone(), answered_at));
-            return false;
         }
-        self.suspect(&inbound.path);
         // Each commit costs a round trip. The writes of a session at home cannot go elsewhere.
-        if self.node.commit_count() > before.commit_count + 1 && has_begun && !self.is_home(inbound)
-        {
+        if has_begun && commit_count > 1 && !self.is_home(inbound) {
             self.note_writing(inbound.path.path());
         }
-        let Some(until) = attempts.expected_until.filter(|_| has_begun) else {
+        let may_have_failed =
+            was_refused && commit_count == 0 && attempts.granted_at < Some(before.at);
+        let Some(until) = attempts.expected_until.filter(|_| may_have_failed) else {
             return false;
         };
         loop {
             let (next, now) = (self.node.next_write_attempt(), self.node.write_attempts());
-            // A thread that tries again after the response is still waiting.
-            if now.granted_at > Some(before.at) || now.repeated_at != attempts.repeated_at {
+            // A thread that is in its busy handler after the response has not given up.
+            if now.repeated_at != attempts.repeated_at {
                 return false;
             }
             if tokio::time::timeout_at(until.into(), next).await.is_err() {
+                self.suspect(&inbound.path);
                 return true;
             }
         }
@@ -166,13 +174,13 @@ impl Proxy {
         }
     }
 
-    /// Makes the program's one database writable here, if it is lent or can be borrowed. A
+    /// Makes the program's databases writable here, if they are lent or can be borrowed. A
     /// transaction that reads first would not wait for that. A loan lasts until the result is dropped.
     pub(super) async fn make_writable(&self) -> Option<Box<dyn Send>> {
-        let db = self.config.only.as_ref();
+        let config = Some(&self.config).filter(|_| self.me.forwards_writes)?;
         (self
             .node
-            .make_writable(db.filter(|_| self.me.forwards_writes)?))
+            .make_writable(&config.databases, config.only.as_ref()))
         .await
     }
 }
