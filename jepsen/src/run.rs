@@ -584,6 +584,7 @@ impl Plan {
             seed: self.seed,
             pace_ms: self.pace_ms,
             is_measured: self.asked.gap_tolerance_ms.is_some(),
+            writes_at_home: cluster.settings.options.forwards_writes,
             events: cluster.events.clone(),
         }
     }

@@ -7,10 +7,9 @@ from harness.install import pip, run
 from .application import GUNICORN, PASSWORD, SECRET, Application, Item, text_of, write_start
 from .browser import SITE, Browser
 
-WSGI = """import os
-from roundup.cgi.wsgi_handler import RequestDispatcher
+WSGI = """from roundup.cgi.wsgi_handler import RequestDispatcher
 
-application = RequestDispatcher(os.environ["LITEFS_REGION"])
+application = RequestDispatcher("tracker")
 """
 
 
@@ -33,8 +32,7 @@ class Roundup(Application):
         write_start(
             project,
             f"""
-            cp -rT tracker $LITEFS_REGION
-            sed -i "s|^database = .*|database = $LITEFS_DIR|" $LITEFS_REGION/config.ini
+            sed -i "s|^database = .*|database = $LITEFS_DIR|" tracker/config.ini
             exec {self.bin}/gunicorn --no-control-socket --bind 127.0.0.1:$PORT wsgi:application
             """,
         )

@@ -83,19 +83,24 @@ class Visit:
             "read again": self.read,
         }
 
+    def wait_for_program(self, port: int) -> None:
+        has_started = partial(responds, port, self.application.first_path)
+        wait("each copy of the program to start", has_started, 0.5, PATIENCE)
+
     def warm_up(self) -> Browser:
         """Opens the site, and returns a visitor who has logged in and written."""
         primary, *replicas = map(self.cluster.program_port, REGIONS)
         if "if-primary: true" in self.cluster.config(FAR):
             replicas = []
-        for port in (primary, *replicas):
-            has_started = partial(responds, port, self.application.first_path)
-            wait("each copy of the program to start", has_started, 0.5, PATIENCE)
+        self.wait_for_program(primary)
         browser = Browser(USERS[0], primary)
         with step("without the proxy"):
             self.application.open(Browser("owner", primary))
             for action in self.first_steps().values():
                 action(browser)
+        # Only now: without the proxy, a replica's write could make one on the primary fail.
+        for port in replicas:
+            self.wait_for_program(port)
         paths = dict.fromkeys(it.path for it in browser.requests if it.method == "GET")
         for browser.port, path in itertools.product(replicas, paths):
             with contextlib.suppress(Failure):  # without the proxy, a replica may be behind

@@ -3,6 +3,7 @@
 //! | request | response |
 //! |---|---|
 //! | `GET /` | the version, the number of rows, and the newest row |
+//! | `GET /login` | the same, and the cookie of a session |
 //! | `POST /ID` | writes a row, and says the version that this made |
 //! | `GET /error`, `POST /conflict` | an error that names the newest row. The POST reads it in a write transaction |
 //! | `GET /stream`, `GET /socket` | each new row for two seconds, in chunks or in WebSocket messages |
@@ -87,10 +88,14 @@ impl Program {
                 Ok(answer) => (status, answer),
                 Err(error) => (FAILED, error),
             };
+            let cookie = match request.first.starts_with("GET /login") {
+                true => "Set-Cookie: PHPSESSID=1\r\n",
+                false => "",
+            };
             let mut to = stream;
             write!(
                 to,
-                "HTTP/1.1 {status}\r\nContent-Length: {}\r\n\r\n{body}",
+                "HTTP/1.1 {status}\r\n{cookie}Content-Length: {}\r\n\r\n{body}",
                 body.len()
             )?;
         }

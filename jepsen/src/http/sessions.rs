@@ -31,6 +31,8 @@ const EACH: u64 = 4;
 const PATIENCE: Duration = Duration::from_secs(6);
 /// One of so many requests writes.
 const WRITES: u64 = 10;
+/// The proxy's cookie that names the replica of a session.
+const HOME: &str = "__litefs_node";
 const NEWCOMER_PACE: Duration = Duration::from_millis(150);
 
 /// All clients of a run.
@@ -50,6 +52,8 @@ pub(crate) struct Setup {
     pub(crate) pace_ms: u64,
     /// The run measures the gaps in writes, and counts transactions by their rows.
     pub(crate) is_measured: bool,
+    /// Half of the writes belong to sessions that began on the client's node, and run there.
+    pub(crate) writes_at_home: bool,
     pub(crate) events: Events,
 }
 
@@ -147,6 +151,21 @@ fn send_newcomers(setup: &Setup, stop: &Arc<AtomicBool>) {
             }
         }
     });
+}
+
+/// Logs in, and returns the header of the new session. The proxy knows no page with this query, so
+/// it leaves the login on its own node.
+fn begin_session(connection: &mut BufReader<TcpStream>, id: i64) -> io::Result<String> {
+    let request = format!("GET /login?{id} HTTP/1.1\r\nHost: app\r\n\r\n");
+    connection.get_ref().write_all(request.as_bytes())?;
+    let answer = Message::read(connection)?.filter(|it| it.header("connection") != Some("close"));
+    let headers = answer.ok_or(io::ErrorKind::UnexpectedEof)?.headers;
+    let cookies = headers.iter().filter(|(name, _)| name == "set-cookie");
+    let mut pairs = cookies.filter_map(|(_, cookie)| cookie.split(';').next());
+    let home = pairs.find(|pair| pair.starts_with(HOME));
+    Ok(home.map_or_else(String::new, |home| {
+        format!("Cookie: PHPSESSID=1; {home}\r\n")
+    }))
 }
 
 impl Client {
@@ -247,6 +266,12 @@ impl Client {
             Some(connection) => connection,
             None => self.setup.connect(self.node).map_err(Lost::Unsent)?,
         };
+        let session = match op {
+            Op::Write(id) if self.setup.writes_at_home && id % 2 == 0 => {
+                begin_session(&mut connection, id).map_err(Lost::Unsent)?
+            }
+            _ => String::new(),
+        };
         let head = match op {
             Op::Write(id) if self.setup.is_measured => format!("POST /{id}?alone"),
             Op::Write(id) => format!("POST /{id}"),
@@ -268,7 +293,7 @@ impl Client {
             }
         };
         let request = format!(
-            "{head} HTTP/1.1\r\nHost: app\r\nLitefs-Consistency: {level}\r\n{token}Content-Length: 0\r\n\r\n"
+            "{head} HTTP/1.1\r\nHost: app\r\nLitefs-Consistency: {level}\r\n{token}{session}Content-Length: 0\r\n\r\n"
         );
         connection
             .get_ref()
@@ -294,6 +319,7 @@ impl Client {
         for (_, cookie) in answer.headers.iter().filter(|(k, _)| k == "set-cookie") {
             let pair = cookie.split(';').next().unwrap_or_default();
             match pair.split_once('=') {
+                Some((HOME, _)) => {}
                 Some((name, "")) => drop(self.cookies.remove(name)),
                 Some((name, value)) => drop(self.cookies.insert(name.to_owned(), value.to_owned())),
                 None => {}

@@ -117,7 +117,9 @@ pub fn pattern(path: &str) -> String {
     let path = path.trim_start_matches('/');
     let (first, rest) = path.split_once('/').map_or((path, ""), |(a, _)| (a, "/*"));
     let is_plain = |c: char| c.is_ascii_alphanumeric() || "-_.".contains(c);
+    let word = first.trim_end_matches(|c: char| c.is_ascii_digit());
     match first.len() <= MAX_SEGMENT_LEN && first.chars().all(is_plain) {
+        true if word != first && rest.is_empty() => format!("/{word}*"),
         true => format!("/{first}{rest}"),
         false => "/*".to_owned(),
     }
@@ -132,6 +134,7 @@ mod tests {
         for (path, expected) in [
             ("/", "/"),
             ("/cable", "/cable"),
+            ("/issue31", "/issue*"),
             ("/reset/secret-token", "/reset/*"),
             ("/0123456789abcdef0123456789abcdef", "/*"),
             ("/a`b\"", "/*"),

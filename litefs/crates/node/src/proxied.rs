@@ -78,9 +78,8 @@ impl ProxyNode for Proxied {
         &self,
         all: &DatabaseFilter,
         only: Option<&DbName>,
-    ) -> BoxFuture<'_, Option<Box<dyn Send>>> {
-        let loan = self.borrower.prepare(all, only);
-        Box::pin(async move { Some(Box::new(loan.await?) as Box<dyn Send>) })
+    ) -> BoxFuture<'_, Option<Arc<()>>> {
+        Box::pin(self.borrower.prepare(all, only))
     }
 
     fn cluster_id(&self) -> Option<String> {

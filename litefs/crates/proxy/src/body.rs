@@ -242,6 +242,8 @@ pub(super) struct AnswerBody {
     /// The connection is in use until this is dropped.
     busy: Option<Busy>,
     _in_flight: Option<InFlight>,
+    /// Keeps databases on this node: a program may write until its response ends.
+    pub(super) databases: Option<Arc<()>>,
     running: Option<Running>,
     map_trailers: Option<fn(&HeaderMap) -> HeaderMap>,
     /// The last poll gave a frame, which may still be in hyper's buffer.
@@ -273,6 +275,7 @@ impl AnswerBody {
         AnswerBody {
             kind: Kind::Ours((!text.is_empty()).then_some(text)),
             _in_flight: None,
+            databases: None,
             running: None,
             map_trailers: None,
             deadline: None,

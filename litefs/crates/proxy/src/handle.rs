@@ -313,6 +313,8 @@ impl Proxy {
             // hyper closes a connection with an unread body. A next request on it would be lost.
             answer = as_last(answer);
         }
+        let databases = inbound.databases.take();
+        answer.body_mut().databases = databases.filter(|_| !inbound.is_endless());
         let started = inbound.started;
         match self.config.timeouts.write {
             None => answer,
@@ -527,7 +529,7 @@ impl Proxy {
         };
         let is_likely_to_write = inbound.detour == Some(Detour::Write);
         if class == Class::Write || is_likely_to_write {
-            self.wait_for_loans().await;
+            self.wait_for_loans(inbound).await;
         }
         let before = self.before();
         let answer = self.answer(inbound, token, class, level, leased_epoch);

@@ -55,6 +55,8 @@ pub(super) struct Inbound {
     pub(super) had_detour: bool,
     /// The detour by which another node sent the request here.
     pub(super) detour: Option<Detour>,
+    /// Keeps the databases that the request is to write on this node.
+    pub(super) databases: Option<Arc<()>>,
     pub(super) is_grpc: bool,
     /// It ends when the head of the response is ready.
     pub(super) span: Span,
@@ -181,6 +183,7 @@ impl Inbound {
             is_always_forwarded: false,
             had_detour: false,
             detour: None,
+            databases: None,
             is_grpc: false,
             span: Span::NONE,
             extensions: parts.extensions,

@@ -71,13 +71,13 @@ pub trait ProxyNode: Send + Sync + 'static {
     }
     /// Notes that a request runs again, because a write in it was refused.
     fn note_repeated(&self) {}
-    /// Gets lent databases back, or borrows the likeliest until the result is dropped. It gives up
+    /// Gets lent databases back, or borrows the likeliest, until the result is dropped. It gives up
     /// after a few seconds. `only` is the one database that `all` matches, if so.
     fn make_writable(
         &self,
         _all: &litefs_base::DatabaseFilter,
         _only: Option<&DbName>,
-    ) -> futures_util::future::BoxFuture<'_, Option<Box<dyn Send>>> {
+    ) -> futures_util::future::BoxFuture<'_, Option<std::sync::Arc<()>>> {
         Box::pin(async { None })
     }
     /// Identity of the cluster, once it is known.

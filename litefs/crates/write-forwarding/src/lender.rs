@@ -27,6 +27,8 @@ use litefs_store::Store;
 
 /// How long a request waits for the database's current writer.
 const PATIENCE: Duration = Duration::from_secs(2);
+/// How long it waits for the requests of the proxy, which a loan might fail (`requests`).
+const FOR_REQUESTS: Duration = Duration::from_millis(300);
 /// How long one try to revoke writes may take while other databases wait.
 const REVOKE_TRY: Duration = Duration::from_millis(20);
 const POLL: Duration = Duration::from_millis(2);
@@ -53,6 +55,8 @@ pub struct Lender {
     /// it. Lock order: after `Epochs::seen`, before `lent`.
     taking: RwLock<()>,
     pub(super) locks: Arc<Locks>,
+    /// Each running request of the proxy that is to write has a clone.
+    pub(super) requests: Arc<()>,
 }
 
 impl Lender {
@@ -71,6 +75,7 @@ impl Lender {
             turns: Mutex::default(),
             taking: RwLock::default(),
             locks: Arc::default(),
+            requests: Arc::default(),
         })
     }
 
@@ -264,6 +269,9 @@ impl LoansApi for Lender {
         let begin = Instant::now();
         self.turns.lock().retain(|_, turns| !turns.is_over(begin));
         self.with_turns(name, |turns| turns.asks(id, begin));
+        while Arc::strong_count(&self.requests) > 1 && begin.elapsed() < FOR_REQUESTS {
+            std::thread::sleep(POLL);
+        }
         let failed = loop {
             let waited_ms = u64::try_from(begin.elapsed().as_millis()).unwrap_or(0);
             match self.try_lend(&db, id) {

@@ -17,8 +17,8 @@ const PATIENCE: Duration = Duration::from_secs(2);
 const POLL: Duration = Duration::from_millis(5);
 
 impl Borrower {
-    /// On the primary, waits until the program's databases are back. On a replica, borrows the one
-    /// that was written last, and keeps it while the result lives.
+    /// On the primary, waits until the program's databases are back, and delays new loans while the
+    /// result lives. On a replica, borrows the one that was written last, and keeps it for that long.
     pub fn prepare(
         self: &Arc<Self>,
         all: &DatabaseFilter,
@@ -39,12 +39,12 @@ impl Borrower {
                 };
                 return tokio::task::spawn_blocking(borrow).await.ok()?;
             }
-            let deadline = Instant::now() + PATIENCE;
+            let (running, deadline) = (this.lender.requests.clone(), Instant::now() + PATIENCE);
             let lent = || (databases.iter()).filter(|db| this.lender.local_waits(db.name()));
             while lent().count() > 0 && Instant::now() < deadline {
                 tokio::time::sleep(POLL).await;
             }
-            None
+            refuses.then_some(running)
         }
     }
 

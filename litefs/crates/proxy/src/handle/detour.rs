@@ -70,7 +70,7 @@ impl Proxy {
             }
         }
         if self.is_writing(inbound) {
-            self.wait_for_loans().await;
+            self.wait_for_loans(inbound).await;
             return self.write_on_primary(inbound).await;
         }
         if self.has_session(inbound) {

@@ -54,10 +54,9 @@ impl Proxy {
         // The session is not on the primary, so this node borrows the database for a write.
         let mut is_writing = is_write || self.me.forwards_writes && self.is_writing(inbound);
         let mut answer = loop {
-            let _loan = match is_writing {
-                true => self.make_writable().await,
-                false => None,
-            };
+            if is_writing {
+                self.make_writable(inbound).await;
+            }
             let before = self.before();
             let mut answer = match self.to_target(inbound, reason).await {
                 Local::Answered(answer) => answer,

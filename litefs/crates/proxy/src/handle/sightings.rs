@@ -35,7 +35,8 @@ impl Proxy {
 
     /// Notes a read that only the primary can serve, or serve quickly.
     pub(super) fn note_writing(&self, path: &str) {
-        let is_alike = |known: &String| known.split('/').nth(1) == path.split('/').nth(1);
+        let start = |path: &str| path.split_inclusive('/').take(2).collect::<String>();
+        let is_alike = |known: &String| start(known) == start(path);
         let paths = &mut self.sightings.lock().writing_paths;
         if paths.len() == MAX_PATH_COUNT || paths.iter().any(is_alike) {
             return;

@@ -91,9 +91,9 @@ impl Proxy {
     }
 
     /// On the primary: waits until the program's databases are back.
-    pub(super) async fn wait_for_loans(&self) {
+    pub(super) async fn wait_for_loans(&self, inbound: &mut Inbound) {
         if self.node.primary() == Primary::Here {
-            self.make_writable().await;
+            self.make_writable(inbound).await;
         }
     }
 
@@ -175,12 +175,11 @@ impl Proxy {
     }
 
     /// Makes the program's databases writable here, if they are lent or can be borrowed. A
-    /// transaction that reads first would not wait for that. A loan lasts until the result is dropped.
-    pub(super) async fn make_writable(&self) -> Option<Box<dyn Send>> {
-        let config = Some(&self.config).filter(|_| self.me.forwards_writes)?;
-        (self
-            .node
-            .make_writable(&config.databases, config.only.as_ref()))
-        .await
+    /// transaction that reads first would not wait for that. They stay until the response ends.
+    pub(super) async fn make_writable(&self, inbound: &mut Inbound) {
+        if self.me.forwards_writes {
+            let (all, only) = (&self.config.databases, self.config.only.as_ref());
+            inbound.databases = self.node.make_writable(all, only).await;
+        }
     }
 }
