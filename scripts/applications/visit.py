@@ -137,7 +137,7 @@ class Visit:
             raise Failure(f"{FAR} has become the primary before the kill")
         old = primary_of(regions).port
         self.write(far)
-        written, failed_count = [time.monotonic()], 0
+        written, failed_count, problem = [time.monotonic()], 0, ""
         self.cluster.press("k")
         while True:
             was_killed = not listens(old)
@@ -152,8 +152,9 @@ class Visit:
                 time.sleep(0.2)  # as a visitor who tries again
                 if listens(old):
                     raise Failure(f"before it: {failure}") from failure
+                if problem != str(failure):
+                    print(f"  during the failover: {str(failure)[:200]}")
                 problem, failed_count = str(failure), failed_count + 1
-                print(f"  during the failover: {problem[:200]}")
             if time.monotonic() > written[0] + FAILOVER:
                 raise Failure(f"after {FAILOVER} s: {problem}")
 
@@ -176,10 +177,15 @@ class Visit:
             for item in self.items[browser.user]:
                 self.read(browser, item)
 
-    def run(self) -> Result:
+    def begin(self) -> tuple[Browser, Browser]:
+        """Does all that comes before the kill. Returns the far visitor and the near one."""
         self.warm_up()
         far, near = Browser(USERS[1], 0), Browser(USERS[2], 0)
         self.compare(self.first_steps(), far, near)
+        return far, near
+
+    def run(self) -> Result:
+        far, near = self.begin()
         with step("the kill"):
             pause, failed_count = self.go_through_kill(far)
         self.read_all(far)

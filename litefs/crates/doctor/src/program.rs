@@ -117,11 +117,15 @@ fn differing_pages(nodes: &[(&str, &Conduct)]) -> Option<Finding> {
             a.path, a.status, b.status
         ))
     })?;
-    Some(checks::REGIONS_DIFFER.found(
+    Some(regions_differ(problem))
+}
+
+pub(super) fn regions_differ(problem: String) -> Finding {
+    checks::REGIONS_DIFFER.found(
         problem,
         "If the program keeps settings or sessions in memory, switch that cache off, or add \
          `if-primary: true` to its entry in exec. If the page is a file, keep it in shared storage.",
-    ))
+    )
 }
 
 fn failing_replicas(heard: &[&NodeStatus]) -> Vec<Finding> {

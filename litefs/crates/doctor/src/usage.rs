@@ -20,6 +20,9 @@ pub struct Usage {
     pub writing_paths: Vec<String>,
     /// The database and the program of a write that has failed on this replica, as far as known.
     pub failed_write: Option<(Option<DbName>, Option<String>)>,
+    /// How many reads have failed here and worked on the primary with equal databases, and the path
+    /// and the status of the last one.
+    pub differing: Option<(u32, String, u16)>,
     /// A path at which this replica's program has accepted a WebSocket.
     pub socket_path: Option<String>,
 }
@@ -64,7 +67,7 @@ fn names(databases: &[DbName]) -> String {
     some_of(databases.iter().map(DbName::as_str))
 }
 
-fn proxied(config: &Resolved, proxy: &Proxy, usage: &Usage) -> [Option<Finding>; 4] {
+fn proxied(config: &Resolved, proxy: &Proxy, usage: &Usage) -> [Option<Finding>; 5] {
     let names_one = usage.databases.iter().any(|db| proxy.databases.matches(db));
     let wrong_db = usage.databases.first().filter(|_| !names_one).map(|first| {
         checks::WRONG_PROXY_DB.found(
@@ -108,7 +111,15 @@ fn proxied(config: &Resolved, proxy: &Proxy, usage: &Usage) -> [Option<Finding>;
                    in exec. If these sockets only listen, ignore this check.",
         )
         });
-    [wrong_db, silent, writing, sockets]
+    // One such read may have run just before a commit arrived.
+    let differing = (usage.differing.as_ref().filter(|it| it.0 > 1)).map(|(_, path, status)| {
+        super::program::regions_differ(format!(
+            "a GET of {} got {status} on a replica and worked on the primary, although their \
+             databases are equal",
+            pattern(path)
+        ))
+    });
+    [wrong_db, silent, writing, sockets, differing]
 }
 
 /// Returns a pattern for a path. It drops all but the first segment, which may hold a key.

@@ -570,7 +570,10 @@ impl Proxy {
             }
             Local::Answered(mut answer) => {
                 self.pages.note(inbound, answer.status());
-                if reason == Reason::Current && self.node.leased_epoch().is_none() {
+                if inbound.detour == Some(Detour::Write) {
+                    // The replica is told of a commit at the end of the page too.
+                    writing::wait_for_end_of_page(&mut answer).await;
+                } else if reason == Reason::Current && self.node.leased_epoch().is_none() {
                     let has_given_up = self.has_given_up(inbound, &mut answer, before).await;
                     let second = self.second_answer(inbound, &answer, before, has_given_up);
                     if let Some(second) = second.await {

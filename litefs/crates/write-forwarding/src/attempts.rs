@@ -52,6 +52,8 @@ pub(crate) struct Series {
     /// The program has got the lock, or no primary lent the database.
     pub(crate) is_excused: bool,
     count: u32,
+    /// The last thread has given up, if it has not tried again by then.
+    silent_at: Instant,
     /// When a loan was last worth asking for.
     asked_at: Option<Instant>,
     /// The last attempt of each thread, and the count of its attempts.
@@ -89,6 +91,7 @@ impl Attempts {
             program: program(),
             is_excused: false,
             count: 0,
+            silent_at: now,
             asked_at: None,
             threads: HashMap::new(),
         });
@@ -109,13 +112,15 @@ impl Attempts {
         let asks = waits && series.asked_at.is_none_or(|at| now - at >= WAKING);
         series.asked_at = asks.then_some(now).or(series.asked_at);
         let (is_new, is_patient) = (count == 1, count >= PATIENT_COUNT);
+        // A busy handler's first pauses are short.
+        series.silent_at = now + if is_patient { PAUSE } else { WAKING };
         if attempt.is_proxied {
             self.latest = Latest {
                 began_at: is_new.then_some(now).or(self.latest.began_at),
                 refused_at: Some(now),
                 repeated_at: is_patient.then_some(now).or(self.latest.repeated_at),
                 granted_at: self.latest.granted_at,
-                expected_until: Some(now + PAUSE),
+                expected_until: Some(series.silent_at),
             };
         }
         asks
@@ -123,7 +128,7 @@ impl Attempts {
 
     /// Forgets the series without a waiting thread, because the proxy repeats their requests.
     pub(crate) fn forget_given_up(&mut self, now: Instant) {
-        self.series.retain(|_, it| now < it.last_at + PAUSE);
+        self.series.retain(|_, it| now < it.silent_at);
     }
 
     /// Returns whether a program is likely to ask for a database's lock again.

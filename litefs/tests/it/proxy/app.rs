@@ -271,6 +271,7 @@ async fn route(
         "/fails-on-replicas" if state.mount.join(".primary").exists() => {
             Ok(text(StatusCode::INTERNAL_SERVER_ERROR, name))
         }
+        "/in-memory" if name == "primary" => Ok(text(StatusCode::OK, name)),
         "/limited" if name == "primary" => Ok(text(StatusCode::TOO_MANY_REQUESTS, name)),
         "/public" => {
             let mut response = text(StatusCode::OK, name);

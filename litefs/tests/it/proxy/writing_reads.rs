@@ -85,3 +85,14 @@ fn a_request_waits_on_the_primary_until_a_lent_database_is_back() {
     ask(primary.proxy, "POST", "/hasty/1", "", "");
     assert_eq!(rows(&primary.node, "SELECT count(*) FROM t"), 3);
 }
+
+#[test]
+fn a_page_that_fails_only_on_a_current_replica_is_named() {
+    let dir = testkit::fixture!();
+    let (_primary, _relay, replica) = pair(dir.path(), "");
+    for _ in 0..2 {
+        assert!(!doctor(&replica.node).contains("regions-differ"));
+        assert_eq!(get(replica.proxy, "/in-memory", "").status, 200);
+    }
+    assert!(doctor(&replica.node).contains("/in-memory got 404 on a replica"));
+}

@@ -22,6 +22,7 @@ use crate::memory::Memory;
 use crate::port::Primary;
 use crate::read_ahead::ReadAhead;
 use crate::sessions;
+use crate::token::Token;
 use litefs_config::Redirect;
 
 /// How long the primary may take to better a response that this node already has.
@@ -160,6 +161,7 @@ impl Proxy {
         {
             return None;
         }
+        let had = self.here(&Token::default());
         let second = async {
             match has_given_up {
                 true => {
@@ -176,6 +178,9 @@ impl Proxy {
         }
         if is_mended && !self.me.forwards_writes {
             self.note_writing(inbound.path.path());
+        }
+        if !has_given_up && has_failed && second.status().is_success() {
+            self.note_difference(inbound, status, &had, &second, before);
         }
         let is_trouble = |status: StatusCode| {
             status.is_server_error() || status == StatusCode::TOO_MANY_REQUESTS

@@ -5,8 +5,12 @@ use std::sync::atomic::Ordering;
 use hyper::StatusCode;
 
 use super::Proxy;
+use super::writing::Before;
+use crate::answer::Answer;
+use crate::headers::POSITION;
 use crate::inbound::Inbound;
 use crate::port::Primary;
+use crate::token::Token;
 
 const MAX_PATH_COUNT: usize = 16;
 
@@ -16,6 +20,9 @@ pub struct Sightings {
     /// Paths whose reads could not write on this replica, or made several commits there. Their
     /// first segments differ.
     pub writing_paths: Vec<String>,
+    /// How many reads have failed here and worked on the primary, although this node had all that
+    /// they saw there. And the path and the status of the last one.
+    pub differing: Option<(u32, String, u16)>,
     /// A path at which this replica's program has accepted a WebSocket.
     pub socket_path: Option<String>,
     /// `proxy.target`, if the program should run here and has not served a request yet.
@@ -50,6 +57,29 @@ impl Proxy {
             "a read failed on this replica and succeeded on the primary; if it writes, add its \
              path to proxy.always-forward, or set `write-forwarding: sqlite`"
         );
+    }
+
+    /// Notes a read that has failed here, if neither a write nor a later commit explains why it worked
+    /// on the primary. `had` is where this node was.
+    pub(super) fn note_difference(
+        &self,
+        inbound: &Inbound,
+        status: StatusCode,
+        had: &Token,
+        second: &Answer,
+        before: Before,
+    ) {
+        let text = second
+            .headers()
+            .get(POSITION)
+            .and_then(|it| it.to_str().ok());
+        let saw = text.and_then(|text| Token::parse(text, self.config.only.as_ref()).ok());
+        let has_all = |saw: Token| saw.iter().all(|(db, seen)| had.get(db) == Some(seen));
+        if saw.is_some_and(has_all) && self.node.write_attempts().refused_at < Some(before.at) {
+            let differing = &mut self.sightings.lock().differing;
+            let count = differing.as_ref().map_or(1, |it| it.0.saturating_add(1));
+            *differing = Some((count, inbound.path.path().to_owned(), status.as_u16()));
+        }
     }
 
     /// Notes a response of this node's program, if it opens a WebSocket that cannot write.

@@ -48,7 +48,7 @@ pub(super) struct Writing {
 /// The moment before a program gets a read.
 #[derive(Clone, Copy)]
 pub(super) struct Before {
-    at: Instant,
+    pub(super) at: Instant,
     pub(super) commit_count: u64,
 }
 
@@ -128,7 +128,13 @@ impl Proxy {
         answer: &mut Response<ReadAhead>,
         before: Before,
     ) -> bool {
-        self.wait_for_end_of_page(answer).await;
+        let count = &self.writing.clean_page_count;
+        if self.me.sees_refused_writes
+            && count.load(Ordering::Relaxed) < CLEAN_PAGE_COUNT
+            && wait_for_end_of_page(answer).await
+        {
+            count.fetch_add(1, Ordering::Relaxed);
+        }
         let (answered_at, attempts) = (Instant::now(), self.node.write_attempts());
         let has_begun = attempts.began_at > Some(before.at);
         let commit_count = self.node.commit_count() - before.commit_count;
@@ -161,19 +167,6 @@ impl Proxy {
         }
     }
 
-    async fn wait_for_end_of_page(&self, answer: &mut Response<ReadAhead>) {
-        let kind = answer.headers().get(CONTENT_TYPE);
-        let count = &self.writing.clean_page_count;
-        if self.me.sees_refused_writes
-            && count.load(Ordering::Relaxed) < CLEAN_PAGE_COUNT
-            && answer.body().size_hint().exact().is_none()
-            && kind.is_some_and(|kind| kind.as_bytes().starts_with(b"text/html"))
-        {
-            count.fetch_add(1, Ordering::Relaxed);
-            let _ = tokio::time::timeout(PAGE_END, answer.body_mut().fill()).await;
-        }
-    }
-
     /// Makes the program's databases writable here, if they are lent or can be borrowed. A
     /// transaction that reads first would not wait for that. They stay until the response ends.
     pub(super) async fn make_writable(&self, inbound: &mut Inbound) {
@@ -182,4 +175,15 @@ impl Proxy {
             inbound.databases = self.node.make_writable(all, only).await;
         }
     }
+}
+
+/// Waits for a moment until HTML without a length has ended. Returns whether it is such a page.
+pub(super) async fn wait_for_end_of_page(answer: &mut Response<ReadAhead>) -> bool {
+    let kind = answer.headers().get(CONTENT_TYPE);
+    let is_page = answer.body().size_hint().exact().is_none()
+        && kind.is_some_and(|kind| kind.as_bytes().starts_with(b"text/html"));
+    if is_page {
+        let _ = tokio::time::timeout(PAGE_END, answer.body_mut().fill()).await;
+    }
+    is_page
 }
