@@ -45,6 +45,7 @@ class Application(ABC):
     language: str
     version: str
     line = ""  # the one flag of `litefs dev` that the application needs
+    is_line_told = True  # `litefs dev` finds out that it is needed
     database = "app.db"
     setup = ""  # a shell command that makes the database, if the application does not
     first_path = "/"  # responds with 200 once the application has started
@@ -63,6 +64,9 @@ class Application(ABC):
 
     def sign_up(self, browser: Browser) -> None:  # noqa: B027
         """Makes an account for `browser.user`, if the application lets visitors do that."""
+
+    def show_trap(self, far: Browser, near: Browser) -> None:  # noqa: B027
+        """Does what goes wrong without the line, if a visit does not."""
 
     @abstractmethod
     def log_in(self, browser: Browser) -> None: ...

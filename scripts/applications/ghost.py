@@ -3,6 +3,7 @@
 import json
 import os
 import tarfile
+import time
 from pathlib import Path
 
 from harness.install import conda, debian, npm, once, run
@@ -75,6 +76,17 @@ class Ghost(Application):
             f"{API}/session/", {"username": "owner@example.com", "password": PASSWORD}
         )
         browser.get(f"{API}/users/me/")
+
+    def show_trap(self, far: Browser, near: Browser) -> None:
+        """Makes the site private. Replicas keep their settings in memory."""
+        settings = [{"key": "is_private", "value": True}, {"key": "password", "value": PASSWORD}]
+        body = json.dumps({"settings": settings}).encode()
+        near.send("PUT", f"{API}/settings/", body, "application/json")
+        # Visitors keep coming. Only pages from well after the last commit are compared.
+        for _ in range(8):
+            time.sleep(0.5)
+            for browser in (far, near):
+                Browser("", browser.port).exchange("GET", "/", None, "")
 
     def write(self, browser: Browser, name: str) -> Item:
         post = {"title": name, "html": f"<p>{text_of(name)}</p>", "status": "published"}

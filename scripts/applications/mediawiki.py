@@ -10,6 +10,7 @@ from .browser import SITE, Browser
 
 class MediaWiki(Application):
     language = "PHP"
+    line = """--set 'proxy.always-forward=["/index.php", "/index.php/*"]'"""
     database = "wiki.sqlite"
     setup = "cp data/*.sqlite {dir}"
     first_path = "/index.php?title=Special:UserLogin"

@@ -15,6 +15,7 @@ application = RequestDispatcher("tracker")
 
 class Roundup(Application):
     language, version = "Python", "2.6.0"
+    line = """--set 'proxy.always-forward=["/user"]'"""
     database = "db"
     setup = "cp tracker/db/db {dir}"
 

@@ -13,7 +13,6 @@ import itertools
 import re
 import time
 from collections.abc import Callable, Iterator
-from functools import partial
 from typing import NamedTuple
 
 from harness.processes import Failure, wait
@@ -59,8 +58,11 @@ def responds(port: int, path: str) -> bool:
 
 
 class Visit:
-    def __init__(self, application: Application, cluster: Cluster) -> None:
-        self.application, self.cluster = application, cluster
+    def __init__(
+        self, application: Application, cluster: Cluster, is_over: Callable[[], bool] = bool
+    ) -> None:
+        """Once `is_over`, the visit waits for no program."""
+        self.application, self.cluster, self.is_over = application, cluster, is_over
         self.items: dict[str, list[Item]] = {user: [] for user in USERS}
         self.names = (f"item{no:04}" for no in itertools.count())
         self.twins: dict[tuple[str, int], Twins] = {}
@@ -84,7 +86,11 @@ class Visit:
         }
 
     def wait_for_program(self, port: int) -> None:
-        has_started = partial(responds, port, self.application.first_path)
+        def has_started() -> bool:
+            if self.is_over():
+                raise Failure("the visit is over")
+            return responds(port, self.application.first_path)
+
         wait("each copy of the program to start", has_started, 0.5, PATIENCE)
 
     def warm_up(self) -> Browser:

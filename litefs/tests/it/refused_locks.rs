@@ -118,13 +118,15 @@ fn a_start_script_can_let_writes_fail_for_a_while() {
     let (primary, mut replica) = pair(dir.path(), "sqlite");
     std::fs::write(replica.path(".no-write-forwarding"), "").unwrap();
     let db = replica.open("a.db");
-    db.busy_timeout(Duration::from_millis(300)).unwrap();
+    db.execute_batch("BEGIN IMMEDIATE; COMMIT").unwrap();
     insert(&db, "refused").unwrap_err();
+    insert(&primary.open("a.db"), "on the primary").unwrap();
+    wait_for("the primary's row", || count(&db) == 1);
     drop(db);
     replica.stop();
     replica.launch();
     insert(&replica.open("a.db"), "after a restart").unwrap();
-    assert_eq!(count(&primary.open("a.db")), 1);
+    assert_eq!(count(&primary.open("a.db")), 2);
 }
 
 #[test]

@@ -122,7 +122,7 @@ fn check_cluster(url: &NodeUrl, report: &mut Report) -> anyhow::Result<()> {
 }
 
 /// Makes the commands of a fix ask the node that this command has asked.
-fn with_url(fix: &str, url: &NodeUrl) -> String {
+pub(super) fn with_url(fix: &str, url: &NodeUrl) -> String {
     const OF_CLUSTER: [&str; 6] = [
         "cluster",
         "status",
@@ -136,10 +136,10 @@ fn with_url(fix: &str, url: &NodeUrl) -> String {
         let name = part
             .strip_prefix("litefs ")
             .and_then(|it| it.split(' ').next());
-        let has_place = part.contains("--url") || part.contains("--config");
-        match name.is_some_and(|name| OF_CLUSTER.contains(&name)) && !has_place {
-            true => format!("{part} {flag}"),
-            false => part.to_owned(),
+        match name.filter(|_| !part.contains("--url") && !part.contains("--config")) {
+            Some("run") => part.replacen("run", &format!("run {flag}"), 1),
+            Some(name) if OF_CLUSTER.contains(&name) => format!("{part} {flag}"),
+            _ => part.to_owned(),
         }
     };
     Vec::from_iter(fix.split('`').map(complete)).join("`")
@@ -159,7 +159,12 @@ fn check_file(config: &Resolved, args: &Args, report: &mut Report) {
         let mut measured = host::measure(config, None);
         measured.sync_time = host::sync_time(config);
         found.extend(machine::check(config, &measured, Load::default()));
-        found.extend(host::unusable_files(config));
+        // Without the flag, this may be a project whose nodes run elsewhere.
+        found.extend(
+            args.config
+                .iter()
+                .flat_map(|_| host::unusable_files(config)),
+        );
     }
     found.splice(..0, std::mem::take(&mut report.findings));
     report.findings = doctor::arrange(found, &config.log.ignored_checks);

@@ -184,6 +184,9 @@ async fn wait_for_lock_file(path: PathBuf) {
     }
 }
 
+/// The refusal of a node that has just handed its role to another that asked first.
+const MOVED: &str = "handoff: this node is not the primary";
+
 /// Makes the node the primary; writes are open then. Waits at most `limit` for a command that holds
 /// the role on another node.
 async fn promote(client: &Client, primary: Option<String>, limit: Duration) -> anyhow::Result<()> {
@@ -191,7 +194,8 @@ async fn promote(client: &Client, primary: Option<String>, limit: Duration) -> a
     let promoted = loop {
         match tokio::time::timeout(HANDOFF_RESPONSE, client.post_json::<Peer>("/promote")).await {
             Ok(Err(ClientError::Status { body, .. }))
-                if body.contains(HELD) && began.elapsed() < limit => {}
+                if [HELD, MOVED].iter().any(|why| body.contains(why))
+                    && began.elapsed() < limit => {}
             promoted => break promoted,
         }
         tokio::time::sleep(POLL_INTERVAL).await;

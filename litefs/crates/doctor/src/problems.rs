@@ -328,6 +328,9 @@ fn waiting_entry<'a>(status: &Status, row: &'a NodeRow) -> Option<Found<'a>> {
     let mut entries = row.programs.iter();
     let running = entries.find(|it| !it.is_background && it.phase == Phase::Running)?;
     let waiting = entries.find(|it| it.phase == Phase::Waiting)?;
+    if running.name.contains("migrat") {
+        return None;
+    }
     let ran = std::time::Duration::from_millis(running.for_ms);
     let what = format!(
         "the entry `{}` of exec has not started on {}, because `{}` before it has not ended",

@@ -22,6 +22,10 @@ pub(super) fn failed(config: &Resolved, db: Option<&DbName>, program: Option<&st
             "Add `write-forwarding: sqlite` on every node. If a worker makes these writes, give it \
              an entry of its own in exec, with `if-primary: true`.",
         ),
+        _ if program == "sqlite3" => checks::FAILED_WRITE.found(
+            format!("the shell sqlite3 gave up a write of {db} on a replica"),
+            "It has no busy timeout. Start it as `sqlite3 -cmd '.timeout 10000' FILE`.",
+        ),
         _ => checks::FAILED_WRITE.found(
             format!(
                 "{program} gave up a write of {db} on a replica, before the node could borrow it"

@@ -53,7 +53,7 @@ const REVOKE_TRY: Duration = Duration::from_millis(20);
 /// SQLite's busy handler, which sleeps for up to 100 ms.
 const FIRST_COMMIT: Duration = Duration::from_millis(200);
 const POLL: Duration = Duration::from_micros(300);
-/// While the mount has this file, only the halt lock causes a loan.
+/// While the mount has this file, only a program with the halt lock commits on a replica.
 const NO_FORWARDING: &str = ".no-write-forwarding";
 
 /// A database that this node has on loan.
@@ -254,7 +254,7 @@ impl Borrower {
         let node = &self.node;
         if node.is_primary() {
             self.lender.wait_for(db);
-        } else if node.role.forwards_writes && !self.are_writes_to_fail() {
+        } else if node.role.forwards_writes {
             let borrowed = self.borrow(db, false);
             if let Some(refusals) = self.refusals.get() {
                 refusals.note_loan(db.name(), borrowed.is_ok());
@@ -699,7 +699,11 @@ impl Borrower {
 
     fn commit_pending(&self, db: &Db, pos: Pos) -> anyhow::Result<()> {
         let borrowed = self.of(db).context("the loan is over")?;
-        let done = self.commit_until(&borrowed, Instant::now() + PATIENCE);
+        // The loan itself is harmless, and some programs take the write lock at each start.
+        let done = match self.are_writes_to_fail() && !borrowed.is_kept.load(Ordering::Acquire) {
+            true => Err(anyhow::anyhow!("the mount has the file {NO_FORWARDING}")),
+            false => self.commit_until(&borrowed, Instant::now() + PATIENCE),
+        };
         done.and_then(|()| {
             // Keep this lock until the commit is logged. A fenced node has reported its positions,
             // and they must stay true.

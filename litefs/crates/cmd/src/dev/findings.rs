@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use super::plan::quote;
 use super::say;
-use crate::doctor::{paragraph, show_finding};
+use crate::doctor::{paragraph, show_finding, with_url};
 use litefs_api::client::Client;
 use litefs_api::status::Detail;
 use litefs_config::KEYS;
@@ -40,7 +40,11 @@ pub(super) fn watch(nodes: Vec<Client>) -> Sender<()> {
                 return;
             }
             let findings = status.ok().and_then(|status| status.findings);
-            (said.news(findings.unwrap_or_default()).into_iter()).for_each(say);
+            let mut findings = findings.unwrap_or_default();
+            for finding in &mut findings {
+                finding.fix = with_url(&finding.fix, nodes[0].url());
+            }
+            said.news(findings).into_iter().for_each(say);
             if stop.recv_timeout(PAUSE) != Err(RecvTimeoutError::Timeout) {
                 return;
             }

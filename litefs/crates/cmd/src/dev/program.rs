@@ -146,7 +146,7 @@ impl Program {
         lines.extend((!names.is_empty()).then(|| ("sets", names.join(", "))));
         for path in &self.unlinked {
             let text = format!(
-                "{path} lies outside the project, so it cannot be a link for each region. Let the \
+                "{path} is absolute or outside the project, so it cannot be a link for each region. Let the \
                  program open $DATABASE_PATH, or a relative path."
             );
             lines.push(("WARNING", text));

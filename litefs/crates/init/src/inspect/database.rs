@@ -65,7 +65,11 @@ fn place(inputs: &Inputs<'_>, fact: &Fact<Mention>, all: &mut Databases, reasons
         .to_owned();
     if !value.is_certain || name.is_empty() {
         let problem = format!("{reason} names {path}, which may not be the whole path");
-        return reasons.lack("database", format!("{problem}: {REMEDY}"));
+        let accept = format!("If it is, give `--database {}`", quote::shell(path));
+        return reasons.lack(
+            "database",
+            format!("{problem}. {accept}. Otherwise {REMEDY}"),
+        );
     }
     let new = format!("{MOUNT}/{name}");
     let volume = inputs.fly.as_ref().and_then(|fly| fly.volume());
@@ -75,8 +79,9 @@ fn place(inputs: &Inputs<'_>, fact: &Fact<Mention>, all: &mut Databases, reasons
     let how = match &value.variable {
         Some(variable) => {
             let value = old.with_file(&new);
+            let how = format!("{variable} is set to {value}");
             all.env.push((variable.clone(), value));
-            format!("{variable} is set to it")
+            how
         }
         None if in_mount.is_some() => "it is in the mount".to_owned(),
         None if is_on_volume || !inputs.has_shell() => {

@@ -205,7 +205,9 @@ fn exec(cx: &Context<'_>) -> String {
         false => ("litefs run --promote -- ", "    if-candidate: true\n", ""),
     };
     let migration = program.migration.as_ref();
-    let migration = migration.map_or(String::new(), |it| entry(migrate, it, if_migrating));
+    let migration = migration.map_or(String::new(), |it| {
+        entry(migrate, it, if_migrating) + "    name: migrate\n"
+    });
     let workers = String::from_iter(program.workers.iter().map(|worker| {
         let name = text(&worker.name);
         let keys = format!("    name: {name}\n    background: true\n    if-primary: true\n");
