@@ -12,6 +12,11 @@ from .programs import compiled
 
 # What `--floor` adds: `floor-` and the arguments of benches/fuse_floor.c.
 FLOORS = ["floor-passthrough", "floor-writeback"]
+MODES = {
+    "off": WITHOUT_PASSTHROUGH,
+    "forwarding": {"write-forwarding": "sqlite"},
+    "blocking": {"write-forwarding": "sqlite-blocking"},
+}
 
 
 @dataclass(frozen=True)
@@ -27,7 +32,12 @@ def is_known(name: str) -> bool:
 
 
 def has_daemon(name: str) -> bool:
-    return bool(re.fullmatch(r"(litefs|other)(-off)?|floor-(passthrough|writeback)(-spin)?", name))
+    return bool(
+        re.fullmatch(
+            r"(litefs|other)(-off|-forwarding|-blocking)?|floor-(passthrough|writeback)(-spin)?",
+            name,
+        )
+    )
 
 
 @contextmanager
@@ -48,7 +58,7 @@ def opened(
         elif program == "floor":
             yield stack.enter_context(floor(top, mode, env))
         elif path := {"litefs": litefs, "other": other}[program]:
-            settings = WITHOUT_PASSTHROUGH if mode == "off" else None
+            settings = MODES.get(mode)
             cluster = stack.enter_context(Cluster(path, top, settings=settings, env=env))
             yield primary(cluster, name, has_replica)
         else:

@@ -46,7 +46,8 @@ parts (default: speed):
 BENCH_DIR says on which disk (default: TMPDIR or /tmp)."""
 CONTENDERS = f"""\
 contenders of speed, account and requests:
-  plain, litefs, litefs-off (without passthrough), other, other-off, floor-passthrough and
+  plain, litefs, litefs-off (without passthrough), litefs-forwarding and litefs-blocking (the two
+  kinds of write forwarding), other, other-off, floor-passthrough and
   floor-writeback (benches/fuse_floor.c; add -spin for one that never sleeps), and NAME=DIR for a
   directory that is already there
 contenders of peers:
