@@ -123,7 +123,7 @@ pub(super) fn run(args: &Args) -> anyhow::Result<i32> {
     };
     let mut described = description(&args.described);
     if described.candidates.is_empty()
-        && let Some(local) = crate::dev::LocalCluster::at(&args.node.url)
+        && let Some(local) = crate::local_cluster::LocalCluster::at(&args.node.url)
     {
         eprintln!(
             "litefs: `litefs dev` runs on this machine, whose size and traffic predict nothing. \

@@ -97,7 +97,7 @@ fn check_whatever_is_here(
 }
 
 fn check_cluster(url: &NodeUrl, report: &mut Report) -> anyhow::Result<()> {
-    let client = Client::new(crate::dev::running_node(url));
+    let client = Client::new(crate::local_cluster::running_node(url));
     let status = super::block_on(super::status::ask_for(&client, Detail::Checked))?;
     let findings = status.findings.with_context(|| {
         format!("the node at {url} is of an older release: upgrade it, or ask another with --url")

@@ -50,7 +50,7 @@ enum Command {
 }
 
 pub(super) async fn run(args: &Args) -> anyhow::Result<i32> {
-    let client = Client::new(crate::dev::running_node(&args.url));
+    let client = Client::new(crate::local_cluster::running_node(&args.url));
     let all: Incidents = ask(&client, "/v1/incidents").await?;
     let text = match &args.command {
         None | Some(Command::List) if args.json => serde_json::to_string_pretty(&all)? + "\n",

@@ -26,6 +26,7 @@ mod import;
 mod incidents;
 mod init;
 mod keep;
+mod local_cluster;
 pub mod logging;
 mod lost;
 mod mount;

@@ -63,7 +63,7 @@ impl Args {
     }
 
     fn client(&self) -> Client {
-        Client::new(crate::dev::running_node(&self.node.url))
+        Client::new(crate::local_cluster::running_node(&self.node.url))
     }
 }
 

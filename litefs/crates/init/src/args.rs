@@ -171,9 +171,14 @@ fn command(text: &str) -> Result<String, String> {
     accept(text, is_right, "name a program, and close every quote")
 }
 
+pub(crate) fn is_worker_name(text: &str) -> bool {
+    let is_allowed = |c: char| c.is_ascii_alphanumeric() || "-_".contains(c);
+    (1..=40).contains(&text.len()) && text.chars().all(is_allowed)
+}
+
 fn worker(text: &str) -> Result<String, String> {
     let (name, rest) = text.split_once(':').unwrap_or_default();
-    let is_entry = crate::inspect::workers::is_name(name) && command(rest).is_ok();
+    let is_entry = is_worker_name(name) && command(rest).is_ok();
     let remedy = "write it as a line of a Procfile, such as 'jobs: bin/jobs'";
     accept(&line(text)?, is_entry || text == "none", remedy)
 }

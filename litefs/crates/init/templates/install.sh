@@ -24,6 +24,7 @@ link() {
 # Prints the name by which the other machines reach this one: the entry with its host name, or
 # with one of its addresses.
 own_name() {
+  # shellcheck disable=SC3028 # It may come from the environment.
   host=$(echo "${HOSTNAME:-$(uname -n)}" | tr '[:upper:]' '[:lower:]')
   for name; do [ "$name" != "$host" ] || { echo "$name" && return; }; done
   for name; do [ "${name%%.*}" != "${host%%.*}" ] || { echo "$name" && return; }; done

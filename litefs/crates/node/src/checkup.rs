@@ -22,7 +22,7 @@ use litefs_doctor::{self as doctor, Finding, host, settings};
 use litefs_proxy::Front;
 use litefs_write_forwarding::Refusals;
 
-use crate::phases::Locks;
+use crate::locks::Locks;
 
 /// `litefs status` takes a result that is younger than so many times the duration of its check. So
 /// a status that is asked for all the time costs little, however many databases there are.

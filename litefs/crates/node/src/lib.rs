@@ -22,6 +22,7 @@ mod encryption;
 mod feed;
 mod first_sync;
 mod incidents;
+mod locks;
 mod logs;
 mod metrics;
 mod output_watch;

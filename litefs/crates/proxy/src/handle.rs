@@ -35,8 +35,8 @@ mod start;
 mod writing;
 
 use std::net::IpAddr;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Once};
 use std::time::{Duration, Instant};
 
 use hyper::body::Incoming;
@@ -102,10 +102,7 @@ pub(super) struct Proxy {
     writing: writing::Writing,
     /// The bytes that responses may still read ahead while they wait for their marks.
     gate_room: Arc<tokio::sync::Semaphore>,
-    /// A leaf lock.
-    sightings: parking_lot::Mutex<Sightings>,
-    split_session_warning: Once,
-    wrong_name_warning: Once,
+    observer: sightings::Observer,
 }
 
 /// What became of a request that this node's program should answer.
@@ -153,6 +150,7 @@ impl Proxy {
             node: positions.node.clone(),
             me: positions.node.identity(),
             gate_room: Arc::new(tokio::sync::Semaphore::new(positions.node.gate_len())),
+            observer: sightings::Observer::new(positions.node.clone(), config.only.clone()),
             confirm: Arc::new(
                 Confirm::new(
                     positions.clone(),
@@ -174,9 +172,6 @@ impl Proxy {
             has_program_answered: AtomicBool::new(false),
             learned: detour::Learned::default(),
             writing: writing::Writing::default(),
-            sightings: parking_lot::Mutex::default(),
-            split_session_warning: Once::new(),
-            wrong_name_warning: Once::new(),
         }
     }
 
@@ -313,7 +308,7 @@ impl Proxy {
             // hyper closes a connection with an unread body. A next request on it would be lost.
             answer = as_last(answer);
         }
-        let databases = inbound.databases.take();
+        let databases = inbound.keep(None);
         answer.body_mut().databases = databases.filter(|_| !inbound.is_endless());
         let started = inbound.started;
         match self.config.timeouts.write {

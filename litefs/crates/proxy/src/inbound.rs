@@ -56,7 +56,7 @@ pub(super) struct Inbound {
     /// The detour by which another node sent the request here.
     pub(super) detour: Option<Detour>,
     /// Keeps the databases that the request is to write on this node.
-    pub(super) databases: Option<Arc<()>>,
+    databases: Option<Arc<()>>,
     pub(super) is_grpc: bool,
     /// It ends when the head of the response is ready.
     pub(super) span: Span,
@@ -68,6 +68,11 @@ pub(super) struct Inbound {
 }
 
 impl Inbound {
+    /// Keeps these databases on this node, and returns those that were kept before.
+    pub(super) fn keep(&mut self, databases: Option<Arc<()>>) -> Option<Arc<()>> {
+        std::mem::replace(&mut self.databases, databases)
+    }
+
     /// Takes a client's request.
     ///
     /// # Errors

@@ -21,11 +21,11 @@ use anyhow::{Context as _, bail, ensure};
 use wan::Region;
 
 use super::files::Copies;
-use super::local::LocalCluster;
 use super::plan::{self, Plan, Ports, Site};
 use super::program::{LITEFS, MIGRATED, SCRIPT};
 use super::relay::{self, Network, Relay, Uplink};
 use super::{Args, say};
+use crate::local_cluster::LocalCluster;
 use crate::node_process::{NodeProcess, is_interrupted, wait_until};
 use litefs_api::client::{Client, ClientError, path_with_query};
 use litefs_api::cluster::Overview;

@@ -24,7 +24,6 @@ mod drills;
 mod files;
 mod findings;
 mod keys;
-mod local;
 mod outcome;
 mod plan;
 mod probes;
@@ -46,7 +45,6 @@ use cluster::{Cluster, Node};
 use drills::Drills;
 use keys::Keys;
 use litefs_base::DbName;
-pub(crate) use local::{LocalCluster, running_node};
 use plan::Plan;
 use project::Project;
 

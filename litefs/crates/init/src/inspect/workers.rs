@@ -1,5 +1,6 @@
 //! Finds the programs that run beside the web server, on the primary.
 
+use crate::args::is_worker_name;
 use crate::memory::digest;
 use crate::plan::{Fact, Reasons};
 use crate::quote;
@@ -79,7 +80,7 @@ fn of_groups(inputs: &Inputs<'_>) -> Vec<Fact> {
     let of_group = |group: &str| {
         let line = quote::shell_line(&image.command(Some(fly.command_of(group)?)));
         let fact = Fact::new(format!("{group}: {line}"), "a process group in fly.toml");
-        (!line.contains('\n') && is_name(group)).then_some(fact)
+        (!line.contains('\n') && is_worker_name(group)).then_some(fact)
     };
     fly.plain_groups()
         .into_iter()
@@ -91,7 +92,7 @@ fn of_procfile(inputs: &Inputs<'_>, web: &[String], reasons: &mut Reasons) -> Ve
     let text = inputs.project.text("Procfile").unwrap_or_default();
     let entries = text.lines().filter_map(|line| line.split_once(':'));
     let is_worker = |(name, line): &(&str, &str)| {
-        is_name(name) && !ONE_OFF.contains(name) && !line.trim().is_empty()
+        is_worker_name(name) && !ONE_OFF.contains(name) && !line.trim().is_empty()
     };
     let fact =
         |(name, line): (&str, &str)| Fact::new(format!("{name}: {}", line.trim()), "Procfile");
@@ -105,9 +106,4 @@ fn of_procfile(inputs: &Inputs<'_>, web: &[String], reasons: &mut Reasons) -> Ve
          Name the web server alone with --command, and litefs starts them on the primary."
     ));
     Vec::new()
-}
-
-pub(crate) fn is_name(text: &str) -> bool {
-    let is_allowed = |c: char| c.is_ascii_alphanumeric() || "-_".contains(c);
-    (1..=40).contains(&text.len()) && text.chars().all(is_allowed)
 }

@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use tokio::sync::{broadcast, watch};
 
-use super::mounted::Locks;
 use super::{Mounted, Opened};
 use crate::diverged_index::DivergedIndex;
+use crate::locks::Locks;
 use crate::{api, bare_dir, disk_watch, diverged, reports, upkeep};
 use anyhow::Context as _;
 use litefs_api::{Event, HttpDial};

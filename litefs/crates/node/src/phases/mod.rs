@@ -8,6 +8,6 @@ mod serving;
 
 pub(super) use claimed::Claimed;
 pub(super) use joined::Joined;
-pub(super) use mounted::{Locks, Mounted};
+pub(super) use mounted::Mounted;
 pub(super) use opened::Opened;
 pub(super) use serving::{Listeners, Serving};

@@ -5,55 +5,16 @@ use std::sync::Arc;
 use anyhow::Context;
 
 use super::{Claimed, Opened};
+use crate::locks::Locks;
 use litefs_base::chain;
 use litefs_base::lag::Lag;
 use litefs_base::mounts::MountRecord;
-use litefs_config::{Passthrough, Resolved, Role, WriteForwarding};
+use litefs_config::{Passthrough, Resolved, Role};
 use litefs_cut_off::last_writers::LastWriters;
 use litefs_db::NodeContext;
 use litefs_mount::LiteVolume;
 use litefs_mount::watcher::{Running, Watcher};
 use litefs_store::data_dir::DataDir;
-
-/// How the daemon learns that a program wants to write.
-#[derive(Debug, Clone)]
-pub(crate) enum Locks {
-    /// They stay in the kernel, which reports those that it refuses.
-    Traced(Arc<fuse::LockTracing>),
-    /// The daemon serves them all. `why` says what keeps it from tracing, unless that was asked for.
-    Served { why: Option<String> },
-    /// The daemon serves them all, and programs see what they would with `Traced`.
-    Imitated,
-    /// They stay in the kernel, and the daemon hears of none.
-    Unseen,
-}
-
-impl Locks {
-    fn choose(config: &Resolved) -> Locks {
-        let has_proxy = config.proxy.as_ref().is_some_and(|it| !it.is_primary_only);
-        match (config.write_forwarding, config.lease.role) {
-            (_, Role::Witness) => Locks::Unseen,
-            (WriteForwarding::Blocking, _) => Locks::Served { why: None },
-            (WriteForwarding::Sqlite, _) => match fuse::LockTracing::probe() {
-                Ok(tracing) => Locks::Traced(tracing),
-                // Only the nodes of `litefs dev` have a probe.
-                Err(_) if litefs_api::conduct::PROBE_DB.get().is_some() => Locks::Imitated,
-                Err(error) => Locks::Served {
-                    why: Some(error.to_string()),
-                },
-            },
-            // Other nodes refuse a write before it takes a lock, or never.
-            (WriteForwarding::Off, Role::Candidate) if has_proxy => {
-                fuse::LockTracing::probe().map_or(Locks::Unseen, Locks::Traced)
-            }
-            (WriteForwarding::Off, _) => Locks::Unseen,
-        }
-    }
-
-    pub(crate) fn are_served(&self) -> bool {
-        matches!(self, Locks::Served { .. } | Locks::Imitated)
-    }
-}
 
 pub(crate) struct Mounted {
     pub(super) locks: Locks,

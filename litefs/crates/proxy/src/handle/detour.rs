@@ -177,10 +177,11 @@ impl Proxy {
             self.suspect(&inbound.path);
         }
         if is_mended && !self.me.forwards_writes {
-            self.note_writing(inbound.path.path());
+            self.observer.note_writing(inbound.path.path());
         }
         if !has_given_up && has_failed && second.status().is_success() {
-            self.note_difference(inbound, status, &had, &second, before);
+            self.observer
+                .note_difference(inbound, status, &had, &second, before);
         }
         let is_trouble = |status: StatusCode| {
             status.is_server_error() || status == StatusCode::TOO_MANY_REQUESTS
@@ -254,7 +255,7 @@ impl Proxy {
             && sessions::is_in_query(&inbound.path)
             && !sessions::is_paired(&inbound.path, &inbound.headers)
         {
-            self.split_session_warning.call_once(|| {
+            self.observer.split_session_warning.call_once(|| {
                 tracing::warn!(
                     "the primary's program refused a POST that names a session; if a GET opens \
                      that session in memory, list the GET's path under proxy, such as \

@@ -25,7 +25,7 @@ impl Proxy {
         caller: &Token,
         kind: Kind,
     ) -> Answer {
-        self.note_socket(inbound, answer.status());
+        self.observer.note_socket(inbound, answer.status());
         let is_write = matches!(kind, Kind::Write { .. });
         let is_at_home = matches!(kind, Kind::Write { is_at_home: true });
         let now_ms = litefs_base::clock::wall_ms();
@@ -137,7 +137,7 @@ impl Proxy {
     }
 
     fn warn_of_wrong_name(&self, all: &[DbName]) {
-        self.wrong_name_warning.call_once(|| {
+        self.observer.wrong_name_warning.call_once(|| {
             let some: Vec<&str> = all.iter().take(10).map(DbName::as_str).collect();
             tracing::warn!(
                 named = %self.config.databases,

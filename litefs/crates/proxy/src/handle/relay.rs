@@ -33,7 +33,7 @@ impl Proxy {
         url: &str,
         detour: Option<Detour>,
     ) -> Result<Answer, String> {
-        inbound.databases = None;
+        inbound.keep(None);
         // A new node learns the id from its stream.
         let cluster = self
             .node

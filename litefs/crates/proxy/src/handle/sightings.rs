@@ -1,16 +1,17 @@
 //! What the proxy has seen of its program, for `litefs doctor`.
 
-use std::sync::atomic::Ordering;
+use std::sync::{Arc, Once};
 
 use hyper::StatusCode;
+use parking_lot::Mutex;
 
-use super::Proxy;
 use super::writing::Before;
 use crate::answer::Answer;
 use crate::headers::POSITION;
 use crate::inbound::Inbound;
-use crate::port::Primary;
+use crate::port::{Primary, ProxyNode};
 use crate::token::Token;
+use litefs_base::DbName;
 
 const MAX_PATH_COUNT: usize = 16;
 
@@ -29,15 +30,31 @@ pub struct Sightings {
     pub unheard_target: Option<String>,
 }
 
-impl Proxy {
-    pub(crate) fn sightings(&self) -> Sightings {
-        let should_run = self.have_programs_started.load(Ordering::Acquire)
-            && (!self.config.is_primary_only || self.node.primary() == Primary::Here);
-        let is_unheard = should_run && !self.has_program_answered.load(Ordering::Acquire);
-        Sightings {
-            unheard_target: is_unheard.then(|| self.config.target.to_string()),
-            ..self.sightings.lock().clone()
+/// Collects the sightings.
+pub(super) struct Observer {
+    node: Arc<dyn ProxyNode>,
+    forwards_writes: bool,
+    only: Option<DbName>,
+    /// A leaf lock.
+    sightings: Mutex<Sightings>,
+    pub(super) split_session_warning: Once,
+    pub(super) wrong_name_warning: Once,
+}
+
+impl Observer {
+    pub(super) fn new(node: Arc<dyn ProxyNode>, only: Option<DbName>) -> Observer {
+        Observer {
+            forwards_writes: node.identity().forwards_writes,
+            node,
+            only,
+            sightings: Mutex::default(),
+            split_session_warning: Once::new(),
+            wrong_name_warning: Once::new(),
         }
+    }
+
+    pub(super) fn sightings(&self) -> Sightings {
+        self.sightings.lock().clone()
     }
 
     /// Notes a read that only the primary can serve, or serve quickly.
@@ -49,7 +66,7 @@ impl Proxy {
             return;
         }
         paths.push(path.to_owned());
-        if self.me.forwards_writes {
+        if self.forwards_writes {
             return;
         }
         tracing::warn!(
@@ -73,7 +90,7 @@ impl Proxy {
             .headers()
             .get(POSITION)
             .and_then(|it| it.to_str().ok());
-        let saw = text.and_then(|text| Token::parse(text, self.config.only.as_ref()).ok());
+        let saw = text.and_then(|text| Token::parse(text, self.only.as_ref()).ok());
         let has_all = |saw: Token| saw.iter().all(|(db, seen)| had.get(db) == Some(seen));
         if saw.is_some_and(has_all) && self.node.write_attempts().refused_at < Some(before.at) {
             let differing = &mut self.sightings.lock().differing;
@@ -86,7 +103,7 @@ impl Proxy {
     pub(super) fn note_socket(&self, inbound: &Inbound, status: StatusCode) {
         if status == StatusCode::SWITCHING_PROTOCOLS
             && matches!(self.node.primary(), Primary::At(_))
-            && !self.me.forwards_writes
+            && !self.forwards_writes
         {
             self.sightings.lock().socket_path = Some(inbound.path.path().to_owned());
         }

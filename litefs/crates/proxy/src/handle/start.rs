@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use tokio::net::TcpStream;
 
-use super::{Proxy, RETRY};
+use super::{Proxy, RETRY, Sightings};
 use crate::answer::{Answer, body_lost, still_starting};
 use crate::health::Progress;
 use crate::inbound::Inbound;
@@ -17,6 +17,16 @@ use litefs_config::{Consistency, Redirect};
 const LONGEST_LOOK: Duration = Duration::from_secs(2);
 
 impl Proxy {
+    pub(crate) fn sightings(&self) -> Sightings {
+        let should_run = self.have_programs_started.load(Ordering::Acquire)
+            && (!self.config.is_primary_only || self.node.primary() == Primary::Here);
+        let is_unheard = should_run && !self.has_program_answered.load(Ordering::Acquire);
+        Sightings {
+            unheard_target: is_unheard.then(|| self.config.target.to_string()),
+            ..self.observer.sightings()
+        }
+    }
+
     /// Learns that the node's programs start, whether it has caught up or not.
     pub(crate) fn programs_start(&self) {
         self.have_programs_started.store(true, Ordering::Release);

@@ -81,7 +81,7 @@ impl Proxy {
         let has_committed = answer.headers_mut().remove(COMMITTED).is_some();
         self.note_outcome(inbound, has_committed);
         if has_committed && !self.me.forwards_writes {
-            self.note_writing(inbound.path.path());
+            self.observer.note_writing(inbound.path.path());
         }
         Some(answer)
     }
@@ -147,7 +147,7 @@ impl Proxy {
         }
         // Each commit costs a round trip. The writes of a session at home cannot go elsewhere.
         if has_begun && commit_count > 1 && !self.is_home(inbound) {
-            self.note_writing(inbound.path.path());
+            self.observer.note_writing(inbound.path.path());
         }
         let may_have_failed =
             was_refused && commit_count == 0 && attempts.granted_at < Some(before.at);
@@ -172,7 +172,7 @@ impl Proxy {
     pub(super) async fn make_writable(&self, inbound: &mut Inbound) {
         if self.me.forwards_writes {
             let (all, only) = (&self.config.databases, self.config.only.as_ref());
-            inbound.databases = self.node.make_writable(all, only).await;
+            inbound.keep(self.node.make_writable(all, only).await);
         }
     }
 }

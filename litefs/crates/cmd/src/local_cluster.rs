@@ -22,7 +22,7 @@ pub(crate) struct LocalCluster {
     pub(crate) followers: Vec<String>,
     pub(crate) durability: String,
     /// The port of each node's API.
-    pub(super) ports: Vec<u16>,
+    pub(crate) ports: Vec<u16>,
 }
 
 fn address(port: u16) -> std::io::Result<SocketAddr> {
@@ -35,7 +35,7 @@ fn port_of(url: &NodeUrl) -> Option<u16> {
 
 impl LocalCluster {
     /// Tells this to each command that asks, until the process ends.
-    pub(super) fn announce(&self) {
+    pub(crate) fn announce(&self) {
         let listen = |port: &u16| UnixListener::bind_addr(&address(*port).ok()?).ok();
         for listener in self.ports.iter().filter_map(listen) {
             let json = serde_json::to_vec(self).unwrap_or_default();
