@@ -18,16 +18,21 @@ from .visit import Visit
 
 KEY = "write-forwarding: sqlite"
 ROUND_COUNT, SECONDS = 20, 1.0
+MAX_FORWARDED_COUNT = 4
 
 
 def pages_per_second(browser: Browser, item: Item) -> float:
-    count, begin = 0, time.monotonic()
+    """Measures for a second in which the replica itself has answered every request."""
+    count, begin, forwarded_count = 0, time.monotonic(), 0
     while (seconds := time.monotonic() - begin) < SECONDS:
         page = browser.get(item.path)
         page.find(re.escape(item.text))
-        if page.headers["Litefs-Node"] != FAR:
-            raise Failure(f"{FAR} forwards {item.path}, so its rate says nothing about a replica")
         count += 1
+        # A page that ran just before a write is suspected of it for a few requests.
+        if page.headers["Litefs-Node"] != FAR:
+            count, begin, forwarded_count = 0, time.monotonic(), forwarded_count + 1
+        if forwarded_count > MAX_FORWARDED_COUNT:
+            raise Failure(f"{FAR} forwards {item.path}, so its rate says nothing about a replica")
     return count / seconds
 
 

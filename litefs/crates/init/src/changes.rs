@@ -36,6 +36,8 @@ pub(crate) enum Share {
     },
     /// Settings that are merged into a file of the user, whenever this description changes.
     Settings(String),
+    /// The same, in a file that cannot stay as the user has left it.
+    NeededSettings(String),
     /// Lines that a file of the user must have. They come back if the user removes them.
     Additions,
 }
@@ -67,7 +69,9 @@ impl Output {
         match &self.share {
             Share::Text | Share::Executable => digest(&self.content),
             Share::Secret | Share::Additions => memory::NO_DIGEST.to_owned(),
-            Share::Block { wanted, .. } | Share::Settings(wanted) => digest(wanted.as_bytes()),
+            Share::Block { wanted, .. }
+            | Share::Settings(wanted)
+            | Share::NeededSettings(wanted) => digest(wanted.as_bytes()),
         }
     }
 }
@@ -141,7 +145,9 @@ fn decide(output: &Output, found: Option<&[u8]>, last: Option<&str>) -> Action {
         _ if found == output.content => return Action::Unchanged,
         // Git ignores it, so the remembered digest may be that of another clone.
         Share::Executable => return Action::Update,
-        Share::Additions | Share::Block { found: None, .. } => return Action::Edit,
+        Share::Additions | Share::NeededSettings(_) | Share::Block { found: None, .. } => {
+            return Action::Edit;
+        }
         _ if last == Some(&output.digest()) => return Action::Keep,
         Share::Settings(_) => return Action::Edit,
         Share::Block {

@@ -1,6 +1,7 @@
 # shellcheck shell=bash
 # The tasks of docs/operate/operations.md.
 prints '^litefs ' litefs version
+prints 'Usage' litefs --help
 start_cluster
 prints '"nodes"' litefs status --json
 { litefs status --watch || true; } | prints '^verdict ' head -n 1

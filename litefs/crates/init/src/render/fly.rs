@@ -26,7 +26,7 @@ pub(super) fn deployment(cx: &Context<'_>, reasons: &mut Reasons) -> Result<Depl
     let moves_group = old.groups().iter().any(|group| is_worker(cx, &old, group));
     let output = output.with_share(
         match moves_group || cx.inputs.fly.is_some() && old.volume().is_none() {
-            true => Share::Additions,
+            true => Share::NeededSettings(format!("{settings:?}")),
             false => Share::Settings(format!("{settings:?}")),
         },
     );
