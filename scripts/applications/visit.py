@@ -93,14 +93,16 @@ class Visit:
 
         wait("each copy of the program to start", has_started, 0.5, PATIENCE)
 
-    def warm_up(self) -> Browser:
+    def warm_up(self, *, has_proxy: bool = False) -> Browser:
         """Opens the site, and returns a visitor who has logged in and written."""
         primary, *replicas = map(self.cluster.program_port, REGIONS)
         if "if-primary: true" in self.cluster.config(FAR):
             replicas = []
         self.wait_for_program(primary)
+        if has_proxy:
+            primary = primary_of(self.cluster.regions()).port
         browser = Browser(USERS[0], primary)
-        with step("without the proxy"):
+        with step("the first visitor"):
             self.application.open(Browser("owner", primary))
             for action in self.first_steps().values():
                 action(browser)
@@ -183,9 +185,9 @@ class Visit:
             for item in self.items[browser.user]:
                 self.read(browser, item)
 
-    def begin(self) -> tuple[Browser, Browser]:
+    def begin(self, *, has_proxy: bool = False) -> tuple[Browser, Browser]:
         """Does all that comes before the kill. Returns the far visitor and the near one."""
-        self.warm_up()
+        self.warm_up(has_proxy=has_proxy)
         far, near = Browser(USERS[1], 0), Browser(USERS[2], 0)
         self.compare(self.first_steps(), far, near)
         return far, near
