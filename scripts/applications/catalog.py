@@ -5,6 +5,7 @@ from .datasette import Datasette
 from .fossil import Fossil
 from .ghost import Ghost
 from .gitea import Gitea
+from .ihatemoney import IHateMoney
 from .isso import Isso
 from .kanboard import Kanboard
 from .mediawiki import MediaWiki
@@ -20,6 +21,7 @@ APPLICATIONS: dict[str, type[Application]] = {
     "fossil": Fossil,
     "ghost": Ghost,
     "gitea": Gitea,
+    "ihatemoney": IHateMoney,
     "isso": Isso,
     "kanboard": Kanboard,
     "mediawiki": MediaWiki,

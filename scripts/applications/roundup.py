@@ -16,6 +16,7 @@ application = RequestDispatcher("tracker")
 class Roundup(Application):
     language, version = "Python", "2.6.0"
     line = """--set 'proxy.always-forward=["/user"]'"""
+    most_round_trips = 3.5  # the page after a write commits once, on the replica
     database = "db"
     setup = "cp tracker/db/db {dir}"
 
