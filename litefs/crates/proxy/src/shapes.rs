@@ -20,9 +20,10 @@ const MAX_DEPTH: usize = 8;
 /// A longer segment is an id.
 const MAX_WORD_LEN: usize = 24;
 /// So many reads in a row without a commit on the primary end the forwarding, by level.
-const PATIENCE: [u32; 3] = [2, 16, 128];
-/// It also ends after so many times that number. On a busy primary, every read sees a commit.
-const REQUESTS_PER_PATIENCE: u32 = 32;
+const PATIENCE: [u32; 4] = [2, 16, 16, 128];
+/// It also ends after so many requests, because on a busy primary every read sees a commit. The
+/// first number is small: a read may only have run beside the write of another program.
+const MAX_REQUEST_COUNT: [u32; 4] = [4, 32, 512, 4096];
 
 /// The shapes. It stores their hashes, under a key that clients cannot know.
 #[derive(Default)]
@@ -78,7 +79,7 @@ impl Shapes {
             let state = State::Forwarded {
                 level,
                 patience: PATIENCE[level],
-                left_count: PATIENCE[level] * REQUESTS_PER_PATIENCE,
+                left_count: MAX_REQUEST_COUNT[level],
             };
             table.set(key, state);
         }
@@ -230,10 +231,23 @@ mod tests {
     }
 
     #[test]
+    fn a_wrong_suspicion_costs_four_requests_if_the_primary_is_busy() {
+        let shapes = after(&["/a"]);
+        for _ in 0..3 {
+            assert_eq!(forwarded_count(&shapes, true), 4);
+            shapes.acquit(&url("/a"));
+            shapes.suspect(&url("/a"));
+        }
+    }
+
+    #[test]
     fn a_read_that_always_writes_is_tried_here_ever_more_rarely() {
-        for (has_committed, want) in [(true, [64, 512, 4096, 4096]), (false, [2, 16, 128, 128])] {
+        for (has_committed, want) in [
+            (true, [4, 32, 512, 4096, 4096]),
+            (false, [2, 16, 16, 128, 128]),
+        ] {
             let shapes = Shapes::default();
-            let counts = [(); 4].map(|()| {
+            let counts = [(); 5].map(|()| {
                 shapes.suspect(&url("/a"));
                 forwarded_count(&shapes, has_committed)
             });

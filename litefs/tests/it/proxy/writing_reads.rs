@@ -31,13 +31,14 @@ fn a_read_that_waits_for_the_write_lock_goes_to_the_primary_and_takes_its_shape_
 }
 
 #[test]
-fn with_write_forwarding_only_the_first_read_of_a_shape_borrows() {
+fn with_write_forwarding_only_the_first_read_of_a_shape_and_a_trial_borrow() {
     let dir = testkit::fixture!();
     let (primary, _relay, replica) = pair(dir.path(), FORWARDING);
     assert_eq!(get(replica.proxy, "/visit/1", "").body, "replica visited");
     for no in 2..12 {
         let answer = get(replica.proxy, &format!("/visit/{no}"), "");
-        assert_eq!(answer.body, "primary visited");
+        let node = if no == 6 { "replica" } else { "primary" };
+        assert_eq!(answer.body, format!("{node} visited"), "{no}");
     }
     assert_eq!(rows(&primary.node, "SELECT count(*) FROM t"), 12);
     assert!(get(replica.proxy, "/count", "").body.starts_with("replica"));
