@@ -1,4 +1,4 @@
-//! What a node has seen its program do. `litefs doctor` compares these records of all nodes.
+//! A node's record of its program's behaviour. `litefs doctor` compares those of all nodes.
 
 use std::collections::BTreeMap;
 use std::sync::OnceLock;

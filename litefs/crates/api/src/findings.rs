@@ -57,7 +57,7 @@ pub struct Checkup {
     /// The kind of write forwarding that is in use, if any.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub write_forwarding: Option<String>,
-    /// What it has seen its program do, if it has looked.
+    /// The behaviour of the node's program, if the node has looked.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub conduct: Option<crate::conduct::Conduct>,
 }

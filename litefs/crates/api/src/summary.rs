@@ -80,7 +80,7 @@ pub struct Reading {
     pub lag_ms: Option<u64>,
     /// The longest round trip to a replica, if it was the primary.
     pub trip_ms: Option<u64>,
-    /// What it had counted.
+    /// The node's counters at that time.
     pub counters: Counters,
 }
 

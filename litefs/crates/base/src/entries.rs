@@ -1,4 +1,4 @@
-//! What each entry of `exec` does now. `exec` writes it, and the status shows it.
+//! The state of each entry of `exec`. `exec` writes it, and the status shows it.
 
 use std::time::{Duration, Instant};
 
@@ -9,11 +9,11 @@ use super::illness::{Failures, ProgramEvent};
 
 /// An entry that keeps later ones waiting for so long may be one that never ends.
 pub const LONG_SETUP: Duration = Duration::from_secs(10);
-/// What to do about such an entry.
+/// The advice for an entry that does not end.
 pub const NEVER_ENDS: &str = "If it is meant to keep running, put the web server last in exec, \
                               and give each other entry that keeps running the line `background: true`";
 
-/// What an entry does.
+/// The phase of an entry.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Phase {
@@ -39,7 +39,7 @@ pub struct EntryStatus {
     pub is_background: bool,
     /// Whether it runs only on the primary.
     pub if_primary: bool,
-    /// What it does.
+    /// The entry's phase.
     pub phase: Phase,
     /// For how long, in milliseconds.
     pub for_ms: u64,

@@ -256,7 +256,7 @@ impl Failures {
 /// The condition of this node, and what other nodes have reported of theirs.
 #[derive(Debug, Default)]
 pub struct Condition {
-    /// What each entry of `exec` does.
+    /// The state of each entry of `exec`.
     pub entries: Arc<Entries>,
     state: Mutex<State>,
     /// Announces that this node may have become ill, or begun to drain.

@@ -1,8 +1,8 @@
 //! Finds the times without a primary: failovers and lost majorities.
 //!
-//! An outage ends when a node opens writes, or serves pages if those need it. It began at the last sign of the former primary that
-//! any node had. A node that reaches no primary shows an outage that lasts, unless a primary has
-//! noted that this node is silent.
+//! An outage ends when a node opens writes, or serves pages if those need it. It began at the last
+//! sign of the former primary that any node had. A node that reaches no primary shows an outage
+//! that lasts, unless a primary has noted that this node is silent.
 
 use crate::derive::Draft;
 use crate::silences::Span;

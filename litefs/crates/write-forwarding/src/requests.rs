@@ -18,7 +18,8 @@ const POLL: Duration = Duration::from_millis(5);
 
 impl Borrower {
     /// On the primary, waits until the program's databases are back, and delays new loans while the
-    /// result lives. On a replica, borrows the one that was written last, and keeps it for that long.
+    /// result lives. On a replica, borrows the one that was written last, and keeps it for that
+    /// long.
     pub fn prepare(
         self: &Arc<Self>,
         all: &DatabaseFilter,

@@ -98,7 +98,8 @@ impl Proxy {
             && !self.config.routing.retry_on_primary.is_empty()
     }
 
-    /// Hands a read to this node's program. The primary answers if that program gets stuck at a write.
+    /// Hands a read to this node's program. The primary answers if that program gets stuck at a
+    /// write.
     pub(super) async fn read_unless_stuck(
         &self,
         inbound: &mut Inbound,

@@ -76,8 +76,8 @@ impl Observer {
         );
     }
 
-    /// Notes a read that has failed here, if neither a write nor a later commit explains why it worked
-    /// on the primary. `had` is where this node was.
+    /// Notes a read that has failed here, if neither a write nor a later commit explains why it
+    /// worked on the primary. `had` is where this node was.
     pub(super) fn note_difference(
         &self,
         inbound: &Inbound,
