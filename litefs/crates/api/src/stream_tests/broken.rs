@@ -14,21 +14,25 @@ async fn relay(
         let (client, _) = listener.accept().await.unwrap();
         let server = TcpStream::connect(to).await.unwrap();
         let (client_read, client_write) = client.into_split();
-        let (server_read, server_write) = server.into_split();
+        let (mut server_read, server_write) = server.into_split();
         let (up, down) = match cuts_replies {
             true => (usize::MAX, limit),
             false => (limit, usize::MAX),
         };
         let up = pass(client_read, server_write, up);
-        let down = pass(server_read, client_write, down);
+        let down = pass(&mut server_read, client_write, down);
         // Either end takes both with it.
-        tokio::select! { n = up => n, n = down => n }
+        let passed = tokio::select! { n = up => n, n = down => n };
+        // Wait for the primary's end. A hello that it read after that of the next connection would
+        // count as the newer one, and close that connection.
+        let _ = tokio::io::copy(&mut server_read, &mut tokio::io::sink()).await;
+        passed
     });
     (address, task)
 }
 
 async fn pass(
-    mut from: tokio::net::tcp::OwnedReadHalf,
+    mut from: impl tokio::io::AsyncRead + Unpin,
     mut to: tokio::net::tcp::OwnedWriteHalf,
     limit: usize,
 ) -> usize {
