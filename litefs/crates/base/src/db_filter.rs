@@ -85,6 +85,16 @@ impl DatabaseFilter {
             || globs.any(|pattern| glob(pattern.as_str(), name.as_str()))
     }
 
+    /// Returns a filter that also takes the hidden database of files.
+    #[must_use]
+    pub fn with_files(self) -> Self {
+        let files = DbName::files();
+        match self.matches(&files) {
+            true => self,
+            false => Self::new([self.patterns, vec![DbPattern(files.0)]].concat()),
+        }
+    }
+
     /// The patterns, in the order they were written.
     #[must_use]
     pub fn patterns(&self) -> &[DbPattern] {
@@ -99,22 +109,28 @@ impl fmt::Display for DatabaseFilter {
     }
 }
 
-/// Matches the whole of `name`: one row of a table per pattern token, so no input takes long.
+/// Matches the whole of `name`.
 fn glob(pattern: &str, name: &str) -> bool {
     let name: Vec<char> = name.chars().collect();
+    reach(pattern, &name)[name.len()]
+}
+
+/// Says for each length whether the pattern matches that beginning of `name`. It takes one row of
+/// a table for each token of the pattern, so no input takes long.
+pub(crate) fn reach(pattern: &str, name: &[char]) -> Vec<bool> {
     let mut reached = vec![false; name.len() + 1];
     reached[0] = true;
     let mut rest = pattern;
-    while let Some(token) = rest.chars().next() {
+    while let Some(token) = rest.chars().next().filter(|_| reached.contains(&true)) {
         let deep = rest.starts_with("**");
         rest = &rest[if deep { 2 } else { token.len_utf8() }..];
         reached = match token {
-            '*' => spread(&reached, &name, deep),
-            '?' => step(&reached, &name, |c| c != '/'),
-            _ => step(&reached, &name, |c| c == token),
+            '*' => spread(&reached, name, deep),
+            '?' => step(&reached, name, |c| c != '/'),
+            _ => step(&reached, name, |c| c == token),
         };
     }
-    reached[name.len()]
+    reached
 }
 
 /// Positions reachable through `*` (or `**`): every later one, up to a `/` unless `deep`.

@@ -2,7 +2,7 @@
 
 use std::fmt;
 use std::str::FromStr;
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
 /// Longest database name in bytes.
 pub const MAX_DB_NAME_LEN: usize = 1024;
@@ -16,6 +16,19 @@ impl DbName {
     #[must_use]
     pub fn as_str(&self) -> &str {
         &self.0
+    }
+
+    /// Returns the name of the hidden database that carries ordinary files.
+    #[must_use]
+    pub fn files() -> DbName {
+        static FILES: LazyLock<DbName> = LazyLock::new(|| DbName(super::FILES_DB.into()));
+        FILES.clone()
+    }
+
+    /// Returns whether this is [`DbName::files`].
+    #[must_use]
+    pub fn is_files(&self) -> bool {
+        self.as_str() == super::FILES_DB
     }
 }
 

@@ -27,6 +27,7 @@ pub(crate) struct File {
     pub(crate) lease: Option<Lease>,
     pub(crate) durability: Option<String>,
     pub(crate) write_forwarding: Option<String>,
+    pub(crate) files: Option<Files>,
     pub(crate) log: Option<Log>,
     pub(crate) otlp: Option<Otlp>,
     pub(crate) doctor: Option<Doctor>,
@@ -60,6 +61,13 @@ pub(crate) struct Fuse {
     pub(crate) passthrough: Option<String>,
     pub(crate) replica_wal: Option<String>,
     pub(crate) threads: Option<Number<u16>>,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default, deny_unknown_fields, rename_all = "kebab-case")]
+pub(crate) struct Files {
+    pub(crate) paths: Option<Vec<String>>,
+    pub(crate) except: Option<Vec<String>>,
 }
 
 #[derive(Debug, Default, Deserialize)]

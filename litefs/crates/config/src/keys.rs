@@ -53,6 +53,8 @@ pub const KEYS: &[&str] = &[
     "lease.consul.lock-delay",
     "durability",
     "write-forwarding",
+    "files.paths",
+    "files.except",
     "log.format",
     "log.timestamp",
     "log.debug",

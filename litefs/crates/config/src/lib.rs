@@ -19,6 +19,7 @@ mod encoding;
 mod env;
 mod error;
 mod file;
+mod files;
 mod hidden;
 mod if_copied;
 mod keys;

@@ -127,6 +127,8 @@ pub struct Fuse {
     pub threads: NonZeroU16,
     /// Whether a mount left over at `dir` is left alone (`-skip-unmount`).
     pub skip_unmount: bool,
+    /// Section `files`: the ordinary files of the mount that are replicated.
+    pub files: Option<litefs_base::FilePatterns>,
 }
 
 /// `fuse.passthrough`.
@@ -284,6 +286,11 @@ impl Resolved {
         };
         resolved.log.otlp = super::Otlp::from_file(file.otlp.unwrap_or_default())?;
         resolved.log.webhook = super::webhook::from_file(file.incidents.unwrap_or_default())?;
+        resolved.fuse.files = super::files::from_file(file.files.unwrap_or_default())?
+            .filter(|_| resolved.lease.role != Role::Witness);
+        if resolved.fuse.files.is_some() {
+            resolved.lease.databases = resolved.lease.databases.with_files();
+        }
         check_dirs_are_apart(&resolved.fuse.dir, &resolved.data.dir)?;
         if let Some(backup) = &resolved.data.backup {
             backup.check_is_outside(&resolved.fuse.dir)?;
@@ -387,6 +394,7 @@ impl Fuse {
             passthrough,
             threads,
             skip_unmount: overrides.skip_unmount,
+            files: None,
         })
     }
 }
