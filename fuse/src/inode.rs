@@ -62,6 +62,8 @@ pub(crate) struct OpenState {
     pub(crate) leased_count: u32,
     /// The handles of [`Cache`](crate::cache::Cache). No other count includes them.
     pub(crate) own_count: u32,
+    /// The watched handles that no program has closed yet, each with the thread that opened it.
+    pub(crate) writers: Vec<(u64, u32)>,
     pub(crate) serve: Option<Serve>,
     pub(crate) file: Option<Arc<File>>,
     pub(crate) file_writable: bool,
@@ -294,6 +296,12 @@ impl Inodes {
                 act(node);
             }
         }
+    }
+
+    /// Returns whether a program is writing any watched file.
+    pub(crate) fn has_writers(&self) -> bool {
+        let all = Vec::from_iter(self.tables.read().by_ino.values().cloned());
+        all.iter().any(|node| !node.open.lock().writers.is_empty())
     }
 
     pub(crate) fn find_backing(&self, key: BackingKey) -> Option<Arc<Node>> {

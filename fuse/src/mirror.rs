@@ -1,6 +1,7 @@
 //! The file system itself: a mirror of a backing directory that asks its [`Volume`] before it acts.
 
 mod attributes;
+mod closes;
 mod data;
 mod handles;
 mod listing;
@@ -63,6 +64,7 @@ pub(crate) struct Shared<V: Volume> {
     spare_threads: AtomicUsize,
     /// Whether the kernel asks us about file locks.
     user_space_locks: bool,
+    watches_files: bool,
     locks: Arc<Mutex<Locks>>,
     handles_made: AtomicU64,
     openings: Arc<crate::openings::Openings>,
@@ -103,6 +105,7 @@ impl<V: Volume> MirrorFs<V> {
             .transpose()?;
         Ok(MirrorFs {
             shared: Arc::new(Shared {
+                watches_files: volume.watches_files(),
                 volume,
                 root: Arc::new(root),
                 inodes: Arc::new(Inodes::new(attr::key(&st))),

@@ -11,13 +11,14 @@ use std::sync::atomic::Ordering;
 
 use fuser::{INodeNo, Notifier};
 use parking_lot::{Mutex, RwLock};
+use rustix::fs::{Mode, OFlags, Stat};
 
 use crate::attr;
 use crate::cache::{Cache, Change};
 use crate::inode::{Inodes, Node, ROOT};
 use crate::last_resort::Parked;
 use crate::mirror::locks::Locks;
-use crate::mirror::sys::stat_at;
+use crate::mirror::sys::{is_dir, stat_at};
 use crate::volume::{LockHolder, LockRange, Serve};
 
 /// The connection to the kernel, while the mount is there.
@@ -100,7 +101,47 @@ pub struct KnownFile {
     inodes: Arc<Inodes>,
 }
 
+/// Learns that a name no longer leads to a file that was as `st` says.
+pub(crate) fn name_is_gone(
+    inodes: &Inodes,
+    cache: Option<&Cache>,
+    root: &OwnedFd,
+    st: &Stat,
+    path: &Path,
+) {
+    let key = attr::key(st);
+    if st.st_nlink <= 1 || is_dir(st) {
+        let node = inodes.find_backing(key);
+        inodes.orphan(key);
+        if let Some((cache, node)) = cache.zip(node)
+            && node.open.lock().handle_count == 0
+        {
+            cache.closed(&node);
+        }
+        return;
+    }
+    inodes.lost_name(key, path, |other| {
+        stat_at(root, other).is_ok_and(|st| attr::key(&st) == key)
+    });
+}
+
 impl KnownFile {
+    pub(crate) fn new(node: Arc<Node>, inodes: Arc<Inodes>) -> KnownFile {
+        KnownFile { node, inodes }
+    }
+
+    /// Returns its path in the mount, unless it has lost its name.
+    #[must_use]
+    pub fn path(&self) -> Option<std::path::PathBuf> {
+        self.node.live_path()
+    }
+
+    /// Returns the backing file, while programs have it open.
+    #[must_use]
+    pub fn backing(&self) -> Option<Arc<File>> {
+        self.node.open_file()
+    }
+
     /// Cuts programs off from the file, or lets them in again: an I/O error is the answer to
     /// whatever the kernel asks about it.
     ///
@@ -320,6 +361,39 @@ impl Invalidator {
             node: self.node(path)?,
             inodes: self.inodes.clone(),
         })
+    }
+
+    /// Returns whether a program has opened a watched file for writing, and has not closed it.
+    #[must_use]
+    pub fn is_being_written(&self, path: &Path) -> bool {
+        (self.node(path)).is_some_and(|node| !node.open.lock().writers.is_empty())
+    }
+
+    /// Returns whether [`is_being_written`](Self::is_being_written) holds for any file.
+    #[must_use]
+    pub fn has_writers(&self) -> bool {
+        self.inodes.has_writers()
+    }
+
+    /// Runs `change`, which removes or replaces a name in the backing directory. It does not wait
+    /// for the kernel, so [`name`](Self::name) must follow.
+    ///
+    /// # Errors
+    /// That of `change`.
+    pub fn replacing<E>(
+        &self,
+        path: &Path,
+        change: impl FnOnce() -> Result<(), E>,
+    ) -> Result<(), E> {
+        // While it is held, no new file can get its inode number.
+        let how = OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+        let held = rustix::fs::openat(&*self.root, path, how, Mode::empty()).ok();
+        let before = held.as_ref().and_then(|old| rustix::fs::fstat(old).ok());
+        change()?;
+        if let Some(st) = before {
+            name_is_gone(&self.inodes, self.cache.as_deref(), &self.root, &st, path);
+        }
+        Ok(())
     }
 
     /// Learns that the file behind a path is about to be removed or replaced other than through the

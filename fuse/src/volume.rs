@@ -1,13 +1,13 @@
 //! The port through which the mount asks its owner about the meaning of files.
 
-use std::ffi::OsString;
+use std::ffi::{OsStr, OsString};
 use std::fs::File;
 use std::path::Path;
 use std::time::SystemTime;
 
 use fuser::Errno;
 
-use crate::notify::Invalidator;
+use crate::notify::{Invalidator, KnownFile};
 
 /// How the reads and writes of an inode are served.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -109,6 +109,34 @@ pub enum Op<'a> {
         /// The mark of the handle, from its [`OpenAnswer`].
         mark: u8,
     },
+}
+
+/// A change of names or attributes, for a volume that watches files. Paths are relative to the mount.
+#[derive(Debug, Clone, Copy)]
+pub enum Change<'a> {
+    /// A directory, a link or a file is made, and not opened.
+    Make(&'a Path),
+    /// A name is removed, also that of a directory.
+    Remove(&'a Path),
+    /// The first name becomes the second.
+    Rename(&'a Path, &'a Path),
+    /// Two names swap.
+    Exchange(&'a Path, &'a Path),
+    /// The mode, the owner or the times are set.
+    Attributes(&'a Path),
+    /// The length is set, and perhaps more.
+    Resize(&'a Path),
+}
+
+/// How a program has finished a version of a file.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Finish {
+    /// By `close`, which waits.
+    Closed,
+    /// By `fsync`, which waits. The backing file is synced.
+    Synced,
+    /// The last descriptor and mapping of a handle are gone. No program waits.
+    Released,
 }
 
 /// How an operation goes on after [`Volume::before`].
@@ -343,6 +371,47 @@ pub trait Volume: Send + Sync + 'static {
     /// `is_first` means that the backing file had everything until now. From now on only
     /// [`Current`](crate::Current) shows the writes.
     fn before_cached_write(&self, _path: &Path, _is_first: bool) {}
+
+    /// Returns whether the calls from here to `hides` are made at all. The answer must never change. Closes
+    /// of files that are open for writing are requests then, and without passthrough all closes.
+    fn watches_files(&self) -> bool {
+        false
+    }
+
+    /// Returns whether a file that is opened for writing could ever be watched.
+    fn may_watch(&self, _path: &Path) -> bool {
+        false
+    }
+
+    /// Returns whether [`finished`](Volume::finished) is called for a file. It must be quick.
+    fn watches(&self, _path: &Path) -> bool {
+        false
+    }
+
+    /// Learns that a program has finished a file. It may wait for other nodes.
+    ///
+    /// # Errors
+    /// The errno for the program.
+    fn finished(&self, _file: &KnownFile, _how: Finish) -> Result<(), Errno> {
+        Ok(())
+    }
+
+    /// Runs or refuses a change. It may wait for other nodes, while the kernel holds the directory.
+    ///
+    /// # Errors
+    /// The errno for the program.
+    fn changing(
+        &self,
+        _change: &Change<'_>,
+        act: &mut dyn FnMut() -> Result<(), Errno>,
+    ) -> Result<(), Errno> {
+        act()
+    }
+
+    /// Returns whether listings of the root leave a name out.
+    fn hides(&self, _name: &OsStr) -> bool {
+        false
+    }
 
     /// Learns that the mount is there, and whether the kernel agreed to passthrough. No request is
     /// served before this returns (INV-FUSE-3), because even the first request may need

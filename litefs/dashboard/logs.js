@@ -51,6 +51,10 @@ function checks({ logs }, status, node) {
       ["Proxy's health check", health && badge(health === "OK" ? "good" : "bad", health)],
       ["Lag", lagMs !== null && duration(lagMs)],
       ["Free disk", node.freeBytes !== undefined && bytes(node.freeBytes)],
+      [
+        "Replicated files",
+        node.files?.isOn && `${node.files.count.toLocaleString()}, ${bytes(node.files.bytes)}`,
+      ],
       ["Region", node.region],
       ["Version", node.version],
       ["Address", node.url && h("code", {}, node.url)],

@@ -71,6 +71,7 @@ export interface NodeRow {
   roundTripMs: number | null;
   primaryRoundTripMs: number | null;
   freeBytes?: number;
+  files?: { isOn: boolean; count: number; bytes: number };
   illness?: { cause: string; why: string };
   error: string | null;
   counters?: Counters;

@@ -61,6 +61,23 @@ impl<V: Volume> Shared<V> {
     }
 
     pub(super) fn set_attributes(&self, node: &Node, c: &Change, caller: Caller) -> Res<FileAttr> {
+        let set = || self.set_backing_attributes(node, c, caller);
+        let Some(path) = self.watches_files.then(|| node.live_path()).flatten() else {
+            return set();
+        };
+        // With the cache, the kernel sends a file's own time back after each change of its names.
+        let is_same = |st: rustix::fs::Stat| {
+            let [_, time] = c.times();
+            (time.tv_sec, time.tv_nsec.cast_unsigned()) == (st.st_mtime, st.st_mtime_nsec)
+        };
+        match c.size {
+            None if c.is_only_mtime() && self.stat_node(node).is_ok_and(is_same) => set(),
+            None => self.changing(&crate::Change::Attributes(&path), set),
+            Some(_) => self.changing(&crate::Change::Resize(&path), set),
+        }
+    }
+
+    fn set_backing_attributes(&self, node: &Node, c: &Change, caller: Caller) -> Res<FileAttr> {
         if node.is_virtual {
             return Err(Errno::EPERM);
         }

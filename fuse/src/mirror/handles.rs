@@ -35,6 +35,9 @@ pub(super) struct Opened {
     pub(super) backing: Option<Arc<BackingId>>,
 }
 
+/// A bit beside the kind: the handle may write, and the volume may want to know when it ends.
+const WATCHED: u64 = 4 << 8;
+
 impl Kind {
     pub(super) fn of(handle: FileHandle) -> Kind {
         let all = [Kind::Kernel, Kind::Leased, Kind::Direct, Kind::Own];
@@ -196,6 +199,8 @@ impl<V: Volume> Shared<V> {
         request: &OpenRequest<'_>,
         register: impl FnOnce(&File) -> io::Result<BackingId>,
     ) -> Res<Opened> {
+        let is_watched =
+            self.watches_files && request.writable && self.volume.may_watch(request.path);
         let mut state = node.open.lock();
         self.ensure_file(node, &mut state, request.writable)?;
         if state.handle_count == 0 {
@@ -225,8 +230,18 @@ impl<V: Volume> Shared<V> {
         flags.set(FopenFlags::FOPEN_DIRECT_IO, kind == Kind::Direct);
         let is_cached = self.cache.is_some() && state.serve != Some(Serve::Direct);
         flags.set(FopenFlags::FOPEN_KEEP_CACHE, is_cached);
+        let mut handle = self.handle(kind, answer.mark);
+        if is_watched {
+            handle.0 |= WATCHED;
+            state.writers.push((handle.0, request.caller.pid));
+        }
+        let needs_flush = is_watched || self.user_space_locks;
+        flags.set(
+            FopenFlags::FOPEN_NOFLUSH,
+            self.watches_files && !needs_flush,
+        );
         Ok(Opened {
-            handle: self.handle(kind, answer.mark),
+            handle,
             flags,
             backing: state.backing.clone(),
         })
@@ -248,6 +263,7 @@ impl<V: Volume> Shared<V> {
         less(&mut state.handle_count, kind != Kind::Own);
         less(&mut state.leased_count, kind == Kind::Leased);
         less(&mut state.write_only_count, is_write_only(flags));
+        state.writers.retain(|(it, _)| *it != handle.0);
         if state.handle_count > 0 {
             return;
         }
@@ -272,6 +288,10 @@ fn refused(node: &Node, error: io::Error) -> Errno {
 
 pub(super) fn mark(fh: FileHandle) -> u8 {
     fh.0.to_le_bytes()[0]
+}
+
+pub(super) fn is_watched(fh: FileHandle) -> bool {
+    fh.0 & WATCHED != 0
 }
 
 fn is_write_only(flags: i32) -> bool {

@@ -33,6 +33,9 @@ impl<V: Volume> Shared<V> {
             while let Some(entry) = entries.next() {
                 let entry = entry.map_err(errno)?;
                 let name = OsStr::from_bytes(entry.file_name().to_bytes());
+                if self.watches_files && path.as_os_str().is_empty() && self.volume.hides(name) {
+                    continue;
+                }
                 let kind = crate::attr::kind(entry.file_type().as_raw_mode());
                 let cookie = entry.next_entry_cookie().min(VIRTUAL_COOKIES);
                 if add(entry.ino(), cookie, kind, name) {

@@ -174,22 +174,8 @@ impl<V: Volume> Shared<V> {
         }
     }
 
-    /// Learns that a name no longer leads to a file that was as `st` says.
     fn name_is_gone(&self, st: &Stat, path: &Path) {
-        let key = attr::key(st);
-        if st.st_nlink <= 1 || is_dir(st) {
-            let node = self.inodes.find_backing(key);
-            self.inodes.orphan(key);
-            if let Some((cache, node)) = self.cache.as_ref().zip(node)
-                && node.open.lock().handle_count == 0
-            {
-                cache.closed(&node);
-            }
-            return;
-        }
-        self.inodes.lost_name(key, path, |other| {
-            self.stat_path(other).is_ok_and(|st| attr::key(&st) == key)
-        });
+        crate::notify::name_is_gone(&self.inodes, self.cache.as_deref(), &self.root, st, path);
     }
 
     pub(super) fn rename(&self, from: &Path, to: &Path, flags: u32, caller: Caller) -> Res<()> {

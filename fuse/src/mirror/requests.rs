@@ -20,7 +20,7 @@ use super::sys::{Res, errno, sync};
 use super::{KEEP, MirrorFs, NO_KEEP, Shared, caller};
 use crate::attr;
 use crate::inode::Node;
-use crate::volume::{Caller, LockRange, OpenRequest, Volume};
+use crate::volume::{self, Caller, Finish, LockRange, OpenRequest, Volume};
 
 fn done(reply: ReplyEmpty, result: Res<()>) {
     match result {
@@ -165,19 +165,21 @@ impl<V: Volume> Filesystem for MirrorFs<V> {
             return s.reply_attr(reply, s.any_node(ino).and_then(|node| s.attr(&node)));
         }
         if s.cache.is_some() && change.is_only_mtime() {
-            return match s
-                .any_node(ino)
+            let node = s.any_node(ino);
+            let may_wait = fh.is_none() && (node.iter()).any(|it| s.volume.watches(&it.path()));
+            let set = move |s: &Arc<Shared<V>>| match node
                 .and_then(|n| s.set_mtime(&n, &change, fh.is_some(), caller))
             {
                 Ok(a) => reply.attr(&NO_KEEP, &a),
                 Err(e) => reply.error(e),
             };
+            return if may_wait { s.do_waiting(set) } else { set(s) };
         }
         let node = match s.node(ino) {
             Ok(node) => node,
             Err(e) => return reply.error(e),
         };
-        let may_wait = size.is_some() && s.volume.may_wait(&node.path());
+        let may_wait = s.watches_files || size.is_some() && s.volume.may_wait(&node.path());
         s.do_hooked(may_wait, move |s| {
             s.reply_attr(reply, s.set_attributes(&node, &change, caller));
         });
@@ -205,8 +207,14 @@ impl<V: Volume> Filesystem for MirrorFs<V> {
         reply: ReplyEntry,
     ) {
         let (name, caller) = (name.to_owned(), caller(req));
-        self.shared.do_hooked(false, move |s| {
-            let make = |path: PathBuf| s.make_node(&path, mode, rdev, caller);
+        self.shared.do_hooked(self.shared.watches_files, move |s| {
+            let make = |path: PathBuf| {
+                let make = || s.make_node(&path, mode, rdev, caller);
+                match mode & libc::S_IFMT {
+                    libc::S_IFREG => s.changing(&volume::Change::Make(&path), make),
+                    _ => make(),
+                }
+            };
             s.reply_entry(reply, s.new_path(parent, &name).and_then(make));
         });
     }
@@ -221,8 +229,12 @@ impl<V: Volume> Filesystem for MirrorFs<V> {
         reply: ReplyEntry,
     ) {
         let (name, caller) = (name.to_owned(), caller(req));
-        self.shared.do_hooked(false, move |s| {
-            let make = |path: PathBuf| s.make_dir(&path, mode, caller);
+        self.shared.do_hooked(self.shared.watches_files, move |s| {
+            let make = |path: PathBuf| {
+                s.changing(&volume::Change::Make(&path), || {
+                    s.make_dir(&path, mode, caller)
+                })
+            };
             s.reply_entry(reply, s.new_path(parent, &name).and_then(make));
         });
     }
@@ -232,18 +244,22 @@ impl<V: Volume> Filesystem for MirrorFs<V> {
             Ok(parent) => parent.child(name),
             Err(e) => return reply.error(e),
         };
-        let (caller, may_wait) = (caller(req), self.shared.volume.may_wait(&path));
-        (self.shared).do_hooked(may_wait, move |s| done(reply, s.unlink(&path, caller, 0)));
+        let (s, caller) = (&self.shared, caller(req));
+        s.do_hooked(s.watches_files || s.volume.may_wait(&path), move |s| {
+            let remove = || s.unlink(&path, caller, 0);
+            done(reply, s.changing(&volume::Change::Remove(&path), remove));
+        });
     }
 
     fn rmdir(&self, req: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
         let path = self.shared.node(parent).map(|parent| parent.child(name));
         let caller = caller(req);
-        self.shared.do_hooked(false, move |s| {
-            done(
-                reply,
-                path.and_then(|path| s.unlink(&path, caller, libc::AT_REMOVEDIR)),
-            );
+        self.shared.do_hooked(self.shared.watches_files, move |s| {
+            let remove = |path: PathBuf| {
+                let remove = || s.unlink(&path, caller, libc::AT_REMOVEDIR);
+                s.changing(&volume::Change::Remove(&path), remove)
+            };
+            done(reply, path.and_then(remove));
         });
     }
 
@@ -256,8 +272,12 @@ impl<V: Volume> Filesystem for MirrorFs<V> {
         reply: ReplyEntry,
     ) {
         let (name, target, caller) = (link_name.to_owned(), target.to_owned(), caller(req));
-        self.shared.do_hooked(false, move |s| {
-            let make = |path: PathBuf| s.make_symlink(&path, &target, caller);
+        self.shared.do_hooked(self.shared.watches_files, move |s| {
+            let make = |path: PathBuf| {
+                s.changing(&volume::Change::Make(&path), || {
+                    s.make_symlink(&path, &target, caller)
+                })
+            };
             s.reply_entry(reply, s.new_path(parent, &name).and_then(make));
         });
     }
@@ -273,14 +293,16 @@ impl<V: Volume> Filesystem for MirrorFs<V> {
         reply: ReplyEmpty,
     ) {
         let (name, newname, caller) = (name.to_owned(), newname.to_owned(), caller(req));
-        self.shared.do_hooked(false, move |s| {
+        self.shared.do_hooked(self.shared.watches_files, move |s| {
             let result = s.node(parent).and_then(|a| {
                 let (from, to) = (a.child(&name), s.node(newparent)?.child(&newname));
                 s.refuse_special_from(&from, &to)?;
+                let mut change = volume::Change::Rename(&from, &to);
                 if flags.bits() & libc::RENAME_EXCHANGE != 0 {
                     s.refuse_special_from(&to, &from)?;
+                    change = volume::Change::Exchange(&from, &to);
                 }
-                s.rename(&from, &to, flags.bits(), caller)
+                s.changing(&change, || s.rename(&from, &to, flags.bits(), caller))
             });
             done(reply, result);
         });
@@ -295,8 +317,13 @@ impl<V: Volume> Filesystem for MirrorFs<V> {
         reply: ReplyEntry,
     ) {
         let (name, caller) = (newname.to_owned(), caller(req));
-        self.shared.do_hooked(false, move |s| {
-            let link = |node: Arc<Node>| s.link(&node, newparent, &name, caller);
+        self.shared.do_hooked(self.shared.watches_files, move |s| {
+            let link = |node: Arc<Node>| {
+                let to = s.node(newparent)?.child(&name);
+                s.changing(&volume::Change::Make(&to), || {
+                    s.link(&node, newparent, &name, caller)
+                })
+            };
             s.reply_entry(reply, s.node(ino).and_then(link));
         });
     }
@@ -398,18 +425,32 @@ impl<V: Volume> Filesystem for MirrorFs<V> {
 
     fn flush(
         &self,
-        _req: &Request,
+        req: &Request,
         ino: INodeNo,
-        _fh: FileHandle,
+        fh: FileHandle,
         lock_owner: LockOwner,
         reply: ReplyEmpty,
     ) {
-        if !self.shared.user_space_locks {
+        let (s, caller) = (&self.shared, caller(req));
+        if !s.user_space_locks && !s.watches_files {
             // There is nothing to do on close, and the kernel never asks again.
             return reply.error(Errno::ENOSYS);
         }
-        let unlock = |node: Arc<Node>| self.shared.unlock(&node, lock_owner, LockRange::ALL);
-        done(reply, self.shared.any_node(ino).map(unlock));
+        let node = match s.any_node(ino) {
+            Ok(node) => node,
+            Err(e) => return reply.error(e),
+        };
+        if s.user_space_locks {
+            s.unlock(&node, lock_owner, LockRange::ALL);
+        }
+        match s.watches(&node, fh) {
+            true => s.do_waiting(move |s| done(reply, s.flush(&node, fh, caller))),
+            false => {
+                // A rename may follow before the release.
+                node.open.lock().writers.retain(|(it, _)| *it != fh.0);
+                reply.ok();
+            }
+        }
     }
 
     fn getlk(
@@ -475,8 +516,13 @@ impl<V: Volume> Filesystem for MirrorFs<V> {
             self.shared.drop_handle(&node, fh, flags.0);
             return reply.ok();
         }
-        self.shared.do_hooked(false, move |s| {
+        let is_watched = self.shared.watches(&node, fh);
+        self.shared.do_hooked(is_watched, move |s| {
             s.release_locks(&node, fh);
+            if is_watched {
+                // The volume reports a failure, and no program could be told.
+                let _ = s.finish(&node, Finish::Released);
+            }
             s.drop_handle(&node, fh, flags.0);
             if !node.is_virtual || mark(fh) != 0 {
                 s.volume.released(&node.path(), writable(flags.0), mark(fh));
@@ -498,8 +544,13 @@ impl<V: Volume> Filesystem for MirrorFs<V> {
             Err(e) => return reply.error(e),
         };
         let (caller, may_wait) = (caller(req), self.shared.volume.may_wait(&node.path()));
-        (self.shared).do_hooked(may_wait, move |s| {
-            done(reply, s.fsync(&node, mark(fh), datasync, caller))
+        let is_watched = self.shared.watches_files && self.shared.volume.watches(&node.path());
+        (self.shared).do_hooked(may_wait || is_watched, move |s| {
+            let synced = s.fsync(&node, mark(fh), datasync, caller);
+            match synced {
+                Ok(()) if is_watched => done(reply, s.finish(&node, Finish::Synced)),
+                _ => done(reply, synced),
+            }
         });
     }
 

@@ -29,7 +29,7 @@ pub(super) fn cstr(path: &Path) -> Res<CString> {
     CString::new(if bytes.is_empty() { b"." } else { bytes }).map_err(|_| Errno::EINVAL)
 }
 
-pub(super) fn is_dir(st: &Stat) -> bool {
+pub(crate) fn is_dir(st: &Stat) -> bool {
     st.st_mode & libc::S_IFMT == libc::S_IFDIR
 }
 

@@ -20,6 +20,7 @@ mod failover;
 mod far_replicas;
 mod faults;
 mod fences;
+mod files;
 mod first_start;
 mod founding;
 mod harness;

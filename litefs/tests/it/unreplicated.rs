@@ -61,7 +61,7 @@ fn the_log_and_the_status_name_unreplicated_data_until_it_is_mended() {
     for (remedy, count) in [
         ("rename it", 1),
         ("move the database", 2),
-        ("keep uploads", 1),
+        ("name it in files.paths", 1),
     ] {
         assert_eq!(log.matches(remedy).count(), count, "{remedy}: {log}");
     }

@@ -113,6 +113,9 @@ pub struct Overview {
     /// Whether its version knows `durability: gated`.
     #[serde(default)]
     pub knows_gated: bool,
+    /// Its section `files`, if it has one and its version knows it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub files: Option<String>,
 }
 
 impl Overview {

@@ -9,6 +9,7 @@ use ltx::Txid;
 use serde::{Deserialize, Serialize};
 
 use super::error::NodeError;
+use super::files::KeptFiles;
 use super::routes::{Content, Form, Kind, Need, Route, Table};
 use super::server::{Export, SQLITE, blocking, stream_out};
 use litefs_ranges::diverged_entry::Entry;
@@ -33,6 +34,9 @@ pub struct Summary {
 pub struct Listing {
     /// Oldest first.
     pub lost: Vec<Summary>,
+    /// The files that were moved aside, oldest first.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub files: Vec<KeptFiles>,
 }
 
 /// Some transactions that were captured as one.
@@ -79,7 +83,9 @@ pub trait DivergedApi: Send + Sync + 'static {
     /// # Errors
     /// The data directory cannot be read.
     fn list(&self) -> Result<Vec<Summary>, NodeError>;
-    /// One of them.
+    /// All files that were moved aside.
+    fn list_files(&self) -> Vec<KeptFiles>;
+    /// One entry.
     ///
     /// # Errors
     /// There is none.
@@ -131,8 +137,8 @@ pub fn routes(node: Option<Node>) -> Table {
 }
 
 async fn list(State(node): State<Node>) -> Result<Json<Listing>, NodeError> {
-    let lost = blocking(move || node.list()).await?;
-    Ok(Json(Listing { lost }))
+    let (lost, files) = blocking(move || Ok((node.list()?, node.list_files()))).await?;
+    Ok(Json(Listing { lost, files }))
 }
 
 #[derive(Deserialize)]

@@ -23,6 +23,7 @@ pub mod diverged;
 pub mod drain;
 pub mod error;
 pub mod events;
+pub mod files;
 pub mod findings;
 pub mod illness;
 pub mod incidents;

@@ -195,6 +195,9 @@ pub struct NodeStatus {
     /// Other paths in its mount that are not replicated, each with the cause and the remedy.
     #[serde(default)]
     pub unreplicated: BTreeMap<String, String>,
+    /// Its replicated files, if it has the section `files` or needs it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub files: Option<super::files::FilesStatus>,
     /// Who follows it, or did a moment ago.
     #[serde(default)]
     pub replicas: Vec<ReplicaSeen>,
@@ -469,6 +472,9 @@ pub struct NodeRow {
     /// Other paths in its mount that are not replicated, each with the cause and the remedy.
     #[serde(default)]
     pub unreplicated: BTreeMap<String, String>,
+    /// Its replicated files, if it has the section `files` or needs it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub files: Option<super::files::FilesStatus>,
     /// For how long it has been ill, in milliseconds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ill_for_ms: Option<u64>,

@@ -17,6 +17,9 @@ use litefs_base::DbName;
 pub struct Verified {
     /// By name.
     pub databases: Vec<VerifiedDb>,
+    /// The replicated files, if the node has any and all databases were asked for.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub files: Option<super::files::VerifiedFiles>,
 }
 
 /// The result for one database.

@@ -40,7 +40,9 @@ impl FilePatterns {
 /// Returns the characters of a path, with a slash at its end.
 fn chars_of(path: &Path) -> Vec<char> {
     let text = path.to_string_lossy();
-    text.chars().chain((!text.is_empty()).then_some('/')).collect()
+    text.chars()
+        .chain((!text.is_empty()).then_some('/'))
+        .collect()
 }
 
 fn any_covers(patterns: &[DbPattern], name: &[char]) -> bool {
@@ -67,7 +69,10 @@ mod tests {
 
     #[test]
     fn a_pattern_covers_what_it_matches_and_all_below() {
-        let files = patterns(&["storage/**", "media", "*.pem"], &["**/thumbs_*/**", "**/*.log"]);
+        let files = patterns(
+            &["storage/**", "media", "*.pem"],
+            &["**/thumbs_*/**", "**/*.log"],
+        );
         for (path, is_covered) in [
             ("storage", true),
             ("storage/a/b.png", true),
@@ -88,7 +93,13 @@ mod tests {
     #[test]
     fn the_whole_mount_leaves_out_the_names_of_litefs() {
         let files = patterns(&["**"], &["**/cache/**"]);
-        for path in [FILES_DIR, FILES_DB, ".no-write-forwarding", "cache", "cache/a"] {
+        for path in [
+            FILES_DIR,
+            FILES_DB,
+            ".no-write-forwarding",
+            "cache",
+            "cache/a",
+        ] {
             assert!(!files.covers(Path::new(path)), "{path}");
         }
         assert!(files.covers(Path::new(".env")));

@@ -15,6 +15,8 @@ pub enum Mutant {
     EpochIgnored,
     /// The proxy does not wait until this node has what its client saw.
     PositionIgnored,
+    /// A replica applies rows without waiting for the files before them (INV-FILES-2).
+    RowsOvertake,
 }
 
 /// Says whether a rule is switched off.

@@ -275,6 +275,7 @@ impl ClusterApi for Endpoints {
             newcomers: self.voters.newcomers().into_iter().map(show_id).collect(),
             may_return: false,
             knows_gated: true,
+            files: self.ports.node.placed_files().map(|files| files.section()),
         }
     }
 

@@ -172,6 +172,9 @@ impl Attempt<'_> {
                 self.send(Event::Prepared { wanted, writable });
             }
             Action::Fetch { node, wanted } => {
+                if !wanted.keys().any(DbName::is_files) {
+                    winner.await_files()?;
+                }
                 for (db, pos) in &wanted {
                     // Programs here may see the wanted position. Then its commit is another one,
                     // or a hidden commit follows it. Only a snapshot ends either.
@@ -190,6 +193,8 @@ impl Attempt<'_> {
                 for db in winner.store.all() {
                     db.replica().note_chosen();
                 }
+                winner.await_files()?;
+                (winner.ports.node.placed_files()).inspect(|files| files.begin_epoch());
                 self.promotion = Some(winner.roles.begin_promotion(epoch)?);
                 self.send(Event::Accepted);
             }
@@ -253,6 +258,13 @@ pub(crate) struct Winner {
 }
 
 impl Winner {
+    /// Waits until programs see the files that this node has (INV-FILES-2). Blocks.
+    fn await_files(&self) -> anyhow::Result<()> {
+        let is_done = self.store.await_files(Duration::from_secs(2));
+        anyhow::ensure!(is_done, "files are still being placed");
+        Ok(())
+    }
+
     /// Makes one attempt to become the primary of an epoch. Times count from `clock`.
     pub(super) async fn take_over(
         self: &Arc<Self>,

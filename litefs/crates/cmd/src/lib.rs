@@ -34,6 +34,7 @@ mod node_process;
 mod output;
 mod recover;
 mod run;
+mod scribe;
 mod secret;
 mod status;
 mod table;
@@ -93,6 +94,8 @@ enum Command {
     Manpages(help::ManpagesArgs),
     #[command(hide = true)]
     Keep(keep::Args),
+    #[command(hide = true)]
+    Scribe(scribe::Args),
     #[command(hide = true)]
     Rebind(dev::rebind::Args),
 }
@@ -166,6 +169,7 @@ pub fn main(args: impl IntoIterator<Item = OsString>, node: RunNode) -> i32 {
         Command::Completions(args) => help::completions(&args),
         Command::Manpages(args) => help::manpages(&args),
         Command::Keep(args) => keep::run(&args),
+        Command::Scribe(args) => scribe::run(&args),
         Command::Rebind(args) => dev::rebind::run(&args),
     };
     exit_code(end)

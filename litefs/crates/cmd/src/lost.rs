@@ -12,11 +12,12 @@ use super::table::dash;
 use litefs_api::client::Client;
 use litefs_api::diverged::{Detail, Listing, Summary};
 use litefs_api::events::rfc3339;
+use litefs_api::files::KeptFiles;
 
 /// List, inspect, export or discard diverged transactions.
 ///
 /// After a failover, a node may have commits that the new primary lacks. The node keeps them on its
-/// own disk, so point --url at that node.
+/// own disk, so point --url at that node. It also keeps replicated files that differed.
 #[derive(Debug, clap::Args)]
 pub(super) struct Args {
     #[command(subcommand)]
@@ -76,7 +77,13 @@ pub(super) async fn run(args: &Args) -> anyhow::Result<i32> {
         Command::List { node, json } => {
             let client = Client::new(node.url.clone());
             print(&client, "/v1/lost", *json, |listing: &Listing| {
-                print!("{}", table(&listing.lost));
+                if listing.files.is_empty() || !listing.lost.is_empty() {
+                    print!("{}", table(&listing.lost));
+                }
+                listing
+                    .files
+                    .iter()
+                    .for_each(|kept| print!("{}", describe_files(kept)));
             })
             .await?;
         }
@@ -108,19 +115,58 @@ pub(super) async fn run(args: &Args) -> anyhow::Result<i32> {
         Command::Discard { node, id, yes } => {
             anyhow::ensure!(
                 yes,
-                "this removes the only copy of these diverged transactions: check `litefs lost \
-                 show {id}`, then add --yes"
+                "this removes the only copy of {}, then add --yes",
+                match is_of_files(id) {
+                    true => "these files: check `litefs lost list`".to_owned(),
+                    false => format!("these diverged transactions: check `litefs lost show {id}`"),
+                }
             );
-            let client = Client::new(node.url.clone());
-            client.delete(&entry_path(id)?).await?;
+            let path = match is_of_files(id) {
+                true => format!("/v1/lost/{id}"),
+                false => entry_path(id)?,
+            };
+            Client::new(node.url.clone()).delete(&path).await?;
             println!("discarded {id}");
         }
     }
     Ok(0)
 }
 
+fn is_of_files(id: &str) -> bool {
+    id.strip_prefix("files-")
+        .is_some_and(|ms| ms.parse::<u64>().is_ok())
+}
+
+fn describe_files(kept: &KeptFiles) -> String {
+    let KeptFiles {
+        id,
+        count,
+        bytes,
+        path,
+        ..
+    } = kept;
+    let when = rfc3339(kept.when_ms);
+    let some = kept
+        .some
+        .iter()
+        .map(|path| format!("  {}\n", path.escape_debug()));
+    let more = if *count > kept.some.len() as u64 {
+        "  ...\n"
+    } else {
+        ""
+    };
+    format!(
+        "{id}: {count} file(s) of {bytes} bytes were moved aside at {when}, into {path}\n{}{more}",
+        String::from_iter(some)
+    )
+}
+
 /// Returns the path of an entry; what could be no id does not become a part of one.
 fn entry_path(id: &str) -> anyhow::Result<String> {
+    anyhow::ensure!(
+        !is_of_files(id),
+        "{id} has ordinary files: copy them from the directory that `litefs lost list` names"
+    );
     anyhow::ensure!(
         !id.is_empty() && id.bytes().all(|b| b.is_ascii_hexdigit()),
         "{id:?} is not the id of an entry: ids are hexadecimal, see `litefs lost list`"

@@ -7,7 +7,7 @@ use litefs_api::client::{Client, path_with_query};
 use litefs_api::verify::{Verified, VerifiedDb};
 use litefs_base::DbName;
 
-/// Check a node's databases for pages that its disk has damaged, and heal them.
+/// Check a node's databases and replicated files for damage by its disk, and heal them.
 ///
 /// The node compares each page with the checksum of its last commit. It takes good copies from its
 /// log and from other nodes. Programs go on meanwhile. The exit code is 1 if a page stays damaged
@@ -39,9 +39,26 @@ pub(super) fn run(args: &Args) -> anyhow::Result<i32> {
         let rows: Vec<_> = verified.databases.iter().map(row).collect();
         let header = ["DATABASE", "PAGES", "HEALED", "DAMAGED"];
         print!("{}", table(header, &rows));
+        if let Some(files) = verified.files.as_ref().filter(|it| it.error.is_none()) {
+            println!(
+                "files: {} compared, {} differed",
+                files.count,
+                files.differing.len()
+            );
+            for path in &files.differing {
+                println!("{}: moved aside, and placed again", path.escape_debug());
+            }
+        }
     }
     let mut code = 0;
-    for problem in verified.databases.iter().filter_map(problem) {
+    let of_files = verified.files.and_then(|files| files.error);
+    let of_files = of_files.map(|error| format!("the files were not checked completely: {error}"));
+    for problem in verified
+        .databases
+        .iter()
+        .filter_map(problem)
+        .chain(of_files)
+    {
         eprintln!("litefs: {problem}");
         code = exit::RUNTIME;
     }

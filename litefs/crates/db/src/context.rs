@@ -193,6 +193,8 @@ pub struct Hooks {
     pub on_diverged: OnceLock<OnDiverged>,
     /// Receives each new position.
     pub on_position: OnceLock<OnPosition>,
+    /// The ordinary files, with the section `files`.
+    pub files: OnceLock<std::sync::Weak<dyn super::PlacedFiles>>,
     /// Calls for good copies of damaged pages.
     pub repairs: Repairs,
     /// Releases the output that waits for the commits of gated databases.

@@ -140,6 +140,8 @@ enum State {
     Fetching {
         pending: BTreeSet<u64>,
         failures: BTreeMap<u64, String>,
+        /// The databases that wait for the files (INV-FILES-2).
+        later: Vec<Wanted>,
     },
     Accepting,
     Opening,
@@ -292,15 +294,22 @@ impl Takeover {
                     self.fail(why, now)
                 }
             },
-            (State::Fetching { pending, failures }, Event::Fetched { node, result }) => {
+            (
+                State::Fetching {
+                    pending,
+                    failures,
+                    later,
+                },
+                Event::Fetched { node, result },
+            ) => {
                 pending.remove(&node);
                 failures.extend(result.err().map(|why| (node, why)));
                 if !pending.is_empty() {
                     return Vec::new();
                 }
-                match failures.pop_first() {
-                    Some((_, why)) => self.fail(why, now),
-                    None => self.accept(leased),
+                match (failures.pop_first(), std::mem::take(later)) {
+                    (Some((_, why)), _) => self.fail(why, now),
+                    (None, later) => self.fetch(later, leased),
                 }
             }
             (State::Accepting, Event::Accepted) => self.enter(State::Opening, [Action::Open]),
@@ -351,6 +360,9 @@ impl Takeover {
         if wanted.is_empty() || mutated!(OpensBeforeFetch) {
             return self.accept(leased);
         }
+        let has_files = wanted.iter().any(|it| it.db.is_files());
+        let (wanted, later): (Vec<_>, _) =
+            (wanted.into_iter()).partition(|it| it.db.is_files() == has_files);
         let mut by_node: BTreeMap<u64, Positions> = BTreeMap::new();
         for Wanted { db, from, pos } in wanted {
             by_node.entry(from).or_default().insert(db, pos);
@@ -358,6 +370,7 @@ impl Takeover {
         let state = State::Fetching {
             pending: by_node.keys().copied().collect(),
             failures: BTreeMap::new(),
+            later,
         };
         let fetch = |(node, wanted)| Action::Fetch { node, wanted };
         self.enter(state, by_node.into_iter().map(fetch))

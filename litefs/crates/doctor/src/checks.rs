@@ -137,6 +137,8 @@ checks! {
         "Two clusters with the same peers take writes apart from each other.";
     NOT_REPLICATED "not-replicated" Danger
         "Only one node has these files. They are gone after a failover, or with its machine.";
+    MISSING_FILES "missing-files" Danger
+        "Visitors of this node do not get these files. If it lacks all new ones, its rows wait too.";
     LOCAL_FILES "files-on-one-node" Warning
         "Each machine has its own files. A visitor of another region does not get them, and a \
          deploy or a failover can lose them.";

@@ -19,6 +19,7 @@
 
 mod checks;
 pub mod cluster;
+mod files;
 pub mod host;
 pub mod machine;
 pub mod problems;

@@ -33,7 +33,11 @@ pub(crate) struct Found<'a> {
 
 impl<'a> Found<'a> {
     /// Returns a problem of the whole cluster that makes it degraded.
-    fn new(kind: &'static str, what: impl Into<String>, advice: impl Into<String>) -> Self {
+    pub(crate) fn new(
+        kind: &'static str,
+        what: impl Into<String>,
+        advice: impl Into<String>,
+    ) -> Self {
         Found {
             kind,
             check: None,
@@ -46,12 +50,12 @@ impl<'a> Found<'a> {
         }
     }
 
-    fn on(mut self, rows: &[&'a NodeRow]) -> Self {
+    pub(crate) fn on(mut self, rows: &[&'a NodeRow]) -> Self {
         self.rows = rows.to_vec();
         self
     }
 
-    fn checked_as(mut self, check: impl Into<Option<Check>>) -> Self {
+    pub(crate) fn checked_as(mut self, check: impl Into<Option<Check>>) -> Self {
         self.check = check.into();
         self
     }
@@ -109,6 +113,7 @@ pub(crate) fn problems(status: &Status) -> Vec<Found<'_>> {
         found.extend(damaged(row));
         found.extend(lagging(status, row));
         found.extend(not_replicated(row));
+        found.extend(crate::files::problems(row));
     }
     found.extend(backup(status));
     found.extend(other_clusters(status));

@@ -18,7 +18,7 @@
 //! | `bound_files` | finds programs that have a database as a mount of its own |
 //! | `names` | tells databases, their companions and virtual files apart |
 //!
-//! This crate knows `db`, `store` and `cut-off`, but no connection.
+//! This crate knows `db`, `store`, `files` and `cut-off`, but no connection.
 
 mod bound_files;
 mod changes;
@@ -49,6 +49,7 @@ use litefs_base::mounts::MountRecord;
 use litefs_cut_off::last_writers::LastWriters;
 use litefs_cut_off::survivors::Survivors;
 use litefs_db::{Db, DbError, NodeContext, is_same_file};
+use litefs_files::Files;
 use litefs_store::Store;
 use names::{Role, VIRTUAL, is_real_file, strip_suffix};
 
@@ -85,6 +86,8 @@ pub struct LiteVolume {
     list_virtual: bool,
     first_opens: first_opens::FirstOpens,
     bound_files: bound_files::BoundFiles,
+    /// With the section `files`.
+    files: Option<Arc<Files>>,
 }
 
 impl LiteVolume {
@@ -109,7 +112,14 @@ impl LiteVolume {
             list_virtual,
             first_opens: first_opens::FirstOpens::default(),
             bound_files: bound_files::BoundFiles::default(),
+            files: None,
         }
+    }
+
+    /// Has ordinary files replicated too.
+    #[must_use]
+    pub fn with_files(self, files: Option<Arc<Files>>) -> LiteVolume {
+        LiteVolume { files, ..self }
     }
 
     fn is_own(&self, caller: Caller) -> bool {
@@ -467,6 +477,12 @@ impl fuse::Volume for LiteVolume {
     }
 
     fn open(&self, request: &OpenRequest<'_>) -> Result<OpenAnswer, Errno> {
+        if let Some(files) = &self.files {
+            files.guard(request.path, request.caller)?;
+            if !self.begins_database(request) && !self.is_own(request.caller) {
+                files.may_open(request)?;
+            }
+        }
         self.touch(request.path, request.caller);
         if request.writable {
             self.note_written(request.path);
@@ -535,7 +551,48 @@ impl fuse::Volume for LiteVolume {
         }
     }
 
+    fn watches_files(&self) -> bool {
+        self.files.is_some()
+    }
+
+    fn may_watch(&self, path: &Path) -> bool {
+        self.files.as_ref().is_some_and(|it| it.may_watch(path))
+    }
+
+    fn watches(&self, path: &Path) -> bool {
+        self.files.as_ref().is_some_and(|it| it.watches(path))
+    }
+
+    fn finished(&self, file: &fuse::KnownFile, how: fuse::Finish) -> Result<(), Errno> {
+        (self.files.as_ref()).map_or(Ok(()), |it| it.finished(file, how))
+    }
+
+    fn changing(
+        &self,
+        change: &fuse::Change<'_>,
+        act: &mut dyn FnMut() -> Result<(), Errno>,
+    ) -> Result<(), Errno> {
+        match &self.files {
+            Some(files) => files.changing(change, act),
+            None => act(),
+        }
+    }
+
+    fn hides(&self, name: &std::ffi::OsStr) -> bool {
+        name == litefs_base::FILES_DIR
+    }
+
     fn before(&self, op: &Op<'_>, caller: Caller) -> Result<Flow, Errno> {
+        match (&self.files, op) {
+            (
+                Some(files),
+                Op::Create { path } | Op::Unlink { path } | Op::Truncate { path, .. },
+            ) => files.guard(path, caller)?,
+            (Some(files), Op::Rename { from, to, .. } | Op::Link { from, to }) => {
+                files.guard(from, caller).and(files.guard(to, caller))?;
+            }
+            _ => {}
+        }
         self.touch_for(op, caller);
         if let Op::Unlink { path } = op {
             self.commit_super_journal(path)?;

@@ -9,6 +9,7 @@ use tokio::sync::broadcast;
 
 use super::diverged_index::DivergedIndex;
 use litefs_api::diverged::{Detail, DivergedApi, RangeSummary, Summary};
+use litefs_api::files::KeptFiles;
 use litefs_api::{Event, Export, MetricKind, MetricsText, NodeError};
 use litefs_base::chain;
 
@@ -23,6 +24,7 @@ pub(super) struct Diverged {
     pub(super) node: Arc<NodeContext>,
     pub(super) store: Arc<Store>,
     pub(super) index: Arc<DivergedIndex>,
+    pub(super) data_dir: std::path::PathBuf,
 }
 
 impl Diverged {
@@ -73,6 +75,25 @@ impl DivergedApi for Diverged {
             self.index.forget(deleted);
         }
         Ok(all.iter().map(summary).collect())
+    }
+
+    fn list_files(&self) -> Vec<KeptFiles> {
+        let describe = |kept: litefs_files::kept::Kept| KeptFiles {
+            some: kept
+                .some
+                .iter()
+                .map(|it| it.display().to_string())
+                .collect(),
+            path: kept.dir.display().to_string(),
+            id: kept.id,
+            when_ms: kept.when_ms,
+            count: kept.count,
+            bytes: kept.len,
+        };
+        litefs_files::kept::list(&self.data_dir)
+            .into_iter()
+            .map(describe)
+            .collect()
     }
 
     fn show(&self, id: &str, with_pages: bool) -> Result<Detail, NodeError> {
@@ -164,6 +185,10 @@ impl DivergedApi for Diverged {
     }
 
     fn discard(&self, id: &str) -> Result<String, NodeError> {
+        if litefs_files::kept::discard(&self.data_dir, id).map_err(io(format!("remove {id}")))? {
+            tracing::warn!(id, "discarded files that were moved aside, on request");
+            return Ok(id.to_owned());
+        }
         let kept = self.find(id)?;
         kept.discard(&*self.node.disk)
             .map_err(io(format!("remove {}", kept.path.display())))?;

@@ -28,6 +28,7 @@ struct Wait {
     election: Option<Arc<Election>>,
     /// The address of a fixed primary.
     fixed_url: String,
+    files: Option<Arc<litefs_files::Files>>,
 }
 
 /// Returns when the programs may start. A task goes on until the node has caught up.
@@ -35,6 +36,7 @@ pub(super) async fn until_programs_may_start(config: &Resolved, joined: &Joined)
     let wait = Wait {
         ports: joined.roles.ports.clone(),
         election: joined.election(),
+        files: joined.files.clone(),
         fixed_url: config.lease.advertise_url.to_string(),
     };
     if config.skip_sync {
@@ -44,6 +46,7 @@ pub(super) async fn until_programs_may_start(config: &Resolved, joined: &Joined)
     tokio::spawn(wait.run(start));
     // The task drops the sender.
     let _ = may_start.await;
+    super::files::until_placed(joined.files.clone()).await;
 }
 
 impl Wait {
@@ -64,6 +67,7 @@ impl Wait {
             () = self.keep_explaining() => {}
             () = super::announcer::show_first_copy(&self.ports) => {}
         }
+        super::files::until_placed(self.files.clone()).await;
         self.log_ready();
     }
 

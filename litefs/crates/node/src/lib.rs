@@ -20,6 +20,7 @@ mod diverged_index;
 mod drain;
 mod encryption;
 mod feed;
+mod files;
 mod first_sync;
 mod incidents;
 mod locks;

@@ -26,6 +26,7 @@ pub(super) struct Proxied {
     pub(super) node: Arc<NodeContext>,
     pub(super) store: Arc<Store>,
     pub(super) region: String,
+    pub(super) files: Option<Arc<litefs_files::Files>>,
     pub(super) marks: Arc<litefs_cluster::gating::marks::Marks>,
     pub(super) programs: Arc<PrimaryPrograms>,
     pub(super) borrower: Arc<Borrower>,
@@ -238,6 +239,14 @@ impl ProxyNode for Proxied {
         });
         // The standing of a primary includes its last commit in any case.
         (arriving.filter(|_| !self.node.is_primary())).or_else(|| self.standing(name))
+    }
+
+    fn has_files(&self) -> bool {
+        self.node.hooks.files.get().is_some()
+    }
+
+    fn shows_files(&self, txid: ltx::Txid) -> bool {
+        self.files.as_ref().is_none_or(|files| files.shows(txid))
     }
 
     fn may_come(&self, db: &DbName) -> bool {

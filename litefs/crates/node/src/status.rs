@@ -57,6 +57,8 @@ pub(super) struct Desk {
     readings: readings::Readings,
     backups: Arc<Backups>,
     diverged: Arc<DivergedIndex>,
+    files: Option<Arc<litefs_files::Files>>,
+    data_dir: std::path::PathBuf,
 }
 
 impl Desk {
@@ -103,12 +105,22 @@ impl Desk {
             backups,
             diverged,
             target: watch::channel(None).1,
+            files: None,
+            data_dir: config.data.dir.clone(),
         }
     }
 
-    /// Tells it where the primary is, which chooses the databases of a summary.
-    pub(super) fn following(self, target: watch::Receiver<Option<String>>) -> Desk {
-        Desk { target, ..self }
+    /// Tells it where the primary is, which chooses the databases of a summary, and of the files.
+    pub(super) fn following(
+        self,
+        target: watch::Receiver<Option<String>>,
+        files: Option<Arc<litefs_files::Files>>,
+    ) -> Desk {
+        Desk {
+            target,
+            files,
+            ..self
+        }
     }
 
     fn known_epoch(&self, of_election: Option<u64>, is_primary: bool) -> u64 {
@@ -125,6 +137,11 @@ impl Desk {
             true => self.ports.node.hooks.observations.silences.lock().clone(),
             false => Vec::new(),
         }
+    }
+
+    fn local_databases(&self) -> Vec<String> {
+        let all = self.ports.store.local();
+        all.iter().map(|path| path.display().to_string()).collect()
     }
 
     /// Does not block.
@@ -195,10 +212,9 @@ impl Desk {
                 true => self.ports.unheld(),
                 false => Vec::new(),
             },
-            local: (self.ports.store.local().iter())
-                .map(|path| path.display().to_string())
-                .collect(),
+            local: self.local_databases(),
             unreplicated: self.ports.store.unreplicated(),
+            files: crate::files::status(self.files.as_deref(), &self.ports.store, &self.data_dir),
             damaged: (self.ports.store.all().iter())
                 .filter(|db| db.damaged_count() > 0)
                 .map(|db| (db.name().to_string(), db.damaged_count()))
@@ -599,6 +615,7 @@ fn members_of(
                 replaced: status.replaced.clone(),
                 damaged: status.damaged.clone(),
                 unreplicated: status.unreplicated.clone(),
+                files: status.files.clone(),
                 ill_for_ms: status.ill_for_ms,
                 free_bytes: status.free_bytes,
                 usage: status.usage.clone(),

@@ -356,6 +356,7 @@ impl Proxy {
         }
         // Databases that are no business of this proxy's can make nobody wait.
         token.retain(|db, _| match only {
+            _ if db.is_files() => self.node.has_files(),
             Some(only) => db == only,
             None => self.config.databases.matches(db),
         });

@@ -148,6 +148,14 @@ pub trait ProxyNode: Send + Sync + 'static {
     fn newest_visible(&self, db: &DbName) -> Option<Standing> {
         self.standing(db)
     }
+    /// Whether this node replicates ordinary files. Their database is in each token then.
+    fn has_files(&self) -> bool {
+        false
+    }
+    /// Whether programs see the files of a transaction that their database has here.
+    fn shows_files(&self, _txid: ltx::Txid) -> bool {
+        true
+    }
     /// Whether a database could come to be here.
     fn may_come(&self, db: &DbName) -> bool;
     /// Whether it is plain that the standing of a database is that of its last commit here.

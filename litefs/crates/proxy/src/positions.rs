@@ -62,7 +62,9 @@ impl Positions {
 
     /// Whether this node has all of a token that is left.
     pub(super) fn has(&self, token: &Token) -> bool {
-        token.iter().all(|(db, seen)| self.has_one(db, seen))
+        let is_shown =
+            |db: &DbName, seen: &Seen| !db.is_files() || self.node.shows_files(seen.txid);
+        (token.iter()).all(|(db, seen)| self.has_one(db, seen) && is_shown(db, seen))
     }
 
     pub(super) fn has_one(&self, db: &DbName, seen: &Seen) -> bool {
@@ -85,16 +87,18 @@ impl Positions {
         }
     }
 
-    /// Databases that a filter takes; just the one, if it is about one.
+    /// Databases that a filter takes; just the one, if it is about one. That of files is among them.
     pub(super) fn names(&self, filter: &DatabaseFilter, only: Option<&DbName>) -> Vec<DbName> {
-        match only {
+        let mut names = match only {
             Some(db) => vec![db.clone()],
             None => {
                 let mut all = self.node.databases();
-                all.retain(|db| filter.matches(db));
+                all.retain(|db| filter.matches(db) && !db.is_files());
                 all
             }
-        }
+        };
+        names.extend(self.node.has_files().then(DbName::files));
+        names
     }
 
     /// Returns all databases if the program may use one that the filter misses, by a typo or
@@ -107,9 +111,12 @@ impl Positions {
         let mut named = (filter.patterns().iter())
             .filter(|pattern| !pattern.as_str().contains(['*', '?']))
             .filter_map(|pattern| pattern.as_str().parse().ok());
-        let is_missing = found.is_empty() || named.any(|db| self.node.standing(&db).is_none());
+        let is_missing =
+            found.iter().all(DbName::is_files) || named.any(|db| self.node.standing(&db).is_none());
         let all = is_missing.then(|| self.node.databases())?;
-        all.iter().any(|db| !filter.matches(db)).then_some(all)
+        all.iter()
+            .any(|db| !filter.matches(db) && !db.is_files())
+            .then_some(all)
     }
 
     /// Lists the primary's positions, with a moment before which they miss nothing.
@@ -128,7 +135,7 @@ impl Positions {
     pub(super) fn token(&self, dbs: &[DbName]) -> Token {
         let here = |db: &DbName| Some((db.clone(), self.node.newest_visible(db)?));
         let mut found: Vec<(DbName, Standing)> = dbs.iter().filter_map(here).collect();
-        if found.len() > 1 {
+        if found.iter().filter(|(db, _)| !db.is_files()).count() > 1 {
             let since =
                 litefs_base::clock::wall_ms() - i64::try_from(RECENT.as_millis()).unwrap_or(0);
             found.retain(|(_, at)| at.timestamp_ms >= since);

@@ -96,11 +96,13 @@ pub enum Kind {
     Origin = 50,
     /// Where each epoch began in the sender's history of a database.
     Epochs = 51,
+    /// The position of the files that the following frames of a database need.
+    After = 52,
 }
 
 impl Kind {
     /// All kinds, in the order of their numbers.
-    pub const ALL: [Kind; 29] = [
+    pub const ALL: [Kind; 30] = [
         Kind::Hello,
         Kind::Positions,
         Kind::Filter,
@@ -130,6 +132,7 @@ impl Kind {
         Kind::Confirmed,
         Kind::Origin,
         Kind::Epochs,
+        Kind::After,
     ];
 
     fn from_wire(n: u8) -> Option<Kind> {

@@ -15,9 +15,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use ltx::{Pgno, Pos};
+use ltx::{Pgno, Pos, Txid};
 use parking_lot::Mutex;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, watch};
 
 use super::link::Link;
 use super::message::{Message, PackedPages};
@@ -81,6 +81,8 @@ pub(super) enum What {
     Gated(u64, Option<Pos>),
     /// The epoch of the sender, and a later confirmed position. It overtakes records.
     Confirmed(u64, Pos),
+    /// The epoch of the sender, and the position of the files that later items need.
+    After(u64, Pos),
     /// A record the sender gave up half way.
     Unfinished,
 }
@@ -97,6 +99,7 @@ impl What {
                 | What::Permissions(..)
                 | What::Gated(..)
                 | What::Confirmed(..)
+                | What::After(..)
         )
     }
 }
@@ -359,11 +362,13 @@ struct Cover {
 }
 
 /// The next step for a lane after a job.
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Debug)]
 pub(super) enum After {
     Idle,
     Again,
     Pause(Duration),
+    /// It waits for more of the database of files.
+    Files(watch::Receiver<Txid>),
 }
 
 impl Lane {
@@ -468,6 +473,18 @@ impl Lane {
         if !job.is_of_snapshot() && work.decider.snapshot.is_none() {
             work.writer = None;
         }
+        if let (Job::Single(What::After(epoch, files)), Some(link)) = (&job, &work.link) {
+            let arrived = link.conn.files_arrived.subscribe();
+            let has_arrived = *arrived.borrow() >= files.txid;
+            match sink.has_files(*epoch, *files, has_arrived) {
+                Ok(true) => {}
+                Ok(false) => {
+                    work.retry = Some((job, cover));
+                    return After::Files(arrived);
+                }
+                Err(e) => return self.failed(sink, work, job, cover, e),
+            }
+        }
         match self.perform(sink, work, &job) {
             Ok(()) => {
                 // The last item of a snapshot is done only once the snapshot is installed.
@@ -478,6 +495,7 @@ impl Lane {
                 // Only a job that changes the database shows that the fault is over.
                 if job.is_drop() || matches!(job, Job::Apply(_) | Job::SnapshotFinish(_)) {
                     work.failures = 0;
+                    self.note_arrival(work, &job);
                 }
                 self.done(sink, work, &job, cover);
                 After::Again
@@ -486,9 +504,20 @@ impl Lane {
         }
     }
 
+    /// Wakes the lanes that wait for the files of a job.
+    fn note_arrival(&self, work: &Work, job: &Job) {
+        let last = match job {
+            Job::Apply(batch) => batch.records.last().map(|record| record.meta.max_txid),
+            _ => None,
+        };
+        if let Some(link) = work.link.as_ref().filter(|_| self.db.is_files()) {
+            (link.conn.files_arrived).send_replace(last.unwrap_or(work.applied.pos.txid));
+        }
+    }
+
     fn perform(&self, sink: &dyn Sink, work: &mut Work, job: &Job) -> Result<(), SinkError> {
         match job {
-            Job::Skip | Job::Single(What::Unfinished | What::SnapshotEnd(_)) => {}
+            Job::Skip | Job::Single(What::Unfinished | What::SnapshotEnd(_) | What::After(..)) => {}
             Job::Single(What::LtxRange { .. }) => unreachable!("ranges are gathered into batches"),
             Job::Single(What::Opened) => work.applied = sink.applied(&self.db),
             Job::Single(What::Upstream(upstream)) => {

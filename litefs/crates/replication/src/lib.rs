@@ -89,6 +89,15 @@ pub struct SnapshotRequest {
     pub replica_at: Pos,
 }
 
+/// Two positions of the database that carries ordinary files.
+#[derive(Debug, Clone, Copy)]
+pub struct FilesNeeded {
+    /// After the last change of a name. A row can need no more.
+    pub last_name: Pos,
+    /// The newest.
+    pub end: Pos,
+}
+
 /// Why the primary's store could not answer.
 #[derive(Debug, thiserror::Error)]
 pub enum SourceError {
@@ -187,6 +196,11 @@ pub trait Source: Send + Sync + 'static {
 
     /// Returns the mode and the owner of a database; `None` if its file is gone.
     fn permissions(&self, _db: &DbName) -> Option<Permissions> {
+        None
+    }
+
+    /// Returns where the files are, if there are any. Rows that were read before need them.
+    fn files_needed(&self) -> Option<FilesNeeded> {
         None
     }
 
@@ -343,6 +357,20 @@ pub trait Sink: Send + Sync + 'static {
     fn settle_unknown(&self, db: &DbName) -> Result<bool, SinkError> {
         self.unknown_to_primary(db);
         Ok(false)
+    }
+
+    /// Returns whether the files of a position are on disk, and programs see them. It may wait for
+    /// a moment. `has_arrived` says that this sender's records have led there or further.
+    ///
+    /// # Errors
+    /// As [`Sink::apply`].
+    fn has_files(
+        &self,
+        _sender_epoch: u64,
+        _pos: Pos,
+        _has_arrived: bool,
+    ) -> Result<bool, SinkError> {
+        Ok(true)
     }
 
     /// Returns whether any database here is gated. Does not block.

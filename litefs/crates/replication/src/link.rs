@@ -4,8 +4,9 @@ use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 
+use ltx::Txid;
 use parking_lot::Mutex;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, watch};
 use tokio_util::sync::CancellationToken;
 
 use super::Sink;
@@ -95,6 +96,8 @@ pub(super) struct ConnShared {
     /// Held during `Sink::heartbeat`. Order: after `Lane::queue`.
     pub(super) progress: Mutex<Progress>,
     pub(super) has_durable_changes: bool,
+    /// How far this connection has led the database of files.
+    pub(super) files_arrived: watch::Sender<Txid>,
     held: AtomicU64,
     /// Fires when a lane has found a reason to end the connection.
     pub(super) broken: CancellationToken,
@@ -113,6 +116,7 @@ impl ConnShared {
             answers,
             progress: Mutex::default(),
             has_durable_changes,
+            files_arrived: watch::Sender::new(Txid::ZERO),
             held: AtomicU64::new(0),
             broken: CancellationToken::new(),
             failure: Mutex::default(),

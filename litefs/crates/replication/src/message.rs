@@ -39,6 +39,7 @@ const FLAG_TAKES_GATES: u8 = 4;
 const FLAG_HAS_GATED: u8 = 8;
 const FLAG_TAKES_ORIGINS: u8 = 16;
 const FLAG_TAKES_EPOCHS: u8 = 32;
+const FLAG_TAKES_AFTER: u8 = 64;
 
 /// A replica introduces itself.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -78,6 +79,8 @@ pub struct Takes {
     pub origins: bool,
     /// [`Message::Epochs`].
     pub epochs: bool,
+    /// [`Message::After`].
+    pub after: bool,
 }
 
 /// The primary accepts. The fields are declared in the order in which they are sent.
@@ -276,6 +279,8 @@ pub enum Message {
     Origin(Origin),
     /// The sender's epochs. They come right before `Open`, or else once it has the database.
     Epochs(EpochTable),
+    /// The following frames of this database wait until the files of this position are in place.
+    After(Pos),
 }
 
 type WirePos = (u64, u64);
@@ -319,6 +324,7 @@ impl Message {
                             | (u8::from(h.has_gated) * FLAG_HAS_GATED)
                             | (u8::from(h.takes.origins) * FLAG_TAKES_ORIGINS)
                             | (u8::from(h.takes.epochs) * FLAG_TAKES_EPOCHS)
+                            | (u8::from(h.takes.after) * FLAG_TAKES_AFTER)
                     }
                     _ => 0,
                 };
@@ -361,6 +367,7 @@ impl Message {
             Message::Confirmed { .. } => Kind::Confirmed,
             Message::Origin(_) => Kind::Origin,
             Message::Epochs(_) => Kind::Epochs,
+            Message::After(_) => Kind::After,
         }
     }
 
@@ -460,6 +467,7 @@ impl Message {
             Message::Confirmed { sender_epoch, pos } => body(&(*sender_epoch, pos.map(pos_out))),
             Message::Origin(it) => body(&(pos_out(it.pos), it.epoch, it.timestamp_ms)),
             Message::Epochs(table) => epochs_body(table),
+            Message::After(files) => body(&pos_out(*files)),
             Message::Alive | Message::Unknown => Vec::new(),
             Message::Record(_)
             | Message::RecordPart { .. }
@@ -561,6 +569,7 @@ fn decode_control(kind: Kind, flags: u8, f: &mut Fields<'_>) -> Result<Message, 
         Kind::Bye => Message::Bye { why: f.read()? },
         Kind::History => decode_history(f)?,
         Kind::Epochs => decode_epochs(f)?,
+        Kind::After => Message::After(f.pos()?),
         Kind::Origin => Message::Origin(Origin {
             pos: pos_in(f.read()?)?,
             epoch: f.read()?,
@@ -614,6 +623,7 @@ fn decode_hello(flags: u8, f: &mut Fields<'_>) -> Result<Hello, String> {
             gates: flags & FLAG_TAKES_GATES != 0,
             origins: flags & FLAG_TAKES_ORIGINS != 0,
             epochs: flags & FLAG_TAKES_EPOCHS != 0,
+            after: flags & FLAG_TAKES_AFTER != 0,
         },
     })
 }

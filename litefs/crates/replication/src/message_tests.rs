@@ -171,6 +171,7 @@ fn one_of_each() -> Vec<Message> {
             }])
             .unwrap(),
         ),
+        Message::After(pos(4, 1)),
     ]
 }
 

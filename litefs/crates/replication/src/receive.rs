@@ -36,6 +36,9 @@ use litefs_base::{DbName, chain};
 /// with its lock held (tokio's runtime/blocking/pool.rs), so that thread often has to wake twice.
 const LINGER: Duration = Duration::from_millis(20);
 
+/// A lane that waits for files also looks this often, because their stream may have ended.
+const FILES_LOOK: Duration = Duration::from_millis(250);
+
 /// A connection that is being made.
 pub type Dialing<'a> = Pin<Box<dyn Future<Output = Result<Conn, DialError>> + Send + 'a>>;
 
@@ -250,6 +253,7 @@ impl Receiver {
                 gates: true,
                 origins: true,
                 epochs: true,
+                after: true,
             },
             has_gated: self.sink.has_gated(),
         });
@@ -340,19 +344,25 @@ impl Receiver {
             match lane.work(&*self.sink) {
                 After::Idle => {}
                 After::Again => self.workers.lock().ready.push_back(lane),
-                After::Pause(delay) => {
-                    let receiver = Arc::clone(&self);
-                    tokio::spawn(async move {
-                        tokio::select! {
-                            () = tokio::time::sleep(delay) => {}
-                            // A new connection must not wait because of a failure on the old one.
-                            () = lane.attached.notified() => {}
-                        }
-                        receiver.schedule(lane, usize::MAX);
-                    });
-                }
+                After::Pause(delay) => self.resume(lane, tokio::time::sleep(delay)),
+                After::Files(mut arrived) => self.resume(lane, async move {
+                    let _ = tokio::time::timeout(FILES_LOOK, arrived.changed()).await;
+                }),
             }
         }
+    }
+
+    /// Gives a lane to a worker again after a pause.
+    fn resume(self: &Arc<Self>, lane: Arc<Lane>, pause: impl Future<Output = ()> + Send + 'static) {
+        let receiver = Arc::clone(self);
+        tokio::spawn(async move {
+            tokio::select! {
+                () = pause => {}
+                // A new connection must not wait because of a failure on the old one.
+                () = lane.attached.notified() => {}
+            }
+            receiver.schedule(lane, usize::MAX);
+        });
     }
 }
 

@@ -60,7 +60,7 @@ struct Entry {
     instance: u64,
     connection: Option<CancellationToken>,
     is_asked_for_pages: bool,
-    lacks_gates: bool,
+    takes: Option<crate::message::Takes>,
     session_no: u64,
     since: Instant,
     heard_at: Instant,
@@ -204,12 +204,12 @@ impl Replicas {
         connected.map(|(node_id, _)| *node_id).collect()
     }
 
-    /// Returns the name of a replica that follows now, and whose version knows no gates.
+    /// Returns the name of a replica that follows now, and whose version lacks something.
     #[must_use]
-    pub fn without_gates(&self) -> Option<String> {
+    pub fn one_without(&self, knows: fn(crate::message::Takes) -> bool) -> Option<String> {
         let entries = self.entries.lock();
-        let old = (entries.values()).find(|e| e.connection.is_some() && e.lacks_gates);
-        old.map(|entry| entry.hostname.clone())
+        let is_old = |e: &&Entry| e.connection.is_some() && !e.takes.is_none_or(knows);
+        Some(entries.values().find(is_old)?.hostname.clone())
     }
 
     /// Returns how many replicas follow now.
@@ -264,7 +264,7 @@ impl Replicas {
             instance,
             connection: Some(ended.clone()),
             is_asked_for_pages: false,
-            lacks_gates: false,
+            takes: None,
             session_no,
             since: now,
             heard_at: now,
@@ -335,8 +335,8 @@ impl Registration {
         });
     }
 
-    pub(crate) fn takes_gates(&self, takes_gates: bool) {
-        self.with(|entry| entry.lacks_gates = !takes_gates);
+    pub(crate) fn takes(&self, takes: crate::message::Takes) {
+        self.with(|entry| entry.takes = Some(takes));
     }
 
     pub(crate) fn measured(&self, round_trip: Option<Duration>) {

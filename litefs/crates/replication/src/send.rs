@@ -240,7 +240,7 @@ impl Sender {
             )
             .map_err(|e| SendError::Refused(e.to_string()))?;
         registration.greeted(epoch, hello.instance, &positions);
-        registration.takes_gates(hello.takes.gates);
+        registration.takes(hello.takes);
         Ok(Greeting {
             hello,
             epoch,

@@ -435,6 +435,11 @@ impl SendSession {
         self.at(stream).is_gated = pos.is_some();
     }
 
+    /// Makes the following frames of a database wait for a position of the files.
+    pub fn after(&mut self, stream: u16, files: Pos) {
+        self.frames.push((stream, Message::After(files)));
+    }
+
     /// Returns where the replica will be once it has applied all that was sent.
     pub fn peer(&mut self, stream: u16) -> Pos {
         self.at(stream).peer
@@ -707,7 +712,8 @@ impl SendSession {
         let db = self.at(stream);
         let len = db.backlog.front().map_or(0, |r| r.ltx.len() as u64);
         let until = db.sent_bytes + len;
-        let is_huge = db.offset == 0 && len > window;
+        // Files wait for no other database, because that one may wait for them.
+        let is_huge = db.offset == 0 && len > window && !db.name.is_files();
         match self.huge {
             _ if !is_huge => true,
             Some(_) => {

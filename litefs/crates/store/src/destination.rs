@@ -87,7 +87,8 @@ impl Destination {
 
     /// Returns whether a database is to be backed up. The claim is in a folder of this name.
     pub fn takes(&self, name: &DbName) -> bool {
-        self.settings.databases.matches(name) && name.as_str().split('/').next() != Some(".litefs")
+        let is_wanted = self.settings.databases.matches(name) || name.is_files();
+        is_wanted && name.as_str().split('/').next() != Some(".litefs")
     }
 
     /// Remembers that the backup's directory has a backup, so that this node never creates it again

@@ -19,6 +19,7 @@ mod links;
 mod loans;
 mod local;
 pub mod original;
+mod placed;
 pub mod rekey;
 mod removed;
 mod retire;
@@ -81,6 +82,8 @@ pub struct Store {
     unsettled: Mutex<BTreeSet<PathBuf>>,
     /// Paths that other nodes do not get. A leaf lock.
     unreplicated: Mutex<unreplicated::Findings>,
+    /// Says whether the section `files` names a path.
+    accounted: std::sync::OnceLock<unreplicated::Accounted>,
     /// The files are found; programs come from now on.
     is_open: AtomicBool,
     /// Borrows databases from the primary. This field is set once, while the node starts.
@@ -126,6 +129,7 @@ impl Store {
             local: Mutex::default(),
             unsettled: Mutex::default(),
             unreplicated: Mutex::default(),
+            accounted: Default::default(),
             is_open: AtomicBool::new(false),
             loans: Default::default(),
             backup: Default::default(),

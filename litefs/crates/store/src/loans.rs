@@ -16,6 +16,9 @@ pub trait Loans: Send + Sync {
     /// Borrows a database that a program is about to write. Returns once it is writable, or after a
     /// timeout. Uses the mount. `process` and `thread` are the program's ids.
     fn wanted(&self, db: &Arc<Db>, process: u32, thread: u32);
+    /// Borrows a database for litefs itself, or on the primary gets it back. It may not be
+    /// writable afterwards. A loan lasts while the result lives, unless another node wants it.
+    fn obtain_for_node(&self, db: &Arc<Db>) -> Option<Arc<()>>;
     /// Sends the primary the commits that it lacks, and the pending commit that begins at `before`.
     ///
     /// Returns whether the primary accepted them. The pending commit is then logged here too.

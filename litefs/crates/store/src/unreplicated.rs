@@ -57,7 +57,7 @@ impl Cause {
             }
             Cause::OrdinaryFiles => {
                 "the directory has files that are not databases, and other nodes lack them \
-                 after a failover; keep uploads in a database or in shared storage"
+                 after a failover; name it in files.paths, or a cache in files.except"
             }
         }
     }
@@ -65,7 +65,22 @@ impl Cause {
 
 pub(super) type Findings = BTreeMap<PathBuf, Cause>;
 
+/// Says whether a path is replicated as an ordinary file, or left out on purpose.
+pub(super) struct Accounted(IsAccounted);
+type IsAccounted = Box<dyn Fn(&Path) -> bool + Send + Sync>;
+
+impl std::fmt::Debug for Accounted {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("Accounted")
+    }
+}
+
 impl Store {
+    /// Keeps the survey from reporting the ordinary files for which `is_accounted` holds.
+    pub fn leave_out_of_survey(&self, is_accounted: IsAccounted) {
+        let _ = self.accounted.set(Accounted(is_accounted));
+    }
+
     /// Starts the thread `survey`, which ends after the store is dropped.
     pub fn start_survey(self: &Arc<Self>) {
         let store = Arc::downgrade(self);
@@ -218,6 +233,7 @@ impl Walk<'_> {
             } else if kind.is_file() && !self.is_replicated(&path) {
                 match self.store.why_unfit(&path) {
                     Some(cause) => drop(self.found.insert(path, cause)),
+                    None if self.store.accounted.get().is_some_and(|it| it.0(&path)) => {}
                     None if file_count >= MANY_FILES || is_database(&entry.path()) => {}
                     None if is_upload(self.store, &path, &entry) => file_count += MANY_FILES,
                     None => file_count += 1,

@@ -739,6 +739,16 @@ impl Loans for Borrower {
         }
     }
 
+    fn obtain_for_node(&self, db: &Arc<Db>) -> Option<Arc<()>> {
+        if self.node.is_primary() {
+            self.lender.wait_for(db);
+        } else if let Err(error) = self.borrow(db, false) {
+            let error = format!("{error:#}");
+            tracing::debug!(db = %db.name(), error, "the primary does not lend the database");
+        }
+        self.keep(db)
+    }
+
     fn commit(&self, db: &Arc<Db>, before: Pos) -> bool {
         let pos = db
             .primary()

@@ -354,7 +354,10 @@ impl LoansApi for Lender {
             db: name.clone(),
             why: e.to_string(),
         })?;
-
+        // INV-FILES-2: the borrower may have stored a file that this commit names.
+        if !name.is_files() && !self.store.await_files(PATIENCE) {
+            return Err(NodeError::NotReady("files are still being placed".into()));
+        }
         let pos = {
             // Keep this lock until the commit is logged. A fenced node has reported its positions,
             // and they must stay true.

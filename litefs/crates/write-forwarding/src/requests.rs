@@ -59,7 +59,8 @@ impl Borrower {
                 .get()
                 .is_some_and(|name| name == db.name().as_str())
         };
-        let found = store.matching(|db| all.matches(db.name()) && !is_probe(db));
+        let found =
+            store.matching(|db| all.matches(db.name()) && !is_probe(db) && !db.name().is_files());
         Some(found)
             .filter(|found| found.len() <= MAX_DATABASE_COUNT)
             .unwrap_or_default()

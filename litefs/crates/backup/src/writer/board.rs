@@ -82,6 +82,7 @@ pub(super) struct Track {
     pub(super) is_suspect: bool,
     /// A look has yet to check it.
     pub(super) seam: Option<Box<Seam>>,
+    pub(super) awaited: Option<super::order::Awaited>,
     turn: Turn,
     began_at: Option<Instant>,
     waiting_since: Option<Instant>,
@@ -105,7 +106,7 @@ pub(super) struct Ticket {
     pub(super) line: Option<Box<Line>>,
     pub(super) is_broken: bool,
     known: Option<Pos>,
-    request: u64,
+    pub(super) request: u64,
 }
 
 /// How a job has ended without an error.
@@ -186,6 +187,13 @@ impl Board {
                 .began_at
                 .map_or(now, |began| now.max(began + interval));
             self.schedule(name, due, now);
+        }
+    }
+
+    /// Makes a database due at once, unless it pauses after a failure.
+    pub(super) fn bring_forward(&mut self, name: &str, now: Instant) {
+        if self.track(name).failure.is_none() {
+            self.schedule(name, now, now);
         }
     }
 

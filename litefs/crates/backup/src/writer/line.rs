@@ -138,6 +138,9 @@ pub(super) fn upload(term: &Term, ticket: &mut Ticket) -> Result<Outcome, Error>
     if end.txid == Txid::ZERO || is_known && !ticket.is_broken {
         return Ok(Outcome::Complete);
     }
+    let Some(tip) = term.ordered_tip(ticket, tip) else {
+        return Ok(Outcome::Postponed);
+    };
     let folder = Folder::new(&*term.store, &ticket.name);
     if term.must_be_new(&ticket.name) && !term.store.list(&folder.level(SNAPSHOTS), "")?.is_empty()
     {
@@ -599,9 +602,16 @@ impl Job<'_> {
     fn confirmed_end(&self) -> Result<State, Error> {
         let (state, deadline) = (self.db.end(), threads::now() + CONFIRMATION);
         self.db.hold(Some(state.pos.txid));
-        while self.db.confirmed()? < state.pos.txid && threads::now() < deadline {
+        let needed = self.term.needed_by(&self.folder.db);
+        let lacks_files =
+            || (needed.iter()).any(|(first, txid)| !self.term.has_first(first, *txid));
+        while (self.db.confirmed()? < state.pos.txid || lacks_files()) && threads::now() < deadline
+        {
             self.term.check(self.ticket.writer)?;
             threads::sleep(Duration::from_millis(10));
+        }
+        if lacks_files() {
+            return Err(Error::Local("the backup lacks earlier files".into()));
         }
         match self.db.confirmed()? >= state.pos.txid && self.db.has_passed(state.pos) != Some(false)
         {

@@ -24,6 +24,7 @@ mod clock;
 mod dating;
 mod line;
 mod look;
+mod order;
 mod owner;
 mod port;
 mod seam;

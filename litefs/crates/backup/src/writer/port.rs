@@ -21,6 +21,11 @@ pub trait Node: Send + Sync {
     fn database(&self, name: &str) -> Option<Box<dyn Database>>;
     /// Returns whether a database of this name would be backed up.
     fn takes(&self, name: &str) -> bool;
+    /// Returns the database that goes before all others, and the transaction of it that their
+    /// commits so far need.
+    fn goes_first(&self) -> Option<(String, Txid)> {
+        None
+    }
     /// Returns the settings that a recovery of the cluster needs, if it has any.
     fn settings(&self) -> Option<serde_json::Value>;
     /// Returns whether the cluster of a writer runs beside this node's cluster. May ask it.

@@ -41,7 +41,7 @@ pub(super) struct Term {
     /// Wakes the upkeep and the looks. Its mutex is `board`.
     pub(super) chores: Condvar,
     /// Wakes a worker. Its mutex is `board`.
-    work: Condvar,
+    pub(super) work: Condvar,
     pub(super) verifying: Mutex<()>,
     pub(super) looking: Mutex<()>,
     /// Held while a large snapshot begins a line.

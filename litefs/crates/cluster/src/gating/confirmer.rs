@@ -152,6 +152,7 @@ impl Confirmer {
         let epoch = self.node.role.epoch.load(Ordering::Acquire);
         let end = db.log().end_pos();
         db.gate().keep_on()?;
+        self.store.sync_files_log()?;
         let counted = self.quorum.synced_txid(epoch, db.name());
         db.sync_after(db.gate().confirmed().max(counted).unwrap_or_default())?;
         // Check the role after the sync. An earlier fence has reported a position without `end`.
@@ -194,6 +195,6 @@ pub(crate) async fn check_all_know_gated(
     });
     futures_util::future::try_join_all(asked).await?;
     replicas
-        .without_gates()
+        .one_without(|takes| takes.gates)
         .map_or(Ok(()), |name| Err(is_old(&name)))
 }

@@ -9,6 +9,7 @@ use ltx::{PageSize, Pgno, Pos};
 use parking_lot::Mutex;
 
 use super::{Epochs, Ports};
+use litefs_base::mutants::{self, Mutant};
 use litefs_base::observations::span_ms;
 use litefs_base::{DatabaseFilter, DbName, Permissions, chain};
 use litefs_db::log::Error as LogError;
@@ -63,6 +64,9 @@ impl Sender {
 
 /// A stream that comes back within this time is not worth an observation.
 const RECONNECT_MS: u32 = 1500;
+
+/// How long a worker waits for files, before the other databases get it.
+const PLACING: std::time::Duration = std::time::Duration::from_secs(1);
 
 type Paused = Mutex<HashMap<DbName, IncomingSnapshot>>;
 
@@ -200,6 +204,27 @@ impl Sink for StoreSink {
             }
         }
         self.ports.positions()
+    }
+
+    fn has_files(&self, sender_epoch: u64, pos: Pos, has_arrived: bool) -> Result<bool, SinkError> {
+        if mutants::is_on(Mutant::RowsOvertake) {
+            return Ok(true);
+        }
+        let epoch = self.epochs.check(sender_epoch)?;
+        let Some(db) = self.store.files_db() else {
+            return Ok(has_arrived); // it was removed
+        };
+        if !has_arrived && db.log().end_pos() != pos {
+            return Ok(false);
+        }
+        let shown = match db.pos().txid < pos.txid {
+            true => db.replica().show_all(),
+            false => Ok(()),
+        };
+        (shown.and_then(|()| db.sync_log())).map_err(|e| sink_error(db.name(), e))?;
+        drop(epoch); // a fence must not wait for a large file
+        let placed = self.node.placed_files();
+        Ok(placed.is_none_or(|files| files.wait_for(pos.txid, PLACING)))
     }
 
     fn has_gated(&self) -> bool {
@@ -422,6 +447,7 @@ impl Sink for StoreSink {
         };
         tracing::info!(db = %name, start = %s.start, pages = s.page_count, difference = s.is_delta, next = %s.next, "snapshot begins");
         Ok(Box::new(Writer {
+            node: self.node.clone(),
             epochs: self.epochs.clone(),
             paused: self.paused.clone(),
             sender: self.sender,
@@ -497,6 +523,7 @@ impl Sink for StoreSink {
 }
 
 struct Writer {
+    node: Arc<NodeContext>,
     epochs: Arc<Epochs>,
     paused: Arc<Paused>,
     sender: Sender,
@@ -533,6 +560,8 @@ impl SnapshotWriter for Writer {
         let _epoch = self.epochs.check(self.sender_epoch)?;
         if let Some(writer) = self.writer.take() {
             let taken = writer.taken_count();
+            let placed = self.node.placed_files().filter(|_| name.is_files());
+            placed.inspect(|files| files.forget_position());
             let pos = writer.finish(end).map_err(|e| sink_error(&name, e))?;
             (self.sender.has_sent(&self.db, self.sender_epoch, pos))
                 .map_err(|e| sink_error(&name, e))?;

@@ -256,6 +256,11 @@ impl Source for StoreSource {
         db.files().permissions(db.published())
     }
 
+    fn files_needed(&self) -> Option<litefs_replication::FilesNeeded> {
+        let (last_name, end) = self.store.files_needed()?;
+        Some(litefs_replication::FilesNeeded { last_name, end })
+    }
+
     fn now_ms(&self) -> i64 {
         litefs_base::clock::wall_ms()
     }

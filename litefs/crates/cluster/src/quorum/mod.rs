@@ -224,7 +224,11 @@ impl Quorum {
     }
 
     fn is_synced(&self, db: &dyn LoggedDb) -> bool {
-        let synced = db.sync_log();
+        let files = self
+            .store
+            .upgrade()
+            .map_or(Ok(()), |it| it.sync_files_log());
+        let synced = files.and_then(|()| db.sync_log());
         if let Err(error) = &synced {
             tracing::error!(db = %db.name(), error = litefs_base::chain(error), "this node does not count for a commit");
         }
@@ -244,7 +248,7 @@ impl Quorum {
         if !epochs::may_commit(epoch, primary) {
             return false;
         }
-        let bound = match self.view.borrow().state.durability_of(db.name().as_str()) {
+        let bound = match durability_of(&self.view.borrow(), db.name()) {
             Durability::Async | Durability::Gated => {
                 match self.knows_settings.load(Ordering::Acquire) {
                     true => return true,
@@ -300,6 +304,23 @@ impl Quorum {
     }
 }
 
+/// Returns the durability of a database. Files are as safe as the safest rows.
+///
+/// A replica must never hide a file behind a row that it shows. So under `quorum` their commits
+/// wait as for a bound of nothing, which hides none.
+fn durability_of(view: &View, db: &DbName) -> Durability {
+    let state = &view.state;
+    let has = |level| state.durability == level || state.databases.values().any(|it| *it == level);
+    match db.is_files() {
+        true if has(Durability::Gated) => Durability::Gated,
+        true if has(Durability::Quorum) => Durability::Bounded {
+            ms: 0,
+            transactions: 0,
+        },
+        _ => state.durability_of(db.as_str()),
+    }
+}
+
 impl AckListener for Quorum {
     fn greeted(&self, node_id: u64, epoch: u64, instance: u64) {
         self.known.lock().acks.greeted(node_id, epoch, instance);
@@ -333,7 +354,7 @@ impl CommitWait for Quorum {
         // A WAL keeps its mode while it is open. So until the node knows the settings, programs
         // must get a WAL whose commits can wait (INV-QUORUM-3).
         !matches!(
-            view.state.durability_of(db.as_str()),
+            durability_of(&view, db),
             Durability::Async | Durability::Gated
         ) || !self.knows_settings.load(Ordering::Acquire)
     }
@@ -354,7 +375,7 @@ impl CommitWait for Quorum {
     }
 
     fn is_gated(&self, db: &DbName) -> bool {
-        self.view.borrow().state.durability_of(db.as_str()) == Durability::Gated
+        durability_of(&self.view.borrow(), db) == Durability::Gated
     }
 
     fn has_gated(&self) -> bool {
@@ -364,7 +385,7 @@ impl CommitWait for Quorum {
     }
 
     fn hides(&self, db: &DbName) -> bool {
-        self.view.borrow().state.durability_of(db.as_str()) == Durability::Quorum
+        durability_of(&self.view.borrow(), db) == Durability::Quorum
     }
 
     fn has(&self, db: &dyn LoggedDb, pos: Pos) -> bool {

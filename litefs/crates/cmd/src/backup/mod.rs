@@ -2,6 +2,7 @@
 
 pub(super) mod ahead;
 pub(super) mod branch;
+mod files;
 mod list;
 pub(super) mod restore;
 mod source;

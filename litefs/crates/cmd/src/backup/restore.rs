@@ -19,7 +19,7 @@ use litefs_api::backup::{BackedUp, Copied, show_privacy};
 use litefs_base::disk::{Disk, RealDisk};
 use litefs_base::files::{if_found, with_suffix};
 use litefs_base::shell;
-use litefs_base::{DbName, parallel, progress};
+use litefs_base::{DbName, FILES_DB, FILES_DIR, parallel, progress};
 use litefs_config::NodeUrl;
 
 /// Restore a database from the backup: its newest state, or that of a time or a transaction.
@@ -31,9 +31,14 @@ use litefs_config::NodeUrl;
 #[command(group = clap::ArgGroup::new("to").args(["file", "into_cluster", "dry_run"]).required(true).multiple(true))]
 pub(crate) struct Args {
     /// The database, by its path in the mount.
-    #[arg(long, value_name = "NAME", required_unless_present = "all")]
+    #[arg(long, value_name = "NAME", required_unless_present_any = ["all", "path"])]
     db: Option<DbName>,
-    /// All databases of the backup, one after the other. With -o, FILE is a directory.
+    /// A replicated file or directory, by its path in the mount. With -o, FILE is a directory.
+    #[arg(long = "file", value_name = "PATH", value_parser = super::files::path_in_mount,
+        conflicts_with_all = ["db", "all", "into_cluster"])]
+    path: Option<PathBuf>,
+    /// All databases of the backup, one after the other, and the replicated files. With -o, FILE
+    /// is a directory.
     #[arg(long, conflicts_with_all = ["db", "txid", "history"])]
     all: bool,
     /// The state at this time: "2026-12-01 14:00", "2026-12-01T14:00:00Z" or "5 minutes ago".
@@ -77,6 +82,9 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<i32> {
     litefs_base::memory::tune_allocator();
     let when = (args.timestamp.clone().map(When::Time)).or(args.txid.map(When::Txid));
     let target = when::target(when.as_ref());
+    if let Some(path) = &args.path {
+        return restore_files(args, path, target);
+    }
     let Some(db) = &args.db else {
         return restore_all(args, target);
     };
@@ -105,6 +113,31 @@ impl Args {
             false => plan.existing(),
         }
     }
+}
+
+/// Restores the replicated files at and below a path, which needs all of their database.
+fn restore_files(args: &Args, only: &Path, target: Target) -> anyhow::Result<i32> {
+    let db = DbName::files();
+    let source = args.source.open(First::One(&db))?;
+    let plan = plan(args, &source, &db, target)?;
+    let Some(dir) = args.file.as_deref().filter(|_| !args.dry_run) else {
+        let (text, json) = restore_here(args, &source, &db, &plan, None)?;
+        return Ok(args.output.done(text, &json));
+    };
+    let database = dir.join(db.as_str());
+    check_output(&database, args.force)?;
+    fs::create_dir_all(dir.join(FILES_DIR)).with_context(|| format!("create {}", dir.display()))?;
+    let state = write_file(&*source.files, &plan, &database)?.state;
+    let output = super::files::Output {
+        dir,
+        only,
+        may_replace: args.force,
+    };
+    let (text, mut json) = output.unpack(&database, &|_, _| true)?;
+    json["state"] = when::json(&state);
+    Ok(args
+        .output
+        .done(format!("{text}, as of {}", show_time(state.time_ms)), &json))
 }
 
 /// Restores all databases to one moment. Changes nothing unless the backup has that moment of each.
@@ -139,9 +172,28 @@ fn restore_all(args: &Args, target: Target) -> anyhow::Result<i32> {
     lines.extend(
         (absent.iter()).map(|db| format!("left out {db}, which was not in the backup then")),
     );
-    let json = json!({"databases": databases, "absent": absent});
+    let mut json = json!({"databases": databases, "absent": absent});
+    let has_files = !args.dry_run && plans.iter().any(|(db, _)| db.is_files());
+    let unpacked = restored.and_then(|()| {
+        let Some(dir) = args.file.as_deref().filter(|_| has_files) else {
+            return Ok(());
+        };
+        let lacks = |name: &str, txid| {
+            (plans.iter()).any(|(db, it)| db.as_str() == name && it.state.pos.txid.0 < txid)
+        };
+        let output = super::files::Output {
+            dir,
+            only: Path::new(""),
+            may_replace: args.force,
+        };
+        let (text, files) = output.unpack(&dir.join(FILES_DB), &|name, txid| !lacks(name, txid))?;
+        lines.retain(|line| !line.starts_with(&format!("restored {FILES_DB} ")));
+        lines.push(text);
+        json["files"] = files;
+        Ok(())
+    });
     let code = args.output.done(lines.join("\n"), &json);
-    restored.map(|()| code)
+    unpacked.map(|()| code)
 }
 
 /// The plans of the databases that existed at a moment, and the names of the others.
@@ -171,6 +223,8 @@ fn plan_all(args: &Args, source: &Source, target: Target) -> anyhow::Result<Plan
         }
     }
     anyhow::ensure!(!plans.is_empty(), "the backup has no database of that time");
+    // A restored row must find its file.
+    plans.sort_by_key(|(db, _): &(DbName, Plan)| !db.is_files());
     Ok((plans, absent))
 }
 

@@ -79,6 +79,22 @@ fn remarks(status: &Status) -> String {
     if status.is_changing {
         out.push_str("voters are being changed: until that is done, a majority of the old ones is needed too\n");
     }
+    let files = status
+        .nodes
+        .iter()
+        .filter_map(|row| Some((row, row.files.as_ref()?)));
+    if let Some((_, files)) = files.clone().find(|(_, it)| it.is_on) {
+        let (count, len) = (files.count, HumanBytes(files.bytes));
+        out.push_str(&format!(
+            "files: {count} files and directories are replicated, {len}\n"
+        ));
+    }
+    for (row, _) in files.filter(|(_, it)| it.is_joining) {
+        out.push_str(&format!(
+            "files: {} is still storing those that it had before\n",
+            label(&row.node)
+        ));
+    }
     for row in &status.nodes {
         if let Some(error) = &row.error {
             out.push_str(&format!(

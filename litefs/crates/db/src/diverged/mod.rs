@@ -408,6 +408,13 @@ impl Diverged<'_> {
         let Some(view) = View::open(&self.files.paths, true)? else {
             return Ok((None, None));
         };
+        if need != Need::Always
+            && self.files.name.is_files()
+            && self.files.node.placed_files().is_some()
+        {
+            let note = "the whole database was not copied: the files that differ are kept by name";
+            return Ok((None, Some(note.to_owned())));
+        }
         let bytes = view.page_size.len_of(view.page_count);
         let copies = copies_in(&self.diverged_dir());
         let are_many = copies.len() >= KEPT_COPIES;

@@ -118,6 +118,11 @@ impl History {
         self.backup_at.load(Ordering::Acquire) != u64::MAX
     }
 
+    /// Returns whether there is a backup that is not known to have a transaction.
+    pub fn is_awaited_by_backup(&self, txid: Txid) -> bool {
+        self.backup_at.load(Ordering::Acquire) < txid.0
+    }
+
     /// Keeps all records, also the spared ones, for a backup that has yet to look where it ends.
     pub fn hold_all_for_backup(&self) {
         (self.backup_at).fetch_min(self.log.base().0, Ordering::AcqRel);

@@ -97,6 +97,11 @@ impl Node for Source {
         name.parse().is_ok_and(|name| self.destination.takes(&name))
     }
 
+    fn goes_first(&self) -> Option<(String, Txid)> {
+        let (needed, _) = self.ports.store.files_needed()?;
+        Some((litefs_base::FILES_DB.to_owned(), needed.txid))
+    }
+
     fn settings(&self) -> Option<serde_json::Value> {
         inheritance::settings(&self.cluster.as_ref()?.view().state)
     }

@@ -45,6 +45,7 @@ pub(crate) struct Joined {
     pub(super) borrower: Arc<Borrower>,
     pub(super) refusals: Arc<Refusals>,
     pub(super) locks: Locks,
+    pub(crate) files: Option<Arc<litefs_files::Files>>,
     receiving: Option<tokio::task::JoinHandle<()>>,
     lease_guard: Option<Guard>,
     /// The thread ends when the sender is dropped.
@@ -107,7 +108,14 @@ impl Joined {
             events.clone(),
             node.hostname.clone(),
         ));
-        let _ = node.hooks.on_position.set(api::tx_events(events.clone()));
+        let (tell, files) = (
+            api::tx_events(events.clone()),
+            opened.files.as_ref().map(Arc::downgrade),
+        );
+        let _ = node.hooks.on_position.set(Box::new(move |name, at| {
+            tell(name, at);
+            (files.as_ref().and_then(std::sync::Weak::upgrade)).inspect(|it| it.notice(name));
+        }));
         let target = watch::Sender::new(None);
         let roles = Roles::new(
             ports.clone(),
@@ -139,6 +147,7 @@ impl Joined {
             source: StoreSource::new(roles.ports.clone()),
             refusals: watch_refusals(config, mounted, &borrower)?,
             locks: mounted.locks.clone(),
+            files: opened.files.clone(),
             roles,
             elected,
             replicas,
@@ -162,6 +171,12 @@ impl Joined {
     /// served.
     pub(crate) fn run(&mut self, config: &Resolved) -> anyhow::Result<()> {
         let (ports, role) = (&self.roles.ports, config.lease.role);
+        if let Some(files) = &self.files {
+            files.start(crate::files::agreement(
+                self.election(),
+                self.replicas.clone(),
+            ))?;
+        }
         if !matches!(role, Role::Primary | Role::Witness) {
             let standbys = Standbys::new(HttpDial {
                 dialer: ports.dialer.clone(),

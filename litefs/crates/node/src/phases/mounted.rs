@@ -50,7 +50,8 @@ impl Mounted {
             opened.survivors.clone(),
             data_dir.fenced(),
             config.fuse.list_virtual,
-        );
+        )
+        .with_files(opened.files.clone());
         let locks = Locks::choose(config);
         let mount = || {
             let _ = node.mount.bare.set(clear_mount_point(config)?);
@@ -109,6 +110,7 @@ impl Mounted {
             data_dir,
             ..
         } = opened;
+        let files_stopped = (opened.files.as_ref()).map_or(Ok(()), |files| files.stop());
         if let Some(watching) = self.watching {
             watching.stop();
         }
@@ -129,8 +131,8 @@ impl Mounted {
         } else if let Some(connection) = self.connection {
             let writers = LastWriters::of(node, &data_dir.fenced(), self.connection);
             let writers = writers.filter(|_| is_in_use);
-            if self.locks.are_served() {
-                // This process serves the locks, so closing its own files in the mount would
+            if self.locks.are_served() || opened.files.is_some() {
+                // This process answers each close, so closing its own files in the mount would
                 // deadlock.
                 fuse::abort_connection(connection).context("end the mount")?;
             } else if writers.is_some() {
@@ -142,7 +144,7 @@ impl Mounted {
         }
         release_bare(node);
         *node.mount.invalidator.lock() = None;
-        Ok(())
+        files_stopped.context("sync the replicated files")
     }
 }
 

@@ -28,6 +28,7 @@ pub(crate) struct Opened {
     pub(super) dialer: Dialer,
     pub(super) survivors: Arc<Survivors>,
     pub(super) last_run: LastRun,
+    pub(super) files: Option<Arc<litefs_files::Files>>,
 }
 
 impl Opened {
@@ -97,6 +98,7 @@ impl Opened {
             store.settle_as_replicas();
             node.role.standing.set(Standing::Replica);
         }
+        let files = crate::files::open(config, (&node, &store), &data_dir, last_session.trust)?;
         store.finish_syncs();
         data_dir.begin_session(is_primary, !store.has_broken())?;
         (claimed.cache_note.set(false)).context("reset the file `cache` in data.dir")?;
@@ -117,6 +119,7 @@ impl Opened {
 
         Ok((
             Opened {
+                files,
                 survivors,
                 last_run,
                 node,

@@ -92,7 +92,7 @@ fn desk(
         joined.election(),
         joined.diverged.clone(),
     );
-    Arc::new(desk.following(joined.target.subscribe()))
+    Arc::new(desk.following(joined.target.subscribe(), joined.files.clone()))
 }
 
 impl Serving {
@@ -136,6 +136,7 @@ impl Serving {
             replicas.clone(),
             joined.election(),
             target.subscribe(),
+            joined.files.clone(),
         );
         let feeds = Feeds::new(store.clone(), node.memory.for_feeds());
         let advising = desk.clone().advise_on_durability(config);
@@ -153,6 +154,7 @@ impl Serving {
                 node: node.clone(),
                 store: store.clone(),
                 index: joined.diverged.clone(),
+                data_dir: config.data.dir.clone(),
             }),
             verifier: verifier.clone(),
             backup: Arc::new(Restores {
@@ -231,6 +233,7 @@ fn front(config: &Resolved, joined: &Joined) -> Arc<litefs_proxy::Front> {
     }
     let node = proxied::Proxied {
         region: config.lease.election.region.clone(),
+        files: joined.files.clone(),
         marks: Marks::new(node.clone(), store.clone(), joined.roles.watcher.clone()),
         node: node.clone(),
         store: store.clone(),

@@ -13,6 +13,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
+use futures_util::future::OptionFuture;
 use ltx::Pgno;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -47,6 +48,7 @@ pub(super) struct Verifier {
     target: watch::Receiver<Option<String>>,
     /// An operator has asked, so the replicas are asked again too.
     is_requested: AtomicBool,
+    files: Option<Arc<litefs_files::Files>>,
 }
 
 impl Verifier {
@@ -55,6 +57,7 @@ impl Verifier {
         replicas: Arc<Replicas>,
         election: Option<Arc<Election>>,
         target: watch::Receiver<Option<String>>,
+        files: Option<Arc<litefs_files::Files>>,
     ) -> Arc<Verifier> {
         Arc::new(Verifier {
             node: ports.node.clone(),
@@ -63,6 +66,7 @@ impl Verifier {
             replicas,
             election,
             target,
+            files,
             is_requested: AtomicBool::new(false),
         })
     }
@@ -98,6 +102,7 @@ impl VerifyApi for Verifier {
         let (mut dbs, mut broken) = (self.store.all(), self.store.broken());
         dbs.retain(|db| is_meant(db.name()) && db.published().page_count > 0);
         broken.retain(|(name, _)| is_meant(name));
+        let files = self.files.clone().filter(|_| is_meant(&DbName::files()));
         if let Some(name) = name.filter(|_| dbs.is_empty() && broken.is_empty()) {
             return Err(NodeError::NotFound(name));
         }
@@ -125,7 +130,8 @@ impl VerifyApi for Verifier {
         });
         let mut databases: Vec<VerifiedDb> = open.chain(broken).collect();
         databases.sort_by(|a, b| a.name.cmp(&b.name));
-        Ok(Verified { databases })
+        let files = OptionFuture::from(files.map(crate::files::verify)).await;
+        Ok(Verified { databases, files })
     }
 
     fn exchange(&self, theirs: Exchange) -> Exchange {

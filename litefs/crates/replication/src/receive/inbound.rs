@@ -71,6 +71,9 @@ impl Inbound {
                 Message::Confirmed { sender_epoch, pos } => {
                     self.confirmed(stream, sender_epoch, pos)?
                 }
+                Message::After(files) => {
+                    self.push(stream, 0, 0, What::After(self.sender_epoch, files))?;
+                }
                 message => self.take(stream, message)?,
             }
         }

@@ -2,6 +2,7 @@
 
 mod confirming;
 mod epochs;
+mod ordering;
 mod packing;
 
 use std::collections::{HashMap, HashSet};
@@ -9,7 +10,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Buf;
-use ltx::{PageSize, Pgno};
+use ltx::{PageSize, Pgno, Pos};
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::sync::{mpsc, watch};
@@ -55,6 +56,7 @@ pub(super) struct Writer {
     /// The streams whose epochs are not sent yet. `None` for a replica that does not know them.
     owed_epochs: Option<HashSet<u16>>,
     gates: SentGates,
+    needs: ordering::SentNeeds,
     confirmations: Option<Changes>,
     distance: Distance,
     wire: WireBuf,
@@ -86,6 +88,7 @@ impl Writer {
             takes_origins: hello.takes.origins,
             owed_epochs: hello.takes.epochs.then(HashSet::new),
             gates: SentGates::new(hello),
+            needs: ordering::SentNeeds::new(hello, &greeting.filter, &greeting.positions),
             confirmations: sender.source.confirmations(),
             distance,
             snapshots: HashMap::new(),
@@ -346,6 +349,9 @@ impl Writer {
                         self.send_owed_epochs(stream, &db);
                         self.send_confirmed(stream, &db)?;
                     }
+                    if matches!(fetch, Fetch::Records(_)) {
+                        self.send_needed_files(stream)?;
+                    }
                     self.pack(stream, &db, after, fetch)?;
                 }
                 let wants = source.wants(&db);
@@ -364,7 +370,14 @@ impl Writer {
                 request,
                 next,
             } => (stream, self.open_snapshot(stream, &db, request, next)),
-            Turn::ReadPages { stream, max_bytes } => (stream, self.read_pages(stream, max_bytes)),
+            Turn::ReadPages { stream, max_bytes } => {
+                let read = self.read_pages(stream, max_bytes);
+                if let Ok(Some(end)) = read {
+                    self.send_needed_files(stream)?;
+                    self.session.snapshot_finished(stream, end);
+                }
+                (stream, read.map(drop))
+            }
         };
         if let Err(e) = result {
             let db = self.session.name(stream);
@@ -412,7 +425,8 @@ impl Writer {
         Ok(())
     }
 
-    fn read_pages(&mut self, stream: u16, max_bytes: usize) -> Result<(), SourceError> {
+    /// Sends the next pages of a snapshot. Returns its end if there are none.
+    fn read_pages(&mut self, stream: u16, max_bytes: usize) -> Result<Option<Pos>, SourceError> {
         let Some(reader) = self.snapshots.get_mut(&stream) else {
             return Err(SourceError::Corrupt("the snapshot is gone".to_owned()));
         };
@@ -420,9 +434,7 @@ impl Writer {
         let mut pages = reader.next_pages(max_bytes)?;
         self.pace.add(pages.len() * page_size.len(), Instant::now());
         if pages.is_empty() {
-            let end = reader.finish()?;
-            self.session.snapshot_finished(stream, end);
-            return Ok(());
+            return reader.finish().map(Some);
         }
         let is_ascending = pages.windows(2).all(|w| w[0].0 < w[1].0);
         if !is_ascending || pages.iter().any(|(_, page)| page.len() != page_size.len()) {
@@ -436,7 +448,7 @@ impl Writer {
             pages = rest;
         }
         self.session.pages(stream, page_size, pages);
-        Ok(())
+        Ok(None)
     }
 
     fn send_permissions(&mut self, stream: u16, db: &DbName, fetch: &Fetch) {

@@ -149,7 +149,11 @@ impl SendSession {
         db.phase = Phase::WantsSnapshot { why };
         db.backlog.clear();
         db.offset = 0;
-        self.wants_snapshot.push_back(stream);
+        match db.name.is_files() {
+            // The databases that have the slots may wait for the files.
+            true => self.ask_for_offer(stream),
+            false => self.wants_snapshot.push_back(stream),
+        }
         self.grant_snapshots();
     }
 
@@ -167,15 +171,19 @@ impl SendSession {
             let Some(stream) = self.wants_snapshot.pop_front() else {
                 return;
             };
-            let db = self.at(stream);
-            // A database that left the queue by another way is passed over.
-            if let Phase::WantsSnapshot { why } = &mut db.phase {
-                let why = std::mem::take(why);
-                let generation = db.generation;
-                db.phase = Phase::Asked;
-                self.snapshots += 1;
-                self.frames.push((stream, Message::Ask { generation, why }));
-            }
+            self.ask_for_offer(stream);
+        }
+    }
+
+    /// Takes a slot for a database, unless it has left the queue by another way.
+    fn ask_for_offer(&mut self, stream: u16) {
+        let db = self.at(stream);
+        if let Phase::WantsSnapshot { why } = &mut db.phase {
+            let why = std::mem::take(why);
+            let generation = db.generation;
+            db.phase = Phase::Asked;
+            self.snapshots += 1;
+            self.frames.push((stream, Message::Ask { generation, why }));
         }
     }
 }

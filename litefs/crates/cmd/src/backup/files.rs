@@ -1,0 +1,70 @@
+//! Restores replicated files: makes real files of a state of their hidden database.
+
+use std::fs;
+use std::path::{Component, Path, PathBuf};
+
+use anyhow::Context as _;
+use indicatif::HumanBytes;
+use serde_json::{Value, json};
+
+use litefs_base::files::{if_found, with_suffix};
+
+/// Reads a path in the mount.
+pub(super) fn path_in_mount(text: &str) -> Result<PathBuf, String> {
+    let parts = Path::new(text)
+        .components()
+        .filter(|part| *part != Component::CurDir);
+    let parts = Vec::from_iter(parts);
+    match parts
+        .iter()
+        .all(|part| matches!(part, Component::Normal(_)))
+    {
+        true => Ok(parts.iter().collect()),
+        false => Err("write a path relative to the mount, such as uploads/a.png".to_owned()),
+    }
+}
+
+/// Where the files go.
+pub(super) struct Output<'a> {
+    pub(super) dir: &'a Path,
+    /// Only the files at and below this path in the mount.
+    pub(super) only: &'a Path,
+    pub(super) may_replace: bool,
+}
+
+impl Output<'_> {
+    /// Writes the files of a restored database, and removes that. `has_rows` says whether the
+    /// restored databases have a transaction.
+    pub(super) fn unpack(
+        &self,
+        database: &Path,
+        has_rows: &dyn Fn(&str, u64) -> bool,
+    ) -> anyhow::Result<(String, Value)> {
+        let (dir, _spinner) = (
+            self.dir.display(),
+            litefs_base::progress::spinner("writing files"),
+        );
+        let written =
+            litefs_files::extract(database, self.only, self.dir, self.may_replace, has_rows);
+        for suffix in ["-wal", "-shm", ""] {
+            if_found(fs::remove_file(with_suffix(database, suffix)))?;
+        }
+        // It stays if it has anything else.
+        let _ = database.parent().map(fs::remove_dir);
+        let done = written.with_context(|| format!("write the files into {dir}"))?;
+        anyhow::ensure!(
+            done.count > 0 || self.only.as_os_str().is_empty(),
+            "that state has no file {}: choose an earlier --timestamp",
+            self.only.display()
+        );
+        let text = format!(
+            "restored {} files and directories, {}, into {dir}",
+            done.count,
+            HumanBytes(done.len)
+        );
+        Ok((
+            text,
+            json!({"count": done.count, "bytes": done.len, "path": self.dir.to_string_lossy()}),
+        ))
+    }
+}

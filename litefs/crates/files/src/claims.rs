@@ -1,0 +1,82 @@
+//! Keeps two threads from working on one path: a program's change, and a change from another node.
+
+use std::path::{Path, PathBuf};
+
+use parking_lot::{Condvar, Mutex};
+
+/// A path, and whether all below it is meant too.
+type Scope = (PathBuf, bool);
+
+/// The paths that threads work on. Order: before the scribe and the local table.
+#[derive(Debug, Default)]
+pub(crate) struct Claims {
+    held: Mutex<Vec<Scope>>,
+    freed: Condvar,
+}
+
+/// The right to work on some paths, until it is dropped.
+#[derive(Debug)]
+pub(crate) struct Claim<'a> {
+    claims: &'a Claims,
+    scopes: Vec<Scope>,
+}
+
+fn includes((outer, is_tree): &Scope, (inner, _): &Scope) -> bool {
+    outer == inner || *is_tree && inner.starts_with(outer)
+}
+
+impl Claims {
+    /// Waits for one path.
+    pub(crate) fn one(&self, path: &Path) -> Claim<'_> {
+        self.wait(vec![(path.to_owned(), false)])
+    }
+
+    /// Waits for two paths, and all below them.
+    pub(crate) fn trees(&self, paths: [&Path; 2]) -> Claim<'_> {
+        self.wait(paths.map(|path| (path.to_owned(), true)).into())
+    }
+
+    /// Like [`one`](Self::one), but gives up if a thread stores this very name, which may take long.
+    pub(crate) fn unless_stored(&self, path: &Path) -> Option<Claim<'_>> {
+        let (scope, mut held) = ((path.to_owned(), false), self.held.lock());
+        while held.iter().any(|other| includes(other, &scope)) {
+            if held.contains(&scope) {
+                return None;
+            }
+            self.freed.wait(&mut held);
+        }
+        held.push(scope.clone());
+        let scopes = vec![scope];
+        Some(Claim {
+            claims: self,
+            scopes,
+        })
+    }
+
+    fn wait(&self, scopes: Vec<Scope>) -> Claim<'_> {
+        let is_in_the_way = |other: &Scope| {
+            scopes
+                .iter()
+                .any(|it| includes(it, other) || includes(other, it))
+        };
+        let mut held = self.held.lock();
+        while held.iter().any(is_in_the_way) {
+            self.freed.wait(&mut held);
+        }
+        held.extend(scopes.iter().cloned());
+        Claim {
+            claims: self,
+            scopes,
+        }
+    }
+}
+
+impl Drop for Claim<'_> {
+    fn drop(&mut self) {
+        self.claims
+            .held
+            .lock()
+            .retain(|scope| !self.scopes.contains(scope));
+        self.claims.freed.notify_all();
+    }
+}

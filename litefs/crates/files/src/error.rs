@@ -1,0 +1,120 @@
+//! Why a file could not be stored or placed.
+
+use std::io;
+
+use crate::{MAX_FILE_COUNT, MAX_FILE_LEN};
+
+/// A failure about replicated files.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum Error {
+    /// The file system fails.
+    #[error(transparent)]
+    Io(#[from] io::Error),
+    /// SQLite fails, with this primary result code.
+    #[error("the table of files: {message}")]
+    Sql {
+        /// See sqlite.org/rescode.html.
+        code: i32,
+        /// SQLite's words.
+        message: String,
+    },
+    /// This node is a replica, and forwards no writes.
+    #[error(
+        "only the primary writes replicated files: set `write-forwarding: sqlite`, or name the \
+         path in files.except"
+    )]
+    ReadOnly,
+    /// No primary has taken the change in time.
+    #[error("no primary has taken the change; see `litefs status`")]
+    NoPrimary,
+    /// The file is over the limit.
+    #[error("a replicated file has at most {} GiB: name it in files.except", MAX_FILE_LEN >> 30)]
+    TooLarge,
+    /// The files are at the limit.
+    #[error("at most {MAX_FILE_COUNT} files and directories are replicated: remove some")]
+    TooMany,
+    /// A write would change a second name too, and other nodes have a copy under each.
+    #[error("a replicated file with several names (hard links) cannot be written: replace it")]
+    Linked,
+    /// The table has moved on during the work, which must begin again.
+    #[error("the table of files has changed meanwhile")]
+    Changed,
+    /// The table has something that litefs has not written.
+    #[error("the table of files is damaged: {0}")]
+    Damaged(&'static str),
+    /// A later release has made the table.
+    #[error("the table of files has version {0}, which this litefs does not know: upgrade it")]
+    Version(i64),
+    /// The node is stopping.
+    #[error("the node is stopping")]
+    Stopping,
+}
+
+pub(crate) type Result<T, E = Error> = std::result::Result<T, E>;
+
+impl Error {
+    /// Returns the errno for a program.
+    #[must_use]
+    pub fn errno(&self) -> i32 {
+        match self {
+            Error::Io(error) => error.raw_os_error().unwrap_or(libc::EIO),
+            Error::Sql { code, .. } if *code == rusqlite::ffi::SQLITE_FULL => libc::ENOSPC,
+            Error::ReadOnly => libc::EROFS,
+            Error::TooLarge => libc::EFBIG,
+            Error::TooMany => libc::EDQUOT,
+            Error::Linked => libc::EMLINK,
+            _ => libc::EIO,
+        }
+    }
+
+    /// Returns whether the database was not this node's to write at that moment.
+    pub(crate) fn is_busy(&self) -> bool {
+        use rusqlite::ffi::{SQLITE_BUSY, SQLITE_READONLY};
+        matches!(
+            self,
+            Error::Sql {
+                code: SQLITE_BUSY | SQLITE_READONLY,
+                ..
+            }
+        )
+    }
+
+    /// Returns whether the failure is about one path, so that the others can go on.
+    pub(crate) fn is_of_one_path(&self) -> bool {
+        use libc::{
+            EACCES, EEXIST, EISDIR, ELOOP, ENAMETOOLONG, ENOENT, ENOTDIR, ENOTEMPTY, EPERM,
+        };
+        let codes = [
+            EACCES,
+            EEXIST,
+            EISDIR,
+            ELOOP,
+            ENAMETOOLONG,
+            ENOENT,
+            ENOTDIR,
+            ENOTEMPTY,
+            EPERM,
+        ];
+        match self {
+            Error::Io(_) => codes.contains(&self.errno()),
+            Error::Damaged(_) | Error::TooLarge | Error::TooMany => true,
+            _ => false,
+        }
+    }
+}
+
+impl From<rustix::io::Errno> for Error {
+    fn from(errno: rustix::io::Errno) -> Error {
+        Error::Io(errno.into())
+    }
+}
+
+impl From<rusqlite::Error> for Error {
+    fn from(error: rusqlite::Error) -> Error {
+        Error::Sql {
+            code: error.sqlite_error().map_or(0, |it| it.extended_code & 0xff),
+            message: error.to_string(),
+        }
+    }
+}

@@ -1,0 +1,164 @@
+//! Files that were moved aside, because they differ from the cluster's (INV-FILES-4).
+//!
+//! ```text
+//! <data>/lost-files/files-<ms since 1970>/<path in the mount>
+//! ```
+
+use std::fs;
+use std::io;
+use std::os::unix::fs::DirBuilderExt;
+use std::path::{Path, PathBuf};
+
+use litefs_base::clock::wall_ms;
+
+const DIR: &str = "lost-files";
+const PREFIX: &str = "files-";
+/// Files that are moved within this time share a directory.
+const TOGETHER_MS: i64 = 60_000;
+const MAX_NAMED_COUNT: usize = 20;
+
+/// Files that were moved aside together.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Kept {
+    /// The name of the directory.
+    pub id: String,
+    /// When the first was moved, in milliseconds since 1970.
+    pub when_ms: i64,
+    /// Each has its path in the mount below this.
+    pub dir: PathBuf,
+    /// How many there are.
+    pub count: u64,
+    /// Their bytes.
+    pub len: u64,
+    /// The paths of the first few.
+    pub some: Vec<PathBuf>,
+}
+
+/// Chooses where files go.
+#[derive(Debug)]
+pub(crate) struct Keeper {
+    dir: PathBuf,
+    began_ms: i64,
+}
+
+impl Keeper {
+    pub(crate) fn new(data_dir: &Path) -> Keeper {
+        let dir = data_dir.join(DIR);
+        Keeper { dir, began_ms: 0 }
+    }
+
+    /// Returns a free place for a file, in a directory that exists.
+    pub(crate) fn place_for(&mut self, path: &Path) -> io::Result<PathBuf> {
+        if !(0..TOGETHER_MS).contains(&(wall_ms() - self.began_ms)) {
+            self.began_ms = wall_ms();
+        }
+        loop {
+            let dir = self.dir.join(format!("{PREFIX}{}", self.began_ms));
+            let place = dir.join(path);
+            // A kept link must not lead a later file elsewhere.
+            let mut above = place.ancestors().skip(1).take_while(|it| *it != dir);
+            let is_blocked = above.any(|it| it.symlink_metadata().is_ok_and(|it| !it.is_dir()));
+            if !is_blocked && place.symlink_metadata().is_err() {
+                let mut builder = fs::DirBuilder::new();
+                builder
+                    .recursive(true)
+                    .mode(0o700)
+                    .create(place.parent().unwrap_or(&dir))?;
+                return Ok(place);
+            }
+            self.began_ms += 1;
+        }
+    }
+}
+
+fn when_of(id: &str) -> Option<i64> {
+    let digits = id.strip_prefix(PREFIX)?;
+    digits
+        .bytes()
+        .all(|byte| byte.is_ascii_digit())
+        .then(|| digits.parse().ok())?
+}
+
+/// Returns whether a node has moved files aside.
+#[must_use]
+pub fn has_any(data_dir: &Path) -> bool {
+    fs::read_dir(data_dir.join(DIR)).is_ok_and(|mut all| all.next().is_some())
+}
+
+/// Lists the files that a node has moved aside, oldest first. It reads all their names.
+#[must_use]
+pub fn list(data_dir: &Path) -> Vec<Kept> {
+    let dirs = fs::read_dir(data_dir.join(DIR))
+        .into_iter()
+        .flatten()
+        .flatten();
+    let describe = |dir: fs::DirEntry| {
+        let (id, dir) = (dir.file_name().into_string().ok()?, dir.path());
+        let mut kept = Kept {
+            when_ms: when_of(&id)?,
+            id,
+            dir,
+            count: 0,
+            len: 0,
+            some: Vec::new(),
+        };
+        let mut left = vec![PathBuf::new()];
+        while let Some(dir) = left.pop() {
+            for entry in fs::read_dir(kept.dir.join(&dir))
+                .into_iter()
+                .flatten()
+                .flatten()
+            {
+                let path = dir.join(entry.file_name());
+                match entry.metadata() {
+                    Ok(found) if found.is_dir() => left.push(path),
+                    Ok(found) => {
+                        (kept.count, kept.len) = (kept.count + 1, kept.len + found.len());
+                        kept.some
+                            .extend((kept.some.len() < MAX_NAMED_COUNT).then_some(path));
+                    }
+                    Err(_) => {}
+                }
+            }
+        }
+        kept.some.sort();
+        (kept.count > 0).then_some(kept)
+    };
+    let mut all = Vec::from_iter(dirs.filter_map(describe));
+    all.sort_by_key(|kept| kept.when_ms);
+    all
+}
+
+/// Removes files that were moved aside. Returns whether there are any with that id.
+///
+/// # Errors
+/// The disk fails.
+pub fn discard(data_dir: &Path, id: &str) -> io::Result<bool> {
+    let dir = data_dir.join(DIR).join(id);
+    match when_of(id).is_some() && dir.is_dir() {
+        true => fs::remove_dir_all(dir).map(|()| true),
+        false => Ok(false),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_kept_file_never_takes_the_place_of_another_or_goes_through_a_link() {
+        let data = tempfile::tempdir().unwrap();
+        let mut keeper = Keeper::new(data.path());
+        std::os::unix::fs::symlink(data.path(), keeper.place_for("link".as_ref()).unwrap())
+            .unwrap();
+        for text in ["one", "two"] {
+            fs::write(keeper.place_for("link/a".as_ref()).unwrap(), text).unwrap();
+        }
+        assert!(!data.path().join("a").exists());
+        let all = list(data.path());
+        assert_eq!(Vec::from_iter(all.iter().map(|kept| kept.count)), [1, 1, 1]);
+        assert!(!discard(data.path(), "files-1/../..").unwrap());
+        assert!(discard(data.path(), &all[1].id).unwrap());
+        assert_eq!(list(data.path()).len(), 2);
+    }
+}

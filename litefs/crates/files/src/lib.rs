@@ -1,0 +1,396 @@
+//! Replicates ordinary files of the mount: the section `files` (adr/0022).
+//!
+//! A hidden database carries them, so the stream, the gate, takeovers and the backup serve them as
+//! any database. Each node also has the real files, which programs read as fast as any other.
+//!
+//! ```text
+//! close ─▶ record ─▶ scribe ─▶ hidden database ══ stream ══▶ hidden database ─▶ place ─▶ real file
+//! ```
+//!
+//! | module | job |
+//! |---|---|
+//! | `hooks` | what the mount asks: refusals, closes, changes of names |
+//! | `record`, `writing` | write a program's change into the table |
+//! | `place`, `staging` | make the real files follow the table |
+//! | `upkeep` | begins the table, retries changes, and frees space |
+//! | `table`, `entry`, `sql`, `scribe`, `local` | the two tables, and the ways to them |
+//! | `tree`, `claims`, `kept` | the real files |
+//! | `extract` | makes files of a restored database |
+//!
+//! Invariants:
+//! - INV-FILES-1: a close, a sync or a change of a name returns only once it is logged. Otherwise
+//!   it fails, and so do the gated responses that may depend on it.
+//! - INV-FILES-2: a node logs a row only after the files that were logged before it are on its disk
+//!   and in place. A takeover fetches them first, and the backup uploads them first.
+//! - INV-FILES-3: a removal counts on a node only once the node has the rows that came before it.
+//!   If a failover or a restore has lost those rows, the file comes back.
+//! - INV-FILES-4: a real file is replaced or removed without a copy only if it is what this node
+//!   has placed or stored, and the table's history has continued from there.
+//!
+//! This crate knows `db` and `store`, but no connection.
+
+mod claims;
+mod entry;
+mod error;
+mod extract;
+mod hooks;
+pub mod kept;
+mod local;
+mod place;
+mod record;
+mod scribe;
+mod sql;
+mod staging;
+mod state;
+mod table;
+mod tree;
+mod upkeep;
+mod writing;
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
+use std::thread::JoinHandle;
+use std::time::{Duration, Instant};
+
+use ltx::{Pos, Txid};
+use parking_lot::{Condvar, Mutex};
+
+pub use self::error::Error;
+pub use self::extract::{Extracted, extract};
+pub use self::local::remove as forget_placed;
+pub use self::scribe::run_scribe;
+use self::{claims::Claims, error::Result, local::Local, scribe::Scribe, sql::Session, tree::Tree};
+use crate::state::{Check, State};
+use litefs_base::{DatabaseFilter, DbName, FILES_DB, FilePatterns};
+use litefs_db::{NodeContext, PlacedFiles, Trust};
+use litefs_store::Store;
+
+/// The most bytes of one file.
+pub const MAX_FILE_LEN: u64 = 4 << 30;
+/// The most files and directories.
+pub const MAX_FILE_COUNT: u64 = 1_000_000;
+
+/// Says why the cluster cannot take a section yet. Blocks.
+pub type Agreement = Box<dyn Fn(&str) -> Result<(), String> + Send + Sync>;
+
+/// What a node knows when it starts.
+#[derive(Debug)]
+pub struct Settings {
+    /// Its section `files`.
+    pub section: FilePatterns,
+    /// The databases that it follows.
+    pub follows: DatabaseFilter,
+    /// Its data directory.
+    pub data_dir: PathBuf,
+    /// A directory in there that each start empties.
+    pub tmp: PathBuf,
+    /// How its last run has ended.
+    pub trust: Trust,
+}
+
+/// The state of the files on one node.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Status {
+    /// Whether the cluster replicates files.
+    pub is_on: bool,
+    /// Why this node's section is not in force.
+    pub refusal: Option<String>,
+    /// The number of files, directories and links.
+    pub count: u64,
+    /// The bytes of all files.
+    pub len: u64,
+    /// Whether the node still stores files that it had before the section.
+    pub is_joining: bool,
+    /// Some paths that only this node has, each with the cause.
+    pub unstored: Vec<(PathBuf, String)>,
+    /// Some paths that this node lacks, each with the cause. The empty path stands for all.
+    pub unplaced: Vec<(PathBuf, String)>,
+}
+
+/// The result of [`Files::verify`].
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Verified {
+    /// The number of names that were compared.
+    pub count: u64,
+    /// Those that differed. They are moved aside, and placed again.
+    pub differing: Vec<PathBuf>,
+}
+
+/// The replicated files of one node.
+pub struct Files {
+    node: Arc<NodeContext>,
+    store: Arc<Store>,
+    settings: Settings,
+    tree: Tree,
+    claims: Claims,
+    /// Held during a transaction. Order: after the claims, before the locks of databases.
+    scribe: Mutex<Scribe>,
+    scribe_pid: Arc<AtomicU32>,
+    local: Local,
+    /// A leaf lock: it is also taken under the lock of a database.
+    state: Mutex<State>,
+    /// Wakes the threads that wait for files.
+    progress: Condvar,
+    /// Wake the two threads of this crate.
+    place: Condvar,
+    upkeep: Condvar,
+    threads: Mutex<Vec<JoinHandle<()>>>,
+}
+
+impl std::fmt::Debug for Files {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Files").finish_non_exhaustive()
+    }
+}
+
+impl Files {
+    /// Reads what the node has placed. Nothing runs before [`start`](Self::start).
+    ///
+    /// # Errors
+    /// The disk fails.
+    pub fn open(
+        node: Arc<NodeContext>,
+        store: Arc<Store>,
+        settings: Settings,
+    ) -> Result<Arc<Files>> {
+        let local = Local::open(&settings.data_dir)?;
+        let state = State::load(&local, settings.trust)?;
+        let scribe_pid = Arc::<AtomicU32>::default();
+        let files = Arc::new(Files {
+            tree: Tree::open(&node.dirs.files)?,
+            scribe: Mutex::new(Scribe::new(
+                node.dirs.real_mount.join(FILES_DB),
+                scribe_pid.clone(),
+            )),
+            scribe_pid,
+            node,
+            store,
+            settings,
+            claims: Claims::default(),
+            local,
+            state: Mutex::new(state),
+            progress: Condvar::new(),
+            place: Condvar::new(),
+            upkeep: Condvar::new(),
+            threads: Mutex::default(),
+        });
+        let _ = (files.node.hooks.files).set(Arc::<Files>::downgrade(&files));
+        Ok(files)
+    }
+
+    /// Starts the threads. The mount must be there.
+    ///
+    /// # Errors
+    /// A thread cannot start.
+    pub fn start(self: &Arc<Self>, agreement: Agreement) -> std::io::Result<()> {
+        let named = |name: &str| std::thread::Builder::new().name(name.into());
+        let (first, second, mut threads) = (self.clone(), self.clone(), self.threads.lock());
+        threads.push(named("files-place").spawn(move || place::run(&first))?);
+        threads.push(named("files-upkeep").spawn(move || upkeep::run(&second, &agreement))?);
+        Ok(())
+    }
+
+    /// Ends the threads and the scribe, and makes the real files durable. Blocks.
+    ///
+    /// # Errors
+    /// The disk fails. The next start must then compare all files.
+    pub fn stop(&self) -> Result<()> {
+        self.state.lock().is_stopping = true;
+        for waiting in [&self.progress, &self.place, &self.upkeep] {
+            waiting.notify_all();
+        }
+        let threads = std::mem::take(&mut *self.threads.lock());
+        let has_panicked = threads.into_iter().any(|thread| thread.join().is_err());
+        self.scribe.lock().end();
+        // The mount is in use until the kernel has released the scribe's files.
+        let until = Instant::now() + Duration::from_secs(2);
+        let is_open = || {
+            self.store
+                .files_db()
+                .is_some_and(|db| db.replica().handles_in_mount() > 0)
+        };
+        while (self.scribe_pid.load(Ordering::Acquire) != 0 || is_open()) && Instant::now() < until
+        {
+            std::thread::sleep(Duration::from_millis(1));
+        }
+        let has_writers = self.kernel().is_some_and(|kernel| kernel.has_writers());
+        if has_panicked || has_writers || self.state.lock().has_loose_ends() {
+            self.demand_check(Check::Stamps)?;
+        }
+        self.tree.sync()
+    }
+
+    /// Learns that a database has a new position. Does not block.
+    pub fn notice(&self, db: &DbName) {
+        let mut state = self.state.lock();
+        if db.is_files() || !state.waiting.is_empty() {
+            state.is_due = true;
+            self.place.notify_one();
+        }
+    }
+
+    /// Waits until the files are in place, or until it is clear that the cluster has none. The node
+    /// must have caught up. Returns `false` if it has to be asked again.
+    pub fn await_start(&self, patience: Duration) -> bool {
+        let until = Instant::now() + patience;
+        let mut state = self.state.lock();
+        self.progress
+            .wait_while_until(&mut state, |it| it.is_starting && !it.is_stopping, until);
+        if !state.is_starting || state.is_stopping || state.failure.is_some() {
+            drop(state);
+            let _ = self.store.await_files(patience);
+            return true;
+        }
+        drop(state);
+        let has_none = self.store.files_db().is_none();
+        if has_none {
+            self.refuse("the primary replicates no files yet: all nodes need the same section");
+        }
+        has_none
+    }
+
+    /// Returns whether programs see the files of a transaction that the hidden database has here.
+    #[must_use]
+    pub fn shows(&self, txid: Txid) -> bool {
+        let state = self.state.lock();
+        let (placed, first) = (state.placed, state.waiting.values().next().cloned());
+        drop(state);
+        placed >= txid && !first.is_some_and(|needs| self.has_rows(&needs))
+    }
+
+    /// Returns whether the cluster replicates a path, or leaves it out on purpose.
+    #[must_use]
+    pub fn accounts_for(&self, path: &Path) -> bool {
+        self.patterns()
+            .is_some_and(|it| it.covers(path) || it.excepts(path))
+    }
+
+    /// Describes the files of this node. It asks no other node.
+    #[must_use]
+    pub fn status(&self) -> Status {
+        let (count, len) = self.local.totals().unwrap_or_default();
+        Status {
+            count,
+            len,
+            ..self.state.lock().status()
+        }
+    }
+
+    /// Reads all real files, and has those placed again that differ. Blocks.
+    ///
+    /// # Errors
+    /// The disk fails.
+    pub fn verify(&self) -> Result<Verified> {
+        place::verify(self)
+    }
+
+    fn kernel(&self) -> Option<fuse::Invalidator> {
+        self.node.mount.invalidator.lock().clone()
+    }
+
+    /// Returns the patterns in force. Until the node knows, it assumes its own.
+    fn patterns(&self) -> Option<Arc<FilePatterns>> {
+        let state = self.state.lock();
+        let own = || {
+            state
+                .is_starting
+                .then(|| Arc::new(self.settings.section.clone()))
+        };
+        state.patterns.clone().or_else(own)
+    }
+
+    /// Reads the hidden database.
+    fn read<T>(&self, read: impl FnOnce(&mut Session<'_>) -> Result<T>) -> Result<T> {
+        let mut scribe = self.scribe.lock();
+        self.check_is_running()?;
+        scribe.forget_if_ended();
+        read(&mut Session::new(&mut *scribe))
+    }
+
+    fn check_is_running(&self) -> Result<()> {
+        (!self.state.lock().is_stopping)
+            .then_some(())
+            .ok_or(Error::Stopping)
+    }
+
+    /// Returns whether programs here see the rows that came before a removal (INV-FILES-3).
+    fn has_rows(&self, needs: &entry::Needs) -> bool {
+        needs.iter().all(|(name, txid)| match self.store.get(name) {
+            Some(db) if db.pos().txid.0 >= *txid => true,
+            _ => name.parse().ok().is_none_or(|name| {
+                self.store.ended(&name).is_some() || !self.settings.follows.matches(&name)
+            }),
+        })
+    }
+
+    /// Notes why this node's section is not in force.
+    fn refuse(&self, why: &str) {
+        let mut state = self.state.lock();
+        state.is_starting &= state.patterns.is_some();
+        let is_new = state.refusal.replace(why.to_owned()).as_deref() != Some(why);
+        drop(state);
+        self.progress.notify_all();
+        if is_new {
+            tracing::warn!("the section `files` is not in force: {why}");
+        }
+    }
+
+    /// Has all files compared, at the latest by the next start.
+    fn demand_check(&self, check: Check) -> Result<()> {
+        let check = self.state.lock().raise_check(check);
+        self.local
+            .write(|table| table.set(state::CHECK, (check as i64).into()))
+    }
+}
+
+impl PlacedFiles for Files {
+    fn last_name(&self, end: Pos) -> Pos {
+        let nameless = self.state.lock().nameless;
+        nameless
+            .filter(|(_, last)| *last == end)
+            .map_or(end, |(before, _)| before)
+    }
+
+    fn wait_for(&self, txid: Txid, patience: Duration) -> bool {
+        let mut state = self.state.lock();
+        let is_behind = |state: &mut State| state.placed < txid && !state.is_stopping;
+        self.progress
+            .wait_while_for(&mut state, is_behind, patience);
+        state.placed >= txid
+    }
+
+    fn forget_position(&self) {
+        let mut state = self.state.lock();
+        (state.placed, state.is_due) = (Txid::ZERO, true);
+        state.generation += 1;
+        self.place.notify_one();
+    }
+
+    fn begin_epoch(&self) {
+        // A commit of the new epoch may soon have the TXID of a lost one, so decide now.
+        let waiting = self.state.lock().waiting.clone();
+        let is_logged = |(name, txid): &(String, u64)| {
+            self.store
+                .get(name)
+                .is_some_and(|db| db.logged_pos().txid.0 >= *txid)
+                || self.has_rows(&vec![(name.clone(), *txid)])
+        };
+        let lost = waiting
+            .into_iter()
+            .filter(|(_, needs)| !needs.iter().all(is_logged));
+        let lost = Vec::from_iter(lost);
+        let mut state = self.state.lock();
+        for (path, needs) in lost {
+            state.waiting.remove(&path);
+            state.revived.insert(path, needs);
+        }
+        state.epoch_began = Instant::now();
+        state.has_chores = true;
+        self.upkeep.notify_one();
+    }
+
+    fn section(&self) -> String {
+        state::section_text(&self.settings.section)
+    }
+}

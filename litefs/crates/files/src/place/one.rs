@@ -1,0 +1,331 @@
+//! Makes one real name what the table says.
+
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+
+use crate::Files;
+use crate::entry::{Attributes, Entry, Named};
+use crate::error::{Error, Result};
+use crate::kept::Keeper;
+use crate::sql::Value;
+use crate::staging::{Arriving, Partial, Staged};
+use crate::state::{Check, SECTION};
+use crate::table::Below;
+use crate::tree::Spot;
+use litefs_base::complaint::is_news;
+
+pub(super) struct Placer<'a> {
+    files: &'a Files,
+    /// The patterns in force, as the table has them.
+    pub(super) section: Value,
+    /// The table's history may not be the one that this node has followed.
+    pub(super) keeps_copies: bool,
+    /// Names that programs of this node were changing.
+    pub(super) busy: BTreeSet<PathBuf>,
+    pub(super) has_changed: bool,
+    pub(super) arriving: Arriving,
+    keeper: Keeper,
+}
+
+/// What the kernel must forget.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Stale {
+    Nothing,
+    Attributes,
+    Name,
+}
+
+/// A name, what the table wants there, and what this node has put there.
+struct Job<'a> {
+    path: &'a Path,
+    wanted: Option<&'a Entry>,
+    had: Option<&'a Entry>,
+    check: Check,
+}
+
+impl<'a> Placer<'a> {
+    pub(super) fn new(files: &'a Files, section: Value) -> Placer<'a> {
+        Placer {
+            files,
+            section,
+            keeps_copies: false,
+            busy: BTreeSet::new(),
+            has_changed: false,
+            arriving: Arriving::default(),
+            keeper: Keeper::new(&files.settings.data_dir),
+        }
+    }
+
+    /// Places a name. A failure that concerns only this name is noted, and the others go on.
+    pub(super) fn place(&mut self, path: &Path, check: Check) -> Result<()> {
+        let files = self.files;
+        let Some(claim) = files.claims.unless_stored(path) else {
+            self.busy.insert(path.to_owned());
+            return Ok(());
+        };
+        let was_unplaced = files.state.lock().unplaced.contains_key(path);
+        let placed = self.place_claimed(
+            path,
+            check.max(if was_unplaced {
+                Check::Stamps
+            } else {
+                Check::None
+            }),
+        );
+        // The kernel may hold the directory for a request that waits for this claim.
+        drop(claim);
+        self.show(path, *placed.as_ref().unwrap_or(&Stale::Name));
+        let mut state = files.state.lock();
+        match placed {
+            Ok(_) => drop(state.unplaced.remove(path)),
+            // A removed file that does not fit must not hold up the rows that it waits for.
+            Err(error)
+                if error.is_of_one_path()
+                    || matches!(error, Error::Io(_)) && state.waiting.contains_key(path) =>
+            {
+                state.unplaced.insert(path.to_owned(), error.to_string());
+                drop(state);
+                if is_news("place a file", &error.to_string()) {
+                    tracing::error!(file = %path.display(), %error, "cannot place a file; the others go on");
+                }
+            }
+            Err(error) => return Err(error),
+        }
+        Ok(())
+    }
+
+    fn show(&mut self, path: &Path, stale: Stale) {
+        let Some(kernel) = self.files.kernel().filter(|_| stale != Stale::Nothing) else {
+            return;
+        };
+        self.has_changed = true;
+        match stale {
+            Stale::Name => kernel.name(path),
+            // Without passthrough the kernel keeps a file's time by itself. It learns it later then.
+            _ if self.files.node.dirs.files.join(path).is_file() => drop(kernel.data(path)),
+            _ => {}
+        }
+        kernel.attributes(path);
+    }
+
+    /// Returns what the table wants at a path on this node (INV-FILES-3).
+    fn wanted(&self, path: &Path) -> Result<Option<Entry>> {
+        let files = self.files;
+        let Some(Named { entry, removal, .. }) = files.read(|table| table.get(path))? else {
+            files.state.lock().waiting.remove(path);
+            // A name also goes when the patterns leave it out. Its file then stays.
+            let is_current = files.read(|table| table.setting(SECTION))? == self.section;
+            return is_current.then_some(None).ok_or(Error::Changed);
+        };
+        let has_rows = removal.as_ref().map(|needs| files.has_rows(needs));
+        let mut state = files.state.lock();
+        state.waiting.remove(path);
+        match removal {
+            Some(needs) if state.revived.get(path) == Some(&needs) => {}
+            Some(_) if has_rows == Some(true) => return Ok(None),
+            Some(needs) => {
+                state.waiting.insert(path.to_owned(), needs);
+                drop(state);
+                // The rows may have come since the look, and found nothing that waits for them.
+                let needs = files.state.lock().waiting.get(path).cloned();
+                if needs.is_some_and(|needs| files.has_rows(&needs)) {
+                    files.state.lock().is_due = true;
+                }
+            }
+            None => {}
+        }
+        Ok(Some(entry))
+    }
+
+    fn place_claimed(&mut self, path: &Path, check: Check) -> Result<Stale> {
+        let files = self.files;
+        let (wanted, had) = (self.wanted(path)?, files.local.get(path)?);
+        self.busy.remove(path);
+        let is_written = || files.is_being_written(path);
+        if wanted == had
+            && (check == Check::None || files.state.lock().is_unstored(path) || is_written())
+        {
+            return Ok(Stale::Nothing);
+        }
+        let is_dir =
+            |entry: &Option<Entry>| entry.as_ref().is_some_and(|it| it.attributes.is_dir());
+        let is_covered = files.patterns().is_some_and(|it| it.covers(path));
+        if !is_covered && !is_dir(&wanted) && !is_dir(&had) {
+            return had
+                .map_or(Ok(()), |_| files.local.note(path, None))
+                .map(|()| Stale::Nothing);
+        }
+        // A program's close will replace the table's version.
+        if is_written() && (files.node.is_primary() || files.node.role.forwards_writes) {
+            self.busy.insert(path.to_owned());
+            return Ok(Stale::Nothing);
+        }
+        if is_dir(&had) && !is_dir(&wanted) {
+            let mut below = Below::new(path);
+            while let Some(child) =
+                below.next(|dir, after| files.local.read(|it| it.below(dir, after)))?
+            {
+                self.place(&child.path, check)?;
+            }
+        }
+        let job = Job {
+            path,
+            wanted: wanted.as_ref(),
+            had: had.as_ref(),
+            check,
+        };
+        let stale = match files.is_database(path) {
+            true => Stale::Nothing,
+            false => self.change(&job)?,
+        };
+        files.local.note(path, job.wanted).map(|()| stale)
+    }
+
+    fn change(&mut self, job: &Job<'_>) -> Result<Stale> {
+        let (files, path) = (self.files, job.path);
+        let mut spot = files.tree.spot(path)?;
+        if let (None, Some(_), Some(parent)) = (&spot, job.wanted, path.parent()) {
+            self.place(parent, Check::Stamps)?;
+            spot = files.tree.spot(path)?;
+        }
+        let Some(spot) = spot else {
+            // The table has moved on, or a program here is changing the directory.
+            self.busy.extend(job.wanted.map(|_| path.to_owned()));
+            return job
+                .wanted
+                .map_or(Ok(Stale::Nothing), |_| Err(rustix::io::Errno::NOENT.into()));
+        };
+        let real = spot.look()?;
+        if let Some((real, wanted)) = real.zip(job.wanted)
+            && spot.has_contents(
+                &real,
+                wanted,
+                job.check < Check::Bytes && job.had == job.wanted,
+            )?
+        {
+            return spot.set(&wanted.attributes).map(|()| Stale::Attributes);
+        }
+        let staged = match job.wanted.filter(|it| !it.attributes.is_dir()) {
+            Some(wanted) => Some(self.stage(path, wanted)?),
+            None => None,
+        };
+        let is_left = match real {
+            Some(real) => self.make_room(&spot, &real, job)?,
+            None => false,
+        };
+        let Some(wanted) = job.wanted else {
+            return Ok(if real.is_some() {
+                Stale::Name
+            } else {
+                Stale::Nothing
+            });
+        };
+        match staged {
+            Some(staged) if is_left => self.replacing(path, || spot.take(staged.path()))?,
+            Some(staged) => spot.take(staged.path())?,
+            None => spot.make_dir()?,
+        }
+        if !wanted.attributes.kind().is_file() {
+            spot.set(&wanted.attributes)?;
+        }
+        Ok(Stale::Name)
+    }
+
+    fn replacing(&self, path: &Path, change: impl FnOnce() -> Result<()>) -> Result<()> {
+        match self.files.kernel() {
+            Some(kernel) => kernel.replacing(path, change),
+            None => change(),
+        }
+    }
+
+    /// Frees a name (INV-FILES-4). Returns `true` if a rename is to replace its file, so that
+    /// readers never miss the name.
+    fn make_room(&mut self, spot: &Spot<'_>, real: &Attributes, job: &Job<'_>) -> Result<bool> {
+        let (files, path) = (self.files, job.path);
+        let is_replaced = job.wanted.is_some_and(|it| !it.attributes.is_dir());
+        if real.is_dir() {
+            match self.replacing(path, || spot.remove(true)) {
+                Err(error) if error.errno() == libc::ENOTEMPTY => {}
+                removed => return removed.map(|()| false),
+            }
+            // It has caches of this node, or databases.
+            if job.wanted.is_none() {
+                return Ok(false);
+            }
+            if files
+                .store
+                .below(path)
+                .iter()
+                .any(|db| db.published().page_count > 0)
+            {
+                return Err(rustix::io::Errno::ISDIR.into());
+            }
+        } else if job.wanted.is_none() && (!real.is_ordinary() || files.has_database_header(path)) {
+            return Ok(false);
+        } else {
+            let is_placed = |had| spot.has_contents(real, had, job.check < Check::Bytes);
+            let is_empty = real.len == 0 && !real.kind().is_symlink();
+            if is_empty || !self.keeps_copies && job.had.map_or(Ok(false), is_placed)? {
+                return match is_replaced {
+                    true => Ok(true),
+                    false => self.replacing(path, || spot.remove(false)).map(|()| false),
+                };
+            }
+        }
+        let kept = self.keeper.place_for(path)?;
+        // A second name keeps the file where readers find it, until the new one is there.
+        let is_linked = is_replaced && !real.is_dir() && spot.link(&kept).is_ok();
+        if !is_linked {
+            self.replacing(path, || spot.give(&kept))?;
+        }
+        if is_news("keep a file", "") {
+            tracing::warn!(file = %path.display(), kept = %kept.display(), "a file differs from the cluster's, and is moved aside; see `litefs lost list`");
+        }
+        Ok(is_linked)
+    }
+
+    fn stage(&mut self, path: &Path, wanted: &Entry) -> Result<Staged> {
+        let (files, tmp) = (self.files, &self.files.settings.tmp);
+        if wanted.attributes.kind().is_symlink() {
+            return Staged::symlink(tmp, wanted);
+        }
+        if let Ok(Some(staged)) = self.link_to_former_name(path, wanted) {
+            return Ok(staged);
+        }
+        let partial = self
+            .arriving
+            .take_for(wanted)
+            .map_or_else(|| Partial::new(tmp), Ok)?;
+        match partial.finish(wanted, |piece| files.read(|table| table.piece(piece))) {
+            Err(Error::Damaged(_)) if self.wanted(path)?.as_ref() != Some(wanted) => {
+                Err(Error::Changed)
+            }
+            staged => staged,
+        }
+    }
+
+    /// Spares the copy of a large file that was renamed.
+    fn link_to_former_name(&self, path: &Path, wanted: &Entry) -> Result<Option<Staged>> {
+        let files = self.files;
+        if wanted.pieces.len() < 2 || self.keeps_copies {
+            return Ok(None);
+        }
+        let condition =
+            "substr(contents, 1, 16) = substr(?1, 1, 16) AND contents = ?1 AND path != ?2";
+        let found = files
+            .local
+            .read(|table| table.select(condition, [wanted.contents(), path.into()]))?;
+        let Some(former) = found.first().filter(|it| !files.is_being_written(&it.path)) else {
+            return Ok(None);
+        };
+        let Some(spot) = files.tree.spot(&former.path)? else {
+            return Ok(None);
+        };
+        let is_unchanged = spot
+            .look()?
+            .is_some_and(|it| it.has_stamp_of(&former.entry.attributes));
+        is_unchanged
+            .then(|| Staged::link(&files.settings.tmp, &spot, wanted))
+            .transpose()
+    }
+}

@@ -1,0 +1,169 @@
+//! What the threads of this crate know together, and the part of it that outlives a restart.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Instant;
+
+use ltx::{Pos, Txid};
+
+use crate::Status;
+use crate::entry::Needs;
+use crate::error::Result;
+use crate::local::Local;
+use litefs_base::{DbPattern, FilePatterns};
+use litefs_db::Trust;
+
+/// Keys of the table `settings`. The first two are in both databases, the others in the local one.
+pub(crate) const SECTION: &str = "section";
+pub(crate) const ID: &str = "id";
+pub(crate) const CHECK: &str = "check";
+pub(crate) const JOINING: &str = "joining";
+
+/// `status` names so many paths of each kind.
+const MAX_NAMED_COUNT: usize = 20;
+
+/// How closely real files are compared with what the node has placed.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Check {
+    /// They are believed.
+    #[default]
+    None,
+    /// By type, length and time. Files that the node does not know are moved aside.
+    Stamps,
+    /// Also by their checksums.
+    Bytes,
+}
+
+/// A path whose real state the table lacks, with all below it.
+#[derive(Debug, Clone)]
+pub(crate) struct Unstored {
+    pub(crate) why: String,
+    /// Its program got an error. Only the primary keeps such a change.
+    pub(crate) has_failed: bool,
+}
+
+#[derive(Debug)]
+pub(crate) struct State {
+    /// The cluster's patterns, once this node has seen them.
+    pub(crate) patterns: Option<Arc<FilePatterns>>,
+    /// The node has neither read the table, nor found that there is none.
+    pub(crate) is_starting: bool,
+    /// The node may have files from before the patterns. It stores them.
+    pub(crate) is_joining: bool,
+    pub(crate) is_stopping: bool,
+    pub(crate) refusal: Option<String>,
+    /// The last transaction of the hidden database whose files programs see.
+    pub(crate) placed: Txid,
+    /// Counts the snapshots, after which `placed` may be of another history.
+    pub(crate) generation: u64,
+    /// The placer has work, and the upkeep has.
+    pub(crate) is_due: bool,
+    pub(crate) has_chores: bool,
+    /// The comparison of all files that is owed.
+    pub(crate) check: Check,
+    /// The trees that are to be compared.
+    pub(crate) to_check: BTreeSet<PathBuf>,
+    /// Removals that wait for their rows.
+    pub(crate) waiting: BTreeMap<PathBuf, Needs>,
+    /// Removals whose rows were lost, until the table says so.
+    pub(crate) revived: BTreeMap<PathBuf, Needs>,
+    pub(crate) epoch_began: Instant,
+    pub(crate) unstored: BTreeMap<PathBuf, Unstored>,
+    pub(crate) unplaced: BTreeMap<PathBuf, String>,
+    /// Why the placer's last round has failed.
+    pub(crate) failure: Option<String>,
+    /// Two positions between which this node has committed no change of a name.
+    pub(crate) nameless: Option<(Pos, Pos)>,
+    /// The tokens of the uploads of this node.
+    pub(crate) uploads: BTreeSet<i64>,
+}
+
+impl State {
+    pub(crate) fn load(local: &Local, trust: Trust) -> Result<State> {
+        let setting = |key| local.read(|table| table.setting(key));
+        let owed = match setting(CHECK)?.int().unwrap_or(0) {
+            0 => Check::None,
+            1 => Check::Stamps,
+            _ => Check::Bytes,
+        };
+        let check = owed.max(match trust {
+            Trust::CleanEnd => Check::None,
+            Trust::Nothing => Check::Bytes,
+            _ => Check::Stamps,
+        });
+        if check != owed {
+            local.write(|table| table.set(CHECK, (check as i64).into()))?;
+        }
+        Ok(State {
+            patterns: section_in(setting(SECTION)?.bytes()).map(Arc::new),
+            is_starting: true,
+            is_joining: setting(JOINING)?.int() == Some(1),
+            is_stopping: false,
+            refusal: None,
+            placed: Txid::ZERO,
+            generation: 0,
+            is_due: true,
+            has_chores: true,
+            check,
+            to_check: BTreeSet::new(),
+            waiting: BTreeMap::new(),
+            revived: BTreeMap::new(),
+            epoch_began: Instant::now(),
+            unstored: BTreeMap::new(),
+            unplaced: BTreeMap::new(),
+            failure: None,
+            nameless: None,
+            uploads: BTreeSet::new(),
+        })
+    }
+
+    pub(crate) fn raise_check(&mut self, check: Check) -> Check {
+        self.check = self.check.max(check);
+        self.check
+    }
+
+    /// Returns whether some real files are not what the local table says.
+    pub(crate) fn has_loose_ends(&self) -> bool {
+        !(self.unstored.is_empty() && self.to_check.is_empty() && self.unplaced.is_empty())
+    }
+
+    pub(crate) fn is_unstored(&self, path: &Path) -> bool {
+        !self.unstored.is_empty() && path.ancestors().any(|it| self.unstored.contains_key(it))
+    }
+
+    pub(crate) fn status(&self) -> Status {
+        let unstored = (self.unstored.iter()).map(|(path, it)| (path.clone(), it.why.clone()));
+        let all = self.failure.clone().map(|why| (PathBuf::new(), why));
+        let unplaced = (self.unplaced.iter()).map(|(path, why)| (path.clone(), why.clone()));
+        Status {
+            is_on: self.patterns.is_some(),
+            refusal: self.refusal.clone(),
+            is_joining: self.is_joining,
+            unstored: unstored.take(MAX_NAMED_COUNT).collect(),
+            unplaced: all
+                .into_iter()
+                .chain(unplaced)
+                .take(MAX_NAMED_COUNT)
+                .collect(),
+            ..Status::default()
+        }
+    }
+}
+
+/// Writes patterns as JSON: a list of the paths, and one of the exceptions. Their order is lost.
+pub(crate) fn section_text(patterns: &FilePatterns) -> String {
+    let lists = [&patterns.paths, &patterns.except];
+    serde_json::json!(lists.map(|list| BTreeSet::from_iter(list.iter().map(DbPattern::as_str))))
+        .to_string()
+}
+
+pub(crate) fn section_in(text: &[u8]) -> Option<FilePatterns> {
+    let lists: [Vec<String>; 2] = serde_json::from_slice(text).ok()?;
+    let [paths, except] =
+        lists.map(|list| list.iter().map(|it| it.parse().ok()).collect::<Option<_>>());
+    Some(FilePatterns {
+        paths: paths?,
+        except: except?,
+    })
+}

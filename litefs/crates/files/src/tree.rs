@@ -1,0 +1,251 @@
+//! The real files below one directory. No call follows a symbolic link, because programs and other
+//! nodes can put one anywhere.
+
+use std::ffi::OsStr;
+use std::fs::File;
+use std::os::fd::{AsFd, OwnedFd};
+use std::os::unix::ffi::OsStrExt;
+use std::path::{Path, PathBuf};
+
+use rustix::fs::{self, AtFlags, Gid, Mode, OFlags, Timespec, Timestamps, Uid};
+use rustix::io::Errno;
+
+use crate::entry::{Attributes, Entry, checksum, read_piece};
+use crate::error::Result;
+
+const NO_LINK: OFlags = OFlags::NOFOLLOW.union(OFlags::CLOEXEC);
+
+#[derive(Debug)]
+pub(crate) struct Tree {
+    root: OwnedFd,
+}
+
+/// A name in a directory that is open.
+#[derive(Debug)]
+pub(crate) struct Spot<'a> {
+    dir: OwnedFd,
+    name: &'a OsStr,
+}
+
+impl Tree {
+    pub(crate) fn open(root: &Path) -> Result<Tree> {
+        let root = File::open(root)?.into();
+        Ok(Tree { root })
+    }
+
+    fn dir(&self, path: &Path) -> Result<Option<OwnedFd>> {
+        let mut dir = self.root.try_clone()?;
+        for part in path {
+            let how = NO_LINK | OFlags::PATH | OFlags::DIRECTORY;
+            match fs::openat(&dir, part, how, Mode::empty()) {
+                Err(Errno::NOENT | Errno::NOTDIR | Errno::LOOP) => return Ok(None),
+                opened => dir = opened?,
+            }
+        }
+        Ok(Some(dir))
+    }
+
+    /// Returns the place of a path, if its directory exists.
+    pub(crate) fn spot<'a>(&self, path: &'a Path) -> Result<Option<Spot<'a>>> {
+        let Some((parent, name)) = path.parent().zip(path.file_name()) else {
+            return Ok(None);
+        };
+        Ok(self.dir(parent)?.map(|dir| Spot { dir, name }))
+    }
+
+    /// Returns the attributes of a path, if it exists.
+    pub(crate) fn look(&self, path: &Path) -> Result<Option<Attributes>> {
+        self.spot(path)?.map_or(Ok(None), |spot| spot.look())
+    }
+
+    /// Calls `visit` for all names below a directory, parents first. It says whether to enter one.
+    pub(crate) fn walk(
+        &self,
+        dir: &Path,
+        visit: &mut dyn FnMut(&Path) -> Result<bool>,
+    ) -> Result<()> {
+        let mut left = vec![dir.to_owned()];
+        while let Some(dir) = left.pop() {
+            let Some(found) = self.dir(&dir)? else {
+                continue;
+            };
+            let how = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;
+            let mut names = Vec::new();
+            for entry in fs::Dir::new(fs::openat(found, ".", how, Mode::empty())?)? {
+                let entry = entry?;
+                let may_be_dir = matches!(
+                    entry.file_type(),
+                    fs::FileType::Directory | fs::FileType::Unknown
+                );
+                names.push((
+                    PathBuf::from(OsStr::from_bytes(entry.file_name().to_bytes())),
+                    may_be_dir,
+                ));
+            }
+            for (name, may_be_dir) in names.into_iter().filter(|(it, _)| it.file_name().is_some()) {
+                let path = dir.join(name);
+                if visit(&path)? && may_be_dir {
+                    left.push(path);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Makes all changes durable.
+    pub(crate) fn sync(&self) -> Result<()> {
+        Ok(fs::syncfs(&self.root)?)
+    }
+}
+
+impl Spot<'_> {
+    pub(crate) fn look(&self) -> Result<Option<Attributes>> {
+        match fs::statat(&self.dir, self.name, AtFlags::SYMLINK_NOFOLLOW) {
+            Err(Errno::NOENT) => Ok(None),
+            found => Ok(Some(Attributes::of(&found?))),
+        }
+    }
+
+    /// Opens a file or a directory for reading.
+    pub(crate) fn open(&self) -> Result<File> {
+        let how = NO_LINK | OFlags::RDONLY | OFlags::NONBLOCK;
+        Ok(fs::openat(&self.dir, self.name, how, Mode::empty())?.into())
+    }
+
+    pub(crate) fn target(&self) -> Result<Vec<u8>> {
+        Ok(fs::readlinkat(&self.dir, self.name, Vec::new())?.into_bytes())
+    }
+
+    /// Returns whether what is here, with the attributes `real`, has the contents of an entry.
+    /// With `trusts_stamp`, a file with the entry's length and time is not read.
+    pub(crate) fn has_contents(
+        &self,
+        real: &Attributes,
+        entry: &Entry,
+        trusts_stamp: bool,
+    ) -> Result<bool> {
+        let wanted = &entry.attributes;
+        if (real.kind(), real.len) != (wanted.kind(), wanted.len) {
+            return Ok(false);
+        }
+        if real.kind().is_symlink() {
+            return Ok(self.target()? == entry.target);
+        }
+        if real.len == 0 || trusts_stamp && real.has_stamp_of(wanted) {
+            return Ok(true);
+        }
+        let file = self.open()?;
+        for (index, piece) in entry.pieces.iter().enumerate() {
+            if checksum(&read_piece(&file, index, real.len)?) != piece.checksum {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
+    /// Changes the directory. Without root, one that its owner may not write is opened for that.
+    fn change(&self, act: impl Fn() -> rustix::io::Result<()>) -> Result<()> {
+        match act() {
+            Err(Errno::ACCESS) => {}
+            other => return Ok(other?),
+        }
+        let mode = Mode::from_raw_mode(fs::fstat(&self.dir)?.st_mode);
+        fs::chmodat(&self.dir, ".", mode | Mode::RWXU, AtFlags::empty())?;
+        let done = act();
+        fs::chmodat(&self.dir, ".", mode, AtFlags::empty())?;
+        Ok(done?)
+    }
+
+    pub(crate) fn make_dir(&self) -> Result<()> {
+        self.change(|| fs::mkdirat(&self.dir, self.name, Mode::RWXU))
+    }
+
+    pub(crate) fn remove(&self, is_dir: bool) -> Result<()> {
+        let how = if is_dir {
+            AtFlags::REMOVEDIR
+        } else {
+            AtFlags::empty()
+        };
+        self.change(|| fs::unlinkat(&self.dir, self.name, how))
+    }
+
+    /// Gives a file from outside the tree this name.
+    pub(crate) fn take(&self, from: &Path) -> Result<()> {
+        self.change(|| fs::renameat(fs::CWD, from, &self.dir, self.name))
+    }
+
+    /// Moves what is here out of the tree.
+    pub(crate) fn give(&self, to: &Path) -> Result<()> {
+        self.change(|| fs::renameat(&self.dir, self.name, fs::CWD, to))
+    }
+
+    /// Gives what is here a second name outside the tree.
+    pub(crate) fn link(&self, to: &Path) -> Result<()> {
+        Ok(fs::linkat(
+            &self.dir,
+            self.name,
+            fs::CWD,
+            to,
+            AtFlags::empty(),
+        )?)
+    }
+
+    pub(crate) fn set(&self, wanted: &Attributes) -> Result<()> {
+        if wanted.kind().is_symlink() {
+            let (uid, gid) = owner(wanted);
+            let how = AtFlags::SYMLINK_NOFOLLOW;
+            return Ok(if_allowed(fs::chownat(
+                &self.dir, self.name, uid, gid, how,
+            ))?);
+        }
+        let file = self.open()?;
+        if wanted.is_dir() {
+            // It would be removed with its last database (`db::files::dirs`). Most have no mark.
+            let _ = fs::fremovexattr(&file, "user.litefs.made");
+        }
+        set_attributes(&file, wanted)
+    }
+}
+
+fn owner(wanted: &Attributes) -> (Option<Uid>, Option<Gid>) {
+    let known = |id| Some(id).filter(|id| *id != u32::MAX);
+    (
+        known(wanted.uid).map(Uid::from_raw),
+        known(wanted.gid).map(Gid::from_raw),
+    )
+}
+
+/// Only root gives files away, and only to users that its namespace has (chown(2)).
+fn if_allowed(changed: rustix::io::Result<()>) -> rustix::io::Result<()> {
+    changed.or_else(|errno| {
+        matches!(errno, Errno::PERM | Errno::INVAL)
+            .then_some(())
+            .ok_or(errno)
+    })
+}
+
+/// Sets the owner, the mode, and the time of a file.
+pub(crate) fn set_attributes(file: impl AsFd, wanted: &Attributes) -> Result<()> {
+    let (uid, gid) = owner(wanted);
+    let is_given = fs::fchown(&file, uid, gid);
+    if_allowed(is_given)?;
+    // A file must not run as a user that it does not belong to.
+    let mask = if is_given.is_ok() || wanted.is_dir() {
+        0o7777
+    } else {
+        0o1777
+    };
+    fs::fchmod(&file, Mode::from_raw_mode(wanted.mode & mask))?;
+    if wanted.kind().is_file() {
+        let time = Timespec {
+            tv_sec: wanted.mtime_ns.div_euclid(1_000_000_000),
+            tv_nsec: wanted.mtime_ns.rem_euclid(1_000_000_000),
+        };
+        let times = Timestamps {
+            last_access: time,
+            last_modification: time,
+        };
+        fs::futimens(&file, &times)?;
+    }
+    Ok(())
+}

@@ -1,0 +1,404 @@
+//! The upkeep: one thread for the writes to the table that no program waits for.
+
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use ltx::Txid;
+
+use crate::entry::{INDEX_BITS, Named, Needs};
+use crate::error::{Error, Result};
+use crate::record::Reading;
+use crate::sql::Value;
+use crate::state::{Check, ID, JOINING, SECTION};
+use crate::table::{Below, NAMES, PAGE_LEN, SETTINGS, SHARED, VERSION};
+use crate::writing::{Author, Scope, Writer, disk_error};
+use crate::{Agreement, Files};
+use litefs_base::clock::wall_ms;
+use litefs_base::complaint::is_news;
+use litefs_db::PlacedFiles as _;
+
+const PAUSE: Duration = Duration::from_secs(2);
+/// A new primary looks so often whether writes are open.
+const PROMOTION_PAUSE: Duration = Duration::from_millis(10);
+const PROMOTION: Duration = Duration::from_secs(10);
+/// A removed file's pieces stay at least so long, for replicas that lack its rows.
+const REMOVED_MS: i64 = 10_000;
+/// An upload without a new piece for so long has ended with its node.
+const ABANDONED_MS: i64 = 60_000;
+/// The pieces that one commit deletes. SQLite reads all their pages.
+const DELETED_COUNT: i64 = 32;
+/// The pages that one commit gives back to the volume. Each may move another page.
+const VACUUMED_COUNT: i64 = 128;
+
+struct Upkeep<'a> {
+    files: &'a Files,
+    writer: Writer<'a>,
+    /// The position at which the table was found to have nothing to free.
+    clean_at: Option<Txid>,
+}
+
+pub(crate) fn run(files: &Files, agreement: &Agreement) {
+    let writer = Writer {
+        files,
+        author: Author::Upkeep,
+    };
+    let mut upkeep = Upkeep {
+        files,
+        writer,
+        clean_at: None,
+    };
+    let mut pause = Duration::ZERO;
+    loop {
+        let mut state = files.state.lock();
+        files
+            .upkeep
+            .wait_while_for(&mut state, |it| !it.has_chores && !it.is_stopping, pause);
+        state.has_chores = false;
+        let is_new = state.epoch_began.elapsed() < PROMOTION;
+        let awaits_writes = state.is_starting || !state.revived.is_empty();
+        if state.is_stopping {
+            return;
+        }
+        drop(state);
+        let takes_writes = files.node.takes_writes();
+        pause = if is_new && awaits_writes && !takes_writes {
+            PROMOTION_PAUSE
+        } else {
+            PAUSE
+        };
+        let chores = [
+            if takes_writes {
+                upkeep.adopt_section(agreement)
+            } else {
+                Ok(())
+            },
+            upkeep.revive(is_new),
+            upkeep.store_rest(),
+            if takes_writes {
+                upkeep.free_space()
+            } else {
+                Ok(())
+            },
+        ];
+        for error in chores.into_iter().filter_map(Result::err) {
+            if !matches!(error, Error::Stopping) && is_news("upkeep of files", &error.to_string()) {
+                tracing::warn!(%error, "cannot maintain the table of files; trying again");
+            }
+        }
+    }
+}
+
+impl Upkeep<'_> {
+    /// Begins the table, or gives it this node's patterns, once all nodes have them.
+    fn adopt_section(&self, agreement: &Agreement) -> Result<()> {
+        let (files, section) = (self.files, self.files.section());
+        let is_there = files.store.files_db().is_some();
+        let known = files
+            .state
+            .lock()
+            .patterns
+            .as_deref()
+            .map(crate::state::section_text);
+        if is_there && known.as_ref() == Some(&section) {
+            files.state.lock().refusal = None;
+            return Ok(());
+        }
+        let has_tables = is_there && files.read(|table| table.has_tables())?;
+        if has_tables && files.read(|table| table.setting(SECTION))? == section.as_str().into() {
+            return Ok(()); // the placer has yet to see it
+        }
+        if let Err(why) = agreement(&section) {
+            files.refuse(&why);
+            return Ok(());
+        }
+        if !has_tables {
+            files.read(|table| {
+                table.queue("PRAGMA page_size = 4096", []);
+                table.queue("PRAGMA auto_vacuum = INCREMENTAL", []);
+                table.rows("PRAGMA journal_mode = WAL", [])?;
+                table.rows("PRAGMA schema_version", [])
+            })?;
+            let db = files
+                .store
+                .get(litefs_base::FILES_DB)
+                .ok_or(Error::NoPrimary)?;
+            db.primary()
+                .capture_now()
+                .map_err(|error| disk_error(&error))?;
+        }
+        let patterns = &files.settings.section;
+        let changed = self.writer.commit(Scope::Names, |table| {
+            if !table.has_tables()? {
+                [NAMES, SETTINGS]
+                    .into_iter()
+                    .chain(SHARED)
+                    .for_each(|text| table.queue(text, []));
+                table.queue(format!("PRAGMA user_version = {VERSION}"), []);
+                table.set(ID, Value::Int(rand::random()));
+            }
+            // Each node keeps its copy of the files that the patterns leave out now.
+            let mut all = Below::new(Path::new(""));
+            while let Some(Named { path, entry, .. }) =
+                all.next(|dir, after| table.below(dir, after))?
+            {
+                if !entry.attributes.is_dir() && !patterns.covers(&path) {
+                    table.discard(entry.pieces);
+                    table.delete(&path);
+                }
+            }
+            table.set(SECTION, section.as_str().into());
+            table.note_change(Path::new(""), true);
+            Ok(())
+        });
+        changed.map(drop)
+    }
+
+    /// Takes back the removals whose rows are lost (INV-FILES-3).
+    fn revive(&self, is_new: bool) -> Result<()> {
+        let files = self.files;
+        let revived = files.state.lock().revived.clone();
+        if revived.is_empty() || is_new && !files.node.takes_writes() {
+            return Ok(());
+        }
+        if files.node.takes_writes() {
+            self.writer.commit(Scope::Names, |table| {
+                for (path, needs) in &revived {
+                    if table
+                        .get(path)?
+                        .is_some_and(|it| it.removal.as_ref() == Some(needs))
+                    {
+                        for dir in path.ancestors().filter(|it| it.file_name().is_some()) {
+                            let text =
+                                "UPDATE names SET needs = NULL, removed_ms = NULL WHERE path = ?";
+                            table.queue(text, [dir.into()]);
+                            table.note_change(dir, false);
+                        }
+                    }
+                }
+                Ok(())
+            })?;
+            tracing::warn!(
+                count = revived.len(),
+                "removed files are back, because the commits before their removal are lost"
+            );
+        }
+        let mut state = files.state.lock();
+        state.revived.retain(|path, _| !revived.contains_key(path));
+        if !files.node.is_primary() {
+            // The takeover has failed, and another primary decides.
+            state.waiting.extend(revived);
+        }
+        Ok(())
+    }
+
+    /// Stores the changes that only the real files have.
+    fn store_rest(&self) -> Result<()> {
+        let files = self.files;
+        let state = files.state.lock();
+        if state.is_starting || state.check != Check::None {
+            return Ok(());
+        }
+        let (is_joining, is_on, unstored) = (
+            state.is_joining,
+            state.patterns.is_some(),
+            state.unstored.clone(),
+        );
+        drop(state);
+        for (path, before) in unstored {
+            let is_undone = before.has_failed && !files.node.is_primary();
+            if before.has_failed {
+                files.node.invalidate_name(&path);
+            }
+            let stored = if is_on && !is_undone {
+                self.store_tree(&path)
+            } else {
+                Ok(Vec::new())
+            };
+            let mut state = files.state.lock();
+            match stored.map(|failures| {
+                failures
+                    .into_iter()
+                    .next()
+                    .map_or(Ok(()), |(_, error)| Err(error))
+            }) {
+                Ok(Ok(())) => drop(state.unstored.remove(&path)),
+                Ok(Err(error)) | Err(error) => drop(
+                    state
+                        .unstored
+                        .entry(path.clone())
+                        .and_modify(|it| it.why = error.to_string()),
+                ),
+            }
+            if is_undone {
+                state.to_check.insert(path);
+                state.is_due = true;
+                files.place.notify_one();
+            }
+        }
+        if is_joining {
+            // Before the walk: new patterns may come during it.
+            let patterns = files.patterns();
+            let root = Path::new("");
+            let failures = self.store_tree(root).inspect_err(|error| {
+                files.state.lock().unstored.insert(
+                    root.into(),
+                    crate::state::Unstored {
+                        why: error.to_string(),
+                        has_failed: false,
+                    },
+                );
+            })?;
+            for (path, error) in failures {
+                files.leave_to_upkeep(&[&path], &error.to_string(), false);
+            }
+            if files.patterns() == patterns && files.state.lock().unstored.is_empty() {
+                files.local.write(|table| table.set(JOINING, 0.into()))?;
+                files.state.lock().is_joining = false;
+            }
+            files.state.lock().has_chores = false;
+        }
+        Ok(())
+    }
+
+    /// Records a tree. Returns the names that cannot be stored.
+    fn store_tree(&self, root: &Path) -> Result<Vec<(PathBuf, Error)>> {
+        let (files, mut failures) = (self.files, Vec::new());
+        self.writer.record_tree(root, &mut |path| {
+            let _claim = files.claims.one(path);
+            files.check_is_running()?;
+            match (!files.is_being_written(path))
+                .then(|| self.writer.record(path, Reading::IfStamped, None))
+            {
+                Some(Err(error)) if error.is_of_one_path() => {
+                    failures.push((path.to_owned(), error))
+                }
+                other => other.transpose().map(drop)?,
+            }
+            Ok(())
+        })?;
+        Ok(failures)
+    }
+
+    /// Deletes what no name needs, and gives the space back.
+    fn free_space(&mut self) -> Result<()> {
+        let files = self.files;
+        let Some(db) = files
+            .store
+            .files_db()
+            .filter(|_| !files.state.lock().is_starting)
+        else {
+            return Ok(());
+        };
+        if self.clean_at == Some(db.pos().txid) || !files.read(|table| table.has_tables())? {
+            return Ok(());
+        }
+        let (pos, until) = (db.pos(), Instant::now() + PAUSE);
+        let has_more = self.purge()? | self.end_uploads()?;
+        let text = "SELECT id FROM garbage LIMIT ?";
+        while Instant::now() < until
+            && !files.read(|table| table.ints(text, [1.into()]))?.is_empty()
+        {
+            let (_, txid) = self.writer.commit(Scope::Pieces, |table| {
+                for id in table.ints(text, [DELETED_COUNT.into()])? {
+                    table.queue("DELETE FROM pieces WHERE id = ?", [id.into()]);
+                    table.queue("DELETE FROM garbage WHERE id = ?", [id.into()]);
+                }
+                Ok(())
+            })?;
+            self.writer.pace(txid);
+        }
+        while Instant::now() < until && self.has_much_free()? {
+            let vacuum = |table: &mut crate::sql::Session<'_>| {
+                table.rows(format!("PRAGMA incremental_vacuum({VACUUMED_COUNT})"), [])
+            };
+            self.writer
+                .pace(self.writer.commit(Scope::Pieces, vacuum)?.1);
+            // The file shrinks at a checkpoint. A busy one is left to the next.
+            if !self.has_much_free()? {
+                files.read(|table| table.rows("PRAGMA wal_checkpoint(TRUNCATE)", []))?;
+            }
+        }
+        files.state.lock().has_chores |= Instant::now() >= until;
+        self.clean_at = Some(pos.txid).filter(|_| !has_more && db.pos() == pos);
+        Ok(())
+    }
+
+    /// Returns whether an eighth of the database is free. New files use the rest.
+    fn has_much_free(&self) -> Result<bool> {
+        let count = |text| {
+            self.files
+                .read(|table| table.int(text, []))
+                .map(Option::unwrap_or_default)
+        };
+        Ok(count("PRAGMA freelist_count")? > (count("PRAGMA page_count")? / 8).max(256))
+    }
+
+    /// Returns whether no failover and no restore of the newest state can lose some rows.
+    fn are_safe(&self, needs: &Needs, is_short: bool) -> bool {
+        needs.iter().all(|(name, txid)| {
+            self.files.store.get(name).is_none_or(|db| {
+                db.confirmed().0 >= *txid
+                    && (is_short || !db.history().is_awaited_by_backup(Txid(*txid)))
+            })
+        })
+    }
+
+    /// Forgets removed names. Returns whether any are left.
+    fn purge(&self) -> Result<bool> {
+        let files = self.files;
+        let len = files.local.totals()?.1;
+        let is_short = litefs_base::files::free_len(&files.settings.data_dir)
+            .is_some_and(|free| free < (len / 4).max(64 << 20));
+        loop {
+            let condition = "removed_ms IS NOT NULL AND (?1 OR abs(?2 - removed_ms) >= ?3) ORDER BY removed_ms LIMIT ?4";
+            let values = [is_short.into(), wall_ms(), REMOVED_MS, PAGE_LEN].map(Value::Int);
+            let mut due = files.read(|table| table.select(condition, values))?;
+            let revived = files.state.lock().revived.clone();
+            due.retain(|it| {
+                !revived.contains_key(&it.path)
+                    && it
+                        .removal
+                        .as_ref()
+                        .is_some_and(|needs| self.are_safe(needs, is_short))
+            });
+            if due.is_empty() {
+                let any = "SELECT 1 FROM names WHERE removed_ms IS NOT NULL LIMIT 1";
+                return Ok(files.read(|table| table.int(any, []))?.is_some());
+            }
+            self.writer.commit(Scope::Names, |table| {
+                for named in &due {
+                    if table.get(&named.path)?.as_ref() == Some(named) {
+                        table.discard(named.entry.pieces.iter().copied());
+                        table.delete(&named.path);
+                        table.note_change(&named.path, false);
+                    }
+                }
+                Ok(())
+            })?;
+        }
+    }
+
+    /// Gives up the uploads that have stopped. Returns whether there were any uploads.
+    fn end_uploads(&self) -> Result<bool> {
+        let all = self
+            .files
+            .read(|table| table.rows("SELECT no, token, touched_ms FROM uploads", []))?;
+        let own = self.files.state.lock().uploads.clone();
+        for row in &all {
+            let [no, token, touched_ms] = [0, 1, 2].map(|index| row[index].int().unwrap_or(0));
+            if own.contains(&token) || wall_ms().abs_diff(touched_ms) < ABANDONED_MS.unsigned_abs()
+            {
+                continue;
+            }
+            self.writer.commit(Scope::Pieces, |table| {
+                let text = "DELETE FROM uploads WHERE no = ? AND token = ? AND touched_ms = ? RETURNING no";
+                if table.int(text, [no, token, touched_ms].map(Value::Int))?.is_some() {
+                    let text = "INSERT OR IGNORE INTO garbage SELECT id FROM pieces WHERE id >= ? AND id < ?";
+                    table.queue(text, [no, no + 1].map(|no| Value::Int(no << INDEX_BITS)));
+                }
+                Ok(())
+            })?;
+        }
+        Ok(!all.is_empty())
+    }
+}

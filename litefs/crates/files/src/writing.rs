@@ -1,0 +1,128 @@
+//! Commits to the hidden database: on the primary, or on a replica that borrows it.
+
+use std::time::{Duration, Instant};
+
+use ltx::Txid;
+
+use crate::Files;
+use crate::error::{Error, Result};
+use crate::sql::Session;
+use litefs_db::{Db, DbError};
+
+/// How long a change waits for a primary. Its program cannot be interrupted meanwhile.
+const PATIENCE: Duration = Duration::from_secs(10);
+const POLL: Duration = Duration::from_millis(2);
+
+/// On whose behalf a node writes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Author {
+    /// A program waits. Its change replaces what the table has.
+    Program,
+    /// litefs stores an earlier change. That gives way to a change from another node.
+    Upkeep,
+}
+
+/// What a commit changes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Scope {
+    Names,
+    /// Nothing that a row could need.
+    Pieces,
+}
+
+pub(crate) fn disk_error(error: &DbError) -> Error {
+    tracing::error!(
+        error = litefs_base::chain(error),
+        "cannot log a change of files"
+    );
+    std::io::Error::from_raw_os_error(error.errno()).into()
+}
+
+/// Writes the hidden database.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Writer<'a> {
+    pub(crate) files: &'a Files,
+    pub(crate) author: Author,
+}
+
+impl Writer<'_> {
+    /// Returns whether this node is the primary, or may borrow the database.
+    pub(crate) fn may_write(self) -> bool {
+        let node = &self.files.node;
+        match self.author {
+            Author::Program => node.is_primary() || node.role.forwards_writes,
+            Author::Upkeep => node.keeps_writers(),
+        }
+    }
+
+    /// Runs `work` in a transaction, and logs it (INV-FILES-1). It may run several times.
+    pub(crate) fn commit<T>(
+        self,
+        scope: Scope,
+        mut work: impl FnMut(&mut Session<'_>) -> Result<T>,
+    ) -> Result<(T, Txid)> {
+        let (store, until) = (&self.files.store, Instant::now() + PATIENCE);
+        loop {
+            self.files.check_is_running()?;
+            if !self.may_write() {
+                return Err(Error::ReadOnly);
+            }
+            if let Some(db) = store.files_db() {
+                let loans = store.loans.get().filter(|_| !db.is_writable());
+                let _loan = loans.and_then(|loans| loans.obtain_for_node(&db));
+                match db
+                    .is_writable()
+                    .then(|| self.try_commit(&db, scope, &mut work))
+                {
+                    Some(Err(error)) if error.is_busy() => {}
+                    Some(result) => return result,
+                    None => {}
+                }
+            }
+            if Instant::now() > until {
+                return Err(Error::NoPrimary);
+            }
+            std::thread::sleep(POLL * 10);
+        }
+    }
+
+    fn try_commit<T>(
+        self,
+        db: &Db,
+        scope: Scope,
+        work: &mut impl FnMut(&mut Session<'_>) -> Result<T>,
+    ) -> Result<(T, Txid)> {
+        let files = self.files;
+        files.read(|table| {
+            let before = db.pos();
+            let done = table.transact(work)?;
+            db.primary()
+                .capture_returned_commits()
+                .map_err(|error| disk_error(&error))?;
+            if db.commits_wait() {
+                db.sync_log().map_err(|error| disk_error(&error))?;
+            }
+            let (after, mut state) = (db.pos(), files.state.lock());
+            // Otherwise another node has committed in between.
+            let is_alone = after.txid <= before.txid.next();
+            let earlier = state.nameless.filter(|(_, last)| *last == before);
+            let first = earlier.map_or(before, |(first, _)| first);
+            state.nameless = (scope == Scope::Pieces && is_alone).then_some((first, after));
+            Ok((done, after.txid))
+        })
+    }
+
+    /// Waits until a gated commit is confirmed. Responses wait for all commits, so a large file
+    /// must not get far ahead of the link.
+    pub(crate) fn pace(self, txid: Txid) {
+        let (db, until) = (self.files.store.files_db(), Instant::now() + PATIENCE);
+        let is_ahead =
+            |db: &Db| db.gate().confirmed().is_some_and(|it| it < txid) && db.pos().txid >= txid;
+        while db.as_deref().is_some_and(is_ahead)
+            && Instant::now() < until
+            && self.files.check_is_running().is_ok()
+        {
+            std::thread::sleep(POLL);
+        }
+    }
+}

@@ -1,0 +1,200 @@
+//! Files through kills, changes of the primary, and changes of the section.
+
+use std::fs::{self, File};
+use std::io::Write;
+use std::os::fd::IntoRawFd;
+
+use super::{DB, assert_same_files, bytes, has_kept_any, kept, options, pair, write};
+use crate::cli_cluster::succeeds;
+use crate::harness::{Cluster, Node, Options, wait_for};
+
+fn close(file: File) -> std::io::Result<()> {
+    // SAFETY: the descriptor is ours, and is not used again.
+    match unsafe { libc::close(file.into_raw_fd()) } {
+        0 => Ok(()),
+        _ => Err(std::io::Error::last_os_error()),
+    }
+}
+
+#[test]
+fn files_survive_a_kill_of_the_primary_and_no_node_shows_an_unfinished_one() {
+    let dir = testkit::fixture!();
+    let mut cluster = Cluster::start(dir.path(), 3, &options("durability: quorum"));
+    let old = cluster.primary();
+    write(&cluster.nodes[old], "up/whole", bytes(1, 1_500_000));
+    write(&cluster.nodes[old], "up/changed", "before");
+    let open = ["up/part", "up/changed"].map(|name| {
+        let mut file = File::create(cluster.nodes[old].path(name)).unwrap();
+        file.write_all(b"half").unwrap();
+        file
+    });
+    cluster.nodes[old].kill();
+    drop(open);
+    let new = cluster.primary();
+    assert!(fs::read(cluster.nodes[new].path("up/whole")).unwrap() == bytes(1, 1_500_000));
+    write(&cluster.nodes[new], "up/later", "later");
+
+    cluster.nodes[old].launch();
+    let (old, new) = (&cluster.nodes[old], &cluster.nodes[new]);
+    assert_same_files(new, old);
+    assert_eq!(fs::read(old.path("up/changed")).unwrap(), b"before");
+    assert!(!old.path("up/part").exists());
+    assert_eq!(kept(old, "up/part"), [b"half"]);
+    assert!(succeeds(old, &["lost", "list"]).contains("up/part"));
+}
+
+fn hand_over_during_a_write(
+    more: &str,
+) -> Option<(tempfile::TempDir, Cluster, usize, std::io::Result<()>)> {
+    let dir = (!crate::harness::cannot_mount()).then(|| tempfile::tempdir().unwrap())?;
+    let cluster = Cluster::start(dir.path(), 3, &options(more));
+    let old = cluster.primary();
+    write(&cluster.nodes[old], "up/first", "first");
+    let mut file = File::create(cluster.nodes[old].path("up/second")).unwrap();
+    file.write_all(b"second").unwrap();
+    cluster.promote((old + 1) % 3);
+    Some((dir, cluster, old, close(file)))
+}
+
+#[test]
+fn a_close_after_a_handoff_fails_and_its_file_is_kept_aside() {
+    let Some((_dir, cluster, old, closed)) = hand_over_during_a_write("") else {
+        return;
+    };
+    assert_eq!(closed.unwrap_err().raw_os_error(), Some(libc::EROFS));
+    assert_same_files(&cluster.nodes[cluster.primary()], &cluster.nodes[old]);
+    assert_eq!(kept(&cluster.nodes[old], "up/second"), [b"second"]);
+}
+
+#[test]
+fn a_close_after_a_handoff_is_forwarded_where_writes_are() {
+    let Some((_dir, cluster, old, closed)) = hand_over_during_a_write("write-forwarding: sqlite")
+    else {
+        return;
+    };
+    closed.unwrap();
+    for node in &cluster.nodes {
+        assert_same_files(&cluster.nodes[old], node);
+        assert_eq!(fs::read(node.path("up/second")).unwrap(), b"second");
+    }
+}
+
+#[test]
+fn a_former_primary_keeps_the_files_that_the_new_one_lacks() {
+    let dir = testkit::fixture!();
+    let (mut old, mut new) = pair(dir.path(), &options(""));
+    write(&old, "up/a", "shared");
+    assert_same_files(&old, &new);
+    new.stop();
+    write(&old, "up/a", "only here");
+    write(&old, "up/b", "only here too");
+    old.stop();
+    new.become_primary();
+    new.launch();
+    write(&new, "up/c", "new");
+    old.become_replica(&new);
+    old.launch();
+    assert_same_files(&new, &old);
+    assert_eq!(kept(&old, "up/a"), [b"only here"]);
+    assert_eq!(kept(&old, "up/b"), [b"only here too"]);
+}
+
+#[test]
+fn the_section_begins_once_all_nodes_have_it_and_unites_their_files() {
+    let dir = testkit::fixture!();
+    let mut cluster = Cluster::start(dir.path(), 3, &Options::default());
+    for (index, node) in cluster.nodes.iter().enumerate() {
+        write(node, &format!("up/{index}/own"), format!("own {index}"));
+        write(node, "up/differs", format!("differs {index}"));
+        write(node, "up/same", "same");
+    }
+    for index in 0..3 {
+        if index == 2 {
+            cluster.promote(0);
+            let first = &cluster.nodes[0];
+            wait_for("the refusal", || {
+                succeeds(first, &["status"]).contains("node2 lacks the section")
+            });
+            assert_eq!(first.pos(DB), None);
+        }
+        let node = &mut cluster.nodes[index];
+        node.stop();
+        node.options.keys = options("").keys;
+        node.launch();
+        cluster.wait_until_all_vote();
+    }
+    let first = &cluster.nodes[0];
+    wait_for("all files", || {
+        (0..3).all(|index| first.path(&format!("up/{index}/own")).exists())
+    });
+    cluster
+        .nodes
+        .iter()
+        .for_each(|node| assert_same_files(first, node));
+    let winner = fs::read(first.path("up/differs")).unwrap();
+    for (index, node) in cluster.nodes.iter().enumerate() {
+        let own = format!("differs {index}").into_bytes();
+        assert!(own == winner || kept(node, "up/differs") == [own]);
+        assert!(kept(node, "up/same").is_empty());
+    }
+}
+
+#[test]
+fn each_node_keeps_its_copy_of_the_files_that_new_patterns_leave_out() {
+    let dir = testkit::fixture!();
+    let (mut primary, replica) = pair(dir.path(), &options(""));
+    write(&primary, "up/a", "a");
+    write(&primary, "media/b", "b");
+    assert_same_files(&primary, &replica);
+    primary.stop();
+    primary.options.keys = "files: {paths: [media]}".into();
+    primary.launch();
+    wait_for("the new file", || replica.path("media/b").exists());
+    fs::remove_file(primary.path("up/a")).unwrap();
+    write(&primary, "media/c", "c");
+    wait_for("the next file", || replica.path("media/c").exists());
+    assert_eq!(fs::read(replica.path("up/a")).unwrap(), b"a");
+    assert!(!has_kept_any(&replica));
+}
+
+#[test]
+fn verify_finds_a_damaged_file_and_places_it_again() {
+    let dir = testkit::fixture!();
+    let primary = Node::primary_with(dir.path(), options(""));
+    write(&primary, "up/a", "right");
+    let backing = File::options()
+        .write(true)
+        .open(primary.data().join("files/up/a"))
+        .unwrap();
+    let time = backing.metadata().unwrap().modified().unwrap();
+    (&backing)
+        .write_all(b"wrong")
+        .and_then(|()| backing.set_modified(time))
+        .unwrap();
+    assert!(succeeds(&primary, &["verify"]).contains("up/a"));
+    wait_for("the good copy", || {
+        fs::read(primary.path("up/a")).is_ok_and(|it| it == b"right")
+    });
+    assert_eq!(kept(&primary, "up/a"), [b"wrong"]);
+}
+
+#[test]
+fn a_node_goes_on_after_its_scribe_was_killed() {
+    let dir = testkit::fixture!();
+    let (primary, replica) = pair(dir.path(), &options(""));
+    for node in [&primary, &replica] {
+        let tasks = fs::read_dir(format!("/proc/{}/task", node.pid())).unwrap();
+        let children =
+            tasks.flat_map(|task| fs::read_to_string(task.unwrap().path().join("children")));
+        let children = children.collect::<String>();
+        let is_scribe = |pid: &&str| {
+            fs::read(format!("/proc/{pid}/cmdline")).is_ok_and(|it| it.starts_with(b"scribe\0"))
+        };
+        let pid = children.split_whitespace().find(is_scribe).unwrap();
+        // SAFETY: the process is a child of the node that this test has started.
+        unsafe { libc::kill(pid.parse().unwrap(), libc::SIGKILL) };
+        wait_for("its end", || fs::metadata(format!("/proc/{pid}")).is_err());
+    }
+    write(&primary, "up/a", "a");
+    assert_same_files(&primary, &replica);
+}
