@@ -26,7 +26,7 @@ PROFILE := measure
 BIN = target/$(PROFILE)
 BUILD = cargo build --profile $(PROFILE)
 export PATH := $(PATH):$(abspath target/tools/nextest/bin)
-SUITES := matrix regions gated forwarding backups upgrade incidents platform small
+SUITES := matrix regions gated forwarding uploads backups upgrade incidents platform small
 PARTS := applications backup board conformance dashboard deploy kernels monitoring openapi traces
 
 NEXTEST := $(if $(shell command -v cargo-nextest),,target/tools/nextest/bin/cargo-nextest)
@@ -93,6 +93,7 @@ JEPSEN_matrix := --seconds 60
 JEPSEN_regions := --seconds 60 --jobs 4 --pace-ms 40
 JEPSEN_gated := --seconds 60 --jobs 5 --pace-ms 100
 JEPSEN_forwarding := $(JEPSEN_gated) --runs 30 --write-forwarding on
+JEPSEN_uploads := $(JEPSEN_gated)
 JEPSEN_backups := --seconds 60 --jobs 5 --pace-ms 100
 JEPSEN_upgrade := --workload http+large-reports+tenants+operator --regions iad,fra,sin --links jitter \
   --seconds 20 --pace-ms 20 --times 3

@@ -84,6 +84,23 @@ pub(crate) fn read(cluster: &mut Cluster, databases: &[&String]) -> Result<Backu
     Ok(backup)
 }
 
+/// Restores all databases and files after [`read`], and returns their directory.
+pub(crate) fn restore_all(cluster: &mut Cluster) -> Result<PathBuf> {
+    let (primary, dir) = (
+        cluster.primary_soon()?,
+        cluster.settings.dir.join("restored"),
+    );
+    let operator = Operator {
+        cluster,
+        primary,
+        dir,
+        litestream: None,
+    };
+    let out = operator.dir.join("all");
+    let mut command = operator.on_primary(&["restore", "--all", "-o", &out.to_string_lossy()]);
+    os::output(&mut command, &operator.dir.join("command"), PATIENCE).map(|_| out)
+}
+
 /// Runs the commands.
 struct Operator<'a> {
     cluster: &'a Cluster,

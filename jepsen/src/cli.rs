@@ -151,6 +151,16 @@ enum Command {
         #[command(flatten)]
         common: Common,
     },
+    /// Runs with replicated files across regions, mostly under kills and cuts.
+    Uploads {
+        /// How many runs; 15 are each once.
+        #[arg(long, default_value_t = 30)]
+        runs: usize,
+        #[command(flatten)]
+        jobs: Jobs,
+        #[command(flatten)]
+        common: Common,
+    },
     /// Runs with `gated` across regions whose backup is in a real S3 server. Each ends with the
     /// loss of the cluster, and two recoveries.
     Backups {
@@ -236,6 +246,8 @@ enum Command {
     #[command(hide = true)]
     Contents { prefix: String, dir: PathBuf },
     #[command(hide = true)]
+    Pictures { dir: PathBuf },
+    #[command(hide = true)]
     Spin,
 }
 
@@ -261,6 +273,10 @@ fn go(cli: Cli) -> anyhow::Result<bool> {
         Command::Look { path } => replaced::look(path)?,
         Command::Content { path } => println!("{}", serde_json::to_string(&content(path)?)?),
         Command::Contents { prefix, dir } => print_contents(prefix, dir)?,
+        Command::Pictures { dir } => println!(
+            "{}",
+            serde_json::to_string(&http::shop::pictures::read_all(dir)?)?
+        ),
         Command::Summary { runs } => print!("{}", ledger::summary(runs)?),
         Command::Faults => {
             for fault in nemesis::all() {
@@ -302,6 +318,7 @@ fn go(cli: Cli) -> anyhow::Result<bool> {
         Command::Everyday { runs, jobs, common }
         | Command::Regions { runs, jobs, common }
         | Command::Gated { runs, jobs, common }
+        | Command::Uploads { runs, jobs, common }
         | Command::Backups { runs, jobs, common }
         | Command::Small { runs, jobs, common }
         | Command::Platform { runs, jobs, common } => {
@@ -313,6 +330,7 @@ fn go(cli: Cli) -> anyhow::Result<bool> {
             return match cli.command {
                 Command::Regions { .. } => matrix::regions(&base, *runs, jobs.jobs),
                 Command::Gated { .. } => matrix::gated(&base, *runs, jobs.jobs),
+                Command::Uploads { .. } => matrix::uploads(&base, *runs, jobs.jobs),
                 Command::Backups { .. } => matrix::backups(base, *runs, jobs.jobs),
                 Command::Platform { .. } => matrix::platform(&base, *runs, jobs.jobs),
                 Command::Small { .. } => matrix::small(&base, *runs, jobs.jobs),

@@ -260,6 +260,26 @@ const BACKUPS: [Cell; 15] = [
     cell("http+operator", "suspend-primary", Gated).across(NEAR, Lossy),
 ];
 
+/// The runs with replicated files.
+#[rustfmt::skip]
+const UPLOADS: [Cell; 15] = [
+    cell("uploads", "kill-primary", Gated).across(THREE, Clean),
+    cell("uploads", "partition-primary", Gated).across(THREE, Clean),
+    cell("uploads", "kill-one", Gated).across(THREE, Jitter),
+    cell("uploads", BRIEFLY, Gated).across(NEAR, Clean),
+    cell("uploads", "power-primary", Gated).across(THREE, Jitter),
+    cell("uploads", "partition-one", Gated).across(APART, Clean),
+    cell("http+uploads", "handoff", Gated).across(THREE, Clean),
+    cell("uploads", "kill-all", Gated).across(THREE, Clean),
+    cell("uploads", "oneway-from-primary", Gated).across(THREE, Jitter),
+    cell("uploads", "power-all", Gated).across(NEAR, Clean),
+    cell("http+uploads", "kill-primary+partition-one", Gated).across(THREE, Clean),
+    cell("uploads", "disk-lost", Gated).across(THREE, Clean),
+    cell("uploads", "pause-primary", Gated).across(APART, Jitter),
+    cell("uploads", "disk-full-primary", Gated).across(NEAR, Clean),
+    cell("uploads", "rolling", Gated).across(THREE, Lossy),
+];
+
 /// The moves of a platform. The first fourteen runs are each move once.
 #[rustfmt::skip]
 const PLATFORM: [Cell; 25] = [
@@ -390,7 +410,10 @@ fn cells() -> Vec<Cell> {
 fn gated_cells() -> impl Iterator<Item = Cell> + Clone {
     let names = FAULTS.iter().map(|f| f.name).chain(COMBINED);
     let each = names.map(|name| cell("http+numbers+large-reports+tenants+operator", name, Gated));
-    GATED.into_iter().chain(each)
+    // The release before has no files.
+    let with_files = FAULTS.iter().filter(|fault| !fault.mixes_versions());
+    let with_files = with_files.map(|fault| cell("uploads", fault.name, Gated));
+    GATED.into_iter().chain(each).chain(with_files)
 }
 
 fn small_cells() -> impl Iterator<Item = Cell> + Clone {
@@ -638,6 +661,13 @@ pub(crate) fn gated(base: &Plan, runs: usize, jobs: u8) -> Result<bool> {
     run_all(base, (0..).zip(cells).collect(), jobs, true)
 }
 
+/// Runs so many with replicated files, and repeats a run as the slice does. Returns whether all was
+/// well.
+pub(crate) fn uploads(base: &Plan, runs: usize, jobs: u8) -> Result<bool> {
+    let cells = UPLOADS.into_iter().cycle().take(runs);
+    run_all(base, (0..).zip(cells).collect(), jobs, true)
+}
+
 /// Runs so many with a backup in S3, and repeats a run as the slice does. Returns whether all was
 /// well.
 pub(crate) fn backups(mut base: Plan, runs: usize, jobs: u8) -> Result<bool> {
@@ -709,7 +739,8 @@ mod tests {
     fn every_workload_meets_every_fault() {
         let cells = cells();
         for workload in workload::ALL {
-            for fault in FAULTS {
+            let is_new = workload.name() == "uploads";
+            for fault in FAULTS.iter().filter(|it| !(is_new && it.mixes_versions())) {
                 let is_it = |cell: &&Cell| {
                     let mut names = cell.workload.split('+');
                     cell.fault == fault.name && names.any(|name| name == workload.name())
@@ -733,6 +764,7 @@ mod tests {
             .chain(GATED)
             .chain(GATED_FAR)
             .chain(BACKUPS)
+            .chain(UPLOADS)
         {
             let mut regions = cell.distance.iter().flat_map(|(names, _)| names.split(' '));
             assert!(regions.all(|name| name.parse::<wan::Region>().is_ok()));
@@ -753,7 +785,8 @@ mod tests {
 
     #[test]
     fn the_slice_meets_every_workload_that_shares_its_databases() {
-        for workload in workload::ALL.iter().filter(|w| w.name() != "exclusive") {
+        let has_own_runs = |name| ["exclusive", "uploads"].contains(&name);
+        for workload in workload::ALL.iter().filter(|w| !has_own_runs(w.name())) {
             let first = SLICE[..11].iter().map(|(names, _)| *names);
             let all = first.chain(SLICE_GATED.map(|cell| cell.workload));
             let names = all.flat_map(|names| names.split('+'));

@@ -313,7 +313,11 @@ impl Plan {
 
     fn gather(&self, cluster: &mut Cluster, faults: &[Fault]) -> Result<Evidence> {
         let mut databases = self.workload.names();
-        databases.extend(shop::sources(&self.workload).into_iter().map(String::from));
+        databases.extend(
+            shop::databases(&self.workload)
+                .into_iter()
+                .map(String::from),
+        );
         self.create_databases(cluster)?;
         cluster.wait("the databases to be everywhere", READY, |c| {
             databases.iter().all(|db| c.is_level(db))
@@ -383,6 +387,7 @@ impl Plan {
         let mut evidence = self.read_evidence(cluster, faults, windows, healed)?;
         (evidence.faults.small, evidence.watched.rows) = (small, watched);
         shop::read_finals(cluster, &mut receipts)?;
+        shop::read_pictures(cluster, &mut receipts.uploads)?;
         evidence.watched.receipts = receipts;
         if let Some(drill) = drill.filter(|_| cluster.injected.lost_majority.is_none()) {
             evidence.watched.drill = Some(drill::finish(cluster, drill)?);

@@ -33,6 +33,7 @@ mod small;
 mod turned;
 mod undone;
 mod unique;
+mod uploads;
 mod whole;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -72,6 +73,7 @@ pub use shown::{Output, Shown, shown, shown_and_lost};
 pub use small::{Small, Usage, small};
 pub use turned::turned;
 pub use unique::unique;
+pub use uploads::{Picture, Promise, Sent, Uploads, uploads};
 pub use whole::whole;
 
 /// The guarantee of anomalies that break no promise: the run cannot show what it is for.
@@ -247,6 +249,7 @@ pub fn check(evidence: &Evidence) -> Vec<Anomaly> {
     all.extend(shown(evidence));
     all.extend(numbers(evidence));
     all.extend(reported(evidence));
+    all.extend(uploads(evidence));
     all.extend(same(evidence));
     all.extend(whole(evidence));
     all.extend(snapshots(evidence));

@@ -78,6 +78,8 @@ pub struct Receipts {
     pub changes: Vec<Change>,
     /// For each node, the value of each subject at the end.
     pub finals: Vec<BTreeMap<String, String>>,
+    /// The pictures.
+    pub uploads: super::Uploads,
 }
 
 impl Receipts {
@@ -120,7 +122,13 @@ impl Receipts {
         let changes =
             (counts.iter()).map(|(act, (done, all))| format!("{} {done} of {all}", act.name()));
         let lost = (!counts.is_empty()).then(|| format!("{} lost", self.lost().len()));
-        let parts = Vec::from_iter(numbers.into_iter().chain(changes).chain(lost));
+        let parts = Vec::from_iter(
+            numbers
+                .into_iter()
+                .chain(self.uploads.summary())
+                .chain(changes)
+                .chain(lost),
+        );
         (!parts.is_empty()).then(|| format!("reported as done: {}", parts.join("; ")))
     }
 }

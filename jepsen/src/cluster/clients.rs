@@ -126,6 +126,11 @@ impl Cluster {
         self.read_apart(&["contents", prefix], dir)
     }
 
+    /// Reads the rows and files of the workload `uploads`.
+    pub(crate) fn pictures(&self, dir: &Path) -> Result<BTreeMap<String, crate::checker::Picture>> {
+        self.read_apart(&["pictures"], dir)
+    }
+
     /// Runs a command of the suite on a path, so that a mount which hangs cannot stop the run.
     fn read_apart<T: serde::de::DeserializeOwned>(&self, args: &[&str], path: &Path) -> Result<T> {
         let mut command = Command::new(std::env::current_exe()?);

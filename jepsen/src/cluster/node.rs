@@ -273,12 +273,16 @@ impl Node {
             true => "memory: 32MiB\n",
             false => "",
         };
+        let files = match settings.workload.has(&workload::shop::UPLOADS) {
+            true => http::shop::pictures::SECTION,
+            false => "",
+        };
         let proxy = match settings.workload.is_http() {
             true => format!(
                 "proxy: {{addr: \":{}\", target: \"localhost:{}\", db: \"{}\"{no_retry}{served_by}}}\n",
                 http::PROXY_PORT,
                 http::PROGRAM_PORT,
-                settings.workload.names().first().map_or("**", |name| name)
+                settings.proxy_db()
             ),
             false => String::new(),
         };
@@ -298,7 +302,7 @@ impl Node {
         let ttl = settings.daemon.lease_ttl.as_ref();
         let ttl = ttl.map(|ttl| format!(", ttl: {ttl}")).unwrap_or_default();
         format!(
-            "{security}{proxy}{backup}{memory}data: {{dir: {data}}}\nfuse: {{dir: {mount}{fuse}}}\n{top}http: {{addr: \":{PORT}\"}}\nlog: {{timestamp: true}}\n\
+            "{security}{proxy}{backup}{memory}{files}data: {{dir: {data}}}\nfuse: {{dir: {mount}{fuse}}}\n{top}http: {{addr: \":{PORT}\"}}\nlog: {{timestamp: true}}\n\
              durability: {durability}\nlease: {{type: raft, hostname: n{i}, advertise-url: {me}, peers: [{peers}]{ttl}{promote}}}\n",
             data = self.data().display(),
             mount = self.mount().display(),

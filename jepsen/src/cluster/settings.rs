@@ -76,6 +76,13 @@ impl Settings {
             && !self.workload.names().is_empty()
     }
 
+    /// Returns the value of `proxy.db`: the databases whose writes a client reads on every node.
+    pub(super) fn proxy_db(&self) -> String {
+        let first = self.workload.names().into_iter().next();
+        let only = first.filter(|_| !self.workload.has(&workload::shop::UPLOADS));
+        only.unwrap_or_else(|| "**".to_owned())
+    }
+
     /// Returns whether transactions have megabytes.
     pub(crate) fn is_large(&self) -> bool {
         self.workload.to_string().contains("large")

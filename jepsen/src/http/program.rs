@@ -8,6 +8,7 @@
 //! | `GET /error`, `POST /conflict` | an error that names the newest row. The POST reads it in a write transaction |
 //! | `GET /stream`, `GET /socket` | each new row for two seconds, in chunks or in WebSocket messages |
 //! | `POST /shop/...` | see `shop::program` |
+//! | `/pictures/...` | see `shop::pictures` |
 //!
 //! It has no code for litefs. Where a write fails, the answer's first word is the outcome, as SQLite's error tells it.
 
@@ -29,6 +30,7 @@ const BUSY: Duration = Duration::from_secs(2);
 /// How long a stream lasts, and how often it looks for a new row.
 const STREAM: Duration = Duration::from_secs(2);
 const POLL: Duration = Duration::from_millis(10);
+const PICTURES: &str = "/pictures/";
 const FAILED: &str = "500 Internal Server Error";
 
 /// What it is told.
@@ -76,6 +78,11 @@ impl Program {
         while let Some(request) = Message::read(&mut from)? {
             let mut words = request.first.split(' ');
             let (status, answer) = match (words.next(), words.next()) {
+                (_, Some(path)) if path.starts_with(PICTURES) => {
+                    let (path, body) = (&path[PICTURES.len()..], request.body.as_bytes());
+                    let served = super::shop::pictures::serve(&self.args.dir, path, body);
+                    ("200 OK", served.map_err(|error| format!("info {error:#}")))
+                }
                 (Some("GET"), Some("/stream")) => return self.send_chunks(stream),
                 (Some("GET"), Some("/socket")) => return self.send_messages(stream),
                 (Some("GET"), Some("/error")) => (FAILED, self.newest_row("BEGIN")),

@@ -118,7 +118,7 @@ impl std::fmt::Debug for dyn Workload {
 }
 
 /// All workloads.
-pub(crate) const ALL: [&dyn Workload; 21] = [
+pub(crate) const ALL: [&dyn Workload; 22] = [
     &set::Set,
     &bank::Bank,
     &register::Register,
@@ -140,6 +140,7 @@ pub(crate) const ALL: [&dyn Workload; 21] = [
     &shop::LARGE_REPORTS,
     &shop::TENANTS,
     &shop::OPERATOR,
+    &shop::UPLOADS,
 ];
 
 /// Those of a run: all at the same time, each with databases of its own.

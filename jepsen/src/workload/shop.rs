@@ -25,6 +25,10 @@ pub(crate) const OPERATOR: Part = Part {
     name: "operator",
     says: "through the proxy: commands that import, branch, restore and switch the durability",
 };
+pub(crate) const UPLOADS: Part = Part {
+    name: "uploads",
+    says: "through the proxy: replicated files of 1 KB to 20 MB, each with a row",
+};
 
 impl Workload for Part {
     fn name(&self) -> &'static str {

@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::time::Instant;
+use std::time::{Instant, SystemTime};
 
 use rand::{Rng, SeedableRng};
 
@@ -46,13 +46,29 @@ fn write(node: &Node, name: &str, bytes: impl AsRef<[u8]>) {
     fs::write(node.path(name), bytes).unwrap();
 }
 
-/// Describes all names below a directory, or gives up if one goes meanwhile.
-fn listing(root: &Path, has_times: bool) -> Option<BTreeMap<PathBuf, String>> {
+/// Returns the time of a file. Without passthrough the writer's kernel keeps its own, which is a
+/// tick or so before that of the backing file.
+fn time_of(shown: &Path, backing: &Path) -> Option<SystemTime> {
+    let [shown, real] = [shown, backing].map(|it| it.metadata().ok()?.modified().ok());
+    let is_near = |(shown, real): (SystemTime, SystemTime)| {
+        real.duration_since(shown).is_ok_and(|it| it.as_secs() < 10)
+    };
+    if is_near(shown.zip(real)?) {
+        real
+    } else {
+        shown
+    }
+}
+
+/// Describes all names below a directory, or gives up if one goes meanwhile. With the backing
+/// directory, times are described too.
+fn listing(root: &Path, backing: Option<&Path>) -> Option<BTreeMap<PathBuf, String>> {
     let (mut all, mut left) = (BTreeMap::new(), vec![root.to_owned()]);
     while let Some(dir) = left.pop() {
         for entry in fs::read_dir(dir).ok()? {
             let path = entry.ok()?.path();
             let it = path.symlink_metadata().ok()?;
+            let name = path.strip_prefix(root).unwrap().to_owned();
             let contents = if it.is_dir() {
                 left.push(path.clone());
                 String::new()
@@ -60,10 +76,9 @@ fn listing(root: &Path, has_times: bool) -> Option<BTreeMap<PathBuf, String>> {
                 path.read_link().ok()?.display().to_string()
             } else {
                 let crc = crc32fast::hash(&fs::read(&path).ok()?);
-                let time = has_times.then(|| (it.mtime(), it.mtime_nsec()));
+                let time = backing.map(|backing| time_of(&path, &backing.join(&name)));
                 format!("{} bytes, crc {crc:08x}, {time:?}", it.len())
             };
-            let name = path.strip_prefix(root).unwrap().to_owned();
             all.insert(name, format!("{:o} {contents}", it.mode()));
         }
     }
@@ -74,7 +89,8 @@ fn listing(root: &Path, has_times: bool) -> Option<BTreeMap<PathBuf, String>> {
 fn assert_same_files(source: &Node, node: &Node) {
     let deadline = Instant::now() + PATIENCE;
     loop {
-        let [ours, theirs] = [source, node].map(|it| listing(&it.path("up"), true));
+        let [ours, theirs] =
+            [source, node].map(|it| listing(&it.path("up"), Some(&it.data().join("files/up"))));
         if ours.is_some() && ours == theirs {
             return;
         }

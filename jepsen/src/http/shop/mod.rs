@@ -6,7 +6,9 @@
 
 mod customers;
 mod operator;
+pub(crate) mod pictures;
 pub(super) mod program;
+mod uploaders;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -20,11 +22,12 @@ use rusqlite::Connection;
 
 use self::customers::Customer;
 use self::operator::Operator;
+use self::uploaders::{UPLOADER_COUNT, Uploader};
 use super::Setup;
-use crate::checker::{Act, Receipts};
+use crate::checker::{Act, Receipts, Uploads};
 use crate::cluster::{Cluster, Node};
 use crate::dice::Dice;
-use crate::workload::shop::{LARGE_REPORTS, NUMBERS, OPERATOR, TENANTS};
+use crate::workload::shop::{LARGE_REPORTS, NUMBERS, OPERATOR, TENANTS, UPLOADS};
 use crate::workload::{self, Workloads};
 
 /// The databases that give out numbers, with their journal modes.
@@ -50,7 +53,20 @@ pub(crate) fn create(mount: &Path, workloads: &Workloads) -> Result<()> {
             db.execute_batch(program::SCHEMA)
         })?;
     }
+    if workloads.has(&UPLOADS) {
+        let create = |db: &Connection| db.execute_batch(pictures::SCHEMA);
+        workload::create_one(&mount.join(pictures::DB), "wal", create)?;
+    }
     Ok(())
+}
+
+/// Returns the databases that all nodes must have before the clients begin.
+pub(crate) fn databases(workloads: &Workloads) -> Vec<&'static str> {
+    let mut all = sources(workloads);
+    if workloads.has(&UPLOADS) {
+        all.extend([pictures::DB, ".litefs-files/files.db"]);
+    }
+    all
 }
 
 /// Makes an ordinary database file with one row.
@@ -137,6 +153,16 @@ impl Shop {
                 threads.push(cluster.nodes[node].spawn(move || operator.run()));
             }
         }
+        for no in (0..UPLOADER_COUNT).filter(|_| workloads.has(&UPLOADS)) {
+            let uploader = Uploader {
+                setup: setup.clone(),
+                shared: shared.clone(),
+                no,
+                dice: Dice::new(setup.seed ^ (0xf11e + no) << 32),
+                cookies: BTreeMap::new(),
+            };
+            threads.push(cluster.hub.spawn(move || uploader.run()));
+        }
         Ok(Shop { shared, threads })
     }
 
@@ -181,6 +207,25 @@ pub(crate) fn read_finals(cluster: &Cluster, receipts: &mut Receipts) -> Result<
             values.insert(name, value);
         }
         receipts.finals.push(values);
+    }
+    Ok(())
+}
+
+/// Reads the pictures of each node, and those of the backup.
+pub(crate) fn read_pictures(cluster: &mut Cluster, uploads: &mut Uploads) -> Result<()> {
+    if uploads.sent.is_empty() {
+        return Ok(());
+    }
+    let mut places =
+        Vec::from_iter((cluster.nodes.iter()).map(|it| (format!("n{}", it.host), it.mount())));
+    if cluster.settings.options.backup_interval.is_some() {
+        places.push((
+            "the backup".to_owned(),
+            crate::backup::restore_all(cluster)?,
+        ));
+    }
+    for (place, dir) in places {
+        uploads.finals.insert(place, cluster.pictures(&dir)?);
     }
     Ok(())
 }

@@ -51,7 +51,7 @@ pub(in crate::http) fn serve(mount: &Path, template: &Path, path: &str) -> Resul
     Ok(String::new())
 }
 
-fn open(path: &Path) -> rusqlite::Result<Connection> {
+pub(super) fn open(path: &Path) -> rusqlite::Result<Connection> {
     let db = Connection::open_with_flags(path, OpenFlags::SQLITE_OPEN_READ_WRITE)?;
     db.busy_timeout(Duration::from_secs(2))?;
     Ok(db)

@@ -361,8 +361,8 @@ impl Takeover {
             return self.accept(leased);
         }
         let has_files = wanted.iter().any(|it| it.db.is_files());
-        let (wanted, later): (Vec<_>, _) =
-            (wanted.into_iter()).partition(|it| it.db.is_files() == has_files);
+        let (wanted, later): (Vec<_>, _) = (wanted.into_iter())
+            .partition(|it| it.db.is_files() == has_files || mutated!(FilesFetchedWithRows));
         let mut by_node: BTreeMap<u64, Positions> = BTreeMap::new();
         for Wanted { db, from, pos } in wanted {
             by_node.entry(from).or_default().insert(db, pos);

@@ -157,11 +157,13 @@ impl Files {
         let local = Local::open(&settings.data_dir)?;
         let state = State::load(&local, settings.trust)?;
         let scribe_pid = Arc::<AtomicU32>::default();
-        let files = Arc::new(Files {
-            tree: Tree::open(&node.dirs.files)?,
+        let tree = Tree::open(&node.dirs.files)?;
+        let files = Arc::new_cyclic(|files| Files {
+            tree,
             scribe: Mutex::new(Scribe::new(
                 node.dirs.real_mount.join(FILES_DB),
                 scribe_pid.clone(),
+                files.clone(),
             )),
             scribe_pid,
             node,

@@ -11,14 +11,15 @@ use std::os::unix::net::UnixStream;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use rusqlite::Connection;
 use rustix::io::Errno;
 use rustix::net::{RecvFlags, recv};
 
+use crate::Files;
 use crate::error::{Error, Result};
 use crate::sql::{self, Row, Sql, Statement};
 
@@ -35,13 +36,19 @@ pub(crate) struct Scribe {
     socket: Option<UnixStream>,
     /// The process's id, or zero.
     pid: Arc<AtomicU32>,
+    /// Learns that the process has ended.
+    files: Weak<Files>,
 }
 
 impl Scribe {
     /// Starts nothing yet.
-    pub(crate) fn new(path: PathBuf, pid: Arc<AtomicU32>) -> Scribe {
-        let socket = None;
-        Scribe { path, socket, pid }
+    pub(crate) fn new(path: PathBuf, pid: Arc<AtomicU32>, files: Weak<Files>) -> Scribe {
+        Scribe {
+            path,
+            socket: None,
+            pid,
+            files,
+        }
     }
 
     fn start(&self) -> io::Result<UnixStream> {
@@ -54,12 +61,16 @@ impl Scribe {
         command.stdin(OwnedFd::from(theirs)).stdout(Stdio::null());
         let mut child = command.current_dir("/").env_clear().spawn()?;
         self.pid.store(child.id(), Ordering::Release);
-        let pid = self.pid.clone();
+        let (pid, files) = (self.pid.clone(), self.files.clone());
         std::thread::Builder::new()
             .name("scribe".into())
             .spawn(move || {
                 let _ = child.wait();
                 let _ = pid.compare_exchange(child.id(), 0, Ordering::AcqRel, Ordering::Acquire);
+                // The placer starts the next one, while the kernel still knows the names.
+                if let Some(files) = files.upgrade() {
+                    files.notice(&litefs_base::DbName::files());
+                }
             })?;
         Ok(ours)
     }
@@ -147,7 +158,10 @@ pub fn run_scribe(database: &Path) -> io::Result<()> {
 }
 
 fn connect(database: &Path) -> Result<Connection> {
-    std::fs::create_dir_all(database.parent().unwrap_or(database))?;
+    // Even a needless `mkdir` waits for the root directory (`filename_create` in fs/namei.c).
+    if let Some(dir) = database.parent().filter(|dir| !dir.exists()) {
+        std::fs::create_dir(dir)?;
+    }
     let connection = Connection::open(database)?;
     sql::configure(&connection)?;
     Ok(connection)

@@ -92,7 +92,7 @@ fn run(seed: u64, options: &Options, is_on_replica: bool) {
             80 => away.stop(),
             160 => away.launch(),
             _ if step % 40 == 0 => {
-                assert_eq!(listing(&up, false), listing(&oracle, false), "step {step}");
+                assert_eq!(listing(&up, None), listing(&oracle, None), "step {step}");
                 [&primary, &near]
                     .iter()
                     .for_each(|node| assert_same_files(writer, node));
@@ -101,7 +101,7 @@ fn run(seed: u64, options: &Options, is_on_replica: bool) {
         }
     }
     let new = Node::replica_with(dir.path(), "new", &primary, options.clone());
-    assert_eq!(listing(&up, false), listing(&oracle, false));
+    assert_eq!(listing(&up, None), listing(&oracle, None));
     for node in [&primary, &near, &away, &new] {
         assert_same_files(writer, node);
         assert!(!has_kept_any(node), "{}", node.log());

@@ -96,7 +96,7 @@ fn a_file_counts_at_its_last_close_and_not_when_a_shell_closes_a_copy_of_its_des
     let dir = testkit::fixture!();
     let (primary, replica) = pair(dir.path(), &options(""));
     write(&primary, "up/report", "old");
-    let script = "{ /bin/echo one; echo >up/marker; read x; /bin/echo two; } >up/report";
+    let script = "{ /bin/echo one; touch up/marker; read x; /bin/echo two; } >up/report";
     let mut shell = Command::new("sh");
     let mut shell = shell
         .args(["-c", script])

@@ -11,6 +11,7 @@ use std::collections::BTreeSet;
 
 use super::client::Promise;
 use super::distance::FIRST_FAR_SEED;
+use super::files::FIRST_FILES_SEED;
 use super::gates::{FIRST_COUNTER_SEED, FIRST_GATED_SEED};
 use super::members::{FIRST_PLATFORM_SEED, FIRST_VOLUME_SEED, Seating};
 use super::mutants::{Mutant, is_on};
@@ -74,9 +75,12 @@ fn begin(seed: u64, keeps_log: bool) -> Chaos {
 }
 
 /// Starts the cluster of a seed.
-fn start(seed: u64, keeps_log: bool) -> Chaos {
+fn start(seed: u64, keeps_log: bool, has_files: bool) -> Chaos {
     let chaos = begin(seed, keeps_log);
-    let (mut world, dbs) = (chaos.world, chaos.dbs);
+    let (mut world, mut dbs) = (chaos.world, chaos.dbs);
+    if has_files {
+        dbs[1] = DbName::files();
+    }
     world.setting.is_gated = seed >= FIRST_GATED_SEED;
     world.setting.has_counters = seed >= FIRST_COUNTER_SEED;
     let seed = seed % FIRST_GATED_SEED;
@@ -115,7 +119,7 @@ fn start(seed: u64, keeps_log: bool) -> Chaos {
 /// Kills the primary of a busy cluster in which each sync takes `sync_time`. Returns how long it is
 /// until another node opens writes.
 pub(crate) fn failover(seed: u64, sync_time: Us) -> Us {
-    let mut chaos = start(seed, false);
+    let mut chaos = start(seed, false, false);
     let primary = chaos.wait_for_primary();
     chaos.pass(500 * MS);
     for node in chaos.world.nodes.values_mut() {
@@ -132,7 +136,7 @@ pub(crate) fn failover(seed: u64, sync_time: Us) -> Us {
 /// Has a program commit on an old primary after that node has caught up with the new one. No other
 /// program writes. Says whether all nodes are equal in the end.
 pub(crate) fn heals_after_a_late_commit(seed: u64) -> bool {
-    let mut chaos = start(seed, false);
+    let mut chaos = start(seed, false, false);
     let (old, db) = (chaos.wait_for_primary(), chaos.dbs[0].clone());
     chaos.pass(300 * MS);
     let world = &mut chaos.world;
@@ -148,7 +152,8 @@ pub(crate) fn heals_after_a_late_commit(seed: u64) -> bool {
 
 /// Runs one seed.
 pub(crate) fn run(seed: u64, keeps_log: bool) -> Result<Report, Failure> {
-    let mut chaos = start(seed, keeps_log);
+    let mut chaos = start(seed % FIRST_FILES_SEED, keeps_log, seed >= FIRST_FILES_SEED);
+    let (named_seed, seed) = (seed, seed % FIRST_FILES_SEED);
     chaos.world.net.has_many_leases = seed % 6 == 3;
     // A drill needs the times of one place, and voters that stay.
     if seed >= FIRST_COUNTER_SEED {
@@ -183,7 +188,7 @@ pub(crate) fn run(seed: u64, keeps_log: bool) -> Result<Report, Failure> {
             counts: std::mem::take(&mut world.counts),
         }),
         Some(what) => Err(Failure {
-            seed,
+            seed: named_seed,
             what,
             story: world.story(),
         }),

@@ -75,6 +75,17 @@ pub(crate) enum News {
         db: DbName,
         tx: u64,
     },
+    /// A program writes a row that names a file.
+    Names {
+        db: DbName,
+        row: u64,
+        file: u64,
+    },
+    /// A stream has led a node to this transaction.
+    Took {
+        node: Id,
+        row: u64,
+    },
     /// Another history took the place of one.
     Replaced {
         node: Id,
@@ -165,6 +176,7 @@ impl World {
         }
         copy.writer = Some(writer);
         copy.set_values(has_returning_values, has_counter);
+        self.name_a_file(id, db, writer);
         let db = db.clone();
         self.after(id, lasts..lasts + MS, What::WriteEnds { db, writer });
     }
@@ -356,7 +368,7 @@ impl World {
     pub(crate) fn drop_db(&mut self, id: Id, db: &DbName) {
         let (epoch, no) = (self.nodes[&id].process.epoch, self.no());
         let node = self.node(id);
-        if !node.is_up || node.is_paused {
+        if !node.is_up || node.is_paused || db.is_files() {
             return;
         }
         let Some(copy) = node.disk.dbs.get_mut(db) else {
@@ -378,6 +390,7 @@ impl World {
 
     /// Syncs the primary's own log.
     fn sync_own(&mut self, id: Id, no: u64, db: &DbName) {
+        self.sync_files(id);
         if let Some(copy) = self.node(id).disk.dbs.get_mut(db) {
             copy.sync();
         }

@@ -200,6 +200,7 @@ impl World {
         gate.is_syncing = false;
         if copy.pos_at(end.txid) == end && !is_on(Mutant::OwnLogNotSynced) {
             copy.sync_up_to(end.txid);
+            self.sync_files(id);
         }
         if epochs::may_commit(epoch, primary) {
             self.process(id).commits.acks.synced_here(epoch, db, end);

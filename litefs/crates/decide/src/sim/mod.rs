@@ -19,6 +19,8 @@
 //! [`gates`] and [`proxy`] add `durability: gated` to some seeds, with clients on every node.
 //! [`descent`] adds epoch tables to those, and histories whose positions are equal.
 //!
+//! [`files`] makes one database that of ordinary files, which the rows of the others name.
+//!
 //! [`invariants`] has the rules, one in each file. [`mutants`] breaks rules on purpose.
 
 pub(crate) mod chaos;
@@ -26,6 +28,7 @@ pub(crate) mod client;
 mod descent;
 mod distance;
 mod fence;
+mod files;
 mod gates;
 mod illness;
 pub(crate) mod invariants;

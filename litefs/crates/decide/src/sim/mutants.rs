@@ -120,10 +120,14 @@ pub(crate) enum Mutant {
     BelievesByPosition,
     /// The first primary opens writes before the other founders vote.
     OpensAlone,
+    /// A replica takes rows without the files that were written before them.
+    RowsOvertake,
+    /// A winner fetches rows and files at once.
+    FilesFetchedWithRows,
 }
 
 /// All of them, to be named from outside.
-pub(crate) const ALL: [Mutant; 51] = [
+pub(crate) const ALL: [Mutant; 53] = [
     Mutant::LowerEpochTaken,
     Mutant::FirstReport,
     Mutant::TxidOnly,
@@ -175,6 +179,8 @@ pub(crate) const ALL: [Mutant; 51] = [
     Mutant::UnknownDescentCounts,
     Mutant::BelievesByPosition,
     Mutant::OpensAlone,
+    Mutant::RowsOvertake,
+    Mutant::FilesFetchedWithRows,
 ];
 
 thread_local! {

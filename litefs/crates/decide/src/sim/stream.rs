@@ -40,6 +40,8 @@ pub(crate) struct Conn {
     told_epochs: BTreeSet<DbName>,
     /// The last `Confirmed` of each database.
     confirmed: BTreeMap<DbName, Pos>,
+    /// The last `After` of each database, as the client has it.
+    after: BTreeMap<DbName, Pos>,
     naks_seen: u64,
     naks_sent: u64,
     beat_at: Us,
@@ -117,6 +119,10 @@ pub(crate) enum Frame {
         db: DbName,
         upstream: Upstream,
     },
+    After {
+        db: DbName,
+        files: Pos,
+    },
     Unknown,
     Mark {
         naks: u64,
@@ -152,6 +158,7 @@ impl World {
             told_unknown: BTreeSet::new(),
             told_epochs: BTreeSet::new(),
             confirmed: BTreeMap::new(),
+            after: BTreeMap::new(),
             naks_seen: 0,
             naks_sent: 0,
             beat_at: 0,
@@ -529,6 +536,12 @@ impl World {
             }
         };
         self.moment(server, Moment::Sent);
+        if let Some(files) = self.files_needed(server, db)
+            && self.conns[&no].wanted.is_none()
+        {
+            let db = db.clone();
+            self.push(no, false, Frame::After { db, files });
+        }
         if let Some(conn) = self.conns.get_mut(&no) {
             conn.peer.insert(db.clone(), peer);
         }
@@ -544,7 +557,17 @@ impl World {
             self.break_conn(no);
             return;
         }
+        if let Frame::Records { db, .. } | Frame::Pages { db, .. } = &frame
+            && let Some(&needed) = self.conns[&no].after.get(db)
+            && !self.has_files(id, needed)
+        {
+            let have = self.nodes[&id].disk.dbs.get(db).map(Copy::pos);
+            return self.nak(no, db.clone(), have.unwrap_or_default());
+        }
         match frame {
+            Frame::After { db, files } => {
+                (self.conns.get_mut(&no)).map(|conn| conn.after.insert(db, files));
+            }
             Frame::Welcome { epoch } => {
                 if !self.observe_epoch(id, epoch) {
                     self.break_conn(no);
@@ -686,6 +709,7 @@ impl World {
             copy.log.extend(&txs[skip.unwrap_or(0)..]);
             copy.label = copy.label.max(label);
             copy.hides_last = sync;
+            self.took(id, txs);
             self.follow_epochs(id, &db, have);
             let is_fetch = self.conns[&no].wanted.is_some();
             self.queue_records(id, &db, (!is_fetch).then_some(epoch));
@@ -699,6 +723,7 @@ impl World {
 
     fn take_pages(&mut self, id: Id, no: u64, db: &DbName, epoch: u64, log: Vec<Tx>) {
         self.before_snapshot(id, db);
+        let last = Vec::from_iter(log.last().copied());
         let is_twin = self.check_descent(id, db).is_some();
         let disk = &mut self.node(id).disk;
         let may = epochs::may_take(epoch, disk.seen);
@@ -729,6 +754,7 @@ impl World {
         self.follow_epochs(id, db, Pos::ZERO);
         self.after_snapshot(id, db, &before);
         self.client.replaced(id, db, before);
+        self.took(id, &last);
         self.moment(id, Moment::TookPages);
         self.ack(id, no, db);
     }

@@ -6,6 +6,7 @@ use testkit::seeds::{self, variable};
 
 use super::chaos::{self, Failure, Report};
 use super::distance::FIRST_FAR_SEED;
+use super::files::FIRST_FILES_SEED;
 use super::gates::{FIRST_COUNTER_SEED, FIRST_GATED_SEED};
 use super::members::{FIRST_PLATFORM_SEED, FIRST_VOLUME_SEED};
 use super::mutants::{ALL, Mutant, set};
@@ -83,6 +84,20 @@ fn with_gated_no_released_commit_is_lost() {
     }
     for first in [FIRST_PLATFORM_SEED, FIRST_VOLUME_SEED, FIRST_FAR_SEED] {
         invariants_hold(FIRST_GATED_SEED + first, 1, 10);
+    }
+}
+
+#[test]
+fn no_row_overtakes_its_file() {
+    let counts = invariants_hold(FIRST_FILES_SEED, 10, 300);
+    assert!(counts.contains_key("rows come before their files"));
+    invariants_hold(FIRST_FILES_SEED + FIRST_GATED_SEED, 2, 50);
+    for mutant in [Mutant::RowsOvertake, Mutant::FilesFetchedWithRows] {
+        let found = run_seeds(FIRST_FILES_SEED, 50, &[mutant]).err();
+        assert!(
+            found.is_some_and(|it| it.what.contains("its file")),
+            "{mutant:?} is not found"
+        );
     }
 }
 

@@ -2,6 +2,7 @@
 
 mod bounded;
 mod converge;
+mod files_first;
 mod handoff;
 mod no_commit_lost;
 mod no_silent_fork;
@@ -35,6 +36,7 @@ pub(crate) fn all() -> Vec<Box<dyn Invariant>> {
         Box::new(bounded::Bounded::default()),
         Box::new(no_silent_fork::NoSilentFork::default()),
         Box::new(nothing_vanishes::NothingVanishes),
+        Box::new(files_first::FilesFirst::default()),
         Box::new(converge::Converge),
     ]
 }

@@ -1,0 +1,60 @@
+//! A node takes no row, and opens writes with none, unless it has the file that the row names
+//! (INV-FILES-2).
+//!
+//! Two kinds of rows are exempt. A power cut or a lost disk may take an unconfirmed file from the
+//! primary. And a row that one epoch has lost can come back in the next, without its file.
+
+use std::collections::BTreeMap;
+
+use super::Invariant;
+use crate::sim::client::{News, Opened};
+use crate::sim::world::World;
+use litefs_base::DbName;
+
+#[derive(Default)]
+pub(super) struct FilesFirst {
+    /// The database and the file of each row.
+    named: BTreeMap<u64, (DbName, u64)>,
+}
+
+fn is_excused(world: &World, file: u64) -> bool {
+    world.client.excused.contains(&file) || world.client.reverted.contains(&file)
+}
+
+impl FilesFirst {
+    fn opened(&mut self, world: &World, opened: &Opened) -> Result<(), String> {
+        let has = |db: &DbName, id: &u64| opened.dbs.get(db).is_some_and(|it| it.contains(id));
+        self.named.retain(|row, (db, _)| has(db, row));
+        let (files, Opened { node, epoch, .. }) = (DbName::files(), opened);
+        let mut all = self.named.iter();
+        match all.find(|(_, (_, file))| !has(&files, file) && !is_excused(world, *file)) {
+            Some((row, (db, file))) => Err(format!(
+                "{node} opened {epoch} with {db} {row}, and without its file {file}"
+            )),
+            None => Ok(()),
+        }
+    }
+}
+
+impl Invariant for FilesFirst {
+    fn check(&mut self, world: &World) -> Result<(), String> {
+        for news in &world.client.news {
+            match news {
+                News::Names { db, row, file } => _ = self.named.insert(*row, (db.clone(), *file)),
+                News::Opened(opened) => self.opened(world, opened)?,
+                News::Took { node, row } => {
+                    let dbs = world.nodes.get(node).map(|it| &it.disk.dbs);
+                    let files = dbs.map(|dbs| dbs.get(&DbName::files()));
+                    if let Some(((db, file), files)) = self.named.get(row).zip(files)
+                        && !files.is_some_and(|files| files.has(*file))
+                        && !is_excused(world, *file)
+                    {
+                        return Err(format!("{node} took {db} {row} before its file {file}"));
+                    }
+                }
+                _ => {}
+            }
+        }
+        Ok(())
+    }
+}
