@@ -13,6 +13,7 @@ from . import (
     cost,
     deploys,
     endurance,
+    files,
     gated,
     growth,
     instructions,
@@ -41,6 +42,7 @@ PARTS = {
     "deploys": deploys.run,
     "backups": backup_rows.run,
     "cost": cost.run,
+    "files": files.run,
 }
 
 

@@ -8,7 +8,7 @@ from . import directories, sqlbench, systems
 from .programs import TARGET
 
 TABLES = ["speed", "account", "peers", "growth", "small", "capped", "volume", "hour"]
-TABLES += ["requests", "regions", "gated", "deploys", "backups", "cost"]
+TABLES += ["requests", "regions", "gated", "deploys", "backups", "cost", "files"]
 # The rows of `regions`, and the layouts in which each is measured.
 ROWS = {
     "kill": ["three", "six"],
@@ -22,6 +22,7 @@ ROWS = {
     "chat": ["chat"],
 }
 BACKUP_ROWS = ["restore", "writer", "requests"]
+FILE_ROWS = ["reads", "many", "large", "far"]
 USAGE = """\
 Prints the tables of docs/reference/benchmarks.md. `make bench` builds and installs what they need.
 
@@ -40,6 +41,7 @@ parts (default: speed):
   deploys       writes lost or refused while all machines are replaced, across regions; needs root
   backups       restores and requests to S3 beside Litestream, and a writer's rate with a backup
   cost          `litefs cost` beside the bytes and requests that are counted outside; needs root
+  files         replicated files: reads, many small ones, large ones; needs root
   all           all of the above
   instructions  compares the instruction counts of the debug build with a baseline
 
@@ -56,7 +58,9 @@ rows of regions:
   {", ".join(ROWS)}
   kill, idle and layouts run in several layouts; kill:three, kill:six or layouts:near names one
 rows of backups:
-  restore (at most 3 rounds), writer (-n and -s), requests (--seconds, the greatest --databases)"""
+  restore (at most 3 rounds), writer (-n and -s), requests (--seconds, the greatest --databases)
+rows of files:
+  {", ".join(FILE_ROWS)}"""
 
 
 @dataclass(frozen=True)
@@ -82,7 +86,9 @@ class Options:
     restore_mib: int
     # Of `backups` and `cost`.
     counted_seconds: float
-    # Of `regions` and `backups`.
+    # Of `files`.
+    file_mib: int
+    # Of `regions`, `backups` and `files`.
     rows: list[str]
     # Of `regions`.
     ttl: str | None
@@ -127,7 +133,8 @@ def parser() -> argparse.ArgumentParser:
     add("--sizes", type=steps, default="10,100,1000,10000", help="growth, capped: MB,...; or 0")
     add("--databases", type=steps, default="1,10,100,1000", help="growth, small: COUNT,...; or 0")
     add("--replicas", type=steps, default="1,2,5,10,20", help="growth: COUNT,...; 0 for none")
-    add("--rows", type=words, metavar="ROW,...", help="regions, backups: see below")
+    add("--rows", type=words, metavar="ROW,...", help="regions, backups, files: see below")
+    add("--file-size", type=int, default=1024, metavar="MIB", help="files: of large, far (1024)")
     add("--restore-size", type=int, default=1024, metavar="MIB", help="backups: of restore (1024)")
     add("--seconds", type=float, default=300, help="backups, cost: how long they count (300)")
     add("--ttl", metavar="DURATION", help="regions, deploys: sets lease.ttl")
@@ -143,13 +150,13 @@ def parse() -> Options:
     parts = TABLES if args.parts == ["all"] else args.parts or ["speed"]
     if parts != ["instructions"] and not set(parts) <= set(TABLES):
         command.error(f"name some of {', '.join(TABLES)}, or only all, or only instructions")
-    if args.n < 1 or min(args.s, args.seconds, args.restore_size) <= 0:
+    if args.n < 1 or min(args.s, args.seconds, args.restore_size, args.file_size) <= 0:
         command.error("rounds, seconds and sizes must be above 0")
     for name in args.c:
         if name not in systems.SYSTEMS and not directories.is_known(name):
             command.error(f"unknown contender {name}")
     for row in args.rows or []:
-        if "backups" in parts and row in BACKUP_ROWS:
+        if ("backups" in parts and row in BACKUP_ROWS) or ("files" in parts and row in FILE_ROWS):
             continue
         name, _, layout = row.partition(":")
         if "regions" not in parts or name not in ROWS or layout not in ["", *ROWS[name]]:
@@ -175,7 +182,8 @@ def parse() -> Options:
         replica_counts=args.replicas,
         restore_mib=args.restore_size,
         counted_seconds=args.seconds,
-        rows=args.rows or [*ROWS, *BACKUP_ROWS],
+        rows=args.rows or [*ROWS, *BACKUP_ROWS, *FILE_ROWS],
+        file_mib=args.file_size,
         ttl=args.ttl,
         logs=args.logs,
         is_verbose=args.v,

@@ -42,6 +42,8 @@ class Program:
     schema: str
     proxy: Mapping[str, Any] = field(default_factory=dict)
     durability: str = "quorum"
+    # Further keys of litefs.yml.
+    more: Mapping[str, Any] = field(default_factory=dict)
 
 
 @dataclass(frozen=True)
@@ -91,6 +93,7 @@ class Site:
             "log": {"timestamp": True},
             "proxy": {**proxy, **self.program.proxy},
             "exec": shlex.join(str(word).format(**values) for word in self.program.command),
+            **self.program.more,
         }
 
     def start(self, region: str) -> None:
@@ -115,7 +118,7 @@ class Site:
 
     def command(self, region: str, name: str, *words: str) -> subprocess.CompletedProcess[str]:
         """Runs a command of litefs on a node's machine."""
-        line = [str(self.options.litefs), name, "-url", f"http://127.0.0.1:{API}", *words]
+        line = [str(self.options.litefs), name, *words, "-url", f"http://127.0.0.1:{API}"]
         with self.network.inside(region):
             return subprocess.run(line, text=True, capture_output=True)
 

@@ -62,7 +62,7 @@ pub(crate) struct OpenState {
     pub(crate) leased_count: u32,
     /// The handles of [`Cache`](crate::cache::Cache). No other count includes them.
     pub(crate) own_count: u32,
-    /// The watched handles that no program has closed yet, each with the thread that opened it.
+    /// The watched handles that no program has closed yet, each with the process that opened it.
     pub(crate) writers: Vec<(u64, u32)>,
     pub(crate) serve: Option<Serve>,
     pub(crate) file: Option<Arc<File>>,

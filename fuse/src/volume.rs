@@ -135,8 +135,10 @@ pub enum Finish {
     Closed,
     /// By `fsync`, which waits. The backing file is synced.
     Synced,
-    /// The last descriptor and mapping of a handle are gone. No program waits.
+    /// The last descriptor of a handle is gone, and no close has counted. No program waits.
     Released,
+    /// The same after a close that has counted. Only a mapping can have written since.
+    Unmapped,
 }
 
 /// How an operation goes on after [`Volume::before`].

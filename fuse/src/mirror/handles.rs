@@ -199,8 +199,12 @@ impl<V: Volume> Shared<V> {
         request: &OpenRequest<'_>,
         register: impl FnOnce(&File) -> io::Result<BackingId>,
     ) -> Res<Opened> {
-        let is_watched =
+        let may_watch =
             self.watches_files && request.writable && self.volume.may_watch(request.path);
+        // A daemon that is killed would wait for its own flush.
+        let writer = (may_watch.then(|| super::closes::process_of(request.caller.pid)))
+            .filter(|process| *process != std::process::id());
+        let is_watched = writer.is_some();
         let mut state = node.open.lock();
         self.ensure_file(node, &mut state, request.writable)?;
         if state.handle_count == 0 {
@@ -231,9 +235,9 @@ impl<V: Volume> Shared<V> {
         let is_cached = self.cache.is_some() && state.serve != Some(Serve::Direct);
         flags.set(FopenFlags::FOPEN_KEEP_CACHE, is_cached);
         let mut handle = self.handle(kind, answer.mark);
-        if is_watched {
+        if let Some(process) = writer {
             handle.0 |= WATCHED;
-            state.writers.push((handle.0, request.caller.pid));
+            state.writers.push((handle.0, process));
         }
         let needs_flush = is_watched || self.user_space_locks;
         flags.set(

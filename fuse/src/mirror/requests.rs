@@ -520,8 +520,7 @@ impl<V: Volume> Filesystem for MirrorFs<V> {
         self.shared.do_hooked(is_watched, move |s| {
             s.release_locks(&node, fh);
             if is_watched {
-                // The volume reports a failure, and no program could be told.
-                let _ = s.finish(&node, Finish::Released);
+                s.released(&node, fh, flags.0);
             }
             s.drop_handle(&node, fh, flags.0);
             if !node.is_virtual || mark(fh) != 0 {

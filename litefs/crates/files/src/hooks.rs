@@ -1,11 +1,12 @@
 //! What the mount asks about ordinary files. Databases and their companions are not among them.
 
-use std::os::unix::fs::MetadataExt;
+use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::Path;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use fuse::{Caller, Change, Errno, Finish, KnownFile, OpenRequest};
+use sqlite_format::header::{DB_HEADER_LEN, DbHeader};
 
 use crate::error::{Error, Result};
 use crate::record::Reading;
@@ -43,17 +44,28 @@ impl Files {
     fn is_companion(&self, path: &Path) -> bool {
         let main = path.to_str().and_then(main_of);
         main.is_some_and(|main| {
-            self.store.get(main).is_some() || self.has_database_header(main.as_ref())
+            self.store.get(main).is_some() || self.database_lens(main.as_ref()).is_some()
         })
     }
 
-    pub(crate) fn has_database_header(&self, path: &Path) -> bool {
+    /// Returns how long a file would be as a whole database, and how long it is.
+    fn database_lens(&self, path: &Path) -> Option<(u64, u64)> {
         // Not as programs see it: a hook of the file itself must not read it through the mount.
-        let mut head = [0; sqlite_format::header::DB_HEADER_LEN];
-        let file = litefs_base::files::open_regular(&self.node.dirs.files.join(path));
-        file.is_ok_and(|file| {
-            std::os::unix::fs::FileExt::read_exact_at(&file, &mut head, 0).is_ok()
-        }) && sqlite_format::header::DbHeader::parse(&head).is_some()
+        let file = litefs_base::files::open_regular(&self.node.dirs.files.join(path)).ok()?;
+        let mut head = [0; DB_HEADER_LEN];
+        file.read_exact_at(&mut head, 0).ok()?;
+        let (header, len) = (DbHeader::parse(&head)?, file.metadata().ok()?.len());
+        let page_count = header.page_count_in_header.unwrap_or(1);
+        Some((
+            u64::from(page_count) * u64::from(header.page_size.get()),
+            len,
+        ))
+    }
+
+    /// Returns whether the store takes a file for a database. An upload can be a part of one.
+    pub(crate) fn is_whole_database(&self, path: &Path) -> bool {
+        path.to_str().and_then(main_of).is_none()
+            && (self.database_lens(path)).is_some_and(|(whole, len)| len >= whole)
     }
 
     /// Returns whether a path is a database or its companion. An empty file that SQLite has opened
@@ -142,21 +154,23 @@ impl Files {
     /// # Errors
     /// The errno for the program.
     pub fn finished(&self, file: &KnownFile, how: Finish) -> Result<(), Errno> {
-        let mut state = self.state.lock();
-        (self.progress).wait_while_for(
-            &mut state,
-            |it| it.is_starting && !it.is_stopping,
-            START_PATIENCE,
-        );
-        drop(state);
+        self.wait_for_start();
         while let Some(path) = file.path().filter(|path| self.watches(path)) {
             let _claim = self.claims.one(&path);
             if file.path().as_ref() != Some(&path) {
                 continue; // it was renamed meanwhile
             }
-            let is_released = how == Finish::Released;
+            let is_released = matches!(how, Finish::Released | Finish::Unmapped);
             if is_released && self.state.lock().is_unstored(&path) {
                 break; // the close has failed
+            }
+            // A mapping cannot change the length, but the next writer may have done so.
+            let has_same_len = || {
+                let both = self.local.get(&path).ok()?.zip(self.tree.look(&path).ok()?);
+                both.map(|(had, real)| had.attributes.len == real.len)
+            };
+            if how == Finish::Unmapped && has_same_len() == Some(false) {
+                break;
             }
             let reading = if is_released {
                 Reading::IfStamped
@@ -204,12 +218,15 @@ impl Files {
         if !self.writer().may_write() {
             return Err(refuse(first, &Error::ReadOnly));
         }
+        let paths = Vec::from_iter([first].into_iter().chain(second));
+        if paths.iter().all(|path| path.iter().count() > 1) {
+            self.wait_for_start();
+        }
         let _claim = second.map_or_else(
             || self.claims.one(first),
             |to| self.claims.trees([first, to]),
         );
         act()?;
-        let paths = Vec::from_iter([first].into_iter().chain(second));
         if self.state.lock().is_starting {
             // The scribe may need the directory that the kernel holds for this request.
             self.leave_to_upkeep(&paths, "the node is starting", false);
@@ -217,6 +234,29 @@ impl Files {
         }
         self.record_change(change)
             .map_err(|error| self.failed(&paths, &error))
+    }
+
+    fn wait_for_start(&self) {
+        let is_starting = |it: &mut crate::state::State| it.is_starting && !it.is_stopping;
+        (self.progress).wait_while_for(&mut self.state.lock(), is_starting, START_PATIENCE);
+    }
+
+    /// Returns whether the table has a file as it is, as far as its length and its time show.
+    fn is_stored(&self, from: &Path, to: &Path) -> Result<bool> {
+        let both = self.local.get(from)?.zip(self.tree.look(to)?);
+        // Without passthrough the first writes may still be in the kernel.
+        Ok(both.is_some_and(|(had, real)| real.len > 0 && had.attributes.has_stamp_of(&real)))
+    }
+
+    /// Refuses a second name through which a write would not be replicated.
+    ///
+    /// # Errors
+    /// The errno for a link to another file system, after which programs copy the file.
+    pub fn may_link(&self, from: &Path, to: &Path) -> Result<(), Errno> {
+        match self.watches(from) && !self.watches(to) {
+            true => Err(Errno::EXDEV),
+            false => Ok(()),
+        }
     }
 
     fn is_known(&self, path: &Path) -> bool {
@@ -277,6 +317,12 @@ impl Files {
             Change::Attributes(path) => writer.record(path, Reading::IfResized, None),
             // Two names of one file stay as they are (rename(2)).
             Change::Rename(from, _) if self.tree.look(from)?.is_some() => Ok(()),
+            // The close stores it.
+            Change::Rename(from, to)
+                if self.is_being_written(to) && !self.is_stored(from, to)? =>
+            {
+                tree(from, Reading::Always)
+            }
             Change::Rename(from, to) if self.watches(to) && writer.rename(from, to)? => {
                 tree(to, Reading::IfStamped)
             }

@@ -11,6 +11,7 @@ use ltx::Txid;
 use crate::entry::{Attributes, Entry, INDEX_BITS, Named, Needs, Piece, checksum, read_piece};
 use crate::error::{Error, Result};
 use crate::sql::{Session, Value};
+use crate::state::OWN;
 use crate::table::Below;
 use crate::writing::{Author, Scope, Writer};
 use crate::{Files, MAX_FILE_COUNT, MAX_FILE_LEN};
@@ -18,6 +19,8 @@ use litefs_base::clock::wall_ms;
 
 /// The pieces of one commit. Two such commits may be unconfirmed.
 const BATCH_COUNT: usize = 2;
+/// The most room that a new file needs beside its pieces: for the WAL and the log.
+const RESERVE_LEN: u64 = 64 << 20;
 /// A removal waits for the rows of so many databases: those that were written last.
 const NEEDED_COUNT: usize = 8;
 
@@ -25,7 +28,7 @@ const NEEDED_COUNT: usize = 8;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Reading {
     Always,
-    /// If its length or its time differs.
+    /// If its length or its time differs. No program waits, and one may be writing the file again.
     IfStamped,
     /// If its length differs: a program has only set its attributes.
     IfResized,
@@ -122,7 +125,7 @@ fn is_provisional(piece: &Piece) -> bool {
     piece.id >> INDEX_BITS == 0
 }
 
-impl Writer<'_> {
+impl<'a> Writer<'a> {
     /// Records a path. `open` is its file, if a program has it open: its mode may forbid another open.
     pub(crate) fn record(self, path: &Path, reading: Reading, open: Option<&File>) -> Result<()> {
         let files = self.files;
@@ -169,28 +172,44 @@ impl Writer<'_> {
         let Some(file) = open.or(opened.as_ref()) else {
             return Ok(());
         };
-        if files.has_database_header(path) {
+        if files.is_whole_database(path) {
             let had = had.filter(|had| had.attributes.len > 0);
             return had.map_or(Ok(()), |had| self.remove(path, &had));
         }
         let known = had.as_ref().map_or(&[][..], |had| &had.pieces);
-        match self.store(path, had.as_ref(), (file, real), known) {
+        let store = |known| {
+            let (entry, upload) = self.store(had.as_ref(), (file, real), known)?;
+            match reading == Reading::IfStamped && files.is_being_written(path) {
+                true => Ok(()),
+                false => self.put(path, had.as_ref(), &entry, &upload),
+            }
+        };
+        match store(known) {
             // The table has lost some pieces that were to stay, or to be continued.
-            Err(Error::Changed) => self.store(path, had.as_ref(), (file, real), &[]),
+            Err(Error::Changed) => store(&[]),
             done => done,
         }
     }
 
-    /// Stores the pieces of a file that are not `known`, and then its name.
+    /// Stores the pieces of a file that are not `known`, except for the last few.
     fn store(
         self,
-        path: &Path,
         had: Option<&Entry>,
         (file, real): (&File, Attributes),
         known: &[Piece],
-    ) -> Result<()> {
+    ) -> Result<(Entry, Upload<'a>)> {
         if real.len > MAX_FILE_LEN {
             return Err(Error::TooLarge);
+        }
+        // Pieces that fill the disk would stop all databases.
+        let added = real
+            .len
+            .saturating_sub(had.map_or(0, |it| it.attributes.len));
+        let free = || litefs_base::files::free_len(&self.files.settings.data_dir);
+        if real.piece_count() > 1
+            && free().is_some_and(|it| it < added + (2 * added).min(RESERVE_LEN))
+        {
+            return Err(rustix::io::Errno::NOSPC.into());
         }
         let mut entry = Entry::without_contents(Attributes { len: 0, ..real });
         let (mut upload, mut unconfirmed) = (Upload::new(self.files), Txid::ZERO);
@@ -216,7 +235,7 @@ impl Writer<'_> {
                 break;
             }
         }
-        self.put(path, had, &entry, &upload)
+        Ok((entry, upload))
     }
 
     fn put(
@@ -305,7 +324,12 @@ impl Writer<'_> {
 
     /// Writes the local table. After a failure, the placer finds that the file is the table's.
     fn note(self, write: impl FnOnce(&mut Session<'_>)) {
-        if let Err(error) = self.files.local.write(write) {
+        let own = self.files.state.lock().own;
+        let written = self.files.local.write(|table| {
+            write(table);
+            table.set_cursor(OWN, own);
+        });
+        if let Err(error) = written {
             tracing::debug!(%error, "cannot note a stored file");
         }
     }

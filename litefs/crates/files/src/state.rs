@@ -11,6 +11,7 @@ use crate::Status;
 use crate::entry::Needs;
 use crate::error::Result;
 use crate::local::Local;
+use crate::table::Cursor;
 use litefs_base::{DbPattern, FilePatterns};
 use litefs_db::Trust;
 
@@ -19,6 +20,7 @@ pub(crate) const SECTION: &str = "section";
 pub(crate) const ID: &str = "id";
 pub(crate) const CHECK: &str = "check";
 pub(crate) const JOINING: &str = "joining";
+pub(crate) const OWN: [&str; 2] = ["own", "own token"];
 
 /// `status` names so many paths of each kind.
 const MAX_NAMED_COUNT: usize = 20;
@@ -75,6 +77,8 @@ pub(crate) struct State {
     pub(crate) failure: Option<String>,
     /// Two positions between which this node has committed no change of a name.
     pub(crate) nameless: Option<(Pos, Pos)>,
+    /// The last change that this node has made.
+    pub(crate) own: Cursor,
     /// The tokens of the uploads of this node.
     pub(crate) uploads: BTreeSet<i64>,
 }
@@ -114,6 +118,7 @@ impl State {
             unplaced: BTreeMap::new(),
             failure: None,
             nameless: None,
+            own: local.read(|table| table.cursor(OWN))?,
             uploads: BTreeSet::new(),
         })
     }
@@ -129,7 +134,8 @@ impl State {
     }
 
     pub(crate) fn is_unstored(&self, path: &Path) -> bool {
-        !self.unstored.is_empty() && path.ancestors().any(|it| self.unstored.contains_key(it))
+        let mut named = path.ancestors().filter(|it| it.file_name().is_some());
+        !self.unstored.is_empty() && named.any(|it| self.unstored.contains_key(it))
     }
 
     pub(crate) fn status(&self) -> Status {

@@ -196,11 +196,30 @@ impl Session<'_> {
         }
     }
 
+    pub(crate) fn has_change(&mut self, cursor: Cursor) -> Result<bool> {
+        let token = self.int("SELECT token FROM changes WHERE no = ?", [cursor.no.into()])?;
+        Ok(token == Some(cursor.token))
+    }
+
+    pub(crate) fn last_change(&mut self) -> Result<Cursor> {
+        let last = self.rows("SELECT no, token FROM changes ORDER BY no DESC LIMIT 1", [])?;
+        Ok(last.first().map(cursor_in).unwrap_or_default())
+    }
+
+    /// Reads a cursor from two settings.
+    pub(crate) fn cursor(&mut self, [no, token]: [&str; 2]) -> Result<Cursor> {
+        Ok(cursor_in(&vec![self.setting(no)?, self.setting(token)?]))
+    }
+
+    pub(crate) fn set_cursor(&mut self, [no, token]: [&str; 2], cursor: Cursor) {
+        self.set(no, cursor.no.into());
+        self.set(token, cursor.token.into());
+    }
+
     /// Returns the number of the oldest change, and the place of the newest.
     pub(crate) fn change_range(&mut self) -> Result<(i64, Cursor)> {
         let first = self.int("SELECT min(no) FROM changes", [])?.unwrap_or(0);
-        let last = self.rows("SELECT no, token FROM changes ORDER BY no DESC LIMIT 1", [])?;
-        Ok((first, last.first().map(cursor_in).unwrap_or_default()))
+        Ok((first, self.last_change()?))
     }
 }
 

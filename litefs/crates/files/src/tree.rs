@@ -3,7 +3,7 @@
 
 use std::ffi::OsStr;
 use std::fs::File;
-use std::os::fd::{AsFd, OwnedFd};
+use std::os::fd::{AsFd, AsRawFd, OwnedFd};
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
@@ -109,7 +109,14 @@ impl Spot<'_> {
     /// Opens a file or a directory for reading.
     pub(crate) fn open(&self) -> Result<File> {
         let how = NO_LINK | OFlags::RDONLY | OFlags::NONBLOCK;
-        Ok(fs::openat(&self.dir, self.name, how, Mode::empty())?.into())
+        let open = || fs::openat(&self.dir, self.name, how, Mode::empty());
+        match open() {
+            Err(Errno::ACCESS) => {}
+            other => return Ok(other?.into()),
+        }
+        // Without root, its own mode can keep the owner out.
+        let held = fs::openat(&self.dir, self.name, NO_LINK | OFlags::PATH, Mode::empty())?;
+        Ok(with_rights(&held, open)?.into())
     }
 
     pub(crate) fn target(&self) -> Result<Vec<u8>> {
@@ -149,11 +156,7 @@ impl Spot<'_> {
             Err(Errno::ACCESS) => {}
             other => return Ok(other?),
         }
-        let mode = Mode::from_raw_mode(fs::fstat(&self.dir)?.st_mode);
-        fs::chmodat(&self.dir, ".", mode | Mode::RWXU, AtFlags::empty())?;
-        let done = act();
-        fs::chmodat(&self.dir, ".", mode, AtFlags::empty())?;
-        Ok(done?)
+        Ok(with_rights(&self.dir, act)?)
     }
 
     pub(crate) fn make_dir(&self) -> Result<()> {
@@ -205,6 +208,18 @@ impl Spot<'_> {
         }
         set_attributes(&file, wanted)
     }
+}
+
+/// Gives the owner all rights to a file for a moment. `fchmod` refuses `O_PATH` (open(2)).
+fn with_rights<T>(
+    held: &OwnedFd,
+    act: impl Fn() -> rustix::io::Result<T>,
+) -> rustix::io::Result<T> {
+    let path = format!("/proc/self/fd/{}", held.as_raw_fd());
+    let mode = Mode::from_raw_mode(fs::fstat(held)?.st_mode);
+    fs::chmod(&path, mode | Mode::RWXU)?;
+    let done = act();
+    fs::chmod(&path, mode).and(done)
 }
 
 fn owner(wanted: &Attributes) -> (Option<Uid>, Option<Gid>) {

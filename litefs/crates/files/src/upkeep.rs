@@ -235,7 +235,13 @@ impl Upkeep<'_> {
                 files.place.notify_one();
             }
         }
-        if is_joining {
+        if is_joining && !self.writer.may_write() {
+            // It never stores its own files, so they are moved aside.
+            files.local.write(|table| table.set(JOINING, 0.into()))?;
+            files.state.lock().is_joining = false;
+            files.demand_check(Check::Stamps)?;
+            files.notice(&litefs_base::DbName::files());
+        } else if is_joining {
             // Before the walk: new patterns may come during it.
             let patterns = files.patterns();
             let root = Path::new("");

@@ -95,7 +95,11 @@ impl Writer<'_> {
         let files = self.files;
         files.read(|table| {
             let before = db.pos();
-            let done = table.transact(work)?;
+            let (done, own) = table.transact(|table| {
+                let done = work(table)?;
+                let own = (scope == Scope::Names).then(|| table.last_change());
+                Ok((done, own.transpose()?))
+            })?;
             db.primary()
                 .capture_returned_commits()
                 .map_err(|error| disk_error(&error))?;
@@ -103,6 +107,7 @@ impl Writer<'_> {
                 db.sync_log().map_err(|error| disk_error(&error))?;
             }
             let (after, mut state) = (db.pos(), files.state.lock());
+            state.own = own.unwrap_or(state.own);
             // Otherwise another node has committed in between.
             let is_alone = after.txid <= before.txid.next();
             let earlier = state.nameless.filter(|(_, last)| *last == before);

@@ -590,6 +590,9 @@ impl fuse::Volume for LiteVolume {
             ) => files.guard(path, caller)?,
             (Some(files), Op::Rename { from, to, .. } | Op::Link { from, to }) => {
                 files.guard(from, caller).and(files.guard(to, caller))?;
+                if matches!(op, Op::Link { .. }) {
+                    files.may_link(from, to)?;
+                }
             }
             _ => {}
         }

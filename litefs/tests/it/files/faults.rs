@@ -100,6 +100,7 @@ fn a_former_primary_keeps_the_files_that_the_new_one_lacks() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn the_section_begins_once_all_nodes_have_it_and_unites_their_files() {
     let dir = testkit::fixture!();
     let mut cluster = Cluster::start(dir.path(), 3, &Options::default());
@@ -197,4 +198,23 @@ fn a_node_goes_on_after_its_scribe_was_killed() {
     }
     write(&primary, "up/a", "a");
     assert_same_files(&primary, &replica);
+}
+
+#[test]
+fn a_primary_that_is_killed_right_after_a_close_keeps_that_file() {
+    let dir = testkit::fixture!();
+    let (mut old, mut new) = pair(dir.path(), &options(""));
+    write(&old, "up/common", "common");
+    assert_same_files(&old, &new);
+    new.stop();
+    write(&old, "up/only", "only here");
+    old.kill();
+    new.become_primary();
+    new.launch();
+    write(&new, "up/later", "later");
+    write(&new, "up/last", "last");
+    old.become_replica(&new);
+    old.launch();
+    assert_same_files(&new, &old);
+    assert_eq!(kept(&old, "up/only"), [b"only here"]);
 }

@@ -127,6 +127,7 @@ fn copy(from: &Path, to: &Path) {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn a_cluster_that_has_lost_all_disks_gets_its_files_from_the_backup() {
     let dir = testkit::fixture!();
     let options = with_backup(&dir.path().join("store"));

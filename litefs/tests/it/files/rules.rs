@@ -96,7 +96,7 @@ fn a_file_counts_at_its_last_close_and_not_when_a_shell_closes_a_copy_of_its_des
     let dir = testkit::fixture!();
     let (primary, replica) = pair(dir.path(), &options(""));
     write(&primary, "up/report", "old");
-    let script = "{ /bin/echo one; touch up/marker; read x; /bin/echo two; } >up/report";
+    let script = "{ /bin/echo one; echo >up/marker; read x; /bin/echo two; } >up/report";
     let mut shell = Command::new("sh");
     let mut shell = shell
         .args(["-c", script])
@@ -142,6 +142,8 @@ fn files_past_the_limits_are_refused() {
         errno(fs::write(primary.path("up/b"), "b")),
         Some(libc::EMLINK)
     );
+    let link = fs::hard_link(primary.path("up/a"), primary.path("local"));
+    assert_eq!(errno(link), Some(libc::EXDEV));
     let large = File::create(primary.path("up/large")).unwrap();
     large.set_len((4 << 30) + 1).unwrap();
     assert_eq!(errno(large.sync_all()), Some(libc::EFBIG));
@@ -183,4 +185,70 @@ fn removed_files_give_their_space_back() {
     [&replica, &new]
         .iter()
         .for_each(|node| assert_same_files(&primary, node));
+}
+
+#[test]
+fn a_file_that_is_written_again_and_again_is_never_shown_in_part() {
+    let dir = testkit::fixture!();
+    let (primary, replica) = pair(dir.path(), &options(""));
+    write(&primary, "up/a", "one two");
+    assert_same_files(&primary, &replica);
+    for no in 0..100 {
+        let mut how = File::options();
+        let how = how.write(true).truncate(true).read(no % 2 == 0);
+        let mut file = how.open(primary.path("up/a")).unwrap();
+        for part in ["one ", "two"] {
+            assert_eq!(fs::read(replica.path("up/a")).unwrap(), b"one two");
+            file.write_all(part.as_bytes()).unwrap();
+        }
+    }
+}
+
+#[test]
+fn a_file_that_is_renamed_while_it_is_open_counts_at_its_close() {
+    let dir = testkit::fixture!();
+    let (primary, replica) = pair(dir.path(), &options(""));
+    write(&primary, "up/settings", "old");
+    write(&primary, "up/new", "");
+    let mut file = File::create(primary.path("up/new")).unwrap();
+    file.write_all(b"new").unwrap();
+    fs::rename(primary.path("up/new"), primary.path("up/settings")).unwrap();
+    write(&primary, "up/marker", "");
+    wait_for("the marker", || replica.path("up/marker").exists());
+    assert_eq!(fs::read(replica.path("up/settings")).unwrap(), b"old");
+    drop(file);
+    assert_same_files(&primary, &replica);
+}
+
+#[test]
+fn an_upload_that_only_begins_like_a_database_is_a_file() {
+    let dir = testkit::fixture!();
+    let (primary, replica) = pair(dir.path(), &options(""));
+    let sql = "CREATE TABLE t(x); INSERT INTO t VALUES (randomblob(50000))";
+    primary.open("app.db").execute_batch(sql).unwrap();
+    let whole = fs::read(primary.path("app.db")).unwrap();
+    write(&primary, "up/cut", &whole[..10_000]);
+    write(&primary, "up/named-wal", &whole);
+    assert_same_files(&primary, &replica);
+
+    write(&primary, "up/whole", &whole);
+    assert_same(&primary, &replica, "up/whole");
+    fs::remove_file(primary.path("up/whole")).unwrap();
+    write(&primary, "up/whole", "no database any more");
+    assert_same_files(&primary, &replica);
+}
+
+#[test]
+fn a_replica_that_removes_a_directory_while_it_is_renamed_goes_on() {
+    let dir = testkit::fixture!();
+    let (primary, replica) = pair(dir.path(), &options("write-forwarding: sqlite"));
+    (0..50).for_each(|no| write(&primary, &format!("up/old/{no}"), "file"));
+    assert_same_files(&primary, &replica);
+    fs::rename(primary.path("up/old"), primary.path("up/new")).unwrap();
+    // The kernel holds the directory for each attempt.
+    wait_for("the directory to go", || {
+        errno(fs::remove_dir(replica.path("up/old"))) == Some(libc::ENOENT)
+    });
+    write(&primary, "up/later", "later");
+    assert_same_files(&primary, &replica);
 }

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use anyhow::Context as _;
 use backup::store::Files;
 use backup::{
-    Catalog, Contents, Error, Moment, Pace, PartialFile, Plan, Restored, Target, show_time,
+    Catalog, Contents, Error, Member, Moment, Pace, PartialFile, Plan, Restored, Target, show_time,
 };
 use indicatif::HumanBytes;
 use serde_json::{Value, json};
@@ -203,7 +203,7 @@ fn plan_all(args: &Args, source: &Source, target: Target) -> anyhow::Result<Plan
     let (files, _spinner) = (&*source.files, progress::spinner("searching the backup"));
     let Contents { mut databases, .. } = super::list::contents(&source.url, files)?;
     databases.retain(|member| !member.is_dropped());
-    let found = parallel::map(&databases, |member| {
+    let find = |member: &Member| {
         if target == Target::Newest {
             return member.last_state(files);
         }
@@ -212,7 +212,12 @@ fn plan_all(args: &Args, source: &Source, target: Target) -> anyhow::Result<Plan
             true => Ok(None),
             false => catalog.plan(target).map(Some),
         }
-    });
+    };
+    // The backup may still grow, and the files must not be older than the rows.
+    databases.sort_by_key(|member| member.name == FILES_DB);
+    let (rows, last) = databases.split_at(databases.partition_point(|it| it.name != FILES_DB));
+    let mut found = parallel::map(rows, find);
+    found.extend(last.iter().map(find));
     let (mut plans, mut absent) = (Vec::new(), Vec::new());
     for (member, found) in databases.into_iter().zip(found) {
         let checked = |plan: Plan| (plan.state.page_count > 0).then(|| args.check(plan));
@@ -308,7 +313,8 @@ fn check_output(file: &Path, may_replace: bool) -> anyhow::Result<()> {
         .any(|dir| dir.join(".lag").is_file());
     anyhow::ensure!(
         !is_in_mount,
-        "{shown} is in the mount: use --into-cluster, or `litefs branch`"
+        "{shown} is in the mount: use --into-cluster, or `litefs branch`. Restore single files \
+         elsewhere, and copy them in"
     );
     anyhow::ensure!(
         may_replace || !file.exists(),

@@ -16,7 +16,7 @@ use self::one::Placer;
 use crate::entry::Named;
 use crate::error::{Error, Result};
 use crate::sql::Value;
-use crate::state::{CHECK, Check, ID, JOINING, SECTION, section_in};
+use crate::state::{CHECK, Check, ID, JOINING, OWN, SECTION, section_in};
 use crate::table::{Below, Cursor};
 use crate::{Files, Verified};
 use litefs_base::complaint::is_news;
@@ -48,13 +48,13 @@ pub(crate) fn run(files: &Files) {
             .read(|table| table.setting(key))
             .unwrap_or(Value::Null)
     };
-    let [no, token] = CURSOR.map(|key| setting(key).int().unwrap_or(0));
+    let cursor = (files.local.read(|table| table.cursor(CURSOR))).unwrap_or_default();
     let mut follower = Follower {
         files,
         placer: Placer::new(files, setting(SECTION)),
         id: setting(ID),
-        cursor: Cursor { no, token },
-        saved: Cursor { no, token },
+        cursor,
+        saved: cursor,
         retried_at: Instant::now(),
     };
     let mut pause = Duration::ZERO;
@@ -182,15 +182,12 @@ impl Follower<'_> {
     /// Places the names in the list of changes.
     fn follow(&mut self) -> Result<()> {
         loop {
-            let Some(changes) = self.files.read(|table| table.changes_after(self.cursor))? else {
-                let (first_no, last) = self.files.read(|table| table.change_range())?;
-                // Otherwise the list has only forgotten the cursor (INV-FILES-4).
-                let may_have_parted = self.cursor.no >= first_no
-                    || self.files.node.role.was_primary.load(Ordering::Acquire);
-                self.placer.keeps_copies = may_have_parted;
-                let compared = self.compare(Path::new(""), Check::None);
-                self.placer.keeps_copies = false;
-                return compared.map(|()| self.cursor = last);
+            let changes = self.files.read(|table| table.changes_after(self.cursor))?;
+            self.placer.anchor = self.cursor;
+            let is_ahead = self.placer.newest() != self.cursor;
+            let has_parted = is_ahead && !self.placer.has_same_history()?;
+            let Some(changes) = changes.filter(|_| !has_parted) else {
+                return self.compare_all();
             };
             if changes.is_empty() {
                 return Ok(());
@@ -202,12 +199,33 @@ impl Follower<'_> {
                     true => self.compare(&change.path, Check::None)?,
                     false => self.placer.place(&change.path, Check::None)?,
                 }
-                self.cursor = change.cursor;
+                (self.cursor, self.placer.anchor) = (change.cursor, change.cursor);
             }
             if is_all {
                 return Ok(());
             }
         }
+    }
+
+    /// Places all names, because the list of changes does not lead on from this node's.
+    fn compare_all(&mut self) -> Result<()> {
+        let files = self.files;
+        let (first_no, last) = files.read(|table| table.change_range())?;
+        // Otherwise the list has only forgotten the cursor (INV-FILES-4).
+        self.placer.keeps_copies = self.placer.newest().no >= first_no
+            && !self.placer.has_same_history()?
+            || self.cursor.no < first_no && files.node.role.was_primary.load(Ordering::Acquire);
+        self.placer.anchor = last;
+        let own = files.state.lock().own;
+        let compared = self.compare(Path::new(""), Check::None);
+        self.placer.keeps_copies = false;
+        compared?;
+        self.cursor = last;
+        let mut state = files.state.lock();
+        if state.own == own {
+            state.own = last;
+        }
+        Ok(())
     }
 
     /// Places the names at and below a path that differ between the two tables. With a check, the
@@ -315,12 +333,10 @@ impl Follower<'_> {
     fn save_cursor(&mut self) -> Result<()> {
         // A restart must not skip the names that were put off.
         if self.cursor != self.saved && self.placer.busy.is_empty() {
-            let values = [self.cursor.no, self.cursor.token];
-            (self.files.local).write(|table| {
-                CURSOR
-                    .into_iter()
-                    .zip(values)
-                    .for_each(|(key, it)| table.set(key, it.into()))
+            let own = self.files.state.lock().own;
+            self.files.local.write(|table| {
+                table.set_cursor(CURSOR, self.cursor);
+                table.set_cursor(OWN, own);
             })?;
             self.saved = self.cursor;
         }
@@ -368,17 +384,19 @@ pub(crate) fn verify(files: &Files) -> Result<Verified> {
         all.next(|dir, after| files.local.read(|it| it.below(dir, after)))?
     {
         files.check_is_running()?;
-        let _claim = files.claims.one(&path);
-        let is_changing = files.is_being_written(&path) || files.state.lock().is_unstored(&path);
-        if let Some(had) = files
-            .local
-            .read(|table| table.get(&path))?
-            .filter(|_| !is_changing)
-        {
-            verified.count += 1;
-            if !is_intact(files, &had, Check::Bytes)? {
-                verified.differing.push(path);
-            }
+        let differs = || -> Result<bool> {
+            let is_changing =
+                files.is_being_written(&path) || files.state.lock().is_unstored(&path);
+            let had = files.local.read(|table| table.get(&path))?;
+            (had.filter(|_| !is_changing)).map_or(Ok(false), |had| {
+                is_intact(files, &had, Check::Bytes).map(|it| !it)
+            })
+        };
+        verified.count += 1;
+        // A claim would put a new version off, so only a second look has one.
+        if differs().unwrap_or(true) {
+            let _claim = files.claims.one(&path);
+            verified.differing.extend(differs()?.then_some(path));
         }
     }
     let mut state = files.state.lock();

@@ -10,7 +10,7 @@ use crate::kept::Keeper;
 use crate::sql::Value;
 use crate::staging::{Arriving, Partial, Staged};
 use crate::state::{Check, SECTION};
-use crate::table::Below;
+use crate::table::{Below, Cursor};
 use crate::tree::Spot;
 use litefs_base::complaint::is_news;
 
@@ -24,7 +24,12 @@ pub(super) struct Placer<'a> {
     pub(super) busy: BTreeSet<PathBuf>,
     pub(super) has_changed: bool,
     pub(super) arriving: Arriving,
+    /// The newest change that this node is known to have followed.
+    pub(super) anchor: Cursor,
     keeper: Keeper,
+    /// How many claims it holds, and what the kernel must forget once it holds none.
+    depth: usize,
+    stale: Vec<(PathBuf, Stale)>,
 }
 
 /// What the kernel must forget.
@@ -52,7 +57,10 @@ impl<'a> Placer<'a> {
             busy: BTreeSet::new(),
             has_changed: false,
             arriving: Arriving::default(),
+            anchor: Cursor::default(),
             keeper: Keeper::new(&files.settings.data_dir),
+            depth: 0,
+            stale: Vec::new(),
         }
     }
 
@@ -64,6 +72,7 @@ impl<'a> Placer<'a> {
             return Ok(());
         };
         let was_unplaced = files.state.lock().unplaced.contains_key(path);
+        self.depth += 1;
         let placed = self.place_claimed(
             path,
             check.max(if was_unplaced {
@@ -72,9 +81,16 @@ impl<'a> Placer<'a> {
                 Check::None
             }),
         );
-        // The kernel may hold the directory for a request that waits for this claim.
         drop(claim);
-        self.show(path, *placed.as_ref().unwrap_or(&Stale::Name));
+        self.depth -= 1;
+        let stale = *placed.as_ref().unwrap_or(&Stale::Name);
+        (self.stale).extend((stale != Stale::Nothing).then(|| (path.to_owned(), stale)));
+        // The kernel may hold a directory for a request that waits for a claim.
+        if self.depth == 0 {
+            for (path, stale) in std::mem::take(&mut self.stale) {
+                self.show(&path, stale);
+            }
+        }
         let mut state = files.state.lock();
         match placed {
             Ok(_) => drop(state.unplaced.remove(path)),
@@ -95,7 +111,7 @@ impl<'a> Placer<'a> {
     }
 
     fn show(&mut self, path: &Path, stale: Stale) {
-        let Some(kernel) = self.files.kernel().filter(|_| stale != Stale::Nothing) else {
+        let Some(kernel) = self.files.kernel() else {
             return;
         };
         self.has_changed = true;
@@ -174,7 +190,13 @@ impl<'a> Placer<'a> {
             had: had.as_ref(),
             check,
         };
+        let has_bytes = job.wanted.is_some_and(|it| it.attributes.len > 0);
         let stale = match files.is_database(path) {
+            // The removal of that database is still on its way.
+            true if has_bytes && files.store.at(path).is_some_and(|db| db.pos().txid.0 > 0) => {
+                self.busy.insert(path.to_owned());
+                return Ok(Stale::Nothing);
+            }
             true => Stale::Nothing,
             false => self.change(&job)?,
         };
@@ -196,12 +218,17 @@ impl<'a> Placer<'a> {
                 .map_or(Ok(Stale::Nothing), |_| Err(rustix::io::Errno::NOENT.into()));
         };
         let real = spot.look()?;
+        // Only the attributes of an untouched file may have changed.
+        let is_kept = |real: &Attributes, wanted: &Entry| {
+            job.check < Check::Bytes
+                && real.kind().is_file()
+                && job.had.is_some_and(|had| {
+                    (&had.pieces, real.kind()) == (&wanted.pieces, wanted.attributes.kind())
+                        && real.has_stamp_of(&had.attributes)
+                })
+        };
         if let Some((real, wanted)) = real.zip(job.wanted)
-            && spot.has_contents(
-                &real,
-                wanted,
-                job.check < Check::Bytes && job.had == job.wanted,
-            )?
+            && (is_kept(&real, wanted) || spot.has_contents(&real, wanted, false)?)
         {
             return spot.set(&wanted.attributes).map(|()| Stale::Attributes);
         }
@@ -229,6 +256,21 @@ impl<'a> Placer<'a> {
             spot.set(&wanted.attributes)?;
         }
         Ok(Stale::Name)
+    }
+
+    /// Returns the newest change that this node has followed or made.
+    pub(super) fn newest(&self) -> Cursor {
+        let own = self.files.state.lock().own;
+        if own.no > self.anchor.no {
+            own
+        } else {
+            self.anchor
+        }
+    }
+
+    pub(super) fn has_same_history(&self) -> Result<bool> {
+        let newest = self.newest();
+        self.files.read(|table| table.has_change(newest))
     }
 
     fn replacing(&self, path: &Path, change: impl FnOnce() -> Result<()>) -> Result<()> {
@@ -260,12 +302,16 @@ impl<'a> Placer<'a> {
             {
                 return Err(rustix::io::Errno::ISDIR.into());
             }
-        } else if job.wanted.is_none() && (!real.is_ordinary() || files.has_database_header(path)) {
+        } else if job.wanted.is_none() && (!real.is_ordinary() || files.is_whole_database(path)) {
             return Ok(false);
         } else {
             let is_placed = |had| spot.has_contents(real, had, job.check < Check::Bytes);
             let is_empty = real.len == 0 && !real.kind().is_symlink();
             if is_empty || !self.keeps_copies && job.had.map_or(Ok(false), is_placed)? {
+                // A snapshot may have replaced the table since this round began.
+                if !is_empty && !self.has_same_history()? {
+                    return Err(Error::Changed);
+                }
                 return match is_replaced {
                     true => Ok(true),
                     false => self.replacing(path, || spot.remove(false)).map(|()| false),
