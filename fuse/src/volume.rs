@@ -111,7 +111,7 @@ pub enum Op<'a> {
     },
 }
 
-/// A change of names or attributes, for a volume that watches files. Paths are relative to the mount.
+/// A change of names or attributes, for a volume that watches files.
 #[derive(Debug, Clone, Copy)]
 pub enum Change<'a> {
     /// A directory, a link or a file is made, and not opened.

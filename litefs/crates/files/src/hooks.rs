@@ -354,9 +354,9 @@ impl Files {
                 why: why.to_owned(),
                 has_failed,
             };
-            state.unstored.insert(path.to_path_buf(), unstored);
+            state.faults.unstored.insert(path.to_path_buf(), unstored);
         }
-        state.has_chores = true;
+        state.work.has_chores = true;
         self.upkeep.notify_one();
     }
 }

@@ -227,7 +227,7 @@ impl Files {
     pub fn notice(&self, db: &DbName) {
         let mut state = self.state.lock();
         if db.is_files() || !state.waiting.is_empty() {
-            state.is_due = true;
+            state.work.is_due = true;
             self.place.notify_one();
         }
     }
@@ -239,7 +239,7 @@ impl Files {
         let mut state = self.state.lock();
         self.progress
             .wait_while_until(&mut state, |it| it.is_starting && !it.is_stopping, until);
-        if !state.is_starting || state.is_stopping || state.failure.is_some() {
+        if !state.is_starting || state.is_stopping || state.faults.failure.is_some() {
             drop(state);
             let _ = self.store.await_files(patience);
             return true;
@@ -330,7 +330,7 @@ impl Files {
     fn refuse(&self, why: &str) {
         let mut state = self.state.lock();
         state.is_starting &= state.patterns.is_some();
-        let is_new = state.refusal.replace(why.to_owned()).as_deref() != Some(why);
+        let is_new = state.faults.refusal.replace(why.to_owned()).as_deref() != Some(why);
         drop(state);
         self.progress.notify_all();
         if is_new {
@@ -348,7 +348,7 @@ impl Files {
 
 impl PlacedFiles for Files {
     fn last_name(&self, end: Pos) -> Pos {
-        let nameless = self.state.lock().nameless;
+        let nameless = self.state.lock().own.nameless;
         nameless
             .filter(|(_, last)| *last == end)
             .map_or(end, |(before, _)| before)
@@ -364,7 +364,7 @@ impl PlacedFiles for Files {
 
     fn forget_position(&self) {
         let mut state = self.state.lock();
-        (state.placed, state.is_due) = (Txid::ZERO, true);
+        (state.placed, state.work.is_due) = (Txid::ZERO, true);
         state.generation += 1;
         self.place.notify_one();
     }
@@ -388,7 +388,7 @@ impl PlacedFiles for Files {
             state.revived.insert(path, needs);
         }
         state.epoch_began = Instant::now();
-        state.has_chores = true;
+        state.work.has_chores = true;
         self.upkeep.notify_one();
     }
 

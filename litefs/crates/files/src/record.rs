@@ -81,7 +81,7 @@ impl<'a> Upload<'a> {
     }
 
     fn send(&mut self, writer: Writer<'_>) -> Result<Txid> {
-        self.files.state.lock().uploads.insert(self.token);
+        self.files.state.lock().own.uploads.insert(self.token);
         let (no, txid) = writer.commit(Scope::Pieces, |table| {
             let no = self.queue_batch(table)?;
             let values = [no, self.token, wall_ms()].map(Value::Int);
@@ -112,7 +112,7 @@ impl<'a> Upload<'a> {
 
 impl Drop for Upload<'_> {
     fn drop(&mut self) {
-        self.files.state.lock().uploads.remove(&self.token);
+        self.files.state.lock().own.uploads.remove(&self.token);
     }
 }
 
@@ -324,7 +324,7 @@ impl<'a> Writer<'a> {
 
     /// Writes the local table. After a failure, the placer finds that the file is the table's.
     fn note(self, write: impl FnOnce(&mut Session<'_>)) {
-        let own = self.files.state.lock().own;
+        let own = self.files.state.lock().own.change;
         let written = self.files.local.write(|table| {
             write(table);
             table.set_cursor(OWN, own);

@@ -45,6 +45,39 @@ pub(crate) struct Unstored {
     pub(crate) has_failed: bool,
 }
 
+/// What the two threads have to do.
+#[derive(Debug, Default)]
+pub(crate) struct Work {
+    /// The placer has work, and the upkeep has.
+    pub(crate) is_due: bool,
+    pub(crate) has_chores: bool,
+    /// The comparison of all files that is owed.
+    pub(crate) check: Check,
+    /// The trees that are to be compared.
+    pub(crate) to_check: BTreeSet<PathBuf>,
+}
+
+/// What `status` reports.
+#[derive(Debug, Default)]
+pub(crate) struct Faults {
+    pub(crate) refusal: Option<String>,
+    pub(crate) unstored: BTreeMap<PathBuf, Unstored>,
+    pub(crate) unplaced: BTreeMap<PathBuf, String>,
+    /// Why the placer's last round has failed.
+    pub(crate) failure: Option<String>,
+}
+
+/// What this node has written into the table.
+#[derive(Debug, Default)]
+pub(crate) struct Own {
+    /// Two positions between which it has committed no change of a name.
+    pub(crate) nameless: Option<(Pos, Pos)>,
+    /// Its last change.
+    pub(crate) change: Cursor,
+    /// The tokens of its uploads.
+    pub(crate) uploads: BTreeSet<i64>,
+}
+
 #[derive(Debug)]
 pub(crate) struct State {
     /// The cluster's patterns, once this node has seen them.
@@ -54,33 +87,18 @@ pub(crate) struct State {
     /// The node may have files from before the patterns. It stores them.
     pub(crate) is_joining: bool,
     pub(crate) is_stopping: bool,
-    pub(crate) refusal: Option<String>,
     /// The last transaction of the hidden database whose files programs see.
     pub(crate) placed: Txid,
     /// Counts the snapshots, after which `placed` may be of another history.
     pub(crate) generation: u64,
-    /// The placer has work, and the upkeep has.
-    pub(crate) is_due: bool,
-    pub(crate) has_chores: bool,
-    /// The comparison of all files that is owed.
-    pub(crate) check: Check,
-    /// The trees that are to be compared.
-    pub(crate) to_check: BTreeSet<PathBuf>,
     /// Removals that wait for their rows.
     pub(crate) waiting: BTreeMap<PathBuf, Needs>,
     /// Removals whose rows were lost, until the table says so.
     pub(crate) revived: BTreeMap<PathBuf, Needs>,
     pub(crate) epoch_began: Instant,
-    pub(crate) unstored: BTreeMap<PathBuf, Unstored>,
-    pub(crate) unplaced: BTreeMap<PathBuf, String>,
-    /// Why the placer's last round has failed.
-    pub(crate) failure: Option<String>,
-    /// Two positions between which this node has committed no change of a name.
-    pub(crate) nameless: Option<(Pos, Pos)>,
-    /// The last change that this node has made.
-    pub(crate) own: Cursor,
-    /// The tokens of the uploads of this node.
-    pub(crate) uploads: BTreeSet<i64>,
+    pub(crate) work: Work,
+    pub(crate) faults: Faults,
+    pub(crate) own: Own,
 }
 
 impl State {
@@ -104,47 +122,50 @@ impl State {
             is_starting: true,
             is_joining: setting(JOINING)?.int() == Some(1),
             is_stopping: false,
-            refusal: None,
             placed: Txid::ZERO,
             generation: 0,
-            is_due: true,
-            has_chores: true,
-            check,
-            to_check: BTreeSet::new(),
             waiting: BTreeMap::new(),
             revived: BTreeMap::new(),
             epoch_began: Instant::now(),
-            unstored: BTreeMap::new(),
-            unplaced: BTreeMap::new(),
-            failure: None,
-            nameless: None,
-            own: local.read(|table| table.cursor(OWN))?,
-            uploads: BTreeSet::new(),
+            work: Work {
+                is_due: true,
+                has_chores: true,
+                check,
+                to_check: BTreeSet::new(),
+            },
+            faults: Faults::default(),
+            own: Own {
+                change: local.read(|table| table.cursor(OWN))?,
+                ..Own::default()
+            },
         })
     }
 
     pub(crate) fn raise_check(&mut self, check: Check) -> Check {
-        self.check = self.check.max(check);
-        self.check
+        self.work.check = self.work.check.max(check);
+        self.work.check
     }
 
     /// Returns whether some real files are not what the local table says.
     pub(crate) fn has_loose_ends(&self) -> bool {
-        !(self.unstored.is_empty() && self.to_check.is_empty() && self.unplaced.is_empty())
+        !(self.faults.unstored.is_empty()
+            && self.work.to_check.is_empty()
+            && self.faults.unplaced.is_empty())
     }
 
     pub(crate) fn is_unstored(&self, path: &Path) -> bool {
         let mut named = path.ancestors().filter(|it| it.file_name().is_some());
-        !self.unstored.is_empty() && named.any(|it| self.unstored.contains_key(it))
+        !self.faults.unstored.is_empty() && named.any(|it| self.faults.unstored.contains_key(it))
     }
 
     pub(crate) fn status(&self) -> Status {
-        let unstored = (self.unstored.iter()).map(|(path, it)| (path.clone(), it.why.clone()));
-        let all = self.failure.clone().map(|why| (PathBuf::new(), why));
-        let unplaced = (self.unplaced.iter()).map(|(path, why)| (path.clone(), why.clone()));
+        let unstored =
+            (self.faults.unstored.iter()).map(|(path, it)| (path.clone(), it.why.clone()));
+        let all = self.faults.failure.clone().map(|why| (PathBuf::new(), why));
+        let unplaced = (self.faults.unplaced.iter()).map(|(path, why)| (path.clone(), why.clone()));
         Status {
             is_on: self.patterns.is_some(),
-            refusal: self.refusal.clone(),
+            refusal: self.faults.refusal.clone(),
             is_joining: self.is_joining,
             unstored: unstored.take(MAX_NAMED_COUNT).collect(),
             unplaced: all

@@ -50,10 +50,12 @@ pub(crate) fn run(files: &Files, agreement: &Agreement) {
     let mut pause = Duration::ZERO;
     loop {
         let mut state = files.state.lock();
-        files
-            .upkeep
-            .wait_while_for(&mut state, |it| !it.has_chores && !it.is_stopping, pause);
-        state.has_chores = false;
+        files.upkeep.wait_while_for(
+            &mut state,
+            |it| !it.work.has_chores && !it.is_stopping,
+            pause,
+        );
+        state.work.has_chores = false;
         let is_new = state.epoch_began.elapsed() < PROMOTION;
         let awaits_writes = state.is_starting || !state.revived.is_empty();
         if state.is_stopping {
@@ -100,7 +102,7 @@ impl Upkeep<'_> {
             .as_deref()
             .map(crate::state::section_text);
         if is_there && known.as_ref() == Some(&section) {
-            files.state.lock().refusal = None;
+            files.state.lock().faults.refusal = None;
             return Ok(());
         }
         let has_tables = is_there && files.read(|table| table.has_tables())?;
@@ -195,13 +197,13 @@ impl Upkeep<'_> {
     fn store_rest(&self) -> Result<()> {
         let files = self.files;
         let state = files.state.lock();
-        if state.is_starting || state.check != Check::None {
+        if state.is_starting || state.work.check != Check::None {
             return Ok(());
         }
         let (is_joining, is_on, unstored) = (
             state.is_joining,
             state.patterns.is_some(),
-            state.unstored.clone(),
+            state.faults.unstored.clone(),
         );
         drop(state);
         for (path, before) in unstored {
@@ -221,17 +223,18 @@ impl Upkeep<'_> {
                     .next()
                     .map_or(Ok(()), |(_, error)| Err(error))
             }) {
-                Ok(Ok(())) => drop(state.unstored.remove(&path)),
+                Ok(Ok(())) => drop(state.faults.unstored.remove(&path)),
                 Ok(Err(error)) | Err(error) => drop(
                     state
+                        .faults
                         .unstored
                         .entry(path.clone())
                         .and_modify(|it| it.why = error.to_string()),
                 ),
             }
             if is_undone {
-                state.to_check.insert(path);
-                state.is_due = true;
+                state.work.to_check.insert(path);
+                state.work.is_due = true;
                 files.place.notify_one();
             }
         }
@@ -246,7 +249,7 @@ impl Upkeep<'_> {
             let patterns = files.patterns();
             let root = Path::new("");
             let failures = self.store_tree(root).inspect_err(|error| {
-                files.state.lock().unstored.insert(
+                files.state.lock().faults.unstored.insert(
                     root.into(),
                     crate::state::Unstored {
                         why: error.to_string(),
@@ -257,11 +260,11 @@ impl Upkeep<'_> {
             for (path, error) in failures {
                 files.leave_to_upkeep(&[&path], &error.to_string(), false);
             }
-            if files.patterns() == patterns && files.state.lock().unstored.is_empty() {
+            if files.patterns() == patterns && files.state.lock().faults.unstored.is_empty() {
                 files.local.write(|table| table.set(JOINING, 0.into()))?;
                 files.state.lock().is_joining = false;
             }
-            files.state.lock().has_chores = false;
+            files.state.lock().work.has_chores = false;
         }
         Ok(())
     }
@@ -324,7 +327,7 @@ impl Upkeep<'_> {
                 files.read(|table| table.rows("PRAGMA wal_checkpoint(TRUNCATE)", []))?;
             }
         }
-        files.state.lock().has_chores |= Instant::now() >= until;
+        files.state.lock().work.has_chores |= Instant::now() >= until;
         self.clean_at = Some(pos.txid).filter(|_| !has_more && db.pos() == pos);
         Ok(())
     }
@@ -389,7 +392,7 @@ impl Upkeep<'_> {
         let all = self
             .files
             .read(|table| table.rows("SELECT no, token, touched_ms FROM uploads", []))?;
-        let own = self.files.state.lock().uploads.clone();
+        let own = self.files.state.lock().own.uploads.clone();
         for row in &all {
             let [no, token, touched_ms] = [0, 1, 2].map(|index| row[index].int().unwrap_or(0));
             if own.contains(&token) || wall_ms().abs_diff(touched_ms) < ABANDONED_MS.unsigned_abs()

@@ -107,12 +107,12 @@ impl Writer<'_> {
                 db.sync_log().map_err(|error| disk_error(&error))?;
             }
             let (after, mut state) = (db.pos(), files.state.lock());
-            state.own = own.unwrap_or(state.own);
+            state.own.change = own.unwrap_or(state.own.change);
             // Otherwise another node has committed in between.
             let is_alone = after.txid <= before.txid.next();
-            let earlier = state.nameless.filter(|(_, last)| *last == before);
+            let earlier = state.own.nameless.filter(|(_, last)| *last == before);
             let first = earlier.map_or(before, |(first, _)| first);
-            state.nameless = (scope == Scope::Pieces && is_alone).then_some((first, after));
+            state.own.nameless = (scope == Scope::Pieces && is_alone).then_some((first, after));
             Ok((done, after.txid))
         })
     }

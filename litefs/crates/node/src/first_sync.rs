@@ -36,7 +36,7 @@ pub(super) async fn until_programs_may_start(config: &Resolved, joined: &Joined)
     let wait = Wait {
         ports: joined.roles.ports.clone(),
         election: joined.election(),
-        files: joined.files.clone(),
+        files: joined.files(),
         fixed_url: config.lease.advertise_url.to_string(),
     };
     if config.skip_sync {
@@ -46,7 +46,7 @@ pub(super) async fn until_programs_may_start(config: &Resolved, joined: &Joined)
     tokio::spawn(wait.run(start));
     // The task drops the sender.
     let _ = may_start.await;
-    super::files::until_placed(joined.files.clone()).await;
+    super::files::until_placed(joined.files()).await;
 }
 
 impl Wait {

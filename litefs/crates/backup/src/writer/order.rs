@@ -5,7 +5,6 @@ use ltx::Txid;
 
 use super::board::Ticket;
 use super::term::Term;
-use super::threads;
 
 /// The commits of a database that wait for the first one.
 #[derive(Debug, Clone, Copy)]
@@ -31,8 +30,7 @@ impl Term {
         if known.is_some_and(|pos| pos.txid >= needed && is_ours(pos)) {
             return true;
         }
-        self.board.lock().bring_forward(first, threads::now());
-        self.work.notify_one();
+        self.hurry(first);
         false
     }
 

@@ -41,7 +41,7 @@ pub(super) struct Term {
     /// Wakes the upkeep and the looks. Its mutex is `board`.
     pub(super) chores: Condvar,
     /// Wakes a worker. Its mutex is `board`.
-    pub(super) work: Condvar,
+    work: Condvar,
     pub(super) verifying: Mutex<()>,
     pub(super) looking: Mutex<()>,
     /// Held while a large snapshot begins a line.
@@ -80,6 +80,12 @@ struct Cache {
 }
 
 impl Term {
+    /// Makes a database due now.
+    pub(super) fn hurry(&self, name: &str) {
+        self.board.lock().bring_forward(name, threads::now());
+        self.work.notify_one();
+    }
+
     pub(super) fn new(store: Arc<dyn Store>, node: SharedNode, settings: Settings) -> Term {
         Term {
             board: Mutex::new(Board::new(settings.interval, threads::now())),

@@ -62,8 +62,8 @@ pub(crate) fn run(files: &Files) {
         let mut state = files.state.lock();
         files
             .place
-            .wait_while_for(&mut state, |it| !it.is_due && !it.is_stopping, pause);
-        state.is_due = false;
+            .wait_while_for(&mut state, |it| !it.work.is_due && !it.is_stopping, pause);
+        state.work.is_due = false;
         if state.is_stopping {
             return;
         }
@@ -74,7 +74,7 @@ pub(crate) fn run(files: &Files) {
             Err(error) => (Some(error.to_string()), Duration::ZERO),
         };
         pause = next;
-        files.state.lock().failure.clone_from(&failure);
+        files.state.lock().faults.failure.clone_from(&failure);
         if let Some(error) = failure {
             if is_news("place files", &error) {
                 tracing::error!(
@@ -111,7 +111,7 @@ impl Follower<'_> {
             state.placed = txid;
         }
         if uploads.is_some() && std::mem::take(&mut state.is_starting) {
-            state.has_chores = true;
+            state.work.has_chores = true;
             files.upkeep.notify_one();
         }
         drop(state);
@@ -150,7 +150,7 @@ impl Follower<'_> {
         if (&id, &section) != (&self.id, &self.placer.section) {
             self.join(id, section)?;
         }
-        let own = files.state.lock().uploads.clone();
+        let own = files.state.lock().own.uploads.clone();
         let others = rows
             .iter()
             .filter(|row| row[1].int().is_some_and(|token| !own.contains(&token)));
@@ -172,7 +172,7 @@ impl Follower<'_> {
         files.demand_check(Check::Stamps)?;
         let mut state = files.state.lock();
         (state.patterns, state.is_joining) = (Some(Arc::new(patterns)), true);
-        state.refusal = None;
+        state.faults.refusal = None;
         drop(state);
         tracing::info!(section = %String::from_utf8_lossy(section.bytes()), "files are replicated");
         (self.id, self.placer.section) = (id, section);
@@ -216,14 +216,14 @@ impl Follower<'_> {
             && !self.placer.has_same_history()?
             || self.cursor.no < first_no && files.node.role.was_primary.load(Ordering::Acquire);
         self.placer.anchor = last;
-        let own = files.state.lock().own;
+        let own = files.state.lock().own.change;
         let compared = self.compare(Path::new(""), Check::None);
         self.placer.keeps_copies = false;
         compared?;
         self.cursor = last;
         let mut state = files.state.lock();
-        if state.own == own {
-            state.own = last;
+        if state.own.change == own {
+            state.own.change = last;
         }
         Ok(())
     }
@@ -266,17 +266,17 @@ impl Follower<'_> {
     /// Does the comparisons of real files that are owed.
     fn check(&mut self) -> Result<()> {
         let files = self.files;
-        let check = files.state.lock().check;
+        let check = files.state.lock().work.check;
         if check != Check::None {
             self.check_tree(Path::new(""), check)?;
             files.local.write(|table| table.set(CHECK, 0.into()))?;
             let mut state = files.state.lock();
-            (state.check, state.has_chores) = (Check::None, true);
+            (state.work.check, state.work.has_chores) = (Check::None, true);
             files.upkeep.notify_one();
         }
-        while let Some(root) = { files.state.lock().to_check.pop_first() } {
+        while let Some(root) = { files.state.lock().work.to_check.pop_first() } {
             (self.check_tree(&root, Check::Bytes))
-                .inspect_err(|_| _ = files.state.lock().to_check.insert(root.clone()))?;
+                .inspect_err(|_| _ = files.state.lock().work.to_check.insert(root.clone()))?;
             // The kernel believes that the program's change has failed.
             files.node.invalidate_name(&root);
         }
@@ -315,7 +315,7 @@ impl Follower<'_> {
         );
         if self.retried_at.elapsed() >= UNPLACED_PAUSE {
             self.retried_at = Instant::now();
-            due.extend(files.state.lock().unplaced.keys().cloned());
+            due.extend(files.state.lock().faults.unplaced.keys().cloned());
         }
         // The last run may have left removals waiting.
         let mut last = is_first.then(|| Value::from(""));
@@ -333,7 +333,7 @@ impl Follower<'_> {
     fn save_cursor(&mut self) -> Result<()> {
         // A restart must not skip the names that were put off.
         if self.cursor != self.saved && self.placer.busy.is_empty() {
-            let own = self.files.state.lock().own;
+            let own = self.files.state.lock().own.change;
             self.files.local.write(|table| {
                 table.set_cursor(CURSOR, self.cursor);
                 table.set_cursor(OWN, own);
@@ -400,8 +400,11 @@ pub(crate) fn verify(files: &Files) -> Result<Verified> {
         }
     }
     let mut state = files.state.lock();
-    state.to_check.extend(verified.differing.iter().cloned());
-    state.is_due = true;
+    state
+        .work
+        .to_check
+        .extend(verified.differing.iter().cloned());
+    state.work.is_due = true;
     files.place.notify_one();
     Ok(verified)
 }

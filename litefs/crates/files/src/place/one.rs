@@ -71,7 +71,7 @@ impl<'a> Placer<'a> {
             self.busy.insert(path.to_owned());
             return Ok(());
         };
-        let was_unplaced = files.state.lock().unplaced.contains_key(path);
+        let was_unplaced = files.state.lock().faults.unplaced.contains_key(path);
         self.depth += 1;
         let placed = self.place_claimed(
             path,
@@ -93,13 +93,16 @@ impl<'a> Placer<'a> {
         }
         let mut state = files.state.lock();
         match placed {
-            Ok(_) => drop(state.unplaced.remove(path)),
+            Ok(_) => drop(state.faults.unplaced.remove(path)),
             // A removed file that does not fit must not hold up the rows that it waits for.
             Err(error)
                 if error.is_of_one_path()
                     || matches!(error, Error::Io(_)) && state.waiting.contains_key(path) =>
             {
-                state.unplaced.insert(path.to_owned(), error.to_string());
+                state
+                    .faults
+                    .unplaced
+                    .insert(path.to_owned(), error.to_string());
                 drop(state);
                 if is_news("place a file", &error.to_string()) {
                     tracing::error!(file = %path.display(), %error, "cannot place a file; the others go on");
@@ -145,7 +148,7 @@ impl<'a> Placer<'a> {
                 // The rows may have come since the look, and found nothing that waits for them.
                 let needs = files.state.lock().waiting.get(path).cloned();
                 if needs.is_some_and(|needs| files.has_rows(&needs)) {
-                    files.state.lock().is_due = true;
+                    files.state.lock().work.is_due = true;
                 }
             }
             None => {}
@@ -260,7 +263,7 @@ impl<'a> Placer<'a> {
 
     /// Returns the newest change that this node has followed or made.
     pub(super) fn newest(&self) -> Cursor {
-        let own = self.files.state.lock().own;
+        let own = self.files.state.lock().own.change;
         if own.no > self.anchor.no {
             own
         } else {

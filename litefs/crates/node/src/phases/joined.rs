@@ -45,7 +45,7 @@ pub(crate) struct Joined {
     pub(super) borrower: Arc<Borrower>,
     pub(super) refusals: Arc<Refusals>,
     pub(super) locks: Locks,
-    pub(crate) files: Option<Arc<litefs_files::Files>>,
+    files: Option<Arc<litefs_files::Files>>,
     receiving: Option<tokio::task::JoinHandle<()>>,
     lease_guard: Option<Guard>,
     /// The thread ends when the sender is dropped.
@@ -80,6 +80,10 @@ fn watch_refusals(
 }
 
 impl Joined {
+    pub(crate) fn files(&self) -> Option<Arc<litefs_files::Files>> {
+        self.files.clone()
+    }
+
     /// Connects the parts, and opens Raft's files. The role does not change before [`Joined::run`].
     pub(crate) async fn start(
         config: &Resolved,

@@ -92,7 +92,7 @@ fn desk(
         joined.election(),
         joined.diverged.clone(),
     );
-    Arc::new(desk.following(joined.target.subscribe(), joined.files.clone()))
+    Arc::new(desk.following(joined.target.subscribe(), joined.files()))
 }
 
 impl Serving {
@@ -136,7 +136,7 @@ impl Serving {
             replicas.clone(),
             joined.election(),
             target.subscribe(),
-            joined.files.clone(),
+            joined.files(),
         );
         let feeds = Feeds::new(store.clone(), node.memory.for_feeds());
         let advising = desk.clone().advise_on_durability(config);
@@ -233,7 +233,7 @@ fn front(config: &Resolved, joined: &Joined) -> Arc<litefs_proxy::Front> {
     }
     let node = proxied::Proxied {
         region: config.lease.election.region.clone(),
-        files: joined.files.clone(),
+        files: joined.files(),
         marks: Marks::new(node.clone(), store.clone(), joined.roles.watcher.clone()),
         node: node.clone(),
         store: store.clone(),
