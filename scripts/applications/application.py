@@ -45,7 +45,6 @@ class Application(ABC):
     language: str
     version: str
     line = ""  # the one flag of `litefs dev` that the application needs
-    is_line_told = True  # `litefs dev` finds out that it is needed
     most_round_trips: float = 3  # so much longer may a request take than at the primary
     database = "app.db"
     setup = ""  # a shell command that makes the database, if the application does not

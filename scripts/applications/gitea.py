@@ -12,7 +12,6 @@ from .browser import SITE, Browser
 class Gitea(Application):
     language, version = "Go", "1.25.5"
     line = "--if-primary"  # it has caches, queues and jobs of its own
-    is_line_told = False  # it names the files that only one node has
     refuses_root = True
 
     def install(self) -> None:

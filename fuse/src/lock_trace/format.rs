@@ -26,7 +26,7 @@ pub struct TracedLock {
     pub is_refused: bool,
     /// The process, or 0 if it is in a PID namespace that this process does not see.
     pub pid: u32,
-    /// The thread, by its id in the first PID namespace.
+    /// The thread. If `pid` is 0, this is its id in the first PID namespace.
     pub thread: u32,
 }
 
@@ -87,12 +87,13 @@ impl Format {
             Some(bytes) => Some(u32::from_ne_bytes(bytes).into()),
             None => Some(u64::from_ne_bytes(sample.get(at.clone())?.try_into().ok()?)),
         };
+        let thread = short(&(4..8)).filter(|id| *id != [0; 4]);
         Some(TracedLock {
             ino: long(&self.ino)?,
             start: long(&self.start)?,
             is_refused: i32::from_ne_bytes(short(&self.result)?) == -libc::EAGAIN,
             pid: u32::from_ne_bytes(short(&(0..4))?),
-            thread: u32::from_ne_bytes(short(&self.thread)?),
+            thread: u32::from_ne_bytes(thread.or(short(&self.thread))?),
         })
     }
 }
@@ -143,6 +144,8 @@ mod tests {
             sample[format.result.clone()].copy_from_slice(&result.to_ne_bytes());
             let lock = TracedLock { ino: ino.into(), start, is_refused, pid, thread };
             prop_assert_eq!(format.parse(&sample), Some(lock));
+            sample[4..8].copy_from_slice(&7_u32.to_ne_bytes());
+            prop_assert_eq!(format.parse(&sample), Some(TracedLock { thread: 7, ..lock }));
             prop_assert_eq!(format.parse(&sample[..RECORD_OFFSET + 24]), None);
         }
 

@@ -140,6 +140,9 @@ checks! {
     LOCAL_FILES "files-on-one-node" Warning
         "Each machine has its own files. A visitor of another region does not get them, and a \
          deploy or a failover can lose them.";
+    OWN_STORE "store-on-each-node" Warning
+        "Such a program is built to run once. Each copy has its own jobs, index or cache, and does \
+         not hear of the changes that other nodes make.";
     REGIONS_DIFFER "regions-differ" Danger
         "The response depends on the memory or the files of one node. A page that is private in \
          one region can be public in another.";

@@ -41,6 +41,16 @@ pub fn check_databases(mount: &Path, seen: &Databases) -> Vec<Finding> {
     outside.chain(unused).collect()
 }
 
+/// Returns the finding of a replica's program that has a store such as LevelDB open in `dir`.
+pub fn own_store(dir: &Path) -> Finding {
+    let dir = litefs_base::shell::word(dir);
+    checks::OWN_STORE.found(
+        format!("the program runs on a replica, and keeps a queue or an index of its own in {dir}"),
+        "Add `if-primary: true` to its entry in exec. If each node may have its own, ignore this \
+         check.",
+    )
+}
+
 /// Drops the guess from the settings, if the node has seen a database outside the mount.
 pub fn replace_guess(found: &mut Vec<Finding>, seen: Vec<Finding>) {
     if seen.iter().any(|it| checks::DATABASE_OUTSIDE.is_of(it)) {

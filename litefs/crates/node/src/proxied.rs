@@ -62,7 +62,8 @@ impl ProxyNode for Proxied {
             refused_at: latest.refused_at,
             repeated_at: latest.repeated_at,
             granted_at: latest.granted_at,
-            expected_until: latest.expected_until,
+            waiting_since: latest.waiting_since,
+            is_outsiders_turn: latest.is_outsiders_turn,
         }
     }
 

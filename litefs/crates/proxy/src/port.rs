@@ -35,7 +35,7 @@ pub struct Identity {
     pub sees_refused_writes: bool,
 }
 
-/// The latest attempts of programs to write the databases of `proxy.db` on this replica.
+/// The latest attempts of the program to write the databases of `proxy.db` on this replica.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct WriteAttempts {
     /// When a thread last made its first attempt.
@@ -46,8 +46,10 @@ pub struct WriteAttempts {
     pub repeated_at: Option<Instant>,
     /// When the node last borrowed a database for a thread that still waited.
     pub granted_at: Option<Instant>,
-    /// A thread that has made no further attempt by then has the lock, or has given up.
-    pub expected_until: Option<Instant>,
+    /// The first attempt of the oldest thread that may still get the lock, or may have it.
+    pub waiting_since: Option<Instant>,
+    /// Another program was the last to ask for a lock, so the commits on this node are its own.
+    pub is_outsiders_turn: bool,
 }
 
 /// What somebody waits for.

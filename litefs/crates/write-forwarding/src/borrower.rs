@@ -733,10 +733,14 @@ impl Loans for Borrower {
     }
 
     fn wanted(&self, db: &Arc<Db>, process: u32, thread: u32) {
-        match self.refusals.get().filter(|it| it.is_tracing()) {
-            Some(refusals) => refusals.imitate(db, process, thread),
-            None => self.obtain(db),
+        match self.refusals.get() {
+            Some(refusals) if refusals.is_tracing() => {
+                return refusals.imitate(db, process, thread);
+            }
+            Some(refusals) => refusals.note_delayed(db.name(), process),
+            None => {}
         }
+        self.obtain(db);
     }
 
     fn commit(&self, db: &Arc<Db>, before: Pos) -> bool {

@@ -11,6 +11,7 @@ mod attempts;
 mod borrower;
 mod halt_lock;
 mod lender;
+mod processes;
 mod refusals;
 mod requests;
 mod terms;
@@ -21,7 +22,7 @@ use std::sync::Arc;
 pub use attempts::Latest;
 pub use borrower::Borrower;
 pub use lender::Lender;
-pub use refusals::{FailedWrite, Refusals, Source};
+pub use refusals::{FailedWrite, Refusals, Served, Source};
 
 /// Takes the highest epoch seen, and returns the epoch in which this node may act as the primary.
 pub type LeasedEpoch = Arc<dyn Fn(u64) -> Option<u64> + Send + Sync>;

@@ -19,19 +19,16 @@ use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use sqlite_format::locks::{db::RESERVED, shm};
 use tokio::sync::Notify;
 
-use crate::Borrower;
-use crate::attempts::{Attempt, Attempts, Latest};
-use litefs_base::DbName;
+use crate::attempts::{Attempt, Attempts, Latest, TICK};
+use crate::{Borrower, processes};
 use litefs_base::complaint::is_news;
+use litefs_base::{DatabaseFilter, DbName};
 use litefs_db::Db;
 
 /// The locks of this time are taken together. That bounds the work for programs that spin.
 const BATCH: Duration = Duration::from_millis(1);
 /// How often the thread looks for series that have ended, while there are any.
-const LOOK: Timespec = Timespec {
-    tv_sec: 0,
-    tv_nsec: 200_000_000,
-};
+const LOOK: Duration = Duration::from_millis(200);
 /// `doctor` names a failed write for so long.
 const REMEMBERED: Duration = Duration::from_secs(3600);
 /// A program's message about a write may come this long after the proxy has repeated its request.
@@ -58,17 +55,23 @@ pub enum Source<'a> {
     Mount,
 }
 
-/// Says whether the proxy's program uses a database.
-type IsProxied = Box<dyn Fn(&DbName) -> bool + Send + Sync>;
+/// The program behind the proxy.
+#[derive(Debug)]
+pub struct Served {
+    /// `proxy.db`.
+    pub databases: DatabaseFilter,
+    /// `exec` runs it, so a process that does not descend from the node serves no request.
+    pub is_in_exec: bool,
+}
 
 /// What this node knows of the writes that its programs could not make.
 pub struct Refusals {
     borrower: Weak<Borrower>,
     trace: Option<LockTrace>,
-    is_proxied: IsProxied,
+    served: Option<Served>,
     /// Order: before the locks of the borrower.
     state: Mutex<State>,
-    /// Wakes its waiters at each attempt and each loan.
+    /// Wakes its waiters at each attempt, each loan, and each end of a wait.
     pub noted: Arc<Notify>,
     is_tracing: bool,
     /// A byte wakes the thread, which ends when this is closed. A leaf lock.
@@ -93,7 +96,7 @@ impl Refusals {
     pub fn start(
         borrower: &Arc<Borrower>,
         source: Source<'_>,
-        is_proxied: IsProxied,
+        served: Option<Served>,
     ) -> io::Result<Arc<Refusals>> {
         let trace = match source {
             Source::Kernel(it, connection) => Some(it.trace(connection, shm::RECOVER.start)?),
@@ -103,7 +106,7 @@ impl Refusals {
             borrower: Arc::downgrade(borrower),
             trace,
             is_tracing: !matches!(source, Source::None),
-            is_proxied,
+            served,
             state: Mutex::default(),
             noted: Arc::default(),
             stop: Mutex::default(),
@@ -133,20 +136,43 @@ impl Refusals {
         if let Some(borrower) = self.borrower.upgrade() {
             self.act(&mut self.state.lock(), &borrower, db, (pid, thread));
         }
+        self.wake();
+    }
+
+    /// Has the thread follow the attempts that it has not read itself.
+    fn wake(&self) {
         // Only a thread that has ended takes no byte.
         let _ = self.stop.lock().as_mut().map(|pipe| pipe.write(&[0]));
     }
 
+    /// Notes a writer whose lock the mount delays until the loan.
+    pub(crate) fn note_delayed(&self, db: &DbName, pid: u32) {
+        self.state.lock().note_turn(self.is_outsider(db, pid));
+    }
+
+    /// Returns whether a process is known to serve no request. Returns nothing for a database that
+    /// is not the proxy's.
+    fn is_outsider(&self, db: &DbName, pid: u32) -> Option<bool> {
+        let served = self.served.as_ref().filter(|it| it.databases.matches(db))?;
+        Some(served.is_in_exec && processes::is_outsider(pid))
+    }
+
     /// Returns the latest attempts, with all that programs have made before the call.
     pub fn latest(&self) -> Latest {
-        self.look().attempts.latest
+        let (state, had_work) = self.look();
+        let latest = state.attempts.latest;
+        drop(state);
+        if had_work {
+            self.wake();
+        }
+        latest
     }
 
     /// Notes that the proxy has a request run again, because a write in it was refused.
     pub fn note_repeated(&self) {
-        let (mut state, now) = (self.state.lock(), Instant::now());
-        state.repeated_at = Some(now);
-        state.attempts.forget_given_up(now);
+        let mut state = self.state.lock();
+        state.repeated_at = Some(Instant::now());
+        state.attempts.forget_given_up();
     }
 
     /// Notes that a program's output tells of a refused write. That is the only sign without a
@@ -185,7 +211,7 @@ impl Refusals {
     pub(crate) fn note_loan(&self, db: &DbName, is_lent: bool) {
         let attempts = &mut self.state.lock().attempts;
         match is_lent {
-            true => attempts.granted(db, (self.is_proxied)(db), Instant::now()),
+            true => attempts.granted(db, Instant::now()),
             false => attempts.excuse(db),
         }
         self.noted.notify_waiters();
@@ -195,21 +221,32 @@ impl Refusals {
         let rings = self.trace.iter().flat_map(LockTrace::descriptors);
         let files = [io::PipeReader::as_fd(stopped)].into_iter().chain(rings);
         let mut files = Vec::from_iter(files.map(|fd| PollFd::from_borrowed_fd(fd, PollFlags::IN)));
-        let mut is_idle = true;
+        let mut pause: Option<Timespec> = None;
         while files[0].revents().is_empty() || !matches!(stopped.read(&mut [0; 256]), Ok(0)) {
             // Only a signal can make it fail.
-            let _ = poll(&mut files, (!is_idle).then_some(&LOOK));
+            let _ = poll(&mut files, pause.as_ref());
             std::thread::sleep(BATCH);
-            let mut state = self.look();
+            let (mut state, _) = self.look();
             if let Some(borrower) = self.borrower.upgrade() {
+                let is_on_loan = |db: &DbName| borrower.is_at(db);
+                let before = state.attempts.latest;
+                (state.attempts).tick(Instant::now(), processes::time_if_awake, is_on_loan);
+                if state.attempts.latest != before {
+                    self.noted.notify_waiters();
+                }
                 state.judge_series(&borrower);
             }
-            is_idle = state.attempts.is_empty();
+            let next = match state.attempts.has_waiters() {
+                true => Some(TICK),
+                false => (!state.attempts.is_empty()).then_some(LOOK),
+            };
+            pause = next.and_then(|it| it.try_into().ok());
         }
     }
 
-    /// Acts on the locks that the kernel has traced since the last call.
-    fn look(&self) -> parking_lot::MutexGuard<'_, State> {
+    /// Acts on the locks that the kernel has traced since the last call. Returns whether there were
+    /// any.
+    fn look(&self) -> (parking_lot::MutexGuard<'_, State>, bool) {
         let mut state = self.state.lock();
         let locks = self.trace.as_ref().map(LockTrace::take).unwrap_or_default();
         if !locks.is_empty()
@@ -221,7 +258,7 @@ impl Refusals {
                 }
             }
         }
-        state
+        (state, !locks.is_empty())
     }
 
     fn act(
@@ -238,11 +275,18 @@ impl Refusals {
         }
         let attempt = Attempt {
             db: db.name(),
+            pid,
             thread,
-            is_proxied: (self.is_proxied)(db.name()),
             commit_count: node.role.commit_count.load(Ordering::Acquire),
         };
-        let is_repeated = (state.attempts).note(&attempt, Instant::now(), || program_name(pid));
+        let mut is_outsider = None;
+        let is_proxied = || {
+            is_outsider = self.is_outsider(db.name(), pid);
+            is_outsider == Some(false)
+        };
+        let program = || processes::name(pid);
+        let is_repeated = (state.attempts).note(&attempt, Instant::now(), is_proxied, program);
+        state.note_turn(is_outsider);
         if !borrower.follows_a_primary() {
             state.attempts.excuse(db.name());
         }
@@ -254,6 +298,11 @@ impl Refusals {
 }
 
 impl State {
+    fn note_turn(&mut self, is_outsider: Option<bool>) {
+        let turn = &mut self.attempts.latest.is_outsiders_turn;
+        *turn = is_outsider.unwrap_or(*turn);
+    }
+
     /// Counts a series as failed if no commit followed it, here or by the proxy on the primary.
     fn judge_series(&mut self, borrower: &Borrower) {
         let commit_count = borrower.node.role.commit_count.load(Ordering::Acquire);
@@ -314,11 +363,6 @@ fn database_of(borrower: &Borrower, lock: &TracedLock) -> Option<Arc<Db>> {
         false => &path,
     };
     borrower.lender.store.at(main)
-}
-
-fn program_name(pid: u32) -> Option<String> {
-    let name = std::fs::read_to_string(format!("/proc/{pid}/comm")).ok()?;
-    Some(name.replace(|c: char| c.is_control() || c == '`', ""))
 }
 
 #[cfg(test)]

@@ -97,3 +97,63 @@ fn a_page_that_fails_only_on_a_current_replica_is_named() {
     }
     assert!(doctor(&replica.node).contains("/in-memory got 404 on a replica"));
 }
+
+/// Returns a primary and a replica that run `throttled.py`, and the port of the replica's proxy.
+fn throttled(dir: &Path, kind: &str) -> (Node, Node, u16) {
+    let (ports, at) = (free_ports(4), dir.display());
+    let script = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/it/proxy/throttled.py");
+    let options = |name: &str, proxy: u16, program: u16| Options {
+        keys: format!(
+            "exec: python3 {script} {program} {at}/{name}/mnt\nwrite-forwarding: {kind}\n\
+             proxy: {{addr: '127.0.0.1:{proxy}', target: '127.0.0.1:{program}', db: a.db}}\n"
+        ),
+        ..Options::default()
+    };
+    let primary = Node::primary_with(dir, options("primary", ports[0], ports[1]));
+    drop(crate::election::create(&primary, "a.db", "wal"));
+    let options = options("replica", ports[2], ports[3]);
+    let replica = Node::replica_with(dir, "replica", &primary, options);
+    crate::harness::assert_same(&primary, &replica, "a.db");
+    ports.iter().copied().for_each(wait_for_proxy);
+    wait_for("the replica's program", || {
+        get(ports[2], "/", "").body.contains("/replica/")
+    });
+    (primary, replica, ports[2])
+}
+
+#[test]
+fn a_read_is_not_repeated_while_its_writer_gets_no_processor() {
+    let dir = testkit::fixture!();
+    require_tracing!();
+    let (primary, _replica, proxy) = throttled(dir.path(), "sqlite");
+    assert!(get(proxy, "/late", "").body.contains("/replica/"));
+    wait_for("the write", || dir.path().join("replica/written").exists());
+    assert_eq!(crate::loans::count(&primary.open("a.db")), 1);
+}
+
+#[test]
+fn the_write_of_a_shell_or_of_a_session_at_home_does_not_count_against_a_read() {
+    let kinds = ["sqlite", "sqlite-blocking"];
+    for (kind, is_of_shell) in [true, false]
+        .into_iter()
+        .flat_map(|it| kinds.map(|kind| (kind, it)))
+    {
+        let dir = testkit::fixture!();
+        let (_primary, replica, proxy) = throttled(dir.path(), kind);
+        let session = detours::session_of(&get(proxy, "/login", ""));
+        let first = std::thread::spawn(move || get(proxy, "/beside", ""));
+        wait_for("the read", || dir.path().join("replica/began").exists());
+        match is_of_shell {
+            true => assert!(crate::loans::insert(&replica.open("a.db"), "of a shell").is_ok()),
+            false => assert!(
+                ask(proxy, "POST", "/", &session, "")
+                    .body
+                    .contains("/replica/")
+            ),
+        }
+        std::fs::write(dir.path().join("go"), "").unwrap();
+        for answer in [first.join().unwrap(), get(proxy, "/beside", "")] {
+            assert!(answer.body.contains("/replica/"), "{kind} {is_of_shell}");
+        }
+    }
+}

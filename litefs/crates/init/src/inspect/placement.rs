@@ -6,7 +6,7 @@ use crate::plan::{Fact, Reasons};
 use crate::read::Inputs;
 
 /// Dependencies of programs that must run only once, and what they do.
-const ONCE: [(&str, &str); 4] = [
+const ONCE: [(&str, &str); 5] = [
     (
         "keeps documents in memory",
         "yjs y-websocket @y/websocket-server @hocuspocus/server y-socket.io sharedb loro-crdt \
@@ -22,10 +22,16 @@ const ONCE: [(&str, &str); 4] = [
         "github.com/pocketbase/pocketbase",
     ),
     (
+        "keeps a queue or an index on one node",
+        "github.com/syndtr/goleveldb github.com/blevesearch/bleve/v2 classic-level plyvel",
+    ),
+    (
         "runs jobs inside the program",
         "node-cron node-schedule apscheduler rufus-scheduler oban github.com/robfig/cron/v3",
     ),
 ];
+/// Images of applications that keep caches or queues for themselves.
+const ONCE_IMAGES: [&str; 5] = ["forgejo", "ghost", "gitea", "pocketbase", "synapse"];
 /// With one of these, Socket.IO shares its rooms between processes.
 const ADAPTERS: &str = "@socket.io/redis-adapter @socket.io/redis-streams-adapter \
     @socket.io/postgres-adapter @socket.io/mongo-adapter socket.io-redis";
@@ -140,8 +146,14 @@ fn why_once(inputs: &Inputs<'_>, framework: &Framework) -> Option<String> {
         let file = inputs.sources.iter().find(|it| has_daemon(&it.text))?;
         Some(format!("{} starts jobs beside the program", file.path))
     };
+    let of_image = || {
+        let name = inputs.dockerfile.as_ref()?.image_name();
+        let why = format!("{name} keeps caches or queues for itself");
+        ONCE_IMAGES.contains(&name).then_some(why)
+    };
     ONCE.iter()
         .find_map(of_row)
+        .or_else(of_image)
         .or_else(of_queue)
         .or_else(of_uwsgi)
 }

@@ -299,3 +299,16 @@ fn a_migration_at_the_front_of_the_command_becomes_an_entry_of_its_own() {
         assert_eq!(dir.init("").0["outcome"], "up-to-date");
     }
 }
+
+#[test]
+fn the_image_of_an_application_that_is_built_to_run_once_runs_on_the_primary() {
+    for (image, runs_on) in [
+        ("docker.gitea.com/gitea:1.25-rootless", "primary"),
+        ("ghost@sha256:00", "primary"),
+        ("ghost/node:22", "all"),
+    ] {
+        let dir = Dir::with(&NODE);
+        dir.replace("Dockerfile", "node:22", image);
+        assert_eq!(dir.init("").value("runs-on"), runs_on, "{image}");
+    }
+}

@@ -2,7 +2,7 @@
 //!
 //! | module | finds | looks |
 //! |---|---|---|
-//! | `open_files` | databases outside the mount | at each check, and during some requests |
+//! | `open_files` | databases outside the mount, and other stores | at each check, and during some requests |
 //! | `written_files` | files in the working directory | at each check |
 //!
 //! Some programs open their database only for a request, as those in PHP do. So the first requests
@@ -78,7 +78,7 @@ impl Watcher {
                 let began = Instant::now();
                 while began.elapsed() < SAMPLING {
                     let look = Instant::now();
-                    watcher.look_at(&processes);
+                    watcher.look_at(open_files::written(&processes));
                     std::thread::sleep((look.elapsed() * 4).clamp(SAMPLING / 60, SAMPLING));
                 }
                 match at.elapsed() < PROCESSES_FRESH {
@@ -96,8 +96,8 @@ impl Watcher {
         }
     }
 
-    fn look_at(&self, processes: &[u32]) {
-        for path in open_files::databases(processes, &self.own_dirs) {
+    fn look_at(&self, files: BTreeSet<PathBuf>) {
+        for path in open_files::databases(files, &self.own_dirs) {
             let mut outside = self.outside.lock();
             if outside.len() < MAX_DATABASE_COUNT {
                 outside.insert(path);
@@ -117,7 +117,18 @@ impl Watcher {
         let Some(work_dir) = &self.work_dir else {
             return (Vec::new(), conduct);
         };
-        self.look_at(&open_files::processes_now().1);
+        let files = open_files::written(&open_files::processes_now().1);
+        // On the primary, the store may be that of a worker which runs only there.
+        let is_replica = databases.iter().any(|db| !db.is_writable());
+        let store = open_files::store(&files).filter(|_| is_replica);
+        let store = store.map(|dir| {
+            let mut tops = [work_dir, &self.own_dirs[0]].into_iter();
+            program::own_store(
+                tops.find_map(|top| dir.strip_prefix(top).ok())
+                    .unwrap_or(dir),
+            )
+        });
+        self.look_at(files);
         let mut outside = self.outside.lock().clone();
         // Beside a replicated database, a program may read a table of its own, such as GeoIP.
         outside.retain(|path| {
@@ -138,7 +149,9 @@ impl Watcher {
             outside: outside.iter().take(MAX_DATABASE_COUNT).map(short).collect(),
             is_mount_unused: databases.is_empty() && has_served,
         };
-        (program::check_databases(&self.mount, &seen), conduct)
+        let mut found = program::check_databases(&self.mount, &seen);
+        found.extend(store);
+        (found, conduct)
     }
 
     fn was_written(&self, database: &Path) -> bool {

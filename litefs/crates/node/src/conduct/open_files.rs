@@ -1,4 +1,4 @@
-//! Finds the databases that the node's descendants have open, in /proc (proc_pid_fd(5)).
+//! Finds the databases and other stores that the node's descendants have open, in /proc (proc_pid_fd(5)).
 
 use std::collections::{BTreeSet, HashMap};
 use std::fs;
@@ -11,6 +11,8 @@ use litefs_base::files::is_database;
 /// A program opens its database early, and has low descriptors for it.
 const DESCRIPTORS_PER_PROCESS: usize = 256;
 const MAX_PROCESS_COUNT: usize = 128;
+/// A store keeps such a file open while it runs: LevelDB, RocksDB and Pebble; Lucene; Bleve.
+const STORE_LOCKS: [&str; 3] = ["LOCK", "write.lock", "root.bolt"];
 /// `f_type` of statfs(2).
 const FUSE_MAGIC: i128 = 0x6573_5546;
 
@@ -40,13 +42,11 @@ fn parent_of(pid: u32) -> Option<u32> {
     fields.split_whitespace().nth(1)?.parse().ok()
 }
 
-/// Returns the databases that these processes have open for writing, except those in `own_dirs`.
-pub(super) fn databases(processes: &[u32], own_dirs: &[PathBuf]) -> BTreeSet<PathBuf> {
-    let is_foreign = |path: &Path| {
+/// Returns the files that these processes have open for writing.
+pub(super) fn written(processes: &[u32]) -> BTreeSet<PathBuf> {
+    let is_on_disk = |path: &Path| {
         let is_kernels = ["/dev", "/proc", "/sys"].map(|dir| path.starts_with(dir));
-        path.is_absolute()
-            && !is_kernels.contains(&true)
-            && !own_dirs.iter().any(|dir| path.starts_with(dir))
+        path.is_absolute() && !is_kernels.contains(&true)
     };
     let mut paths = BTreeSet::new();
     for pid in processes {
@@ -55,9 +55,21 @@ pub(super) fn databases(processes: &[u32], own_dirs: &[PathBuf]) -> BTreeSet<Pat
             // The mode of the link is that of the descriptor.
             let may_write = || link.metadata().is_ok_and(|it| it.mode() & 0o200 != 0);
             let path = fs::read_link(link.path()).ok();
-            paths.extend(path.filter(|path| is_foreign(path) && may_write()));
+            paths.extend(path.filter(|path| is_on_disk(path) && may_write()));
         }
     }
+    paths
+}
+
+/// Returns the directory of an embedded store, if one of these files is its lock.
+pub(super) fn store(paths: &BTreeSet<PathBuf>) -> Option<&Path> {
+    let is_lock = |path: &&PathBuf| STORE_LOCKS.iter().any(|name| path.ends_with(name));
+    paths.iter().find(is_lock)?.parent()
+}
+
+/// Returns the databases among these files, except those in `own_dirs`.
+pub(super) fn databases(mut paths: BTreeSet<PathBuf>, own_dirs: &[PathBuf]) -> BTreeSet<PathBuf> {
+    paths.retain(|path| !own_dirs.iter().any(|dir| path.starts_with(dir)));
     // A bind mount shows the node's mount at another path.
     let is_local = |path: &Path| {
         rustix::fs::statfs(path).is_ok_and(|stat| i128::from(stat.f_type) != FUSE_MAGIC)
@@ -83,8 +95,16 @@ mod tests {
         drop(open("geo.db"));
         let _read = fs::File::open(top.join("geo.db")).unwrap();
         let _plain = fs::File::create(top.join("notes.db")).unwrap();
-        let mut found = databases(&[std::process::id()], &[top.join("mount")]);
+        let mut found = databases(written(&[std::process::id()]), &[top.join("mount")]);
         found.retain(|path| path.starts_with(&top));
         assert_eq!(found, [top.join("site")].into());
+    }
+
+    #[test]
+    fn a_store_is_found_by_its_lock_and_an_ordinary_lock_is_none() {
+        let paths = |names: &[&str]| BTreeSet::from_iter(names.iter().map(PathBuf::from));
+        assert_eq!(store(&paths(&["/a/app.lock", "/a/UNLOCK"])), None);
+        let queue = paths(&["/a/app.db", "/a/queues/common/LOCK"]);
+        assert_eq!(store(&queue), Some(Path::new("/a/queues/common")));
     }
 }

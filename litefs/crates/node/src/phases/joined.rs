@@ -21,7 +21,7 @@ use litefs_config::{Resolved, Role};
 use litefs_cut_off::lock_holders::Holders;
 use litefs_replication::receive::{ReceiveConfig, Receiver};
 use litefs_replication::replicas::Replicas;
-use litefs_write_forwarding::{Borrower, LeasedEpoch, Lender, Refusals, Source};
+use litefs_write_forwarding::{Borrower, LeasedEpoch, Lender, Refusals, Served, Source};
 
 /// How long a node that elects its primary waits at first before it connects to it again.
 const ELECTED_RECONNECT: Duration = Duration::from_millis(20);
@@ -58,9 +58,11 @@ fn watch_refusals(
     borrower: &Arc<Borrower>,
 ) -> anyhow::Result<Arc<Refusals>> {
     let start = |source: Source<'_>| {
-        let databases = config.proxy.as_ref().map(|proxy| proxy.databases.clone());
-        let is_proxied = move |db: &_| databases.as_ref().is_some_and(|all| all.matches(db));
-        Refusals::start(borrower, source, Box::new(is_proxied)).map_err(anyhow::Error::from)
+        let served = config.proxy.as_ref().map(|proxy| Served {
+            databases: proxy.databases.clone(),
+            is_in_exec: !config.exec.is_empty(),
+        });
+        Refusals::start(borrower, source, served).map_err(anyhow::Error::from)
     };
     let refusals = match &mounted.locks {
         Locks::Traced(tracing) => (mounted.connection.context("find the mount in /proc"))

@@ -58,7 +58,10 @@ impl Proxy {
                 self.make_writable(inbound).await;
             }
             let before = self.before();
-            let mut answer = match self.to_target(inbound, reason).await {
+            let known_write = is_writing.then(|| self.begin_known_write());
+            let local = self.to_target(inbound, reason).await;
+            drop(known_write);
+            let mut answer = match local {
                 Local::Answered(answer) => answer,
                 Local::Failed(answer) => return Some(answer),
                 Local::NotPrimary => return None,

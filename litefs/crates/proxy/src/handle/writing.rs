@@ -2,13 +2,14 @@
 //!
 //! The node knows when a program's write was refused, but not for which request. So each read that
 //! runs at that moment is suspected (`shapes`), and the primary says whether the next one commits.
+//! A read is not suspected beside a request that is known to write here.
 //!
 //! | the program | without write forwarding | with it |
 //! |---|---|---|
 //! | waits in its busy timeout | the read goes to the primary after 20 ms | it gets the lock, and commits |
 //! | gives up at once | the read is repeated on the primary, whatever its status | the same |
 
-use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use hyper::Response;
@@ -31,6 +32,8 @@ const STUCK: Duration = Duration::from_millis(20);
 const IN_LINE: Duration = Duration::from_millis(500);
 /// A write that begins so soon after a response may belong to it.
 const AFTERWARDS: Duration = Duration::from_millis(50);
+/// If it is still unknown by then whether a thread has given up, its read is not repeated.
+const UNDECIDED: Duration = Duration::from_secs(5);
 /// PHP saves a session after the page's last byte, and only then ends the response. So a page
 /// without a length waits that long for its end, until so many in a row have not written.
 const PAGE_END: Duration = Duration::from_millis(100);
@@ -40,9 +43,21 @@ const CLEAN_PAGE_COUNT: u32 = 32;
 #[derive(Default)]
 pub(super) struct Writing {
     shapes: Shapes,
-    /// The last read that has not written, and when the program responded. A leaf lock.
-    last: Mutex<Option<(PathAndQuery, Instant)>>,
+    /// The last read that has not written, and the moment of the program's response. A leaf lock.
+    last: Mutex<Option<(PathAndQuery, Before)>>,
     clean_page_count: AtomicU32,
+    /// Counts the requests that are known to write on this replica.
+    begun_count: AtomicU64,
+    ended_count: AtomicU64,
+}
+
+/// A request that is known to write on this replica, while the program has it.
+pub(super) struct KnownWrite<'a>(&'a Writing);
+
+impl Drop for KnownWrite<'_> {
+    fn drop(&mut self) {
+        self.0.ended_count.fetch_add(1, Ordering::AcqRel);
+    }
 }
 
 /// The moment before a program gets a read.
@@ -50,6 +65,7 @@ pub(super) struct Writing {
 pub(super) struct Before {
     pub(super) at: Instant,
     pub(super) commit_count: u64,
+    ended_write_count: u64,
 }
 
 impl Proxy {
@@ -57,15 +73,28 @@ impl Proxy {
         Before {
             at: Instant::now(),
             commit_count: self.node.commit_count(),
+            ended_write_count: self.writing.ended_count.load(Ordering::Acquire),
+        }
+    }
+
+    pub(super) fn begin_known_write(&self) -> KnownWrite<'_> {
+        self.writing.begun_count.fetch_add(1, Ordering::AcqRel);
+        KnownWrite(&self.writing)
+    }
+
+    /// Suspects a read, unless a request that is known to write has run since `before`.
+    fn suspect_if_alone(&self, path: &PathAndQuery, before: Before) {
+        if self.writing.begun_count.load(Ordering::Acquire) == before.ended_write_count {
+            self.suspect(path);
         }
     }
 
     /// Returns whether a read is likely to write.
     pub(super) fn is_writing(&self, inbound: &Inbound) -> bool {
         let began_at = self.node.write_attempts().began_at;
-        let last = (self.writing.last.lock()).take_if(|(_, at)| began_at > Some(*at));
-        if let Some((path, _)) = last.filter(|(_, at)| began_at < Some(*at + AFTERWARDS)) {
-            self.suspect(&path);
+        let last = (self.writing.last.lock()).take_if(|(_, end)| began_at > Some(end.at));
+        if let Some((path, end)) = last.filter(|(_, end)| began_at < Some(end.at + AFTERWARDS)) {
+            self.suspect_if_alone(&path, end);
         }
         self.writing.shapes.is_writing(&inbound.path)
     }
@@ -135,15 +164,18 @@ impl Proxy {
         {
             count.fetch_add(1, Ordering::Relaxed);
         }
-        let (answered_at, attempts) = (Instant::now(), self.node.write_attempts());
+        let (end, attempts) = (self.before(), self.node.write_attempts());
         let has_begun = attempts.began_at > Some(before.at);
-        let commit_count = self.node.commit_count() - before.commit_count;
+        let commit_count = end.commit_count - before.commit_count;
         let was_refused = attempts.refused_at > Some(before.at);
-        if has_begun || commit_count > 0 {
-            self.suspect(&inbound.path);
-        } else if !was_refused {
+        // A commit comes at the end of a long wait, so many reads run beside it. It counts only
+        // where the node cannot see the beginning.
+        let is_only_sign = !self.me.sees_refused_writes && !attempts.is_outsiders_turn;
+        if has_begun || commit_count > 0 && is_only_sign {
+            self.suspect_if_alone(&inbound.path, before);
+        } else if !was_refused && commit_count == 0 {
             self.writing.shapes.acquit(&inbound.path);
-            *self.writing.last.lock() = Some((inbound.path.clone(), answered_at));
+            *self.writing.last.lock() = Some((inbound.path.clone(), end));
         }
         // Each commit costs a round trip. The writes of a session at home cannot go elsewhere.
         if has_begun && commit_count > 1 && !self.is_home(inbound) {
@@ -151,18 +183,27 @@ impl Proxy {
         }
         let may_have_failed =
             was_refused && commit_count == 0 && attempts.granted_at < Some(before.at);
-        let Some(until) = attempts.expected_until.filter(|_| may_have_failed) else {
+        if !may_have_failed {
             return false;
-        };
+        }
+        let deadline = end.at + UNDECIDED;
         loop {
             let (next, now) = (self.node.next_write_attempt(), self.node.write_attempts());
             // A thread that is in its busy handler after the response has not given up.
-            if now.repeated_at != attempts.repeated_at {
+            if now.repeated_at != attempts.repeated_at
+                || self.node.commit_count() != before.commit_count
+            {
                 return false;
             }
-            if tokio::time::timeout_at(until.into(), next).await.is_err() {
-                self.suspect(&inbound.path);
+            if (now.waiting_since).is_none_or(|at| Some(at) > attempts.refused_at) {
+                self.suspect_if_alone(&inbound.path, before);
                 return true;
+            }
+            if tokio::time::timeout_at(deadline.into(), next)
+                .await
+                .is_err()
+            {
+                return false;
             }
         }
     }
