@@ -1,11 +1,14 @@
 """What the check needs to know about an application."""
 
+import random
+import struct
 import textwrap
+import zlib
 from abc import ABC, abstractmethod
 from pathlib import Path
 from typing import NamedTuple
 
-from .browser import Browser
+from .browser import Browser, File
 
 USERS = ("alice", "bob", "carol")
 PASSWORD, SECRET = "correct-horse-7-staple", "the-same-secret-on-all-nodes"
@@ -26,6 +29,20 @@ def text_of(name: str) -> str:
     return f"The text of {name}"
 
 
+def picture(name: str) -> File:
+    """Returns a PNG of about 100 kB, with noise that depends on the name."""
+
+    def chunk(kind: bytes, data: bytes) -> bytes:
+        checksum = zlib.crc32(kind + data)
+        return struct.pack(">I", len(data)) + kind + data + struct.pack(">I", checksum)
+
+    noise, side = random.Random(name), 180
+    rows = b"".join(b"\0" + noise.randbytes(3 * side) for _ in range(side))
+    head = chunk(b"IHDR", struct.pack(">IIBBBBB", side, side, 8, 2, 0, 0, 0))
+    rest = chunk(b"IDAT", zlib.compress(rows)) + chunk(b"IEND", b"")
+    return File(f"{name}.png", b"\x89PNG\r\n\x1a\n" + head + rest)
+
+
 def write_file(path: Path, text: str) -> None:
     path.write_text(textwrap.dedent(text).lstrip())
 
@@ -44,7 +61,7 @@ def debian_version(unpacked: Path) -> str:
 class Application(ABC):
     language: str
     version: str
-    line = ""  # the one flag of `litefs dev` that the application needs
+    lines: tuple[str, ...] = ()  # the flags of `litefs dev` that the application needs
     most_round_trips: float = 3  # so much longer may a request take than at the primary
     database = "app.db"
     setup = ""  # a shell command that makes the database, if the application does not
@@ -67,6 +84,16 @@ class Application(ABC):
 
     def show_trap(self, far: Browser, near: Browser) -> None:  # noqa: B027
         """Does what goes wrong without the line, if a visit does not."""
+
+    def upload(self, browser: Browser, file: File, last: Item) -> str | None:
+        """Uploads a file, and returns its path. `last` is what the visitor has last written.
+
+        It returns nothing if the application keeps no uploads in files.
+        """
+        return None
+
+    def check_files(self, browser: Browser, mounts: list[Path]) -> None:  # noqa: B027
+        """Checks the files in the mounts of the running nodes with the application's own tools."""
 
     @abstractmethod
     def log_in(self, browser: Browser) -> None: ...

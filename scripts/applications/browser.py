@@ -6,6 +6,7 @@ import re
 import time
 import urllib.parse
 import urllib.request
+from collections.abc import Mapping
 from email.message import Message
 from html.parser import HTMLParser
 from http.cookiejar import CookieJar
@@ -17,6 +18,7 @@ HOST = "app.localhost"
 SITE = f"http://{HOST}"
 PATIENCE = 60  # seconds
 MOST_REDIRECTS = 10
+BOUNDARY = "boundary-7f3a9c51e2d84b60"
 
 
 class HiddenFields(HTMLParser):
@@ -44,7 +46,11 @@ class Page(NamedTuple):
     path: str  # after redirects
     status: int
     headers: Message
-    body: str
+    content: bytes
+
+    @property
+    def body(self) -> str:
+        return self.content.decode(errors="replace")
 
     def json(self) -> Any:
         try:
@@ -61,6 +67,11 @@ class Page(NamedTuple):
     def text(self) -> str:
         plain = re.sub(r"(?s)<(script|style).*?</\1>|<.*?>", " ", self.body)
         return " ".join(plain.split())[:600]
+
+
+class File(NamedTuple):
+    name: str
+    content: bytes
 
 
 class Request(NamedTuple):
@@ -88,14 +99,14 @@ class Browser:
         try:
             connection.request(method, path, body, dict(request.header_items()))
             response = connection.getresponse()
-            text = response.read().decode(errors="replace")
+            content = response.read()
         except (OSError, http.client.HTTPException) as error:
             raise Failure(f"{method} {path}: {error!r}") from error
         finally:
             connection.close()
         self.requests.append(Request(method, path, time.monotonic() - begin))
         self.cookies.extract_cookies(response, request)
-        return Page(path, response.status, response.headers, text)
+        return Page(path, response.status, response.headers, content)
 
     def send(self, method: str, path: str, body: bytes | None = None, kind: str = "") -> Page:
         """Follows redirects within the site. It repeats no request, and an error is a failure."""
@@ -115,13 +126,23 @@ class Browser:
     def post_json(self, path: str, value: object) -> Page:
         return self.send("POST", path, json.dumps(value).encode(), "application/json")
 
-    def post_form(self, path: str, fields: dict[str, str]) -> Page:
-        body = urllib.parse.urlencode(fields).encode()
-        return self.send("POST", path, body, "application/x-www-form-urlencoded")
+    def post_form(self, path: str, fields: Mapping[str, str | File]) -> Page:
+        if not any(isinstance(value, File) for value in fields.values()):
+            body = urllib.parse.urlencode(fields).encode()
+            return self.send("POST", path, body, "application/x-www-form-urlencoded")
+        body = b""
+        for name, value in fields.items():
+            head = f'--{BOUNDARY}\r\nContent-Disposition: form-data; name="{name}"'
+            if isinstance(value, File):
+                head += f'; filename="{value.name}"\r\nContent-Type: image/png'
+            content = value.content if isinstance(value, File) else value.encode()
+            body += f"{head}\r\n\r\n".encode() + content + b"\r\n"
+        body += f"--{BOUNDARY}--\r\n".encode()
+        return self.send("POST", path, body, f"multipart/form-data; boundary={BOUNDARY}")
 
-    def submit(self, path: str, fields: dict[str, str], action: str = "") -> Page:
+    def submit(self, path: str, fields: Mapping[str, str | File], action: str = "") -> Page:
         """Opens a page, and sends the form that has the first field, with its hidden fields."""
         page, first = self.get(path), next(iter(fields))
         if (hidden := HiddenFields(page.body, first).found) is None:
             raise Failure(f"{page.path} has no form with the field {first}: {page.text()}")
-        return self.post_form(action or path, hidden | fields)
+        return self.post_form(action or path, {**hidden, **fields})

@@ -27,7 +27,7 @@ ROW = re.compile(r"(?m)^\d (\w+) +(primary|replica|down)(?:, (\d+) ms away)? +ht
 class Setup(NamedTuple):
     litefs: Path
     logs: Path  # keeps the output of `litefs dev` and the logs of its nodes
-    has_line: bool = True  # whether an application gets its one line
+    has_line: bool = True  # whether an application gets its lines
 
 
 class Region(NamedTuple):
@@ -133,7 +133,7 @@ def running(
         flags += ["--db", application.database]
         flags += ["--import", FIRST_DATABASE] if (project / FIRST_DATABASE).exists() else []
         flags += ["--setup", application.setup] if application.setup else []
-        flags += shlex.split(application.line) if setup.has_line else []
+        flags += shlex.split(" ".join(application.lines)) if setup.has_line else []
         command = [*user, str(litefs), "dev", *flags, "--", "./start"]
         with subprocess.Popen(
             command, cwd=project, stdin=subprocess.PIPE, stdout=log, stderr=log

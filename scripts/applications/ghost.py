@@ -9,14 +9,14 @@ from pathlib import Path
 from harness.install import conda, debian, npm, once, run
 
 from .application import PASSWORD, Application, Item, text_of, write_start
-from .browser import SITE, Browser
+from .browser import SITE, Browser, File
 
 API = "/ghost/api/admin"
 
 
 class Ghost(Application):
     language, version = "JavaScript", "6.65.0"
-    line = "--if-primary"  # it keeps its settings and routes in memory
+    lines = ("--if-primary",)  # it keeps its settings and routes in memory
     fails_while_starting = True
 
     def install(self) -> None:
@@ -92,3 +92,7 @@ class Ghost(Application):
         post = {"title": name, "html": f"<p>{text_of(name)}</p>", "status": "published"}
         made = browser.post_json(f"{API}/posts/?source=html", {"posts": [post]}).json()["posts"][0]
         return Item(f"/{made['slug']}/", text_of(name), (f"{API}/posts/{made['id']}/",))
+
+    def upload(self, browser: Browser, file: File, last: Item) -> str:
+        stored = browser.post_form(f"{API}/files/upload/", {"file": file}).json()["files"][0]
+        return str(stored["url"]).removeprefix(SITE)

@@ -1,17 +1,27 @@
-"""Gitea's issues, with sessions in the database. All regions share the directory of Git."""
+"""Gitea's issues, with sessions in the database. An upload is a `git push`."""
 
 import shutil
+import tempfile
 from pathlib import Path
 
-from harness.install import conda, debian
+from harness.install import conda, debian, run
 
 from .application import PASSWORD, SECRET, Application, Item, text_of, write_start
-from .browser import SITE, Browser
+from .browser import SITE, Browser, File
+from .cluster import AS_NOBODY
+
+
+def git(*words: str | Path) -> str:
+    return run("git", "-c", "user.name=A", "-c", "user.email=a@example.com", *words)
+
+
+def url_of(browser: Browser) -> str:
+    return f"http://{browser.user}:{PASSWORD}@127.0.0.1:{browser.port}/{browser.user}/project.git"
 
 
 class Gitea(Application):
     language, version = "Go", "1.25.5"
-    line = "--if-primary"  # it has caches, queues and jobs of its own
+    lines = ("--if-primary",)  # it has caches, queues and jobs of its own
     refuses_root = True
 
     def install(self) -> None:
@@ -32,11 +42,10 @@ class Gitea(Application):
             ROOT_URL = {SITE}/
             DISABLE_SSH = true
             OFFLINE_MODE = true
+            APP_DATA_PATH = $LITEFS_DIR
             [database]
             DB_TYPE = sqlite3
             PATH = $DATABASE_PATH
-            [repository]
-            ROOT = $(dirname "$LITEFS_DIR")/repositories
             [security]
             INSTALL_LOCK = true
             SECRET_KEY = {SECRET}
@@ -67,3 +76,17 @@ class Gitea(Application):
         fields = {"title": name, "content": text_of(name)}
         answer = browser.submit(f"/{browser.user}/project/issues/new", fields)
         return Item(answer.json()["redirect"], text_of(name))
+
+    def upload(self, browser: Browser, file: File, last: Item) -> str:
+        with tempfile.TemporaryDirectory() as clone:
+            git("clone", url_of(browser), clone)
+            Path(clone, file.name).write_bytes(file.content)
+            git("-C", clone, "add", file.name)
+            git("-C", clone, "commit", "--message", file.name)
+            git("-C", clone, "push", "origin", "HEAD:main")
+        return f"/{browser.user}/project/raw/branch/main/{file.name}"
+
+    def check_files(self, browser: Browser, mounts: list[Path]) -> None:
+        for mount in mounts:
+            repository = mount / "gitea-repositories" / browser.user / "project.git"
+            run(*AS_NOBODY, "git", "--git-dir", repository, "fsck", "--full", "--strict", "main")

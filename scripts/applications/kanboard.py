@@ -1,11 +1,12 @@
 """Kanboard's tasks, with its makers' settings in place of Debian's. Its admin adds the users."""
 
+import re
 from pathlib import Path
 
 from harness.install import debian, unpacked
 
 from .application import PASSWORD, USERS, Application, Item, debian_version, text_of, write_start
-from .browser import Browser
+from .browser import Browser, File
 
 PACKAGES = """php-cli php-sqlite3 php-gd php-mbstring php-xml composer php-christianriesen-otp
     php-eluceo-ical php-gregwar-captcha php-matthiasmullie-minify php-parsedown php-pimple
@@ -28,11 +29,10 @@ class Kanboard(Application):
         (self.home / "config.php").unlink(missing_ok=True)
 
     def create(self, project: Path) -> None:
-        (project / "data").mkdir()
         write_start(
             project,
             f"""
-            export DATA_DIR="$PWD/data" DB_FILENAME="$DATABASE_PATH"
+            export DATA_DIR="$LITEFS_DIR" DB_FILENAME="$DATABASE_PATH"
             exec php -S 127.0.0.1:$PORT -t {self.home}
             """,
         )
@@ -63,3 +63,10 @@ class Kanboard(Application):
         task = browser.submit(form, fields, save).find(rf"task_id=(\d+)[^>]*>{name}<")
         search = path("Search", "index", f"&search={name}")
         return Item(path("TaskView", "show", f"&task_id={task}"), f">{name}<", (search,))
+
+    def upload(self, browser: Browser, file: File, last: Item) -> str:
+        task = "&task_id=" + last.path.rpartition("=")[2]
+        token = browser.get(path("TaskFile", "create", task)).find(r'csrf\W+(?:quot\W+)*(\w{32,})')
+        browser.post_form(path("TaskFile", "save", task), {"csrf_token": token, "files[]": file})
+        ids = re.findall(r"file_id=(\d+)", browser.get(last.path).body)
+        return path("FileViewer", "download", f"{task}&file_id={max(map(int, ids), default=0)}")

@@ -5,18 +5,18 @@ from pathlib import Path
 from harness.install import debian, run, unpacked
 
 from .application import PASSWORD, Application, Item, debian_version, text_of, write_start
-from .browser import SITE, Browser
+from .browser import SITE, Browser, File
 
 
 class MediaWiki(Application):
     language = "PHP"
-    line = """--set 'proxy.always-forward=["/index.php", "/index.php/*"]'"""
+    lines = ("""--set 'proxy.always-forward=["/index.php", "/index.php/*"]'""",)
     database = "wiki.sqlite"
     setup = "cp data/*.sqlite {dir}"
     first_path = "/index.php?title=Special:UserLogin"
 
     def install(self) -> None:
-        debian("php-cli", "php-sqlite3", "php-intl", "php-mbstring", "php-xml")
+        debian("php-cli", "php-sqlite3", "php-gd", "php-intl", "php-mbstring", "php-xml")
         files = unpacked("bookworm", "mediawiki", "mediawiki-classes")
         self.version, self.home = debian_version(files), files / "usr/share/mediawiki"
 
@@ -37,6 +37,9 @@ class MediaWiki(Application):
         for quote in "\"'":
             text = text.replace(f"{quote}{project}/data{quote}", "getenv('LITEFS_DIR')")
         more = "$wgPingback = false;\n$wgGroupPermissions['*']['edit'] = false;\n"
+        more += "$wgEnableUploads = true;\n$wgUploadPath = '/img_auth.php';\n"
+        more += "$wgUploadDirectory = getenv('LITEFS_DIR') . '/images';\n"
+        more += "$wgUseImageMagick = false;\n"
         settings.write_text(text + more)
         write_start(
             project,
@@ -60,3 +63,8 @@ class MediaWiki(Application):
         fields = {"wpTextbox1": text_of(name), "wpSave": "1"}
         browser.submit(f"{path}&action=edit", fields, f"{path}&action=submit").find("ca-history")
         return Item(path, text_of(name))
+
+    def upload(self, browser: Browser, file: File, last: Item) -> str:
+        fields: dict[str, str | File] = {"wpUploadFile": file, "wpDestFile": file.name}
+        page = browser.submit("/index.php?title=Special:Upload", fields | {"wpUpload": "1"})
+        return page.find(rf"/img_auth.php/\w/\w\w/{file.name.capitalize()}")

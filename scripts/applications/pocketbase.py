@@ -5,14 +5,14 @@ from pathlib import Path
 from harness.install import pip
 
 from .application import PASSWORD, Application, Item, text_of, write_start
-from .browser import Browser
+from .browser import Browser, File
 
 API = "/api/collections"
 
 
 class PocketBase(Application):
     language, version = "Go", "0.40.6"
-    line = "--if-primary"  # it keeps its collections and settings in memory
+    lines = ("--if-primary",)  # it keeps its collections and settings in memory
     database = "data.db"
     first_path = "/api/health"
 
@@ -37,9 +37,8 @@ class PocketBase(Application):
     def open(self, browser: Browser) -> None:
         self.enter(browser, "_superusers")
         rules = dict.fromkeys(("viewRule", "createRule"), "@request.auth.id != ''")
-        browser.post_json(
-            API, {"name": "notes", "fields": [{"name": "text", "type": "text"}], **rules}
-        )
+        fields = [{"name": kind, "type": kind} for kind in ("text", "file")]
+        browser.post_json(API, {"name": "notes", "fields": fields, **rules})
 
     def sign_up(self, browser: Browser) -> None:
         user = {"email": f"{browser.user}@example.com", "password": PASSWORD}
@@ -51,3 +50,7 @@ class PocketBase(Application):
     def write(self, browser: Browser, name: str) -> Item:
         note = browser.post_json(f"{API}/notes/records", {"text": text_of(name)}).json()
         return Item(f"{API}/notes/records/{note['id']}", text_of(name))
+
+    def upload(self, browser: Browser, file: File, last: Item) -> str:
+        note = browser.post_form(f"{API}/notes/records", {"file": file}).json()
+        return f"/api/files/notes/{note['id']}/{note['file']}"

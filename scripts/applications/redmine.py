@@ -14,13 +14,14 @@ from .application import (
     text_of,
     write_start,
 )
-from .browser import Browser
+from .browser import Browser, File
 
 GEMS = """actionpack-action-caching actionpack-xml-parser addressable bundler coderay commonmarker
     html-pipeline jquery-rails mini-magick mocha net-ldap rails rails-observers rbpdf redcarpet
     request-store rmagick roadie-rails rotp rouge rqrcode sanitize sqlite3 task-list zip"""
 # As in Debian's template, there is no busy timeout.
 DATABASE = 'production: {adapter: sqlite3, database: "<%= ENV["DATABASE_PATH"] %>"}\n'
+FILES = 'default: {attachments_storage_path: "<%= ENV["LITEFS_DIR"] %>/files"}\n'
 SEED = """
 Redmine::DefaultData::Loader.load("en")
 Setting.self_registration = "3"
@@ -45,7 +46,8 @@ class Redmine(Application):
         for config in (self.home / "config", self.home / "instances/default/config"):
             config.mkdir(parents=True, exist_ok=True)
             (config / "database.yml").write_text(DATABASE)
-        env = {"RAILS_ENV": "production", "SECRET_KEY_BASE": SECRET}
+            (config / "configuration.yml").write_text(FILES)
+        env = {"RAILS_ENV": "production", "SECRET_KEY_BASE": SECRET, "LITEFS_DIR": str(project)}
         env["DATABASE_PATH"] = str(project / FIRST_DATABASE)
         for words in (["db:migrate"], ["runner", SEED]):
             run("/usr/bin/ruby", "bin/rails", *words, cwd=self.home, env=env)
@@ -73,3 +75,8 @@ class Redmine(Application):
         page = browser.submit("/projects/notes/issues/new", fields, "/projects/notes/issues")
         page.find("flash_notice")
         return Item(page.path, text_of(name))
+
+    def upload(self, browser: Browser, file: File, last: Item) -> str:
+        fields: dict[str, str | File] = {"issue[subject]": file.name, "attachments[1][file]": file}
+        page = browser.submit("/projects/notes/issues/new", fields, "/projects/notes/issues")
+        return page.find(rf"/attachments/download/\d+/{file.name}")

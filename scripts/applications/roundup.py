@@ -1,11 +1,11 @@
-"""Roundup's classic tracker. It keeps messages in files, so an issue here has only a title."""
+"""Roundup's classic tracker. It keeps messages and uploads in files, beside its database."""
 
 from pathlib import Path
 
 from harness.install import pip, run
 
 from .application import GUNICORN, PASSWORD, SECRET, Application, Item, text_of, write_start
-from .browser import SITE, Browser
+from .browser import SITE, Browser, File
 
 WSGI = """from roundup.cgi.wsgi_handler import RequestDispatcher
 
@@ -15,7 +15,7 @@ application = RequestDispatcher("tracker")
 
 class Roundup(Application):
     language, version = "Python", "2.6.0"
-    line = """--set 'proxy.always-forward=["/user"]'"""
+    lines = ("""--set 'proxy.always-forward=["/user"]'""",)
     most_round_trips = 3.5  # the page after a write commits once, on the replica
     database = "db"
     setup = "cp tracker/db/db {dir}"
@@ -53,3 +53,8 @@ class Roundup(Application):
         fields = {"title": text_of(name), "priority": "3"}
         page = browser.submit("/issue?@template=item", fields, "/issue")
         return Item("/issue" + page.find(r"issue (\d+) created"), text_of(name))
+
+    def upload(self, browser: Browser, file: File, last: Item) -> str:
+        fields: dict[str, str | File] = {"title": file.name, "priority": "3", "@file": file}
+        page = browser.submit("/issue?@template=item", fields, "/issue")
+        return "/" + page.find(rf"file\d+/{file.name}")

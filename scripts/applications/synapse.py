@@ -7,7 +7,7 @@ from urllib.parse import quote
 from harness.install import pip
 
 from .application import PASSWORD, SECRET, Application, Item, text_of, write_start
-from .browser import HOST, Browser
+from .browser import HOST, Browser, File
 
 API = "/_matrix/client/v3"
 OFTEN = {"per_second": 100, "burst_count": 100}
@@ -27,7 +27,7 @@ CONFIG = {
 
 class Synapse(Application):
     language, version = "Python", "1.163.2"
-    line = "--if-primary"  # it keeps caches and the next ids in memory
+    lines = ("--if-primary",)  # it keeps caches and the next ids in memory
     first_path = "/health"
 
     def install(self) -> None:
@@ -40,6 +40,7 @@ class Synapse(Application):
             f"""
             cat >$LITEFS_REGION.yaml <<END
             database: {{name: sqlite3, args: {{database: "$DATABASE_PATH"}}}}
+            media_store_path: $LITEFS_DIR/media_store
             listeners:
             - {{type: http, bind_addresses: [127.0.0.1], port: $PORT, resources: [names: [client]]}}
             END
@@ -62,3 +63,7 @@ class Synapse(Application):
         message = {"msgtype": "m.text", "body": text_of(name)}
         event = browser.post_json(f"{browser.place}/send/m.room.message", message).json()
         return Item(f"{browser.place}/event/{quote(event['event_id'])}", text_of(name))
+
+    def upload(self, browser: Browser, file: File, last: Item) -> str:
+        stored = browser.send("POST", "/_matrix/media/v3/upload", file.content, "image/png").json()
+        return "/_matrix/client/v1/media/download/" + str(stored["content_uri"]).removeprefix("mxc://")

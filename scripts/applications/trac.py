@@ -7,12 +7,12 @@ from pathlib import Path
 from harness.install import pip, run
 
 from .application import FIRST_DATABASE, PASSWORD, USERS, Application, Item, text_of, write_start
-from .browser import Browser
+from .browser import Browser, File
 
 
 class Trac(Application):
     language, version = "Python", "1.6"
-    line = """--set 'proxy.always-forward=["/login"]'"""
+    lines = ("""--set 'proxy.always-forward=["/login"]'""", "--files trac/files")
 
     def install(self) -> None:
         self.bin = pip("trac", f"trac=={self.version}", "setuptools<81")  # for pkg_resources
@@ -40,3 +40,8 @@ class Trac(Application):
         fields = {"field_summary": name, "field_description": text_of(name), "submit": "1"}
         page = browser.submit("/newticket", fields | {"action": "create"})
         return Item(page.path, text_of(name))
+
+    def upload(self, browser: Browser, file: File, last: Item) -> str:
+        ticket = last.path.partition("?")[0]
+        browser.submit(f"/attachment{ticket}/?action=new", {"attachment": file})
+        return f"/raw-attachment{ticket}/{file.name}"

@@ -1,5 +1,5 @@
-"""A visitor in Singapore signs up, logs in, writes and reads, through a kill of the primary.
-The visitor then goes on through the node's restart and a handoff.
+"""A visitor in Singapore signs up, logs in, writes, uploads and reads, through a kill of the
+primary. The visitor then goes on through the node's restart and a handoff.
 
 A second visitor does the same at the primary, and each request is compared with its twin.
 
@@ -17,8 +17,8 @@ from typing import NamedTuple
 
 from harness.processes import Failure, wait
 
-from .application import USERS, Application, Item
-from .browser import Browser, Request
+from .application import USERS, Application, Item, picture
+from .browser import Browser, File, Request
 from .cluster import FAR, PATIENCE, REGIONS, Cluster, listens, primary_of
 
 FAILOVER = 120  # seconds, after which the failover counts as failed
@@ -41,6 +41,7 @@ class Result(NamedTuple):
     twins: dict[tuple[str, int], Twins]  # by the step, and the request's index in it
     pause: float  # the most seconds between two acknowledged writes, around the kill
     failed_count: int  # of the visitor's attempts during the failover
+    upload_count: int  # of the far visitor
 
 
 @contextlib.contextmanager
@@ -64,6 +65,7 @@ class Visit:
         """Once `is_over`, the visit waits for no program."""
         self.application, self.cluster, self.is_over = application, cluster, is_over
         self.items: dict[str, list[Item]] = {user: [] for user in USERS}
+        self.uploads: dict[str, list[tuple[str, File]]] = {user: [] for user in USERS}
         self.names = (f"item{no:04}" for no in itertools.count())
         self.twins: dict[tuple[str, int], Twins] = {}
 
@@ -75,6 +77,16 @@ class Visit:
         for path in (item.path, *item.other_paths):
             browser.get(path).find(re.escape(item.text))
 
+    def upload(self, browser: Browser) -> None:
+        file, last = picture(next(self.names)), self.items[browser.user][-1]
+        if path := self.application.upload(browser, file, last):
+            self.uploads[browser.user].append((path, file))
+
+    def download(self, browser: Browser) -> None:
+        for path, file in self.uploads[browser.user]:
+            if (page := browser.get(path)).content != file.content:
+                raise Failure(f"{path} is not the upload {file.name}: {page.text()[:100]!r}")
+
     def first_steps(self) -> dict[str, Callable[[Browser], None]]:
         return {
             "sign up": self.application.sign_up,
@@ -83,6 +95,8 @@ class Visit:
             "read": self.read,
             "write again": self.write,
             "read again": self.read,
+            "upload": self.upload,
+            "download": self.download,
         }
 
     def wait_for_program(self, port: int) -> None:
@@ -144,6 +158,7 @@ class Visit:
         if regions[FAR].is_primary:
             raise Failure(f"{FAR} has become the primary before the kill")
         old = primary_of(regions).port
+        self.upload(far)
         self.write(far)
         written, failed_count, problem = [time.monotonic()], 0, ""
         self.cluster.press("k")
@@ -184,6 +199,10 @@ class Visit:
         with step("read all that was acknowledged"):
             for item in self.items[browser.user]:
                 self.read(browser, item)
+            self.download(browser)
+            regions = self.cluster.regions()
+            running = [name for name, region in regions.items() if listens(region.port)]
+            self.application.check_files(browser, [self.cluster.directory / it for it in running])
 
     def begin(self, *, has_proxy: bool = False) -> tuple[Browser, Browser]:
         """Does all that comes before the kill. Returns the far visitor and the near one."""
@@ -196,10 +215,11 @@ class Visit:
         far, near = self.begin()
         with step("the kill"):
             pause, failed_count = self.go_through_kill(far)
-        self.read_all(far)
         self.cluster.wait_for_line("Killed ")
-        self.compare({"write after the kill": self.write, "read after it": self.read}, far, near)
+        self.read_all(far)
+        steps: dict[str, Callable[[Browser], None]] = {"write after the kill": self.write}
+        self.compare(steps | {"read after it": self.read, "upload after it": self.upload}, far, near)
         if not self.application.fails_while_starting:
             self.go_through_handoff(far)
-            self.read_all(far)
-        return Result(self.twins, pause, failed_count)
+        self.read_all(far)
+        return Result(self.twins, pause, failed_count, len(self.uploads[far.user]))

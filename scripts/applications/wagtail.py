@@ -14,7 +14,7 @@ from .application import (
     text_of,
     write_start,
 )
-from .browser import Browser
+from .browser import Browser, File
 
 # The template reads this file last.
 LOCAL_SETTINGS = """
@@ -61,3 +61,9 @@ class Wagtail(Application):
         listing = browser.submit("/admin/pages/add/home/homepage/3/", fields)
         editor = listing.find(r'(?s)class="success".*?(/admin/pages/\d+/edit/)')
         return Item(f"/{name}/", text_of(name), (editor, f"/search/?query={name}"))
+
+    def upload(self, browser: Browser, file: File, last: Item) -> str:
+        """The list of pictures, to which the form leads, makes a thumbnail in a GET."""
+        listing = browser.submit("/admin/images/add/", {"title": file.name, "file": file})
+        browser.get(listing.find(rf"/media/images/{Path(file.name).stem}[\w.-]+"))
+        return f"/media/original_images/{file.name}"

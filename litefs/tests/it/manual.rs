@@ -164,6 +164,12 @@ fn a_local_cluster_runs_what_init_wrote_and_names_the_programs_traps() {
 }
 
 #[test]
+#[ignore = "nightly"]
+fn the_uploads_of_a_project_reach_every_region() {
+    follow("dev_files", &["python3", "curl"]);
+}
+
+#[test]
 fn the_files_of_init_have_no_finding() {
     follow("init", &[]);
 }

@@ -18,6 +18,7 @@ const EXAMPLES: &[(&str, &[&str])] = &[
     ("doctor", &["doctor", "doctor --config litefs.yml --skip-machine"]),
     ("mount", &["mount -- myapp --database /litefs/app.db"]),
     ("run", &["run --promote -- python3 manage.py migrate"]),
+    ("link", &["link media /litefs/media"]),
     ("export", &["export --name app.db /backup/app.db"]),
     ("import", &["import --name app.db old.db"]),
     ("status", &["status --watch", "status --url http://node2:20202 --json"]),
@@ -68,7 +69,7 @@ const EXAMPLES: &[(&str, &[&str])] = &[
 #[rustfmt::skip]
 const GROUPS: &[(&str, &[&str])] = &[
     ("Begin", &["dev", "init", "doctor"]),
-    ("Run a node and its programs", &["mount", "run", "wait", "changes"]),
+    ("Run a node and its programs", &["mount", "run", "link", "wait", "changes"]),
     ("Watch", &["status", "dashboard", "incidents", "cost"]),
     ("Copy and restore data", &["import", "export", "backup", "restore", "branch", "verify", "lost"]),
     ("Change the cluster", &["cluster", "handoff", "promote", "drain", "secret", "token"]),

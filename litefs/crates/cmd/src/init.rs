@@ -4,7 +4,7 @@ use crate::exit;
 use litefs_base::{chain, version};
 use litefs_config::{self as config, Env, Overrides};
 
-struct Litefs;
+pub(crate) struct Litefs;
 
 impl init::Product for Litefs {
     fn new_secret(&self) -> std::io::Result<String> {

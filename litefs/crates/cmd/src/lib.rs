@@ -26,6 +26,7 @@ mod import;
 mod incidents;
 mod init;
 mod keep;
+mod link;
 mod local_cluster;
 pub mod logging;
 mod lost;
@@ -67,6 +68,7 @@ enum Command {
     Doctor(doctor::Args),
     Mount(mount::Args),
     Run(run::Args),
+    Link(link::Args),
     Export(export::Args),
     Import(import::Args),
     Backup(backup::Args),
@@ -142,6 +144,7 @@ pub fn main(args: impl IntoIterator<Item = OsString>, node: RunNode) -> i32 {
         Command::Init(args) => init::run(&args),
         Command::Doctor(args) => doctor::run(&args),
         Command::Run(args) => run::run(&args),
+        Command::Link(args) => link::run(&args),
         Command::Export(args) => block_on(export::run(&args)),
         Command::Import(args) => block_on(import::run(&args)),
         Command::Backup(args) => backup::run(&args),

@@ -98,8 +98,17 @@ fn differing_files(nodes: &[(&str, &Conduct)]) -> Vec<Finding> {
             };
             let finding = checks::LOCAL_FILES.found(
                 format!("the program has written {files}, and another node lacks that or differs"),
-                "Keep uploads and sessions in the database or in shared storage. Give all nodes \
-                 the same secret in a variable. If the files are only a cache, ignore this check.",
+                match place.strip_suffix('/').filter(|dir| *dir != ".") {
+                    Some(dir) => format!(
+                        "Run `litefs init --files {}`, which links that directory into the mount \
+                         and replicates it. If the files are only a cache, ignore this check.",
+                        litefs_base::shell::word(Path::new(dir))
+                    ),
+                    None => "Give all nodes the same secret in a variable. Keep other files in a \
+                        directory, and name that with --files of `litefs init`. If they are only a \
+                        cache, ignore this check."
+                        .to_owned(),
+                },
             );
             found.push(finding.on(name));
         }
@@ -134,7 +143,8 @@ pub(super) fn regions_differ(problem: String) -> Finding {
     checks::REGIONS_DIFFER.found(
         problem,
         "If the program keeps settings or sessions in memory, switch that cache off, or add \
-         `if-primary: true` to its entry in exec. If the page is a file, keep it in shared storage.",
+         `if-primary: true` to its entry in exec. If the page is a file, replicate its directory with \
+         --files of `litefs init`.",
     )
 }
 

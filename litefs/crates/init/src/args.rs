@@ -57,6 +57,10 @@ pub struct Args {
     /// Variable from which the program takes the path of its first database.
     #[arg(long, value_name = "NAME", help_heading = "The program", value_parser = variable)]
     database_env: Option<String>,
+    /// Directory in which the program keeps uploads or other files. It adds to those that are
+    /// found. May be repeated; "none" drops the others.
+    #[arg(long, value_name = "DIR", help_heading = "The program", value_parser = line)]
+    files: Vec<String>,
     /// Command line that migrates the database, or "none".
     #[arg(long, value_name = "CMD", help_heading = "The program", value_parser = command)]
     migrate: Option<String>,
@@ -133,6 +137,7 @@ impl Args {
             ("port", self.port.map(|port| port.to_string())),
             ("database", list(&self.database)),
             ("database-env", self.database_env.clone()),
+            ("files", list(&self.files)),
             ("migrate", self.migrate.clone()),
             ("worker", list(&self.worker)),
             ("user", self.user.clone()),

@@ -27,6 +27,7 @@ use std::io::{IsTerminal as _, Write};
 
 pub use args::Args;
 pub use error::Error;
+pub use inspect::uploads::local_files;
 use memory::Memory;
 use plan::Plan;
 use project::Project;
@@ -125,6 +126,17 @@ pub fn image_settings(dockerfile: &str) -> (String, Vec<(String, String)>) {
     (stage.workdir, stage.env)
 }
 
+/// Returns the directories in which a project keeps files, for `litefs dev`. A project that cannot
+/// be read has none.
+pub fn file_dirs(dir: &std::path::Path, product: &dyn Product) -> Vec<String> {
+    let (memory, mut reasons) = (Memory::default(), plan::Reasons::default());
+    let dirs = Project::open(dir, product).and_then(|project| {
+        let inputs = read::Inputs::read(&project, &memory, &mut reasons)?;
+        Ok(inspect::file_dirs(&inputs, &mut reasons))
+    });
+    Vec::from_iter(dirs.into_iter().flatten().map(|(path, _)| path))
+}
+
 /// Runs the parsers of this crate on any bytes.
 #[doc(hidden)]
 pub fn fuzz(bytes: &[u8]) {
@@ -142,6 +154,7 @@ pub fn fuzz(bytes: &[u8]) {
     for line in text.lines() {
         let _ = read::source::database(line, "src");
         let _ = read::source::port(line);
+        let _ = read::source::directory(line, "", "src");
         let _ = read::words::of_shell_line(line, &[]);
     }
 }

@@ -63,6 +63,7 @@ says 'links +site.db to site.db in the mount'
 prints 'Litefs-Region: lhr|litefs-region: lhr' curl -sfi http://localhost:8082
 curl -sf -X POST http://localhost:8082
 says 'files in media/, such as media/cat.png'
+says 'litefs dev with .--files media.'
 differs() { curl -s http://localhost:808{0,2} && grep 'a GET of / got 403 on fra and 200 on lhr' ../out; }
 eventually differs
 

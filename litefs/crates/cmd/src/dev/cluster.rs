@@ -20,7 +20,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, bail, ensure};
 use wan::Region;
 
-use super::files::Copies;
+use super::files::{Copies, can_copy};
 use super::plan::{self, Plan, Ports, Site};
 use super::program::{LITEFS, MIGRATED, SCRIPT};
 use super::relay::{self, Network, Relay, Uplink};
@@ -104,25 +104,22 @@ impl Cluster {
             copies: None,
             _lock: lock,
         };
-        cluster.make_copies(args.shared_files)?;
+        cluster.make_copies(args)?;
         cluster.write_script().context("write the script of exec")?;
         cluster.announce();
         Ok(cluster)
     }
 
-    fn make_copies(&mut self, is_shared: bool) -> anyhow::Result<()> {
+    fn make_copies(&mut self, args: &Args) -> anyhow::Result<()> {
         if !self.plan.has_program() {
             return Ok(());
         }
-        let links = &self.plan.program.links;
-        // These directories are no project, and hold much else.
-        let wide = [std::env::home_dir(), Some("/tmp".into())];
-        let is_wide = (wide.iter().flatten()).any(|dir| dir.starts_with(&self.project));
-        if is_shared || is_wide || self.project.starts_with(&self.dir) {
+        let links = &self.plan.program.outer_links();
+        if !can_copy(args, &self.project) || self.project.starts_with(&self.dir) {
             for (path, _) in links {
                 say(format_args!(
                     "WARNING: {} is no link into the mount, because that needs a copy of this \
-                     directory for each region. Let the program open $DATABASE_PATH.",
+                     directory for each region. Let the program use a path in $LITEFS_DIR.",
                     path.display()
                 ));
             }
@@ -141,7 +138,7 @@ impl Cluster {
                 "{path} is too large to copy, so all regions share it with you."
             ));
         }
-        for (path, _) in links.iter().filter(|(path, _)| path.is_file()) {
+        for (path, _) in (self.plan.program.links.iter()).filter(|(path, _)| path.is_file()) {
             if self.import.is_none() && !self.nodes[0].home.join("data").exists() {
                 let path = plan::quote(&path.to_string_lossy());
                 say(format_args!(
@@ -244,6 +241,20 @@ impl Cluster {
         let litefs = std::env::current_exe().context("find this program")?;
         let (url, nodes) = (self.nodes[0].url().to_string(), self.nodes_dir());
         let mut steps = vec!["true".to_owned()];
+        let (mount, program) = (self.nodes[0].process.mount(), &self.plan.program);
+        for (path, name) in &program.dirs {
+            let words = [&litefs, &self.project.join(path), &mount.join(name)];
+            let [litefs, from, to] = words.map(|it| plan::quote(&it.to_string_lossy()));
+            steps.push(format!(
+                "{{ [ -e {to} ] || {litefs} link --only-copy {from} {to}; }}"
+            ));
+        }
+        for (path, target) in program.inner_links() {
+            let path = mount.join(path);
+            let [dir, path] = [path.parent().unwrap_or(mount), &path].map(Path::to_string_lossy);
+            steps.push(plan::line(["mkdir", "-p", &dir]));
+            steps.push(plan::line(["ln", "-sf", "--", &target, &path]));
+        }
         steps.extend(self.import.as_ref().map(|file| {
             let (litefs, file) = (litefs.to_string_lossy(), file.to_string_lossy());
             plan::line([

@@ -55,6 +55,13 @@ pub(super) struct Copies {
     copied: Listing,
 }
 
+/// Returns whether the regions get copies of a project.
+pub(super) fn can_copy(args: &super::Args, project: &Path) -> bool {
+    // These directories are no project, and hold much else.
+    let wide = [std::env::home_dir(), Some("/tmp".into())];
+    !args.shared_files && !(wide.iter().flatten()).any(|dir| dir.starts_with(project))
+}
+
 impl Copies {
     /// Makes or updates a copy below `top` for each region, which is a name and a mount.
     pub(super) fn make(
@@ -88,7 +95,7 @@ impl Copies {
         copies.update()?;
         for (dir, (_, mount)) in copies.dirs.iter().zip(regions) {
             for (path, name) in links {
-                let linked = link_database(dir, path, &mount.join(name));
+                let linked = link_into_mount(dir, path, &mount.join(name));
                 linked.with_context(|| format!("link {} into the mount", path.display()))?;
             }
         }
@@ -263,10 +270,10 @@ fn is_inside(copy: &Path, path: &Path) -> bool {
     real.is_some_and(|dir| dir.starts_with(copy))
 }
 
-fn link_database(copy: &Path, path: &Path, target: &Path) -> anyhow::Result<()> {
+fn link_into_mount(copy: &Path, path: &Path, target: &Path) -> anyhow::Result<()> {
     ensure!(
         is_inside(copy, path),
-        "all regions share its directory: let the program open $DATABASE_PATH instead"
+        "all regions share its directory: let the program use a path in $LITEFS_DIR instead"
     );
     let link = copy.join(path);
     fs::create_dir_all(link.parent().unwrap_or(copy))?;

@@ -104,6 +104,11 @@ impl Said {
 /// Replaces a fix that names one region's mount.
 fn put_own_fix(finding: &mut Finding) {
     const VARIABLE: &str = "open $DATABASE_PATH, or put {db} into its command.";
+    if let Some((_, rest)) = finding.fix.split_once("`litefs init --files ") {
+        let flag = rest.split_once("`, ").map_or(rest, |it| it.0);
+        let here = format!("Run litefs dev with `--files {flag}`. For production: ");
+        finding.fix.insert_str(0, &here);
+    }
     if !["database-outside-mount", "no-database"].contains(&&*finding.id) {
         return;
     }

@@ -104,6 +104,9 @@ pub(super) struct Args {
     /// Make this path, at which the program opens a database, a link into each region's mount.
     #[arg(long, value_name = "PATH")]
     link: Vec<String>,
+    /// Make this directory of uploads lead into each region's mount, and replicate it.
+    #[arg(long, value_name = "DIR", conflicts_with = "shared_files")]
+    files: Vec<String>,
     /// Set a key of litefs.yml on all nodes, such as proxy.consistency=strong.
     #[arg(long, value_name = "KEY=VALUE")]
     set: Vec<String>,
@@ -124,7 +127,12 @@ fn parse_region(name: &str) -> Result<Region, String> {
 }
 
 pub(super) fn run(args: &Args) -> anyhow::Result<i32> {
-    let plan = Plan::new(args, &Project::read(args.config.as_deref())?)?;
+    let mut project = Project::read(args.config.as_deref())?;
+    let here = std::env::current_dir().unwrap_or_default();
+    if project.file.is_none() && !args.command.is_empty() && files::can_copy(args, &here) {
+        project.file_dirs = ::init::file_dirs(&here, &crate::init::Litefs);
+    }
+    let plan = Plan::new(args, &project)?;
     if let Some((problem, fix)) = litefs_doctor::host::mount_obstacle() {
         bail!("cannot mount: {problem}. {fix}");
     }

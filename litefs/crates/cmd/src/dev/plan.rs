@@ -38,6 +38,8 @@ pub(super) struct Plan {
     pub(super) program: Program,
     proxy: Option<Map<String, Value>>,
     write_forwarding: Option<String>,
+    /// The section `files`.
+    files: Value,
     /// Each candidate takes the role at its start.
     promotes: bool,
     ignored: Vec<Value>,
@@ -138,6 +140,7 @@ impl Plan {
             origin,
             proxy: has_proxy.then_some(proxy),
             write_forwarding: (forwarding.filter(|it| *it != "none")).map(str::to_owned),
+            files: files(project, &program),
             promotes: program.is_from_file && is_true(&file["lease"]["promote"]),
             ignored: match ignored {
                 Value::String(_) => vec![ignored.clone()],
@@ -172,6 +175,14 @@ impl Plan {
                 "off. Only the primary may write.".into(),
             ),
         });
+        if let Some(paths) = self.files["paths"].as_array() {
+            let paths = Vec::from_iter(paths.iter().filter_map(Value::as_str)).join(", ");
+            let text = match paths.as_str() {
+                "**" => "all in the mount, except logs, caches and queues at its top".to_owned(),
+                _ => paths,
+            };
+            lines.push(("replicates files", text));
+        }
         let rules = self.proxy.iter().flatten().filter(|(key, _)| *key != "db");
         let rules = rules.map(|(key, value)| format!("proxy.{key}: {value}"));
         let more = (self.more.iter()).map(|(key, value)| format!("{key}: {value}"));
@@ -328,6 +339,7 @@ impl Plan {
             "durability": self.durability,
             "write-forwarding": self.write_forwarding,
             "proxy": self.has_proxy().then_some(proxy),
+            "files": self.files,
             "exec": exec,
             "log": {"timestamp": true},
             "doctor": {"ignore": ignored},
@@ -345,6 +357,31 @@ impl Plan {
             }
         }
         yaml_serde::to_string(&config).expect("JSON is YAML")
+    }
+}
+
+/// Returns the project's `files`, with the directories that it lacks. Without a litefs.yml, the
+/// whole mount is replicated.
+fn files(project: &Project, program: &Program) -> Value {
+    let list = |key: &str| match &project.settings["files"][key] {
+        Value::String(one) => vec![one.clone()],
+        all => serde_json::from_value(all.clone()).unwrap_or_default(),
+    };
+    let (mut paths, mut except): (Vec<String>, _) = (list("paths"), list("except"));
+    if project.file.is_none() {
+        paths.push("**".to_owned());
+        except.extend(::init::local_files(""));
+    }
+    for (_, name) in &program.dirs {
+        let pattern = format!("{name}/**");
+        if !paths.contains(&pattern) {
+            paths.extend(project.file.is_some().then_some(pattern));
+            except.extend(::init::local_files(name));
+        }
+    }
+    match paths.is_empty() {
+        true => Value::Null,
+        false => json!({"paths": paths, "except": except}),
     }
 }
 
@@ -562,6 +599,28 @@ mod tests {
     }
 
     #[test]
+    fn files_are_replicated_as_the_project_says_and_without_its_file_in_the_whole_mount() {
+        let linked =
+            "files: {paths: [s/**]}\nexec: [{cmd: litefs link /app/store /litefs/s}, {cmd: a}]";
+        for (words, project, paths) in [
+            (&["--files", "up/", "--", "a"][..], None, json!(["**"])),
+            (&[], Some("exec: a"), Value::Null),
+            (&["--files", "./up"], Some("exec: a"), json!(["up/**"])),
+            (&["--files", "store/a"], Some(linked), json!(["s/**"])),
+        ] {
+            let plan = plan(words, project).unwrap();
+            assert_eq!(plan.files["paths"], paths, "{words:?}");
+            assert_eq!(resolved(&plan).exec.len(), 1);
+        }
+        let program = plan(&["--link", "store/a.db"], Some(linked))
+            .unwrap()
+            .program;
+        assert_eq!(program.outer_links(), [("store".into(), "s".to_owned())]);
+        let inner = Vec::from_iter(program.inner_links());
+        assert_eq!(inner, [("s/a.db".into(), "../a.db".to_owned())]);
+    }
+
+    #[test]
     fn a_region_may_have_several_nodes() {
         let plan = plan(&["--regions", "fra,FRA,sin", "--followers", "fra"], None).unwrap();
         let names = [0, 1, 2, 3].map(|index| plan.name(index));
@@ -588,6 +647,8 @@ mod tests {
             (&["--write-forwarding", "some"], None, "write-forwarding"),
             (&["--set", "fuse.thread=2"], None, "fuse.threads"),
             (&["--link", "../a.db"], None, "--link"),
+            (&["--files", "/srv/media"], None, "--files"),
+            (&["--files", "."], None, "--files"),
             (
                 &["--", "app"],
                 Some("proxy: {alway-forward: []}"),

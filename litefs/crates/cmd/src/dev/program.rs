@@ -5,6 +5,7 @@
 //! | `fuse.dir` | its mount |
 //! | the image's `WORKDIR` | its copy of the project |
 //! | the port of `proxy.target` | its own, in the command or else by `rebind` |
+//! | an entry `litefs link` | a link in its copy |
 //! | the script of `litefs init` | `exec.sh` |
 
 use std::path::{Component, Path, PathBuf};
@@ -22,7 +23,7 @@ pub(super) const SCRIPT: &str = "litefs-exec.sh";
 pub(super) const LITEFS: &str = "litefs";
 pub(super) const MIGRATED: &str = "migrated";
 
-/// A link in each copy of the project, and the name of its database in the mount.
+/// A link in each copy of the project, and the name of its target in the mount.
 pub(super) type Link = (PathBuf, String);
 
 #[derive(Debug)]
@@ -35,7 +36,9 @@ pub(super) struct Program {
     mount: String,
     work_dir: String,
     variables: Vec<(String, String)>,
+    /// The databases, and the directories of files.
     pub(super) links: Vec<Link>,
+    pub(super) dirs: Vec<Link>,
     /// Paths that production links into the mount, and that lie outside the project.
     unlinked: Vec<String>,
 }
@@ -43,7 +46,10 @@ pub(super) struct Program {
 impl Program {
     pub(super) fn new(args: &Args, project: &Project) -> Result<Program, ConfigError> {
         let (settings, image) = (&project.settings, &project.image);
-        let of_file = entries_of(&settings["exec"])?;
+        let mut of_file = entries_of(&settings["exec"])?;
+        // Such an entry could move a directory of the user's own.
+        let is_link = |(words, _): &mut (Vec<String>, _)| matches!(&words[..], [litefs, link, _, _] if litefs.ends_with("litefs") && link == "link");
+        let link_entries = Vec::from_iter(of_file.extract_if(.., is_link));
         let is_primary_only =
             (of_file.last()).is_some_and(|(_, keys)| is_true(&keys["if-primary"]));
         let is_from_file = args.command.is_empty() && !of_file.is_empty();
@@ -64,6 +70,7 @@ impl Program {
             work_dir: image.work_dir.clone(),
             variables: Vec::new(),
             links: Vec::new(),
+            dirs: Vec::new(),
             unlinked: Vec::new(),
         };
         if project.file.is_none() {
@@ -88,7 +95,57 @@ impl Program {
             let refuse = || ConfigError::setting("--link", format!("{path} is not fit"), remedy);
             program.links.push(link.ok_or_else(refuse)?);
         }
+        for (words, _) in &link_entries {
+            let name = Path::new(&words[3]).strip_prefix(&program.mount).ok();
+            match inside(&words[2], &program.work_dir).zip(name) {
+                Some((path, name)) => program.add_dir(path, name),
+                None => program.unlinked.push(words[2].clone()),
+            }
+        }
+        for path in project.file_dirs.iter().filter_map(|it| inside(it, "")) {
+            program.add_dir(path.clone(), &path);
+        }
+        for text in &args.files {
+            let remedy = "name a directory below this one, by its relative path";
+            let refuse = || ConfigError::setting("--files", format!("{text} is not fit"), remedy);
+            let path = inside(text, "").filter(|it| it != Path::new("") && !it.is_file());
+            let path = path.ok_or_else(refuse)?;
+            program.add_dir(path.clone(), &path);
+        }
         Ok(program)
+    }
+
+    /// Of two directories of which one has the other, the outer one counts.
+    fn add_dir(&mut self, path: PathBuf, name: &Path) {
+        if path != Path::new("") && !self.dirs.iter().any(|it| path.starts_with(&it.0)) {
+            self.dirs.retain(|it| !it.0.starts_with(&path));
+            self.dirs.push((path, name.display().to_string()));
+        }
+    }
+
+    /// Returns the place of a path in the mount, if one of the directories has it.
+    fn in_mount(&self, path: &Path) -> Option<PathBuf> {
+        let below = |(dir, name): &Link| Some(Path::new(name).join(path.strip_prefix(dir).ok()?));
+        self.dirs.iter().find_map(below)
+    }
+
+    /// Returns the links that each copy of the project gets.
+    pub(super) fn outer_links(&self) -> Vec<Link> {
+        let links = self
+            .links
+            .iter()
+            .filter(|it| self.in_mount(&it.0).is_none());
+        links.chain(&self.dirs).cloned().collect()
+    }
+
+    /// Returns the links to databases that lie in the mount themselves, each with its target. That
+    /// is relative, because each region has its mount elsewhere.
+    pub(super) fn inner_links(&self) -> impl Iterator<Item = (PathBuf, String)> {
+        self.links.iter().filter_map(|(path, name)| {
+            let path = self.in_mount(path).filter(|it| it != Path::new(name))?;
+            let up = "../".repeat(path.iter().count() - 1);
+            Some((path, format!("{up}{name}")))
+        })
     }
 
     /// A variable of the image counts if it leads into the mount. For the image's own command the
@@ -136,7 +193,7 @@ impl Program {
             )
         };
         let mut lines = Vec::from_iter(self.entries.iter().map(entry));
-        for (path, name) in &self.links {
+        for (path, name) in self.links.iter().chain(&self.dirs) {
             lines.push((
                 "links",
                 format!("{} to {name} in the mount", path.display()),
@@ -147,7 +204,7 @@ impl Program {
         for path in &self.unlinked {
             let text = format!(
                 "{path} is absolute or outside the project, so it cannot be a link for each region. Let the \
-                 program open $DATABASE_PATH, or a relative path."
+                 program use a path in $LITEFS_DIR, or a relative one."
             );
             lines.push(("WARNING", text));
         }

@@ -25,6 +25,8 @@ pub(super) struct Project {
     /// The variables that `exec` uses, and that have no value here.
     pub(super) unset: Vec<String>,
     pub(super) image: Image,
+    /// Without a file: the directories that `litefs init` would put into the mount.
+    pub(super) file_dirs: Vec<String>,
 }
 
 /// What the program finds in production.
@@ -85,6 +87,7 @@ impl Project {
             settings,
             unset,
             image,
+            file_dirs: Vec::new(),
         })
     }
 }

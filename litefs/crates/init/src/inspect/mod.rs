@@ -7,6 +7,7 @@ mod mentions;
 mod placement;
 mod ports;
 mod program;
+pub(crate) mod uploads;
 pub(crate) mod workers;
 
 use crate::args::Target;
@@ -33,6 +34,7 @@ pub(crate) struct App {
     pub(crate) program: Option<Program>,
     pub(crate) ports: Ports,
     pub(crate) databases: Databases,
+    pub(crate) file_dirs: Vec<uploads::Dir>,
     /// Variables that the program needs in addition.
     pub(crate) env: Vec<(String, String)>,
     pub(crate) placement: Placement,
@@ -57,6 +59,7 @@ pub(crate) fn app(inputs: &Inputs<'_>, reasons: &mut Reasons) -> Option<App> {
     };
     let ports = ports::find(inputs, &framework, program.as_ref(), reasons);
     let databases = database::find(inputs, &framework, program.as_ref(), reasons);
+    let file_dirs = uploads::find(inputs, &framework, reasons);
     let placement = placement::find(inputs, &framework, program.as_ref(), reasons);
     let durability = durability::choose(inputs, &regions, reasons);
     let mut env = databases.env.clone();
@@ -69,13 +72,13 @@ pub(crate) fn app(inputs: &Inputs<'_>, reasons: &mut Reasons) -> Option<App> {
             reasons,
         ));
     }
-    warn_of_files(inputs, &framework, reasons);
     let app = App {
         name,
         regions,
         program,
         ports: ports?,
         databases,
+        file_dirs,
         env,
         placement,
         durability,
@@ -85,40 +88,9 @@ pub(crate) fn app(inputs: &Inputs<'_>, reasons: &mut Reasons) -> Option<App> {
     (!reasons.has_gaps()).then_some(app)
 }
 
-fn warn_of_files(inputs: &Inputs<'_>, framework: &Framework, reasons: &mut Reasons) {
-    let volumes = inputs.dockerfile.iter().flat_map(|it| &it.stage.volumes);
-    let mut signs: Vec<String> = volumes.map(|dir| format!("VOLUME {dir}")).collect();
-    let uploaders = [
-        "image_processing",
-        "carrierwave",
-        "shrine",
-        "multer",
-        "pillow",
-        "wagtail",
-        "activestorage",
-        "formidable",
-    ];
-    signs.extend(
-        uploaders
-            .into_iter()
-            .filter(|it| framework.uses(it))
-            .map(str::to_owned),
-    );
-    let settings = [
-        "MEDIA_ROOT",
-        "UPLOAD_FOLDER",
-        "UPLOAD_DIR",
-        "move_uploaded_file",
-    ];
-    let has = |name: &&str| inputs.sources.iter().any(|file| file.text.contains(*name));
-    signs.extend(settings.into_iter().filter(has).map(str::to_owned));
-    if !signs.is_empty() && inputs.config.is_none() {
-        reasons.warn(format!(
-            "The program may keep uploads or other files ({}). They are not replicated, and \
-             a deploy may discard them. Keep them in the database or in shared storage.",
-            signs.join(", ")
-        ));
-    }
+/// Returns the directories of the program's files, and nothing else about it.
+pub(crate) fn file_dirs(inputs: &Inputs<'_>, reasons: &mut Reasons) -> Vec<uploads::Dir> {
+    uploads::find(inputs, &Framework::detect(inputs, reasons), reasons)
 }
 
 /// Returns a key of the project's own litefs.yml, with the program's variables filled in.

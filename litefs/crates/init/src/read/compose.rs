@@ -60,6 +60,17 @@ impl Service {
         self.environment().into_iter().filter_map(entry).collect()
     }
 
+    /// Returns the container's side of each volume that is no path of the host.
+    pub(crate) fn named_volumes(&self) -> Vec<String> {
+        let target = |entry: &Value| match text(entry) {
+            Some(short) if short.starts_with(['.', '/', '~']) => None,
+            Some(short) => short.split(':').nth(1).map(str::to_owned),
+            None => text(&entry["target"]).filter(|_| entry["type"] == "volume"),
+        };
+        let entries = self.keys["volumes"].as_sequence().into_iter().flatten();
+        entries.filter_map(target).collect()
+    }
+
     /// Returns the container's side of the first published port.
     pub(crate) fn port(&self) -> Option<u16> {
         let first = &self.keys["ports"][0];

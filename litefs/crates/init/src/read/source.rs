@@ -154,6 +154,32 @@ pub(crate) fn database(line: &str, dir: &str) -> Option<Mention> {
     })
 }
 
+/// Reads the directory that a line gives to a setting. `rest` follows the setting's name. `top` is
+/// the directory of the framework's project, and `here` that of the file.
+pub(crate) fn directory(rest: &str, top: &str, here: &str) -> Option<String> {
+    let rest = rest.trim_start_matches(['"', '\'', ']', ' ']);
+    let value = rest.strip_prefix('=').or(rest.strip_prefix("dest:"))?;
+    let value = value.split(" #").next()?.split(['}', ';']).next()?;
+    let (reader, mut parts) = (variable(value), strings(value));
+    parts.retain(|(_, text)| Some(*text) != reader.as_deref());
+    let before = value[..parts.first()?.0].to_ascii_lowercase();
+    let has = |words: &[&str]| words.iter().any(|it| before.contains(it));
+    let start = match () {
+        () if has(&["base_dir", "rails.root", "cwd()"]) => top,
+        () if has(&["__dirname", "meta.dirname", "root_path"]) => here,
+        () if parts.len() > 1 || has(&["join(", "resolve(", "/", "+"]) => return None,
+        () => "",
+    };
+    let is_anchored = has(&["base_dir", "dirname", "root", "cwd()"]) && reader.is_none();
+    let parts = parts.iter().map(|(_, text)| match is_anchored {
+        true => text.trim_start_matches('/'),
+        false => text,
+    });
+    let path = parts.fold(std::path::PathBuf::from(start), |path, it| path.join(it));
+    let path = path.to_str()?;
+    (!path.is_empty() && !path.contains(['%', '{', '$', '<', ':'])).then(|| path.to_owned())
+}
+
 /// Returns the first variable that the text reads.
 pub(crate) fn variable(text: &str) -> Option<String> {
     let lower = text.to_ascii_lowercase();

@@ -57,6 +57,7 @@ fn new(cx: &Context<'_>) -> String {
     if let Some(kind) = &app.placement.write_forwarding {
         more += &format!("write-forwarding: {kind} # the program may write on any node\n");
     }
+    more += &files(cx);
     // In a container, an entry point may change the user where init cannot see it.
     let has_user = app.program.as_ref().is_some_and(|it| it.user.is_some());
     let allows_other = has_user || cx.inputs.target.has_image();
@@ -77,6 +78,22 @@ fn new(cx: &Context<'_>) -> String {
             ("exec", &exec(cx)),
         ],
     )
+}
+
+fn files(cx: &Context<'_>) -> String {
+    let names = cx.app.file_dirs.iter().map(|(_, name)| name);
+    let list =
+        |patterns: Vec<String>| Vec::from_iter(patterns.iter().map(|it| text(it))).join(", ");
+    let paths = list(names.clone().map(|name| format!("{name}/**")).collect());
+    let except = list(names.flat_map(|name| crate::local_files(name)).collect());
+    let mut out = String::new();
+    if !paths.is_empty() {
+        out += &format!("files: # all nodes and the backup get these\n  paths: [{paths}]\n");
+    }
+    if !except.is_empty() {
+        out += &format!("  # Each node has its own of these.\n  except: [{except}]\n");
+    }
+    out
 }
 
 fn adapted(cx: &Context<'_>, own: &OwnConfig, reasons: &mut Reasons) -> Output {
@@ -213,8 +230,16 @@ fn exec(cx: &Context<'_>) -> String {
         let keys = format!("    name: {name}\n    background: true\n    if-primary: true\n");
         entry(start, &worker.command, &keys)
     }));
+    let links = cx.app.file_dirs.iter().filter_map(|(path, name)| {
+        let target = format!("{}/{name}", cx.app.mount);
+        // A relative path must not look like a flag.
+        let dot = if path.starts_with('-') { "./" } else { "" };
+        let words = [format!("{dot}{path}"), target];
+        (*path != words[1]).then(|| entry("litefs link ", &words, if_starting))
+    });
+    let links = String::from_iter(links);
     format!(
-        "exec:\n{migration}{workers}{}",
+        "exec:\n{links}{migration}{workers}{}",
         entry(start, &program.command, if_starting)
     )
 }

@@ -4,6 +4,7 @@ mod parsers;
 mod platforms;
 mod projects;
 mod runs;
+mod uploads;
 
 use std::fs;
 

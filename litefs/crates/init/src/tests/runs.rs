@@ -278,9 +278,9 @@ fn a_program_on_all_nodes_may_write_there_unless_that_is_refused() {
 fn sessions_in_the_database_and_uploads_are_named() {
     let dir = Dir::with(&NODE);
     dir.write(".env.example", "SESSION_DRIVER=database\n");
-    dir.write("site/settings.py", "MEDIA_ROOT = 'media'\n");
+    dir.write("site/settings.py", "MEDIA_ROOT = elsewhere()\n");
     let report = dir.init("");
-    assert!(report.says("every page writes") && report.says("other files (MEDIA_ROOT)"));
+    assert!(report.says("every page writes") && report.says("keep uploads (MEDIA_ROOT)"));
 }
 
 #[test]

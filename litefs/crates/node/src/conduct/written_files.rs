@@ -3,7 +3,7 @@
 //! A file whose time of change lies before its birth was deployed: `tar`, `rsync` and `litefs dev`
 //! keep the time of the original. It does not count.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fs::{self, Metadata};
 use std::io::Read as _;
 use std::os::unix::fs::MetadataExt as _;
@@ -35,7 +35,7 @@ type File = (i64, PathBuf, u64);
 pub(super) fn walk(top: &Path, since_ms: i64) -> Option<Walk> {
     let (began, device) = (Instant::now(), top.metadata().ok()?.dev());
     let mut walk = Walk::default();
-    let mut places: BTreeMap<String, Vec<File>> = BTreeMap::new();
+    let (mut written, mut with_old_files) = (Vec::new(), BTreeSet::new());
     let (mut dirs, mut room) = (VecDeque::from([PathBuf::new()]), MAX_NAME_COUNT);
     while let Some(dir) = dirs.pop_front().filter(|_| room > 0) {
         let entries = fs::read_dir(top.join(&dir)).into_iter().flatten();
@@ -56,10 +56,17 @@ pub(super) fn walk(top: &Path, since_ms: i64) -> Option<Walk> {
             } else if let Some(ms) = written_ms(&file).filter(|ms| *ms >= since_ms) {
                 match is_database(&entry.path()) {
                     true => walk.databases.push(entry.path()),
-                    false => (places.entry(place(&path)).or_default()).push((ms, path, file.len())),
+                    false => written.push((ms, path, file.len())),
                 }
+            } else if file.len() > 0 && !entry.file_name().as_encoded_bytes().starts_with(b".") {
+                with_old_files.extend(path.iter().next().map(ToOwned::to_owned));
             }
         }
+    }
+    let mut places: BTreeMap<String, Vec<File>> = BTreeMap::new();
+    for file in written {
+        let is_mixed = (file.1.iter().next()).is_some_and(|top| with_old_files.contains(top));
+        (places.entry(place(&file.1, is_mixed)).or_default()).push(file);
     }
     let places = places.into_iter().take(MAX_PLACE_COUNT);
     walk.places = (places.map(|(place, files)| (place, summary(top, files)))).collect();
@@ -82,8 +89,13 @@ fn is_plain(path: &Path) -> bool {
     (path.iter()).all(|name| name.len() <= 24 && name.to_string_lossy().chars().all(is_plain))
 }
 
-/// Returns the first name of a path: that of a top directory, or of a file at the top.
-fn place(path: &Path) -> String {
+/// Returns the first name of a path: that of a top directory, or of a file at the top. A mixed top
+/// directory has the program's own files too, as `public` does. The next one then counts.
+fn place(path: &Path, is_mixed: bool) -> String {
+    let second = PathBuf::from_iter(path.iter().take(2));
+    if is_mixed && second != path && is_plain(&second) {
+        return format!("{}/", second.display());
+    }
     let first = Path::new(path.iter().next().unwrap_or_default());
     match (is_plain(first), first == path) {
         (true, true) => first.display().to_string(),
@@ -152,6 +164,19 @@ mod tests {
                 ("sessions/", None)
             ]
         );
+    }
+
+    #[test]
+    fn uploads_beside_deployed_files_are_named_by_their_own_directory() {
+        let dir = tempfile::tempdir().unwrap();
+        fs::create_dir_all(dir.path().join("public/uploads/7")).unwrap();
+        fs::write(dir.path().join("public/uploads/7/cat.png"), "x").unwrap();
+        let deployed = dir.path().join("public/index.html");
+        fs::write(&deployed, "x").unwrap();
+        let file = fs::File::open(deployed).unwrap();
+        file.set_modified(std::time::UNIX_EPOCH).unwrap();
+        let places = walk(dir.path(), 1).unwrap().places;
+        assert_eq!(Vec::from_iter(places.keys()), ["public/uploads/"]);
     }
 
     #[test]

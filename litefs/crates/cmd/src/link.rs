@@ -1,0 +1,212 @@
+//! `litefs link`: makes a directory of the program lead into the mount.
+//!
+//! It runs at each start, and not at an image's build, because a volume hides what the image has at
+//! its path. It removes no file, and replaces none.
+
+use std::fs::{self, Metadata, Permissions};
+use std::io::{self, ErrorKind};
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, lchown, symlink};
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context as _, bail, ensure};
+use rustix::mount::{UnmountFlags, mount_bind, unmount};
+
+use litefs_base::files::{is_database, with_suffix};
+
+/// A directory with this file has been copied. A second copy would bring removed files back.
+const COPIED: &str = ".litefs-copied";
+
+/// Make a directory of your program lead into the mount.
+///
+/// The mount gets the files that it lacks, except databases. PATH then becomes a link, and the old
+/// directory stays as PATH.before-litefs. A directory that cannot be moved, such as a volume, is
+/// covered by a bind mount. Run it in exec, before the program.
+#[derive(Debug, clap::Args)]
+pub(super) struct Args {
+    /// The directory, as the program names it.
+    path: PathBuf,
+    /// Its place in the mount, which files.paths should cover.
+    target: PathBuf,
+    /// Only copy, as `litefs dev` does from the user's own directory.
+    #[arg(long, hide = true)]
+    only_copy: bool,
+}
+
+pub(super) fn run(args: &Args) -> anyhow::Result<i32> {
+    let whole = |path: &Path| std::path::absolute(path).map(|it| it.components().collect());
+    let (path, target): (PathBuf, PathBuf) = (whole(&args.path)?, whole(&args.target)?);
+    let done = match args.only_copy {
+        true => fill(&path, &target).map(drop),
+        false => link(&path, &target),
+    };
+    done.with_context(|| format!("link {} to {}", path.display(), target.display()))?;
+    Ok(0)
+}
+
+fn link(path: &Path, target: &Path) -> anyhow::Result<()> {
+    ensure!(
+        !target.starts_with(path) && !path.starts_with(target),
+        "one contains the other; name a directory outside the mount, and one inside"
+    );
+    // The bind mount of a node that has ended.
+    if (path.metadata()).is_err_and(|error| error.kind() == ErrorKind::NotConnected) {
+        unmount(path, UnmountFlags::DETACH).context("remove the old bind mount")?;
+    }
+    let id = |path: &Path| path.metadata().ok().map(|it| (it.dev(), it.ino()));
+    if id(path).is_some() && id(path) == id(target) {
+        return Ok(());
+    }
+    let is_copied = path.join(COPIED).exists() && target.exists() || fill(path, target)?;
+    if path.read_link().is_ok_and(|it| it == target) {
+        return Ok(());
+    }
+    let names = (1..).map(|no| match no {
+        1 => with_suffix(path, ".before-litefs"),
+        no => with_suffix(path, &format!(".before-litefs-{no}")),
+    });
+    let aside = (names.take(1000)).find(|it| it.symlink_metadata().is_err());
+    let aside = aside.context("remove the old directories that end in .before-litefs")?;
+    #[expect(clippy::disallowed_methods, reason = "the next start repeats it")]
+    match fs::rename(path, &aside).map_err(|error| (error.kind(), error)) {
+        Ok(()) => eprintln!("litefs: the old directory stays as {}", aside.display()),
+        Err((ErrorKind::NotFound, _)) => fs::create_dir_all(path.parent().unwrap_or(path))?,
+        // A mount point, or a directory of an image's layer (filesystems/overlayfs.rst, "Renaming
+        // directories").
+        Err((
+            ErrorKind::ResourceBusy | ErrorKind::CrossesDevices | ErrorKind::ReadOnlyFilesystem,
+            _,
+        )) => {
+            if is_copied {
+                // A volume may be read-only.
+                let _ = fs::write(path.join(COPIED), "");
+            }
+            return mount_bind(target, path).context("bind it, which needs root");
+        }
+        Err((_, error)) => return Err(error).context("move the old directory away"),
+    }
+    Ok(symlink(target, path)?)
+}
+
+/// Makes the target, and copies the files that it lacks. Returns false if this node may not write.
+fn fill(from: &Path, target: &Path) -> anyhow::Result<bool> {
+    let copied = match from.metadata() {
+        Ok(dir) if dir.is_dir() => fs::create_dir_all(target.parent().unwrap_or(target))
+            .and_then(|()| copy(from, &dir, target)),
+        Ok(_) => bail!("it is no directory; name the directory that has this file"),
+        Err(_) if target.exists() => Ok(()),
+        // The program may run as any user, as in the mount's own directory.
+        Err(_) => fs::create_dir_all(target)
+            .and_then(|()| fs::set_permissions(target, Permissions::from_mode(0o777))),
+    };
+    match copied {
+        Err(error) if error.kind() == ErrorKind::ReadOnlyFilesystem => {
+            eprintln!(
+                "litefs: this node is a replica, so the mount gets only the primary's files of {}",
+                from.display()
+            );
+            Ok(false)
+        }
+        copied => copied.map(|()| true).context("copy its files"),
+    }
+}
+
+fn copy(from: &Path, about: &Metadata, to: &Path) -> io::Result<()> {
+    let own = |path: &Path| {
+        // Only root can give a file away.
+        let _ = lchown(path, Some(about.uid()), Some(about.gid()));
+    };
+    let made = match about.file_type() {
+        _ if to.symlink_metadata().is_ok() => Ok(()),
+        kind if kind.is_dir() => fs::create_dir(to).and_then(|()| {
+            own(to);
+            fs::set_permissions(to, about.permissions())
+        }),
+        kind if kind.is_symlink() => symlink(from.read_link()?, to),
+        kind if kind.is_file() && !is_of_database(from) => {
+            // Other nodes may copy the same file, and a crash must not leave a part under its name.
+            let part = to.with_file_name(format!(".part-{:016x}", rand::random::<u64>()));
+            fs::copy(from, &part)?;
+            own(&part);
+            #[expect(clippy::disallowed_methods, reason = "the mount stores a rename")]
+            fs::rename(part, to)
+        }
+        _ => Ok(()),
+    };
+    match made {
+        Err(error) if error.kind() != ErrorKind::AlreadyExists => return Err(error),
+        _ if !about.is_dir() => return Ok(()),
+        _ => {}
+    }
+    for entry in fs::read_dir(from)? {
+        let entry = entry?;
+        if ![COPIED, "lost+found"]
+            .iter()
+            .any(|it| entry.file_name() == *it)
+        {
+            copy(
+                &entry.path(),
+                &entry.metadata()?,
+                &to.join(entry.file_name()),
+            )?;
+        }
+    }
+    Ok(())
+}
+
+/// A copy of such a file may be torn. `litefs import` brings a database in.
+fn is_of_database(path: &Path) -> bool {
+    let name = path.to_str().unwrap_or_default();
+    let mut mains = ["-wal", "-shm", "-journal"].into_iter();
+    if is_database(path) {
+        eprintln!("litefs: the database {name} is not copied; `litefs import` brings it in");
+        return true;
+    }
+    mains.any(|end| {
+        name.strip_suffix(end)
+            .is_some_and(|it| is_database(it.as_ref()))
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_mount_gets_the_files_that_it_lacks_once_and_the_old_directory_stays() {
+        let dir = tempfile::tempdir().unwrap();
+        let at = |path: &str| dir.path().join(path);
+        let text = |path: &str| fs::read_to_string(at(path)).ok();
+        for (path, text) in [
+            ("media/a/new", "1"),
+            ("media/both", "2"),
+            ("mnt/m/both", "3"),
+        ] {
+            fs::create_dir_all(at(path).parent().unwrap()).unwrap();
+            fs::write(at(path), text).unwrap();
+        }
+        symlink("a/new", at("media/link")).unwrap();
+        let db = rusqlite::Connection::open(at("media/site.db")).unwrap();
+        (db.execute_batch("PRAGMA journal_mode=wal; CREATE TABLE t(x)")).unwrap();
+        link(&at("media"), &at("mnt/m")).unwrap();
+        assert_eq!(fs::read_dir(at("mnt/m")).unwrap().count(), 3);
+        assert_eq!(text("mnt/m/link").unwrap(), "1");
+        assert_eq!(text("media/both").unwrap(), "3");
+        assert_eq!(text("media.before-litefs/both").unwrap(), "2");
+
+        fs::remove_file(at("media/a/new")).unwrap();
+        link(&at("media"), &at("mnt/m")).unwrap();
+        assert_eq!(text("mnt/m/a/new"), None);
+    }
+
+    #[test]
+    fn a_missing_directory_is_made_and_a_file_or_a_parent_of_the_mount_is_refused() {
+        let dir = tempfile::tempdir().unwrap();
+        let at = |path: &str| dir.path().join(path);
+        link(&at("public/uploads"), &at("mnt/public/uploads")).unwrap();
+        fs::write(at("public/uploads/cat"), "").unwrap();
+        assert!(at("mnt/public/uploads/cat").is_file());
+        fs::write(at("key"), "").unwrap();
+        assert!(link(&at("key"), &at("mnt/key")).is_err() && !at("key").is_symlink());
+        assert!(link(dir.path(), &at("mnt/all")).is_err());
+    }
+}

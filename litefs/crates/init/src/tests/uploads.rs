@@ -1,0 +1,117 @@
+//! The directories that go into the mount.
+
+use super::*;
+
+fn with(files: &[(&str, &str)]) -> Dir {
+    let dir = Dir::with(&NODE);
+    dir.replace("Dockerfile", "ENV", "WORKDIR /app\nENV");
+    files.iter().for_each(|(path, text)| dir.write(path, text));
+    dir
+}
+
+#[test]
+fn a_setting_or_a_usual_directory_names_the_uploads() {
+    const RAILS: (&str, &str) = (
+        "config/environments/production.rb",
+        "config.active_storage.service = :local",
+    );
+    let py = |line| [("site/settings.py", line)];
+    for (files, name) in [
+        (&py("MEDIA_ROOT = BASE_DIR / 'media'")[..], "media"),
+        (
+            &py("MEDIA_ROOT = os.path.join(BASE_DIR, \"a\", \"b/\") # 'c'"),
+            "a/b",
+        ),
+        (
+            &py("MEDIA_ROOT = os.getenv('MEDIA_ROOT', '/srv/m')"),
+            "srv/m",
+        ),
+        (&py("app.config['UPLOAD_FOLDER'] = './up'"), "up"),
+        (&py("MEDIA_ROOT = os.path.join(DATA, 'media')"), ""),
+        (&py("path = os.path.join(MEDIA_ROOT, 'x')"), ""),
+        (&py("# MEDIA_ROOT = 'media'"), ""),
+        (
+            &[
+                ("src/manage.py", ""),
+                ("src/a/b.py", "MEDIA_ROOT = BASE_DIR / 'm'"),
+            ],
+            "src/m",
+        ),
+        (
+            &[("app.js", "const up = multer({ dest: 'pictures/' })")],
+            "pictures",
+        ),
+        (
+            &[("app.js", "const UPLOAD_DIR = path.join(__dirname, 'u');")],
+            "u",
+        ),
+        (&[RAILS], "storage"),
+        (
+            &[RAILS, ("config/storage.yml", "local:\n  root: /data/s\n")],
+            "data/s",
+        ),
+        (&[("composer.json", "\"laravel/framework\"")], "storage/app"),
+        (&[("public/uploads/.keep", "")], "public/uploads"),
+        (
+            &[(
+                "compose.yml",
+                "services: {a: {build: ., volumes: ['d:/app/d', '.:/app/src']}}",
+            )],
+            "d",
+        ),
+    ] {
+        let want = Some(format!("/litefs/{name}")).filter(|_| !name.is_empty());
+        let report = with(files).init("--migrate none");
+        assert_eq!(report.value("files"), want.unwrap_or_default(), "{files:?}");
+    }
+}
+
+#[test]
+fn a_data_directory_is_linked_before_the_program_and_only_its_top_has_local_files() {
+    let dir = with(&[("uploads/.keep", "")]);
+    let more = "VOLUME /data /tmp\nENV UPLOAD_DIR=/data/up\nEXPOSE";
+    dir.replace("Dockerfile", "EXPOSE", more);
+    dir.init("");
+    dir.assert_has(
+        "litefs.yml",
+        &[
+            "paths: [\"uploads/**\", \"data/**\"]",
+            "except: [\"data/cache/**\", ",
+            "\"data/*.sock\"]",
+            "exec:\n  - cmd: \"litefs link uploads /litefs/uploads\"\n  - cmd: \"litefs link /data /litefs/data\"\n",
+        ],
+    );
+    assert_eq!(dir.init("").0["outcome"], "up-to-date");
+}
+
+#[test]
+fn a_directory_stays_in_the_mount_until_the_user_takes_it_out() {
+    let dir = with(&[("uploads/.keep", "")]);
+    dir.init("--files a");
+    fs::remove_dir_all(dir.path("uploads")).unwrap();
+    let names = dir.init("--files b").value("files");
+    assert_eq!(names, "/litefs/a, /litefs/b, /litefs/uploads");
+    assert_eq!(
+        dir.init("--files none --files b").value("files"),
+        "/litefs/b"
+    );
+    dir.init("--files none");
+    assert!(!dir.read("litefs.yml").contains("files:"));
+}
+
+#[test]
+fn a_directory_with_the_program_or_the_nodes_data_is_not_linked() {
+    let fly = "app = 'a'\n[mounts]\nsource = 'd'\ndestination = '/data'\n";
+    let dir = with(&[("fly.toml", fly)]);
+    assert!(dir.init("").says("`--files /data/uploads`"));
+    let report = dir.init("--files /data/uploads");
+    assert_eq!(report.value("files"), "/litefs/data/uploads");
+    assert!(!report.says("are not replicated"));
+    for path in [".", "/", "/app", "../up", "/var/lib", "/litefs", "'a*'"] {
+        let report = with(&[]).init(&format!("--files {path}"));
+        assert!(
+            report.value("files").is_empty() && report.says("are not replicated"),
+            "{path}"
+        );
+    }
+}
