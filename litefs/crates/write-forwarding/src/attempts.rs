@@ -43,7 +43,7 @@ pub struct Latest {
     pub refused_at: Option<Instant>,
     /// When a thread last made one that shows a busy handler.
     pub repeated_at: Option<Instant>,
-    /// When the node last borrowed a database for a thread that still waited.
+    /// When the node last borrowed a database for a thread in its busy handler.
     pub granted_at: Option<Instant>,
     /// The first attempt of the oldest thread that may still get the lock, or may have it.
     pub waiting_since: Option<Instant>,
@@ -227,7 +227,10 @@ impl Attempts {
     pub(crate) fn granted(&mut self, db: &DbName, now: Instant) {
         for waiter in self.waiters.values_mut().filter(|it| it.waits_for(db)) {
             waiter.has_loan = true;
-            self.latest.granted_at = waiter.is_proxied.then_some(now).or(self.latest.granted_at);
+            // A thread without a busy handler may have failed just before another one's loan came.
+            if waiter.is_proxied && waiter.count >= PATIENT_COUNT {
+                self.latest.granted_at = Some(now);
+            }
             if let Some(series) = self.series.get_mut(db) {
                 series.is_excused = true;
             }
@@ -421,6 +424,7 @@ mod tests {
             scene.note("app.db", 1, 0);
             scene.pass(granted_ms, |_| None);
             scene.attempts.granted(&app(), scene.at(granted_ms));
+            assert_eq!(scene.attempts.latest.granted_at, None);
             scene.is_on_loan = true;
             scene.pass(1000, |_| None);
             assert_eq!(scene.waits(), may_write);
