@@ -70,7 +70,8 @@ class Gitea(Application):
 
     def log_in(self, browser: Browser) -> None:
         browser.submit("/user/login", {"user_name": browser.user, "password": PASSWORD})
-        browser.submit("/repo/create", {"repo_name": "project", "private": "on"})
+        fields = {"repo_name": "project", "private": "on", "default_branch": "main"}
+        browser.submit("/repo/create", fields | {"auto_init": "on", "readme": "Default"})
 
     def write(self, browser: Browser, name: str) -> Item:
         fields = {"title": name, "content": text_of(name)}
