@@ -41,6 +41,16 @@ pub fn check_databases(mount: &Path, seen: &Databases) -> Vec<Finding> {
     outside.chain(unused).collect()
 }
 
+/// Returns the finding of a replica's program that has a store such as LevelDB open in `dir`.
+pub fn own_store(dir: &Path) -> Finding {
+    let dir = litefs_base::shell::word(dir);
+    checks::OWN_STORE.found(
+        format!("the program runs on a replica, and keeps a queue or an index of its own in {dir}"),
+        "Add `if-primary: true` to its entry in exec. If each node may have its own, ignore this \
+         check.",
+    )
+}
+
 /// Drops the guess from the settings, if the node has seen a database outside the mount.
 pub fn replace_guess(found: &mut Vec<Finding>, seen: Vec<Finding>) {
     if seen.iter().any(|it| checks::DATABASE_OUTSIDE.is_of(it)) {
@@ -88,8 +98,17 @@ fn differing_files(nodes: &[(&str, &Conduct)]) -> Vec<Finding> {
             };
             let finding = checks::LOCAL_FILES.found(
                 format!("the program has written {files}, and another node lacks that or differs"),
-                "Keep uploads and sessions in the database or in shared storage. Give all nodes \
-                 the same secret in a variable. If the files are only a cache, ignore this check.",
+                match place.strip_suffix('/').filter(|dir| *dir != ".") {
+                    Some(dir) => format!(
+                        "Run `litefs init --files {}`, which links that directory into the mount \
+                         and replicates it. If the files are only a cache, ignore this check.",
+                        litefs_base::shell::word(Path::new(dir))
+                    ),
+                    None => "Give all nodes the same secret in a variable. Keep other files in a \
+                        directory, and name that with --files of `litefs init`. If they are only a \
+                        cache, ignore this check."
+                        .to_owned(),
+                },
             );
             found.push(finding.on(name));
         }
@@ -124,7 +143,8 @@ pub(super) fn regions_differ(problem: String) -> Finding {
     checks::REGIONS_DIFFER.found(
         problem,
         "If the program keeps settings or sessions in memory, switch that cache off, or add \
-         `if-primary: true` to its entry in exec. If the page is a file, keep it in shared storage.",
+         `if-primary: true` to its entry in exec. If the page is a file, replicate its directory with \
+         --files of `litefs init`.",
     )
 }
 

@@ -278,9 +278,9 @@ fn a_program_on_all_nodes_may_write_there_unless_that_is_refused() {
 fn sessions_in_the_database_and_uploads_are_named() {
     let dir = Dir::with(&NODE);
     dir.write(".env.example", "SESSION_DRIVER=database\n");
-    dir.write("site/settings.py", "MEDIA_ROOT = 'media'\n");
+    dir.write("site/settings.py", "MEDIA_ROOT = elsewhere()\n");
     let report = dir.init("");
-    assert!(report.says("every page writes") && report.says("other files (MEDIA_ROOT)"));
+    assert!(report.says("every page writes") && report.says("keep uploads (MEDIA_ROOT)"));
 }
 
 #[test]
@@ -297,5 +297,18 @@ fn a_migration_at_the_front_of_the_command_becomes_an_entry_of_its_own() {
             &["--migrate node migrate.js\"", "cmd: \"node shop.js\""],
         );
         assert_eq!(dir.init("").0["outcome"], "up-to-date");
+    }
+}
+
+#[test]
+fn the_image_of_an_application_that_is_built_to_run_once_runs_on_the_primary() {
+    for (image, runs_on) in [
+        ("docker.gitea.com/gitea:1.25-rootless", "primary"),
+        ("ghost@sha256:00", "primary"),
+        ("ghost/node:22", "all"),
+    ] {
+        let dir = Dir::with(&NODE);
+        dir.replace("Dockerfile", "node:22", image);
+        assert_eq!(dir.init("").value("runs-on"), runs_on, "{image}");
     }
 }
