@@ -7,12 +7,12 @@ import sys
 import time
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing
+from contextlib import ExitStack, closing
 from dataclasses import replace
 from pathlib import Path
 from statistics import median, quantiles
 
-from . import report
+from . import directories, report
 from .capped import MEMORY_MB, by_role, capped, catch_up, peak_mb
 from .nodes import WITHOUT_PASSTHROUGH, Cluster, Node, Settings
 from .options import Options
@@ -38,8 +38,8 @@ def used_bytes(path: Path) -> int:
     return int(output("du", "-sB1", path).split()[0])
 
 
-def ratio(options: Options, read: Callable[[str], object]) -> str:
-    """Divides the rate in the mount by that in a plain directory, in turns."""
+def ratio(options: Options, read: Callable[[str], object], where: str = "mount") -> str:
+    """Divides the rate in a directory by that in a plain directory, in turns."""
 
     def rate(where: str) -> float:
         count, began = 0, time.perf_counter()
@@ -48,13 +48,17 @@ def ratio(options: Options, read: Callable[[str], object]) -> str:
             count += 1
         return count / took
 
-    return f"{median(rate('mount') / rate('plain') for _ in range(10 * options.rounds)):.2f}"
+    return f"{median(rate(where) / rate('plain') for _ in range(10 * options.rounds)):.2f}"
 
 
 def reads_of(options: Options, top: Path, port: int, size: int) -> list[str]:
-    for where in ("mount", "plain"):
+    for where in ("mount", "floor", "plain"):
         (top / where / str(size)).write_bytes(os.urandom(size))
-    with closing(http.client.HTTPConnection("127.0.0.1", port)) as client:
+    with closing(http.client.HTTPConnection("127.0.0.1", port)) as client, ExitStack() as stack:
+        held = {
+            where: stack.enter_context((top / where / str(size)).open("rb")).fileno()
+            for where in ("mount", "plain")
+        }
 
         def get(where: str) -> None:
             client.request("GET", f"/{where}/{size}")
@@ -62,16 +66,25 @@ def reads_of(options: Options, top: Path, port: int, size: int) -> list[str]:
                 raise Failure("the program has not sent the file")
 
         def read(where: str) -> bytes:
-            return (top / where / str(size)).read_bytes()
+            with (top / where / str(size)).open("rb", buffering=0) as file:
+                return os.read(file.fileno(), size)
 
-        return [ratio(options, read), ratio(options, get)]
+        return [
+            ratio(options, lambda where: os.pread(held[where], size, 0)),
+            ratio(options, read),
+            ratio(options, read, "floor"),
+            ratio(options, get),
+        ]
 
 
 def reads(options: Options) -> None:
-    report.table("Share of a plain directory's rate", "", "open, read, close", "through the proxy")
-    for name, more in [("", {}), (", no passthrough", WITHOUT_PASSTHROUGH)]:
+    columns = ["read", "open, read, close", "the same in an empty FUSE daemon", "through the proxy"]
+    report.table("Share of a plain directory's rate", "", *columns)
+    ways = [("", {}), (", no passthrough", WITHOUT_PASSTHROUGH)]
+    for (name, more), floor in zip(ways, directories.FLOORS, strict=True):
         port, target = free_ports(2)
-        with scratch() as top:
+        with scratch() as top, directories.opened(floor, options.litefs, None) as least:
+            (top / "floor").symlink_to(least.path)
             server = [sys.executable, "-m", "http.server", "-b", "127.0.0.1", "-d", str(top)]
             settings = {
                 **SECTION,

@@ -67,8 +67,9 @@ impl Uploader {
     }
 
     fn promise(&self, name: &str, promise: Promise) {
-        let mut receipts = self.shared.receipts();
-        (receipts.uploads.sent.get_mut(name)).map(|upload| upload.promise = promise);
+        if let Some(upload) = self.shared.receipts().uploads.sent.get_mut(name) {
+            upload.promise = promise;
+        }
     }
 
     /// Works until the run is over.

@@ -24,8 +24,8 @@ pub struct Extracted {
 /// the mount. An empty path means all. Every piece is checked.
 ///
 /// A removed file is written if `has_rows` denies a database and a TXID that came before its
-/// removal (INV-FILES-3). A name that exists is left alone if the table has it empty, because it has
-/// become a database. Any other is replaced only with `may_replace`.
+/// removal (INV-FILES-3). A name that exists is left alone if the table has it empty, because it
+/// has become a database. Any other is replaced only with `may_replace`.
 ///
 /// # Errors
 /// The database is not one of files, a name exists, or the disk fails.

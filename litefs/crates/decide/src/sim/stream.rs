@@ -566,7 +566,9 @@ impl World {
         }
         match frame {
             Frame::After { db, files } => {
-                (self.conns.get_mut(&no)).map(|conn| conn.after.insert(db, files));
+                if let Some(conn) = self.conns.get_mut(&no) {
+                    conn.after.insert(db, files);
+                }
             }
             Frame::Welcome { epoch } => {
                 if !self.observe_epoch(id, epoch) {
