@@ -66,7 +66,7 @@ class Kanboard(Application):
 
     def upload(self, browser: Browser, file: File, last: Item) -> str:
         task = "&task_id=" + last.path.rpartition("=")[2]
-        token = browser.get(path("TaskFile", "create", task)).find(r'csrf\W+(?:quot\W+)*(\w{32,})')
+        token = browser.get(path("TaskFile", "create", task)).find(r"csrf\W+(?:quot\W+)*(\w{32,})")
         browser.post_form(path("TaskFile", "save", task), {"csrf_token": token, "files[]": file})
         ids = re.findall(r"file_id=(\d+)", browser.get(last.path).body)
         return path("FileViewer", "download", f"{task}&file_id={max(map(int, ids), default=0)}")

@@ -66,4 +66,6 @@ class Synapse(Application):
 
     def upload(self, browser: Browser, file: File, last: Item) -> str:
         stored = browser.send("POST", "/_matrix/media/v3/upload", file.content, "image/png").json()
-        return "/_matrix/client/v1/media/download/" + str(stored["content_uri"]).removeprefix("mxc://")
+        return "/_matrix/client/v1/media/download/" + str(stored["content_uri"]).removeprefix(
+            "mxc://"
+        )

@@ -218,7 +218,8 @@ class Visit:
         self.cluster.wait_for_line("Killed ")
         self.read_all(far)
         steps: dict[str, Callable[[Browser], None]] = {"write after the kill": self.write}
-        self.compare(steps | {"read after it": self.read, "upload after it": self.upload}, far, near)
+        steps |= {"read after it": self.read, "upload after it": self.upload}
+        self.compare(steps, far, near)
         if not self.application.fails_while_starting:
             self.go_through_handoff(far)
         self.read_all(far)
