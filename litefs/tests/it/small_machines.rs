@@ -142,6 +142,28 @@ fn busy_databases_give_their_caches_back_when_memory_is_short() {
 
 #[test]
 #[ignore = "nightly"]
+fn a_replica_catches_up_in_twenty_databases_within_its_budget() {
+    let dir = testkit::fixture!();
+    let options = Options {
+        keys: "memory: 64MiB\n".into(),
+        ..Options::default()
+    };
+    let primary = Node::primary_with(dir.path(), options.clone());
+    let mut replica = Node::replica_with(dir.path(), "replica", &primary, options);
+    let names = Vec::from_iter((0..20).map(|no| format!("{no}.db")));
+    let dbs = Vec::from_iter(names.iter().map(|name| create(&primary, name, "wal")));
+    (names.iter()).for_each(|name| assert_same(&primary, &replica, name));
+    replica.stop();
+    dbs.iter().for_each(|db| write(db, 1, 60, 100_000));
+    replica.launch();
+    for name in &names {
+        wait_for(name, || primary.pos(name) == replica.pos(name));
+    }
+    assert!(peak_mib(&replica) <= 64, "{} MiB", peak_mib(&replica));
+}
+
+#[test]
+#[ignore = "nightly"]
 fn quiet_databases_give_their_memory_back() {
     let dir = testkit::fixture!();
     let primary = Node::primary(dir.path(), "");

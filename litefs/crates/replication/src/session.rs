@@ -16,6 +16,7 @@
 //! - `peer` is where the replica will be once it has applied all that was sent in this generation.
 
 mod hidden;
+mod long;
 mod snapshots;
 
 use std::collections::{HashMap, VecDeque};
@@ -138,6 +139,7 @@ pub struct SendSession {
     /// replica's memory.
     huge: Option<Huge>,
     wants_huge: VecDeque<u16>,
+    long: long::LongRecords,
     unsettled: usize,
     nak_count: u64,
     retries: Vec<(Instant, u16)>,
@@ -229,6 +231,7 @@ impl SendSession {
             in_flight: 0,
             huge: None,
             wants_huge: VecDeque::new(),
+            long: long::LongRecords::default(),
             unsettled: 0,
             nak_count: 0,
             retries: Vec::new(),
@@ -368,6 +371,9 @@ impl SendSession {
                 hidden,
             });
         }
+        if let Some(turn) = self.turn_for_long() {
+            return Some(turn);
+        }
         while let Some(stream) = self.ready.pop_front() {
             self.at(stream).is_queued = false;
             if let Some(turn) = self.turn_of(stream) {
@@ -494,6 +500,7 @@ impl SendSession {
             _ => None,
         };
         match fetch {
+            Fetch::Records(records) if !self.may_keep(stream, &records) => {}
             Fetch::Records(records) => self.fetched_records(stream, records, wants),
             Fetch::NeedSnapshot { why } => self.want_snapshot(stream, why),
             Fetch::UpToDate | Fetch::Dropped { .. } | Fetch::Unknown if snapshot_end.is_some() => {
@@ -727,6 +734,7 @@ impl SendSession {
     /// huge record of it.
     pub fn stalled(&mut self, stream: u16) {
         self.end_huge(stream, u64::MAX);
+        self.leave_out_of_long(stream);
     }
 
     fn end_huge(&mut self, stream: u16, done_bytes: u64) {

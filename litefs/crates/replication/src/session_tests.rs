@@ -205,6 +205,36 @@ fn one_record_above_the_window_at_a_time() {
     assert!(kinds(&mut s).iter().all(|(stream, _)| *stream == 2));
 }
 
+#[test]
+fn many_databases_that_are_behind_hold_few_long_records_and_each_has_its_turn() {
+    const LEN: usize = 12 * KIB;
+    let names = Vec::from_iter((0..20).map(|no| no.to_string()));
+    let mut s = session(&Vec::from_iter(names.iter().map(String::as_str)));
+    // The last database has a short record. Returns the databases that have begun to send.
+    let send_all = |s: &mut SendSession| {
+        while let Some(turn) = s.next_turn(Instant::now()) {
+            if let Turn::Fetch { stream, after, .. } = turn {
+                let fetch = match after == pos(1) {
+                    true => Fetch::Records(vec![record(2, 2, if stream < 20 { LEN } else { 9 })]),
+                    false => Fetch::UpToDate,
+                };
+                s.fetched(stream, fetch, Wants::default());
+            }
+        }
+        let begun = (kinds(s).into_iter()).filter(|(_, kind)| *kind == Kind::Record);
+        Vec::from_iter(begun.map(|(stream, _)| stream))
+    };
+    assert_eq!(send_all(&mut s), [1, 2, 20]);
+    assert!(s.dbs.iter().all(|db| db.backlog.is_empty()));
+    s.stalled(1);
+    for stream in 3..20 {
+        assert!(!s.is_caught_up());
+        assert_eq!(send_all(&mut s), [stream]);
+        ack(&mut s, stream - 1, 2, LEN as u64);
+    }
+    settle(&mut s);
+}
+
 /// A program may keep the replica from applying it for as long as it likes.
 #[test]
 fn nobody_waits_for_a_record_above_the_window_that_is_stuck() {

@@ -282,6 +282,10 @@ impl Sink for StoreSink {
         db.unpack_and_apply(&batch.records, batch.sender_epoch, batch.wants)
             .and_then(|()| self.sender.has_sent(&db, batch.sender_epoch, end))
             .map_err(|e| sink_error(name, e))?;
+        // Many databases that catch up would each fill their caches before the upkeep comes.
+        if batch.records.iter().map(|it| it.ltx.len()).sum::<usize>() > 128 << 10 {
+            db.upkeep().release_buffers();
+        }
         if db.gate().is_on() && !db.gate().may_differ_from(batch.sender_epoch) {
             self.end_gates(|it| it == name);
         }
