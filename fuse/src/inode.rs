@@ -58,6 +58,8 @@ pub(crate) struct OpenState {
     pub(crate) handle_count: u32,
     /// Those that can write and not read.
     pub(crate) write_only_count: u32,
+    /// Those that can write, and were opened without `O_NOFOLLOW`.
+    pub(crate) following_writer_count: u32,
     /// Those that write to the cache, and need a lease for it.
     pub(crate) leased_count: u32,
     /// The handles of [`Cache`](crate::cache::Cache). No other count includes them.

@@ -294,6 +294,12 @@ impl Invalidator {
         (self.node(path)).map_or(0, |node| node.open.lock().write_only_count)
     }
 
+    /// Returns how many handles can write the file behind a path, and lack `O_NOFOLLOW`.
+    #[must_use]
+    pub fn following_writer_count(&self, path: &Path) -> u32 {
+        (self.node(path)).map_or(0, |node| node.open.lock().following_writer_count)
+    }
+
     /// Returns whether the file behind a path is open, and programs may have handles whose writes
     /// the daemon does not see.
     #[must_use]

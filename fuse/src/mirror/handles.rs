@@ -220,6 +220,7 @@ impl<V: Volume> Shared<V> {
         };
         state.handle_count += 1;
         state.write_only_count += u32::from(is_write_only(request.flags));
+        state.following_writer_count += u32::from(is_following_writer(request.flags));
         state.leased_count += u32::from(kind == Kind::Leased);
         let mut flags = FopenFlags::empty();
         flags.set(FopenFlags::FOPEN_DIRECT_IO, kind == Kind::Direct);
@@ -248,6 +249,8 @@ impl<V: Volume> Shared<V> {
         less(&mut state.handle_count, kind != Kind::Own);
         less(&mut state.leased_count, kind == Kind::Leased);
         less(&mut state.write_only_count, is_write_only(flags));
+        let was_counted = kind != Kind::Own && is_following_writer(flags);
+        less(&mut state.following_writer_count, was_counted);
         if state.handle_count > 0 {
             return;
         }
@@ -276,6 +279,10 @@ pub(super) fn mark(fh: FileHandle) -> u8 {
 
 fn is_write_only(flags: i32) -> bool {
     flags & libc::O_ACCMODE == libc::O_WRONLY
+}
+
+fn is_following_writer(flags: i32) -> bool {
+    writable(flags) && flags & libc::O_NOFOLLOW == 0
 }
 
 pub(super) fn writable(flags: i32) -> bool {

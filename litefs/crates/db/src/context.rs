@@ -197,6 +197,8 @@ pub struct Hooks {
     pub repairs: Repairs,
     /// Releases the output that waits for the commits of gated databases.
     pub gates: super::gating::Gates,
+    /// The databases that are in use.
+    pub in_use: super::in_use::InUse,
     /// Takes observations for the records of incidents.
     pub observations: litefs_base::observations::Observations,
 }

@@ -32,6 +32,7 @@
 //! | `files` | paths, markers, and reads of the files |
 //! | `context` | the state that a node's databases share |
 //! | `gating` | the marks for which the output of programs waits |
+//! | `in_use` | the databases that marks and tokens have to look at |
 //! | `page_checksums`, `log` | the checksum of each page; the crate `txlog` |
 //! | `error`, `steps` | errors, and labels of disk writes |
 //!
@@ -65,6 +66,7 @@ pub mod files;
 mod gate;
 pub mod gating;
 pub mod history;
+pub mod in_use;
 mod old_pages;
 pub mod page_checksums;
 mod primary;

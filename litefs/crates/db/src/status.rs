@@ -26,7 +26,7 @@ const REVOCATION: Duration = Duration::from_secs(2);
 /// The published state of a database.
 #[derive(Debug)]
 pub struct Status {
-    files: DbFiles,
+    pub(super) files: DbFiles,
     is_writable: AtomicBool,
     /// An encoded [`Loan`].
     loan: AtomicU64,
@@ -86,7 +86,7 @@ impl Loan {
 impl Status {
     pub(super) fn new(files: &DbFiles, is_writable: bool) -> Status {
         (files.node.gates().writable_count).fetch_add(is_writable.into(), Ordering::SeqCst);
-        Status {
+        let status = Status {
             gate: Gate::new(files),
             last_scan: Mutex::default(),
             uncaptured: Uncaptured::default(),
@@ -102,7 +102,9 @@ impl Status {
             activity: Activity::default(),
             tap: Mutex::default(),
             opened_ms: clock::wall_ms(),
-        }
+        };
+        status.note_in_use();
+        status
     }
 
     /// Announces a change of the role. The caller holds the lock of the database.
@@ -117,6 +119,7 @@ impl Status {
             (true, false) => count.fetch_sub(1, Ordering::SeqCst),
             _ => 0,
         };
+        self.note_in_use();
     }
 
     /// Makes the output of programs wait for the commits of this database.
@@ -144,6 +147,7 @@ impl Status {
     pub(super) fn announce(&self, target: Pos) {
         self.published.lock().arriving = Some(target);
         self.gate.change(|known| known.will_show(target));
+        (self.files.node.hooks.in_use.arrivals).publish(&self.files.name);
     }
 
     pub(super) fn loan(&self) -> Loan {
@@ -276,6 +280,7 @@ impl Status {
     /// Discards the remembered file stamp, because a file of the database may be opened or changed.
     pub fn touch(&self) {
         *self.untouched.lock() = None;
+        self.note_in_use();
     }
 
     /// Returns whether the files are known to be unused and unchanged, so that litefs need not
@@ -338,6 +343,7 @@ impl Status {
 impl Drop for Status {
     fn drop(&mut self) {
         self.set_writable(false);
+        self.leave_in_use();
     }
 }
 

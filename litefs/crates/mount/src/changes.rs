@@ -101,6 +101,8 @@ impl LiteVolume {
         {
             tracing::error!(%error, "cannot write the file `cache` in data.dir");
         }
+        // The inotify marks of a quiet database may be on its backing files (INV-GATE-8).
+        (self.owner(Role::of(path).main(path))).inspect(|db| db.status().note_in_use());
         match Role::of(path) {
             // The marks on the backing files would only fire at the writeback.
             Role::Main if is_first => self.watcher.file_opened(path, true),
@@ -260,6 +262,8 @@ impl LiteVolume {
         let Some(db) = (self.owner(role.main(path))).filter(|_| mark & BY_SQLITE != 0) else {
             return;
         };
+        // A build of SQLite that writes through `mmap` causes no inotify event.
+        db.status().note_in_use();
         let noted = match role {
             Role::Main => db.primary().file_synced(),
             Role::Journal(_) => db.primary().journal_synced(),
@@ -317,7 +321,11 @@ impl LiteVolume {
                         }
                     }
                 }
-                _ => {}
+                Role::Shm(main) => {
+                    _ = self
+                        .owner(&main)
+                        .inspect(|db| db.programs().index_replaced())
+                }
             },
             Op::Rename { from, to, exchange } => {
                 for db in self.store.below(from) {
@@ -327,6 +335,7 @@ impl LiteVolume {
                     self.watcher.look_at(&db.paths().relative);
                 }
                 for path in [from, to] {
+                    (self.owner_by(path, "-shm")).inspect(|db| db.programs().index_replaced());
                     if let Role::Wal(main) = Role::of(path)
                         && let Some(db) = self.owner(&main)
                     {

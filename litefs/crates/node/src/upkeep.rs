@@ -119,6 +119,7 @@ pub(super) fn run(
         (tick, &mut || _ = watcher.adopt_written(store)),
         (tick, &mut || below.look()),
         (tick, &mut || dbs.borrow_mut().run_round(watcher)),
+        (tick, &mut || watcher.settle(store)),
         (TRIM, &mut memory::give_back),
     ];
     let mut jobs = jobs.map(|(period, run)| (Instant::now(), period, run));

@@ -325,7 +325,7 @@ impl Store {
         let open = |trust| self.open_db(name, &meta, trust);
         match open(Trust::Nothing) {
             Ok(db) => {
-                self.dbs.write().insert(name.clone(), Arc::new(db));
+                self.add(Arc::new(db));
                 self.broken.write().remove(name);
                 tracing::warn!(db = %name, why, "the database that could not be opened is open now");
                 return Ok(());
@@ -363,7 +363,7 @@ impl Store {
         let db = open(Trust::Running)?;
         // Before a program can open them, and write what has no name any more.
         db.replica().keep_aside_strangers()?;
-        self.dbs.write().insert(name.clone(), Arc::new(db));
+        self.add(Arc::new(db));
         self.broken.write().remove(name);
         Ok(())
     }
@@ -423,11 +423,17 @@ impl Store {
             }
         });
         let db = Arc::new(opened?);
-        self.dbs.write().insert(name.clone(), db.clone());
+        self.add(db.clone());
         self.removed.forget(name);
-        // `Db::open` published its position before subscribers could find the database here.
-        self.node.hub.publish(name);
         Ok(db)
+    }
+
+    /// Lists a database, and tells the subscribers before any thread can find it. `Db::open` has
+    /// published its position too early for them.
+    fn add(&self, db: Arc<Db>) {
+        let mut dbs = self.dbs.write();
+        self.node.hub.publish(db.name());
+        dbs.insert(db.name().clone(), db);
     }
 
     /// Makes a database of a file that has become one; returns it if it is one.

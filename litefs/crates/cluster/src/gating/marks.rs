@@ -96,9 +96,9 @@ impl Marks {
         if !self.node.gates().is_any_writable() {
             return Vec::new();
         }
-        (self.store).matching(|db| {
-            db.is_writable() && db.gate().is_in_marks() && !db.status().is_untouched()
-        })
+        let mut dbs = self.watcher.in_use(&self.store);
+        dbs.retain(|db| db.is_writable() && db.gate().is_in_marks() && !db.status().is_untouched());
+        dbs
     }
 
     /// Returns the time for a snapshot of the largest gated database that may be unconfirmed.

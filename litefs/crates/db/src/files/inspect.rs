@@ -110,6 +110,15 @@ impl DbFiles {
         invalidator.is_some_and(|inv| inv.write_only_count(&self.paths.relative) > 0)
     }
 
+    /// Returns whether a program other than SQLite can write the file or the WAL. It may use a call
+    /// that causes no inotify event on the backing file, such as `sendfile`.
+    pub(crate) fn has_other_writer(&self) -> bool {
+        self.node.invalidator().is_some_and(|inv| {
+            let paths = ["", "-wal"].map(|suffix| with_suffix(&self.paths.relative, suffix));
+            (paths.iter()).any(|it| inv.following_writer_count(it) + inv.write_only_count(it) > 0)
+        })
+    }
+
     /// Returns whether the file is there and empty.
     pub(crate) fn is_empty_file(&self) -> bool {
         litefs_base::files::is_empty_file(&self.paths.main)

@@ -320,7 +320,7 @@ impl Primary<'_> {
         if !self.try_capture_wal()? {
             return Ok(false);
         }
-        if self.is_captured() || self.has_no_commit_yet() {
+        if self.has_no_news() || self.is_captured() || self.has_no_commit_yet() {
             return Ok(true);
         }
         Ok(match self.capture_untraced(None)? {

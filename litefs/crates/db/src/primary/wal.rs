@@ -5,7 +5,7 @@
 //! decide, as they do for the next program. That includes `locking_mode=EXCLUSIVE`, which may keep
 //! its wal-index in private memory.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::sync::atomic::Ordering;
@@ -85,13 +85,14 @@ impl Primary<'_> {
     }
 
     fn capture_by_live_header(&self, inner: &mut Writable) -> Result<bool, DbError> {
-        let is_valid = Cell::new(true);
+        let (is_valid, index) = (Cell::new(true), RefCell::new(inner.wal.index.take()));
         let extent = |header: &WalHeader| {
-            let live = self.programs.live_header();
+            let live = self.programs.live_header_by(&mut index.borrow_mut());
             is_valid.set(!matches!(live, LiveHeader::Invalid));
             committed_extent(live, header)
         };
         while self.capture_wal_with(inner, extent)? == Step::More {}
+        inner.wal.index = index.into_inner();
         Ok(is_valid.get())
     }
 
@@ -116,24 +117,57 @@ impl Primary<'_> {
     /// commit under way, or to a rolled-back transaction.
     #[must_use]
     pub fn has_unpublished_frames(&self) -> bool {
-        let Some(inner) = self.state.lock().into_role() else {
+        let inner = self.state.lock().into_role();
+        inner.is_some_and(|mut inner| self.has_frames_after_cursor(&mut inner))
+    }
+
+    /// Also returns `true` if the WAL cannot be read.
+    fn has_frames_after_cursor(&self, inner: &mut Writable) -> bool {
+        let look = |inner: &Writable, wal: &File| -> std::io::Result<bool> {
+            let (Some(cursor), Some(page_size)) = (inner.cursor, inner.page_size) else {
+                return Ok(wal.metadata()?.len() > 0);
+            };
+            let mut head = [0; FRAME_HEADER_LEN];
+            let at = frame_offset(page_size, cursor.frame_no + 1);
+            let salts = WalSalts(cursor.salt1, cursor.salt2);
+            Ok(read_full(wal, &mut head, at)? == head.len()
+                && WalFrameHeader::decode(&head).is_some_and(|h| h.salts == salts)
+                || read_wal_header(wal)?.is_some_and(|h| h.salts != salts))
+        };
+        let found = self.with_wal(inner, |inner, wal| Ok(look(inner, wal).unwrap_or(true)));
+        !matches!(found, Ok(None | Some(false)))
+    }
+
+    /// Captures the WAL. Returns whether all commits are captured, and the next one needs a further
+    /// write. A frame after the cursor could become a commit in shared memory alone.
+    pub(crate) fn is_still(&self) -> bool {
+        let Some(mut inner) = self.lock_if_writable() else {
             return false;
         };
-        let Some(wal) = &inner.wal.file else {
-            return false;
+        let is_plain = |inner: &Writable| {
+            inner.trouble.is_none()
+                && inner.in_doubt().is_none()
+                && !inner.file.is_replaced()
+                && !inner.file.is_provisional()
         };
-        let Ok(wal) = &wal.try_clone().and_then(Current::of) else {
-            return true; // look again later
-        };
-        let (Some(cursor), Some(page_size)) = (inner.cursor, inner.page_size) else {
-            return wal.metadata().is_ok_and(|m| m.len() > 0);
-        };
-        let mut head = [0; FRAME_HEADER_LEN];
-        let at = frame_offset(page_size, cursor.frame_no + 1);
-        let salts = WalSalts(cursor.salt1, cursor.salt2);
-        read_full(wal, &mut head, at).is_ok_and(|n| n == head.len())
-            && WalFrameHeader::decode(&head).is_some_and(|h| h.salts == salts)
-            || matches!(read_wal_header(wal), Ok(Some(h)) if h.salts != salts)
+        let is_captured = is_plain(&inner)
+            && self.capture_by_live_header(&mut inner).unwrap_or(false)
+            && is_plain(&inner)
+            && inner.pending().is_none()
+            && !self.has_frames_after_cursor(&mut inner);
+        // An idle database keeps no descriptor for this.
+        inner.wal.index = None;
+        is_captured
+            && match self.files.stamp() {
+                None => inner.page_count == 0 && !self.paths.main.exists(),
+                Some(stamp) if inner.stamp == Some(stamp) => true,
+                // Only checkpoints write the file then, and they copy frames that are captured.
+                Some(stamp) => {
+                    let main = Current::open(&self.paths.main);
+                    (inner.page_count > 0 && stamp.size > 0)
+                        && main.is_ok_and(|main| self.files.is_read_through_wal(&main))
+                }
+            }
     }
 
     /// Returns whether a quick check shows that all commits are captured. Does not wait: during a
@@ -159,7 +193,8 @@ impl Primary<'_> {
         let Some((cursor, change)) = index_change.filter(|(c, _)| inner.cursor == Some(*c)) else {
             return false;
         };
-        let LiveHeader::Valid(index) = self.programs.live_header() else {
+        let live = (locked.role()).map(|inner| self.programs.live_header_by(&mut inner.wal.index));
+        let Some(LiveHeader::Valid(index)) = live else {
             return false;
         };
         index.mx_frame == cursor.frame_no

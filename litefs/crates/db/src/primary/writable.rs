@@ -96,6 +96,7 @@ impl Writable {
     /// Closes the WAL of the programs: another file may have its name now.
     pub(crate) fn forget_wal(&mut self) {
         (self.wal.file, self.wal.has_page_sums) = (None, None);
+        self.wal.index = None;
     }
 
     /// Forgets the change counter of the wal-index, which no longer counts from the cursor.
@@ -108,6 +109,7 @@ impl Writable {
 #[derive(Debug, Default)]
 pub(crate) struct WalCapture {
     pub(super) file: Option<File>,
+    pub(super) index: Option<crate::programs::live_index::KeptIndex>,
     /// Where the most recently seen round of the WAL begins. A round lasts from one WAL reset to
     /// the next (see `primary::wal_round`).
     pub(super) round_begin: Option<WalCursor>,

@@ -36,9 +36,19 @@ pub(crate) enum LiveHeader {
     Valid(WalIndexHeader),
 }
 
+/// A descriptor of the wal-index that serves many captures, with its `Programs::index_no`.
+#[derive(Debug)]
+pub(crate) struct KeptIndex(Current, u64);
+
 impl Programs {
+    /// Notes that the name of the wal-index has another file, or none.
+    pub fn index_replaced(&self) {
+        self.index_no.fetch_add(1, Ordering::AcqRel);
+    }
+
     /// Counts a program that opens the wal-index.
     pub fn index_opened(&self) {
+        self.index_replaced();
         self.index_users.fetch_add(1, Ordering::AcqRel);
         self.is_index_unreadable.store(false, Ordering::Release);
         if !self.files.node.has_passthrough() {
@@ -81,6 +91,25 @@ impl Programs {
             None => LiveHeader::Absent,
             Some(None) => LiveHeader::Invalid,
             Some(Some(header)) => LiveHeader::Valid(header),
+        }
+    }
+
+    /// Does the same, and keeps the file open in `kept`. Without passthrough the file to read may
+    /// change at any time, so none is kept.
+    pub(crate) fn live_header_by(&self, kept: &mut Option<KeptIndex>) -> LiveHeader {
+        if !self.is_index_open() || !self.files.node.has_passthrough() {
+            *kept = None;
+            return self.live_header();
+        }
+        let no = self.index_no.load(Ordering::Acquire);
+        if kept.as_ref().is_none_or(|kept| kept.1 != no) {
+            *kept = self.live_index().map(|index| KeptIndex(index, no));
+        }
+        match kept {
+            Some(KeptIndex(index, _)) => {
+                read_header(index).map_or(LiveHeader::Invalid, LiveHeader::Valid)
+            }
+            None => LiveHeader::Absent,
         }
     }
 }

@@ -14,7 +14,7 @@ pub(super) mod removed_wal;
 pub(super) mod syncs;
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 
 use parking_lot::Mutex;
 
@@ -29,6 +29,8 @@ pub struct Programs {
     files: DbFiles,
     status: Arc<Status>,
     index_users: AtomicU32,
+    /// Changes whenever the name of the wal-index may have got another file.
+    index_no: AtomicU64,
     pub(super) wal_users: AtomicU32,
     /// The wal-index that programs use could not be opened in the mount.
     pub(super) is_index_unreadable: AtomicBool,
@@ -56,6 +58,7 @@ impl Programs {
             files: files.clone(),
             status,
             index_users: AtomicU32::new(0),
+            index_no: AtomicU64::new(0),
             wal_users: AtomicU32::new(0),
             is_index_unreadable: AtomicBool::new(false),
             has_uncounted_writer: AtomicBool::new(false),

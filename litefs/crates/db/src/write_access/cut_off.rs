@@ -237,6 +237,7 @@ impl WriteAccess<'_> {
                 inner.forget_index_change();
             }
             inner.stamp = None;
+            self.status.touch();
         }
         for name in &names {
             self.node.invalidate_name(name);

@@ -1,7 +1,8 @@
 //! Arms inotify marks, and turns their events into checks.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::io::PipeReader;
+use std::os::fd::OwnedFd;
 use std::path::Path;
 use std::sync::atomic::Ordering;
 
@@ -10,8 +11,27 @@ use inotify::{EventMask, Inotify, WatchDescriptor, WatchMask, Watches};
 use rustix::event::{PollFd, PollFlags};
 
 use super::{BUSY_WAIT, FILE_SETTLE, Look, Watcher};
+use litefs_base::complaint::is_news;
 use litefs_base::files::with_suffix;
 use litefs_store::Store;
+
+const BUFFER_LEN: usize = 64 << 10;
+/// An event with the longest name.
+const MAX_EVENT_LEN: usize = size_of::<libc::inotify_event>() + 256;
+
+/// The kernel's queue of events.
+#[derive(Debug)]
+pub(super) struct Events {
+    inotify: Inotify,
+    buffer: Vec<u8>,
+}
+
+impl Events {
+    pub(super) fn new(inotify: Inotify) -> Events {
+        let buffer = vec![0; BUFFER_LEN];
+        Events { inotify, buffer }
+    }
+}
 
 /// The one-shot inotify marks that are armed.
 #[derive(Debug, Default)]
@@ -19,6 +39,8 @@ pub(super) struct Marks {
     pub(super) watches: Option<Watches>,
     by_watch: HashMap<WatchDescriptor, Look>,
     by_look: HashMap<Look, WatchDescriptor>,
+    /// The checks whose mark has gone to another name of the same file.
+    displaced: HashSet<Look>,
 }
 
 impl Watcher {
@@ -43,11 +65,11 @@ impl Watcher {
         self.try_arm(&Look::File(main.to_owned()), false).is_ok()
     }
 
-    fn try_arm(&self, look: &Look, is_new_file: bool) -> std::io::Result<bool> {
+    pub(super) fn try_arm(&self, look: &Look, is_new_file: bool) -> std::io::Result<bool> {
         let path = match look {
             Look::Wal(main) => with_suffix(&self.node.dirs.files.join(main), "-wal"),
             Look::File(path) => self.node.dirs.files.join(path),
-            Look::Tree(_) => return Ok(false),
+            Look::Tree(_) | Look::InUse => return Ok(false),
         };
         let mut marks = self.marks.lock();
         if !is_new_file && marks.by_look.contains_key(look) {
@@ -60,43 +82,66 @@ impl Watcher {
             && old != *look
         {
             marks.by_look.remove(&old);
+            marks.displaced.insert(old);
         }
         marks.by_look.insert(look.clone(), watch);
         Ok(true)
     }
 
     /// Runs until `stopped` can be read.
-    pub(super) fn read_events(&self, store: &Store, mut inotify: Inotify, stopped: &PipeReader) {
-        let mut buffer = vec![0; 64 * 1024];
+    pub(super) fn read_events(&self, store: &Store, inotify: &OwnedFd, stopped: &PipeReader) {
         while !self.stop.load(Ordering::Acquire) {
             let mut fds = [
-                PollFd::new(&inotify, PollFlags::IN),
+                PollFd::new(inotify, PollFlags::IN),
                 PollFd::new(stopped, PollFlags::IN),
             ];
             match rustix::event::poll(&mut fds, None) {
-                Ok(0) | Err(rustix::io::Errno::INTR) => continue,
-                Ok(_) => {}
+                Ok(0) | Err(rustix::io::Errno::INTR) => {}
+                Ok(_) if self.take_events(store) => {}
+                Ok(_) => return,
                 Err(error) => {
                     tracing::error!(%error, "inotify poll");
                     return;
                 }
             }
-            let events: Vec<(WatchDescriptor, EventMask)> = match inotify.read_events(&mut buffer) {
-                Ok(events) => events.map(|e| (e.wd, e.mask)).collect(),
-                Err(e) if e.kind() == std::io::ErrorKind::WouldBlock => continue,
+        }
+    }
+
+    /// Handles all events from before the call. Returns `false` if they cannot be read.
+    pub(super) fn take_events(&self, store: &Store) -> bool {
+        let Some(Events { inotify, buffer }) = &mut *self.events.lock() else {
+            return true;
+        };
+        let displaced = std::mem::take(&mut self.marks.lock().displaced);
+        displaced.iter().for_each(|look| note_write(store, look));
+        loop {
+            let events = match inotify.read_events(buffer) {
+                Ok(events) => events,
+                Err(error) if error.kind() == std::io::ErrorKind::WouldBlock => return true,
                 Err(error) => {
-                    tracing::error!(%error, "inotify read");
-                    return;
+                    if is_news("inotify", &error.to_string()) {
+                        tracing::error!(%error, "inotify read");
+                    }
+                    store.all().iter().for_each(|db| db.status().touch());
+                    return false;
                 }
             };
-            for (watch, mask) in events {
-                self.event(store, &watch, mask);
+            let mut count = 0;
+            for event in events {
+                self.event(store, &event.wd, event.mask);
+                count += 1;
+            }
+            // A read that leaves room for another event has emptied the queue (inotify(7)).
+            if count < BUFFER_LEN / MAX_EVENT_LEN {
+                return true;
             }
         }
     }
 
     fn event(&self, store: &Store, watch: &WatchDescriptor, mask: EventMask) {
         if mask.contains(EventMask::Q_OVERFLOW) {
+            // The lost events have ended their marks.
+            self.marks.lock().by_look.clear();
             store.all().iter().for_each(|db| db.status().touch());
             self.look_below(Path::new(""));
             return;
@@ -112,13 +157,20 @@ impl Watcher {
             }
             look
         };
-        if let Look::File(path) = &look {
-            store.at(path).inspect(|db| db.status().touch());
-        }
+        note_write(store, &look);
         match look {
             _ if mask.contains(EventMask::IGNORED) => {}
             Look::Wal(main) => self.wal_grew(main),
             look => self.ask(look, FILE_SETTLE),
         }
     }
+}
+
+/// Notes that the file of a mark may have been written.
+fn note_write(store: &Store, look: &Look) {
+    match look {
+        Look::File(path) => store.at(path).inspect(|db| db.status().touch()),
+        Look::Wal(main) => store.at(main).inspect(|db| db.status().note_in_use()),
+        Look::Tree(_) | Look::InUse => None,
+    };
 }

@@ -9,14 +9,17 @@
 //! A mark reports one event, so a program that keeps writing pays for no more. The watcher polls
 //! its database meanwhile. An event only schedules a check (a `Look`), and the capture finds what
 //! changed. This module has the queue of checks, `marks` the events, and `checks` runs them.
-//! `written` has the new files that responses may have to wait for.
+//! `written` has the new files that responses may have to wait for, and `quiet` finds the
+//! databases that they need not look at.
 
 mod checks;
 mod marks;
+mod quiet;
 mod written;
 
 use std::cell::Cell;
 use std::collections::{BTreeSet, HashMap};
+use std::os::fd::AsFd as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -28,7 +31,7 @@ use inotify::Inotify;
 use parking_lot::{Condvar, Mutex};
 use sqlite_format::header::DB_MAGIC;
 
-use self::marks::Marks;
+use self::marks::{Events, Marks};
 use self::written::Written;
 use litefs_base::files::{open_regular, read_full};
 use litefs_db::{Db, NodeContext};
@@ -57,12 +60,18 @@ enum Look {
     File(PathBuf),
     /// A directory was renamed to this path.
     Tree(PathBuf),
+    /// Many databases are in use, and some may have become quiet.
+    InUse,
 }
 
 /// Watches files and runs the captures that their events ask for.
 #[derive(Debug)]
 pub struct Watcher {
     node: Arc<NodeContext>,
+    /// Held while the databases in use are checked. It is only tried. Order: first.
+    settling: Mutex<()>,
+    /// Held from the read of events until they are noted. Before `marks` and `queue`.
+    events: Mutex<Option<Events>>,
     /// A leaf lock.
     marks: Mutex<Marks>,
     /// Before the store's map of databases. Never held during a capture.
@@ -112,6 +121,8 @@ impl Watcher {
     pub fn new(node: Arc<NodeContext>) -> Arc<Watcher> {
         Arc::new(Watcher {
             node,
+            settling: Mutex::default(),
+            events: Mutex::default(),
             marks: Mutex::default(),
             queue: Mutex::default(),
             written: Mutex::default(),
@@ -126,7 +137,9 @@ impl Watcher {
     /// inotify is unavailable, or a thread cannot start.
     pub fn start(self: &Arc<Self>, store: Arc<Store>) -> std::io::Result<Running> {
         let inotify = Inotify::init()?;
-        self.marks.lock().watches = Some(inotify.watches());
+        let (watches, readable) = (inotify.watches(), inotify.as_fd().try_clone_to_owned()?);
+        *self.events.lock() = Some(Events::new(inotify));
+        self.marks.lock().watches = Some(watches);
         for db in store.all() {
             self.written_at(&db.paths().relative);
         }
@@ -136,7 +149,7 @@ impl Watcher {
         threads.push(
             std::thread::Builder::new()
                 .name("watch".into())
-                .spawn(move || watcher.read_events(&of_events, inotify, &stopped))?,
+                .spawn(move || watcher.read_events(&of_events, &readable, &stopped))?,
         );
         for i in 0..WORKERS {
             let (watcher, store) = (self.clone(), store.clone());
@@ -283,6 +296,7 @@ impl Watcher {
                 }
                 Look::File(path) => self.look_at_file(store, path, &look),
                 Look::Tree(path) => self.look_at_tree(path),
+                Look::InUse => self.settle(store),
             }
         }
     }

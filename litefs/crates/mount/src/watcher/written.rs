@@ -4,7 +4,7 @@
 //! to that (INV-GATE-5), so the mount notes each path before the program's request returns.
 //! Clusters without a gated database note nothing.
 
-use std::collections::HashMap;
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use fuse::Current;
@@ -17,7 +17,7 @@ use litefs_store::Store;
 /// The noted paths, each with the number of its last note.
 #[derive(Debug, Default)]
 pub(super) struct Written {
-    paths: HashMap<PathBuf, u64>,
+    paths: BTreeMap<PathBuf, u64>,
     note_count: u64,
 }
 
