@@ -14,6 +14,7 @@ mod protocols;
 mod requests;
 mod rolling;
 mod sessions;
+mod stalled;
 mod starts;
 mod tokens;
 mod workers;

@@ -35,6 +35,7 @@ use litefs_base::{DbName, clock};
 
 /// The path of the route.
 pub const PATH: &str = "/v1/changes";
+const MAX_TABLE_COUNT: usize = 256;
 const EVENT_STREAM: &str = "text/event-stream";
 
 /// What the route needs of a node.
@@ -96,17 +97,8 @@ async fn changes(
         .flatten()
         .find(|it| !it.is_empty());
     let since = since.as_deref().map(position).transpose()?;
-    let tables = query.tables.unwrap_or_default();
-    let tables = tables
-        .split(',')
-        .map(str::trim)
-        .filter(|name| !name.is_empty());
-    let listener = Listener::new(
-        node.subscribe(&db)?,
-        tables.map(str::to_owned).collect(),
-        since,
-        clock::wall_ms(),
-    );
+    let tables = table_names(&query.tables.unwrap_or_default())?;
+    let listener = Listener::new(node.subscribe(&db)?, tables, since, clock::wall_ms());
     let batches = stream::unfold(listener, |mut listener| async {
         Some((stream::iter(listener.next().await?), listener))
     });
@@ -121,6 +113,22 @@ async fn changes(
         Body::from_stream(batches.flatten().map(Ok::<_, Infallible>)),
     )
         .into_response())
+}
+
+/// Reads the list of tables. Each name costs its listener memory, and time for each event.
+fn table_names(list: &str) -> Result<Vec<String>, NodeError> {
+    let names = list
+        .split(',')
+        .map(str::trim)
+        .filter(|name| !name.is_empty());
+    let names: Vec<&str> = names.take(MAX_TABLE_COUNT + 1).collect();
+    if names.len() > MAX_TABLE_COUNT {
+        return Err(NodeError::BadValue {
+            what: format!("`tables` has more than {MAX_TABLE_COUNT} names"),
+            remedy: "name fewer tables, or leave `tables` out to hear of all".to_owned(),
+        });
+    }
+    Ok(names.into_iter().map(str::to_owned).collect())
 }
 
 fn position(text: &str) -> Result<Pos, NodeError> {

@@ -24,6 +24,7 @@ use tokio_util::sync::CancellationToken;
 use super::limits::Limits;
 use super::routes::Route;
 use super::{Forwarded, NodeError, OwnNames, access, browsers};
+use litefs_net::allowance::{Allowance, head_len};
 use litefs_net::as_last;
 use litefs_net::trunk::{self, Pipe};
 use litefs_net::{Admitted, Lobby, Origin, Seat, Slot, Strangers, admit, admit_local};
@@ -35,6 +36,8 @@ const MAX_HEADERS: usize = 256;
 const MAX_HEAD_LEN: usize = 128 << 10;
 /// The same for a connection that is known not to be a node's.
 const MAX_CLIENT_HEAD_LEN: usize = 32 << 10;
+/// A connection ends after a head that took more memory, because hyper would keep its buffer.
+const KEPT_HEAD_LEN: usize = 32 << 10;
 /// A client has so long for its handshake, and again for the line and headers of each request.
 const HEADER_TIMEOUT: Duration = Duration::from_secs(10);
 /// Requests at a time on one connection of HTTP/2.
@@ -59,11 +62,20 @@ pub(super) struct Connections {
 }
 
 /// Keeps one client from crowding out the others.
-#[derive(Default)]
 pub(super) struct Guards {
     strangers: Strangers,
     of_clients: Limits,
     of_nodes: Limits,
+}
+
+impl Guards {
+    pub(super) fn new(of_clients: Arc<Allowance>) -> Guards {
+        Guards {
+            strangers: Strangers::default(),
+            of_clients: Limits::within(of_clients),
+            of_nodes: Limits::default(),
+        }
+    }
 }
 
 /// The resources of one connection.
@@ -243,11 +255,15 @@ impl Connections {
                     true => &self.guards.of_nodes,
                     false => &self.guards.of_clients,
                 };
+                let query = request.uri().query().unwrap_or_default();
+                let is_long = head_len(query, request.headers()) > KEPT_HEAD_LEN;
                 let request = request.map(Body::new);
                 let serving = limits.serve(&self.routes, self.router.clone(), request, cut_off);
-                serving
-                    .await
-                    .unwrap_or_else(|refusal| as_last(refusal.into_response()))
+                match serving.await {
+                    Ok(response) if is_long => as_last(response),
+                    Ok(response) => response,
+                    Err(refusal) => as_last(refusal.into_response()),
+                }
             }
         };
         let is_upgrade = response.status() == StatusCode::SWITCHING_PROTOCOLS;

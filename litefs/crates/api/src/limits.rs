@@ -9,6 +9,7 @@ mod body;
 mod tests;
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use axum::Router;
 use axum::extract::Request;
@@ -22,16 +23,34 @@ use tower_service::Service as _;
 use super::NodeError;
 use super::routes::{self, Content, Kind, Route};
 use litefs_net::Rate;
+use litefs_net::allowance::{self, Allowance, Part, Use};
 
 /// Bodies and answers up to this length are bounded by the number of requests alone.
 const SMALL_LEN: usize = 64 << 10;
 /// All longer bodies that are in memory have this many bytes together.
 const MAX_BUFFERED_LEN: usize = 256 << 20;
 
+/// The memory of a subscription with its connection, and of an import or export with its chunks.
+const SUBSCRIPTION_LEN: usize = 24 << 10;
+const COPY_LEN: usize = 1 << 20;
+
+/// Returns the memory that a request of a route holds for long. Other routes have to work on a node
+/// whose clients have used up their memory, and their quotas are small or their requests short.
+fn memory_of(route: &Route) -> Option<(Use, usize)> {
+    match route.kind {
+        // A program waits here while it serves a request, so requests must not take this room.
+        Kind::Subscription if route.path == "/v1/wait" => Some((Use::Connection, SUBSCRIPTION_LEN)),
+        Kind::Subscription => Some((Use::Lasting, SUBSCRIPTION_LEN)),
+        Kind::Copy => Some((Use::Request, COPY_LEN)),
+        _ => None,
+    }
+}
+
 /// A request's place in its quota. A route that outlives its answer takes it from the extensions.
 #[derive(Clone)]
 pub(super) struct Place {
     _permit: Arc<OwnedSemaphorePermit>,
+    memory: Option<Arc<Part>>,
 }
 
 /// The limits of one kind.
@@ -108,6 +127,7 @@ impl Quota {
         match self.rate.lock().take(Instant::now().into_std()) {
             true => Ok(Place {
                 _permit: Arc::new(permit),
+                memory: None,
             }),
             false => Err(NodeError::TooMany(format!("{per_second} {name} a second"))),
         }
@@ -118,6 +138,7 @@ impl Quota {
 pub(super) struct Limits {
     quotas: Vec<Quota>,
     buffered: Arc<Semaphore>,
+    allowance: Arc<Allowance>,
 }
 
 impl Default for Limits {
@@ -130,11 +151,35 @@ impl Default for Limits {
         Limits {
             quotas: quotas.into(),
             buffered: Arc::new(Semaphore::new(MAX_BUFFERED_LEN)),
+            allowance: Arc::default(),
         }
     }
 }
 
 impl Limits {
+    /// Makes quotas whose requests take their memory from an allowance.
+    pub(super) fn within(allowance: Arc<Allowance>) -> Limits {
+        Limits {
+            allowance,
+            ..Limits::default()
+        }
+    }
+
+    async fn take_memory(&self, usage: Use, len: usize) -> Result<Arc<Part>, NodeError> {
+        let claim = self.allowance.claim();
+        // Other streams keep their memory. This wait is only for stalled clients to be gone.
+        let patience = match usage {
+            Use::Lasting => Duration::from_millis(10),
+            _ => allowance::PATIENCE,
+        };
+        let what =
+            "other clients have used up its memory; raise `memory` in litefs.yml if it lasts";
+        match tokio::time::timeout(patience, claim.take(usage, len)).await {
+            Ok(part) => Ok(Arc::new(part)),
+            Err(_) => Err(NodeError::NotReady(what.to_owned())),
+        }
+    }
+
     /// Has `router` answer a request within the limits. Cancels `connection` if the client stops
     /// reading the answer.
     pub(super) async fn serve(
@@ -149,7 +194,11 @@ impl Limits {
         let kind = route.map_or(Kind::Query, |route| route.kind);
         let quota = self.quotas.iter().find(|quota| quota.rule.kind == kind);
         let quota = quota.expect("every kind has a rule");
-        let place = quota.enter()?;
+        let mut place = quota.enter()?;
+        if let Some((usage, len)) = route.and_then(memory_of) {
+            let head_len = allowance::head_len(head.uri.query().unwrap_or(""), &head.headers);
+            place.memory = Some(self.take_memory(usage, len + head_len).await?);
+        }
         let (body, memory) = match route.and_then(|route| route.request) {
             // It goes to the disk, whose free space bounds it.
             Some(Content::Database) => (body::paced(body), Vec::new()),

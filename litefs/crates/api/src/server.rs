@@ -39,6 +39,7 @@ use super::routes::{Content, Kind, Need, Route, Table};
 use super::status::Protection;
 use super::stream::{TAKEOVER, accept};
 use litefs_base::DbName;
+use litefs_net::allowance::Allowance;
 use litefs_net::{Clients, Dialer, Lobby, LocalClients};
 use litefs_replication::message::PROTOCOL;
 use litefs_replication::send::Sender;
@@ -143,6 +144,7 @@ pub struct Server {
     dialer: Dialer,
     local: Option<LocalClients>,
     names: OwnNames,
+    allowance: Arc<Allowance>,
     closing: CancellationToken,
 }
 
@@ -158,6 +160,7 @@ impl Server {
             dialer: Dialer::Plain,
             local: None,
             names: OwnNames::default(),
+            allowance: Arc::default(),
             closing: CancellationToken::new(),
         }
     }
@@ -185,6 +188,12 @@ impl Server {
         Server { names, ..self }
     }
 
+    /// Sets the memory of the node's clients.
+    #[must_use]
+    pub fn with_allowance(self, allowance: Arc<Allowance>) -> Server {
+        Server { allowance, ..self }
+    }
+
     /// Returns whether callers need credentials.
     #[must_use]
     pub fn is_guarded(&self) -> bool {
@@ -210,7 +219,7 @@ impl Server {
         let mut clients = Clients::new(listener, slots);
         let shared = Arc::new(Connections {
             lobby: Lobby::new(MAX_UNPROVED),
-            guards: Guards::default(),
+            guards: Guards::new(self.allowance.clone()),
             names: self.names.clone(),
             routes,
             // `limits` has bounded the bodies.

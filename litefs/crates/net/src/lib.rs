@@ -8,6 +8,7 @@
 //! This crate knows `security`, but no route and no database.
 
 mod admit;
+pub mod allowance;
 mod client;
 mod dial;
 mod listen;

@@ -13,6 +13,7 @@ use litefs_cluster::election::Election;
 use litefs_cluster::ports::Ports;
 use litefs_cluster::primary_programs::PrimaryPrograms;
 use litefs_db::NodeContext;
+use litefs_net::allowance::Allowance;
 use litefs_proxy::token::Standing;
 use litefs_proxy::{Identity, InFlight, Primary, ProxyNode, Waiting, WriteAttempts};
 use litefs_store::Store;
@@ -25,6 +26,8 @@ pub(super) struct Proxied {
     pub(super) ports: Arc<Ports>,
     pub(super) node: Arc<NodeContext>,
     pub(super) store: Arc<Store>,
+    pub(super) watcher: Arc<litefs_mount::watcher::Watcher>,
+    pub(super) allowance: Arc<Allowance>,
     pub(super) region: String,
     pub(super) marks: Arc<litefs_cluster::gating::marks::Marks>,
     pub(super) programs: Arc<PrimaryPrograms>,
@@ -205,6 +208,11 @@ impl ProxyNode for Proxied {
         all.iter().map(|db| db.name().clone()).collect()
     }
 
+    fn in_use(&self) -> Vec<DbName> {
+        let dbs = self.watcher.in_use(&self.store);
+        dbs.iter().map(|db| db.name().clone()).collect()
+    }
+
     fn standing(&self, name: &DbName) -> Option<Standing> {
         let Some(db) = self.store.get(name.as_str()) else {
             // A client may have seen it.
@@ -308,11 +316,15 @@ impl ProxyNode for Proxied {
         (self.leased_epoch()).map_or(Duration::ZERO, |_| self.marks.snapshot_time())
     }
 
-    fn gate_len(&self) -> usize {
-        self.node.memory.for_output()
+    fn allowance(&self) -> Arc<Allowance> {
+        self.allowance.clone()
     }
 
     fn changes(&self) -> Changes {
         self.node.hub.subscribe()
+    }
+
+    fn arrivals(&self) -> Changes {
+        self.node.hooks.in_use.arrivals.subscribe()
     }
 }

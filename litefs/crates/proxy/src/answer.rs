@@ -117,7 +117,21 @@ pub(super) fn bad_body(fault: Fault) -> Answer {
             "the request took longer to arrive than proxy.read-timeout",
             "send it faster, or in parts",
         ),
+        Fault::Stalled => say(
+            StatusCode::REQUEST_TIMEOUT,
+            "the request body stalled while this node was short of memory for other clients",
+            "send it again",
+        ),
     })
+}
+
+/// The node has no memory for the request, and nothing of it was done.
+pub(super) fn no_memory() -> Answer {
+    as_last(say(
+        StatusCode::SERVICE_UNAVAILABLE,
+        "other clients have used up the memory of this node; nothing of this request was done",
+        "send it again in a moment; raise `memory` in litefs.yml if it lasts",
+    ))
 }
 
 /// Nothing of the request was done.

@@ -11,16 +11,23 @@ use bytes::Bytes;
 use hyper::HeaderMap;
 use hyper::body::{Body, Frame, Incoming, SizeHint};
 use parking_lot::Mutex;
-use tokio::time::Sleep;
+use tokio::time::{Instant, Sleep};
 
 use super::hold::{self, Held};
+use super::outflow::Outflow;
 use super::port::InFlight;
 use super::read_ahead::ReadAhead;
 use super::requests::Running;
 use super::server::Busy;
+use litefs_net::allowance::{Claim, NARROW_LEN, Part};
 
 /// So much of a request can be sent again, and the rest of the chunk that reaches this length.
 pub(super) const KEPT_LEN: usize = 128 << 10;
+
+/// A kept chunk counts as at least so many bytes.
+const LEAST_KEPT_LEN: usize = 64;
+/// An upload makes progress with each so many bytes. One that trickles counts as stalled.
+const STEP_LEN: usize = 2 << 10;
 
 pub(super) type BodyError = Box<dyn Error + Send + Sync>;
 
@@ -42,7 +49,37 @@ struct Source {
     is_done: bool,
     deadline: Option<Pin<Box<Sleep>>>,
     fault: Option<Fault>,
+    pace: Option<Pace>,
 }
+
+/// Tells a request's claim how long its body has kept the node waiting.
+struct Pace {
+    claim: Arc<Claim>,
+    /// When the wait for the next step began, and the bytes since.
+    step: Option<(Instant, usize)>,
+}
+
+impl Source {
+    /// Polls the client. Is ready without a frame once the client is cut off.
+    fn poll_client(&mut self, cx: &mut Context<'_>) -> Poll<Option<NextFrame>> {
+        let polled = Pin::new(&mut self.body).poll_frame(cx);
+        let Some(Pace { claim, step }) = &mut self.pace else {
+            return polled.map(Some);
+        };
+        let Poll::Ready(next) = polled else {
+            claim.set_waiting(Some(step.get_or_insert_with(|| (Instant::now(), 0)).0));
+            return claim.poll_cut(cx).map(|()| None);
+        };
+        claim.set_waiting(None);
+        if let (Some((_, len)), Some(Ok(frame))) = (&mut *step, &next) {
+            *len += frame.data_ref().map_or(0, Bytes::len);
+        }
+        step.take_if(|(_, len)| *len >= STEP_LEN);
+        Poll::Ready(Some(next))
+    }
+}
+
+type NextFrame = Option<Result<Frame<Bytes>, hyper::Error>>;
 
 /// Why a body did not come in whole.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -51,6 +88,8 @@ pub(super) enum Fault {
     Broken,
     /// It took too long.
     Late,
+    /// It stalled, and other clients needed its memory.
+    Stalled,
 }
 
 impl RequestBody {
@@ -67,9 +106,26 @@ impl RequestBody {
                 is_done: false,
                 deadline: timeout.map(|timeout| Box::pin(tokio::time::sleep(timeout))),
                 fault: None,
+                pace: None,
             }))
         });
         RequestBody { source, len }
+    }
+
+    /// Returns the most bytes of it that are in memory while reads are narrow. hyper queues 16
+    /// chunks for a program that does not read, which is as much as is kept.
+    pub(super) fn held_len(&self) -> usize {
+        let most = KEPT_LEN + 2 * NARROW_LEN;
+        let len = self.len.and_then(|len| usize::try_from(len).ok());
+        len.map_or(most, |len| len.min(most))
+    }
+
+    /// Lets the body be cut off if it stalls.
+    pub(super) fn report_to(&self, claim: &Arc<Claim>) {
+        if let Some(source) = &self.source {
+            let claim = claim.clone();
+            source.lock().pace = Some(Pace { claim, step: None });
+        }
     }
 
     /// Whether there is none.
@@ -141,6 +197,18 @@ impl AttemptBody {
     }
 }
 
+impl Drop for AttemptBody {
+    fn drop(&mut self) {
+        let Some(source) = self.source.as_ref().map(|source| source.lock()) else {
+            return;
+        };
+        // Nothing waits for the rest of the body until the next attempt.
+        if let Some(pace) = source.pace.as_ref().filter(|_| !source.is_done) {
+            pace.claim.set_waiting(None);
+        }
+    }
+}
+
 impl Body for AttemptBody {
     type Data = Bytes;
     type Error = BodyError;
@@ -183,7 +251,11 @@ impl Body for AttemptBody {
                 "the request took too long to arrive (proxy.read-timeout)".into(),
             )));
         }
-        let frame = match ready!(Pin::new(&mut source.body).poll_frame(cx)) {
+        let Some(next) = ready!(source.poll_client(cx)) else {
+            (source.is_spent, source.fault) = (true, Some(Fault::Stalled));
+            return Poll::Ready(Some(Err("the request body has stalled".into())));
+        };
+        let mut frame = match next {
             Some(Ok(frame)) => frame,
             Some(Err(error)) => {
                 source.is_spent = true;
@@ -196,9 +268,11 @@ impl Body for AttemptBody {
             }
         };
         source.is_done = source.body.is_end_stream();
-        match frame.data_ref() {
+        match frame.data_mut() {
             Some(chunk) if source.kept_len < KEPT_LEN => {
-                source.kept_len += chunk.len();
+                // A short chunk would keep the whole buffer that it was read into.
+                *chunk = Bytes::copy_from_slice(chunk);
+                source.kept_len += chunk.len().max(LEAST_KEPT_LEN);
                 source.kept.push(chunk.clone());
                 this.next += 1;
             }
@@ -245,6 +319,7 @@ pub(super) struct AnswerBody {
     /// Keeps databases on this node: a program may write until its response ends.
     pub(super) databases: Option<Arc<()>>,
     running: Option<Running>,
+    memory: Vec<Part>,
     map_trailers: Option<fn(&HeaderMap) -> HeaderMap>,
     /// The last poll gave a frame, which may still be in hyper's buffer.
     is_unflushed: bool,
@@ -257,6 +332,8 @@ enum Kind {
     Theirs(ReadAhead),
     /// The body of this node's program, while it is held.
     Held(Box<Held<ReadAhead>>),
+    /// A long body that is complete otherwise.
+    Flowing(Outflow<AnswerBody>),
 }
 
 impl AnswerBody {
@@ -277,6 +354,7 @@ impl AnswerBody {
             _in_flight: None,
             databases: None,
             running: None,
+            memory: Vec::new(),
             map_trailers: None,
             deadline: None,
             busy: None,
@@ -321,9 +399,30 @@ impl AnswerBody {
         self
     }
 
-    /// Holds the connection busy.
+    /// Keeps the memory of its request until it has gone out, or until its client is cut off.
+    pub(super) fn keeping(mut self, memory: Vec<Part>) -> AnswerBody {
+        let is_short = (self.size_hint().exact()).is_some_and(|len| len <= NARROW_LEN as u64);
+        let claim = memory
+            .first()
+            .filter(|_| !is_short)
+            .map(Part::claim)
+            .cloned();
+        self.memory = memory;
+        match claim {
+            None => self,
+            Some(claim) => AnswerBody {
+                kind: Kind::Flowing(Outflow::new(self, claim)),
+                ..AnswerBody::ours("")
+            },
+        }
+    }
+
+    /// Holds the connection busy. A cut leaves it idle, so that it can be closed in turn.
     pub(super) fn holding(mut self, busy: Busy) -> AnswerBody {
-        self.busy = Some(busy);
+        match &self.kind {
+            Kind::Flowing(flow) => flow.change(|body| body.busy = Some(busy)),
+            _ => self.busy = Some(busy),
+        }
         self
     }
 }
@@ -351,6 +450,7 @@ impl Body for AnswerBody {
             Kind::Ours(text) => Poll::Ready(text.take().map(|text| Ok(Frame::data(text)))),
             Kind::Theirs(body) => Pin::new(body).poll_frame(cx).map_err(Into::into),
             Kind::Held(body) => Pin::new(&mut **body).poll_frame(cx),
+            Kind::Flowing(body) => return Pin::new(body).poll_frame(cx),
         };
         let is_frame = matches!(polled, Poll::Ready(Some(Ok(_))));
         if std::mem::replace(&mut this.is_unflushed, is_frame)
@@ -373,6 +473,7 @@ impl Body for AnswerBody {
             Kind::Ours(text) => text.is_none(),
             Kind::Theirs(body) => body.is_end_stream(),
             Kind::Held(body) => body.is_end_stream(),
+            Kind::Flowing(body) => body.is_end_stream(),
         }
     }
 
@@ -383,6 +484,7 @@ impl Body for AnswerBody {
             // In HTTP/1.1, a body of known length has no trailers.
             _ if self.map_trailers.is_some() => SizeHint::default(),
             Kind::Held(body) => body.size_hint(),
+            Kind::Flowing(body) => body.size_hint(),
             Kind::Theirs(body) => body.size_hint(),
         }
     }

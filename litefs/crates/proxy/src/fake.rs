@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use ltx::{Checksum, Pos, Txid};
 use parking_lot::Mutex;
@@ -11,12 +11,19 @@ use tokio::sync::watch;
 use super::port::{Identity, Primary, ProxyNode, Waiting};
 use super::token::Standing;
 use litefs_base::{ChangeHub, Changes, DbName};
+use litefs_net::allowance::Allowance;
+
+/// The memory of the clients.
+pub(super) const ALLOWED_LEN: usize = 4 << 20;
 
 pub(super) struct FakeNode {
     dbs: Mutex<BTreeMap<DbName, Standing>>,
     hub: ChangeHub,
+    allowance: Arc<Allowance>,
     primary: watch::Sender<Primary>,
     hides_last: AtomicBool,
+    /// How often the proxy has looked at a database.
+    pub(super) look_count: AtomicUsize,
     /// The next `is_seen` ends this node's role, and with it the last commit.
     pub(super) is_being_demoted: AtomicBool,
     /// Marks wait while this is `false`.
@@ -30,8 +37,10 @@ impl FakeNode {
             is_confirming: watch::Sender::new(true),
             dbs: Mutex::default(),
             hub: ChangeHub::new(),
+            allowance: Arc::new(Allowance::new(ALLOWED_LEN, ALLOWED_LEN)),
             primary: watch::Sender::new(Primary::Unknown),
             hides_last: AtomicBool::new(false),
+            look_count: AtomicUsize::new(0),
             is_being_demoted: AtomicBool::new(false),
         })
     }
@@ -58,6 +67,7 @@ impl FakeNode {
     pub(super) fn age(&self, db: &str) {
         let db: DbName = db.parse().unwrap();
         self.dbs.lock().get_mut(&db).unwrap().timestamp_ms = 0;
+        self.hub.publish(&db);
     }
 
     /// Programs do not see the last commit of any database.
@@ -115,10 +125,20 @@ impl ProxyNode for FakeNode {
     }
 
     fn databases(&self) -> Vec<DbName> {
-        self.dbs.lock().keys().cloned().collect()
+        let dbs = self.dbs.lock();
+        self.look_count.fetch_add(dbs.len(), Ordering::Relaxed);
+        dbs.keys().cloned().collect()
+    }
+
+    fn in_use(&self) -> Vec<DbName> {
+        match self.hides_last.load(Ordering::Acquire) {
+            true => self.databases(),
+            false => Vec::new(),
+        }
     }
 
     fn standing(&self, db: &DbName) -> Option<Standing> {
+        self.look_count.fetch_add(1, Ordering::Relaxed);
         self.dbs.lock().get(db).copied()
     }
 
@@ -149,7 +169,15 @@ impl ProxyNode for FakeNode {
         !self.hides_last.load(Ordering::Acquire)
     }
 
+    fn allowance(&self) -> Arc<Allowance> {
+        self.allowance.clone()
+    }
+
     fn changes(&self) -> Changes {
         self.hub.subscribe()
+    }
+
+    fn arrivals(&self) -> Changes {
+        ChangeHub::new().subscribe()
     }
 }

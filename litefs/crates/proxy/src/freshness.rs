@@ -4,7 +4,8 @@
 //! reached them is at least as fresh as the request. So only this node's clock is needed, and a
 //! delayed stream cannot make a read look fresh.
 
-use std::sync::Arc;
+use std::collections::HashSet;
+use std::sync::{Arc, LazyLock};
 use std::time::{Duration, Instant};
 
 use futures_util::FutureExt as _;
@@ -111,12 +112,16 @@ enum Heard {
 }
 
 impl Proof {
-    fn add(&mut self, evidence: Evidence) {
+    fn add(&mut self, mut evidence: Evidence) {
         let same_since = match &self.last {
             Heard::Answer {
                 evidence: last,
                 same_since,
-            } if last.token == evidence.token => same_since.or(evidence.moment),
+            } if last.token == evidence.token => {
+                // `Recent` need not compare its databases with the same list again.
+                evidence.token = last.token.clone();
+                same_since.or(evidence.moment)
+            }
             _ => evidence.moment,
         };
         self.last = Heard::Answer {
@@ -272,18 +277,23 @@ impl Confirm {
     }
 
     /// Returns a moment by which the primary had these positions, unless the primary is silent.
-    pub(super) fn moment_after(&self, token: &Token) -> Option<Moment> {
+    /// First `complete` gets the primary's last list, and may add positions.
+    pub(super) fn moment_after(
+        &self,
+        token: &mut Token,
+        complete: impl FnOnce(&Arc<Token>, &mut Token),
+    ) -> Option<Moment> {
         let Heard::Answer {
             evidence,
             same_since,
         } = &self.proof.lock().last
         else {
+            static NO_LIST: LazyLock<Arc<Token>> = LazyLock::new(Arc::default);
+            complete(&NO_LIST, token);
             return None;
         };
-        let is_listed = token
-            .iter()
-            .all(|(db, seen)| (evidence.token.get(db)).is_some_and(|there| !seen.is_after(there)));
-        if is_listed {
+        complete(&evidence.token, token);
+        if token.iter().all(|(db, seen)| evidence.token.has(db, seen)) {
             return *same_since;
         }
         // The primary read its clock after it was asked, so that clock is at most here by now.
@@ -339,7 +349,12 @@ pub(super) async fn own(
             false => found,
         }
     };
-    positions.capture(&names()).await;
+    let mut in_use = positions.node.in_use();
+    if !in_use.is_empty() {
+        let names: HashSet<DbName> = names().into_iter().collect();
+        in_use.retain(|db| names.contains(db));
+    }
+    positions.capture(&in_use).await;
     let listed = positions.list(epoch, names);
     // Afterwards: it was the only primary at the moment of the looks.
     (positions.node.leased_epoch()? == epoch).then_some(listed)
@@ -368,7 +383,7 @@ mod tests {
         let filter = DatabaseFilter::new(vec!["app.db".parse().unwrap()]);
         let confirm = Arc::new(Confirm::new(
             positions,
-            Nodes::new(&litefs_net::Dialer::Plain),
+            Nodes::new(&litefs_net::Dialer::Plain, &Arc::default()),
             filter,
             Some(only),
         ));

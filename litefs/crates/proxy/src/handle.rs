@@ -46,7 +46,8 @@ use hyper::{Method, Request, Response, StatusCode};
 use self::current::Current;
 pub use self::sightings::Sightings;
 use super::answer::{
-    Answer, Refusal, Relayed, bad_body, bad_request, body_lost, no_primary, outcome_unknown, say,
+    Answer, Refusal, Relayed, bad_body, bad_request, body_lost, no_memory, no_primary,
+    outcome_unknown, say,
 };
 use super::body::AnswerBody;
 use super::freshness::Confirm;
@@ -59,11 +60,14 @@ use super::nodes::Nodes;
 use super::port::{Identity, Primary, ProxyNode};
 use super::positions::Positions;
 use super::read_ahead::ReadAhead;
+use super::recent::{Newest, Recent};
 use super::rules::{self, Class};
 use super::token::Token;
 use super::{cookies, cors, grpc, requests, sessions, spans, upgrade};
+use litefs_base::DbName;
 use litefs_base::timeouts::TARGET_PATIENCE;
 use litefs_config::{self as config, Consistency, PathPattern, Redirect};
+use litefs_net::allowance::Allowance;
 use litefs_net::as_last;
 use litefs_traces as traces;
 
@@ -82,12 +86,17 @@ const UNKNOWN: Duration = Duration::from_millis(200);
 const TAKEOVER: Duration = Duration::from_secs(2);
 const TAKEOVER_PACE: Duration = Duration::from_millis(5);
 
+/// The memory of the connection by which another node forwards a request. TLS buffers 64 KiB of a
+/// stalled response (`DEFAULT_BUFFER_LIMIT` in rustls), but most responses are short.
+const NODE_LINK_LEN: usize = 48 << 10;
+
 /// The proxy of a node.
 pub(super) struct Proxy {
     pub(super) config: config::Proxy,
     node: Arc<dyn ProxyNode>,
     me: Identity,
     positions: Arc<Positions>,
+    recent: Recent,
     confirm: Arc<Confirm>,
     target: Link,
     nodes: Arc<Nodes>,
@@ -100,8 +109,7 @@ pub(super) struct Proxy {
     has_program_answered: AtomicBool,
     learned: detour::Learned,
     writing: writing::Writing,
-    /// The bytes that responses may still read ahead while they wait for their marks.
-    gate_room: Arc<tokio::sync::Semaphore>,
+    pub(super) allowance: Arc<Allowance>,
     observer: sightings::Observer,
 }
 
@@ -146,11 +154,12 @@ impl Proxy {
         positions: Arc<Positions>,
         nodes: Arc<Nodes>,
     ) -> Proxy {
+        let allowance = positions.node.allowance();
         Proxy {
             node: positions.node.clone(),
             me: positions.node.identity(),
-            gate_room: Arc::new(tokio::sync::Semaphore::new(positions.node.gate_len())),
             observer: sightings::Observer::new(positions.node.clone(), config.only.clone()),
+            recent: Recent::new(positions.node.clone(), config.databases.clone()),
             confirm: Arc::new(
                 Confirm::new(
                     positions.clone(),
@@ -162,9 +171,10 @@ impl Proxy {
             ),
             config,
             positions,
-            target: Link::to_target(),
+            target: Link::to_target(&allowance),
             nodes,
-            grpc_target: Link::to_grpc_target(),
+            grpc_target: Link::to_grpc_target(&allowance),
+            allowance,
             health: Health::default(),
             requests: requests::Counter::default(),
             pages: pages::Pages::default(),
@@ -206,7 +216,9 @@ impl Proxy {
             spans::begin(&mut inbound);
             self.requests.run(inbound.is_endless())
         });
+        let has_memory = class == Class::Health || inbound.take_memory(&self.allowance, 0).await;
         let mut answer = match class {
+            _ if !has_memory => no_memory(),
             Class::Passthrough => self.pass_through(&mut inbound).await,
             Class::Health => {
                 let (node, query) = (&*self.node, path.query());
@@ -250,6 +262,9 @@ impl Proxy {
         };
         if self.node.cluster_id().is_none_or(|ours| ours != cluster) {
             return Refusal::OtherCluster.answer();
+        }
+        if !inbound.take_memory(&self.allowance, NODE_LINK_LEN).await {
+            return no_memory();
         }
         spans::begin(&mut inbound);
         let running = self.requests.run(inbound.is_endless());
@@ -310,11 +325,8 @@ impl Proxy {
         }
         let databases = inbound.keep(None);
         answer.body_mut().databases = databases.filter(|_| !inbound.is_endless());
-        let started = inbound.started;
-        match self.config.timeouts.write {
-            None => answer,
-            Some(timeout) => answer.map(|body| body.until(Some((started + timeout).into()))),
-        }
+        let deadline = (self.config.timeouts.write).map(|limit| (inbound.started + limit).into());
+        answer.map(|body| (body.until(deadline)).keeping(std::mem::take(&mut inbound.memory)))
     }
 
     /// Names this node in a response that it served, if the operator wants that.
@@ -625,12 +637,11 @@ impl Proxy {
             let error = match sent {
                 Ok(mut answer) => {
                     if reason != Reason::Passthrough {
-                        let (node, room) = (self.node.clone(), self.gate_room.clone());
                         answer.extensions_mut().insert(Hold {
-                            node,
+                            node: self.node.clone(),
                             history,
                             asked_at: inbound.started,
-                            room,
+                            claim: inbound.claim().cloned(),
                         });
                     }
                     self.has_program_answered.store(true, Ordering::Relaxed);
@@ -688,11 +699,19 @@ impl Proxy {
         }
     }
 
-    /// Where this node is, as far as it concerns a client.
-    fn here(&self, caller: &Token) -> Token {
-        let mut names = self
-            .positions
-            .names(&self.config.databases, self.config.only.as_ref());
+    /// Returns the databases of `proxy.db` that a token may have room for.
+    fn newest(&self) -> Newest {
+        match &self.config.only {
+            Some(db) => Newest {
+                names: vec![db.clone()],
+                has_more: false,
+            },
+            None => self.recent.newest(),
+        }
+    }
+
+    /// Returns where this node is in the client's databases, and in `names`.
+    fn here(&self, caller: &Token, mut names: Vec<DbName>) -> Token {
         if self.config.only.is_none() {
             for (db, _) in caller.iter() {
                 if !names.contains(db) {
@@ -707,7 +726,7 @@ impl Proxy {
         match class {
             Class::Write => Kind::Write { is_at_home: false },
             _ => Kind::Read {
-                before: self.here(caller),
+                before: self.here(caller, self.newest().names),
                 is_followed: level != Consistency::Eventual,
             },
         }

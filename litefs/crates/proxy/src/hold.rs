@@ -18,15 +18,15 @@ use futures_util::stream::BoxStream;
 use futures_util::{FutureExt as _, TryStreamExt as _};
 use http_body_util::{BodyExt as _, StreamBody};
 use hyper::body::{Body, Frame, SizeHint};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, timeout_at};
 
 use super::body::BodyError;
 use super::port::{Confirming, Marking, ProxyNode};
 use super::window::Window;
 use litefs_base::timeouts::COMMIT_PATIENCE;
+use litefs_net::allowance::{Claim, Part, Use};
 
-/// A small frame counts as so many bytes, because of its mark and of the buffer that it lies in.
+/// A small frame counts as so many bytes, because of its mark.
 const LEAST_LEN: usize = 1 << 10;
 
 /// The bytes that come from the program on an upgraded connection.
@@ -43,8 +43,8 @@ pub(super) struct Hold {
     pub(super) history: u64,
     /// A time before the program got the request.
     pub(super) asked_at: std::time::Instant,
-    /// The bytes that all responses together may still read ahead.
-    pub(super) room: Arc<Semaphore>,
+    /// Pays for the frames that are read ahead.
+    pub(super) claim: Option<Arc<Claim>>,
 }
 
 impl Hold {
@@ -107,6 +107,8 @@ pub(super) struct Held<B> {
     queue: VecDeque<Entry>,
     /// Bytes of data in `queue`.
     len: usize,
+    /// Bytes of data that the client has taken.
+    sent_len: usize,
     window: Window,
 }
 
@@ -115,7 +117,7 @@ struct Entry {
     frame: Option<Result<Frame<Bytes>, BodyError>>,
     confirming: Option<Confirming>,
     /// Without room, nothing more is read until this entry has left.
-    room: Option<OwnedSemaphorePermit>,
+    room: Option<Part>,
 }
 
 impl Entry {
@@ -132,6 +134,7 @@ impl<B: Body<Data = Bytes, Error: Into<BodyError>> + Unpin> Held<B> {
             hold,
             queue: VecDeque::new(),
             len: 0,
+            sent_len: 0,
             window: Window::new(),
         }
     }
@@ -176,11 +179,19 @@ impl<B: Body<Data = Bytes, Error: Into<BodyError>> + Unpin> Held<B> {
 
     fn push(&mut self, mut entry: Entry) {
         self.len += entry.len();
-        // One response takes three quarters of the room at most.
-        let (room, len) = (&self.hold.room, entry.len().max(LEAST_LEN));
-        if self.len / 3 <= room.available_permits() {
-            let len = u32::try_from(len).unwrap_or(u32::MAX);
-            entry.room = room.clone().try_acquire_many_owned(len).ok();
+        if let Some(claim) = &self.hold.claim {
+            let len = entry.len().max(LEAST_LEN);
+            entry.room = claim.try_take(Use::ReadAhead, len);
+            // Stalled clients give way, as far as this one has shown that it reads.
+            if entry.room.is_none() && self.len < self.sent_len {
+                claim.make_room(Use::ReadAhead, len);
+            }
+        }
+        if let (Some(_), Some(Ok(frame))) = (&entry.room, &mut entry.frame)
+            && let Some(data) = frame.data_mut()
+        {
+            // It would keep the whole buffer that it was read into.
+            *data = Bytes::copy_from_slice(data);
         }
         self.queue.push_back(entry);
     }
@@ -227,6 +238,7 @@ impl<B: Body<Data = Bytes, Error: Into<BodyError>> + Unpin> Body for Held<B> {
             return Poll::Ready(Some(Err(error.into())));
         }
         this.len -= first.len();
+        this.sent_len = this.sent_len.saturating_add(first.len());
         this.window.count_sent(first.len(), Instant::now());
         Poll::Ready(this.queue.pop_front().and_then(|entry| entry.frame))
     }

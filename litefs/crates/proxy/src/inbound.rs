@@ -16,6 +16,7 @@ use super::answer::{Answer, bad_request, say};
 use super::body::{AttemptBody, KEPT_LEN, Pause, RequestBody};
 use super::headers::{self, Hop};
 use super::{cookies, cors, forwarded, grpc, links, rules};
+use litefs_net::allowance::{self, Allowance, Claim, Part, Use};
 use litefs_traces::Span;
 
 /// How long a server that is to ask for a body may take to do so (RFC 9110, 10.1.1: nobody waits
@@ -25,6 +26,9 @@ const ASK_NODE: Duration = Duration::from_secs(5);
 /// A body up to this length fits into the buffers of a TCP connection. A node that refuses a longer
 /// one closes the connection while it is being written, and the refusal would be lost.
 const BUFFERED_LEN: usize = 64 << 10;
+/// The memory of a request with narrow reads: its task, its connection to the program or to another
+/// node, and the chunks of its response.
+const REQUEST_LEN: usize = 48 << 10;
 /// What follows the cluster's id where the expectation is the node's and not the client's.
 const EXPECT_IS_OURS: &str = ";expect";
 
@@ -58,6 +62,8 @@ pub(super) struct Inbound {
     /// Keeps the databases that the request is to write on this node.
     databases: Option<Arc<()>>,
     pub(super) is_grpc: bool,
+    /// Its parts of the allowance. They go on to its response.
+    pub(super) memory: Vec<Part>,
     /// It ends when the head of the response is ready.
     pub(super) span: Span,
     /// Holds hyper's record of how the names of the headers were spelt.
@@ -71,6 +77,30 @@ impl Inbound {
     /// Keeps these databases on this node, and returns those that were kept before.
     pub(super) fn keep(&mut self, databases: Option<Arc<()>>) -> Option<Arc<()>> {
         std::mem::replace(&mut self.databases, databases)
+    }
+
+    /// Takes the memory for the request, and `more_len` bytes. Returns `false` if there is no room
+    /// in time.
+    pub(super) async fn take_memory(&mut self, all: &Arc<Allowance>, more_len: usize) -> bool {
+        let head_len = allowance::head_len(self.path.as_str(), &self.headers);
+        let len = REQUEST_LEN + head_len + self.body.held_len() + more_len;
+        let usage = match self.is_endless() {
+            true => Use::Lasting,
+            false => Use::Request,
+        };
+        let claim = all.claim();
+        let taken = tokio::time::timeout(allowance::PATIENCE, claim.take(usage, len)).await;
+        // A call of gRPC may be silent for any time.
+        if !self.is_grpc {
+            self.body.report_to(&claim);
+        }
+        self.memory.extend(taken);
+        !self.memory.is_empty()
+    }
+
+    /// Returns its claim, once it has memory.
+    pub(super) fn claim(&self) -> Option<&Arc<Claim>> {
+        self.memory.first().map(Part::claim)
     }
 
     /// Takes a client's request.
@@ -190,6 +220,7 @@ impl Inbound {
             detour: None,
             databases: None,
             is_grpc: false,
+            memory: Vec::new(),
             span: Span::NONE,
             extensions: parts.extensions,
             hop,

@@ -37,10 +37,12 @@ mod links;
 mod memory;
 mod moment;
 mod nodes;
+mod outflow;
 mod peer;
 mod port;
 mod positions;
 mod read_ahead;
+mod recent;
 mod requests;
 mod room;
 mod rules;
@@ -102,8 +104,8 @@ impl Front {
         config: Option<&config::Proxy>,
         dialer: &Dialer,
     ) -> Arc<Front> {
+        let nodes = Nodes::new(dialer, &node.allowance());
         let positions = Positions::new(node);
-        let nodes = Nodes::new(dialer);
         let proxy =
             config.map(|config| Proxy::new(config.clone(), positions.clone(), nodes.clone()));
         Arc::new(Front {

@@ -2,6 +2,7 @@
 
 use std::error::Error;
 use std::io;
+use std::sync::Arc;
 use std::time::Duration;
 
 use hyper::body::Incoming;
@@ -14,13 +15,17 @@ use hyper_util::rt::TokioIo;
 
 use super::body::AttemptBody;
 use super::room::Seat;
+use litefs_net::allowance::{Allowance, LimitedConnector};
 use litefs_net::trunk::Trunk;
-use litefs_net::{Connector, Dialer, NODE_IDLE, pool_builder};
+use litefs_net::{Dialer, NODE_IDLE, pool_builder};
 
 /// A program may close a connection that it was silent on at the very moment when a request is sent
 /// on it, and nobody knows then whether it was done. One that was used a moment ago is not closed
 /// yet.
 const TARGET_IDLE: Duration = Duration::from_secs(1);
+/// The program is near, so a small buffer is fast. The kernel would let that of a stalled download
+/// grow to megabytes (`tcp_rmem` in tcp(7)).
+const TARGET_BUFFER_LEN: usize = 64 << 10;
 /// How long it may take to connect.
 pub(super) const CONNECT: Duration = Duration::from_secs(2);
 /// Headers of an answer, at most. Nodes add theirs to those of a program.
@@ -30,7 +35,7 @@ const MAX_NODE_HEADERS: usize = 300;
 
 /// Sends requests over pooled connections.
 #[derive(Clone)]
-pub(super) struct Link(legacy::Client<Connector, AttemptBody>);
+pub(super) struct Link(legacy::Client<LimitedConnector, AttemptBody>);
 
 /// Why there is no answer.
 #[derive(Debug)]
@@ -53,29 +58,30 @@ impl SendError {
 
 impl Link {
     /// To the program.
-    pub(super) fn to_target() -> Link {
-        Link::to_program(false)
+    pub(super) fn to_target(allowance: &Arc<Allowance>) -> Link {
+        Link::to_program(false, allowance)
     }
 
     /// To the program, in HTTP/2 with prior knowledge.
-    pub(super) fn to_grpc_target() -> Link {
-        Link::to_program(true)
+    pub(super) fn to_grpc_target(allowance: &Arc<Allowance>) -> Link {
+        Link::to_program(true, allowance)
     }
 
-    fn to_program(is_http2: bool) -> Link {
+    fn to_program(is_http2: bool, allowance: &Arc<Allowance>) -> Link {
         let mut builder = builder();
         builder.http2_only(is_http2).pool_idle_timeout(TARGET_IDLE);
-        Link(builder.build(Dialer::Plain.within(CONNECT)))
+        let connector = (Dialer::Plain.within(CONNECT)).with_receive_buffer(TARGET_BUFFER_LEN);
+        Link(builder.build(LimitedConnector(connector, allowance.clone())))
     }
 
     /// To other nodes.
-    pub(super) fn to_nodes(dialer: &Dialer) -> Link {
+    pub(super) fn to_nodes(dialer: &Dialer, allowance: &Arc<Allowance>) -> Link {
         let connector = dialer.within(CONNECT).with_keepalive();
         let mut builder = builder();
         builder
             .pool_idle_timeout(NODE_IDLE)
             .http1_max_headers(MAX_NODE_HEADERS);
-        Link(builder.build(connector))
+        Link(builder.build(LimitedConnector(connector, allowance.clone())))
     }
 
     pub(super) async fn send(

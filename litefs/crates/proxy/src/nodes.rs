@@ -14,6 +14,7 @@ use super::inbound::Inbound;
 use super::links::{self, CONNECT, Link, SendError};
 use super::peer::Peer;
 use super::room::{Room, Seat};
+use litefs_net::allowance::Allowance;
 use litefs_net::trunk::Trunk;
 use litefs_net::{Connector, Dialer};
 
@@ -38,11 +39,11 @@ pub(super) struct Route {
 }
 
 impl Nodes {
-    pub(super) fn new(dialer: &Dialer) -> Arc<Nodes> {
+    pub(super) fn new(dialer: &Dialer, allowance: &Arc<Allowance>) -> Arc<Nodes> {
         Arc::new(Nodes {
-            pool: Link::to_nodes(dialer),
+            pool: Link::to_nodes(dialer, allowance),
             connector: dialer.within(CONNECT).with_keepalive(),
-            room: Room::new(),
+            room: Room::new(allowance.max_len() / 2),
             peers: Mutex::default(),
         })
     }

@@ -141,6 +141,9 @@ pub trait ProxyNode: Send + Sync + 'static {
     }
     /// Databases that there are.
     fn databases(&self) -> Vec<DbName>;
+    /// Returns the databases for which [`is_captured`](ProxyNode::is_captured) or
+    /// [`is_seen`](ProxyNode::is_seen) may be false. Idle databases cost nothing.
+    fn in_use(&self) -> Vec<DbName>;
     /// Where a database is; nothing if it is not there.
     fn standing(&self, db: &DbName) -> Option<Standing>;
     /// The newest position that a program here can have seen. It is ahead of
@@ -201,13 +204,13 @@ pub trait ProxyNode: Send + Sync + 'static {
         std::time::Duration::ZERO
     }
 
-    /// Returns how many bytes of responses may wait for their marks.
-    fn gate_len(&self) -> usize {
-        0
-    }
+    /// Returns the memory of the node's clients.
+    fn allowance(&self) -> std::sync::Arc<litefs_net::allowance::Allowance>;
 
     /// Tells of databases that move.
     fn changes(&self) -> Changes;
+    /// Tells of databases whose [`newest_visible`](ProxyNode::newest_visible) moves before that.
+    fn arrivals(&self) -> Changes;
 }
 
 /// Ends once the primary is another node than the one at `url`.

@@ -14,10 +14,6 @@ use super::port::ProxyNode;
 use super::token::{Seen, Standing, Token};
 use litefs_base::{DatabaseFilter, DbName};
 
-/// Of several databases, those go into a token whose last commit is younger; a client's cookie is
-/// kept no longer.
-const RECENT: Duration = Duration::from_secs(300);
-
 /// How often to look whether a commit that is held is seen: usually, a majority has it within a
 /// millisecond.
 const SHOWN: Duration = Duration::from_micros(500);
@@ -85,6 +81,13 @@ impl Positions {
         }
     }
 
+    /// Returns the databases in use that a filter takes, or that one if it is about one.
+    pub(super) fn in_use(&self, filter: &DatabaseFilter, only: Option<&DbName>) -> Vec<DbName> {
+        let mut names = self.node.in_use();
+        names.retain(|db| only.map_or_else(|| filter.matches(db), |only| db == only));
+        names
+    }
+
     /// Databases that a filter takes; just the one, if it is about one.
     pub(super) fn names(&self, filter: &DatabaseFilter, only: Option<&DbName>) -> Vec<DbName> {
         match only {
@@ -129,8 +132,7 @@ impl Positions {
         let here = |db: &DbName| Some((db.clone(), self.node.newest_visible(db)?));
         let mut found: Vec<(DbName, Standing)> = dbs.iter().filter_map(here).collect();
         if found.len() > 1 {
-            let since =
-                litefs_base::clock::wall_ms() - i64::try_from(RECENT.as_millis()).unwrap_or(0);
+            let since = super::recent::since_ms();
             found.retain(|(_, at)| at.timestamp_ms >= since);
         }
         let mut token = Token::default();

@@ -25,9 +25,11 @@ pub(super) struct Room {
 pub(super) type Seat = [OwnedSemaphorePermit; 2];
 
 impl Room {
-    pub(super) fn new() -> Room {
+    /// Makes the room for windows of `len` bytes in all.
+    pub(super) fn new(len: usize) -> Room {
+        let request_count = MAX_REQUESTS.min(len / PIPE_WINDOW as usize);
         Room {
-            requests: Arc::new(Semaphore::new(MAX_REQUESTS)),
+            requests: Arc::new(Semaphore::new(request_count)),
             bodies: Arc::new(Semaphore::new(MAX_BODIES_LEN)),
         }
     }
@@ -52,7 +54,7 @@ mod tests {
 
     #[test]
     fn requests_and_long_bodies_are_bounded_and_give_their_room_back() {
-        let room = Room::new();
+        let room = Room::new(usize::MAX);
         let fill = |len| std::iter::from_fn(|| room.take(len)).collect::<Vec<_>>();
         let chunked = fill(None);
         assert_eq!(chunked.len(), 4);

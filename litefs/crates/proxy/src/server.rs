@@ -1,8 +1,7 @@
 //! The proxy's listener: HTTP/1.1, and HTTP/2 with prior knowledge.
 //!
-//! An idle client costs a descriptor and a few kilobytes. An active one adds up to 64 KiB of
-//! headers, and the part of its body that is in transit. A client that exceeds a timeout is
-//! disconnected.
+//! Each connection and each request takes its memory from the node's allowance first
+//! (`net::allowance`). A client that exceeds a timeout is disconnected.
 
 use std::future::Future;
 use std::net::IpAddr;
@@ -13,7 +12,7 @@ use std::time::{Duration, Instant};
 
 use hyper::body::{Body as _, Incoming};
 use hyper::service::service_fn;
-use hyper::{Request, Response, Version};
+use hyper::{Request, Response, StatusCode, Version};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use parking_lot::Mutex;
 use tokio::net::{TcpListener, TcpStream};
@@ -24,10 +23,22 @@ use tokio_util::sync::CancellationToken;
 use super::body::AnswerBody;
 use super::handle::Proxy;
 use super::socket::Socket;
+use litefs_net::allowance::{Claim, Part, Use};
 use litefs_net::{Clients, Slot, begins_with_http2, listen};
 
 /// Connections at a time; more wait in the kernel's backlog.
 const MAX_CONNECTIONS: usize = 32_768;
+/// The memory of a connection: its task, and the two buffers of hyper.
+const CONNECTION_LEN: usize = 16 << 10;
+/// That memory covers a head of this length.
+const SHORT_HEAD_LEN: usize = 4 << 10;
+/// The further memory of a connection of HTTP/2, and the bytes of bodies that it may leave unread
+/// with and without room for speed.
+const HTTP2_LEN: usize = 32 << 10;
+const WIDE_WINDOW: u32 = 1 << 20;
+const NARROW_WINDOW: u32 = 64 << 10;
+/// Unsent bytes that the kernel may hold. It would take megabytes for a client that stalls.
+const NOTSENT_LOWAT: u32 = 32 << 10;
 /// Longest request line and headers.
 const MAX_HEAD_LEN: usize = 64 << 10;
 const MAX_HEADERS: usize = 200;
@@ -83,13 +94,17 @@ pub(super) async fn serve(
     let served = Arc::new(());
     let mut clients = Clients::new(listener, slots);
     loop {
-        let (slot, tcp, client) = tokio::select! {
-            () = stop.cancelled() => break,
-            client = clients.next() => client,
+        let next = async {
+            let client = clients.next().await;
+            let claim = proxy.allowance.claim();
+            (client, claim.take(Use::Connection, CONNECTION_LEN).await)
+        };
+        let Some(((slot, tcp, client), memory)) = stop.run_until_cancelled(next).await else {
+            break;
         };
         let (proxy, stop, alive) = (proxy.clone(), stop.clone(), served.clone());
         tokio::spawn(async move {
-            connection(proxy, tcp, client.ip(), slot, stop).await;
+            connection(proxy, tcp, client.ip(), (slot, memory), stop).await;
             drop(alive);
         });
     }
@@ -112,13 +127,14 @@ fn tune(tcp: &TcpStream) {
         .with_interval(ASKED_EVERY)
         .with_retries(ASKED_TIMES);
     let _ = socket2::SockRef::from(tcp).set_tcp_keepalive(&keepalive);
+    let _ = socket2::SockRef::from(tcp).set_tcp_notsent_lowat(NOTSENT_LOWAT);
 }
 
 async fn connection(
     proxy: Arc<Proxy>,
     tcp: TcpStream,
     client: IpAddr,
-    slot: Slot,
+    (slot, memory): (Slot, Part),
     stop: CancellationToken,
 ) {
     tune(&tcp);
@@ -127,16 +143,20 @@ async fn connection(
         idle: proxy.config.timeouts.idle,
         answer: proxy.config.timeouts.write.map(|limit| limit + STUCK),
     };
+    let claim = memory.claim().clone();
+    claim.set_waiting(Some(tokio::time::Instant::now()));
     let beginning = begins_with_http2(&tcp);
     let is_http2 = tokio::select! {
+        biased;
         beginning = within(limits.head, beginning) => match beginning {
             Some(Ok(is_http2)) => is_http2,
             _ => return,
         },
         () = stop.cancelled() => return,
+        () = claim.until_cut() => return,
     };
-    let activity = Arc::new(Activity::new(is_http2));
-    let io = TokioIo::new(Socket::new(tcp, activity.clone(), slot));
+    let activity = Arc::new(Activity::new(is_http2, claim.clone()));
+    let io = TokioIo::new(Socket::new(tcp, activity.clone(), (slot, memory)));
     let service = service_fn({
         let activity = activity.clone();
         move |request: Request<Incoming>| {
@@ -148,6 +168,9 @@ async fn connection(
                 if lacks_chunks && answer.body().size_hint().exact().is_none() {
                     (busy.activity.is_delimited_by_close).store(true, Ordering::Relaxed);
                 }
+                if answer.status() == StatusCode::SWITCHING_PROTOCOLS {
+                    busy.activity.state.lock().is_upgraded = true;
+                }
                 Ok::<Response<AnswerBody>, std::convert::Infallible>(
                     answer.map(|body| body.holding(busy)),
                 )
@@ -156,8 +179,12 @@ async fn connection(
     });
     let watch = watch(activity, limits);
     if is_http2 {
+        let wide = claim.try_take(Use::Speed, WIDE_WINDOW as usize);
+        let window = wide.as_ref().map_or(NARROW_WINDOW, |_| WIDE_WINDOW);
+        let _memory = claim.add(Use::Connection, HTTP2_LEN + NARROW_WINDOW as usize);
         let mut builder = hyper::server::conn::http2::Builder::new(TokioExecutor::new());
         builder
+            .initial_connection_window_size(window)
             .timer(TokioTimer::new())
             .max_header_list_size(u32::try_from(MAX_HEAD_LEN).unwrap_or(u32::MAX))
             .max_concurrent_streams(MAX_STREAMS)
@@ -230,6 +257,8 @@ pub(super) struct Activity {
     state: Mutex<State>,
     is_http2: bool,
     is_delimited_by_close: AtomicBool,
+    /// It waits for its client while no request is under way. Order: after `state`.
+    pub(super) claim: Arc<Claim>,
 }
 
 #[derive(Debug)]
@@ -239,6 +268,11 @@ struct State {
     /// Since when headers are on their way.
     head_since: Option<Instant>,
     idle_since: Instant,
+    /// The bytes of those headers so far.
+    head_len: usize,
+    /// The longest head that has memory, and the parts for it. hyper keeps its buffer.
+    longest_head: (usize, Vec<Part>),
+    is_upgraded: bool,
 }
 
 enum TooLong {
@@ -248,15 +282,19 @@ enum TooLong {
 }
 
 impl Activity {
-    fn new(is_http2: bool) -> Activity {
+    fn new(is_http2: bool, claim: Arc<Claim>) -> Activity {
         let now = Instant::now();
         Activity {
             state: Mutex::new(State {
                 under_way: Vec::new(),
                 head_since: (!is_http2).then_some(now),
                 idle_since: now,
+                head_len: 0,
+                longest_head: (SHORT_HEAD_LEN, Vec::new()),
+                is_upgraded: false,
             }),
             is_http2,
+            claim,
             is_delimited_by_close: AtomicBool::new(false),
         }
     }
@@ -266,14 +304,31 @@ impl Activity {
         self.is_delimited_by_close.load(Ordering::Relaxed)
     }
 
-    pub(super) fn received(&self) {
+    pub(super) fn received(&self, len: usize) {
         if self.is_http2 {
             return; // pings, among others
         }
         let mut state = self.state.lock();
-        if state.under_way.is_empty() && state.head_since.is_none() {
-            state.head_since = Some(Instant::now());
+        if state.under_way.is_empty() && !state.is_upgraded {
+            state.head_since.get_or_insert_with(Instant::now);
+            state.head_len += len;
         }
+    }
+
+    /// Takes the memory for a long head that is not complete. Returns `false` if there is no room.
+    pub(super) fn may_read(&self) -> bool {
+        let State {
+            head_len,
+            longest_head: (longest, parts),
+            ..
+        } = &mut *self.state.lock();
+        if *head_len <= *longest {
+            return true;
+        }
+        // hyper doubles its buffer.
+        let part = self.claim.try_take(Use::Connection, 2 * *head_len);
+        *longest += *head_len;
+        part.map(|part| parts.push(part)).is_some()
     }
 
     /// Returns what takes too long, or when to look again.
@@ -297,13 +352,21 @@ impl Activity {
     }
 }
 
-/// Ends when a client takes too long.
+/// Ends when a client takes too long, or is cut off.
 async fn watch(activity: Arc<Activity>, limits: Limits) -> TooLong {
     loop {
         match activity.judge(limits, Instant::now()) {
-            Ok(at) => tokio::time::sleep_until(at.into()).await,
+            Ok(at) => tokio::select! {
+                () = tokio::time::sleep_until(at.into()) => {}
+                () = activity.claim.until_cut() => break,
+            },
             Err(what) => return what,
         }
+    }
+    // A request that has begun at this moment gets its response.
+    match activity.state.lock().under_way.is_empty() {
+        true => TooLong::Head,
+        false => TooLong::Idle,
     }
 }
 
@@ -320,7 +383,8 @@ impl Busy {
         {
             let mut state = activity.state.lock();
             state.under_way.push(since);
-            state.head_since = None;
+            (state.head_since, state.head_len) = (None, 0);
+            activity.claim.set_waiting(None);
         }
         Busy { activity, since }
     }
@@ -334,12 +398,16 @@ impl Drop for Busy {
             state.under_way.swap_remove(ours);
         }
         state.idle_since = Instant::now();
+        if state.under_way.is_empty() && !state.is_upgraded {
+            (self.activity.claim).set_waiting(Some(state.idle_since.into()));
+        }
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use litefs_net::allowance::Allowance;
 
     #[tokio::test]
     async fn clients_that_vanish_are_noticed() {
@@ -360,7 +428,7 @@ mod tests {
             idle: Some(Duration::from_secs(5)),
             answer: None,
         };
-        let activity = Arc::new(Activity::new(false));
+        let activity = Arc::new(Activity::new(false, Arc::<Allowance>::default().claim()));
         let t0 = activity.state.lock().idle_since;
         let after = |s| t0 + Duration::from_secs(s);
         assert!(matches!(
@@ -380,7 +448,7 @@ mod tests {
             activity.judge(limits, idle + Duration::from_secs(5)),
             Err(TooLong::Idle)
         ));
-        activity.received();
+        activity.received(1);
         assert!(matches!(
             activity.judge(limits, idle + Duration::from_secs(4)),
             Err(TooLong::Head)

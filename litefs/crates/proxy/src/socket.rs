@@ -23,13 +23,14 @@ use tokio::net::TcpStream;
 
 use super::server::Activity;
 use litefs_net::Slot;
+use litefs_net::allowance::{Part, ReadLimit};
 
 /// How long a connection that ends waits for its client, and how many bytes it reads meanwhile.
 pub(super) const LINGER: Duration = Duration::from_secs(10);
 const LINGER_LEN: u64 = 256 << 20;
 const POLL: Duration = Duration::from_millis(10);
 
-/// A socket that reports to its [`Activity`]. It keeps its slot also after an upgrade.
+/// A socket that reports to its [`Activity`]. It keeps its slot and its memory after an upgrade.
 pub(super) struct Socket {
     tcp: TcpStream,
     activity: Arc<Activity>,
@@ -37,12 +38,14 @@ pub(super) struct Socket {
     has_ended: bool,
     /// A close resets the connection.
     resets: bool,
-    slot: Arc<Slot>,
+    slot: Arc<(Slot, Part)>,
+    limit: ReadLimit,
 }
 
 impl Socket {
-    pub(super) fn new(tcp: TcpStream, activity: Arc<Activity>, slot: Slot) -> Socket {
+    pub(super) fn new(tcp: TcpStream, activity: Arc<Activity>, slot: (Slot, Part)) -> Socket {
         Socket {
+            limit: ReadLimit::new(activity.claim.clone()),
             tcp,
             activity,
             has_ended: false,
@@ -67,7 +70,7 @@ impl Socket {
 
 impl Drop for Socket {
     fn drop(&mut self) {
-        if self.has_ended && !self.resets {
+        if self.has_ended && !self.resets || self.activity.claim.is_cut() {
             return;
         }
         // Without a descriptor to spare, it just ends.
@@ -76,8 +79,12 @@ impl Drop for Socket {
         {
             let (resets, slot) = (self.resets, self.slot.clone());
             runtime.spawn(async move {
-                let _ = tokio::time::timeout(LINGER, linger(same.into(), resets)).await;
-                drop(slot);
+                let claim = slot.1.claim();
+                claim.set_waiting(Some(tokio::time::Instant::now()));
+                tokio::select! {
+                    _ = tokio::time::timeout(LINGER, linger(same.into(), resets)) => {}
+                    () = claim.until_cut() => {}
+                }
             });
         }
     }
@@ -113,12 +120,16 @@ impl AsyncRead for Socket {
         cx: &mut Context<'_>,
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
+        let this = &mut *self;
+        if !this.activity.may_read() {
+            return Poll::Ready(Err(io::ErrorKind::OutOfMemory.into()));
+        }
         let before = buf.filled().len();
-        let polled = Pin::new(&mut self.tcp).poll_read(cx, buf);
+        let polled = this.limit.poll_read(Pin::new(&mut this.tcp), cx, buf);
         if buf.filled().len() > before {
-            self.activity.received();
+            this.activity.received(buf.filled().len() - before);
         } else if polled.is_ready() {
-            self.has_ended = true;
+            this.has_ended = true;
         }
         polled
     }

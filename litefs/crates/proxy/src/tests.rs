@@ -1,7 +1,10 @@
 //! Tests the proxy with a fake node and a scripted program.
 
+mod memory;
+
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, mpsc};
 use std::time::{Duration, Instant};
 
@@ -11,7 +14,7 @@ use tokio_util::sync::CancellationToken;
 use super::fake::FakeNode;
 use super::handle::Proxy;
 use super::nodes::Nodes;
-use super::port::Primary;
+use super::port::{Primary, ProxyNode as _};
 use super::positions::Positions;
 use super::server;
 use super::token::Token;
@@ -87,7 +90,7 @@ fn site(
     let proxy = Proxy::new(
         config,
         Positions::new(node.clone()),
-        Nodes::new(&litefs_net::Dialer::Plain),
+        Nodes::new(&litefs_net::Dialer::Plain, &node.allowance()),
     );
     let stop = CancellationToken::new();
     tokio::spawn(server::serve(
@@ -170,6 +173,27 @@ fn the_token_of_a_write_has_what_was_written_however_many_databases_its_client_s
             && lines.iter().any(|line| line.starts_with("litefs-position")),
         "{answer}"
     );
+}
+
+#[test]
+fn a_response_looks_at_no_more_databases_beside_a_thousand_tenants_than_beside_twenty() {
+    for (method, is_primary) in [("GET", true), ("POST", true), ("GET", false)] {
+        let looks = [20, 1000].map(|count| {
+            let site = site(|_| {}, |_, tcp| say(tcp, "200 OK"));
+            (0..count).for_each(|no| site.node.put(&format!("{no:04}"), 1, 1));
+            if !is_primary {
+                site.node.set_primary(Primary::Unknown);
+            }
+            let request = format!("{method} / HTTP/1.1");
+            site.ask(&request);
+            site.node.put("new", 2, 1);
+            site.node.look_count.store(0, Ordering::Relaxed);
+            let answer = site.ask(&request);
+            assert_eq!(answer.contains("position: *:"), is_primary, "{answer}");
+            site.node.look_count.load(Ordering::Relaxed)
+        });
+        assert_eq!(looks[0], looks[1], "{method}");
+    }
 }
 
 #[test]

@@ -28,6 +28,8 @@ pub const MAX_LEN: usize = 3500;
 pub const MAX_DATABASES: usize = 40;
 /// Longest text that a response carries.
 pub(super) const ISSUED_LEN: usize = 360;
+/// Most databases in such a text. A position with the shortest name has 38 bytes, and a separator.
+pub(super) const MAX_ISSUED_COUNT: usize = (ISSUED_LEN + 1) / 39;
 /// Begins the part that holds a moment. In a database's name, a star is escaped.
 const REST: &str = "*:";
 
@@ -246,6 +248,11 @@ impl Token {
     #[must_use]
     pub fn get(&self, db: &DbName) -> Option<&Seen> {
         self.named.get(db)
+    }
+
+    /// Returns whether it names a database at this position, or at a later one.
+    pub(super) fn has(&self, db: &DbName, seen: &Seen) -> bool {
+        self.get(db).is_some_and(|there| !seen.is_after(there))
     }
 
     /// All of it.

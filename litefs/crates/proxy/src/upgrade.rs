@@ -4,6 +4,7 @@ use std::io;
 use std::sync::Arc;
 use std::task::Poll;
 
+use futures_util::future::OptionFuture;
 use futures_util::{FutureExt as _, StreamExt as _, TryStreamExt as _};
 use hyper::upgrade::Upgraded;
 use hyper::{Response, StatusCode, Version};
@@ -20,9 +21,12 @@ use super::inbound::Inbound;
 use super::port::{InFlight, Primary, ProxyNode};
 use super::read_ahead::ReadAhead;
 use super::socket::LINGER;
+use litefs_net::allowance::{Claim, Use};
 
 /// Bytes that are read at a time from an upgraded connection.
 const READ_LEN: usize = 8 << 10;
+/// The memory of a relay, which takes the place of that of its request.
+const RELAY_LEN: usize = 2 * READ_LEN;
 
 /// Passes an answer on. A connection that is upgraded by it, and may be written through, ends when
 /// `as_primary` is primary no more: the client connects again, and comes to the node that is.
@@ -49,11 +53,15 @@ pub(super) fn pass(
     let hold = answer.extensions().get::<Hold>().cloned();
     let hop = headers::strip_hop_by_hop(answer.headers_mut());
     hop.restore(answer.headers_mut());
+    let claim = inbound.claim().cloned();
+    let memory = (claim.as_ref()).map(|claim| claim.add(Use::Lasting, RELAY_LEN));
+    inbound.memory.clear();
     tokio::spawn(async move {
         match tokio::try_join!(client, server) {
-            Ok((client, server)) => relay(client, server, hold, as_primary).await,
+            Ok((client, server)) => relay(client, server, hold, claim, as_primary).await,
             Err(error) => tracing::debug!(%error, "a connection closed before it was upgraded"),
         }
+        drop(memory);
     });
     answer.map(|_| AnswerBody::ours(""))
 }
@@ -65,6 +73,7 @@ async fn relay(
     client: Upgraded,
     server: Upgraded,
     hold: Option<Hold>,
+    claim: Option<Arc<Claim>>,
     as_primary: Option<Arc<dyn ProxyNode>>,
 ) {
     let (mut from_client, to_client) = tokio::io::split(TokioIo::new(client));
@@ -75,7 +84,7 @@ async fn relay(
         if let Some(hold) = hold {
             chunks = hold.upgraded(chunks);
         }
-        if deliver(chunks, to_client).await.is_err() {
+        if deliver(chunks, to_client, claim.as_deref()).await.is_err() {
             stop.cancel();
         }
         delivered.cancel();
@@ -103,6 +112,7 @@ async fn relay(
         // An error says that the client is gone.
         _ = futures_util::future::try_join(down, up) => {}
         () = role => {}
+        Some(()) = OptionFuture::from(claim.as_deref().map(Claim::until_cut)) => {}
     }
 }
 
@@ -119,10 +129,18 @@ fn read_until(server: impl AsyncRead + Unpin + Send + 'static, stop: Cancellatio
 }
 
 /// Writes the chunks to the client, and then ends that direction.
-async fn deliver(mut chunks: Chunks, mut client: impl AsyncWrite + Unpin) -> Result<(), BodyError> {
+async fn deliver(
+    mut chunks: Chunks,
+    mut client: impl AsyncWrite + Unpin,
+    claim: Option<&Claim>,
+) -> Result<(), BodyError> {
     let end = loop {
         match chunks.try_next().await {
-            Ok(Some(chunk)) => send(&mut client, &chunk).await?,
+            Ok(Some(chunk)) => {
+                claim.inspect(|claim| claim.set_waiting(Some(tokio::time::Instant::now())));
+                send(&mut client, &chunk).await?;
+                claim.inspect(|claim| claim.set_waiting(None));
+            }
             end => break end,
         }
     };

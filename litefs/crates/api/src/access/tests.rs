@@ -87,7 +87,7 @@ async fn serve(security: Option<Arc<Security>>, is_far: bool) -> String {
     let local = LocalClients::beside(&listener, &Dialer::of_node(security.clone())).unwrap();
     let shared = Arc::new(Connections {
         lobby: Lobby::new(LOBBY),
-        guards: Guards::default(),
+        guards: Guards::new(Arc::default()),
         names: crate::OwnNames::default(),
         routes: all(),
         router: axum::Router::new().fallback(async || ()),

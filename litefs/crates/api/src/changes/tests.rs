@@ -208,3 +208,11 @@ async fn one_of_many_listeners_rests_once_after_it_has_fallen_behind() {
         assert!((500..510).contains(&began.elapsed().as_millis()));
     }
 }
+
+#[test]
+fn a_long_list_of_tables_is_refused() {
+    let names = |count| super::table_names(&" t ,,".repeat(count));
+    assert_eq!(names(256).unwrap(), vec!["t"; 256]);
+    let error = names(257).unwrap_err().to_string();
+    assert!(error.contains("more than 256 names"), "{error}");
+}

@@ -55,6 +55,30 @@ async fn every_route_refuses_a_body_without_end_and_one_that_trickles() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn listeners_count_with_their_headers_and_leave_room_for_waits_and_reports() {
+    let allowance = Arc::new(Allowance::new(1 << 20, 1 << 20));
+    let (limits, connection) = (Limits::within(allowance.clone()), CancellationToken::new());
+    let router = Router::new().fallback(async || endless(1, BODY_STALL));
+    let get = async |path: &str| {
+        let request = Request::get(path).body(Body::empty()).unwrap();
+        let answer = (limits.serve(&all(), router.clone(), request, &connection)).await;
+        answer.into_response()
+    };
+    let (mut kept, path) = (Vec::new(), format!("/v1/changes?{}", "t".repeat(30_000)));
+    for _ in 0..10 {
+        kept.push(get(&path).await);
+    }
+    let statuses = Vec::from_iter(kept.iter().map(|answer| answer.status().as_u16()));
+    assert_eq!(statuses, [[200; 6].as_slice(), &[503; 4]].concat());
+    for path in ["/v1/wait", "/v1/status"] {
+        assert_eq!(get(path).await.status(), 200);
+    }
+    drop(kept);
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    assert_eq!(allowance.used_len(), 0);
+}
+
+#[tokio::test(start_paused = true)]
 async fn an_import_may_take_any_time_while_it_keeps_its_pace() {
     let mut steady = body::paced(endless(SMALL_LEN, BODY_STALL / 2));
     for _ in 0..100 {

@@ -4,7 +4,7 @@
 //! |---|---|---|
 //! | a quarter | one transaction | it travels as a snapshot, from disk to disk |
 //! | a quarter | ranges that `gated` hides on a replica | the replica shows them, and responses wait |
-//! | half | responses that `gated` holds | each moves one chunk in a round trip |
+//! | half | clients: their connections, requests and held responses | `net::allowance` |
 //! | half | the bytes on their way to a replica | the primary waits for the replica |
 //! | a quarter | the feeds of changes | events name tables, or everything, in place of rows |
 //! | half | everything that stays between two transactions | the caches of all databases are freed |
@@ -22,6 +22,8 @@ const LIMIT_FILES: [&str; 3] = ["memory.max", "memory.high", "memory.limit_in_by
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Budget {
     bytes: u64,
+    /// The share of clients. Without a setting it grows with the machine, beyond the budget.
+    client_len: u64,
 }
 
 impl Default for Budget {
@@ -33,12 +35,17 @@ impl Default for Budget {
 impl Budget {
     /// Returns the budget that is set, or else the one for this machine and control group.
     pub fn of_setting(bytes: Option<u64>) -> Budget {
-        bytes.map_or_else(|| Budget::for_limit(limit()), |bytes| Budget { bytes })
+        let set = |bytes| Budget {
+            bytes,
+            client_len: bytes / 2,
+        };
+        bytes.map_or_else(|| Budget::for_limit(limit()), set)
     }
 
     fn for_limit(limit: u64) -> Budget {
         let bytes = (limit / 4).clamp(*DEFAULT_LENS.start(), *DEFAULT_LENS.end());
-        Budget { bytes }
+        let client_len = (limit / 8).max(bytes / 2);
+        Budget { bytes, client_len }
     }
 
     /// Returns the whole budget.
@@ -51,7 +58,12 @@ impl Budget {
         usize::try_from(self.bytes / 4).unwrap_or(usize::MAX)
     }
 
-    /// Returns the most bytes of programs' output that wait for a confirmation.
+    /// Returns the most bytes that clients make the node hold.
+    pub fn for_clients(self) -> usize {
+        usize::try_from(self.client_len).unwrap_or(usize::MAX / 2)
+    }
+
+    /// Returns how many of those may be output of programs that waits for a confirmation.
     pub fn for_output(self) -> usize {
         2 * self.for_gate()
     }
@@ -104,6 +116,14 @@ mod tests {
         for (limit_mib, mib) in [(64, 32), (128, 32), (256, 64), (512, 128), (24_000, 128)] {
             assert_eq!(Budget::for_limit(limit_mib << 20).bytes(), mib << 20);
         }
+    }
+
+    #[test]
+    fn clients_get_half_of_a_budget_and_more_only_on_a_large_machine_without_a_setting() {
+        for (limit_mib, mib) in [(64, 16), (256, 32), (512, 64), (8192, 1024)] {
+            assert_eq!(Budget::for_limit(limit_mib << 20).for_clients(), mib << 20);
+        }
+        assert_eq!(Budget::of_setting(Some(64 << 20)).for_clients(), 32 << 20);
     }
 
     #[test]

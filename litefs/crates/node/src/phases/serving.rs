@@ -22,6 +22,7 @@ use litefs_cluster::gating::marks::Marks;
 use litefs_cluster::ports::Ports;
 use litefs_config::{Resolved, Role};
 use litefs_net::LocalClients;
+use litefs_net::allowance::Allowance;
 use litefs_replication::replicas::Replicas;
 use litefs_replication::send::{SendConfig, Sender};
 use litefs_replication::session::Limits;
@@ -115,7 +116,9 @@ impl Serving {
             leased_epoch: joined.leased_epoch.clone(),
             target: target.subscribe(),
         });
-        let front = front(config, joined);
+        let memory = node.memory;
+        let allowance = Arc::new(Allowance::new(memory.for_clients(), memory.for_output()));
+        let front = front(config, joined, allowance.clone());
         let desk = desk(config, joined, &front, &backups);
         let recorder = Recorder::start(
             config,
@@ -129,6 +132,7 @@ impl Serving {
         let fixed_primary = (config.lease.role == Role::Primary).then(|| desk.me.clone());
         let server = Server::new(api.clone(), sender.clone(), for_winner)
             .with_forwarded(front.clone())
+            .with_allowance(allowance)
             .with_names(litefs_api::OwnNames::new(config.lease.host_names()))
             .with_net(dialer.clone(), listeners.local);
         let verifier = verify::Verifier::new(
@@ -220,7 +224,11 @@ impl Serving {
 }
 
 /// Makes the proxy, and the routes that every node has of it.
-fn front(config: &Resolved, joined: &Joined) -> Arc<litefs_proxy::Front> {
+fn front(
+    config: &Resolved,
+    joined: &Joined,
+    allowance: Arc<Allowance>,
+) -> Arc<litefs_proxy::Front> {
     let ports = &joined.roles.ports;
     // The settings may have changed, so that no primary confirms a database here any more.
     let (node, store) = (&ports.node, &ports.store);
@@ -234,6 +242,8 @@ fn front(config: &Resolved, joined: &Joined) -> Arc<litefs_proxy::Front> {
         marks: Marks::new(node.clone(), store.clone(), joined.roles.watcher.clone()),
         node: node.clone(),
         store: store.clone(),
+        watcher: joined.roles.watcher.clone(),
+        allowance,
         programs: joined.roles.programs.clone(),
         borrower: joined.borrower.clone(),
         refusals: joined.refusals.clone(),

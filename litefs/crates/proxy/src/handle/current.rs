@@ -147,9 +147,13 @@ impl Proxy {
     /// any client, may have seen. A commit in doubt from the last epoch stays hidden for
     /// longer than any bound.
     fn must_show(&self, token: &Token, level: Consistency) -> Token {
+        let all = || match &self.config.only {
+            Some(db) => self.here(token, vec![db.clone()]),
+            None => self.here(token, self.positions.in_use(&self.config.databases, None)),
+        };
         match level {
-            Consistency::Strong | Consistency::Bounded(_) => self.here(token),
-            Consistency::Session if token.rest.is_some() => self.here(token),
+            Consistency::Strong | Consistency::Bounded(_) => all(),
+            Consistency::Session if token.rest.is_some() => all(),
             Consistency::Session => token.clone(),
             Consistency::Eventual => Token::default(),
         }

@@ -162,7 +162,7 @@ impl Proxy {
         {
             return None;
         }
-        let had = self.here(&Token::default());
+        let had = self.here(&Token::default(), self.newest().names);
         let second = async {
             match has_given_up {
                 true => {
@@ -209,7 +209,7 @@ impl Proxy {
     /// Commits do not say which request made them, so any commit counts.
     async fn has_committed_since(&self, commit_count: u64) -> bool {
         let (filter, only) = (&self.config.databases, self.config.only.as_ref());
-        let names = self.positions.names(filter, only);
+        let names = self.positions.in_use(filter, only);
         self.positions.capture(&names).await;
         self.node.commit_count() != commit_count
     }

@@ -12,6 +12,7 @@ use crate::headers::POSITION;
 use crate::inbound::Inbound;
 use crate::moment::Moment;
 use crate::read_ahead::ReadAhead;
+use crate::recent::Newest;
 use crate::token::{ISSUED_LEN, Token};
 use crate::{caching, cookies, upgrade};
 use litefs_base::DbName;
@@ -53,20 +54,26 @@ impl Proxy {
         // A replica's program that gets a write has borrowed the database.
         if leased_epoch.is_some() || is_write {
             let (filter, only) = (&self.config.databases, self.config.only.as_ref());
-            let mut names = self.positions.names(filter, only);
-            if is_write && let Some(all) = self.positions.all_if_misnamed(filter, &names) {
-                self.warn_of_wrong_name(&all);
-                (names, is_misnamed) = (all, true);
-            }
+            let misnamed = || self.positions.all_if_misnamed(filter, &self.newest().names);
+            let mut names = match is_write.then(misnamed).flatten() {
+                Some(all) => {
+                    self.warn_of_wrong_name(&all);
+                    is_misnamed = true;
+                    self.node.in_use()
+                }
+                None if only.is_some_and(|db| self.node.is_gated(db)) => Vec::new(),
+                None => self.positions.in_use(filter, only),
+            };
             names.retain(|db| !self.node.is_gated(db));
             self.positions.capture(&names).await;
         }
-        let here = self.here(caller);
+        let Newest { names, has_more } = self.newest();
+        let here = self.here(caller, names);
         let mut token = self.advanced(caller, &here, leased_epoch);
         if is_misnamed {
             token.rest = token.rest.max(leased_epoch.map(Moment::now));
         }
-        let token = self.shortened(token, is_write);
+        let token = self.shortened(token, has_more, is_write);
         let token = token.as_ref().unwrap_or(caller);
         let needs_cookie = match &kind {
             Kind::Write { .. } => true,
@@ -114,15 +121,22 @@ impl Proxy {
     }
 
     /// Makes a token short enough to issue. Returns nothing for a read that would need a moment
-    /// while no primary answers: no node could serve the client's next read.
-    fn shortened(&self, mut token: Token, is_write: bool) -> Option<Token> {
-        let left_out = self.positions.shorten(&mut token);
-        if left_out.is_empty() {
+    /// while no primary answers: no node could serve the client's next read. `has_more` says that
+    /// the token lacks recent positions already.
+    fn shortened(&self, mut token: Token, has_more: bool, is_write: bool) -> Option<Token> {
+        let mut left_out = self.positions.shorten(&mut token);
+        if left_out.is_empty() && !has_more {
             return Some(token);
         }
         let moment = match self.node.leased_epoch() {
             Some(epoch) => Some(Moment::now(epoch)),
-            None => self.confirm.moment_after(&left_out),
+            // One position stands for all those that the token has never had.
+            None => self.confirm.moment_after(&mut left_out, |list, left_out| {
+                let unlisted = has_more.then(|| self.recent.unlisted(list, &token));
+                if let Some((db, seen)) = unlisted.flatten() {
+                    left_out.advance(db, seen);
+                }
+            }),
         };
         let moment = match moment {
             Some(moment) if !left_out.is_newer_than(moment.epoch) => moment,

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use hyper::StatusCode;
+use hyper::body::Body as _;
 use hyper_util::client::legacy::connect::capture_connection;
 
 use super::Proxy;
@@ -13,6 +14,8 @@ use crate::links::SendError;
 use crate::peer::Peer;
 use crate::port::replaced;
 use crate::{grpc, spans, upgrade};
+use litefs_net::allowance::Use;
+use litefs_net::trunk::PIPE_WINDOW;
 use litefs_traces::Kind;
 
 /// A request that has waited so long has its node probed. The pauses double up to the second value.
@@ -23,6 +26,8 @@ const RAREST_PROBE: Duration = Duration::from_secs(30);
 const LAST_WORDS: Duration = Duration::from_millis(500);
 /// How often a request looks at the result of a probe.
 const LOOK: Duration = Duration::from_millis(50);
+/// The bytes of a response that may lie unread in TLS: a record, and its plain text.
+const TLS_LEN: u32 = 32 << 10;
 
 impl Proxy {
     /// Sends a request to the node that should be the primary, or on a detour. An error is a reason to try again:
@@ -82,6 +87,11 @@ impl Proxy {
         match Refusal::of(&answer) {
             None => {
                 self.warn_of_split_session(inbound, answer.status());
+                let most = if is_trunk { PIPE_WINDOW } else { TLS_LEN };
+                let len = answer.body().size_hint().exact().unwrap_or(u64::MAX);
+                let len = usize::try_from(len.min(most.into())).unwrap_or_default();
+                let unread = inbound.claim().map(|claim| claim.add(Use::Speed, len));
+                inbound.memory.extend(unread);
                 let mut answer = grpc::unpack(upgrade::pass(inbound, answer, None));
                 answer.extensions_mut().insert(Relayed);
                 Ok(answer)

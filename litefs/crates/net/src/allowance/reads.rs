@@ -1,0 +1,141 @@
+//! Keeps the buffers of hyper small, unless the allowance has room for larger ones.
+//!
+//! hyper begins with a buffer of 8 KiB, and doubles it whenever a read fills it (`ReadStrategy` in
+//! proto/h1/io.rs). Its own maximum also bounds the heads of messages, so it cannot be lowered. A
+//! read that stays one byte short keeps the buffer as it is.
+
+use std::io;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+
+use futures_util::future::BoxFuture;
+use hyper::Uri;
+use hyper_util::client::legacy::connect::{Connected, Connection};
+use hyper_util::rt::TokioIo;
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tower_service::Service;
+
+use super::{Allowance, Claim, Part, Use};
+use crate::{Connector, Stream};
+
+/// The longest read that needs no part of its own.
+pub const NARROW_LEN: usize = (8 << 10) - 1;
+const WIDEST_LEN: usize = (256 << 10) - 1;
+/// The buffers of one transfer: one is read into, one waits in hyper's channel, one in the proxy,
+/// and one is written.
+const BUFFER_COUNT: usize = 4;
+
+/// The longest read of one connection.
+#[derive(Debug)]
+pub struct ReadLimit {
+    len: usize,
+    claim: Arc<Claim>,
+    parts: Vec<Part>,
+}
+
+impl ReadLimit {
+    /// Begins with narrow reads.
+    #[must_use]
+    pub fn new(claim: Arc<Claim>) -> ReadLimit {
+        ReadLimit {
+            len: NARROW_LEN,
+            claim,
+            parts: Vec::new(),
+        }
+    }
+
+    /// Reads within the limit. A read that reaches the limit doubles it, if there is room.
+    pub fn poll_read(
+        &mut self,
+        io: Pin<&mut impl AsyncRead>,
+        cx: &mut Context<'_>,
+        buf: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        let mut limited = buf.take(self.len);
+        let start = limited.filled().as_ptr();
+        ready!(io.poll_read(cx, &mut limited))?;
+        assert_eq!(start, limited.filled().as_ptr(), "the buffer was replaced");
+        let len = limited.filled().len();
+        // SAFETY: `limited` is the unfilled part of `buf`, and the read has filled so much of it.
+        unsafe { buf.assume_init(len) };
+        buf.advance(len);
+        if len == self.len
+            && len < WIDEST_LEN
+            && let Some(part) = self.claim.try_take(Use::Speed, BUFFER_COUNT * (len + 1))
+        {
+            self.parts.push(part);
+            self.len = 2 * len + 1;
+        }
+        Poll::Ready(Ok(()))
+    }
+}
+
+/// Opens connections that have a [`ReadLimit`], for a pool of hyper's.
+#[derive(Debug, Clone)]
+pub struct LimitedConnector(pub Connector, pub Arc<Allowance>);
+
+/// Such a connection.
+pub struct Limited(Stream, ReadLimit);
+
+impl Service<Uri> for LimitedConnector {
+    type Response = TokioIo<Limited>;
+    type Error = io::Error;
+    type Future = BoxFuture<'static, io::Result<TokioIo<Limited>>>;
+
+    fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.0.poll_ready(cx)
+    }
+
+    fn call(&mut self, uri: Uri) -> Self::Future {
+        let (opening, limit) = (self.0.call(uri), ReadLimit::new(self.1.claim()));
+        Box::pin(async { Ok(TokioIo::new(Limited(opening.await?.into_inner(), limit))) })
+    }
+}
+
+impl AsyncRead for Limited {
+    fn poll_read(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buf: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        let Limited(stream, limit) = self.get_mut();
+        limit.poll_read(Pin::new(stream), cx, buf)
+    }
+}
+
+impl AsyncWrite for Limited {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buf: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.0).poll_write(cx, buf)
+    }
+
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bufs: &[io::IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.0).poll_write_vectored(cx, bufs)
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        true
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.0).poll_flush(cx)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.0).poll_shutdown(cx)
+    }
+}
+
+impl Connection for Limited {
+    fn connected(&self) -> Connected {
+        self.0.connected()
+    }
+}

@@ -1,0 +1,79 @@
+//! The allowance on a paused clock.
+
+use tokio::io::ReadBuf;
+use tokio::time::timeout;
+
+use super::*;
+
+const KIB: usize = 1 << 10;
+
+fn allowance(kib: usize) -> Arc<Allowance> {
+    Arc::new(Allowance::new(kib * KIB, kib * KIB))
+}
+
+/// Takes parts of one KiB for as many clients as there is room for.
+fn fill(all: &Arc<Allowance>, usage: Use) -> Vec<Part> {
+    std::iter::from_fn(|| all.claim().try_take(usage, KIB)).collect()
+}
+
+#[test]
+fn no_use_takes_the_room_that_a_request_or_its_refusal_needs() {
+    for first in [Use::Connection, Use::Lasting, Use::ReadAhead, Use::Speed] {
+        let all = allowance(64);
+        let parts = [first, Use::Request].map(|usage| fill(&all, usage));
+        assert!(parts[0].len() <= 48 && parts[1].len() >= 8, "{first:?}");
+        drop(parts);
+        assert_eq!(all.used_len(), 0);
+        assert!(all.state.lock().claims.is_empty());
+    }
+    let all = allowance(64);
+    let parts = [Use::Request, Use::Connection].map(|usage| fill(&all, usage));
+    assert_eq!(parts.each_ref().map(Vec::len), [56, 8]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_stalled_clients_are_cut_off_and_only_for_work_that_has_no_room() {
+    let all = allowance(64);
+    let stalled = [8, 1].map(|kib| all.claim().add(Use::Request, kib * KIB));
+    let [large, small] = stalled.each_ref().map(|part| part.claim().clone());
+    let began = Instant::now();
+    (stalled.iter()).for_each(|part| part.claim().set_waiting(Some(began)));
+    let [freed, _kept] = stalled;
+    large.on_cut(move || drop(freed));
+    let moving = fill(&all, Use::Request);
+    let part = all.claim().take(Use::Request, KIB).await;
+    assert!((STALL..2 * STALL).contains(&began.elapsed()));
+    assert!(large.is_cut() && !small.is_cut());
+    assert!(moving.iter().all(|part| !part.claim().is_cut()));
+    drop((part, all.claim().take(Use::Request, KIB).await));
+    assert!(!small.is_cut());
+}
+
+#[tokio::test(start_paused = true)]
+async fn work_gets_room_in_the_order_of_its_arrival() {
+    let all = allowance(64);
+    let mut parts = fill(&all, Use::Request);
+    let (first, second) = (all.claim(), all.claim());
+    let mut waiting = std::pin::pin!(first.take(Use::Request, 2 * KIB));
+    assert!(timeout(PATIENCE, &mut waiting).await.is_err());
+    parts.pop();
+    assert!((timeout(PATIENCE, second.take(Use::Request, KIB)).await).is_err());
+    parts.pop();
+    assert!(timeout(PATIENCE, waiting).await.is_ok());
+}
+
+#[test]
+fn reads_grow_only_while_there_is_room() {
+    for (kib, longest) in [(0, NARROW_LEN), (1 << 10, (64 << 10) - 1)] {
+        let all = allowance(kib);
+        let (mut limit, mut bytes) = (ReadLimit::new(all.claim()), vec![0; 1 << 20]);
+        let mut cx = Context::from_waker(std::task::Waker::noop());
+        let lens = (0..10).map(|_| {
+            let (mut buf, mut io) = (ReadBuf::new(&mut bytes), tokio::io::repeat(7));
+            let read = limit.poll_read(std::pin::Pin::new(&mut io), &mut cx, &mut buf);
+            assert!(read.is_ready() && buf.filled().iter().all(|byte| *byte == 7));
+            buf.filled().len()
+        });
+        assert_eq!(lens.max(), Some(longest));
+    }
+}

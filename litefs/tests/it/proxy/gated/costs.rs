@@ -1,0 +1,191 @@
+//! What a response costs the daemon. These tests count calls and wake-ups, and time nothing.
+//!
+//! Heartbeats and the upkeep only add to a count. So the cheapest of many requests is the same on a
+//! busy machine.
+
+use std::fs;
+
+use inotify::{EventMask, Inotify, WatchMask};
+use rusqlite::Connection;
+
+use super::*;
+
+/// The ways in which SQLite commits, each with other signs for litefs.
+const MODES: [&str; 5] = [
+    "journal_mode=wal; PRAGMA synchronous=off",
+    "locking_mode=exclusive; PRAGMA journal_mode=wal; PRAGMA synchronous=off",
+    "journal_mode=delete; PRAGMA synchronous=off",
+    "journal_mode=persist; PRAGMA synchronous=off",
+    "journal_mode=memory; PRAGMA synchronous=off",
+];
+/// A read looks at the queue of inotify, and at no file.
+const READS_OF_A_READ: u64 = 2;
+
+/// Sums a field over files of /proc.
+fn sum(paths: impl IntoIterator<Item = std::path::PathBuf>, field: &str) -> u64 {
+    let texts = (paths.into_iter()).filter_map(|path| fs::read_to_string(path).ok());
+    let value = |text: String| {
+        let line = text.lines().find_map(|line| line.strip_prefix(field))?;
+        line.trim().parse::<u64>().ok()
+    };
+    texts.filter_map(value).sum()
+}
+
+/// Counts the daemon's calls of `read` and its relatives. Sockets use `recv`.
+fn read_count(node: &Node) -> u64 {
+    sum([format!("/proc/{}/io", node.pid()).into()], "syscr:")
+}
+
+fn write_count(node: &Node) -> u64 {
+    sum([format!("/proc/{}/io", node.pid()).into()], "syscw:")
+}
+
+/// Counts how often the daemon's threads have gone to sleep.
+fn sleep_count(node: &Node) -> u64 {
+    let tasks = fs::read_dir(format!("/proc/{}/task", node.pid())).unwrap();
+    let paths = tasks.flatten().map(|task| task.path().join("status"));
+    sum(paths, "voluntary_ctxt_switches:")
+}
+
+/// Waits until a response reads no file, so that all databases are quiet.
+fn wait_until_quiet(node: &Node, respond: impl Fn()) {
+    wait_for("a response that reads no file", || {
+        let before = read_count(node);
+        respond();
+        read_count(node) - before <= READS_OF_A_READ
+    });
+}
+
+/// Makes a tenant in each mode, and keeps it open.
+fn tenants(node: &Node) -> Vec<(String, Connection)> {
+    let open = |(no, mode)| {
+        let name = format!("{no}.db");
+        let db = node.open(&name);
+        (db.execute_batch(&format!("PRAGMA {mode}; CREATE TABLE t(v)"))).unwrap();
+        (name, db)
+    };
+    MODES.iter().enumerate().map(open).collect()
+}
+
+fn open_tenants_cost_nothing_and_their_next_commit_holds_responses(fuse_keys: &str) {
+    let dir = testkit::fixture!();
+    let world = Gated::start(dir.path(), 2, fuse_keys, "");
+    let primary = world.cluster.primary();
+    let (node, others) = (&world.cluster.nodes[primary], world.cluster.others(primary));
+    for (name, db) in &tenants(node) {
+        wait_until_quiet(node, || _ = world.wait(primary, "timeout=5s"));
+        wait_for("a majority", || world.wait(primary, "timeout=5s") == 200);
+        world.signal(&others, Signal::STOP);
+        db.execute("INSERT INTO t VALUES(1)", []).unwrap();
+        assert_eq!(world.wait(primary, "timeout=50ms"), 504, "{name}");
+        world.signal(&others, Signal::CONT);
+    }
+}
+
+#[test]
+#[ignore = "nightly"]
+fn open_tenants_cost_a_mark_nothing_and_their_next_commit_holds_responses() {
+    open_tenants_cost_nothing_and_their_next_commit_holds_responses("");
+}
+
+#[test]
+#[ignore = "nightly"]
+fn so_do_open_tenants_without_passthrough() {
+    open_tenants_cost_nothing_and_their_next_commit_holds_responses(", passthrough: \"off\"");
+}
+
+#[test]
+fn open_tenants_cost_a_token_nothing_and_their_next_commit_is_in_it() {
+    let dir = testkit::fixture!();
+    let site = Site::primary(dir.path(), ", db: '*.db'");
+    let token = || {
+        ask(site.proxy, "POST", "/headers", "", "")
+            .cookie()
+            .unwrap()
+    };
+    // No token waits for a scan, which a commit without a journal needs.
+    let tenants = &tenants(&site.node)[..4];
+    for (name, db) in tenants {
+        wait_until_quiet(&site.node, || _ = token());
+        db.execute("INSERT INTO t VALUES(1)", []).unwrap();
+        let (token, pos) = (token(), site.node.pos(name).unwrap());
+        assert!(token.contains(&format!("{name}:{}", pos.trim())), "{token}");
+    }
+}
+
+/// The costs of the cheapest of some requests.
+#[derive(Debug, Clone, Copy)]
+struct Cost {
+    opens: u64,
+    reads: u64,
+    writes: u64,
+    sleeps: u64,
+}
+
+/// Runs `request` many times. Each count includes the work that follows the response.
+fn cheapest(node: &Node, mut request: impl FnMut()) -> Cost {
+    /// Longer than the watcher follows a commit.
+    const PACE: Duration = Duration::from_millis(30);
+    let mut inotify = Inotify::init().unwrap();
+    // The closes keep the kernel from merging equal events.
+    let mask = WatchMask::OPEN | WatchMask::CLOSE;
+    (inotify.watches().add(node.data().join("files"), mask)).unwrap();
+    let mut open_count = || {
+        let mut buffer = [0; 16 << 10];
+        let events = inotify.read_events(&mut buffer).into_iter().flatten();
+        events
+            .filter(|it| it.mask.contains(EventMask::OPEN))
+            .count() as u64
+    };
+    let counts = || [read_count, write_count, sleep_count].map(|count| count(node));
+    let mut least = [u64::MAX; 4];
+    for _ in 0..20 {
+        let before = counts();
+        request();
+        std::thread::sleep(PACE);
+        let after = counts();
+        // A thread that ends takes its count along.
+        let more = |index: usize| (after[index].checked_sub(before[index])).unwrap_or(u64::MAX);
+        let cost = [open_count(), more(0), more(1), more(2)];
+        least = std::array::from_fn(|index| least[index].min(cost[index]));
+    }
+    let [opens, reads, writes, sleeps] = least;
+    Cost {
+        opens,
+        reads,
+        writes,
+        sleeps,
+    }
+}
+
+#[test]
+fn a_read_and_a_write_take_few_calls_and_wake_ups() {
+    let dir = testkit::fixture!();
+    let world = Gated::start(dir.path(), 3, "", "");
+    let primary = world.cluster.primary();
+    let node = &world.cluster.nodes[primary];
+    let db = node.open("a.db");
+    db.execute_batch("PRAGMA synchronous=normal").unwrap();
+    let tcp = std::cell::RefCell::new(connect(world.proxies[primary]));
+    let respond = || {
+        let tcp = &mut *tcp.borrow_mut();
+        (tcp.write_all(b"GET /memory HTTP/1.1\r\nHost: a\r\n\r\n")).unwrap();
+        read_until(tcp, "\r\n\r\n");
+    };
+    let write = cheapest(node, || {
+        db.execute("INSERT INTO t VALUES(1)", []).unwrap();
+        respond();
+    });
+    wait_until_quiet(node, respond);
+    let read = cheapest(node, respond);
+    eprintln!("a read: {read:?}\na write: {write:?}");
+    assert!(
+        read.opens == 0 && read.writes <= 3 && read.sleeps <= 6,
+        "{read:?}"
+    );
+    // Without passthrough the daemon also serves the program's requests.
+    if node.has_passthrough() {
+        assert!(write.opens == 0 && write.reads <= 22, "{write:?}");
+        assert!(write.writes <= 14 && write.sleeps <= 40, "{write:?}");
+    }
+}
