@@ -331,6 +331,24 @@ impl Db {
         pending.is_none_or(|pending| self.primary().is_shown(pending))
     }
 
+    /// Makes the database quiet if it meets the conditions of INV-GATE-8. `watch` must arm the
+    /// inotify marks, and return whether it has. Returns `false` if the check after that has
+    /// failed. Blocks.
+    pub fn settle(&self, watch: impl FnOnce() -> bool) -> bool {
+        let mut has_failed = false;
+        let is_quiet = || match self.is_writable() {
+            false => self.hidden_pos().is_none(),
+            true if self.status.is_untouched() => true,
+            true if !self.files.has_other_writer() && watch() => {
+                has_failed = !self.primary().is_still();
+                !has_failed
+            }
+            true => false,
+        };
+        (self.node.hooks.in_use).settle(self.status.in_use_key(), is_quiet);
+        !has_failed
+    }
+
     /// Syncs the log, if it has grown since the last sync.
     ///
     /// # Errors

@@ -15,7 +15,6 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
-use crate::{Db, Status};
 use litefs_base::{ChangeHub, DbName};
 
 /// A database stays in use for at least this long after a sign.
@@ -38,51 +37,29 @@ impl InUse {
         let signs = self.signs.lock();
         signs.values().map(|(name, _)| name.clone()).collect()
     }
-}
 
-impl Status {
-    fn key(&self) -> usize {
-        std::sync::Arc::as_ptr(&self.gate).addr()
+    pub(crate) fn note(&self, key: usize, name: &DbName) {
+        let sign = (name.clone(), Instant::now());
+        self.signs.lock().insert(key, sign);
     }
 
-    fn signs(&self) -> &Mutex<BTreeMap<usize, (DbName, Instant)>> {
-        &self.files.node.hooks.in_use.signs
+    pub(crate) fn remove(&self, key: usize) {
+        self.signs.lock().remove(&key);
     }
 
-    /// Notes a sign that the database is in use.
-    pub fn note_in_use(&self) {
-        let sign = (self.files.name.clone(), Instant::now());
-        self.signs().lock().insert(self.key(), sign);
-    }
-
-    pub(super) fn leave_in_use(&self) {
-        self.signs().lock().remove(&self.key());
-    }
-}
-
-impl Db {
-    /// Makes the database quiet if it meets the conditions of INV-GATE-8. `watch` must arm the
-    /// inotify marks, and return whether it has. Returns `false` if the check after that has
-    /// failed. Blocks.
-    pub fn settle(&self, watch: impl FnOnce() -> bool) -> bool {
-        let (signs, key) = (self.status.signs(), self.status.key());
-        let last = signs.lock().get(&key).map(|(_, at)| *at);
+    /// Removes a database without a recent sign if `is_quiet` says so, and no sign comes meanwhile.
+    pub(crate) fn settle(&self, key: usize, is_quiet: impl FnOnce() -> bool) {
+        let last = self.signs.lock().get(&key).map(|(_, at)| *at);
         let Some(last) = last.filter(|at| at.elapsed() >= QUIET_AFTER) else {
-            return true;
+            return;
         };
-        let (is_quiet, is_checked) = match self.is_writable() {
-            false => (self.hidden_pos().is_none(), false),
-            true if self.status.is_untouched() => (true, false),
-            true if !self.files.has_other_writer() && watch() => (self.primary().is_still(), true),
-            true => (false, false),
-        };
-        let mut signs = signs.lock();
+        let is_quiet = is_quiet();
+        let mut signs = self.signs.lock();
         if let Some((_, at)) = signs.get_mut(&key).filter(|(_, at)| *at == last) {
             *at = Instant::now();
             if is_quiet {
                 signs.remove(&key);
             }
         }
-        is_quiet || !is_checked
     }
 }

@@ -26,7 +26,7 @@ const REVOCATION: Duration = Duration::from_secs(2);
 /// The published state of a database.
 #[derive(Debug)]
 pub struct Status {
-    pub(super) files: DbFiles,
+    files: DbFiles,
     is_writable: AtomicBool,
     /// An encoded [`Loan`].
     loan: AtomicU64,
@@ -283,6 +283,15 @@ impl Status {
         self.note_in_use();
     }
 
+    /// Notes a sign that the database is in use (INV-GATE-8).
+    pub fn note_in_use(&self) {
+        (self.files.node.hooks.in_use).note(self.in_use_key(), &self.files.name);
+    }
+
+    pub(super) fn in_use_key(&self) -> usize {
+        Arc::as_ptr(&self.gate).addr()
+    }
+
     /// Returns whether the files are known to be unused and unchanged, so that litefs need not
     /// check them on disk (INV-ROLE-9).
     #[must_use]
@@ -343,7 +352,7 @@ impl Status {
 impl Drop for Status {
     fn drop(&mut self) {
         self.set_writable(false);
-        self.leave_in_use();
+        self.files.node.hooks.in_use.remove(self.in_use_key());
     }
 }
 

@@ -67,7 +67,6 @@ use super::{cookies, cors, grpc, requests, sessions, spans, upgrade};
 use litefs_base::DbName;
 use litefs_base::timeouts::TARGET_PATIENCE;
 use litefs_config::{self as config, Consistency, PathPattern, Redirect};
-use litefs_net::allowance::Allowance;
 use litefs_net::as_last;
 use litefs_traces as traces;
 
@@ -109,7 +108,6 @@ pub(super) struct Proxy {
     has_program_answered: AtomicBool,
     learned: detour::Learned,
     writing: writing::Writing,
-    pub(super) allowance: Arc<Allowance>,
     observer: sightings::Observer,
 }
 
@@ -174,7 +172,6 @@ impl Proxy {
             target: Link::to_target(&allowance),
             nodes,
             grpc_target: Link::to_grpc_target(&allowance),
-            allowance,
             health: Health::default(),
             requests: requests::Counter::default(),
             pages: pages::Pages::default(),
@@ -183,6 +180,10 @@ impl Proxy {
             learned: detour::Learned::default(),
             writing: writing::Writing::default(),
         }
+    }
+
+    pub(super) fn allowance(&self) -> Arc<litefs_net::allowance::Allowance> {
+        self.node.allowance()
     }
 
     /// Asks the primary where it is, if it is another node. Returns false if none answers.
@@ -216,7 +217,7 @@ impl Proxy {
             spans::begin(&mut inbound);
             self.requests.run(inbound.is_endless())
         });
-        let has_memory = class == Class::Health || inbound.take_memory(&self.allowance, 0).await;
+        let has_memory = class == Class::Health || inbound.take_memory(&self.allowance(), 0).await;
         let mut answer = match class {
             _ if !has_memory => no_memory(),
             Class::Passthrough => self.pass_through(&mut inbound).await,
@@ -263,7 +264,7 @@ impl Proxy {
         if self.node.cluster_id().is_none_or(|ours| ours != cluster) {
             return Refusal::OtherCluster.answer();
         }
-        if !inbound.take_memory(&self.allowance, NODE_LINK_LEN).await {
+        if !inbound.take_memory(&self.allowance(), NODE_LINK_LEN).await {
             return no_memory();
         }
         spans::begin(&mut inbound);
@@ -326,7 +327,7 @@ impl Proxy {
         let databases = inbound.keep(None);
         answer.body_mut().databases = databases.filter(|_| !inbound.is_endless());
         let deadline = (self.config.timeouts.write).map(|limit| (inbound.started + limit).into());
-        answer.map(|body| (body.until(deadline)).keeping(std::mem::take(&mut inbound.memory)))
+        answer.map(|body| (body.until(deadline)).keeping(std::mem::take(inbound.memory())))
     }
 
     /// Names this node in a response that it served, if the operator wants that.

@@ -62,8 +62,7 @@ pub(super) struct Inbound {
     /// Keeps the databases that the request is to write on this node.
     databases: Option<Arc<()>>,
     pub(super) is_grpc: bool,
-    /// Its parts of the allowance. They go on to its response.
-    pub(super) memory: Vec<Part>,
+    memory: Vec<Part>,
     /// It ends when the head of the response is ready.
     pub(super) span: Span,
     /// Holds hyper's record of how the names of the headers were spelt.
@@ -96,6 +95,11 @@ impl Inbound {
         }
         self.memory.extend(taken);
         !self.memory.is_empty()
+    }
+
+    /// Returns its parts of the allowance. They go on to its response.
+    pub(super) fn memory(&mut self) -> &mut Vec<Part> {
+        &mut self.memory
     }
 
     /// Returns its claim, once it has memory.

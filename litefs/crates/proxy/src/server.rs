@@ -96,7 +96,7 @@ pub(super) async fn serve(
     loop {
         let next = async {
             let client = clients.next().await;
-            let claim = proxy.allowance.claim();
+            let claim = proxy.allowance().claim();
             (client, claim.take(Use::Connection, CONNECTION_LEN).await)
         };
         let Some(((slot, tcp, client), memory)) = stop.run_until_cancelled(next).await else {

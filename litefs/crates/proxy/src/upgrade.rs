@@ -55,7 +55,7 @@ pub(super) fn pass(
     hop.restore(answer.headers_mut());
     let claim = inbound.claim().cloned();
     let memory = (claim.as_ref()).map(|claim| claim.add(Use::Lasting, RELAY_LEN));
-    inbound.memory.clear();
+    inbound.memory().clear();
     tokio::spawn(async move {
         match tokio::try_join!(client, server) {
             Ok((client, server)) => relay(client, server, hold, claim, as_primary).await,

@@ -91,7 +91,7 @@ impl Proxy {
                 let len = answer.body().size_hint().exact().unwrap_or(u64::MAX);
                 let len = usize::try_from(len.min(most.into())).unwrap_or_default();
                 let unread = inbound.claim().map(|claim| claim.add(Use::Speed, len));
-                inbound.memory.extend(unread);
+                inbound.memory().extend(unread);
                 let mut answer = grpc::unpack(upgrade::pass(inbound, answer, None));
                 answer.extensions_mut().insert(Relayed);
                 Ok(answer)
