@@ -121,7 +121,9 @@ def many(options: Options) -> None:
         wait("the last file", (replica.mount / f"up/{(MANY - 1) // 1000}/{MANY - 1}").exists)
         slow = quantiles(closes, n=100)[98]
         report.row("a close, ms: median; 99 %", f"{number(median(closes))}; {number(slow)}")
-        for name, node, empty in zip(("replica", "primary"), (replica, primary), before, strict=True):
+        for name, node, empty in zip(
+            ("replica", "primary"), (replica, primary), before, strict=True
+        ):
             full = start_seconds(node)
             report.row(f"a clean start of the {name}, s: empty; full", f"{empty:.2f}; {full:.2f}")
 
@@ -193,7 +195,9 @@ def far(options: Options) -> None:
             before = bytes_so_far()
             upload("picture", 1)
             for to, old, new in zip(("sin", "the backup"), before, bytes_so_far(), strict=True):
-                report.row(f"1 MiB beside two such files: MiB to {to}", f"{(new - old) / 2**20:.2f}")
+                report.row(
+                    f"1 MiB beside two such files: MiB to {to}", f"{(new - old) / 2**20:.2f}"
+                )
 
 
 ROWS = {"reads": reads, "many": many, "large": large, "far": far}

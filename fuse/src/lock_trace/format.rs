@@ -144,9 +144,9 @@ mod tests {
             sample[format.result.clone()].copy_from_slice(&result.to_ne_bytes());
             let lock = TracedLock { ino: ino.into(), start, is_refused, pid, thread };
             prop_assert_eq!(format.parse(&sample), Some(lock));
+            prop_assert_eq!(format.parse(&sample[..RECORD_OFFSET + 24]), None);
             sample[4..8].copy_from_slice(&7_u32.to_ne_bytes());
             prop_assert_eq!(format.parse(&sample), Some(TracedLock { thread: 7, ..lock }));
-            prop_assert_eq!(format.parse(&sample[..RECORD_OFFSET + 24]), None);
         }
 
         #[test]

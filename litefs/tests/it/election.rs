@@ -62,4 +62,12 @@ pub(crate) fn signal(node: &Node, signal: i32) {
     let pid = i32::try_from(node.pid()).unwrap();
     // SAFETY: the child is ours and not yet waited for.
     unsafe { libc::kill(pid, signal) };
+    if signal == libc::SIGSTOP {
+        // The other threads go on until the one that takes the signal has had its turn.
+        // SAFETY: zeros are a valid `siginfo_t`. `WNOWAIT` leaves the child as it is.
+        unsafe {
+            let (mut info, how) = (std::mem::zeroed(), libc::WSTOPPED | libc::WEXITED);
+            libc::waitid(libc::P_PID, node.pid(), &raw mut info, how | libc::WNOWAIT);
+        }
+    }
 }

@@ -46,23 +46,16 @@ fn write(node: &Node, name: &str, bytes: impl AsRef<[u8]>) {
     fs::write(node.path(name), bytes).unwrap();
 }
 
-/// Returns the time of a file. Without passthrough the writer's kernel keeps its own, which is a
-/// tick or so before that of the backing file.
-fn time_of(shown: &Path, backing: &Path) -> Option<SystemTime> {
-    let [shown, real] = [shown, backing].map(|it| it.metadata().ok()?.modified().ok());
-    let is_near = |(shown, real): (SystemTime, SystemTime)| {
-        real.duration_since(shown).is_ok_and(|it| it.as_secs() < 10)
-    };
-    if is_near(shown.zip(real)?) {
-        real
-    } else {
-        shown
-    }
+/// Returns the time of a file, if nodes must agree on it. Without passthrough, the time of a write is
+/// the kernel's or the backing file's, which differ by a tick or so.
+fn time_of(file: &fs::Metadata, node: &Node) -> Option<SystemTime> {
+    let is_set = |time: &SystemTime| time.elapsed().is_ok_and(|it| it.as_secs() > 86_400);
+    (file.modified().ok()).filter(|time| is_set(time) || node.has_passthrough())
 }
 
-/// Describes all names below a directory, or gives up if one goes meanwhile. With the backing
-/// directory, times are described too.
-fn listing(root: &Path, backing: Option<&Path>) -> Option<BTreeMap<PathBuf, String>> {
+/// Describes all names below a directory, or gives up if one goes meanwhile. With their
+/// node, times are described too.
+fn listing(root: &Path, node: Option<&Node>) -> Option<BTreeMap<PathBuf, String>> {
     let (mut all, mut left) = (BTreeMap::new(), vec![root.to_owned()]);
     while let Some(dir) = left.pop() {
         for entry in fs::read_dir(dir).ok()? {
@@ -76,7 +69,7 @@ fn listing(root: &Path, backing: Option<&Path>) -> Option<BTreeMap<PathBuf, Stri
                 path.read_link().ok()?.display().to_string()
             } else {
                 let crc = crc32fast::hash(&fs::read(&path).ok()?);
-                let time = backing.map(|backing| time_of(&path, &backing.join(&name)));
+                let time = node.map(|node| time_of(&it, node));
                 format!("{} bytes, crc {crc:08x}, {time:?}", it.len())
             };
             all.insert(name, format!("{:o} {contents}", it.mode()));
@@ -89,8 +82,7 @@ fn listing(root: &Path, backing: Option<&Path>) -> Option<BTreeMap<PathBuf, Stri
 fn assert_same_files(source: &Node, node: &Node) {
     let deadline = Instant::now() + PATIENCE;
     loop {
-        let [ours, theirs] =
-            [source, node].map(|it| listing(&it.path("up"), Some(&it.data().join("files/up"))));
+        let [ours, theirs] = [source, node].map(|it| listing(&it.path("up"), Some(it)));
         if ours.is_some() && ours == theirs {
             return;
         }

@@ -170,6 +170,11 @@ fn the_uploads_of_a_project_reach_every_region() {
 }
 
 #[test]
+fn files_are_restored_as_the_manual_says() {
+    follow("files", &[]);
+}
+
+#[test]
 fn the_files_of_init_have_no_finding() {
     follow("init", &[]);
 }

@@ -25,6 +25,9 @@ use litefs_db::{Db, copy_state};
 use litefs_mount::watcher::Watcher;
 use litefs_net::Dialer;
 
+/// How long a restore waits for its files to be written.
+const PLACING: std::time::Duration = std::time::Duration::from_secs(600);
+
 pub(super) struct Restores {
     pub(super) api: Arc<Api>,
     pub(super) watcher: Arc<Watcher>,
@@ -327,6 +330,10 @@ impl BackupApi for Restores {
         let from = open_alone(name, &copy.path.0, &header)?;
         keep_private(&self.api, name, copy.private)?;
         let pos = (self.api).replace(name, &from, &header, epoch, &mut save_present)?;
+        // The rows of that moment are restored next (INV-FILES-2).
+        if name.is_files() && !store.await_files(PLACING) {
+            tracing::warn!("the restored files are not in place yet; see `litefs status`");
+        }
         if is_new || wanted.history.is_some() {
             self.accept(name, wanted.history);
         }
