@@ -33,7 +33,9 @@ impl Borrower {
         let this = self.clone();
         async move {
             if !this.node.is_primary() {
-                let db = (databases.into_iter()).max_by_key(|db| db.published().timestamp_ms)?;
+                // A write of a file waits for its loan by itself.
+                let databases = databases.into_iter().filter(|db| !db.name().is_files());
+                let db = databases.max_by_key(|db| db.published().timestamp_ms)?;
                 let borrow = move || {
                     this.obtain(&db);
                     this.keep(&db)
