@@ -169,9 +169,10 @@ impl Proxy {
         let commit_count = end.commit_count - before.commit_count;
         let was_refused = attempts.refused_at > Some(before.at);
         // A commit comes at the end of a long wait, so many reads run beside it. It counts only
-        // where the node cannot see the beginning.
+        // with a refusal, or where the node sees none. A thread that has just written looks as if
+        // it still waited, so its next refusal begins nothing.
         let is_only_sign = !self.me.sees_refused_writes && !attempts.is_outsiders_turn;
-        if has_begun || commit_count > 0 && is_only_sign {
+        if has_begun || commit_count > 0 && (was_refused || is_only_sign) {
             self.suspect_if_alone(&inbound.path, before);
         } else if !was_refused && commit_count == 0 {
             self.writing.shapes.acquit(&inbound.path);
