@@ -41,7 +41,10 @@ impl SendSession {
 
     /// Returns whether records that were just read may be kept. Otherwise their database waits.
     pub(super) fn may_keep(&mut self, stream: u16, records: &[LtxRange]) -> bool {
-        if (records.iter()).all(|record| record.ltx.len() <= self.limits.turn_bytes) {
+        // Files wait for no other database, because that one may wait for them.
+        if self.at(stream).name.is_files()
+            || (records.iter()).all(|record| record.ltx.len() <= self.limits.turn_bytes)
+        {
             return true;
         }
         if self.has_room_for_long(stream) {
