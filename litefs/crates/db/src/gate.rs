@@ -335,7 +335,13 @@ impl Marked for Gate {
     fn mark(&self) -> Option<watch::Receiver<bool>> {
         let mut locked = self.state.lock();
         let State { known, marks, .. } = locked.as_mut()?;
-        let txid = known.mark()?;
+        let mut txid = known.mark()?;
+        // No program sees the pieces of an unfinished file, so a large one holds no output.
+        if self.files.name.is_files()
+            && let Some((files, end)) = self.files.node.placed_files().zip(known.pos_at(txid))
+        {
+            txid = Some(files.last_name(end).txid).filter(|it| *it > known.confirmed())?;
+        }
         if marks.back().is_none_or(|(last, _)| *last != txid) {
             // Without a majority, only the timeouts of the requests bound the list.
             while marks.pop_front_if(|(_, mark)| mark.is_closed()).is_some() {}

@@ -85,6 +85,12 @@ impl Confirmation {
         self.mark().is_some() && self.joined.is_none_or(|(of, _)| of != epoch)
     }
 
+    /// Returns the position after a transaction, if this history still has it.
+    pub fn pos_at(&self, txid: Txid) -> Option<Pos> {
+        let found = self.ends.binary_search_by_key(&txid, |end| end.txid);
+        self.ends.get(found.ok()?).copied()
+    }
+
     /// Returns whether a range of this history ends at a position that is not before `confirmed`.
     pub fn has(&self, pos: Pos) -> bool {
         let found = self.ends.binary_search_by_key(&pos.txid, |end| end.txid);

@@ -117,8 +117,8 @@ impl Writer<'_> {
         })
     }
 
-    /// Waits until a gated commit is confirmed. Responses wait for all commits, so a large file
-    /// must not get far ahead of the link.
+    /// Waits until a gated commit is confirmed. The next small file waits for all before it, so a
+    /// large one must not get far ahead of the link.
     pub(crate) fn pace(self, txid: Txid) {
         let (db, until) = (self.files.store.files_db(), Instant::now() + PATIENCE);
         let is_ahead =
