@@ -44,6 +44,8 @@ pub(super) struct Watcher {
     own_dirs: [PathBuf; 2],
     /// Nothing if no program runs.
     work_dir: Option<PathBuf>,
+    /// The last entry of `exec` runs on replicas too.
+    runs_everywhere: bool,
     /// The databases that a program had open outside the mount. A leaf lock.
     outside: Mutex<BTreeSet<PathBuf>>,
 }
@@ -55,6 +57,7 @@ impl Watcher {
             mount: config.fuse.dir.clone(),
             own_dirs,
             work_dir: (std::env::current_dir().ok()).filter(|_| !config.exec.is_empty()),
+            runs_everywhere: config.exec.last().is_some_and(|it| !it.if_primary),
             outside: Mutex::default(),
         });
         if let Some(asked) = front
@@ -117,10 +120,11 @@ impl Watcher {
         let Some(work_dir) = &self.work_dir else {
             return (Vec::new(), conduct);
         };
-        let files = open_files::written(&open_files::processes_now().1);
+        let mut files = open_files::written(&open_files::processes_now().1);
+        files.retain(|path| !path.starts_with(&self.own_dirs[1]));
         // On the primary, the store may be that of a worker which runs only there.
         let is_replica = databases.iter().any(|db| !db.is_writable());
-        let store = open_files::store(&files).filter(|_| is_replica);
+        let store = open_files::store(&files).filter(|_| is_replica && self.runs_everywhere);
         let store = store.map(|dir| {
             let mut tops = [work_dir, &self.own_dirs[0]].into_iter();
             program::own_store(
