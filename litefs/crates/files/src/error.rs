@@ -37,6 +37,11 @@ pub enum Error {
     /// A write would change a second name too, and other nodes have a copy under each.
     #[error("a replicated file with several names (hard links) cannot be written: replace it")]
     Linked,
+    /// The store still has a database of that name.
+    #[error(
+        "the file has taken the place of a database, and is stored once that counts as removed"
+    )]
+    InPlaceOfDatabase,
     /// The table has moved on during the work, which must begin again.
     #[error("the table of files has changed meanwhile")]
     Changed,
@@ -98,7 +103,7 @@ impl Error {
         ];
         match self {
             Error::Io(_) => codes.contains(&self.errno()),
-            Error::Damaged(_) | Error::TooLarge | Error::TooMany => true,
+            Error::Damaged(_) | Error::TooLarge | Error::TooMany | Error::InPlaceOfDatabase => true,
             _ => false,
         }
     }

@@ -2,6 +2,7 @@
 
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::Path;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
@@ -14,8 +15,9 @@ use crate::state::Unstored;
 use crate::writing::{Author, Writer, disk_error};
 use crate::{Files, MAX_FILE_COUNT};
 use litefs_base::complaint::is_news;
+use litefs_db::Db;
 
-/// How long a close waits for a node that has just started.
+/// How long a close waits for a node that has just started, or for the end of a database.
 const START_PATIENCE: Duration = Duration::from_secs(10);
 
 /// Returns the database that a name would be the WAL, the wal-index or a journal of.
@@ -75,9 +77,8 @@ impl Files {
             (self.node.dirs.files.join(path).symlink_metadata())
                 .is_ok_and(|it| it.is_file() && it.len() == 0)
         };
-        let is_known = |db: std::sync::Arc<litefs_db::Db>| {
-            db.published().page_count > 0 || db.pos().txid.0 == 0 && is_empty()
-        };
+        let is_known =
+            |db: Arc<Db>| db.published().page_count > 0 || db.pos().txid.0 == 0 && is_empty();
         self.store.at(path).is_some_and(is_known)
             || self.is_companion(path)
             || self.store.has_broken()
@@ -89,19 +90,41 @@ impl Files {
     /// Returns whether a file could be replicated, under this name or after a rename.
     #[must_use]
     pub fn may_watch(&self, path: &Path) -> bool {
-        !self.is_companion(path)
-            && self
-                .store
-                .at(path)
-                .is_none_or(|db| db.published().page_count == 0)
+        let has_no_pages = (self.store.at(path)).is_none_or(|db| db.published().page_count == 0);
+        !self.is_companion(path) && (has_no_pages || self.is_overwritten(path))
     }
 
-    /// Returns whether a path is that of a replicated ordinary file.
+    /// Returns whether a path is that of a replicated ordinary file, or may become that.
     #[must_use]
     pub fn watches(&self, path: &Path) -> bool {
         self.may_watch(path)
             && self.patterns().is_some_and(|it| it.covers(path))
-            && !self.is_database(path)
+            && (!self.is_database(path) || self.is_overwritten(path))
+    }
+
+    fn is_overwritten(&self, path: &Path) -> bool {
+        self.state.lock().own.overwritten.contains(path)
+    }
+
+    fn note_overwrite(&self, path: &Path) {
+        let has_pages = |db: Arc<Db>| db.published().page_count > 0 && db.is_writable();
+        if self.store.at(path).is_some_and(has_pages)
+            && self.patterns().is_some_and(|it| it.covers(path))
+        {
+            self.state.lock().own.overwritten.insert(path.to_owned());
+        }
+    }
+
+    /// Fails while the store has a database whose place an ordinary file has taken.
+    pub(crate) fn end_overwrite(&self, path: &Path) -> Result<()> {
+        if self.is_overwritten(path) {
+            let has_bytes = self.tree.look(path)?.is_some_and(|it| it.len > 0);
+            if has_bytes && self.is_database(path) && self.database_lens(path).is_none() {
+                return Err(Error::InPlaceOfDatabase);
+            }
+            self.state.lock().own.overwritten.remove(path);
+        }
+        Ok(())
     }
 
     pub(crate) fn is_being_written(&self, path: &Path) -> bool {
@@ -130,6 +153,10 @@ impl Files {
     /// The errno for the program.
     pub fn may_open(&self, request: &OpenRequest<'_>) -> Result<(), Errno> {
         let path = request.path;
+        // SQLite always opens for reading too.
+        if request.flags & libc::O_ACCMODE == libc::O_WRONLY {
+            self.note_overwrite(path);
+        }
         if !request.writable || !self.watches(path) {
             return Ok(());
         }
@@ -155,6 +182,15 @@ impl Files {
     /// The errno for the program.
     pub fn finished(&self, file: &KnownFile, how: Finish) -> Result<(), Errno> {
         self.wait_for_start();
+        // The store gives such a database up after some seconds (`db::primary::stand_in`).
+        let until = Instant::now() + START_PATIENCE;
+        while file
+            .path()
+            .is_some_and(|path| self.end_overwrite(&path).is_err())
+            && Instant::now() < until
+        {
+            std::thread::sleep(Duration::from_millis(50));
+        }
         while let Some(path) = file.path().filter(|path| self.watches(path)) {
             let _claim = self.claims.one(&path);
             if file.path().as_ref() != Some(&path) {
@@ -227,6 +263,7 @@ impl Files {
             |to| self.claims.trees([first, to]),
         );
         act()?;
+        second.inspect(|to| self.note_overwrite(to));
         if self.state.lock().is_starting {
             // The scribe may need the directory that the kernel holds for this request.
             self.leave_to_upkeep(&paths, "the node is starting", false);
@@ -317,6 +354,9 @@ impl Files {
             Change::Attributes(path) => writer.record(path, Reading::IfResized, None),
             // Two names of one file stay as they are (rename(2)).
             Change::Rename(from, _) if self.tree.look(from)?.is_some() => Ok(()),
+            Change::Rename(_, to) if self.end_overwrite(to).is_err() => {
+                Err(Error::InPlaceOfDatabase)
+            }
             // The close stores it.
             Change::Rename(from, to)
                 if self.is_being_written(to) && !self.is_stored(from, to)? =>

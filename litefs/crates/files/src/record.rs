@@ -129,6 +129,7 @@ impl<'a> Writer<'a> {
     /// Records a path. `open` is its file, if a program has it open: its mode may forbid another open.
     pub(crate) fn record(self, path: &Path, reading: Reading, open: Option<&File>) -> Result<()> {
         let files = self.files;
+        files.end_overwrite(path)?;
         let (had, spot) = (files.local.get(path)?, files.tree.spot(path)?);
         let real = spot.as_ref().map_or(Ok(None), |spot| spot.look())?;
         let is_ours = |real: &Attributes| {

@@ -76,6 +76,8 @@ pub(crate) struct Own {
     pub(crate) change: Cursor,
     /// The tokens of its uploads.
     pub(crate) uploads: BTreeSet<i64>,
+    /// Databases that a program writes over. An upload may be a database, and the next one not.
+    pub(crate) overwritten: BTreeSet<PathBuf>,
 }
 
 #[derive(Debug)]

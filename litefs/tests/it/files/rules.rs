@@ -252,3 +252,15 @@ fn a_replica_that_removes_a_directory_while_it_is_renamed_goes_on() {
     write(&primary, "up/later", "later");
     assert_same_files(&primary, &replica);
 }
+
+#[test]
+fn an_upload_that_is_written_over_a_database_is_replicated() {
+    let dir = testkit::fixture!();
+    let (primary, replica) = pair(dir.path(), &options(""));
+    let sql = "CREATE TABLE t(x); INSERT INTO t VALUES (1)";
+    primary.open("app.db").execute_batch(sql).unwrap();
+    write(&primary, "up/a", fs::read(primary.path("app.db")).unwrap());
+    assert_same(&primary, &replica, "up/a");
+    write(&primary, "up/a", bytes(1, 300_000));
+    assert_same_files(&primary, &replica);
+}
