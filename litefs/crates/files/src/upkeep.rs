@@ -208,6 +208,10 @@ impl Upkeep<'_> {
         drop(state);
         for (path, before) in unstored {
             let is_undone = before.has_failed && !files.node.is_primary();
+            // The placer would leave it alone. The close that has failed may not have returned yet.
+            if is_undone && files.is_being_written(&path) {
+                continue;
+            }
             if before.has_failed {
                 files.node.invalidate_name(&path);
             }

@@ -16,7 +16,6 @@ use litefs_db::NodeContext;
 use litefs_net::allowance::Allowance;
 use litefs_proxy::token::Standing;
 use litefs_proxy::{Identity, InFlight, Primary, ProxyNode, Waiting, WriteAttempts};
-use litefs_store::Store;
 use litefs_write_forwarding::{Borrower, Refusals};
 
 /// How often a request looks whether a majority has confirmed the lease.
@@ -25,7 +24,6 @@ const POLL: Duration = Duration::from_millis(2);
 pub(super) struct Proxied {
     pub(super) ports: Arc<Ports>,
     pub(super) node: Arc<NodeContext>,
-    pub(super) store: Arc<Store>,
     pub(super) watcher: Arc<litefs_mount::watcher::Watcher>,
     pub(super) allowance: Arc<Allowance>,
     pub(super) region: String,
@@ -206,19 +204,19 @@ impl ProxyNode for Proxied {
     }
 
     fn databases(&self) -> Vec<DbName> {
-        let all = self.store.all();
+        let all = self.ports.store.all();
         all.iter().map(|db| db.name().clone()).collect()
     }
 
     fn in_use(&self) -> Vec<DbName> {
-        let dbs = self.watcher.in_use(&self.store);
+        let dbs = self.watcher.in_use(&self.ports.store);
         dbs.iter().map(|db| db.name().clone()).collect()
     }
 
     fn standing(&self, name: &DbName) -> Option<Standing> {
-        let Some(db) = self.store.get(name.as_str()) else {
+        let Some(db) = self.ports.store.get(name.as_str()) else {
             // A client may have seen it.
-            let ended = self.store.ended(name)?;
+            let ended = self.ports.store.ended(name)?;
             return Some(Standing {
                 pos: ended.pos,
                 epoch: ended.epoch,
@@ -237,7 +235,7 @@ impl ProxyNode for Proxied {
     }
 
     fn newest_visible(&self, name: &DbName) -> Option<Standing> {
-        let db = self.store.get(name.as_str());
+        let db = self.ports.store.get(name.as_str());
         let arriving = db.and_then(|db| {
             let at = db.published();
             Some(Standing {
@@ -266,12 +264,12 @@ impl ProxyNode for Proxied {
     }
 
     fn is_captured(&self, name: &DbName) -> bool {
-        let db = self.store.get(name.as_str());
+        let db = self.ports.store.get(name.as_str());
         db.is_none_or(|db| !db.is_writable() || db.primary().has_no_news())
     }
 
     fn capture(&self, name: &DbName) {
-        let Some(db) = self.store.get(name.as_str()) else {
+        let Some(db) = self.ports.store.get(name.as_str()) else {
             return;
         };
         if let Err(error) = db
@@ -285,7 +283,7 @@ impl ProxyNode for Proxied {
     }
 
     fn is_seen(&self, name: &DbName) -> bool {
-        let Some(db) = self.store.get(name.as_str()) else {
+        let Some(db) = self.ports.store.get(name.as_str()) else {
             return true;
         };
         db.is_last_seen()
@@ -296,7 +294,8 @@ impl ProxyNode for Proxied {
     }
 
     fn is_gated(&self, name: &DbName) -> bool {
-        self.is_gating() && (self.store.get(name.as_str())).is_some_and(|db| db.gate().is_on())
+        self.is_gating()
+            && (self.ports.store.get(name.as_str())).is_some_and(|db| db.gate().is_on())
     }
 
     fn mark(&self) -> Option<litefs_proxy::Marking> {
@@ -313,7 +312,7 @@ impl ProxyNode for Proxied {
 
     fn uncaptured(&self) -> Option<DbName> {
         self.uncaptured_at()?;
-        let mut all = self.store.uncaptured().into_iter();
+        let mut all = self.ports.store.uncaptured().into_iter();
         Some(all.find(|db| db.gate().is_on())?.name().clone())
     }
 

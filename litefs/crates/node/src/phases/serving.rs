@@ -244,7 +244,6 @@ fn front(
         files: joined.files(),
         marks: Marks::new(node.clone(), store.clone(), joined.roles.watcher.clone()),
         node: node.clone(),
-        store: store.clone(),
         watcher: joined.roles.watcher.clone(),
         allowance,
         programs: joined.roles.programs.clone(),
