@@ -80,6 +80,11 @@ impl Local {
         })
     }
 
+    /// Makes all writes durable. Only a checkpoint syncs them (sqlite.org/wal.html).
+    pub(crate) fn sync(&self) -> Result<()> {
+        self.read(|table| table.rows("PRAGMA wal_checkpoint", []).map(drop))
+    }
+
     pub(crate) fn get(&self, path: &Path) -> Result<Option<Entry>> {
         Ok(self.read(|table| table.get(path))?.map(|named| named.entry))
     }

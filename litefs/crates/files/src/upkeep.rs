@@ -244,8 +244,7 @@ impl Upkeep<'_> {
         }
         if is_joining && !self.writer.may_write() {
             // It never stores its own files, so they are moved aside.
-            files.local.write(|table| table.set(JOINING, 0.into()))?;
-            files.state.lock().is_joining = false;
+            self.end_joining()?;
             files.demand_check(Check::Stamps)?;
             files.notice(&litefs_base::DbName::files());
         } else if is_joining {
@@ -265,11 +264,19 @@ impl Upkeep<'_> {
                 files.leave_to_upkeep(&[&path], &error.to_string(), false);
             }
             if files.patterns() == patterns && files.state.lock().faults.unstored.is_empty() {
-                files.local.write(|table| table.set(JOINING, 0.into()))?;
-                files.state.lock().is_joining = false;
+                self.end_joining()?;
             }
             files.state.lock().work.has_chores = false;
         }
+        Ok(())
+    }
+
+    /// After a power cut, a node that still joins would store the files that were never closed.
+    fn end_joining(&self) -> Result<()> {
+        let local = &self.files.local;
+        local.write(|table| table.set(JOINING, 0.into()))?;
+        local.sync()?;
+        self.files.state.lock().is_joining = false;
         Ok(())
     }
 
