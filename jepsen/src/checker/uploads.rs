@@ -68,7 +68,8 @@ impl Uploads {
         })
     }
 
-    fn faults(&self) -> Vec<String> {
+    /// On a full disk the program itself closes a part of a file, and writes no row.
+    fn faults(&self, had_full_disk: bool) -> Vec<String> {
         let mut all = self.faults.clone();
         for (place, pictures) in &self.finals {
             for (name, Sent { sum, promise }) in &self.sent {
@@ -77,7 +78,7 @@ impl Uploads {
                 let is_right = match promise {
                     Promise::Kept => is_whole && row.is_some(),
                     Promise::Removed => file.is_none() && row.is_none(),
-                    Promise::None => is_whole || file.is_none() && row.is_none(),
+                    Promise::None => is_whole || row.is_none() && (file.is_none() || had_full_disk),
                 };
                 if !is_right {
                     all.push(format!(
@@ -103,7 +104,10 @@ pub fn uploads(evidence: &Evidence) -> Vec<Anomaly> {
     }
     let is_idle = uploads.look_count == 0;
     let idle = is_idle.then(|| anomaly(PROOF, "", "no client saw its upload"));
-    let faults = uploads.faults().into_iter();
+    let mut windows = evidence.faults.windows.iter();
+    let faults = uploads
+        .faults(windows.any(|it| it.fault.contains("disk-full")))
+        .into_iter();
     Vec::from_iter(faults.map(|it| anomaly(GUARANTEE, "", it)).chain(idle))
 }
 
@@ -119,7 +123,7 @@ mod tests {
             finals: [("n0".into(), [("a".into(), Picture { row, file })].into())].into(),
             ..Uploads::default()
         };
-        uploads.faults().is_empty()
+        uploads.faults(false).is_empty()
     }
 
     #[test]

@@ -46,7 +46,7 @@ pub(crate) struct Writer<'a> {
 }
 
 impl Writer<'_> {
-    /// Returns whether this node is the primary, or may borrow the database.
+    /// Returns whether a change may begin on this node.
     pub(crate) fn may_write(self) -> bool {
         let node = &self.files.node;
         match self.author {
@@ -64,7 +64,9 @@ impl Writer<'_> {
         let (store, until) = (&self.files.store, Instant::now() + PATIENCE);
         loop {
             self.files.check_is_running()?;
-            if !self.may_write() {
+            // A change that has begun outlasts the role: its program may ignore an error, and
+            // commit the row.
+            if !self.files.node.keeps_writers() {
                 return Err(Error::ReadOnly);
             }
             if let Some(db) = store.files_db() {

@@ -57,25 +57,16 @@ fn hand_over_during_a_write(
 }
 
 #[test]
-fn a_close_after_a_handoff_fails_and_its_file_is_kept_aside() {
-    let Some((_dir, cluster, old, closed)) = hand_over_during_a_write("") else {
-        return;
-    };
-    assert_eq!(closed.unwrap_err().raw_os_error(), Some(libc::EROFS));
-    assert_same_files(&cluster.nodes[cluster.primary()], &cluster.nodes[old]);
-    assert_eq!(kept(&cluster.nodes[old], "up/second"), [b"second"]);
-}
-
-#[test]
-fn a_close_after_a_handoff_is_forwarded_where_writes_are() {
-    let Some((_dir, cluster, old, closed)) = hand_over_during_a_write("write-forwarding: sqlite")
-    else {
-        return;
-    };
-    closed.unwrap();
-    for node in &cluster.nodes {
-        assert_same_files(&cluster.nodes[old], node);
-        assert_eq!(fs::read(node.path("up/second")).unwrap(), b"second");
+fn a_close_after_a_handoff_reaches_the_new_primary() {
+    for more in ["", "write-forwarding: sqlite"] {
+        let Some((_dir, cluster, old, closed)) = hand_over_during_a_write(more) else {
+            return;
+        };
+        closed.unwrap();
+        for node in &cluster.nodes {
+            assert_same_files(&cluster.nodes[old], node);
+            assert_eq!(fs::read(node.path("up/second")).unwrap(), b"second");
+        }
     }
 }
 
