@@ -112,7 +112,7 @@ pub(super) fn find(inputs: &Inputs<'_>, framework: &Framework, reasons: &mut Rea
     }
     let dirs = outermost(inputs, dirs);
     for ((path, name), reason) in &dirs {
-        let how = format!("{reason}; {path} leads there. See --files");
+        let how = format!("{reason}; {path} leads there, so uploads are replicated. See --files");
         reasons.say("files", format!("{MOUNT}/{name}"), &how);
     }
     let dirs = Vec::from_iter(dirs.into_iter().map(|(dir, _)| dir));
