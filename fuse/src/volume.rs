@@ -374,8 +374,8 @@ pub trait Volume: Send + Sync + 'static {
     /// [`Current`](crate::Current) shows the writes.
     fn before_cached_write(&self, _path: &Path, _is_first: bool) {}
 
-    /// Returns whether the calls from here to `hides` are made at all. The answer must never change. Closes
-    /// of files that are open for writing are requests then, and without passthrough all closes.
+    /// Returns whether the calls from here to `hides` are made. The answer must never change.
+    /// Closes of writers are requests then, and without passthrough all closes.
     fn watches_files(&self) -> bool {
         false
     }

@@ -1,5 +1,5 @@
-//! Guarantee: with `gated`, an upload that got the status 200 is on all nodes and in the backup, byte
-//! for byte, until it is removed. No row lacks its file, and no file is a part of what was sent.
+//! Guarantee: with `gated`, an upload that got the status 200 is on all nodes and in the backup
+//! until it is removed. No row lacks its file, and each file has all the bytes that were sent.
 
 use std::collections::BTreeMap;
 
@@ -10,7 +10,7 @@ use crate::durability::Durability;
 
 const GUARANTEE: &str = "uploads";
 
-/// What a client was last told about a picture.
+/// The result of a client's last request about a picture.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 pub enum Promise {
     /// Its last request has failed.
@@ -26,7 +26,7 @@ pub enum Promise {
 pub struct Sent {
     /// Its length and checksum.
     pub sum: String,
-    /// What the client was told.
+    /// The result of its last request.
     pub promise: Promise,
 }
 
@@ -46,7 +46,7 @@ pub struct Uploads {
     pub sent: BTreeMap<String, Sent>,
     /// How often a client has looked at pictures.
     pub look_count: usize,
-    /// What was wrong then.
+    /// The faults that those looks have found.
     pub faults: Vec<String>,
     /// The pictures of each node and of the backup, at the end.
     pub finals: BTreeMap<String, BTreeMap<String, Picture>>,

@@ -1,5 +1,5 @@
-//! The program's routes for the workload `uploads`. Like most programs, it syncs no file and ignores
-//! the result of a close.
+//! The program's routes for the workload `uploads`. Like most programs, it syncs no file and
+//! ignores the result of a close.
 //!
 //! | request | does |
 //! |---|---|

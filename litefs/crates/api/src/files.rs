@@ -1,4 +1,4 @@
-//! What the API says about replicated files.
+//! Describes replicated files in the responses of the API.
 
 use std::collections::BTreeMap;
 

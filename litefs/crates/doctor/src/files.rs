@@ -1,4 +1,4 @@
-//! What is wrong with the replicated files of a node.
+//! Finds the problems of a node's replicated files.
 
 use crate::checks;
 use crate::problems::Found;

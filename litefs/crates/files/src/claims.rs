@@ -36,7 +36,7 @@ impl Claims {
         self.wait(paths.map(|path| (path.to_owned(), true)).into())
     }
 
-    /// Like [`one`](Self::one), but gives up if a thread stores this very name, which may take long.
+    /// Like [`one`](Self::one), but gives up if a thread stores this name, which may take long.
     pub(crate) fn unless_stored(&self, path: &Path) -> Option<Claim<'_>> {
         let (scope, mut held) = ((path.to_owned(), false), self.held.lock());
         while held.iter().any(|other| includes(other, &scope)) {

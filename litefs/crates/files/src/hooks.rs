@@ -1,4 +1,4 @@
-//! What the mount asks about ordinary files. Databases and their companions are not among them.
+//! Answers the mount's calls about ordinary files, which excludes databases and their companions.
 
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::Path;

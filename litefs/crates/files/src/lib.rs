@@ -74,7 +74,7 @@ pub const MAX_FILE_COUNT: u64 = 1_000_000;
 /// Says why the cluster cannot take a section yet. Blocks.
 pub type Agreement = Box<dyn Fn(&str) -> Result<(), String> + Send + Sync>;
 
-/// What a node knows when it starts.
+/// The settings and directories of a node at its start.
 #[derive(Debug)]
 pub struct Settings {
     /// Its section `files`.

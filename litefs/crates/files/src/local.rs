@@ -1,4 +1,4 @@
-//! What this node has placed or stored, in a database of its own that no other node gets.
+//! Lists the files that this node has placed or stored. No other node gets this database.
 //!
 //! It tells an outdated copy, which may be replaced, from a file that only this node has.
 
@@ -34,7 +34,7 @@ const SCHEMA: [&str; 7] = [
 pub(crate) struct Local(Mutex<Connection>);
 
 impl Local {
-    /// Opens it. A damaged one begins empty, and the node then compares all files as a new one does.
+    /// Opens it. A damaged one begins empty, and the node then compares all files.
     pub(crate) fn open(data_dir: &Path) -> Result<Local> {
         Local::try_open(data_dir).or_else(|error| {
             tracing::warn!(%error, "cannot read {FILE} in data.dir, so all files are compared");

@@ -126,7 +126,7 @@ fn is_provisional(piece: &Piece) -> bool {
 }
 
 impl<'a> Writer<'a> {
-    /// Records a path. `open` is its file, if a program has it open: its mode may forbid another open.
+    /// Records a path. `open` is its file, if a program has it open: a mode may forbid another.
     pub(crate) fn record(self, path: &Path, reading: Reading, open: Option<&File>) -> Result<()> {
         let files = self.files;
         files.end_overwrite(path)?;
@@ -343,7 +343,7 @@ impl<'a> Writer<'a> {
             if !self.may_replace(old.as_ref(), Some(had)) {
                 return Ok(false);
             }
-            // Another node may have put a file into the directory, or a directory in a file's place.
+            // Another node may have put a file into the directory, or replaced a file by one.
             let mut below = Below::new(path);
             while old
                 .as_ref()

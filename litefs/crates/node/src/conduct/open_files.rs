@@ -1,4 +1,4 @@
-//! Finds the databases and other stores that the node's descendants have open, in /proc (proc_pid_fd(5)).
+//! Finds the databases and other stores that the node's descendants have open (proc_pid_fd(5)).
 
 use std::collections::{BTreeSet, HashMap};
 use std::fs;

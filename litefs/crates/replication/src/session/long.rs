@@ -1,6 +1,6 @@
 //! Bounds the long records of all databases together, however many of them are behind.
 //!
-//! A record is in memory whole on both nodes, from its read until its acknowledgement. So the windows
+//! A record is in memory whole on both nodes, until its acknowledgement. So the windows
 //! do not bound records that are longer than a turn. A database begins such a record only while the
 //! others have no more than one window of them. Otherwise it drops the record, and reads it again
 //! when its turn has come. One database alone delays no other, and short records never wait.
