@@ -142,6 +142,14 @@ impl KnownFile {
         self.node.open_file()
     }
 
+    /// Writes the bytes that the backing file has refused so far.
+    ///
+    /// # Errors
+    /// It refuses them again.
+    pub fn write_refused(&self) -> io::Result<()> {
+        (self.backing()).map_or(Ok(()), |file| self.node.cached.backlog.write_to(&file))
+    }
+
     /// Cuts programs off from the file, or lets them in again: an I/O error is the answer to
     /// whatever the kernel asks about it.
     ///
@@ -372,7 +380,10 @@ impl Invalidator {
     /// Returns whether a program has opened a watched file for writing, and has not closed it.
     #[must_use]
     pub fn is_being_written(&self, path: &Path) -> bool {
-        (self.node(path)).is_some_and(|node| !node.open.lock().writers.is_empty())
+        self.node(path).is_some_and(|node| {
+            let has_writers = !node.open.lock().writers.is_empty();
+            has_writers || !node.cached.backlog.is_empty()
+        })
     }
 
     /// Returns whether [`is_being_written`](Self::is_being_written) holds for any file.

@@ -59,11 +59,11 @@ impl<V: Volume> Shared<V> {
     }
 
     pub(super) fn finish(&self, node: &Arc<Node>, how: Finish) -> Res<()> {
-        if let Some(file) = node.open_file() {
-            node.cached.backlog.write_to(&file)?;
-        }
         let file = KnownFile::new(node.clone(), self.inodes.clone());
-        self.volume.finished(&file, how)
+        // The volume must learn of a file that is not whole on the disk, too.
+        let _ = file.write_refused();
+        self.volume.finished(&file, how)?;
+        Ok(file.write_refused()?)
     }
 
     /// Has the volume run a change of a name or of attributes.

@@ -64,7 +64,12 @@ impl<V: Volume> Shared<V> {
                      this error until the disk takes them; do not stop litefs before that"
                 );
             }
-            return Err(error.into());
+            // After an error the kernel fails the close by itself, and the volume would not learn
+            // of it (`fuse_flush` in fs/fuse/file.c). The flush reports the backlog.
+            let has_writers = !node.open.lock().writers.is_empty();
+            if !has_writers || !self.volume.watches(&path) {
+                return Err(error.into());
+            }
         }
         Ok(u32::try_from(data.len()).unwrap_or(u32::MAX))
     }

@@ -4,6 +4,7 @@
 
 mod databases;
 mod faults;
+mod halves;
 mod order;
 mod random;
 mod rules;

@@ -57,21 +57,21 @@ fn a_commit_on_an_elected_primary_does_not_wait_for_the_daemon() {
 }
 
 /// A file system in memory. Dropping it unmounts it.
-struct SmallDisk(PathBuf);
+pub(crate) struct SmallDisk(pub(crate) PathBuf);
 
 impl SmallDisk {
-    fn mount(path: &Path, options: &std::ffi::CStr) -> SmallDisk {
+    pub(crate) fn mount(path: &Path, options: &std::ffi::CStr) -> SmallDisk {
         fs::create_dir_all(path).unwrap();
         rustix::mount::mount("tmpfs", path, "tmpfs", MountFlags::empty(), options).unwrap();
         SmallDisk(path.to_owned())
     }
 
-    fn resize(&self, options: &str) {
+    pub(crate) fn resize(&self, options: &str) {
         rustix::mount::mount_remount(&self.0, MountFlags::empty(), options).unwrap();
     }
 
     /// Takes all free room, until the returned file is removed.
-    fn fill(&self) -> PathBuf {
+    pub(crate) fn fill(&self) -> PathBuf {
         let path = self.0.join("filler");
         let mut file = File::create(&path).unwrap();
         while file.write_all(&[1; 4096]).is_ok() {}

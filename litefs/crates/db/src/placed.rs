@@ -20,6 +20,10 @@ pub trait PlacedFiles: Send + Sync {
     fn forget_position(&self, is_being_replaced: bool);
     /// Learns that this node begins an epoch. Removals whose rows are lost do not count.
     fn begin_epoch(&self);
+    /// Learns that this node gives up commits of another database. Does not block.
+    fn note_lost_rows(&self);
+    /// Returns whether the primary of an epoch may lack a file that a program here has just closed.
+    fn are_owed_to(&self, epoch: u64) -> bool;
     /// Returns this node's section `files`, as text that nodes can compare.
     fn section(&self) -> String;
     /// Returns whether the patterns in force include a path.

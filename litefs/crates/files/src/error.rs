@@ -28,6 +28,15 @@ pub enum Error {
     /// No primary has taken the change in time.
     #[error("no primary has taken the change; see `litefs status`")]
     NoPrimary,
+    /// A change of the primary has lost commits just before a removal.
+    #[error(
+        "the file stays, because a change of the primary has lost the commits before its removal; \
+         see `litefs lost list`"
+    )]
+    RowsLost,
+    /// The new primary has not said yet whether it has this node's last commits.
+    #[error("this node has not caught up with the new primary")]
+    Undecided,
     /// The file is over the limit.
     #[error("a replicated file has at most {} GiB: name it in files.except", MAX_FILE_LEN >> 30)]
     TooLarge,
@@ -84,11 +93,16 @@ impl Error {
         use rusqlite::ffi::{SQLITE_BUSY, SQLITE_READONLY};
         matches!(
             self,
-            Error::Sql {
-                code: SQLITE_BUSY | SQLITE_READONLY,
-                ..
-            }
+            Error::Undecided
+                | Error::Sql {
+                    code: SQLITE_BUSY | SQLITE_READONLY,
+                    ..
+                }
         )
+    }
+
+    pub(crate) fn lacks_room(&self) -> bool {
+        self.errno() == libc::ENOSPC
     }
 
     /// Returns whether SQLite has got an I/O error, as it does for a commit in doubt.
@@ -115,7 +129,7 @@ impl Error {
         match self {
             Error::Io(_) => codes.contains(&self.errno()),
             Error::Damaged(_) | Error::TooLarge | Error::TooMany => true,
-            Error::InPlaceOfDatabase | Error::DatabaseOnReplica => true,
+            Error::InPlaceOfDatabase | Error::DatabaseOnReplica | Error::RowsLost => true,
             _ => false,
         }
     }

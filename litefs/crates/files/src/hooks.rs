@@ -19,6 +19,9 @@ use litefs_db::{Db, PlacedFiles as _};
 
 /// How long a close waits for a node that has just started, or for the end of a database.
 const START_PATIENCE: Duration = Duration::from_secs(10);
+/// How long a close waits for room. Logs are compacted, and platforms enlarge volumes.
+const ROOM_PATIENCE: Duration = Duration::from_secs(30);
+const ROOM_PAUSE: Duration = Duration::from_millis(250);
 
 /// Returns the database that a name would be the WAL, the wal-index or a journal of.
 fn main_of(name: &str) -> Option<&str> {
@@ -37,10 +40,7 @@ fn to_errno(error: &Error) -> Errno {
 
 impl Files {
     fn writer(&self) -> Writer<'_> {
-        Writer {
-            files: self,
-            author: Author::Program,
-        }
+        Writer::new(self, Author::Program)
     }
 
     fn is_companion(&self, path: &Path) -> bool {
@@ -196,8 +196,8 @@ impl Files {
     /// not try a file again while it is open, so such a file says nothing.
     fn awaits_primary(&self) -> bool {
         let state = self.state.lock();
-        let failed = (state.faults.unstored.iter())
-            .filter(|(_, it)| it.has_failed && it.why == Error::NoPrimary.to_string());
+        let failed =
+            (state.faults.unstored.iter()).filter(|(_, it)| it.has_failed && it.lacks_primary);
         let paths = Vec::from_iter(failed.map(|(path, _)| path.clone()));
         drop(state);
         paths.iter().any(|path| !self.is_being_written(path))
@@ -218,8 +218,9 @@ impl Files {
         {
             std::thread::sleep(Duration::from_millis(50));
         }
+        let writer = Writer::new(self, Author::Close);
         while let Some(path) = file.path().filter(|path| self.watches(path)) {
-            let _claim = self.claims.one(&path);
+            let claim = self.claims.one(&path);
             if file.path().as_ref() != Some(&path) {
                 continue; // it was renamed meanwhile
             }
@@ -240,8 +241,21 @@ impl Files {
             } else {
                 Reading::Always
             };
-            let (files, author) = (self, Author::Close);
-            let stored = Writer { files, author }.record(&path, reading, file.backing().as_deref());
+            let stored = (file.write_refused().map_err(Error::from))
+                .and_then(|()| writer.record(&path, reading, file.backing().as_deref()));
+            // Its program may ignore an error, and commit the row.
+            if stored.as_ref().is_err_and(Error::lacks_room)
+                && !is_released
+                && writer.began.elapsed() < ROOM_PATIENCE
+                && self.check_is_running().is_ok()
+            {
+                drop(claim);
+                if is_news("wait for room", "") {
+                    tracing::warn!(file = %path.display(), "the volume lacks room to replicate a file, so its close waits");
+                }
+                std::thread::sleep(ROOM_PAUSE);
+                continue;
+            }
             let synced = stored.and_then(|()| match how {
                 Finish::Synced => self
                     .store
@@ -249,7 +263,7 @@ impl Files {
                     .map_err(|error| disk_error(&error)),
                 _ => Ok(()),
             });
-            return synced.map_err(|error| self.failed(&[&path], &error));
+            return synced.map_err(|error| self.failed(writer, &[&path], &error));
         }
         Ok(())
     }
@@ -277,7 +291,8 @@ impl Files {
         if !is_concerned {
             return act();
         }
-        if !self.writer().may_write() {
+        let writer = self.writer();
+        if !writer.may_write() {
             return Err(refuse(first, &Error::ReadOnly));
         }
         let paths = Vec::from_iter([first].into_iter().chain(second));
@@ -292,11 +307,11 @@ impl Files {
         second.inspect(|to| self.note_overwrite(to));
         if self.state.lock().is_starting {
             // The scribe may need the directory that the kernel holds for this request.
-            self.leave_to_upkeep(&paths, "the node is starting", false);
+            self.leave_to_upkeep(&paths, "the node is starting");
             return Ok(());
         }
-        self.record_change(change)
-            .map_err(|error| self.failed(&paths, &error))
+        self.record_change(writer, change)
+            .map_err(|error| self.failed(writer, &paths, &error))
     }
 
     fn wait_for_start(&self) {
@@ -365,8 +380,7 @@ impl Files {
         is_found
     }
 
-    fn record_change(&self, change: &Change<'_>) -> Result<()> {
-        let writer = self.writer();
+    fn record_change(&self, writer: Writer<'_>, change: &Change<'_>) -> Result<()> {
         let tree = |root, reading| {
             writer.record_tree(root, &mut |path| match self.is_being_written(path) {
                 true => Ok(()),
@@ -400,7 +414,7 @@ impl Files {
     }
 
     /// Handles a change that the real files have and the table lacks (INV-FILES-1).
-    fn failed(&self, paths: &[&Path], error: &Error) -> Errno {
+    fn failed(&self, writer: Writer<'_>, paths: &[&Path], error: &Error) -> Errno {
         // Many programs ignore the result of a close.
         if self.node.gates().is_any_on() {
             *self.node.role.uncaptured_at.lock() = Some(Instant::now());
@@ -409,18 +423,24 @@ impl Files {
         if is_news("store a file", &why) {
             tracing::error!(file = %paths[0].display(), error = why, "cannot replicate a change, so the program gets an error");
         }
-        self.leave_to_upkeep(paths, &why, true);
+        let unstored = Unstored {
+            why,
+            has_failed: true,
+            lacks_primary: matches!(error, Error::NoPrimary),
+            since: writer.began,
+        };
+        self.note_unstored(paths, &unstored);
         to_errno(error)
     }
 
-    pub(crate) fn leave_to_upkeep(&self, paths: &[&Path], why: &str, has_failed: bool) {
+    pub(crate) fn leave_to_upkeep(&self, paths: &[&Path], why: &str) {
+        self.note_unstored(paths, &Unstored::new(why));
+    }
+
+    fn note_unstored(&self, paths: &[&Path], unstored: &Unstored) {
         let mut state = self.state.lock();
         for path in paths {
-            let unstored = Unstored {
-                why: why.to_owned(),
-                has_failed,
-            };
-            state.faults.unstored.insert(path.to_path_buf(), unstored);
+            (state.faults.unstored).insert(path.to_path_buf(), unstored.clone());
         }
         state.work.has_chores = true;
         self.upkeep.notify_one();

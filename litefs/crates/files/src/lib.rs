@@ -12,6 +12,7 @@
 //! | `hooks` | what the mount asks: refusals, closes, changes of names |
 //! | `record`, `writing` | write a program's change into the table |
 //! | `place`, `staging` | make the real files follow the table |
+//! | `halves` | mends what a failover does between a file and its row |
 //! | `upkeep` | begins the table, retries changes, and frees space |
 //! | `table`, `entry`, `sql`, `scribe`, `local` | the two tables, and the ways to them |
 //! | `tree`, `claims`, `kept` | the real files |
@@ -28,6 +29,8 @@
 //!   has placed or stored, and the table's history has continued from there.
 //! - INV-FILES-5: a file that contains a database is an ordinary file until SQLite uses it. Its
 //!   name then leaves the table by a removal that waits for that database.
+//! - INV-FILES-6: a node that has lost commits does not pass on the steps that followed them: no
+//!   removal after a lost row, and no borrowed row before its lost file is stored again.
 //!
 //! This crate knows `db` and `store`, but no connection.
 
@@ -35,6 +38,7 @@ mod claims;
 mod entry;
 mod error;
 mod extract;
+mod halves;
 mod hooks;
 pub mod kept;
 mod local;
@@ -401,6 +405,14 @@ impl PlacedFiles for Files {
         state.epoch_began = Instant::now();
         state.work.has_chores = true;
         self.upkeep.notify_one();
+    }
+
+    fn note_lost_rows(&self) {
+        self.state.lock().halves.note_lost_rows();
+    }
+
+    fn are_owed_to(&self, epoch: u64) -> bool {
+        self.may_be_lacking(epoch)
     }
 
     fn section(&self) -> String {

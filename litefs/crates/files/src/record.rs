@@ -155,7 +155,7 @@ impl<'a> Writer<'a> {
                 files.hand_over(path); // the removal must name its first transaction
                 return Ok(());
             }
-            return had.map_or(Ok(()), |had| self.remove(path, &had));
+            return had.map_or(Ok(()), |had| self.remove(path, &had, real.is_none()));
         };
         if had.is_none() && files.local.totals()?.0 >= MAX_FILE_COUNT {
             return Err(Error::TooMany);
@@ -271,7 +271,7 @@ impl<'a> Writer<'a> {
         if had == Some(entry) {
             return Ok(());
         }
-        let (noted, _) = self.commit(Scope::Names, |table| {
+        let (noted, txid) = self.commit(Scope::Names, |table| {
             let old = table.get(path)?;
             if !self.may_replace(old.as_ref(), had) {
                 return Ok(Vec::new());
@@ -303,6 +303,9 @@ impl<'a> Writer<'a> {
             noted.push((path, entry));
             Ok(noted)
         })?;
+        if !noted.is_empty() && !entry.attributes.is_dir() {
+            self.files.note_stored(path, txid);
+        }
         self.note(|table| {
             noted
                 .iter()
@@ -358,10 +361,16 @@ impl<'a> Writer<'a> {
     }
 
     /// Marks a name as removed. Its pieces stay until the rows before it are safe (INV-FILES-3).
-    fn remove(self, path: &Path, had: &Entry) -> Result<()> {
-        let needs = serde_json::json!(self.needs(path)).to_string();
+    /// `is_gone`: nothing has taken the place of its file.
+    fn remove(self, path: &Path, had: &Entry, is_gone: bool) -> Result<()> {
+        let rows = self.needs(path);
+        let needs = serde_json::json!(rows).to_string();
         let (is_done, _) = self.commit(Scope::Names, |table| {
             let old = table.get(path)?;
+            let is_live = old.as_ref().is_some_and(|it| it.removal.is_none());
+            if is_gone && is_live {
+                self.files.check_rows_survive(&rows, self.began)?;
+            }
             if !self.may_replace(old.as_ref(), Some(had)) {
                 return Ok(false);
             }
@@ -416,7 +425,7 @@ impl<'a> Writer<'a> {
         let Some(had) = self.files.local.get(from)? else {
             return Ok(false);
         };
-        let (parents, _) = self.commit(Scope::Names, |table| {
+        let (parents, txid) = self.commit(Scope::Names, |table| {
             if table.get(from)?.and_then(Named::live).as_ref() != Some(&had) {
                 return Ok(None);
             }
@@ -433,6 +442,7 @@ impl<'a> Writer<'a> {
             Ok(Some(parents))
         })?;
         if let Some(parents) = &parents {
+            self.files.note_stored(to, txid);
             self.note(|table| {
                 parents
                     .iter()

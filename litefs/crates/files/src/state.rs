@@ -10,6 +10,7 @@ use ltx::{Pos, Txid};
 use crate::Status;
 use crate::entry::Needs;
 use crate::error::Result;
+use crate::halves::Halves;
 use crate::local::Local;
 use crate::table::Cursor;
 use litefs_base::{DbPattern, FilePatterns};
@@ -43,6 +44,22 @@ pub(crate) struct Unstored {
     pub(crate) why: String,
     /// Its program got an error. It may have ignored that, so the change is still stored.
     pub(crate) has_failed: bool,
+    /// That error was the lack of a primary, and so was the last.
+    pub(crate) lacks_primary: bool,
+    /// When its program made the change.
+    pub(crate) since: Instant,
+}
+
+impl Unstored {
+    /// Describes a change that no program waits for.
+    pub(crate) fn new(why: &str) -> Unstored {
+        Unstored {
+            why: why.to_owned(),
+            has_failed: false,
+            lacks_primary: false,
+            since: Instant::now(),
+        }
+    }
 }
 
 /// What the two threads have to do.
@@ -105,6 +122,7 @@ pub(crate) struct State {
     pub(crate) work: Work,
     pub(crate) faults: Faults,
     pub(crate) own: Own,
+    pub(crate) halves: Halves,
 }
 
 impl State {
@@ -141,6 +159,7 @@ impl State {
                 ..Work::default()
             },
             faults: Faults::default(),
+            halves: Halves::default(),
             own: Own {
                 change: local.read(|table| table.cursor(OWN))?,
                 ..Own::default()

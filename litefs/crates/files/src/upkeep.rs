@@ -9,7 +9,7 @@ use crate::entry::{INDEX_BITS, Named, Needs};
 use crate::error::{Error, Result};
 use crate::record::Reading;
 use crate::sql::Value;
-use crate::state::{Check, ID, JOINING, SECTION};
+use crate::state::{Check, ID, JOINING, SECTION, Unstored};
 use crate::table::{Below, NAMES, PAGE_LEN, SETTINGS, SHARED, VERSION};
 use crate::writing::{Author, Scope, Writer, disk_error};
 use crate::{Agreement, Files};
@@ -38,13 +38,9 @@ struct Upkeep<'a> {
 }
 
 pub(crate) fn run(files: &Files, agreement: &Agreement) {
-    let writer = Writer {
-        files,
-        author: Author::Upkeep,
-    };
     let mut upkeep = Upkeep {
         files,
-        writer,
+        writer: Writer::new(files, Author::Upkeep),
         clean_at: None,
     };
     let mut pause = Duration::ZERO;
@@ -221,25 +217,24 @@ impl Upkeep<'_> {
                 files.node.invalidate_name(&path);
             }
             let stored = if is_on && !is_undone {
-                self.store_tree(&path)
+                self.store_tree(&path, before.since)
             } else {
                 Ok(Vec::new())
             };
+            let mut errors = stored.map_or_else(
+                |error| vec![error],
+                |failures| Vec::from_iter(failures.into_iter().map(|(_, error)| error)),
+            );
+            let count = errors.len();
+            errors.retain(|error| !matches!(error, Error::RowsLost));
+            let is_undone = is_undone || errors.is_empty() && count > 0;
             let mut state = files.state.lock();
-            match stored.map(|failures| {
-                failures
-                    .into_iter()
-                    .next()
-                    .map_or(Ok(()), |(_, error)| Err(error))
-            }) {
-                Ok(Ok(())) => drop(state.faults.unstored.remove(&path)),
-                Ok(Err(error)) | Err(error) => drop(
-                    state
-                        .faults
-                        .unstored
-                        .entry(path.clone())
-                        .and_modify(|it| it.why = error.to_string()),
-                ),
+            match (errors.first(), state.faults.unstored.get_mut(&path)) {
+                (Some(error), Some(it)) => {
+                    it.why = error.to_string();
+                    it.lacks_primary = matches!(error, Error::NoPrimary);
+                }
+                _ => drop(state.faults.unstored.remove(&path)),
             }
             if is_undone {
                 state.work.to_check.insert(path);
@@ -256,17 +251,12 @@ impl Upkeep<'_> {
             // Before the walk: new patterns may come during it.
             let patterns = files.patterns();
             let root = Path::new("");
-            let failures = self.store_tree(root).inspect_err(|error| {
-                files.state.lock().faults.unstored.insert(
-                    root.into(),
-                    crate::state::Unstored {
-                        why: error.to_string(),
-                        has_failed: false,
-                    },
-                );
+            let failures = self.store_tree(root, Instant::now()).inspect_err(|error| {
+                let unstored = Unstored::new(&error.to_string());
+                (files.state.lock().faults.unstored).insert(root.into(), unstored);
             })?;
             for (path, error) in failures {
-                files.leave_to_upkeep(&[&path], &error.to_string(), false);
+                files.leave_to_upkeep(&[&path], &error.to_string());
             }
             if files.patterns() == patterns && files.state.lock().faults.unstored.is_empty() {
                 self.end_joining()?;
@@ -306,13 +296,17 @@ impl Upkeep<'_> {
     }
 
     /// Records a tree. Returns the names that cannot be stored.
-    fn store_tree(&self, root: &Path) -> Result<Vec<(PathBuf, Error)>> {
+    fn store_tree(&self, root: &Path, began: Instant) -> Result<Vec<(PathBuf, Error)>> {
         let (files, mut failures) = (self.files, Vec::new());
-        self.writer.record_tree(root, &mut |path| {
+        let writer = Writer {
+            began,
+            ..self.writer
+        };
+        writer.record_tree(root, &mut |path| {
             let _claim = files.claims.one(path);
             files.check_is_running()?;
             match (!files.is_being_written(path))
-                .then(|| self.writer.record(path, Reading::IfStamped, None))
+                .then(|| writer.record(path, Reading::IfStamped, None))
             {
                 Some(Err(error)) if error.is_of_one_path() => {
                     failures.push((path.to_owned(), error))

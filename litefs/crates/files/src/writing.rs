@@ -49,9 +49,19 @@ pub(crate) fn disk_error(error: &DbError) -> Error {
 pub(crate) struct Writer<'a> {
     pub(crate) files: &'a Files,
     pub(crate) author: Author,
+    /// When the program made the change.
+    pub(crate) began: Instant,
 }
 
-impl Writer<'_> {
+impl<'a> Writer<'a> {
+    pub(crate) fn new(files: &'a Files, author: Author) -> Writer<'a> {
+        Writer {
+            files,
+            author,
+            began: Instant::now(),
+        }
+    }
+
     /// Returns whether a change may begin on this node.
     pub(crate) fn may_write(self) -> bool {
         let node = &self.files.node;

@@ -435,6 +435,18 @@ impl Borrower {
             );
             std::thread::sleep(POLL);
         }
+        // A row must not follow a file that the last primary has lost (INV-FILES-6).
+        let files = self.node.placed_files().filter(|_| !db.name().is_files());
+        while files
+            .as_ref()
+            .is_some_and(|it| it.are_owed_to(borrowed.epoch))
+        {
+            ensure!(
+                Instant::now() < deadline && !borrowed.ended.is_cancelled(),
+                "the primary lacks files that were written on this node"
+            );
+            std::thread::sleep(POLL);
+        }
         let ports = &self.roles.ports;
         let wal = with_suffix(&borrowed.db.paths().relative, "-wal");
         if ports.node.is_served_by_kernel(&wal) {

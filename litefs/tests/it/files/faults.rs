@@ -7,6 +7,8 @@ use std::os::fd::IntoRawFd;
 use super::{DB, assert_same_files, bytes, has_kept_any, kept, options, pair, write};
 use crate::cli_cluster::succeeds;
 use crate::harness::{Cluster, Node, Options, wait_for};
+use crate::old_kernels::OFF;
+use crate::writeback::SmallDisk;
 
 fn close(file: File) -> std::io::Result<()> {
     // SAFETY: the descriptor is ours, and is not used again.
@@ -234,4 +236,56 @@ fn a_file_whose_close_has_failed_is_stored_once_there_is_a_primary() {
     wait_for("an open", || File::create(replica.path("up/next")).is_ok());
     close(log).unwrap();
     assert_same_files(&primary, &replica);
+}
+
+fn pair_on(disk: &SmallDisk, dir: &std::path::Path, fuse_keys: &str) -> (Node, Node) {
+    let usual = Options {
+        fuse_keys: fuse_keys.into(),
+        ..options("")
+    };
+    let small = Options {
+        data: Some(disk.0.join("data")),
+        ..usual.clone()
+    };
+    let primary = Node::primary_with(dir, small);
+    let replica = Node::replica_with(dir, "replica", &primary, usual);
+    (primary, replica)
+}
+
+#[test]
+fn a_close_on_a_full_disk_waits_for_room() {
+    for fuse_keys in ["", OFF] {
+        let dir = testkit::fixture!();
+        let disk = SmallDisk::mount(&dir.path().join("disk"), c"size=64m");
+        let (primary, replica) = pair_on(&disk, dir.path(), fuse_keys);
+        write(&primary, "up/first", "first");
+        let mut file = File::create(primary.path("up/late")).unwrap();
+        file.write_all(&bytes(1, 1_000_000)).unwrap();
+        let filler = disk.fill();
+        std::thread::scope(|scope| {
+            scope.spawn(|| close(file).unwrap());
+            wait_for("the wait", || primary.log().contains("its close waits"));
+            fs::remove_file(filler).unwrap();
+        });
+        assert_same_files(&primary, &replica);
+        assert!(fs::read(replica.path("up/late")).unwrap() == bytes(1, 1_000_000));
+    }
+}
+
+#[test]
+#[ignore = "nightly"]
+fn a_file_that_the_disk_has_refused_is_stored_once_there_is_room() {
+    let dir = testkit::fixture!();
+    let disk = SmallDisk::mount(&dir.path().join("disk"), c"size=1g");
+    let (primary, replica) = pair_on(&disk, dir.path(), OFF);
+    write(&primary, "up/first", "first");
+    let mut file = File::create(primary.path("up/late")).unwrap();
+    file.write_all(&bytes(1, 1_000_000)).unwrap();
+    disk.resize("size=16m");
+    let filler = disk.fill();
+    assert_eq!(close(file).unwrap_err().raw_os_error(), Some(libc::ENOSPC));
+    assert!(!replica.path("up/late").exists());
+    fs::remove_file(filler).unwrap();
+    assert_same_files(&primary, &replica);
+    assert!(fs::read(replica.path("up/late")).unwrap() == bytes(1, 1_000_000));
 }

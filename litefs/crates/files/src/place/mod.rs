@@ -214,12 +214,13 @@ impl Follower<'_> {
             && !self.placer.has_same_history()?
             || self.cursor.no < first_no && files.node.role.was_primary.load(Ordering::Acquire);
         self.placer.anchor = last;
-        let own = files.state.lock().own.change;
+        let (own, began) = (files.state.lock().own.change, Instant::now());
         let compared = self.compare(Path::new(""), Check::None);
         self.placer.keeps_copies = false;
         compared?;
         self.cursor = last;
         let mut state = files.state.lock();
+        state.halves.forget_before(began);
         if state.own.change == own {
             state.own.change = last;
         }

@@ -179,6 +179,9 @@ impl<'a> Placer<'a> {
             self.busy.insert(path.to_owned());
             return Ok(Stale::Nothing);
         }
+        if self.keeps_copies && wanted.is_none() && !is_dir(&had) && files.store_again(path)? {
+            return Ok(Stale::Nothing);
+        }
         if is_dir(&had) && !is_dir(&wanted) {
             let mut below = Below::new(path);
             while let Some(child) =

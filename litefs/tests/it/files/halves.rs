@@ -1,0 +1,77 @@
+//! A failover loses one step of a program, which takes the next on the new primary.
+
+use std::fs;
+use std::path::Path;
+
+use super::{DB, assert_same_files, create_table, kept, options, write};
+use crate::election::{pause, signal};
+use crate::harness::{Cluster, Node, wait_for};
+use crate::loans::patient;
+
+/// Has the primary lose what `step` writes, and its role. Returns it, and the new one.
+fn lose(dir: &Path, step: impl FnOnce(&Node)) -> (Cluster, usize, usize) {
+    let keys = patient(options("durability: gated\nwrite-forwarding: sqlite"));
+    let mut cluster = Cluster::start(dir, 3, &keys);
+    let old = cluster.primary();
+    create_table(&cluster.nodes[old]);
+    write(&cluster.nodes[old], "up/1", "picture");
+    let db = cluster.nodes[old].open("app.db");
+    db.execute_batch("INSERT INTO pictures VALUES (1, 7)")
+        .unwrap();
+    cluster.wait_until_level("app.db");
+    cluster.wait_until_level(DB);
+    let others = cluster.others(old);
+    others.iter().for_each(|it| pause(&cluster.nodes[*it]));
+    step(&cluster.nodes[old]);
+    pause(&cluster.nodes[old]);
+    others.iter().for_each(|it| cluster.nodes[*it].kill());
+    others.iter().for_each(|it| cluster.nodes[*it].spawn());
+    let mut new = None;
+    wait_for("a new primary", || {
+        new = (others.iter().copied()).find(|it| cluster.nodes[*it].is_primary());
+        new.is_some()
+    });
+    signal(&cluster.nodes[old], libc::SIGCONT);
+    wait_for("the end of the role", || {
+        cluster.nodes[old].log().contains("no longer the primary")
+    });
+    (cluster, old, new.unwrap())
+}
+
+#[test]
+#[ignore = "nightly"]
+fn a_file_stays_if_its_removal_follows_a_lost_delete() {
+    let dir = testkit::fixture!();
+    let (cluster, old, new) = lose(dir.path(), |node| {
+        let db = node.open("app.db");
+        db.execute_batch("DELETE FROM pictures").unwrap();
+    });
+    let (old, new) = (&cluster.nodes[old], &cluster.nodes[new]);
+    assert!(fs::remove_file(old.path("up/1")).is_err());
+    // This commit has the TXID of the lost one.
+    new.open("app.db")
+        .execute_batch("INSERT INTO pictures VALUES (2, 0)")
+        .unwrap();
+    write(new, "up/2", "");
+    assert_same_files(new, old);
+    assert_eq!(fs::read(old.path("up/1")).unwrap(), b"picture");
+    assert!(old.log().contains("the file stays"));
+}
+
+#[test]
+#[ignore = "nightly"]
+fn a_lost_file_is_stored_again_before_its_row_is_forwarded() {
+    let dir = testkit::fixture!();
+    let (cluster, old, new) = lose(dir.path(), |node| {
+        write(node, "up/new/2.part", "second");
+        fs::rename(node.path("up/new/2.part"), node.path("up/new/2")).unwrap();
+    });
+    let (old, new) = (&cluster.nodes[old], &cluster.nodes[new]);
+    let db = old.open("app.db");
+    wait_for("the row", || {
+        (db.execute_batch("INSERT OR IGNORE INTO pictures VALUES (2, 6)")).is_ok()
+    });
+    assert_eq!(fs::read(new.path("up/new/2")).unwrap(), b"second");
+    assert_same_files(new, old);
+    assert!(kept(old, "up/new/2").is_empty());
+}
