@@ -15,21 +15,23 @@ use std::time::{Duration, Instant};
 use ltx::Txid;
 
 use crate::Files;
-use crate::entry::Needs;
+use crate::entry::{Entry, Needs};
 use crate::error::{Error, Result};
 use crate::table::Cursor;
 use litefs_base::clock::wall_ms;
-use litefs_db::Db;
 
-/// A removal that begins so soon after a loss of commits may follow a lost `DELETE`.
+/// A removal that begins so soon after a loss of commits may follow a lost `DELETE`. It also waits
+/// so long to learn of such a loss.
 const REMOVAL_GAP: Duration = Duration::from_secs(5);
 /// A program may take so long from the close of a file to its row.
 const ROW_GAP: Duration = Duration::from_secs(60);
+const MAX_RECENT_COUNT: usize = 4096;
 
 /// A name that this node has stored, and that no majority is known to have.
 #[derive(Debug)]
-struct Unconfirmed {
+struct Recent {
     path: PathBuf,
+    epoch: u64,
     txid: Txid,
     change: Cursor,
     at: Instant,
@@ -38,50 +40,58 @@ struct Unconfirmed {
 /// What this node knows about first steps that may be lost.
 #[derive(Debug, Default)]
 pub(crate) struct Halves {
-    /// When it has last given up commits of a database other than the hidden one.
-    rows_lost_at: Option<Instant>,
+    /// When a failover has last taken commits of another database, also by the wall clock.
+    rows_lost_at: Option<(Instant, i64)>,
     /// Oldest first.
-    unconfirmed: VecDeque<Unconfirmed>,
+    recent: VecDeque<Recent>,
     /// The lost files that it stores again, each with the time of its first store.
     again: BTreeMap<PathBuf, Instant>,
 }
 
 impl Halves {
     pub(crate) fn note_lost_rows(&mut self) {
-        self.rows_lost_at = Some(Instant::now());
-    }
-
-    /// Forgets the names that were stored before the placer began to compare all.
-    pub(crate) fn forget_before(&mut self, began: Instant) {
-        self.unconfirmed.retain(|it| it.at >= began);
+        self.rows_lost_at = Some((Instant::now(), wall_ms()));
     }
 }
 
-/// Returns whether the primary of an epoch has told this node its history of a database.
-fn is_compared(db: &Db, epoch: Option<u64>) -> bool {
-    db.history().upstream_epoch() == epoch
+fn is_recent(at: Instant) -> bool {
+    at.elapsed() <= ROW_GAP
 }
 
 impl Files {
-    /// Fails unless the commits before a removal have survived. This node may write the table.
-    pub(crate) fn check_rows_survive(&self, needs: &Needs, began: Instant) -> Result<()> {
-        let node = &self.node;
-        if !node.is_primary() && node.role.was_primary.load(Ordering::Acquire) {
-            let epoch = (self.store.files_db()).and_then(|db| db.history().upstream_epoch());
-            let age_ms = (began.elapsed() + ROW_GAP).as_millis();
+    /// Returns the epoch of the primary whose table this node has.
+    pub(crate) fn epoch(&self) -> u64 {
+        let upstream = || self.store.files_db()?.history().upstream_epoch();
+        match self.node.is_primary() {
+            true => self.node.role.epoch.load(Ordering::Acquire),
+            false => upstream().unwrap_or(0),
+        }
+    }
+
+    /// Fails unless the commits before the removal of a file have survived. This node may write
+    /// the table.
+    pub(crate) fn check_rows_survive(
+        &self,
+        needs: &Needs,
+        had: &Entry,
+        began: Instant,
+    ) -> Result<()> {
+        let dbs = needs.iter().filter_map(|(name, _)| self.store.get(name));
+        for db in dbs.filter(|_| !self.node.is_primary()) {
+            let age = Duration::from_millis(wall_ms().abs_diff(db.published().timestamp_ms));
             // The primary never compares a database that only this node has.
-            let is_recent =
-                |db: &Db| u128::from(wall_ms().abs_diff(db.published().timestamp_ms)) < age_ms;
-            for db in needs.iter().filter_map(|(name, _)| self.store.get(name)) {
-                match is_compared(&db, epoch) {
-                    true if db.replica().check_descent() => return Err(Error::RowsLost),
-                    false if is_recent(&db) => return Err(Error::Undecided),
-                    _ => {}
-                }
+            match db.history().upstream_epoch() == Some(self.epoch()) {
+                true if !db.replica().check_descent() => {}
+                false if age > began.elapsed() + ROW_GAP => {}
+                false if began.elapsed() < REMOVAL_GAP => return Err(Error::Undecided),
+                _ => return Err(Error::RowsLost),
             }
         }
-        let lost_at = self.state.lock().halves.rows_lost_at;
-        match lost_at.is_some_and(|at| at + REMOVAL_GAP >= began) {
+        // No lost row names a later file, such as a program's lock.
+        let follows = |(at, ms): (Instant, i64)| {
+            at + REMOVAL_GAP >= began && had.attributes.mtime_ns / 1_000_000 <= ms
+        };
+        match self.state.lock().halves.rows_lost_at.is_some_and(follows) {
             true => Err(Error::RowsLost),
             false => Ok(()),
         }
@@ -91,44 +101,48 @@ impl Files {
     pub(crate) fn note_stored(&self, path: &Path, txid: Txid) {
         let confirmed = (self.store.files_db()).and_then(|db| db.gate().confirmed());
         let mut state = self.state.lock();
-        // After a snapshot, what is confirmed may be of another history.
-        let is_same_history = state.placed != Txid::ZERO;
-        let change = state.own.change;
-        let Halves {
-            unconfirmed, again, ..
-        } = &mut state.halves;
+        let (change, epoch) = (state.own.change, state.own.epoch);
+        let Halves { recent, again, .. } = &mut state.halves;
         again.remove(path);
-        let Some(confirmed) = confirmed else {
-            return; // the commit has waited for a majority, or nothing is promised
-        };
         let is_over =
-            |it: &Unconfirmed| is_same_history && it.txid <= confirmed || it.at.elapsed() > ROW_GAP;
-        while unconfirmed.front().is_some_and(is_over) {
-            unconfirmed.pop_front();
+            |it: &Recent| it.epoch == epoch && Some(it.txid) <= confirmed || !is_recent(it.at);
+        while recent.front().is_some_and(is_over) || recent.len() >= MAX_RECENT_COUNT {
+            recent.pop_front();
         }
-        unconfirmed.push_back(Unconfirmed {
+        recent.push_back(Recent {
             path: path.to_owned(),
+            epoch,
             txid,
             change,
             at: Instant::now(),
         });
     }
 
-    /// Has a file stored again that the table lacks, if its row may still come. Returns whether it
-    /// does so.
-    pub(crate) fn store_again(&self, path: &Path) -> Result<bool> {
+    /// Has a file stored again that a failover has lost, if its row may still come. `wanted` is
+    /// what the table has in its place. Returns whether it does so.
+    pub(crate) fn store_again(
+        &self,
+        path: &Path,
+        wanted: Option<&Entry>,
+        had: &Entry,
+    ) -> Result<bool> {
+        let (epoch, time) = (self.epoch(), had.attributes.mtime_ns);
         let state = self.state.lock();
-        let mut recent = (state.halves.unconfirmed.iter().rev())
-            .filter(|it| path.starts_with(&it.path) && it.at.elapsed() <= ROW_GAP);
-        let found = recent.next().map(|it| (it.change, it.at));
+        let mut recent = state.halves.recent.iter().rev();
+        // Within an epoch, only a restore takes a change back.
+        let found = (recent.find(|it| path.starts_with(&it.path)))
+            .filter(|it| it.epoch < epoch && is_recent(it.at))
+            .map(|it| (it.change, it.at));
         drop(state);
-        let Some((change, at)) = found.filter(|_| self.node.keeps_writers()) else {
+        let is_newer = !had.attributes.is_dir()
+            && wanted.is_none_or(|it| !it.attributes.is_dir() && it.attributes.mtime_ns < time);
+        let Some((change, at)) = found.filter(|_| is_newer && self.node.keeps_writers()) else {
             return Ok(false);
         };
         if self.read(|table| table.has_change(change))? {
-            return Ok(false); // another node has removed it since
+            return Ok(false); // another node has changed it since
         }
-        self.local.note(path, None)?;
+        self.local.note(path, wanted)?;
         self.state.lock().halves.again.insert(path.to_owned(), at);
         self.leave_to_upkeep(&[path], "a change of the primary has lost it");
         Ok(true)
@@ -140,14 +154,14 @@ impl Files {
             return false;
         };
         // In this order: each step begins before the one before it ends.
-        let is_known = is_compared(&db, Some(epoch)) && !db.replica().check_descent();
+        let is_known =
+            db.history().upstream_epoch() == Some(epoch) && !db.replica().check_descent();
         let mut state = self.state.lock();
-        let is_known = is_known && state.placed != Txid::ZERO;
-        let is_recent = |at: &Instant| at.elapsed() <= ROW_GAP;
+        let is_known = is_known && state.placed != Txid::ZERO && !state.own.has_parted;
         let mut again = std::mem::take(&mut state.halves.again);
-        again.retain(|path, at| is_recent(at) && state.is_unstored(path));
+        again.retain(|path, at| is_recent(*at) && state.is_unstored(path));
         state.halves.again = again;
-        let last = state.halves.unconfirmed.back();
-        !state.halves.again.is_empty() || !is_known && last.is_some_and(|it| is_recent(&it.at))
+        let is_in_doubt = |it: &Recent| it.epoch < epoch && is_recent(it.at);
+        !state.halves.again.is_empty() || !is_known && state.halves.recent.iter().any(is_in_doubt)
     }
 }

@@ -304,7 +304,10 @@ impl Files {
             |to| self.claims.trees([first, to]),
         );
         act()?;
-        second.inspect(|to| self.note_overwrite(to));
+        if let Some(to) = second {
+            self.note_overwrite(to);
+            self.state.lock().follow_rename(first, to);
+        }
         if self.state.lock().is_starting {
             // The scribe may need the directory that the kernel holds for this request.
             self.leave_to_upkeep(&paths, "the node is starting");

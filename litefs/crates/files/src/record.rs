@@ -369,7 +369,7 @@ impl<'a> Writer<'a> {
             let old = table.get(path)?;
             let is_live = old.as_ref().is_some_and(|it| it.removal.is_none());
             if is_gone && is_live {
-                self.files.check_rows_survive(&rows, self.began)?;
+                self.files.check_rows_survive(&rows, had, self.began)?;
             }
             if !self.may_replace(old.as_ref(), Some(had)) {
                 return Ok(false);

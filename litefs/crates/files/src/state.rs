@@ -91,12 +91,22 @@ pub(crate) struct Faults {
 pub(crate) struct Own {
     /// Two positions between which it has committed no change of a name.
     pub(crate) nameless: Option<(Pos, Pos)>,
-    /// Its last change.
+    /// Its last change, and the epoch of that.
     pub(crate) change: Cursor,
+    pub(crate) epoch: u64,
+    /// The table has lost a change before that one, and the placer has not compared all since.
+    pub(crate) has_parted: bool,
     /// The tokens of its uploads.
     pub(crate) uploads: BTreeSet<i64>,
     /// Databases that a program writes over. An upload may be a database, and the next one not.
     pub(crate) overwritten: BTreeSet<PathBuf>,
+}
+
+impl Own {
+    /// Returns its last change, if that is of another epoch.
+    pub(crate) fn before(&self, epoch: u64) -> Option<Cursor> {
+        (self.epoch != epoch && self.change.no > 0).then_some(self.change)
+    }
 }
 
 #[derive(Debug)]
@@ -196,6 +206,16 @@ impl State {
     pub(crate) fn is_unstored(&self, path: &Path) -> bool {
         let mut named = path.ancestors().filter(|it| it.file_name().is_some());
         !self.faults.unstored.is_empty() && named.any(|it| self.faults.unstored.contains_key(it))
+    }
+
+    /// Has the unstored files at and below a path stored under their new names too.
+    pub(crate) fn follow_rename(&mut self, from: &Path, to: &Path) {
+        let moved = |(path, it): (&PathBuf, &Unstored)| {
+            let rest = path.strip_prefix(from).ok()?;
+            Some((to.iter().chain(rest).collect(), it.clone()))
+        };
+        let moved = Vec::from_iter(self.faults.unstored.iter().filter_map(moved));
+        self.faults.unstored.extend(moved);
     }
 
     pub(crate) fn status(&self) -> Status {

@@ -124,7 +124,16 @@ impl<'a> Writer<'a> {
         let files = self.files;
         files.read(|table| {
             let before = db.pos();
+            let epoch = files.epoch();
             let (done, own) = table.transact(|table| {
+                // The placer would not see the loss once this change has taken the place of the last.
+                let own = files.state.lock().own.before(epoch);
+                if let Some(own) = own
+                    && !table.has_change(own)?
+                    && own.no >= table.change_range()?.0
+                {
+                    files.state.lock().own.has_parted = true;
+                }
                 let done = work(table)?;
                 let own = (scope == Scope::Names).then(|| table.last_change());
                 Ok((done, own.transpose()?))
@@ -136,7 +145,9 @@ impl<'a> Writer<'a> {
                 db.sync_log().map_err(|error| disk_error(&error))?;
             }
             let (after, mut state) = (db.pos(), files.state.lock());
-            state.own.change = own.unwrap_or(state.own.change);
+            if let Some(own) = own {
+                (state.own.change, state.own.epoch) = (own, epoch);
+            }
             // Otherwise another node has committed in between.
             let is_alone = after.txid <= before.txid.next();
             let earlier = state.own.nameless.filter(|(_, last)| *last == before);

@@ -365,9 +365,23 @@ impl Borrower {
             );
             std::thread::sleep(POLL);
         }
+        self.await_files(db, self.epochs.followed.load(Ordering::Acquire), deadline)?;
         let mut span = Wait::begin("borrow", traces::Kind::Client);
         span.text("db.namespace", db.name());
         (self.begin_loan(db, is_kept)).inspect_err(|error| span.fail(error))
+    }
+
+    /// Waits until the primary of an epoch has the files that rows may name (INV-FILES-6).
+    fn await_files(&self, db: &Db, epoch: u64, until: Instant) -> anyhow::Result<()> {
+        let files = self.node.placed_files().filter(|_| !db.name().is_files());
+        while files.as_ref().is_some_and(|it| it.are_owed_to(epoch)) {
+            ensure!(
+                Instant::now() < until,
+                "the primary lacks files that were written on this node"
+            );
+            std::thread::sleep(POLL * 10);
+        }
+        Ok(())
     }
 
     fn begin_loan(&self, db: &Arc<Db>, is_kept: bool) -> anyhow::Result<()> {
@@ -435,18 +449,7 @@ impl Borrower {
             );
             std::thread::sleep(POLL);
         }
-        // A row must not follow a file that the last primary has lost (INV-FILES-6).
-        let files = self.node.placed_files().filter(|_| !db.name().is_files());
-        while files
-            .as_ref()
-            .is_some_and(|it| it.are_owed_to(borrowed.epoch))
-        {
-            ensure!(
-                Instant::now() < deadline && !borrowed.ended.is_cancelled(),
-                "the primary lacks files that were written on this node"
-            );
-            std::thread::sleep(POLL);
-        }
+        self.await_files(db, borrowed.epoch, Instant::now())?;
         let ports = &self.roles.ports;
         let wal = with_suffix(&borrowed.db.paths().relative, "-wal");
         if ports.node.is_served_by_kernel(&wal) {

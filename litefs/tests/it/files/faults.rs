@@ -285,7 +285,9 @@ fn a_file_that_the_disk_has_refused_is_stored_once_there_is_room() {
     let filler = disk.fill();
     assert_eq!(close(file).unwrap_err().raw_os_error(), Some(libc::ENOSPC));
     assert!(!replica.path("up/late").exists());
+    // Its result depends on whether the kernel had written the file back.
+    let _ = fs::rename(primary.path("up/late"), primary.path("up/moved"));
     fs::remove_file(filler).unwrap();
     assert_same_files(&primary, &replica);
-    assert!(fs::read(replica.path("up/late")).unwrap() == bytes(1, 1_000_000));
+    assert!(fs::read(replica.path("up/moved")).unwrap() == bytes(1, 1_000_000));
 }

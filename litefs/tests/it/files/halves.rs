@@ -63,6 +63,7 @@ fn a_file_stays_if_its_removal_follows_a_lost_delete() {
 fn a_lost_file_is_stored_again_before_its_row_is_forwarded() {
     let dir = testkit::fixture!();
     let (cluster, old, new) = lose(dir.path(), |node| {
+        write(node, "up/1", "changed");
         write(node, "up/new/2.part", "second");
         fs::rename(node.path("up/new/2.part"), node.path("up/new/2")).unwrap();
     });
@@ -72,6 +73,19 @@ fn a_lost_file_is_stored_again_before_its_row_is_forwarded() {
         (db.execute_batch("INSERT OR IGNORE INTO pictures VALUES (2, 6)")).is_ok()
     });
     assert_eq!(fs::read(new.path("up/new/2")).unwrap(), b"second");
+    assert_eq!(fs::read(new.path("up/1")).unwrap(), b"changed");
     assert_same_files(new, old);
     assert!(kept(old, "up/new/2").is_empty());
+}
+
+#[test]
+fn a_removed_wal_does_not_keep_files_from_being_removed() {
+    let dir = testkit::fixture!();
+    let primary = Node::primary_with(dir.path(), options(""));
+    write(&primary, "up/1", "picture");
+    let db = primary.open("app.db");
+    db.execute_batch("PRAGMA journal_mode=wal; CREATE TABLE t(v)")
+        .unwrap();
+    fs::remove_file(primary.path("app.db-wal")).unwrap();
+    fs::remove_file(primary.path("up/1")).unwrap();
 }

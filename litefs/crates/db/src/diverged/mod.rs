@@ -261,8 +261,14 @@ impl Diverged<'_> {
     /// Saves the database and its log since the divergence, durably (INV-LOST-1). Returns whether
     /// the old log may be removed.
     pub(super) fn save_diverged(&self, divergence: &Divergence) -> Result<Older, DbError> {
-        let files = (self.files.node.placed_files()).filter(|_| !self.files.name.is_files());
-        files.inspect(|files| files.note_lost_rows());
+        // Otherwise a program has removed the WAL.
+        let is_failover = divergence.winner.is_some() || divergence.reason != Reason::Replaced;
+        if let Some(files) = self.files.node.placed_files()
+            && is_failover
+            && !self.files.name.is_files()
+        {
+            files.note_lost_rows();
+        }
         let dir = self.diverged_dir();
         let id = entry_id(self.files.name.as_str(), &divergence.last.to_string());
         let (path, tmp) = (dir.join(&id), dir.join(format!("{id}.{UNFINISHED}")));

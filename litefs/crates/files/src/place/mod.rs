@@ -183,7 +183,8 @@ impl Follower<'_> {
             let changes = self.files.read(|table| table.changes_after(self.cursor))?;
             self.placer.anchor = self.cursor;
             let is_ahead = self.placer.newest() != self.cursor;
-            let has_parted = is_ahead && !self.placer.has_same_history()?;
+            let has_parted = is_ahead && !self.placer.has_same_history()?
+                || self.files.state.lock().own.has_parted;
             let Some(changes) = changes.filter(|_| !has_parted) else {
                 return self.compare_all();
             };
@@ -213,14 +214,18 @@ impl Follower<'_> {
         self.placer.keeps_copies = self.placer.newest().no >= first_no
             && !self.placer.has_same_history()?
             || self.cursor.no < first_no && files.node.role.was_primary.load(Ordering::Acquire);
+        // A commit notes this before its change is the newest, so it is read afterwards.
+        self.placer.keeps_copies |= files.state.lock().own.has_parted;
         self.placer.anchor = last;
-        let (own, began) = (files.state.lock().own.change, Instant::now());
-        let compared = self.compare(Path::new(""), Check::None);
-        self.placer.keeps_copies = false;
-        compared?;
+        let own = files.state.lock().own.change;
+        // After a failure the next round begins here again.
+        files.state.lock().own.has_parted |= self.placer.keeps_copies;
+        (self.compare(Path::new(""), Check::None))
+            .inspect_err(|_| self.placer.keeps_copies = false)?;
         self.cursor = last;
         let mut state = files.state.lock();
-        state.halves.forget_before(began);
+        state.own.has_parted &= !self.placer.keeps_copies;
+        self.placer.keeps_copies = false;
         if state.own.change == own {
             state.own.change = last;
         }

@@ -23,6 +23,8 @@ pub(super) struct Placer<'a> {
     pub(super) keeps_copies: bool,
     /// Names that programs of this node were changing.
     pub(super) busy: BTreeSet<PathBuf>,
+    /// Names that were put off while it kept copies.
+    doubted: BTreeSet<PathBuf>,
     pub(super) has_changed: bool,
     pub(super) arriving: Arriving,
     /// The newest change that this node is known to have followed.
@@ -56,6 +58,7 @@ impl<'a> Placer<'a> {
             section,
             keeps_copies: false,
             busy: BTreeSet::new(),
+            doubted: BTreeSet::new(),
             has_changed: false,
             arriving: Arriving::default(),
             anchor: Cursor::default(),
@@ -67,6 +70,17 @@ impl<'a> Placer<'a> {
 
     /// Places a name. A failure that concerns only this name is noted, and the others go on.
     pub(super) fn place(&mut self, path: &Path, check: Check) -> Result<()> {
+        let (usual, was_doubted) = (self.keeps_copies, self.doubted.remove(path));
+        self.keeps_copies |= was_doubted;
+        let placed = self.place_once(path, check);
+        if self.keeps_copies && (placed.is_err() || self.busy.contains(path)) {
+            self.doubted.insert(path.to_owned());
+        }
+        self.keeps_copies = usual;
+        placed
+    }
+
+    fn place_once(&mut self, path: &Path, check: Check) -> Result<()> {
         let files = self.files;
         let Some(claim) = files.claims.unless_stored(path) else {
             self.busy.insert(path.to_owned());
@@ -174,12 +188,14 @@ impl<'a> Placer<'a> {
                 .map_or(Ok(()), |_| files.local.note(path, None))
                 .map(|()| Stale::Nothing);
         }
+        if let Some(had) = had.as_ref().filter(|it| Some(*it) != wanted.as_ref())
+            && files.store_again(path, wanted.as_ref(), had)?
+        {
+            return Ok(Stale::Nothing);
+        }
         // A program's close will replace the table's version.
         if is_written() && (files.node.is_primary() || files.node.role.forwards_writes) {
             self.busy.insert(path.to_owned());
-            return Ok(Stale::Nothing);
-        }
-        if self.keeps_copies && wanted.is_none() && !is_dir(&had) && files.store_again(path)? {
             return Ok(Stale::Nothing);
         }
         if is_dir(&had) && !is_dir(&wanted) {
