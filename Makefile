@@ -171,7 +171,7 @@ e2e-openapi e2e-traces: setup $(MONITORING)
 
 BENCH := all --floor
 HAS_PEERS = $(filter all peers,$(BENCH))
-bench: PACKAGES += linux-perf iproute2 e2fsprogs $(if $(HAS_PEERS),libdqlite-dev pkg-config)
+bench: PACKAGES += nginx-light wrk linux-perf iproute2 e2fsprogs $(if $(HAS_PEERS),libdqlite-dev pkg-config)
 bench: setup $(LITESTREAM) $(APPS)/python
 	$(BUILD) -p litefs -p wan
 	$(if $(HAS_PEERS),cargo build --release --locked --manifest-path benches/hiqlite/Cargo.toml --target-dir target/hiqlite)

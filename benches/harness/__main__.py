@@ -11,6 +11,7 @@ from . import (
     backup_rows,
     capped,
     cost,
+    cpu_rows,
     deploys,
     endurance,
     files,
@@ -43,6 +44,7 @@ PARTS = {
     "backups": backup_rows.run,
     "cost": cost.run,
     "files": files.run,
+    "cpu": cpu_rows.run,
 }
 
 

@@ -1,8 +1,9 @@
-"""Gives each node a small machine: a control group with a memory cap, and a volume of its own."""
+"""Gives each node a small machine: control groups with caps, and a volume of its own."""
 
 import os
 import subprocess
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 
 from .processes import Failure, is_mounted, wait
@@ -10,6 +11,8 @@ from .processes import Failure, is_mounted, wait
 GROUPS = Path("/sys/fs/cgroup")
 # The first argument is the file that takes the process into a control group.
 ENTER = ["sh", "-c", 'echo $$ >"$0" && exec "$@"']
+# Fly.io gives a shared CPU 5 ms in every 80 (fly.io/docs/machines/cpu-performance).
+PERIOD_US = 80_000
 
 
 @dataclass(frozen=True)
@@ -17,6 +20,7 @@ class Machine:
     memory_mb: int
     # Without it, the node's data is on the disk of the benchmarks.
     volume_mb: int | None = None
+    core_share: float | None = None
 
     def make(self, home: Path) -> None:
         """Makes the control group of the node in `home`, and mounts its volume."""
@@ -28,8 +32,10 @@ class Machine:
             is_v2 = (group / "memory.max").exists()
             limit = group / ("memory.max" if is_v2 else "memory.limit_in_bytes")
             limit.write_text(str(self.memory_mb * 10**6))
+            if self.core_share:
+                limit_cpu(group_of(home, "cpu"), round(self.core_share * PERIOD_US))
         except OSError as error:
-            raise Failure(f"cannot make a control group with a memory cap: {error}") from error
+            raise Failure(f"cannot make a control group with caps: {error}") from error
         if self.volume_mb:
             image, data = home / "volume.img", home / "data"
             data.mkdir()
@@ -39,17 +45,35 @@ class Machine:
 
     def command(self, home: Path) -> list[str]:
         """Returns the words that run the rest of a command on this machine."""
-        return [*ENTER, str(group_of(home) / "cgroup.procs")]
+        entries = ([*ENTER, str(group / "cgroup.procs")] for group in groups_of(home))
+        return [word for entry in entries for word in entry]
 
     def remove(self, home: Path) -> None:
-        group = group_of(home)
-        if group.exists():
-            wait("the node's processes to end", lambda: not (group / "cgroup.procs").read_text())
+        for group in groups_of(home):
+            wait("the node's processes to end", partial(is_empty, group))
             group.rmdir()
         if is_mounted(home / "data"):
             subprocess.run(["umount", "--lazy", home / "data"], check=True)
 
 
-def group_of(home: Path) -> Path:
-    top = GROUPS / "memory" if (GROUPS / "memory").is_dir() else GROUPS
+def is_empty(group: Path) -> bool:
+    return not (group / "cgroup.procs").read_text()
+
+
+def limit_cpu(group: Path, quota_us: int) -> None:
+    group.mkdir(exist_ok=True)
+    if (group / "cpu.max").exists():
+        (group / "cpu.max").write_text(f"{quota_us} {PERIOD_US}")
+    else:
+        (group / "cpu.cfs_period_us").write_text(str(PERIOD_US))
+        (group / "cpu.cfs_quota_us").write_text(str(quota_us))
+
+
+def group_of(home: Path, controller: str = "memory") -> Path:
+    """Version 1 of control groups has a tree for each controller."""
+    top = GROUPS / controller if (GROUPS / controller).is_dir() else GROUPS
     return top / f"{home.parent.name}.{home.name}"
+
+
+def groups_of(home: Path) -> set[Path]:
+    return {group for group in (group_of(home), group_of(home, "cpu")) if group.exists()}

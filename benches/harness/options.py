@@ -8,7 +8,7 @@ from . import directories, sqlbench, systems
 from .programs import TARGET
 
 TABLES = ["speed", "account", "peers", "growth", "small", "capped", "volume", "hour"]
-TABLES += ["requests", "regions", "gated", "deploys", "backups", "cost", "files"]
+TABLES += ["requests", "regions", "gated", "deploys", "backups", "cost", "files", "cpu"]
 # The rows of `regions`, and the layouts in which each is measured.
 ROWS = {
     "kill": ["three", "six"],
@@ -23,6 +23,8 @@ ROWS = {
 }
 BACKUP_ROWS = ["restore", "writer", "requests"]
 FILE_ROWS = ["reads", "many", "large", "far"]
+CPU_ROWS = ["writes", "sixteenth", "proxy", "tenants", "stalled"]
+OWN_ROWS = {"backups": BACKUP_ROWS, "files": FILE_ROWS, "cpu": CPU_ROWS}
 USAGE = """\
 Prints the tables of docs/reference/benchmarks.md. `make bench` builds and installs what they need.
 
@@ -42,6 +44,7 @@ parts (default: speed):
   backups       restores and requests to S3 beside Litestream, and a writer's rate with a backup
   cost          `litefs cost` beside the bytes and requests that are counted outside; needs root
   files         replicated files: reads, many small ones, large ones; needs root
+  cpu           what a request costs a small machine, beside a floor and nginx; needs root
   all           all of the above
   instructions  compares the instruction counts of the debug build with a baseline
 
@@ -60,7 +63,9 @@ rows of regions:
 rows of backups:
   restore (at most 3 rounds), writer (-n and -s), requests (--seconds, the greatest --databases)
 rows of files:
-  {", ".join(FILE_ROWS)}"""
+  {", ".join(FILE_ROWS)}
+rows of cpu:
+  {", ".join(CPU_ROWS)}"""
 
 
 @dataclass(frozen=True)
@@ -88,7 +93,7 @@ class Options:
     counted_seconds: float
     # Of `files`.
     file_mib: int
-    # Of `regions`, `backups` and `files`.
+    # Of `regions`, `backups`, `files` and `cpu`.
     rows: list[str]
     # Of `regions`.
     ttl: str | None
@@ -133,7 +138,7 @@ def parser() -> argparse.ArgumentParser:
     add("--sizes", type=steps, default="10,100,1000,10000", help="growth, capped: MB,...; or 0")
     add("--databases", type=steps, default="1,10,100,1000", help="growth, small: COUNT,...; or 0")
     add("--replicas", type=steps, default="1,2,5,10,20", help="growth: COUNT,...; 0 for none")
-    add("--rows", type=words, metavar="ROW,...", help="regions, backups, files: see below")
+    add("--rows", type=words, metavar="ROW,...", help="regions, backups, files, cpu: see below")
     add("--file-size", type=int, default=1024, metavar="MIB", help="files: of large, far (1024)")
     add("--restore-size", type=int, default=1024, metavar="MIB", help="backups: of restore (1024)")
     add("--seconds", type=float, default=300, help="backups, cost: how long they count (300)")
@@ -156,7 +161,7 @@ def parse() -> Options:
         if name not in systems.SYSTEMS and not directories.is_known(name):
             command.error(f"unknown contender {name}")
     for row in args.rows or []:
-        if ("backups" in parts and row in BACKUP_ROWS) or ("files" in parts and row in FILE_ROWS):
+        if any(row in OWN_ROWS.get(part, []) for part in parts):
             continue
         name, _, layout = row.partition(":")
         if "regions" not in parts or name not in ROWS or layout not in ["", *ROWS[name]]:
@@ -182,7 +187,7 @@ def parse() -> Options:
         replica_counts=args.replicas,
         restore_mib=args.restore_size,
         counted_seconds=args.seconds,
-        rows=args.rows or [*ROWS, *BACKUP_ROWS, *FILE_ROWS],
+        rows=args.rows or [*ROWS, *BACKUP_ROWS, *FILE_ROWS, *CPU_ROWS],
         file_mib=args.file_size,
         ttl=args.ttl,
         logs=args.logs,

@@ -62,6 +62,12 @@ def unmount(path: Path) -> None:
         subprocess.run(["umount", "-l", path] if os.getuid() == 0 else ["fusermount3", "-uz", path])
 
 
+def cpu_seconds(pid: int) -> float:
+    """Reads a process's CPU clock: the ticks of /proc/PID/stat are too coarse."""
+    # MAKE_PROCESS_CPUCLOCK(pid, CPUCLOCK_SCHED) in Linux's posix-timers.h
+    return time.clock_gettime(~pid << 3 | 2)
+
+
 class Process:
     """A server with pipes for its input and output, and a file for its errors.
 
@@ -121,9 +127,7 @@ class Process:
         raise self.failure(f"ended with code {self.child.wait()}")
 
     def cpu_seconds(self) -> float:
-        """Reads the process's CPU clock: the ticks of /proc/PID/stat are too coarse."""
-        # MAKE_PROCESS_CPUCLOCK(pid, CPUCLOCK_SCHED) in Linux's posix-timers.h
-        return time.clock_gettime(~self.child.pid << 3 | 2)
+        return cpu_seconds(self.child.pid)
 
     def memory_mb(self, field: str = "VmRSS") -> float:
         """Returns a field of /proc/PID/status: `VmRSS` is resident now, `VmHWM` was the most."""

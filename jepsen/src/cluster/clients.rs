@@ -94,13 +94,17 @@ impl Cluster {
                 drop(child.stdin.take());
             }
         }
+        // A former primary still stores the files that it has begun, at 1 MB a second on the
+        // longest links.
+        let has_files = (self.settings.workload).has(&crate::workload::shop::UPLOADS);
+        let patience = Duration::from_secs(if has_files { 120 } else { 25 });
         let clients = self.nodes.iter_mut().flat_map(|node| {
             let (index, may_fault) = (node.index, may_fault(node, &self.settings));
             let clients = std::mem::take(&mut node.clients).into_values();
             clients.map(move |client| (index, may_fault, client))
         });
         for (index, may_fault, (mut child, log)) in clients {
-            let status = os::wait_end(&mut child, Duration::from_secs(25));
+            let status = os::wait_end(&mut child, patience);
             if status.is_none() {
                 os::signal(&child, libc::SIGKILL);
                 os::wait_end(&mut child, END);

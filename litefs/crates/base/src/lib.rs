@@ -9,6 +9,7 @@ pub mod cpu_quota;
 pub mod db_filter;
 mod db_name;
 pub mod entries;
+pub mod errands;
 mod error_text;
 mod file_patterns;
 pub mod files;

@@ -88,7 +88,7 @@ struct RemoveArgs {
     output: Output,
 }
 
-/// Set when commits return: async, quorum, or bounded:500ms,100.
+/// Set what a failover may lose: gated, async, quorum, or bounded:500ms,100.
 ///
 /// With --db, the value `default` returns that database to the cluster's setting.
 #[derive(Debug, clap::Args)]

@@ -464,6 +464,12 @@ impl Lane {
         }
     }
 
+    /// Sends the acknowledgements that wait on its connection.
+    pub(super) fn flush(&self) {
+        let link = self.queue.lock().link.clone();
+        link.inspect(|link| link.conn.flush());
+    }
+
     /// Tells whether nothing is queued and no worker has it.
     pub(super) fn is_idle(&self) -> bool {
         !self.queue.lock().is_scheduled
@@ -608,7 +614,10 @@ impl Lane {
                 true => sink.applied(&self.db),
                 false => work.applied,
             };
-            link.ack(applied, job.is_drop());
+            match job {
+                Job::Single(What::Confirmed(..)) => link.ack_later(applied),
+                _ => link.ack(applied, job.is_drop()),
+            }
         }
         link.conn.finish(sink, &cover.seqs);
     }

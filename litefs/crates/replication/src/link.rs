@@ -77,12 +77,14 @@ impl Link {
     /// Acks with what `applied` gives, asked under the outbox's lock so that an older answer never
     /// replaces a newer.
     pub(super) fn ack(&self, applied: impl FnOnce() -> Applied, is_drop: bool) {
-        let outbox = &self.conn.outbox;
-        outbox.ack(self.stream, &self.done_bytes, is_drop, applied);
-        let answers = self.conn.answers.upgrade();
-        if !answers.is_some_and(|answers| answers.try_write_acks(outbox)) {
-            outbox.arrived.notify_one();
-        }
+        (self.conn.outbox).ack(self.stream, &self.done_bytes, is_drop, applied);
+        self.conn.flush();
+    }
+
+    /// The same, but it leaves with the next one, or once its worker has had a pause. No commit
+    /// waits for it, and it would cost the primary a wake-up.
+    pub(super) fn ack_later(&self, applied: impl FnOnce() -> Applied) {
+        (self.conn.outbox).ack(self.stream, &self.done_bytes, false, applied);
     }
 }
 
@@ -121,6 +123,14 @@ impl ConnShared {
             broken: CancellationToken::new(),
             failure: Mutex::default(),
         })
+    }
+
+    /// Sends the acknowledgements, or has the connection's task do so.
+    pub(super) fn flush(&self) {
+        let answers = self.answers.upgrade();
+        if !answers.is_some_and(|answers| answers.try_write_acks(&self.outbox)) {
+            self.outbox.arrived.notify_one();
+        }
     }
 
     /// Ends the connection; the first reason counts.

@@ -325,7 +325,7 @@ impl Receiver {
 
     /// Runs a worker thread: one job per lane in turn, until none is left.
     fn work(self: Arc<Self>) {
-        let retire = Retire(&self);
+        let (retire, mut last) = (Retire(&self), None::<Arc<Lane>>);
         loop {
             let lane = {
                 let mut workers = self.workers.lock();
@@ -337,10 +337,13 @@ impl Receiver {
                     None => {
                         workers.running -= 1;
                         std::mem::forget(retire);
+                        drop(workers);
+                        last.inspect(|lane| lane.flush());
                         return;
                     }
                 }
             };
+            last = Some(lane.clone());
             match lane.work(&*self.sink) {
                 After::Idle => {}
                 After::Again => self.workers.lock().ready.push_back(lane),

@@ -6,7 +6,8 @@
 //! (`session`), do one turn, write.
 //!
 //! The task tells waiting commits of an ack. The thread needs acks only for its windows and for
-//! `Decided`, so it is not woken for them right after it has sent everything.
+//! `Decided`, so it is not woken for them right after it has sent everything. It also sleeps
+//! through small gated commits (`writer::resting`).
 
 mod writer;
 
@@ -27,6 +28,7 @@ use super::frame::{FrameError, FrameReader, Kind, WireBuf};
 use super::message::{Hello, MAX_STREAMS, Message};
 use super::replicas::{Registration, Replicas};
 use super::session::{Limits, OutOfStreams};
+use litefs_base::errands::{self, Needs};
 use litefs_base::{DatabaseFilter, DbName};
 
 /// Messages from a replica that wait for the writing thread; when full, the reader leaves bytes in
@@ -347,7 +349,8 @@ impl<R: tokio::io::AsyncRead + Unpin> Inbound<R> {
                 Message::Alive => continue,
                 Message::Ack { applied, .. } => {
                     let db = self.name(stream, message.kind())?;
-                    self.registration.acked(self.epoch, &db, *applied);
+                    let note = || self.registration.acked(self.epoch, &db, *applied);
+                    errands::run_after(Needs::Memory, note, || true);
                 }
                 Message::Stalled { why } => {
                     let db = self.name(stream, message.kind())?;

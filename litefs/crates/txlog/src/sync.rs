@@ -13,10 +13,9 @@ use super::segment::Segment;
 use super::{Error, Finding, Log, open, steps};
 use disk::OpenMode;
 
-/// After so many syncs that follow one another at once, more are expected.
+/// After so many syncs that follow one another within [`SOON_AFTER`], more are expected.
 const OFTEN: u32 = 64;
-
-const SOON_AFTER: Duration = Duration::from_millis(20);
+const SOON_AFTER: Duration = Duration::from_secs(2);
 
 /// Tells whether syncs come one after the other, each for a record or two.
 #[derive(Debug, Default)]

@@ -17,6 +17,7 @@ use crate::ports::Ports;
 use crate::quorum::Quorum;
 use litefs_api::NodeError;
 use litefs_base::complaint::is_news;
+use litefs_base::errands::{self, Needs};
 use litefs_base::{Changes, DbName, chain, parallel};
 use litefs_db::{CommitWait, Db, DbError, NodeContext};
 use litefs_decide::epochs;
@@ -158,7 +159,7 @@ impl Confirmer {
             {
                 tracing::error!(db = %db.name(), error, "this node does not count for commits, will try again");
             }
-            self.quorum.confirm(db);
+            errands::run_after(Needs::Memory, || self.quorum.confirm(db), || true);
             // A gate that is on its way off needs another look.
             error.is_none() && self.quorum.is_gated(db.name())
         });

@@ -29,7 +29,8 @@ use litefs_proxy::Front;
 /// So many samples have a short pause. They take up to 4 % of a core.
 const FIRST_REQUESTS: u32 = 30;
 const SHORT_PAUSE: Duration = Duration::from_millis(250);
-const PAUSE: Duration = Duration::from_secs(10);
+/// Each later pause is twice as long as the one before, up to this.
+const LONGEST_PAUSE: Duration = Duration::from_secs(120);
 /// The open files are read for so long after a request has begun.
 const SAMPLING: Duration = Duration::from_millis(60);
 const PROCESSES_FRESH: Duration = Duration::from_secs(2);
@@ -72,6 +73,7 @@ impl Watcher {
     /// Runs until the runtime ends.
     async fn sample_requests(self: Arc<Self>, asked: Arc<tokio::sync::Notify>) {
         let mut known: Option<(Instant, Vec<u32>)> = None;
+        let mut pause = SHORT_PAUSE;
         for count in 0.. {
             asked.notified().await;
             let watcher = self.clone();
@@ -90,11 +92,9 @@ impl Watcher {
                 }
             };
             known = tokio::task::spawn_blocking(sample).await.ok();
-            let pause = if count < FIRST_REQUESTS {
-                SHORT_PAUSE
-            } else {
-                PAUSE
-            };
+            if count >= FIRST_REQUESTS {
+                pause = (pause * 2).min(LONGEST_PAUSE);
+            }
             tokio::time::sleep(pause).await;
         }
     }

@@ -4,6 +4,7 @@ mod confirming;
 mod epochs;
 mod ordering;
 mod packing;
+mod resting;
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -11,10 +12,11 @@ use std::time::{Duration, Instant};
 
 use bytes::Buf;
 use ltx::{PageSize, Pgno, Pos};
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::runtime::Handle;
 use tokio::sync::{mpsc, watch};
 
+use self::resting::{Errands, Lent};
 use super::{Bells, Greeting, SendError, Sender, out_of_place};
 use crate::conn::write_all;
 use crate::distance::Distance;
@@ -40,12 +42,15 @@ const GATHER_LEN: usize = 16 << 10;
 /// comes sooner, and wakes the thread anyway.
 const INBOX_DELAY: Duration = Duration::from_millis(2);
 
-/// Which messages of the replica end a wait.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Heard {
-    All,
-    Bells,
-    None,
+/// What one round leaves for the next.
+struct Rounds {
+    beat_at: Instant,
+    /// A mark is owed until all the primary had at some moment is sent: at the start, and when a
+    /// beat found work left.
+    owes_mark: bool,
+    has_sent: bool,
+    /// A turn that an errand has left to the thread.
+    turn: Option<Turn>,
 }
 
 /// The writing half.
@@ -76,6 +81,8 @@ pub(super) struct Writer {
     registration: Arc<Registration>,
     pace: Pace,
     runtime: Handle,
+    rounds: Rounds,
+    lent: Lent,
 }
 
 impl Writer {
@@ -118,6 +125,13 @@ impl Writer {
             registration: greeting.registration,
             pace: Pace::new(sender.config.snapshot_rate),
             runtime: Handle::current(),
+            rounds: Rounds {
+                beat_at: Instant::now() + sender.config.heartbeat,
+                owes_mark: true,
+                has_sent: false,
+                turn: None,
+            },
+            lent: Lent::No,
             sender,
         })
     }
@@ -141,8 +155,10 @@ impl Writer {
         })
     }
 
-    fn run(mut self) -> Result<(), SendError> {
-        let result = self.rounds();
+    fn run(self) -> Result<(), SendError> {
+        let shared = Arc::new(Mutex::new(self));
+        let (errands, mut this) = (Errands::of(&shared), shared.lock());
+        let result = Writer::serve(&mut this, &errands);
         if let Err(e) = &result {
             let why = match e {
                 SendError::Closed(why) => why.clone(),
@@ -150,96 +166,114 @@ impl Writer {
                 SendError::OutOfStreams(e) => e.to_string(),
                 _ => return result,
             };
-            Message::Bye { why }.encode(0, &mut self.wire);
-            let _ = self.write_out();
+            Message::Bye { why }.encode(0, &mut this.wire);
+            let _ = this.write_out();
         }
         result
     }
 
-    fn rounds(&mut self) -> Result<(), SendError> {
+    fn serve(this: &mut MutexGuard<'_, Writer>, errands: &Errands) -> Result<(), SendError> {
         let parker = Parker::of_this_thread();
-        let source = Arc::clone(&self.sender.source);
-        let period = self.sender.config.heartbeat;
+        let source = Arc::clone(&this.sender.source);
         let welcome = Message::Welcome(Welcome {
             cluster_id: source.cluster_id(),
             node_id: source.node_id(),
-            hostname: self.sender.config.hostname.clone(),
-            epoch: self.epoch,
+            hostname: this.sender.config.hostname.clone(),
+            epoch: this.epoch,
         });
-        welcome.encode(0, &mut self.wire);
+        welcome.encode(0, &mut this.wire);
         for (db, _) in source.databases() {
-            self.session.changed(&db)?;
+            this.session.changed(&db)?;
         }
-        self.measure(Instant::now());
-        let mut beat_at = Instant::now() + period;
-        // A mark is owed until all the primary had at some moment is sent: at the start, and when a
-        // beat found work left.
-        let mut owes_mark = true;
-        let mut has_sent = false;
+        this.measure(Instant::now());
         loop {
-            let now_ms = source.now_ms();
-            for db in self.changes.take() {
-                self.session.changed(&db)?;
-            }
-            self.take_inbox()?;
-            self.check_epoch()?;
-            let confirmed = self.confirmations.as_mut().map(Changes::take);
-            self.send_confirmations(&confirmed.unwrap_or_default())?;
-            let now = Instant::now();
-            if self.session.has_undecided() && self.acks.borrow_and_update().has_changed() {
-                self.session.decide_soon(now);
-            }
-            self.session.adapt(self.distance.slice_len(), self.packs());
-            let turn = self.session.next_turn(now);
-            let is_idle = turn.is_none();
-            let mut found_nothing = false;
-            if let Some(turn) = turn {
-                has_sent |= matches!(turn, Turn::Send);
-                found_nothing = self.run_turn(turn, now)?;
-            }
-            let bulk = self.encode_frames();
-            let is_caught_up = is_idle && self.session.is_caught_up();
-            if now >= beat_at || (owes_mark && is_caught_up) {
-                owes_mark = !is_caught_up;
-                beat_at = now + period;
-                let beat = Message::Heartbeat {
-                    now_ms,
-                    is_caught_up,
-                    nak_count: self.session.nak_count(),
-                };
-                beat.encode(0, &mut self.wire);
-                self.measure(now);
-            } else if found_nothing && bulk.is_none() && self.wire.remaining() < GATHER_LEN {
-                continue;
-            }
-            self.distance.sending(self.wire.remaining(), now);
-            self.write_out()?;
-            if let Some((stream, len)) = bulk
-                && let Some(db) = self.session.name(stream)
-            {
-                self.registration.sent(db, len);
-            }
-            if let Some(pause) = self.pace.pause(Instant::now()) {
+            let (is_idle, now) = (this.round()?, Instant::now());
+            if let Some(pause) = this.pace.pause(Instant::now()) {
                 std::thread::sleep(pause);
             }
-            if is_idle {
-                let deadline = self.session.deadline();
-                let until = beat_at.min(deadline.unwrap_or(beat_at));
-                let is_done = is_caught_up && deadline.is_none() && !self.session.has_undecided();
-                let has_sent = std::mem::take(&mut has_sent) && is_caught_up;
-                let mut wait = |how| parker.wait(until, self.wait(how)).unwrap_or(Ok(true));
-                let is_there = match (is_done, has_sent) {
-                    (true, _) => wait(Heard::Bells)? && !self.inbox.is_closed(),
-                    (false, true) => self.wait_after_sending(&parker, now)?,
-                    (false, false) => wait(Heard::All)?,
-                };
-                if !is_there {
-                    return Ok(());
+            let is_there = if is_idle {
+                let beat_at = this.rounds.beat_at;
+                let until = beat_at.min(this.session.deadline().unwrap_or(beat_at));
+                let has_sent = std::mem::take(&mut this.rounds.has_sent);
+                if this.is_done() {
+                    errands.rest(this, &parker, until)?;
+                    this.rounds.has_sent = false;
+                    !this.inbox.is_closed()
+                } else if has_sent && this.session.is_caught_up() {
+                    this.wait_after_sending(&parker, now)?
+                } else {
+                    parker.wait(until, this.wait(true)).unwrap_or(Ok(true))?
                 }
-            } else if self.inbox.is_closed() && self.inbox.is_empty() {
+            } else {
+                !(this.inbox.is_closed() && this.inbox.is_empty())
+            };
+            if !is_there {
                 return Ok(());
             }
         }
+    }
+
+    /// Returns whether the replica has been sent everything, and is owed no outcome.
+    fn is_done(&self) -> bool {
+        let session = &self.session;
+        session.is_caught_up() && session.deadline().is_none() && !session.has_undecided()
+    }
+
+    /// Takes the news, does one turn, and writes. Returns whether there was no turn.
+    fn round(&mut self) -> Result<bool, SendError> {
+        let now_ms = self.sender.source.now_ms();
+        for db in self.changes.take() {
+            self.session.changed(&db)?;
+        }
+        // The session expects the result of a turn before any answer.
+        if self.rounds.turn.is_none() {
+            self.take_inbox()?;
+        }
+        // After the clock is read: a heartbeat vouches for that time.
+        if !self.may_send()? {
+            return Ok(false);
+        }
+        let confirmed = self.confirmations.as_mut().map(Changes::take);
+        self.send_confirmations(&confirmed.unwrap_or_default())?;
+        let now = Instant::now();
+        if self.session.has_undecided() && self.acks.borrow_and_update().has_changed() {
+            self.session.decide_soon(now);
+        }
+        self.session.adapt(self.distance.slice_len(), self.packs());
+        let turn = (self.rounds.turn.take()).or_else(|| self.session.next_turn(now));
+        if self.is_lent() && !matches!(turn, None | Some(Turn::Send | Turn::Fetch { .. })) {
+            (self.rounds.turn, self.lent) = (turn, Lent::Back(None));
+            return Ok(false);
+        }
+        let is_idle = turn.is_none();
+        let mut found_nothing = false;
+        if let Some(turn) = turn {
+            self.rounds.has_sent |= matches!(turn, Turn::Send);
+            found_nothing = self.run_turn(turn, now)?;
+        }
+        let bulk = self.encode_frames();
+        let is_caught_up = is_idle && self.session.is_caught_up();
+        if now >= self.rounds.beat_at || (self.rounds.owes_mark && is_caught_up) {
+            self.rounds.owes_mark = !is_caught_up;
+            self.rounds.beat_at = now + self.sender.config.heartbeat;
+            let beat = Message::Heartbeat {
+                now_ms,
+                is_caught_up,
+                nak_count: self.session.nak_count(),
+            };
+            beat.encode(0, &mut self.wire);
+            self.measure(now);
+        } else if found_nothing && bulk.is_none() && self.wire.remaining() < GATHER_LEN {
+            return Ok(false);
+        }
+        self.distance.sending(self.wire.remaining(), now);
+        self.write_out()?;
+        if let Some((stream, len)) = bulk
+            && let Some(db) = self.session.name(stream)
+        {
+            self.registration.sent(db, len);
+        }
+        Ok(is_idle)
     }
 
     fn measure(&mut self, now: Instant) {
@@ -263,7 +297,7 @@ impl Writer {
 
     /// Like [`wait`](Writer::wait), but leaves the inbox alone for [`INBOX_DELAY`].
     fn wait_after_sending(&mut self, parker: &Parker, now: Instant) -> Result<bool, SendError> {
-        if let Some(woken) = parker.wait(now + INBOX_DELAY, self.wait(Heard::None)) {
+        if let Some(woken) = parker.wait(now + INBOX_DELAY, self.wait(false)) {
             return woken;
         }
         self.take_inbox()?;
@@ -273,9 +307,7 @@ impl Writer {
     }
 
     /// Waits for something to do; false when the replica has gone.
-    async fn wait(&mut self, heard: Heard) -> Result<bool, SendError> {
-        let (delays_inbox, bells) = (heard != Heard::All, Arc::clone(&self.bells));
-        let hears_bells = heard == Heard::Bells;
+    async fn wait(&mut self, hears_inbox: bool) -> Result<bool, SendError> {
         tokio::select! {
             biased;
             names = self.changes.recv() => {
@@ -285,17 +317,15 @@ impl Writer {
                 }
             }
             Some(names) = confirming::next(&mut self.confirmations) => self.send_confirmations(&names)?,
-            message = self.inbox.recv(), if !delays_inbox => {
+            message = self.inbox.recv(), if hears_inbox => {
                 let Some((stream, message)) = message else {
                     return Ok(false);
                 };
                 self.take_message(stream, message)?;
             }
-            Ok(()) = self.acks.changed(), if !delays_inbox && self.session.has_undecided() => {
+            Ok(()) = self.acks.changed(), if hears_inbox && self.session.has_undecided() => {
                 self.session.decide_soon(Instant::now());
             }
-            () = bells.urgent.notified(), if hears_bells => {}
-            () = bells.hiding.notified(), if hears_bells && !self.session.is_all_gated() => {}
             () = self.registration.ended.cancelled() => return Err(closed(self.registration.why_ended())),
             () = self.sender.closing.cancelled() => {}
         }
@@ -509,6 +539,9 @@ impl Writer {
     }
 
     pub(super) fn write_out(&mut self) -> Result<(), SendError> {
+        if !matches!(self.lent, Lent::No) {
+            return self.try_write_out();
+        }
         let stall = self.sender.config.write_stall;
         let written = write_all(&mut self.write, &mut self.wire, stall);
         self.runtime.block_on(written).map_err(SendError::Write)

@@ -1,0 +1,239 @@
+"""What a request costs a small machine: three voters with `gated`, in front of busy-app.c."""
+
+import http.client
+import re
+import shlex
+import socket
+import sqlite3
+import time
+from collections import defaultdict
+from collections.abc import Callable, Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, closing, contextmanager
+from dataclasses import dataclass
+from functools import partial
+from itertools import product
+from pathlib import Path
+from statistics import median
+
+from . import report
+from .gated import PRIMARY, SCHEMA, WRITE, Clients, Scene, command, together
+from .machines import Machine
+from .nodes import Cluster, Node, Settings
+from .options import Options
+from .processes import Failure, Process, cpu_seconds, free_ports, scratch, wait
+from .programs import compiled, output
+from .report import number
+
+# What `litefs init` chooses.
+CHOSEN: Settings = {"durability": "gated", "write-forwarding": "sqlite"}
+PACES = [10, 100]
+# The first requests of a node also show it what its program has open.
+WARM_COUNT, WARM_SECONDS = 250, 25
+# A primary without commits sends fewer heartbeats after this time.
+REST_SECONDS = 4
+SIXTEENTH = Machine(256, core_share=1 / 16)
+NGINX = """daemon off; master_process off; pid {top}/nginx.pid; error_log stderr; events {{}}
+http {{ access_log off; upstream app {{ server 127.0.0.1:{target}; keepalive 64; }}
+  server {{ listen 127.0.0.1:{port}; location / {{
+    proxy_pass http://app; proxy_http_version 1.1; proxy_set_header Connection ""; }} }} }}"""
+
+
+class Site(Cluster):
+    """Each node has a proxy, and runs the program. The primary comes first in `in_order`."""
+
+    def __init__(
+        self, litefs: Path, top: Path, settings: Settings, machine: Machine | None, db: str
+    ) -> None:
+        super().__init__(litefs, top, 3, settings, machine=machine)
+        self.db = db
+        self.ports: dict[Node, list[int]] = defaultdict(lambda: free_ports(2))
+
+    def _start(self, node: Node) -> None:
+        port, target = self.ports[node]
+        proxy = {"addr": f"127.0.0.1:{port}", "target": f"127.0.0.1:{target}", "db": self.db}
+        program = shlex.join(command(node.mount / "app.db", target))
+        node.configure(self.nodes, self.settings, {"proxy": proxy, "exec": program})
+        node.start()
+
+    @property
+    def in_order(self) -> list[Node]:
+        return sorted(self.nodes, key=lambda node: node is not self.primary)
+
+    def port(self, index: int) -> int:
+        return self.ports[self.in_order[index]][0]
+
+    def catch_up(self) -> None:
+        for node in self.nodes:
+            node.catch_up(self.primary, "app.db")
+
+    def scene(self, seconds: float) -> Scene:
+        def connect(index: int) -> socket.socket:
+            return socket.create_connection(("127.0.0.1", self.port(index)))
+
+        return Scene(seconds, False, self.primary.process.child.pid, connect, self.catch_up)
+
+
+@contextmanager
+def site_of(
+    litefs: Path, has_tls: bool = False, machine: Machine | None = None, db: str = "app.db"
+) -> Iterator[Site]:
+    with scratch() as top:
+        output(litefs, "secret", "new", top / "secret")
+        tls = {"security": {"secret-file": str(top / "secret")}} if has_tls else {}
+        with Site(litefs, top, {**CHOSEN, **tls}, machine, db) as site:
+            with closing(sqlite3.connect(site.primary.mount / "app.db", timeout=30)) as first:
+                first.executescript(SCHEMA)
+            site.catch_up()
+            yield site
+
+
+@dataclass
+class Payers:
+    """The connection for writes, and the processes of the primary, a replica and the program."""
+
+    link: http.client.HTTPConnection
+    pids: Sequence[int]
+
+
+@contextmanager
+def with_litefs(litefs: Path, has_tls: bool) -> Iterator[Payers]:
+    with site_of(litefs, has_tls) as site:
+        primary, replica = (node.process.child.pid for node in site.in_order[:2])
+        program = shlex.join(command(site.primary.mount / "app.db", site.ports[site.primary][1]))
+        # A replica's program has the database open too.
+        ask_at_pace(connect(site.port(1)), "GET", 1, 0)
+        pids = [primary, replica, int(output("pgrep", "-fx", program))]
+        yield Payers(connect(site.port(PRIMARY)), pids)
+
+
+@contextmanager
+def with_floor() -> Iterator[Payers]:
+    with scratch() as top, ExitStack() as stack:
+        port, target, *others = free_ports(4)
+
+        def start(role: str, port: int, *more: int) -> Process:
+            (home := top / str(port)).mkdir(exist_ok=True)
+            words = [compiled("write_floor"), role, port, home, *more]
+            process = stack.enter_context(Process(words, home / "errors"))
+            process.read_line()
+            return process
+
+        (db := top / str(port) / "app.db").parent.mkdir()
+        with closing(sqlite3.connect(db)) as first:
+            first.executescript(SCHEMA)
+        program = stack.enter_context(Process(command(db, target), top / "errors"))
+        wait("the program", partial(listens, target))
+        replicas = [start("replica", other) for other in others]
+        primary = start("primary", port, target, *others)
+        yield Payers(connect(port), [it.child.pid for it in (primary, replicas[0], program)])
+
+
+def listens(port: int) -> bool:
+    with socket.socket() as probe:
+        return probe.connect_ex(("127.0.0.1", port)) == 0
+
+
+def connect(port: int) -> http.client.HTTPConnection:
+    return http.client.HTTPConnection("127.0.0.1", port, timeout=30)
+
+
+def ask_at_pace(link: http.client.HTTPConnection, method: str, count: int, seconds: float) -> None:
+    began = time.monotonic()
+    for no in range(1, count + 1):
+        link.request(method, "/1")
+        if (response := link.getresponse()).read() != b"ok" or response.status != 200:
+            raise Failure(f"a {method} got {response.status}")
+        time.sleep(max(0, began + seconds * no / count - time.monotonic()))
+    time.sleep(max(0, began + seconds - time.monotonic()))
+
+
+def shares(pids: Sequence[int], work: Callable[[], object]) -> list[float]:
+    """Returns the share of a core that each process takes during some work."""
+    before, began = [cpu_seconds(pid) for pid in pids], time.monotonic()
+    work()
+    took = time.monotonic() - began
+    return [(cpu_seconds(pid) - at) / took for pid, at in zip(pids, before, strict=True)]
+
+
+def write_costs(payers: Payers, pace: int, seconds: int, idle: Sequence[float]) -> list[float]:
+    """Returns the microseconds of a write for each payer, and the daemons' ratios."""
+    used = shares(payers.pids, partial(ask_at_pace, payers.link, "POST", pace * seconds, seconds))
+    costs = [1e6 * (busy - rest) / pace for busy, rest in zip(used, idle, strict=True)]
+    return [*costs, costs[0] / costs[2], costs[1] / costs[2]]
+
+
+def versions(options: Options) -> dict[str, Path]:
+    return {"litefs": options.litefs, **({"other": options.other} if options.other else {})}
+
+
+def writes(options: Options) -> None:
+    found: dict[tuple[int, str], list[list[float]]] = defaultdict(list)
+    with ExitStack() as stack, ThreadPoolExecutor() as pool:
+        everyone = {"floor": stack.enter_context(with_floor())}
+        for (name, litefs), has_tls in product(versions(options).items(), (False, True)):
+            everyone[name + ", TLS" * has_tls] = stack.enter_context(with_litefs(litefs, has_tls))
+        warm = partial(ask_at_pace, method="POST", count=WARM_COUNT, seconds=WARM_SECONDS)
+        list(pool.map(warm, (it.link for it in everyone.values())))
+        time.sleep(REST_SECONDS)
+        rests = pool.map(lambda it: shares(it.pids, partial(time.sleep, 4)), everyone.values())
+        idle = dict(zip(everyone, rests, strict=True))
+        for _, pace, name in product(range(options.rounds), PACES, everyone):
+            costs = write_costs(everyone[name], pace, round(options.seconds), idle[name])
+            found[pace, name].append([*costs, 100 * idle[name][0]])
+    columns = ["primary", "replica", "program", "primary / program", "replica / program"]
+    report.table("CPU time of a write in µs, without the idle share", "", *columns, "idle, %")
+    for (pace, name), rounds in sorted(found.items()):
+        cells = (number(median(column)) for column in zip(*rounds, strict=True))
+        report.row(f"{pace} a second, {name}", *cells)
+
+
+def small_rate(litefs: Path, has_tls: bool, seconds: float) -> list[float]:
+    """Returns the rates of one client and of eight, and the count of errors and lost roles."""
+    with site_of(litefs, has_tls, SIXTEENTH) as site:
+        ask_at_pace(connect(site.port(PRIMARY)), "POST", WARM_COUNT // 5, WARM_SECONDS / 2)
+        runs = [together(site.scene(seconds), Clients(PRIMARY, WRITE, count)) for count in (1, 8)]
+        lost_count = sum(it.process.logged().count("no longer the primary") for it in site.nodes)
+        return [*(run.rate for run in runs), sum(run.errors for run in runs), lost_count]
+
+
+def sixteenth(options: Options) -> None:
+    found: dict[str, list[list[float]]] = defaultdict(list)
+    for name, litefs in list(versions(options).items()) * options.rounds:
+        for has_tls in (False, True):
+            rates = small_rate(litefs, has_tls, max(5, options.seconds))
+            found[name + ", TLS" * has_tls].append(rates)
+    title = "Writes a second, with each node and its program on a sixteenth of a core"
+    report.table(title, "", "one client", "eight clients", "errors", "lost roles")
+    for name, rounds in found.items():
+        one, eight, errors, lost = zip(*rounds, strict=True)
+        report.row(name, number(median(one)), number(median(eight)), f"{sum(errors)}", f"{sum(lost)}")
+
+
+def read_rate(port: int, seconds: float) -> float:
+    text = output("wrk", "-t1", "-c32", f"-d{round(seconds)}s", f"http://127.0.0.1:{port}/")
+    found = re.search(r"Requests/sec:\s*([\d.]+)", text)
+    if not found or "Non-2xx" in text:
+        raise Failure(f"reads have failed:\n{text}")
+    return float(found[1])
+
+
+def reads(options: Options) -> None:
+    rates: dict[str, list[float]] = defaultdict(list)
+    with ExitStack() as stack:
+        sites = {name: stack.enter_context(site_of(it)) for name, it in versions(options).items()}
+        site, ports = sites["litefs"], {"nginx": free_ports(1)[0]}
+        target = site.ports[site.in_order[1]][1]
+        config = site.top / "nginx.conf"
+        config.write_text(NGINX.format(top=site.top, target=target, port=ports["nginx"]))
+        stack.enter_context(Process(["nginx", "-c", config], site.top / "nginx.log"))
+        wait("nginx", partial(listens, ports["nginx"]))
+        ports |= {name: it.port(1) for name, it in sites.items()}
+        for port in ports.values():
+            read_rate(port, 10)
+        for name, port in list(ports.items()) * max(5, options.rounds):
+            rates[name].append(read_rate(port, options.seconds))
+    report.table("Reads on a replica, 32 connections", "", "a second", "share of nginx")
+    for name, own in rates.items():
+        ratios = [rate / theirs for rate, theirs in zip(own, rates["nginx"], strict=True)]
+        report.row(name, number(median(own)), number(median(ratios)))

@@ -1,0 +1,25 @@
+"""Runs the rows of the part `cpu`."""
+
+import sqlite3
+import subprocess
+
+from . import cpu, crowds, report
+from .options import Options
+from .processes import Failure
+
+ROWS = {
+    "writes": cpu.writes,
+    "sixteenth": cpu.sixteenth,
+    "proxy": cpu.reads,
+    "tenants": crowds.tenants,
+    "stalled": crowds.stalled,
+}
+
+
+def run(options: Options) -> None:
+    for name, table in ROWS.items():
+        try:
+            if name in options.rows:
+                table(options)
+        except (Failure, OSError, sqlite3.Error, subprocess.CalledProcessError) as failure:
+            report.failed(name, Failure(failure))

@@ -1,0 +1,118 @@
+"""What idle tenants and stalled clients cost the others."""
+
+import resource
+import shutil
+import socket
+import sqlite3
+import time
+from contextlib import ExitStack, closing
+from functools import partial
+from statistics import median
+
+from . import report
+from .capped import MEMORY_MB, ROWS, anonymous_mb, peak_mb
+from .cpu import WARM_COUNT, WARM_SECONDS, Site, ask_at_pace, connect, shares, site_of
+from .gated import LARGE, PRIMARY, READ, WRITE, Clients, together
+from .machines import Machine
+from .options import Options
+from .processes import wait
+from .report import number
+
+PACE = 500
+STALLED_COUNT = 1000
+BEHIND_COUNT = 20
+
+
+def allow_many_files() -> None:
+    most = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
+    resource.setrlimit(resource.RLIMIT_NOFILE, (most, most))
+
+
+def response_us(site: Site, method: str, pace: int) -> float:
+    """Returns what a request costs the primary, without its idle share."""
+    pids, link = [site.primary.process.child.pid], connect(site.port(PRIMARY))
+    everyone = [node.process.child.pid for node in site.nodes]
+    wait("rest", lambda: max(shares(everyone, partial(time.sleep, 2))) < 0.05)
+    ask_at_pace(link, method, pace, 1)
+
+    def once() -> float:
+        idle = shares(pids, partial(time.sleep, 1))[0]
+        return 1e6 * (shares(pids, partial(ask_at_pace, link, method, pace, 1))[0] - idle) / pace
+
+    return median(once() for _ in range(5))
+
+
+def tenants(options: Options) -> None:
+    count = options.database_counts[-1]
+    allow_many_files()
+    report.table("The primary's CPU time for a response, µs", "tenants", "a read", "a write")
+    with site_of(options.litefs, db="*.db") as site, ExitStack() as stack:
+
+        def row(name: str) -> None:
+            costs = response_us(site, "GET", PACE), response_us(site, "POST", PACE // 5)
+            report.row(name, *map(number, costs))
+
+        ask_at_pace(connect(site.port(PRIMARY)), "GET", WARM_COUNT, WARM_SECONDS)
+        row("one")
+        with closing(sqlite3.connect(template := site.top / "template")) as db:
+            db.execute("PRAGMA journal_mode = WAL")
+        paths = [shutil.copyfile(template, site.primary.mount / f"{no}.db") for no in range(count)]
+        for node in site.nodes:
+            for path in paths:
+                node.catch_up(site.primary, path.name)
+        row(f"{count:,}, closed")
+        for path in paths:
+            stack.enter_context(closing(sqlite3.connect(path))).execute("PRAGMA schema_version")
+        row(f"{count:,}, open")
+
+
+def stall(site: Site, stack: ExitStack) -> None:
+    for _ in range(STALLED_COUNT):
+        phone = stack.enter_context(socket.socket())
+        phone.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 8192)
+        phone.connect(("127.0.0.1", site.port(PRIMARY)))
+        phone.sendall(f"{LARGE} HTTP/1.1\r\nHost: a\r\n\r\n".encode())
+        time.sleep(0.005)
+
+
+def fall_behind(site: Site, stack: ExitStack) -> None:
+    """Has a replica miss 10 MB of commits in each of some databases, and catch up."""
+    replica, names = site.in_order[1], [f"{no}.db" for no in range(BEHIND_COUNT)]
+    paths = (site.primary.mount / name for name in names)
+    dbs = [stack.enter_context(closing(sqlite3.connect(it, isolation_level=None))) for it in paths]
+    for db, name in zip(dbs, names, strict=True):
+        db.executescript("PRAGMA journal_mode = WAL; CREATE TABLE t(v)")
+        replica.catch_up(site.primary, name)
+    replica.stop()
+    for db in dbs * 10:
+        db.execute(ROWS, [10])
+    replica.start()
+    wait("the replica", replica.is_ready)
+    for name in names:
+        replica.catch_up(site.primary, name)
+
+
+def stalled(options: Options) -> None:
+    allow_many_files()
+    report.table(
+        f"Crowds in a control group of {MEMORY_MB} MB, with a budget of a quarter of that",
+        "",
+        "the daemon before, MB",
+        "at its peak",
+        "other clients: requests a second",
+        "99 %, ms",
+        "errors",
+    )
+    for name, crowd, index in [
+        (f"{STALLED_COUNT:,} stalled downloads", stall, PRIMARY),
+        (f"a replica catches up in {BEHIND_COUNT} databases", fall_behind, 1),
+    ]:
+        with site_of(options.litefs, machine=Machine(MEMORY_MB)) as site, ExitStack() as stack:
+            node = site.in_order[index]
+            before = anonymous_mb(node)
+            crowd(site, stack)
+            writers = Clients(PRIMARY, WRITE, 4)
+            readers = together(site.scene(options.seconds), Clients(index, READ, 4), writers)
+            figures = [before, peak_mb(node), readers.rate + writers.rate]
+            figures.append(max(readers.ms(0.99), writers.ms(0.99)))
+            report.row(name, *map(number, figures), str(readers.errors + writers.errors))

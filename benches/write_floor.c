@@ -1,0 +1,104 @@
+/* write_floor: the least that daemons can do for a gated write. `scripts/bench cpu` runs it beside litefs.
+**
+** usage: write_floor replica PORT DIR
+**        write_floor primary PORT DIR PROGRAM_PORT REPLICA_PORT REPLICA_PORT
+** build: cc -O2 -o write_floor write_floor.c
+**
+** The primary passes a request to the program, which writes DIR/app.db. Then it reads the commit from the WAL, logs
+** it, sends it, and syncs. After the first acknowledgement it responds, and tells the replicas. A replica logs,
+** syncs and acknowledges, and writes the page when it is told.
+**
+** Each has one thread and one client. They have no FUSE, election, HTTP parser, checksum, compression or recovery,
+** and they take the last frame for the whole commit.
+*/
+#define _GNU_SOURCE
+#include <arpa/inet.h>
+#include <fcntl.h>
+#include <netinet/tcp.h>
+#include <poll.h>
+#include <stdint.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+#include <unistd.h>
+
+#define PAGE_LEN 4096
+#define FRAME_LEN (24 + PAGE_LEN)
+/* The sizes of litefs's messages for such a commit. */
+#define RECORD_LEN 303
+#define ACK_LEN 54
+#define CONFIRMED_LEN 38
+#define LOG_LEN (16 << 20)
+
+static char page[FRAME_LEN];
+
+static long must(long result, const char *what) {
+  if (result < 0) perror(what), exit(1);
+  return result;
+}
+
+static int open_socket(const char *port, int listens) {
+  struct sockaddr_in address = {AF_INET, htons(atoi(port)), {htonl(INADDR_LOOPBACK)}, {0}};
+  int on = 1, fd = must(socket(AF_INET, SOCK_STREAM, 0), "socket");
+  setsockopt(fd, SOL_SOCKET, SO_REUSEADDR, &on, sizeof on);
+  setsockopt(fd, IPPROTO_TCP, TCP_NODELAY, &on, sizeof on); /* connections inherit it */
+  if (!listens) return must(connect(fd, (struct sockaddr *)&address, sizeof address), "connect"), fd;
+  must(bind(fd, (struct sockaddr *)&address, sizeof address), "bind");
+  must(listen(fd, 1), "listen");
+  puts("listening"), fflush(stdout);
+  return must(accept(fd, 0, 0), "accept");
+}
+
+/* Its blocks are written before, so that a sync has no metadata to write. */
+static int open_log(void) {
+  int fd = must(open("log", O_RDWR | O_CREAT, 0600), "log");
+  for (off_t at = 0; at < LOG_LEN; at += PAGE_LEN) must(pwrite(fd, page, PAGE_LEN, at), "log");
+  return must(fsync(fd), "sync"), fd;
+}
+
+static void append(int log) {
+  static off_t end;
+  must(pwrite(log, page, RECORD_LEN, end), "log");
+  end = (end + RECORD_LEN) % (LOG_LEN - RECORD_LEN);
+}
+
+static int receive(int fd, int len) { return recv(fd, page, len, MSG_WAITALL) == len; }
+
+static void replica(char **words) {
+  int log = open_log(), db = must(open("app.db", O_RDWR | O_CREAT, 0600), "app.db");
+  int primary = open_socket(words[2], 1);
+  while (receive(primary, RECORD_LEN)) {
+    append(log);
+    must(fdatasync(log), "sync");
+    must(write(primary, page, ACK_LEN), "acknowledge");
+    if (receive(primary, CONFIRMED_LEN)) must(pwrite(db, page, PAGE_LEN, 0), "app.db");
+  }
+}
+
+static void primary(char **words) {
+  int log = open_log(), program = open_socket(words[4], 0), index = -1, wal = -1;
+  struct pollfd replicas[] = {{open_socket(words[5], 0), POLLIN, 0}, {open_socket(words[6], 0), POLLIN, 0}};
+  int client = open_socket(words[2], 1), len;
+  char text[4096];
+  while ((len = read(client, text, sizeof text)) > 0) {
+    must(write(program, text, len), "ask");
+    len = must(read(program, text, sizeof text), "response");
+    if (wal < 0) index = must(open("app.db-shm", O_RDONLY), "shm"), wal = must(open("app.db-wal", O_RDONLY), "wal");
+    uint32_t header[12]; /* sqlite.org/walformat.html: the fifth word is the number of the last frame */
+    must(pread(index, header, sizeof header, 0), "shm");
+    must(pread(wal, page, FRAME_LEN, 32 + (off_t)(header[4] - 1) * FRAME_LEN), "wal");
+    append(log);
+    for (int i = 0; i < 2; i++) must(write(replicas[i].fd, page, RECORD_LEN), "send");
+    must(fdatasync(log), "sync");
+    must(poll(replicas, 2, -1), "poll");
+    must(write(client, text, len), "respond");
+    for (int i = 0; i < 2; i++) must(write(replicas[i].fd, page, CONFIRMED_LEN), "tell");
+    for (int i = 0; i < 2; i++) receive(replicas[i].fd, ACK_LEN);
+  }
+}
+
+int main(int count, char **words) {
+  if (count != 4 && count != 7) return fputs("usage: see the top of write_floor.c\n", stderr), 2;
+  must(chdir(words[3]), words[3]);
+  (count == 4 ? replica : primary)(words);
+}
