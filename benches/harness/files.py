@@ -9,6 +9,7 @@ from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing
 from dataclasses import replace
+from itertools import pairwise
 from pathlib import Path
 from statistics import median, quantiles
 
@@ -22,6 +23,7 @@ from .regions import NOTES, THREE, good
 from .report import number
 from .sites import Site, running
 
+PICTURE_COUNT = 5
 SECTION: Settings = {"files": {"paths": ["up/**"]}}
 TABLE = ".litefs-files/files.db"
 MANY = 100_000
@@ -200,12 +202,13 @@ def far(options: Options) -> None:
                 return sizes[-5:] == sizes[-1:] * 5
 
             wait("the backup to rest", is_backup_quiet, 2)
-            before = bytes_so_far()
-            upload("picture", 1)
-            for to, old, new in zip(("sin", "the backup"), before, bytes_so_far(), strict=True):
-                report.row(
-                    f"1 MiB beside two such files: MiB to {to}", f"{(new - old) / 2**20:.2f}"
-                )
+            marks = [bytes_so_far()]
+            for no in range(PICTURE_COUNT):
+                upload(f"picture{no}", 1)
+                marks.append(bytes_so_far())
+            for to, sums in zip(("sin", "the backup"), zip(*marks, strict=True), strict=True):
+                each = (f"{(new - old) / 2**20:.2f}" for old, new in pairwise(sums))
+                report.row(f"pictures of 1 MiB beside two such files: MiB to {to}", ", ".join(each))
 
 
 ROWS = {"reads": reads, "many": many, "large": large, "far": far}

@@ -46,7 +46,13 @@ class Machine:
     def command(self, home: Path) -> list[str]:
         """Returns the words that run the rest of a command on this machine."""
         entries = ([*ENTER, str(group / "cgroup.procs")] for group in groups_of(home))
-        return [word for entry in entries for word in entry]
+        words = [word for entry in entries for word in entry]
+        if self.core_share:
+            # One core takes the whole quota of a period, and threads on another would starve
+            # (`sched_cfs_bandwidth_slice_us` in Linux's sched-bwc.rst). Such a machine has one.
+            cores = sorted(os.sched_getaffinity(0))
+            words += ["taskset", "-c", str(cores[home.name.encode()[-1] % len(cores)])]
+        return words
 
     def remove(self, home: Path) -> None:
         for group in groups_of(home):

@@ -45,6 +45,13 @@ impl fmt::Display for DbName {
 )]
 pub struct DbNameError(String);
 
+/// It hashes and sorts as its text does.
+impl std::borrow::Borrow<str> for DbName {
+    fn borrow(&self) -> &str {
+        &self.0
+    }
+}
+
 impl FromStr for DbName {
     type Err = DbNameError;
 

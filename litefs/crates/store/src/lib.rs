@@ -247,8 +247,7 @@ impl Store {
     /// Returns a database.
     #[must_use]
     pub fn get(&self, name: &str) -> Option<Arc<Db>> {
-        let name: DbName = name.parse().ok()?;
-        self.dbs.read().get(&name).cloned()
+        self.dbs.read().get(name).cloned()
     }
 
     /// Returns the database at a path, if there is one.

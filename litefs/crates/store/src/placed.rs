@@ -10,7 +10,6 @@ use sqlite_format::journal::JOURNAL_MAGIC;
 use sqlite_format::wal::{WAL_HEADER_LEN, WalHeader};
 
 use super::Store;
-use litefs_base::DbName;
 use litefs_base::files::{open_regular, with_suffix};
 use litefs_db::{Db, DbError};
 
@@ -56,8 +55,7 @@ impl Store {
     /// Returns the database that carries ordinary files, if it has pages.
     #[must_use]
     pub fn files_db(&self) -> Option<Arc<Db>> {
-        let db = self.dbs.read().get(&DbName::files()).cloned();
-        db.filter(|db| db.published().page_count > 0)
+        (self.get(litefs_base::FILES_DB)).filter(|db| db.published().page_count > 0)
     }
 
     /// Returns the position that rows need which are read now, and the newest position.

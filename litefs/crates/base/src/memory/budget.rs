@@ -5,7 +5,7 @@
 //! | a quarter | one transaction | it travels as a snapshot, from disk to disk |
 //! | a quarter | ranges that `gated` hides on a replica | the replica shows them, and responses wait |
 //! | half | clients: their connections, requests and held responses | `net::allowance` |
-//! | half | the bytes on their way to a replica | the primary waits for the replica |
+//! | a quarter | the bytes on their way to a replica | the primary waits for the replica |
 //! | a quarter | the feeds of changes | events name tables, or everything, in place of rows |
 //! | half | everything that stays between two transactions | the caches of all databases are freed |
 
@@ -80,7 +80,7 @@ impl Budget {
 
     /// Returns the most bytes that may be on their way to one replica.
     pub fn for_stream(self) -> u64 {
-        self.bytes / 2
+        self.bytes / 4
     }
 
     /// Returns whether the process has so much memory that its caches must go.

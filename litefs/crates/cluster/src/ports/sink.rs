@@ -42,6 +42,8 @@ pub struct StoreSink {
     /// The databases that the primary no longer gates, while they may show a lost commit here.
     /// Their gates stay on until they have its history. Order: before the locks of a database.
     ungated: Mutex<HashSet<DbName>>,
+    /// Held while a large batch is applied and memory is short. Order: before `Epochs::seen`.
+    large: Mutex<()>,
 }
 
 /// The kind of node that a stream comes from.
@@ -67,6 +69,10 @@ const RECONNECT_MS: u32 = 1500;
 
 /// How long a worker waits for files, before the other databases get it.
 const PLACING: std::time::Duration = std::time::Duration::from_secs(1);
+/// A batch of more bytes counts as large.
+const LARGE_LEN: usize = 128 << 10;
+/// How long it waits for another one. A stuck database must not stop the others.
+const TURN: std::time::Duration = std::time::Duration::from_secs(1);
 
 type Paused = Mutex<HashMap<DbName, IncomingSnapshot>>;
 
@@ -89,6 +95,7 @@ impl StoreSink {
             behind: Mutex::default(),
             caught_up_epoch: AtomicU64::new(0),
             ungated: Mutex::default(),
+            large: Mutex::default(),
         })
     }
 
@@ -298,6 +305,12 @@ impl Sink for StoreSink {
     }
 
     fn apply(&self, name: &DbName, batch: Batch) -> Result<Applied, SinkError> {
+        let is_large = batch.records.iter().map(|it| it.ltx.len()).sum::<usize>() > LARGE_LEN;
+        // Each needs copies of its pages, and each thread's allocator keeps what it has freed.
+        let turn = (is_large && self.node.memory.is_short()).then(|| self.large.try_lock_for(TURN));
+        if turn.is_some() {
+            litefs_base::memory::give_back();
+        }
         let _epoch = self.epochs.check(batch.sender_epoch)?;
         let db = self.db(name)?;
         let end = batch
@@ -308,7 +321,7 @@ impl Sink for StoreSink {
             .and_then(|()| self.sender.has_sent(&db, batch.sender_epoch, end))
             .map_err(|e| sink_error(name, e))?;
         // Many databases that catch up would each fill their caches before the upkeep comes.
-        if batch.records.iter().map(|it| it.ltx.len()).sum::<usize>() > 128 << 10 {
+        if is_large {
             db.upkeep().release_buffers();
         }
         if db.gate().is_on() && !db.gate().may_differ_from(batch.sender_epoch) {

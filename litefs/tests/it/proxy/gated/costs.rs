@@ -186,6 +186,6 @@ fn a_read_and_a_write_take_few_calls_and_wake_ups() {
     // Without passthrough the daemon also serves the program's requests.
     if node.has_passthrough() {
         assert!(write.opens == 0 && write.reads <= 22, "{write:?}");
-        assert!(write.writes <= 14 && write.sleeps <= 40, "{write:?}");
+        assert!(write.writes <= 14 && write.sleeps <= 30, "{write:?}");
     }
 }
