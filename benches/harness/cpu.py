@@ -28,6 +28,7 @@ from .report import number
 # What `litefs init` chooses.
 CHOSEN: Settings = {"durability": "gated", "write-forwarding": "sqlite"}
 PACES = [10, 100]
+CROWDS = [1, 8, 64]
 # The first requests of a node also show it what its program has open.
 WARM_COUNT, WARM_SECONDS = 250, 25
 # A primary without commits sends fewer heartbeats after this time.
@@ -189,10 +190,10 @@ def writes(options: Options) -> None:
 
 
 def small_rate(litefs: Path, has_tls: bool, seconds: float) -> list[float]:
-    """Returns the rates of one client and of eight, and the count of errors and lost roles."""
+    """Returns the rates of some clients, and the count of errors and lost roles."""
     with site_of(litefs, has_tls, SIXTEENTH) as site:
         ask_at_pace(connect(site.port(PRIMARY)), "POST", WARM_COUNT // 5, WARM_SECONDS / 2)
-        runs = [together(site.scene(seconds), Clients(PRIMARY, WRITE, count)) for count in (1, 8)]
+        runs = [together(site.scene(seconds), Clients(PRIMARY, WRITE, count)) for count in CROWDS]
         lost_count = sum(it.process.logged().count("no longer the primary") for it in site.nodes)
         return [*(run.rate for run in runs), sum(run.errors for run in runs), lost_count]
 
@@ -201,13 +202,13 @@ def sixteenth(options: Options) -> None:
     found: dict[str, list[list[float]]] = defaultdict(list)
     for name, litefs in list(versions(options).items()) * options.rounds:
         for has_tls in (False, True):
-            rates = small_rate(litefs, has_tls, max(5, options.seconds))
-            found[name + ", TLS" * has_tls].append(rates)
+            figures = small_rate(litefs, has_tls, max(5, options.seconds))
+            found[name + ", TLS" * has_tls].append(figures)
     title = "Writes a second, with each node and its program on a sixteenth of a core"
-    report.table(title, "", "one client", "eight clients", "errors", "lost roles")
+    report.table(title, "clients", *map(str, CROWDS), "errors", "lost roles")
     for name, rounds in found.items():
-        one, eight, errors, lost = zip(*rounds, strict=True)
-        report.row(name, number(median(one)), number(median(eight)), f"{sum(errors)}", f"{sum(lost)}")
+        *rates, errors, lost = zip(*rounds, strict=True)
+        report.row(name, *(number(median(it)) for it in rates), str(sum(errors)), str(sum(lost)))
 
 
 def read_rate(port: int, seconds: float) -> float:

@@ -6,6 +6,9 @@
 //! |---|---|---|
 //! | the `DELETE` | the removal of the file | refuses the removal, and places the file again |
 //! | the new file | the `INSERT` | stores the file again, and borrows no database until then |
+//!
+//! A lost change of an older file stays lost. Its row is usually lost with it, and another node may
+//! have removed the file since.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::path::{Path, PathBuf};
@@ -17,17 +20,19 @@ use ltx::Txid;
 use crate::Files;
 use crate::entry::{Entry, Needs};
 use crate::error::{Error, Result};
+use crate::state::Unstored;
 use crate::table::Cursor;
 use litefs_base::clock::wall_ms;
+use litefs_base::complaint::is_news;
 
 /// A removal that begins so soon after a loss of commits may follow a lost `DELETE`. It also waits
 /// so long to learn of such a loss.
 const REMOVAL_GAP: Duration = Duration::from_secs(5);
 /// A program may take so long from the close of a file to its row.
-const ROW_GAP: Duration = Duration::from_secs(60);
+pub(crate) const ROW_GAP: Duration = Duration::from_secs(60);
 const MAX_RECENT_COUNT: usize = 4096;
 
-/// A name that this node has stored, and that no majority is known to have.
+/// A new name that this node has stored, and that no majority is known to have.
 #[derive(Debug)]
 struct Recent {
     path: PathBuf,
@@ -49,6 +54,11 @@ pub(crate) struct Halves {
 }
 
 impl Halves {
+    /// Returns whether a lost file has been on its way for a moment only.
+    pub(crate) fn is_on_its_way(&self, path: &Path, unstored: &Unstored) -> bool {
+        self.again.contains_key(path) && unstored.since.elapsed() < REMOVAL_GAP * 2
+    }
+
     pub(crate) fn note_lost_rows(&mut self) {
         self.rows_lost_at = Some((Instant::now(), wall_ms()));
     }
@@ -91,18 +101,25 @@ impl Files {
         let follows = |(at, ms): (Instant, i64)| {
             at + REMOVAL_GAP >= began && had.attributes.mtime_ns / 1_000_000 <= ms
         };
-        match self.state.lock().halves.rows_lost_at.is_some_and(follows) {
+        match self
+            .state
+            .lock()
+            .own
+            .halves
+            .rows_lost_at
+            .is_some_and(follows)
+        {
             true => Err(Error::RowsLost),
             false => Ok(()),
         }
     }
 
-    /// Notes that the last change of this node has given a file its name.
+    /// Notes that the last change of this node has made a file under a name that the table lacked.
     pub(crate) fn note_stored(&self, path: &Path, txid: Txid) {
         let confirmed = (self.store.files_db()).and_then(|db| db.gate().confirmed());
         let mut state = self.state.lock();
         let (change, epoch) = (state.own.change, state.own.epoch);
-        let Halves { recent, again, .. } = &mut state.halves;
+        let Halves { recent, again, .. } = &mut state.own.halves;
         again.remove(path);
         let is_over =
             |it: &Recent| it.epoch == epoch && Some(it.txid) <= confirmed || !is_recent(it.at);
@@ -118,33 +135,36 @@ impl Files {
         });
     }
 
-    /// Has a file stored again that a failover has lost, if its row may still come. `wanted` is
-    /// what the table has in its place. Returns whether it does so.
-    pub(crate) fn store_again(
-        &self,
-        path: &Path,
-        wanted: Option<&Entry>,
-        had: &Entry,
-    ) -> Result<bool> {
-        let (epoch, time) = (self.epoch(), had.attributes.mtime_ns);
-        let state = self.state.lock();
-        let mut recent = state.halves.recent.iter().rev();
+    /// Has a file stored again that the table lacks, if a failover has lost it and its row may
+    /// still come. Returns whether it does so.
+    pub(crate) fn store_again(&self, path: &Path) -> Result<bool> {
+        let (epoch, state) = (self.epoch(), self.state.lock());
         // Within an epoch, only a restore takes a change back.
-        let found = (recent.find(|it| path.starts_with(&it.path)))
+        let found = (state.own.halves.recent.iter().rfind(|it| it.path == path))
             .filter(|it| it.epoch < epoch && is_recent(it.at))
             .map(|it| (it.change, it.at));
         drop(state);
-        let is_newer = !had.attributes.is_dir()
-            && wanted.is_none_or(|it| !it.attributes.is_dir() && it.attributes.mtime_ns < time);
-        let Some((change, at)) = found.filter(|_| is_newer && self.node.keeps_writers()) else {
+        let takes_rows = self.node.is_primary() || self.node.role.forwards_writes;
+        let Some((change, at)) = found.filter(|_| takes_rows) else {
             return Ok(false);
         };
         if self.read(|table| table.has_change(change))? {
-            return Ok(false); // another node has changed it since
+            return Ok(false); // another node has removed it since
         }
-        self.local.note(path, wanted)?;
-        self.state.lock().halves.again.insert(path.to_owned(), at);
-        self.leave_to_upkeep(&[path], "a change of the primary has lost it");
+        self.local.note(path, None)?;
+        if is_news("store a file again", "") {
+            tracing::warn!(file = %path.display(), "a change of the primary has lost new files of this node, which stores them again");
+        }
+        self.state
+            .lock()
+            .own
+            .halves
+            .again
+            .insert(path.to_owned(), at);
+        self.leave_to_upkeep(
+            &[path],
+            "a change of the primary has lost it: wait until this node has stored it again",
+        );
         Ok(true)
     }
 
@@ -158,10 +178,11 @@ impl Files {
             db.history().upstream_epoch() == Some(epoch) && !db.replica().check_descent();
         let mut state = self.state.lock();
         let is_known = is_known && state.placed != Txid::ZERO && !state.own.has_parted;
-        let mut again = std::mem::take(&mut state.halves.again);
+        let mut again = std::mem::take(&mut state.own.halves.again);
         again.retain(|path, at| is_recent(*at) && state.is_unstored(path));
-        state.halves.again = again;
+        state.own.halves.again = again;
         let is_in_doubt = |it: &Recent| it.epoch < epoch && is_recent(it.at);
-        !state.halves.again.is_empty() || !is_known && state.halves.recent.iter().any(is_in_doubt)
+        !state.own.halves.again.is_empty()
+            || !is_known && state.own.halves.recent.iter().any(is_in_doubt)
     }
 }

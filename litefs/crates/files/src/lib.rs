@@ -408,7 +408,7 @@ impl PlacedFiles for Files {
     }
 
     fn note_lost_rows(&self) {
-        self.state.lock().halves.note_lost_rows();
+        self.state.lock().own.halves.note_lost_rows();
     }
 
     fn are_owed_to(&self, epoch: u64) -> bool {

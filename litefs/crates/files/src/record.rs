@@ -5,11 +5,13 @@
 use std::collections::HashSet;
 use std::fs::File;
 use std::path::Path;
+use std::time::Duration;
 
 use ltx::Txid;
 
 use crate::entry::{Attributes, Entry, INDEX_BITS, Named, Needs, Piece, checksum, read_piece};
 use crate::error::{Error, Result};
+use crate::halves::ROW_GAP;
 use crate::sql::{Session, Value};
 use crate::state::OWN;
 use crate::table::Below;
@@ -271,6 +273,8 @@ impl<'a> Writer<'a> {
         if had == Some(entry) {
             return Ok(());
         }
+        // Not by the table: a commit in doubt may have put this very file there.
+        let is_new = had.is_none() && !entry.attributes.is_dir();
         let (noted, txid) = self.commit(Scope::Names, |table| {
             let old = table.get(path)?;
             if !self.may_replace(old.as_ref(), had) {
@@ -303,7 +307,7 @@ impl<'a> Writer<'a> {
             noted.push((path, entry));
             Ok(noted)
         })?;
-        if !noted.is_empty() && !entry.attributes.is_dir() {
+        if is_new && !noted.is_empty() {
             self.files.note_stored(path, txid);
         }
         self.note(|table| {
@@ -425,6 +429,11 @@ impl<'a> Writer<'a> {
         let Some(had) = self.files.local.get(from)? else {
             return Ok(false);
         };
+        // Programs write a new file under a temporary name.
+        let age_ms = wall_ms().abs_diff(had.attributes.mtime_ns / 1_000_000);
+        let is_new = had.attributes.kind().is_file()
+            && Duration::from_millis(age_ms) <= ROW_GAP
+            && self.files.local.get(to)?.is_none();
         let (parents, txid) = self.commit(Scope::Names, |table| {
             if table.get(from)?.and_then(Named::live).as_ref() != Some(&had) {
                 return Ok(None);
@@ -442,7 +451,9 @@ impl<'a> Writer<'a> {
             Ok(Some(parents))
         })?;
         if let Some(parents) = &parents {
-            self.files.note_stored(to, txid);
+            if is_new {
+                self.files.note_stored(to, txid);
+            }
             self.note(|table| {
                 parents
                     .iter()

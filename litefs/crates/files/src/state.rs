@@ -100,6 +100,7 @@ pub(crate) struct Own {
     pub(crate) uploads: BTreeSet<i64>,
     /// Databases that a program writes over. An upload may be a database, and the next one not.
     pub(crate) overwritten: BTreeSet<PathBuf>,
+    pub(crate) halves: Halves,
 }
 
 impl Own {
@@ -132,7 +133,6 @@ pub(crate) struct State {
     pub(crate) work: Work,
     pub(crate) faults: Faults,
     pub(crate) own: Own,
-    pub(crate) halves: Halves,
 }
 
 impl State {
@@ -169,7 +169,6 @@ impl State {
                 ..Work::default()
             },
             faults: Faults::default(),
-            halves: Halves::default(),
             own: Own {
                 change: local.read(|table| table.cursor(OWN))?,
                 ..Own::default()
@@ -219,8 +218,9 @@ impl State {
     }
 
     pub(crate) fn status(&self) -> Status {
-        let unstored =
-            (self.faults.unstored.iter()).map(|(path, it)| (path.clone(), it.why.clone()));
+        let unstored = (self.faults.unstored.iter())
+            .filter(|(path, it)| !self.own.halves.is_on_its_way(path, it))
+            .map(|(path, it)| (path.clone(), it.why.clone()));
         let all = self.faults.failure.clone().map(|why| (PathBuf::new(), why));
         let unplaced = (self.faults.unplaced.iter()).map(|(path, why)| (path.clone(), why.clone()));
         Status {

@@ -189,6 +189,12 @@ impl DivergedApi for Diverged {
             tracing::warn!(id, "discarded files that were moved aside, on request");
             return Ok(id.to_owned());
         }
+        if id.starts_with("files-") {
+            return Err(NodeError::BadValue {
+                what: format!("this node keeps no files under the id {id:?}"),
+                remedy: "name the node that lists it with --url".to_owned(),
+            });
+        }
         let kept = self.find(id)?;
         kept.discard(&*self.node.disk)
             .map_err(io(format!("remove {}", kept.path.display())))?;

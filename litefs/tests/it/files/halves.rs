@@ -8,8 +8,9 @@ use crate::election::{pause, signal};
 use crate::harness::{Cluster, Node, wait_for};
 use crate::loans::patient;
 
-/// Has the primary lose what `step` writes, and its role. Returns it, and the new one.
-fn lose(dir: &Path, step: impl FnOnce(&Node)) -> (Cluster, usize, usize) {
+/// Has the primary lose what `step` writes, and its role. The new one runs `meanwhile` before
+/// the old one wakes. Returns both.
+fn lose(dir: &Path, step: impl FnOnce(&Node), meanwhile: fn(&Node)) -> (Cluster, usize, usize) {
     let keys = patient(options("durability: gated\nwrite-forwarding: sqlite"));
     let mut cluster = Cluster::start(dir, 3, &keys);
     let old = cluster.primary();
@@ -31,6 +32,7 @@ fn lose(dir: &Path, step: impl FnOnce(&Node)) -> (Cluster, usize, usize) {
         new = (others.iter().copied()).find(|it| cluster.nodes[*it].is_primary());
         new.is_some()
     });
+    meanwhile(&cluster.nodes[new.unwrap()]);
     signal(&cluster.nodes[old], libc::SIGCONT);
     wait_for("the end of the role", || {
         cluster.nodes[old].log().contains("no longer the primary")
@@ -42,10 +44,14 @@ fn lose(dir: &Path, step: impl FnOnce(&Node)) -> (Cluster, usize, usize) {
 #[ignore = "nightly"]
 fn a_file_stays_if_its_removal_follows_a_lost_delete() {
     let dir = testkit::fixture!();
-    let (cluster, old, new) = lose(dir.path(), |node| {
-        let db = node.open("app.db");
-        db.execute_batch("DELETE FROM pictures").unwrap();
-    });
+    let (cluster, old, new) = lose(
+        dir.path(),
+        |node| {
+            let db = node.open("app.db");
+            db.execute_batch("DELETE FROM pictures").unwrap();
+        },
+        |_| {},
+    );
     let (old, new) = (&cluster.nodes[old], &cluster.nodes[new]);
     assert!(fs::remove_file(old.path("up/1")).is_err());
     // This commit has the TXID of the lost one.
@@ -62,20 +68,39 @@ fn a_file_stays_if_its_removal_follows_a_lost_delete() {
 #[ignore = "nightly"]
 fn a_lost_file_is_stored_again_before_its_row_is_forwarded() {
     let dir = testkit::fixture!();
-    let (cluster, old, new) = lose(dir.path(), |node| {
-        write(node, "up/1", "changed");
-        write(node, "up/new/2.part", "second");
-        fs::rename(node.path("up/new/2.part"), node.path("up/new/2")).unwrap();
-    });
+    let (cluster, old, new) = lose(
+        dir.path(),
+        |node| {
+            write(node, "up/1", "changed");
+            write(node, "up/new/2.part", "second");
+            fs::rename(node.path("up/new/2.part"), node.path("up/new/2")).unwrap();
+        },
+        |_| {},
+    );
     let (old, new) = (&cluster.nodes[old], &cluster.nodes[new]);
     let db = old.open("app.db");
     wait_for("the row", || {
         (db.execute_batch("INSERT OR IGNORE INTO pictures VALUES (2, 6)")).is_ok()
     });
     assert_eq!(fs::read(new.path("up/new/2")).unwrap(), b"second");
-    assert_eq!(fs::read(new.path("up/1")).unwrap(), b"changed");
     assert_same_files(new, old);
+    assert_eq!(fs::read(new.path("up/1")).unwrap(), b"picture");
+    assert_eq!(kept(old, "up/1"), [b"changed"]);
     assert!(kept(old, "up/new/2").is_empty());
+}
+
+#[test]
+#[ignore = "nightly"]
+fn a_lost_change_does_not_bring_a_removed_file_back() {
+    let dir = testkit::fixture!();
+    let change = |node: &Node| write(node, "up/1", "changed");
+    let remove =
+        |node: &Node| wait_for("the removal", || fs::remove_file(node.path("up/1")).is_ok());
+    let (cluster, old, new) = lose(dir.path(), change, remove);
+    let (old, new) = (&cluster.nodes[old], &cluster.nodes[new]);
+    wait_for("the copy", || kept(old, "up/1") == [b"changed"]);
+    assert_same_files(new, old);
+    assert!(!new.path("up/1").exists());
 }
 
 #[test]

@@ -141,6 +141,10 @@ fn restore_files(args: &Args, only: &Path, target: Target) -> anyhow::Result<i32
         .done(format!("{text}, as of {}", show_time(state.time_ms)), &json))
 }
 
+const FILES_NOTE: &str = "To undo it, run all of those commands: otherwise rows and files disagree.\n\
+    Each node keeps the files that were written later. `litefs status` names them until you run \
+    `litefs lost discard` there.";
+
 /// Restores all databases to one moment. Changes nothing unless the backup has that moment of each.
 fn restore_all(args: &Args, target: Target) -> anyhow::Result<i32> {
     let source = args.source.open(First::All)?;
@@ -174,6 +178,9 @@ fn restore_all(args: &Args, target: Target) -> anyhow::Result<i32> {
     lines.extend(absent.iter().map(left_out));
     let mut json = json!({"databases": databases, "absent": absent});
     let has_files = !args.dry_run && plans.iter().any(|(db, _)| db.is_files());
+    if has_files && args.file.is_none() {
+        lines.push(FILES_NOTE.to_owned());
+    }
     let unpacked = restored.and_then(|()| {
         let Some(dir) = args.file.as_deref().filter(|_| has_files) else {
             return Ok(());

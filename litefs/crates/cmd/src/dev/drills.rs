@@ -51,9 +51,7 @@ impl Drills {
             .is_some_and(|before| before != now)
         {
             let name = &cluster.nodes[now].name;
-            say(format_args!(
-                "{name} is the primary now. The role moves to the voter nearest to a majority."
-            ));
+            say(format_args!("{name} is the primary now."));
         }
     }
 

@@ -188,9 +188,7 @@ impl<'a> Placer<'a> {
                 .map_or(Ok(()), |_| files.local.note(path, None))
                 .map(|()| Stale::Nothing);
         }
-        if let Some(had) = had.as_ref().filter(|it| Some(*it) != wanted.as_ref())
-            && files.store_again(path, wanted.as_ref(), had)?
-        {
+        if wanted.is_none() && had.is_some() && !is_dir(&had) && files.store_again(path)? {
             return Ok(Stale::Nothing);
         }
         // A program's close will replace the table's version.
