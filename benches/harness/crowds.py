@@ -19,6 +19,8 @@ from .processes import wait
 from .report import number
 
 PACE = 500
+# The descriptors that an open tenant may cost the daemon, whose limit is that of this process.
+FILES_PER_TENANT = 8
 STALLED_COUNT = 1000
 BEHIND_COUNT = 20
 
@@ -61,9 +63,10 @@ def tenants(options: Options) -> None:
             for path in paths:
                 node.catch_up(site.primary, path.name)
         row(f"{count:,}, closed")
-        for path in paths:
+        opened = paths[: resource.getrlimit(resource.RLIMIT_NOFILE)[1] // FILES_PER_TENANT]
+        for path in opened:
             stack.enter_context(closing(sqlite3.connect(path))).execute("PRAGMA schema_version")
-        row(f"{count:,}, open")
+        row(f"{count:,}, of which {len(opened):,} are open")
 
 
 def stall(site: Site, stack: ExitStack) -> None:
