@@ -64,11 +64,21 @@ type Key = (u64, Option<u64>);
 impl Shapes {
     /// Notes that a read may have written on this replica.
     pub(super) fn suspect(&self, url: &PathAndQuery) {
+        self.forward(url, 1);
+    }
+
+    /// Notes that a suspected read has run beside a commit on this primary. On a busy one each read
+    /// does, so that raises no level: this node may be a replica soon.
+    pub(super) fn suspect_still(&self, url: &PathAndQuery) {
+        self.forward(url, 0);
+    }
+
+    fn forward(&self, url: &PathAndQuery, rise: usize) {
         let mut table = self.table.lock();
         for (key, segment) in self.keys(url) {
             let level = match (table.entries.get(&key).map(|entry| entry.state), segment) {
                 (Some(State::Forwarded { .. }), _) => continue,
-                (Some(State::OnTrial { level }), _) => (level + 1).min(PATIENCE.len() - 1),
+                (Some(State::OnTrial { level }), _) => (level + rise).min(PATIENCE.len() - 1),
                 (Some(State::Once(first)), Some(segment)) if first != segment => 0,
                 (_, Some(segment)) => {
                     table.set(key, State::Once(segment));
@@ -198,6 +208,18 @@ mod tests {
             count += 1;
         }
         count
+    }
+
+    #[test]
+    fn a_busy_primary_forwards_few_reads_once_it_is_a_replica() {
+        let (shapes, url) = (Shapes::default(), PathAndQuery::from_static("/"));
+        for _ in 0..1000 {
+            shapes.note_outcome(&url, true);
+            shapes.suspect_still(&url);
+            assert!(shapes.is_writing(&url));
+        }
+        (0..MAX_REQUEST_COUNT[0]).for_each(|_| shapes.note_outcome(&url, true));
+        assert!(!shapes.is_writing(&url));
     }
 
     #[test]

@@ -125,7 +125,7 @@ impl Proxy {
             let has_committed = self.node.commit_count() != commit_count;
             self.note_outcome(inbound, has_committed);
             match has_committed {
-                true => self.writing.shapes.suspect(&inbound.path),
+                true => self.writing.shapes.suspect_still(&inbound.path),
                 false => self.writing.shapes.acquit(&inbound.path),
             }
         }
@@ -142,7 +142,7 @@ impl Proxy {
     /// this node's own clients then wait for loans too.
     pub(super) fn tell_of_commit(&self, inbound: &Inbound, answer: &mut Answer, before: Before) {
         if self.node.commit_count() != before.commit_count {
-            self.writing.shapes.suspect(&inbound.path);
+            self.writing.shapes.suspect_still(&inbound.path);
             (answer.headers_mut()).insert(COMMITTED, HeaderValue::from_static("1"));
         }
     }
