@@ -42,7 +42,7 @@ struct Recent {
     at: Instant,
 }
 
-/// What this node knows about first steps that may be lost.
+/// This node's recent new files, and its last loss of rows.
 #[derive(Debug, Default)]
 pub(crate) struct Halves {
     /// When a failover has last taken commits of another database, also by the wall clock.

@@ -81,8 +81,8 @@ impl Link {
         self.conn.flush();
     }
 
-    /// The same, but it leaves with the next one, or once its worker has had a pause. No commit
-    /// waits for it, and it would cost the primary a wake-up.
+    /// Queues an acknowledgement that no commit waits for, which saves the primary a wake-up. It
+    /// leaves with the next one, or when the worker runs out of work.
     pub(super) fn ack_later(&self, applied: impl FnOnce() -> Applied) {
         (self.conn.outbox).ack(self.stream, &self.done_bytes, false, applied);
     }

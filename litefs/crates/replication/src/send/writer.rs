@@ -42,7 +42,7 @@ const GATHER_LEN: usize = 16 << 10;
 /// comes sooner, and wakes the thread anyway.
 const INBOX_DELAY: Duration = Duration::from_millis(2);
 
-/// What one round leaves for the next.
+/// The state that lasts from one round to the next.
 struct Rounds {
     beat_at: Instant,
     /// A mark is owed until all the primary had at some moment is sent: at the start, and when a

@@ -20,7 +20,7 @@ use litefs_base::errands::{self, Needs};
 /// A small commit takes a round to be read, one to be sent, and two to find that nothing follows.
 const ROUND_COUNT: usize = 6;
 
-/// Who may use the writer.
+/// Says whether errands may use the writer.
 #[derive(Debug, Default)]
 pub(super) enum Lent {
     #[default]
