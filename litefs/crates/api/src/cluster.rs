@@ -217,6 +217,9 @@ pub struct Standing {
     /// The transactions after this TXID are a borrower's, and no primary has accepted them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub disowned_after: Option<u64>,
+    /// The transactions after this TXID are of an epoch that the node has not accepted.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub unaccepted_after: Option<u64>,
     /// When that transaction was committed, if the node knows.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub committed_ms: Option<i64>,

@@ -70,6 +70,7 @@ fn report_of(ports: &Ports) -> Report {
             epoch,
             made_in: db.history().epoch_at(pos.txid),
             disowned_after: db.history().disowned_after(pos.txid),
+            unaccepted_after: db.history().later_after(accepted, pos.txid),
             is_awaited: db.gate().is_ahead(),
             committed_ms: Origin::in_log(db.log(), pos).map(|it| it.timestamp_ms),
         };
@@ -100,6 +101,7 @@ pub(super) fn read_reply(id: NodeId, reply: &FenceReply) -> anyhow::Result<Repor
         let standing = Standing {
             made_in: db.made_in,
             disowned_after: db.disowned_after.map(ltx::Txid),
+            unaccepted_after: db.unaccepted_after.map(ltx::Txid),
             ..Standing::new(db.pos.parse()?, db.epoch)
         };
         Ok((db.name.parse()?, standing))
@@ -125,6 +127,7 @@ pub(crate) fn write_reply(report: &Report) -> FenceReply {
                 epoch: standing.epoch,
                 made_in: standing.made_in,
                 disowned_after: standing.disowned_after.map(|txid| txid.0),
+                unaccepted_after: standing.unaccepted_after.map(|txid| txid.0),
                 committed_ms: standing.committed_ms,
             })
             .collect(),

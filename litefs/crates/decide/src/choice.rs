@@ -13,6 +13,9 @@
 //!   has it.
 //!   A borrower's commits that no primary has accepted count only between equal copies.
 //! - INV-TAKEOVER-3: a database that none of those nodes knows stays unchanged on the winner.
+//! - INV-TAKEOVER-4: no quorum has acknowledged a commit of an epoch that none of those nodes has
+//!   accepted. So the files of such an epoch give way to the files of rows that it had lost, and
+//!   that the winner keeps. If the winner also keeps rows of that epoch, no copy suits both.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -32,6 +35,8 @@ pub struct Standing {
     pub made_in: Option<u64>,
     /// The transactions after this one are a borrower's, and no primary has accepted them.
     pub disowned_after: Option<Txid>,
+    /// The transactions after this one are of an epoch that the node has not accepted.
+    pub unaccepted_after: Option<Txid>,
     /// Whether responses wait for its last transaction. Only the winner's own report has it.
     pub is_awaited: bool,
     /// When its last transaction was committed. Only a winner of release 0.3 reads it.
@@ -45,6 +50,7 @@ impl Standing {
             epoch,
             made_in: None,
             disowned_after: None,
+            unaccepted_after: None,
             is_awaited: false,
             committed_ms: None,
         }
@@ -152,6 +158,10 @@ fn plan(own: &Report, others: &[Report]) -> Vec<Wanted> {
             }
         }
     }
+    let (files, sources) = (DbName::files(), Vec::from_iter(all().filter(has_say)));
+    if let Some(older) = files_of_kept_rows(&best, &sources, newest) {
+        best.entry(&files).and_modify(|it| *it = older);
+    }
     best.into_iter()
         .filter(|(db, (standing, from))| {
             *from != own.node && !(own.databases.get(*db)).is_some_and(|s| s.is_same_as(standing))
@@ -162,6 +172,31 @@ fn plan(own: &Report, others: &[Report]) -> Vec<Wanted> {
             pos: standing.pos,
         })
         .collect()
+}
+
+/// Returns a copy of the files that suits the best rows, and its node, if the best files do not
+/// (INV-TAKEOVER-4).
+fn files_of_kept_rows(
+    best: &BTreeMap<&DbName, (Standing, u64)>,
+    sources: &[&Report],
+    accepted_epoch: u64,
+) -> Option<(Standing, u64)> {
+    let files = DbName::files();
+    let (later, holder) = best.get(&files)?;
+    let holder = sources.iter().find(|it| it.node == *holder)?;
+    let rows = || best.iter().filter(|(db, _)| !db.is_files());
+    let is_lacking = |db, it: &Standing| holder.databases.get(db).map(|it| it.pos) != Some(it.pos);
+    let needs_older = rows().all(|(_, (it, _))| it.epoch <= accepted_epoch)
+        && rows().any(|(db, (it, _))| is_lacking(*db, it));
+    // Such a copy has all that the later epoch began with, and so each acknowledged commit.
+    let began_with = later
+        .unaccepted_after
+        .filter(|_| needs_older && !mutated!(LaterFilesWin))?;
+    let is_longer = |it: &Standing| it.disowned_after.unwrap_or(it.pos.txid) > began_with;
+    (sources.iter())
+        .filter_map(|report| Some((*report.databases.get(&files)?, report.node)))
+        .filter(|(it, _)| it.made_in == Some(accepted_epoch) && is_longer(it))
+        .max_by_key(|(it, _)| it.rank())
 }
 
 #[cfg(test)]
@@ -269,6 +304,37 @@ mod tests {
         assert_eq!(fetched(&own, &[report(2, 3, &[("a", 3, 10)])]), []);
         let other = report(2, 3, &[("a", 3, 11)]);
         assert_eq!(fetched(&own, &[other]), [("a".into(), 2, 11)]);
+    }
+
+    #[test]
+    fn rows_that_come_back_bring_their_files() {
+        use litefs_base::FILES_DB;
+        let with = |node, rows: (u64, u64), files: (u64, u64)| {
+            let mut report = report(
+                node,
+                2,
+                &[("a", rows.0, rows.1), (FILES_DB, files.0, files.1)],
+            );
+            let it = report.databases.get_mut(&DbName::files()).unwrap();
+            it.made_in = Some(files.0);
+            it.unaccepted_after = (files.0 == 3).then_some(Txid(50));
+            report
+        };
+        let source_of_files = |former: &Report, follower: &Report| {
+            let wanted = plan(&report(9, 0, &[]), &[former.clone(), follower.clone()]);
+            wanted.iter().find(|it| it.db.is_files()).unwrap().from
+        };
+        let (former, follower) = (with(1, (2, 12), (2, 52)), with(2, (2, 10), (3, 60)));
+        assert_eq!(fetched(&former, std::slice::from_ref(&follower)), []);
+        assert_eq!(source_of_files(&former, &follower), 1);
+        for (former, follower, why) in [
+            (&with(1, (2, 12), (2, 49)), &follower, "may lack a file"),
+            (&with(1, (2, 12), (2, 50)), &follower, "has no other file"),
+            (&with(1, (2, 10), (2, 52)), &follower, "has no other row"),
+            (&former, &with(2, (3, 11), (3, 60)), "loses its rows"),
+        ] {
+            assert_eq!(source_of_files(former, follower), 2, "the first {why}");
+        }
     }
 
     #[test]

@@ -121,6 +121,15 @@ impl EpochTable {
         (last.epoch & PRIVATE != 0).then(|| last.first.prev())
     }
 
+    /// Returns the last TXID before the first commit that is known to be of a later epoch, if the
+    /// history has one up to `end`.
+    #[must_use]
+    pub fn later_after(&self, epoch: u64, end: Txid) -> Option<Txid> {
+        let mut starts = self.0[..count_upto(&self.0, end)].iter();
+        let later = starts.find(|it| it.epoch & PRIVATE == 0 && it.epoch > epoch);
+        later.map(|it| it.first.prev())
+    }
+
     fn splice(&mut self, after: Txid, theirs: &[Start]) -> bool {
         let first = Txid(after.0.saturating_add(1));
         let (epoch, later) = (
@@ -191,6 +200,14 @@ mod tests {
             table.begin(Txid(after), Some(*epoch));
         }
         table
+    }
+
+    #[test]
+    fn a_later_epoch_begins_with_its_first_known_commit() {
+        let table = of(&[2, 2, UNKNOWN, PRIVATE, 3, 4]);
+        assert_eq!(table.later_after(2, Txid(6)), Some(Txid(4)));
+        assert_eq!(table.later_after(2, Txid(4)), None);
+        assert_eq!(table.later_after(4, Txid(6)), None);
     }
 
     #[test]

@@ -144,8 +144,8 @@ impl Files {
             .filter(|it| it.epoch < epoch && is_recent(it.at))
             .map(|it| (it.change, it.at));
         drop(state);
-        let takes_rows = self.node.is_primary() || self.node.role.forwards_writes;
-        let Some((change, at)) = found.filter(|_| takes_rows) else {
+        // A candidate may get the role back, and then take the row or keep it.
+        let Some((change, at)) = found.filter(|_| self.node.keeps_writers()) else {
             return Ok(false);
         };
         if self.read(|table| table.has_change(change))? {

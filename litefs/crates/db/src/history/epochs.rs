@@ -206,6 +206,12 @@ impl History {
         self.epochs.lock().table.disowned_after(end)
     }
 
+    /// Returns the last TXID before the commits of later epochs, if there are any up to `end`.
+    #[must_use]
+    pub fn later_after(&self, epoch: u64, end: Txid) -> Option<Txid> {
+        self.epochs.lock().table.later_after(epoch, end)
+    }
+
     /// Makes the file true of a log whose last record has `log_epoch` (INV-LOST-6). A crash ends a
     /// loan, so the file disowns the unaccepted commits.
     fn save_epochs(&self, epochs: &mut Epochs, log_epoch: u64) {

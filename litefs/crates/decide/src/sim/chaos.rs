@@ -16,7 +16,7 @@ use super::gates::{FIRST_COUNTER_SEED, FIRST_GATED_SEED};
 use super::members::{FIRST_PLATFORM_SEED, FIRST_VOLUME_SEED, Seating};
 use super::mutants::{Mutant, is_on};
 use super::raft::Durability;
-use super::world::{Counts, Id, MACHINE, MS, Node, Us, World};
+use super::world::{Counts, Id, MACHINE, MS, Node, Thread, Us, World};
 use litefs_base::DbName;
 
 /// The result of one run.
@@ -148,6 +148,51 @@ pub(crate) fn heals_after_a_late_commit(seed: u64) -> bool {
     world.run_until(world.now + 4_000 * MS);
     world.check_healed();
     world.failure.is_none()
+}
+
+/// Has a short epoch lose a file and its row, and write another file that reaches one follower.
+/// Returns whether the next primary has the row, and whether it has the file.
+pub(crate) fn loses_for_one_epoch(seed: u64) -> Option<(bool, bool)> {
+    let mut chaos = start(FIRST_GATED_SEED + 3 * seed, false, true);
+    let (old, rows, files) = (
+        chaos.wait_for_primary(),
+        chaos.dbs[0].clone(),
+        DbName::files(),
+    );
+    let write = |world: &mut World, id, db| {
+        world.write(id, db, MS);
+        world.run_until(world.now + 100 * MS);
+        Some(world.node(id).disk.dbs.get(db)?.log.last()?.id)
+    };
+    let world = &mut chaos.world;
+    write(world, old, &files).zip(write(world, old, &rows))?;
+    world.run_until(world.now + 1_000 * MS);
+    let others = Vec::from_iter(world.ids().into_iter().filter(|id| *id != old));
+    (world.net.frozen).extend(others.iter().flat_map(|id| [(old, *id), (*id, old)]));
+    let (file, row) = write(world, old, &files).zip(write(world, old, &rows))?;
+    world.set_paused(old, true, true);
+    for id in &others {
+        let until = world.now + 20_000 * MS;
+        world.node(*id).delays.stalled.insert(Thread::Accept, until);
+    }
+    world.run_until(world.now + 2_000 * MS);
+    let primary = |world: &World| {
+        let mut nodes = world.nodes.values();
+        Some(
+            nodes
+                .find(|it| it.is_up && !it.is_paused && it.process.is_primary)?
+                .id,
+        )
+    };
+    let short = primary(world)?;
+    write(world, short, &files)?;
+    world.kill(short, true);
+    world.net.frozen.clear();
+    world.set_paused(old, false, true);
+    world.run_until(world.now + 4_000 * MS);
+    assert_eq!(world.failure, None);
+    let dbs = &world.nodes[&primary(world)?].disk.dbs;
+    Some((dbs[&rows].has(row), dbs[&files].has(file)))
 }
 
 /// Runs one seed.

@@ -137,6 +137,8 @@ impl World {
             let gate = self.nodes[&id].process.commits.gates.dbs.get(db);
             let standing = Standing {
                 made_in: gate.and_then(|_| copy.epochs.epoch_at(copy.pos().txid)),
+                unaccepted_after: gate
+                    .and_then(|_| copy.epochs.later_after(disk.accepted, copy.pos().txid)),
                 is_awaited: gate.is_some_and(|gate| gate.known.is_ahead()),
                 ..Standing::new(copy.pos(), copy.label)
             };

@@ -124,10 +124,12 @@ pub(crate) enum Mutant {
     RowsOvertake,
     /// A winner fetches rows and files at once.
     FilesFetchedWithRows,
+    /// A winner takes the latest files, whatever rows it keeps.
+    LaterFilesWin,
 }
 
 /// All of them, to be named from outside.
-pub(crate) const ALL: [Mutant; 53] = [
+pub(crate) const ALL: [Mutant; 54] = [
     Mutant::LowerEpochTaken,
     Mutant::FirstReport,
     Mutant::TxidOnly,
@@ -181,6 +183,7 @@ pub(crate) const ALL: [Mutant; 53] = [
     Mutant::OpensAlone,
     Mutant::RowsOvertake,
     Mutant::FilesFetchedWithRows,
+    Mutant::LaterFilesWin,
 ];
 
 thread_local! {

@@ -102,6 +102,18 @@ fn no_row_overtakes_its_file() {
 }
 
 #[test]
+fn a_row_that_one_epoch_has_lost_comes_back_with_its_file() {
+    let ends = |mutants: &[Mutant]| {
+        set(mutants);
+        Vec::from_iter((0..8).filter_map(chaos::loses_for_one_epoch))
+    };
+    let (right, wrong) = (ends(&[]), ends(&[Mutant::LaterFilesWin]));
+    assert!(right.contains(&(true, true)), "{right:?}");
+    assert!(!right.contains(&(true, false)), "{right:?}");
+    assert!(wrong.contains(&(true, false)), "{wrong:?}");
+}
+
+#[test]
 fn equal_positions_confirm_no_lost_commit() {
     let counts = invariants_hold(FIRST_COUNTER_SEED, 6, 60);
     for reached in ["twins", "commits whose descent cannot be shown"] {

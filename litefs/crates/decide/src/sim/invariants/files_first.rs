@@ -2,7 +2,8 @@
 //! (INV-FILES-2).
 //!
 //! Two kinds of rows are exempt. A power cut or a lost disk may take an unconfirmed file from the
-//! primary. And a row that one epoch has lost can come back in the next, without its file.
+//! primary. And a row that one epoch has lost can come back in the next, without its file,
+//! if a row of that epoch stays too (INV-TAKEOVER-4).
 
 use std::collections::BTreeMap;
 
