@@ -26,6 +26,10 @@ fn is_fault(status: ExitStatus) -> bool {
     status.signal() == Some(libc::SIGBUS)
 }
 
+fn has_faulted(child: &mut Child) -> bool {
+    child.try_wait().ok().flatten().is_some_and(is_fault)
+}
+
 impl Cluster {
     /// Starts those of a node's programs that do not run.
     pub(crate) fn start_clients(&mut self, index: usize) -> Result<()> {
@@ -38,10 +42,27 @@ impl Cluster {
         (0..programs).try_for_each(|program| self.start_client(index, program))
     }
 
+    /// Starts programs again that a dead mount has ended, as a platform would. An old connection
+    /// may be used long after the daemon's restart.
+    pub(super) fn see_to_clients(&mut self) {
+        let mut ended = Vec::new();
+        for node in &mut self.nodes {
+            let may_start = may_fault(node, &self.settings) && node.is_running();
+            let clients = node.clients.iter_mut().filter(|_| may_start);
+            let faulted = clients.filter_map(|(no, (child, _))| has_faulted(child).then_some(*no));
+            ended.extend(faulted.map(|no| (node.index, no)));
+        }
+        for (index, program) in ended {
+            self.note(format!("a program of n{index} has ended with SIGBUS"));
+            if let Err(error) = self.start_client(index, program) {
+                self.troubles.push(format!("n{index}: {error:#}"));
+            }
+        }
+    }
+
     fn start_client(&mut self, index: usize, program: u64) -> Result<()> {
         let node = &mut self.nodes[index];
         let may_fault = may_fault(node, &self.settings);
-        let has_faulted = |child: &mut Child| child.try_wait().ok().flatten().is_some_and(is_fault);
         if (node.clients.get_mut(&program)).is_some_and(|(it, _)| !(may_fault && has_faulted(it))) {
             return Ok(());
         }

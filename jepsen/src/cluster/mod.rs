@@ -226,6 +226,7 @@ impl Cluster {
 
     /// Starts again what has ended by itself, and remembers that it has.
     fn see_to_daemons(&mut self) {
+        self.see_to_clients();
         for node in self.nodes.iter_mut().chain(&mut self.machines.extras) {
             node.sample_memory();
             let Some(what) = node.take_unexpected_end() else {
