@@ -186,8 +186,9 @@ fn files_of_kept_rows(
     let holder = sources.iter().find(|it| it.node == *holder)?;
     let rows = || best.iter().filter(|(db, _)| !db.is_files());
     let is_lacking = |db, it: &Standing| holder.databases.get(db).map(|it| it.pos) != Some(it.pos);
-    let needs_older = rows().all(|(_, (it, _))| it.epoch <= accepted_epoch)
-        && rows().any(|(db, (it, _))| is_lacking(*db, it));
+    let is_older = |it: &Standing| it.epoch <= accepted_epoch && it.unaccepted_after.is_none();
+    let needs_older =
+        rows().all(|(_, (it, _))| is_older(it)) && rows().any(|(db, (it, _))| is_lacking(*db, it));
     // Such a copy has all that the later epoch began with, and so each acknowledged commit.
     let began_with = later
         .unaccepted_after

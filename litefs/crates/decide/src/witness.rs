@@ -5,7 +5,8 @@
 //!
 //! INV-WITNESS-1: a winner opens writes only with everything that the witnesses among its answers
 //! have noted, or after all voters have answered. Otherwise a node that was away for a day could
-//! take over with the witness's vote, and a day of commits would diverge.
+//! take over with the witness's vote, and a day of commits would diverge. The one exception
+//! is files that give way by INV-TAKEOVER-4.
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;

@@ -59,6 +59,11 @@ impl Halves {
         self.again.contains_key(path) && unstored.since.elapsed() < REMOVAL_GAP * 2
     }
 
+    /// Keeps a file from being stored again that a program wanted to remove, such as its lock.
+    pub(crate) fn forget(&mut self, path: &Path) {
+        self.recent.retain(|it| it.path != path);
+    }
+
     pub(crate) fn note_lost_rows(&mut self) {
         self.rows_lost_at = Some((Instant::now(), wall_ms()));
     }
@@ -148,8 +153,14 @@ impl Files {
         let Some((change, at)) = found.filter(|_| self.node.keeps_writers()) else {
             return Ok(false);
         };
-        if self.read(|table| table.has_change(change))? {
-            return Ok(false); // another node has removed it since
+        let may_be_removed = self.read(|table| {
+            let text = "SELECT no FROM changes WHERE path = ? LIMIT 1";
+            Ok(table.has_change(change)?
+                || change.no < table.change_range()?.0
+                || table.int(text, [path.into()])?.is_some())
+        })?;
+        if may_be_removed {
+            return Ok(false); // by another node
         }
         self.local.note(path, None)?;
         if is_news("store a file again", "") {

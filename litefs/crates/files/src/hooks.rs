@@ -293,6 +293,9 @@ impl Files {
         }
         let writer = self.writer();
         if !writer.may_write() {
+            if matches!(change, Change::Remove(_) | Change::Rename(..)) {
+                self.state.lock().own.halves.forget(first);
+            }
             return Err(refuse(first, &Error::ReadOnly));
         }
         let paths = Vec::from_iter([first].into_iter().chain(second));

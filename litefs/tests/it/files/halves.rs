@@ -104,6 +104,22 @@ fn a_lost_change_does_not_bring_a_removed_file_back() {
 }
 
 #[test]
+#[ignore = "nightly"]
+fn a_lost_file_does_not_come_back_after_the_removal_of_its_second_upload() {
+    let dir = testkit::fixture!();
+    let upload_and_remove = |node: &Node| {
+        wait_for("the file", || fs::write(node.path("up/2"), "again").is_ok());
+        wait_for("the removal", || fs::remove_file(node.path("up/2")).is_ok());
+    };
+    let upload = |node: &Node| write(node, "up/2", "first");
+    let (cluster, old, new) = lose(dir.path(), upload, upload_and_remove);
+    let (old, new) = (&cluster.nodes[old], &cluster.nodes[new]);
+    wait_for("the copy", || kept(old, "up/2") == [b"first"]);
+    assert_same_files(new, old);
+    assert!(!new.path("up/2").exists());
+}
+
+#[test]
 fn a_removed_wal_does_not_keep_files_from_being_removed() {
     let dir = testkit::fixture!();
     let primary = Node::primary_with(dir.path(), options(""));
