@@ -30,6 +30,7 @@ mod history;
 mod idle_databases;
 mod ill;
 mod incidents;
+mod kept_wal;
 mod killed_writers;
 mod kills;
 mod large;

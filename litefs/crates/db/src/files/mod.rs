@@ -116,14 +116,14 @@ impl DbFiles {
     }
 
     /// Opens the database file through the mount, to take SQLite's locks on it.
-    pub(super) fn open_for_locks(&self) -> Result<File, DbError> {
+    pub(crate) fn open_for_locks(&self) -> Result<File, DbError> {
         let path = &self.paths.mounted;
         let open = || File::options().read(true).write(true).open(path);
         self.node.in_mount(open).map_err(DbError::io("open", path))
     }
 
     /// Opens or creates the WAL or wal-index through the mount, with the database's owner.
-    pub(super) fn open_companion(&self, suffix: &str) -> Result<File, DbError> {
+    pub(crate) fn open_companion(&self, suffix: &str) -> Result<File, DbError> {
         let path = with_suffix(&self.paths.mounted, suffix);
         let open = || {
             let file = self

@@ -1,0 +1,157 @@
+//! Keeps an empty WAL for programs that open the database for each request, as PHP does.
+//!
+//! The last connection removes the WAL and the wal-index, and the next one makes them again. That
+//! takes most of such a request's time in the mount. So after many of these in a row, litefs holds
+//! the two locks of an idle connection for a second: SHARED, and DMS (`sqlite3WalClose` in wal.c,
+//! `unixLockSharedMemory` in os_unix.c).
+//!
+//! INV-WAL-KEPT-1: the locks end at the first request that changes the database. So the close of a
+//! program that has written still checkpoints. SQLite syncs the header of a new WAL before its
+//! first frame (`walFrames`), unless `synchronous` is OFF. A WAL that grows without a request is
+//! never kept again.
+
+use std::fs::File;
+use std::os::fd::AsFd as _;
+use std::sync::Arc;
+use std::thread::JoinHandle;
+use std::time::{Duration, Instant};
+
+use parking_lot::{Condvar, Mutex};
+use sqlite_format::locks::{LockRange, OfdLocks, db, shm};
+
+use crate::files::inspect::is_wal_mode;
+use crate::{DbFiles, Status};
+
+/// So many empty WALs must be removed in a row, at most [`GAP`] apart. A script that changes the
+/// journal mode would get SQLITE_BUSY, and opens fewer connections.
+const STREAK_COUNT: u32 = 50;
+const GAP: Duration = Duration::from_millis(500);
+const KEPT: Duration = Duration::from_secs(1);
+/// How long a closing program may keep its lock, and the pause between two tries.
+const PATIENCE: Duration = Duration::from_millis(100);
+const RETRY: Duration = Duration::from_micros(500);
+
+/// The locks that keep the WAL of one database.
+#[derive(Debug)]
+pub struct KeptWal {
+    files: DbFiles,
+    status: Arc<Status>,
+    /// A leaf lock. It is held over no request of the mount.
+    state: Mutex<State>,
+    ended: Condvar,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    streak_count: u32,
+    /// When a WAL was last removed or kept.
+    last_at: Option<Instant>,
+    is_off: bool,
+    /// No request has changed the database since the thread began.
+    is_wanted: bool,
+    locks: Vec<(Arc<File>, LockRange)>,
+    thread: Option<JoinHandle<()>>,
+}
+
+impl KeptWal {
+    pub(super) fn new(files: &DbFiles, status: Arc<Status>) -> Arc<KeptWal> {
+        Arc::new(KeptWal {
+            files: files.clone(),
+            status,
+            state: Mutex::default(),
+            ended: Condvar::new(),
+        })
+    }
+
+    /// Learns that a program is about to remove the WAL, and may keep the next one. The kernel must
+    /// have the file locks.
+    pub fn note_removal(self: &Arc<Self>) {
+        let is_empty = !self.files.has_wal_bytes();
+        let mut state = self.state.lock();
+        if state.last_at.is_none_or(|at| at.elapsed() > GAP) {
+            state.streak_count = 0;
+        }
+        state.last_at = Some(Instant::now());
+        state.streak_count = state.streak_count.saturating_add(is_empty.into());
+        let is_idle = state.thread.as_ref().is_none_or(JoinHandle::is_finished);
+        if is_empty && state.streak_count >= STREAK_COUNT && is_idle && !state.is_off {
+            let this = self.clone();
+            let thread = std::thread::Builder::new().name("kept-wal".into());
+            state.thread = thread.spawn(move || this.keep()).ok();
+            state.is_wanted = state.thread.is_some();
+        }
+    }
+
+    /// Gives the locks up before it returns.
+    pub fn end(&self) {
+        let mut state = self.state.lock();
+        if std::mem::take(&mut state.is_wanted) {
+            for (file, range) in &state.locks {
+                // The close ends the lock otherwise.
+                let _ = OfdLocks::new(file.as_fd()).unlock(*range);
+            }
+            self.ended.notify_one();
+        }
+    }
+
+    /// Closes the files for good. Blocks.
+    pub fn stop(&self) {
+        self.state.lock().is_off = true;
+        self.end();
+        let thread = self.state.lock().thread.take();
+        let was_recent = self
+            .state
+            .lock()
+            .last_at
+            .is_some_and(|at| at.elapsed() < KEPT * 2);
+        if thread.is_some_and(|thread| thread.join().is_ok()) && was_recent {
+            // The kernel tells the mount of a close later.
+            let until = Instant::now() + PATIENCE;
+            while self.files.handle_count("") > 0 && Instant::now() < until {
+                std::thread::sleep(RETRY);
+            }
+        }
+    }
+
+    fn keep(&self) {
+        let is_locked = self.lock().is_some();
+        let mut state = self.state.lock();
+        if is_locked {
+            (self.ended).wait_while_for(&mut state, |it| it.is_wanted, KEPT);
+            state.is_off |= state.is_wanted && self.files.has_wal_bytes();
+            state.last_at = Some(Instant::now());
+        }
+        drop(state);
+        self.end();
+        let locks = std::mem::take(&mut self.state.lock().locks);
+        drop(locks);
+    }
+
+    fn lock(&self) -> Option<()> {
+        let is_ours = || self.status.is_writable() && !self.status.is_borrowed();
+        let main = Arc::new(self.files.open_for_locks().ok()?);
+        self.take(&main, db::SHARED)?;
+        // The next program may have written already.
+        if !is_ours() || !is_wal_mode(&main) || self.files.has_wal_bytes() {
+            return None;
+        }
+        let index = Arc::new(self.files.open_companion("-shm").ok()?);
+        self.take(&index, shm::DMS)
+    }
+
+    fn take(&self, file: &Arc<File>, range: LockRange) -> Option<()> {
+        let until = Instant::now() + PATIENCE;
+        loop {
+            let mut state = self.state.lock();
+            if !state.is_wanted || Instant::now() > until {
+                return None;
+            }
+            if OfdLocks::new(file.as_fd()).try_read(range).ok()? {
+                state.locks.push((file.clone(), range));
+                return Some(());
+            }
+            drop(state);
+            std::thread::sleep(RETRY);
+        }
+    }
+}
