@@ -21,6 +21,8 @@ from .report import number
 PACE = 500
 # The descriptors that an open tenant may cost the daemon, whose limit is that of this process.
 FILES_PER_TENANT = 8
+# The upkeep passes a database over once its checksums are saved, which it does every 30 s.
+ASLEEP_SECONDS = 32
 STALLED_COUNT = 1000
 BEHIND_COUNT = 20
 
@@ -47,12 +49,15 @@ def response_us(site: Site, method: str, pace: int) -> float:
 def tenants(options: Options) -> None:
     count = options.database_counts[-1]
     allow_many_files()
-    report.table("The primary's CPU time for a response, µs", "tenants", "a read", "a write")
+    title = "The primary's CPU time for a response, µs"
+    report.table(title, "tenants", "a read", "a write", "idle, % of a core")
     with site_of(options.litefs, db="*.db") as site, ExitStack() as stack:
 
         def row(name: str) -> None:
+            time.sleep(ASLEEP_SECONDS)
             costs = response_us(site, "GET", PACE), response_us(site, "POST", PACE // 5)
-            report.row(name, *map(number, costs))
+            idle = shares([site.primary.process.child.pid], partial(time.sleep, 10))[0]
+            report.row(name, *map(number, [*costs, 100 * idle]))
 
         ask_at_pace(connect(site.port(PRIMARY)), "GET", WARM_COUNT, WARM_SECONDS)
         row("one")

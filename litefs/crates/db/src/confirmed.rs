@@ -68,7 +68,7 @@ impl Db {
     /// # Errors
     /// The disk or the log fails.
     pub fn capture_and_confirm(&self) -> Result<Txid, DbError> {
-        if self.status.attention() != Attention::Asleep {
+        if self.status.attention() != Attention::Asleep || self.programs.is_wal_open() {
             self.primary().capture_wal()?;
         }
         Ok(self.confirmed())

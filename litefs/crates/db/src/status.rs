@@ -359,8 +359,8 @@ impl Drop for Status {
 /// How soon the upkeep has to look after a database.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Attention {
-    /// The database has not been used since `Upkeep::fall_asleep`. The only maintenance that it may
-    /// need is the removal of expired log records.
+    /// The database has not changed since `Upkeep::fall_asleep`, though programs may have it open.
+    /// Its maintenance can wait for its turn.
     Asleep,
     /// A thread has taken its lock, and has published no position. A change of the role does that
     /// to all databases.

@@ -321,7 +321,8 @@ fn look_after(db: &Db, noted: &mut Noted, round: Round) {
         }
     }
     noted.log_len = db.log().len_bytes();
-    if is_idle && noted.persisted == Some(pos) && !noted.lacks_stamp && !db.gate().is_ahead() {
+    let is_saved = noted.persisted == Some(pos) && (is_read || !noted.lacks_stamp);
+    if is_idle && is_saved && !db.gate().is_ahead() {
         db.upkeep().fall_asleep(pos);
     }
 }

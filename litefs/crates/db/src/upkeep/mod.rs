@@ -204,21 +204,20 @@ impl Upkeep<'_> {
         Ok(())
     }
 
-    /// Lets the upkeep pass this database over, if it is still at `pos`, is synced, and no program
-    /// has it open.
+    /// Lets the upkeep pass this database over, if it is still at `pos` and is synced. A replica
+    /// that serves no reader any more has yet to close it.
     pub fn fall_asleep(&self, pos: ltx::Pos) {
-        if self.replica.handles_in_mount() > 0
-            || self.replica.reader_state.old_file.lock().is_some()
-        {
+        if self.replica.reader_state.old_file.lock().is_some() {
             return;
         }
+        let is_open = self.replica.handles_in_mount() > 0;
         let Some(inner) = self.state.try_lock() else {
             return;
         };
         let is_done = inner.pos == pos
             && inner.page_count > 0
             && inner.trouble.is_none()
-            && !inner.has_readers()
+            && (is_open || !inner.has_readers())
             && !inner.as_read_only().is_some_and(ReadOnly::is_unsynced)
             && self.log.is_synced()
             && !self.log.is_broken();
