@@ -1,8 +1,12 @@
 //! A program opens its database for each request, and litefs keeps the empty WAL in between.
 
 use std::fs;
+use std::os::unix::fs::PermissionsExt as _;
+use std::os::unix::process::CommandExt as _;
+use std::process::Command;
 
-use crate::harness::{Cluster, Node, Options, wait_for};
+use crate::find_program;
+use crate::harness::{Cluster, NOBODY, Node, Options, wait_for};
 
 fn create(node: &Node) {
     let db = node.open("app.db");
@@ -37,6 +41,19 @@ fn a_few_connections_leave_no_wal() {
     for _ in 0..30 {
         read(&node);
         assert!(!node.path("app.db-wal").exists());
+    }
+}
+
+#[test]
+fn a_program_that_keeps_its_lock_is_never_locked_out() {
+    let dir = testkit::fixture!();
+    let node = Node::primary_with(dir.path(), Options::default());
+    create(&node);
+    for _ in 0..150 {
+        let db = node.open("app.db");
+        db.busy_timeout(std::time::Duration::ZERO).unwrap();
+        db.execute_batch("PRAGMA locking_mode=exclusive; SELECT * FROM t")
+            .unwrap();
     }
 }
 
@@ -100,4 +117,33 @@ fn a_kept_wal_goes_through_a_handoff() {
     cluster.promote(new);
     insert(&cluster.nodes[new]);
     wait_for("the row", || read(&cluster.nodes[old]) == 2);
+}
+
+#[test]
+fn a_program_of_another_user_meets_no_error() {
+    let dir = testkit::fixture!();
+    if find_program("sqlite3", "").is_none() || !rustix::process::geteuid().is_root() {
+        testkit::skip!("needs root and sqlite3");
+    }
+    fs::set_permissions(dir.path(), fs::Permissions::from_mode(0o755)).unwrap();
+    let options = Options {
+        fuse_keys: ", allow-other: true".into(),
+        ..Options::default()
+    };
+    let node = Node::primary_with(dir.path(), options);
+    create(&node);
+    for name in ["", "app.db"] {
+        std::os::unix::fs::chown(node.path(name), Some(NOBODY), Some(NOBODY)).unwrap();
+    }
+    fs::set_permissions(node.path("app.db"), fs::Permissions::from_mode(0o600)).unwrap();
+    let read = ".open app.db\nSELECT 1 FROM t WHERE 0;\n";
+    let round = read.repeat(10) + ".open app.db\nINSERT INTO t VALUES (1);\n";
+    let script = dir.path().join("script");
+    fs::write(&script, read.repeat(60) + &round.repeat(30)).unwrap();
+    let mut sqlite = Command::new("sqlite3");
+    sqlite.arg("-bail").stdin(fs::File::open(script).unwrap());
+    sqlite.current_dir(node.path("")).uid(NOBODY).gid(NOBODY);
+    let output = sqlite.output().unwrap();
+    assert!(output.status.success(), "{output:?}");
+    assert_eq!(self::read(&node), 30);
 }

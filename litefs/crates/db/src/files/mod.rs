@@ -123,7 +123,7 @@ impl DbFiles {
     }
 
     /// Opens or creates the WAL or wal-index through the mount, with the database's owner.
-    pub(crate) fn open_companion(&self, suffix: &str) -> Result<File, DbError> {
+    pub(super) fn open_companion(&self, suffix: &str) -> Result<File, DbError> {
         let path = with_suffix(&self.paths.mounted, suffix);
         let open = || {
             let file = self

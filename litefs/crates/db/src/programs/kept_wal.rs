@@ -21,6 +21,7 @@ use sqlite_format::locks::{LockRange, OfdLocks, db, shm};
 
 use crate::files::inspect::is_wal_mode;
 use crate::{DbFiles, Status};
+use litefs_base::files::with_suffix;
 
 /// So many empty WALs must be removed in a row, at most [`GAP`] apart. A script that changes the
 /// journal mode would get SQLITE_BUSY, and opens fewer connections.
@@ -38,7 +39,7 @@ pub struct KeptWal {
     status: Arc<Status>,
     /// A leaf lock. It is held over no request of the mount.
     state: Mutex<State>,
-    ended: Condvar,
+    news: Condvar,
 }
 
 #[derive(Debug, Default)]
@@ -47,6 +48,11 @@ struct State {
     /// When a WAL was last removed or kept.
     last_at: Option<Instant>,
     is_off: bool,
+    /// A program has opened the wal-index since the last removal. One with `locking_mode=EXCLUSIVE`
+    /// opens none, and could not open the database beside the locks.
+    has_index: bool,
+    /// A program has closed the wal-index since the thread last looked for it.
+    is_index_left: bool,
     /// No request has changed the database since the thread began.
     is_wanted: bool,
     locks: Vec<(Arc<File>, LockRange)>,
@@ -59,7 +65,7 @@ impl KeptWal {
             files: files.clone(),
             status,
             state: Mutex::default(),
-            ended: Condvar::new(),
+            news: Condvar::new(),
         })
     }
 
@@ -68,7 +74,9 @@ impl KeptWal {
     pub fn note_removal(self: &Arc<Self>) {
         let is_empty = !self.files.has_wal_bytes();
         let mut state = self.state.lock();
-        if state.last_at.is_none_or(|at| at.elapsed() > GAP) {
+        if !std::mem::take(&mut state.has_index)
+            || state.last_at.is_none_or(|at| at.elapsed() > GAP)
+        {
             state.streak_count = 0;
         }
         state.last_at = Some(Instant::now());
@@ -78,7 +86,19 @@ impl KeptWal {
             let this = self.clone();
             let thread = std::thread::Builder::new().name("kept-wal".into());
             state.thread = thread.spawn(move || this.keep()).ok();
-            state.is_wanted = state.thread.is_some();
+            (state.is_wanted, state.is_index_left) = (state.thread.is_some(), false);
+        }
+    }
+
+    pub(super) fn note_index_opened(&self) {
+        self.state.lock().has_index = true;
+    }
+
+    pub(super) fn note_index_closed(&self) {
+        let mut state = self.state.lock();
+        state.is_index_left = true;
+        if state.is_wanted && state.locks.len() == 1 {
+            self.news.notify_one();
         }
     }
 
@@ -90,7 +110,7 @@ impl KeptWal {
                 // The close ends the lock otherwise.
                 let _ = OfdLocks::new(file.as_fd()).unlock(*range);
             }
-            self.ended.notify_one();
+            self.news.notify_one();
         }
     }
 
@@ -114,20 +134,21 @@ impl KeptWal {
     }
 
     fn keep(&self) {
-        let is_locked = self.lock().is_some();
+        let until = Instant::now() + KEPT;
+        let _ = self.lock(until);
         let mut state = self.state.lock();
-        if is_locked {
-            (self.ended).wait_while_for(&mut state, |it| it.is_wanted, KEPT);
-            state.is_off |= state.is_wanted && self.files.has_wal_bytes();
+        if state.locks.len() == 2 {
+            (self.news).wait_while_until(&mut state, |it| it.is_wanted, until);
             state.last_at = Some(Instant::now());
         }
+        state.is_off |= state.is_wanted && !state.locks.is_empty() && self.files.has_wal_bytes();
         drop(state);
         self.end();
         let locks = std::mem::take(&mut self.state.lock().locks);
         drop(locks);
     }
 
-    fn lock(&self) -> Option<()> {
+    fn lock(&self, until: Instant) -> Option<()> {
         let is_ours = || self.status.is_writable() && !self.status.is_borrowed();
         let main = Arc::new(self.files.open_for_locks().ok()?);
         self.take(&main, db::SHARED)?;
@@ -135,8 +156,20 @@ impl KeptWal {
         if !is_ours() || !is_wal_mode(&main) || self.files.has_wal_bytes() {
             return None;
         }
-        let index = Arc::new(self.files.open_companion("-shm").ok()?);
-        self.take(&index, shm::DMS)
+        // A program makes the wal-index. Made here, it would have another owner for a moment.
+        let path = with_suffix(&self.files.paths.mounted, "-shm");
+        loop {
+            let mut state = self.state.lock();
+            let has_no_news = |it: &mut State| it.is_wanted && !it.is_index_left;
+            self.news.wait_while_until(&mut state, has_no_news, until);
+            if !state.is_wanted || !std::mem::take(&mut state.is_index_left) {
+                return None;
+            }
+            drop(state);
+            if let Ok(index) = self.files.node.in_mount(|| File::open(&path)) {
+                return self.take(&Arc::new(index), shm::DMS);
+            }
+        }
     }
 
     fn take(&self, file: &Arc<File>, range: LockRange) -> Option<()> {
