@@ -419,7 +419,9 @@ fn gated_cells() -> impl Iterator<Item = Cell> + Clone {
 fn small_cells() -> impl Iterator<Item = Cell> + Clone {
     use Passthrough::{Off, On};
     SMALL.into_iter().flat_map(|(workload, fault)| {
-        [(Quorum, On), (Async, Off), (Quorum, Off), (Async, On)].map(|(durability, way)| Cell {
+        // Held output needs memory too.
+        let safe = if workload == "http" { Gated } else { Quorum };
+        [(safe, On), (Async, Off), (safe, Off), (Async, On)].map(|(durability, way)| Cell {
             small: Some(way),
             ..cell(workload, fault, durability)
         })

@@ -19,7 +19,7 @@ use crate::drill::{self, Routine};
 use crate::durability::Durability;
 use crate::history::{self, Level, Micros, Op, Outcome, now};
 use crate::http::shop::{self, Shop};
-use crate::http::{Sessions, Setup, Watchers};
+use crate::http::{Laggards, Sessions, Setup, Watchers};
 use crate::ledger;
 use crate::nemesis::copies::NAME as COPY;
 use crate::nemesis::platform::ARCHIVE;
@@ -332,9 +332,11 @@ impl Plan {
         // With `quorum`, a node that has restarted may show a commit in doubt.
         let is_watched = sessions.is_some() && self.durability != Durability::Quorum;
         let watchers = is_watched.then(|| Watchers::start(&self.setup(cluster), &cluster.hub));
+        let has_laggards = sessions.is_some() && cluster.settings.options.is_small;
+        let laggards = has_laggards.then(|| Laggards::start(&self.setup(cluster), &cluster.hub));
         let shop = Shop::start(cluster, &self.setup(cluster))?;
         let routine = (cluster.settings.has_drill()).then(|| Routine::start(cluster));
-        cluster.sleep(WARM_UP)?;
+        cluster.sleep(WARM_UP + Laggards::GATHERING * u32::from(has_laggards))?;
         let mut dice = Dice::new(self.seed);
         let mut windows = nemesis::run(
             cluster,
@@ -368,6 +370,9 @@ impl Plan {
             services.is_subset(&answered)
         });
         cluster.note("clients stop");
+        if let Some(count) = laggards.map(Laggards::stop) {
+            anyhow::ensure!(count > 0, "no slow client has got a byte");
+        }
         let mut receipts = shop.stop();
         let drill = routine.map(|it| it.stop(cluster)).transpose()?;
         databases.extend(shop::reported_databases(&receipts));

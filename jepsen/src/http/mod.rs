@@ -5,12 +5,14 @@
 //!                                └── the primary's program         writes
 //! ```
 
+mod laggards;
 mod program;
 mod sessions;
 pub(crate) mod shop;
 mod watchers;
 mod wire;
 
+pub(crate) use laggards::Laggards;
 pub(crate) use program::{Args, run};
 pub(crate) use sessions::{Sessions, Setup};
 pub(crate) use watchers::Watchers;

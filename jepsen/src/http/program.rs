@@ -7,6 +7,7 @@
 //! | `POST /ID` | writes a row, and says the version that this made |
 //! | `GET /error`, `POST /conflict` | an error that names the newest row. The POST reads it in a write transaction |
 //! | `GET /stream`, `GET /socket` | each new row for two seconds, in chunks or in WebSocket messages |
+//! | `GET /large` | 100 MB |
 //! | `POST /shop/...` | see `shop::program` |
 //! | `/pictures/...` | see `shop::pictures` |
 //!
@@ -84,6 +85,7 @@ impl Program {
                     ("200 OK", served.map_err(|error| format!("info {error:#}")))
                 }
                 (Some("GET"), Some("/stream")) => return self.send_chunks(stream),
+                (Some("GET"), Some("/large")) => return send_large(stream),
                 (Some("GET"), Some("/socket")) => return self.send_messages(stream),
                 (Some("GET"), Some("/error")) => (FAILED, self.newest_row("BEGIN")),
                 (Some("GET"), _) => ("200 OK", self.read(&mut reader)),
@@ -219,6 +221,12 @@ impl Program {
             }
         }
     }
+}
+
+fn send_large(mut to: &TcpStream) -> std::io::Result<()> {
+    static PIECE: [u8; 10_000] = [b'x'; 10_000];
+    to.write_all(b"HTTP/1.1 200 OK\r\nContent-Length: 100000000\r\nConnection: close\r\n\r\n")?;
+    (0..10_000).try_for_each(|_| to.write_all(&PIECE))
 }
 
 fn newest_row(db: &Connection) -> rusqlite::Result<String> {
