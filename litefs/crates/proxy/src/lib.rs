@@ -58,13 +58,15 @@ mod upgrade;
 mod window;
 
 use std::pin::Pin;
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, LazyLock, Weak};
 use std::time::Duration;
 
+use anyhow::anyhow;
 use axum::body::Body;
 use hyper::body::Incoming;
 use hyper::{HeaderMap, Request, Response};
 use parking_lot::Mutex;
+use tokio::runtime::Runtime;
 
 use answer::Refusal;
 use handle::Proxy;
@@ -87,6 +89,18 @@ pub use requests::Requests;
 const WARM: Duration = Duration::from_secs(3);
 /// How often a primary that did not answer is asked again.
 const SILENT: Duration = Duration::from_millis(250);
+
+/// Serves the clients. tokio runs ready tasks in turn, so in the node's runtime Raft's heartbeats
+/// would wait behind all requests.
+static RUNTIME: LazyLock<std::io::Result<Runtime>> = LazyLock::new(|| {
+    let mut builder = tokio::runtime::Builder::new_multi_thread();
+    // A quota of CPU counts too. On one core a second thread would only add wake-ups.
+    let core_count = std::thread::available_parallelism().map_or(1, usize::from);
+    builder
+        .worker_threads(core_count.min(2))
+        .thread_name("proxy");
+    builder.enable_all().build()
+});
 
 /// A node's proxy, if it has one, and what of it every node has.
 pub struct Front {
@@ -124,14 +138,13 @@ impl Front {
         let Some(proxy) = &self.proxy else {
             return Ok(());
         };
-        let running = server::start(proxy.clone()).await?;
+        let runtime = RUNTIME.as_ref();
+        let runtime = runtime.map_err(|error| anyhow!("start the proxy's thread: {error}"))?;
+        let running = runtime.spawn(server::start(proxy.clone())).await??;
         *self.running.lock() = Some(running);
         let node = self.positions.node.clone();
-        tokio::spawn(keep_trunks(Arc::downgrade(&self.nodes), node));
-        tokio::spawn(keep_warm(
-            Arc::downgrade(proxy),
-            self.positions.node.clone(),
-        ));
+        runtime.spawn(keep_trunks(Arc::downgrade(&self.nodes), node.clone()));
+        runtime.spawn(keep_warm(Arc::downgrade(proxy), node));
         Ok(())
     }
 
