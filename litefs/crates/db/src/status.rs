@@ -203,6 +203,8 @@ impl Status {
             hidden,
             arriving: None,
         };
+        // Until the hub has told of the position, only this sign shows it (`proxy::moves`).
+        self.note_in_use();
         let before = std::mem::replace(&mut *self.published.lock(), now);
         if !self.is_twin_at(now.pos) {
             self.gate.shows(now.pos);

@@ -15,7 +15,7 @@ use super::confirmed;
 use super::freshness::{self, Confirm, PositionsReply};
 use super::nodes::Nodes;
 use super::port::Primary;
-use super::positions::Positions;
+use super::positions::{Positions, Wanted};
 use super::token::{self, Token};
 use litefs_api::NodeError;
 use litefs_api::client::path_with_queries;
@@ -67,6 +67,7 @@ pub fn routes(front: Option<&Front>) -> Table {
             .optional("db", "only these databases")
             .optional("or_all", "`true` shows all if `db` does not exist")
             .of(Form::Flag)
+            .optional("since", "only changes after this `list`")
             .to(positions_route),
     ];
     Table::new(desk, routes)
@@ -78,6 +79,7 @@ struct PositionsQuery {
     /// Asks for all databases if `db` names one that does not exist.
     #[serde(default)]
     or_all: bool,
+    since: Option<String>,
 }
 
 async fn positions_route(
@@ -97,18 +99,16 @@ async fn positions_route(
         [name] if !name.as_str().contains(['*', '?']) => name.as_str().parse().ok(),
         _ => None,
     };
-    let own = freshness::own(&desk.positions, &filter, only.as_ref(), query.or_all).await;
-    let (moment, token) = own.ok_or_else(|| NodeError::NotPrimary {
+    let wanted = Wanted {
+        filter,
+        only,
+        or_all: query.or_all,
+    };
+    let own = freshness::own(&desk.positions, &wanted, query.since.as_deref()).await;
+    let list = own.ok_or_else(|| NodeError::NotPrimary {
         primary: desk.positions.node.primary_hostname(),
     })?;
-    let positions = token
-        .iter()
-        .map(|(db, seen)| Token::of(db.clone(), *seen).to_text());
-    Ok(Json(PositionsReply {
-        epoch: moment.epoch,
-        moment: Some(moment),
-        positions: positions.collect(),
-    }))
+    Ok(Json(list.into()))
 }
 
 #[derive(Deserialize)]

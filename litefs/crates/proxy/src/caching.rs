@@ -9,6 +9,9 @@ use super::headers::list;
 
 /// Returns whether a shared cache may give a response to other clients (RFC 9111, 3 and 4.2.1).
 pub(super) fn is_shared(request: &HeaderMap, answer: &HeaderMap, now_ms: i64) -> bool {
+    if !answer.contains_key(CACHE_CONTROL) && !answer.contains_key(EXPIRES) {
+        return false;
+    }
     let directive = |name: &str| {
         list(answer, CACHE_CONTROL)
             .map(|word| word.split_once('=').unwrap_or((word, "")))

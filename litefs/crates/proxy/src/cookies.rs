@@ -65,9 +65,8 @@ pub(super) fn replace(
         }
     };
     if !text.is_empty() {
-        add(format!(
-            "{name}={text}; Path=/; Max-Age=300; HttpOnly; SameSite=Lax"
-        ));
+        let attributes = "; Path=/; Max-Age=300; HttpOnly; SameSite=Lax";
+        add([&name, "=", text, attributes].concat());
     }
     let mut room = HEAD_ROOM.saturating_sub(2 * text.len());
     for (other, _) in tokens(request).filter(|(other, _)| *other != name) {

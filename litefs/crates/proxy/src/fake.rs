@@ -64,6 +64,12 @@ impl FakeNode {
         self.hub.publish(&db);
     }
 
+    pub(super) fn remove(&self, db: &str) {
+        let db: DbName = db.parse().unwrap();
+        self.dbs.lock().remove(&db);
+        self.hub.publish(&db);
+    }
+
     pub(super) fn age(&self, db: &str) {
         let db: DbName = db.parse().unwrap();
         self.dbs.lock().get_mut(&db).unwrap().timestamp_ms = 0;

@@ -5,6 +5,7 @@
 //! the address that connected to this proxy. A `Forwarded` that cannot be read is dropped, because
 //! an open quote in it would swallow that last element.
 
+use std::fmt::Write as _;
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 
 use hyper::HeaderMap;
@@ -19,55 +20,69 @@ const X_FORWARDED_SCHEME: HeaderName = HeaderName::from_static("x-forwarded-sche
 const X_FORWARDED_SSL: HeaderName = HeaderName::from_static("x-forwarded-ssl");
 /// The standard has four parameters for an element.
 const MAX_PAIRS: usize = 16;
+/// The headers that the proxy adds to a request: these four, and the history number.
+const ADDED_COUNT: usize = 5;
 
 /// Adds the client to what earlier proxies said.
 pub(super) fn add_client(headers: &mut HeaderMap, client: IpAddr) {
     let client = client.to_canonical().to_string();
     let said = read(headers).unwrap_or_default();
-    headers.remove(FORWARDED);
     let (host, proto) = (host(headers, &said), proto(headers, &said));
-    let mut site = format!(";proto={}", quoted(&proto));
-    if let Some(host) = &host {
-        site.insert_str(0, &format!(";host={}", quoted(host)));
+    let add_site = |text: &mut String| {
+        host.inspect(|host| add_pair(text, ";host", host));
+        add_pair(text, ";proto", proto);
+    };
+    let (mut elements, mut addresses) = (String::with_capacity(256), String::new());
+    for pairs in &said {
+        for (name, value) in pairs {
+            add_pair(&mut elements, name, value);
+            elements.push(';');
+        }
+        elements.pop();
+        elements.push_str(", ");
     }
-    let mut elements: Vec<String> = said.iter().map(|pairs| write(pairs)).collect();
     if said.is_empty() {
-        elements.extend(list(headers, X_FORWARDED_FOR).map(element));
-        // Some programs look for the site in the first element, and some in the last.
-        if let Some(first) = elements.first_mut() {
-            first.push_str(&site);
+        for (index, address) in list(headers, X_FORWARDED_FOR).enumerate() {
+            add_address(&mut elements, address);
+            // Some programs look for the site in the first element, and some in the last.
+            if index == 0 {
+                add_site(&mut elements);
+            }
+            elements.push_str(", ");
         }
+    } else if !headers.contains_key(X_FORWARDED_FOR) {
+        addresses.extend(parameters(&said, "for").map(|node| address(node) + ", "));
     }
-    let mut addresses = Vec::new();
-    if !headers.contains_key(X_FORWARDED_FOR) {
-        addresses.extend(parameters(&said, "for").map(address));
-    }
-    elements.push(element(&client) + &site);
-    addresses.push(client);
-    append(headers, FORWARDED, &elements.join(", "));
-    append(headers, X_FORWARDED_FOR, &addresses.join(", "));
-    for (name, text) in [(X_FORWARDED_HOST, host), (X_FORWARDED_PROTO, Some(proto))] {
-        if let Some(Ok(value)) = text.map(HeaderValue::try_from) {
-            headers.entry(name).or_insert(value);
-        }
+    add_address(&mut elements, &client);
+    add_site(&mut elements);
+    addresses.push_str(&client);
+    let site = [(X_FORWARDED_HOST, host), (X_FORWARDED_PROTO, Some(proto))];
+    let site = site.map(|(name, text)| Some((name, HeaderValue::from_str(text?).ok()?)));
+    // The map grows only once. A failure means that it is full, which hyper's limit prevents.
+    let _ = headers.try_reserve(ADDED_COUNT);
+    match HeaderValue::from_str(&elements) {
+        Ok(elements) => headers.insert(FORWARDED, elements),
+        Err(_) => headers.remove(FORWARDED),
+    };
+    append(headers, X_FORWARDED_FOR, &addresses);
+    for (name, value) in site.into_iter().flatten() {
+        headers.entry(name).or_insert(value);
     }
 }
 
-fn host(headers: &HeaderMap, said: &[Element]) -> Option<String> {
+fn host<'a>(headers: &'a HeaderMap, said: &'a [Element]) -> Option<&'a str> {
     (list(headers, X_FORWARDED_HOST).next())
         .or_else(|| parameters(said, "host").last())
         .or_else(|| list(headers, HOST).next())
-        .map(str::to_owned)
 }
 
-fn proto(headers: &HeaderMap, said: &[Element]) -> String {
+fn proto<'a>(headers: &'a HeaderMap, said: &'a [Element]) -> &'a str {
     let is_ssl = || list(headers, X_FORWARDED_SSL).any(|word| word.eq_ignore_ascii_case("on"));
     (list(headers, X_FORWARDED_PROTO).next())
         .or_else(|| list(headers, X_FORWARDED_SCHEME).next())
         .or_else(|| is_ssl().then_some("https"))
         .or_else(|| parameters(said, "proto").last())
         .unwrap_or("http")
-        .to_owned()
 }
 
 /// The names and values that one proxy wrote.
@@ -119,13 +134,6 @@ fn read_value(text: &str) -> Option<(String, &str)> {
     }
 }
 
-fn write(pairs: &[(String, String)]) -> String {
-    let pairs = pairs
-        .iter()
-        .map(|(name, value)| format!("{name}={}", quoted(value)));
-    pairs.collect::<Vec<_>>().join(";")
-}
-
 /// Returns the values of one parameter of `Forwarded`.
 fn parameters<'a>(said: &'a [Element], name: &'a str) -> impl Iterator<Item = &'a str> {
     (said.iter().flatten())
@@ -134,10 +142,11 @@ fn parameters<'a>(said: &'a [Element], name: &'a str) -> impl Iterator<Item = &'
 }
 
 /// Writes an address for `Forwarded`, where IPv6 needs brackets (RFC 7239, 6).
-fn element(address: &str) -> String {
-    match address.parse::<Ipv6Addr>() {
-        Ok(v6) => format!("for=\"[{v6}]\""),
-        Err(_) => format!("for={}", quoted(address)),
+fn add_address(text: &mut String, address: &str) {
+    match address.contains(':').then(|| address.parse::<Ipv6Addr>()) {
+        // Writing to a string does not fail.
+        Some(Ok(v6)) => _ = write!(text, "for=\"[{v6}]\""),
+        _ => add_pair(text, "for", address),
     }
 }
 
@@ -154,11 +163,21 @@ fn is_token(text: &str) -> bool {
     !text.is_empty() && text.bytes().all(is_part)
 }
 
-fn quoted(text: &str) -> String {
-    if is_token(text) {
-        return text.to_owned();
+/// Writes `NAME=VALUE`, with quotes where the value needs them.
+fn add_pair(text: &mut String, name: &str, value: &str) {
+    text.push_str(name);
+    text.push('=');
+    if is_token(value) {
+        return text.push_str(value);
     }
-    format!("\"{}\"", text.replace('\\', "\\\\").replace('"', "\\\""))
+    text.push('"');
+    for letter in value.chars() {
+        if matches!(letter, '\\' | '"') {
+            text.push('\\');
+        }
+        text.push(letter);
+    }
+    text.push('"');
 }
 
 #[cfg(test)]

@@ -4,7 +4,6 @@
 //! reached them is at least as fresh as the request. So only this node's clock is needed, and a
 //! delayed stream cannot make a read look fresh.
 
-use std::collections::HashSet;
 use std::sync::{Arc, LazyLock};
 use std::time::{Duration, Instant};
 
@@ -20,7 +19,7 @@ use super::moment::Moment;
 use super::nodes::Nodes;
 use super::peer::Peer;
 use super::port::{Primary, ProxyNode, replaced};
-use super::positions::Positions;
+use super::positions::{List, Positions, Wanted};
 use super::token::{self, Token};
 use litefs_api::client::path_with_query;
 use litefs_base::{DatabaseFilter, DbName};
@@ -50,6 +49,25 @@ pub(super) struct PositionsReply {
     pub(super) positions: Vec<String>,
     /// When they were listed. Earlier releases do not say it.
     pub(super) moment: Option<Moment>,
+    /// The value of `since` that asks for the changes after this list.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) list: Option<String>,
+    /// The other databases are where the list of `since` has them.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) is_partial: bool,
+}
+
+impl From<List> for PositionsReply {
+    fn from(list: List) -> PositionsReply {
+        let texts = (list.token.iter()).map(|(db, seen)| Token::of(db.clone(), *seen).to_text());
+        PositionsReply {
+            epoch: list.moment.epoch,
+            positions: texts.collect(),
+            moment: Some(list.moment),
+            list: list.name,
+            is_partial: list.is_partial,
+        }
+    }
 }
 
 /// Where the primary was, after it was asked.
@@ -58,6 +76,40 @@ pub(super) struct Evidence {
     pub(super) asked_at: Instant,
     pub(super) token: Arc<Token>,
     moment: Option<Moment>,
+    /// The primary's name for this list.
+    list: Option<String>,
+}
+
+impl Evidence {
+    /// Completes a list by the one after which it was asked for.
+    fn of(list: Listed, base: Option<Evidence>, asked_at: Instant) -> Option<Evidence> {
+        let token = match list.is_partial {
+            false => Arc::new(list.token),
+            true => {
+                let mut all = base?.token;
+                for (db, seen) in list.token.iter() {
+                    if all.get(db) != Some(seen) {
+                        Arc::make_mut(&mut all).set(db.clone(), *seen);
+                    }
+                }
+                all
+            }
+        };
+        Some(Evidence {
+            asked_at,
+            token,
+            moment: list.moment,
+            list: list.name,
+        })
+    }
+}
+
+/// A list as it has arrived. Earlier releases give no moment.
+struct Listed {
+    moment: Option<Moment>,
+    token: Token,
+    name: Option<String>,
+    is_partial: bool,
 }
 
 /// A question. It has a task of its own: a read that stops waiting would close the connection.
@@ -73,9 +125,7 @@ pub(super) struct Confirm {
     positions: Arc<Positions>,
     nodes: Arc<Nodes>,
     path: String,
-    filter: DatabaseFilter,
-    only: Option<DbName>,
-    or_all: bool,
+    wanted: Wanted,
     /// Held until the next question may be asked. Order: first.
     last: tokio::sync::Mutex<Option<Question>>,
     /// Each open question has a permit.
@@ -168,9 +218,11 @@ impl Confirm {
             positions,
             nodes,
             path: path_with_query(PATH, "db", &list),
-            filter,
-            only,
-            or_all: false,
+            wanted: Wanted {
+                filter,
+                only,
+                or_all: false,
+            },
             last: tokio::sync::Mutex::default(),
             open: Arc::new(Semaphore::new(OVERLAP as usize)),
             proof: Mutex::default(),
@@ -180,7 +232,7 @@ impl Confirm {
     /// Asks about all databases whenever the primary finds the filter misnamed.
     pub(super) fn or_all(mut self) -> Confirm {
         self.path.push_str("&or_all=true");
-        self.or_all = true;
+        self.wanted.or_all = true;
         self
     }
 
@@ -217,12 +269,13 @@ impl Confirm {
     }
 
     async fn find_out(self: Arc<Self>, asked_at: Instant) -> Option<Evidence> {
-        let listed = self.list().await;
-        let evidence = listed.map(|(moment, token)| Evidence {
-            moment,
-            asked_at,
-            token: Arc::new(token),
-        });
+        let base = match &self.proof.lock().last {
+            Heard::Answer { evidence, .. } => Some(evidence.clone()),
+            Heard::NotAsked | Heard::Silence => None,
+        };
+        let since = base.as_ref().and_then(|base| base.list.as_deref());
+        let listed = self.list(since).await;
+        let evidence = listed.and_then(|listed| Evidence::of(listed, base, asked_at));
         let mut proof = self.proof.lock();
         // A later question may have been answered first.
         if proof.last_asked_at <= Some(asked_at) {
@@ -237,20 +290,24 @@ impl Confirm {
     }
 
     /// Gets the positions from whichever node is the primary, also if that changes meanwhile.
-    async fn list(&self) -> Option<(Option<Moment>, Token)> {
+    async fn list(&self, since: Option<&str>) -> Option<Listed> {
         loop {
             let url = match self.node.primary() {
                 Primary::Here => {
-                    let only = self.only.as_ref();
-                    let own = own(&self.positions, &self.filter, only, self.or_all).await;
-                    return own.map(|(moment, token)| (Some(moment), token));
+                    let own = own(&self.positions, &self.wanted, since).await?;
+                    return Some(Listed {
+                        moment: Some(own.moment),
+                        token: own.token,
+                        name: own.name,
+                        is_partial: own.is_partial,
+                    });
                 }
                 Primary::At(url) => url,
                 Primary::Unknown => return None,
             };
             let peer = self.nodes.peer(&url)?;
             tokio::select! {
-                listed = tokio::time::timeout(PATIENCE, self.fetch(&peer)) => {
+                listed = tokio::time::timeout(PATIENCE, self.fetch(&peer, since)) => {
                     return listed.inspect_err(|_| self.nodes.probe(&peer)).ok()?;
                 }
                 () = replaced(&*self.node, &url) => {}
@@ -306,8 +363,13 @@ impl Confirm {
         matches!(self.proof.lock().last, Heard::Silence)
     }
 
-    async fn fetch(&self, peer: &Arc<Peer>) -> Option<(Option<Moment>, Token)> {
-        let path = self.path.parse().ok()?;
+    async fn fetch(&self, peer: &Arc<Peer>, since: Option<&str>) -> Option<Listed> {
+        let mut path = self.path.clone();
+        if let Some(since) = since {
+            path.push_str("&since=");
+            token::encode(since, &mut path);
+        }
+        let path = path.parse().ok()?;
         let mut tries = 0;
         let answer = loop {
             match self.nodes.get(peer, &path).await {
@@ -326,36 +388,28 @@ impl Confirm {
         for text in &reply.positions {
             token.merge(Token::parse(text, None).ok()?);
         }
-        token.retain(|db, _| self.filter.matches(db) || self.node.may_come(db));
-        Some((reply.moment, token))
+        token.retain(|db, _| self.wanted.filter.matches(db) || self.node.may_come(db));
+        Some(Listed {
+            moment: reply.moment,
+            token,
+            name: reply.list,
+            is_partial: reply.is_partial,
+        })
     }
 }
 
 /// Lists this node's positions at a moment after the call, if it is the primary then.
 pub(super) async fn own(
     positions: &Positions,
-    filter: &DatabaseFilter,
-    only: Option<&DbName>,
-    or_all: bool,
-) -> Option<(Moment, Token)> {
+    wanted: &Wanted,
+    since: Option<&str>,
+) -> Option<List> {
     if !positions.node.confirm_lease().await {
         return None;
     }
     let epoch = positions.node.leased_epoch()?;
-    let names = || {
-        let found = positions.names(filter, only);
-        match or_all {
-            true => positions.all_if_misnamed(filter, &found).unwrap_or(found),
-            false => found,
-        }
-    };
-    let mut in_use = positions.node.in_use();
-    if !in_use.is_empty() {
-        let names: HashSet<DbName> = names().into_iter().collect();
-        in_use.retain(|db| names.contains(db));
-    }
-    positions.capture(&in_use).await;
-    let listed = positions.list(epoch, names);
+    positions.capture(&positions.wanted_in_use(wanted)).await;
+    let listed = positions.list(epoch, wanted, since);
     // Afterwards: it was the only primary at the moment of the looks.
     (positions.node.leased_epoch()? == epoch).then_some(listed)
 }
@@ -402,6 +456,7 @@ mod tests {
         let ahead = Evidence {
             asked_at: proved + bound,
             moment: None,
+            list: None,
             token: Arc::new(Token::of(
                 "app.db".parse().unwrap(),
                 FakeNode::standing_at(2, 1).into(),
@@ -417,6 +472,69 @@ mod tests {
         assert!(confirm.is_within(bound, proved + 2 * bound));
         node.set_primary(Primary::Unknown);
         assert!(confirm.ask(Instant::now()).await.is_none());
+    }
+
+    fn confirm_of(node: &Arc<FakeNode>, pattern: &str) -> Arc<Confirm> {
+        let nodes = Nodes::new(&litefs_net::Dialer::Plain, &Arc::default());
+        let filter = DatabaseFilter::new(vec![pattern.parse().unwrap()]);
+        Arc::new(Confirm::new(Positions::new(node.clone()), nodes, filter, None).or_all())
+    }
+
+    #[tokio::test]
+    async fn a_later_list_has_only_the_databases_that_have_moved() {
+        let node = FakeNode::new();
+        node.set_primary(Primary::Here);
+        (0..100).for_each(|no| node.put(&format!("t/{no}"), 1, 1));
+        let confirm = confirm_of(&node, "t/*");
+        let (positions, wanted) = (&confirm.positions, &confirm.wanted);
+        let first = positions.list(1, wanted, None);
+        assert_eq!((first.token.len(), first.is_partial), (100, false));
+        node.put("t/7", 2, 1);
+        node.put("other", 1, 1);
+        // Another replica asks in between.
+        positions.list(1, wanted, None);
+        let second = positions.list(1, wanted, first.name.as_deref());
+        assert!(second.is_partial);
+        assert_eq!(second.token.len(), 1);
+        assert!(
+            positions
+                .list(1, wanted, second.name.as_deref())
+                .token
+                .is_empty()
+        );
+        let in_next_epoch = positions.list(2, wanted, second.name.as_deref());
+        assert_eq!(
+            (in_next_epoch.token.len(), in_next_epoch.is_partial),
+            (100, false)
+        );
+    }
+
+    proptest::proptest! {
+        #![proptest_config(proptest::test_runner::Config {
+            rng_seed: proptest::test_runner::RngSeed::Fixed(55),
+            cases: 64,
+            ..Default::default()
+        })]
+        #[test]
+        fn partial_lists_add_up_to_the_whole_list(steps in proptest::collection::vec(0..11_u64, 0..60)) {
+            let node = FakeNode::new();
+            node.set_primary(Primary::Here);
+            let confirm = confirm_of(&node, "t/*");
+            let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap();
+            for (txid, step) in (1..).zip(steps) {
+                match step {
+                    // Without a tenant the filter is misnamed, and the list has this one.
+                    0 => node.put("other", txid, 1),
+                    1..6 => node.put(&format!("t/{step}"), txid, 1),
+                    6..8 => node.remove(&format!("t/{}", step - 5)),
+                    _ => {
+                        let evidence = runtime.block_on(confirm.ask(Instant::now())).unwrap();
+                        let whole = confirm.positions.list(1, &confirm.wanted, None).token;
+                        assert_eq!(*evidence.token, whole);
+                    }
+                }
+            }
+        }
     }
 
     #[test]

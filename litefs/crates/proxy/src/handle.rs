@@ -55,10 +55,11 @@ use super::headers::{self, CONSISTENCY, CONSISTENCY_COOKIE, POSITION};
 use super::health::Health;
 use super::hold::Hold;
 use super::inbound::{Detour, Inbound};
-use super::links::{SendError, TargetLinks};
+use super::links::SendError;
 use super::nodes::Nodes;
 use super::port::{Identity, Primary, ProxyNode};
 use super::positions::Positions;
+use super::program::Program;
 use super::read_ahead::ReadAhead;
 use super::recent::{Newest, Recent};
 use super::rules::{self, Class};
@@ -97,7 +98,7 @@ pub(super) struct Proxy {
     positions: Arc<Positions>,
     recent: Recent,
     confirm: Arc<Confirm>,
-    target: TargetLinks,
+    program: Program,
     nodes: Arc<Nodes>,
     health: Health,
     pub(super) requests: requests::Counter,
@@ -166,9 +167,9 @@ impl Proxy {
                 )
                 .or_all(),
             ),
+            program: Program::new(config.target.authority().clone(), &allowance),
             config,
             positions,
-            target: TargetLinks::new(&allowance),
             nodes,
             health: Health::default(),
             requests: requests::Counter::default(),
@@ -221,10 +222,8 @@ impl Proxy {
             Class::Passthrough => self.pass_through(&mut inbound).await,
             Class::Health => {
                 let (node, query) = (&*self.node, path.query());
-                (self
-                    .health
-                    .answer(&self.config, node, self.progress(), query))
-                .await
+                let health = &self.health;
+                Box::pin(health.answer(&self.config, node, self.progress(), query)).await
             }
             Class::Read | Class::Write => match self.wishes(&mut inbound).await {
                 Ok((token, _)) if class == Class::Write => self.write(&mut inbound, token).await,
@@ -615,11 +614,6 @@ impl Proxy {
 
     /// Hands a request to this node's program.
     async fn to_target(&self, inbound: &mut Inbound, reason: Reason) -> Local {
-        let link = match inbound.is_grpc {
-            true => &self.target.grpc,
-            false if inbound.is_endless() => &self.target.endless,
-            false => &self.target.plain,
-        };
         let target = self.config.target.authority();
         let deadline = Instant::now() + TARGET_PATIENCE;
         let is_write = matches!(reason, Reason::Primary | Reason::Home)
@@ -639,7 +633,7 @@ impl Proxy {
                 true => Err(SendError::Refused(
                     "it restarts after a failover".to_owned(),
                 )),
-                false => spans::ask_program(link, inbound, target).await,
+                false => spans::ask_program(&self.program, inbound).await,
             };
             let error = match sent {
                 Ok(mut answer) => {

@@ -36,6 +36,20 @@ const HTTP2_SETTINGS: HeaderName = HeaderName::from_static("http2-settings");
 /// Takes off what is for the connection that a message came by (RFC 9110, 7.6.1). Says what upgrade
 /// was asked for, or was made, and whether trailers are welcome.
 pub(super) fn strip_hop_by_hop(headers: &mut HeaderMap) -> Hop {
+    let own = [
+        &header::CONNECTION,
+        &KEEP_ALIVE,
+        &PROXY_CONNECTION,
+        &header::PROXY_AUTHENTICATE,
+        &header::PROXY_AUTHORIZATION,
+        &header::TE,
+        &header::TRANSFER_ENCODING,
+        &header::UPGRADE,
+        &HTTP2_SETTINGS,
+    ];
+    if !headers.keys().any(|name| own.contains(&name)) {
+        return Hop::default();
+    }
     let upgrade = match names_in(headers, &header::CONNECTION, "upgrade") {
         // HTTP/2 is offered by knowledge, not by upgrade.
         true => headers
@@ -58,22 +72,17 @@ pub(super) fn strip_hop_by_hop(headers: &mut HeaderMap) -> Hop {
             headers.remove(name);
         }
     }
-    for name in [
-        &header::CONNECTION,
-        &KEEP_ALIVE,
-        &PROXY_CONNECTION,
-        &header::PROXY_AUTHENTICATE,
-        &header::PROXY_AUTHORIZATION,
-        &header::TE,
-        &header::TRANSFER_ENCODING,
-        &header::UPGRADE,
-        &HTTP2_SETTINGS,
-    ] {
-        headers.remove(name);
-    }
+    remove_all(headers, &own);
     Hop {
         upgrade,
         wants_trailers,
+    }
+}
+
+/// Removes the headers with these names. One pass over the map is cheaper than a hash of each name.
+pub(super) fn remove_all(headers: &mut HeaderMap, names: &[&HeaderName]) {
+    while let Some(name) = headers.keys().find(|name| names.contains(name)).cloned() {
+        headers.remove(name);
     }
 }
 

@@ -9,12 +9,13 @@ use hyper::header::{self, HeaderMap, HeaderValue};
 use hyper::http::Extensions;
 use hyper::http::uri::{Authority, PathAndQuery};
 use hyper::upgrade::OnUpgrade;
-use hyper::{Method, Request, StatusCode, Version};
+use hyper::{Method, Request, StatusCode, Uri, Version};
 use tokio::sync::Notify;
 
 use super::answer::{Answer, bad_request, say};
 use super::body::{AttemptBody, KEPT_LEN, Pause, RequestBody};
 use super::headers::{self, Hop};
+use super::program::Way;
 use super::{cookies, cors, forwarded, grpc, links, rules};
 use litefs_net::allowance::{self, Allowance, Claim, Part, Use};
 use litefs_traces::Span;
@@ -130,10 +131,13 @@ impl Inbound {
     ) -> Result<Inbound, Box<Answer>> {
         let mut inbound = Inbound::new(request, timeout)?;
         // Between nodes these mean what a client must not say.
-        inbound.headers.remove(headers::FORWARDED_BY_NODE);
-        inbound.headers.remove(headers::REFUSED);
-        inbound.headers.remove(headers::DETOUR);
-        inbound.headers.remove(grpc::BETWEEN_NODES);
+        let of_nodes = [
+            &headers::FORWARDED_BY_NODE,
+            &headers::REFUSED,
+            &headers::DETOUR,
+            &grpc::BETWEEN_NODES,
+        ];
+        headers::remove_all(&mut inbound.headers, &of_nodes);
         inbound.is_grpc = inbound.is_http2 && grpc::is_call(&inbound.headers);
         forwarded::add_client(&mut inbound.headers, client);
         Ok(inbound)
@@ -256,9 +260,24 @@ impl Inbound {
             || headers::names_in(&self.headers, &header::ACCEPT, "text/event-stream")
     }
 
+    /// Returns the connection to the program that the request needs.
+    pub(super) fn way(&self) -> Way {
+        match self.is_grpc {
+            true => Way::Grpc,
+            false if self.is_endless() => Way::Endless,
+            false => Way::Plain,
+        }
+    }
+
     /// The request for the program.
     pub(super) fn for_target(&self, authority: &Authority) -> Request<AttemptBody> {
-        let mut request = self.outbound(authority, self.expects.then_some(ASK_TARGET), false);
+        let uri = match self.is_grpc {
+            true => links::uri(authority, &self.path),
+            // An empty path reads as `/`, but would be written as it is.
+            false if self.path.as_str() == "/" => Uri::default(),
+            false => self.path.clone().into(),
+        };
+        let mut request = self.outbound(uri, self.expects.then_some(ASK_TARGET), false);
         cookies::hide_from_program(request.headers_mut());
         cors::hide_from_program(request.headers_mut());
         if self.is_grpc {
@@ -285,7 +304,8 @@ impl Inbound {
         let is_ours = is_long && !self.expects;
         // On a trunk, a short body is cheaper than the round trip that its client offers to wait.
         let waits = is_long || self.expects && !is_trunk;
-        let mut request = self.outbound(authority, waits.then_some(ASK_NODE), is_ours && is_trunk);
+        let uri = links::uri(authority, &self.path);
+        let mut request = self.outbound(uri, waits.then_some(ASK_NODE), is_ours && is_trunk);
         if !waits {
             request.headers_mut().remove(header::EXPECT);
         }
@@ -319,7 +339,7 @@ impl Inbound {
 
     fn outbound(
         &self,
-        authority: &Authority,
+        uri: Uri,
         waits: Option<Duration>,
         passes_kept: bool,
     ) -> Request<AttemptBody> {
@@ -333,7 +353,7 @@ impl Inbound {
         });
         let mut request = Request::new(self.body.for_attempt(pause));
         *request.method_mut() = self.method.clone();
-        *request.uri_mut() = links::uri(authority, &self.path);
+        *request.uri_mut() = uri;
         *request.headers_mut() = self.headers.clone();
         *request.extensions_mut() = self.extensions.clone();
         self.hop.restore(request.headers_mut());

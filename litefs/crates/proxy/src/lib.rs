@@ -36,11 +36,13 @@ mod inbound;
 mod links;
 mod memory;
 mod moment;
+mod moves;
 mod nodes;
 mod outflow;
 mod peer;
 mod port;
 mod positions;
+mod program;
 mod read_ahead;
 mod recent;
 mod requests;
@@ -66,7 +68,7 @@ use axum::body::Body;
 use hyper::body::Incoming;
 use hyper::{HeaderMap, Request, Response};
 use parking_lot::Mutex;
-use tokio::runtime::Runtime;
+use tokio::runtime::Handle;
 
 use answer::Refusal;
 use handle::Proxy;
@@ -91,15 +93,15 @@ const WARM: Duration = Duration::from_secs(3);
 const SILENT: Duration = Duration::from_millis(250);
 
 /// Serves the clients. tokio runs ready tasks in turn, so in the node's runtime Raft's heartbeats
-/// would wait behind all requests.
-static RUNTIME: LazyLock<std::io::Result<Runtime>> = LazyLock::new(|| {
-    let mut builder = tokio::runtime::Builder::new_multi_thread();
-    // A quota of CPU counts too. On one core a second thread would only add wake-ups.
-    let core_count = std::thread::available_parallelism().map_or(1, usize::from);
-    builder
-        .worker_threads(core_count.min(2))
-        .thread_name("proxy");
-    builder.enable_all().build()
+/// would wait behind all requests. It has one thread, because two would wake each other for each
+/// request.
+static RUNTIME: LazyLock<std::io::Result<Handle>> = LazyLock::new(|| {
+    let mut builder = tokio::runtime::Builder::new_current_thread();
+    let runtime = builder.thread_name("proxy-capture").enable_all().build()?;
+    let handle = runtime.handle().clone();
+    let thread = std::thread::Builder::new().name("proxy".into());
+    thread.spawn(move || runtime.block_on(std::future::pending::<()>()))?;
+    Ok(handle)
 });
 
 /// A node's proxy, if it has one, and what of it every node has.

@@ -1,4 +1,4 @@
-//! Connections to the program and to other nodes, kept for the next request.
+//! Pooled connections to other nodes, and what they share with those to the program.
 
 use std::error::Error;
 use std::io;
@@ -19,18 +19,10 @@ use litefs_net::allowance::{Allowance, LimitedConnector};
 use litefs_net::trunk::Trunk;
 use litefs_net::{Dialer, NODE_IDLE, pool_builder};
 
-/// A program may close a connection that it was silent on at the very moment when a request is sent
-/// on it, and nobody knows then whether it was done. One that was used a moment ago is not closed
-/// yet.
-const TARGET_IDLE: Duration = Duration::from_secs(1);
-/// The program is near, so a small buffer is fast. The kernel would let that of a stalled download
-/// grow to megabytes (`tcp_rmem` in tcp(7)).
-const TARGET_BUFFER_LEN: usize = 64 << 10;
 /// How long it may take to connect.
 pub(super) const CONNECT: Duration = Duration::from_secs(2);
 /// Headers of an answer, at most. Nodes add theirs to those of a program.
 const MAX_HEAD_LEN: usize = 256 << 10;
-const MAX_HEADERS: usize = 200;
 const MAX_NODE_HEADERS: usize = 300;
 
 /// Sends requests over pooled connections.
@@ -49,6 +41,17 @@ pub(super) enum SendError {
 }
 
 impl SendError {
+    pub(super) fn unconnected(error: &(dyn Error + 'static)) -> SendError {
+        match is_refused(error) {
+            true => SendError::Refused(innermost(error)),
+            false => SendError::Connect(innermost(error)),
+        }
+    }
+
+    pub(super) fn broken(error: &(dyn Error + 'static)) -> SendError {
+        SendError::Broken(innermost(error))
+    }
+
     pub(super) fn why(&self) -> &str {
         match self {
             SendError::Refused(why) | SendError::Connect(why) | SendError::Broken(why) => why,
@@ -56,39 +59,23 @@ impl SendError {
     }
 }
 
-/// The ways to the program.
-pub(super) struct TargetLinks {
-    pub(super) plain: Link,
-    /// A new connection for each request. A stream would keep the wide buffers of an earlier
-    /// download for hours.
-    pub(super) endless: Link,
-    /// HTTP/2 with prior knowledge.
-    pub(super) grpc: Link,
-}
-
-impl TargetLinks {
-    pub(super) fn new(allowance: &Arc<Allowance>) -> TargetLinks {
-        TargetLinks {
-            plain: Link::to_program(&mut builder(), allowance),
-            endless: Link::to_program(builder().pool_max_idle_per_host(0), allowance),
-            grpc: Link::to_program(builder().http2_only(true), allowance),
-        }
-    }
-}
-
 impl Link {
-    fn to_program(builder: &mut legacy::Builder, allowance: &Arc<Allowance>) -> Link {
-        builder.pool_idle_timeout(TARGET_IDLE);
-        let connector = (Dialer::Plain.within(CONNECT)).with_receive_buffer(TARGET_BUFFER_LEN);
-        Link(builder.build(LimitedConnector(connector, allowance.clone())))
+    /// Speaks HTTP/2 with prior knowledge.
+    pub(super) fn of_http2(connector: LimitedConnector, idle: Duration) -> Link {
+        let mut builder = pool_builder();
+        builder.http2_only(true).pool_idle_timeout(idle);
+        Link(builder.build(connector))
     }
 
     /// To other nodes.
     pub(super) fn to_nodes(dialer: &Dialer, allowance: &Arc<Allowance>) -> Link {
         let connector = dialer.within(CONNECT).with_keepalive();
-        let mut builder = builder();
+        let mut builder = pool_builder();
         builder
             .pool_idle_timeout(NODE_IDLE)
+            .http1_preserve_header_case(true)
+            .http1_title_case_headers(true)
+            .http1_max_buf_size(MAX_HEAD_LEN)
             .http1_max_headers(MAX_NODE_HEADERS);
         Link(builder.build(LimitedConnector(connector, allowance.clone())))
     }
@@ -97,13 +84,10 @@ impl Link {
         &self,
         request: Request<AttemptBody>,
     ) -> Result<Response<Incoming>, SendError> {
-        self.0.request(request).await.map_err(|error| {
-            let why = innermost(&error);
-            match error.is_connect() {
-                true if is_refused(&error) => SendError::Refused(why),
-                true => SendError::Connect(why),
-                false => SendError::Broken(why),
-            }
+        let sent = self.0.request(request).await;
+        sent.map_err(|error| match error.is_connect() {
+            true => SendError::unconnected(&error),
+            false => SendError::broken(&error),
         })
     }
 }
@@ -121,13 +105,8 @@ pub(super) async fn send_by_trunk(
     }
     let (pipe, fate) = trunk.pipe();
     let exchange = async {
-        let (mut sender, connection) = http1::Builder::new()
-            .preserve_header_case(true)
-            .title_case_headers(true)
-            .max_buf_size(MAX_HEAD_LEN)
-            .max_headers(MAX_NODE_HEADERS)
-            .handshake(TokioIo::new(pipe))
-            .await?;
+        let shaken = http1(MAX_NODE_HEADERS).handshake(TokioIo::new(pipe)).await;
+        let (mut sender, connection) = shaken?;
         // The task ends with the body of the response, or when that is dropped.
         tokio::spawn(async move {
             // The request or the body reports a failure.
@@ -142,13 +121,14 @@ pub(super) async fn send_by_trunk(
     })
 }
 
-fn builder() -> legacy::Builder {
-    let mut builder = pool_builder();
+/// Returns the settings of one connection, whose responses may have so many headers.
+pub(super) fn http1(max_headers: usize) -> http1::Builder {
+    let mut builder = http1::Builder::new();
     builder
-        .http1_preserve_header_case(true)
-        .http1_title_case_headers(true)
-        .http1_max_buf_size(MAX_HEAD_LEN)
-        .http1_max_headers(MAX_HEADERS);
+        .preserve_header_case(true)
+        .title_case_headers(true)
+        .max_buf_size(MAX_HEAD_LEN)
+        .max_headers(max_headers);
     builder
 }
 

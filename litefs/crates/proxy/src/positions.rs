@@ -10,6 +10,7 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use super::moment::Moment;
+use super::moves::Moves;
 use super::port::ProxyNode;
 use super::token::{Seen, Standing, Token};
 use litefs_base::{DatabaseFilter, DbName};
@@ -27,7 +28,33 @@ pub(super) struct Positions {
     waiters: Mutex<Waiters>,
     /// Held while positions are listed, so that a list with a later moment has no older position.
     /// Order: before the locks of the databases.
-    listing: Mutex<()>,
+    listing: Mutex<Option<Moves>>,
+}
+
+/// The databases of a list.
+pub(super) struct Wanted {
+    pub(super) filter: DatabaseFilter,
+    /// The one database that the filter is about.
+    pub(super) only: Option<DbName>,
+    /// All databases count while the filter is misnamed.
+    pub(super) or_all: bool,
+}
+
+/// The primary's positions.
+pub(super) struct List {
+    /// The list misses nothing from before this moment.
+    pub(super) moment: Moment,
+    pub(super) token: Token,
+    /// A later list can go on from this one, if it has a name.
+    pub(super) name: Option<String>,
+    /// It leaves out the positions that have not moved since an earlier list.
+    pub(super) is_partial: bool,
+}
+
+impl Wanted {
+    fn has(&self, db: &DbName) -> bool {
+        db.is_files() || (self.only.as_ref()).map_or_else(|| self.filter.matches(db), |it| it == db)
+    }
 }
 
 #[derive(Default)]
@@ -90,17 +117,23 @@ impl Positions {
         names
     }
 
-    /// Databases that a filter takes; just the one, if it is about one. That of files is among them.
-    pub(super) fn names(&self, filter: &DatabaseFilter, only: Option<&DbName>) -> Vec<DbName> {
-        let mut names = match only {
-            Some(db) => vec![db.clone()],
-            None => {
-                let mut all = self.node.databases();
-                all.retain(|db| filter.matches(db) && !db.is_files());
-                all
-            }
-        };
-        names.extend(self.node.has_files().then(DbName::files));
+    /// Returns all databases if a list has to have them, because its filter is misnamed.
+    fn all_if_wanted(&self, wanted: &Wanted) -> Option<Vec<DbName>> {
+        if !wanted.or_all {
+            return None;
+        }
+        let is_found = |db: &DbName| wanted.filter.matches(db) && !db.is_files();
+        let found =
+            (wanted.only.clone()).or_else(|| self.node.databases().into_iter().find(is_found));
+        self.all_if_misnamed(&wanted.filter, found.as_slice())
+    }
+
+    /// Returns the databases in use that a list has.
+    pub(super) fn wanted_in_use(&self, wanted: &Wanted) -> Vec<DbName> {
+        let mut names = self.node.in_use();
+        if !names.iter().all(|db| wanted.has(db)) && self.all_if_wanted(wanted).is_none() {
+            names.retain(|db| wanted.has(db));
+        }
         names
     }
 
@@ -122,16 +155,44 @@ impl Positions {
             .then_some(all)
     }
 
-    /// Lists the primary's positions, with a moment before which they miss nothing.
-    pub(super) fn list(&self, epoch: u64, names: impl Fn() -> Vec<DbName>) -> (Moment, Token) {
-        let _listing = self.listing.lock();
-        let (moment, mut token) = (Moment::now(epoch), Token::default());
-        for name in names() {
+    /// Lists the primary's positions. `since` names the last list that the asker has.
+    pub(super) fn list(&self, epoch: u64, wanted: &Wanted, since: Option<&str>) -> List {
+        let mut moves = self.listing.lock();
+        let mut list = List {
+            moment: Moment::now(epoch),
+            token: Token::default(),
+            name: None,
+            is_partial: false,
+        };
+        let names = match (self.all_if_wanted(wanted), &wanted.only) {
+            (Some(all), _) => all,
+            (None, Some(only)) => vec![only.clone(), DbName::files()],
+            (None, None) => {
+                moves.take_if(|moves| !moves.goes_on_in(epoch));
+                let moves = moves.get_or_insert_with(|| Moves::new(epoch, self.node.changes()));
+                // A database is in use from before it has a new position until it has announced
+                // that. So ask for these first.
+                let in_use = self.node.in_use();
+                list.name = Some(moves.next_list());
+                // Only a whole list can say that a database has no position any more.
+                let has_position =
+                    |db: &DbName| !wanted.has(db) || self.node.standing(db).is_some();
+                let moved = since.and_then(|since| moves.since(since));
+                let moved = moved.filter(|moved| moved.iter().all(has_position));
+                list.is_partial = moved.is_some();
+                let mut names =
+                    moved.map_or_else(|| self.node.databases(), |it| [it, in_use].concat());
+                names.retain(|db| wanted.has(db));
+                names
+            }
+        };
+        let has_files = self.node.has_files();
+        for name in names.into_iter().filter(|db| has_files || !db.is_files()) {
             if let Some(at) = self.node.standing(&name) {
-                token.set(name, at.into());
+                list.token.set(name, at.into());
             }
         }
-        (moment, token)
+        list
     }
 
     /// Returns the positions of these databases; of several, only the recent ones.
@@ -176,14 +237,18 @@ impl Positions {
     /// client a commit that its primary still holds (INV-PROXY-5). Of a token that no history has
     /// any more, its client may have seen all that came before.
     pub(super) async fn show(&self, token: &Token) {
-        let is_hidden = |(db, seen): (&DbName, &Seen)| {
+        while !self.is_shown(token) {
+            tokio::time::sleep(SHOWN).await;
+        }
+    }
+
+    /// Returns whether [`show`](Self::show) would end at once.
+    pub(super) fn is_shown(&self, token: &Token) -> bool {
+        !token.iter().any(|(db, seen)| {
             let at = self.node.standing(db);
             let is_last = at.is_some_and(|at| seen.txid >= at.pos.txid);
             is_last && !self.node.is_seen(db)
-        };
-        while token.iter().any(is_hidden) {
-            tokio::time::sleep(SHOWN).await;
-        }
+        })
     }
 
     /// Waits until this node has reached the positions in `token`, and its readers can see those
@@ -291,15 +356,9 @@ mod tests {
             node.put(&format!("{i:02}.db"), i + 1, 1);
         }
         let positions = Positions::new(node.clone());
-        let filter = DatabaseFilter::new(vec!["*.db".parse().unwrap()]);
-        let names = positions.names(&filter, None);
-        assert_eq!(names.len(), 60);
+        let names = node.databases();
         assert_eq!(positions.token(&names).len(), 60);
         let one = "07.db".parse().unwrap();
-        assert_eq!(
-            positions.names(&filter, Some(&one)),
-            std::slice::from_ref(&one)
-        );
         node.age("07.db");
         assert_eq!(positions.token(&[one]).len(), 1);
         assert_eq!(positions.token(&names[..]).len(), 59);

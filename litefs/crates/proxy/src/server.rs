@@ -213,6 +213,7 @@ async fn run<F: Future<Output = Result<(), E>>, E: std::fmt::Display>(
     stop: CancellationToken,
 ) {
     let ended = tokio::select! {
+        biased;
         ended = &mut http => Some(ended),
         which = watch => match which {
             // Half a request, or an answer that nobody reads: nothing is lost with it.

@@ -1,11 +1,11 @@
 //! The spans of requests, with the attributes of OpenTelemetry's conventions for HTTP.
 
 use hyper::body::Incoming;
-use hyper::http::uri::Authority;
 use hyper::{Response, StatusCode};
 
 use super::inbound::Inbound;
-use super::links::{Link, SendError};
+use super::links::SendError;
+use super::program::Program;
 use litefs_traces::{self as traces, Span};
 
 /// A client must not choose the name of a span, so other methods share one.
@@ -26,15 +26,14 @@ pub(super) fn begin(inbound: &mut Inbound) {
 
 /// Makes one try at the program, which gets the span as its parent.
 pub(super) async fn ask_program(
-    link: &Link,
+    program: &Program,
     inbound: &mut Inbound,
-    target: &Authority,
 ) -> Result<Response<Incoming>, SendError> {
     let span = inbound.span.child("program", traces::Kind::Client);
     let mut writer = traces::Writer::new(span, !inbound.is_safe());
-    let mut request = inbound.for_target(target);
+    let mut request = inbound.for_target(&program.authority);
     writer.0.add_to(request.headers_mut());
-    let sent = link.send(request).await;
+    let sent = program.send(inbound.way(), request).await;
     note_outcome(&mut writer.0, &sent);
     sent
 }

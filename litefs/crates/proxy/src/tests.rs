@@ -1,6 +1,7 @@
 //! Tests the proxy with a fake node and a scripted program.
 
 mod memory;
+mod program;
 
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
@@ -462,4 +463,14 @@ fn an_upgraded_connection_delivers_held_bytes_whatever_has_ended_it() {
         tcp.read_to_string(&mut got).unwrap();
         assert_eq!(got, "last", "{loses_role}");
     }
+}
+
+#[test]
+fn the_future_of_a_request_is_small() {
+    fn size_of_result<A, B, C, R>(_: impl Fn(A, B, C) -> R) -> usize {
+        size_of::<R>()
+    }
+    // Each request moves it several times.
+    let len = size_of_result(Proxy::serve);
+    assert!(len < 6 << 10, "{len}");
 }

@@ -30,6 +30,8 @@ pub const MAX_DATABASES: usize = 40;
 pub(super) const ISSUED_LEN: usize = 360;
 /// Most databases in such a text. A position with the shortest name has 38 bytes, and a separator.
 pub(super) const MAX_ISSUED_COUNT: usize = (ISSUED_LEN + 1) / 39;
+/// A part without its name has at most three numbers of 16 digits, and four separators.
+const LONGEST_PART_LEN: usize = 3 * 16 + 4;
 /// Begins the part that holds a moment. In a database's name, a star is escaped.
 const REST: &str = "*:";
 
@@ -104,13 +106,14 @@ impl Seen {
     }
 
     fn write(&self, text: &mut String) {
-        // Writing to a string does not fail.
-        let _ = write!(text, "{}", self.txid);
+        add_hex(text, self.txid.0, 16);
         if let Some(checksum) = self.checksum {
-            let _ = write!(text, "/{checksum}");
+            text.push('/');
+            add_hex(text, checksum.get(), 16);
         }
         if let Some(epoch) = self.epoch {
-            let _ = write!(text, "@{epoch:x}");
+            text.push('@');
+            add_hex(text, epoch, epoch.max(1).ilog(16) + 1);
         }
     }
 
@@ -301,7 +304,9 @@ impl Token {
     /// Returns them, and leaves room for the moment that has to cover them.
     pub(super) fn shorten(&mut self, moved_at: impl Fn(&DbName, &Seen) -> i64) -> Token {
         let mut left_out = Token::default();
-        if self.len() <= MAX_DATABASES && self.to_text().len() <= ISSUED_LEN {
+        let longest_len = |db: &DbName| 3 * db.as_str().len() + LONGEST_PART_LEN;
+        let most = LONGEST_PART_LEN + self.named.keys().map(longest_len).sum::<usize>();
+        if most <= ISSUED_LEN || self.len() <= MAX_DATABASES && self.to_text().len() <= ISSUED_LEN {
             return left_out;
         }
         let mut all: Vec<(DbName, Seen)> = std::mem::take(&mut self.named).into_iter().collect();
@@ -318,6 +323,13 @@ impl Token {
         }
         left_out
     }
+}
+
+/// Writes the last digits of a number. Each response has a token, and `write!` pads slowly.
+fn add_hex(text: &mut String, number: u64, digit_count: u32) {
+    let digit =
+        |index: u32| char::from(b"0123456789abcdef"[((number >> (4 * index)) % 16) as usize]);
+    text.extend((0..digit_count).rev().map(digit));
 }
 
 /// Writes a name so that a cookie can carry it, and no part of it looks like what stands between.

@@ -30,6 +30,25 @@ impl Proxy {
         token: &Token,
         level: Consistency,
     ) -> Current {
+        // This is `reach_session` without its waits, and in the same order (INV-PROXY-5).
+        let positions = &self.positions;
+        if level == Consistency::Session
+            && token.rest.is_none()
+            && positions.has(token)
+            && positions.is_shown(token)
+            && positions.has(token)
+        {
+            return Current::Yes;
+        }
+        Box::pin(self.wait_until_current(started, token, level)).await
+    }
+
+    async fn wait_until_current(
+        &self,
+        started: Instant,
+        token: &Token,
+        level: Consistency,
+    ) -> Current {
         let deadline = started + self.config.timeouts.wait;
         let wait = async {
             match level {

@@ -10,6 +10,8 @@ use crate::inbound::Inbound;
 use litefs_api::conduct::{Page, digest};
 
 const MAX_PAGE_COUNT: usize = 64;
+/// Further responses would only take the place of those of the same second.
+const MAX_PER_SECOND: usize = 4 * MAX_PAGE_COUNT;
 /// A header may choose the response if its name has one of these parts.
 const CHOOSING: [&str; 4] = ["accept", "auth", "key", "token"];
 
@@ -19,6 +21,8 @@ pub(crate) struct Pages {
     last: Mutex<Vec<Page>>,
     /// Tells its waiters that the program gets a request.
     pub(crate) asked: std::sync::Arc<tokio::sync::Notify>,
+    /// A second since 1970, and the count of its responses. A leaf lock.
+    counted: Mutex<(i64, usize)>,
 }
 
 impl Pages {
@@ -26,21 +30,31 @@ impl Pages {
         self.last.lock().clone()
     }
 
+    /// Counts a response, and returns how many its second has had.
+    fn count_at(&self, at_ms: i64) -> usize {
+        let (second, count) = &mut *self.counted.lock();
+        if std::mem::replace(second, at_ms / 1000) != *second {
+            *count = 0;
+        }
+        *count += 1;
+        *count
+    }
+
     pub(super) fn note(&self, inbound: &Inbound, status: StatusCode) {
         let Some(status) = comparable(status).filter(|_| inbound.method == Method::GET) else {
             return;
         };
+        let at_ms = litefs_base::clock::wall_ms();
+        if self.count_at(at_ms) > MAX_PER_SECOND {
+            return;
+        }
         // Observers see the digest, and could guess a password with it.
         let credentials = inbound.headers.get(header::AUTHORIZATION);
         if credentials.is_some_and(|it| it.as_bytes().to_ascii_lowercase().starts_with(b"basic")) {
             return;
         }
         let request = identity(inbound.path.as_str(), &inbound.headers);
-        // A busy proxy rather misses a response than waits.
-        let Some(mut last) = self.last.try_lock() else {
-            return;
-        };
-        let at_ms = litefs_base::clock::wall_ms();
+        let mut last = self.last.lock();
         let former = last.iter().position(|page| page.request == request);
         let changed_ms = match former.map(|index| last.remove(index)) {
             Some(former) if former.status != status => at_ms,

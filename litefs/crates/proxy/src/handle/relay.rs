@@ -32,7 +32,18 @@ const TLS_LEN: u32 = 32 << 10;
 impl Proxy {
     /// Sends a request to the node that should be the primary, or on a detour. An error is a reason to try again:
     /// its program has not seen the request, or may see it twice.
-    pub(super) async fn to_node(
+    ///
+    /// The future is boxed, because every request would otherwise copy its size several times.
+    pub(super) fn to_node(
+        &self,
+        inbound: &mut Inbound,
+        url: &str,
+        detour: Option<Detour>,
+    ) -> impl Future<Output = Result<Answer, String>> {
+        Box::pin(self.relay(inbound, url, detour))
+    }
+
+    async fn relay(
         &self,
         inbound: &mut Inbound,
         url: &str,

@@ -189,3 +189,39 @@ fn a_read_and_a_write_take_few_calls_and_wake_ups() {
         assert!(write.writes <= 14 && write.sleeps <= 30, "{write:?}");
     }
 }
+
+#[test]
+fn a_replica_learns_only_the_positions_that_have_moved_and_its_strong_reads_stay_fresh() {
+    let dir = testkit::fixture!();
+    let (primary, _relay, replica) = pair(dir.path(), ", db: '*.db'");
+    let tenants = tenants(&primary.node);
+    let list = |query: &str| -> serde_json::Value {
+        let answer = get(
+            primary.node.port,
+            &format!("/v1/positions?db=*.db{query}"),
+            "",
+        );
+        serde_json::from_str(&answer.body).unwrap()
+    };
+    let after =
+        |last: &serde_json::Value| list(&format!("&since={}", last["list"].as_str().unwrap()));
+    wait_for("a list without positions", || {
+        after(&list(""))["positions"] == serde_json::json!([])
+    });
+    let last = list("");
+    tenants[0].1.execute("INSERT INTO t VALUES(1)", []).unwrap();
+    let moved = after(&last);
+    let pos = primary.node.pos("0.db").unwrap();
+    assert_eq!(moved["is_partial"], true);
+    assert!(
+        moved.to_string().contains(&format!("0.db:{}", pos.trim())),
+        "{moved}"
+    );
+
+    for (name, db) in tenants[..4].iter().cycle().take(20) {
+        db.execute("INSERT INTO t VALUES(1)", []).unwrap();
+        let answer = get(replica.proxy, "/headers", "Litefs-Consistency: strong\r\n");
+        let (token, pos) = (answer.cookie().unwrap(), primary.node.pos(name).unwrap());
+        assert!(token.contains(&format!("{name}:{}", pos.trim())), "{token}");
+    }
+}
