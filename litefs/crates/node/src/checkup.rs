@@ -62,7 +62,7 @@ impl Checker {
         let data = data.canonicalize().unwrap_or_else(|_| data.clone());
         let own_dirs = [ports.node.dirs.real_mount.clone(), data];
         let checker = Arc::new(Checker {
-            watcher: Watcher::start(config, own_dirs, &front),
+            watcher: Watcher::start(config, own_dirs, &front, &ports.store),
             config: config.clone(),
             ports,
             front,

@@ -6,30 +6,33 @@
 //! | `written_files` | files in the working directory | at each check |
 //!
 //! Some programs open their database only for a request, as those in PHP do. So the first requests
-//! are sampled, and after them one in a while. An idle node does nothing.
+//! are sampled while the mount has no database, and otherwise one in a while. An idle node does
+//! nothing.
 
 mod open_files;
 mod written_files;
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
-use litefs_api::conduct::{Conduct, Page, digest};
+use litefs_api::conduct::{Conduct, Page, digest, is_probe};
 use litefs_base::clock;
 use litefs_config::Resolved;
 use litefs_db::Db;
 use litefs_doctor::Finding;
 use litefs_doctor::program::{self, Databases};
 use litefs_proxy::Front;
+use litefs_store::Store;
 
-/// So many samples have a short pause. They take up to 4 % of a core.
+/// So many samples have a short pause while the mount has no database. They take up to 4 % of a
+/// core, which is most of a small machine.
 const FIRST_REQUESTS: u32 = 30;
 const SHORT_PAUSE: Duration = Duration::from_millis(250);
-/// Each later pause is twice as long as the one before, up to this.
+/// Each other pause is eight times as long as the one before, up to this.
 const LONGEST_PAUSE: Duration = Duration::from_secs(120);
 /// The open files are read for so long after a request has begun.
 const SAMPLING: Duration = Duration::from_millis(60);
@@ -52,7 +55,12 @@ pub(super) struct Watcher {
 }
 
 impl Watcher {
-    pub(super) fn start(config: &Resolved, own_dirs: [PathBuf; 2], front: &Front) -> Arc<Self> {
+    pub(super) fn start(
+        config: &Resolved,
+        own_dirs: [PathBuf; 2],
+        front: &Front,
+        store: &Arc<Store>,
+    ) -> Arc<Self> {
         let watcher = Arc::new(Watcher {
             since_ms: clock::wall_ms(),
             mount: config.fuse.dir.clone(),
@@ -65,13 +73,17 @@ impl Watcher {
             .program_is_asked()
             .filter(|_| watcher.work_dir.is_some())
         {
-            tokio::spawn(watcher.clone().sample_requests(asked));
+            tokio::spawn(
+                watcher
+                    .clone()
+                    .sample_requests(asked, Arc::downgrade(store)),
+            );
         }
         watcher
     }
 
     /// Runs until the runtime ends.
-    async fn sample_requests(self: Arc<Self>, asked: Arc<tokio::sync::Notify>) {
+    async fn sample_requests(self: Arc<Self>, asked: Arc<tokio::sync::Notify>, store: Weak<Store>) {
         let mut known: Option<(Instant, Vec<u32>)> = None;
         let mut pause = SHORT_PAUSE;
         for count in 0.. {
@@ -92,8 +104,10 @@ impl Watcher {
                 }
             };
             known = tokio::task::spawn_blocking(sample).await.ok();
-            if count >= FIRST_REQUESTS {
-                pause = (pause * 2).min(LONGEST_PAUSE);
+            let is_programs = |db: &Db| !db.name().is_files() && !is_probe(db.name().as_str());
+            let has_database = |store: Arc<Store>| !store.matching(is_programs).is_empty();
+            if count >= FIRST_REQUESTS || store.upgrade().is_none_or(has_database) {
+                pause = (pause * 8).min(LONGEST_PAUSE);
             }
             tokio::time::sleep(pause).await;
         }
