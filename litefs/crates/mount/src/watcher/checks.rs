@@ -21,6 +21,9 @@ const WAL_POLL: Duration = Duration::from_millis(1);
 /// [`WAL_POLL_MAX`]. Longer ranges log fewer versions of each page.
 const BYTES_PER_POLL: u64 = 32 << 10;
 const WAL_POLL_MAX: Duration = Duration::from_millis(10);
+/// How often a database is checked while the marks of responses capture it (`cluster::gating`).
+/// Each further range costs every voter a sync.
+const MARKED_POLL: Duration = Duration::from_millis(20);
 /// How often a database is checked while hooks capture its commits.
 const HOOKED_POLL: Duration = Duration::from_millis(50);
 /// How long a scan in `journal_mode` MEMORY or OFF waits for a pause between writes. Then litefs
@@ -45,11 +48,7 @@ impl Watcher {
             self.queue.lock().busy.remove(&look);
             return self.ask(look, HOOKED_POLL);
         }
-        // The marks of responses capture this database in batches (`cluster::gating`). Each
-        // further range would cost every voter a sync.
-        if db.gate().is_on() && self.grown(&db, &look) > 0 {
-            return self.poll_wal_after(&db, look, WAL_POLL_MAX);
-        }
+        let is_marked = db.gate().is_on() && self.grown(&db, &look) > 0;
         let begin = computed();
         match self.capture_new(&db, &look) {
             Err(error) => {
@@ -60,6 +59,7 @@ impl Watcher {
                 self.look_at(main);
                 self.ask(look, BUSY_WAIT.1);
             }
+            Ok(_) if is_marked => self.poll_wal_after(&db, look, MARKED_POLL),
             Ok(bytes @ 1..) => {
                 let polls = u32::try_from(bytes / BYTES_PER_POLL).unwrap_or(u32::MAX);
                 self.poll_wal_after(
