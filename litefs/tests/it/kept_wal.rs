@@ -5,6 +5,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::os::unix::process::CommandExt as _;
 use std::process::Command;
 
+use crate::cli_cluster::succeeds;
 use crate::find_program;
 use crate::harness::{Cluster, NOBODY, Node, Options, wait_for};
 
@@ -103,6 +104,27 @@ fn a_database_with_a_kept_wal_is_replaced_and_removed_as_any_other() {
     fs::remove_file(node.path("app.db")).unwrap();
     create(&node);
     assert_eq!(read(&node), 0);
+}
+
+#[test]
+fn a_database_with_a_kept_wal_is_imported_over_and_survives_a_stop() {
+    let dir = testkit::fixture!();
+    let mut node = Node::primary_with(dir.path(), Options::default());
+    create(&node);
+    let empty = dir.path().join("empty.db");
+    fs::copy(node.path("app.db"), &empty).unwrap();
+    insert(&node);
+    read_until_kept(&node);
+    succeeds(
+        &node,
+        &["import", "--name", "app.db", empty.to_str().unwrap()],
+    );
+    assert_eq!(read(&node), 0);
+    insert(&node);
+    read_until_kept(&node);
+    node.stop();
+    node.launch();
+    assert_eq!(read(&node), 1);
 }
 
 #[test]

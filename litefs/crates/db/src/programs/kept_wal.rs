@@ -13,6 +13,7 @@
 use std::fs::File;
 use std::os::fd::AsFd as _;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
@@ -31,6 +32,10 @@ const KEPT: Duration = Duration::from_secs(1);
 /// How long a closing program may keep its lock, and the pause between two tries.
 const PATIENCE: Duration = Duration::from_millis(100);
 const RETRY: Duration = Duration::from_micros(500);
+/// Each kept WAL has a thread. The programs of further databases make their WALs as usual.
+const MAX_THREAD_COUNT: usize = 32;
+
+static THREAD_COUNT: AtomicUsize = AtomicUsize::new(0);
 
 /// The locks that keep the WAL of one database.
 #[derive(Debug)]
@@ -44,19 +49,56 @@ pub struct KeptWal {
 
 #[derive(Debug, Default)]
 struct State {
+    step: Step,
     streak_count: u32,
     /// When a WAL was last removed or kept.
     last_at: Option<Instant>,
-    is_off: bool,
     /// A program has opened the wal-index since the last removal. One with `locking_mode=EXCLUSIVE`
     /// opens none, and could not open the database beside the locks.
     has_index: bool,
     /// A program has closed the wal-index since the thread last looked for it.
     is_index_left: bool,
-    /// No request has changed the database since the thread began.
-    is_wanted: bool,
-    locks: Vec<(Arc<File>, LockRange)>,
     thread: Option<JoinHandle<()>>,
+}
+
+/// How far the thread has come. A request that changes the database leads back to `Idle`.
+///
+/// The thread keeps the files open beyond that, because a request of the mount must not close them.
+#[derive(Debug, Default)]
+enum Step {
+    #[default]
+    Idle,
+    /// The thread runs, and has no lock.
+    Begun,
+    /// It has SHARED, and waits for a wal-index.
+    Shared { main: Arc<File> },
+    /// It has DMS too.
+    Kept { main: Arc<File>, index: Arc<File> },
+    /// No WAL is kept again.
+    Off,
+}
+
+impl Step {
+    fn is_wanted(&self) -> bool {
+        !matches!(self, Step::Idle | Step::Off)
+    }
+}
+
+/// Counts a thread, until it is dropped.
+struct Seat;
+
+impl Seat {
+    fn take() -> Option<Seat> {
+        let next = |count| (count < MAX_THREAD_COUNT).then_some(count + 1);
+        let taken = THREAD_COUNT.fetch_update(Ordering::Relaxed, Ordering::Relaxed, next);
+        taken.ok().map(|_| Seat)
+    }
+}
+
+impl Drop for Seat {
+    fn drop(&mut self) {
+        THREAD_COUNT.fetch_sub(1, Ordering::Relaxed);
+    }
 }
 
 impl KeptWal {
@@ -81,12 +123,19 @@ impl KeptWal {
         }
         state.last_at = Some(Instant::now());
         state.streak_count = state.streak_count.saturating_add(is_empty.into());
-        let is_idle = state.thread.as_ref().is_none_or(JoinHandle::is_finished);
-        if is_empty && state.streak_count >= STREAK_COUNT && is_idle && !state.is_off {
+        let is_idle = matches!(state.step, Step::Idle)
+            && state.thread.as_ref().is_none_or(JoinHandle::is_finished);
+        if is_empty
+            && state.streak_count >= STREAK_COUNT
+            && is_idle
+            && let Some(seat) = Seat::take()
+        {
             let this = self.clone();
             let thread = std::thread::Builder::new().name("kept-wal".into());
-            state.thread = thread.spawn(move || this.keep()).ok();
-            (state.is_wanted, state.is_index_left) = (state.thread.is_some(), false);
+            state.thread = thread.spawn(move || this.keep(seat)).ok();
+            if state.thread.is_some() {
+                (state.step, state.is_index_left) = (Step::Begun, false);
+            }
         }
     }
 
@@ -97,33 +146,39 @@ impl KeptWal {
     pub(super) fn note_index_closed(&self) {
         let mut state = self.state.lock();
         state.is_index_left = true;
-        if state.is_wanted && state.locks.len() == 1 {
+        if matches!(state.step, Step::Shared { .. }) {
             self.news.notify_one();
         }
     }
 
     /// Gives the locks up before it returns.
     pub fn end(&self) {
-        let mut state = self.state.lock();
-        if std::mem::take(&mut state.is_wanted) {
-            for (file, range) in &state.locks {
-                // The close ends the lock otherwise.
-                let _ = OfdLocks::new(file.as_fd()).unlock(*range);
+        self.leave(&mut self.state.lock(), Step::Idle);
+    }
+
+    fn leave(&self, state: &mut State, next: Step) {
+        // The close ends the lock otherwise.
+        let unlock = |file: &File, range| _ = OfdLocks::new(file.as_fd()).unlock(range);
+        match &state.step {
+            Step::Off => return,
+            Step::Idle | Step::Begun => {}
+            Step::Shared { main } => unlock(main, db::SHARED),
+            Step::Kept { main, index } => {
+                unlock(main, db::SHARED);
+                unlock(index, shm::DMS);
             }
-            self.news.notify_one();
         }
+        state.step = next;
+        self.news.notify_one();
     }
 
     /// Closes the files for good. Blocks.
     pub fn stop(&self) {
-        self.state.lock().is_off = true;
-        self.end();
-        let thread = self.state.lock().thread.take();
-        let was_recent = self
-            .state
-            .lock()
-            .last_at
-            .is_some_and(|at| at.elapsed() < KEPT * 2);
+        let mut state = self.state.lock();
+        self.leave(&mut state, Step::Off);
+        let thread = state.thread.take();
+        let was_recent = state.last_at.is_some_and(|at| at.elapsed() < KEPT * 2);
+        drop(state);
         if thread.is_some_and(|thread| thread.join().is_ok()) && was_recent {
             // The kernel tells the mount of a close later.
             let until = Instant::now() + PATIENCE;
@@ -133,25 +188,27 @@ impl KeptWal {
         }
     }
 
-    fn keep(&self) {
-        let until = Instant::now() + KEPT;
-        let _ = self.lock(until);
+    fn keep(&self, _seat: Seat) {
+        let (until, mut files) = (Instant::now() + KEPT, Vec::new());
+        let _ = self.lock(&mut files, until);
         let mut state = self.state.lock();
-        if state.locks.len() == 2 {
-            (self.news).wait_while_until(&mut state, |it| it.is_wanted, until);
+        if matches!(state.step, Step::Kept { .. }) {
+            (self.news).wait_while_until(&mut state, |it| it.step.is_wanted(), until);
             state.last_at = Some(Instant::now());
         }
-        state.is_off |= state.is_wanted && !state.locks.is_empty() && self.files.has_wal_bytes();
+        let has_lock = matches!(state.step, Step::Shared { .. } | Step::Kept { .. });
+        let has_grown = has_lock && self.files.has_wal_bytes();
+        self.leave(&mut state, if has_grown { Step::Off } else { Step::Idle });
         drop(state);
-        self.end();
-        let locks = std::mem::take(&mut self.state.lock().locks);
-        drop(locks);
+        drop(files);
     }
 
-    fn lock(&self, until: Instant) -> Option<()> {
+    /// Takes the locks, and adds the files that it opens to `files`.
+    fn lock(&self, files: &mut Vec<Arc<File>>, until: Instant) -> Option<()> {
         let is_ours = || self.status.is_writable() && !self.status.is_borrowed();
         let main = Arc::new(self.files.open_for_locks().ok()?);
-        self.take(&main, db::SHARED)?;
+        files.push(main.clone());
+        self.take(&main, db::SHARED, Step::Shared { main: main.clone() })?;
         // The next program may have written already.
         if !is_ours() || !is_wal_mode(&main) || self.files.has_wal_bytes() {
             return None;
@@ -160,27 +217,28 @@ impl KeptWal {
         let path = with_suffix(&self.files.paths.mounted, "-shm");
         loop {
             let mut state = self.state.lock();
-            let has_no_news = |it: &mut State| it.is_wanted && !it.is_index_left;
+            let has_no_news = |it: &mut State| it.step.is_wanted() && !it.is_index_left;
             self.news.wait_while_until(&mut state, has_no_news, until);
-            if !state.is_wanted || !std::mem::take(&mut state.is_index_left) {
+            if !state.step.is_wanted() || !std::mem::take(&mut state.is_index_left) {
                 return None;
             }
             drop(state);
-            if let Ok(index) = self.files.node.in_mount(|| File::open(&path)) {
-                return self.take(&Arc::new(index), shm::DMS);
+            if let Ok(index) = self.files.node.in_mount(|| File::open(&path)).map(Arc::new) {
+                files.push(index.clone());
+                return self.take(&index.clone(), shm::DMS, Step::Kept { main, index });
             }
         }
     }
 
-    fn take(&self, file: &Arc<File>, range: LockRange) -> Option<()> {
+    fn take(&self, file: &File, range: LockRange, next: Step) -> Option<()> {
         let until = Instant::now() + PATIENCE;
         loop {
             let mut state = self.state.lock();
-            if !state.is_wanted || Instant::now() > until {
+            if !state.step.is_wanted() || Instant::now() > until {
                 return None;
             }
             if OfdLocks::new(file.as_fd()).try_read(range).ok()? {
-                state.locks.push((file.clone(), range));
+                state.step = next;
                 return Some(());
             }
             drop(state);
