@@ -78,6 +78,10 @@ pub(super) struct Args {
     /// The port of the first region's proxy. The others take the next free ones. 0: any ports.
     #[arg(long, default_value_t = 8080)]
     port: u16,
+    /// Let the proxies listen on all addresses, as the published ports of a container need. Other
+    /// machines can then reach the program.
+    #[arg(long)]
+    public: bool,
     /// Keep the data in this directory. Without it, the data is removed at the end.
     #[arg(long, value_name = "DIR")]
     dir: Option<PathBuf>,

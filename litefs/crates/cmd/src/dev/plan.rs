@@ -42,6 +42,8 @@ pub(super) struct Plan {
     files: Value,
     /// Each candidate takes the role at its start.
     promotes: bool,
+    /// The proxies listen on all addresses.
+    is_public: bool,
     ignored: Vec<Value>,
     /// Further keys, by their dotted paths.
     more: Vec<(String, Value)>,
@@ -60,7 +62,7 @@ enum Origin {
     Dev,
 }
 
-/// The ports of one region, all on loopback.
+/// The ports of one region. All are on loopback, but for the proxy's with `--public`.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Ports {
     pub(super) api: u16,
@@ -142,6 +144,7 @@ impl Plan {
             write_forwarding: (forwarding.filter(|it| *it != "none")).map(str::to_owned),
             files: files(project, &program),
             promotes: program.is_from_file && is_true(&file["lease"]["promote"]),
+            is_public: args.public,
             ignored: match ignored {
                 Value::String(_) => vec![ignored.clone()],
                 _ => ignored.as_array().cloned().unwrap_or_default(),
@@ -307,10 +310,8 @@ impl Plan {
             false => exec.extend(setup.map(|_| json!({"cmd": "sleep 2147483647"}))),
         }
         let mut proxy = self.proxy.clone().unwrap_or_default();
-        proxy.insert(
-            "addr".into(),
-            format!("127.0.0.1:{}", site.ports.proxy).into(),
-        );
+        let host = if self.is_public { "" } else { "127.0.0.1" };
+        proxy.insert("addr".into(), format!("{host}:{}", site.ports.proxy).into());
         proxy.insert(
             "target".into(),
             format!("localhost:{}", site.ports.program).into(),
@@ -586,6 +587,18 @@ mod tests {
                 "{words:?}"
             );
             assert_eq!(plan.summary().contains("Any node may write"), forwards);
+        }
+    }
+
+    #[test]
+    fn only_the_proxy_leaves_loopback_and_only_on_request() {
+        for (words, proxy) in [
+            (&["--", "a"][..], "127.0.0.1:13"),
+            (&["--public", "--", "a"], ":13"),
+        ] {
+            let config = resolved(&plan(words, None).unwrap());
+            assert_eq!(config.proxy.unwrap().addr, proxy.parse().unwrap());
+            assert_eq!(config.http.addr, "127.0.0.1:11".parse().unwrap());
         }
     }
 
