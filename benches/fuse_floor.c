@@ -1,14 +1,14 @@
 /* The least that a FUSE daemon can do for SQLite. No file system on FUSE that keeps SQLite's files
 ** and honours its syncs needs fewer requests, or less work for each.
 **
-** usage: fuse_floor BACKING MOUNTPOINT passthrough|writeback [spin|quorum]     as root; SIGTERM ends it
+** usage: fuse_floor BACKING MOUNTPOINT passthrough|writeback [spin|watch|quorum]     as root; SIGTERM ends it
 ** build: cc -O2 -o fuse_floor fuse_floor.c
 **
 ** It has no library, no lock, no subdirectory and no check of permissions. The kernel may keep all
 ** names and attributes for a day. All optional requests are refused once, and never come again.
 ** With `spin` it never sleeps, so a request does not have to wake it. That takes a whole core.
-** With `quorum` it sees each write to a WAL, and one that ends a commit waits for a majority. With
-** synchronous=NORMAL that write is the only call that can still fail the commit.
+** With `watch` it sees each write to a WAL, as write forwarding needs. With `quorum`, one that ends a
+** commit also waits for a majority. With synchronous=NORMAL no other call can still fail the commit.
 */
 #define _GNU_SOURCE
 #include <dirent.h>
@@ -40,7 +40,7 @@ struct open_out { uint64_t fh; uint32_t flags; int32_t backing_id; };
 
 /* A node's number is its descriptor. The kernel's number of the root, 1, is no file's descriptor. */
 static struct { char name[256]; uint64_t lookups; int backing_id; } nodes[MAX_FILES];
-static int device, root, has_passthrough, has_quorum;
+static int device, root, has_passthrough, watches_wal, has_quorum;
 static char request[MAX_WRITE + 4096], data[MAX_WRITE];
 static struct fuse_in_header *const head = (void *)request;
 
@@ -92,7 +92,7 @@ static void forget(uint64_t fd, uint64_t count) {
 
 static int is_watched_wal(int fd) {
   const char *suffix = strrchr(nodes[fd].name, '-');
-  return has_quorum && suffix && !strcmp(suffix, "-wal");
+  return watches_wal && suffix && !strcmp(suffix, "-wal");
 }
 
 static struct open_out open_file(int fd) {
@@ -120,7 +120,7 @@ static void init(const struct fuse_init_in *in) {
 ** the database in bytes 4 to 7 (section 4.1 of https://sqlite.org/fileformat.html). */
 static void see_wal_write(const char *bytes, size_t len) {
   static int is_commit;
-  if (is_commit) commit_to_majority();
+  if (is_commit && has_quorum) commit_to_majority();
   is_commit = len == 24 && memcmp(bytes + 4, "\0\0\0\0", 4);
 }
 
@@ -199,12 +199,13 @@ static void serve(void *body) {
 
 int main(int argc, char **argv) {
   if (argc < 4) {
-    fprintf(stderr, "usage: fuse_floor BACKING MOUNTPOINT passthrough|writeback [spin|quorum]\n");
+    fprintf(stderr, "usage: fuse_floor BACKING MOUNTPOINT passthrough|writeback [spin|watch|quorum]\n");
     return 2;
   }
   has_passthrough = !strcmp(argv[3], "passthrough");
   const char *more = argc > 4 ? argv[4] : "";
   if ((has_quorum = !strcmp(more, "quorum"))) start_majority(argv[1]);
+  watches_wal = has_quorum || !strcmp(more, "watch");
   if ((root = open(argv[1], O_RDONLY | O_DIRECTORY)) < 0) die(argv[1]);
   if ((device = open("/dev/fuse", O_RDWR | (strcmp(more, "spin") ? 0 : O_NONBLOCK))) < 0) die("/dev/fuse");
   char options[99];

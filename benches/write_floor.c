@@ -8,8 +8,10 @@
 ** it, sends it, and syncs. After the first acknowledgement it responds, and tells the replicas. A replica logs,
 ** syncs and acknowledges, and writes the page when it is told.
 **
-** Each has one thread and one client. They have no FUSE, election, HTTP parser, checksum, compression or recovery,
-** and they take the last frame for the whole commit.
+** The primary also sends heartbeats, as often as litefs does with its default lease (consensus/src/timing.rs).
+**
+** Each has one thread and one client. They have no election, HTTP parser, checksum, compression or recovery, and
+** they take the last frame for the whole commit. fuse_floor.c serves the program's directory.
 */
 #define _GNU_SOURCE
 #include <arpa/inet.h>
@@ -20,6 +22,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <time.h>
 #include <unistd.h>
 
 #define PAGE_LEN 4096
@@ -29,6 +32,11 @@
 #define ACK_LEN 54
 #define CONFIRMED_LEN 38
 #define LOG_LEN (16 << 20)
+/* No frame begins with this byte, because no page has so high a number. */
+#define HEARTBEAT 'h'
+#define BUSY_BEAT_MS 100
+#define REST_BEAT_MS 360
+#define REST_AFTER_MS 3000
 
 static char page[FRAME_LEN];
 
@@ -68,10 +76,33 @@ static void replica(char **words) {
   int log = open_log(), db = must(open("app.db", O_RDWR | O_CREAT, 0600), "app.db");
   int primary = open_socket(words[2], 1);
   while (receive(primary, RECORD_LEN)) {
+    if (page[0] == HEARTBEAT) {
+      must(write(primary, page, ACK_LEN), "answer");
+      continue;
+    }
     append(log);
     must(fdatasync(log), "sync");
     must(write(primary, page, ACK_LEN), "acknowledge");
     if (receive(primary, CONFIRMED_LEN)) must(pwrite(db, page, PAGE_LEN, 0), "app.db");
+  }
+}
+
+static long now_ms(void) {
+  struct timespec now;
+  clock_gettime(CLOCK_MONOTONIC, &now);
+  return now.tv_sec * 1000 + now.tv_nsec / 1000000;
+}
+
+/* Sends heartbeats until the client has a request. */
+static void await_request(int client, struct pollfd *replicas) {
+  static long beat_at;
+  long began = now_ms();
+  for (long now = began; now >= beat_at || !poll(&(struct pollfd){client, POLLIN, 0}, 1, beat_at - now); now = now_ms()) {
+    page[0] = HEARTBEAT;
+    for (int i = 0; i < 2; i++) must(write(replicas[i].fd, page, RECORD_LEN), "beat");
+    for (int i = 0; i < 2; i++) receive(replicas[i].fd, ACK_LEN);
+    now = now_ms();
+    beat_at = now + (now - began < REST_AFTER_MS ? BUSY_BEAT_MS : REST_BEAT_MS);
   }
 }
 
@@ -80,7 +111,7 @@ static void primary(char **words) {
   struct pollfd replicas[] = {{open_socket(words[5], 0), POLLIN, 0}, {open_socket(words[6], 0), POLLIN, 0}};
   int client = open_socket(words[2], 1), len;
   char text[4096];
-  while ((len = read(client, text, sizeof text)) > 0) {
+  while (await_request(client, replicas), (len = read(client, text, sizeof text)) > 0) {
     must(write(program, text, len), "ask");
     len = must(read(program, text, sizeof text), "response");
     if (wal < 0) index = must(open("app.db-shm", O_RDONLY), "shm"), wal = must(open("app.db-wal", O_RDONLY), "wal");

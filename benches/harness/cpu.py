@@ -16,7 +16,7 @@ from itertools import product
 from pathlib import Path
 from statistics import median
 
-from . import report
+from . import directories, report
 from .gated import PRIMARY, SCHEMA, WRITE, Clients, Scene, command, together
 from .machines import Machine
 from .nodes import Cluster, Node, Settings
@@ -91,7 +91,10 @@ def site_of(
 
 @dataclass
 class Payers:
-    """The connection for writes, and the processes of the primary, a replica and the program."""
+    """The connection for writes, and the processes of the primary, a replica and the program.
+
+    Further processes belong to the primary.
+    """
 
     link: http.client.HTTPConnection
     pids: Sequence[int]
@@ -113,21 +116,22 @@ def with_floor() -> Iterator[Payers]:
     with scratch() as top, ExitStack() as stack:
         port, target, *others = free_ports(4)
 
-        def start(role: str, port: int, *more: int) -> Process:
-            (home := top / str(port)).mkdir(exist_ok=True)
+        def start(role: str, port: int, home: Path, *more: int) -> Process:
+            home.mkdir(exist_ok=True)
             words = [compiled("write_floor"), role, port, home, *more]
-            process = stack.enter_context(Process(words, home / "errors"))
+            process = stack.enter_context(Process(words, top / f"{port}.log"))
             process.read_line()
             return process
 
-        (db := top / str(port) / "app.db").parent.mkdir()
-        with closing(sqlite3.connect(db)) as first:
+        mount = stack.enter_context(directories.floor(top, "passthrough-watch", None))
+        with closing(sqlite3.connect(db := mount.path / "app.db")) as first:
             first.executescript(SCHEMA)
         program = stack.enter_context(Process(command(db, target), top / "errors"))
         wait("the program", partial(listens, target))
-        replicas = [start("replica", other) for other in others]
-        primary = start("primary", port, target, *others)
-        yield Payers(connect(port), [it.child.pid for it in (primary, replicas[0], program)])
+        replicas = [start("replica", other, top / str(other)) for other in others]
+        primary = start("primary", port, top / "data", target, *others)
+        pids = [it.child.pid for it in (primary, replicas[0], program)]
+        yield Payers(connect(port), [*pids, mount.daemon_pid])
 
 
 def listens(port: int) -> bool:
@@ -161,7 +165,8 @@ def write_costs(payers: Payers, pace: int, seconds: int, idle: Sequence[float]) 
     """Returns the microseconds of a write for each payer, and the daemons' ratios."""
     used = shares(payers.pids, partial(ask_at_pace, payers.link, "POST", pace * seconds, seconds))
     costs = [1e6 * (busy - rest) / pace for busy, rest in zip(used, idle, strict=True)]
-    return [*costs, costs[0] / costs[2], costs[1] / costs[2]]
+    primary, replica, program = costs[0] + sum(costs[3:]), costs[1], costs[2]
+    return [primary, replica, program, primary / program, replica / program]
 
 
 def versions(options: Options) -> dict[str, Path]:
@@ -205,7 +210,8 @@ def sixteenth(options: Options) -> None:
             figures = small_rate(litefs, has_tls, max(5, options.seconds))
             found[name + ", TLS" * has_tls].append(figures)
     title = "Writes a second, with each node and its program on a sixteenth of a core"
-    report.table(title, "clients", *map(str, CROWDS), "errors", "lost roles")
+    crowds = (f"{count} client{'s' * (count > 1)}" for count in CROWDS)
+    report.table(title, "", *crowds, "errors", "lost roles")
     for name, rounds in found.items():
         *rates, errors, lost = zip(*rounds, strict=True)
         report.row(name, *(number(median(it)) for it in rates), str(sum(errors)), str(sum(lost)))

@@ -25,6 +25,8 @@ class Directory:
     # The column's heading. It says whether the kernel granted passthrough.
     title: str
     replica: Path | None = None
+    # Of a floor.
+    daemon_pid: int = 0
 
 
 def is_known(name: str) -> bool:
@@ -85,8 +87,7 @@ def floor(top: Path, mode: str, env: Mapping[str, str] | None) -> Iterator[Direc
         with Process(command, top / "log", env) as process:
             has_passthrough = "passthrough true" in process.read_line()
             spins = ", spinning" if mode.endswith("spin") else ""
-            yield Directory(
-                mount, f"floor ({'with' if has_passthrough else 'no'} passthrough{spins})"
-            )
+            title = f"floor ({'with' if has_passthrough else 'no'} passthrough{spins})"
+            yield Directory(mount, title, daemon_pid=process.child.pid)
     finally:
         unmount(mount)
