@@ -18,6 +18,7 @@ from . import (
     gated,
     growth,
     instructions,
+    manual,
     options,
     peers,
     regions,
@@ -67,6 +68,9 @@ def main() -> int:
     try:
         if chosen.parts == ["instructions"]:
             return instructions.run(chosen.update)
+        if chosen.writes_page:
+            manual.run(chosen.litefs, chosen.parts)
+            return 1 if report.failures else 0
         report.surroundings(chosen.litefs)
         with awake_cores() if chosen.is_awake else nullcontext():
             for part in chosen.parts:

@@ -76,6 +76,7 @@ class Options:
     litefs: Path
     other: Path | None
     is_awake: bool
+    writes_page: bool
     # Of `speed`, `account` and `requests`.
     workloads: list[str]
     directories: list[str]
@@ -131,6 +132,7 @@ def parser() -> argparse.ArgumentParser:
     add("-c", type=words, default=[], metavar="CONTENDER,...", help="only these; see below")
     add("--litefs", type=Path, default=TARGET / "measure/litefs", metavar="PROGRAM")
     add("--other", type=Path, metavar="PROGRAM", help="adds another version: scripts/other-version")
+    add("--write", action="store_true", help="fills the captioned tables of the manual")
     add("--floor", action="store_true", help="adds the least that a FUSE daemon can do")
     add("--awake", action="store_true", help="keeps idle cores from sleeping; steadier figures")
     add("--replica", action="store_true", help="speed: each primary has a replica; adds the lag")
@@ -177,6 +179,7 @@ def parse() -> Options:
         litefs=args.litefs.resolve(),
         other=args.other and args.other.resolve(),
         is_awake=args.awake,
+        writes_page=args.write,
         workloads=args.w,
         directories=list(dict.fromkeys(dirs)),
         replica=args.replica,

@@ -39,11 +39,16 @@ CREATE INDEX comments_by_post ON comments(post);
 CREATE INDEX comments_by_author ON comments(author);
 """
 NONE = "–"
+USERS = ["iad", "fra", "sin"]
 
 
 def spread(seconds: Sequence[float]) -> str:
     ends = f" ({min(seconds):.2f} to {max(seconds):.2f})" if len(set(seconds)) > 1 else ""
     return f"{median(seconds):.2f} s{ends}"
+
+
+def beside(seconds: float, least: float) -> str:
+    return f"{1000 * seconds:,.0f} ({1000 * least:,.0f})"
 
 
 def errors_of(measured: Sequence[Outage]) -> str:
@@ -158,24 +163,22 @@ class Rows:
 
     def layouts(self) -> None:
         """Adds this layout to the second table."""
-        site, rows = self.site, []
-        for user in ("iad", "fra", "sin"):
+        site = self.site
+        writes: list[str] = []
+        reads: list[list[str]] = []
+        for user in USERS:
             pairs = [self._post_and_get(user) for _ in range(self.rounds)]
             plain = [good(site.ask(user, "/notes")) for _ in pairs]
             strong = [good(site.ask(user, "/notes", Litefs_Consistency="strong")) for _ in pairs]
             kinds = [*zip(*pairs, strict=True), plain, strong]
-            write, *reads = (1000 * median(r.seconds for r in kind) for kind in kinds)
-            cells = [f"{write:.0f} ({1000 * site.distance.write(user, site.home):.0f})"]
-            cells += [f"{read:.0f}" for read in reads]
-            cells[-1] += f" ({1000 * site.distance.round_trip(user, site.home):.0f})"
-            rows.append(["", user, *cells, ""])
+            write, *others = (median(r.seconds for r in kind) for kind in kinds)
+            writes.append(beside(write, site.distance.write(user, site.home)))
+            reads.append([f"{1000 * read:.0f}" for read in others])
         kills = self._kills()
-        failover = 1000 * median(outage.seconds for outage in kills)
-        rows[0][0], rows[0][-1] = (
-            self.title,
-            f"{failover:.0f} ({1000 * kills[0].least_seconds:.0f})",
+        failover = beside(median(outage.seconds for outage in kills), kills[0].least_seconds)
+        self.costs.append(
+            [self.title, *writes, failover, *map("; ".join, zip(*reads, strict=True))]
         )
-        self.costs += rows
 
     def chat(self) -> None:
         site = self.site
@@ -240,8 +243,9 @@ def run(options: Options) -> None:
         except (Failure, sqlite3.Error) as failure:
             report.failed(layout.name, Failure(failure))
     if costs:
-        columns = ["write", "read after it", "read", "`strong` read", "failover after a kill"]
-        report.table("Layouts: median in ms (the distance alone)", "layout", "user in", *columns)
+        columns = [*(f"a write from {user}" for user in USERS), "no writes after a kill"]
+        columns += ["a read after the write", "a read", "a `strong` read"]
+        report.table("Layouts: median in ms (the distance alone)", "layout", *columns)
         for cells in costs:
             report.row(*cells)
     print(f"\nThe emulation delivered no packet more than {max(late):.1f} ms after its time.")

@@ -21,15 +21,19 @@ def failed(name: str, failure: Failure) -> None:
     print(f"bench: {name}: {failure}", file=sys.stderr)
 
 
-def surroundings(litefs: Path) -> None:
+def processor() -> str:
     model = re.search(r"model name\s*: (.*)", Path("/proc/cpuinfo").read_text())
+    return re.sub(r"\(\w+\)| Processor", "", model[1]) if model else platform.machine()
+
+
+def surroundings(litefs: Path) -> None:
     memory = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE") / 2**30
     file_system = output("df", "--output=fstype", disk()).split()[-1]
     print(
         f"`{shlex.join(['scripts/bench', *sys.argv[1:]])}`, {datetime.date.today()}:"
         f" {output(need(litefs), 'version').splitlines()[0]}, SQLite {sqlite3.sqlite_version}.\n"
         f"Linux {platform.release()}, {file_system}, {memory:.0f} GiB,"
-        f" cores: {os.cpu_count()} ({model[1] if model else platform.machine()}),"
+        f" cores: {os.cpu_count()} ({processor()}),"
         f" load at the start: {os.getloadavg()[0]:.1f}."
     )
 

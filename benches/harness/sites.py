@@ -188,6 +188,10 @@ class Site:
         self.wait("all voters", all_vote)
         self.wait("healthy nodes", are_healthy)
         self.wait(f"the primary to move to {self.home}", is_at_home)
+        # A standby is no part of a majority.
+        self.distance.voters = [
+            it["hostname"] for it in self.api(self.home, "/v1/cluster")["voters"]
+        ]
 
     def connect(self, region: str = "") -> closing[sqlite3.Connection]:
         """Opens the database on a node, or on the first voter."""
