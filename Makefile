@@ -10,6 +10,7 @@ make jepsen SUITE=name  a suite of chaos runs: $(SUITES)
 make e2e PART=name      a check with real programs:
                         $(PARTS)
 make bench [BENCH=...]  the tables of docs/reference/benchmarks.md, or some: BENCH='peers -n 1'
+                        BENCH='all --write' PROFILE=release writes the figures into that page
 make fuzz               every parser under libFuzzer, for FUZZ_SECONDS
 make audit              licences, sources and advisories of dependencies; needs the network
 make dist               the binary, a deb, an rpm and a container image in target/dist
@@ -27,7 +28,7 @@ BIN = target/$(PROFILE)
 BUILD = cargo build --profile $(PROFILE)
 export PATH := $(PATH):$(abspath target/tools/nextest/bin)
 SUITES := matrix regions gated forwarding uploads backups upgrade incidents platform small
-PARTS := applications backup board conformance dashboard deploy kernels monitoring openapi traces
+PARTS := applications arm64 backup board conformance dashboard deploy kernels monitoring openapi traces
 
 NEXTEST := $(if $(shell command -v cargo-nextest),,target/tools/nextest/bin/cargo-nextest)
 LITESTREAM := target/tools/bin/litestream
@@ -128,6 +129,12 @@ e2e-applications: PACKAGES += iproute2
 e2e-applications: setup
 	$(BUILD) -p litefs
 	@scripts/check-applications $(BIN)/litefs $(NAMES)
+
+# Rust needs the target for arm64: docs/start/install.md.
+e2e-arm64: PACKAGES += gcc-aarch64-linux-gnu libc6-dev-arm64-cross qemu-user-static binutils buildah rpm iproute2 nftables
+e2e-arm64: setup $(NEXTEST)
+	scripts/dist --arch aarch64 --out target/dist-arm64
+	@scripts/check-arm64 target/aarch64-unknown-linux-gnu/release/litefs
 
 e2e-backup: PACKAGES += iproute2 e2fsprogs libfaketime xfsprogs
 e2e-backup: setup $(LITESTREAM) $(STORES)

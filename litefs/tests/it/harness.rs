@@ -38,6 +38,11 @@ fn with_chosen_path(keys: &str) -> String {
     }
 }
 
+/// Returns the program of the nodes. `LITEFS_TEST_PROGRAM` names another build, as for arm64.
+fn chosen_program() -> String {
+    std::env::var("LITEFS_TEST_PROGRAM").unwrap_or(env!("CARGO_BIN_EXE_litefs").into())
+}
+
 /// A running node; ended and unmounted when dropped.
 pub(crate) struct Node {
     pub(crate) dir: PathBuf,
@@ -238,7 +243,7 @@ impl Node {
         let log = fs::File::create(self.dir.join("log")).unwrap();
         let mut argv = self.options.as_nobody_by.clone();
         argv.push(match argv.is_empty() {
-            true => (self.options.program.clone()).unwrap_or(env!("CARGO_BIN_EXE_litefs").into()),
+            true => (self.options.program.clone()).unwrap_or_else(chosen_program),
             false => "./litefs".into(),
         });
         argv.splice(..0, self.options.wrapper.clone());
