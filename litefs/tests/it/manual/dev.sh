@@ -20,6 +20,7 @@ sql old.db "create table notes(id integer primary key, text, region); insert int
 started 0
 says '^Ready'
 says '^3 syd +replica, 266 ms away +http://localhost:8082 '
+if curl -s http://127.0.0.2:8081; then exit 1; fi
 prints '"role":"admin"' curl -sf "$(sed -n 's/^The dashboard is at //p' out)v1/role"
 eventually prints 'read in syd' curl -sf http://localhost:8082
 # The write and the redirected read go to the far side of the world, and the client sees its note.
@@ -43,10 +44,12 @@ says 'The data stays in'
 
 # The next run has the data. Without a flag, a program is gated.
 rm out
-"${as_user[@]}" litefs dev --dir kept --regions fra,ams,syd -- python3 notes.py <keys >out &
+"${as_user[@]}" litefs dev --dir kept --regions fra,ams,syd --public -- python3 notes.py <keys >out &
 started 0
 says '^Ready'
 eventually prints 'hello' curl -sf http://localhost:8081
+# Only a proxy that listens on all addresses has this one. The script has a network of its own.
+prints 'hello' curl -sf http://127.0.0.2:8081
 prints '^durability +gated' user litefs status
 stop 0
 
