@@ -44,7 +44,7 @@ impl Drop for StopOnDrop<'_> {
 
 /// Stops a daemon, and returns once all of its threads are stopped.
 pub(crate) fn pause(node: &Node) {
-    signal(node, libc::SIGSTOP);
+    node.suspend();
     let tasks = format!("/proc/{}/task", node.pid());
     wait_for("the daemon to stop", || {
         let mut states = std::fs::read_dir(&tasks)
@@ -59,15 +59,6 @@ pub(crate) fn pause(node: &Node) {
 }
 
 pub(crate) fn signal(node: &Node, signal: i32) {
-    let pid = i32::try_from(node.pid()).unwrap();
     // SAFETY: the child is ours and not yet waited for.
-    unsafe { libc::kill(pid, signal) };
-    if signal == libc::SIGSTOP {
-        // The other threads go on until the one that takes the signal has had its turn.
-        // SAFETY: zeros are a valid `siginfo_t`. `WNOWAIT` leaves the child as it is.
-        unsafe {
-            let (mut info, how) = (std::mem::zeroed(), libc::WSTOPPED | libc::WEXITED);
-            libc::waitid(libc::P_PID, node.pid(), &raw mut info, how | libc::WNOWAIT);
-        }
-    }
+    unsafe { libc::kill(node.pid().cast_signed(), signal) };
 }

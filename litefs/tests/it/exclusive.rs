@@ -227,11 +227,10 @@ fn damage_beside_an_exclusive_program_with_a_journal_is_no_commit() {
         let file = std::fs::File::options().write(true).open(&path).unwrap();
         let written_at = file.metadata().unwrap().modified().unwrap();
         // A scan must not come between the two calls: a disk changes no time.
-        let daemon = rustix::process::Pid::from_raw(primary.pid().cast_signed()).unwrap();
-        rustix::process::kill_process(daemon, rustix::process::Signal::STOP).unwrap();
+        primary.suspend();
         file.write_all_at(b"EVIL", at as u64).unwrap();
         file.set_modified(written_at).unwrap();
-        rustix::process::kill_process(daemon, rustix::process::Signal::CONT).unwrap();
+        primary.resume();
         db.execute_batch("INSERT INTO t VALUES(3); INSERT INTO t VALUES(4)")
             .unwrap();
         wait_for_rows(&replica, mode, "1,2,3,4 of 50");

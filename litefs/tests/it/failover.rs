@@ -33,11 +33,6 @@ fn count_in_logs(cluster: &Cluster, text: &str) -> usize {
     counts.sum()
 }
 
-fn signal(node: &Node, signal: i32) {
-    // SAFETY: the child is ours and not yet waited for.
-    unsafe { libc::kill(i32::try_from(node.pid()).unwrap(), signal) };
-}
-
 fn create(cluster: &Cluster, name: &str) -> Connection {
     let db = cluster.nodes[cluster.primary()].open(name);
     db.execute_batch("PRAGMA journal_mode=wal; CREATE TABLE t(v); INSERT INTO t VALUES('before')")
@@ -118,12 +113,12 @@ fn voters_tell_a_killed_primary_from_a_stopped_one() {
     let mut cluster = Cluster::start(dir.path(), 3, &options("quorum"));
     drop(create(&cluster, "a.db"));
     let stopped = cluster.primary();
-    signal(&cluster.nodes[stopped], libc::SIGSTOP);
+    cluster.nodes[stopped].suspend();
     wait_for("another primary", || {
         let mut others = cluster.others(stopped).into_iter();
         others.any(|i| cluster.nodes[i].is_primary())
     });
-    signal(&cluster.nodes[stopped], libc::SIGCONT);
+    cluster.nodes[stopped].resume();
     assert_eq!(count_in_logs(&cluster, HINT), 0);
     wait_for("the old primary to follow", || {
         count_in_log(&cluster.nodes[stopped], DEMOTED) > 0
@@ -171,17 +166,18 @@ fn a_lease_that_comes_back_in_its_epoch_causes_no_takeover_and_ends_no_stream() 
         let db = create(&cluster, &name);
         let primary = cluster.primary();
         let node = &cluster.nodes[primary];
-        let signal_others = |number| {
-            for other in cluster.others(primary) {
-                signal(&cluster.nodes[other], number);
-            }
+        let others = || {
+            cluster
+                .others(primary)
+                .into_iter()
+                .map(|i| &cluster.nodes[i])
         };
         let (demoted, fenced) = (count_in_log(node, DEMOTED), count_in_logs(&cluster, FENCED));
         let streams = count_in_logs(&cluster, FOLLOWS);
-        signal_others(libc::SIGSTOP);
+        others().for_each(Node::suspend);
         let in_doubt = insert(&db, "in doubt");
         wait_for("the lease to end", || count_in_log(node, DEMOTED) > demoted);
-        signal_others(libc::SIGCONT);
+        others().for_each(Node::resume);
         in_doubt.expect_err("no majority has it");
         if cluster.primary() != primary || count_in_log(node, "the lease is back") == 0 {
             continue;

@@ -7,9 +7,7 @@ use crate::survivors::is_on_ext4;
 
 /// Stops a daemon without its programs, until another node is the primary.
 fn lose_the_role(cluster: &Cluster, primary: usize) -> usize {
-    let pid = i32::try_from(cluster.nodes[primary].pid()).unwrap();
-    // SAFETY: the child is ours and not yet waited for.
-    unsafe { libc::kill(pid, libc::SIGSTOP) };
+    cluster.nodes[primary].suspend();
     let others = cluster.others(primary);
     let mut next = None;
     wait_for("another primary", || {
@@ -17,8 +15,7 @@ fn lose_the_role(cluster: &Cluster, primary: usize) -> usize {
         next = others.find(|i| cluster.nodes[*i].is_primary());
         next.is_some()
     });
-    // SAFETY: as above.
-    unsafe { libc::kill(pid, libc::SIGCONT) };
+    cluster.nodes[primary].resume();
     next.unwrap()
 }
 

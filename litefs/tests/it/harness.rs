@@ -344,6 +344,23 @@ impl Node {
         self.signal(libc::SIGTERM);
     }
 
+    /// Returns once no thread of the daemon runs. After `SIGSTOP` alone, the other threads go on
+    /// until the one that takes the signal has had its turn, and may still acknowledge a commit.
+    pub(crate) fn suspend(&self) {
+        // SAFETY: the child is ours and not yet waited for. Zeros are a valid `siginfo_t`, and
+        // `WNOWAIT` leaves the child as it is.
+        unsafe {
+            libc::kill(self.pid().cast_signed(), libc::SIGSTOP);
+            let (mut info, how) = (std::mem::zeroed(), libc::WSTOPPED | libc::WEXITED);
+            libc::waitid(libc::P_PID, self.pid(), &raw mut info, how | libc::WNOWAIT);
+        }
+    }
+
+    pub(crate) fn resume(&self) {
+        // SAFETY: the child is ours and not yet waited for.
+        unsafe { libc::kill(self.pid().cast_signed(), libc::SIGCONT) };
+    }
+
     /// Kills the daemon, and lets the test change its files. `signal` leaves them frozen.
     pub(crate) fn kill(&mut self) {
         self.signal(libc::SIGKILL);

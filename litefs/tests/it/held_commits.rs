@@ -4,7 +4,7 @@ use std::io::{BufRead, BufReader, Write};
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-use crate::election::{create, signal};
+use crate::election::create;
 use crate::harness::{Cluster, Options, PATIENCE, wait_for};
 use crate::loans::{count, insert};
 
@@ -52,7 +52,7 @@ fn a_writer_killed_during_a_pending_commit_harms_no_other_commit() {
     cluster.wait_until_level("a.db");
     let before = cluster.nodes[primary].pos("a.db");
     for follower in cluster.others(primary) {
-        signal(&cluster.nodes[follower], libc::SIGSTOP);
+        cluster.nodes[follower].suspend();
     }
     let mut program = Command::new(shell)
         .arg(cluster.nodes[primary].path("a.db"))
@@ -64,7 +64,7 @@ fn a_writer_killed_during_a_pending_commit_harms_no_other_commit() {
     });
     program.kill().unwrap();
     for follower in cluster.others(primary) {
-        signal(&cluster.nodes[follower], libc::SIGCONT);
+        cluster.nodes[follower].resume();
     }
     program.wait().unwrap();
     let mut rows = 2;

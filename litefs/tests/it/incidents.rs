@@ -8,7 +8,7 @@ use std::time::Instant;
 use serde_json::Value;
 
 use crate::cli_cluster::{fails, succeeds};
-use crate::election::{create, pause, signal};
+use crate::election::{create, pause};
 use crate::harness::{Cluster, Node, Options, free_ports, wait_for};
 use crate::lost::insert;
 use crate::power::Image;
@@ -201,7 +201,7 @@ fn a_deploy_leaves_no_incident_and_a_silent_voter_calls_the_webhook_twice() {
     };
     pause(&cluster.nodes[index]);
     wait_for("the first message", || told(false).is_some());
-    signal(&cluster.nodes[index], libc::SIGCONT);
+    cluster.nodes[index].resume();
     wait_for("the second message", || told(true).is_some());
     let (began, ended) = (told(false).unwrap(), told(true).unwrap());
     assert_eq!(began["title"], format!("node{index} does not respond"));

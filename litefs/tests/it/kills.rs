@@ -96,18 +96,6 @@ fn kernel_resends() -> bool {
     numbers.collect::<Vec<u32>>() >= vec![6, 9]
 }
 
-/// Stops the daemon, and returns once none of its threads can take a request.
-fn stop_threads(node: &Node) {
-    // SAFETY: the process is the child of this test, and still runs.
-    unsafe { libc::kill(node.pid().try_into().unwrap(), libc::SIGSTOP) };
-    wait_for("the daemon to stop", || {
-        let threads = fs::read_dir(format!("/proc/{}/task", node.pid())).unwrap();
-        let stat = |thread: fs::DirEntry| fs::read_to_string(thread.path().join("stat"));
-        let all: String = threads.flatten().flat_map(stat).collect();
-        all.contains(") T ") && !all.contains(") R ")
-    });
-}
-
 /// The daemon is stopped first. A kill in the middle of a writeback is an exception of the manual.
 #[test]
 fn a_kill_while_the_cache_is_evicted_loses_no_commit_that_returned() {
@@ -117,7 +105,7 @@ fn a_kill_while_the_cache_is_evicted_loses_no_commit_that_returned() {
         if kernel_resends() {
             evict(&wal); // the daemon may stop with these requests
         }
-        stop_threads(primary);
+        primary.suspend();
         std::thread::scope(|scope| {
             let killer = scope.spawn(|| primary.kill());
             while !killer.is_finished() {

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use rusqlite::Connection;
 
 use crate::doubts::{Immutable, others};
-use crate::election::{create, signal};
+use crate::election::create;
 use crate::harness::{Cluster, Node, Options, assert_same, wait_for};
 use crate::held_commits::recover;
 use crate::loans::{count, insert, patient};
@@ -94,14 +94,14 @@ fn a_writer_killed_during_a_large_pending_commit_leaves_the_database_writable() 
             wal.metadata().is_ok_and(|m| m.len() > 60_000_000)
         });
         for follower in cluster.others(primary) {
-            signal(&cluster.nodes[follower], libc::SIGSTOP);
+            cluster.nodes[follower].suspend();
         }
         wait_for("its commit to wait", || {
             cluster.nodes[primary].pos("a.db") != before || program.try_wait().unwrap().is_some()
         });
         program.kill().unwrap();
         for follower in cluster.others(primary) {
-            signal(&cluster.nodes[follower], libc::SIGCONT);
+            cluster.nodes[follower].resume();
         }
         program.wait().unwrap();
         if let Some(other) = &other {

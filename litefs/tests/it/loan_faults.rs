@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use rusqlite::ErrorCode;
 
-use crate::election::{create, signal};
+use crate::election::create;
 use crate::harness::{Cluster, Node, Options, PATIENCE, assert_same, free_ports, wait_for};
 use crate::loans::{HaltLock, count, insert, patient};
 use crate::power::Image;
@@ -170,11 +170,11 @@ fn a_commit_without_a_majority_fails_on_a_borrower_too() {
     let db = cluster.nodes[others[0]].open("a.db");
     insert(&db, "with all").unwrap();
     for follower in &others[1..] {
-        signal(&cluster.nodes[*follower], libc::SIGSTOP);
+        cluster.nodes[*follower].suspend();
     }
     let done = insert(&db, "with two of five");
     for follower in &others[1..] {
-        signal(&cluster.nodes[*follower], libc::SIGCONT);
+        cluster.nodes[*follower].resume();
     }
     let error = done.unwrap_err();
     assert_eq!(error.sqlite_error_code(), Some(ErrorCode::SystemIoFailure));

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use rusqlite::{Connection, ErrorCode};
 
-use crate::election::{create, signal};
+use crate::election::create;
 use crate::harness::{Cluster, Node, Options, PATIENCE, assert_same, free_ports, wait_for};
 use crate::roles::far_away;
 
@@ -492,13 +492,13 @@ fn a_commit_that_the_lender_never_got_is_kept_although_it_made_an_equal_one() {
     insert(&db, "first").unwrap();
     wait_for("the first row", || count(&on_primary) == 1);
 
-    signal(&nodes[1], libc::SIGSTOP);
+    nodes[1].suspend();
     let is_committed = std::thread::scope(|scope| {
         let there = scope.spawn(move || db.execute(STEP, []));
         wait_for("the end of the loan", || {
             on_primary.execute(STEP, []).is_ok()
         });
-        signal(&nodes[1], libc::SIGCONT);
+        nodes[1].resume();
         there.join().unwrap().is_ok()
     });
 

@@ -85,28 +85,6 @@ fn check_records(node: &Node, entry: &Value, lost_count: u64) -> Vec<Value> {
     records
 }
 
-fn stop_daemon(node: &Node) {
-    let pid = i32::try_from(node.pid()).unwrap();
-    // SAFETY: the child is ours and not yet waited for.
-    unsafe { libc::kill(pid, libc::SIGSTOP) };
-    wait_for("the daemon to stop", || {
-        let tasks = std::fs::read_dir(format!("/proc/{pid}/task")).unwrap();
-        let mut states =
-            tasks.filter_map(|task| std::fs::read_to_string(task.ok()?.path().join("stat")).ok());
-        states.all(|stat| {
-            stat.rsplit(')')
-                .next()
-                .is_some_and(|rest| rest.trim_start().starts_with('T'))
-        })
-    });
-}
-
-fn go_on(node: &Node) {
-    let pid = i32::try_from(node.pid()).unwrap();
-    // SAFETY: as above.
-    unsafe { libc::kill(pid, libc::SIGCONT) };
-}
-
 /// The others die under a writer, then it does; they elect one of their own.
 fn killed_primary(mode: &str) {
     let dir = tempfile::tempdir().unwrap();
@@ -200,7 +178,7 @@ fn commits_of_a_paused_primary_are_listed_exported_told_and_discarded() {
         line.clear();
         assert!(events.read_line(&mut line).unwrap() > 0);
     }
-    stop_daemon(node);
+    node.suspend();
     let gone: BTreeSet<String> = (0..7).map(|i| format!("lost {i}")).collect();
     for value in &gone {
         insert(&db, value);
@@ -216,7 +194,7 @@ fn commits_of_a_paused_primary_are_listed_exported_told_and_discarded() {
     });
     let winner = cluster.nodes[next.unwrap()].open("a.db");
     insert(&winner, "kept");
-    go_on(node);
+    node.resume();
     wait_for("the node that was paused to follow", || {
         !node.is_primary() && node.pos("a.db") == cluster.nodes[next.unwrap()].pos("a.db")
     });
@@ -476,11 +454,11 @@ fn a_range_across_the_point_of_divergence_hides_no_diverged_transaction() {
         pair.former.launch();
         // All but the first in one range, and what it has to open is open before the daemon stops.
         insert(&db, "kept");
-        stop_daemon(&pair.primary);
+        pair.primary.suspend();
         for i in 0..9 {
             insert(&db, &format!("kept {i}"));
         }
-        go_on(&pair.primary);
+        pair.primary.resume();
         let other = pair.former.open("a.db");
         let wrote: BTreeSet<String> = (0..3).map(|i| format!("lost {i}")).collect();
         for value in &wrote {

@@ -1,7 +1,7 @@
 //! The log and the metrics tell an operator what has happened.
 
 use crate::cli_cluster::write;
-use crate::election::{pause, signal};
+use crate::election::pause;
 use crate::harness::{Cluster, Node, Options, wait_for};
 
 fn has_line(log: &str, parts: &[&str]) -> bool {
@@ -71,7 +71,7 @@ fn a_silent_voter_is_named_in_the_log_and_keeps_its_series() {
             && has_line(&log, &["stream to a replica ended", &name])
     });
 
-    signal(voter, libc::SIGCONT);
+    voter.resume();
     wait_for("the voter to be up", || {
         metric(primary, &up) == Some(1) && primary.log().contains("all voters answer")
     });

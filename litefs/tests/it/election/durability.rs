@@ -286,7 +286,7 @@ fn bounded_durability_loses_no_more_than_its_bound() {
         cluster.nodes[primary].kill();
         drop(db);
         for other in &others {
-            signal(&cluster.nodes[*other], libc::SIGCONT);
+            cluster.nodes[*other].resume();
         }
         let db = cluster.nodes[cluster.primary()].open("a.db");
         let there = count(&db);

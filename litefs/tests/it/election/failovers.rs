@@ -75,19 +75,7 @@ fn diverged_transactions_of_a_paused_primary_are_kept() {
     db.pragma_update(None, "synchronous", "normal").unwrap();
     db.execute("INSERT INTO t(v) VALUES('both')", []).unwrap();
     cluster.wait_until_level("a.db");
-    let pid = i32::try_from(cluster.nodes[primary].pid()).unwrap();
-    // SAFETY: the child is ours and not yet waited for.
-    unsafe { libc::kill(pid, libc::SIGSTOP) };
-    wait_for("the daemon to stop", || {
-        let tasks = std::fs::read_dir(format!("/proc/{pid}/task")).unwrap();
-        let mut states =
-            tasks.filter_map(|task| std::fs::read_to_string(task.ok()?.path().join("stat")).ok());
-        states.all(|stat| {
-            stat.rsplit(')')
-                .next()
-                .is_some_and(|rest| rest.trim_start().starts_with('T'))
-        })
-    });
+    cluster.nodes[primary].suspend();
     db.execute("INSERT INTO t(v) VALUES('lost')", []).unwrap();
     let others = cluster.others(primary);
     let mut next = None;
@@ -103,8 +91,7 @@ fn diverged_transactions_of_a_paused_primary_are_kept() {
         .open("a.db")
         .execute("INSERT INTO t(v) VALUES('kept')", [])
         .unwrap();
-    // SAFETY: as above.
-    unsafe { libc::kill(pid, libc::SIGCONT) };
+    cluster.nodes[primary].resume();
     wait_for("the node that was paused to follow", || {
         !cluster.nodes[primary].is_primary()
             && cluster.nodes[primary].pos("a.db") == cluster.nodes[next].pos("a.db")
@@ -163,19 +150,13 @@ fn a_node_that_is_elected_again_keeps_its_role_while_a_program_is_in_a_write_tra
             .execute_batch("PRAGMA locking_mode=exclusive; INSERT INTO t(v) VALUES(1)")
             .unwrap();
         let before = node.log().matches("no longer the primary").count();
-        let signal = |signal| {
-            for i in &others {
-                // SAFETY: the child is ours and not yet waited for.
-                unsafe { libc::kill(cluster.nodes[*i].pid() as i32, signal) };
-            }
-        };
-        signal(libc::SIGSTOP);
+        others.iter().for_each(|i| cluster.nodes[*i].suspend());
         wait_for("the lease to end", || {
             node.log().matches("no longer the primary").count() > before
         });
         // Others would mostly be elected if they came back sooner.
         std::thread::sleep(Duration::from_secs(1));
-        signal(libc::SIGCONT);
+        others.iter().for_each(|i| cluster.nodes[*i].resume());
         if cluster.primary() != primary {
             continue;
         }

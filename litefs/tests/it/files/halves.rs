@@ -4,7 +4,7 @@ use std::fs;
 use std::path::Path;
 
 use super::{DB, assert_same_files, create_table, kept, options, write};
-use crate::election::{pause, signal};
+use crate::election::pause;
 use crate::harness::{Cluster, Node, wait_for};
 use crate::loans::patient;
 
@@ -33,7 +33,7 @@ fn lose(dir: &Path, step: impl FnOnce(&Node), meanwhile: fn(&Node)) -> (Cluster,
         new.is_some()
     });
     meanwhile(&cluster.nodes[new.unwrap()]);
-    signal(&cluster.nodes[old], libc::SIGCONT);
+    cluster.nodes[old].resume();
     wait_for("the end of the role", || {
         cluster.nodes[old].log().contains("no longer the primary")
     });

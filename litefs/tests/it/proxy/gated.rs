@@ -5,8 +5,6 @@ mod features;
 
 use std::net::TcpStream;
 
-use rustix::process::{Pid, Signal, kill_process};
-
 use super::*;
 
 struct Gated {
@@ -102,11 +100,12 @@ impl Gated {
         assert!(answer.starts_with("HTTP/1.1 200"), "{answer}");
     }
 
-    fn signal(&self, nodes: &[usize], signal: Signal) {
-        for node in nodes {
-            let pid = Pid::from_raw(self.cluster.nodes[*node].pid().cast_signed());
-            kill_process(pid.unwrap(), signal).unwrap();
-        }
+    fn suspend(&self, nodes: &[usize]) {
+        nodes.iter().for_each(|i| self.cluster.nodes[*i].suspend());
+    }
+
+    fn resume(&self, nodes: &[usize]) {
+        nodes.iter().for_each(|i| self.cluster.nodes[*i].resume());
     }
 
     /// Starts nodes again, and returns the one of `among` that becomes the primary.
@@ -155,7 +154,7 @@ fn a_commit_returns_at_once_and_all_output_waits_for_a_majority() {
         // `proxy.db` names only the first. The second has a journal, and the third has none.
         for db in ["a.db", "journal.db", "memory.db"] {
             let listeners = (db == "a.db").then(|| world.listen(primary));
-            world.signal(&world.cluster.others(primary), Signal::STOP);
+            world.suspend(&world.cluster.others(primary));
             let mut write = world.send(primary, &format!("POST /?{db}"), "new");
             world.wait_for_row(primary, db, "new");
             let mut read = world.send(primary, &format!("GET /?{db}"), "");
@@ -164,7 +163,7 @@ fn a_commit_returns_at_once_and_all_output_waits_for_a_majority() {
             assert!([&write, &read, &large].into_iter().all(is_silent), "{db}");
             assert!(listeners.iter().flatten().all(is_silent));
 
-            world.signal(&world.cluster.others(primary), Signal::CONT);
+            world.resume(&world.cluster.others(primary));
             assert_eq!(read_answer(&mut write).unwrap().body, "added", "{db}");
             assert!(read_answer(&mut read).unwrap().body.ends_with("new;"));
             assert_eq!(read_answer(&mut large).unwrap().body.len(), 32 << 20);
@@ -194,10 +193,10 @@ fn no_client_learns_of_a_lost_commit_and_the_program_forgets_it() {
         let mut read = world.send(old, "GET /memory", "");
         assert_eq!(world.wait(old, "timeout=100ms"), 504);
 
-        world.signal(&[old], Signal::STOP);
+        world.suspend(&[old]);
         let next = world.elect(&others, &others);
         world.add(next, "a.db", "kept");
-        world.signal(&[old], Signal::CONT);
+        world.resume(&[old]);
 
         assert_eq!(read_answer(&mut write).unwrap().status, 502, "{db}");
         let answer = read_answer(&mut read).unwrap();
@@ -353,7 +352,7 @@ fn a_node_that_holds_its_output_says_so_everywhere_until_a_majority_is_back() {
     let health = || get(world.proxies[primary], "/litefs/health", "");
     wait_for("health", || health().status == 200);
 
-    world.signal(&others, Signal::STOP);
+    world.suspend(&others);
     let _write = world.send(primary, "POST /?a.db", "unconfirmed");
     wait_for("the health check to fail", || {
         health().body.starts_with("held: ")
@@ -367,7 +366,7 @@ fn a_node_that_holds_its_output_says_so_everywhere_until_a_majority_is_back() {
         node.log().contains("this node cannot respond")
     });
 
-    world.signal(&others, Signal::CONT);
+    world.resume(&others);
     wait_for("health", || health().status == 200);
     assert!(
         !get(node.port, "/v1/status", "")
@@ -436,7 +435,7 @@ fn output_waits_after_a_switch_to_quorum_while_a_program_has_the_wal_open() {
         !node.meta("closed.db").join("gated").exists()
     });
 
-    world.signal(&others, Signal::STOP);
+    world.suspend(&others);
     let mut write = world.send(primary, "POST /?a.db", "new");
     let patience = write.read_timeout().unwrap();
     write
@@ -447,7 +446,7 @@ fn output_waits_after_a_switch_to_quorum_while_a_program_has_the_wal_open() {
         "a response without a majority"
     );
     write.set_read_timeout(patience).unwrap();
-    world.signal(&others, Signal::CONT);
+    world.resume(&others);
     assert_eq!(read_answer(&mut write).unwrap().body, "added");
     wait_for("a replica to show it", || {
         world.read(others[0], "/?a.db") == "old;open;new;"
@@ -468,12 +467,12 @@ fn a_lost_commit_is_not_confirmed_by_a_primary_that_is_no_longer_gated() {
     others.iter().for_each(|i| world.cluster.nodes[*i].kill());
     let _write = world.send(old, "POST /?a.db", "lost");
     world.wait_for_row(old, "a.db", "lost");
-    world.signal(&[old], Signal::STOP);
+    world.suspend(&[old]);
     let next = world.elect(&others, &others);
     world.set_durability(next, "quorum");
     world.add(next, "a.db", "kept");
     wait_for("the gate to go", || !world.is_gating(next));
-    world.signal(&[old], Signal::CONT);
+    world.resume(&[old]);
     assert_eq!(world.wait(old, &format!("history={history}")), 409);
     wait_for("the former primary's gate to go", || {
         let answer = get(world.proxies[old], "/?a.db", "");

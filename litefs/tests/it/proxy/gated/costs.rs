@@ -75,10 +75,10 @@ fn open_tenants_cost_nothing_and_their_next_commit_holds_responses(fuse_keys: &s
     for (name, db) in &tenants(node) {
         wait_until_quiet(node, || _ = world.wait(primary, "timeout=5s"));
         wait_for("a majority", || world.wait(primary, "timeout=5s") == 200);
-        world.signal(&others, Signal::STOP);
+        world.suspend(&others);
         db.execute("INSERT INTO t VALUES(1)", []).unwrap();
         assert_eq!(world.wait(primary, "timeout=50ms"), 504, "{name}");
-        world.signal(&others, Signal::CONT);
+        world.resume(&others);
     }
 }
 

@@ -43,7 +43,7 @@ fn a_lost_commit_is_not_confirmed_by_an_equal_one_of_the_next_primary() {
         world.wait_for_row(old, "a.db", "same");
         let lost_at = world.cluster.nodes[old].pos("a.db");
 
-        world.signal(&[old], Signal::STOP);
+        world.suspend(&[old]);
         let next = world.elect(&others, &others);
         world.add(next, "a.db", "same");
         assert_eq!(world.cluster.nodes[next].pos("a.db"), lost_at);
@@ -57,7 +57,7 @@ fn a_lost_commit_is_not_confirmed_by_an_equal_one_of_the_next_primary() {
             others.iter().for_each(|i| world.cluster.nodes[*i].kill());
             world.elect(&others, &others);
         }
-        world.signal(&[old], Signal::CONT);
+        world.resume(&[old]);
 
         assert_eq!(read_answer(&mut write).unwrap().status, 502, "{afterwards}");
         let lost = world.cluster.nodes[old].meta("a.db").join("lost");
@@ -89,19 +89,19 @@ fn a_mark_covers_files_that_were_just_copied_renamed_or_emptied() {
             ("c.db", false, &|| drop(fs::File::create(node.path("c.db")))),
         ];
         for (db, is_there, change) in changes {
-            world.signal(&others, Signal::STOP);
+            world.suspend(&others);
             change();
             assert_eq!(world.wait(primary, "timeout=100ms"), 504, "{name} {db}");
-            world.signal(&others, Signal::CONT);
+            world.resume(&others);
             world.until_confirmed(primary);
             assert_eq!(node.pos(db).is_some(), is_there, "{name} {db}");
         }
 
-        world.signal(&others, Signal::STOP);
+        world.suspend(&others);
         fs::write(node.path("picture.png"), "no database").unwrap();
         let _open = fs::File::create(node.path("lock")).unwrap();
         let status = world.wait(primary, "timeout=2s");
-        world.signal(&others, Signal::CONT);
+        world.resume(&others);
         assert_eq!(status, 200, "ordinary files hold no output");
     }
 }
@@ -116,19 +116,19 @@ fn an_import_waits_for_a_majority_and_holds_output_only_once_a_program_opens_it(
     let template = template(dir.path(), "delete");
     world.until_confirmed(primary);
 
-    world.signal(&others, Signal::STOP);
+    world.suspend(&others);
     let mut imported = import(node, "new.db", &template);
     wait_for("the import's commit", || node.pos("new.db").is_some());
     assert_eq!(world.read(primary, "/?a.db"), "old;");
     drop(node.open("new.db"));
     assert_eq!(world.wait(primary, "timeout=100ms"), 504);
     assert!(is_silent(&imported));
-    world.signal(&others, Signal::CONT);
+    world.resume(&others);
     assert_eq!(read_answer(&mut imported).unwrap().status, 200);
 
-    world.signal(&others, Signal::STOP);
+    world.suspend(&others);
     let answer = read_answer(&mut import(node, "a.db", &template)).unwrap();
-    world.signal(&others, Signal::CONT);
+    world.resume(&others);
     assert_eq!(answer.status, 409, "{answer:?}");
     assert!(answer.body.contains("before a majority"), "{answer:?}");
 }
@@ -140,7 +140,7 @@ fn a_removal_is_confirmed_by_a_replica_that_never_had_the_database() {
     let primary = world.cluster.primary();
     let others = world.cluster.others(primary);
     world.cluster.nodes[others[0]].stop();
-    world.signal(&others[1..], Signal::STOP);
+    world.suspend(&others[1..]);
     let node = &world.cluster.nodes[primary];
     fs::copy(template(dir.path(), "delete"), node.path("brief.db")).unwrap();
     wait_for("the copy's commit", || node.pos("brief.db").is_some());
@@ -151,7 +151,7 @@ fn a_removal_is_confirmed_by_a_replica_that_never_had_the_database() {
     world.cluster.nodes[others[0]].wait_until_ready();
     world.until_confirmed(primary);
     world.until_confirmed(others[0]);
-    world.signal(&others[1..], Signal::CONT);
+    world.resume(&others[1..]);
 }
 
 #[test]
