@@ -61,16 +61,23 @@ struct Line<'a> {
 pub(super) struct Removed {
     disk: Arc<dyn Disk>,
     path: PathBuf,
+    /// Held while the file is written, so that no reader of `lines` waits for the disk.
+    written: Mutex<Written>,
     lines: Mutex<Lines>,
 }
 
-#[derive(Debug, Default)]
+#[derive(Debug, Default, Clone)]
 struct Lines {
     by_name: HashMap<DbName, Ended>,
     /// The highest position of those without a name.
     rest: Option<Ended>,
-    /// The length of the file; zero if it is missing or damaged.
-    file_len: u64,
+}
+
+/// What the file holds.
+#[derive(Debug, Default)]
+struct Written {
+    /// Zero if the file is missing or damaged.
+    len: u64,
     line_count: usize,
 }
 
@@ -78,16 +85,18 @@ impl Removed {
     /// Reads the file, if there is one. A damaged line is left out: that database begins again at
     /// the first position.
     pub(super) fn open(disk: Arc<dyn Disk>, path: PathBuf) -> Removed {
-        let mut lines = Lines::default();
+        let (mut lines, mut written) = (Lines::default(), Written::default());
         match disk.read_file(steps::LOAD, &path) {
             Ok(bytes) => {
-                if !lines.read(&bytes) {
+                if lines.read(&bytes) {
+                    written.len = bytes.len() as u64;
+                    written.line_count = bytes.split_inclusive(|b| *b == b'\n').skip(1).count();
+                } else {
                     tracing::error!(
                         path = %path.display(), read = lines.by_name.len(),
                         "the list of removed databases is damaged: a database that is missing \
                          from it starts at transaction 1 if it is created again"
                     );
-                    lines.file_len = 0;
                 }
             }
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
@@ -98,6 +107,7 @@ impl Removed {
         Removed {
             disk,
             path,
+            written: Mutex::new(written),
             lines: Mutex::new(lines),
         }
     }
@@ -132,39 +142,35 @@ impl Removed {
     /// # Errors
     /// Disk; then nothing is known of them here, and their logs have to stay.
     pub(super) fn note(&self, ended: &[(DbName, Ended)]) -> io::Result<()> {
-        let mut lines = self.lines.lock();
-        let text: String = ended.iter().map(|(n, e)| line(n.as_str(), e)).collect();
-        let is_new = lines.file_len == 0;
-        let spare = lines.line_count.saturating_sub(lines.by_name.len());
-        let is_full = lines.by_name.len() + ended.len() > MAX_LINES;
-        let before = (lines.by_name.clone(), lines.rest);
-        lines.by_name.extend(ended.iter().cloned());
-        let written = if is_new || is_full || spare > MAX_SPARE {
-            lines.merge_oldest();
-            self.rewrite(&mut lines)
+        let mut written = self.written.lock();
+        let known = self.lines.lock().by_name.len();
+        let spare = written.line_count.saturating_sub(known);
+        if written.len == 0 || known + ended.len() > MAX_LINES || spare > MAX_SPARE {
+            let mut next = self.lines.lock().clone();
+            next.add(ended);
+            *written = self.rewrite(&next)?;
         } else {
-            self.append(&mut lines, &text, ended.len())
-        };
-        if written.is_err() {
-            (lines.by_name, lines.rest) = before;
+            self.append(&mut written, ended)?;
         }
-        written
-    }
-
-    fn append(&self, lines: &mut Lines, text: &str, count: usize) -> io::Result<()> {
-        let file = self.disk.open(steps::NOTE, &self.path, OpenMode::Write)?;
-        // This overwrites any bytes that a failed attempt left after the last good line.
-        self.disk
-            .write_all_at(steps::NOTE, &file, text.as_bytes(), lines.file_len)?;
-        let end = lines.file_len + text.len() as u64;
-        self.disk.set_len(steps::NOTE, &file, end)?;
-        self.disk.sync_data(steps::NOTE, &file)?;
-        lines.file_len = end;
-        lines.line_count += count;
+        self.lines.lock().add(ended);
         Ok(())
     }
 
-    fn rewrite(&self, lines: &mut Lines) -> io::Result<()> {
+    fn append(&self, written: &mut Written, ended: &[(DbName, Ended)]) -> io::Result<()> {
+        let text: String = ended.iter().map(|(n, e)| line(n.as_str(), e)).collect();
+        let file = self.disk.open(steps::NOTE, &self.path, OpenMode::Write)?;
+        // This overwrites any bytes that a failed attempt left after the last good line.
+        self.disk
+            .write_all_at(steps::NOTE, &file, text.as_bytes(), written.len)?;
+        let end = written.len + text.len() as u64;
+        self.disk.set_len(steps::NOTE, &file, end)?;
+        self.disk.sync_data(steps::NOTE, &file)?;
+        written.len = end;
+        written.line_count += ended.len();
+        Ok(())
+    }
+
+    fn rewrite(&self, lines: &Lines) -> io::Result<Written> {
         let mut text = HEADER.to_owned();
         text.extend(lines.rest.iter().map(|rest| line("", rest)));
         text.extend(lines.by_name.iter().map(|(n, e)| line(n.as_str(), e)));
@@ -174,9 +180,10 @@ impl Removed {
             .write_all_at(steps::REWRITE, &file, text.as_bytes(), 0)?;
         self.disk.sync_data(steps::REWRITE, &file)?;
         self.disk.rename(steps::RENAME, &tmp, &self.path)?;
-        lines.file_len = text.len() as u64;
-        lines.line_count = lines.by_name.len();
-        Ok(())
+        Ok(Written {
+            len: text.len() as u64,
+            line_count: lines.by_name.len(),
+        })
     }
 }
 
@@ -194,14 +201,13 @@ impl Lines {
                 },
                 None => is_good = false,
             }
-            self.line_count += 1;
         }
-        self.file_len = bytes.len() as u64;
         is_good
     }
 
-    /// Leaves half of the names that there may be, the newest, and one line for the others.
-    fn merge_oldest(&mut self) {
+    /// Adds lines. Past [`MAX_LINES`], it leaves the newer half, and one line for the others.
+    fn add(&mut self, ended: &[(DbName, Ended)]) {
+        self.by_name.extend(ended.iter().cloned());
         if self.by_name.len() <= MAX_LINES {
             return;
         }
@@ -286,6 +292,31 @@ mod tests {
             assert_eq!(removed.get(&name("a.db")), Some(ended(9)));
             assert_eq!(removed.get(&odd), Some(ended(1)));
             assert_eq!(removed.before(&name("new"), true), None);
+        }
+    }
+
+    #[test]
+    fn no_reader_waits_for_the_disk() {
+        #[derive(Debug)]
+        struct Watching(std::sync::Weak<Removed>);
+        impl Disk for Watching {
+            fn sync_data(&self, _: litefs_base::disk::Step, _: &std::fs::File) -> io::Result<()> {
+                let removed = self.0.upgrade().unwrap();
+                assert!(!removed.lines.is_locked());
+                // INV-REMOVED-1: what is not on disk is not known.
+                assert_eq!(removed.get(&name("b.db")), None);
+                Ok(())
+            }
+        }
+        let dir = tempfile::tempdir().unwrap();
+        let removed = Arc::new_cyclic(|removed| {
+            let disk = Arc::new(Watching(removed.clone()));
+            Removed::open(disk, dir.path().join("removed"))
+        });
+        // The first note writes a new file, and the second appends.
+        for db in ["a.db", "b.db"] {
+            removed.note(&[(name(db), ended(7))]).unwrap();
+            assert_eq!(removed.get(&name(db)), Some(ended(7)));
         }
     }
 
