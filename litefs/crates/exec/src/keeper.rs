@@ -110,7 +110,7 @@ type Program = Arc<Mutex<Option<Pid>>>;
 /// output, and others that are to stay open for as long. `name` stands before each line of output.
 ///
 /// # Errors
-/// The first one is no socket: only litefs starts a keeper.
+/// The first one is no socket: only litefs starts a keeper. Or the system has no subreapers.
 fn keep(inherited: &[RawFd], name: Option<&str>, command: &[OsString]) -> io::Result<()> {
     for fd in inherited {
         // The program is not to have them. SAFETY: by value.
@@ -127,7 +127,13 @@ fn keep(inherited: &[RawFd], name: Option<&str>, command: &[OsString]) -> io::Re
     // SAFETY: the same.
     let copy = unsafe { File::from_raw_fd(copy) };
     let _ = rustix::thread::set_name(c"keeper");
-    rustix::process::set_child_subreaper(Some(getpid()))?;
+    rustix::process::set_child_subreaper(Some(getpid())).map_err(|error| {
+        io::Error::other(format!(
+            "cannot start the program, because litefs could not end its workers: \
+             prctl(PR_SET_CHILD_SUBREAPER) failed: {error}. QEMU refuses that call when it \
+             emulates another processor; use the image or package for this machine's processor"
+        ))
+    })?;
     leave_signals_to_the_node();
     let (child, taps) = match start(command, name, &copy) {
         Ok(started) => started,
