@@ -9,7 +9,7 @@ use serde_json::Value;
 use crate::harness::{Cluster, Node, Options, free_ports, wait_for};
 
 /// Runs the program, asking a node; what it printed, and whether it ended with 0.
-fn litefs(at: &Node, words: &[&str]) -> (bool, String, String) {
+pub(crate) fn litefs(at: &Node, words: &[&str]) -> (bool, String, String) {
     let url = format!("http://127.0.0.1:{}", at.port);
     let Output {
         status,

@@ -87,6 +87,9 @@ pub struct Copied {
     /// Of a restore: the TXID before it, if the database existed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub undo_txid: Option<String>,
+    /// Of a restore: the cluster replicates files, and they have stayed as they were.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub left_files: bool,
 }
 
 /// The state that a restore or a branch is asked for.

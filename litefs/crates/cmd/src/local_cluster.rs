@@ -14,6 +14,8 @@ use serde::{Deserialize, Serialize};
 use litefs_config::NodeUrl;
 
 const MAX_LEN: u64 = 4096;
+pub(crate) const BACKUP_HINT: &str = "`litefs dev` never uses the backup of litefs.yml. To try \
+    one, start it with `--set backup.url=file:///tmp/backup`";
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct LocalCluster {

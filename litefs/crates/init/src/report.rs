@@ -125,6 +125,8 @@ pub(crate) fn ending(plan: &Plan, outcome: Outcome, dir: &Path) -> String {
             commands.doctor,
             commands.add_region
         );
+        out += "Replicas are no backup. This line in litefs.yml makes one:\n  \
+            backup: {url: \"s3://BUCKET/app\"}\n";
     }
     out
 }

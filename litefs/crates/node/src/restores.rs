@@ -60,6 +60,7 @@ impl Copy {
             source: self.source.to_owned(),
             is_diverged: self.is_diverged,
             undo_txid: None,
+            left_files: false,
         }
     }
 }
@@ -341,6 +342,7 @@ impl BackupApi for Restores {
         tracing::info!(db = %name, state = %copy.state.pos.txid, before = undo_txid, %pos, "restored");
         Ok(Copied {
             undo_txid,
+            left_files: !name.is_files() && store.get(DbName::files().as_str()).is_some(),
             ..copy.describe()
         })
     }

@@ -51,12 +51,27 @@ eventually prints 'hello' curl -sf http://localhost:8081
 # Only a proxy that listens on all addresses has this one. The script has a network of its own.
 prints 'hello' curl -sf http://127.0.0.2:8081
 prints '^durability +gated' user litefs status
+for command in status now list; do
+  prints 'start it with .--set backup' user sh -c "litefs backup $command 2>&1 || true"
+done
+stop 0
+
+# A backup to try, and a restore from it.
+rm out
+"${as_user[@]}" litefs dev --dir kept --regions fra,ams,syd --set backup.url="file://$PWD/backup" -- python3 notes.py <keys >out &
+started 0
+says '^Ready'
+eventually user litefs backup now
+user litefs restore --db app.db -o restored.db
+prints 'hello' sqlite3 restored.db "select text from notes"
 stop 0
 
 # A program that ends, or a setup that fails, ends the command with the cause.
 if user litefs dev -- sh -c 'echo no such table; exit 3' >out 2>&1; then exit 1; fi
 says '^fra \| no such table'
 says 'the node in fra has ended \(exit status: 3\)'
+if user litefs dev --dir kept --regions fra,ams,syd -- pyton3 notes.py >out 2>&1; then exit 1; fi
+says '^litefs: .*pyton3.*No such file'
 if user litefs dev --setup 'exit 4' -- true >out 2>&1; then exit 1; fi
 says 'exit code 4'
 if user litefs dev python3 notes.py >out 2>&1; then exit 1; fi

@@ -186,10 +186,11 @@ fn status(node: &NodeArgs, output: Output) -> anyhow::Result<i32> {
             status.primary.is_some(),
             "the cluster has no primary, so nothing is uploaded: see `litefs status`"
         );
-        anyhow::bail!(
+        let error = anyhow::anyhow!(
             "the primary makes no backup: its backup.url is missing or empty. Write \
              `backup: {{url: \"s3://BUCKET/PATH\"}}` in litefs.yml"
         );
+        return Err(source::with_dev_hint(node, error));
     };
     let health = &backup.health;
     let ago = |ms: i64| {

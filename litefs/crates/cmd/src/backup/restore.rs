@@ -404,12 +404,19 @@ fn import_into_cluster(
         source: "backup".to_owned(),
         is_diverged: false,
         undo_txid: response["undoTxid"].as_str().map(str::to_owned),
+        left_files: false,
     };
     Ok(report_cluster(args, db, &done))
 }
 
 fn report_cluster(args: &Args, db: &DbName, done: &Copied) -> Done {
     when::warn_if_diverged(done.is_diverged);
+    if done.left_files && !args.all {
+        eprintln!(
+            "note: replicated files are not restored, so a restored row may name a file that is \
+             gone. --all in place of --db restores rows and files to one moment"
+        );
+    }
     let (db, url) = (db.as_str(), &args.source.node.url);
     let undo = done.undo_txid.as_ref().map(|txid| {
         let (db, txid) = (shell::flag("db", db), shell::word(txid));

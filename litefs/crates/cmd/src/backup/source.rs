@@ -12,6 +12,7 @@ use hyper::StatusCode;
 use serde::de::DeserializeOwned;
 use tokio::runtime::Runtime;
 
+use crate::local_cluster::{BACKUP_HINT, LocalCluster};
 use crate::{NodeArgs, block_on, runtime};
 use litefs_api::backup::{BackedUp, BackupPlace, Listing, MAX_READ_LEN};
 use litefs_api::client::{Client, ClientError, path_with_queries};
@@ -88,7 +89,7 @@ impl SourceArgs {
                 return Err(error)
                     .context("no node responds; --from URL reads a backup without one");
             }
-            place => place.map_err(in_its_words)?,
+            place => place.map_err(|error| with_dev_hint(&self.node, in_its_words(error)))?,
         };
         // The backup is of use also without a primary, or with a token that may only read.
         let path = match first {
@@ -141,6 +142,16 @@ pub(crate) fn post<T: DeserializeOwned>(
         path_with_queries(path, query),
     );
     block_on(async { client.post_large_json(&path).await.map_err(in_its_words) })
+        .map_err(|error| with_dev_hint(node, error))
+}
+
+/// Replaces a node's advice to add a backup to litefs.yml, if `litefs dev` would ignore that.
+pub(super) fn with_dev_hint(node: &NodeArgs, error: anyhow::Error) -> anyhow::Error {
+    let has_no_backup = error.to_string().contains("makes no backup");
+    match has_no_backup && LocalCluster::at(&node.url).is_some() {
+        true => anyhow::anyhow!("this cluster makes no backup. {BACKUP_HINT}"),
+        false => error,
+    }
 }
 
 /// Returns the words of a node's refusal, without the request.

@@ -29,6 +29,7 @@ use crate::local_cluster::LocalCluster;
 use crate::node_process::{NodeProcess, is_interrupted, wait_until};
 use litefs_api::client::{Client, ClientError, path_with_query};
 use litefs_api::cluster::Overview;
+use litefs_base::illness::Cause;
 use litefs_config::NodeUrl;
 use litefs_net::Dialer;
 
@@ -295,6 +296,11 @@ impl Cluster {
         }
         let began = Instant::now();
         self.wait_for("the program", Duration::MAX, |cluster| {
+            // A member of a cluster outlives its program, to keep its vote.
+            let illness = cluster.nodes[0].overview().and_then(|view| view.illness);
+            if let Some(illness) = illness.filter(|it| it.cause == Cause::Program) {
+                bail!(illness.why);
+            }
             Ok(cluster.port_hint().is_none() || began.elapsed() > patience)
         })
     }

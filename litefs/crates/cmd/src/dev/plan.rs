@@ -9,6 +9,7 @@ use super::Args;
 use super::program::Program;
 use super::project::Project;
 use crate::doctor::paragraph;
+use crate::local_cluster::BACKUP_HINT;
 use litefs_base::DbName;
 use litefs_config::{self as config, ConfigError, Env, Overrides};
 
@@ -48,6 +49,8 @@ pub(super) struct Plan {
     /// Further keys, by their dotted paths.
     more: Vec<(String, Value)>,
     file: Option<String>,
+    /// The project's file names a backup, and no flag names another.
+    skips_backup: bool,
     unset: Vec<String>,
 }
 
@@ -151,6 +154,8 @@ impl Plan {
             },
             more: more.collect::<Result<_, _>>()?,
             file: project.file.as_ref().map(|it| it.display().to_string()),
+            skips_backup: !file["backup"].is_null()
+                && !(args.set.iter()).any(|pair| pair.trim_start().starts_with("backup")),
             unset: match program.is_from_file {
                 true => project.unset.clone(),
                 false => Vec::new(),
@@ -185,6 +190,9 @@ impl Plan {
                 _ => paths,
             };
             lines.push(("replicates files", text));
+        }
+        if self.skips_backup {
+            lines.push(("backup", format!("none. {BACKUP_HINT}.")));
         }
         let rules = self.proxy.iter().flatten().filter(|(key, _)| *key != "db");
         let rules = rules.map(|(key, value)| format!("proxy.{key}: {value}"));
@@ -631,6 +639,17 @@ mod tests {
         assert_eq!(program.outer_links(), [("store".into(), "s".to_owned())]);
         let inner = Vec::from_iter(program.inner_links());
         assert_eq!(inner, [("s/a.db".into(), "../a.db".to_owned())]);
+    }
+
+    #[test]
+    fn the_backup_of_production_is_left_alone_and_the_summary_says_so() {
+        let file = Some("backup: {url: 's3://bucket/app'}");
+        let without = plan(&[], file).unwrap();
+        assert!(!without.config(site(), &[], None).contains("s3:"));
+        assert!(without.summary().contains("`--set backup.url="));
+        let with = plan(&["--set", "backup.url=file:///b"], file).unwrap();
+        assert!(!with.config(site(), &[], None).contains("s3:"));
+        assert!(!with.summary().contains("never uses"));
     }
 
     #[test]
