@@ -208,6 +208,12 @@ impl ProxyNode for Proxied {
         all.iter().map(|db| db.name().clone()).collect()
     }
 
+    fn any_database(&self, filter: &DatabaseFilter) -> Option<DbName> {
+        let store = &self.ports.store;
+        let found = store.some_matching(1, |db| filter.matches(db.name()) && !db.name().is_files());
+        found.first().map(|db| db.name().clone())
+    }
+
     fn in_use(&self) -> Vec<DbName> {
         let dbs = self.watcher.in_use(&self.ports.store);
         dbs.iter().map(|db| db.name().clone()).collect()

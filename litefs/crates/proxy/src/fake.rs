@@ -10,7 +10,7 @@ use tokio::sync::watch;
 
 use super::port::{Identity, Primary, ProxyNode, Waiting};
 use super::token::Standing;
-use litefs_base::{ChangeHub, Changes, DbName};
+use litefs_base::{ChangeHub, Changes, DatabaseFilter, DbName};
 use litefs_net::allowance::Allowance;
 
 /// The memory of the clients.
@@ -134,6 +134,11 @@ impl ProxyNode for FakeNode {
         let dbs = self.dbs.lock();
         self.look_count.fetch_add(dbs.len(), Ordering::Relaxed);
         dbs.keys().cloned().collect()
+    }
+
+    fn any_database(&self, filter: &DatabaseFilter) -> Option<DbName> {
+        let is_wanted = |db: &&DbName| filter.matches(db) && !db.is_files();
+        self.dbs.lock().keys().find(is_wanted).cloned()
     }
 
     fn in_use(&self) -> Vec<DbName> {

@@ -493,7 +493,10 @@ mod tests {
         node.put("other", 1, 1);
         // Another replica asks in between.
         positions.list(1, wanted, None);
+        let looks = || node.look_count.load(std::sync::atomic::Ordering::Relaxed);
+        let before = looks();
         let second = positions.list(1, wanted, first.name.as_deref());
+        assert!(looks() - before < 10, "it has looked at idle databases");
         assert!(second.is_partial);
         assert_eq!(second.token.len(), 1);
         assert!(

@@ -7,7 +7,7 @@ use std::time::Instant;
 use super::token::Standing;
 use litefs_base::illness::{HeldOutput, Illness};
 pub use litefs_base::output::{Confirming, InFlight, Marking};
-use litefs_base::{Changes, DbName};
+use litefs_base::{Changes, DatabaseFilter, DbName};
 
 /// Where writes go, as this node knows.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -144,6 +144,8 @@ pub trait ProxyNode: Send + Sync + 'static {
     }
     /// Databases that there are.
     fn databases(&self) -> Vec<DbName>;
+    /// Returns one of the program's databases that a filter takes.
+    fn any_database(&self, filter: &DatabaseFilter) -> Option<DbName>;
     /// Returns the databases for which [`is_captured`](ProxyNode::is_captured) or
     /// [`is_seen`](ProxyNode::is_seen) may be false. Idle databases cost nothing.
     fn in_use(&self) -> Vec<DbName>;

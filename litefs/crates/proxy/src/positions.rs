@@ -122,9 +122,7 @@ impl Positions {
         if !wanted.or_all {
             return None;
         }
-        let is_found = |db: &DbName| wanted.filter.matches(db) && !db.is_files();
-        let found =
-            (wanted.only.clone()).or_else(|| self.node.databases().into_iter().find(is_found));
+        let found = (wanted.only.clone()).or_else(|| self.node.any_database(&wanted.filter));
         self.all_if_misnamed(&wanted.filter, found.as_slice())
     }
 

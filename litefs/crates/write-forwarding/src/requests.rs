@@ -65,14 +65,8 @@ impl Borrower {
                 .get()
                 .is_some_and(|name| name == db.name().as_str())
         };
-        let mut count = 0;
-        let found = store.matching(|db| {
-            let is_wanted = count <= MAX_DATABASE_COUNT
-                && all.matches(db.name())
-                && !is_probe(db)
-                && !db.name().is_files();
-            count += usize::from(is_wanted);
-            is_wanted
+        let found = store.some_matching(MAX_DATABASE_COUNT + 1, |db| {
+            all.matches(db.name()) && !is_probe(db) && !db.name().is_files()
         });
         Some(found)
             .filter(|found| found.len() <= MAX_DATABASE_COUNT)
