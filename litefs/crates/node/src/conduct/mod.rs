@@ -105,7 +105,7 @@ impl Watcher {
             };
             known = tokio::task::spawn_blocking(sample).await.ok();
             let is_programs = |db: &Db| !db.name().is_files() && !is_probe(db.name().as_str());
-            let has_database = |store: Arc<Store>| !store.matching(is_programs).is_empty();
+            let has_database = |store: Arc<Store>| !store.some_matching(1, is_programs).is_empty();
             if count >= FIRST_REQUESTS || store.upgrade().is_none_or(has_database) {
                 pause = (pause * 8).min(LONGEST_PAUSE);
             }
@@ -130,6 +130,7 @@ impl Watcher {
         is_starting: bool,
     ) -> (Vec<Finding>, Conduct) {
         let has_served = !pages.is_empty();
+        let has_none = databases.iter().all(|db| db.name().is_files());
         let mut conduct = self.of_pages(databases, pages);
         let Some(work_dir) = &self.work_dir else {
             return (Vec::new(), conduct);
@@ -151,21 +152,21 @@ impl Watcher {
         // Beside a replicated database, a program may read a table of its own, such as GeoIP.
         outside.retain(|path| {
             path.symlink_metadata().is_ok_and(|file| file.is_file())
-                && (databases.is_empty() || self.was_written(path))
+                && (has_none || self.was_written(path))
         });
         // A directory that has the node's own files is not the program's alone.
         let is_shared = self.own_dirs.iter().any(|dir| dir.starts_with(work_dir));
         let walk = (!is_shared).then(|| written_files::walk(work_dir, self.since_ms));
         if let Some(walk) = walk.flatten() {
             // Otherwise such a file is more likely an export.
-            outside.extend(walk.databases.into_iter().filter(|_| databases.is_empty()));
+            outside.extend(walk.databases.into_iter().filter(|_| has_none));
             // Until it listens, a program may still build what all nodes will have.
             conduct.files = (!is_starting).then_some(walk.places);
         }
         let short = |path: &PathBuf| path.strip_prefix(work_dir).unwrap_or(path).to_owned();
         let seen = Databases {
             outside: outside.iter().take(MAX_DATABASE_COUNT).map(short).collect(),
-            is_mount_unused: databases.is_empty() && has_served,
+            is_mount_unused: has_none && has_served,
         };
         let mut found = program::check_databases(&self.mount, &seen);
         found.extend(store);
