@@ -28,6 +28,7 @@ mod volume_sync;
 
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::fs;
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -177,6 +178,9 @@ impl Store {
             say_original(meta);
             return None;
         }
+        if remove_if_unused(meta) {
+            return None;
+        }
         let Some(name) = Db::recorded_name(&*self.node.disk, meta) else {
             tracing::error!(
                 path = %path.display(), why,
@@ -283,6 +287,14 @@ impl Store {
     pub fn matching(&self, mut is_wanted: impl FnMut(&Db) -> bool) -> Vec<Arc<Db>> {
         let dbs = self.dbs.read();
         dbs.values().filter(|db| is_wanted(db)).cloned().collect()
+    }
+
+    /// Returns up to `count` of the databases that `is_wanted`, and looks at no further ones.
+    #[must_use]
+    pub fn some_matching(&self, count: usize, is_wanted: impl Fn(&Db) -> bool) -> Vec<Arc<Db>> {
+        let dbs = self.dbs.read();
+        let wanted = dbs.values().filter(|db| is_wanted(db));
+        wanted.take(count).cloned().collect()
     }
 
     /// Returns databases that could not be opened, with why.
@@ -498,8 +510,19 @@ fn make_meta(disk: &dyn Disk, metas: &Path, name: &DbName) -> Result<PathBuf, Db
         disk.sync_dir(steps::MAKE_SYNC, &meta)?;
         disk.sync_dir(steps::MAKE_SYNC, metas)
     };
-    write().map_err(DbError::io("write", &path))?;
+    write()
+        .inspect_err(|_| _ = remove_if_unused(&meta))
+        .map_err(DbError::io("write", &path))?;
     Ok(meta)
+}
+
+/// Removes a database's directory that has no file but its name, as when a kill or a full disk has
+/// interrupted [`make_meta`]. Returns whether it is gone.
+fn remove_if_unused(meta: &Path) -> bool {
+    let is_name = |entry: io::Result<fs::DirEntry>| entry.is_ok_and(|it| it.file_name() == "name");
+    fs::read_dir(meta).is_ok_and(|mut entries| entries.all(is_name))
+        && litefs_base::files::if_found(fs::remove_file(meta.join("name"))).is_ok()
+        && fs::remove_dir(meta).is_ok()
 }
 
 /// A database of the original LiteFS may be the only copy there is.

@@ -193,6 +193,24 @@ fn a_damaged_database_name_is_reported_and_its_directory_kept() {
 }
 
 #[test]
+fn a_directory_of_a_database_that_was_never_made_goes_without_an_error() {
+    testkit::require_mount!();
+    let mut pair = Pair::new("wal");
+    pair.stop(false);
+    let dirs = ["00", "01", "02"].map(|name| pair.primary.data().join("dbs").join(name));
+    for dir in &dirs {
+        fs::create_dir(dir).unwrap();
+    }
+    fs::write(dirs[1].join("name"), "").unwrap();
+    fs::write(dirs[2].join("name"), "").unwrap();
+    fs::write(dirs[2].join("other"), "may be needed").unwrap();
+    pair.check("directories without a name");
+    let log = pair.primary.log();
+    let fates = dirs.map(|dir| (dir.exists(), log.contains(dir.to_str().unwrap())));
+    assert_eq!(fates, [(false, false), (false, false), (true, true)]);
+}
+
+#[test]
 #[ignore = "nightly"]
 fn damaged_files_about_the_node_do_not_keep_it_from_starting() {
     testkit::require_mount!();
