@@ -25,7 +25,10 @@ fn descriptors(node: &Node) -> usize {
 fn inotify_watches(node: &Node) -> usize {
     let infos = fs::read_dir(format!("/proc/{}/fdinfo", node.pid())).unwrap();
     let texts = infos.filter_map(|entry| fs::read_to_string(entry.unwrap().path()).ok());
-    texts.map(|text| text.matches("inotify wd:").count()).sum()
+    // The daemon has two descriptors of its inotify instance.
+    let lines = texts.flat_map(|text| Vec::from_iter(text.lines().map(str::to_owned)));
+    std::collections::HashSet::<String>::from_iter(lines.filter(|it| it.starts_with("inotify wd:")))
+        .len()
 }
 
 fn resident_mib(node: &Node) -> u64 {

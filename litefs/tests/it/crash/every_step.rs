@@ -457,10 +457,7 @@ const UNREACHED_BY_PRIMARY: &[(&str, &str)] = &[
     ),
     ("apply", "a replica applies"),
     ("copy:", "a replica receives page copies"),
-    (
-        "log.prepare",
-        "when each record is synced, as for a quorum; the tests of the log do that",
-    ),
+    ("log.prepare", "at times: when a log is synced often"),
     (
         "log.append:cut",
         "after a failed write only; the tests of the log cut there",
@@ -544,10 +541,7 @@ const UNREACHED_BY_REPLICA: &[(&str, &str)] = &[
     ("capture.", "a primary captures"),
     ("commit:", "a primary commits"),
     ("drop:record", "a primary records that a file is gone"),
-    (
-        "log.prepare",
-        "when each record is synced, as for a quorum; the tests of the log do that",
-    ),
+    ("log.prepare", "at times: when a log is synced often"),
     (
         "log.append:cut",
         "after a failed write only; the tests of the log cut there",
