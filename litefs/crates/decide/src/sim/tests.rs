@@ -92,6 +92,10 @@ fn no_row_overtakes_its_file() {
     let counts = invariants_hold(FIRST_FILES_SEED, 10, 300);
     assert!(counts.contains_key("rows come before their files"));
     invariants_hold(FIRST_FILES_SEED + FIRST_GATED_SEED, 2, 50);
+    // Lost files come back beside a database that began without them.
+    if let Err(failure) = run_seeds(24_035_571_421, 1, &[]) {
+        panic!("{}", explain(&failure));
+    }
     for mutant in [Mutant::RowsOvertake, Mutant::FilesFetchedWithRows] {
         let found = run_seeds(FIRST_FILES_SEED, 50, &[mutant]).err();
         assert!(

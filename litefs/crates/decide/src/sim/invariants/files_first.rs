@@ -1,14 +1,16 @@
 //! A node takes no row, and opens writes with none, unless it has the file that the row names
 //! (INV-FILES-2).
 //!
-//! Two kinds of rows are exempt. A power cut or a lost disk may take an unconfirmed file from the
-//! primary. And a row that one epoch has lost can come back in the next, without its file,
-//! if a row of that epoch stays too (INV-TAKEOVER-4).
+//! Three kinds of rows are exempt. A power cut or a lost disk may take an unconfirmed file from the
+//! primary. A row that one epoch has lost can come back in the next, without its file, if a row of
+//! that epoch stays too (INV-TAKEOVER-4). And if the lost files come back, a database that began in
+//! that epoch may stay on the winner without its own (INV-TAKEOVER-3).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::Invariant;
 use crate::sim::client::{News, Opened};
+use crate::sim::store::Tx;
 use crate::sim::world::World;
 use litefs_base::DbName;
 
@@ -16,6 +18,8 @@ use litefs_base::DbName;
 pub(super) struct FilesFirst {
     /// The database and the file of each row.
     named: BTreeMap<u64, (DbName, u64)>,
+    /// The last epoch that was opened, and the transactions that it began with.
+    last: (u64, BTreeMap<DbName, BTreeSet<u64>>),
 }
 
 fn is_excused(world: &World, file: u64) -> bool {
@@ -27,6 +31,14 @@ impl FilesFirst {
         let has = |db: &DbName, id: &u64| opened.dbs.get(db).is_some_and(|it| it.contains(id));
         self.named.retain(|row, (db, _)| has(db, row));
         let (files, Opened { node, epoch, .. }) = (DbName::files(), opened);
+        let (last, began_with) = std::mem::replace(&mut self.last, (*epoch, opened.dbs.clone()));
+        let was_lost = |tx: &Tx| {
+            tx.epoch < last && !(began_with.get(&files)).is_some_and(|it| it.contains(&tx.id))
+        };
+        let kept = (world.nodes.get(node)).and_then(|node| node.disk.dbs.get(&files));
+        if kept.is_some_and(|files| files.log.iter().any(was_lost)) {
+            self.named.retain(|_, (db, _)| began_with.contains_key(db));
+        }
         let mut all = self.named.iter();
         match all.find(|(_, (_, file))| !has(&files, file) && !is_excused(world, *file)) {
             Some((row, (db, file))) => Err(format!(
