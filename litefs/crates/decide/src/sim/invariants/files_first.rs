@@ -3,13 +3,13 @@
 //!
 //! Three kinds of rows are exempt. A power cut or a lost disk may take an unconfirmed file from the
 //! primary. A row that one epoch has lost can come back in the next, without its file, if a row of
-//! that epoch stays too (INV-TAKEOVER-4). And if the lost files come back, a database that began in
-//! that epoch may stay on the winner without its own (INV-TAKEOVER-3).
+//! that epoch stays too (INV-TAKEOVER-4). And if the lost files come back, an unconfirmed row of a
+//! database that began in that epoch may stay without its own (INV-TAKEOVER-3).
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::Invariant;
-use crate::sim::client::{News, Opened};
+use crate::sim::client::{News, Opened, Promise};
 use crate::sim::store::Tx;
 use crate::sim::world::World;
 use litefs_base::DbName;
@@ -18,6 +18,8 @@ use litefs_base::DbName;
 pub(super) struct FilesFirst {
     /// The database and the file of each row.
     named: BTreeMap<u64, (DbName, u64)>,
+    /// The rows that a quorum has acknowledged, or that a response has shown.
+    confirmed: BTreeSet<u64>,
     /// The last epoch that was opened, and the transactions that it began with.
     last: (u64, BTreeMap<DbName, BTreeSet<u64>>),
 }
@@ -37,7 +39,9 @@ impl FilesFirst {
         };
         let kept = (world.nodes.get(node)).and_then(|node| node.disk.dbs.get(&files));
         if kept.is_some_and(|files| files.log.iter().any(was_lost)) {
-            self.named.retain(|_, (db, _)| began_with.contains_key(db));
+            self.named.retain(|row, (db, file)| {
+                has(&files, file) || began_with.contains_key(db) || self.confirmed.contains(row)
+            });
         }
         let mut all = self.named.iter();
         match all.find(|(_, (_, file))| !has(&files, file) && !is_excused(world, *file)) {
@@ -54,6 +58,10 @@ impl Invariant for FilesFirst {
         for news in &world.client.news {
             match news {
                 News::Names { db, row, file } => _ = self.named.insert(*row, (db.clone(), *file)),
+                News::Committed(commit) if matches!(commit.promise, Promise::Quorum { .. }) => {
+                    self.confirmed.insert(commit.id);
+                }
+                News::Released { tx, .. } => _ = self.confirmed.insert(*tx),
                 News::Opened(opened) => self.opened(world, opened)?,
                 News::Took { node, row } => {
                     let dbs = world.nodes.get(node).map(|it| &it.disk.dbs);
