@@ -125,7 +125,7 @@ pub(crate) fn ending(plan: &Plan, outcome: Outcome, dir: &Path) -> String {
             commands.doctor,
             commands.add_region
         );
-        out += "Replicas are no backup. This line in litefs.yml makes one:\n  \
+        out += "Replicas are no backup. If litefs.yml has none yet, add this line:\n  \
             backup: {url: \"s3://BUCKET/app\"}\n";
     }
     out

@@ -248,7 +248,8 @@ fn plan_all(args: &Args, source: &Source, target: Target) -> anyhow::Result<Plan
 fn ask_primary(args: &Args, db: &DbName, target: Target) -> anyhow::Result<Done> {
     let query = [("name", db.to_string())].into_iter();
     let query = query.chain(when::parameters(target, args.history));
-    let done = super::ask(&args.source.node, "/v1/restore", query, "restoring")?;
+    let mut done: Copied = super::ask(&args.source.node, "/v1/restore", query, "restoring")?;
+    done.left_files &= !args.all;
     Ok(report_cluster(args, db, &done))
 }
 
@@ -411,10 +412,10 @@ fn import_into_cluster(
 
 fn report_cluster(args: &Args, db: &DbName, done: &Copied) -> Done {
     when::warn_if_diverged(done.is_diverged);
-    if done.left_files && !args.all {
+    if done.left_files {
         eprintln!(
             "note: replicated files are not restored, so a restored row may name a file that is \
-             gone. --all in place of --db restores rows and files to one moment"
+             gone. `litefs restore --all --timestamp TIME` restores rows and files of one moment"
         );
     }
     let (db, url) = (db.as_str(), &args.source.node.url);

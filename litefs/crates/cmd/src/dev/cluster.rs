@@ -292,17 +292,24 @@ impl Cluster {
             false => HEAD_START,
         };
         if program.migrates() {
-            self.wait_for("the migration", Duration::MAX, |_| Ok(migrated.exists()))?;
+            self.wait_for("the migration", Duration::MAX, |cluster| {
+                cluster.check_first_program()?;
+                Ok(migrated.exists())
+            })?;
         }
         let began = Instant::now();
         self.wait_for("the program", Duration::MAX, |cluster| {
-            // A member of a cluster outlives its program, to keep its vote.
-            let illness = cluster.nodes[0].overview().and_then(|view| view.illness);
-            if let Some(illness) = illness.filter(|it| it.cause == Cause::Program) {
-                bail!(illness.why);
-            }
+            cluster.check_first_program()?;
             Ok(cluster.port_hint().is_none() || began.elapsed() > patience)
         })
+    }
+
+    /// Fails if the first node's program keeps failing. A voter outlives its program.
+    fn check_first_program(&self) -> anyhow::Result<()> {
+        match self.nodes[0].overview().and_then(|view| view.illness) {
+            Some(illness) if illness.cause == Cause::Program => bail!(illness.why),
+            _ => Ok(()),
+        }
     }
 
     /// Until its program listens, a replica leaves its requests to the primary, and shows no trap.
