@@ -197,7 +197,7 @@ fn a_directory_of_a_database_that_was_never_made_goes_without_an_error() {
     testkit::require_mount!();
     let mut pair = Pair::new("wal");
     pair.stop(false);
-    let dirs = ["00", "01", "02"].map(|name| pair.primary.data().join("dbs").join(name));
+    let dirs = [0, 1, 2].map(|no| pair.primary.data().join(format!("dbs/{no:016x}")));
     for dir in &dirs {
         fs::create_dir(dir).unwrap();
     }
