@@ -118,7 +118,7 @@ checks! {
         "Its disk is slow or hangs, or its machine is busy. It may have further findings.";
 
     DIVERGED "diverged-transactions" Danger
-        "Programs were told that these commits took place, and the cluster does not have them.";
+        "The cluster does not have these changes. A program may have been told that they succeeded.";
     NO_PRIMARY "no-primary" Danger
         "No node takes writes.";
     SILENT_NODE "silent-node" Danger

@@ -128,6 +128,8 @@ pub(super) fn find(inputs: &Inputs<'_>, framework: &Framework, reasons: &mut Rea
         }
     }
     if dirs.is_empty() && !is_chosen {
+        let how = "no uploads are replicated. If the program stores any, name their directory with --files";
+        reasons.say("files", "none", how);
         warn_of_hints(inputs, framework, reasons);
     }
     if !dirs.is_empty() || inputs.flag(REMEMBERED).is_some() {

@@ -62,7 +62,11 @@ fn a_setting_or_a_usual_directory_names_the_uploads() {
     ] {
         let want = Some(format!("/litefs/{name}")).filter(|_| !name.is_empty());
         let report = with(files).init("--migrate none");
-        assert_eq!(report.value("files"), want.unwrap_or_default(), "{files:?}");
+        assert_eq!(
+            report.value("files"),
+            want.unwrap_or("none".to_owned()),
+            "{files:?}"
+        );
     }
 }
 
@@ -110,7 +114,7 @@ fn a_directory_with_the_program_or_the_nodes_data_is_not_linked() {
     for path in [".", "/", "/app", "../up", "/var/lib", "/litefs", "'a*'"] {
         let report = with(&[]).init(&format!("--files {path}"));
         assert!(
-            report.value("files").is_empty() && report.says("are not replicated"),
+            report.value("files") == "none" && report.says("are not replicated"),
             "{path}"
         );
     }
