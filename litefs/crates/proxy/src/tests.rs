@@ -141,7 +141,13 @@ impl Site {
     }
 }
 
-fn say(mut tcp: TcpStream, answer: &str) {
+/// Responds and closes. Without the header, the proxy could send a write into the closing
+/// connection, and would have to report that its outcome is unknown.
+fn say(tcp: TcpStream, answer: &str) {
+    say_and_stay(&tcp, &format!("{answer}\r\nConnection: close"));
+}
+
+fn say_and_stay(mut tcp: &TcpStream, answer: &str) {
     // The proxy may have left.
     let _ = write!(tcp, "HTTP/1.1 {answer}\r\nContent-Length: 0\r\n\r\n");
 }
@@ -315,8 +321,9 @@ fn a_websocket_has_the_slot_of_its_connection() {
 
 #[test]
 fn the_proxy_adds_at_most_one_kib_to_a_head() {
-    const HEAD: &str = "200 OK\r\nDate: x\r\nConnection: close\r\nAccess-Control-Allow-Origin: *";
-    let own_len = format!("HTTP/1.1 {HEAD}\r\nContent-Length: 0\r\n\r\n").len();
+    const HEAD: &str = "200 OK\r\nDate: x\r\nAccess-Control-Allow-Origin: *";
+    let own_len =
+        format!("HTTP/1.1 {HEAD}\r\nConnection: close\r\nContent-Length: 0\r\n\r\n").len();
     let cookies: String = (0..64).map(|i| format!("__txid_{i}=x; ")).collect();
     for (count, name_len) in [(1, 1), (100, 3), (100, 44), (100, 240)] {
         let site = site(|_| {}, |_, tcp| say(tcp, HEAD));

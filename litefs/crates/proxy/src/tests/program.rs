@@ -10,7 +10,7 @@ use super::*;
 fn name_port(mut tcp: TcpStream) {
     let port = tcp.peer_addr().unwrap().port();
     loop {
-        say(tcp.try_clone().unwrap(), &format!("200 OK\r\nPort: {port}"));
+        say_and_stay(&tcp, &format!("200 OK\r\nPort: {port}"));
         if read_head(&mut tcp).is_none() {
             return;
         }
@@ -63,7 +63,7 @@ fn an_idle_connection_is_closed_and_a_slow_response_is_not() {
 
 #[test]
 fn no_write_is_sent_on_a_connection_whose_end_the_program_has_announced() {
-    let site = site(|_| {}, |_, tcp| say(tcp, "200 OK\r\nConnection: close"));
+    let site = site(|_| {}, |_, tcp| say(tcp, "200 OK"));
     for _ in 0..50 {
         let head = site.ask("POST / HTTP/1.1");
         assert!(head.starts_with("HTTP/1.1 200 "), "{head}");
