@@ -86,6 +86,31 @@ fn a_program_with_a_loop_of_its_own_writes() {
 }
 
 #[test]
+fn a_loan_that_waits_for_a_slow_loop_gives_way_to_the_primary() {
+    let dir = testkit::fixture!();
+    require_tracing!();
+    let (primary, replica) = pair(dir.path(), "sqlite");
+    let (slow, writer) = (impatient(&replica), primary.open("a.db"));
+    writer.busy_timeout(Duration::from_millis(500)).unwrap();
+    let is_lent = || {
+        let log = primary.log();
+        log.matches("lent to another node").count() > log.matches("taken back from").count()
+    };
+    wait_for("a write of the primary during such a loan", || {
+        // After these pauses the replica expects the next try in 0.8 s.
+        let is_refused = [800, 50].map(|ms| {
+            let is_refused = slow.execute_batch("BEGIN IMMEDIATE; COMMIT").is_err();
+            std::thread::sleep(Duration::from_millis(ms));
+            is_refused
+        });
+        let has_written = is_refused == [true; 2] && is_lent() && insert(&writer, "row").is_ok();
+        // So long a pause ends the series of tries.
+        std::thread::sleep(Duration::from_millis(1200));
+        has_written
+    });
+}
+
+#[test]
 fn the_blocking_kind_serves_a_program_without_a_busy_timeout() {
     let dir = testkit::fixture!();
     let (primary, replica) = pair(dir.path(), "sqlite-blocking");

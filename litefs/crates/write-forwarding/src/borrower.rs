@@ -526,8 +526,9 @@ impl Borrower {
                     let (this, borrowed) = (this.clone(), borrowed.clone());
                     tokio::task::spawn_blocking(move || this.send_logged(&borrowed));
                 }
-                if Arc::strong_count(&borrowed.requests) > 1 {
-                    // Only a renewal or a commit tells that another node waits.
+                if is_expected || Arc::strong_count(&borrowed.requests) > 1 {
+                    // The loan stays although it is idle. Only a renewal or a commit tells that
+                    // another node waits.
                     renew_at = renew_at.min(tokio::time::Instant::now() + LOAN_IDLE);
                 }
                 if tokio::time::Instant::now() < renew_at {
