@@ -79,6 +79,11 @@ class Cluster:
     def config(self, region: str) -> str:
         return (self.directory / ".nodes" / region / "litefs.yml").read_text()
 
+    def has_loans(self) -> bool:
+        """Returns whether a primary has lent a database, and not taken it back."""
+        logs = "".join(it.read_text() for it in self.directory.glob(".nodes/*/log"))
+        return logs.count("lent to another node") > logs.count("taken back from another node")
+
     def program_port(self, region: str) -> int:
         """Returns the port behind the proxy."""
         return int(re.findall(r"target: \S+:(\d+)", self.config(region))[0])

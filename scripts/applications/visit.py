@@ -127,6 +127,8 @@ class Visit:
         for browser.port, path in itertools.product(replicas, paths):
             with contextlib.suppress(Failure):  # without the proxy, a replica may be behind
                 browser.get(path)
+        # The first request from Singapore would wait for these loans, and its twin would not.
+        wait("the end of the first visitor's loans", lambda: not self.cluster.has_loans(), 0.05)
         return browser
 
     def compare(
