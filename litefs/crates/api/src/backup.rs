@@ -183,7 +183,7 @@ pub fn routes(node: Option<Node>) -> Table {
             .optional("name", "only this database")
             .optional(
                 "take-over",
-                "`true` makes this cluster's history that of the backup",
+                "`true` makes the backup follow this cluster's history",
             )
             .of(Form::Flag)
             .to(upload),
@@ -197,7 +197,7 @@ pub fn routes(node: Option<Node>) -> Table {
             .does("replaces a database by one of its states")
             .to(restore),
         of_state(Route::post("/v1/branch", Need::WRITE, Kind::Copy))
-            .does("makes a new database of the present or a past state")
+            .does("copies the current or a past state into a new database")
             .required("new", "the new database")
             .to(branch),
     ];

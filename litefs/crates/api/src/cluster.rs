@@ -355,8 +355,8 @@ fn routes_of_each_node(node: Option<Node>) -> Table {
             .optional("node", "also shows whether this former member may return")
             .to(overview),
         Route::post("/v1/cluster/recover", Need::ADMIN, Kind::Change)
-            .does("goes on after the loss of a majority")
-            .required("survivors", "the new voters: node ids, with commas")
+            .does("recovers the cluster after most voters are lost")
+            .required("survivors", "the new voters' ids, separated by commas")
             .to(recover),
         Route::post(HOLD_PATH, Need::ADMIN, Kind::Change)
             .does("keeps the primary's role here while the connection is open")
@@ -414,7 +414,10 @@ fn routes_of_primary(node: Option<Node>) -> Table {
         Route::post("/v1/cluster/durability", Need::ADMIN, Kind::Change)
             .does("sets the durability of the cluster")
             .required("value", "`async`, `bounded`, `gated` or `quorum`")
-            .optional("db", "only of this database; `value` may be `default`")
+            .optional(
+                "db",
+                "sets it for this database only. `value` may then be `default`",
+            )
             .to(durability),
         Route::post("/v1/cluster/preferred-region", Need::ADMIN, Kind::Change)
             .does("sets the primary's region")

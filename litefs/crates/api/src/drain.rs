@@ -48,7 +48,10 @@ pub fn routes(node: Option<Node>) -> Table {
         Route::post("/v1/drain", Need::ADMIN, Kind::Change)
             .does("drains this node, and says whether it is safe to stop")
             .see(PAGE)
-            .optional("idle", "how long no request must arrive; `2s` by default")
+            .optional(
+                "idle",
+                "how long the node must be without requests; `2s` by default",
+            )
             .optional("timeout", "how long to wait; `30s` by default")
             .to(drain),
         Route::delete("/v1/drain", Need::ADMIN, Kind::Change)

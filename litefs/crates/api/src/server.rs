@@ -286,7 +286,7 @@ pub fn routes(server: Option<Server>) -> Table {
             .required("name", "the database")
             .optional(
                 "restore",
-                "`public`, or `MODE:UID:GID` if it is private: the body is from a backup",
+                "marks a body from a backup: `public`, or `MODE:UID:GID` for a private database",
             )
             .takes(Content::Database)
             .relayed()

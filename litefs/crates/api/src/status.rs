@@ -600,10 +600,10 @@ pub trait StatusApi: Send + Sync + 'static {
 
 /// Declares the route.
 pub fn routes(node: Option<Arc<dyn StatusApi>>) -> Table {
-    let detail = "`databases` leaves the findings out, and `nodes` the databases too. With \
-                  `checked`, the nodes first repeat all checks of `litefs doctor`. `usage` is `nodes` \
-                  with the counters of `litefs cost`, and `history` with those of ten minutes. `summary` has counters, few databases, and no \
-                  copies that have caught up";
+    let detail = "`databases` omits the findings. `nodes` also omits the databases. `checked` \
+                  first repeats all checks of `litefs doctor`. `usage` is like `nodes`, plus the \
+                  counters of `litefs cost`. `history` adds ten minutes of those counters. \
+                  `summary` has counters and a few databases, and omits copies that have caught up";
     let route = Route::get("/v1/status", Need::Observer, Kind::Report)
         .does("asks all nodes for their state")
         .see("operate/monitoring.md")
@@ -611,13 +611,13 @@ pub fn routes(node: Option<Arc<dyn StatusApi>>) -> Table {
         .optional("detail", detail)
         .optional(
             "db",
-            "a summary lists only databases whose name contains this",
+            "with `detail=summary`, only databases whose name contains this text",
         )
         .optional(
             "choice",
-            "for nodes: the primary chooses the databases of a summary",
+            "used between nodes, to let the primary choose a summary's databases",
         )
-        .optional("pick", "for nodes: the databases of a summary")
+        .optional("pick", "used between nodes, to name a summary's databases")
         .to(status);
     Table::new(node, [route])
 }

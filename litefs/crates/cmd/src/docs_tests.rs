@@ -392,7 +392,7 @@ const LIMITS: &[(&str, &str, &str)] = &[
         "MAX_HEAD_LEN: usize = 128 << 10;",
     ),
     (
-        "32 KiB from all but nodes",
+        "clients may send only 32 KiB",
         "api/connection.rs",
         "MAX_CLIENT_HEAD_LEN: usize = 32 << 10;",
     ),
@@ -467,7 +467,7 @@ const LIMITS: &[(&str, &str, &str)] = &[
         "DEFAULT_RETENTION_SIZE_BYTES: u64 = 1 << 30;",
     ),
     (
-        "while they have 256 MiB together",
+        "all copies fit in 256 MiB",
         "db/diverged/mod.rs",
         "KEPT_BYTES: u64 = 256 << 20;",
     ),

@@ -5,10 +5,7 @@ use std::collections::BTreeSet;
 use litefs_api::limits::RULES;
 use litefs_api::routes::*;
 
-const PAGE: &str = concat!(
-    env!("CARGO_MANIFEST_DIR"),
-    "/../../../docs/reference/http-api.md"
-);
+const DOCS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../../docs");
 
 /// Returns all routes of a node.
 fn all() -> Vec<Route> {
@@ -69,26 +66,28 @@ fn table_of_limits() -> String {
 
 #[test]
 fn the_manual_has_the_table_of_routes() {
-    let page = std::fs::read_to_string(PAGE).unwrap();
-    let mut wanted = page.clone();
-    for (name, table) in [
-        ("routes for programs", table_of_routes(false)),
-        ("routes between nodes", table_of_routes(true)),
-        ("limits", table_of_limits()),
+    let (api, internal) = ("reference/http-api.md", "internals/routes.md");
+    for (file, name, table) in [
+        (api, "routes for programs", table_of_routes(false)),
+        (internal, "routes between nodes", table_of_routes(true)),
+        (internal, "limits", table_of_limits()),
     ] {
+        let path = format!("{DOCS}/{file}");
+        let page = std::fs::read_to_string(&path).unwrap();
         let mark = format!("<!-- generated from the code: {name} -->\n\n");
-        let (before, rest) = wanted.split_once(&mark).expect(&mark);
+        let (before, rest) = page.split_once(&mark).expect(&mark);
         let after = rest.find("\n\n").map_or("", |end| &rest[end + 1..]);
-        wanted = format!("{before}{mark}{table}{after}");
+        let wanted = format!("{before}{mark}{table}{after}");
+        if std::env::var_os("LITEFS_BLESS").is_some() {
+            std::fs::write(path, wanted).unwrap();
+            continue;
+        }
+        assert!(
+            page == wanted,
+            "docs/{file} differs from the routes in the code. Write it again with\n    \
+             LITEFS_BLESS=1 cargo test -p litefs-node the_manual_has_the_table_of_routes"
+        );
     }
-    if std::env::var_os("LITEFS_BLESS").is_some() {
-        return std::fs::write(PAGE, wanted).unwrap();
-    }
-    assert!(
-        page == wanted,
-        "docs/reference/http-api.md differs from the routes in the code. Write it again with\n    \
-         LITEFS_BLESS=1 cargo test -p litefs-node the_manual_has_the_table_of_routes"
-    );
 }
 
 #[test]

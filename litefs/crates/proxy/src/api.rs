@@ -49,12 +49,12 @@ pub fn routes(front: Option<&Front>) -> Table {
             .optional("timeout", "such as `5s`")
             .optional(
                 "confirmed",
-                "`true` waits until all that programs here can have seen is confirmed",
+                "`true` waits until every commit visible on this node is confirmed",
             )
             .of(Form::Flag)
             .optional(
                 "history",
-                "with `confirmed`: the history number from before the work began",
+                "with `confirmed`, the `Litefs-History` number from before your work began",
             )
             .may_fail(
                 409,
@@ -67,7 +67,10 @@ pub fn routes(front: Option<&Front>) -> Table {
             .optional("db", "only these databases")
             .optional("or_all", "`true` shows all if `db` does not exist")
             .of(Form::Flag)
-            .optional("since", "only changes after this `list`")
+            .optional(
+                "since",
+                "shows only the changes since the response with this `list` field",
+            )
             .to(positions_route),
     ];
     Table::new(desk, routes)
