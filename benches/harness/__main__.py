@@ -9,6 +9,7 @@ from contextlib import contextmanager, nullcontext
 from . import (
     account,
     backup_rows,
+    built_in,
     capped,
     cost,
     cpu_rows,
@@ -33,6 +34,8 @@ PARTS = {
     "speed": speed.run,
     "account": account.run,
     "peers": peers.run,
+    "failover": built_in.failover,
+    "start": built_in.start,
     "growth": growth.run,
     "small": small.run,
     "capped": capped.run,

@@ -12,7 +12,7 @@ import re
 import sqlite3
 import threading
 import time
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing, contextmanager
@@ -61,7 +61,7 @@ def run(options: Options, s3: stores.S3) -> None:
         Case("one idle database", 1, 0),
         Case("one commit a second", 1, 1),
         Case("20 commits a second", 1, 20),
-        Case(f"{many:,} databases, one commit a second", many, 1),
+        Case(f"one commit a second, spread over {many:,} databases", many, 1),
     ]
     with ExitStack() as stack:
         theirs = [stack.enter_context(litestream(s3, case)) for case in cases]
@@ -70,19 +70,24 @@ def run(options: Options, s3: stores.S3) -> None:
         contenders = [one for pair in zip(ours, theirs, strict=True) for one in pair]
         time.sleep(max(settled_at - time.monotonic(), 0))
         results = count_all(contenders, options.counted_seconds)
-        report.table(
-            f"Requests a day, scaled from {options.counted_seconds:g} s",
-            *("", "", "commits made", *(", ".join(kinds) for kinds in COLUMNS)),
-            *("all", "$ a month"),
-        )
-        for contender, (commit_count, counts) in zip(contenders, results, strict=True):
-            daily = {kind: counts[kind] * DAY_SECONDS / options.counted_seconds for kind in PRICES}
-            dollars = sum(daily[kind] * PRICES[kind] / 1000 for kind in PRICES) * MONTH_DAYS
-            report.row(
-                *(contender.case.title, contender.system, f"{commit_count:,}"),
-                *(number(sum(daily[kind] for kind in kinds)) for kinds in COLUMNS),
-                *(f"**{number(sum(daily.values()))}**", f"{dollars:,.2f}"),
-            )
+        print_tables(contenders, results, options.counted_seconds)
+
+
+def print_tables(
+    contenders: list[Contender], results: list[tuple[int, Counter[str]]], seconds: float
+) -> None:
+    totals: dict[Case, list[str]] = defaultdict(list)
+    names = [", ".join(kinds) for kinds in COLUMNS]
+    report.table(f"Requests a day, scaled from {seconds:g} s", "", "commits made", *names)
+    for (system, case, *_), (commit_count, counts) in zip(contenders, results, strict=True):
+        daily = {kind: counts[kind] * DAY_SECONDS / seconds for kind in PRICES}
+        cells = (number(sum(daily[kind] for kind in kinds)) for kinds in COLUMNS)
+        report.row(f"{case.title}: {system}", f"{commit_count:,}", *cells)
+        dollars = sum(daily[kind] * PRICES[kind] / 1000 for kind in PRICES) * MONTH_DAYS
+        totals[case].append(f"{number(sum(daily.values()))} ({dollars:,.2f})")
+    report.table("All requests a day (dollars a month)", "", "litefs", "Litestream")
+    for case, both in totals.items():
+        report.row(case.title, *both)
 
 
 @contextmanager

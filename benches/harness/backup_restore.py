@@ -64,8 +64,8 @@ def run(options: Options, s3: stores.S3) -> None:
             report.table(
                 f"Restore of {options.restore_mib:,} MiB and {UPLOAD_COUNT} later uploads,"
                 f" beside Litestream {output(need(LITESTREAM), 'version')}",
-                *("from", "litefs, s", "peak MB", "Litestream, s", "peak MB"),
-                *("times as fast", "outputs"),
+                *("from", "litefs, s", "peak MB of litefs"),
+                *("Litestream, s", "peak MB of Litestream", "times as fast", "outputs"),
             )
             for store, url in urls(top, s3).items():
                 empty_log(node)

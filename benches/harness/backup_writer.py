@@ -48,7 +48,7 @@ class Run(NamedTuple):
 def run(options: Options, s3: stores.S3) -> None:
     report.table(
         "Commits of one row with the backup on, as a ratio to those without",
-        *("", "store", "without, a second", "ratio", "greatest lag, s"),
+        *("", "without, a second", "ratio", "greatest lag, s"),
         *("longest upload of the rest, s", "restarts in all runs"),
     )
     for case in CASES:
@@ -60,7 +60,7 @@ def run(options: Options, s3: stores.S3) -> None:
         rates = {name: dict(enumerate(one.rate for one in runs[name])) for name in runs}
         for name in CONTENDERS[1:]:
             report.row(
-                *(case.title, name, number(median(rates[OFF].values()))),
+                *(f"{case.title}: {name}", number(median(rates[OFF].values()))),
                 ratio(rates[name], rates[OFF]),
                 number(max(one.lag_seconds for one in runs[name])),
                 number(max(one.rest_seconds for one in runs[name])),

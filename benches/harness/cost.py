@@ -138,29 +138,28 @@ def compare(options: Options, case: Case) -> None:
         writer.result()
     words = [str(options.litefs), "cost", "--json", *case.flags()]
     described = predicted(subprocess.run(words, text=True, capture_output=True))
+    cells: list[str] = []
     for name, unit in [(BYTES, 1e9), (REQUESTS, 1), (UPLOADED, 1e9)]:
         counted = counts[name] / seconds * MONTH_SECONDS
         figures = [measured[name], *([] if case.user else [described[name]])]
         if not (counted or any(figures)):
+            cells.append("–")
             continue
         errors = [figure / max(counted, 1) - 1 for figure in figures]
-        cells = [
-            f"{report.number(figure / unit)} ({100 * error:+.1f} %)"
-            for figure, error in zip(figures, errors, strict=True)
-        ]
-        title = case.title() if name == BYTES else ""
-        report.row(title, name, report.number(counted / unit), *[*cells, "–"][:2])
+        percents = "; ".join(f"{100 * error:+.1f} %" for error in errors)
+        cells.append(f"{report.number(counted / unit)} ({percents})")
         # A description does not say which pages a commit writes, and the backup stores pages.
         if max(map(abs, errors[:1] if name == UPLOADED else errors)) > TOLERANCE:
             report.failed(case.title(), Failure(f"{name} are over {TOLERANCE:.0%} off"))
+    report.row(case.title(), *cells)
 
 
 def run(options: Options) -> None:
     need(options.litefs)
     stores.isolate()
     stores.install()  # The hosts reach no package index.
-    title = f"A month, scaled from {options.counted_seconds:g} s"
-    report.table(title, "", "", "counted outside", "measured by `cost`", "described to `cost`")
+    title = f"A month, scaled from {options.counted_seconds:g} s (error if measured; if described)"
+    report.table(title, "", BYTES, REQUESTS, UPLOADED)
     for case in CASES:
         try:
             compare(options, case)

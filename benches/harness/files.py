@@ -80,8 +80,8 @@ def reads_of(options: Options, top: Path, port: int, size: int) -> list[str]:
 
 
 def reads(options: Options) -> None:
-    columns = ["read", "open, read, close", "the same in an empty FUSE daemon", "through the proxy"]
-    report.table("Share of a plain directory's rate", "", *columns)
+    columns = ["read", "open, read, close", "the same in a minimal FUSE daemon"]
+    report.table("Share of a plain directory's rate", "", *columns, "through the proxy")
     ways = [("", {}), (", no passthrough", WITHOUT_PASSTHROUGH)]
     for (name, more), floor in zip(ways, directories.FLOORS, strict=True):
         port, target = free_ports(2)
@@ -148,11 +148,11 @@ def large(options: Options) -> None:
 
         took = seconds(lambda: write_large(cluster.primary.mount / "up/large", mib))
         took += seconds(lambda: wait("the file", are_placed, 0.1))
-        report.row("until all nodes have it, s", number(took))
+        report.row("seconds until all nodes have it", number(took))
         report.row("the daemon's peak memory, MB", by_role(cluster, peak_mb))
         report.row("its child processes, MB", by_role(cluster, scribe_mb))
         share = by_role(cluster, lambda node: used_bytes(node.home / "data") / (mib << 20))
-        report.row(f"disk on a volume of {3 * mib} MB, in times the file", share)
+        report.row(f"disk used, as a multiple of the file, on a volume of {3 * mib} MB", share)
 
 
 def gets_beside(site: Site, work: Callable[[], object]) -> dict[str, list[float]]:

@@ -179,11 +179,11 @@ def figures(scene: Scene, level: str) -> Iterator[tuple[str, float]]:
     for count in [64, 512] if scene.is_far and level != "quorum" else [64]:
         writers = together(scene, Clients(PRIMARY, WRITE, count))
         yield f"{count} clients: commits a second", writers.rate
-        yield f"{count} clients: 99 % in ms", writers.ms(0.99)
+        yield f"{count} clients: p99 latency, ms", writers.ms(0.99)
         yield f"{count} clients: errors", writers.errors
     if scene.is_far:
         yield (
-            "a request that commits five times, ms",
+            "latency of a request with five commits, ms",
             together(scene, Clients(PRIMARY, FIVE)).ms(0.5),
         )
     if level == "quorum":
@@ -223,13 +223,13 @@ def measure(options: Options, title: str, is_far: bool) -> None:
         with (across_regions if is_far else on_one_machine)(options, level) as scene:
             for name, value in figures(scene, level):
                 found[name][level].append(value)
-    report.table(f"Through the proxy, {title}", "median", *columns)
+    report.table(f"Through the proxy, {title}", "median", *(f"`{it}`" for it in columns))
     for name, values in found.items():
         report.row(name, *(cell(values[level]) for level in columns))
 
 
 def run(options: Options) -> None:
-    for title, is_far in [("in iad, fra and sin", True), ("on one machine", False)]:
+    for title, is_far in [("a majority 95 ms away", True), ("on one machine", False)]:
         try:
             measure(options, title, is_far)
         except Failure as failure:

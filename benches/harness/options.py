@@ -7,8 +7,8 @@ from pathlib import Path
 from . import directories, sqlbench, systems
 from .programs import TARGET
 
-TABLES = ["speed", "account", "peers", "growth", "small", "capped", "volume", "hour"]
-TABLES += ["requests", "regions", "gated", "deploys", "backups", "cost", "files", "cpu"]
+TABLES = ["speed", "account", "peers", "failover", "start", "growth", "small", "capped", "volume"]
+TABLES += ["hour", "requests", "regions", "gated", "deploys", "backups", "cost", "files", "cpu"]
 # The rows of `regions`, and the layouts in which each is measured.
 ROWS = {
     "kill": ["three", "six"],
@@ -32,6 +32,8 @@ parts (default: speed):
   speed         SQLite in a mount, as a ratio to a plain directory
   account       where the time of a commit with synchronous=FULL goes
   peers         commits of three nodes, beside SQLite, Litestream, hiqlite and dqlite
+  failover      how long writes pause in ten kills and ten handoffs a round; needs root
+  start         how soon an empty node responds, beside a database of 1 GiB; needs root
   growth        size, number of databases, number of replicas, and memory
   small         the cost of an idle node, and of idle databases
   capped        memory in control groups of 256 MB: large transactions, and a copy; needs root

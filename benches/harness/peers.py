@@ -27,11 +27,14 @@ def run(options: Options) -> None:
             except Failure as failure:
                 report.failed(name, failure)
     versions = sorted({version(name) for name in results} - {""})
-    title = "Commits a second (median and 99 %, in ms)"
-    report.table(title, "", "at its return a commit is", *map(heading, options.loads))
+    headings = [heading(load) for load in options.loads]
+    report.table("Commits a second", "", "when `COMMIT` returns, the data is", *headings)
     for name in options.systems:
-        cells = (cell(results[name][load], options.rounds) for load in options.loads)
+        cells = (rate(results[name][load], options.rounds) for load in options.loads)
         report.row(SYSTEMS[name].title, SYSTEMS[name].promise, *cells)
+    report.table("Time of a commit in ms: median; 99 %", "", *headings)
+    for name in options.systems:
+        report.row(SYSTEMS[name].title, *(times(results[name][load]) for load in options.loads))
     if versions:
         print(f"\nVersions: {', '.join(versions)}.")
 
@@ -41,9 +44,14 @@ def heading(load: Load) -> str:
     return rows if load.connections == 1 else f"{rows}, {load.connections} connections"
 
 
-def cell(results: list[Result], rounds: int) -> str:
+def rate(results: list[Result], rounds: int) -> str:
     if not results:
         return "failed"
-    rate, median_us, p99_us = sqlbench.median_of(results)
     note = f", failed {rounds - len(results)} of {rounds} times" if len(results) < rounds else ""
-    return f"**{number(rate)}** ({number(median_us / 1000)}, {number(p99_us / 1000)}){note}"
+    return number(sqlbench.median_of(results)[0]) + note
+
+
+def times(results: list[Result]) -> str:
+    if not results:
+        return "failed"
+    return "; ".join(number(us / 1000) for us in sqlbench.median_of(results)[1:])
