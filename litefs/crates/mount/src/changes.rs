@@ -169,6 +169,9 @@ impl LiteVolume {
                 captured.map_err(|e| refuse(&db, "capture before wal truncation", &e))?;
                 if size == 0 {
                     let emptied = primary.empty_wal_visibly();
+                    if !matches!(emptied, Ok(false)) {
+                        self.end_replacing(&Op::Truncate { path, size });
+                    }
                     is_done = emptied.map_err(|e| refuse(&db, "empty the wal", &e))?;
                 }
             }
@@ -252,9 +255,14 @@ impl LiteVolume {
         Ok(())
     }
 
-    /// Has those databases compared, after the operation has succeeded or failed.
+    /// Has those databases compared, after the operation has succeeded or failed. The last capture
+    /// of a WAL notes its database too, if the file lacks some of its commits.
     pub(super) fn end_replacing(&self, op: &Op<'_>) {
-        for db in self.replaced_by(op) {
+        let without_wal = match *op {
+            Op::Truncate { path, size: 0 } | Op::Unlink { path } => self.owner_by(path, "-wal"),
+            _ => None,
+        };
+        for db in self.replaced_by(op).into_iter().chain(without_wal) {
             if db.primary().end_replacing() {
                 self.watcher.look_at(&db.paths().relative);
             }

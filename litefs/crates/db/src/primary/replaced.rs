@@ -32,7 +32,7 @@ impl Primary<'_> {
 
     /// Notes durably that the database file is being replaced or emptied. The log does not describe
     /// the file until all pages are compared.
-    pub(super) fn mark_replaced(&self) -> Result<(), DbError> {
+    fn mark_replaced(&self) -> Result<(), DbError> {
         let Some(mut inner) = self.lock_if_writable() else {
             return Ok(());
         };

@@ -291,3 +291,35 @@ fn a_comparison_just_before_a_rename_does_not_turn_the_new_file_into_damage() {
     assert_eq!(db.pos().txid, before.txid.next());
     assert!(db.primary().is_captured());
 }
+
+#[test]
+fn a_comparison_just_before_a_wal_is_emptied_does_not_hide_the_undo() {
+    let dir = tempfile::tempdir().unwrap();
+    let [files, metas, mount] = ["files", "dbs", "mnt"].map(|name| dir.path().join(name));
+    let node = NodeContext::new(files.clone(), metas.clone(), mount);
+    node.role.standing.set(crate::Standing::Primary);
+    fs::create_dir_all(&files).unwrap();
+    let source = rusqlite::Connection::open(dir.path().join("a.db")).unwrap();
+    let sql = "PRAGMA journal_mode=wal; CREATE TABLE t(v); PRAGMA wal_checkpoint; \
+               INSERT INTO t VALUES (1)";
+    source.execute_batch(sql).unwrap();
+    for name in ["a.db", "a.db-wal"] {
+        fs::write(files.join(name), fs::read(dir.path().join(name)).unwrap()).unwrap();
+    }
+    let name = "a.db".parse().unwrap();
+    let db = Db::open(node.into(), name, metas.join("0"), Trust::CleanEnd).unwrap();
+    let compare = || db.primary().capture_untraced(Some(&|| true)).unwrap();
+    compare();
+    let before = db.pos();
+
+    db.primary().capture_last_of_wal().unwrap();
+    compare();
+    assert!(db.primary().is_replaced());
+    fs::write(&db.paths().wal, "").unwrap();
+    assert!(db.primary().end_replacing());
+    db.primary().wal_replaced();
+    compare();
+
+    assert_eq!(db.damaged_count(), 0);
+    assert_ne!(db.pos().post_apply_checksum, before.post_apply_checksum);
+}

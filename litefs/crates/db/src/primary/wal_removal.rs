@@ -13,7 +13,9 @@ impl Primary<'_> {
     /// Captures the WAL durably, before it is removed or emptied.
     ///
     /// SQLite checkpoints first, so the database file normally has the captured state. Otherwise
-    /// the file alone becomes the database, and all its pages are compared.
+    /// the file alone becomes the database, and all its pages are compared. The caller must call
+    /// [`end_replacing`](Primary::end_replacing) once the WAL is gone: an earlier comparison would
+    /// still see the WAL, and find no change (INV-FILE-3).
     ///
     /// # Errors
     /// The disk or the log fails. The removal must then be refused (INV-DB-2).
@@ -24,7 +26,8 @@ impl Primary<'_> {
         self.history.sync()?;
         if !is_in_file {
             self.keep_what_wal_has()?;
-            self.mark_replaced()?;
+            self.begin_replacing()
+                .inspect_err(|_| _ = self.end_replacing())?;
         }
         Ok(())
     }
