@@ -308,7 +308,14 @@ fn a_comparison_just_before_a_wal_is_emptied_does_not_hide_the_undo() {
     }
     let name = "a.db".parse().unwrap();
     let db = Db::open(node.into(), name, metas.join("0"), Trust::CleanEnd).unwrap();
-    let compare = || db.primary().capture_untraced(Some(&|| true)).unwrap();
+    // Files are compared only once their times have settled.
+    let compare = || {
+        let began = std::time::Instant::now();
+        while db.primary().capture_untraced(Some(&|| true)).unwrap() != crate::Scanned::Clean {
+            assert!(began.elapsed().as_secs() < 20);
+            std::thread::yield_now();
+        }
+    };
     compare();
     let before = db.pos();
 
