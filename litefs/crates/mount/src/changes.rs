@@ -8,7 +8,7 @@ use fuse::{Caller, Errno, Flow, Op};
 use sqlite_format::journal;
 
 use super::names::Role;
-use super::{BY_SQLITE, LiteVolume, refuse, report};
+use super::{BY_SQLITE, LiteVolume, refuse, replacing, report};
 use crate::watcher::may_become_database;
 use litefs_base::chain;
 use litefs_db::Db;
@@ -17,8 +17,20 @@ use litefs_db::Db;
 const FRESH_SHM_LEN: u64 = 3;
 
 impl LiteVolume {
-    /// Captures the commits that an operation could destroy or complete, before it runs.
+    /// Prepares an operation on the files of writable databases.
     pub(super) fn before_on_primary(&self, op: &Op<'_>, caller: Caller) -> Result<Flow, Errno> {
+        let flow = self.capture_before(op, caller)?;
+        if let Op::Rename { from, to, exchange } = *op {
+            self.keep_databases(from, to)?;
+            if exchange {
+                self.keep_databases(to, from)?;
+            }
+        }
+        self.begin_replacing(op).map(|()| flow)
+    }
+
+    /// Captures the commits that an operation could destroy or complete, before it runs.
+    fn capture_before(&self, op: &Op<'_>, caller: Caller) -> Result<Flow, Errno> {
         self.end_kept_wals(op);
         match op {
             Op::Create { path } => {
@@ -163,15 +175,12 @@ impl LiteVolume {
             }
             Role::Wal(_) => {
                 let captured = match size {
-                    0 => primary.capture_last_of_wal(),
+                    0 => replacing::capture_last_of_wal(&db),
                     _ => primary.capture_for_good(),
                 };
                 captured.map_err(|e| refuse(&db, "capture before wal truncation", &e))?;
                 if size == 0 {
                     let emptied = primary.empty_wal_visibly();
-                    if !matches!(emptied, Ok(false)) {
-                        self.end_replacing(&Op::Truncate { path, size });
-                    }
                     is_done = emptied.map_err(|e| refuse(&db, "empty the wal", &e))?;
                 }
             }
@@ -195,7 +204,7 @@ impl LiteVolume {
                 captured.map_err(|e| refuse(&db, "capture before removal", &e))?;
             }
             Role::Wal(_) => {
-                let captured = db.primary().capture_last_of_wal();
+                let captured = replacing::capture_last_of_wal(&db);
                 captured.map_err(|e| refuse(&db, "capture before wal removal", &e))?;
                 db.programs().wal_loses_name();
                 if !self.serves_locks && !self.is_own(caller) {
@@ -226,47 +235,6 @@ impl LiteVolume {
                 .map_err(|e| refuse(&db, "capture before rename", &e))?;
         }
         Ok(())
-    }
-
-    /// Returns the databases whose file or WAL an operation replaces, or whose file it empties.
-    fn replaced_by(&self, op: &Op<'_>) -> Vec<Arc<Db>> {
-        match *op {
-            Op::Truncate { path, size: 0 } => self.store.at(path).into_iter().collect(),
-            Op::Rename { from, to, exchange } => {
-                let mut dbs = self.store.below(to);
-                if exchange {
-                    dbs.extend(self.store.below(from));
-                }
-                dbs.extend([from, to].iter().filter_map(|p| self.owner_by(p, "-wal")));
-                dbs
-            }
-            _ => Vec::new(),
-        }
-    }
-
-    /// Notes the databases that an operation replaces (INV-FILE-3).
-    pub(super) fn begin_replacing(&self, op: &Op<'_>) -> Result<(), Errno> {
-        for db in self.replaced_by(op) {
-            if let Err(error) = db.primary().begin_replacing() {
-                self.end_replacing(op);
-                return Err(refuse(&db, "note before it is replaced", &error));
-            }
-        }
-        Ok(())
-    }
-
-    /// Has those databases compared, after the operation has succeeded or failed. The last capture
-    /// of a WAL notes its database too, if the file lacks some of its commits.
-    pub(super) fn end_replacing(&self, op: &Op<'_>) {
-        let without_wal = match *op {
-            Op::Truncate { path, size: 0 } | Op::Unlink { path } => self.owner_by(path, "-wal"),
-            _ => None,
-        };
-        for db in self.replaced_by(op).into_iter().chain(without_wal) {
-            if db.primary().end_replacing() {
-                self.watcher.look_at(&db.paths().relative);
-            }
-        }
     }
 
     /// Registers an ordinary or empty file as a database, because SQLite is creating its journal or

@@ -14,6 +14,7 @@
 //! | `commits` | a COMMIT in a rollback mode, or one that waits for other nodes |
 //! | `open`, `rules` | which opens and names are allowed, and how the kernel serves a file |
 //! | `changes` | the hooks before and after each change to a file |
+//! | `replacing` | the databases whose files a request replaces or empties |
 //! | `new_database` | the first open of an empty file or a wal-index |
 //! | `among_files` | the first open of a replicated file that contains a database |
 //! | `bound_files` | finds programs that have a database as a mount of its own |
@@ -29,6 +30,7 @@ mod first_opens;
 mod names;
 mod new_database;
 mod open;
+mod replacing;
 mod rules;
 pub mod watcher;
 
@@ -473,7 +475,7 @@ impl fuse::Volume for LiteVolume {
     }
 
     fn failed(&self, op: &Op<'_>) -> Option<Errno> {
-        self.end_replacing(op);
+        self.end_replacing();
         let db = self.committing_db(op)?;
         let before = db.primary().written()?;
         db.primary().leave_in_doubt(before);
@@ -622,14 +624,7 @@ impl fuse::Volume for LiteVolume {
         }
         if self.is_primary_for(op) {
             self.refuse_if_borrowed(op)?;
-            let flow = self.before_on_primary(op, caller)?;
-            if let Op::Rename { from, to, exchange } = *op {
-                self.keep_databases(from, to)?;
-                if exchange {
-                    self.keep_databases(to, from)?;
-                }
-            }
-            return self.begin_replacing(op).map(|()| flow);
+            return (self.before_on_primary(op, caller)).inspect_err(|_| self.end_replacing());
         }
         if self.is_own(caller) {
             return Ok(Flow::Proceed);
@@ -682,7 +677,7 @@ impl fuse::Volume for LiteVolume {
             }
             _ => {}
         }
-        self.end_replacing(op);
+        self.end_replacing();
         if let Op::Rename { to, .. } = op
             && self.may_appear(to)
         {

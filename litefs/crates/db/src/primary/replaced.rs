@@ -10,24 +10,20 @@ use crate::{DbError, Marker, Primary, Writable};
 
 impl Primary<'_> {
     /// Notes that a program's request is about to replace or empty the files. The note stays
-    /// at least until [`end_replacing`](Primary::end_replacing).
+    /// at least until each such request has called [`end_replacing`](Primary::end_replacing).
     ///
     /// # Errors
-    /// The disk fails. The program's request must then be refused.
+    /// The disk fails. The program's request must then be refused, and has nothing to end.
     pub fn begin_replacing(&self) -> Result<(), DbError> {
-        self.programs.is_replacing.store(true, Ordering::Release);
-        self.mark_replaced()
+        self.programs.replacing_count.fetch_add(1, Ordering::AcqRel);
+        self.mark_replaced().inspect_err(|_| self.end_replacing())
     }
 
-    /// Learns that the request has succeeded or failed. Returns whether one was under way.
-    pub fn end_replacing(&self) -> bool {
-        let is_replacing = &self.programs.is_replacing;
-        if !is_replacing.load(Ordering::Acquire) {
-            return false;
-        }
+    /// Learns that a request which began to replace the files has succeeded or failed.
+    pub fn end_replacing(&self) {
         // A comparison that holds this lock may have opened the old file.
         let _locked = self.lock_if_writable();
-        is_replacing.swap(false, Ordering::AcqRel)
+        self.programs.replacing_count.fetch_sub(1, Ordering::AcqRel);
     }
 
     /// Notes durably that the database file is being replaced or emptied. The log does not describe
@@ -73,7 +69,7 @@ impl Primary<'_> {
     }
 
     pub(crate) fn forget_replaced(&self, inner: &mut Writable) -> Result<(), DbError> {
-        if self.programs.is_replacing.load(Ordering::Acquire) && inner.page_count > 0 {
+        if self.programs.replacing_count.load(Ordering::Acquire) > 0 && inner.page_count > 0 {
             // This comparison may have captured the first pages, which had no mark yet.
             return self.set_file_state(inner, inner.file.replaced());
         }

@@ -201,10 +201,13 @@ fn a_restart_does_not_undo_a_commit_in_doubt() {
         }
         db.primary().leave_in_doubt(before);
         if removes_wal {
-            db.primary().capture_last_of_wal().unwrap();
+            let replaces = db.primary().capture_last_of_wal().unwrap();
             companions
                 .iter()
                 .for_each(|(path, _)| fs::remove_file(path).unwrap());
+            if replaces {
+                db.primary().end_replacing();
+            }
         }
         if trust == Trust::CleanEnd {
             db.upkeep().persist(true).unwrap();
@@ -281,10 +284,13 @@ fn a_comparison_just_before_a_rename_does_not_turn_the_new_file_into_damage() {
     let before = db.pos();
 
     db.primary().begin_replacing().unwrap();
+    // Another request begins and ends meanwhile.
+    db.primary().begin_replacing().unwrap();
+    db.primary().end_replacing();
     compare();
     fs::rename(other, path).unwrap();
     compare();
-    assert!(db.primary().end_replacing());
+    db.primary().end_replacing();
     compare();
 
     assert_eq!(db.damaged_count(), 0);
@@ -319,11 +325,11 @@ fn a_comparison_just_before_a_wal_is_emptied_does_not_hide_the_undo() {
     compare();
     let before = db.pos();
 
-    db.primary().capture_last_of_wal().unwrap();
+    assert!(db.primary().capture_last_of_wal().unwrap());
     compare();
     assert!(db.primary().is_replaced());
     fs::write(&db.paths().wal, "").unwrap();
-    assert!(db.primary().end_replacing());
+    db.primary().end_replacing();
     db.primary().wal_replaced();
     compare();
 

@@ -13,23 +13,22 @@ impl Primary<'_> {
     /// Captures the WAL durably, before it is removed or emptied.
     ///
     /// SQLite checkpoints first, so the database file normally has the captured state. Otherwise
-    /// the file alone becomes the database, and all its pages are compared. The caller must call
-    /// [`end_replacing`](Primary::end_replacing) once the WAL is gone: an earlier comparison would
-    /// still see the WAL, and find no change (INV-FILE-3).
+    /// the file alone becomes the database, and all its pages are compared. Returns `true` in that
+    /// case. The caller must then call [`end_replacing`](Primary::end_replacing) once the WAL is
+    /// gone: an earlier comparison would still see the WAL, and find no change (INV-FILE-3).
     ///
     /// # Errors
     /// The disk or the log fails. The removal must then be refused (INV-DB-2).
-    pub fn capture_last_of_wal(&self) -> Result<(), DbError> {
+    pub fn capture_last_of_wal(&self) -> Result<bool, DbError> {
         let is_in_file = self.wal_is_in_file()? || self.doubt_abandoned_commit()?;
         self.mark_if_in_doubt()?;
         self.end_round();
         self.history.sync()?;
         if !is_in_file {
             self.keep_what_wal_has()?;
-            self.begin_replacing()
-                .inspect_err(|_| _ = self.end_replacing())?;
+            self.begin_replacing()?;
         }
-        Ok(())
+        Ok(!is_in_file)
     }
 
     /// Returns whether a database in a rollback mode has commits that are only in its WAL.

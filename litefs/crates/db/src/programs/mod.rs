@@ -40,8 +40,8 @@ pub struct Programs {
     /// A program may change the database file without updating SQLite's change counter (see
     /// `primary::uncounted`).
     pub(super) has_uncounted_writer: AtomicBool,
-    /// A program's request is about to replace or empty the files (INV-FILE-3).
-    pub(super) is_replacing: AtomicBool,
+    /// How many requests of programs are about to replace or empty the files (INV-FILE-3).
+    pub(super) replacing_count: AtomicU32,
     /// [`Marker::Traced`] exists. SQLite's write lock guards it.
     pub(super) is_traced: AtomicBool,
     /// The writes of the journal that was opened last come to litefs, and so do its commits.
@@ -67,7 +67,7 @@ impl Programs {
             wal_users: AtomicU32::new(0),
             is_index_unreadable: AtomicBool::new(false),
             has_uncounted_writer: AtomicBool::new(false),
-            is_replacing: AtomicBool::new(false),
+            replacing_count: AtomicU32::new(0),
             is_traced: files.is_marked(Marker::Traced).into(),
             is_journal_served: AtomicBool::new(false),
             syncs: Mutex::default(),
