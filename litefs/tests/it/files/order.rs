@@ -228,14 +228,15 @@ fn a_restore_brings_back_rows_and_files_of_one_moment_or_a_single_file() {
         assert!(!out.join("up/2").exists() && !out.join(".litefs-files").exists());
         assert_eq!(out.join("app.db").exists(), name == "all");
     }
-    let notes = |what: &str| {
-        let words = ["restore", "--timestamp", &then, what, "--into-cluster"];
+    let from = format!("--from=file://{}", dir.path().join("store").display());
+    let has_note = |what: &[&str]| {
+        let words = [&["restore", "--timestamp", &then, "--into-cluster"], what].concat();
         let (is_ok, _, notes) = crate::cli_cluster::litefs(&primary, &words);
         assert!(is_ok, "{notes}");
-        notes
+        notes.contains("files are not restored")
     };
-    assert!(notes("--db=app.db").contains("files are not restored"));
-    assert!(!notes("--all").contains("files are not restored"));
+    assert!(has_note(&["--db=app.db"]) && has_note(&["--db=app.db", &from]));
+    assert!(!has_note(&["--all"]));
     for node in [&primary, &replica] {
         let no = || {
             node.open("app.db")
