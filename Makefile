@@ -25,6 +25,7 @@ SHELL := /bin/bash
 PACKAGES := sqlite3 libsqlite3-dev fuse3 gcc python3-venv
 PROFILE := measure
 BIN = target/$(PROFILE)
+SHIPPED := target/$(shell uname -m)-unknown-linux-gnu/release/litefs
 BUILD = cargo build --profile $(PROFILE)
 export PATH := $(PATH):$(abspath target/tools/nextest/bin)
 SUITES := matrix regions gated forwarding uploads backups upgrade incidents platform small
@@ -82,7 +83,7 @@ audit:
 	@command -v cargo-deny >/dev/null || cargo install --locked cargo-deny
 	cargo deny check --hide-inclusion-graph $(AUDIT)
 
-test nightly dist e2e-deploy: PACKAGES += binutils buildah rpm
+test nightly dist e2e-deploy bench: PACKAGES += binutils buildah rpm
 dist: setup
 	@scripts/dist
 
@@ -158,7 +159,7 @@ e2e-conformance: setup
 
 e2e-deploy: PACKAGES += lintian e2fsprogs busybox-static podman runc netavark aardvark-dns iptables iproute2 systemd
 e2e-deploy: dist
-	@export LITEFS_BIN=target/$$(uname -m)-unknown-linux-gnu/release/litefs; \
+	@export LITEFS_BIN=$(SHIPPED); \
 	scripts/check-dist all; status=$$?; scripts/check-init $$LITEFS_BIN all && exit $$status
 
 nightly e2e-kernels: PACKAGES += qemu-system-x86 e2fsprogs xz-utils zstd
@@ -178,11 +179,13 @@ e2e-openapi e2e-traces: setup $(MONITORING)
 
 BENCH := all --floor
 HAS_PEERS = $(filter all peers,$(BENCH))
+IS_SHIPPED = $(filter release,$(PROFILE))
 bench: PACKAGES += nginx-light wrk linux-perf iproute2 e2fsprogs $(if $(HAS_PEERS),libdqlite-dev pkg-config)
-bench: setup $(LITESTREAM) $(APPS)/python
-	$(BUILD) -p litefs -p wan
+bench: setup $(LITESTREAM) $(APPS)/python $(if $(IS_SHIPPED),dist)
+	$(BUILD) -p wan $(if $(IS_SHIPPED),,-p litefs)
+	$(if $(IS_SHIPPED),ln -f $(BIN)/wan $(dir $(SHIPPED)))
 	$(if $(HAS_PEERS),cargo build --release --locked --manifest-path benches/hiqlite/Cargo.toml --target-dir target/hiqlite)
-	@scripts/bench $(BENCH) --litefs $(BIN)/litefs
+	@scripts/bench $(BENCH) --litefs $(if $(IS_SHIPPED),$(SHIPPED),$(BIN)/litefs)
 
 # What the targets above install
 
