@@ -677,7 +677,6 @@ impl fuse::Volume for LiteVolume {
             }
             _ => {}
         }
-        self.end_replacing();
         if let Op::Rename { to, .. } = op
             && self.may_appear(to)
         {
@@ -697,6 +696,8 @@ impl fuse::Volume for LiteVolume {
                 false => self.store.note_local(to),
             }
         }
+        // Until now a capture could still read a removed WAL, through the database's descriptor.
+        self.end_replacing();
     }
 
     fn mounted(&self, invalidator: fuse::Invalidator, passthrough: bool) {

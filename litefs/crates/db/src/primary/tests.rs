@@ -299,7 +299,7 @@ fn a_comparison_just_before_a_rename_does_not_turn_the_new_file_into_damage() {
 }
 
 #[test]
-fn a_comparison_just_before_a_wal_is_emptied_does_not_hide_the_undo() {
+fn comparisons_around_the_removal_of_a_wal_do_not_hide_the_undo() {
     let dir = tempfile::tempdir().unwrap();
     let [files, metas, mount] = ["files", "dbs", "mnt"].map(|name| dir.path().join(name));
     let node = NodeContext::new(files.clone(), metas.clone(), mount);
@@ -328,9 +328,11 @@ fn a_comparison_just_before_a_wal_is_emptied_does_not_hide_the_undo() {
     assert!(db.primary().capture_last_of_wal().unwrap());
     compare();
     assert!(db.primary().is_replaced());
-    fs::write(&db.paths().wal, "").unwrap();
-    db.primary().end_replacing();
+    fs::remove_file(&db.paths().wal).unwrap();
+    compare();
+    db.primary().capture_wal().unwrap();
     db.primary().wal_replaced();
+    db.primary().end_replacing();
     compare();
 
     assert_eq!(db.damaged_count(), 0);
