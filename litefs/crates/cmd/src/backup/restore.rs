@@ -375,7 +375,8 @@ fn import_into_cluster(
 ) -> anyhow::Result<Done> {
     let (node, name) = (&args.source.node, db.as_str());
     let private = backup::private(files, name, plan.state.pos.txid)?;
-    let has_files = Catalog::open(files, FILES_DB)?.newest_history().is_some();
+    let left_files =
+        !args.all && !db.is_files() && Catalog::open(files, FILES_DB)?.newest_history().is_some();
     let path = std::env::temp_dir().join(format!("litefs-restore-{:016x}", rand::random::<u64>()));
     let import = || {
         let state = write_file(files, plan, &path)?.state;
@@ -406,7 +407,7 @@ fn import_into_cluster(
         source: "backup".to_owned(),
         is_diverged: false,
         undo_txid: response["undoTxid"].as_str().map(str::to_owned),
-        left_files: has_files && !args.all && !db.is_files(),
+        left_files,
     };
     Ok(report_cluster(args, db, &done))
 }
