@@ -83,7 +83,7 @@ audit:
 	@command -v cargo-deny >/dev/null || cargo install --locked cargo-deny
 	cargo deny check --hide-inclusion-graph $(AUDIT)
 
-test nightly dist e2e-deploy bench: PACKAGES += binutils buildah rpm
+test nightly dist e2e-deploy: PACKAGES += binutils buildah rpm
 dist: setup
 	@scripts/dist
 
@@ -181,6 +181,7 @@ BENCH := all --floor
 HAS_PEERS = $(filter all peers,$(BENCH))
 IS_SHIPPED = $(filter release,$(PROFILE))
 bench: PACKAGES += nginx-light wrk linux-perf iproute2 e2fsprogs $(if $(HAS_PEERS),libdqlite-dev pkg-config)
+bench: PACKAGES += $(if $(IS_SHIPPED),binutils buildah rpm)
 bench: setup $(LITESTREAM) $(APPS)/python $(if $(IS_SHIPPED),dist)
 	$(BUILD) -p wan $(if $(IS_SHIPPED),,-p litefs)
 	$(if $(IS_SHIPPED),ln -f $(BIN)/wan $(dir $(SHIPPED)))
