@@ -87,7 +87,7 @@ pub struct Copied {
     /// Of a restore: the TXID before it, if the database existed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub undo_txid: Option<String>,
-    /// Of a restore: the cluster replicates files, and they have stayed as they were.
+    /// Of a restore: replicated files exist in the cluster or the backup, and were not restored.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub left_files: bool,
 }
@@ -188,13 +188,13 @@ pub fn routes(node: Option<Node>) -> Table {
             .of(Form::Flag)
             .to(upload),
         Route::post("/v1/backup/verify", Need::ADMIN, Kind::Copy)
-            .does("restores the newest states without keeping them, and compares checksums")
+            .does("tests a restore of each database, and compares checksums")
             .see(PAGE)
             .relayed()
             .optional("name", "only this database")
             .to(verify),
         of_state(Route::post("/v1/restore", Need::WRITE, Kind::Copy))
-            .does("replaces a database by one of its states")
+            .does("restores a database to a past state")
             .to(restore),
         of_state(Route::post("/v1/branch", Need::WRITE, Kind::Copy))
             .does("copies the current or a past state into a new database")
@@ -206,13 +206,13 @@ pub fn routes(node: Option<Node>) -> Table {
             .does("says where the backup is")
             .to(place),
         Route::get("/v1/backup/files", Need::READ, Kind::Copy)
-            .does("lists 1000 files of a folder of the backup, for `litefs restore`")
-            .required("folder", "its path below the backup's URL")
-            .optional("after", "only later names")
+            .does("lists up to 1000 files in a backup folder, for `litefs restore`")
+            .required("folder", "a path within the backup")
+            .optional("after", "list only names that sort after this one")
             .to(list),
         Route::get("/v1/backup/file", Need::READ, Kind::Copy)
             .does("returns up to 1 MiB of a file of the backup, decrypted")
-            .required("key", "its path below the backup's URL")
+            .required("key", "a path within the backup")
             .optional("start", "the first byte")
             .of(Form::Count)
             .optional("end", "the byte after the last")

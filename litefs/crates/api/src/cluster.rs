@@ -351,8 +351,8 @@ pub fn routes(member: Option<Member>) -> Table {
 fn routes_of_each_node(node: Option<Node>) -> Table {
     let routes = [
         Route::get("/v1/cluster", Need::ObserverOrRemoved, Kind::Query)
-            .does("shows members, epoch and primary as this node knows them")
-            .optional("node", "also shows whether this former member may return")
+            .does("shows this node's view of the members, epoch and primary")
+            .optional("node", "a former member's id, to ask whether it may return")
             .to(overview),
         Route::post("/v1/cluster/recover", Need::ADMIN, Kind::Change)
             .does("recovers the cluster after most voters are lost")

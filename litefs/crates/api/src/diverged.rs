@@ -119,13 +119,19 @@ pub fn routes(node: Option<Node>) -> Table {
         Route::get("/v1/lost/{id}", Need::READ, Kind::Report)
             .does("shows one entry")
             .required("id", "the entry")
-            .optional("pages", "`true` lists the pages that differ now")
+            .optional(
+                "pages",
+                "`true` lists the pages that differ from the live database",
+            )
             .of(Form::Flag)
             .to(show),
         Route::get("/v1/lost/{id}/export", Need::READ, Kind::Copy)
             .does("sends an entry's whole database")
             .required("id", "the entry")
-            .optional("records", "`FIRST-LAST` sends that record as an LTX file")
+            .optional(
+                "records",
+                "the TXID range of one record (`FIRST-LAST`), to get it as an LTX file",
+            )
             .returns(Content::Database)
             .to(export),
         Route::delete("/v1/lost/{id}", Need::ADMIN, Kind::Report)

@@ -286,7 +286,7 @@ pub fn routes(server: Option<Server>) -> Table {
             .required("name", "the database")
             .optional(
                 "restore",
-                "marks a body from a backup: `public`, or `MODE:UID:GID` for a private database",
+                "the permissions of a restored database, either `public` or `MODE:UID:GID`",
             )
             .takes(Content::Database)
             .relayed()

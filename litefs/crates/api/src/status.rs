@@ -600,24 +600,20 @@ pub trait StatusApi: Send + Sync + 'static {
 
 /// Declares the route.
 pub fn routes(node: Option<Arc<dyn StatusApi>>) -> Table {
-    let detail = "`databases` omits the findings. `nodes` also omits the databases. `checked` \
-                  first repeats all checks of `litefs doctor`. `usage` is like `nodes`, plus the \
-                  counters of `litefs cost`. `history` adds ten minutes of those counters. \
-                  `summary` has counters and a few databases, and omits copies that have caught up";
+    let detail = "how much to show. `detail=databases` omits the doctor's findings. `detail=nodes` \
+                  omits findings and databases. `detail=checked` runs the doctor's checks first. \
+                  The dashboard and `litefs cost` use the values `summary`, `history` and `usage`";
     let route = Route::get("/v1/status", Need::Observer, Kind::Report)
         .does("asks all nodes for their state")
         .see("operate/monitoring.md")
-        .optional("only", "`node` shows only this node's state")
+        .optional("only", "pass `node` to ask only this node")
         .optional("detail", detail)
         .optional(
             "db",
             "with `detail=summary`, only databases whose name contains this text",
         )
-        .optional(
-            "choice",
-            "used between nodes, to let the primary choose a summary's databases",
-        )
-        .optional("pick", "used between nodes, to name a summary's databases")
+        .optional("choice", "for internal use")
+        .optional("pick", "for internal use")
         .to(status);
     Table::new(node, [route])
 }

@@ -54,7 +54,7 @@ pub fn routes(front: Option<&Front>) -> Table {
             .of(Form::Flag)
             .optional(
                 "history",
-                "with `confirmed`, the `Litefs-History` number from before your work began",
+                "with `confirmed`, return 409 if the node's history number is no longer this one",
             )
             .may_fail(
                 409,
@@ -63,13 +63,13 @@ pub fn routes(front: Option<&Front>) -> Table {
             .may_fail(504, "The time is over.")
             .to(wait),
         Route::get("/v1/positions", Need::Observer, Kind::Query)
-            .does("on the primary: shows the positions of databases")
+            .does("shows the databases' positions (primary only)")
             .optional("db", "only these databases")
             .optional("or_all", "`true` shows all if `db` does not exist")
             .of(Form::Flag)
             .optional(
                 "since",
-                "shows only the changes since the response with this `list` field",
+                "an earlier response's `list` value, to get only later changes",
             )
             .to(positions_route),
     ];
