@@ -209,7 +209,7 @@ def sixteenth(options: Options) -> None:
         for has_tls in (False, True):
             figures = small_rate(litefs, has_tls, max(5, options.seconds))
             found[name + ", TLS" * has_tls].append(figures)
-    title = "Writes a second, with each node and its program on a sixteenth of a core"
+    title = "Writes per second, on a sixteenth of a core for each node and its program"
     crowds = (f"{count} client{'s' * (count > 1)}" for count in CROWDS)
     report.table(title, "", *crowds, "errors", "lost roles")
     for name, rounds in found.items():

@@ -152,7 +152,7 @@ def large(options: Options) -> None:
         report.row("the daemon's peak memory, MB", by_role(cluster, peak_mb))
         report.row("its child processes, MB", by_role(cluster, scribe_mb))
         share = by_role(cluster, lambda node: used_bytes(node.home / "data") / (mib << 20))
-        report.row(f"disk used, as a multiple of the file, on a volume of {3 * mib} MB", share)
+        report.row(f"disk used ÷ file size, on a volume of {3 * mib} MB", share)
 
 
 def gets_beside(site: Site, work: Callable[[], object]) -> dict[str, list[float]]:
