@@ -79,11 +79,11 @@ class Rows:
         return self.kills
 
     def kill(self) -> None:
-        self._print("no writes after a kill", self._kills())
+        self._print("write pause after a kill", self._kills())
 
     def cut(self) -> None:
         cuts = [outages.failover(self.site, is_cut=True) for _ in range(self.rounds)]
-        self._print("no writes after a cut", cuts)
+        self._print("write pause after a cut", cuts)
 
     def handoff(self) -> None:
         count = 10 * self.rounds
@@ -243,7 +243,7 @@ def run(options: Options) -> None:
         except (Failure, sqlite3.Error) as failure:
             report.failed(layout.name, Failure(failure))
     if costs:
-        columns = [*(f"a write from {user}" for user in USERS), "no writes after a kill"]
+        columns = [*(f"a write from {user}" for user in USERS), "write pause after a kill"]
         columns += ["a read after the write", "a read", "a `strong` read"]
         report.table("Layouts: median in ms (the distance alone)", "layout", *columns)
         for cells in costs:
