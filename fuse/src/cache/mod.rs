@@ -10,7 +10,7 @@
 //!                 a program asks to write (mirror::write_leases)
 //! Backed ─────────────────────────────────────────────────────────▶ Written
 //!        ◀───────────────────────────────────────────────────────
-//!                 the daemon takes the file over, or programs close it
+//!                 the daemon takes the file over, or programs empty or close it
 //! ```
 //!
 //! | state | the newest bytes are | [`Current`] reads | after a kill |
@@ -25,6 +25,8 @@
 //! - INV-CACHE-3: a read through the mount needs no thread that waits for the volume. Calls that
 //!   need the kernel's lock of an inode run on a thread of their own, and their callers give up
 //!   after a time. A request whose hook waits for the caller may hold that lock.
+//! - INV-CACHE-4: a file that is emptied becomes `Backed`. The kernel drops the old length and
+//!   pages only once the program that asked runs again (`fuse_do_setattr` in fs/fuse/dir.c).
 
 pub(crate) mod backlog;
 mod current;
@@ -240,6 +242,13 @@ impl Cache {
             written.is_leased = false;
             written.listed.limit_rescue(len);
         });
+    }
+
+    /// Learns that a backing file has been cut to no bytes, so that the cache has nothing newer.
+    pub(crate) fn emptied(&self, node: &Node) {
+        if node.cached.with_written(|_| ()).is_some() {
+            self.take_over(node); // INV-CACHE-4
+        }
     }
 
     /// Makes a file `Mapped`. To open it may wait for the file's directory.

@@ -127,6 +127,9 @@ impl<V: Volume> Shared<V> {
             };
             if flow == Flow::Proceed {
                 cut().map_err(|e| self.volume.failed(&op).unwrap_or(e))?;
+                if let Some(cache) = self.cache.as_ref().filter(|_| size == 0) {
+                    cache.emptied(node);
+                }
             }
             self.volume.after(&op, caller);
         }
