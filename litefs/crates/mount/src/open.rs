@@ -5,7 +5,7 @@ use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::sync::Arc;
 
-use fuse::{Errno, OpenAnswer, OpenRequest, Serve};
+use fuse::{Errno, OpenAnswer, OpenRequest, Serve, Volume as _};
 use sqlite_format::journal;
 
 use super::names::Role;
@@ -100,7 +100,7 @@ impl LiteVolume {
     }
 
     fn open_on_primary(&self, request: &OpenRequest<'_>, own: bool) -> Serve {
-        let changing = self.serve_in_any_role(request.path);
+        let changing = self.serve_for(request);
         if own {
             return changing;
         }
@@ -140,6 +140,18 @@ impl LiteVolume {
                 Serve::Direct
             }
             _ => changing,
+        }
+    }
+
+    /// Serves a replicated file like any other, even if it has the name of a WAL or a journal. With
+    /// the cache, the kernel keeps a file's time itself, and a direct write does not change it
+    /// (`fuse_direct_write_iter` in fs/fuse/file.c). Other nodes would show another time.
+    fn serve_for(&self, request: &OpenRequest<'_>) -> Serve {
+        let is_ordinary =
+            || !is_sqlite(request) && !self.is_own(request.caller) && self.watches(request.path);
+        match self.serve_in_any_role(request.path) {
+            Serve::Direct if is_ordinary() => Serve::Kernel,
+            serve => serve,
         }
     }
 
@@ -192,7 +204,7 @@ impl LiteVolume {
     }
 
     fn open_on_replica(&self, request: &OpenRequest<'_>) -> Result<OpenAnswer, Errno> {
-        let serve = self.serve_in_any_role(request.path);
+        let serve = self.serve_for(request);
         let answer = |mark| Ok(OpenAnswer { serve, mark });
         match Role::of(request.path) {
             Role::Main => match self.store.at(request.path) {

@@ -120,16 +120,30 @@ fn all_nodes_have_what_a_plain_directory_has() {
     run_seeds(&options(""), false);
 }
 
+fn without_passthrough() -> Options {
+    Options {
+        fuse_keys: ", passthrough: off".to_owned(),
+        ..options("")
+    }
+}
+
 #[test]
 fn all_nodes_have_what_a_plain_directory_has_without_passthrough() {
-    let fuse_keys = ", passthrough: off".to_owned();
-    run_seeds(
-        &Options {
-            fuse_keys,
-            ..options("")
-        },
-        false,
-    );
+    run_seeds(&without_passthrough(), false);
+}
+
+#[test]
+fn a_write_changes_the_time_of_a_file_that_is_named_like_a_journal() {
+    let dir = testkit::fixture!();
+    let (primary, replica) = super::pair(dir.path(), &without_passthrough());
+    super::write(&primary, "up/my-journal", "a day");
+    let path = primary.path("up/my-journal");
+    File::open(&path).unwrap().set_modified(UNIX_EPOCH).unwrap();
+    let file = File::options().write(true).open(&path).unwrap();
+    file.write_all_at(b"A", 0).unwrap();
+    drop(file);
+    assert_ne!(path.metadata().unwrap().mtime(), 0);
+    assert_same_files(&primary, &replica);
 }
 
 #[test]
