@@ -179,6 +179,25 @@ fn databases_among_the_files_stay_databases() {
 }
 
 #[test]
+fn an_empty_file_does_not_displace_the_database_that_is_arriving_in_it() {
+    let dir = testkit::fixture!();
+    let (primary, replica) = pair(dir.path(), &options("write-forwarding: sqlite"));
+    write(&primary, "up/a", "");
+    wait_for("the empty file", || replica.path("up/a").exists());
+    let _registered = replica.open("up/a");
+    // Replication has written the first pages, and has not published them.
+    let backing = replica.data().join("files/up/a");
+    fs::write(&backing, bytes(1, 4096)).unwrap();
+
+    fs::set_permissions(primary.path("up/a"), fs::Permissions::from_mode(0o664)).unwrap();
+    write(&primary, "up/later", "x");
+    wait_for("the later file", || replica.path("up/later").exists());
+
+    assert!(!has_kept_any(&replica), "{}", replica.log());
+    assert!(fs::read(backing).unwrap() == bytes(1, 4096));
+}
+
+#[test]
 fn an_upload_that_is_written_over_a_database_is_replicated() {
     let dir = testkit::fixture!();
     let (primary, replica) = pair(dir.path(), &options(""));

@@ -248,6 +248,14 @@ impl<'a> Placer<'a> {
                 .map_or(Ok(Stale::Nothing), |_| Err(rustix::io::Errno::NOENT.into()));
         };
         let real = spot.look()?;
+        // The table keeps an empty file that has become a database. That database may be arriving
+        // now, and its file has bytes before its first position is published.
+        let is_empty = |it: &Entry| it.attributes.kind().is_file() && it.attributes.len == 0;
+        let may_be_database = job.wanted.is_some_and(is_empty) && job.had.is_none_or(is_empty);
+        let is_arriving = || may_be_database && files.store.at(path).is_some();
+        if real.is_some_and(|it| it.kind().is_file() && it.len > 0) && is_arriving() {
+            return Ok(Stale::Nothing);
+        }
         // Only the attributes of an untouched file may have changed.
         let is_kept = |real: &Attributes, wanted: &Entry| {
             job.check < Check::Bytes
@@ -279,6 +287,10 @@ impl<'a> Placer<'a> {
         };
         match staged {
             Some(staged) if is_left => self.replacing(path, || spot.take(staged.path()))?,
+            Some(staged) if may_be_database => match spot.take_if_free(staged.path()) {
+                Err(error) if error.errno() == libc::EEXIST && is_arriving() => {}
+                taken => taken?,
+            },
             Some(staged) => spot.take(staged.path())?,
             None => spot.make_dir()?,
         }
