@@ -184,7 +184,7 @@ fn an_empty_file_does_not_displace_the_database_that_is_arriving_in_it() {
     let (primary, replica) = pair(dir.path(), &options("write-forwarding: sqlite"));
     write(&primary, "up/a", "");
     wait_for("the empty file", || replica.path("up/a").exists());
-    let _registered = replica.open("up/a");
+    drop(replica.open("up/a")); // the store knows the name now
     // Replication has written the first pages, and has not published them.
     let backing = replica.data().join("files/up/a");
     fs::write(&backing, bytes(1, 4096)).unwrap();
