@@ -41,7 +41,7 @@ impl Volume for Lengths {
     }
     fn after(&self, op: &Op<'_>, _caller: Caller) {
         if let Op::Truncate { path, .. } = op {
-            let found = CurrentMetadata::at(&self.backing.join(path)).unwrap();
+            let found = CurrentMetadata::at(&self.backing.join(path)).expect("the file");
             self.seen.lock().push(found.len);
         }
     }
