@@ -1,4 +1,4 @@
-//! What the daemon reads of a file whose newest bytes are in the kernel's cache.
+//! Tests the daemon's reads of a file whose newest bytes are in the kernel's cache.
 
 use std::ffi::OsString;
 use std::fs::File;
@@ -78,7 +78,8 @@ fn a_hook_sees_a_file_as_empty_once_it_is_emptied() {
         read[..len].to_vec()
     });
     drop(file);
-    mounted.unmount(false).unwrap();
+    // The mount may still be busy just after the close, and must not stay.
+    mounted.unmount(true).unwrap();
 
     assert_eq!(contents, [&b"old bytes"[..], b"new"]);
     assert_eq!(*volume.seen.lock(), [0, 0]);
