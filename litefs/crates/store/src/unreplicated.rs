@@ -131,19 +131,24 @@ impl Store {
         linked.map(|(path, _)| path.clone()).collect()
     }
 
-    /// Reports a database that cannot be replicated under this name. Returns whether it is one.
+    /// Returns whether no database can be replicated under this name, and reports one that is there.
+    /// The answer must not depend on the file's bytes, which a program may be writing now.
     pub fn report_if_unfit(&self, relative: &Path) -> bool {
-        self.why_unfit(relative)
-            .inspect(|cause| self.report(relative, *cause))
-            .is_some()
+        if let Some(cause) = self.why_unfit(relative) {
+            self.report(relative, cause);
+        }
+        self.fault_of_name(relative).is_some()
+    }
+
+    fn fault_of_name(&self, relative: &Path) -> Option<Cause> {
+        match relative.to_str().map(str::parse::<DbName>) {
+            None | Some(Err(_)) => Some(Cause::Name),
+            Some(Ok(_)) => self.is_hard_linked(relative).then_some(Cause::HardLink),
+        }
     }
 
     fn why_unfit(&self, relative: &Path) -> Option<Cause> {
-        let cause = match relative.to_str().map(str::parse::<DbName>) {
-            None | Some(Err(_)) => Cause::Name,
-            Some(Ok(_)) if self.is_hard_linked(relative) => Cause::HardLink,
-            Some(Ok(_)) => return None,
-        };
+        let cause = self.fault_of_name(relative)?;
         (!self.is_left_to_files(relative) && is_database(&self.node.dirs.files.join(relative)))
             .then_some(cause)
     }
@@ -371,6 +376,37 @@ mod tests {
         let store = Store::open(node, Trust::Nothing).unwrap();
         store.survey();
         assert!(store.unreplicated().keys().eq(["storage"]));
+    }
+
+    #[test]
+    fn a_file_with_two_names_is_not_adopted_while_a_program_fills_it() {
+        let dir = tempfile::tempdir().unwrap();
+        let [files, metas, mount] = ["files", "dbs", "mnt"].map(|name| dir.path().join(name));
+        fs::create_dir(&metas).unwrap();
+        fs::create_dir(&files).unwrap();
+        let source = dir.path().join("source.db");
+        let connection = rusqlite::Connection::open(&source).unwrap();
+        connection.execute_batch("CREATE TABLE t(v)").unwrap();
+        let (bytes, path) = (fs::read(source).unwrap(), files.join("a.db"));
+        let file = fs::File::create(&path).unwrap();
+        fs::hard_link(&path, files.join("b.db")).unwrap();
+        let node = Arc::new(NodeContext::new(files, metas, mount));
+        let store = Store::open(node, Trust::Nothing).unwrap();
+        std::thread::scope(|scope| {
+            let filler = scope.spawn(|| {
+                for _ in 0..5000 {
+                    file.set_len(0).unwrap();
+                    std::os::unix::fs::FileExt::write_all_at(&file, &bytes, 0).unwrap();
+                }
+            });
+            while !filler.is_finished() {
+                store.adopt(Path::new("a.db"));
+            }
+        });
+        assert!(store.get("a.db").is_none());
+
+        file.set_len(0).unwrap();
+        assert!(store.report_if_unfit(Path::new("a.db")));
     }
 
     #[test]
