@@ -207,7 +207,11 @@ impl Destination {
             has_failed.fetch_or(restored.is_err(), Ordering::Relaxed);
             restored.with_context(|| format!("restore {name}"))
         };
-        parallel::try_each(&names, restore).with_context(context)?;
+        // The files come last (INV-FILES-7). A restored database has its name before the store lists
+        // it, and the placer would take it for a stray file.
+        let (last, first): (Vec<_>, Vec<_>) = names.into_iter().partition(|it| it.0.is_files());
+        parallel::try_each(&first, restore).with_context(context)?;
+        parallel::try_each(&last, restore).with_context(context)?;
         let settings = contents.settings.map(|settings| format!("{settings}\n"));
         let text = format!("{}\n{}", contents.cluster, settings.unwrap_or_default());
         (self.data_dir).write_durably(&self.data_dir.file(MARKER), text.as_bytes())

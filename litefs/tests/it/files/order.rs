@@ -127,6 +127,34 @@ fn copy(from: &Path, to: &Path) {
 }
 
 #[test]
+fn a_new_cluster_restores_its_files_after_the_databases_among_them() {
+    let dir = testkit::fixture!();
+    let store = dir.path().join("store");
+    let url = store.display();
+    let options = options(&format!(
+        "backup: {{url: \"file://{url}\", restore: if-empty}}"
+    ));
+    let mut old = Node::primary_with(&dir.path().join("old"), options.clone());
+    // The table of files keeps this entry.
+    write(&old, "up/a.db", "");
+    let sql = "CREATE TABLE t AS SELECT randomblob(4000000) AS x";
+    old.open("up/a.db").execute_batch(sql).unwrap();
+    succeeds(&old, &["backup", "now"]);
+    old.kill();
+
+    let cluster = Cluster::start(&dir.path().join("new"), 1, &options);
+    let (node, sql) = (&cluster.nodes[0], "SELECT length(x) FROM t");
+    let len = (node.open("up/a.db")).query_row(sql, [], |row| row.get::<_, i64>(0));
+    assert_eq!(len, Ok(4_000_000));
+    let log = node.log();
+    let last = log
+        .lines()
+        .rfind(|it| it.contains("restored from the backup"));
+    assert!(last.unwrap().contains("files.db"), "{log}");
+    assert!(!super::has_kept_any(node));
+}
+
+#[test]
 #[ignore = "nightly"]
 fn a_cluster_that_has_lost_all_disks_gets_its_files_from_the_backup() {
     let dir = testkit::fixture!();
