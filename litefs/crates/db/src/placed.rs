@@ -32,6 +32,9 @@ pub trait PlacedFiles: Send + Sync {
     fn has_placed(&self, path: &Path) -> bool;
     /// Learns that the file at a path is a database from now on. Does not block.
     fn hand_over(&self, path: &Path);
+    /// Waits for the system call with which a file is being placed. No further one touches the
+    /// path of a database whose lock the caller holds (INV-FILES-7).
+    fn await_placer(&self);
 }
 
 impl NodeContext {
@@ -39,6 +42,12 @@ impl NodeContext {
     #[must_use]
     pub fn placed_files(&self) -> Option<Arc<dyn PlacedFiles>> {
         self.hooks.files.get()?.upgrade()
+    }
+
+    /// Keeps replicated files away from a database's path, while the caller holds that database's
+    /// lock (INV-FILES-7).
+    pub(crate) fn keep_placer_out(&self) {
+        self.placed_files().inspect(|files| files.await_placer());
     }
 
     /// Returns whether the section `files` includes a path.

@@ -57,7 +57,7 @@ pub enum Error {
          `litefs import`"
     )]
     DatabaseOnReplica,
-    /// The table has moved on during the work, which must begin again.
+    /// The table has moved on during the work, or a database has arrived. The work must begin again.
     #[error("the table of files has changed meanwhile")]
     Changed,
     /// The table has something that litefs has not written.

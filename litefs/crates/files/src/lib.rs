@@ -135,6 +135,9 @@ pub struct Files {
     /// Held during a transaction. Order: after the claims, before the locks of databases.
     scribe: Mutex<Scribe>,
     scribe_pid: Arc<AtomicU32>,
+    /// Held while the placer changes a real name. Order: after the locks of databases, which its
+    /// holder only tries (INV-FILES-7).
+    placing: Mutex<()>,
     local: Local,
     /// A leaf lock: it is also taken under the lock of a database.
     state: Mutex<State>,
@@ -179,6 +182,7 @@ impl Files {
             settings,
             claims: Claims::default(),
             far_turn: Mutex::default(),
+            placing: Mutex::default(),
             local,
             state: Mutex::new(state),
             progress: Condvar::new(),
@@ -425,6 +429,10 @@ impl PlacedFiles for Files {
 
     fn has_placed(&self, path: &Path) -> bool {
         self.is_stored(path, path).unwrap_or(false)
+    }
+
+    fn await_placer(&self) {
+        drop(self.placing.lock());
     }
 
     fn hand_over(&self, path: &Path) {

@@ -177,16 +177,6 @@ impl Spot<'_> {
         self.change(|| fs::renameat(fs::CWD, from, &self.dir, self.name))
     }
 
-    /// Does the same, but fails if the name is taken. rename(2) gives `EINVAL` on a file system that
-    /// cannot check that.
-    pub(crate) fn take_if_free(&self, from: &Path) -> Result<()> {
-        let flags = fs::RenameFlags::NOREPLACE;
-        match self.change(|| fs::renameat_with(fs::CWD, from, &self.dir, self.name, flags)) {
-            Err(error) if error.errno() == libc::EINVAL => self.take(from),
-            taken => taken,
-        }
-    }
-
     /// Moves what is here out of the tree.
     pub(crate) fn give(&self, to: &Path) -> Result<()> {
         self.change(|| fs::renameat(&self.dir, self.name, fs::CWD, to))

@@ -198,6 +198,32 @@ fn an_empty_file_does_not_displace_the_database_that_is_arriving_in_it() {
 }
 
 #[test]
+fn a_file_does_not_displace_the_database_that_arrives_at_its_path() {
+    let dir = testkit::fixture!();
+    let primary = Node::primary_with(dir.path(), options(""));
+    // While a new replica stages such an upload, the much smaller database overtakes it.
+    let source = dir.path().join("source.db");
+    let sql = "CREATE TABLE t(x); INSERT INTO t VALUES (zeroblob(8000000))";
+    (Connection::open(&source).unwrap().execute_batch(sql)).unwrap();
+    let names = Vec::from_iter((0..8).map(|no| format!("up/{no}.db")));
+    let large = fs::read(source).unwrap();
+    for (no, name) in names.iter().enumerate() {
+        write(&primary, name, if no % 2 == 0 { &large[..] } else { &[] });
+    }
+    let new = Node::replica_with(dir.path(), "new", &primary, options(""));
+    for name in &names {
+        let sql = "DROP TABLE IF EXISTS t; CREATE TABLE u(x); VACUUM";
+        primary.open(name).execute_batch(sql).unwrap();
+    }
+    write(&primary, "up/later", "x");
+    wait_for("the later file", || new.path("up/later").exists());
+    for name in &names {
+        assert_same(&primary, &new, name);
+    }
+    assert!(!has_kept_any(&new), "{}", new.log());
+}
+
+#[test]
 fn an_upload_that_is_written_over_a_database_is_replicated() {
     let dir = testkit::fixture!();
     let (primary, replica) = pair(dir.path(), &options(""));

@@ -465,6 +465,7 @@ impl Replica<'_> {
 
     /// Renames a finished file to the database's name. An earlier file is replaced or moved aside.
     pub(crate) fn put_in_place(&self, tmp: &std::path::Path) -> Result<(), DbError> {
+        self.node.keep_placer_out();
         self.files.refuse_special_files()?;
         let main = &self.paths.main;
         if let Some(dir) = main.parent() {

@@ -62,6 +62,7 @@ impl Replica<'_> {
         let Readers::EmptyFile(main) = self.set_readers(inner, Readers::None) else {
             return Ok(false);
         };
+        self.node.keep_placer_out();
         let io = || DbError::io("write", &self.paths.main);
         // Compare the mount's inode numbers, not those of the backing files.
         let inode = |m: std::fs::Metadata| m.ino();

@@ -51,6 +51,20 @@ struct Job<'a> {
     check: Check,
 }
 
+/// Returns whether a database has this path, or may be getting its first pages there.
+fn may_have_pages(files: &Files, path: &Path) -> bool {
+    (files.store.at(path)).is_some_and(|db| db.has_pages_now() != Some(false))
+}
+
+/// Changes a real name, unless a database has arrived there since the look (INV-FILES-7).
+fn touch<T>(files: &Files, path: &Path, change: impl FnOnce() -> Result<T>) -> Result<T> {
+    let _placing = files.placing.lock();
+    match may_have_pages(files, path) {
+        true => Err(Error::Changed),
+        false => change(),
+    }
+}
+
 impl<'a> Placer<'a> {
     pub(super) fn new(files: &'a Files, section: Value) -> Placer<'a> {
         Placer {
@@ -228,6 +242,10 @@ impl<'a> Placer<'a> {
                 return Ok(Stale::Nothing);
             }
             true => Stale::Nothing,
+            false if may_have_pages(files, path) => {
+                self.busy.insert(path.to_owned());
+                return Ok(Stale::Nothing);
+            }
             false => self.change(&job)?,
         };
         files.local.note(path, job.wanted).map(|()| stale)
@@ -248,12 +266,13 @@ impl<'a> Placer<'a> {
                 .map_or(Ok(Stale::Nothing), |_| Err(rustix::io::Errno::NOENT.into()));
         };
         let real = spot.look()?;
-        // The table keeps an empty file that has become a database. That database may be arriving
-        // now, and its file has bytes before its first position is published.
+        // The table keeps an empty file that SQLite has opened. Its first pages may not be captured yet.
         let is_empty = |it: &Entry| it.attributes.kind().is_file() && it.attributes.len == 0;
-        let may_be_database = job.wanted.is_some_and(is_empty) && job.had.is_none_or(is_empty);
-        let is_arriving = || may_be_database && files.store.at(path).is_some();
-        if real.is_some_and(|it| it.kind().is_file() && it.len > 0) && is_arriving() {
+        if job.wanted.is_some_and(is_empty)
+            && job.had.is_none_or(is_empty)
+            && real.is_some_and(|it| it.kind().is_file() && it.len > 0)
+            && files.store.at(path).is_some()
+        {
             return Ok(Stale::Nothing);
         }
         // Only the attributes of an untouched file may have changed.
@@ -268,7 +287,8 @@ impl<'a> Placer<'a> {
         if let Some((real, wanted)) = real.zip(job.wanted)
             && (is_kept(&real, wanted) || spot.has_contents(&real, wanted, false)?)
         {
-            return spot.set(&wanted.attributes).map(|()| Stale::Attributes);
+            touch(files, path, || spot.set(&wanted.attributes))?;
+            return Ok(Stale::Attributes);
         }
         let staged = match job.wanted.filter(|it| !it.attributes.is_dir()) {
             Some(wanted) => Some(self.stage(path, wanted)?),
@@ -287,15 +307,11 @@ impl<'a> Placer<'a> {
         };
         match staged {
             Some(staged) if is_left => self.replacing(path, || spot.take(staged.path()))?,
-            Some(staged) if may_be_database => match spot.take_if_free(staged.path()) {
-                Err(error) if error.errno() == libc::EEXIST && is_arriving() => {}
-                taken => taken?,
-            },
-            Some(staged) => spot.take(staged.path())?,
-            None => spot.make_dir()?,
+            Some(staged) => touch(files, path, || spot.take(staged.path()))?,
+            None => touch(files, path, || spot.make_dir())?,
         }
         if !wanted.attributes.kind().is_file() {
-            spot.set(&wanted.attributes)?;
+            touch(files, path, || spot.set(&wanted.attributes))?;
         }
         Ok(Stale::Name)
     }
@@ -316,6 +332,7 @@ impl<'a> Placer<'a> {
     }
 
     fn replacing(&self, path: &Path, change: impl FnOnce() -> Result<()>) -> Result<()> {
+        let change = || touch(self.files, path, change);
         match self.files.kernel() {
             Some(kernel) => kernel.replacing(path, change),
             None => change(),
@@ -340,7 +357,7 @@ impl<'a> Placer<'a> {
                 .store
                 .below(path)
                 .iter()
-                .any(|db| db.published().page_count > 0)
+                .any(|db| db.has_pages_now() != Some(false))
             {
                 return Err(rustix::io::Errno::ISDIR.into());
             }
@@ -362,9 +379,10 @@ impl<'a> Placer<'a> {
                 };
             }
         }
-        let kept = self.keeper.place_for(path)?;
+        let kept = touch(files, path, || Ok(self.keeper.place_for(path)?))?;
         // A second name keeps the file where readers find it, until the new one is there.
-        let is_linked = is_replaced && !real.is_dir() && spot.link(&kept).is_ok();
+        let is_linked =
+            is_replaced && !real.is_dir() && touch(files, path, || spot.link(&kept)).is_ok();
         if !is_linked {
             self.replacing(path, || spot.give(&kept))?;
         }
