@@ -143,7 +143,7 @@ fn the_state_just_before_a_delete_that_is_too_large_for_the_log_is_restored() {
     );
     assert!(said.contains(&first), "{said}");
     assert_eq!(count(&db), 4001);
-    assert!(node.log().contains("the log does not continue the backup"));
+    assert!(node.log().contains("cannot be appended to the backup"));
     let (_, undo) = said.trim().split_once("to undo this: litefs ").unwrap();
     litefs(&Vec::from_iter(undo.split(' ')));
     assert_eq!(count(&db), 0);

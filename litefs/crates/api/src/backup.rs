@@ -172,7 +172,7 @@ pub fn routes(node: Option<Node>) -> Table {
         (route.see(PAGE).relayed().required("name", "the database"))
             .optional("txid", "the state after this transaction")
             .optional("timestamp", "the state at this time, in RFC 3339")
-            .optional("history", "the number of another history in the backup")
+            .optional("history", "a history's number from `litefs backup list`")
             .of(Form::Count)
     };
     let of_primary = [
@@ -183,7 +183,7 @@ pub fn routes(node: Option<Node>) -> Table {
             .optional("name", "only this database")
             .optional(
                 "take-over",
-                "`true` makes the backup follow this cluster's history",
+                "`true` backs up this cluster even if the backup has other commits",
             )
             .of(Form::Flag)
             .to(upload),

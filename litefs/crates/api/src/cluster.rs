@@ -351,15 +351,15 @@ pub fn routes(member: Option<Member>) -> Table {
 fn routes_of_each_node(node: Option<Node>) -> Table {
     let routes = [
         Route::get("/v1/cluster", Need::ObserverOrRemoved, Kind::Query)
-            .does("shows this node's view of the members, epoch and primary")
-            .optional("node", "a former member's id, to ask whether it may return")
+            .does("shows the epoch, primary and members that this node knows")
+            .optional("node", "asks if the former member with this id may rejoin")
             .to(overview),
         Route::post("/v1/cluster/recover", Need::ADMIN, Kind::Change)
             .does("recovers the cluster after most voters are lost")
             .required("survivors", "the new voters' ids, separated by commas")
             .to(recover),
         Route::post(HOLD_PATH, Need::ADMIN, Kind::Change)
-            .does("keeps the primary's role here while the connection is open")
+            .does("keeps this node the primary while the connection is open")
             .returns(Content::Upgrade(HOLD_PROTOCOL))
             .to(hold),
         Route::post("/v1/cluster/fence", Need::Node, Kind::Election)

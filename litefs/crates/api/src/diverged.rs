@@ -130,7 +130,7 @@ pub fn routes(node: Option<Node>) -> Table {
             .required("id", "the entry")
             .optional(
                 "records",
-                "the TXID range of one record (`FIRST-LAST`), to get it as an LTX file",
+                "sends only one saved LTX file, named by its TXIDs as `FIRST-LAST`",
             )
             .returns(Content::Database)
             .to(export),

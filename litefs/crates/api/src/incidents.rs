@@ -71,7 +71,7 @@ pub fn routes(node: Option<Node>) -> Table {
             .optional("format", "`markdown` returns a postmortem instead of JSON")
             .to(show),
         Route::post("/v1/incidents/{id}/dismiss", Need::ADMIN, Kind::Report)
-            .does("ends the incident of a silent node that is gone for good")
+            .does("closes an incident whose node will never return")
             .see(PAGE)
             .required("id", "the incident's id")
             .to(dismiss),

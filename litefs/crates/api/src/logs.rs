@@ -42,7 +42,7 @@ pub fn routes(node: Option<Arc<dyn LogsApi>>) -> Table {
         .does("shows a node's newest log lines, and its programs' output")
         .see("operate/dashboard.md#logs")
         .optional("node", "the id of another node")
-        .optional("after", "only lines with a higher `no`")
+        .optional("after", "only lines after this line number")
         .to(logs);
     Table::new(node, [route])
 }

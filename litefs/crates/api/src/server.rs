@@ -286,7 +286,7 @@ pub fn routes(server: Option<Server>) -> Table {
             .required("name", "the database")
             .optional(
                 "restore",
-                "the permissions of a restored database, either `public` or `MODE:UID:GID`",
+                "for `litefs restore` only. It sets permissions: `public` or `MODE:UID:GID`",
             )
             .takes(Content::Database)
             .relayed()

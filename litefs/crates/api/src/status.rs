@@ -602,11 +602,11 @@ pub trait StatusApi: Send + Sync + 'static {
 pub fn routes(node: Option<Arc<dyn StatusApi>>) -> Table {
     let detail = "how much to show. `detail=databases` omits the doctor's findings. `detail=nodes` \
                   omits findings and databases. `detail=checked` runs the doctor's checks first. \
-                  The dashboard and `litefs cost` use the values `summary`, `history` and `usage`";
+                  `summary`, `history` and `usage` are further values, for litefs's own tools";
     let route = Route::get("/v1/status", Need::Observer, Kind::Report)
         .does("asks all nodes for their state")
         .see("operate/monitoring.md")
-        .optional("only", "pass `node` to ask only this node")
+        .optional("only", "`only=node` asks no other node")
         .optional("detail", detail)
         .optional(
             "db",

@@ -382,7 +382,7 @@ fn every_make_target_and_script_in_the_manual_exists() {
 /// What the pages with limits say, and where the code says it.
 const LIMITS: &[(&str, &str, &str)] = &[
     (
-        "200 connections a second",
+        "200 unauthorized connections a second",
         "net/rate.rs",
         "FAILURES_PER_SECOND: u32 = 200;",
     ),
@@ -392,7 +392,7 @@ const LIMITS: &[(&str, &str, &str)] = &[
         "MAX_HEAD_LEN: usize = 128 << 10;",
     ),
     (
-        "clients may send only 32 KiB",
+        "headers may total 32 KiB",
         "api/connection.rs",
         "MAX_CLIENT_HEAD_LEN: usize = 32 << 10;",
     ),
@@ -412,7 +412,7 @@ const LIMITS: &[(&str, &str, &str)] = &[
         "MAX_BUFFERED_LEN: usize = 256 << 20;",
     ),
     (
-        "3072 of the port",
+        "3072 unauthorized connections",
         "api/server.rs",
         "MAX_UNPROVED: usize = 3072;",
     ),
@@ -437,7 +437,7 @@ const LIMITS: &[(&str, &str, &str)] = &[
         "MAX_CHECKSUMS: u32 = 1 << 26;",
     ),
     (
-        "64 MiB for a transaction",
+        "*large* above 64 MiB",
         "db/primary/full_scan.rs",
         "MAX_RANGE_LEN: usize = 64 << 20;",
     ),
@@ -467,7 +467,7 @@ const LIMITS: &[(&str, &str, &str)] = &[
         "DEFAULT_RETENTION_SIZE_BYTES: u64 = 1 << 30;",
     ),
     (
-        "all copies fit in 256 MiB",
+        "the total fits in 256 MiB",
         "db/diverged/mod.rs",
         "KEPT_BYTES: u64 = 256 << 20;",
     ),

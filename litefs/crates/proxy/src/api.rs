@@ -41,7 +41,7 @@ pub fn routes(front: Option<&Front>) -> Table {
     });
     let routes = [
         Route::get("/v1/wait", Need::Observer, Kind::Subscription)
-            .does("waits for a position, or until commits are confirmed")
+            .does("waits for either a position or confirmed commits")
             .see("reference/http-api.md#waiting-for-a-position")
             .optional("db", "the database; needed unless `confirmed` is given")
             .optional("pos", "the position")
@@ -65,11 +65,11 @@ pub fn routes(front: Option<&Front>) -> Table {
         Route::get("/v1/positions", Need::Observer, Kind::Query)
             .does("shows the databases' positions (primary only)")
             .optional("db", "only these databases")
-            .optional("or_all", "`true` shows all if `db` does not exist")
+            .optional("or_all", "`true` shows all if `db` names a missing one")
             .of(Form::Flag)
             .optional(
                 "since",
-                "an earlier response's `list` value, to get only later changes",
+                "pass a response's `list` field to get only later changes",
             )
             .to(positions_route),
     ];

@@ -483,7 +483,7 @@ impl Job<'_> {
                 db = name,
                 bytes = end.file_len(),
                 has_diverged = matches!(cause, Break::Diverged(_)),
-                "the log does not continue the backup, so the whole database is uploaded"
+                "the log cannot be appended to the backup, so the whole database is uploaded"
             );
         }
         let snapshot = Snapshot {
