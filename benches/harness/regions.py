@@ -83,7 +83,7 @@ class Rows:
 
     def cut(self) -> None:
         cuts = [outages.failover(self.site, is_cut=True) for _ in range(self.rounds)]
-        self._print("write pause after a cut", cuts)
+        self._print("write pause after a partition", cuts)
 
     def handoff(self) -> None:
         count = 10 * self.rounds
