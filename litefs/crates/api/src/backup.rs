@@ -183,7 +183,7 @@ pub fn routes(node: Option<Node>) -> Table {
             .optional("name", "only this database")
             .optional(
                 "take-over",
-                "`true` backs up this cluster even if the backup has other commits",
+                "set it to `true` to upload even if the backup has commits that this cluster lacks",
             )
             .of(Form::Flag)
             .to(upload),

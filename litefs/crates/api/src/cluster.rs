@@ -352,7 +352,10 @@ fn routes_of_each_node(node: Option<Node>) -> Table {
     let routes = [
         Route::get("/v1/cluster", Need::ObserverOrRemoved, Kind::Query)
             .does("shows the epoch, primary and members that this node knows")
-            .optional("node", "asks if the former member with this id may rejoin")
+            .optional(
+                "node",
+                "a removed node's id. The response says whether that node may rejoin",
+            )
             .to(overview),
         Route::post("/v1/cluster/recover", Need::ADMIN, Kind::Change)
             .does("recovers the cluster after most voters are lost")

@@ -130,7 +130,8 @@ pub fn routes(node: Option<Node>) -> Table {
             .required("id", "the entry")
             .optional(
                 "records",
-                "sends only one saved LTX file, named by its TXIDs as `FIRST-LAST`",
+                "a range of TXIDs, as `FIRST-LAST`. The response is then the saved LTX file \
+                 with that range",
             )
             .returns(Content::Database)
             .to(export),

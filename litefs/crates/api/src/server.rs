@@ -286,7 +286,8 @@ pub fn routes(server: Option<Server>) -> Table {
             .required("name", "the database")
             .optional(
                 "restore",
-                "for `litefs restore` only. It sets permissions: `public` or `MODE:UID:GID`",
+                "the database's permissions, as `public` or `MODE:UID:GID`. Only \
+                 `litefs restore` sets this",
             )
             .takes(Content::Database)
             .relayed()

@@ -602,11 +602,14 @@ pub trait StatusApi: Send + Sync + 'static {
 pub fn routes(node: Option<Arc<dyn StatusApi>>) -> Table {
     let detail = "how much to show. `detail=databases` omits the doctor's findings. `detail=nodes` \
                   omits findings and databases. `detail=checked` runs the doctor's checks first. \
-                  `summary`, `history` and `usage` are further values, for litefs's own tools";
+                  litefs's own tools use `detail=summary`, `detail=history` and `detail=usage`";
     let route = Route::get("/v1/status", Need::Observer, Kind::Report)
         .does("asks all nodes for their state")
         .see("operate/monitoring.md")
-        .optional("only", "`only=node` asks no other node")
+        .optional(
+            "only",
+            "with the literal value `node`, this node reports only itself",
+        )
         .optional("detail", detail)
         .optional(
             "db",

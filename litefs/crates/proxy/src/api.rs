@@ -41,7 +41,7 @@ pub fn routes(front: Option<&Front>) -> Table {
     });
     let routes = [
         Route::get("/v1/wait", Need::Observer, Kind::Subscription)
-            .does("waits for either a position or confirmed commits")
+            .does("waits for a position. It can also wait for commits to be confirmed")
             .see("reference/http-api.md#waiting-for-a-position")
             .optional("db", "the database; needed unless `confirmed` is given")
             .optional("pos", "the position")
@@ -54,7 +54,8 @@ pub fn routes(front: Option<&Front>) -> Table {
             .of(Form::Flag)
             .optional(
                 "history",
-                "with `confirmed`, return 409 if the node's history number is no longer this one",
+                "the history number that you expect, with `confirmed`. If the node has another, \
+                 the status is 409",
             )
             .may_fail(
                 409,
@@ -65,11 +66,14 @@ pub fn routes(front: Option<&Front>) -> Table {
         Route::get("/v1/positions", Need::Observer, Kind::Query)
             .does("shows the databases' positions (primary only)")
             .optional("db", "only these databases")
-            .optional("or_all", "`true` shows all if `db` names a missing one")
+            .optional(
+                "or_all",
+                "if `true`, a missing database in `db` makes the response list all databases",
+            )
             .of(Form::Flag)
             .optional(
                 "since",
-                "pass a response's `list` field to get only later changes",
+                "copy the field `list` from the last response, to get only what has changed",
             )
             .to(positions_route),
     ];
