@@ -17,6 +17,8 @@
 //! - INV-TAKEOVER-4: no quorum has acknowledged a commit of an epoch that none of those nodes has
 //!   accepted. So the files of such an epoch give way to the files of rows that it had lost, and
 //!   that the winner keeps. If the winner also keeps rows of that epoch, no copy suits both.
+//!   Files that only came by a snapshot of such an epoch always give way to longer ones that the
+//!   rows need. A winner has such files if its last attempt broke off after their fetch.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -188,16 +190,19 @@ fn files_of_kept_rows(
     let rows = || best.iter().filter(|(db, _)| !db.is_files());
     let is_lacking = |db, it: &Standing| holder.databases.get(db).map(|it| it.pos) != Some(it.pos);
     let is_older = |it: &Standing| it.epoch <= accepted_epoch && it.unaccepted_after.is_none();
-    let needs_older =
-        rows().all(|(_, (it, _))| is_older(it)) && rows().any(|(db, (it, _))| is_lacking(*db, it));
-    // Such a copy has all that the later epoch began with, and so each acknowledged commit.
-    let began_with = later
-        .unaccepted_after
-        .filter(|_| needs_older && !mutated!(LaterFilesWin))?;
+    let needs_older = rows().any(|(db, (it, _))| is_older(it) && is_lacking(*db, it));
+    let is_only_copied =
+        later.epoch > accepted_epoch && later.made_in.is_some_and(|it| it <= accepted_epoch);
+    // A longer copy has all that the later epoch began with, and so each acknowledged commit.
+    let began_with = match later.unaccepted_after {
+        None if is_only_copied && !mutated!(CopiedFilesWin) => later.pos.txid,
+        Some(txid) if rows().all(|(_, (it, _))| is_older(it)) && !mutated!(LaterFilesWin) => txid,
+        _ => return None,
+    };
     let is_longer = |it: &Standing| it.disowned_after.unwrap_or(it.pos.txid) > began_with;
     (sources.iter())
         .filter_map(|report| Some((*report.databases.get(&files)?, report.node)))
-        .filter(|(it, _)| it.made_in == Some(accepted_epoch) && is_longer(it))
+        .filter(|(it, _)| needs_older && it.made_in == Some(accepted_epoch) && is_longer(it))
         .max_by_key(|(it, _)| it.rank())
 }
 
@@ -337,6 +342,34 @@ mod tests {
         ] {
             assert_eq!(source_of_files(former, follower), 2, "the first {why}");
         }
+    }
+
+    #[test]
+    fn files_from_an_attempt_that_broke_off_give_way_to_longer_ones() {
+        use litefs_base::FILES_DB;
+        let with = |node, databases: &[_], made_in| {
+            let mut report = report(node, 3, databases);
+            report.databases.get_mut(&DbName::files()).unwrap().made_in = made_in;
+            report
+        };
+        let takes_files = |own_made_in, rows_txid, files_txid| {
+            // The files and `b` came as snapshots in epoch 4.
+            let own = with(
+                1,
+                &[("a", 3, 33), ("b", 4, 7), (FILES_DB, 4, 29)],
+                own_made_in,
+            );
+            let other = with(
+                2,
+                &[("a", 3, rows_txid), (FILES_DB, 3, files_txid)],
+                Some(3),
+            );
+            plan(&own, &[other]).iter().any(|it| it.db.is_files())
+        };
+        assert!(takes_files(Some(3), 45, 30));
+        assert!(!takes_files(Some(3), 45, 28), "they may lack a file");
+        assert!(!takes_files(Some(3), 33, 30), "no row needs them");
+        assert!(!takes_files(None, 45, 30), "ours may have later commits");
     }
 
     #[test]

@@ -135,8 +135,13 @@ impl World {
         let disk = &self.nodes[&id].disk;
         let of = |(db, copy): (&DbName, &super::store::Copy)| {
             let gate = self.nodes[&id].process.commits.gates.dbs.get(db);
+            // A real node has a table of epochs for each database. The model keeps one behind a gate.
+            let made_in = match gate {
+                Some(_) => copy.epochs.epoch_at(copy.pos().txid),
+                None => (copy.log.last().map(|tx| tx.epoch)).filter(|_| db.is_files()),
+            };
             let standing = Standing {
-                made_in: gate.and_then(|_| copy.epochs.epoch_at(copy.pos().txid)),
+                made_in,
                 unaccepted_after: gate
                     .and_then(|_| copy.epochs.later_after(disk.accepted, copy.pos().txid)),
                 is_awaited: gate.is_some_and(|gate| gate.known.is_ahead()),

@@ -126,10 +126,12 @@ pub(crate) enum Mutant {
     FilesFetchedWithRows,
     /// A winner takes the latest files, whatever rows it keeps.
     LaterFilesWin,
+    /// Files that came by a snapshot of an epoch that nobody has accepted win over longer ones.
+    CopiedFilesWin,
 }
 
 /// All of them, to be named from outside.
-pub(crate) const ALL: [Mutant; 54] = [
+pub(crate) const ALL: [Mutant; 55] = [
     Mutant::LowerEpochTaken,
     Mutant::FirstReport,
     Mutant::TxidOnly,
@@ -184,6 +186,7 @@ pub(crate) const ALL: [Mutant; 54] = [
     Mutant::RowsOvertake,
     Mutant::FilesFetchedWithRows,
     Mutant::LaterFilesWin,
+    Mutant::CopiedFilesWin,
 ];
 
 thread_local! {

@@ -96,6 +96,12 @@ fn no_row_overtakes_its_file() {
     if let Err(failure) = run_seeds(24_035_571_421, 1, &[]) {
         panic!("{}", explain(&failure));
     }
+    // A winner fetches a snapshot of the files, and in its next attempt rows from another node.
+    let second_attempt = |mutants: &[Mutant]| run_seeds(24_040_601_381, 1, mutants).err();
+    if let Some(failure) = second_attempt(&[]) {
+        panic!("{}", explain(&failure));
+    }
+    assert!(second_attempt(&[Mutant::CopiedFilesWin]).is_some());
     for mutant in [Mutant::RowsOvertake, Mutant::FilesFetchedWithRows] {
         let found = run_seeds(FIRST_FILES_SEED, 50, &[mutant]).err();
         assert!(
