@@ -12,8 +12,8 @@
 //!   sender knows. So a commit that a quorum acknowledged never gets a lower epoch on any node that
 //!   has it.
 //!   A borrower's commits that no primary has accepted count only between equal copies.
-//! - INV-TAKEOVER-3: a database that none of those nodes knows stays unchanged on the winner. If
-//!   it began in an epoch that they have not accepted, its rows may so outlive their files.
+//! - INV-TAKEOVER-3: a database that none of those nodes knows stays unchanged on the winner. No
+//!   quorum has acknowledged its rows, and they may outlive their files.
 //! - INV-TAKEOVER-4: no quorum has acknowledged a commit of an epoch that none of those nodes has
 //!   accepted. So the files of such an epoch give way to the files of rows that it had lost, and
 //!   that the winner keeps. If the winner also keeps rows of that epoch, no copy suits both.

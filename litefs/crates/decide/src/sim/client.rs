@@ -81,6 +81,11 @@ pub(crate) enum News {
         row: u64,
         file: u64,
     },
+    /// A winner keeps a database that no node of the newest accepted epoch has reported.
+    KeepsUnknown {
+        node: Id,
+        db: DbName,
+    },
     /// A stream has led a node to this transaction.
     Took {
         node: Id,

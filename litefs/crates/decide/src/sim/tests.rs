@@ -93,8 +93,11 @@ fn no_row_overtakes_its_file() {
     assert!(counts.contains_key("rows come before their files"));
     invariants_hold(FIRST_FILES_SEED + FIRST_GATED_SEED, 2, 50);
     // Lost files come back beside a database that began without them.
-    if let Err(failure) = run_seeds(24_035_571_421, 1, &[]) {
-        panic!("{}", explain(&failure));
+    // In the other two, a winner keeps a database that is older or newer than the files.
+    for seed in [24_035_571_421, 24_001_000_081, 24_004_000_183] {
+        if let Err(failure) = run_seeds(seed, 1, &[]) {
+            panic!("{}", explain(&failure));
+        }
     }
     // A winner fetches a snapshot of the files, and in its next attempt rows from another node.
     let second_attempt = |mutants: &[Mutant]| run_seeds(24_040_601_381, 1, mutants).err();

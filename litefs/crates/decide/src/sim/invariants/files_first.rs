@@ -3,8 +3,8 @@
 //!
 //! Three kinds of rows are exempt. A power cut or a lost disk may take an unconfirmed file from the
 //! primary. A row that one epoch has lost can come back in the next, without its file, if a row of
-//! that epoch stays too (INV-TAKEOVER-4). And if the lost files come back, an unconfirmed row of a
-//! database that began in that epoch may stay without its own (INV-TAKEOVER-3).
+//! that epoch stays too (INV-TAKEOVER-4). And an unconfirmed row of a new database may stay without
+//! its file: if only the winner knows that database (INV-TAKEOVER-3), or if lost files come back.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -63,6 +63,11 @@ impl Invariant for FilesFirst {
                 }
                 News::Released { tx, .. } => _ = self.confirmed.insert(*tx),
                 News::Opened(opened) => self.opened(world, opened)?,
+                News::KeepsUnknown { node, db } => {
+                    let copy = world.nodes.get(node).and_then(|it| it.disk.dbs.get(db));
+                    let is_kept = |row: u64| copy.is_some_and(|copy| copy.has(row));
+                    (self.named).retain(|row, _| !is_kept(*row) || self.confirmed.contains(row));
+                }
                 News::Took { node, row } => {
                     let dbs = world.nodes.get(node).map(|it| &it.disk.dbs);
                     let files = dbs.map(|dbs| dbs.get(&DbName::files()));
