@@ -17,8 +17,8 @@
 //! - INV-TAKEOVER-4: no quorum has acknowledged a commit of an epoch that none of those nodes has
 //!   accepted. So the files of such an epoch give way to the files of rows that it had lost, and
 //!   that the winner keeps. If the winner also keeps rows of that epoch, no copy suits both.
-//!   Files that only came by a snapshot of such an epoch always give way to longer ones that the
-//!   rows need. A winner has such files if its last attempt broke off after their fetch.
+//!   Files that only came by a snapshot of such an epoch give way to the longest ones, if rows
+//!   may need those. A winner has such files if its last attempt broke off after their fetch.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -190,12 +190,14 @@ fn files_of_kept_rows(
     let rows = || best.iter().filter(|(db, _)| !db.is_files());
     let is_lacking = |db, it: &Standing| holder.databases.get(db).map(|it| it.pos) != Some(it.pos);
     let is_older = |it: &Standing| it.epoch <= accepted_epoch && it.unaccepted_after.is_none();
-    let needs_older = rows().any(|(db, (it, _))| is_older(it) && is_lacking(*db, it));
-    let is_only_copied =
-        later.epoch > accepted_epoch && later.made_in.is_some_and(|it| it <= accepted_epoch);
+    let is_only_copied = |it: &Standing| {
+        it.epoch > accepted_epoch && it.made_in.is_some_and(|epoch| epoch <= accepted_epoch)
+    };
+    let needs_older =
+        rows().any(|(db, (it, _))| (is_older(it) || is_only_copied(it)) && is_lacking(*db, it));
     // A longer copy has all that the later epoch began with, and so each acknowledged commit.
     let began_with = match later.unaccepted_after {
-        None if is_only_copied && !mutated!(CopiedFilesWin) => later.pos.txid,
+        None if is_only_copied(later) && !mutated!(CopiedFilesWin) => later.pos.txid,
         Some(txid) if rows().all(|(_, (it, _))| is_older(it)) && !mutated!(LaterFilesWin) => txid,
         _ => return None,
     };
@@ -203,7 +205,7 @@ fn files_of_kept_rows(
     (sources.iter())
         .filter_map(|report| Some((*report.databases.get(&files)?, report.node)))
         .filter(|(it, _)| needs_older && it.made_in == Some(accepted_epoch) && is_longer(it))
-        .max_by_key(|(it, _)| it.rank())
+        .max_by_key(|(it, _)| (it.disowned_after.unwrap_or(it.pos.txid), it.rank()))
 }
 
 #[cfg(test)]

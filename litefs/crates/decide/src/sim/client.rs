@@ -81,10 +81,10 @@ pub(crate) enum News {
         row: u64,
         file: u64,
     },
-    /// A winner keeps a database that no node of the newest accepted epoch has reported.
+    /// A winner keeps these databases, which no node of the newest accepted epoch has reported.
     KeepsUnknown {
         node: Id,
-        db: DbName,
+        dbs: Vec<DbName>,
     },
     /// A stream has led a node to this transaction.
     Took {

@@ -231,9 +231,8 @@ impl World {
         let is_known = |db: &DbName| {
             all().any(|it| Some(it.accepted_epoch) == newest && it.databases.contains_key(db))
         };
-        let unknown = own.databases.keys().filter(|db| !is_known(db)).cloned();
-        let news = Vec::from_iter(unknown.map(|db| News::KeepsUnknown { node, db }));
-        self.client.news.extend(news);
+        let dbs = Vec::from_iter(own.databases.keys().filter(|db| !is_known(db)).cloned());
+        self.client.news.push(News::KeepsUnknown { node, dbs });
     }
 
     /// Finishes an action, or looks at it again later.

@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::Invariant;
 use crate::sim::client::{News, Opened, Promise};
 use crate::sim::store::Tx;
-use crate::sim::world::World;
+use crate::sim::world::{Id, World};
 use litefs_base::DbName;
 
 #[derive(Default)]
@@ -20,6 +20,8 @@ pub(super) struct FilesFirst {
     named: BTreeMap<u64, (DbName, u64)>,
     /// The rows that a quorum has acknowledged, or that a response has shown.
     confirmed: BTreeSet<u64>,
+    /// The databases that each winner alone has known, in its last attempt.
+    unknown: BTreeMap<Id, Vec<DbName>>,
     /// The last epoch that was opened, and the transactions that it began with.
     last: (u64, BTreeMap<DbName, BTreeSet<u64>>),
 }
@@ -43,6 +45,10 @@ impl FilesFirst {
                 has(&files, file) || began_with.contains_key(db) || self.confirmed.contains(row)
             });
         }
+        let unknown = self.unknown.remove(node).unwrap_or_default();
+        self.named.retain(|row, (db, file)| {
+            has(&files, file) || !unknown.contains(db) || self.confirmed.contains(row)
+        });
         let mut all = self.named.iter();
         match all.find(|(_, (_, file))| !has(&files, file) && !is_excused(world, *file)) {
             Some((row, (db, file))) => Err(format!(
@@ -63,11 +69,7 @@ impl Invariant for FilesFirst {
                 }
                 News::Released { tx, .. } => _ = self.confirmed.insert(*tx),
                 News::Opened(opened) => self.opened(world, opened)?,
-                News::KeepsUnknown { node, db } => {
-                    let copy = world.nodes.get(node).and_then(|it| it.disk.dbs.get(db));
-                    let is_kept = |row: u64| copy.is_some_and(|copy| copy.has(row));
-                    (self.named).retain(|row, _| !is_kept(*row) || self.confirmed.contains(row));
-                }
+                News::KeepsUnknown { node, dbs } => _ = self.unknown.insert(*node, dbs.clone()),
                 News::Took { node, row } => {
                     let dbs = world.nodes.get(node).map(|it| &it.disk.dbs);
                     let files = dbs.map(|dbs| dbs.get(&DbName::files()));
