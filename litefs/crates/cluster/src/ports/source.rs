@@ -371,17 +371,22 @@ mod tests {
 
     /// A transaction that leaves a database of one page, which it writes.
     fn record(before: Pos, page: &[u8]) -> LtxRange {
+        range(before, 1, page)
+    }
+
+    fn range(before: Pos, commit_count: u64, page: &[u8]) -> LtxRange {
         let page_size = PageSize::new(u32::try_from(page.len()).unwrap()).unwrap();
         let pgno = Pgno::new(1).unwrap();
         let post = page_checksum(pgno, page);
         let txid = Txid(before.txid.0 + 1);
+        let max_txid = Txid(before.txid.0 + commit_count);
         let pre = before.post_apply_checksum;
         let header = Header {
             flags: HeaderFlags::TRACKED,
             page_size,
             commit: 1,
             min_txid: txid,
-            max_txid: txid,
+            max_txid,
             timestamp_ms: 0,
             pre_apply_checksum: (txid.0 > 1).then_some(pre),
             wal_offset: 0,
@@ -395,7 +400,7 @@ mod tests {
         let meta = RangeMeta {
             epoch: 1,
             min_txid: txid,
-            max_txid: txid,
+            max_txid,
             pre,
             post,
             timestamp_ms: 0,
@@ -504,6 +509,29 @@ mod tests {
         assert_eq!(snapshot_for(rival), shown, "another commit proves nothing");
         assert_eq!(snapshot_for(receiver_at(hidden)), hidden);
         assert_eq!((db.pos(), db.hidden_pos()), (hidden, None));
+    }
+
+    /// A winner goes on from a snapshot of its own epoch, with a range that begins before it.
+    #[test]
+    fn an_overlapping_range_of_an_older_epoch_follows_a_later_one() {
+        let tmp = tempfile::tempdir().unwrap();
+        let ports = ports(tmp.path());
+        let db = ports.store.get_or_create(&"a.db".parse().unwrap()).unwrap();
+        let mut made = rusqlite::Connection::open_in_memory().unwrap();
+        let mut page = |user_version: u32| {
+            let set = format!("PRAGMA page_size=4096; PRAGMA user_version={user_version}");
+            made.execute_batch(&set).unwrap();
+            made.serialize("main").unwrap().to_vec()
+        };
+        let mut first = record(Pos::ZERO, &page(1));
+        first.meta.epoch = 4;
+        db.apply(&[first], 4, Wants::default()).unwrap();
+
+        let mut both = range(Pos::ZERO, 2, &page(2));
+        both.meta.epoch = 3;
+        let end = both.meta.post_pos();
+        db.apply(&[both], 4, Wants::default()).unwrap();
+        assert_eq!((db.pos(), db.log().end().unwrap().epoch), (end, 4));
     }
 
     /// Readers see what the winner of an election fetches, so a power cut must not take it away.

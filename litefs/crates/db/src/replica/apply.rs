@@ -237,8 +237,11 @@ impl Replica<'_> {
             let (Some(first), Some(last)) = (records.first(), records.last()) else {
                 return Ok(false);
             };
+            // As in `append_records`, the epochs of a log never fall.
+            let continued = self.log.end().filter(|_| is_continued);
+            let epoch = self.epoch_of(first.meta.epoch.max(last.meta.epoch));
             let meta = RecordMeta {
-                epoch: self.epoch_of(first.meta.epoch.max(last.meta.epoch)),
+                epoch: epoch.max(continued.map_or(0, |end| end.epoch)),
                 min_txid: inner.pos.txid.next(),
                 max_txid: last.meta.max_txid,
                 pre_apply_checksum: inner.pos.post_apply_checksum,
