@@ -319,6 +319,8 @@ pub const HOLD_PATH: &str = "/v1/cluster/hold";
 pub const HOLD_PROTOCOL: &str = "litefs-hold/1";
 /// Why a handoff is refused meanwhile.
 pub const HELD: &str = "the primary runs a command that needs its role";
+/// The refusal of a node that has just handed its role to another one.
+pub const MOVED: &str = "handoff: this node is not the primary";
 
 type Node = Arc<dyn ClusterApi>;
 

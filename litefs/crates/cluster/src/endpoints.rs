@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use axum::body::Bytes;
 use axum::http::StatusCode;
@@ -24,7 +24,7 @@ use litefs_api::NodeError;
 use litefs_api::client::{Client, ClientError};
 use litefs_api::cluster::{
     Added, Answering, ClusterApi, FenceReply, FenceRequest, HELD, Invitation, JoinReply,
-    JoinRequest, Overview, Peer, parse_id, show_id,
+    JoinRequest, MOVED, Overview, Peer, parse_id, show_id,
 };
 use litefs_api::status::Detail;
 use litefs_config::NodeUrl;
@@ -232,6 +232,36 @@ impl Endpoints {
                 remedy: "check lease.peers of both nodes".to_owned(),
             }),
         }
+    }
+
+    /// Asks the primary for its role. If another handoff comes first, asks the next primary.
+    async fn ask_for_role(&self) -> Result<(), NodeError> {
+        let patience = PROMOTE + self.handoff.roles.programs.handoff_delay();
+        let mut moved_at = None;
+        while !self.node.is_primary() {
+            let is_patient = moved_at.is_some_and(|at: Instant| at.elapsed() < PROMOTE);
+            match self.cluster.view().leader {
+                Some((_, leader)) => {
+                    let id = self.election.node_id();
+                    let Err(error) = self.peers.handoff(&leader.url, id, patience).await else {
+                        break;
+                    };
+                    let why = format!("{error:#}");
+                    if why.contains(HELD) {
+                        let what = format!("{HELD}, on {}", leader.hostname);
+                        return Err(NodeError::conflict(what, "try again when it has ended"));
+                    }
+                    if !why.contains(MOVED) || moved_at.is_some() && !is_patient {
+                        return Err(NodeError::conflict(why, SEE_STATUS));
+                    }
+                    moved_at.get_or_insert_with(Instant::now);
+                }
+                None if is_patient => {}
+                None => return Err(NodeError::NotReady("no primary is known".to_owned())),
+            }
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        }
+        Ok(())
     }
 }
 
@@ -625,18 +655,7 @@ impl ClusterApi for Endpoints {
                 let what = format!("this node is ill: {}", illness.why);
                 return Err(NodeError::conflict(what, illness.cause.remedy()));
             }
-            let Some((_, leader)) = view.leader else {
-                return Err(NodeError::NotReady("no primary is known".to_owned()));
-            };
-            let patience = PROMOTE + self.handoff.roles.programs.handoff_delay();
-            let handed = self.peers.handoff(&leader.url, id, patience).await;
-            handed.map_err(|error| match format!("{error:#}") {
-                why if why.contains(HELD) => NodeError::conflict(
-                    format!("{HELD}, on {}", leader.hostname),
-                    "try again when it has ended",
-                ),
-                why => NodeError::conflict(why, SEE_STATUS),
-            })?;
+            self.ask_for_role().await?;
             let deadline = tokio::time::Instant::now() + PROMOTE;
             while !self.node.is_known_as_primary() {
                 if tokio::time::Instant::now() > deadline {

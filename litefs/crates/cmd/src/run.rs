@@ -14,7 +14,7 @@ use sqlite_format::locks::{HALT, OfdLocks};
 
 use super::NodeArgs;
 use litefs_api::client::{Client, ClientError};
-use litefs_api::cluster::{HELD, HOLD_PATH, HOLD_PROTOCOL, Peer};
+use litefs_api::cluster::{HELD, HOLD_PATH, HOLD_PROTOCOL, MOVED, Peer};
 use litefs_api::info::NodeInfo;
 use litefs_base::files::with_suffix;
 use litefs_base::timeouts::HANDOFF_RESPONSE;
@@ -183,9 +183,6 @@ async fn wait_for_lock_file(path: PathBuf) {
         tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
-
-/// The refusal of a node that has just handed its role to another that asked first.
-const MOVED: &str = "handoff: this node is not the primary";
 
 /// Makes the node the primary; writes are open then. Waits at most `limit` for a command that holds
 /// the role on another node.

@@ -344,3 +344,19 @@ fn writes_on_a_stopping_node_are_refused_or_kept() {
         assert_eq!(there, written, "{mode}");
     }
 }
+
+#[test]
+fn a_promotion_that_meets_another_handoff_asks_the_next_primary() {
+    let dir = testkit::fixture!();
+    let cluster = Cluster::start(dir.path(), 3, &Options::default());
+    let others = cluster.others(cluster.primary());
+    let promote = |node: usize| cluster.nodes[node].ask("POST", "/promote").unwrap();
+    let responses = std::thread::scope(|scope| {
+        let first = scope.spawn(|| promote(others[0]));
+        [promote(others[1]), first.join().unwrap()]
+    });
+    for response in &responses {
+        assert!(!response.contains("is not the primary"), "{response}");
+    }
+    assert!(responses.iter().any(|it| it.contains("200 OK")));
+}
