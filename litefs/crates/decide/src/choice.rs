@@ -189,12 +189,13 @@ fn files_of_kept_rows(
     let holder = sources.iter().find(|it| it.node == *holder)?;
     let rows = || best.iter().filter(|(db, _)| !db.is_files());
     let is_lacking = |db, it: &Standing| holder.databases.get(db).map(|it| it.pos) != Some(it.pos);
-    let is_older = |it: &Standing| it.epoch <= accepted_epoch && it.unaccepted_after.is_none();
     let is_only_copied = |it: &Standing| {
         it.epoch > accepted_epoch && it.made_in.is_some_and(|epoch| epoch <= accepted_epoch)
     };
-    let needs_older =
-        rows().any(|(db, (it, _))| (is_older(it) || is_only_copied(it)) && is_lacking(*db, it));
+    let is_older = |it: &Standing| {
+        it.unaccepted_after.is_none() && (it.epoch <= accepted_epoch || is_only_copied(it))
+    };
+    let needs_older = rows().any(|(db, (it, _))| is_older(it) && is_lacking(*db, it));
     // A longer copy has all that the later epoch began with, and so each acknowledged commit.
     let began_with = match later.unaccepted_after {
         None if is_only_copied(later) && !mutated!(CopiedFilesWin) => later.pos.txid,
