@@ -319,8 +319,8 @@ pub const HOLD_PATH: &str = "/v1/cluster/hold";
 pub const HOLD_PROTOCOL: &str = "litefs-hold/1";
 /// Why a handoff is refused meanwhile.
 pub const HELD: &str = "the primary runs a command that needs its role";
-/// The refusal of a node that has just handed its role to another one.
-pub const MOVED: &str = "handoff: this node is not the primary";
+/// The refusal of a node that has just handed its role on, or is still taking it over.
+pub const MOVED: &str = "this node is not the primary";
 
 type Node = Arc<dyn ClusterApi>;
 

@@ -36,6 +36,9 @@ use litefs_store::identity::NEW_NODE;
 const SETTLE: Duration = Duration::from_millis(500);
 /// How long a promotion may take.
 const PROMOTE: Duration = Duration::from_secs(10);
+/// How long a promotion asks again while the role is moving. A whole handoff must fit after that,
+/// before the client gives up.
+const ASK_AGAIN: Duration = Duration::from_secs(5);
 const SEE_STATUS: &str = "see `litefs status`, and try again";
 
 /// Answers the requests of other nodes and of the operator's commands.
@@ -237,12 +240,12 @@ impl Endpoints {
     /// Asks the primary for its role. If another handoff comes first, asks the next primary.
     async fn ask_for_role(&self) -> Result<(), NodeError> {
         let patience = PROMOTE + self.handoff.roles.programs.handoff_delay();
-        let mut moved_at = None;
+        let (id, began) = (self.election.node_id(), Instant::now());
         while !self.node.is_primary() {
-            let is_patient = moved_at.is_some_and(|at: Instant| at.elapsed() < PROMOTE);
-            match self.cluster.view().leader {
+            let outcome = match self.cluster.view().leader {
+                // This node is taking over already.
+                Some((leader, _)) if leader == id => Ok(()),
                 Some((_, leader)) => {
-                    let id = self.election.node_id();
                     let Err(error) = self.peers.handoff(&leader.url, id, patience).await else {
                         break;
                     };
@@ -251,13 +254,15 @@ impl Endpoints {
                         let what = format!("{HELD}, on {}", leader.hostname);
                         return Err(NodeError::conflict(what, "try again when it has ended"));
                     }
-                    if !why.contains(MOVED) || moved_at.is_some() && !is_patient {
+                    if !why.contains(MOVED) {
                         return Err(NodeError::conflict(why, SEE_STATUS));
                     }
-                    moved_at.get_or_insert_with(Instant::now);
+                    Err(NodeError::conflict(why, SEE_STATUS))
                 }
-                None if is_patient => {}
-                None => return Err(NodeError::NotReady("no primary is known".to_owned())),
+                None => Err(NodeError::NotReady("no primary is known".to_owned())),
+            };
+            if began.elapsed() >= ASK_AGAIN {
+                return outcome;
             }
             tokio::time::sleep(Duration::from_millis(50)).await;
         }

@@ -356,7 +356,9 @@ fn a_promotion_that_meets_another_handoff_asks_the_next_primary() {
         [promote(others[1]), first.join().unwrap()]
     });
     for response in &responses {
-        assert!(!response.contains("is not the primary"), "{response}");
+        // The first may pass the role on before it has seen that it has it.
+        let was_handed = response.contains("200 OK") || response.contains("did not become the");
+        assert!(was_handed, "{response}");
     }
     assert!(responses.iter().any(|it| it.contains("200 OK")));
 }
