@@ -85,8 +85,9 @@ fn one_node_serves_hundreds_of_databases() {
     all_arrive(&primary, &replica);
     for node in [&primary, &replica] {
         let (fds, mib) = (descriptors(node), resident_mib(node));
-        // Without passthrough the daemon has the three files open in its own mount too.
-        let each = if node.has_passthrough() { 5 } else { 8 };
+        // A database that was just written has its file and its log open once, and its WAL and
+        // wal-index twice. Without passthrough the daemon opens three more in its own mount.
+        let each = if node.has_passthrough() { 6 } else { 9 };
         assert!(fds < 100 + each * COUNT, "{fds} descriptors");
         assert!(mib < 100 + COUNT as u64 / 2, "{mib} MiB");
     }
