@@ -52,7 +52,10 @@ fn finish_logged(ports: &Ports) {
 fn report_of(ports: &Ports) -> Report {
     let mut is_damaged = ports.store.has_broken();
     let accepted = ports.epochs.accepted();
-    let databases = ports.store.all().into_iter().filter_map(|db| {
+    // Programs may still commit. Read the files last, so that they cover all rows (INV-FILES-2).
+    let mut all = ports.store.all();
+    all.sort_by_key(|db| db.name().is_files());
+    let databases = all.into_iter().filter_map(|db| {
         // The winner may need a snapshot with the queue. If this fails, the log still has it.
         let _ = db.replica().show_all();
         db.history().disown_loans_before(ports.newest_epoch());

@@ -2,7 +2,8 @@
 
 use std::sync::Arc;
 
-use ltx::{Pgno, Pos};
+use bytes::Bytes;
+use ltx::{Pgno, Pos, Txid};
 use tokio::sync::watch;
 
 use super::ports::{StoreSink, StoreSource};
@@ -11,7 +12,7 @@ use litefs_db::packed::Packing;
 use litefs_db::range::Upstream;
 use litefs_db::range::{Applied, LtxRange, Origin, SnapshotStart, Wants};
 use litefs_decide::epoch_table::EpochTable;
-use litefs_decide::takeover::{Positions, Stream};
+use litefs_decide::takeover::{Positions, Stream, is_unreported};
 use litefs_replication::{
     Batch, Fetch, Milestone, PrimaryInfo, Sink, SinkError, SnapshotReader, SnapshotRequest,
     SnapshotWriter, Source, SourceError,
@@ -47,7 +48,7 @@ impl Source for FetchSource {
         self.0.read_after(db, after, max_bytes)
     }
 
-    fn pack(&self, db: &DbName, record: &LtxRange, packing: Packing) -> bytes::Bytes {
+    fn pack(&self, db: &DbName, record: &LtxRange, packing: Packing) -> Bytes {
         self.0.pack(db, record, packing)
     }
 
@@ -93,14 +94,78 @@ pub(crate) struct FetchSink {
 }
 
 impl FetchSink {
-    fn check(&self, db: &DbName) -> Result<(), SinkError> {
-        match self.wanted.contains_key(db) {
-            true => Ok(()),
-            false => Err(SinkError::Io {
+    /// Returns how far a database may be fetched. Fails if it is not wanted.
+    fn check(&self, db: &DbName) -> Result<Limit, SinkError> {
+        let Some(&reported) = self.wanted.get(db) else {
+            return Err(SinkError::Io {
                 what: format!("{db} is not wanted from this node"),
                 source: std::io::ErrorKind::Unsupported.into(),
-            }),
+            });
+        };
+        Ok(Limit {
+            db: db.clone(),
+            reported,
+            stream: self.stream.clone(),
+        })
+    }
+}
+
+/// The position that the source has reported for a database. The fetch takes nothing later.
+struct Limit {
+    db: DbName,
+    reported: Pos,
+    stream: watch::Sender<Stream>,
+}
+
+impl Limit {
+    /// Ends the fetch if a transaction is past the limit.
+    fn admit(&self, txid: Txid) -> Result<(), SinkError> {
+        if !is_unreported(txid, self.reported) {
+            return Ok(());
         }
+        let why = format!("{} has changed there since that node's report", self.db);
+        self.stream.send_replace(Stream::Ended(why.clone()));
+        // The lane would retry an I/O error for ever.
+        Err(SinkError::Invalid(why))
+    }
+
+    /// Removes the records past the limit from a batch, and returns them.
+    ///
+    /// The others must still be applied: a source that cannot write its files reports less than
+    /// its log has, in every attempt.
+    fn cut(&self, batch: &mut Batch) -> Vec<LtxRange> {
+        let is_reported = |it: &LtxRange| !is_unreported(it.meta.max_txid, self.reported);
+        let count = batch.records.partition_point(is_reported);
+        let late = batch.records.split_off(count);
+        // Only the last commit of a log can be hidden.
+        batch.wants.hides_last &= late.is_empty();
+        late
+    }
+
+    fn admit_all(&self, records: &[LtxRange]) -> Result<(), SinkError> {
+        (records.last()).map_or(Ok(()), |last| self.admit(last.meta.max_txid))
+    }
+}
+
+/// A snapshot that is put in place only if it ends within its limit.
+struct LimitedSnapshot {
+    writer: Box<dyn SnapshotWriter>,
+    limit: Limit,
+}
+
+impl SnapshotWriter for LimitedSnapshot {
+    fn pages(&mut self, pages: Vec<(Pgno, Bytes)>) -> Result<(), SinkError> {
+        self.writer.pages(pages)
+    }
+
+    fn records(&mut self, records: Vec<LtxRange>) -> Result<(), SinkError> {
+        self.limit.admit_all(&records)?;
+        self.writer.records(records)
+    }
+
+    fn finish(self: Box<Self>, end: Pos) -> Result<Applied, SinkError> {
+        self.limit.admit(end.txid)?;
+        self.writer.finish(end)
     }
 }
 
@@ -135,10 +200,15 @@ impl Sink for FetchSink {
     }
 
     fn apply(&self, db: &DbName, mut batch: Batch) -> Result<Applied, SinkError> {
-        self.check(db)?;
+        let limit = self.check(db)?;
+        let late = limit.cut(&mut batch);
         // Readers see these commits at once, so a power cut must not take them away again.
         batch.wants.sync = true;
-        self.sink.apply(db, batch)
+        let applied = match batch.records.is_empty() {
+            true => self.sink.applied(db),
+            false => self.sink.apply(db, batch)?,
+        };
+        limit.admit_all(&late).map(|()| applied)
     }
 
     fn drop_db(&self, db: &DbName, sender_epoch: u64, at: Pos) -> Result<Applied, SinkError> {
@@ -192,8 +262,10 @@ impl Sink for FetchSink {
         db: &DbName,
         snapshot: SnapshotStart,
     ) -> Result<Box<dyn SnapshotWriter>, SinkError> {
-        self.check(db)?;
-        self.sink.begin_snapshot(db, snapshot)
+        let limit = self.check(db)?;
+        limit.admit(snapshot.start.txid)?;
+        let writer = self.sink.begin_snapshot(db, snapshot)?;
+        Ok(Box::new(LimitedSnapshot { writer, limit }))
     }
 
     fn applied(&self, db: &DbName) -> Applied {
@@ -209,4 +281,90 @@ impl Sink for FetchSink {
     fn connected(&self, _primary: &PrimaryInfo) {}
 
     fn disconnected(&self) {}
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use litefs_db::range::RangeMeta;
+    use ltx::Checksum;
+
+    struct Accepting;
+
+    impl SnapshotWriter for Accepting {
+        fn pages(&mut self, _: Vec<(Pgno, Bytes)>) -> Result<(), SinkError> {
+            Ok(())
+        }
+
+        fn records(&mut self, _: Vec<LtxRange>) -> Result<(), SinkError> {
+            Ok(())
+        }
+
+        fn finish(self: Box<Self>, _: Pos) -> Result<Applied, SinkError> {
+            Ok(Applied::default())
+        }
+    }
+
+    fn pos(txid: u64) -> Pos {
+        Pos {
+            txid: Txid(txid),
+            post_apply_checksum: Checksum::new(txid),
+        }
+    }
+
+    fn range(max_txid: u64) -> LtxRange {
+        let meta = RangeMeta {
+            epoch: 1,
+            min_txid: Txid(5),
+            max_txid: Txid(max_txid),
+            pre: Checksum::new(4),
+            post: Checksum::new(max_txid),
+            timestamp_ms: 0,
+            commit: 1,
+            page_size: 4096,
+        };
+        let ltx = Bytes::new();
+        LtxRange { meta, ltx }
+    }
+
+    fn limit(txid: u64) -> Limit {
+        Limit {
+            db: "app.db".parse().unwrap(),
+            reported: pos(txid),
+            stream: watch::Sender::new(Stream::Sending),
+        }
+    }
+
+    #[test]
+    fn a_batch_keeps_the_records_up_to_the_reported_position() {
+        for (reported, kept_count) in [(5, 0), (6, 1), (7, 1), (8, 2), (9, 2)] {
+            let mut batch = Batch {
+                sender_epoch: 2,
+                wants: Wants::default(),
+                records: vec![range(6), range(8)],
+            };
+            batch.wants.hides_last = true;
+            let late = limit(reported).cut(&mut batch);
+            assert_eq!(
+                (batch.records.len(), late.len()),
+                (kept_count, 2 - kept_count)
+            );
+            assert_eq!(batch.wants.hides_last, late.is_empty());
+            assert_eq!(limit(reported).admit_all(&late).is_ok(), late.is_empty());
+        }
+    }
+
+    #[test]
+    fn a_snapshot_past_the_reported_position_ends_the_fetch() {
+        for (records_end, end, is_taken) in [(7, 7, true), (8, 7, false), (7, 8, false)] {
+            let limit = limit(7);
+            let stream = limit.stream.clone();
+            let writer = Box::new(Accepting);
+            let mut snapshot = Box::new(LimitedSnapshot { writer, limit });
+            let taken = (snapshot.records(vec![range(records_end)]))
+                .and_then(|()| snapshot.finish(pos(end)));
+            assert_eq!(taken.is_ok(), is_taken, "{records_end}, {end}");
+            assert_eq!(*stream.borrow() == Stream::Sending, is_taken);
+        }
+    }
 }

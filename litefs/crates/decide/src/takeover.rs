@@ -18,7 +18,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use ltx::Pos;
+use ltx::{Pos, Txid};
 
 use super::choice::{Report, Round, Wanted};
 use super::members::is_quorum;
@@ -412,6 +412,14 @@ pub enum Stream {
     CaughtUp,
     /// It has ended, for this reason.
     Ended(String),
+}
+
+/// Returns whether a fetch must refuse a transaction, because its source has not reported it.
+///
+/// A program on a former primary can commit after the report. Such a row may name a file that the
+/// winner does not fetch (INV-FILES-2). The next attempt gets a report with both.
+pub fn is_unreported(txid: Txid, reported: Pos) -> bool {
+    txid > reported.txid && !mutated!(TakesUnreported)
 }
 
 /// Returns the result of a fetch from the node called `source`, or `None` while it goes on.

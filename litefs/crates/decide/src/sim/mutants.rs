@@ -128,10 +128,12 @@ pub(crate) enum Mutant {
     LaterFilesWin,
     /// Files that came by a snapshot of an epoch that nobody has accepted win over longer ones.
     CopiedFilesWin,
+    /// A winner takes transactions that their source has committed after its report.
+    TakesUnreported,
 }
 
 /// All of them, to be named from outside.
-pub(crate) const ALL: [Mutant; 55] = [
+pub(crate) const ALL: [Mutant; 56] = [
     Mutant::LowerEpochTaken,
     Mutant::FirstReport,
     Mutant::TxidOnly,
@@ -187,6 +189,7 @@ pub(crate) const ALL: [Mutant; 55] = [
     Mutant::FilesFetchedWithRows,
     Mutant::LaterFilesWin,
     Mutant::CopiedFilesWin,
+    Mutant::TakesUnreported,
 ];
 
 thread_local! {

@@ -14,6 +14,7 @@ use super::world::{Id, MACHINE, MS, Us, What, World};
 use crate::epochs;
 use crate::history::{self, Lead};
 use crate::lineage;
+use crate::takeover::Positions;
 use litefs_base::DbName;
 
 /// How many transactions go at once.
@@ -31,7 +32,7 @@ pub(crate) struct Conn {
     pub(crate) client: Id,
     pub(crate) server: Id,
     /// The databases that a winner fetches. A replica wants all.
-    wanted: Option<BTreeSet<DbName>>,
+    pub(crate) wanted: Option<Positions>,
     /// Epoch on whose behalf the server sends; none before the greeting.
     epoch: Option<u64>,
     /// Where the client is, as far as was sent.
@@ -141,12 +142,7 @@ impl Frame {
 }
 
 impl World {
-    pub(crate) fn connect(
-        &mut self,
-        client: Id,
-        server: Id,
-        wanted: Option<BTreeSet<DbName>>,
-    ) -> u64 {
+    pub(crate) fn connect(&mut self, client: Id, server: Id, wanted: Option<Positions>) -> u64 {
         let no = self.no();
         let is_standby = wanted.is_none() && !self.one_in(4);
         let conn = Conn {
@@ -416,7 +412,7 @@ impl World {
         let epoch = epoch.unwrap_or(0);
         let theirs: Vec<DbName> = self.conns[&no].peer.keys().cloned().collect();
         let ours: Vec<DbName> = self.nodes[&server].disk.dbs.keys().cloned().collect();
-        let is_wanted = |db: &DbName| wanted.as_ref().is_none_or(|w| w.contains(db));
+        let is_wanted = |db: &DbName| wanted.as_ref().is_none_or(|w| w.contains_key(db));
         let mut is_caught_up = true;
         for db in ours.into_iter().filter(is_wanted) {
             self.send_epochs(no, server, epoch, &db);
@@ -551,9 +547,10 @@ impl World {
 
     // The receiving side.
 
-    fn at_client(&mut self, id: Id, no: u64, frame: Frame) {
+    fn at_client(&mut self, id: Id, no: u64, mut frame: Frame) {
         let is_follower = self.conns[&no].wanted.is_none();
-        if is_follower && self.nodes[&id].process.stream.conn != Some(no) {
+        let is_left = is_follower && self.nodes[&id].process.stream.conn != Some(no);
+        if is_left || !self.cut_to_report(no, &mut frame) {
             self.break_conn(no);
             return;
         }

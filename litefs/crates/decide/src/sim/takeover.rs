@@ -3,16 +3,17 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use ltx::Pos;
+use ltx::{Pos, Txid};
 
 use super::client::News;
 use super::fence::Fence;
 use super::mutants::{Mutant, is_on};
 use super::plots::Moment;
+use super::stream::Frame;
 use super::world::{Id, MS, Message, Us, What, World, us};
 use crate::choice::Report;
 use crate::epochs;
-use crate::takeover::{Action, Event, Positions, Stream, Won, fetch_outcome};
+use crate::takeover::{Action, Event, Positions, Stream, Won, fetch_outcome, is_unreported};
 use crate::timing::FENCE_PATIENCE;
 use litefs_base::DbName;
 
@@ -38,7 +39,7 @@ pub(crate) struct Attempts {
     /// Tells the events of the current attempt from those of earlier ones.
     current: u64,
     early: EarlyFences,
-    /// What the other nodes have reported in the current attempt.
+    /// The other nodes' reports in the current attempt.
     reports: Vec<Report>,
 }
 
@@ -191,7 +192,7 @@ impl World {
                     self.note_twin(id, db, *pos);
                     self.note(|| format!("{id} fetches {db} at {} from {node}", pos.txid.0));
                 }
-                let conn = self.connect(id, node, Some(wanted.keys().cloned().collect()));
+                let conn = self.connect(id, node, Some(wanted.clone()));
                 self.work(id, Work::Fetch { node, conn, wanted });
             }
             Action::Accept => {
@@ -257,6 +258,32 @@ impl World {
         match event {
             Some(event) => self.event_after(id, 0, event),
             None => self.after(id, 2 * MS..4 * MS, What::Work(work)),
+        }
+    }
+
+    /// Cuts a fetched frame at the position that its source has reported (`cluster::fetch::Limit`).
+    /// Returns whether anything is left.
+    pub(crate) fn cut_to_report(&self, conn: u64, frame: &mut Frame) -> bool {
+        let wanted = self.conns[&conn].wanted.as_ref();
+        let is_late = |db: &DbName, txid: u64| {
+            (wanted.and_then(|all| all.get(db))).is_some_and(|pos| is_unreported(Txid(txid), *pos))
+        };
+        match frame {
+            Frame::Records {
+                db,
+                after,
+                txs,
+                label,
+                ..
+            } => {
+                while !txs.is_empty() && is_late(db, after.txid.0 + txs.len() as u64) {
+                    txs.pop();
+                    *label = txs.last().map_or(0, |last| last.epoch.min(*label));
+                }
+                !txs.is_empty()
+            }
+            Frame::Pages { db, log, .. } => !is_late(db, log.len() as u64),
+            _ => true,
         }
     }
 

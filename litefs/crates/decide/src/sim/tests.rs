@@ -99,12 +99,17 @@ fn no_row_overtakes_its_file() {
             panic!("{}", explain(&failure));
         }
     }
-    // A winner fetches a snapshot of the files, and in its next attempt rows from another node.
-    let second_attempt = |mutants: &[Mutant]| run_seeds(24_040_601_381, 1, mutants).err();
-    if let Some(failure) = second_attempt(&[]) {
-        panic!("{}", explain(&failure));
+    for (seed, mutant) in [
+        // A winner fetches a snapshot of the files, and in its next attempt rows from another node.
+        (24_040_601_381, Mutant::CopiedFilesWin),
+        // A former primary commits a file and its row after its report.
+        (24_115_944_021, Mutant::TakesUnreported),
+    ] {
+        if let Err(failure) = run_seeds(seed, 1, &[]) {
+            panic!("{}", explain(&failure));
+        }
+        assert!(run_seeds(seed, 1, &[mutant]).is_err(), "{mutant:?}");
     }
-    assert!(second_attempt(&[Mutant::CopiedFilesWin]).is_some());
     for mutant in [Mutant::RowsOvertake, Mutant::FilesFetchedWithRows] {
         let found = run_seeds(FIRST_FILES_SEED, 50, &[mutant]).err();
         assert!(
