@@ -118,7 +118,7 @@ struct Limit {
 }
 
 impl Limit {
-    /// Ends the fetch if a transaction is past the limit.
+    /// Ends the fetch if a snapshot reaches past the limit.
     fn admit(&self, txid: Txid) -> Result<(), SinkError> {
         if !is_unreported(txid, self.reported) {
             return Ok(());
@@ -129,21 +129,15 @@ impl Limit {
         Err(SinkError::Invalid(why))
     }
 
-    /// Removes the records past the limit from a batch, and returns them.
+    /// Drops the records past the limit. The fetch goes on, because other databases may need it.
     ///
-    /// The others must still be applied: a source that cannot write its files reports less than
-    /// its log has, in every attempt.
-    fn cut(&self, batch: &mut Batch) -> Vec<LtxRange> {
-        let is_reported = |it: &LtxRange| !is_unreported(it.meta.max_txid, self.reported);
-        let count = batch.records.partition_point(is_reported);
-        let late = batch.records.split_off(count);
+    /// The earlier records must still be applied: a source that cannot write its files reports less
+    /// than its log has, in every attempt.
+    fn cut(&self, batch: &mut Batch) {
+        let count = batch.records.len();
+        (batch.records).retain(|it| !is_unreported(it.meta.max_txid, self.reported));
         // Only the last commit of a log can be hidden.
-        batch.wants.hides_last &= late.is_empty();
-        late
-    }
-
-    fn admit_all(&self, records: &[LtxRange]) -> Result<(), SinkError> {
-        (records.last()).map_or(Ok(()), |last| self.admit(last.meta.max_txid))
+        batch.wants.hides_last &= batch.records.len() == count;
     }
 }
 
@@ -159,7 +153,9 @@ impl SnapshotWriter for LimitedSnapshot {
     }
 
     fn records(&mut self, records: Vec<LtxRange>) -> Result<(), SinkError> {
-        self.limit.admit_all(&records)?;
+        if let Some(last) = records.last() {
+            self.limit.admit(last.meta.max_txid)?;
+        }
         self.writer.records(records)
     }
 
@@ -200,15 +196,13 @@ impl Sink for FetchSink {
     }
 
     fn apply(&self, db: &DbName, mut batch: Batch) -> Result<Applied, SinkError> {
-        let limit = self.check(db)?;
-        let late = limit.cut(&mut batch);
+        self.check(db)?.cut(&mut batch);
+        if batch.records.is_empty() {
+            return Ok(self.sink.applied(db));
+        }
         // Readers see these commits at once, so a power cut must not take them away again.
         batch.wants.sync = true;
-        let applied = match batch.records.is_empty() {
-            true => self.sink.applied(db),
-            false => self.sink.apply(db, batch)?,
-        };
-        limit.admit_all(&late).map(|()| applied)
+        self.sink.apply(db, batch)
     }
 
     fn drop_db(&self, db: &DbName, sender_epoch: u64, at: Pos) -> Result<Applied, SinkError> {
@@ -250,7 +244,8 @@ impl Sink for FetchSink {
     }
 
     fn resume_point(&self, db: &DbName) -> Option<(Pos, Pgno)> {
-        self.sink.resume_point(db)
+        let reported = *self.wanted.get(db)?;
+        (self.sink.resume_point(db)).filter(|(start, _)| !is_unreported(start.txid, reported))
     }
 
     fn history(&self, db: &DbName, milestones: &[Milestone]) {
@@ -344,13 +339,9 @@ mod tests {
                 records: vec![range(6), range(8)],
             };
             batch.wants.hides_last = true;
-            let late = limit(reported).cut(&mut batch);
-            assert_eq!(
-                (batch.records.len(), late.len()),
-                (kept_count, 2 - kept_count)
-            );
-            assert_eq!(batch.wants.hides_last, late.is_empty());
-            assert_eq!(limit(reported).admit_all(&late).is_ok(), late.is_empty());
+            limit(reported).cut(&mut batch);
+            assert_eq!(batch.records.len(), kept_count, "{reported}");
+            assert_eq!(batch.wants.hides_last, kept_count == 2, "{reported}");
         }
     }
 

@@ -547,13 +547,15 @@ impl World {
 
     // The receiving side.
 
-    fn at_client(&mut self, id: Id, no: u64, mut frame: Frame) {
+    fn at_client(&mut self, id: Id, no: u64, frame: Frame) {
         let is_follower = self.conns[&no].wanted.is_none();
-        let is_left = is_follower && self.nodes[&id].process.stream.conn != Some(no);
-        if is_left || !self.cut_to_report(no, &mut frame) {
+        if is_follower && self.nodes[&id].process.stream.conn != Some(no) {
             self.break_conn(no);
             return;
         }
+        let Some(frame) = self.reported_part(no, frame) else {
+            return;
+        };
         if let Frame::Records { db, .. } | Frame::Pages { db, .. } = &frame
             && let Some(&needed) = self.conns[&no].after.get(db)
             && !self.has_files(id, needed)

@@ -262,13 +262,13 @@ impl World {
     }
 
     /// Cuts a fetched frame at the position that its source has reported (`cluster::fetch::Limit`).
-    /// Returns whether anything is left.
-    pub(crate) fn cut_to_report(&self, conn: u64, frame: &mut Frame) -> bool {
+    /// A later snapshot ends the fetch.
+    pub(crate) fn reported_part(&mut self, conn: u64, mut frame: Frame) -> Option<Frame> {
         let wanted = self.conns[&conn].wanted.as_ref();
         let is_late = |db: &DbName, txid: u64| {
             (wanted.and_then(|all| all.get(db))).is_some_and(|pos| is_unreported(Txid(txid), *pos))
         };
-        match frame {
+        match &mut frame {
             Frame::Records {
                 db,
                 after,
@@ -280,10 +280,13 @@ impl World {
                     txs.pop();
                     *label = txs.last().map_or(0, |last| last.epoch.min(*label));
                 }
-                !txs.is_empty()
+                (!txs.is_empty()).then_some(frame)
             }
-            Frame::Pages { db, log, .. } => !is_late(db, log.len() as u64),
-            _ => true,
+            Frame::Pages { db, log, .. } if is_late(db, log.len() as u64) => {
+                self.break_conn(conn);
+                None
+            }
+            _ => Some(frame),
         }
     }
 
