@@ -73,6 +73,15 @@ fn is_recent(at: Instant) -> bool {
     at.elapsed() <= ROW_GAP
 }
 
+/// Returns whether a removal may be the second step after a lost `DELETE`.
+///
+/// Programs that started after the loss have not taken the first step. Some remove files as they
+/// start, as Gitea does with its hooks.
+fn may_follow_loss(lost_at: Instant, programs_started_at: Option<Instant>, began: Instant) -> bool {
+    let is_by_new_program = programs_started_at.is_some_and(|at| lost_at < at && at <= began);
+    began <= lost_at + REMOVAL_GAP && !is_by_new_program
+}
+
 impl Files {
     /// Returns the epoch of the primary whose table this node has.
     pub(crate) fn epoch(&self) -> u64 {
@@ -102,9 +111,11 @@ impl Files {
                 _ => return Err(Error::RowsLost),
             }
         }
-        // No lost row names a later file, such as a program's lock.
+        let programs_started_at = self.node.gates().programs_started_at();
         let follows = |(at, ms): (Instant, i64)| {
-            at + REMOVAL_GAP >= began && had.attributes.mtime_ns / 1_000_000 <= ms
+            // No lost row names a later file, such as a program's lock.
+            let is_older = had.attributes.mtime_ns / 1_000_000 <= ms;
+            is_older && may_follow_loss(at, programs_started_at, began)
         };
         match self
             .state
@@ -195,5 +206,28 @@ impl Files {
         let is_in_doubt = |it: &Recent| it.epoch < epoch && is_recent(it.at);
         !state.own.halves.again.is_empty()
             || !is_known && state.own.halves.recent.iter().any(is_in_doubt)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_removal_follows_a_loss_until_the_gap_ends_or_the_programs_restart() {
+        let zero = Instant::now();
+        let at = |seconds| zero + Duration::from_secs(seconds);
+        for (started, began, follows) in [
+            (None, 9, true),
+            (None, 15, true),
+            (None, 16, false),
+            (Some(1), 12, true),
+            (Some(11), 12, false),
+            // The former program began it, and it has waited for the new primary since.
+            (Some(11), 9, true),
+        ] {
+            let found = may_follow_loss(at(10), started.map(at), at(began));
+            assert_eq!(found, follows, "{started:?}, {began}");
+        }
     }
 }

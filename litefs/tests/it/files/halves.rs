@@ -11,7 +11,24 @@ use crate::loans::patient;
 /// Has the primary lose what `step` writes, and its role. The new one runs `meanwhile` before
 /// the old one wakes. Returns both.
 fn lose(dir: &Path, step: impl FnOnce(&Node), meanwhile: fn(&Node)) -> (Cluster, usize, usize) {
-    let keys = patient(options("durability: gated\nwrite-forwarding: sqlite"));
+    lose_with(dir, "", step, |cluster, old, new| {
+        meanwhile(&cluster.nodes[new]);
+        cluster.nodes[old].resume();
+        wait_for("the end of the role", || {
+            cluster.nodes[old].log().contains("no longer the primary")
+        });
+    })
+}
+
+/// Does the same with `more` keys. `wake` gets the paused old primary, and the new one.
+fn lose_with(
+    dir: &Path,
+    more: &str,
+    step: impl FnOnce(&Node),
+    wake: impl FnOnce(&mut Cluster, usize, usize),
+) -> (Cluster, usize, usize) {
+    let keys = format!("durability: gated\nwrite-forwarding: sqlite{more}");
+    let keys = patient(options(&keys));
     let mut cluster = Cluster::start(dir, 3, &keys);
     let old = cluster.primary();
     create_table(&cluster.nodes[old]);
@@ -32,11 +49,7 @@ fn lose(dir: &Path, step: impl FnOnce(&Node), meanwhile: fn(&Node)) -> (Cluster,
         new = (others.iter().copied()).find(|it| cluster.nodes[*it].is_primary());
         new.is_some()
     });
-    meanwhile(&cluster.nodes[new.unwrap()]);
-    cluster.nodes[old].resume();
-    wait_for("the end of the role", || {
-        cluster.nodes[old].log().contains("no longer the primary")
-    });
+    wake(&mut cluster, old, new.unwrap());
     (cluster, old, new.unwrap())
 }
 
@@ -62,6 +75,32 @@ fn a_file_stays_if_its_removal_follows_a_lost_delete() {
     assert_same_files(new, old);
     assert_eq!(fs::read(old.path("up/1")).unwrap(), b"picture");
     assert!(old.log().contains("the file stays"));
+}
+
+#[test]
+#[ignore = "nightly"]
+fn a_program_that_starts_after_a_loss_of_commits_may_remove_files() {
+    let dir = testkit::fixture!();
+    let (cluster, old, new) = lose_with(
+        dir.path(),
+        "\nexec: sleep 600",
+        |node| {
+            let db = node.open("app.db");
+            db.execute_batch("INSERT INTO pictures VALUES (2, 0)")
+                .unwrap();
+        },
+        |cluster, old, _| {
+            cluster.nodes[old].kill();
+            cluster.nodes[old].spawn();
+        },
+    );
+    let (old, new) = (&cluster.nodes[old], &cluster.nodes[new]);
+    wait_for("the program to start after the loss", || {
+        (old.log().split_once("litefs lost show"))
+            .is_some_and(|it| it.1.contains("program started"))
+    });
+    fs::remove_file(old.path("up/1")).unwrap();
+    wait_for("the removal", || !new.path("up/1").exists());
 }
 
 #[test]
