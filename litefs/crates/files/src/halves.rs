@@ -75,8 +75,9 @@ fn is_recent(at: Instant) -> bool {
 
 /// Returns whether a removal may be the second step after a lost `DELETE`.
 ///
-/// Programs that started after the loss have not taken the first step. Some remove files as they
-/// start, as Gitea does with its hooks.
+/// If a node finds the loss before it starts its programs, they have not taken the first step. Some
+/// remove files as they start, as Gitea does with its hooks. A later restart of the programs does
+/// not count, because programs outside `exec` run on through it.
 fn may_follow_loss(lost_at: Instant, programs_started_at: Option<Instant>, began: Instant) -> bool {
     let is_by_new_program = programs_started_at.is_some_and(|at| lost_at < at && at <= began);
     began <= lost_at + REMOVAL_GAP && !is_by_new_program
@@ -214,7 +215,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_removal_follows_a_loss_until_the_gap_ends_or_the_programs_restart() {
+    fn a_removal_follows_a_loss_until_the_gap_ends_or_the_programs_start() {
         let zero = Instant::now();
         let at = |seconds| zero + Duration::from_secs(seconds);
         for (started, began, follows) in [
@@ -223,7 +224,7 @@ mod tests {
             (None, 16, false),
             (Some(1), 12, true),
             (Some(11), 12, false),
-            // The former program began it, and it has waited for the new primary since.
+            // A program outside `exec` began it, and it has waited for the primary since.
             (Some(11), 9, true),
         ] {
             let found = may_follow_loss(at(10), started.map(at), at(began));

@@ -41,8 +41,8 @@ pub struct Gates {
     pub told: Mutex<HashMap<DbName, (u64, ltx::Pos)>>,
     /// The history number under which the programs of `exec` started, or 0.
     programs_history: AtomicU64,
-    /// When they last started. A leaf lock.
-    programs_started_at: Mutex<Option<Instant>>,
+    /// When they first started.
+    programs_started_at: OnceLock<Instant>,
     /// The history number under which this node last was the primary, or 0.
     led_in: AtomicU64,
     /// The bytes that the queues of a replica may still take.
@@ -91,7 +91,7 @@ impl Default for Gates {
             history: watch::Sender::new(rand::random_range(1..1 << 48)),
             told: Mutex::default(),
             programs_history: AtomicU64::new(0),
-            programs_started_at: Mutex::default(),
+            programs_started_at: OnceLock::new(),
             led_in: AtomicU64::new(0),
             queue_room: OnceLock::new(),
             news: ChangeHub::new(),
@@ -163,14 +163,14 @@ impl Gates {
 
     /// Notes that no program of `exec` is left from before this history number.
     pub fn programs_start_in(&self, history: u64) {
-        *self.programs_started_at.lock() = Some(Instant::now());
+        self.programs_started_at.get_or_init(Instant::now);
         self.programs_history.store(history, Ordering::SeqCst);
     }
 
-    /// Returns when the programs of `exec` were last started or restarted, if ever.
+    /// Returns when the programs of `exec` first started, if they have.
     #[must_use]
     pub fn programs_started_at(&self) -> Option<Instant> {
-        *self.programs_started_at.lock()
+        self.programs_started_at.get().copied()
     }
 
     /// Returns whether the programs of `exec` may remember a commit that is lost.
