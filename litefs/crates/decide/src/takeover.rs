@@ -417,7 +417,7 @@ pub enum Stream {
 /// Returns whether a fetch must refuse a transaction, because its source has not reported it.
 ///
 /// A program on a former primary can commit after the report. Such a row may name a file that the
-/// winner does not fetch (INV-FILES-2). The next attempt gets a report with both.
+/// winner does not fetch (INV-FILES-2).
 pub fn is_unreported(txid: Txid, reported: Pos) -> bool {
     txid > reported.txid && !mutated!(TakesUnreported)
 }
