@@ -12,6 +12,7 @@ use super::files::markers::SeenMarkers;
 use super::log::Log;
 use super::recovery::open_log;
 use super::replica::read_only::ReaderState;
+use super::snapshot::SnapshotFile;
 use super::{
     Damage, DbError, DbFiles, DbPaths, History, Inner, Marker, NodeContext, PageChecksums, Primary,
     Programs, Published, Recovery, Repair, Replica, State, Status, Trust, Upkeep, Writable,
@@ -32,6 +33,7 @@ pub struct Db {
     pub(super) programs: Programs,
     pub(super) damage: Damage,
     pub(super) reader_state: ReaderState,
+    pub(super) snapshot_file: SnapshotFile,
     unwritten: Mutex<Option<Pos>>,
     revoking: RwLock<()>,
 }
@@ -137,6 +139,7 @@ impl Db {
                 is_hiding_noted: files.is_marked(Marker::HidesLast).into(),
                 ..ReaderState::default()
             },
+            snapshot_file: SnapshotFile::default(),
             unwritten: Mutex::default(),
             revoking: RwLock::default(),
             files,

@@ -103,6 +103,9 @@ pub enum DbError {
         /// The database file.
         path: PathBuf,
     },
+    /// A later snapshot of the database has begun, and has taken the file of this one.
+    #[error("a later snapshot has replaced this one")]
+    SnapshotReplaced,
     /// Another node sent a range or a page that cannot be valid.
     #[error("another node sent {0}")]
     InvalidPages(String),

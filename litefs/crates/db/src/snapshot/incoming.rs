@@ -34,6 +34,8 @@ const PAGES_AT_ONCE: usize = 64;
 #[derive(Debug)]
 pub struct IncomingSnapshot {
     db: Arc<Db>,
+    /// Its number as the owner of the file.
+    no: u64,
     start: Pos,
     page_size: PageSize,
     page_count: u32,
@@ -53,8 +55,8 @@ pub struct IncomingSnapshot {
 }
 
 impl IncomingSnapshot {
-    /// Begins a snapshot in a file beside the log. The caller has checked only the page size of
-    /// `snapshot`.
+    /// Begins a snapshot in a file beside the log. Each further step of an earlier snapshot then
+    /// fails. The caller has checked only the page size of `snapshot`.
     ///
     /// # Errors
     /// The disk fails.
@@ -65,19 +67,25 @@ impl IncomingSnapshot {
         history: Vec<Milestone>,
     ) -> Result<IncomingSnapshot, DbError> {
         let path = db.files.copy_path();
+        let (in_use, no) = db.snapshot_file.take();
+        // `Replica::finish_delta` uses the file under this lock, for as long as it has the marker.
+        let state = db.state.lock();
         if db.files.is_marked(Marker::Installing) {
             // A failed installation left the marker. Recovery would install this snapshot in its
             // place, even if incomplete.
             db.files.unmark(Marker::Installing)?;
         }
+        drop(state);
         let file = db
             .node
             .disk
             .open(steps::COPY_WRITE, &path, OpenMode::Truncate)
             .map_err(DbError::io("create", &path))?;
+        drop(in_use);
         Ok(IncomingSnapshot {
             base: Some(db.pos()),
             db,
+            no,
             start: snapshot.start,
             page_size,
             page_count: snapshot.page_count,
@@ -96,13 +104,17 @@ impl IncomingSnapshot {
     pub fn resume_point(&self) -> Option<(Pos, Pgno)> {
         let next = self.sums.page_count().checked_add(1)?;
         let is_in_order = self.last_range.is_none() && !self.is_delta && !self.is_renewed;
-        is_in_order.then_some((self.start, Pgno::new(next)?))
+        (is_in_order && self.has_file()).then_some((self.start, Pgno::new(next)?))
     }
 
     /// Returns whether the pages of an interrupted snapshot can serve the next one.
     #[must_use]
     pub fn is_of_use(&self) -> bool {
-        self.sums.page_count() > 0 && self.base == Some(self.db.pos())
+        self.sums.page_count() > 0 && self.base == Some(self.db.pos()) && self.has_file()
+    }
+
+    fn has_file(&self) -> bool {
+        self.db.snapshot_file.is_owned_by(self.no)
     }
 
     /// Returns the checksums to offer after an interruption: those of the received pages, on top of
@@ -146,6 +158,8 @@ impl IncomingSnapshot {
     /// # Errors
     /// The disk fails, or a page has the wrong length.
     pub fn pages(&mut self, pages: &[(Pgno, Bytes)]) -> Result<(), DbError> {
+        let db = self.db.clone();
+        let _in_use = db.snapshot_file.keep(self.no)?;
         if let Some((pgno, _)) = pages.last() {
             let len_of = |page_count| self.page_size.len_of(page_count);
             (self.db.activity()).set_snapshot_progress(len_of(pgno.get()), len_of(self.page_count));
@@ -196,6 +210,8 @@ impl IncomingSnapshot {
     /// # Errors
     /// The disk fails, or a range is damaged or has another page size.
     pub fn records(&mut self, mut records: Vec<LtxRange>) -> Result<(), DbError> {
+        let db = self.db.clone();
+        let _in_use = db.snapshot_file.keep(self.no)?;
         records.retain(|record| record.meta.max_txid > self.start.txid);
         let Some(merged) = Merged::of(&self.db.files, &records)? else {
             return Ok(());
@@ -215,6 +231,7 @@ impl IncomingSnapshot {
     /// is needed.
     pub fn finish(self, end: Pos) -> Result<Pos, DbError> {
         let db = self.db.clone();
+        let _in_use = db.snapshot_file.keep(self.no)?;
         let lacks_room = self.lacks_room_for_wal();
         let finished =
             (self.wait_for_readers(lacks_room)).and_then(|()| self.install(end, lacks_room));

@@ -10,7 +10,7 @@ use ltx::{Checksum, PageSize, Pgno, Pos, Txid, page_checksum};
 use super::IncomingSnapshot;
 use crate::page_checksums::PageChecksums;
 use crate::range::SnapshotStart;
-use crate::{Db, NodeContext, Trust};
+use crate::{Db, DbError, NodeContext, Trust};
 
 const PAGE_LEN: usize = 1024;
 
@@ -108,6 +108,36 @@ fn the_next_snapshot_takes_only_the_pages_that_an_interrupted_one_has_not_brough
         writer.pages(&missing).unwrap();
         last.finish(writer, &db);
     }
+}
+
+/// A node that wins an election begins a snapshot of its own, beside that from the dead primary.
+#[test]
+fn a_snapshot_cannot_install_the_pages_of_a_later_one() {
+    let dir = tempfile::tempdir().unwrap();
+    let db = replica(&dir);
+    let (first, next) = (State::new(1, "abcdef"), State::new(2, "ABCDEF"));
+    let (earlier, later) = (first.send_to(&db), next.send_to(&db));
+    let offers = (earlier.is_of_use(), earlier.resume_point());
+    let finished = earlier.finish(first.start(false).start);
+    assert!(finished.is_err() || fs::read(&db.paths().main).unwrap() == first.bytes);
+    assert!(matches!(finished, Err(DbError::SnapshotReplaced)));
+    assert_eq!(offers, (false, None));
+    next.finish(later, &db);
+}
+
+#[test]
+fn late_pages_of_an_earlier_snapshot_reach_no_file() {
+    let dir = tempfile::tempdir().unwrap();
+    let db = replica(&dir);
+    let (first, next) = (State::new(1, "abcdef"), State::new(2, "ABCDEF"));
+    let (mut earlier, later) = (first.send_to(&db), next.send_to(&db));
+    let late = Vec::from_iter(first.pages());
+    let before = earlier.pages(&late);
+    next.finish(later, &db);
+    // The file of the snapshots is now the database.
+    let after = earlier.pages(&late);
+    assert!(fs::read(&db.paths().main).unwrap() == next.bytes);
+    assert!(before.is_err() && after.is_err());
 }
 
 #[test]
