@@ -241,17 +241,18 @@ impl ProxyNode for Proxied {
     }
 
     fn newest_visible(&self, name: &DbName) -> Option<Standing> {
-        let db = self.ports.store.get(name.as_str());
-        let arriving = db.and_then(|db| {
+        let arriving = || {
+            let db = self.ports.store.get(name.as_str())?;
             let at = db.published();
             Some(Standing {
                 pos: at.arriving?,
                 epoch: at.epoch_at(at.arriving?, db.log()),
                 timestamp_ms: litefs_base::clock::wall_ms(),
             })
-        });
+        };
         // The standing of a primary includes its last commit in any case.
-        (arriving.filter(|_| !self.node.is_primary())).or_else(|| self.standing(name))
+        let arriving = (!self.node.is_primary()).then(arriving).flatten();
+        arriving.or_else(|| self.standing(name))
     }
 
     fn has_files(&self) -> bool {

@@ -139,10 +139,9 @@ enum Kind {
         is_at_home: bool,
     },
     Read {
-        /// Where this node was when it began.
-        before: Token,
-        /// The client is to find on any node what it saw here.
-        is_followed: bool,
+        /// Where this node was when an `eventual` read began. Such a read gets a cookie only if the
+        /// node has moved since. The client of any other read is to find on any node what it saw.
+        before: Option<Token>,
     },
 }
 
@@ -729,8 +728,8 @@ impl Proxy {
         match class {
             Class::Write => Kind::Write { is_at_home: false },
             _ => Kind::Read {
-                before: self.here(caller, self.newest().names),
-                is_followed: level != Consistency::Eventual,
+                before: (level == Consistency::Eventual)
+                    .then(|| self.here(caller, self.newest().names)),
             },
         }
     }

@@ -30,10 +30,10 @@ pub const MAX_DATABASES: usize = 40;
 pub(super) const ISSUED_LEN: usize = 360;
 /// Most databases in such a text. A position with the shortest name has 38 bytes, and a separator.
 pub(super) const MAX_ISSUED_COUNT: usize = (ISSUED_LEN + 1) / 39;
-/// A part without its name has at most three numbers of 16 digits, and four separators.
-const LONGEST_PART_LEN: usize = 3 * 16 + 4;
 /// Begins the part that holds a moment. In a database's name, a star is escaped.
 const REST: &str = "*:";
+/// That part has two numbers of 16 digits, and a separator.
+const REST_LEN: usize = REST.len() + 2 * 16 + 1;
 
 /// How far one database was seen.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -113,7 +113,7 @@ impl Seen {
         }
         if let Some(epoch) = self.epoch {
             text.push('@');
-            add_hex(text, epoch, epoch.max(1).ilog(16) + 1);
+            add_hex(text, epoch, hex_len(epoch));
         }
     }
 
@@ -304,25 +304,42 @@ impl Token {
     /// Returns them, and leaves room for the moment that has to cover them.
     pub(super) fn shorten(&mut self, moved_at: impl Fn(&DbName, &Seen) -> i64) -> Token {
         let mut left_out = Token::default();
-        let longest_len = |db: &DbName| 3 * db.as_str().len() + LONGEST_PART_LEN;
-        let most = LONGEST_PART_LEN + self.named.keys().map(longest_len).sum::<usize>();
-        if most <= ISSUED_LEN || self.len() <= MAX_DATABASES && self.to_text().len() <= ISSUED_LEN {
+        if self.text_len() <= ISSUED_LEN {
             return left_out;
         }
-        let mut all: Vec<(DbName, Seen)> = std::mem::take(&mut self.named).into_iter().collect();
-        all.sort_by_cached_key(|(db, seen)| Reverse(moved_at(db, seen)));
-        let mut len = format!("{REST}{}", Moment::end_of(0)).len();
-        for (db, seen) in all {
-            if len <= ISSUED_LEN {
-                len += Token::of(db.clone(), seen).to_text().len() + 1;
-            }
-            match len <= ISSUED_LEN {
-                true => self.set(db, seen),
-                false => left_out.set(db, seen),
+        let part = |(db, seen): (&DbName, &Seen)| {
+            (Reverse(moved_at(db, seen)), db.clone(), part_len(db, seen))
+        };
+        let mut parts = Vec::from_iter(self.named.iter().map(part));
+        parts.sort_unstable();
+        let mut len = REST_LEN;
+        for (_, db, part_len) in parts {
+            len += 1 + part_len;
+            if len > ISSUED_LEN {
+                left_out.named.extend(self.named.remove_entry(&db));
             }
         }
         left_out
     }
+
+    /// Returns the length of its text.
+    fn text_len(&self) -> usize {
+        let parts = self.named.iter().map(|(db, seen)| part_len(db, seen));
+        let lens = parts.chain(self.rest.map(|_| REST_LEN));
+        lens.map(|len| len + 1).sum::<usize>().saturating_sub(1)
+    }
+}
+
+/// Returns the length of the part for one database.
+fn part_len(db: &DbName, seen: &Seen) -> usize {
+    let name = utf8_percent_encode(db.as_str(), ESCAPED).map(str::len);
+    let checksum_len = seen.checksum.map_or(0, |_| 1 + 16);
+    let epoch_len = (seen.epoch).map_or(0, |epoch| 1 + hex_len(epoch) as usize);
+    name.sum::<usize>() + 1 + 16 + checksum_len + epoch_len
+}
+
+fn hex_len(number: u64) -> u32 {
+    number.max(1).ilog(16) + 1
 }
 
 /// Writes the last digits of a number. Each response has a token, and `write!` pads slowly.
@@ -540,6 +557,19 @@ mod tests {
             let is_cookie = |b: u8| b.is_ascii_graphic() && !b"\",;\\".contains(&b);
             prop_assert!(text.bytes().all(is_cookie));
             prop_assert_eq!(Token::parse(&text, None).unwrap(), token);
+        }
+
+        #[test]
+        fn the_counted_length_is_that_of_the_text(
+            parts in prop::collection::vec(("[^\u{0}/.]{1,20}", any::<(u64, Option<u64>, Option<u64>)>(), 0..64), 0..12),
+            rest: Option<u64>,
+        ) {
+            let mut token = Token { rest: rest.map(Moment::end_of), ..Token::default() };
+            for (name, (txid, sum, epoch), shift) in parts {
+                let (checksum, epoch) = (sum.map(Checksum::new), epoch.map(|it| it >> shift));
+                token.set(db(&name), Seen { txid: Txid(txid), checksum, epoch });
+            }
+            prop_assert_eq!(token.text_len(), token.to_text().len());
         }
     }
 }

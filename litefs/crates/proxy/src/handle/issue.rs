@@ -13,7 +13,7 @@ use crate::inbound::Inbound;
 use crate::moment::Moment;
 use crate::read_ahead::ReadAhead;
 use crate::recent::Newest;
-use crate::token::{ISSUED_LEN, Token};
+use crate::token::{ISSUED_LEN, Seen, Token};
 use crate::{caching, cookies, upgrade};
 use litefs_base::DbName;
 
@@ -77,10 +77,7 @@ impl Proxy {
         let token = token.as_ref().unwrap_or(caller);
         let needs_cookie = match &kind {
             Kind::Write { .. } => true,
-            Kind::Read {
-                before,
-                is_followed,
-            } => (*is_followed || *before != here) && token != caller,
+            Kind::Read { before } => before.as_ref() != Some(&here) && token != caller,
         };
 
         let text = token.to_text();
@@ -112,7 +109,10 @@ impl Proxy {
         }
         if let Some(epoch) = leased_epoch {
             // A position that the primary does not have belongs to diverged transactions.
-            token.retain(|db, seen| self.positions.has_one(db, seen) || seen.epoch > leased_epoch);
+            let is_here = |db: &DbName, seen: &Seen| {
+                here.get(db) == Some(seen) || self.positions.has_one(db, seen)
+            };
+            token.retain(|db, seen| is_here(db, seen) || seen.epoch > leased_epoch);
             if let Some(rest) = token.rest.as_mut().filter(|rest| rest.epoch == epoch) {
                 *rest = Moment::now(epoch).min(*rest);
             }
