@@ -23,6 +23,9 @@ PACE = 500
 FILES_PER_TENANT = 8
 # The upkeep passes a database over once its checksums are saved, which it does every 30 s.
 ASLEEP_SECONDS = 32
+TENANT_ROUNDS = 9
+# So many tenants have just been written. That is more than a token holds, which costs the most.
+RECENT_COUNT = 20
 STALLED_COUNT = 1000
 BEHIND_COUNT = 20
 
@@ -35,38 +38,44 @@ def allow_many_files() -> None:
 def response_us(site: Site, method: str, pace: int) -> float:
     """Returns what a request costs the primary, without its idle share."""
     pids, link = [site.primary.process.child.pid], connect(site.port(PRIMARY))
-    everyone = [node.process.child.pid for node in site.nodes]
-    wait("rest", lambda: max(shares(everyone, partial(time.sleep, 2))) < 0.05)
-    ask_at_pace(link, method, pace, 1)
+    ask_at_pace(link, method, pace // 2, 0.5)
+    idle = shares(pids, partial(time.sleep, 1))[0]
+    return 1e6 * (shares(pids, partial(ask_at_pace, link, method, pace, 1))[0] - idle) / pace
 
-    def once() -> float:
-        idle = shares(pids, partial(time.sleep, 1))[0]
-        return 1e6 * (shares(pids, partial(ask_at_pace, link, method, pace, 1))[0] - idle) / pace
 
-    return median(once() for _ in range(5))
+def compare(one: Site, many: Site, method: str, pace: int) -> list[float]:
+    """Measures both sites in turns. Returns the cost with many tenants, and its ratio to one."""
+    rounds = [[response_us(it, method, pace) for it in (one, many)] for _ in range(TENANT_ROUNDS)]
+    return [median(cost for _, cost in rounds), median(cost / base for base, cost in rounds)]
 
 
 def tenants(options: Options) -> None:
     count = options.database_counts[-1]
     allow_many_files()
-    title = "The primary's CPU time for a response, µs"
-    report.table(title, "tenants", "a read", "a write", "idle, % of a core")
-    with site_of(options.litefs, db="*.db") as site, ExitStack() as stack:
+    columns = ["a read", "a read / with one", "a write", "a write / with one", "idle, % of a core"]
+    report.table("The primary's CPU time for a response, µs", "tenants", *columns)
+    with ExitStack() as stack:
+        one, many = (stack.enter_context(site_of(options.litefs, db="*.db")) for _ in range(2))
+        everyone = [node.process.child.pid for node in many.nodes]
 
         def row(name: str) -> None:
+            for path in paths[:RECENT_COUNT]:
+                with closing(sqlite3.connect(path)) as db:
+                    db.execute(f"PRAGMA user_version = {int(time.monotonic())}")
             time.sleep(ASLEEP_SECONDS)
-            costs = response_us(site, "GET", PACE), response_us(site, "POST", PACE // 5)
-            idle = shares([site.primary.process.child.pid], partial(time.sleep, 10))[0]
+            wait("rest", lambda: max(shares(everyone, partial(time.sleep, 2))) < 0.05)
+            costs = [*compare(one, many, "GET", PACE), *compare(one, many, "POST", PACE // 5)]
+            idle = shares([many.primary.process.child.pid], partial(time.sleep, 10))[0]
             report.row(name, *map(number, [*costs, 100 * idle]))
 
-        ask_at_pace(connect(site.port(PRIMARY)), "GET", WARM_COUNT, WARM_SECONDS)
-        row("one")
-        with closing(sqlite3.connect(template := site.top / "template")) as db:
+        for site in (one, many):
+            ask_at_pace(connect(site.port(PRIMARY)), "GET", WARM_COUNT, WARM_SECONDS)
+        with closing(sqlite3.connect(template := many.top / "template")) as db:
             db.execute("PRAGMA journal_mode = WAL")
-        paths = [shutil.copyfile(template, site.primary.mount / f"{no}.db") for no in range(count)]
-        for node in site.nodes:
+        paths = [shutil.copyfile(template, many.primary.mount / f"{no}.db") for no in range(count)]
+        for node in many.nodes:
             for path in paths:
-                node.catch_up(site.primary, path.name)
+                node.catch_up(many.primary, path.name)
         row(f"{count:,}, closed")
         opened = paths[: resource.getrlimit(resource.RLIMIT_NOFILE)[1] // FILES_PER_TENANT]
         for path in opened:
