@@ -75,6 +75,21 @@ fn the_close_after_a_write_still_checkpoints() {
 }
 
 #[test]
+fn a_wal_is_kept_again_although_its_locks_ended_between_a_header_and_its_sync() {
+    let dir = testkit::fixture!();
+    let node = Node::primary_with(dir.path(), Options::default());
+    create(&node);
+    read_until_kept(&node);
+    // As with passthrough, the daemon gets no request for this write.
+    fs::write(node.data().join("files/app.db-wal"), [0; 32]).unwrap();
+    wait_for("the end of the locks", || {
+        read(&node);
+        !node.path("app.db-wal").exists()
+    });
+    read_until_kept(&node);
+}
+
+#[test]
 fn the_journal_mode_can_be_changed_once_the_reads_end() {
     let dir = testkit::fixture!();
     let node = Node::primary_with(dir.path(), Options::default());

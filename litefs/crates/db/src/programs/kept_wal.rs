@@ -7,8 +7,8 @@
 //!
 //! INV-WAL-KEPT-1: the locks end at the first request that changes the database. So the close of a
 //! program that has written still checkpoints. SQLite syncs the header of a new WAL before its
-//! first frame (`walFrames`), unless `synchronous` is OFF. A WAL that grows without a request is
-//! never kept again.
+//! first frame (`walFrames`), unless `synchronous` is OFF. A WAL that gets frames without a
+//! request is never kept again.
 
 use std::fs::File;
 use std::os::fd::AsFd as _;
@@ -19,10 +19,11 @@ use std::time::{Duration, Instant};
 
 use parking_lot::{Condvar, Mutex};
 use sqlite_format::locks::{LockRange, OfdLocks, db, shm};
+use sqlite_format::wal::WAL_HEADER_LEN;
 
 use crate::files::inspect::is_wal_mode;
 use crate::{DbFiles, Status};
-use litefs_base::files::with_suffix;
+use litefs_base::files::{current_len, with_suffix};
 
 /// So many empty WALs must be removed in a row, at most [`GAP`] apart. A script that changes the
 /// journal mode would get SQLITE_BUSY, and opens fewer connections.
@@ -197,7 +198,8 @@ impl KeptWal {
             state.last_at = Some(Instant::now());
         }
         let has_lock = matches!(state.step, Step::Shared { .. } | Step::Kept { .. });
-        let has_grown = has_lock && self.files.has_wal_bytes();
+        // A program that has written only the header is about to sync it.
+        let has_grown = has_lock && current_len(&self.files.paths.wal) > WAL_HEADER_LEN as u64;
         self.leave(&mut state, if has_grown { Step::Off } else { Step::Idle });
         drop(state);
         drop(files);
