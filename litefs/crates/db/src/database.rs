@@ -12,7 +12,7 @@ use super::files::markers::SeenMarkers;
 use super::log::Log;
 use super::recovery::open_log;
 use super::replica::read_only::ReaderState;
-use super::snapshot::SnapshotFile;
+use super::snapshot_file::SnapshotFile;
 use super::{
     Damage, DbError, DbFiles, DbPaths, History, Inner, Marker, NodeContext, PageChecksums, Primary,
     Programs, Published, Recovery, Repair, Replica, State, Status, Trust, Upkeep, Writable,

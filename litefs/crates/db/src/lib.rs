@@ -14,6 +14,7 @@
 //! | module | job |
 //! |---|---|
 //! | `snapshot` | copies pages to a node that the log cannot bring up to date |
+//! | `snapshot_file` | gives the file for incoming pages to one snapshot at a time |
 //! | `tap_reader` | gives ranges and old pages to the feed of changes |
 //! | `database`, `receive`, `drop`, `adopted` | [`Db`] itself |
 //! | `recovery` | makes files and log agree at a start |
@@ -78,6 +79,7 @@ pub mod repair;
 mod replica;
 mod role_lock;
 mod snapshot;
+mod snapshot_file;
 mod state;
 mod status;
 pub mod steps;

@@ -10,18 +10,15 @@
 //! | `outgoing` | reads the pages on the sender |
 //! | `past` | makes a local file of the present or a recent state |
 //! | `incoming` | receives, verifies and installs them |
-//! | `file` | gives the receiver's file to one snapshot at a time |
 //!
 //! `replica::install` and `recovery::install` finish an installation that was interrupted.
 
-mod file;
 mod incoming;
 mod outgoing;
 mod past;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use file::SnapshotFile;
 pub use incoming::IncomingSnapshot;
 pub use outgoing::OutgoingSnapshot;
 pub use past::copy_state;

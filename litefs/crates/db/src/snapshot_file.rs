@@ -22,17 +22,17 @@ pub(crate) struct SnapshotFile {
 impl SnapshotFile {
     /// Takes the file from its owner, once that one's current step has ended. Returns the number of
     /// the new owner.
-    pub(super) fn take(&self) -> (MutexGuard<'_, ()>, u64) {
+    pub(crate) fn take(&self) -> (MutexGuard<'_, ()>, u64) {
         let guard = self.in_use.lock();
         (guard, self.owner.fetch_add(1, Ordering::AcqRel) + 1)
     }
 
-    pub(super) fn is_owned_by(&self, no: u64) -> bool {
+    pub(crate) fn is_owned_by(&self, no: u64) -> bool {
         self.owner.load(Ordering::Acquire) == no
     }
 
     /// Keeps the file for one step of its owner.
-    pub(super) fn keep(&self, no: u64) -> Result<MutexGuard<'_, ()>, DbError> {
+    pub(crate) fn keep(&self, no: u64) -> Result<MutexGuard<'_, ()>, DbError> {
         let guard = self.in_use.lock();
         (self.is_owned_by(no).then_some(guard)).ok_or(DbError::SnapshotReplaced)
     }
