@@ -343,7 +343,15 @@ impl<'a> Catalog<'a> {
         holds: &dyn Fn(&State) -> bool,
     ) -> Result<(Spot, bool), Error> {
         let as_index = |index: u64| usize::try_from(index).unwrap_or(usize::MAX);
-        let of_snapshot = |index| Ok(holds(&self.label(&self.snapshots[as_index(index)])?.state));
+        // A snapshot that cannot be read counts as the next one that can.
+        let of_snapshot = |index| {
+            for snapshot in &self.snapshots[as_index(index)..=last] {
+                if let Some(label) = if_readable(self.label(snapshot))? {
+                    return Ok(holds(&label.state));
+                }
+            }
+            Ok(false)
+        };
         let index = as_index(last_where((first as u64, last as u64), of_snapshot)?);
         let (end, has_gap) = self.end_after(index)?;
         let of_upload = |number| Ok(holds(&self.label(&File::upload(Number(number)))?.state));
@@ -351,6 +359,10 @@ impl<'a> Catalog<'a> {
             (self.snapshots[index].max.0, end.number.0),
             of_upload,
         )?);
+        if number == end.number && index < last {
+            // If the next snapshot cannot be read, later states may hold too.
+            self.label(&self.snapshots[index + 1])?;
+        }
         Ok((Spot { index, number }, number < end.number || has_gap))
     }
 

@@ -128,6 +128,45 @@ fn an_archived_snapshot_hides_no_state_after_the_next_one() {
 }
 
 #[test]
+fn an_archived_snapshot_between_two_others_hides_only_the_states_that_need_it() {
+    let (_dir, store, node, backup) = backed_up(Settings {
+        retention: Some(Duration::from_secs(2)),
+        ..settings(1)
+    });
+    store.hook(|kind, _| match kind {
+        "delete" => Err(Error::Store("nothing expires in this test".into())),
+        _ => Ok(()),
+    });
+    let mut states = vec![node.db("a").content.lock().end()];
+    eventually("three snapshots", || {
+        states.push(node.commit("a", 5));
+        flush(&backup);
+        store.list("a/ltx/9", "").unwrap().len() >= 3
+    });
+    drop(backup);
+    let archived = store.list("a/ltx/9", "").unwrap().remove(1).name;
+    store.hook(
+        move |kind, key| match kind == "read" && key.ends_with(&archived) {
+            true => Err(Error::Refused("archived".into())),
+            false => Ok(()),
+        },
+    );
+    let last = states[states.len() - 1];
+    for state in &states {
+        for target in [Target::Txid(state.pos.txid), Target::Time(state.time_ms)] {
+            match restore(&*store, "a", target) {
+                // Several commits may have one time.
+                Ok((found, _)) => assert!(found.pos.txid >= state.pos.txid, "{target:?}"),
+                Err(error) => {
+                    assert_eq!(error, Error::Refused("archived".into()), "{target:?}");
+                    assert_ne!(*state, last, "{target:?}");
+                }
+            }
+        }
+    }
+}
+
+#[test]
 fn a_store_that_cannot_be_looked_at_is_a_problem_without_a_commit() {
     let (_dir, store, _node, backup) = backed_up(Settings {
         look_interval: Duration::from_millis(20),

@@ -388,7 +388,9 @@ pub(super) fn is_lacked(term: &Term, name: &str) -> bool {
 }
 
 /// Finds the databases that the backup has, and the cluster lacks. Asks the store once for each.
+/// It asks again about an empty one, if the former primary's snapshot may still have been on its way.
 fn find_lacked(term: &Term) -> Result<(), Error> {
+    let is_early = (term.board.lock().looks.seams_until).is_some_and(|at| threads::now() < at);
     let mut names = Vec::new();
     for (name, listed) in &term.owner.lock().claim.databases {
         names.extend(listed.dropped_ms.is_none().then(|| name.clone()));
@@ -396,7 +398,9 @@ fn find_lacked(term: &Term) -> Result<(), Error> {
     let (before, mut lacked) = (term.figures.lock().lacked.clone(), BTreeMap::new());
     for name in names.into_iter().filter(|name| is_lacked(term, name)) {
         let end = (before.get(&name)).map_or_else(|| end_of(term, &name), |end| Ok(*end))?;
-        lacked.insert(name, end);
+        if end.is_some() || !is_early {
+            lacked.insert(name, end);
+        }
     }
     term.figures.lock().lacked = lacked;
     Ok(())

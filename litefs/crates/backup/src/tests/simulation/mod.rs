@@ -81,6 +81,11 @@ fn each_reported_state_stays_restorable_through_a_random_life() {
 }
 
 #[test]
+fn a_late_snapshot_of_a_database_that_the_cluster_lacks_is_a_problem() {
+    assert_eq!(run(135_556_222).1, None);
+}
+
+#[test]
 fn a_seed_replays() {
     let seeds = variable("LITEFS_SIM_SEED").map_or(seeds::choose(2, 6), |seed| seed..seed + 1);
     for seed in seeds {
