@@ -276,12 +276,13 @@ impl Catalog<'_> {
     }
 
     /// Returns the lines of which the cluster has more than a new line would get from the newest
-    /// one, each with the last TXID that the cluster has.
+    /// one. Each comes with the first TXID that the new line would lack, and the last that the
+    /// cluster has.
     pub(crate) fn to_rejoin(
         &self,
         diverged_at: Option<Txid>,
         has_passed: &dyn Fn(Pos) -> Option<bool>,
-    ) -> Result<Vec<(u32, Txid)>, Error> {
+    ) -> Result<Vec<(u32, Txid, Txid)>, Error> {
         let mut lines = self.lines();
         lines.truncate(REJOINED_COUNT);
         let oldest = lines.last().map(|line| self.snapshots[line.0].max.line());
@@ -296,7 +297,7 @@ impl Catalog<'_> {
                 && state.pos.txid >= lacked_from
                 && has_passed(state.pos) == Some(true)
             {
-                found.push((link.line, state.pos.txid));
+                found.push((link.line, lacked_from, state.pos.txid));
             }
         }
         Ok(found)

@@ -214,12 +214,14 @@ impl Board {
         Some(track.failure.as_ref().map_or(Ok(()), |f| Err(f.1.clone())))
     }
 
-    /// Forgets what was known under an earlier claim.
-    pub(super) fn begin_writing(&mut self, writer: u32) {
+    /// Forgets what was known under an earlier claim. A seam still needs its check, unless another
+    /// node has had the claim since.
+    pub(super) fn begin_writing(&mut self, writer: u32, has_moved: bool) {
         (self.standing, self.claim_failure) = (Standing::Writing(writer), None);
         for track in self.tracks.values_mut() {
-            (track.known, track.head, track.seam) = (None, None, None);
+            (track.known, track.head) = (None, None);
             (track.line, track.new_snapshot) = (None, None);
+            track.seam.take_if(|_| has_moved);
         }
     }
 
@@ -362,7 +364,7 @@ mod tests {
     fn board() -> (Board, Instant) {
         let now = Instant::now();
         let mut board = Board::new(SECOND, now);
-        board.begin_writing(1);
+        board.begin_writing(1, true);
         (board, now)
     }
 

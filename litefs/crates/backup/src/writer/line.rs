@@ -587,14 +587,22 @@ impl Job<'_> {
         // A node may not know older positions. Those are its own unless another cluster wrote them.
         let has_diverged = !has_last.unwrap_or(is_own) && !mutated!(DivergenceUnmarked);
         let first = has_diverged.then(|| catalog.first_diverged(&has_passed, &is_own_writer));
-        let first = first.transpose()?;
+        let mut first = first.transpose()?;
+        let rejoined = match has_diverged || self.term.has_forked(&self.folder.db) {
+            true => catalog.to_rejoin(first, &has_passed)?,
+            false => Vec::new(),
+        };
+        // A cluster that was filled from the backup knows no earlier position. If it has a later
+        // state than `last` in a line that was left, its past is that line's.
+        let later = rejoined.iter().filter(|(.., end)| *end > last.pos.txid);
+        let left_at = later.map(|(_, left_at, _)| *left_at).min();
+        if has_last.is_none() && !mutated!(DivergenceUnmarked) {
+            first = first.into_iter().chain(left_at).min();
+        }
         let is_lost = has_diverged && is_own && !mutated!(LossUnreported);
         let parting = Parting {
             lost: is_lost.then(|| Lost::of(history, &last)),
-            rejoined: match has_diverged || self.term.has_forked(&self.folder.db) {
-                true => catalog.to_rejoin(first, &has_passed)?,
-                false => Vec::new(),
-            },
+            rejoined: Vec::from_iter(rejoined.iter().map(|(line, _, last)| (*line, *last))),
             follows: catalog.newest_history().unwrap_or(0),
             has_diverged,
         };

@@ -53,18 +53,23 @@ pub(super) struct Looks {
 
 impl Looks {
     pub(super) fn new(now: Instant) -> Looks {
-        Looks::after_claim(now, false)
-    }
-
-    /// `has_moved` says that another node had the claim before.
-    pub(super) fn after_claim(now: Instant, has_moved: bool) -> Looks {
-        let has_moved = has_moved && !mutated!(LagIgnored);
         Looks {
-            seams_until: has_moved.then(|| now + SEAM_TIME),
             due: now,
             has_looked: false,
-            again_at: has_moved.then(|| now + LAG),
+            again_at: None,
+            seams_until: None,
             failure: None,
+        }
+    }
+
+    /// `has_moved` says that another node had the claim before. Otherwise this node has taken it
+    /// again, and the checks of its first claim go on.
+    pub(super) fn after_claim(&self, now: Instant, has_moved: bool) -> Looks {
+        let has_moved = has_moved && !mutated!(LagIgnored);
+        Looks {
+            seams_until: has_moved.then(|| now + SEAM_TIME).or(self.seams_until),
+            again_at: has_moved.then(|| now + LAG).or(self.again_at),
+            ..Looks::new(now)
         }
     }
 
@@ -124,7 +129,9 @@ pub(super) fn take_turn(term: &Term, board: &mut Board, now: Instant) -> Option<
     };
     next_due(board).filter(|due| *due <= now)?;
     if board.looks.again_at.take_if(|at| *at <= now).is_some() {
-        (board.tracks.values_mut()).for_each(|track| track.is_suspect |= track.head.is_some());
+        for track in board.tracks.values_mut() {
+            track.is_suspect |= track.head.is_some() || track.seam.is_some();
+        }
         let seams = board
             .tracks
             .values()
@@ -161,7 +168,8 @@ pub(super) fn note_head(
     let (now, until) = (threads::now(), board.looks.seams_until);
     let track = board.track(name);
     let before = track.head.replace((number, label));
-    if before.is_none_or(|(before, _)| before.line() != number.line()) {
+    let before = (before.map(|(before, _)| before)).or(track.seam.as_ref().map(|it| it.number));
+    if before.is_none_or(|before| before.line() != number.line()) {
         let seam = Seam {
             number,
             label,

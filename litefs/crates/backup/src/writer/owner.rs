@@ -13,7 +13,6 @@ use ltx::Txid;
 use super::board::Standing;
 use super::clock::Clock;
 use super::dating::Dating;
-use super::look::Looks;
 use super::term::Term;
 use super::threads;
 use crate::claim::{self, Applicant, Claim, Identity, Listed, Lost, Private, Rejoined};
@@ -211,8 +210,8 @@ impl Term {
         if board.standing == Standing::Over {
             return;
         }
-        board.begin_writing(owner.writer);
-        board.looks = Looks::after_claim(now, has_moved);
+        board.begin_writing(owner.writer, has_moved);
+        board.looks = board.looks.after_claim(now, has_moved);
         for (name, end, db) in ends {
             let listed = owner.claim.databases.get(&name);
             if listed.is_none() && end.page_count == 0 {

@@ -5,7 +5,7 @@
 
 use std::time::{Duration, Instant};
 
-use ltx::Pos;
+use ltx::{Pos, Txid};
 
 use crate::layout::{File, Label, Number, SNAPSHOTS};
 use crate::{Catalog, Error};
@@ -31,6 +31,12 @@ impl Seam {
     /// Fails if a former primary has written over the seam or after it. `files` restore the newest
     /// state.
     pub(super) fn check(&self, catalog: &Catalog<'_>, files: &[File]) -> Result<(), Error> {
+        let is_later = |it: &&File| it.max >= self.number && it.max.line() == self.number.line();
+        for snapshot in catalog.snapshots.iter().filter(is_later) {
+            if catalog.label(snapshot)?.epoch != self.label.epoch {
+                return Err(mixed());
+            }
+        }
         // A later snapshot replaces the seam, whose files may have expired.
         if files[0].max > self.number && files[0].max.line() == self.number.line() {
             return Ok(());
@@ -50,22 +56,26 @@ impl Seam {
             fits &= label_of(number)?.state.pos == pos;
         }
         let index = files.partition_point(|file| file.max < self.number);
-        let (mut last, near) = ((0, 0), files.iter().take(index + 2 * NEAR_COUNT));
+        let near = files.iter().take(index + 2 * NEAR_COUNT);
+        let (mut last_writer, mut last_txid) = ((0, 0), Txid::ZERO);
         for file in near.skip(index.saturating_sub(NEAR_COUNT)) {
             let label = catalog.label(file)?;
             // Two primaries may even have taken the claim with one generation.
-            let writer = (label.writer, label.epoch);
-            fits &= std::mem::replace(&mut last, writer) <= writer;
+            let (writer, txid) = ((label.writer, label.epoch), label.state.pos.txid);
+            fits &= last_writer <= writer && last_txid <= txid;
+            (last_writer, last_txid) = (writer, txid);
             if (1..SNAPSHOTS).contains(&file.level) {
                 fits &= catalog.label(&File::upload(file.max))?.state.pos == label.state.pos;
             }
         }
-        fits.then_some(()).ok_or_else(|| {
-            Error::NotKept(
-                "two primaries have written the same files, so the store lags between regions: \
-                 choose a bucket that does not (docs/operate/backups.md)"
-                    .into(),
-            )
-        })
+        fits.then_some(()).ok_or_else(mixed)
     }
+}
+
+fn mixed() -> Error {
+    Error::NotKept(
+        "two primaries have written the same files, so the store lags between regions: choose a \
+         bucket that does not (docs/operate/backups.md)"
+            .into(),
+    )
 }

@@ -81,8 +81,22 @@ fn each_reported_state_stays_restorable_through_a_random_life() {
 }
 
 #[test]
-fn a_late_snapshot_of_a_database_that_the_cluster_lacks_is_a_problem() {
-    assert_eq!(run(135_556_222).1, None);
+fn rare_lives_keep_the_rules() {
+    for (seed, life) in [
+        (
+            135_556_222,
+            "a late snapshot of a database that the cluster lacks",
+        ),
+        (135_556_275, "an archived snapshot between two others"),
+        (7_000_211, "a former primary's snapshot after the seam"),
+        (9_000_503, "the same at the seam, and a later snapshot"),
+        (8_000_273, "a take-over before the seam is checked"),
+        (8_000_552, "the same, below the former primary's new line"),
+        (8_000_849, "a second failover before the seam is checked"),
+        (9_001_180, "a copy of a history that the cluster has left"),
+    ] {
+        assert_eq!(run(seed).1, None, "{life}");
+    }
 }
 
 #[test]

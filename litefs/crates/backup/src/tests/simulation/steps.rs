@@ -62,7 +62,9 @@ impl World {
 
     pub(super) fn succeed_in_region(&mut self, volume: Volume) {
         let lag_ms = self.bucket.lock().lag_ms;
+        let leaves_seam = self.has_crossed_twice && now_ms() < self.lags_until_ms;
         if lag_ms > 0 && volume.region != self.owner.region {
+            self.has_crossed_twice = now_ms() < self.lags_until_ms;
             // The successor may write over files that it cannot see yet.
             let since_ms = now_ms() - lag_ms;
             let recent = self
@@ -82,6 +84,12 @@ impl World {
         }
         let weather = *self.owner.client.weather.lock();
         self.owner = self.start(volume, false);
+        if leaves_seam {
+            // The last primary may have continued a file that was then replaced, and has ended
+            // before its check. Only a check of all pages finds that.
+            self.pass(10_000);
+            drop(self.owner.backup.verify(None, after(60_000)));
+        }
         if self.one_in(2) {
             *self.owner.client.weather.lock() = weather;
         }
