@@ -94,6 +94,11 @@ fn requests_to_a_far_primary_dial_nothing_and_none_is_lost_after_its_death() {
         assert!(read_answer(&mut tcp).unwrap().body.contains("data: 2"));
     }
 
+    // The ends of those pipes are on their way to the primary. If they arrived while it dies, its
+    // kernel would reset their trunks. They arrive before this request, which takes another trunk
+    // than the next one.
+    world.inside("sin", |_| ask(PROXY, "POST", "/upload", "", "x"));
+
     // The replica learns of the death half a round trip later.
     let mut tcp = world.inside("sin", |_| connect(PROXY));
     world.node("iad").kill();

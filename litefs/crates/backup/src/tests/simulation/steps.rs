@@ -62,9 +62,9 @@ impl World {
 
     pub(super) fn succeed_in_region(&mut self, volume: Volume) {
         let lag_ms = self.bucket.lock().lag_ms;
-        let leaves_seam = self.has_crossed_twice && now_ms() < self.lags_until_ms;
+        let leaves_seam = self.ledger.has_crossed_twice && now_ms() < self.lags_until_ms;
         if lag_ms > 0 && volume.region != self.owner.region {
-            self.has_crossed_twice = now_ms() < self.lags_until_ms;
+            self.ledger.has_crossed_twice = now_ms() < self.lags_until_ms;
             // The successor may write over files that it cannot see yet.
             let since_ms = now_ms() - lag_ms;
             let recent = self

@@ -36,8 +36,6 @@ pub(super) struct World {
     pub(super) ledger: Ledger,
     /// Until when the owner may not see all that a primary in the other region has written.
     pub(super) lags_until_ms: i64,
-    /// The last move between regions came while the one before still lagged.
-    pub(super) has_crossed_twice: bool,
     pub(super) recovery_count: u32,
     name_count: u32,
 }
@@ -72,7 +70,6 @@ impl World {
             replaced: Vec::new(),
             ledger: Ledger::default(),
             lags_until_ms: 0,
-            has_crossed_twice: false,
             recovery_count: 0,
             name_count: 0,
             dice,
