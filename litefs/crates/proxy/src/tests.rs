@@ -199,7 +199,10 @@ fn a_response_looks_at_no_more_databases_beside_a_thousand_tenants_than_beside_t
             assert_eq!(answer.contains("position: *:"), is_primary, "{answer}");
             site.node.look_count.load(Ordering::Relaxed)
         });
-        assert_eq!(looks[0], looks[1], "{method}");
+        // A replica passes over the databases in its token. Commits within one millisecond decide
+        // which those are.
+        let passed_count = usize::from(!is_primary) * crate::token::MAX_ISSUED_COUNT;
+        assert!(looks[1] <= looks[0] + passed_count, "{method}: {looks:?}");
     }
 }
 
