@@ -13,7 +13,7 @@ use crate::DbError;
 /// Knows which snapshot owns the file.
 #[derive(Debug, Default)]
 pub(crate) struct SnapshotFile {
-    /// Held while the file is created, written or installed. Order: before all locks of the database.
+    /// Held while the file is created, written or installed. Order: before the database's locks.
     in_use: Mutex<()>,
     /// The number of the owner. It changes only with `in_use` held.
     owner: AtomicU64,

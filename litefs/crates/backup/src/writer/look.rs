@@ -396,7 +396,7 @@ pub(super) fn is_lacked(term: &Term, name: &str) -> bool {
 }
 
 /// Finds the databases that the backup has, and the cluster lacks. Asks the store once for each.
-/// It asks again about an empty one, if the former primary's snapshot may still have been on its way.
+/// It asks again about an empty one, if a former primary's snapshot could still arrive.
 fn find_lacked(term: &Term) -> Result<(), Error> {
     let is_early = (term.board.lock().looks.seams_until).is_some_and(|at| threads::now() < at);
     let mut names = Vec::new();
