@@ -158,9 +158,13 @@ impl Peer {
         }
         let is_refused = self.network.told.lock().contains_key(&self.to);
         request.to_hostname = (is_refused || epoch.is_none()).then(|| member.hostname.clone());
+        let is_heartbeat = matches!(&request.rpc, Rpc::Append(rpc) if rpc.entries.is_empty());
         let request = wire::encode_request(&request)?;
         let sent = TypeConfig::now();
-        let bytes = transport.call(self.to, &member, request, timeout).await?;
+        let bytes = match is_heartbeat {
+            true => transport.beat(self.to, &member, request, timeout).await?,
+            false => transport.call(self.to, &member, request, timeout).await?,
+        };
         distances.answered(self.to, TypeConfig::now() - sent);
         let reply = wire::decode_reply(&bytes);
         if matches!(reply, Err(Refusal::Expelled)) {

@@ -30,4 +30,16 @@ pub trait Transport: Send + Sync + 'static {
         request: Bytes,
         timeout: Duration,
     ) -> BoxFuture<'_, io::Result<Bytes>>;
+
+    /// Sends a heartbeat, as [`call`](Transport::call) does. It is short, and most often has the
+    /// same bytes as the last one to that peer.
+    fn beat(
+        &self,
+        to: NodeId,
+        member: &Member,
+        request: Bytes,
+        timeout: Duration,
+    ) -> BoxFuture<'_, io::Result<Bytes>> {
+        self.call(to, member, request, timeout)
+    }
 }

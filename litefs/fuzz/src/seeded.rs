@@ -93,6 +93,7 @@ properties! {
     a_packed_range_is_refused_or_gives_the_pages_that_were_packed: PACKED,
     nothing_of_a_backup_makes_its_parsers_panic: BACKUP,
     a_raft_message_is_refused_or_survives_a_round_trip: RAFT,
+    the_frames_of_heartbeats_survive_a_round_trip: HEARTBEATS,
     a_position_token_is_refused_or_survives_a_round_trip: POSITION_TOKEN,
     no_header_removes_the_cookies_of_a_request: HEADERS,
     a_configuration_is_accepted_or_refused_with_its_name: CONFIG,

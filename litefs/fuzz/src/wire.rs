@@ -1,6 +1,7 @@
 //! Targets for the messages between nodes.
 
 use bytes::{Buf, BytesMut};
+use litefs::api::heartbeats::fuzz::{received, sent};
 use litefs::db::packed::format::{pack, unpack};
 use litefs::db::range::RangeMeta;
 use litefs::decide::epoch_table::EpochTable;
@@ -58,6 +59,17 @@ pub const RAFT: Target = Target {
             .map(Vec::from)
             .collect()
     },
+    fixed_bytes: MIB,
+};
+
+/// The messages of a connection for heartbeats are the same after they were framed again.
+pub const HEARTBEATS: Target = Target {
+    check: |input| {
+        let messages = Some(received(input)).filter(|it| !it.is_empty())?;
+        assert_eq!(received(&sent(&messages)), messages);
+        Some(())
+    },
+    seeds: || vec![sent(&["{}", "{}", r#"{"v":1}"#].map(Into::into))],
     fixed_bytes: MIB,
 };
 

@@ -179,3 +179,30 @@ fn the_others_take_over_from_a_primary_whose_region_is_cut_off() {
     world.network.heal();
     world.wait_until_caught_up("a.db");
 }
+
+#[test]
+fn heartbeats_take_few_bytes_also_after_a_member_has_restarted() {
+    /// Ten heartbeats as requests have over 5,000 bytes.
+    const SECOND_LEN: u64 = 3000;
+    let dir = self::fixture!();
+    let options = Options {
+        lease_keys: ", ttl: 540ms".to_owned(),
+        ..Options::default()
+    };
+    let mut world = Regions::start(dir.path(), &["iad", "ord", "yyz"], &options);
+    let wait_for_a_cheap_second = |world: &Regions, member: &str| {
+        wait_for("a second with few bytes", || {
+            let (from, to) = (world.index(&world.primary()), world.index(member));
+            let before = world.network.sent_len(from, to);
+            std::thread::sleep(std::time::Duration::from_secs(1));
+            (1000..SECOND_LEN).contains(&(world.network.sent_len(from, to) - before))
+        });
+    };
+    world.move_role_to("iad");
+    wait_for_a_cheap_second(&world, "ord");
+    world.node("ord").kill();
+    world.node("ord").spawn();
+    world.node("ord").wait_until_ready();
+    world.move_role_to("iad");
+    wait_for_a_cheap_second(&world, "ord");
+}

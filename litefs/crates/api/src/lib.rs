@@ -25,6 +25,7 @@ pub mod error;
 pub mod events;
 pub mod files;
 pub mod findings;
+pub mod heartbeats;
 pub mod illness;
 pub mod incidents;
 pub mod info;

@@ -145,7 +145,7 @@ pub struct Server {
     local: Option<LocalClients>,
     names: OwnNames,
     allowance: Arc<Allowance>,
-    closing: CancellationToken,
+    pub(super) closing: CancellationToken,
 }
 
 impl Server {

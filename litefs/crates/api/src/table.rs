@@ -5,8 +5,8 @@ use std::sync::Arc;
 use crate::cluster::{self, Member};
 use crate::routes::Table;
 use crate::{
-    Server, backup, changes, diverged, drain, illness, incidents, loans, openapi, server, standby,
-    status, verify,
+    Server, backup, changes, diverged, drain, heartbeats, illness, incidents, loans, openapi,
+    server, standby, status, verify,
 };
 
 /// The parts of a running node that handle requests.
@@ -50,6 +50,12 @@ pub fn table<V: verify::VerifyApi>(node: Option<&Handlers<V>>, of_proxy: Table) 
         .merge(illness::routes(node.map(|node| node.illness.clone())))
         .merge(cluster::routes(node.map(|node| node.member.clone())))
         .merge(drain::routes(node.map(|node| node.drain.clone())))
-        .merge(standby::routes(node.and_then(|node| node.standby.clone())));
+        .merge(standby::routes(node.and_then(|node| node.standby.clone())))
+        .merge(heartbeats::routes(node.and_then(
+            |node| match &node.member {
+                Member::Elected(member, _) => Some((member.clone(), node.server.closing.clone())),
+                Member::Static(_) => None,
+            },
+        )));
     openapi::describe(table, node.is_none_or(|node| node.server.is_guarded()))
 }

@@ -20,6 +20,7 @@ use litefs_api::client::path_with_query;
 use litefs_api::cluster::{
     FenceReply, FenceRequest, Invitation, JoinReply, JoinRequest, Overview, Peer, show_id,
 };
+use litefs_api::heartbeats::Heartbeats;
 use litefs_api::illness::Report;
 use litefs_api::incidents::Facts;
 use litefs_api::logs::{self, Logs};
@@ -38,6 +39,7 @@ const ASK: Duration = Duration::from_secs(2);
 #[derive(Debug, Clone)]
 pub struct Peers {
     pool: Pool,
+    heartbeats: Arc<Heartbeats>,
     /// The longest round trip to a member.
     farthest: Arc<Mutex<Duration>>,
     moved: Arc<Mutex<HashMap<NodeId, Moved>>>,
@@ -58,6 +60,7 @@ impl Peers {
     pub fn new(dialer: &Dialer) -> Peers {
         Peers {
             pool: Pool::new(dialer),
+            heartbeats: Heartbeats::new(dialer),
             farthest: Arc::default(),
             moved: Arc::default(),
             is_settled: Arc::default(),
@@ -199,6 +202,30 @@ impl Peers {
         self.post(url, "/v1/incidents/facts", ours, ASK).await
     }
 
+    /// Sends a message of Raft's: by one of `heartbeats` if that works, and otherwise as a request.
+    async fn send_to_raft(
+        &self,
+        url: String,
+        message: Bytes,
+        patience: Duration,
+        heartbeats: Option<&Arc<Heartbeats>>,
+    ) -> io::Result<Bytes> {
+        if !self.is_settled.load(Ordering::Acquire) {
+            return Err(io::Error::other("this node may be a copy"));
+        }
+        let asking = async {
+            if let Some(heartbeats) = heartbeats
+                && let Some(answer) = heartbeats.send(&url, message.clone()).await
+            {
+                return Ok(answer);
+            }
+            let head = Request::post(format!("{}/v1/raft", base(&url)));
+            Box::pin(self.ask(head, message, patience)).await
+        };
+        let answer = tokio::time::timeout(patience, asking).await?;
+        answer.map_err(|error| io::Error::other(format!("{error:#}")))
+    }
+
     async fn tell(&self, url: &str, path: &str, request: &impl Serialize) -> anyhow::Result<()> {
         let url = format!("{}{path}", base(url));
         let body = serde_json::to_vec(request)?.into();
@@ -273,14 +300,19 @@ impl Transport for Peers {
         request: Bytes,
         timeout: Duration,
     ) -> BoxFuture<'_, io::Result<Bytes>> {
-        let url = format!("{}/v1/raft", base(&self.address(to, member)));
-        Box::pin(async move {
-            if !self.is_settled.load(Ordering::Acquire) {
-                return Err(io::Error::other("this node may be a copy"));
-            }
-            let asking = self.ask(Request::post(url), request, timeout);
-            let answer = tokio::time::timeout(timeout, asking).await?;
-            answer.map_err(|error| io::Error::other(format!("{error:#}")))
-        })
+        // A voter that no longer leads still comes here with its probes.
+        self.heartbeats.close_unused();
+        Box::pin(self.send_to_raft(self.address(to, member), request, timeout, None))
+    }
+
+    fn beat(
+        &self,
+        to: NodeId,
+        member: &Member,
+        request: Bytes,
+        timeout: Duration,
+    ) -> BoxFuture<'_, io::Result<Bytes>> {
+        let url = self.address(to, member);
+        Box::pin(self.send_to_raft(url, request, timeout, Some(&self.heartbeats)))
     }
 }

@@ -17,7 +17,7 @@ const MEMBER: Exchange = [360.0, 300.0];
 const FOLLOWER: Exchange = [655.0, 340.0];
 const LISTED_MEMBER: Exchange = [47.0, 0.0];
 /// One heartbeat of the lease.
-const HEARTBEAT: Exchange = [535.0, 245.0];
+const HEARTBEAT: Exchange = [128.0, 76.0];
 /// Each second from each voter to each other one.
 const PROBES: f64 = 280.0;
 /// One commit, beside its new bytes.
