@@ -10,6 +10,9 @@ const MAX_THREAD_COUNT: usize = 32;
 /// Calls `job` with each item, on several threads. Returns the results in the order of the items.
 pub fn map<T: Sync, R: Send>(items: &[T], job: impl Fn(&T) -> R + Sync) -> Vec<R> {
     let run = |share: &[T]| share.iter().map(&job).collect::<Vec<R>>();
+    if items.len() <= 1 {
+        return run(items);
+    }
     let mut shares = items.chunks(items.len().div_ceil(MAX_THREAD_COUNT).max(1));
     let own = shares.next().unwrap_or_default();
     std::thread::scope(|scope| {

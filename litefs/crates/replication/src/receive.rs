@@ -34,7 +34,8 @@ use litefs_base::{DbName, chain};
 
 /// How long a worker waits for more work before it goes back to the pool. The pool wakes a thread
 /// with its lock held (tokio's runtime/blocking/pool.rs), so that thread often has to wake twice.
-const LINGER: Duration = Duration::from_millis(20);
+/// An acknowledgement that no commit waits for also waits this long for the next one.
+const LINGER: Duration = Duration::from_millis(200);
 
 /// A lane that waits for files also looks this often, because their stream may have ended.
 const FILES_LOOK: Duration = Duration::from_millis(250);

@@ -31,7 +31,7 @@ const RETRY: Duration = Duration::from_millis(250);
 const IDLE: Duration = Duration::from_secs(3600);
 
 /// The facts whose change makes the confirmer look at all databases.
-#[derive(Debug, Default, PartialEq)]
+#[derive(Debug, Default)]
 struct Circumstances {
     primary_epoch: Option<u64>,
     is_current: bool,
@@ -49,6 +49,14 @@ impl Circumstances {
             databases: view.state.databases.clone(),
             voter_sets: view.voter_sets.clone(),
         }
+    }
+
+    /// Compares without the copies that [`of`](Self::of) makes, because each commit comes here.
+    fn are_those_of(&self, view: &View, primary_epoch: Option<u64>) -> bool {
+        (self.primary_epoch, self.is_current) == (primary_epoch, view.is_current)
+            && self.durability == view.state.durability
+            && self.databases == view.state.databases
+            && self.voter_sets == view.voter_sets
     }
 }
 
@@ -70,13 +78,16 @@ pub(crate) fn run(confirmer: &Confirmer) {
     let (mut due, mut failed) = (Vec::<DbName>::new(), Vec::<DbName>::new());
     let mut retry_at = Instant::now();
     loop {
-        let now = Circumstances::of(&views.borrow_and_update(), ports.primary_epoch());
-        let is_needed =
-            now.primary_epoch.is_some() && (node.has_gated() || node.gates().is_any_on());
+        let (view, primary_epoch) = (views.borrow_and_update(), ports.primary_epoch());
+        let are_new = !known.are_those_of(&view, primary_epoch);
+        if are_new {
+            known = Circumstances::of(&view, primary_epoch);
+        }
+        drop(view);
+        let is_needed = primary_epoch.is_some() && (node.has_gated() || node.gates().is_any_on());
         // Other clusters pay nothing for a commit. Subscribe first, and list after.
-        let looks_at_all = now != known || changes.is_none();
+        let looks_at_all = are_new || changes.is_none();
         changes = is_needed.then(|| changes.take().unwrap_or_else(|| node.hub.subscribe()));
-        known = now;
         let dbs = match looks_at_all {
             _ if !is_needed => Vec::new(),
             true => store.all(),

@@ -291,8 +291,9 @@ impl Handoff {
                     && applied.is_some_and(|applied| {
                         // The node shows the last commit once `Decided` arrives. This does not wait
                         // a round trip to hear so: without `Decided`, the node asks a majority
-                        // itself.
-                        has_all(&applied) || applied.durable == end && began.elapsed() >= DECIDED
+                        // itself. A gated commit has no `Decided`.
+                        let is_decided = db.gate().is_on() || began.elapsed() >= DECIDED;
+                        has_all(&applied) || applied.durable == end && is_decided
                     })
                 {
                     break;
