@@ -5,7 +5,7 @@ use super::workers::{self, Worker};
 use crate::plan::{Fact, Reasons};
 use crate::quote;
 use crate::read::config::OwnConfig;
-use crate::read::{Inputs, words};
+use crate::read::{Inputs, source, words};
 
 /// What litefs starts.
 #[derive(Debug)]
@@ -142,6 +142,18 @@ fn procfile(inputs: &Inputs<'_>, process: &str) -> Option<Fact> {
     Some(Fact::new(line.trim().to_owned(), reason))
 }
 
+/// Returns whether the command or the source code reads the variable `PORT`.
+fn reads_port(inputs: &Inputs<'_>, program: &Program) -> bool {
+    let names_it = |word: &String| word.contains("$PORT") || word.contains("${PORT");
+    let reads_it = |line: &str| {
+        line.contains("PORT")
+            && !source::is_comment(line)
+            && source::variable(line).is_some_and(|name| name == "PORT")
+    };
+    let mut lines = inputs.sources.iter().flat_map(|file| file.text.lines());
+    program.command.iter().any(names_it) || lines.any(reads_it)
+}
+
 /// Returns the variables that the program needs and the project does not set.
 pub(super) fn variables(
     inputs: &Inputs<'_>,
@@ -151,14 +163,16 @@ pub(super) fn variables(
     reasons: &mut Reasons,
 ) -> Vec<(String, String)> {
     let port = port.to_string();
-    let reads_port = |word: &String| word.contains("$PORT") || word.contains("${PORT");
+    let reads_port = reads_port(inputs, program);
+    if let Some(set) = (inputs.variable("PORT")).filter(|set| reads_port && set.value != port) {
+        reasons.warn(format!(
+            "{} sets PORT to {}, but requests go to port {port}. If the program listens on PORT, \
+             change one of them",
+            set.file, set.value
+        ));
+    }
     let all = [
-        (
-            program.command.iter().any(reads_port),
-            "PORT",
-            port.as_str(),
-            "the command reads it",
-        ),
+        (reads_port, "PORT", port.as_str(), "the program reads it"),
         (
             framework.name == "Rails",
             "RAILS_ENV",

@@ -48,6 +48,23 @@ fn a_second_run_without_flags_changes_nothing() {
 }
 
 #[test]
+fn a_program_that_reads_its_port_gets_it() {
+    for (line, is_read) in [
+        ("app.listen(process.env.PORT)", true),
+        ("// app.listen(process.env.PORT)", false),
+        ("mail.connect(process.env.SMTP_PORT)", false),
+    ] {
+        let dir = Dir::with(&NODE);
+        dir.write("listen.js", line);
+        let first = dir.init("--target fly --port 4000");
+        assert_eq!(first.value("variable").contains("PORT=4000"), is_read);
+        assert_eq!(dir.init("").0["outcome"], "up-to-date");
+        let warning = "fly.toml sets PORT to 4000, but requests go to port 5000";
+        assert_eq!(dir.init("--port 5000").says(warning), is_read);
+    }
+}
+
+#[test]
 fn a_web_program_is_gated_unless_two_machines_or_a_flag_forbid_it() {
     for (flags, level, reason) in [
         ("", "gated", "one round trip"),
