@@ -38,7 +38,7 @@ pub(crate) fn problems(row: &NodeRow) -> Vec<Found<'_>> {
     }
     if files.has_kept {
         let what = format!("{node} keeps files that differed from the cluster's");
-        let advice = "Run `litefs lost list` on that node, copy what you need into the mount, and then discard the entries. An upload that the failover interrupted may be incomplete";
+        let advice = "Run `litefs lost list` on that node, copy what you need into the mount, and then discard the entries. Such files are left by a failover, a restore, or switching `files` on. An interrupted upload may be incomplete";
         add("diverged", checks::DIVERGED, what, advice);
     }
     found

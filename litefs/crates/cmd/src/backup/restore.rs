@@ -239,7 +239,10 @@ fn plan_all(args: &Args, source: &Source, target: Target) -> anyhow::Result<Plan
             None => absent.push(member.name),
         }
     }
-    anyhow::ensure!(!plans.is_empty(), "the backup has no database of that time");
+    anyhow::ensure!(
+        !plans.is_empty(),
+        "the backup has no database of that time; `litefs backup list --db NAME` shows when one begins"
+    );
     // A restored row must find its file.
     plans.sort_by_key(|(db, _): &(DbName, Plan)| !db.is_files());
     Ok((plans, absent))
