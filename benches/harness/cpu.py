@@ -22,7 +22,7 @@ from .machines import Machine
 from .nodes import Cluster, Node, Settings
 from .options import Options
 from .processes import Failure, Process, cpu_seconds, free_ports, scratch, wait
-from .programs import compiled, output
+from .programs import HYPER_FLOOR, compiled, need, output
 from .report import number
 
 # What `litefs init` chooses.
@@ -229,12 +229,15 @@ def reads(options: Options) -> None:
     rates: dict[str, list[float]] = defaultdict(list)
     with ExitStack() as stack:
         sites = {name: stack.enter_context(site_of(it)) for name, it in versions(options).items()}
-        site, ports = sites["litefs"], {"nginx": free_ports(1)[0]}
+        site, ports = sites["litefs"], dict(zip(["nginx", "hyper alone"], free_ports(2), strict=True))
         target = site.ports[site.in_order[1]][1]
         config = site.top / "nginx.conf"
         config.write_text(NGINX.format(top=site.top, target=target, port=ports["nginx"]))
         stack.enter_context(Process(["nginx", "-c", config], site.top / "nginx.log"))
-        wait("nginx", partial(listens, ports["nginx"]))
+        floor = [need(HYPER_FLOOR), ports["hyper alone"], target]
+        stack.enter_context(Process(floor, site.top / "hyper.log"))
+        for name, port in ports.items():
+            wait(name, partial(listens, port))
         ports |= {name: it.port(1) for name, it in sites.items()}
         for port in ports.values():
             read_rate(port, 10)
