@@ -87,12 +87,12 @@ fn measure(nodes: &[Seen]) -> Report {
 fn the_model_gives_the_bytes_that_were_counted_between_regions() {
     // Bytes a second on all links of the crate `wan`.
     for (candidates, followers, commit_rate, counted) in [
-        ("iad,fra,lhr", "sin", 0.0, 7734.0),
-        ("iad,fra,lhr", "sin", 10.0, 40_497.0),
-        ("ams,lhr,cdg,fra,arn", "iad,syd", 0.0, 18_846.0),
-        ("ams,lhr,cdg,fra,arn", "iad,syd", 10.0, 88_544.0),
-        ("sjc,nrt,gru,bom", "", 0.0, 8403.0),
-        ("iad", "sin,fra", 0.0, 2078.0),
+        ("iad,fra,lhr", "sin", 0.0, 5214.0),
+        ("iad,fra,lhr", "sin", 10.0, 33_607.0),
+        ("ams,lhr,cdg,fra,arn", "iad,syd", 0.0, 13_376.0),
+        ("ams,lhr,cdg,fra,arn", "iad,syd", 10.0, 71_895.0),
+        ("sjc,nrt,gru,bom", "", 0.0, 5221.0),
+        ("iad", "sin,fra", 0.0, 2189.0),
         ("fra,FRA, fra", "fra", 10.0, 0.0),
     ] {
         let report = predict(&description(candidates, followers, commit_rate), None);

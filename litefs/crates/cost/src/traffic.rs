@@ -14,12 +14,15 @@ type Exchange = [f64; 2];
 /// Each second with a member of Raft, beside the heartbeats of the lease.
 const MEMBER: Exchange = [360.0, 300.0];
 /// Each second with a follower, which also asks for the list of the members.
-const FOLLOWER: Exchange = [655.0, 340.0];
+const FOLLOWER: Exchange = [690.0, 355.0];
 const LISTED_MEMBER: Exchange = [47.0, 0.0];
 /// One heartbeat of the lease.
 const HEARTBEAT: Exchange = [128.0, 76.0];
+/// The further bytes of the two heartbeats that end a rest and begin the next. They are no
+/// repetitions.
+const WAKING: Exchange = [700.0, 130.0];
 /// Each second from each voter to each other one.
-const PROBES: f64 = 280.0;
+const PROBES: f64 = 305.0;
 /// One commit, beside its new bytes.
 const COMMIT: Exchange = [250.0, 124.0];
 /// Each new byte of a commit, with its share of the packets' headers.
@@ -28,6 +31,9 @@ const NEW_BYTE: Exchange = [1.07, 0.017];
 const BUSY_SECOND: Exchange = [100.0, 70.0];
 /// The confirmation of a commit with `gated` or `quorum`.
 const CONFIRMATION: Exchange = [150.0, 125.0];
+/// The same with `gated` from this rate on. The response then leaves with the next commit's.
+const QUICK_CONFIRMATION: Exchange = [112.0, 52.0];
+const QUICK_RATE: f64 = 5.0;
 /// The primary rests three seconds after a commit, and its heartbeats slow down a moment later.
 const BUSY_SECONDS: f64 = 3.3;
 /// The round trip to a region whose place is not known, in seconds.
@@ -53,11 +59,17 @@ pub(crate) fn sent(cluster: &Cluster<'_>) -> Vec<f64> {
 }
 
 /// Returns the exchanges between the primary and a node, each with its number in a second.
-fn exchanges(cluster: &Cluster<'_>, node: &Node<'_>, heartbeat_rate: f64) -> [(Exchange, f64); 6] {
+fn exchanges(cluster: &Cluster<'_>, node: &Node<'_>, heartbeat_rate: f64) -> [(Exchange, f64); 7] {
     // A follower that wakes fetches the commits that it has missed, so sleep saves none of them.
     let commit_rate = cluster.work.commit_rate * f64::from(node.role != Role::Witness);
     let waits = matches!(cluster.durability, Durability::Gated | Durability::Quorum);
     let member_count = (cluster.nodes.len() - cluster.count(Role::Follower)) as f64;
+    let is_quick = matches!(cluster.durability, Durability::Gated) && commit_rate > QUICK_RATE;
+    let confirmation = match is_quick {
+        true => QUICK_CONFIRMATION,
+        false => CONFIRMATION,
+    };
+    let is_member = node.role != Role::Follower;
     let [first, second] = match node.role {
         Role::Follower => [
             (FOLLOWER, node.awake),
@@ -71,7 +83,8 @@ fn exchanges(cluster: &Cluster<'_>, node: &Node<'_>, heartbeat_rate: f64) -> [(E
         (COMMIT, commit_rate),
         (NEW_BYTE, commit_rate * cluster.work.commit_len),
         (BUSY_SECOND, commit_rate.min(1.0)),
-        (CONFIRMATION, commit_rate * f64::from(waits)),
+        (confirmation, commit_rate * f64::from(waits)),
+        (WAKING, wake_rate(cluster) * f64::from(is_member)),
     ]
 }
 
@@ -126,9 +139,13 @@ fn heartbeat_rate(cluster: &Cluster<'_>) -> f64 {
         far => ((0.701 + 2.0 * far) / 0.05).ceil() * 0.05,
     };
     let interval = lease * 100.0 / 540.0;
-    let commit_rate = cluster.work.commit_rate;
-    let busy_share = (BUSY_SECONDS * commit_rate).min(1.0);
+    let busy_share = (BUSY_SECONDS * cluster.work.commit_rate).min(1.0);
     // A commit that ends a rest causes a heartbeat at once.
-    let wake_rate = if busy_share < 1.0 { commit_rate } else { 0.0 };
-    busy_share / interval + (1.0 - busy_share) / (interval + 0.26) + wake_rate
+    busy_share / interval + (1.0 - busy_share) / (interval + 0.26) + wake_rate(cluster)
+}
+
+/// Returns how many commits of a second end a rest of the primary.
+fn wake_rate(cluster: &Cluster<'_>) -> f64 {
+    let commit_rate = cluster.work.commit_rate;
+    commit_rate * f64::from(BUSY_SECONDS * commit_rate < 1.0)
 }
