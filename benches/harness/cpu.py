@@ -229,7 +229,10 @@ def reads(options: Options) -> None:
     rates: dict[str, list[float]] = defaultdict(list)
     with ExitStack() as stack:
         sites = {name: stack.enter_context(site_of(it)) for name, it in versions(options).items()}
-        site, ports = sites["litefs"], dict(zip(["nginx", "hyper alone"], free_ports(2), strict=True))
+        site, ports = (
+            sites["litefs"],
+            dict(zip(["nginx", "hyper alone"], free_ports(2), strict=True)),
+        )
         target = site.ports[site.in_order[1]][1]
         config = site.top / "nginx.conf"
         config.write_text(NGINX.format(top=site.top, target=target, port=ports["nginx"]))
