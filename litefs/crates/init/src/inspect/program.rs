@@ -7,6 +7,9 @@ use crate::quote;
 use crate::read::config::OwnConfig;
 use crate::read::{Inputs, source, words};
 
+/// The key under which a run remembers the `PORT` that it has set.
+const WRITTEN_PORT: &str = "written-port";
+
 /// What litefs starts.
 #[derive(Debug)]
 pub(crate) struct Program {
@@ -146,9 +149,8 @@ fn procfile(inputs: &Inputs<'_>, process: &str) -> Option<Fact> {
 fn reads_port(inputs: &Inputs<'_>, program: &Program) -> bool {
     let names_it = |word: &String| word.contains("$PORT") || word.contains("${PORT");
     let reads_it = |line: &str| {
-        line.contains("PORT")
-            && !source::is_comment(line)
-            && source::variable(line).is_some_and(|name| name == "PORT")
+        let mut names = line.split([',', ' ']).filter_map(source::variable);
+        line.contains("PORT") && !source::is_comment(line) && names.any(|name| name == "PORT")
     };
     let mut lines = inputs.sources.iter().flat_map(|file| file.text.lines());
     program.command.iter().any(names_it) || lines.any(reads_it)
@@ -164,7 +166,13 @@ pub(super) fn variables(
 ) -> Vec<(String, String)> {
     let port = port.to_string();
     let reads_port = reads_port(inputs, program);
-    if let Some(set) = (inputs.variable("PORT")).filter(|set| reads_port && set.value != port) {
+    // A value that an earlier run has written into fly.toml follows the port.
+    let is_written = (inputs.variable("PORT").zip(inputs.flag(WRITTEN_PORT)))
+        .is_some_and(|(set, written)| set.file == "fly.toml" && set.value == written.value);
+    if let Some(set) = inputs.variable("PORT").filter(|set| set.value != port)
+        && reads_port
+        && !is_written
+    {
         reasons.warn(format!(
             "{} sets PORT to {}, but requests go to port {port}. If the program listens on PORT, \
              change one of them",
@@ -193,12 +201,16 @@ pub(super) fn variables(
         inputs
             .variable(name)
             .is_some_and(|it| it.file != "fly.toml" || it.value != value)
+            && !(name == "PORT" && is_written)
     };
     let needed = all
         .iter()
         .filter(|it| it.0 && is_free(it.1) && !is_own(it.1, it.2));
     let show = |(_, name, value, reason): &(bool, &str, &str, &str)| {
         reasons.say("variable", format!("{name}={value}"), reason);
+        if *name == "PORT" {
+            (reasons.kept).push((WRITTEN_PORT, Fact::new(port.clone(), *reason)));
+        }
         ((*name).to_owned(), (*value).to_owned())
     };
     needed.map(show).collect()

@@ -51,6 +51,7 @@ fn a_second_run_without_flags_changes_nothing() {
 fn a_program_that_reads_its_port_gets_it() {
     for (line, is_read) in [
         ("app.listen(process.env.PORT)", true),
+        ("serve(process.env.HOST, process.env.PORT)", true),
         ("// app.listen(process.env.PORT)", false),
         ("mail.connect(process.env.SMTP_PORT)", false),
     ] {
@@ -59,8 +60,14 @@ fn a_program_that_reads_its_port_gets_it() {
         let first = dir.init("--target fly --port 4000");
         assert_eq!(first.value("variable").contains("PORT=4000"), is_read);
         assert_eq!(dir.init("").0["outcome"], "up-to-date");
-        let warning = "fly.toml sets PORT to 4000, but requests go to port 5000";
-        assert_eq!(dir.init("--port 5000").says(warning), is_read);
+        assert!(!dir.init("--port 5000").says("sets PORT"));
+        assert_eq!(dir.read("fly.toml").contains("PORT = \"5000\""), is_read);
+        if is_read {
+            dir.replace("fly.toml", "PORT = \"5000\"", "PORT = \"81\"");
+            let warning = "fly.toml sets PORT to 81, but requests go to port 5000";
+            assert!(dir.init("").says(warning));
+            dir.assert_has("fly.toml", &["PORT = \"81\""]);
+        }
     }
 }
 
