@@ -306,3 +306,32 @@ fn a_lost_region_degrades_the_cluster_after_its_vote_has_moved_and_until_it_is_d
     wait_for("health", || status(asked)["verdict"]["state"] == "healthy");
     assert_eq!(incident(asked, "silent-node", true)["id"], open["id"]);
 }
+
+#[test]
+#[ignore = "nightly"]
+fn a_node_that_leads_again_does_not_date_a_silence_from_its_own_handoff() {
+    let dir = testkit::fixture!();
+    let mut cluster = Cluster::start(dir.path(), 3, &Options::default());
+    let first = cluster.primary();
+    let second = cluster.others(first)[0];
+    succeeds(&cluster.nodes[second], &["promote"]);
+    // The second primary is well for this long.
+    std::thread::sleep(std::time::Duration::from_secs(4));
+    let killed_ms = litefs::base::clock::wall_ms();
+    cluster.nodes[second].kill();
+    if cluster.primary() != first {
+        succeeds(&cluster.nodes[first], &["promote"]);
+    }
+
+    let mut silent_ms = None;
+    wait_for("a note of the silence", || {
+        let text = std::fs::read(cluster.nodes[first].data().join("incidents"));
+        let journal: Value = serde_json::from_slice(&text.unwrap_or_default()).unwrap_or_default();
+        let mut facts = journal["facts"].as_array().into_iter().flatten();
+        let silent = facts.find(|fact| fact["what"]["type"] == "silent");
+        silent_ms = silent.and_then(|fact| fact["timeMs"].as_i64());
+        silent_ms.is_some()
+    });
+    let early_ms = killed_ms - silent_ms.unwrap();
+    assert!(early_ms < 2000, "it begins {early_ms} ms before the kill");
+}

@@ -1,7 +1,7 @@
 //! `POST /v1/cluster/heartbeats`: a connection that carries Raft's heartbeats without HTTP.
 //!
 //! A heartbeat usually equals the one before, and so does its response. Each then takes two bytes.
-//! The leader uses `POST /v1/raft` whenever no such connection is idle, so it never waits for one.
+//! The leader uses `POST /v1/raft` whenever no such connection is idle, so it waits for no dial.
 //! Format: docs/internals/formats/raft.md.
 
 #[doc(hidden)]

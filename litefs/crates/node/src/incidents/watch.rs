@@ -211,7 +211,9 @@ impl Watch {
         if let Some(election) = &self.recorder.election {
             let view = election.cluster.view();
             for (id, member) in view.voters.iter().chain(&view.learners) {
-                let of_stream = others.get(&show_id(*id)).and_then(|other| other.silence);
+                // A stream from this node's earlier time as the primary ended with that role.
+                let of_stream = (others.get(&show_id(*id)).and_then(|other| other.silence))
+                    .filter(|silence| silence.as_secs() <= self.leading_count);
                 let of_raft = election.cluster.silence_of(*id);
                 let other = Other {
                     name: member.hostname.clone(),
