@@ -12,7 +12,7 @@ use litefs_base::{Changes, DatabaseFilter, DbName, chain};
 use litefs_cluster::election::Election;
 use litefs_cluster::ports::Ports;
 use litefs_cluster::primary_programs::PrimaryPrograms;
-use litefs_db::NodeContext;
+use litefs_db::{Db, NodeContext, Published};
 use litefs_net::allowance::Allowance;
 use litefs_proxy::token::Standing;
 use litefs_proxy::{Identity, InFlight, Primary, ProxyNode, Waiting, WriteAttempts};
@@ -35,6 +35,19 @@ pub(super) struct Proxied {
     pub(super) election: Option<Arc<Election>>,
     /// The address of the node that this one follows.
     pub(super) target: watch::Receiver<Option<String>>,
+}
+
+impl Proxied {
+    fn standing_of(&self, db: &Db, at: &Published) -> Option<Standing> {
+        // A client may know of a primary's hidden commit. Its request waits until `is_seen`.
+        let hidden = at.hidden.filter(|_| self.node.is_primary());
+        let pos = hidden.unwrap_or(at.pos);
+        (pos.txid.0 > 0).then(|| Standing {
+            pos,
+            epoch: at.epoch_at(pos, db.log()),
+            timestamp_ms: at.timestamp_ms,
+        })
+    }
 }
 
 impl ProxyNode for Proxied {
@@ -229,30 +242,23 @@ impl ProxyNode for Proxied {
                 timestamp_ms: ended.when_ms,
             });
         };
-        let at = db.published();
-        // A client may know of a primary's hidden commit. Its request waits until `is_seen`.
-        let hidden = at.hidden.filter(|_| self.node.is_primary());
-        let pos = hidden.unwrap_or(at.pos);
-        (pos.txid.0 > 0).then(|| Standing {
-            pos,
-            epoch: at.epoch_at(pos, db.log()),
-            timestamp_ms: at.timestamp_ms,
-        })
+        self.standing_of(&db, &db.published())
     }
 
     fn newest_visible(&self, name: &DbName) -> Option<Standing> {
-        let arriving = || {
-            let db = self.ports.store.get(name.as_str())?;
-            let at = db.published();
-            Some(Standing {
-                pos: at.arriving?,
-                epoch: at.epoch_at(at.arriving?, db.log()),
-                timestamp_ms: litefs_base::clock::wall_ms(),
-            })
+        let Some(db) = self.ports.store.get(name.as_str()) else {
+            return self.standing(name);
         };
+        let at = db.published();
         // The standing of a primary includes its last commit in any case.
-        let arriving = (!self.node.is_primary()).then(arriving).flatten();
-        arriving.or_else(|| self.standing(name))
+        match at.arriving.filter(|_| !self.node.is_primary()) {
+            Some(pos) => Some(Standing {
+                pos,
+                epoch: at.epoch_at(pos, db.log()),
+                timestamp_ms: litefs_base::clock::wall_ms(),
+            }),
+            None => self.standing_of(&db, &at),
+        }
     }
 
     fn has_files(&self) -> bool {

@@ -10,7 +10,7 @@ use hyper::header::{self, HeaderValue};
 
 use super::headers;
 use super::sessions::HOME;
-use super::token::Token;
+use super::token::{ISSUED_LEN, Token};
 
 /// LiteFS's cookie, and what the names of ours begin with.
 const NAME: &str = "__txid";
@@ -25,9 +25,9 @@ const ROOM: u64 = 4 << 10;
 /// head above `proxy_buffer_size`, which is 4 KiB by default.
 const HEAD_ROOM: usize = 765;
 
-/// The tokens that came with a request, with the names of their cookies.
-pub(super) fn tokens(request: &HeaderMap) -> impl Iterator<Item = (&str, &str)> {
-    headers::cookies(request).filter(|(name, _)| name.starts_with(NAME))
+/// Returns whether a cookie of this name carries a token.
+pub(super) fn has_token(name: &str) -> bool {
+    name.starts_with(NAME)
 }
 
 /// Takes the proxy's cookies out of a request for the program.
@@ -48,32 +48,47 @@ pub(super) fn hide_from_program(request: &mut HeaderMap) {
     };
 }
 
-/// Gives a browser a token for five minutes, in place of those that came with its request. If
-/// there is no room to delete them all, later responses delete the others.
-pub(super) fn replace(
-    request: &HeaderMap,
-    answer: &mut HeaderMap,
-    token: &Token,
-    text: &str,
-    is_write: bool,
-) {
-    let name = name_of(token, text, is_write);
-    let mut add = |cookie: String| {
-        // It consists of a request's header and a token, so it is a valid value.
-        if let Ok(cookie) = HeaderValue::try_from(cookie) {
-            answer.append(header::SET_COOKIE, cookie);
-        }
-    };
-    if !text.is_empty() {
+/// A token as a response carries it.
+pub(super) struct Issued {
+    /// The value of `Litefs-Position`, unless it would be empty or too long.
+    pub(super) position: Option<HeaderValue>,
+    text_len: usize,
+    name: String,
+    cookie: Option<HeaderValue>,
+}
+
+impl Issued {
+    pub(super) fn new(token: &Token, is_write: bool) -> Issued {
+        let text = token.to_text();
+        let (name, text_len) = (name_of(token, &text, is_write), text.len());
         let attributes = "; Path=/; Max-Age=300; HttpOnly; SameSite=Lax";
-        add([&name, "=", text, attributes].concat());
+        let cookie = HeaderValue::try_from([&name, "=", &text, attributes].concat());
+        let position = HeaderValue::try_from(text).ok();
+        Issued {
+            position: position.filter(|_| (1..=ISSUED_LEN).contains(&text_len)),
+            text_len,
+            name,
+            cookie: cookie.ok().filter(|_| text_len > 0),
+        }
     }
-    let mut room = HEAD_ROOM.saturating_sub(2 * text.len());
-    for (other, _) in tokens(request).filter(|(other, _)| *other != name) {
-        let cookie = format!("{other}=; Path=/; Max-Age=0");
-        if let Some(left) = room.checked_sub("set-cookie: \r\n".len() + cookie.len()) {
-            room = left;
-            add(cookie);
+
+    /// Gives a browser the token for five minutes, in place of those that came with its request. If
+    /// there is no room to delete them all, later responses delete the others.
+    pub(super) fn replace_cookies(&self, request: &HeaderMap, answer: &mut HeaderMap) {
+        if let Some(cookie) = &self.cookie {
+            answer.append(header::SET_COOKIE, cookie.clone());
+        }
+        let mut room = HEAD_ROOM.saturating_sub(2 * self.text_len);
+        let names = headers::cookies(request).map(|(name, _)| name);
+        for other in names.filter(|name| has_token(name) && *name != self.name) {
+            let cookie = format!("{other}=; Path=/; Max-Age=0");
+            // The name is from a request's header, so the value is valid.
+            if let Some(left) = room.checked_sub("set-cookie: \r\n".len() + cookie.len())
+                && let Ok(cookie) = HeaderValue::try_from(cookie)
+            {
+                room = left;
+                answer.append(header::SET_COOKIE, cookie);
+            }
         }
     }
 }

@@ -11,28 +11,86 @@ use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 use hyper::HeaderMap;
 use hyper::header::{FORWARDED, HOST, HeaderName, HeaderValue};
 
-use super::headers::{append, list};
+use super::headers::{self, elements, list};
 
 pub(super) const X_FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
 pub(super) const X_FORWARDED_HOST: HeaderName = HeaderName::from_static("x-forwarded-host");
 pub(super) const X_FORWARDED_PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto");
-const X_FORWARDED_SCHEME: HeaderName = HeaderName::from_static("x-forwarded-scheme");
-const X_FORWARDED_SSL: HeaderName = HeaderName::from_static("x-forwarded-ssl");
 /// The standard has four parameters for an element.
 const MAX_PAIRS: usize = 16;
 /// The headers that the proxy adds to a request: these four, and the history number.
 const ADDED_COUNT: usize = 5;
 
+/// The address that connected to this proxy, written once for all requests of its connection.
+#[derive(Debug, Clone)]
+pub(super) struct Client(HeaderValue);
+
+impl From<IpAddr> for Client {
+    fn from(address: IpAddr) -> Client {
+        let text = HeaderValue::try_from(address.to_canonical().to_string());
+        Client(text.unwrap_or(HeaderValue::from_static("unknown")))
+    }
+}
+
+/// The first element of each header that says where a request went.
+#[derive(Default)]
+struct Found<'a> {
+    has_forwarded: bool,
+    has_for: bool,
+    has_host: bool,
+    has_proto: bool,
+    host: Option<&'a str>,
+    own_host: Option<&'a str>,
+    proto: Option<&'a str>,
+    scheme: Option<&'a str>,
+    is_ssl: bool,
+}
+
+impl<'a> Found<'a> {
+    /// One pass over the map is cheaper than a hash of each name.
+    fn new(headers: &'a HeaderMap) -> Found<'a> {
+        let mut found = Found::default();
+        for (name, value) in headers {
+            let first = |known: Option<&'a str>| known.or_else(|| elements(value).next());
+            match name.as_str() {
+                "host" => found.own_host = first(found.own_host),
+                "forwarded" => found.has_forwarded = true,
+                "x-forwarded-for" => found.has_for = true,
+                "x-forwarded-host" => (found.has_host, found.host) = (true, first(found.host)),
+                "x-forwarded-proto" => (found.has_proto, found.proto) = (true, first(found.proto)),
+                "x-forwarded-scheme" => found.scheme = first(found.scheme),
+                "x-forwarded-ssl" => {
+                    found.is_ssl |= elements(value).any(|word| word.eq_ignore_ascii_case("on"));
+                }
+                _ => {}
+            }
+        }
+        found
+    }
+
+    fn host(&self, said: &'a [Element]) -> Option<&'a str> {
+        (self.host.or_else(|| parameters(said, "host").last())).or(self.own_host)
+    }
+
+    fn proto(&self, said: &'a [Element]) -> &'a str {
+        (self.proto.or(self.scheme))
+            .or(self.is_ssl.then_some("https"))
+            .or_else(|| parameters(said, "proto").last())
+            .unwrap_or("http")
+    }
+}
+
 /// Adds the client to what earlier proxies said.
-pub(super) fn add_client(headers: &mut HeaderMap, client: IpAddr) {
-    let client = client.to_canonical().to_string();
-    let said = read(headers).unwrap_or_default();
-    let (host, proto) = (host(headers, &said), proto(headers, &said));
+pub(super) fn add_client(headers: &mut HeaderMap, Client(client): &Client) {
+    let found = Found::new(headers);
+    let said = found.has_forwarded.then(|| read(headers));
+    let said = said.flatten().unwrap_or_default();
+    let (host, proto) = (found.host(&said), found.proto(&said));
     let add_site = |text: &mut String| {
         host.inspect(|host| add_pair(text, ";host", host));
         add_pair(text, ";proto", proto);
     };
-    let (mut elements, mut addresses) = (String::with_capacity(256), String::new());
+    let (mut elements, mut addresses) = (String::with_capacity(128), Vec::new());
     for pairs in &said {
         for (name, value) in pairs {
             add_pair(&mut elements, name, value);
@@ -41,8 +99,13 @@ pub(super) fn add_client(headers: &mut HeaderMap, client: IpAddr) {
         elements.pop();
         elements.push_str(", ");
     }
-    if said.is_empty() {
-        for (index, address) in list(headers, X_FORWARDED_FOR).enumerate() {
+    if !found.has_for {
+        addresses.extend(parameters(&said, "for").flat_map(|it| (address(it) + ", ").into_bytes()));
+    } else {
+        addresses = headers::joined(headers, &X_FORWARDED_FOR, client.len());
+        for (index, address) in
+            (list(headers, X_FORWARDED_FOR).take_while(|_| said.is_empty())).enumerate()
+        {
             add_address(&mut elements, address);
             // Some programs look for the site in the first element, and some in the last.
             if index == 0 {
@@ -50,39 +113,42 @@ pub(super) fn add_client(headers: &mut HeaderMap, client: IpAddr) {
             }
             elements.push_str(", ");
         }
-    } else if !headers.contains_key(X_FORWARDED_FOR) {
-        addresses.extend(parameters(&said, "for").map(|node| address(node) + ", "));
     }
-    add_address(&mut elements, &client);
+    add_address(&mut elements, client.to_str().unwrap_or_default());
     add_site(&mut elements);
-    addresses.push_str(&client);
-    let site = [(X_FORWARDED_HOST, host), (X_FORWARDED_PROTO, Some(proto))];
-    let site = site.map(|(name, text)| Some((name, HeaderValue::from_str(text?).ok()?)));
+    let addresses = match addresses.is_empty() {
+        true => Some(client.clone()),
+        false => {
+            addresses.extend_from_slice(client.as_bytes());
+            HeaderValue::try_from(addresses).ok()
+        }
+    };
+    let host = host.filter(|_| !found.has_host);
+    let proto = Some(proto).filter(|_| !found.has_proto);
+    let added = [
+        (FORWARDED, HeaderValue::try_from(elements).ok()),
+        (X_FORWARDED_FOR, addresses),
+        (X_FORWARDED_HOST, host.and_then(|it| value(it, headers))),
+        (X_FORWARDED_PROTO, proto.and_then(|it| value(it, headers))),
+    ];
     // The map grows only once. A failure means that it is full, which hyper's limit prevents.
     let _ = headers.try_reserve(ADDED_COUNT);
-    match HeaderValue::from_str(&elements) {
-        Ok(elements) => headers.insert(FORWARDED, elements),
-        Err(_) => headers.remove(FORWARDED),
-    };
-    append(headers, X_FORWARDED_FOR, &addresses);
-    for (name, value) in site.into_iter().flatten() {
-        headers.entry(name).or_insert(value);
+    for (name, value) in added {
+        match value {
+            Some(value) => drop(headers.insert(name, value)),
+            None if name == FORWARDED => drop(headers.remove(name)),
+            None => {}
+        }
     }
 }
 
-fn host<'a>(headers: &'a HeaderMap, said: &'a [Element]) -> Option<&'a str> {
-    (list(headers, X_FORWARDED_HOST).next())
-        .or_else(|| parameters(said, "host").last())
-        .or_else(|| list(headers, HOST).next())
-}
-
-fn proto<'a>(headers: &'a HeaderMap, said: &'a [Element]) -> &'a str {
-    let is_ssl = || list(headers, X_FORWARDED_SSL).any(|word| word.eq_ignore_ascii_case("on"));
-    (list(headers, X_FORWARDED_PROTO).next())
-        .or_else(|| list(headers, X_FORWARDED_SCHEME).next())
-        .or_else(|| is_ssl().then_some("https"))
-        .or_else(|| parameters(said, "proto").last())
-        .unwrap_or("http")
+/// Makes the value of a header. The usual ones need no copy.
+fn value(text: &str, headers: &HeaderMap) -> Option<HeaderValue> {
+    match text {
+        "http" => Some(const { HeaderValue::from_static("http") }),
+        _ => (headers.get(HOST).filter(|host| *host == text).cloned())
+            .or_else(|| HeaderValue::from_str(text).ok()),
+    }
 }
 
 /// The names and values that one proxy wrote.
@@ -159,7 +225,12 @@ fn address(node: &str) -> String {
 }
 
 fn is_token(text: &str) -> bool {
-    let is_part = |b: u8| b.is_ascii_alphanumeric() || b"!#$%&'*+-.^_`|~".contains(&b);
+    // Letters, digits and !#$%&'*+-.^_`|~ (RFC 9110, 5.6.2).
+    let is_part = |b: u8| {
+        b.is_ascii_alphanumeric()
+            || matches!(b, b'!' | b'#'..=b'\'' | b'*' | b'+' | b'-' | b'.')
+            || matches!(b, b'^'..=b'`' | b'|' | b'~')
+    };
     !text.is_empty() && text.bytes().all(is_part)
 }
 
@@ -171,11 +242,9 @@ fn add_pair(text: &mut String, name: &str, value: &str) {
         return text.push_str(value);
     }
     text.push('"');
-    for letter in value.chars() {
-        if matches!(letter, '\\' | '"') {
-            text.push('\\');
-        }
-        text.push(letter);
+    match value.bytes().any(|byte| matches!(byte, b'\\' | b'"')) {
+        true => text.push_str(&value.replace('\\', "\\\\").replace('"', "\\\"")),
+        false => text.push_str(value),
     }
     text.push('"');
 }
@@ -188,7 +257,8 @@ mod tests {
     fn seen(sent: &[(&str, &str)]) -> HeaderMap {
         let mut map = headers(sent);
         map.insert(HOST, HeaderValue::from_static("inner:80"));
-        add_client(&mut map, "::ffff:10.0.0.1".parse().unwrap());
+        let address: IpAddr = "::ffff:10.0.0.1".parse().unwrap();
+        add_client(&mut map, &address.into());
         map
     }
 

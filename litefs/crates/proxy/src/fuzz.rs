@@ -1,5 +1,7 @@
 //! Gives litefs/fuzz access to the functions that read headers.
 
+use std::net::IpAddr;
+
 use hyper::header::{self, HeaderName, HeaderValue};
 use hyper::{HeaderMap, Version};
 
@@ -25,7 +27,7 @@ pub fn check_headers(request: Vec<(HeaderName, HeaderValue)>) -> bool {
     }
     assert!(headers::cookies(&passed).eq(headers::cookies(&request)));
     assert_eq!(passed.get(header::HOST), request.get(header::HOST));
-    forwarded::add_client(&mut passed, [192, 0, 2, 1].into());
+    forwarded::add_client(&mut passed, &IpAddr::from([192, 0, 2, 1]).into());
     let elements = forwarded::read(&passed).unwrap_or_default();
     assert_eq!(elements.last().map(|pairs| &*pairs[0].1), Some("192.0.2.1"));
     if let Some(context) = Context::take_from(&mut passed) {

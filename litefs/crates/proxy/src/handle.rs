@@ -34,7 +34,6 @@ mod sightings;
 mod start;
 mod writing;
 
-use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
@@ -50,11 +49,14 @@ use super::answer::{
     outcome_unknown, say,
 };
 use super::body::AnswerBody;
+use super::cookies::Issued;
+use super::forwarded::Client;
 use super::freshness::Confirm;
 use super::headers::{self, CONSISTENCY, CONSISTENCY_COOKIE, POSITION};
 use super::health::Health;
 use super::hold::Hold;
 use super::inbound::{Detour, Inbound};
+use super::last::Last;
 use super::links::SendError;
 use super::nodes::Nodes;
 use super::port::{Identity, Primary, ProxyNode};
@@ -63,6 +65,7 @@ use super::program::Program;
 use super::read_ahead::ReadAhead;
 use super::recent::{Newest, Recent};
 use super::rules::{self, Class};
+use super::sessions::Session;
 use super::token::Token;
 use super::{cookies, cors, grpc, requests, sessions, spans, upgrade};
 use litefs_base::DbName;
@@ -109,6 +112,8 @@ pub(super) struct Proxy {
     learned: detour::Learned,
     writing: writing::Writing,
     observer: sightings::Observer,
+    history: Last<u64, HeaderValue>,
+    issued: Last<(Token, bool), Arc<Issued>>,
 }
 
 /// What became of a request that this node's program should answer.
@@ -177,6 +182,8 @@ impl Proxy {
             has_program_answered: AtomicBool::new(false),
             learned: detour::Learned::default(),
             writing: writing::Writing::default(),
+            history: Last::default(),
+            issued: Last::default(),
         }
     }
 
@@ -193,18 +200,14 @@ impl Proxy {
     pub(super) async fn serve(
         self: Arc<Self>,
         request: Request<Incoming>,
-        client: IpAddr,
+        client: Client,
     ) -> Answer {
-        let inbound = Inbound::from_client(request, client, self.config.timeouts.read);
+        let inbound = Inbound::from_client(request, &client, self.config.timeouts.read);
         let mut inbound = match inbound {
             Ok(inbound) => inbound,
             Err(answer) => return as_last(*answer),
         };
-        let (method, path, started) = (
-            inbound.method.clone(),
-            inbound.path.clone(),
-            inbound.started,
-        );
+        let started = inbound.started;
         let passthrough = match self.config.is_primary_only {
             true => &[][..],
             false => &self.config.routing.passthrough,
@@ -220,7 +223,7 @@ impl Proxy {
             _ if !has_memory => no_memory(),
             Class::Passthrough => self.pass_through(&mut inbound).await,
             Class::Health => {
-                let (node, query) = (&*self.node, path.query());
+                let (node, query) = (&*self.node, inbound.path.query());
                 let health = &self.health;
                 Box::pin(health.answer(&self.config, node, self.progress(), query)).await
             }
@@ -236,8 +239,8 @@ impl Proxy {
         }
         if self.config.debug {
             tracing::info!(
-                %method, path = path.path(), ?class, status = answer.status().as_u16(),
-                elapsed_us = started.elapsed().as_micros(), "proxied"
+                method = %inbound.method, path = inbound.path.path(), ?class,
+                status = answer.status().as_u16(), elapsed_us = started.elapsed().as_micros(), "proxied"
             );
         }
         let is_upgrade = answer.status() == StatusCode::SWITCHING_PROTOCOLS;
@@ -307,6 +310,7 @@ impl Proxy {
             class => class,
         };
         inbound.is_always_forwarded = rules::may_write(method, class);
+        inbound.session = Session::of(&inbound.headers, &self.config.routing.session_cookies);
         class
     }
 
@@ -347,10 +351,13 @@ impl Proxy {
     /// What the client has seen, and what it wants to be promised.
     async fn wishes(&self, inbound: &mut Inbound) -> Result<(Token, Consistency), Box<Answer>> {
         let only = self.config.only.as_ref();
-        let mut token = Token::default();
+        let (mut token, mut cookie_level) = (Token::default(), None);
         // A cookie is a browser's, whose user cannot help what is in it.
-        for (_, text) in cookies::tokens(&inbound.headers) {
-            if let Ok(seen) = Token::parse(text, only) {
+        for (name, text) in headers::cookies(&inbound.headers) {
+            cookie_level = cookie_level.or((name == CONSISTENCY_COOKIE).then_some(text));
+            if cookies::has_token(name)
+                && let Ok(seen) = Token::parse(text, only)
+            {
                 token.merge(seen);
             }
         }
@@ -379,7 +386,7 @@ impl Proxy {
             },
             // Preflights and the checks of balancers must not depend on a primary.
             None if inbound.method == Method::OPTIONS => Consistency::Eventual,
-            None => headers::cookie(&inbound.headers, CONSISTENCY_COOKIE)
+            None => cookie_level
                 .and_then(|text| text.parse().ok())
                 .unwrap_or(self.config.consistency),
         };
@@ -591,7 +598,7 @@ impl Proxy {
                     }
                     // A session that began elsewhere does not move here when its cookie is renewed.
                     if self.sets_session(answer.headers())
-                        && (!self.has_session(inbound) || self.is_home(inbound))
+                        && (!inbound.session.has_cookie || self.is_home(inbound))
                         && self.config.redirect == Redirect::Forward
                     {
                         sessions::set_home(answer.headers_mut(), Some(self.me.id));
@@ -607,7 +614,7 @@ impl Proxy {
         let instance = self.node.primary_hostname()?;
         let value = HeaderValue::try_from(format!("instance={instance}")).ok()?;
         let mut answer = Response::new(AnswerBody::ours(""));
-        answer.headers_mut().insert("fly-replay", value);
+        answer.headers_mut().insert(headers::FLY_REPLAY, value);
         Some(answer)
     }
 

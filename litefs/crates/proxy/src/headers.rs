@@ -25,6 +25,8 @@ pub(super) const CONSISTENCY: HeaderName = HeaderName::from_static("litefs-consi
 pub(super) const CONSISTENCY_COOKIE: &str = "__litefs_consistency";
 /// The history number, for the program.
 pub(super) const HISTORY: HeaderName = HeaderName::from_static("litefs-history");
+/// Asks Fly.io's proxy to send a request to another machine.
+pub(super) const FLY_REPLAY: HeaderName = HeaderName::from_static("fly-replay");
 /// Positions, both ways.
 pub(super) const POSITION: HeaderName = HeaderName::from_static(super::token::HEADER);
 
@@ -145,24 +147,35 @@ pub(super) fn names_in(headers: &HeaderMap, name: &HeaderName, token: &str) -> b
 
 /// Returns the elements of a header that is a list with commas.
 pub(super) fn list(headers: &HeaderMap, name: HeaderName) -> impl Iterator<Item = &str> {
-    (headers.get_all(name).into_iter())
-        .flat_map(|value| value.as_bytes().split(|byte| *byte == b','))
+    headers.get_all(name).into_iter().flat_map(elements)
+}
+
+/// Returns the elements of one line of such a header.
+pub(super) fn elements(value: &HeaderValue) -> impl Iterator<Item = &str> {
+    (value.as_bytes().split(|byte| *byte == b','))
         .filter_map(|element| std::str::from_utf8(element.trim_ascii()).ok())
         .filter(|element| !element.is_empty())
 }
 
 /// Adds an element to a list, of which there is then one header.
 pub(super) fn append(headers: &mut HeaderMap, name: HeaderName, element: &str) {
+    let mut text = joined(headers, &name, element.len());
+    text.extend_from_slice(element.as_bytes());
+    // Made of header values, it is one.
+    if let Ok(value) = HeaderValue::try_from(text) {
+        headers.insert(name, value);
+    }
+}
+
+/// Returns all lines of a list, each with a comma after it, and with room for one more element.
+pub(super) fn joined(headers: &HeaderMap, name: &HeaderName, more_len: usize) -> Vec<u8> {
     let mut text = Vec::new();
-    for value in headers.get_all(&name) {
+    for value in headers.get_all(name) {
+        text.reserve(value.len() + 2 + more_len);
         text.extend_from_slice(value.as_bytes());
         text.extend_from_slice(b", ");
     }
-    text.extend_from_slice(element.as_bytes());
-    // Made of header values, it is one.
-    if let Ok(value) = HeaderValue::from_bytes(&text) {
-        headers.insert(name, value);
-    }
+    text
 }
 
 /// Returns each cookie as `NAME=VALUE`. A program's cookies may be in any encoding.
@@ -180,13 +193,6 @@ pub(super) fn cookies(headers: &HeaderMap) -> impl Iterator<Item = (&str, &str)>
             let quoted = value.strip_prefix('"').and_then(|v| v.strip_suffix('"'));
             (name, quoted.unwrap_or(value))
         })
-}
-
-/// Finds a cookie; the first of that name counts.
-pub(super) fn cookie<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
-    cookies(headers)
-        .find(|(found, _)| *found == name)
-        .map(|(_, value)| value)
 }
 
 /// Why a request is refused before anybody looks at what it asks for.
@@ -291,6 +297,9 @@ pub(super) mod tests {
 
     #[test]
     fn a_cookie_is_found_by_its_name() {
+        fn cookie<'a>(map: &'a HeaderMap, name: &str) -> Option<&'a str> {
+            cookies(map).find_map(|(found, value)| (found == name).then_some(value))
+        }
         let map = headers(&[
             ("cookie", "a=1; __txid=x:y/z@1"),
             ("cookie", "__txid=second; b=\"q\""),

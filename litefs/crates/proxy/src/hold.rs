@@ -141,12 +141,14 @@ impl<B: Body<Data = Bytes, Error: Into<BodyError>> + Unpin> Held<B> {
 
     /// Takes the mark of the response's head. The commits that it covers are captured afterwards.
     pub(super) async fn mark_head(&mut self) -> Option<Confirming> {
-        if self.hold.node.is_gating() {
-            // A short body arrives with its head, and needs no mark of its own.
-            let first = poll_fn(|cx| Poll::Ready(self.read(cx))).await;
-            first.into_iter().for_each(|entry| self.push(entry));
+        // A short body arrives with its head, and needs no mark of its own.
+        let is_gating = self.hold.node.is_gating();
+        let first = poll_fn(|cx| Poll::Ready(is_gating.then(|| self.read(cx)).flatten())).await;
+        let marking = self.hold.mark();
+        if let Some(entry) = first {
+            self.push(entry, marking.is_some());
         }
-        Some(self.hold.mark()?.await)
+        Some(marking?.await)
     }
 
     /// Reads ahead until the mark of the head is decided. Returns whether the head may leave.
@@ -177,9 +179,10 @@ impl<B: Body<Data = Bytes, Error: Into<BodyError>> + Unpin> Held<B> {
         })
     }
 
-    fn push(&mut self, mut entry: Entry) {
+    /// Queues a frame. Only one that has to wait takes room.
+    fn push(&mut self, mut entry: Entry, waits: bool) {
         self.len += entry.len();
-        if let Some(claim) = &self.hold.claim {
+        if waits && let Some(claim) = &self.hold.claim {
             let len = entry.len().max(LEAST_LEN);
             entry.room = claim.try_take(Use::ReadAhead, len);
             // Stalled clients give way, as far as this one has shown that it reads.
@@ -202,12 +205,8 @@ impl<B: Body<Data = Bytes, Error: Into<BodyError>> + Unpin> Held<B> {
             && let Some(mut entry) = self.read(cx)
         {
             entry.confirming = self.hold.mark().map(|marking| marking.flatten().boxed());
-            let may_leave = entry.confirming.is_none() && self.queue.is_empty();
-            if may_leave {
-                self.len += entry.len();
-                return self.queue.push_back(entry);
-            }
-            self.push(entry);
+            let waits = entry.confirming.is_some() || !self.queue.is_empty();
+            self.push(entry, waits);
         }
     }
 }

@@ -1,6 +1,5 @@
 //! An incoming request, prepared for sending to the program or to the primary.
 
-use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -16,6 +15,7 @@ use super::answer::{Answer, bad_request, say};
 use super::body::{AttemptBody, KEPT_LEN, Pause, RequestBody};
 use super::headers::{self, Hop};
 use super::program::Way;
+use super::sessions::Session;
 use super::{cookies, cors, forwarded, grpc, links, rules};
 use litefs_net::allowance::{self, Allowance, Claim, Part, Use};
 use litefs_traces::Span;
@@ -65,6 +65,7 @@ pub(super) struct Inbound {
     /// Keeps the databases that the request is to write on this node.
     databases: Option<Arc<()>>,
     pub(super) is_grpc: bool,
+    pub(super) session: Session,
     memory: Vec<Part>,
     /// It ends when the head of the response is ready.
     pub(super) span: Span,
@@ -101,7 +102,13 @@ impl Inbound {
             false => Use::Request,
         };
         let claim = all.claim();
-        let taken = tokio::time::timeout(allowance::PATIENCE, claim.take(usage, len)).await;
+        let taken = match claim.take_now(usage, len) {
+            None => {
+                let waiting = tokio::time::timeout(allowance::PATIENCE, claim.take(usage, len));
+                Box::pin(waiting).await.ok()
+            }
+            taken => taken,
+        };
         // A call of gRPC may be silent for any time.
         if !self.is_grpc {
             self.body.report_to(&claim);
@@ -126,7 +133,7 @@ impl Inbound {
     /// The answer to one that is no request.
     pub(super) fn from_client(
         request: Request<Incoming>,
-        client: IpAddr,
+        client: &forwarded::Client,
         timeout: Option<Duration>,
     ) -> Result<Inbound, Box<Answer>> {
         let mut inbound = Inbound::new(request, timeout)?;
@@ -241,6 +248,7 @@ impl Inbound {
             detour: None,
             databases: None,
             is_grpc: false,
+            session: Session::default(),
             memory: Vec::new(),
             span: Span::NONE,
             extensions: parts.extensions,

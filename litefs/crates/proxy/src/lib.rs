@@ -33,6 +33,7 @@ mod headers;
 mod health;
 mod hold;
 mod inbound;
+mod last;
 mod links;
 mod memory;
 mod moment;

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 
 use crate::answer::{Answer, Relayed};
+use crate::headers::FLY_REPLAY;
 
 /// A node serves no page once so many requests in a row have failed, over so long a time.
 const FAILURE_COUNT: u32 = 5;
@@ -117,7 +118,7 @@ impl Counter {
             *self.failures.lock() = None;
         }
         if answer.extensions().get::<Relayed>().is_some()
-            || answer.headers().contains_key("fly-replay")
+            || answer.headers().contains_key(FLY_REPLAY)
         {
             self.forwarded_count.fetch_add(1, Ordering::Relaxed);
         } else {

@@ -10,6 +10,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
+use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt as _, StreamExt as _};
 use hyper::body::{Body as _, Incoming};
 use hyper::service::service_fn;
 use hyper::{Request, Response, StatusCode, Version};
@@ -21,6 +23,7 @@ use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
 use super::body::AnswerBody;
+use super::forwarded::Client;
 use super::handle::Proxy;
 use super::socket::Socket;
 use litefs_net::allowance::{Claim, Part, Use};
@@ -158,13 +161,13 @@ async fn connection(
     let activity = Arc::new(Activity::new(is_http2, claim.clone()));
     let io = TokioIo::new(Socket::new(tcp, activity.clone(), (slot, memory)));
     let service = service_fn({
-        let activity = activity.clone();
+        let (activity, client) = (activity.clone(), Client::from(client));
         move |request: Request<Incoming>| {
             let busy = Busy::new(activity.clone());
-            let proxy = proxy.clone();
-            async move {
-                let lacks_chunks = request.version() == Version::HTTP_10;
-                let answer = proxy.serve(request, client).await;
+            let lacks_chunks = request.version() == Version::HTTP_10;
+            // hyper moves this future three times, so the large part stays in one place.
+            let answer = Box::pin(proxy.clone().serve(request, client.clone()));
+            answer.map(move |answer| {
                 if lacks_chunks && answer.body().size_hint().exact().is_none() {
                     (busy.activity.is_delimited_by_close).store(true, Ordering::Relaxed);
                 }
@@ -174,7 +177,7 @@ async fn connection(
                 Ok::<Response<AnswerBody>, std::convert::Infallible>(
                     answer.map(|body| body.holding(busy)),
                 )
-            }
+            })
         }
     });
     let watch = watch(activity, limits);
@@ -212,15 +215,16 @@ async fn run<F: Future<Output = Result<(), E>>, E: std::fmt::Display>(
     watch: impl Future<Output = TooLong>,
     stop: CancellationToken,
 ) {
+    // In this set the timers are polled only when they have fired, and not with each request.
+    let mut watch = FuturesUnordered::from_iter([stop.run_until_cancelled(watch)]);
     let ended = tokio::select! {
         biased;
         ended = &mut http => Some(ended),
-        which = watch => match which {
+        which = watch.next() => match which.flatten() {
             // Half a request, or an answer that nobody reads: nothing is lost with it.
-            TooLong::Head | TooLong::Answer => return,
-            TooLong::Idle => None,
+            Some(TooLong::Head | TooLong::Answer) => return,
+            Some(TooLong::Idle) | None => None,
         },
-        () = stop.cancelled() => None,
     };
     let ended = match ended {
         Some(ended) => ended,

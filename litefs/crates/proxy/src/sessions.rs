@@ -5,7 +5,7 @@
 //! the same result.
 
 use hyper::HeaderMap;
-use hyper::header::{ACCEPT, HeaderValue, SET_COOKIE};
+use hyper::header::{ACCEPT, HeaderName, HeaderValue, SET_COOKIE};
 use hyper::http::uri::PathAndQuery;
 
 use super::headers;
@@ -14,9 +14,27 @@ use litefs_config::PathPattern;
 /// The cookie with the id of the replica on which a session began.
 pub(super) const HOME: &str = "__litefs_node";
 
-/// Returns the id of the node that a request names as its home.
-pub(super) fn home(request: &HeaderMap) -> Option<u64> {
-    u64::from_str_radix(headers::cookie(request, HOME)?, 16).ok()
+const MCP_SESSION: HeaderName = HeaderName::from_static("mcp-session-id");
+
+/// What the cookies of a request say about its session.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(super) struct Session {
+    /// The request has one of `proxy.session-cookies`.
+    pub(super) has_cookie: bool,
+    /// The id of the node that the request names as its home. The first such cookie counts.
+    pub(super) home: Option<u64>,
+}
+
+impl Session {
+    pub(super) fn of(request: &HeaderMap, names: &[PathPattern]) -> Session {
+        let (mut has_cookie, mut home) = (false, None);
+        for (name, value) in headers::cookies(request) {
+            has_cookie = has_cookie || names.iter().any(|pattern| pattern.matches(name));
+            home = home.or((name == HOME).then_some(value));
+        }
+        let home = home.and_then(|id| u64::from_str_radix(id, 16).ok());
+        Session { has_cookie, home }
+    }
 }
 
 /// Gives a browser its home for 30 days, or takes it away.
@@ -36,7 +54,7 @@ pub(super) fn is_paired(path: &PathAndQuery, request: &HeaderMap) -> bool {
     let is_engine_io = parameter(path, "EIO").is_some()
         && (parameter(path, "transport") == Some("polling") || parameter(path, "sid").is_some());
     // MCP names its session in a header. Its older transport opens one at `/sse` by convention.
-    let is_mcp = request.contains_key("mcp-session-id")
+    let is_mcp = request.contains_key(MCP_SESSION)
         || path.path().ends_with("/sse")
             && headers::names_in(request, &ACCEPT, "text/event-stream");
     is_engine_io || is_mcp
@@ -46,11 +64,6 @@ pub(super) fn is_paired(path: &PathAndQuery, request: &HeaderMap) -> bool {
 pub(super) fn is_in_query(path: &PathAndQuery) -> bool {
     let names = ["sid", "session", "sessionid", "session_id"];
     names.iter().any(|name| parameter(path, name).is_some())
-}
-
-/// Returns whether a request has one of these cookies.
-pub(super) fn has_cookie(request: &HeaderMap, names: &[PathPattern]) -> bool {
-    headers::cookies(request).any(|(name, _)| names.iter().any(|p| p.matches(name)))
 }
 
 /// Returns whether a response sets one of these cookies.

@@ -69,7 +69,7 @@ pub struct Allowance {
 #[derive(Debug, Default)]
 struct State {
     used: [usize; USE_COUNT],
-    /// By address.
+    /// The claims whose clients have ever kept the node waiting, by address.
     claims: BTreeMap<usize, Weak<Claim>>,
     searched_at: Option<Instant>,
     warned_at: Option<Instant>,
@@ -111,17 +111,16 @@ impl Allowance {
     /// Makes the claim of a connection or a request. It has no part yet.
     #[must_use]
     pub fn claim(self: &Arc<Self>) -> Arc<Claim> {
-        let claim = Arc::new(Claim {
+        Arc::new_cyclic(|this| Claim {
+            this: this.clone(),
+            is_listed: AtomicBool::new(false),
             allowance: self.clone(),
             lens: Default::default(),
             waits_since: Mutex::default(),
             is_cut: AtomicBool::new(false),
             waker: AtomicWaker::new(),
             on_cut: Mutex::default(),
-        });
-        let (key, weak) = (Arc::as_ptr(&claim).addr(), Arc::downgrade(&claim));
-        self.state.lock().claims.insert(key, weak);
-        claim
+        })
     }
 
     /// Returns the most bytes of one use, and the most of all uses at which it still gets a part.
@@ -193,6 +192,9 @@ impl Allowance {
 
 /// The parts of one connection or request, and the means to cut its client off.
 pub struct Claim {
+    this: Weak<Claim>,
+    /// It is in [`State::claims`].
+    is_listed: AtomicBool,
     allowance: Arc<Allowance>,
     lens: [AtomicUsize; USE_COUNT],
     /// A leaf lock.
@@ -255,13 +257,18 @@ impl Claim {
         self.allowance.make_room(usage, len);
     }
 
+    /// Takes a part if there is room, and no other work waits for it.
+    #[must_use]
+    pub fn take_now(self: &Arc<Self>, usage: Use, len: usize) -> Option<Part> {
+        let waiter_count = self.allowance.waiter_counts[usage as usize].load(Ordering::SeqCst);
+        (waiter_count == 0).then(|| self.try_take(usage, len))?
+    }
+
     /// Waits for room, behind the work that waits already. Safe to cancel.
     pub async fn take(self: &Arc<Self>, usage: Use, len: usize) -> Part {
         let all = &*self.allowance;
         let count = &all.waiter_counts[usage as usize];
-        if count.load(Ordering::SeqCst) == 0
-            && let Some(part) = self.try_take(usage, len)
-        {
+        if let Some(part) = self.take_now(usage, len) {
             return part;
         }
         // The callers' futures stay small.
@@ -284,6 +291,10 @@ impl Claim {
     /// Says since when the node has waited for the client, if it does.
     pub fn set_waiting(&self, since: Option<Instant>) {
         *self.waits_since.lock() = since;
+        if since.is_some() && !self.is_listed.swap(true, Ordering::Relaxed) {
+            let key = self.this.as_ptr().addr();
+            (self.allowance.state.lock().claims).insert(key, self.this.clone());
+        }
     }
 
     /// Returns whether the client is to be disconnected.
@@ -324,8 +335,10 @@ impl Claim {
 
 impl Drop for Claim {
     fn drop(&mut self) {
-        let key = std::ptr::from_ref(self).addr();
-        self.allowance.state.lock().claims.remove(&key);
+        if *self.is_listed.get_mut() {
+            let key = self.this.as_ptr().addr();
+            self.allowance.state.lock().claims.remove(&key);
+        }
     }
 }
 

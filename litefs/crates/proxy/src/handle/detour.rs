@@ -52,10 +52,6 @@ fn page(inbound: &Inbound) -> impl Hash {
 }
 
 impl Proxy {
-    pub(super) fn has_session(&self, inbound: &Inbound) -> bool {
-        sessions::has_cookie(&inbound.headers, &self.config.routing.session_cookies)
-    }
-
     pub(super) fn sets_session(&self, answer: &HeaderMap) -> bool {
         sessions::sets_cookie(answer, &self.config.routing.session_cookies)
     }
@@ -75,7 +71,7 @@ impl Proxy {
             self.wait_for_loans(inbound).await;
             return self.write_on_primary(inbound).await;
         }
-        if self.has_session(inbound) {
+        if inbound.session.has_cookie {
             return self.detour(inbound).await;
         }
         let beginning = &self.learned.beginning;
@@ -148,7 +144,7 @@ impl Proxy {
             return None;
         }
         let status = first.status();
-        let begins_session = self.sets_session(first.headers()) && !self.has_session(inbound);
+        let begins_session = self.sets_session(first.headers()) && !inbound.session.has_cookie;
         if begins_session {
             self.learned.beginning.insert(page(inbound), Instant::now());
         }

@@ -2,19 +2,21 @@
 //!
 //! INV-PROXY-6: a token that leaves out a position for lack of room has a moment that covers it.
 
+use std::sync::Arc;
+
 use hyper::Response;
-use hyper::header::HeaderValue;
 
 use super::held::HeldAnswer;
 use super::{Kind, Proxy};
 use crate::answer::Answer;
+use crate::cookies::Issued;
 use crate::headers::POSITION;
 use crate::inbound::Inbound;
 use crate::moment::Moment;
 use crate::read_ahead::ReadAhead;
 use crate::recent::Newest;
-use crate::token::{ISSUED_LEN, Seen, Token};
-use crate::{caching, cookies, upgrade};
+use crate::token::{Seen, Token};
+use crate::{caching, upgrade};
 use litefs_base::DbName;
 
 impl Proxy {
@@ -69,36 +71,30 @@ impl Proxy {
         }
         let Newest { names, has_more } = self.newest();
         let here = self.here(caller, names);
-        let mut token = self.advanced(caller, &here, leased_epoch);
+        let is_unmoved = matches!(&kind, Kind::Read { before: Some(before) } if *before == here);
+        let mut token = self.advanced(caller, here, leased_epoch);
         if is_misnamed {
             token.rest = token.rest.max(leased_epoch.map(Moment::now));
         }
         let token = self.shortened(token, has_more, is_write);
-        let token = token.as_ref().unwrap_or(caller);
-        let needs_cookie = match &kind {
-            Kind::Write { .. } => true,
-            Kind::Read { before } => before.as_ref() != Some(&here) && token != caller,
-        };
-
-        let text = token.to_text();
+        let token = token.unwrap_or_else(|| caller.clone());
+        let needs_cookie = is_write || !is_unmoved && token != *caller;
+        let issued = (self.issued).get((token, is_write), |(token, is_write)| {
+            Arc::new(Issued::new(token, *is_write))
+        });
         if needs_cookie {
-            cookies::replace(
-                &inbound.headers,
-                answer.headers_mut(),
-                token,
-                &text,
-                is_write,
-            );
+            issued.replace_cookies(&inbound.headers, answer.headers_mut());
         }
-        if (1..=ISSUED_LEN).contains(&text.len())
-            && let Ok(value) = HeaderValue::try_from(text)
-        {
-            answer.headers_mut().insert(POSITION, value);
+        if let Some(position) = &issued.position {
+            answer.headers_mut().insert(POSITION, position.clone());
         }
     }
 
     /// Combines what the client had seen with the positions of this node.
-    fn advanced(&self, caller: &Token, here: &Token, leased_epoch: Option<u64>) -> Token {
+    fn advanced(&self, caller: &Token, here: Token, leased_epoch: Option<u64>) -> Token {
+        if caller.is_empty() {
+            return here;
+        }
         let mut token = caller.clone();
         for (db, seen) in here.iter() {
             let epoch = caller.get(db).and_then(|seen| seen.epoch);
