@@ -561,7 +561,7 @@ impl fuse::Volume for LiteVolume {
                 // The WAL may have been copied by a call that causes no inotify event.
                 Role::Wal(main)
                     if self.store.at(&main).is_some_and(|db| {
-                        !db.programs().is_index_open() && db.files().has_wal()
+                        !db.programs().is_index_open() && db.files().has_wal_bytes()
                     }) =>
                 {
                     self.watcher.wal_grew(main);

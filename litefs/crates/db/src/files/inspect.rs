@@ -32,7 +32,8 @@ impl DbFiles {
     }
 
     /// Returns whether SQLite sees a WAL. It ignores an empty one (`unixAccess` in os_unix.c).
-    pub(crate) fn has_wal_bytes(&self) -> bool {
+    #[must_use]
+    pub fn has_wal_bytes(&self) -> bool {
         current_len(&self.paths.wal) > 0
     }
 
