@@ -29,6 +29,7 @@ use super::cluster::ClusterApi;
 use super::routes::{Content, Kind, Need, Route, Table};
 use super::stream::HttpDial;
 use super::upgrade;
+use litefs_base::complaint::is_news;
 use litefs_net::Dialer;
 use litefs_replication::receive::DialError;
 
@@ -196,8 +197,11 @@ impl Heartbeats {
     async fn dial(self: Arc<Self>, url: String) {
         match self.dial.upgrade(&url, PATH, PROTOCOL).await {
             Ok(conn) => self.keep(&url, Frames::new(tokio::io::join(conn.read, conn.write))),
-            // Release 0ef0da9 does not know the route.
-            Err(DialError::Refused { .. }) => {
+            Err(error @ DialError::Refused { .. }) => {
+                // Release 0ef0da9 does not know the route, so this is no warning.
+                if is_news("heartbeats", &error.to_string()) {
+                    tracing::info!(%error, "heartbeats go as HTTP requests, which take more traffic");
+                }
                 self.with(&url, |it| it.dial_at = Instant::now() + REFUSED_PAUSE);
             }
             // The heartbeat that went as a request reports this failure.
