@@ -71,11 +71,14 @@ static int respond(int fd) {
   return send(fd, text, len, MSG_NOSIGNAL) == len;
 }
 
-static int send_piece(int fd) {
+/* Fills the socket, as servers do. With one piece in each turn, other clients would set the speed. */
+static int send_more(int fd) {
   static const char piece[100000];
-  long len = send(fd, piece, unsent[fd] < (long)sizeof piece ? unsent[fd] : (long)sizeof piece, MSG_NOSIGNAL);
-  if (len < 0) return errno == EAGAIN;
-  if (!(unsent[fd] -= len)) watch(EPOLL_CTL_MOD, fd, EPOLLIN);
+  for (long len; unsent[fd]; unsent[fd] -= len) {
+    len = send(fd, piece, unsent[fd] < (long)sizeof piece ? unsent[fd] : (long)sizeof piece, MSG_NOSIGNAL);
+    if (len < 0) return errno == EAGAIN;
+  }
+  watch(EPOLL_CTL_MOD, fd, EPOLLIN);
   return 1;
 }
 
@@ -98,7 +101,7 @@ int main(int count, char **words) {
         if ((fd = accept4(listener, 0, 0, SOCK_NONBLOCK)) < 0) die("accept");
         unsent[fd] = 0;
         watch(EPOLL_CTL_ADD, fd, EPOLLIN);
-      } else if (!(unsent[fd] ? send_piece(fd) : respond(fd))) {
+      } else if (!(unsent[fd] ? send_more(fd) : respond(fd))) {
         close(fd);
       }
     }
