@@ -74,6 +74,7 @@ pub(super) struct Inbound {
     hop: Hop,
     /// The client waits to be asked for the body.
     expects: bool,
+    accepts_events: bool,
 }
 
 impl Inbound {
@@ -235,6 +236,7 @@ impl Inbound {
             headers.remove(header::EXPECT);
         }
         Ok(Inbound {
+            accepts_events: headers::names_in(&headers, &header::ACCEPT, "text/event-stream"),
             method: parts.method,
             path,
             headers,
@@ -264,8 +266,7 @@ impl Inbound {
 
     /// Returns whether the request asks for an upgrade or for server-sent events.
     pub(super) fn is_endless(&self) -> bool {
-        self.upgrade.is_some()
-            || headers::names_in(&self.headers, &header::ACCEPT, "text/event-stream")
+        self.upgrade.is_some() || self.accepts_events
     }
 
     /// Returns the connection to the program that the request needs.
