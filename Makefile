@@ -13,7 +13,8 @@ make bench [BENCH=...]  the tables of docs/reference/benchmarks.md, or some: BEN
                         BENCH='all --write' PROFILE=release writes the figures into that page
 make fuzz               every parser under libFuzzer, for FUZZ_SECONDS
 make audit              licences, sources and advisories of dependencies; needs the network
-make dist               the binary, a deb, an rpm and a container image in target/dist
+make dist [TRAINED=1]   the binary, a deb, an rpm and a container image in target/dist;
+                        a trained binary needs less CPU time, and twice as long to build
 make tools              Litestream, and the packages of the example applications
 
 Each installs what it needs. Debian packages need root; other users are told what to install.
@@ -85,7 +86,8 @@ audit:
 
 test nightly dist e2e-deploy: PACKAGES += binutils buildah rpm
 dist: setup
-	@scripts/dist
+	$(if $(filter 1,$(TRAINED)),-rustup component add llvm-tools)
+	@scripts/dist $(if $(filter 1,$(TRAINED)),--trained)
 
 # The chaos suite (jepsen/README.md). JEPSEN replaces the options of a suite.
 
@@ -181,6 +183,7 @@ BENCH := all --floor
 HAS_PEERS = $(filter all peers,$(BENCH))
 IS_SHIPPED = $(filter release,$(PROFILE))
 bench: PACKAGES += nginx-light wrk linux-perf iproute2 e2fsprogs $(if $(HAS_PEERS),libdqlite-dev pkg-config)
+bench: TRAINED := 1
 bench: PACKAGES += $(if $(IS_SHIPPED),binutils buildah rpm)
 bench: setup $(LITESTREAM) $(APPS)/python $(if $(IS_SHIPPED),dist)
 	$(BUILD) -p wan $(if $(IS_SHIPPED),,-p litefs)

@@ -1,4 +1,4 @@
-# A tag such as v0.3.0 becomes a release with the files of `make dist`, for x86-64 and arm64.
+# A tag such as v0.3.0 becomes a release with the files of `make dist TRAINED=1`, for x86-64 and arm64.
 name: release
 on:
   push:
@@ -21,9 +21,10 @@ jobs:
       - name: Install the tools
         run: |
           sudo apt-get update
-          sudo apt-get install -y binutils buildah rpm
+          sudo apt-get install -y binutils buildah rpm fuse3 libsqlite3-dev
           rustup toolchain install
-      - run: scripts/dist
+          rustup component add llvm-tools
+      - run: scripts/dist --trained
         env:
           LITEFS_MAINTAINER: ${{ vars.LITEFS_MAINTAINER }}
       - run: LITEFS_BIN="target/$(uname -m)-unknown-linux-gnu/release/litefs" scripts/check-dist quick

@@ -27,6 +27,7 @@ from . import (
     requests,
     small,
     speed,
+    training,
 )
 from .processes import Failure
 
@@ -49,6 +50,7 @@ PARTS = {
     "cost": cost.run,
     "files": files.run,
     "cpu": cpu_rows.run,
+    "training": training.run,
 }
 
 

@@ -77,12 +77,16 @@ class Site(Cluster):
 
 @contextmanager
 def site_of(
-    litefs: Path, has_tls: bool = False, machine: Machine | None = None, db: str = "app.db"
+    litefs: Path,
+    has_tls: bool = False,
+    machine: Machine | None = None,
+    db: str = "app.db",
+    settings: Settings = CHOSEN,
 ) -> Iterator[Site]:
     with scratch() as top:
         output(litefs, "secret", "new", top / "secret")
         tls = {"security": {"secret-file": str(top / "secret")}} if has_tls else {}
-        with Site(litefs, top, {**CHOSEN, **tls}, machine, db) as site:
+        with Site(litefs, top, {**settings, **tls}, machine, db) as site:
             with closing(sqlite3.connect(site.primary.mount / "app.db", timeout=30)) as first:
                 first.executescript(SCHEMA)
             site.catch_up()

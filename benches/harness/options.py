@@ -49,6 +49,7 @@ parts (default: speed):
   cpu           what a request costs a small machine, beside a floor and nginx; needs root
   all           all of the above
   instructions  compares the instruction counts of the debug build with a baseline
+  training      the workload of `scripts/dist --trained`; prints no table
 
 BENCH_DIR says on which disk (default: TMPDIR or /tmp)."""
 CONTENDERS = f"""\
@@ -157,8 +158,8 @@ def parse() -> Options:
     command = parser()
     args = command.parse_intermixed_args()
     parts = TABLES if args.parts == ["all"] else args.parts or ["speed"]
-    if parts != ["instructions"] and not set(parts) <= set(TABLES):
-        command.error(f"name some of {', '.join(TABLES)}, or only all, or only instructions")
+    if parts not in (["instructions"], ["training"]) and not set(parts) <= set(TABLES):
+        command.error(f"name some of {', '.join(TABLES)}, or one other part alone")
     if args.n < 1 or min(args.s, args.seconds, args.restore_size, args.file_size) <= 0:
         command.error("rounds, seconds and sizes must be above 0")
     for name in args.c:

@@ -1,0 +1,81 @@
+"""The workload from which `scripts/dist --trained` learns which code is hot.
+
+It is what small sites do all day, in about their proportions. It measures nothing.
+"""
+
+import os
+import sqlite3
+import time
+from contextlib import closing
+from pathlib import Path
+
+from .cpu import CHOSEN, Site, ask_at_pace, connect, site_of
+from .gated import LARGE, PRIMARY, READ, REPLICA, WRITE, Clients, together
+from .nodes import WITHOUT_PASSTHROUGH, Settings
+from .options import Options
+from .processes import Failure
+
+# Whether the nodes use TLS, and their settings.
+SITES: list[tuple[bool, Settings]] = [
+    (False, CHOSEN),
+    (True, {**CHOSEN, **WITHOUT_PASSTHROUGH}),
+    (True, {"durability": "async"}),
+    (False, {"durability": "quorum"}),
+]
+# A browser's headers behind a balancer.
+HEADERS = {
+    "User-Agent": "Mozilla/5.0 (X11; Linux x86_64; rv:140.0) Gecko/20100101 Firefox/140.0",
+    "Accept": "text/html,application/xhtml+xml,application/xml;q=0.9,*/*;q=0.8",
+    "Accept-Language": "en-US,en;q=0.5",
+    "Accept-Encoding": "gzip, deflate, br, zstd",
+    "X-Forwarded-For": "192.0.2.1",
+    "X-Forwarded-Proto": "https",
+}
+
+
+def browse(site: Site, node: int) -> None:
+    """Reads with the cookie of the last response, and writes now and then."""
+    cookie = "theme=dark"
+    with closing(connect(site.port(node))) as link:
+        for no in range(2000):
+            link.request("GET" if no % 10 else "POST", "/1", None, {**HEADERS, "Cookie": cookie})
+            if (response := link.getresponse()).read() != b"ok" or response.status != 200:
+                raise Failure(f"a request got {response.status}")
+            if given := response.headers["Set-Cookie"]:
+                cookie = "theme=dark; " + given.partition(";")[0]
+
+
+def use_directly(db: Path, journal_mode: str) -> None:
+    """Commits rows of several sizes, and then opens the database for each query."""
+    with closing(sqlite3.connect(db, timeout=30, isolation_level=None)) as writer:
+        writer.executescript(f"PRAGMA journal_mode = {journal_mode}; CREATE TABLE t(v)")
+        for no in range(300):
+            row = os.urandom(20 if no % 50 else 100_000).hex()
+            writer.execute("INSERT INTO t VALUES (?)", [row])
+    for _ in range(500):
+        with closing(sqlite3.connect(db, timeout=30)) as reader:
+            reader.execute("SELECT max(rowid) FROM t").fetchall()
+
+
+def use(site: Site) -> None:
+    for count, seconds in [(50, 5), (500, 5)]:
+        ask_at_pace(connect(site.port(PRIMARY)), "POST", count, seconds)
+    for node in (PRIMARY, REPLICA):
+        browse(site, node)
+        for request in (READ, WRITE):
+            together(site.scene(0.4), Clients(node, request, 8))
+    together(site.scene(0), Clients(REPLICA, LARGE))
+    for journal_mode in ("wal", "delete"):
+        use_directly(site.primary.mount / f"{journal_mode}.db", journal_mode)
+    # An idle cluster only sends heartbeats.
+    time.sleep(5)
+
+
+def run(options: Options) -> None:
+    for has_tls, settings in SITES:
+        with site_of(options.litefs, has_tls, settings=settings) as site:
+            use(site)
+        for node in site.nodes:
+            # A process writes its counts when it exits.
+            if node.process.child.returncode < 0:
+                raise Failure(f"{node.name} was killed, so the training lacks its counts")
