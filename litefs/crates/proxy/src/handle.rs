@@ -65,7 +65,6 @@ use super::program::Program;
 use super::read_ahead::ReadAhead;
 use super::recent::{Newest, Recent};
 use super::rules::{self, Class};
-use super::sessions::Session;
 use super::token::Token;
 use super::{cookies, cors, grpc, requests, sessions, spans, upgrade};
 use litefs_base::DbName;
@@ -112,7 +111,14 @@ pub(super) struct Proxy {
     learned: detour::Learned,
     writing: writing::Writing,
     observer: sightings::Observer,
+    texts: Texts,
+}
+
+/// The values of headers that most requests share with the one before.
+#[derive(Default)]
+struct Texts {
     history: Last<u64, HeaderValue>,
+    /// By the token, and whether a write gets it.
     issued: Last<(Token, bool), Arc<Issued>>,
 }
 
@@ -182,8 +188,7 @@ impl Proxy {
             has_program_answered: AtomicBool::new(false),
             learned: detour::Learned::default(),
             writing: writing::Writing::default(),
-            history: Last::default(),
-            issued: Last::default(),
+            texts: Texts::default(),
         }
     }
 
@@ -310,7 +315,7 @@ impl Proxy {
             class => class,
         };
         inbound.is_always_forwarded = rules::may_write(method, class);
-        inbound.session = Session::of(&inbound.headers, &self.config.routing.session_cookies);
+        inbound.read_session(&self.config.routing.session_cookies);
         class
     }
 
@@ -598,7 +603,7 @@ impl Proxy {
                     }
                     // A session that began elsewhere does not move here when its cookie is renewed.
                     if self.sets_session(answer.headers())
-                        && (!inbound.session.has_cookie || self.is_home(inbound))
+                        && (!inbound.session().has_cookie || self.is_home(inbound))
                         && self.config.redirect == Redirect::Forward
                     {
                         sessions::set_home(answer.headers_mut(), Some(self.me.id));

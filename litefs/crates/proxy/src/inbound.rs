@@ -17,6 +17,7 @@ use super::headers::{self, Hop};
 use super::program::Way;
 use super::sessions::Session;
 use super::{cookies, cors, forwarded, grpc, links, rules};
+use litefs_config::PathPattern;
 use litefs_net::allowance::{self, Allowance, Claim, Part, Use};
 use litefs_traces::Span;
 
@@ -65,7 +66,7 @@ pub(super) struct Inbound {
     /// Keeps the databases that the request is to write on this node.
     databases: Option<Arc<()>>,
     pub(super) is_grpc: bool,
-    pub(super) session: Session,
+    session: Session,
     memory: Vec<Part>,
     /// It ends when the head of the response is ready.
     pub(super) span: Span,
@@ -78,6 +79,15 @@ pub(super) struct Inbound {
 }
 
 impl Inbound {
+    /// Finds its session, which has a cookie with one of these names.
+    pub(super) fn read_session(&mut self, names: &[PathPattern]) {
+        self.session = Session::of(&self.headers, names);
+    }
+
+    pub(super) fn session(&self) -> Session {
+        self.session
+    }
+
     /// Notes that this node is the primary, and that reads of this shape have written.
     pub(super) fn suspect_if(&mut self, is_so: bool) {
         self.is_suspected |= is_so;

@@ -54,11 +54,10 @@ pub struct SendConfig {
     pub far_from: Duration,
 }
 
-/// Zones of one region are nearer than this, and the nearest regions are farther. Tests make every
-/// replica far with `LITEFS_ALL_FAR`.
+/// Zones of one region are nearer than this, and the nearest regions are farther. Tests and the
+/// training of a release make every replica far with `LITEFS_ALL_FAR`.
 fn far_from() -> Duration {
-    let is_test_build = cfg!(any(debug_assertions, feature = "failpoints"));
-    match is_test_build && std::env::var_os("LITEFS_ALL_FAR").is_some() {
+    match std::env::var_os("LITEFS_ALL_FAR").is_some() {
         true => Duration::ZERO,
         false => Duration::from_millis(5),
     }

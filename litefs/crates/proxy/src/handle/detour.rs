@@ -71,7 +71,7 @@ impl Proxy {
             self.wait_for_loans(inbound).await;
             return self.write_on_primary(inbound).await;
         }
-        if inbound.session.has_cookie {
+        if inbound.session().has_cookie {
             return self.detour(inbound).await;
         }
         let beginning = &self.learned.beginning;
@@ -144,7 +144,7 @@ impl Proxy {
             return None;
         }
         let status = first.status();
-        let begins_session = self.sets_session(first.headers()) && !inbound.session.has_cookie;
+        let begins_session = self.sets_session(first.headers()) && !inbound.session().has_cookie;
         if begins_session {
             self.learned.beginning.insert(page(inbound), Instant::now());
         }

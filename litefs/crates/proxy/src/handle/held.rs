@@ -33,7 +33,7 @@ impl Proxy {
     /// every durability, because the request may create the first gated database.
     pub(super) fn note_history(&self, inbound: &mut Inbound) -> u64 {
         let history = self.node.history();
-        let text = (self.history).get(history, |number| HeaderValue::from(*number));
+        let text = (self.texts.history).get(history, |number| HeaderValue::from(*number));
         inbound.headers.insert(HISTORY, text);
         history
     }

@@ -18,7 +18,7 @@ impl Proxy {
     /// Returns the replica on which the session of a request began.
     pub(super) fn home(&self, inbound: &Inbound) -> Option<u64> {
         let is_used = self.config.redirect == Redirect::Forward && !self.config.is_primary_only;
-        (inbound.session.home).filter(|_| is_used && inbound.session.has_cookie)
+        (inbound.session().home).filter(|_| is_used && inbound.session().has_cookie)
     }
 
     /// Returns whether this node is a replica on which the session of a request began.
@@ -127,7 +127,7 @@ impl Proxy {
             StatusCode::INTERNAL_SERVER_ERROR => !self.me.forwards_writes,
             status => is_write && !status.is_server_error(),
         };
-        if inbound.session.home.is_some()
+        if inbound.session().home.is_some()
             && (has_moved || self.sets_session(answer.headers()))
             && !sessions::sets_home(answer.headers())
         {

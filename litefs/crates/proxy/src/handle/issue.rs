@@ -79,7 +79,7 @@ impl Proxy {
         let token = self.shortened(token, has_more, is_write);
         let token = token.unwrap_or_else(|| caller.clone());
         let needs_cookie = is_write || !is_unmoved && token != *caller;
-        let issued = (self.issued).get((token, is_write), |(token, is_write)| {
+        let issued = (self.texts.issued).get((token, is_write), |(token, is_write)| {
             Arc::new(Issued::new(token, *is_write))
         });
         if needs_cookie {
