@@ -1,6 +1,7 @@
 """The workload from which `scripts/dist --trained` learns which code is hot.
 
-It is what small sites do all day, in about their proportions. It measures nothing.
+It is what small sites do all day, in about their proportions. It measures nothing. Code that it
+never runs is optimised for size.
 """
 
 import os
@@ -9,19 +10,14 @@ import time
 from contextlib import closing
 from pathlib import Path
 
+from .backup_nodes import command as backup
 from .cpu import CHOSEN, Site, ask_at_pace, connect, site_of
 from .gated import LARGE, PRIMARY, READ, REPLICA, WRITE, Clients, together
 from .nodes import WITHOUT_PASSTHROUGH, Settings
 from .options import Options
-from .processes import Failure
+from .processes import Failure, scratch
+from .programs import output
 
-# Whether the nodes use TLS, and their settings.
-SITES: list[tuple[bool, Settings]] = [
-    (False, CHOSEN),
-    (True, {**CHOSEN, **WITHOUT_PASSTHROUGH}),
-    (True, {"durability": "async"}),
-    (False, {"durability": "quorum"}),
-]
 # A browser's headers behind a balancer.
 HEADERS = {
     "User-Agent": "Mozilla/5.0 (X11; Linux x86_64; rv:140.0) Gecko/20100101 Firefox/140.0",
@@ -57,25 +53,53 @@ def use_directly(db: Path, journal_mode: str) -> None:
             reader.execute("SELECT max(rowid) FROM t").fetchall()
 
 
-def use(site: Site) -> None:
+def serve(site: Site) -> None:
     for count, seconds in [(50, 5), (500, 5)]:
         ask_at_pace(connect(site.port(PRIMARY)), "POST", count, seconds)
     for node in (PRIMARY, REPLICA):
         browse(site, node)
-        for request in (READ, WRITE):
-            together(site.scene(0.4), Clients(node, request, 8))
+        together(site.scene(1), Clients(node, READ, 32))
+        together(site.scene(0.4), Clients(node, WRITE, 8))
     together(site.scene(0), Clients(REPLICA, LARGE))
     for journal_mode in ("wal", "delete"):
         use_directly(site.primary.mount / f"{journal_mode}.db", journal_mode)
     # An idle cluster only sends heartbeats.
-    time.sleep(5)
+    time.sleep(4)
+
+
+def move_much(site: Site, backup_url: str) -> None:
+    """Runs the rare work once, so that its loops do not count as cold."""
+    primary = site.primary
+    (primary.mount / "up").mkdir()
+    for no in range(30):
+        (primary.mount / f"up/{no}").write_bytes(os.urandom(10_000 if no else 3_000_000))
+    with closing(sqlite3.connect(primary.mount / "wal.db", timeout=30)) as db:
+        for _ in range(3):
+            backup(primary, "now")
+            db.executescript("INSERT INTO t SELECT * FROM t")
+        db.executescript("VACUUM")
+    restored = site.top / "restored.db"
+    output(site.litefs, "restore", "--from", backup_url, "--db", "wal.db", "-o", restored)
+    site.add_replica().catch_up(primary, "wal.db")
+
+
+def train(litefs: Path, has_tls: bool, settings: Settings, moves_much: bool) -> None:
+    with scratch() as store:
+        url = f"file://{store}/backup"
+        more = {"files": {"paths": ["up/**"]}, "backup": {"url": url}} if moves_much else {}
+        with site_of(litefs, has_tls, settings={**settings, **more}) as site:
+            serve(site)
+            if moves_much:
+                move_much(site, url)
+    for node in site.nodes:
+        # A process writes its counts when it exits.
+        if node.process.child.returncode < 0:
+            raise Failure(f"{node.name} was killed, so the training lacks its counts")
 
 
 def run(options: Options) -> None:
-    for has_tls, settings in SITES:
-        with site_of(options.litefs, has_tls, settings=settings) as site:
-            use(site)
-        for node in site.nodes:
-            # A process writes its counts when it exits.
-            if node.process.child.returncode < 0:
-                raise Failure(f"{node.name} was killed, so the training lacks its counts")
+    train(options.litefs, False, CHOSEN, False)
+    train(options.litefs, False, {"durability": "async"}, True)
+    os.environ["LITEFS_ALL_FAR"] = "1"
+    train(options.litefs, True, {**CHOSEN, **WITHOUT_PASSTHROUGH}, False)
+    train(options.litefs, False, {"durability": "quorum"}, True)
