@@ -14,7 +14,7 @@ make bench [BENCH=...]  the tables of docs/reference/benchmarks.md, or some: BEN
 make fuzz               every parser under libFuzzer, for FUZZ_SECONDS
 make audit              licences, sources and advisories of dependencies; needs the network
 make dist [TRAINED=1]   the binary, a deb, an rpm and a container image in target/dist;
-                        a trained binary needs less CPU time, and twice as long to build
+                        TRAINED=1 builds twice, and makes the proxy's reads cheaper
 make tools              Litestream, and the packages of the example applications
 
 Each installs what it needs. Debian packages need root; other users are told what to install.

@@ -16,7 +16,7 @@ pub(super) const HOME: &str = "__litefs_node";
 
 const MCP_SESSION: HeaderName = HeaderName::from_static("mcp-session-id");
 
-/// What the cookies of a request say about its session.
+/// The session of a request, as its cookies describe it.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct Session {
     /// The request has one of `proxy.session-cookies`.
