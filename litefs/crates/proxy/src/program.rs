@@ -24,9 +24,6 @@ use litefs_net::allowance::{Allowance, LimitedConnector};
 /// A program may close an idle connection just when a request is sent on it. The outcome of that
 /// request is unknown. No usual server closes a connection so soon after a response.
 const KEPT_FOR: Duration = Duration::from_secs(1);
-/// The program is near, so a small buffer is fast. The kernel would let that of a stalled download
-/// grow to megabytes (`tcp_rmem` in tcp(7)).
-const BUFFER_LEN: usize = 64 << 10;
 const MAX_HEADERS: usize = 200;
 /// How often a request whose connection is slow to open looks for an idle one.
 const LOOK: Duration = Duration::from_millis(10);
@@ -62,8 +59,8 @@ struct Kept {
 
 impl Program {
     pub(super) fn new(authority: Authority, allowance: &Arc<Allowance>) -> Program {
-        let connector = (Dialer::Plain.within(CONNECT)).with_receive_buffer(BUFFER_LEN);
-        let connector = LimitedConnector(connector, allowance.clone());
+        let connector = Dialer::Plain.within(CONNECT);
+        let connector = LimitedConnector::to_program(connector, allowance.clone());
         Program {
             authority,
             grpc: Link::of_http2(connector.clone(), KEPT_FOR),

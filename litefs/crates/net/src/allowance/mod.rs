@@ -7,6 +7,7 @@
 //! Work that finds no room cuts off clients that have kept the node waiting for [`STALL`]. Those go
 //! first whose bytes times their wait is greatest. No client is cut off while there is room.
 
+mod kernel_buffer;
 mod reads;
 #[cfg(test)]
 mod tests;

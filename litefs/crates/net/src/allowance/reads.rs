@@ -16,6 +16,7 @@ use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tower_service::Service;
 
+use super::kernel_buffer::KernelBuffer;
 use super::{Allowance, Claim, Part, Use};
 use crate::{Connector, Stream};
 
@@ -73,10 +74,35 @@ impl ReadLimit {
 
 /// Opens connections that have a [`ReadLimit`], for a pool of hyper's.
 #[derive(Debug, Clone)]
-pub struct LimitedConnector(pub Connector, pub Arc<Allowance>);
+pub struct LimitedConnector {
+    connector: Connector,
+    allowance: Arc<Allowance>,
+    limits_kernel: bool,
+}
+
+impl LimitedConnector {
+    /// Leaves the kernel's buffers alone, because they must cover a long round trip.
+    #[must_use]
+    pub fn to_nodes(connector: Connector, allowance: Arc<Allowance>) -> LimitedConnector {
+        LimitedConnector {
+            connector,
+            allowance,
+            limits_kernel: false,
+        }
+    }
+
+    /// Also limits the kernel's buffer for received bytes.
+    #[must_use]
+    pub fn to_program(connector: Connector, allowance: Arc<Allowance>) -> LimitedConnector {
+        LimitedConnector {
+            limits_kernel: true,
+            ..LimitedConnector::to_nodes(connector, allowance)
+        }
+    }
+}
 
 /// Such a connection.
-pub struct Limited(Stream, ReadLimit);
+pub struct Limited(Stream, ReadLimit, Option<KernelBuffer>);
 
 impl Service<Uri> for LimitedConnector {
     type Response = TokioIo<Limited>;
@@ -84,12 +110,20 @@ impl Service<Uri> for LimitedConnector {
     type Future = BoxFuture<'static, io::Result<TokioIo<Limited>>>;
 
     fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        self.0.poll_ready(cx)
+        self.connector.poll_ready(cx)
     }
 
     fn call(&mut self, uri: Uri) -> Self::Future {
-        let (opening, limit) = (self.0.call(uri), ReadLimit::new(self.1.claim()));
-        Box::pin(async { Ok(TokioIo::new(Limited(opening.await?.into_inner(), limit))) })
+        let (opening, claim) = (self.connector.call(uri), self.allowance.claim());
+        let limits_kernel = self.limits_kernel;
+        Box::pin(async move {
+            let stream = opening.await?.into_inner();
+            let buffer = match &stream {
+                Stream::Plain(tcp) if limits_kernel => Some(KernelBuffer::of(tcp, claim.clone())?),
+                _ => None,
+            };
+            Ok(TokioIo::new(Limited(stream, ReadLimit::new(claim), buffer)))
+        })
     }
 }
 
@@ -99,8 +133,15 @@ impl AsyncRead for Limited {
         cx: &mut Context<'_>,
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        let Limited(stream, limit) = self.get_mut();
-        limit.poll_read(Pin::new(stream), cx, buf)
+        let (Limited(stream, limit, buffer), before) = (self.get_mut(), buf.filled().len());
+        let polled = limit.poll_read(Pin::new(&mut *stream), cx, buf);
+        if let (Some(buffer), Stream::Plain(tcp)) = (buffer, stream) {
+            match polled {
+                Poll::Ready(_) => buffer.count_read(buf.filled().len() - before),
+                Poll::Pending => buffer.note_empty(tcp),
+            }
+        }
+        polled
     }
 }
 

@@ -80,3 +80,37 @@ fn reads_grow_only_while_there_is_room() {
         assert_eq!(lens.max(), Some(longest));
     }
 }
+
+/// Has a reader empty a socket again and again, after so many bytes each time. Returns the length
+/// of the kernel's buffer.
+async fn kernel_buffer_len(all: &Arc<Allowance>, run_len: usize) -> usize {
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let tcp = tokio::net::TcpStream::connect(listener.local_addr().unwrap());
+    let tcp = tcp.await.unwrap();
+    let mut buffer = kernel_buffer::KernelBuffer::of(&tcp, all.claim()).unwrap();
+    for _ in 0..20 {
+        buffer.count_read(run_len);
+        buffer.note_empty(&tcp);
+    }
+    let len = socket2::SockRef::from(&tcp).recv_buffer_size().unwrap();
+    assert_eq!(all.used_len(), len - kernel_buffer::FIRST_LEN);
+    len
+}
+
+#[tokio::test]
+async fn the_kernels_buffer_grows_only_for_a_fast_reader_and_while_there_is_room() {
+    let most = std::fs::read_to_string("/proc/sys/net/core/rmem_max").unwrap();
+    let most = 2 * most.trim().parse::<usize>().unwrap();
+    for (kib, run_kib, want_kib) in [
+        (1 << 20, 8, 128),
+        (1 << 20, 64, 256),
+        (1 << 20, 1 << 20, 8192),
+        (32 << 10, 1 << 20, 4096),
+        (0, 1 << 20, 128),
+    ] {
+        let all = allowance(kib);
+        let len = kernel_buffer_len(&all, run_kib * KIB).await;
+        assert_eq!(len, most.min(want_kib * KIB), "{kib} {run_kib}");
+        assert_eq!(all.used_len(), 0);
+    }
+}
