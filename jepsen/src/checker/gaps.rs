@@ -160,16 +160,24 @@ pub fn gaps_compared(evidence: &Evidence) -> Option<String> {
     ))
 }
 
-/// Finds a write that began and succeeded while the record says that writes had stopped.
+/// Finds that each database took a write while the record says that writes had stopped. One is not
+/// enough: a record lasts until the last commit in doubt is settled, and other databases open sooner.
 fn contradiction(evidence: &Evidence, incident: &Incident) -> Option<String> {
     let (began, stopped) = (incident.began?, incident.stopped?);
     let until = (began + micros(stopped)).saturating_sub(BUSY_TOLERANCE);
-    let mut writes = evidence.operations.iter().filter(is_write);
-    let write = writes
-        .find(|it| it.begin > began + BUSY_TOLERANCE && it.end.is_some_and(|end| end < until))?;
-    let after = Duration::from_micros(write.begin - began);
+    let writes = || evidence.operations.iter().filter(is_write);
+    let is_inside = |it: &&Operation| {
+        it.begin > began + BUSY_TOLERANCE && it.end.is_some_and(|end| end < until)
+    };
+    let first_of = |db: &String| {
+        let inside = writes().filter(is_inside).filter(|it| it.db == *db);
+        inside.map(|it| it.begin).min()
+    };
+    let dbs = BTreeSet::from_iter(writes().map(|it| &it.db));
+    let firsts: Option<Vec<Micros>> = dbs.into_iter().map(first_of).collect();
+    let after = Duration::from_micros(firsts?.into_iter().max()? - began);
     Some(format!(
-        "\"{}\" stopped writes for {stopped:?}, but one succeeded after {after:?}",
+        "\"{}\" stopped writes for {stopped:?}, but each database took one within {after:?}",
         incident.title
     ))
 }
@@ -212,6 +220,24 @@ mod tests {
             assert_eq!(anomaly_count(&[9, 10, 20], recorded), want, "{recorded:?}");
         }
         assert_eq!(anomaly_count(&[9, 10, 13], None), 0);
+    }
+
+    #[test]
+    fn a_record_is_contradicted_only_if_each_database_took_a_write() {
+        let record = Incident {
+            began: Some(10_000_000),
+            stopped: Some(Duration::from_secs(10)),
+            ..Incident::default()
+        };
+        for (other_second, is_wrong) in [(15, true), (20, false)] {
+            let mut other = write(2, 0, other_second * 1_000_000, Outcome::Ok);
+            other.db = "other".to_owned();
+            let run = evidence(
+                vec![write(1, 0, 13_000_000, Outcome::Ok), other],
+                Vec::new(),
+            );
+            assert_eq!(contradiction(&run, &record).is_some(), is_wrong);
+        }
     }
 
     #[test]
