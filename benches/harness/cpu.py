@@ -109,8 +109,9 @@ def with_litefs(litefs: Path, has_tls: bool) -> Iterator[Payers]:
     with site_of(litefs, has_tls) as site:
         primary, replica = (node.process.child.pid for node in site.in_order[:2])
         program = shlex.join(command(site.primary.mount / "app.db", site.ports[site.primary][1]))
-        # A replica's program has the database open too.
-        ask_at_pace(connect(site.port(1)), "GET", 1, 0)
+        # Afterwards both programs run, and have the database open.
+        for index in (PRIMARY, 1):
+            ask_at_pace(connect(site.port(index)), "GET", 1, 0)
         pids = [primary, replica, int(output("pgrep", "-fx", program))]
         yield Payers(connect(site.port(PRIMARY)), pids)
 
