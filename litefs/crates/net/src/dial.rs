@@ -91,6 +91,13 @@ impl Connector {
         self
     }
 
+    /// Keeps the kernel from growing the buffer for received bytes. It doubles `len` (socket(7)).
+    #[must_use]
+    pub fn with_receive_buffer(mut self, len: usize) -> Connector {
+        self.tcp.set_recv_buffer_size(Some(len));
+        self
+    }
+
     /// Connects to the host and port of `http://HOST:PORT`.
     ///
     /// # Errors

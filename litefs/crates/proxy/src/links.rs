@@ -77,7 +77,7 @@ impl Link {
             .http1_title_case_headers(true)
             .http1_max_buf_size(MAX_HEAD_LEN)
             .http1_max_headers(MAX_NODE_HEADERS);
-        Link(builder.build(LimitedConnector::to_nodes(connector, allowance.clone())))
+        Link(builder.build(LimitedConnector::new(connector, allowance.clone())))
     }
 
     pub(super) async fn send(

@@ -19,16 +19,23 @@ use tower_service::Service as _;
 use super::body::AttemptBody;
 use super::links::{self, CONNECT, Link, SendError};
 use litefs_net::Dialer;
-use litefs_net::allowance::{Allowance, LimitedConnector};
+use litefs_net::allowance::{Allowance, Claim, LimitedConnector, Use};
 
 /// A program may close an idle connection just when a request is sent on it. The outcome of that
 /// request is unknown. No usual server closes a connection so soon after a response.
 const KEPT_FOR: Duration = Duration::from_secs(1);
+/// A connection with larger buffers is not kept again. Steady small requests would otherwise hold
+/// the memory that a download has taken.
+const KEPT_BUFFERS_LEN: usize = 1 << 20;
 const MAX_HEADERS: usize = 200;
 /// How often a request whose connection is slow to open looks for an idle one.
 const LOOK: Duration = Duration::from_millis(10);
 
-type Sender = SendRequest<AttemptBody>;
+/// The sending end of a connection.
+struct Sender {
+    http: SendRequest<AttemptBody>,
+    claim: Arc<Claim>,
+}
 
 /// The connection that a request needs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -44,7 +51,8 @@ pub(super) enum Way {
 /// The connections to the program.
 pub(super) struct Program {
     pub(super) authority: Authority,
-    connector: LimitedConnector,
+    plain: LimitedConnector,
+    endless: LimitedConnector,
     grpc: Link,
     /// A leaf lock.
     kept: Arc<Mutex<Kept>>,
@@ -59,12 +67,13 @@ struct Kept {
 
 impl Program {
     pub(super) fn new(authority: Authority, allowance: &Arc<Allowance>) -> Program {
-        let connector = Dialer::Plain.within(CONNECT);
-        let connector = LimitedConnector::to_program(connector, allowance.clone());
+        let connector = LimitedConnector::new(Dialer::Plain.within(CONNECT), allowance.clone());
+        let endless = connector.clone().with_small_buffer();
         Program {
             authority,
-            grpc: Link::of_http2(connector.clone(), KEPT_FOR),
-            connector,
+            grpc: Link::of_http2(endless.clone(), KEPT_FOR),
+            plain: connector.with_growing_buffer(),
+            endless,
             kept: Arc::default(),
         }
     }
@@ -89,7 +98,7 @@ impl Program {
                 Some(sender) => (sender, false),
                 None => Box::pin(self.connect_or_take(way)).await?,
             };
-            match sender.try_send_request(request).await {
+            match sender.http.try_send_request(request).await {
                 Ok(response) => {
                     if way == Way::Plain {
                         self.keep(sender);
@@ -118,27 +127,32 @@ impl Program {
         };
         tokio::select! {
             biased;
-            new = self.connect() => Ok((new?, true)),
+            new = self.connect(way) => Ok((new?, true)),
             kept = idle, if way == Way::Plain => Ok((kept, false)),
         }
     }
 
-    async fn connect(&self) -> Result<Sender, SendError> {
+    async fn connect(&self, way: Way) -> Result<Sender, SendError> {
         let uri = links::uri(&self.authority, &PathAndQuery::from_static("/"));
-        let io = self.connector.clone().call(uri).await;
+        let mut connector = match way {
+            Way::Plain => self.plain.clone(),
+            Way::Endless | Way::Grpc => self.endless.clone(),
+        };
+        let io = connector.call(uri).await;
         let io = io.map_err(|error| SendError::unconnected(&error))?;
+        let claim = io.inner().claim();
         let shaken = links::http1(MAX_HEADERS).handshake(io).await;
-        let (sender, connection) = shaken.map_err(|error| SendError::unconnected(&error))?;
+        let (http, connection) = shaken.map_err(|error| SendError::unconnected(&error))?;
         // The task ends after the last response of the sender, or with an upgrade.
         tokio::spawn(connection.with_upgrades());
-        Ok(sender)
+        Ok(Sender { http, claim })
     }
 
     /// Takes the newest connection that is idle.
     fn take(&self) -> Option<Sender> {
         let senders = &mut self.kept.lock().senders;
-        let Some(index) = senders.iter().rposition(|(_, it)| it.is_ready()) else {
-            senders.retain(|(_, it)| !it.is_closed());
+        let Some(index) = senders.iter().rposition(|(_, it)| it.http.is_ready()) else {
+            senders.retain(|(_, it)| !it.http.is_closed());
             return None;
         };
         let (at, sender) = senders.remove(index)?;
@@ -146,6 +160,9 @@ impl Program {
     }
 
     fn keep(&self, sender: Sender) {
+        if sender.claim.len_of(Use::Speed) > KEPT_BUFFERS_LEN {
+            return; // its response goes on
+        }
         let mut kept = self.kept.lock();
         kept.senders.push_back((Instant::now(), sender));
         if !std::mem::replace(&mut kept.has_task, true) {
@@ -165,5 +182,39 @@ async fn close_old(kept: Weak<Mutex<Kept>>) {
     };
     while let Some(end) = next_end() {
         tokio::time::sleep_until(end.max(Instant::now() + KEPT_FOR / 10)).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use http_body_util::BodyExt as _;
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_connection_with_large_buffers_finishes_its_response_and_closes() {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap().to_string();
+        let program = Program::new(address.parse().unwrap(), &Arc::default());
+        let mut sender = program.connect(Way::Plain).await.unwrap();
+        sender.http.ready().await.unwrap();
+        let _buffers = sender.claim.add(Use::Speed, KEPT_BUFFERS_LEN + 1);
+        // With this time it is taken on a slow machine too.
+        let at = Instant::now() + 100 * KEPT_FOR;
+        program.kept.lock().senders.push_back((at, sender));
+
+        let (mut tcp, _) = listener.accept().await.unwrap();
+        let head = async {
+            assert!(tcp.read(&mut [0; 4096]).await.unwrap() > 0);
+            let head = b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\n";
+            tcp.write_all(head).await.unwrap();
+        };
+        let request = Request::new(AttemptBody::empty());
+        let (response, ()) = tokio::join!(program.send(Way::Plain, request), head);
+        assert!(program.kept.lock().senders.is_empty());
+        tcp.write_all(b"ok").await.unwrap();
+        assert_eq!(response.unwrap().collect().await.unwrap().to_bytes(), "ok");
+        assert_eq!(tcp.read(&mut [0; 4096]).await.unwrap(), 0);
     }
 }

@@ -8,7 +8,7 @@ use std::io;
 use std::os::fd::AsRawFd as _;
 use std::sync::Arc;
 
-use socket2::SockRef;
+use socket2::{Domain, SockRef, Socket, Type};
 use tokio::net::TcpStream;
 
 use super::{Claim, Part, Use};
@@ -18,6 +18,13 @@ pub(super) const FIRST_LEN: usize = 128 << 10;
 const LONGEST_LEN: usize = 8 << 20;
 /// A buffer grows by at most this fraction of the free room. Wide reads gain more from that room.
 const ROOM_SHARE: usize = 4;
+
+/// Returns whether a new socket has at most [`FIRST_LEN`], as with the default of `tcp_rmem`. The
+/// handshake promises the room of that buffer, so a later cut would drop packets.
+pub(super) fn begins_small() -> bool {
+    let len = Socket::new(Domain::IPV4, Type::STREAM, None).and_then(|it| it.recv_buffer_size());
+    len.is_ok_and(|len| len <= FIRST_LEN)
+}
 
 /// The kernel's buffer for the received bytes of one connection.
 #[derive(Debug)]
@@ -82,7 +89,7 @@ fn resize(tcp: &TcpStream, len: usize) -> io::Result<usize> {
             libc::IPPROTO_TCP,
             libc::TCP_WINDOW_CLAMP,
             (&raw const clamp).cast(),
-            size_of_val(&clamp) as libc::socklen_t,
+            libc::c_int::BITS / 8,
         )
     };
     socket.recv_buffer_size()

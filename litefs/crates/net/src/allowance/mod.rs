@@ -222,7 +222,9 @@ impl Drop for Waiter<'_> {
 }
 
 impl Claim {
-    fn len_of(&self, usage: Use) -> usize {
+    /// Returns the bytes of its parts for one use.
+    #[must_use]
+    pub fn len_of(&self, usage: Use) -> usize {
         self.lens[usage as usize].load(Ordering::Relaxed)
     }
 

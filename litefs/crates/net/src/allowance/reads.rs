@@ -16,7 +16,7 @@ use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tower_service::Service;
 
-use super::kernel_buffer::KernelBuffer;
+use super::kernel_buffer::{self, KernelBuffer};
 use super::{Allowance, Claim, Part, Use};
 use crate::{Connector, Stream};
 
@@ -77,32 +77,48 @@ impl ReadLimit {
 pub struct LimitedConnector {
     connector: Connector,
     allowance: Arc<Allowance>,
-    limits_kernel: bool,
+    grows_buffer: bool,
 }
 
 impl LimitedConnector {
-    /// Leaves the kernel's buffers alone, because they must cover a long round trip.
+    /// Leaves the kernel's buffers alone, as a long round trip needs it.
     #[must_use]
-    pub fn to_nodes(connector: Connector, allowance: Arc<Allowance>) -> LimitedConnector {
+    pub fn new(connector: Connector, allowance: Arc<Allowance>) -> LimitedConnector {
         LimitedConnector {
             connector,
             allowance,
-            limits_kernel: false,
+            grows_buffer: false,
         }
     }
 
-    /// Also limits the kernel's buffer for received bytes.
+    /// Keeps the kernel's buffer for received bytes small.
     #[must_use]
-    pub fn to_program(connector: Connector, allowance: Arc<Allowance>) -> LimitedConnector {
-        LimitedConnector {
-            limits_kernel: true,
-            ..LimitedConnector::to_nodes(connector, allowance)
+    pub fn with_small_buffer(mut self) -> LimitedConnector {
+        self.connector = (self.connector).with_receive_buffer(kernel_buffer::FIRST_LEN / 2);
+        self
+    }
+
+    /// Lets that small buffer grow for a fast client. Only the close gives the memory back.
+    #[must_use]
+    pub fn with_growing_buffer(mut self) -> LimitedConnector {
+        if !kernel_buffer::begins_small() {
+            return self.with_small_buffer();
         }
+        self.grows_buffer = true;
+        self
     }
 }
 
 /// Such a connection.
 pub struct Limited(Stream, ReadLimit, Option<KernelBuffer>);
+
+impl Limited {
+    /// Returns the claim that pays for its larger buffers.
+    #[must_use]
+    pub fn claim(&self) -> Arc<Claim> {
+        self.1.claim.clone()
+    }
+}
 
 impl Service<Uri> for LimitedConnector {
     type Response = TokioIo<Limited>;
@@ -115,11 +131,11 @@ impl Service<Uri> for LimitedConnector {
 
     fn call(&mut self, uri: Uri) -> Self::Future {
         let (opening, claim) = (self.connector.call(uri), self.allowance.claim());
-        let limits_kernel = self.limits_kernel;
+        let grows_buffer = self.grows_buffer;
         Box::pin(async move {
             let stream = opening.await?.into_inner();
             let buffer = match &stream {
-                Stream::Plain(tcp) if limits_kernel => Some(KernelBuffer::of(tcp, claim.clone())?),
+                Stream::Plain(tcp) if grows_buffer => Some(KernelBuffer::of(tcp, claim.clone())?),
                 _ => None,
             };
             Ok(TokioIo::new(Limited(stream, ReadLimit::new(claim), buffer)))

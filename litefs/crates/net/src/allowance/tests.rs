@@ -99,8 +99,9 @@ async fn kernel_buffer_len(all: &Arc<Allowance>, run_len: usize) -> usize {
 
 #[tokio::test]
 async fn the_kernels_buffer_grows_only_for_a_fast_reader_and_while_there_is_room() {
-    let most = std::fs::read_to_string("/proc/sys/net/core/rmem_max").unwrap();
-    let most = 2 * most.trim().parse::<usize>().unwrap();
+    let probe = tokio::net::TcpSocket::new_v4().unwrap();
+    probe.set_recv_buffer_size(1 << 29).unwrap();
+    let most = usize::try_from(probe.recv_buffer_size().unwrap()).unwrap();
     for (kib, run_kib, want_kib) in [
         (1 << 20, 8, 128),
         (1 << 20, 64, 256),
