@@ -160,8 +160,8 @@ pub fn gaps_compared(evidence: &Evidence) -> Option<String> {
     ))
 }
 
-/// Finds that each database took a write while the record says that writes had stopped. One is not
-/// enough: a record lasts until the last commit in doubt is settled, and other databases open sooner.
+/// Finds that each database in use took a write while the record says that writes had stopped.
+/// A record lasts until the last commit in doubt is settled, and other databases open sooner.
 fn contradiction(evidence: &Evidence, incident: &Incident) -> Option<String> {
     let (began, stopped) = (incident.began?, incident.stopped?);
     let until = (began + micros(stopped)).saturating_sub(BUSY_TOLERANCE);
@@ -173,7 +173,9 @@ fn contradiction(evidence: &Evidence, incident: &Incident) -> Option<String> {
         let inside = writes().filter(is_inside).filter(|it| it.db == *db);
         inside.map(|it| it.begin).min()
     };
-    let dbs = BTreeSet::from_iter(writes().map(|it| &it.db));
+    let tries = (evidence.operations.iter())
+        .filter(|it| it.op != Op::Read && it.begin < until && it.end.is_none_or(|end| end > began));
+    let dbs = BTreeSet::from_iter(tries.map(|it| &it.db));
     let firsts: Option<Vec<Micros>> = dbs.into_iter().map(first_of).collect();
     let after = Duration::from_micros(firsts?.into_iter().max()? - began);
     Some(format!(
@@ -229,8 +231,12 @@ mod tests {
             stopped: Some(Duration::from_secs(10)),
             ..Incident::default()
         };
-        for (other_second, is_wrong) in [(15, true), (20, false)] {
-            let mut other = write(2, 0, other_second * 1_000_000, Outcome::Ok);
+        for (second, outcome, is_wrong) in [
+            (15, Outcome::Ok, true),
+            (15, Outcome::Fail, false),
+            (25, Outcome::Fail, true),
+        ] {
+            let mut other = write(2, 0, second * 1_000_000, outcome);
             other.db = "other".to_owned();
             let run = evidence(
                 vec![write(1, 0, 13_000_000, Outcome::Ok), other],
