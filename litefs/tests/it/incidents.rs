@@ -311,27 +311,38 @@ fn a_lost_region_degrades_the_cluster_after_its_vote_has_moved_and_until_it_is_d
 #[ignore = "nightly"]
 fn a_node_that_leads_again_does_not_date_a_silence_from_its_own_handoff() {
     let dir = testkit::fixture!();
-    let mut cluster = Cluster::start(dir.path(), 3, &Options::default());
+    let (ports, follower) = (free_ports(4), 3);
+    let node = |i: usize| {
+        let mut options = Options::default();
+        options.lease_keys += &format!(", candidate: {}", i != follower);
+        Node::elector(dir.path(), i, &ports, options)
+    };
+    let mut nodes = Vec::from_iter((0..4).map(node));
+    nodes.iter_mut().for_each(Node::spawn);
+    nodes.iter_mut().for_each(Node::wait_until_ready);
+    let mut cluster = Cluster { nodes };
+    crate::voters::wait_for_voters(&cluster, &[0, 1, 2]);
     let first = cluster.primary();
     let second = cluster.others(first)[0];
     succeeds(&cluster.nodes[second], &["promote"]);
     // The second primary is well for this long.
     std::thread::sleep(std::time::Duration::from_secs(4));
     let killed_ms = litefs::base::clock::wall_ms();
+    cluster.nodes[follower].kill();
     cluster.nodes[second].kill();
     if cluster.primary() != first {
         succeeds(&cluster.nodes[first], &["promote"]);
     }
 
-    let mut silent_ms = None;
-    wait_for("a note of the silence", || {
+    let mut silent_ms = Vec::new();
+    wait_for("a note of both silences", || {
         let text = std::fs::read(cluster.nodes[first].data().join("incidents"));
         let journal: Value = serde_json::from_slice(&text.unwrap_or_default()).unwrap_or_default();
-        let mut facts = journal["facts"].as_array().into_iter().flatten();
-        let silent = facts.find(|fact| fact["what"]["type"] == "silent");
-        silent_ms = silent.and_then(|fact| fact["timeMs"].as_i64());
-        silent_ms.is_some()
+        let facts = journal["facts"].as_array().into_iter().flatten();
+        let silent = facts.filter(|fact| fact["what"]["type"] == "silent");
+        silent_ms = silent.filter_map(|fact| fact["timeMs"].as_i64()).collect();
+        silent_ms.len() == 2
     });
-    let early_ms = killed_ms - silent_ms.unwrap();
+    let early_ms = killed_ms - silent_ms.iter().min().unwrap();
     assert!(early_ms < 2000, "it begins {early_ms} ms before the kill");
 }

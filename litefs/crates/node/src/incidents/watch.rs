@@ -234,10 +234,12 @@ impl Watch {
             let silence = other.silence.unwrap_or(leading);
             if silence.min(leading) >= SILENCE && self.is_missed(id, other, silence) {
                 let (id, name, votes) = (id.clone(), other.name.clone(), other.votes);
-                self.note(
-                    span_ms(silence.as_millis()),
-                    What::Silent { id, name, votes },
-                );
+                // A follower may have had another primary since this node last heard it.
+                let ago = match other.is_member {
+                    true => silence,
+                    false => silence.min(leading),
+                };
+                self.note(span_ms(ago.as_millis()), What::Silent { id, name, votes });
             }
         }
         for it in pending
