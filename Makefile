@@ -190,7 +190,7 @@ bench: setup $(LITESTREAM) $(APPS)/python $(if $(IS_SHIPPED),dist)
 	$(if $(IS_SHIPPED),ln -f $(BIN)/wan $(dir $(SHIPPED)))
 	$(if $(HAS_PEERS),cargo build --release --locked --manifest-path benches/hiqlite/Cargo.toml --target-dir target/hiqlite)
 	cargo build --release --locked --manifest-path benches/hyper-floor/Cargo.toml --target-dir target/hyper-floor
-	@scripts/bench $(BENCH) --litefs $(if $(IS_SHIPPED),$(SHIPPED),$(BIN)/litefs)
+	@scripts/bench $(BENCH) --litefs $(if $(IS_SHIPPED),$(SHIPPED) $(if $(filter 1,$(TRAINED)),--trained),$(BIN)/litefs)
 
 # What the targets above install
 

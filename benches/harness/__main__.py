@@ -74,7 +74,7 @@ def main() -> int:
         if chosen.parts == ["instructions"]:
             return instructions.run(chosen.update)
         if chosen.writes_page:
-            manual.run(chosen.litefs, chosen.parts)
+            manual.run(chosen.litefs, chosen.parts, chosen.is_trained)
             return 1 if report.failures else 0
         report.surroundings(chosen.litefs)
         with awake_cores() if chosen.is_awake else nullcontext():

@@ -61,6 +61,10 @@ class Site(Cluster):
     def in_order(self) -> list[Node]:
         return sorted(self.nodes, key=lambda node: node is not self.primary)
 
+    @property
+    def lost_role_count(self) -> int:
+        return sum(node.process.logged().count("no longer the primary") for node in self.nodes)
+
     def port(self, index: int) -> int:
         return self.ports[self.in_order[index]][0]
 
@@ -204,8 +208,7 @@ def small_rate(litefs: Path, has_tls: bool, seconds: float) -> list[float]:
     with site_of(litefs, has_tls, SIXTEENTH) as site:
         ask_at_pace(connect(site.port(PRIMARY)), "POST", WARM_COUNT // 5, WARM_SECONDS / 2)
         runs = [together(site.scene(seconds), Clients(PRIMARY, WRITE, count)) for count in CROWDS]
-        lost_count = sum(it.process.logged().count("no longer the primary") for it in site.nodes)
-        return [*(run.rate for run in runs), sum(run.errors for run in runs), lost_count]
+        return [*(run.rate for run in runs), sum(run.errors for run in runs), site.lost_role_count]
 
 
 def sixteenth(options: Options) -> None:

@@ -3,13 +3,14 @@
 import sqlite3
 import subprocess
 
-from . import cpu, crowds, report
+from . import cpu, crowds, report, sizes
 from .options import Options
 from .processes import Failure
 
 ROWS = {
     "writes": cpu.writes,
     "sixteenth": cpu.sixteenth,
+    "sizes": sizes.run,
     "proxy": cpu.reads,
     "tenants": crowds.tenants,
     "stalled": crowds.stalled,

@@ -72,9 +72,10 @@ def filled(lines: Sequence[str], measured: Sequence[Figure]) -> list[str]:
 
 
 @cache
-def measure(words: str, litefs: Path) -> tuple[str, list[Figure]]:
+def measure(words: str, litefs: Path, is_trained: bool) -> tuple[str, list[Figure]]:
     """Returns the conditions of a run, and its figures. Captions with one command share a run."""
     version = output(litefs, "version").split()[1].partition("+")[0]
+    version += ", trained" * is_trained
     conditions = f"{version}, {report.processor()}, load {os.getloadavg()[0]:.1f}"
     command = [str(REPOSITORY / "scripts/bench"), *shlex.split(words), "--litefs", str(litefs)]
     done = subprocess.run(command, stdout=subprocess.PIPE, text=True, check=False)
@@ -84,7 +85,7 @@ def measure(words: str, litefs: Path) -> tuple[str, list[Figure]]:
     return conditions, figures(done.stdout)
 
 
-def fill(page: Path, litefs: Path, parts: Sequence[str]) -> None:
+def fill(page: Path, litefs: Path, parts: Sequence[str], is_trained: bool) -> None:
     """Runs the captions of these parts. The page is saved after each."""
     lines = page.read_text().splitlines()
     ends = [no for no, line in enumerate(lines) if line.startswith("#") or CAPTION.fullmatch(line)]
@@ -93,7 +94,7 @@ def fill(page: Path, litefs: Path, parts: Sequence[str]) -> None:
         if not caption or caption[1].split()[0] not in parts:
             continue
         try:
-            conditions, measured = measure(caption[1], litefs)
+            conditions, measured = measure(caption[1], litefs, is_trained)
             lines[start:end] = filled(lines[start:end], measured)
         except Failure as failure:
             report.failed(f"{page.name}:{start + 1}", failure)
@@ -102,6 +103,6 @@ def fill(page: Path, litefs: Path, parts: Sequence[str]) -> None:
         page.write_text("\n".join(lines) + "\n")
 
 
-def run(litefs: Path, parts: Sequence[str]) -> None:
+def run(litefs: Path, parts: Sequence[str], is_trained: bool) -> None:
     for page in PAGES:
-        fill(REPOSITORY / page, litefs, parts)
+        fill(REPOSITORY / page, litefs, parts, is_trained)

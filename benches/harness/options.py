@@ -23,7 +23,7 @@ ROWS = {
 }
 BACKUP_ROWS = ["restore", "writer", "requests"]
 FILE_ROWS = ["reads", "many", "large", "far"]
-CPU_ROWS = ["writes", "sixteenth", "proxy", "tenants", "stalled"]
+CPU_ROWS = ["writes", "sixteenth", "sizes", "proxy", "tenants", "stalled"]
 OWN_ROWS = {"backups": BACKUP_ROWS, "files": FILE_ROWS, "cpu": CPU_ROWS}
 USAGE = """\
 Prints the tables of docs/reference/benchmarks.md. `make bench` builds and installs what they need.
@@ -80,6 +80,7 @@ class Options:
     other: Path | None
     is_awake: bool
     writes_page: bool
+    is_trained: bool
     # Of `speed`, `account` and `requests`.
     workloads: list[str]
     directories: list[str]
@@ -136,6 +137,7 @@ def parser() -> argparse.ArgumentParser:
     add("--litefs", type=Path, default=TARGET / "measure/litefs", metavar="PROGRAM")
     add("--other", type=Path, metavar="PROGRAM", help="adds another version: scripts/other-version")
     add("--write", action="store_true", help="fills the captioned tables of the manual")
+    add("--trained", action="store_true", help="has --write say that the binary is trained")
     add("--floor", action="store_true", help="adds the least that a FUSE daemon can do")
     add("--awake", action="store_true", help="keeps idle cores from sleeping; steadier figures")
     add("--replica", action="store_true", help="speed: each primary has a replica; adds the lag")
@@ -183,6 +185,7 @@ def parse() -> Options:
         other=args.other and args.other.resolve(),
         is_awake=args.awake,
         writes_page=args.write,
+        is_trained=args.trained,
         workloads=args.w,
         directories=list(dict.fromkeys(dirs)),
         replica=args.replica,
