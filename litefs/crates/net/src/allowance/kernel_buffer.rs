@@ -1,4 +1,4 @@
-//! Keeps the kernel's buffer of a connection to the program small, unless a fast client empties it.
+//! Keeps the kernel's buffer of a connection to the program small, unless the proxy empties it.
 //!
 //! The kernel would let the buffer of a stalled download grow to megabytes (`tcp_rmem` in tcp(7)).
 //! But a busy program fills its socket only once in each turn of its loop, so a small buffer makes

@@ -81,7 +81,7 @@ pub struct LimitedConnector {
 }
 
 impl LimitedConnector {
-    /// Leaves the kernel's buffers alone, as a long round trip needs it.
+    /// Leaves the buffers to the kernel, because a long round trip needs large ones.
     #[must_use]
     pub fn new(connector: Connector, allowance: Arc<Allowance>) -> LimitedConnector {
         LimitedConnector {
