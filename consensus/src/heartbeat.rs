@@ -16,6 +16,7 @@
 use std::time::Duration;
 
 use futures_util::StreamExt;
+use futures_util::future::Either;
 use futures_util::stream::FuturesUnordered;
 use openraft::async_runtime::watch::WatchReceiver as _;
 use openraft::raft::AppendEntriesRequest;
@@ -67,7 +68,9 @@ impl Cluster {
 
     async fn send_heartbeats_of(&self, epoch: u64, asked: &mut mpsc::Receiver<()>) {
         let inner = &self.inner;
-        let mut calls = FuturesUnordered::new();
+        // The set wakes its own task once it has polled all of its futures (`poll_next`), and tokio
+        // then wakes a second worker. A future that is never due prevents that.
+        let mut calls = FuturesUnordered::from_iter([Either::Left(std::future::pending())]);
         let (mut due, mut interval) = (TypeConfig::now(), Duration::ZERO);
         let (mut unanswered, mut renewed_at) = (Duration::ZERO, None);
         // The time that was planned between the last two heartbeats.
@@ -84,7 +87,8 @@ impl Cluster {
                     };
                     if !is_silent(unanswered, &timing) {
                         let members = self.heartbeats(epoch).into_iter();
-                        calls.extend(members.map(|(id, rpc)| self.send_heartbeat(id, rpc)));
+                        let sending = members.map(|(id, rpc)| self.send_heartbeat(id, rpc));
+                        calls.extend(sending.map(Either::Right));
                     }
                     (waited, interval) = (interval, self.interval(epoch, timing));
                     due = TypeConfig::now() + interval;

@@ -131,8 +131,10 @@ impl Leases {
         (term_of(applied) == epoch || is_all_committed).then_some(epoch)
     }
 
-    fn is_only_voter(&self, metrics: &Metrics) -> bool {
-        metrics.membership_config.voter_ids().eq([self.node_id])
+    /// Each request asks this several times, and openraft's `voter_ids` would build a set.
+    pub(crate) fn is_only_voter(&self, metrics: &Metrics) -> bool {
+        let sets = metrics.membership_config.membership().get_joint_config();
+        !sets.is_empty() && (sets.iter()).all(|set| set.len() == 1 && set.contains(&self.node_id))
     }
 
     /// Returns when a suspension of the machine was noticed last.
@@ -193,7 +195,9 @@ impl Leases {
             let lease = self.pauses.shorten(grant.sent, grant.lease);
             (Some(grant.sent) > suspension).then(|| grant.sent + lease)
         })?;
-        let is_confirmed = !self.pauses.has_jumped_since(self.renewed_at(metrics)?); // INV-LEASE-4
+        // INV-LEASE-4
+        let is_confirmed =
+            (self.pauses.last_jump()).is_none_or(|at| self.renewed_at(metrics) > Some(at));
         let now = TypeConfig::now();
         (now < until).then(|| (until - now, is_confirmed))
     }

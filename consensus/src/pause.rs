@@ -112,9 +112,9 @@ impl Pauses {
         Some(jump)
     }
 
-    /// Says whether a jump was noticed after a request was sent.
-    pub(crate) fn has_jumped_since(&self, sent: RaftInstant) -> bool {
-        self.jumps.lock().last.is_some_and(|at| sent <= at)
+    /// Returns when a jump was last noticed.
+    pub(crate) fn last_jump(&self) -> Option<RaftInstant> {
+        self.jumps.lock().last
     }
 
     /// Returns the length, by the monotonic clock, of a lease that began at `sent`.

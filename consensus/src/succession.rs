@@ -84,7 +84,7 @@ impl Cluster {
                 // A voter whose removal is not committed may have the only log that can win.
                 let mut voters = (metrics.membership_config.voter_ids())
                     .chain(metrics.committed_membership_config.voter_ids());
-                let is_alone = metrics.membership_config.voter_ids().eq([me]);
+                let is_alone = inner.leases.is_only_voter(&metrics);
                 (metrics.state, is_alone, voters.any(|id| id == me))
             };
             match state {
