@@ -28,6 +28,7 @@ use crate::network::{Members, Network};
 use crate::presence::Noticed;
 use crate::promise::Promise;
 use crate::raft::{MetricsReceiver, Raft, Snapshot, TypeConfig, Vote, term_of};
+use crate::repetition::Heartbeat;
 use crate::state_machine::{Applied, StateMachine};
 use crate::storage::{Dir, Identity, LogStore};
 use crate::timing::millis;
@@ -329,7 +330,7 @@ impl Cluster {
         loop {
             let is_answered = {
                 let metrics = inner.metrics.borrow_watched();
-                metrics.membership_config.voter_ids().eq([inner.node_id])
+                inner.leases.is_only_voter(&metrics)
                     || inner.leases.renewed_at(&metrics) > Some(began)
             };
             // Terms only grow, so if it is the same now, it was the same when the quorum answered.
@@ -385,11 +386,21 @@ impl Cluster {
     ///
     /// What is not for this node of this cluster is refused in the answer, and changes nothing.
     pub async fn handle(&self, request: Bytes) -> Bytes {
-        let result = match wire::decode_request(&request) {
+        match self.answer_again(&request) {
+            Some(response) => response,
+            None => Box::pin(self.handle_new(&request)).await,
+        }
+    }
+
+    async fn handle_new(&self, bytes: &[u8]) -> Bytes {
+        let request = wire::decode_request(bytes);
+        let heartbeat = (request.as_ref().ok()).and_then(|request| Heartbeat::of(request, bytes));
+        let result = match request {
             Ok(request) => {
                 // A request whose answer nobody waits for any more is still done, like one that came late.
                 let patience = self.inner.distances.patience() * 4;
-                let answer = TypeConfig::timeout(patience, self.answer(request)).await;
+                let answering = self.answer(request, heartbeat.clone());
+                let answer = TypeConfig::timeout(patience, answering).await;
                 let node_id = self.inner.node_id;
                 answer.unwrap_or(Err(Refusal::Busy { node_id }))
             }
@@ -398,10 +409,20 @@ impl Cluster {
         if let Err(refusal) = &result {
             tracing::debug!(node = self.inner.node_id, %refusal, "raft request refused");
         }
-        wire::encode_response(result)
+        let accepted =
+            heartbeat.filter(|it| result.as_ref().is_ok_and(|reply| it.is_accepted_by(reply)));
+        let response = wire::encode_response(result);
+        if let Some(heartbeat) = accepted {
+            heartbeat.response.get_or_init(|| response.clone());
+        }
+        response
     }
 
-    async fn answer(&self, request: wire::Request) -> Result<Reply, Refusal> {
+    async fn answer(
+        &self,
+        request: wire::Request,
+        heartbeat: Option<Arc<Heartbeat>>,
+    ) -> Result<Reply, Refusal> {
         let inner = &self.inner;
         self.check(&request).await?;
         let stopped = |error: &dyn fmt::Display| Refusal::Stopped {
@@ -411,7 +432,7 @@ impl Cluster {
         let asked = request.asked_ms.map(Duration::from_millis);
         let granted = match &request.rpc {
             Rpc::Append(AppendEntriesRequest { vote, .. }) | Rpc::Snapshot { vote, .. } => {
-                self.hear(vote, &request).await?
+                self.hear(vote, &request, heartbeat).await?
             }
             _ => None,
         };
@@ -459,14 +480,18 @@ impl Cluster {
         &self,
         leader: &Vote,
         request: &wire::Request,
+        heartbeat: Option<Arc<Heartbeat>>,
     ) -> Result<Option<Duration>, Refusal> {
         let (inner, node_id) = (&self.inner, self.inner.node_id);
-        let _order = inner.promise.order.lock().await;
+        let mut order = inner.promise.order.lock().await;
         if leader.leader_id.term < inner.metrics.borrow_watched().current_term {
             return Ok(None);
         }
         let asked = Duration::from_millis(request.asked_ms.unwrap_or(request.lease_ms));
         let granted = inner.promise.make(leader, asked, request.place);
+        // The request of a newer leader may still be on its way to Raft.
+        let to = (leader.leader_id.term, leader.leader_id.voted_for);
+        *order = heartbeat.filter(|_| inner.promise.latest().to == Some(to));
         // A leader of release 0d54981 counts on its whole lease, whatever the response says.
         match request.asked_ms.is_none() && granted < asked {
             true => Err(Refusal::Busy { node_id }),
@@ -513,8 +538,7 @@ impl Cluster {
         let node_id = inner.node_id;
         let ours = self.cluster_id();
         // INV-RAFT-5. The sender may know this address only as that of a former member.
-        if ours == request.cluster_id && inner.view.borrow().state.expelled.contains(&request.from)
-        {
+        if ours == request.cluster_id && self.has_expelled(request.from) {
             return Err(Refusal::Expelled);
         }
         if request.to != node_id {

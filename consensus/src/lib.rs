@@ -17,6 +17,7 @@
 //! | INV-LEASE-3 | an epoch whose leader began a transfer has no lease any more | `lease` |
 //! | INV-LEASE-4 | after a clock jumps, a lease is unconfirmed until a majority answers | `pause` |
 //! | INV-LEASE-5 | a refused connection to the leader never shortens a promise | `succession` |
+//! | INV-LEASE-6 | a response to a heartbeat is repeated only while the vote and the log are unchanged | `repetition` |
 //! | INV-RAFT-1 | what was acknowledged is durable: vote, log and snapshot are synced before the answer | `storage` |
 //! | INV-RAFT-4 | a leader's heartbeats, and the answers to them, wait for no disk | `storage::store`, `cluster` |
 //! | INV-RAFT-2 | a node without a log grants no vote: an emptied disk does not outvote data | `campaign`, `cluster` |
@@ -42,6 +43,7 @@ mod presence;
 mod promise;
 mod raft;
 mod reform;
+mod repetition;
 mod runtime;
 #[cfg(test)]
 mod sim;

@@ -20,6 +20,7 @@ use parking_lot::Mutex;
 use crate::member::NodeId;
 use crate::mutation::mutated;
 use crate::raft::{RaftInstant, TypeConfig, Vote};
+use crate::repetition::Order;
 use crate::storage::Dir;
 use crate::timing::Timing;
 
@@ -48,7 +49,7 @@ struct State {
 pub(crate) struct Promise {
     /// Held from the check of a promise until Raft has the vote, and while a promise is made. So
     /// either the vote sees the promise, or Raft refuses the leader. Order: before `state`.
-    pub(crate) order: tokio::sync::Mutex<()>,
+    pub(crate) order: Order,
     state: Mutex<State>,
     started_until: RaftInstant,
     dir: Dir,
@@ -72,7 +73,7 @@ impl Promise {
             place: None,
         };
         let promise = Arc::new(Promise {
-            order: tokio::sync::Mutex::new(()),
+            order: Order::default(),
             state: Mutex::new(State {
                 made,
                 longest: stored,

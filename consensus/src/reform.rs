@@ -86,6 +86,11 @@ impl Cluster {
         Ok(())
     }
 
+    /// Says whether the cluster has gone on without another node.
+    pub(crate) fn has_expelled(&self, id: NodeId) -> bool {
+        self.inner.view.borrow().state.expelled.contains(&id)
+    }
+
     /// Says whether the cluster has gone on without this node. Its Raft has stopped then.
     #[must_use]
     pub fn is_expelled(&self) -> bool {

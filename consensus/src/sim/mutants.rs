@@ -51,6 +51,8 @@ pub(crate) enum Mutant {
     SilentAtOnce,
     /// A leader that no majority answers never stops its heartbeats.
     NeverSilent,
+    /// A voter repeats its response to a heartbeat after it has given a vote (INV-LEASE-6).
+    RepeatsAfterVote,
 }
 
 thread_local! {

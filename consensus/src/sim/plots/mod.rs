@@ -8,6 +8,7 @@ mod lease_length;
 mod membership;
 mod pause;
 mod platform;
+mod repetition;
 mod restart;
 mod slow_disk;
 mod succession;
