@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use sqlite_format::locks::{LockKind, OfdLocks, db as db_lock};
 
+use super::pace::{Pace, WAL_POLL, WAL_POLL_MAX};
 use super::{BUSY_WAIT, FILE_SETTLE, Look, Watcher, may_become_database};
 use litefs_base::chain;
 use litefs_base::complaint::is_news;
@@ -15,15 +16,6 @@ use litefs_base::files::is_database;
 use litefs_db::{COARSE_TICK, Db, DbError, Scanned};
 use litefs_store::Store;
 
-/// How often a database is checked while it is written.
-const WAL_POLL: Duration = Duration::from_millis(1);
-/// Each multiple of this many captured bytes delays the next check by one [`WAL_POLL`], up to
-/// [`WAL_POLL_MAX`]. Longer ranges log fewer versions of each page.
-const BYTES_PER_POLL: u64 = 32 << 10;
-const WAL_POLL_MAX: Duration = Duration::from_millis(10);
-/// How often a database is checked while the marks of responses capture it (`cluster::gating`).
-/// Each further range costs every voter a sync.
-const MARKED_POLL: Duration = Duration::from_millis(20);
 /// How often a database is checked while hooks capture its commits.
 const HOOKED_POLL: Duration = Duration::from_millis(50);
 /// How long a scan in `journal_mode` MEMORY or OFF waits for a pause between writes. Then litefs
@@ -59,33 +51,44 @@ impl Watcher {
                 self.look_at(main);
                 self.ask(look, BUSY_WAIT.1);
             }
-            Ok(_) if is_marked => self.poll_wal_after(&db, look, MARKED_POLL),
-            Ok(bytes @ 1..) => {
-                let polls = u32::try_from(bytes / BYTES_PER_POLL).unwrap_or(u32::MAX);
-                self.poll_wal_after(
-                    &db,
-                    look,
-                    WAL_POLL_MAX.min(WAL_POLL.saturating_mul(polls + 1)),
-                );
-            }
-            Ok(0) => {
+            Ok(len) if len > 0 || is_marked => self.follow_commits(&db, look, len, is_marked),
+            Ok(_) => {
                 let rest = computed().saturating_sub(begin) * REST_FACTOR;
                 if rest > WAL_POLL_MAX {
                     let end = Instant::now() + rest.min(BUSY_WAIT.1);
                     self.queue.lock().resting.insert(look.clone(), end);
                 }
-                self.rest_at_wal(&db, look);
+                match self.commit_wait(&db, &look) {
+                    Some(wait) => self.ask(look, wait),
+                    None => self.rest_at_wal(&db, look),
+                }
             }
         }
     }
 
     /// Schedules the next check of a WAL whose log has grown.
-    fn poll_wal_after(&self, db: &Db, look: Look, pause: Duration) {
+    fn follow_commits(&self, db: &Db, look: Look, len: u64, is_marked: bool) {
         if let Err(error) = db.upkeep().forget_history() {
             tracing::error!(db = %db.name(), error = chain(&error), "cannot reset the log");
         }
         self.queue.lock().busy.remove(&look);
-        self.ask(look, pause);
+        match self.with_pace(&look, |pace| pace.next_poll(len, is_marked, Instant::now())) {
+            Some(poll) => self.ask(look, poll),
+            None => self.rest_at_wal(db, look),
+        }
+    }
+
+    /// Returns how long to wait for a commit whose frames are being written, unless that has taken
+    /// long. An inotify mark would wake two threads for each of its further writes.
+    fn commit_wait(&self, db: &Db, look: &Look) -> Option<Duration> {
+        let last = self.queue.lock().busy.get(look).map(|(wait, _)| *wait);
+        let is_young = last.is_none_or(|wait| 2 * wait <= WAL_POLL);
+        (is_young && db.primary().has_unpublished_frames())
+            .then(|| self.queue.lock().next_wait(look, UNPUBLISHED_WAIT))
+    }
+
+    fn with_pace<T>(&self, look: &Look, change: impl FnOnce(&mut Pace) -> T) -> T {
+        change(self.queue.lock().paces.entry(look.clone()).or_default())
     }
 
     /// Captures the WAL. Returns the bytes logged since the last check, including those of hooks.
@@ -104,8 +107,10 @@ impl Watcher {
     /// Returns how many bytes the log has grown by since this was last asked.
     fn grown(&self, db: &Db, look: &Look) -> u64 {
         let bytes = db.history().captured_bytes();
-        let seen = self.queue.lock().seen.insert(look.clone(), bytes);
-        bytes - seen.unwrap_or_default().min(bytes)
+        let seen = self.with_pace(look, |pace| {
+            std::mem::replace(&mut pace.captured_len, bytes)
+        });
+        bytes.saturating_sub(seen)
     }
 
     /// Stops polling an idle WAL, and waits for the next write.
@@ -119,24 +124,13 @@ impl Watcher {
             self.ask(look, WAL_POLL);
             return;
         }
+        self.with_pace(&look, |pace| pace.note_idle(Instant::now()));
         if !db.primary().has_unpublished_frames() {
             self.queue.lock().busy.remove(&look);
             return;
         }
-        let wait = self.next_wait(&look, UNPUBLISHED_WAIT);
+        let wait = self.queue.lock().next_wait(&look, UNPUBLISHED_WAIT);
         self.ask(look, wait);
-    }
-
-    /// Doubles the time to wait for something that is under way.
-    fn next_wait(&self, look: &Look, first: Duration) -> Duration {
-        let mut queue = self.queue.lock();
-        let now = Instant::now();
-        let (wait, since) = match queue.busy.get(look) {
-            Some((wait, since)) => ((*wait * 2).min(BUSY_WAIT.1), *since),
-            None => (first, now),
-        };
-        queue.busy.insert(look.clone(), (wait, since));
-        wait
     }
 
     /// Restarts the time for which a database counts as busy.
@@ -191,7 +185,7 @@ impl Watcher {
                     // Earlier writes are captured, or will be when the transaction ends.
                     self.forget_busy(look);
                 }
-                let wait = self.next_wait(look, BUSY_WAIT.0);
+                let wait = self.queue.lock().next_wait(look, BUSY_WAIT.0);
                 self.ask(look.clone(), wait);
             }
             Err(error) => {

@@ -1,7 +1,7 @@
 //! Schedules captures on a primary. inotify marks report the writes that the kernel serves.
 //!
 //! ```text
-//! armed ──(first write; the mark is gone with it)──▶ looking ──(nothing new at two looks)──▶ armed
+//! armed ──(first write; the mark is gone with it)──▶ looking ──(nothing, or a lone commit)─▶ armed
 //!                                                   ▲        │
 //!                                                   └─(more)─┘ every WAL_POLL
 //! ```
@@ -9,11 +9,12 @@
 //! A mark reports one event, so a program that keeps writing pays for no more. The watcher polls
 //! its database meanwhile. An event only schedules a check (a `Look`), and the capture finds what
 //! changed. This module has the queue of checks, `marks` the events, and `checks` runs them.
-//! `written` has the new files that responses may have to wait for, and `quiet` finds the
-//! databases that they need not look at.
+//! `pace` decides when to poll. `written` has the new files that responses may have to wait for,
+//! and `quiet` finds the databases that they need not look at.
 
 mod checks;
 mod marks;
+mod pace;
 mod quiet;
 mod written;
 
@@ -32,6 +33,7 @@ use parking_lot::{Condvar, Mutex};
 use sqlite_format::header::DB_MAGIC;
 
 use self::marks::{Events, Marks};
+use self::pace::Pace;
 use self::written::Written;
 use litefs_base::files::{is_database, open_regular, read_full};
 use litefs_db::{Db, NodeContext};
@@ -88,8 +90,7 @@ struct Queue {
     times: HashMap<Look, Instant>,
     /// For each check that found its database busy: the last delay, and when it first did.
     busy: HashMap<Look, (Duration, Instant)>,
-    /// The captured bytes of each database at the end of its last check.
-    seen: HashMap<Look, u64>,
+    paces: HashMap<Look, Pace>,
     /// When a program last began to sync each WAL.
     synced_at: HashMap<Look, Instant>,
     /// The WALs that are being checked now, and whether they grew meanwhile.
@@ -103,6 +104,28 @@ struct Queue {
 impl Queue {
     fn has_alarm_by(&self, at: Instant) -> bool {
         self.alarm.is_some_and(|alarm| alarm <= at)
+    }
+
+    /// Doubles the time to wait for something that is under way.
+    fn next_wait(&mut self, look: &Look, first: Duration) -> Duration {
+        let (wait, since) = match self.busy.get(look) {
+            Some((wait, since)) => ((*wait * 2).min(BUSY_WAIT.1), *since),
+            None => (first, Instant::now()),
+        };
+        self.busy.insert(look.clone(), (wait, since));
+        wait
+    }
+
+    /// Notes a write or a sync of a WAL, and returns whether it needs a check of its own.
+    ///
+    /// The waits for its commit restart. That commit may follow just after the check, and causes no
+    /// event.
+    fn note_growth(&mut self, look: &Look) -> bool {
+        if let Some(grew) = self.looked_at.get_mut(look) {
+            *grew = true;
+            return false;
+        }
+        self.busy.remove(look).is_some() || !self.times.contains_key(look)
     }
 }
 
@@ -265,15 +288,8 @@ impl Watcher {
     /// would cause one capture per commit.
     pub fn wal_grew(&self, main: PathBuf) {
         let look = Look::Wal(main);
-        let is_seen_to = {
-            let mut queue = self.queue.lock();
-            if let Some(grew) = queue.looked_at.get_mut(&look) {
-                *grew = true;
-                return;
-            }
-            queue.times.contains_key(&look) && !queue.busy.contains_key(&look)
-        };
-        if !is_seen_to {
+        let needs_check = self.queue.lock().note_growth(&look);
+        if needs_check {
             self.ask(look, WAL_GATHER);
         }
     }
@@ -365,4 +381,20 @@ pub(crate) fn may_become_database(path: &Path) -> bool {
     (open_regular(path).and_then(Current::of))
         .and_then(|file| read_full(&file, &mut head, 0))
         .is_ok_and(|len| DB_MAGIC.starts_with(&head[..len]))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_commit_of_a_long_transaction_is_looked_for_soon_after_its_last_write() {
+        let (mut queue, look) = (Queue::default(), Look::Wal("a.db".into()));
+        queue.times.insert(look.clone(), Instant::now());
+        assert!(!queue.note_growth(&look), "it is being polled");
+        let longest = (0..20).map(|_| queue.next_wait(&look, WAL_GATHER)).max();
+        assert_eq!(longest, Some(BUSY_WAIT.1));
+        assert!(queue.note_growth(&look));
+        assert_eq!(queue.next_wait(&look, WAL_GATHER), WAL_GATHER);
+    }
 }
