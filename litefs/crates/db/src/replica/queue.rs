@@ -8,6 +8,7 @@
 
 use std::borrow::Cow;
 use std::collections::VecDeque;
+use std::sync::Arc;
 
 use ltx::{Pgno, Pos, Txid};
 use tokio::sync::OwnedSemaphorePermit;
@@ -26,7 +27,7 @@ pub(crate) struct Queue {
 #[derive(Debug)]
 struct Queued {
     range: LtxRange,
-    pages: Merged,
+    pages: Arc<Merged>,
     _room: OwnedSemaphorePermit,
 }
 
@@ -96,7 +97,7 @@ impl Replica<'_> {
         let range = LtxRange { ltx, ..*range };
         inner.queue.ranges.push_back(Queued {
             range,
-            pages,
+            pages: Arc::new(pages),
             _room,
         });
         self.status.wake();
@@ -113,7 +114,11 @@ impl Replica<'_> {
         }
         let due = (inner.queue.ranges.iter()).take_while(|it| it.range.meta.max_txid <= upto);
         let due: Vec<LtxRange> = due.map(|queued| queued.range.clone()).collect();
-        let (Some(last), Some(merged)) = (due.last(), Merged::of(self.files, &due)?) else {
+        let merged = match due.len() {
+            1 => Some(inner.queue.ranges[0].pages.clone()),
+            _ => Merged::of(self.files, &due)?.map(Arc::new),
+        };
+        let (Some(last), Some(merged)) = (due.last(), merged) else {
             return Ok(());
         };
         let (sums, target) = (merged.sums(), last.meta.post_pos());

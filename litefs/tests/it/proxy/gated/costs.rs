@@ -172,13 +172,20 @@ fn a_read_and_a_write_take_few_calls_and_wake_ups() {
         (tcp.write_all(b"GET /memory HTTP/1.1\r\nHost: a\r\n\r\n")).unwrap();
         read_until(tcp, "\r\n\r\n");
     };
-    let write = cheapest(node, || {
+    let commit = || {
         db.execute("INSERT INTO t VALUES(1)", []).unwrap();
         respond();
-    });
+    };
+    let write = cheapest(node, commit);
+    let replica = &world.cluster.nodes[world.cluster.others(primary)[0]];
+    let reader = replica.open("a.db");
+    reader
+        .query_row("SELECT count(*) FROM t", [], |_| Ok(()))
+        .unwrap();
+    let copy = cheapest(replica, commit);
     wait_until_quiet(node, respond);
     let read = cheapest(node, respond);
-    eprintln!("a read: {read:?}\na write: {write:?}");
+    eprintln!("a read: {read:?}\na write: {write:?}\non a replica: {copy:?}");
     assert!(
         read.opens == 0 && read.writes <= 3 && read.sleeps <= 6,
         "{read:?}"
@@ -187,6 +194,8 @@ fn a_read_and_a_write_take_few_calls_and_wake_ups() {
     if node.has_passthrough() {
         assert!(write.opens == 0 && write.reads <= 22, "{write:?}");
         assert!(write.writes <= 14 && write.sleeps <= 30, "{write:?}");
+        assert!(copy.opens == 0 && copy.reads <= 2, "{copy:?}");
+        assert!(copy.writes <= 6 && copy.sleeps <= 14, "{copy:?}");
     }
 }
 
