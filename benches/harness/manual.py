@@ -74,7 +74,7 @@ def filled(lines: Sequence[str], measured: Sequence[Figure]) -> list[str]:
 @cache
 def measure(words: str, litefs: Path, is_trained: bool) -> tuple[str, list[Figure]]:
     """Returns the conditions of a run, and its figures. Captions with one command share a run."""
-    version = output(litefs, "version").split()[1].partition("+")[0]
+    version = output(litefs, "version").split()[1].replace("+", " at ")
     version += ", trained" * is_trained
     conditions = f"{version}, {report.processor()}, load {os.getloadavg()[0]:.1f}"
     command = [str(REPOSITORY / "scripts/bench"), *shlex.split(words), "--litefs", str(litefs)]
