@@ -5,13 +5,15 @@
 ** build: cc -O2 -o write_floor write_floor.c
 **
 ** The primary passes a request to the program, which writes DIR/app.db. Then it reads the commit from the WAL, logs
-** it, sends it, and syncs. After the first acknowledgement it responds, and tells the replicas. A replica logs,
+** it, sends it, and syncs. After the first acknowledgement it tells the replicas, and responds. A replica logs,
 ** syncs and acknowledges, and writes the page when it is told.
 **
 ** The primary also sends heartbeats, as often as litefs does with its default lease (consensus/src/timing.rs).
 **
 ** Each has one thread and one client. They have no election, HTTP parser, checksum, compression or recovery, and
 ** they take the last frame for the whole commit. fuse_floor.c serves the program's directory.
+**
+** hyper-floor calls the functions floor_* behind a real HTTP library.
 */
 #define _GNU_SOURCE
 #include <arpa/inet.h>
@@ -93,38 +95,68 @@ static long now_ms(void) {
   return now.tv_sec * 1000 + now.tv_nsec / 1000000;
 }
 
+static struct pollfd replicas[2];
+static int primary_log, has_unread;
+static long committed_at;
+
+void floor_begin(const char *first_port, const char *second_port) {
+  primary_log = open_log();
+  replicas[0] = (struct pollfd){open_socket(first_port, 0), POLLIN, 0};
+  replicas[1] = (struct pollfd){open_socket(second_port, 0), POLLIN, 0};
+}
+
+static void tell(int len) {
+  for (int i = 0; i < 2; i++) must(write(replicas[i].fd, page, len), "tell");
+  has_unread = 1;
+}
+
+/* Reads the acknowledgements of the last exchange. Waiting for the slower one would have cost a wake-up. */
+static void drain(void) {
+  for (int i = 0; has_unread && i < 2; i++) receive(replicas[i].fd, ACK_LEN);
+}
+
+/* Sends a heartbeat, and returns the milliseconds until the next. */
+unsigned floor_beat(void) {
+  drain();
+  page[0] = HEARTBEAT;
+  tell(RECORD_LEN);
+  must(poll(replicas, 2, -1), "poll");
+  return now_ms() - committed_at < REST_AFTER_MS ? BUSY_BEAT_MS : REST_BEAT_MS;
+}
+
+void floor_commit(void) {
+  static int index = -1, wal = -1;
+  drain();
+  if (wal < 0) index = must(open("app.db-shm", O_RDONLY), "shm"), wal = must(open("app.db-wal", O_RDONLY), "wal");
+  uint32_t header[12]; /* sqlite.org/walformat.html: the fifth word is the number of the last frame */
+  must(pread(index, header, sizeof header, 0), "shm");
+  must(pread(wal, page, FRAME_LEN, 32 + (off_t)(header[4] - 1) * FRAME_LEN), "wal");
+  append(primary_log);
+  tell(RECORD_LEN);
+  must(fdatasync(primary_log), "sync");
+  must(poll(replicas, 2, -1), "poll");
+  tell(CONFIRMED_LEN);
+  committed_at = now_ms();
+}
+
 /* Sends heartbeats until the client has a request. */
-static void await_request(int client, struct pollfd *replicas) {
+static void await_request(int client) {
   static long beat_at;
-  long began = now_ms();
-  for (long now = began; now >= beat_at || !poll(&(struct pollfd){client, POLLIN, 0}, 1, beat_at - now); now = now_ms()) {
-    page[0] = HEARTBEAT;
-    for (int i = 0; i < 2; i++) must(write(replicas[i].fd, page, RECORD_LEN), "beat");
-    for (int i = 0; i < 2; i++) receive(replicas[i].fd, ACK_LEN);
-    now = now_ms();
-    beat_at = now + (now - began < REST_AFTER_MS ? BUSY_BEAT_MS : REST_BEAT_MS);
+  for (long now; (now = now_ms()) >= beat_at || !poll(&(struct pollfd){client, POLLIN, 0}, 1, beat_at - now);) {
+    beat_at = floor_beat();
+    beat_at += now_ms();
   }
 }
 
 static void primary(char **words) {
-  int log = open_log(), program = open_socket(words[4], 0), index = -1, wal = -1;
-  struct pollfd replicas[] = {{open_socket(words[5], 0), POLLIN, 0}, {open_socket(words[6], 0), POLLIN, 0}};
-  int client = open_socket(words[2], 1), len;
+  floor_begin(words[5], words[6]);
+  int program = open_socket(words[4], 0), client = open_socket(words[2], 1), len;
   char text[4096];
-  while (await_request(client, replicas), (len = read(client, text, sizeof text)) > 0) {
+  while (await_request(client), (len = read(client, text, sizeof text)) > 0) {
     must(write(program, text, len), "ask");
     len = must(read(program, text, sizeof text), "response");
-    if (wal < 0) index = must(open("app.db-shm", O_RDONLY), "shm"), wal = must(open("app.db-wal", O_RDONLY), "wal");
-    uint32_t header[12]; /* sqlite.org/walformat.html: the fifth word is the number of the last frame */
-    must(pread(index, header, sizeof header, 0), "shm");
-    must(pread(wal, page, FRAME_LEN, 32 + (off_t)(header[4] - 1) * FRAME_LEN), "wal");
-    append(log);
-    for (int i = 0; i < 2; i++) must(write(replicas[i].fd, page, RECORD_LEN), "send");
-    must(fdatasync(log), "sync");
-    must(poll(replicas, 2, -1), "poll");
+    floor_commit();
     must(write(client, text, len), "respond");
-    for (int i = 0; i < 2; i++) must(write(replicas[i].fd, page, CONFIRMED_LEN), "tell");
-    for (int i = 0; i < 2; i++) receive(replicas[i].fd, ACK_LEN);
   }
 }
 
@@ -132,4 +164,5 @@ int main(int count, char **words) {
   if (count != 4 && count != 7) return fputs("usage: see the top of write_floor.c\n", stderr), 2;
   must(chdir(words[3]), words[3]);
   (count == 4 ? replica : primary)(words);
+  return 0;
 }

@@ -121,13 +121,14 @@ def with_litefs(litefs: Path, has_tls: bool) -> Iterator[Payers]:
 
 
 @contextmanager
-def with_floor() -> Iterator[Payers]:
+def with_floor(of_primary: Path) -> Iterator[Payers]:
     with scratch() as top, ExitStack() as stack:
         port, target, *others = free_ports(4)
 
         def start(role: str, port: int, home: Path, *more: int) -> Process:
             home.mkdir(exist_ok=True)
-            words = [compiled("write_floor"), role, port, home, *more]
+            binary = of_primary if role == "primary" else compiled("write_floor")
+            words = [binary, role, port, home, *more]
             process = stack.enter_context(Process(words, top / f"{port}.log"))
             process.read_line()
             return process
@@ -185,7 +186,8 @@ def versions(options: Options) -> dict[str, Path]:
 def writes(options: Options) -> None:
     found: dict[tuple[int, str], list[list[float]]] = defaultdict(list)
     with ExitStack() as stack, ThreadPoolExecutor() as pool:
-        everyone = {"floor": stack.enter_context(with_floor())}
+        floors = {"floor": compiled("write_floor"), "floor with hyper": need(HYPER_FLOOR)}
+        everyone = {name: stack.enter_context(with_floor(it)) for name, it in floors.items()}
         for (name, litefs), has_tls in product(versions(options).items(), (False, True)):
             everyone[name + ", TLS" * has_tls] = stack.enter_context(with_litefs(litefs, has_tls))
         warm = partial(ask_at_pace, method="POST", count=WARM_COUNT, seconds=WARM_SECONDS)
