@@ -3,10 +3,10 @@
 //! Such a heartbeat would change only times in openraft, whose timers are off (`raft_config`). So
 //! the member renews its promise, and sends the same response.
 //!
-//! INV-LEASE-6: a response is repeated only while the vote and the log are unchanged. Each step that
-//! may change them takes [`Order`], which forgets the heartbeat. Three steps need not: a transfer
-//! has ended the lease (INV-LEASE-3), and neither a leader that abdicates nor a lone voter follows
-//! another node.
+//! INV-LEASE-6: a response is repeated only while the vote and the log are unchanged. Each step
+//! that may change them takes [`Order`], which forgets the heartbeat. A transfer does not take it,
+//! because it has ended the lease (INV-LEASE-3). A lone voter and a leader that abdicates do not
+//! take it either, because they follow no other node.
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
