@@ -30,7 +30,7 @@ mod history;
 mod idle_databases;
 mod ill;
 mod incidents;
-mod kept_wal;
+mod last_connection;
 mod killed_writers;
 mod kills;
 mod large;

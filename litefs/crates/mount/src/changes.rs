@@ -31,7 +31,6 @@ impl LiteVolume {
 
     /// Captures the commits that an operation could destroy or complete, before it runs.
     fn capture_before(&self, op: &Op<'_>, caller: Caller) -> Result<Flow, Errno> {
-        self.end_kept_wals(op);
         match op {
             Op::Create { path } => {
                 if matches!(Role::of(path), Role::Journal(_)) {
@@ -104,29 +103,6 @@ impl LiteVolume {
             _ => {}
         }
         Ok(Flow::Proceed)
-    }
-
-    /// Lets the WALs go whose databases an operation changes (INV-WAL-KEPT-1).
-    fn end_kept_wals(&self, op: &Op<'_>) {
-        let paths = match *op {
-            Op::Create { path } if matches!(Role::of(path), Role::Wal(_)) => return,
-            Op::Unlink { path } => [Some(path), None],
-            Op::Create { path }
-            | Op::Truncate { path, .. }
-            | Op::Write { path, .. }
-            | Op::Fsync { path, .. } => match Role::of(path) {
-                Role::Shm(_) => return,
-                _ => [Some(path), None],
-            },
-            Op::Rename { from, to, .. } | Op::Link { from, to } => {
-                (self.renamed_by(from, to).iter()).for_each(|db| db.programs().kept_wal().end());
-                [Some(from), Some(to)]
-            }
-        };
-        let owner = |path| self.owner(Role::of(path).main(path));
-        for db in paths.into_iter().flatten().filter_map(owner) {
-            db.programs().kept_wal().end();
-        }
     }
 
     /// Prepares the capture of writes that go to the kernel's cache.
@@ -207,9 +183,6 @@ impl LiteVolume {
                 let captured = replacing::capture_last_of_wal(&db);
                 captured.map_err(|e| refuse(&db, "capture before wal removal", &e))?;
                 db.programs().wal_loses_name();
-                if !self.serves_locks && !self.is_own(caller) {
-                    db.programs().kept_wal().note_removal();
-                }
             }
             Role::Journal(_) if self.is_own(caller) => self.commit_journal(&db)?,
             Role::Journal(_) if db.programs().admit_journal_writer() => {

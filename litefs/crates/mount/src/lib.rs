@@ -92,8 +92,6 @@ pub struct LiteVolume {
     bound_files: bound_files::BoundFiles,
     /// With the section `files`.
     files: Option<Arc<Files>>,
-    /// Each lock and unlock is a request of the mount.
-    serves_locks: bool,
 }
 
 impl LiteVolume {
@@ -119,7 +117,6 @@ impl LiteVolume {
             first_opens: first_opens::FirstOpens::default(),
             bound_files: bound_files::BoundFiles::default(),
             files: None,
-            serves_locks: false,
         }
     }
 
@@ -127,15 +124,6 @@ impl LiteVolume {
     #[must_use]
     pub fn with_files(self, files: Option<Arc<Files>>) -> LiteVolume {
         LiteVolume { files, ..self }
-    }
-
-    /// Says whether the mount serves the file locks itself.
-    #[must_use]
-    pub fn with_served_locks(self, serves_locks: bool) -> LiteVolume {
-        LiteVolume {
-            serves_locks,
-            ..self
-        }
     }
 
     fn is_own(&self, caller: Caller) -> bool {

@@ -104,12 +104,6 @@ impl LiteVolume {
         if own {
             return changing;
         }
-        if request.writable
-            && !is_sqlite(request)
-            && let Some(db) = self.owner(Role::of(request.path).main(request.path))
-        {
-            db.programs().kept_wal().end();
-        }
         if request.writable && matches!(Role::of(request.path), Role::Journal(_)) {
             // This includes a leftover journal: its new writer removes it to end the transaction.
             let survivors = &self.survivors;

@@ -116,7 +116,7 @@ impl DbFiles {
     }
 
     /// Opens the database file through the mount, to take SQLite's locks on it.
-    pub(crate) fn open_for_locks(&self) -> Result<File, DbError> {
+    pub(super) fn open_for_locks(&self) -> Result<File, DbError> {
         let path = &self.paths.mounted;
         let open = || File::options().read(true).write(true).open(path);
         self.node.in_mount(open).map_err(DbError::io("open", path))

@@ -48,7 +48,6 @@ impl Programs {
 
     /// Counts a program that opens the wal-index.
     pub fn index_opened(&self) {
-        self.kept_wal.note_index_opened();
         self.index_replaced();
         self.index_users.fetch_add(1, Ordering::AcqRel);
         self.is_index_unreadable.store(false, Ordering::Release);
@@ -63,7 +62,6 @@ impl Programs {
 
     /// Counts a program that closes the wal-index.
     pub fn index_closed(&self) {
-        self.kept_wal.note_index_closed();
         let users = &self.index_users;
         let _ = users.fetch_update(Ordering::AcqRel, Ordering::Acquire, |n| n.checked_sub(1));
     }

@@ -5,12 +5,10 @@
 //! |---|---|
 //! | `live_index` | reads their wal-index, which says which frames are committed |
 //! | `journal_writers` | counts those that may write the journal |
-//! | `kept_wal` | keeps the WAL of those that open the database for each request |
 //! | `removed_wal` | notices those that write a WAL without a name |
 //! | `syncs` | remembers what their syncs have shown of their transactions |
 
 pub(super) mod journal_writers;
-mod kept_wal;
 pub(super) mod live_index;
 pub(super) mod removed_wal;
 pub(super) mod syncs;
@@ -21,7 +19,6 @@ use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use parking_lot::Mutex;
 
 use self::journal_writers::JournalWriters;
-use self::kept_wal::KeptWal;
 use self::removed_wal::Removed;
 use self::syncs::Syncs;
 use crate::{DbFiles, Marker, Status};
@@ -53,14 +50,12 @@ pub struct Programs {
     journal_writers: Mutex<JournalWriters>,
     /// The WAL whose name was removed last.
     pub(super) removed: Mutex<Option<Removed>>,
-    kept_wal: Arc<KeptWal>,
 }
 
 impl Programs {
     pub(super) fn new(files: &DbFiles, status: Arc<Status>) -> Programs {
         Programs {
             files: files.clone(),
-            kept_wal: KeptWal::new(files, status.clone()),
             status,
             index_users: AtomicU32::new(0),
             index_no: AtomicU64::new(0),
@@ -74,12 +69,6 @@ impl Programs {
             journal_writers: Mutex::default(),
             removed: Mutex::default(),
         }
-    }
-
-    /// Returns the locks that may keep the WAL between two connections.
-    #[must_use]
-    pub fn kept_wal(&self) -> &Arc<KeptWal> {
-        &self.kept_wal
     }
 
     /// Counts a program that opens the WAL for writing, as each connection of SQLite does.

@@ -53,7 +53,6 @@ impl Mounted {
         )
         .with_files(opened.files.clone());
         let locks = Locks::choose(config);
-        let volume = volume.with_served_locks(locks.are_served());
         let mount = || {
             let _ = node.mount.bare.set(clear_mount_point(config)?);
             let mounted = fuse::mount(
@@ -117,7 +116,6 @@ impl Mounted {
         }
         let mut is_in_use = false;
         for db in store.all() {
-            db.programs().kept_wal().stop();
             is_in_use |= db.replica().handles_in_mount() > 0;
             if let Err(error) = db.replica().close_for_unmount() {
                 tracing::error!(db = %db.name(), error = chain(&error), "close");
