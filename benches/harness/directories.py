@@ -14,8 +14,8 @@ from .programs import compiled
 FLOORS = ["floor-passthrough", "floor-writeback"]
 MODES = {
     "off": WITHOUT_PASSTHROUGH,
-    "forwarding": {"write-forwarding": "sqlite"},
-    "blocking": {"write-forwarding": "sqlite-blocking"},
+    "forwarding": {"write-forwarding": "sqlite-immediate"},
+    "blocking": {"write-forwarding": "sqlite"},
 }
 
 

@@ -451,13 +451,13 @@ fn count_everywhere(lease: &str, mode: &str, kind: &str) {
 fn with_write_forwarding_any_program_writes_on_any_node() {
     testkit::require_mount!();
     count_everywhere("static", "wal", "sqlite-blocking");
-    count_everywhere("static", "delete", "sqlite");
+    count_everywhere("static", "delete", "sqlite-immediate");
 }
 
 #[test]
 fn write_forwarding_works_with_an_elected_primary() {
     testkit::require_mount!();
-    count_everywhere("raft", "wal", "sqlite");
+    count_everywhere("raft", "wal", "sqlite-immediate");
 }
 
 /// The kernel serves what such a connection writes; SQLite syncs the WAL at each commit, which we see.

@@ -49,7 +49,7 @@ fn impatient(node: &Node) -> Connection {
 fn queries_need_no_daemon_and_a_writer_gets_the_database() {
     let dir = testkit::fixture!();
     require_tracing!();
-    let (primary, replica) = pair(dir.path(), "sqlite");
+    let (primary, replica) = pair(dir.path(), "sqlite-immediate");
     let db = replica.open("a.db");
     insert(&db, "row").unwrap();
     assert_eq!(count(&primary.open("a.db")), 1);
@@ -58,25 +58,25 @@ fn queries_need_no_daemon_and_a_writer_gets_the_database() {
     let ours = format!(" {} ", std::process::id());
     let is_ours = |line: &str| line.contains(&ours) && line.contains(&format!(":{inode} 128"));
     assert!(locks.lines().any(is_ours), "{locks}");
-    assert!(doctor(&replica).contains("is `sqlite`: "));
+    assert!(doctor(&replica).contains("is `sqlite-immediate`: "));
 }
 
 #[test]
 fn a_program_that_gives_up_at_once_causes_no_loan_and_is_named() {
     let dir = testkit::fixture!();
     require_tracing!();
-    let (primary, replica) = pair(dir.path(), "sqlite");
+    let (primary, replica) = pair(dir.path(), "sqlite-immediate");
     let refused = insert(&impatient(&replica), "row").unwrap_err();
     assert_eq!(refused.sqlite_error_code(), Some(ErrorCode::DatabaseBusy));
     wait_for("the finding", || doctor(&replica).contains("failed-write"));
-    assert!(doctor(&replica).contains("`write-forwarding: sqlite-blocking`"));
+    assert!(doctor(&replica).contains("`write-forwarding: sqlite`"));
     assert!(!primary.log().contains("lent to another node"));
 }
 
 #[test]
 fn a_program_with_a_loop_of_its_own_writes() {
     let dir = testkit::fixture!();
-    let (primary, replica) = pair(dir.path(), "sqlite");
+    let (primary, replica) = pair(dir.path(), "sqlite-immediate");
     wait_for("a write", || {
         // The pause is longer than an idle loan, and is what is tested.
         std::thread::sleep(Duration::from_millis(400));
@@ -89,7 +89,7 @@ fn a_program_with_a_loop_of_its_own_writes() {
 fn a_loan_that_waits_for_a_slow_loop_gives_way_to_the_primary() {
     let dir = testkit::fixture!();
     require_tracing!();
-    let (primary, replica) = pair(dir.path(), "sqlite");
+    let (primary, replica) = pair(dir.path(), "sqlite-immediate");
     let (slow, writer) = (impatient(&replica), primary.open("a.db"));
     writer.busy_timeout(Duration::from_millis(500)).unwrap();
     let is_lent = || {
@@ -113,11 +113,11 @@ fn a_loan_that_waits_for_a_slow_loop_gives_way_to_the_primary() {
 #[test]
 fn the_blocking_kind_serves_a_program_without_a_busy_timeout() {
     let dir = testkit::fixture!();
-    let (primary, replica) = pair(dir.path(), "sqlite-blocking");
+    let (primary, replica) = pair(dir.path(), "sqlite");
     insert(&impatient(&replica), "row").unwrap();
     assert_eq!(count(&primary.open("a.db")), 1);
     let said = doctor(&replica);
-    assert!(said.contains("is `sqlite-blocking`") && !said.contains("slow-write-forwarding"));
+    assert!(said.contains("is `sqlite`") && !said.contains("slow-write-forwarding"));
 }
 
 /// Such a reader sometimes finds the header of the wal-index half written, and asks for WRITE.
@@ -125,7 +125,7 @@ fn the_blocking_kind_serves_a_program_without_a_busy_timeout() {
 fn a_busy_reader_is_not_taken_for_a_writer() {
     let dir = testkit::fixture!();
     require_tracing!();
-    let (primary, replica) = pair(dir.path(), "sqlite");
+    let (primary, replica) = pair(dir.path(), "sqlite-immediate");
     let (reader, writer) = (replica.open("a.db"), primary.open("a.db"));
     std::thread::scope(|scope| {
         scope.spawn(move || while count(&reader) < 300 {});
@@ -140,7 +140,7 @@ fn a_busy_reader_is_not_taken_for_a_writer() {
 #[test]
 fn a_start_script_can_let_writes_fail_for_a_while() {
     let dir = testkit::fixture!();
-    let (primary, mut replica) = pair(dir.path(), "sqlite");
+    let (primary, mut replica) = pair(dir.path(), "sqlite-immediate");
     std::fs::write(replica.path(".no-write-forwarding"), "").unwrap();
     let db = replica.open("a.db");
     db.execute_batch("BEGIN IMMEDIATE; COMMIT").unwrap();
@@ -157,7 +157,7 @@ fn a_start_script_can_let_writes_fail_for_a_while() {
 #[test]
 fn a_program_that_never_pauses_lets_other_nodes_write() {
     let dir = testkit::fixture!();
-    let (primary, replica) = pair(dir.path(), "sqlite");
+    let (primary, replica) = pair(dir.path(), "sqlite-immediate");
     for (busy, other) in [(&replica, &primary), (&primary, &replica)] {
         let (is_over, db) = (AtomicBool::new(false), busy.open("a.db"));
         db.pragma_update(None, "synchronous", "off").unwrap();

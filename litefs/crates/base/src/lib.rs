@@ -21,6 +21,7 @@ pub mod mounts;
 pub mod mutants;
 pub mod observations;
 pub mod output;
+pub mod page_locks;
 pub mod parallel;
 mod permissions;
 pub mod progress;

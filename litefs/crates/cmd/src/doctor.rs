@@ -177,9 +177,9 @@ fn show(report: &Report) -> String {
         out.push('\n');
     }
     for (kind, names) in &report.write_forwarding {
-        let cost = match kind.as_str() {
-            "sqlite" => "a write waits in the program's busy timeout",
-            _ => "each lock passes through litefs, which slows queries",
+        let (kind, cost) = match kind.as_str() {
+            "sqlite-blocking" => ("sqlite", "each lock passes through litefs"),
+            _ => ("sqlite-immediate", "a write waits in the program's busy timeout"),
         };
         let names = names.join(", ");
         out += &format!("Write forwarding on {names} is `{kind}`: {cost}.\n");

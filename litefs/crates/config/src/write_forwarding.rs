@@ -9,7 +9,7 @@ pub enum WriteForwarding {
     Off,
     /// The node borrows the database while the program waits in its busy timeout. Locks stay in the
     /// kernel, if the node can trace them. Otherwise this is `Blocking`.
-    Sqlite,
+    Immediate,
     /// The daemon serves all locks, and grants a writer's once it has borrowed the database.
     Blocking,
 }
@@ -19,15 +19,15 @@ impl WriteForwarding {
         match text.map(str::to_ascii_lowercase).as_deref() {
             // YAML readers take a bare `off` for a boolean.
             None | Some("off" | "false") => Ok(WriteForwarding::Off),
-            Some("sqlite") => Ok(WriteForwarding::Sqlite),
-            Some("sqlite-blocking") => Ok(WriteForwarding::Blocking),
+            Some("sqlite-immediate") => Ok(WriteForwarding::Immediate),
+            Some("sqlite" | "sqlite-blocking") => Ok(WriteForwarding::Blocking),
             Some(_) => Err(ConfigError::setting(
                 "write-forwarding",
                 format!(
                     "`{}` is not a way to forward writes",
                     text.unwrap_or_default()
                 ),
-                "write sqlite, sqlite-blocking or off",
+                "write sqlite, sqlite-immediate or off",
             )),
         }
     }

@@ -108,6 +108,9 @@ checks! {
          there and again on the primary.";
     FAILED_WRITE "failed-write" Danger
         "The write did not take place. A visitor may have got a page that looks right.";
+    SLOW_LOCKS "slow-locks" Warning
+        "With `write-forwarding: sqlite`, each of SQLite's locks passes through litefs. That slows \
+         a page with many small queries.";
     SLOW_QUERIES "slow-write-forwarding" Warning
         "Each of SQLite's locks then passes through litefs. The smallest queries take up to 20 \
          times as long.";

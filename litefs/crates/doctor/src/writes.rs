@@ -1,15 +1,36 @@
 //! The findings about the writes of programs on a replica.
 
+use std::time::Duration;
+
 use super::{Finding, checks};
 use litefs_base::DbName;
+use litefs_base::page_locks::Pages;
 use litefs_config::{Resolved, WriteForwarding};
 
-/// Returns the finding of a node with `write-forwarding: sqlite` that cannot trace locks.
+/// Fewer pages say little about a program.
+const LEAST_PAGE_COUNT: u64 = 100;
+
+/// Returns a finding if served locks take a tenth of the pages' time. A lock and its unlock are two
+/// requests of the mount.
+pub fn slow_locks(pages: Pages, request_time: impl FnOnce() -> Duration) -> Option<Finding> {
+    let request_time = (pages.count >= LEAST_PAGE_COUNT).then(request_time)?;
+    let lock_ns = 2 * u128::from(pages.lock_count) * request_time.as_nanos();
+    let percent = (100 * lock_ns).checked_div(pages.time.as_nanos())?;
+    (percent >= 10).then(|| {
+        checks::SLOW_LOCKS.found(
+            "locks take a tenth of a page's time, or more".to_owned(),
+            "Give the program a busy timeout, and begin its writing transactions with BEGIN \
+             IMMEDIATE. Then write `write-forwarding: sqlite-immediate`.",
+        )
+    })
+}
+
+/// Returns the finding of a node with `sqlite-immediate` that cannot trace locks.
 pub fn slow_queries(why: &str) -> Finding {
     checks::SLOW_QUERIES.found(
         format!("the kernel does not tell litefs of refused locks: {why}"),
         "Run litefs as root, in a container with SYS_ADMIN, on a kernel with CONFIG_EVENT_TRACING. \
-         To accept the cost, write `write-forwarding: sqlite-blocking`.",
+         To accept the cost, write `write-forwarding: sqlite`.",
     )
 }
 
@@ -26,10 +47,28 @@ pub(super) fn failed(config: &Resolved, db: Option<&DbName>, program: Option<&st
             format!("the shell sqlite3 gave up a write of {db} on a replica"),
             "It has no busy timeout. Start it as `sqlite3 -cmd '.timeout 10000' FILE`.",
         ),
-        _ => checks::FAILED_WRITE.found(
+        WriteForwarding::Blocking => checks::FAILED_WRITE.found(
             format!("{program} gave up a write of {db}, while another node had the database"),
-            "Write `write-forwarding: sqlite-blocking` on every node, which makes queries slower. \
+            "Give the program a busy timeout, and begin its transactions with BEGIN IMMEDIATE.",
+        ),
+        WriteForwarding::Immediate => checks::FAILED_WRITE.found(
+            format!("{program} gave up a write of {db}, while another node had the database"),
+            "Write `write-forwarding: sqlite` on every node, which makes queries slower. \
              Or give the program a busy timeout, and begin its transactions with BEGIN IMMEDIATE.",
         ),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn locks_are_named_once_they_take_a_tenth_of_the_time_of_enough_pages() {
+        for (count, lock_count, is_named) in [(100, 5000, true), (100, 4999, false), (99, 9000, false)] {
+            let time = Duration::from_secs(1);
+            let found = slow_locks(Pages { count, time, lock_count }, || Duration::from_micros(10));
+            assert_eq!(found.is_some(), is_named, "{count} pages, {lock_count} locks");
+        }
     }
 }

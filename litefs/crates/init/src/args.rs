@@ -73,9 +73,9 @@ pub struct Args {
     /// Nodes that run the program.
     #[arg(long, value_parser = ["all", "primary"], help_heading = "The program")]
     runs_on: Option<String>,
-    /// How the program writes on replicas. The default is sqlite. sqlite-blocking also serves a
-    /// program without a busy timeout, and slows every query down.
-    #[arg(long, value_parser = ["off", "sqlite", "sqlite-blocking"], help_heading = "The program")]
+    /// How the program writes on replicas. sqlite serves any program. sqlite-immediate has faster
+    /// queries, and is the default for a program with a busy timeout and BEGIN IMMEDIATE.
+    #[arg(long, value_parser = ["off", "sqlite", "sqlite-immediate", "sqlite-blocking"], help_heading = "The program")]
     write_forwarding: Option<String>,
 
     /// The Dockerfile, relative to the project.

@@ -447,6 +447,7 @@ impl fuse::Volume for LiteVolume {
     }
 
     fn lock_may_wait(&self, path: &Path, request: &LockRequest) -> bool {
+        litefs_base::page_locks::count_lock();
         let wants_to_write = request.kind == LockKind::Exclusive && request.range.overlaps(WRITE);
         wants_to_write
             && request.pid != std::process::id()

@@ -166,13 +166,17 @@ impl Checker {
         };
         let mut findings = self.of_node(sync_time, load);
         findings.extend(usage::check(&self.config, &usage));
+        if matches!(self.locks, Locks::Served { why: None }) {
+            let pages = litefs_base::page_locks::read();
+            findings.extend(doctor::writes::slow_locks(pages, || self.request_time()));
+        }
         let (of_program, conduct) =
             (self.watcher).check(&in_mount, self.front.pages(), usage.is_program_silent);
         doctor::program::replace_guess(&mut findings, of_program);
         let ignored = self.config.log.ignored_checks.clone();
         let exported_ms = self.ports.data_dir.exported_ms();
         let kind = match self.refusals.is_tracing() {
-            true => "sqlite",
+            true => "sqlite-immediate",
             false => "sqlite-blocking",
         };
         Checkup {
@@ -189,6 +193,18 @@ impl Checker {
                         && self.ports.lag.primary_hostname().is_none(),
             ),
         }
+    }
+
+    /// Returns the median time of a request of the mount. The kernel caches no `statfs`. Blocks.
+    fn request_time(&self) -> Duration {
+        let node = &self.ports.node;
+        let time = || {
+            let began = Instant::now();
+            rustix::fs::statfs(&node.dirs.real_mount).map_or(Duration::ZERO, |_| began.elapsed())
+        };
+        let mut times = [(); 31].map(|()| node.in_mount(time));
+        times.sort_unstable();
+        times[times.len() / 2]
     }
 
     /// Checks the settings and the machine. Blocks.

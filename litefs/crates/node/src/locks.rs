@@ -23,7 +23,7 @@ impl Locks {
         match (config.write_forwarding, config.lease.role) {
             (_, Role::Witness) => Locks::Unseen,
             (WriteForwarding::Blocking, _) => Locks::Served { why: None },
-            (WriteForwarding::Sqlite, _) => match fuse::LockTracing::probe() {
+            (WriteForwarding::Immediate, _) => match fuse::LockTracing::probe() {
                 Ok(tracing) => Locks::Traced(tracing),
                 // Only the nodes of `litefs dev` have a probe.
                 Err(_) if litefs_api::conduct::PROBE_DB.get().is_some() => Locks::Imitated,

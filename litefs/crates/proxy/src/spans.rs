@@ -33,6 +33,7 @@ pub(super) async fn ask_program(
     let mut writer = traces::Writer::new(span, !inbound.is_safe());
     let mut request = inbound.for_target(&program.authority);
     writer.0.add_to(request.headers_mut());
+    let _page = litefs_base::page_locks::begin_page();
     let sent = program.send(inbound.way(), request).await;
     note_outcome(&mut writer.0, &sent);
     sent

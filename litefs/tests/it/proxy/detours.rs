@@ -120,7 +120,7 @@ fn a_session_that_begins_with_a_redirect_stays_on_its_node_until_it_writes() {
 fn with_write_forwarding_a_handler_runs_once_and_a_session_writes_at_home() {
     let dir = testkit::fixture!();
     // The closing brace ends the section `proxy`.
-    let more = "}\nwrite-forwarding: sqlite\nlog: {debug: false";
+    let more = "}\nwrite-forwarding: sqlite-immediate\nlog: {debug: false";
     let (primary, _relay, replica) = pair(dir.path(), more);
     let refused = get(replica.proxy, "/wrong-password", "");
     assert_eq!((refused.status, refused.body.as_str()), (401, "replica"));
@@ -138,7 +138,7 @@ fn a_get_that_committed_at_its_home_runs_nowhere_else() {
     let dir = testkit::fixture!();
     let sites = three(
         dir.path(),
-        "}\nwrite-forwarding: sqlite\nlog: {debug: false",
+        "}\nwrite-forwarding: sqlite-immediate\nlog: {debug: false",
     );
     let primary = sites.cluster.primary();
     let others = sites.cluster.others(primary);

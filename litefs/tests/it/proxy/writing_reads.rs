@@ -4,7 +4,7 @@ use super::*;
 use crate::refused_locks::{doctor, require_tracing};
 
 /// The closing brace ends the section `proxy`.
-const FORWARDING: &str = "}\nwrite-forwarding: sqlite\nlog: {debug: false";
+const FORWARDING: &str = "}\nwrite-forwarding: sqlite-immediate\nlog: {debug: false";
 
 fn requests(app: &App) -> usize {
     app.state.requests.load(Ordering::Acquire)
@@ -158,7 +158,7 @@ fn throttled(dir: &Path, kind: &str) -> (Node, Node, u16) {
 fn a_read_is_not_repeated_while_its_writer_gets_no_processor() {
     let dir = testkit::fixture!();
     require_tracing!();
-    let (primary, _replica, proxy) = throttled(dir.path(), "sqlite");
+    let (primary, _replica, proxy) = throttled(dir.path(), "sqlite-immediate");
     assert!(get(proxy, "/late", "").body.contains("/replica/"));
     wait_for("the write", || dir.path().join("replica/written").exists());
     assert_eq!(crate::loans::count(&primary.open("a.db")), 1);
@@ -166,7 +166,7 @@ fn a_read_is_not_repeated_while_its_writer_gets_no_processor() {
 
 #[test]
 fn the_write_of_a_shell_or_of_a_session_at_home_does_not_count_against_a_read() {
-    let kinds = ["sqlite", "sqlite-blocking"];
+    let kinds = ["sqlite-immediate", "sqlite-blocking"];
     for (kind, is_of_shell) in [true, false]
         .into_iter()
         .flat_map(|it| kinds.map(|kind| (kind, it)))

@@ -122,15 +122,9 @@ impl Plan {
             None if !has_proxy => ("quorum", Origin::Dev),
             None => ("gated", Origin::Dev),
         };
-        // Without a program, people write with the shell `sqlite3`, which has no busy timeout.
-        let usual = if has_proxy {
-            "sqlite"
-        } else {
-            "sqlite-blocking"
-        };
         let forwarding = (args.write_forwarding.as_deref())
             .or(file["write-forwarding"].as_str())
-            .or(project.file.is_none().then_some(usual));
+            .or(project.file.is_none().then_some("sqlite"));
         let passed = PASSED_KEYS.into_iter().filter_map(|key| {
             let value = key.split('.').fold(file, |value, name| &value[name]);
             (!value.is_null()).then(|| Ok((key.to_owned(), value.clone())))

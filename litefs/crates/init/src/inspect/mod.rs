@@ -2,6 +2,7 @@
 
 mod database;
 pub(crate) mod durability;
+mod forwarding;
 mod framework;
 mod mentions;
 mod placement;

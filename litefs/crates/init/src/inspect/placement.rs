@@ -87,11 +87,7 @@ pub(super) fn find(
         );
         reasons.say("forward", path, &reason);
     }
-    let usual = || {
-        let reason = "it may write in a GET or at its start. Give it a busy timeout; see \
-                      --write-forwarding";
-        Fact::new("sqlite".to_owned(), reason)
-    };
+    let usual = || super::forwarding::choose(inputs, framework);
     let Fact { value, reason, .. } = inputs.flag("write-forwarding").unwrap_or_else(usual);
     let write_forwarding = Some(value).filter(|kind| kind != "off");
     match write_forwarding {

@@ -299,6 +299,36 @@ fn a_program_on_all_nodes_may_write_there_unless_that_is_refused() {
 }
 
 #[test]
+fn only_a_program_with_both_settings_gets_the_immediate_kind() {
+    let is_chosen = |files: &[(&str, &str)]| {
+        let dir = Dir::with(&NODE);
+        files.iter().for_each(|(path, text)| dir.write(path, text));
+        dir.init("");
+        dir.read("litefs.yml").contains("sqlite-immediate")
+    };
+    for (options, is_so) in [
+        ("'transaction_mode': 'IMMEDIATE'", true),
+        ("'timeout': 20", false),
+        ("# 'transaction_mode': 'IMMEDIATE'", false),
+        ("'transaction_mode': 'IMMEDIATE', 'timeout': 0.1", false),
+    ] {
+        let text = format!("'ENGINE': 'django.db.backends.sqlite3',\n{options}");
+        let files = [("requirements.txt", "django"), ("settings.py", &text)];
+        assert_eq!(is_chosen(&files), is_so, "{options}");
+    }
+    for (version, options, is_so) in [
+        ("8.0.1", "timeout: 5000", true),
+        ("7.2.0", "timeout: 5000", false),
+        ("8.0.1", "pool: 5", false),
+    ] {
+        let gems = format!("GEM\n    rails ({version})");
+        let text = format!("default:\n  {options}");
+        let files = [("Gemfile", "gem 'rails'"), ("Gemfile.lock", &gems), ("config/database.yml", &text)];
+        assert_eq!(is_chosen(&files), is_so, "{version} {options}");
+    }
+}
+
+#[test]
 fn sessions_in_the_database_and_uploads_are_named() {
     let dir = Dir::with(&NODE);
     dir.write(".env.example", "SESSION_DRIVER=database\n");
