@@ -1,5 +1,5 @@
-//! A node's decisions about elections, takeovers and quorum commits. They use no I/O, clock or
-//! lock.
+//! A node's decisions about elections, takeovers, loans and quorum commits. They use no I/O,
+//! clock or lock.
 //!
 //! The node and the simulation (`decide::sim`) run this same code, the simulation under all its
 //! faults.
@@ -21,6 +21,7 @@ pub mod epochs;
 pub mod fence;
 pub mod history;
 pub mod lineage;
+pub mod loans;
 pub mod members;
 mod mutation;
 pub mod placement;

@@ -14,7 +14,7 @@ pub const ELECTION_NEWS: Duration = Duration::from_millis(500);
 pub(crate) const STRAGGLERS: Duration = Duration::from_millis(150);
 /// How long a winner tries to open writes before it lets another node try.
 pub(crate) const TAKEOVER_PATIENCE: Duration = Duration::from_secs(5);
-/// The pause after a failed takeover, or a failed report of an accepted epoch.
+/// The pause after a failed takeover, report of an accepted epoch, or request of a borrower.
 pub const RETRY: Duration = Duration::from_millis(50);
 /// The pause of a winner that is behind a witness's note.
 pub(crate) const RETRY_BEHIND: Duration = Duration::from_millis(500);
@@ -24,3 +24,11 @@ pub const GUARD_GRACE: Duration = Duration::from_millis(100);
 pub const HANDOFF_PATIENCE: Duration = Duration::from_secs(1);
 /// How often a pending commit checks that its node still has the lease.
 pub const COMMIT_POLL: Duration = Duration::from_millis(20);
+/// How long a request for a loan waits on the primary. The borrower then asks again.
+pub const LEND_PATIENCE: Duration = Duration::from_secs(2);
+/// How long a borrower's program waits for each step: the loan, catching up, and its commit. It
+/// cannot be interrupted meanwhile.
+pub const FORWARD_PATIENCE: Duration = Duration::from_secs(5);
+
+// A borrower outwaits both rounds of the proxy's requests.
+const _: () = assert!(2 * super::loans::requests::LONG.as_millis() < FORWARD_PATIENCE.as_millis());

@@ -13,10 +13,11 @@ use super::client::Promise;
 use super::distance::FIRST_FAR_SEED;
 use super::files::FIRST_FILES_SEED;
 use super::gates::{FIRST_COUNTER_SEED, FIRST_GATED_SEED};
+use super::loans::FIRST_LOAN_SEED;
 use super::members::{FIRST_PLATFORM_SEED, FIRST_VOLUME_SEED, Seating};
 use super::mutants::{Mutant, is_on};
 use super::raft::Durability;
-use super::world::{Counts, Id, MACHINE, MS, Node, Thread, Us, World};
+use super::world::{Counts, Forwarding, Id, MACHINE, MS, Node, Thread, Us, World};
 use litefs_base::DbName;
 
 /// The result of one run.
@@ -195,9 +196,39 @@ pub(crate) fn loses_for_one_epoch(seed: u64) -> Option<(bool, bool)> {
     Some((dbs[&rows].has(row), dbs[&files].has(file)))
 }
 
+/// Has all nodes write two databases without a pause or a fault, beside forms and long polls.
+/// Returns the longest waits of a request and of a borrower, in milliseconds.
+pub(crate) fn waits_beside_loans(seed: u64) -> [u64; 2] {
+    let mut chaos = start(3 * seed, false, false);
+    chaos.wait_for_primary();
+    let world = &mut chaos.world;
+    world.setting.forwarding = Forwarding::WithRequests;
+    // The first long polls show what they are.
+    world.run_until(world.now + 5_000 * MS);
+    for _ in 0..1_000 {
+        for id in world.ids() {
+            let db = world.pick(&[&chaos.dbs[0], &chaos.dbs[1]]);
+            world.write(id, db, MS);
+            world.write_on_replica(id, db, MS);
+        }
+        world.run_until(world.now + 10 * MS);
+    }
+    assert_eq!(world.failure, None);
+    [
+        "longest wait of a request, ms",
+        "longest wait of a borrower, ms",
+    ]
+    .map(|what| world.counts.get(what).copied().unwrap_or(0))
+}
+
 /// Runs one seed.
 pub(crate) fn run(seed: u64, keeps_log: bool) -> Result<Report, Failure> {
-    let mut chaos = start(seed % FIRST_FILES_SEED, keeps_log, seed >= FIRST_FILES_SEED);
+    let has_files = seed % FIRST_LOAN_SEED >= FIRST_FILES_SEED;
+    let mut chaos = start(seed % FIRST_FILES_SEED, keeps_log, has_files);
+    if seed >= FIRST_LOAN_SEED {
+        let kinds = [Forwarding::Alone, Forwarding::WithRequests];
+        chaos.world.setting.forwarding = chaos.world.pick(&kinds);
+    }
     let (named_seed, seed) = (seed, seed % FIRST_FILES_SEED);
     chaos.world.net.has_many_leases = seed % 6 == 3;
     // A drill needs the times of one place, and voters that stay.
@@ -309,6 +340,9 @@ impl Chaos {
                     _ => MS,
                 };
                 self.world.write(id, &db, lasts);
+                if self.world.setting.forwarding != Forwarding::Off && i < 2 {
+                    self.world.write_on_replica(id, &db, lasts);
+                }
                 if self.world.setting.is_gated && self.world.one_in(2) {
                     self.world.request(id, &db);
                 }

@@ -65,6 +65,7 @@ pub(crate) enum News {
     Committed(Committed),
     Opened(Opened),
     PassesOn(Opened),
+    Loan(Id, super::loans::Step),
     /// The winner of this epoch waits for no stragglers.
     Hurries {
         epoch: u64,
@@ -172,6 +173,9 @@ impl World {
                 return;
             }
             node.disk.dbs.entry(db.clone()).or_default().is_primary = true;
+        }
+        if self.waits_for_loan(id, db) {
+            return;
         }
         let (writer, has_returning_values) = (self.no(), self.client.has_returning_values);
         let has_counter = self.setting.has_counters;
@@ -371,6 +375,9 @@ impl World {
 
     /// A program removes a database.
     pub(crate) fn drop_db(&mut self, id: Id, db: &DbName) {
+        if self.waits_for_loan(id, db) {
+            return;
+        }
         let (epoch, no) = (self.nodes[&id].process.epoch, self.no());
         let node = self.node(id);
         if !node.is_up || node.is_paused || db.is_files() {

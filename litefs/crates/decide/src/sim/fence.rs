@@ -55,8 +55,12 @@ impl World {
             self.show_queues(id);
         }
         let sync_count = match answering.step {
-            // The model has no database files and no loans.
-            Step::FinishLogged | Step::EndBorrowing(_) => 0,
+            // The model has no database files.
+            Step::FinishLogged => 0,
+            Step::EndBorrowing(_) => {
+                self.end_borrowing(id);
+                0
+            }
             Step::RecordEpoch if self.observe_epoch(id, fence.epoch) => 1,
             Step::RecordEpoch => {
                 return self.answer_fence(id, fence, Err("a newer epoch is known".into()));

@@ -21,6 +21,8 @@
 //!
 //! [`files`] makes one database that of ordinary files, which the rows of the others name.
 //!
+//! [`loans`] adds write forwarding to some seeds.
+//!
 //! [`invariants`] has the rules, one in each file. [`mutants`] breaks rules on purpose.
 
 pub(crate) mod chaos;
@@ -32,6 +34,7 @@ mod files;
 mod gates;
 mod illness;
 pub(crate) mod invariants;
+mod loans;
 pub(crate) mod members;
 pub(crate) mod mutants;
 pub(crate) mod plots;

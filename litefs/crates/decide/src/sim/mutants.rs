@@ -10,7 +10,7 @@
 //!
 //! The mutants from `PrimaryNotNeeded` on need gated seeds, which are slow. `tests` searches for
 //! two of them. The crate `gate-model` covers the rules of the others, and the tests of
-//! `decide::confirmation` notice those in that module.
+//! `decide::confirmation` notice those in that module. Those from `AnyLoanCommits` on need loans.
 
 use std::cell::Cell;
 
@@ -130,10 +130,26 @@ pub(crate) enum Mutant {
     CopiedFilesWin,
     /// A winner takes transactions that their source has committed after its report.
     TakesUnreported,
+    /// A primary takes the commit of an earlier loan during a later one.
+    AnyLoanCommits,
+    /// A borrower counts the time of its loan from the primary's response.
+    LoanCountsFromResponse,
+    /// A borrower keeps its loan although it knows of a newer epoch.
+    LoanOutlivesEpoch,
+    /// A busy borrower keeps a database that others want.
+    WantedLoanStays,
+    /// A loan waits only for the requests that came before the borrower.
+    LaterRequestsIgnored,
+    /// A request does not wait until the databases are back.
+    RequestBeginsInLoan,
+    /// A borrower waits for a moment without requests.
+    RequestsNeverHeld,
+    /// A loan waits for each new long poll.
+    YoungPollsAwaited,
 }
 
 /// All of them, to be named from outside.
-pub(crate) const ALL: [Mutant; 56] = [
+pub(crate) const ALL: [Mutant; 64] = [
     Mutant::LowerEpochTaken,
     Mutant::FirstReport,
     Mutant::TxidOnly,
@@ -190,10 +206,18 @@ pub(crate) const ALL: [Mutant; 56] = [
     Mutant::LaterFilesWin,
     Mutant::CopiedFilesWin,
     Mutant::TakesUnreported,
+    Mutant::AnyLoanCommits,
+    Mutant::LoanCountsFromResponse,
+    Mutant::LoanOutlivesEpoch,
+    Mutant::WantedLoanStays,
+    Mutant::LaterRequestsIgnored,
+    Mutant::RequestBeginsInLoan,
+    Mutant::RequestsNeverHeld,
+    Mutant::YoungPollsAwaited,
 ];
 
 thread_local! {
-    static MUTANTS: Cell<u64> = const { Cell::new(0) };
+    static MUTANTS: Cell<u128> = const { Cell::new(0) };
 }
 
 /// Puts faults into all nodes of this thread, in place of those before.

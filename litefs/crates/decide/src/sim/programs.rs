@@ -12,6 +12,9 @@ use litefs_base::timeouts::HOLDER_PATIENCE;
 impl World {
     /// Returns a database that a program can begin to write now.
     fn writable(&mut self, id: Id, db: &DbName) -> Option<&mut Copy> {
+        if self.waits_for_loan(id, db) {
+            return None;
+        }
         let node = self.node(id);
         let runs = node.is_up && !node.is_paused;
         let copy = node.disk.dbs.get_mut(db)?;

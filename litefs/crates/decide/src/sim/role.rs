@@ -33,6 +33,7 @@ pub(crate) enum Then {
 pub(crate) struct Handoff {
     to: Id,
     epoch: u64,
+    loans_until: Us,
     revoke_until: Us,
     /// Set once all writes are revoked.
     drain_until: Option<Us>,
@@ -117,6 +118,7 @@ impl World {
     /// Opens the databases to programs. One with a hidden commit stays closed until a
     /// majority has that (INV-ROLE-6).
     pub(crate) fn promote_all(&mut self, id: Id) {
+        self.recall_loans(id);
         let node = self.node(id);
         let commits = &mut node.process.commits;
         for (db, copy) in &mut node.disk.dbs {
@@ -239,6 +241,7 @@ impl World {
         let handoff = Handoff {
             to,
             epoch: process.epoch,
+            loans_until: self.now + us(HANDOFF_PATIENCE),
             revoke_until: self.now + us(REVOKE_ALL),
             drain_until: None,
         };
@@ -256,6 +259,10 @@ impl World {
             self.process(id).handoff = None;
             return;
         }
+        if !self.ask_loans_back(id) && self.now < handoff.loans_until {
+            return;
+        }
+        self.recall_loans(id);
         if self.revoke_all(id) {
             if self.now > handoff.revoke_until {
                 self.take_back(id, epoch);

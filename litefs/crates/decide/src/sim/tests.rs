@@ -8,6 +8,7 @@ use super::chaos::{self, Failure, Report};
 use super::distance::FIRST_FAR_SEED;
 use super::files::FIRST_FILES_SEED;
 use super::gates::{FIRST_COUNTER_SEED, FIRST_GATED_SEED};
+use super::loans::FIRST_LOAN_SEED;
 use super::members::{FIRST_PLATFORM_SEED, FIRST_VOLUME_SEED};
 use super::mutants::{ALL, Mutant, set};
 use super::raft::Durability;
@@ -84,6 +85,57 @@ fn with_gated_no_released_commit_is_lost() {
     }
     for first in [FIRST_PLATFORM_SEED, FIRST_VOLUME_SEED, FIRST_FAR_SEED] {
         invariants_hold(FIRST_GATED_SEED + first, 1, 10);
+    }
+}
+
+#[test]
+fn with_loans_the_invariants_hold() {
+    let counts = invariants_hold(FIRST_LOAN_SEED, 12, 200);
+    for reached in [
+        "forwarded commits",
+        "forwarded commits that fail",
+        "loans that expire",
+        "loans recalled",
+    ] {
+        assert!(counts.contains_key(reached), "no {reached}");
+    }
+    for first in [FIRST_GATED_SEED, FIRST_FAR_SEED] {
+        invariants_hold(FIRST_LOAN_SEED + first, 2, 30);
+    }
+}
+
+#[test]
+fn broken_rules_of_loans_are_found() {
+    for (mutant, fault) in [
+        (Mutant::AnyLoanCommits, "without its loan"),
+        (Mutant::LoanOutlivesEpoch, "outlives its epoch"),
+        (Mutant::LaterRequestsIgnored, "during a request"),
+        (Mutant::RequestBeginsInLoan, "during a loan"),
+        (Mutant::LoanCountsFromResponse, "on the primary first"),
+    ] {
+        let Err(Failure { seed, what, .. }) = run_seeds(FIRST_LOAN_SEED, 100, &[mutant]) else {
+            panic!("{mutant:?} is not found");
+        };
+        println!("{mutant:?}, seed {seed}");
+        assert!(what.contains(fault), "{mutant:?}: {what}");
+    }
+}
+
+#[test]
+fn loans_and_requests_take_turns_beside_long_polls() {
+    let is_fair = |seed| {
+        let [request_ms, borrower_ms] = chaos::waits_beside_loans(seed);
+        println!("a request waits {request_ms} ms, a borrower {borrower_ms} ms");
+        request_ms < 1_000 && u128::from(borrower_ms) < crate::timing::FORWARD_PATIENCE.as_millis()
+    };
+    assert!((0..4).all(is_fair));
+    for mutant in [
+        Mutant::WantedLoanStays,
+        Mutant::RequestsNeverHeld,
+        Mutant::YoungPollsAwaited,
+    ] {
+        set(&[mutant]);
+        assert!(!(0..4).all(is_fair), "{mutant:?} is not found");
     }
 }
 
@@ -196,7 +248,12 @@ fn invariants_hold(base: u64, quick_count: u64, nightly_count: u64) -> Counts {
     };
     let mut counts = Counts::new();
     for (what, n) in reports.iter().flat_map(|report| &report.counts) {
-        *counts.entry(what).or_default() += n;
+        let count = counts.entry(what).or_default();
+        *count = if what.starts_with("longest") {
+            *n.max(count)
+        } else {
+            *count + n
+        };
     }
     println!("{count} seeds:");
     for (what, n) in &counts {
@@ -233,7 +290,7 @@ fn a_seed_replays() {
         }
         return;
     }
-    for seed in seeds::choose(3, 20).chain([FIRST_FAR_SEED]) {
+    for seed in seeds::choose(3, 20).chain([FIRST_FAR_SEED, FIRST_LOAN_SEED]) {
         let (a, b) = (chaos::run(seed, false), chaos::run(seed, false));
         assert_eq!(a.expect("holds"), b.expect("holds"), "seed {seed}");
     }

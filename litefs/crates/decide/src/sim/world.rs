@@ -13,6 +13,7 @@ use super::distance::{MESSAGE_LEN, Wires};
 use super::fence::{Answering, Fence};
 use super::gates::Gates;
 use super::invariants::{self, Invariant};
+use super::loans::{Call, Link, Loans, Reply};
 use super::members::{Change, Seating};
 use super::plots::{Moment, Plot, Relief};
 use super::proxy::Request;
@@ -62,6 +63,7 @@ pub(crate) struct Process {
 pub(crate) struct Commits {
     pub(crate) acks: Acks,
     pub(crate) gates: Gates,
+    pub(crate) loans: Loans,
     /// An epoch, and its backlogs of databases with a bound.
     pub(crate) backlogs: (u64, BTreeMap<DbName, Backlog>),
     pub(crate) doubtful: Vec<(DbName, Pos)>,
@@ -145,6 +147,8 @@ pub(crate) struct Delays {
 #[derive(Debug, Clone)]
 pub(crate) enum Message {
     Fence(Fence),
+    LoanCall(Link, Call),
+    LoanReply(Link, Reply),
     Takeover {
         attempt: u64,
         event: Box<takeover::Event>,
@@ -285,6 +289,16 @@ pub(crate) struct Setting {
     pub(crate) is_gated: bool,
     /// Whether all programs raise counters.
     pub(crate) has_counters: bool,
+    pub(crate) forwarding: Forwarding,
+}
+
+/// Whether programs write on replicas, and whether the primary serves requests beside them.
+#[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Forwarding {
+    #[default]
+    Off,
+    Alone,
+    WithRequests,
 }
 
 /// Everything there is.
@@ -754,6 +768,8 @@ impl World {
     fn take_message(&mut self, id: Id, message: Message) {
         match message {
             Message::Fence(fence) => self.asked_to_fence(id, fence),
+            Message::LoanCall(link, call) => _ = self.take_call(id, link, call),
+            Message::LoanReply(link, reply) => _ = self.take_reply(id, link, reply),
             Message::Takeover { attempt, event } => self.takeover_event(id, attempt, *event),
             Message::Accepted { epoch, node, run } => {
                 self.process(id).commits.acks.accepted(node, epoch);
@@ -778,5 +794,6 @@ impl World {
         self.follow(id);
         self.take_in(id);
         self.drive_handoff(id);
+        self.tend_loans(id);
     }
 }

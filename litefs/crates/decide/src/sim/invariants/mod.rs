@@ -4,6 +4,7 @@ mod bounded;
 mod converge;
 mod files_first;
 mod handoff;
+mod loans;
 mod no_commit_lost;
 mod no_silent_fork;
 mod nothing_vanishes;
@@ -37,6 +38,7 @@ pub(crate) fn all() -> Vec<Box<dyn Invariant>> {
         Box::new(no_silent_fork::NoSilentFork::default()),
         Box::new(nothing_vanishes::NothingVanishes),
         Box::new(files_first::FilesFirst::default()),
+        Box::new(loans::Loans),
         Box::new(converge::Converge),
     ]
 }
