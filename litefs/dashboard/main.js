@@ -11,6 +11,7 @@ import { incidentsCard, incidentView } from "./incidents.js";
 import { appended, nodeView } from "./logs.js";
 import { nameOf, nodesView, nodeWith } from "./nodes.js";
 import { headline, overview, TONES, unknownBanner } from "./overview.js";
+import { pagesView } from "./pages.js";
 
 /** @import { Child, State, Status } from "./types.js" */
 
@@ -32,6 +33,7 @@ const VIEWS = {
   databases: (status) => databasesView(state, status),
   incidents: (_, id) => (id ? incidentView(state, id) : incidentsCard(state.incidents)),
   doctor: (status) => findingsCard(status.findings),
+  pages: (status) => pagesView(status),
 };
 
 /** Reads an address such as `#nodes/ID`. Ids need no escapes. */

@@ -123,6 +123,7 @@ export interface Status {
   missing?: { id: string; hostname: string; region: string }[];
   databases: Database[];
   databaseCounts: { all: number; matching: number; behind: number };
+  pages?: { page: string; runs: string; why: string; count: number; forwardedCount: number }[];
 }
 
 export interface Lost {

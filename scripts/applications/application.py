@@ -62,7 +62,6 @@ class Application(ABC):
     language: str
     version: str
     lines: tuple[str, ...] = ()  # the flags of `litefs dev` that the application needs
-    most_round_trips: float = 3  # so much longer may a request take than at the primary
     database = "app.db"
     setup = ""  # a shell command that makes the database, if the application does not
     first_path = "/"  # responds with 200 once the application has started

@@ -10,7 +10,6 @@ from .browser import SITE, Browser, File
 
 class MediaWiki(Application):
     language = "PHP"
-    lines = ("""--set 'proxy.always-forward=["/index.php", "/index.php/*"]'""",)
     database = "wiki.sqlite"
     setup = "cp data/*.sqlite {dir}"
     first_path = "/index.php?title=Special:UserLogin"

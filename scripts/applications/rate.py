@@ -28,7 +28,7 @@ def pages_per_second(browser: Browser, item: Item) -> float:
         page = browser.get(item.path)
         page.find(re.escape(item.text))
         count += 1
-        # A page that ran just before a write is suspected of it for a few requests.
+        # A page runs on the primary until it has shown that it only reads.
         if page.headers["Litefs-Node"] != FAR:
             count, begin, forwarded_count = 0, time.monotonic(), forwarded_count + 1
         if forwarded_count > MAX_FORWARDED_COUNT:

@@ -15,11 +15,6 @@ application = RequestDispatcher("tracker")
 
 class Roundup(Application):
     language, version = "Python", "2.6.0"
-    lines = ("""--set 'proxy.always-forward=["/user"]'""",)
-    # A page that runs on the replica borrows two databases in turn, and commits once. Each loan
-    # comes just after the busy handler's try at 178 ms, and its next try is at 228 ms
-    # (`sqliteDefaultBusyCallback` in main.c). That makes (228 + 228 + 168) / 168 = 3.7 round trips.
-    most_round_trips = 4
     database = "db"
     setup = "cp tracker/db/db {dir}"
 

@@ -12,7 +12,7 @@ from .browser import Browser, File
 
 class Trac(Application):
     language, version = "Python", "1.6"
-    lines = ("""--set 'proxy.always-forward=["/login"]'""", "--files trac/files")
+    lines = ("--files trac/files",)
 
     def install(self) -> None:
         self.bin = pip("trac", f"trac=={self.version}", "setuptools<81")  # for pkg_resources

@@ -29,10 +29,6 @@ WAGTAIL_GRAVATAR_PROVIDER_URL = None
 
 class Wagtail(Application):
     language, version = "Python", "8.0.1"
-    # The editor's first GET sleeps in SQLite's busy handler for 228 ms until it has the loan. Its
-    # commit takes 174 ms, and the majority 95 ms. That makes 497 / 168 = 2.96 round trips. One more
-    # try of the handler would make 3.55.
-    most_round_trips = 3.3
 
     def install(self) -> None:
         self.bin = pip("wagtail", f"wagtail=={self.version}", "django==5.2.19", GUNICORN)

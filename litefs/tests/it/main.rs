@@ -38,6 +38,7 @@ mod limits;
 mod litefs_habits;
 mod litestream;
 mod loan_faults;
+mod loan_reports;
 mod loans;
 mod lockless;
 mod lost;

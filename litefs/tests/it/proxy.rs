@@ -8,6 +8,7 @@ mod detours;
 mod distance;
 mod drains;
 mod gated;
+mod loans;
 mod outages;
 mod primary_only;
 mod protocols;

@@ -27,7 +27,7 @@ pub(crate) fn doctor(node: &Node) -> String {
     String::from_utf8(said.stdout).unwrap()
 }
 
-fn pair(dir: &std::path::Path, kind: &str) -> (Node, Node) {
+pub(crate) fn pair(dir: &std::path::Path, kind: &str) -> (Node, Node) {
     let options = Options {
         keys: format!("write-forwarding: {kind}\n"),
         ..Options::default()
@@ -39,7 +39,7 @@ fn pair(dir: &std::path::Path, kind: &str) -> (Node, Node) {
     (primary, replica)
 }
 
-fn impatient(node: &Node) -> Connection {
+pub(crate) fn impatient(node: &Node) -> Connection {
     let db = node.open("a.db");
     db.busy_timeout(Duration::ZERO).unwrap();
     db

@@ -37,6 +37,7 @@ const FILES: &[(&str, &str)] = files![
     "main.js",
     "nodes.js",
     "overview.js",
+    "pages.js",
     "regions.js",
     "style.css",
     "traffic.js",

@@ -34,6 +34,7 @@ pub mod loans;
 pub mod logs;
 pub mod metrics;
 pub mod openapi;
+pub mod pages;
 mod replica_metrics;
 pub mod routes;
 pub mod server;

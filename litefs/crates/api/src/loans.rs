@@ -17,6 +17,7 @@ use super::error::required;
 use super::routes::{Content, Form, Kind, Need, Route, Table};
 use super::server::blocking;
 use litefs_base::DbName;
+use litefs_decide::loans::lending::Holder;
 use litefs_traces::{self as traces, Wait};
 
 /// Answer of `POST /halt`.
@@ -59,7 +60,7 @@ pub trait LoansApi: Send + Sync + 'static {
     ///
     /// # Errors
     /// `NotPrimary`, `Conflict` if the loan is over.
-    fn renew(&self, db: &DbName, id: &str) -> Result<Loan, NodeError>;
+    fn renew(&self, db: &DbName, id: &str, holder: Holder) -> Result<Loan, NodeError>;
     /// Takes it back; one that is over already is no error.
     ///
     /// # Errors
@@ -89,6 +90,11 @@ pub fn routes(node: Option<Node>) -> Table {
             .required("id", "the loan")
             .optional("renew", "`true` extends the loan")
             .of(Form::Flag)
+            .optional("node", "with `renew`, the name of the borrower")
+            .optional(
+                "process",
+                "with `renew`, the process that keeps the database",
+            )
             .may_fail(423, "Another program writes the database.")
             .to(lend),
         Route::delete("/halt", Need::Node, Kind::Loan)
@@ -117,6 +123,8 @@ struct LoanQuery {
     id: Option<String>,
     #[serde(default)]
     renew: bool,
+    node: Option<String>,
+    process: Option<String>,
 }
 
 impl LoanQuery {
@@ -126,6 +134,13 @@ impl LoanQuery {
             required(self.id, "id")?,
         ))
     }
+}
+
+/// Makes a name from another node fit for a log and a terminal.
+fn printable(name: Option<&str>) -> Option<String> {
+    const MAX_CHAR_COUNT: usize = 128;
+    let chars = name?.chars().filter(|c| !c.is_control());
+    Some(String::from_iter(chars.take(MAX_CHAR_COUNT))).filter(|it| !it.is_empty())
 }
 
 /// Does the work of a request as a span in the borrower's trace.
@@ -144,9 +159,13 @@ async fn lend(
     headers: HeaderMap,
 ) -> Result<Json<Loan>, NodeError> {
     let is_renewal = query.renew;
+    let holder = Holder {
+        node: printable(query.node.as_deref()),
+        process: printable(query.process.as_deref()),
+    };
     let (db, id) = query.read()?;
     let lend = move || match is_renewal {
-        true => node.renew(&db, &id),
+        true => node.renew(&db, &id, holder),
         false => traced("lend", headers, || node.lend(&db, &id)),
     };
     blocking(lend).await.map(Json)

@@ -23,6 +23,7 @@ use super::summary::{Choice, Counters, DbCounts, Pick, Reading};
 use super::verdict::Verdict;
 use litefs_base::entries::EntryStatus;
 use litefs_base::illness::{HeldOutput, Illness};
+use litefs_decide::loans::lending::BlockingLoan;
 
 /// How the primary is found.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -148,6 +149,9 @@ pub struct NodeStatus {
     /// For how long all requests to its proxy have failed, in milliseconds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub failing_for_ms: Option<u64>,
+    /// The databases that it has lent, and for which writers have waited too long.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub blocking_loans: Vec<BlockingLoan>,
     /// Whether it drains before a stop.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_draining: bool,
@@ -244,6 +248,9 @@ pub struct NodeStatus {
     /// With `detail=summary`: what it has counted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub counters: Option<Counters>,
+    /// With `detail=summary`: the pages that its program has served most.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub pages: Vec<crate::pages::BusyPage>,
 }
 
 /// The diverged transactions of one database that a node keeps.
@@ -399,6 +406,9 @@ pub struct Status {
     /// With `detail=summary`: how many there are.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub database_counts: Option<DbCounts>,
+    /// With `detail=summary`: the busiest pages of all nodes that respond.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub pages: Vec<crate::pages::BusyPage>,
 }
 
 impl Status {
@@ -460,6 +470,9 @@ pub struct NodeRow {
     /// For how long all requests to its proxy have failed, in milliseconds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub failing_for_ms: Option<u64>,
+    /// The databases that it has lent, and for which writers have waited too long.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub blocking_loans: Vec<BlockingLoan>,
     /// Whether it drains before a stop.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_draining: bool,

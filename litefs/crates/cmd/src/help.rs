@@ -22,6 +22,7 @@ const EXAMPLES: &[(&str, &[&str])] = &[
     ("export", &["export --name app.db /backup/app.db"]),
     ("import", &["import --name app.db old.db"]),
     ("status", &["status --watch", "status --url http://node2:20202 --json"]),
+    ("pages", &["pages", "pages --json"]),
     ("incidents", &["incidents", "incidents show 3fa9c21e --markdown"]),
     ("incidents list", &["incidents list --json"]),
     ("incidents show", &["incidents show 3fa9c21e"]),
@@ -70,7 +71,7 @@ const EXAMPLES: &[(&str, &[&str])] = &[
 const GROUPS: &[(&str, &[&str])] = &[
     ("Begin", &["dev", "init", "doctor"]),
     ("Run a node and its programs", &["mount", "run", "link", "wait", "changes"]),
-    ("Watch", &["status", "dashboard", "incidents", "cost"]),
+    ("Watch", &["status", "dashboard", "pages", "incidents", "cost"]),
     ("Copy and restore data", &["import", "export", "backup", "restore", "branch", "verify", "lost"]),
     ("Change the cluster", &["cluster", "handoff", "promote", "drain", "secret", "token"]),
     ("Other", &["bench", "version", "completions"]),

@@ -33,6 +33,7 @@ mod lost;
 mod mount;
 mod node_process;
 mod output;
+mod pages;
 mod recover;
 mod run;
 mod scribe;
@@ -76,6 +77,7 @@ enum Command {
     Restore(backup::restore::Args),
     Branch(backup::branch::Args),
     Status(status::Args),
+    Pages(pages::Args),
     Incidents(incidents::Args),
     Cluster(cluster::Args),
     Cost(cost::Args),
@@ -154,6 +156,7 @@ pub fn main(args: impl IntoIterator<Item = OsString>, node: RunNode) -> i32 {
         Command::Restore(args) => backup::restore::run(&args),
         Command::Branch(args) => backup::branch::run(&args),
         Command::Status(args) => block_on(status::run(&args)),
+        Command::Pages(args) => block_on(pages::run(&args)),
         Command::Incidents(args) => block_on(incidents::run(&args)),
         Command::Cluster(args) => block_on(cluster::run(&args)),
         Command::Cost(args) => cost::run(&args),

@@ -154,6 +154,7 @@ pub(crate) struct Proxy {
     pub debug: Option<Flag>,
     pub passthrough: Option<Vec<String>>,
     pub always_forward: Option<Vec<String>>,
+    pub local: Option<Vec<String>>,
     pub session_cookies: Option<Vec<String>>,
     pub retry_on_primary: Option<Vec<Number<u16>>>,
     pub(crate) primary_redirect_timeout: Option<GoDuration>,

@@ -71,6 +71,7 @@ pub const KEYS: &[&str] = &[
     "proxy.debug",
     "proxy.passthrough",
     "proxy.always-forward",
+    "proxy.local",
     "proxy.session-cookies",
     "proxy.retry-on-primary",
     "proxy.primary-redirect-timeout",

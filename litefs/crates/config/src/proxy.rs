@@ -63,6 +63,8 @@ pub struct ProxyRouting {
     pub passthrough: Vec<PathPattern>,
     /// Paths whose reads go to the primary, too.
     pub always_forward: Vec<PathPattern>,
+    /// Paths whose reads and sockets stay on the client's node.
+    pub local: Vec<PathPattern>,
     /// Cookies whose sessions live in one node's program.
     pub session_cookies: Vec<PathPattern>,
     /// Statuses of a replica's program after which the primary gets the read.
@@ -142,6 +144,7 @@ impl Proxy {
         let redirect = redirect(file.redirect.as_deref())?;
         let passthrough = patterns("proxy.passthrough", file.passthrough)?;
         let always_forward = patterns("proxy.always-forward", file.always_forward)?;
+        let local = patterns("proxy.local", file.local)?;
         let session_cookies = session_cookies(file.session_cookies)?;
         let retry_on_primary = statuses(
             (file.retry_on_primary).map(|list| list.iter().map(|number| number.0).collect()),
@@ -189,6 +192,7 @@ impl Proxy {
             routing: ProxyRouting {
                 passthrough,
                 always_forward,
+                local,
                 session_cookies,
                 retry_on_primary,
             },

@@ -104,8 +104,10 @@ checks! {
     SILENT_PROGRAM "program-not-listening" Danger
         "This node's program serves no request.";
     WRITING_READS "gets-that-write" Warning
-        "Each replica has to learn such a path after its start. The first request is slow, or runs \
-         there and again on the primary.";
+        "Until the proxy has learned such a path, its requests run on the replica and again on the \
+         primary.";
+    FAR_PAGES "pages-stay-far" Warning
+        "Each visitor in another region waits for a round trip to the primary.";
     FAILED_WRITE "failed-write" Danger
         "The write did not take place. A visitor may have got a page that looks right.";
     SLOW_LOCKS "slow-locks" Warning
@@ -136,6 +138,8 @@ checks! {
         "Without `background`, an entry of exec must end before the next one starts.";
     HELD_OUTPUT "held-output" Danger
         "Clients of this node wait, and then get 502 or 503.";
+    BLOCKING_LOAN "blocking-loan" Danger
+        "Writes of that database wait on all other nodes, and then fail.";
     NO_PAGES "no-pages" Danger
         "Visitors of this node get errors, or no response.";
     OTHER_CLUSTER "other-cluster" Danger

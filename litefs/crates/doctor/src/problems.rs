@@ -112,6 +112,7 @@ pub(crate) fn problems(status: &Status) -> Vec<Found<'_>> {
         found.extend(failing_workers(row));
         found.extend(waiting_entry(status, row));
         found.extend(held_output(status, row));
+        found.extend(blocking_loans(status, row));
         found.extend(no_pages(status, row));
         found.extend(damaged(row));
         found.extend(lagging(status, row));
@@ -283,6 +284,18 @@ fn held_output<'a>(status: &Status, row: &'a NodeRow) -> Option<Found<'a>> {
     let found = found.checked_as(checks::HELD_OUTPUT);
     let found = found.down_if(row.role == NodeRole::Primary);
     Some(found.since(before(status, Some(held.for_ms))))
+}
+
+/// Finds the borrowers that keep a database of the primary in `row`.
+fn blocking_loans<'a>(status: &'a Status, row: &'a NodeRow) -> impl Iterator<Item = Found<'a>> {
+    row.blocking_loans.iter().map(|loan| {
+        let advice = "end its transaction or its halt lock, or stop that process";
+        let borrower = rows(status, |it| loan.holder.node.as_deref() == Some(name(it)));
+        let mut found = Found::new("blocking-loan", loan.to_string(), advice).on(&borrower);
+        found.databases.push(loan.database.clone());
+        let found = found.checked_as(checks::BLOCKING_LOAN);
+        found.since(before(status, Some(loan.for_ms)))
+    })
 }
 
 /// Finds a node whose visitors get only errors, unless another problem is the cause.

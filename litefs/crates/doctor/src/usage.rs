@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::{Finding, checks, some_of};
+use litefs_api::pages::is_words;
 use litefs_base::DbName;
 use litefs_config::{Proxy, Resolved};
 
@@ -18,6 +19,8 @@ pub struct Usage {
     pub is_program_silent: bool,
     /// Paths whose reads could not write on this replica, and wrote on the primary.
     pub writing_paths: Vec<String>,
+    /// The names of busy pages that stay on this primary, because each run meets a commit.
+    pub far_pages: Vec<String>,
     /// The database and the program of a write that has failed on this node, as far as known.
     pub failed_write: Option<(Option<DbName>, Option<String>)>,
     /// How many reads have failed here and worked on the primary with equal databases, and the path
@@ -45,10 +48,7 @@ pub fn check(config: &Resolved, usage: &Usage) -> Vec<Finding> {
             "On that node, run `litefs lost list`. Export what you need, and then discard the entry.",
         )
     });
-    let of_proxy = config
-        .proxy
-        .iter()
-        .flat_map(|proxy| proxied(config, proxy, usage));
+    let of_proxy = config.proxy.iter().flat_map(|proxy| proxied(proxy, usage));
     let failed = (usage.failed_write.as_ref())
         .map(|(db, program)| super::writes::failed(config, db.as_ref(), program.as_deref()));
     let found = [rollback, diverged, failed].into_iter().chain(of_proxy);
@@ -67,7 +67,7 @@ fn names(databases: &[DbName]) -> String {
     some_of(databases.iter().map(DbName::as_str))
 }
 
-fn proxied(config: &Resolved, proxy: &Proxy, usage: &Usage) -> [Option<Finding>; 5] {
+fn proxied(proxy: &Proxy, usage: &Usage) -> [Option<Finding>; 6] {
     let names_one = usage.databases.iter().any(|db| proxy.databases.matches(db));
     let wrong_db = usage.databases.first().filter(|_| !names_one).map(|first| {
         checks::WRONG_PROXY_DB.found(
@@ -85,30 +85,30 @@ fn proxied(config: &Resolved, proxy: &Proxy, usage: &Usage) -> [Option<Finding>;
              program's errors in the node's log.",
         )
     });
-    let forward = |path| format!("Add `always-forward: [{:?}]` under proxy.", pattern(path));
     let patterns = BTreeSet::from_iter(usage.writing_paths.iter().map(|path| pattern(path)));
     let patterns = Vec::from_iter(patterns);
     let writing = (!patterns.is_empty()).then(|| {
         let paths = patterns.join(", ");
-        let fix = format!("Add `always-forward: {patterns:?}` under proxy.");
-        match config.write_forwarding.is_on() {
-            true => checks::WRITING_READS.found(
-                format!("a GET of {paths} made several commits on a replica, at a round trip each"),
-                fix,
-            ),
-            false => checks::WRITING_READS.found(
-                format!("a GET of {paths} failed on a replica, and worked on the primary"),
-                fix + " If any page may write, add `write-forwarding: sqlite`.",
-            ),
-        }
+        checks::WRITING_READS.found(
+            format!("a GET of {paths} failed on a replica, and worked on the primary"),
+            forward(&patterns) + " If any page may write, add `write-forwarding: sqlite`.",
+        )
+    });
+    let far = (!usage.far_pages.is_empty()).then(|| {
+        let pages = some_of(usage.far_pages.iter().map(String::as_str));
+        checks::FAR_PAGES.found(
+            format!("busy pages stay on the primary, because each run meets a commit: {pages}"),
+            "If such a page only reads, add its path to proxy.local. If it writes, add it to \
+             proxy.always-forward. `litefs pages` shows where all pages run.",
+        )
     });
     let sockets =
         usage.socket_path.as_deref().map(|path| {
             checks::REPLICA_SOCKETS.found(
             format!("the program on a replica serves WebSockets at {}", pattern(path)),
-            forward(path)
+            forward(&[pattern(path)])
                 + " If the program keeps documents in memory, add `if-primary: true` to its entry \
-                   in exec. If these sockets only listen, ignore this check.",
+                   in exec. If these sockets only listen, add their path to proxy.local.",
         )
         });
     // One such read may have run just before a commit arrived.
@@ -119,20 +119,25 @@ fn proxied(config: &Resolved, proxy: &Proxy, usage: &Usage) -> [Option<Finding>;
             pattern(path)
         ))
     });
-    [wrong_db, silent, writing, sockets, differing]
+    [wrong_db, silent, writing, far, sockets, differing]
 }
 
-/// Returns a pattern for a path. It drops all but the first segment, which may hold a key.
+/// Advises to forward these patterns, but never the whole site.
+fn forward(patterns: &[String]) -> String {
+    match patterns.iter().any(|pattern| pattern == "/*") {
+        true => "Add the paths to proxy.always-forward.".to_owned(),
+        false => format!("Add `always-forward: {patterns:?}` under proxy."),
+    }
+}
+
+/// Returns a pattern for a path. A path may hold a key, so only the words of its first segment stay.
 pub fn pattern(path: &str) -> String {
-    const MAX_SEGMENT_LEN: usize = 24;
     let path = path.trim_start_matches('/');
     let (first, rest) = path.split_once('/').map_or((path, ""), |(a, _)| (a, "/*"));
-    let is_plain = |c: char| c.is_ascii_alphanumeric() || "-_.".contains(c);
-    let word = first.trim_end_matches(|c: char| c.is_ascii_digit());
-    match first.len() <= MAX_SEGMENT_LEN && first.chars().all(is_plain) {
-        true if word != first && rest.is_empty() => format!("/{word}*"),
-        true => format!("/{first}{rest}"),
-        false => "/*".to_owned(),
+    match first.trim_end_matches(|c: char| c.is_ascii_digit()) {
+        _ if is_words(first) => format!("/{first}{rest}"),
+        word if is_words(word) => format!("/{word}*{rest}"),
+        _ => "/*".to_owned(),
     }
 }
 
@@ -148,6 +153,8 @@ mod tests {
             ("/issue31", "/issue*"),
             ("/reset/secret-token", "/reset/*"),
             ("/0123456789abcdef0123456789abcdef", "/*"),
+            ("/k7Qx2LmZ9vT4bWn8RcYp-", "/*"),
+            ("/%C3%BCber/uns", "/%C3%BCber/*"),
             ("/a`b\"", "/*"),
         ] {
             assert_eq!(pattern(path), expected);

@@ -380,7 +380,7 @@ impl fuse::Volume for LiteVolume {
         }
         // The hook is missing while the node starts.
         let loans = self.store.loans.get().ok_or(Errno::EAGAIN)?;
-        loans.lock_opened(&db);
+        loans.lock_opened(&db, request.caller.pid);
         Ok(MARK_LOCK)
     }
 
@@ -451,7 +451,10 @@ impl fuse::Volume for LiteVolume {
         let wants_to_write = request.kind == LockKind::Exclusive && request.range.overlaps(WRITE);
         wants_to_write
             && request.pid != std::process::id()
-            && (self.owner_by(path, "-shm")).is_some_and(|db| !db.is_writable())
+            && (self.owner_by(path, "-shm")).is_some_and(|db| {
+                !db.is_writable()
+                    || (self.store.loans.get()).is_some_and(|it| it.follows_writers(&db))
+            })
     }
 
     fn before_lock(&self, path: &Path, request: &LockRequest) -> Result<(), Errno> {

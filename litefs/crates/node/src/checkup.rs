@@ -160,6 +160,7 @@ impl Checker {
                 .unheard_target
                 .is_some_and(|target| !host::listens(&target)),
             writing_paths: seen.writing_paths,
+            far_pages: seen.far_pages,
             differing: seen.differing,
             failed_write: self.refusals.failed_write().map(|it| (it.db, it.program)),
             socket_path: seen.socket_path,

@@ -7,6 +7,7 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use tokio::sync::watch;
 
+use litefs_api::conduct::PROBE_DB;
 use litefs_base::illness::{HeldOutput, Illness};
 use litefs_base::{Changes, DatabaseFilter, DbName, chain};
 use litefs_cluster::election::Election;
@@ -57,7 +58,7 @@ impl ProxyNode for Proxied {
             hostname: self.node.hostname.clone(),
             region: self.region.clone(),
             forwards_writes: self.node.role.forwards_writes,
-            sees_refused_writes: self.refusals.is_tracing(),
+            pages_file: self.ports.data_dir.pages(),
         }
     }
 
@@ -67,35 +68,22 @@ impl ProxyNode for Proxied {
     }
 
     fn commit_count(&self) -> u64 {
-        self.node.role.commit_count.load(Ordering::Acquire)
+        // `litefs dev` writes its probe all the time.
+        let probe = PROBE_DB.get().and_then(|name| self.ports.store.get(name));
+        let of_probe = probe.map_or(0, |db| db.activity().commit_count.load(Ordering::Acquire));
+        (self.node.role.commit_count.load(Ordering::Acquire)).saturating_sub(of_probe)
     }
 
     fn write_attempts(&self) -> WriteAttempts {
         let latest = self.refusals.latest();
         WriteAttempts {
             began_at: latest.began_at,
-            refused_at: latest.refused_at,
-            repeated_at: latest.repeated_at,
-            granted_at: latest.granted_at,
-            waiting_since: latest.waiting_since,
             is_outsiders_turn: latest.is_outsiders_turn,
         }
     }
 
-    fn next_write_attempt(&self) -> Waiting {
-        Box::pin(self.refusals.noted.clone().notified_owned())
-    }
-
-    fn note_repeated(&self) {
-        self.refusals.note_repeated();
-    }
-
-    fn make_writable(
-        &self,
-        all: &DatabaseFilter,
-        only: Option<&DbName>,
-    ) -> BoxFuture<'_, Option<Arc<()>>> {
-        Box::pin(self.borrower.prepare(all, only))
+    fn make_writable(&self, m: &hyper::Method, t: &str) -> BoxFuture<'_, Option<Box<dyn Send + Sync>>> { let p = self.borrower.prepare(m, t);
+        Box::pin(async { Some(Box::new(p.await) as _) })
     }
 
     fn cluster_id(&self) -> Option<String> {

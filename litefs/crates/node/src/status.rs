@@ -180,6 +180,8 @@ impl Desk {
             programs: self.ports.condition().entries.list(),
             held_output: self.ports.condition().held_output(),
             failing_for_ms: failing_for.map(millis),
+            blocking_loans: (self.ports.store.loans.get())
+                .map_or_else(Vec::new, |it| it.blocking()),
             is_draining: self.ports.condition().is_draining()
                 || self.election.iter().any(|e| e.is_leaving()),
             lag_ms: lag.map(i64::unsigned_abs),
@@ -239,6 +241,10 @@ impl Desk {
             members_heard_ms_ago: self.members_heard_ms_ago(),
             database_count: pick.map(|_| self.ports.store.matching(|db| db.pos().txid.0 > 0).len()),
             counters: (detail == Detail::Summary).then(|| self.counters()),
+            pages: match detail {
+                Detail::Summary => self.front.busiest_pages(),
+                _ => Vec::new(),
+            },
         }
     }
 }
@@ -341,7 +347,9 @@ impl Desk {
         };
         let from_primary =
             (detail == Detail::Summary).then(|| summary::trips_of_primary(&own, &answers));
+        let pages = summary::busiest_pages(&own, &answers);
         let mut status = put_together(own, answers);
+        status.pages = pages;
         status.findings.take_if(|_| !detail.has_findings());
         for row in &mut status.nodes {
             row.round_trip_ms = trips.get(&row.node.id).copied().map(millis);
@@ -567,6 +575,7 @@ fn put_together(own: NodeStatus, answers: Vec<Answer>) -> Status {
         nodes,
         databases,
         database_counts: None,
+        pages: Vec::new(),
     };
     status.findings = Some(doctor::cluster::check(&status, &heard));
     status
@@ -607,6 +616,7 @@ fn members_of(
                 programs: status.programs.clone(),
                 held_output: status.held_output.clone(),
                 failing_for_ms: status.failing_for_ms,
+                blocking_loans: status.blocking_loans.clone(),
                 is_draining: status.is_draining,
                 error: None,
                 local: status.local.clone(),

@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 use super::Front;
 use super::confirmed;
 use super::freshness::{self, Confirm, PositionsReply};
+use super::learning::{Learner, Report, Verdicts};
 use super::nodes::Nodes;
 use super::port::Primary;
 use super::positions::{Positions, Wanted};
@@ -31,6 +32,7 @@ const MAX_TIMEOUT: Duration = Duration::from_secs(3600);
 struct Desk {
     positions: Arc<Positions>,
     nodes: Arc<Nodes>,
+    learner: Option<Arc<Learner>>,
 }
 
 /// Declares the routes.
@@ -38,6 +40,7 @@ pub fn routes(front: Option<&Front>) -> Table {
     let desk = front.map(|front| Desk {
         positions: front.positions.clone(),
         nodes: front.nodes.clone(),
+        learner: front.proxy.as_ref().map(|proxy| proxy.learner.clone()),
     });
     let routes = [
         Route::get("/v1/wait", Need::Observer, Kind::Subscription)
@@ -76,6 +79,11 @@ pub fn routes(front: Option<&Front>) -> Table {
                 "copy the field `list` from the last response, to get only what has changed",
             )
             .to(positions_route),
+        Route::post("/v1/routing", Need::Node, Kind::Query)
+            .does("exchanges a replica's report for the table of pages")
+            .see("internals/formats/pages.md")
+            .required("report", "the report, as JSON")
+            .to(pages_route),
     ];
     Table::new(desk, routes)
 }
@@ -115,7 +123,24 @@ async fn positions_route(
     let list = own.ok_or_else(|| NodeError::NotPrimary {
         primary: desk.positions.node.primary_hostname(),
     })?;
-    Ok(Json(list.into()))
+    let mut reply = PositionsReply::from(list);
+    reply.pages = desk.learner.map(|learner| learner.version());
+    Ok(Json(reply))
+}
+
+#[derive(Deserialize)]
+struct PagesQuery {
+    report: Option<String>,
+}
+
+async fn pages_route(
+    State(desk): State<Desk>,
+    Query(query): Query<PagesQuery>,
+) -> Result<Json<Verdicts>, NodeError> {
+    let report = serde_json::from_str::<Report>(&required(query.report, "report")?);
+    let report = report.map_err(|error| bad("report", error.to_string()))?;
+    let no_proxy = || bad("report", "this node has no proxy".into());
+    Ok(Json(desk.learner.ok_or_else(no_proxy)?.hear(&report)))
 }
 
 #[derive(Deserialize)]

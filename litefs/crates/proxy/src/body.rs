@@ -14,9 +14,9 @@ use parking_lot::Mutex;
 use tokio::time::{Instant, Sleep};
 
 use super::hold::{self, Held};
+use super::learning::Run;
 use super::outflow::Outflow;
 use super::port::InFlight;
-use super::read_ahead::ReadAhead;
 use super::requests::Running;
 use super::server::Busy;
 use litefs_net::allowance::{Claim, NARROW_LEN, Part};
@@ -317,7 +317,8 @@ pub(super) struct AnswerBody {
     busy: Option<Busy>,
     _in_flight: Option<InFlight>,
     /// Keeps databases on this node: a program may write until its response ends.
-    pub(super) databases: Option<Arc<()>>,
+    pub(super) databases: Option<Box<dyn Send + Sync>>,
+    pub(super) run: Option<Box<Run>>,
     running: Option<Running>,
     memory: Vec<Part>,
     map_trailers: Option<fn(&HeaderMap) -> HeaderMap>,
@@ -329,16 +330,16 @@ enum Kind {
     /// The body has failed, and the next poll says so.
     Broken(Option<BodyError>),
     Ours(Option<Bytes>),
-    Theirs(ReadAhead),
+    Theirs(Incoming),
     /// The body of this node's program, while it is held.
-    Held(Box<Held<ReadAhead>>),
+    Held(Box<Held<Incoming>>),
     /// A long body that is complete otherwise.
     Flowing(Outflow<AnswerBody>),
 }
 
 impl AnswerBody {
     /// What another server sends.
-    pub(super) fn theirs(body: ReadAhead, in_flight: Option<InFlight>) -> AnswerBody {
+    pub(super) fn theirs(body: Incoming, in_flight: Option<InFlight>) -> AnswerBody {
         AnswerBody {
             kind: Kind::Theirs(body),
             _in_flight: in_flight,
@@ -353,6 +354,7 @@ impl AnswerBody {
             kind: Kind::Ours((!text.is_empty()).then_some(text)),
             _in_flight: None,
             databases: None,
+            run: None,
             running: None,
             memory: Vec::new(),
             map_trailers: None,
@@ -363,7 +365,7 @@ impl AnswerBody {
     }
 
     /// Holds the body of the program. An upgrade has none, but its head waits too.
-    pub(super) fn hold(&mut self, hold: hold::Hold) -> Box<Held<ReadAhead>> {
+    pub(super) fn hold(&mut self, hold: hold::Hold) -> Box<Held<Incoming>> {
         let source = match std::mem::replace(&mut self.kind, Kind::Ours(None)) {
             Kind::Theirs(body) => Some(body),
             other => {
@@ -375,7 +377,7 @@ impl AnswerBody {
     }
 
     /// Takes back the result of [`hold`](AnswerBody::hold), once the head may leave.
-    pub(super) fn release(&mut self, held: Box<Held<ReadAhead>>) {
+    pub(super) fn release(&mut self, held: Box<Held<Incoming>>) {
         if !held.is_end_stream() {
             self.kind = Kind::Held(held);
         }

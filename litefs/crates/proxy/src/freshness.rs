@@ -14,6 +14,7 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Semaphore;
 
+use super::learning::Learner;
 use super::links::SendError;
 use super::moment::Moment;
 use super::nodes::Nodes;
@@ -55,6 +56,9 @@ pub(super) struct PositionsReply {
     /// The other databases are where the list of `since` has them.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) is_partial: bool,
+    /// The version of the table of pages, if the primary has one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) pages: Option<u64>,
 }
 
 impl From<List> for PositionsReply {
@@ -66,6 +70,7 @@ impl From<List> for PositionsReply {
             moment: Some(list.moment),
             list: list.name,
             is_partial: list.is_partial,
+            pages: None,
         }
     }
 }
@@ -132,6 +137,7 @@ pub(super) struct Confirm {
     open: Arc<Semaphore>,
     /// Order: before the locks of the databases.
     proof: Mutex<Proof>,
+    learner: Option<Arc<Learner>>,
 }
 
 /// How old this node is at most.
@@ -226,11 +232,14 @@ impl Confirm {
             last: tokio::sync::Mutex::default(),
             open: Arc::new(Semaphore::new(OVERLAP as usize)),
             proof: Mutex::default(),
+            learner: None,
         }
     }
 
-    /// Asks about all databases whenever the primary finds the filter misnamed.
-    pub(super) fn or_all(mut self) -> Confirm {
+    /// Asks about all databases whenever the primary finds the filter misnamed, and passes the
+    /// version of its table of pages on.
+    pub(super) fn for_proxy(mut self, learner: Arc<Learner>) -> Confirm {
+        self.learner = Some(learner);
         self.path.push_str("&or_all=true");
         self.wanted.or_all = true;
         self
@@ -372,7 +381,7 @@ impl Confirm {
         let path = path.parse().ok()?;
         let mut tries = 0;
         let answer = loop {
-            match self.nodes.get(peer, &path).await {
+            match self.nodes.ask(peer, hyper::Method::GET, &path).await {
                 Ok(answer) => break answer,
                 // The connection was kept by us alone.
                 Err(SendError::Broken(_)) if tries < TRIES => tries += 1,
@@ -384,6 +393,7 @@ impl Confirm {
         }
         let body = read_body(answer, MAX_ANSWER_LEN).await.ok()?;
         let reply: PositionsReply = serde_json::from_slice(&body).ok()?;
+        (self.learner.iter()).for_each(|it| it.note_version(reply.pages));
         let mut token = Token::default();
         for text in &reply.positions {
             token.merge(Token::parse(text, None).ok()?);

@@ -3,6 +3,7 @@
 use std::net::IpAddr;
 
 use hyper::header::{self, HeaderName, HeaderValue};
+use hyper::http::uri::PathAndQuery;
 use hyper::{HeaderMap, Version};
 
 use super::{caching, cors, forwarded, headers};
@@ -16,6 +17,8 @@ use litefs_traces::Context;
 #[must_use]
 pub fn check_headers(request: Vec<(HeaderName, HeaderValue)>) -> bool {
     let request = HeaderMap::from_iter(request);
+    let urls = (request.values()).filter_map(|it| PathAndQuery::try_from(it.as_bytes()).ok());
+    urls.for_each(|url| check_url(&url));
     let mut passed = request.clone();
     headers::strip_hop_by_hop(&mut passed);
     for name in [
@@ -38,4 +41,15 @@ pub fn check_headers(request: Vec<(HeaderName, HeaderValue)>) -> bool {
     cors::allow(&request, &mut passed);
     let _ = caching::is_shared(&request, &passed, 0);
     headers::fault(Version::HTTP_11, &request, false).is_none()
+}
+
+/// Panics unless a URL has a few shapes that all differ, and a short name.
+pub(crate) fn check_url(url: &PathAndQuery) {
+    let keys = Vec::from_iter(
+        crate::learning::Shapes::of(url, false)
+            .all()
+            .map(|it| it.key),
+    );
+    assert!(keys.len() <= 17 && (0..keys.len()).all(|at| !keys[..at].contains(&keys[at])));
+    assert!(litefs_api::pages::name("GET", url.path(), url.query()).len() < 4200);
 }

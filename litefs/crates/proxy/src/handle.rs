@@ -3,15 +3,14 @@
 //!
 //! ```text
 //! passthrough ─────────────────────────────────────────────▶ program
-//! read ─▶ is this node current enough? ──yes───────────────▶ program
+//! local read ─▶ is this node current enough? ──yes─────────▶ program
 //!             └─no, and waiting did not help─┐
-//! write ─▶ is this node primary? ──yes───────┼─────────────▶ program
+//! other ─▶ is this node primary? ──yes───────┼─────────────▶ program
 //!             └─no───────────────────────────┴▶ primary's node ─▶ its program
 //! ```
 //!
-//! `current` has the waits of a read. `start`, `detour` and `home` have the other reasons for which
-//! a request goes to another node, and `relay` sends it there. `writing` finds the reads that write.
-//! `issue` makes the token.
+//! `rules` says which reads are local, and `current` has their waits. `start` and `detour` take
+//! reads to other nodes, and `relay` sends a request there. `issue` makes the token.
 //!
 //! Invariants:
 //! - INV-PROXY-1: a request that may change something reaches a program at most once. The proxy
@@ -26,20 +25,18 @@
 mod current;
 mod detour;
 mod held;
-mod home;
 mod issue;
 mod pages;
 mod relay;
 mod sightings;
 mod start;
-mod writing;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use hyper::body::Incoming;
-use hyper::header::HeaderValue;
+use hyper::header::{CONTENT_TYPE, HeaderValue};
 use hyper::{Method, Request, Response, StatusCode};
 
 use self::current::Current;
@@ -57,19 +54,19 @@ use super::health::Health;
 use super::hold::Hold;
 use super::inbound::{Detour, Inbound};
 use super::last::Last;
+use super::learning::{Learner, Routed, Shapes};
 use super::links::SendError;
 use super::nodes::Nodes;
 use super::port::{Identity, Primary, ProxyNode};
 use super::positions::Positions;
 use super::program::Program;
-use super::read_ahead::ReadAhead;
 use super::recent::{Newest, Recent};
-use super::rules::{self, Class};
+use super::rules::{self, Asked, Class, Place, Why};
 use super::token::Token;
 use super::{cookies, cors, grpc, requests, sessions, spans, upgrade};
 use litefs_base::DbName;
 use litefs_base::timeouts::TARGET_PATIENCE;
-use litefs_config::{self as config, Consistency, PathPattern, Redirect};
+use litefs_config::{self as config, Consistency, Redirect};
 use litefs_net::as_last;
 use litefs_traces as traces;
 
@@ -108,8 +105,7 @@ pub(super) struct Proxy {
     have_programs_started: AtomicBool,
     /// Whether this node's program has answered a request since the node's start.
     has_program_answered: AtomicBool,
-    learned: detour::Learned,
-    writing: writing::Writing,
+    pub(super) learner: Arc<Learner>,
     observer: sightings::Observer,
     texts: Texts,
 }
@@ -124,7 +120,7 @@ struct Texts {
 
 /// What became of a request that this node's program should answer.
 enum Local {
-    Answered(Response<ReadAhead>),
+    Answered(Response<Incoming>),
     /// The program does not answer. The client gets an error, or the primary's response.
     Failed(Answer),
     /// This node is not primary any more, and the program has not seen the request.
@@ -137,18 +133,13 @@ enum Reason {
     Passthrough,
     /// This node is current enough. The primary could answer too.
     Current,
-    /// The request's session lives here, and this node is current enough.
-    Home,
     /// This node is the primary, and has to be so when the request is sent.
     Primary,
 }
 
 /// What is answered.
 enum Kind {
-    Write {
-        /// The node answers as the home of a session, and need not be the primary.
-        is_at_home: bool,
-    },
+    Write,
     Read {
         /// Where this node was when an `eventual` read began. Such a read gets a cookie only if the
         /// node has moved since. The client of any other read is to find on any node what it saw.
@@ -163,6 +154,7 @@ impl Proxy {
         nodes: Arc<Nodes>,
     ) -> Proxy {
         let allowance = positions.node.allowance();
+        let learner = Learner::new(positions.clone());
         Proxy {
             node: positions.node.clone(),
             me: positions.node.identity(),
@@ -175,7 +167,7 @@ impl Proxy {
                     config.databases.clone(),
                     config.only.clone(),
                 )
-                .or_all(),
+                .for_proxy(learner.clone()),
             ),
             program: Program::new(config.target.authority().clone(), &allowance),
             config,
@@ -186,8 +178,7 @@ impl Proxy {
             pages: pages::Pages::default(),
             have_programs_started: AtomicBool::new(false),
             has_program_answered: AtomicBool::new(false),
-            learned: detour::Learned::default(),
-            writing: writing::Writing::default(),
+            learner,
             texts: Texts::default(),
         }
     }
@@ -199,6 +190,12 @@ impl Proxy {
     /// Asks the primary where it is, if it is another node. Returns false if none answers.
     pub(super) async fn look_at_primary(&self) -> bool {
         self.node.primary() == Primary::Here || self.confirm.ask(Instant::now()).await.is_some()
+    }
+
+    /// Brings the table of pages up to date, and stores it.
+    pub(super) async fn share_pages(&self) {
+        let _ = tokio::time::timeout(super::WARM, self.learner.share(&self.nodes)).await;
+        self.learner.store();
     }
 
     /// Answers a client.
@@ -213,38 +210,36 @@ impl Proxy {
             Err(answer) => return as_last(*answer),
         };
         let started = inbound.started;
-        let passthrough = match self.config.is_primary_only {
-            true => &[][..],
-            false => &self.config.routing.passthrough,
-        };
-        let class = self.classify(&mut inbound, passthrough);
-        let unanswered = (class != Class::Health).then(|| self.requests.note_client(started));
-        let running = (class != Class::Health).then(|| {
+        let why = self.route(&mut inbound, false);
+        let unanswered = (why != Why::Health).then(|| self.requests.note_client(started));
+        let running = (why != Why::Health).then(|| {
             spans::begin(&mut inbound);
             self.requests.run(inbound.is_endless())
         });
-        let has_memory = class == Class::Health || inbound.take_memory(&self.allowance(), 0).await;
-        let mut answer = match class {
+        let has_memory = why == Why::Health || inbound.take_memory(&self.allowance(), 0).await;
+        let mut answer = match why {
             _ if !has_memory => no_memory(),
-            Class::Passthrough => self.pass_through(&mut inbound).await,
-            Class::Health => {
+            Why::Passthrough => self.pass_through(&mut inbound).await,
+            Why::Health => {
                 let (node, query) = (&*self.node, inbound.path.query());
                 let health = &self.health;
                 Box::pin(health.answer(&self.config, node, self.progress(), query)).await
             }
-            Class::Read | Class::Write => match self.wishes(&mut inbound).await {
-                Ok((token, _)) if class == Class::Write => self.write(&mut inbound, token).await,
+            _ => match self.wishes(&mut inbound).await {
+                Ok((token, level)) if why.place() == Place::Primary => {
+                    self.forward(&mut inbound, token, why.class(), level).await
+                }
                 Ok((token, level)) => self.read(&mut inbound, token, level).await,
                 Err(answer) => *answer,
             },
         };
-        self.forget_home(&inbound, class == Class::Write, &mut answer);
+        self.forget_home(&inbound, &mut answer);
         if let Some(request) = unanswered {
             self.requests.note_response(request, &answer);
         }
         if self.config.debug {
             tracing::info!(
-                method = %inbound.method, path = inbound.path.path(), ?class,
+                method = %inbound.method, path = inbound.path.path(), class = ?why.class(), ?why,
                 status = answer.status().as_u16(), elapsed_us = started.elapsed().as_micros(), "proxied"
             );
         }
@@ -277,7 +272,7 @@ impl Proxy {
             Ok(wishes) => wishes,
             Err(answer) => return *answer,
         };
-        let class = self.classify(&mut inbound, &[]);
+        let class = self.route(&mut inbound, true).class();
         while self.node.primary() != Primary::Here
             && self.node.is_taking_over()
             && inbound.started.elapsed() < TAKEOVER
@@ -286,15 +281,24 @@ impl Proxy {
         }
         let deadline = Instant::now() + self.config.timeouts.wait;
         let is_for_home = inbound.detour == Some(Detour::Home) && self.is_home(&inbound);
+        let commit_count = self.node.commit_count();
         // The sessions of a draining node move to the primary, as they would after its stop.
-        let answer = match is_for_home && !self.node.is_draining() {
-            true => {
-                self.answer_at_home(&mut inbound, &token, class, level)
-                    .await
+        let answer = if is_for_home && !self.node.is_draining() {
+            match self.make_current(inbound.started, &token, level).await {
+                Current::Yes => self.answer(&mut inbound, &token, class, level, None).await,
+                _ => None,
             }
-            false => (self.answer_as_primary(&mut inbound, &token, class, level, deadline)).await,
+        } else {
+            (self.answer_as_primary(&mut inbound, &token, class, level, deadline)).await
         };
-        let answer = answer.unwrap_or_else(|| Refusal::NotPrimary.answer());
+        let mut answer = answer.unwrap_or_else(|| Refusal::NotPrimary.answer());
+        answer.headers_mut().extend(match inbound.detour {
+            Some(Detour::Unproven) => Some((headers::PAGES, self.learner.version().into())),
+            Some(Detour::Write) if self.node.commit_count() != commit_count => {
+                Some((headers::COMMITTED, HeaderValue::from(1)))
+            }
+            _ => None,
+        });
         self.requests.note_own(&answer);
         let answer = answer.map(|body| body.counted(running));
         match inbound.is_grpc {
@@ -303,20 +307,43 @@ impl Proxy {
         }
     }
 
-    fn classify(&self, inbound: &mut Inbound, passthrough: &[PathPattern]) -> Class {
-        let (method, path) = (&inbound.method, &inbound.path);
-        let class = match rules::classify(
-            method,
-            path.path(),
-            passthrough,
-            &self.config.routing.always_forward,
-        ) {
-            Class::Read if sessions::is_paired(path, &inbound.headers) => Class::Write,
-            class => class,
-        };
-        inbound.is_always_forwarded = rules::may_write(method, class);
+    /// Decides where a request runs, and notes that in it.
+    fn route(&self, inbound: &mut Inbound, is_forwarded: bool) -> Why {
         inbound.read_session(&self.config.routing.session_cookies);
-        class
+        let (method, url) = (&inbound.method, &inbound.path);
+        let shapes = matches!(*method, Method::GET | Method::HEAD)
+            .then(|| Shapes::of(url, sessions::has_credentials(&inbound.headers)));
+        let (is_local, has_refused_write) =
+            (shapes.as_ref()).map_or((None, false), |it| self.learner.visit(it));
+        let asked = Asked {
+            method,
+            path: url.path(),
+            session: inbound.session(),
+            is_forwarded,
+            is_endless: inbound.is_endless(),
+            is_paired: sessions::is_paired(url, &inbound.headers),
+            is_local,
+            forwards_writes: self.me.forwards_writes,
+            has_refused_write,
+        };
+        let may_write = matches!(inbound.detour, Some(Detour::Unproven | Detour::Write));
+        let why = match rules::route(&asked, &self.config) {
+            why if !is_forwarded || why.place() != Place::Local => why,
+            _ if may_write => Why::Unproven,
+            _ => Why::StandIn,
+        };
+        // A handler may leave out its write for a HEAD.
+        let teaches = matches!(why, Why::Proven | Why::Presumed | Why::Unproven)
+            && method == Method::GET
+            && !asked.is_endless;
+        inbound.routed = Routed {
+            name: litefs_api::pages::name(method.as_str(), url.path(), url.query()),
+            why,
+            is_forwarded,
+            shapes: shapes.filter(|_| teaches),
+        };
+        inbound.set_may_write(may_write);
+        why
     }
 
     /// Completes any response, the program's or the proxy's own.
@@ -405,7 +432,10 @@ impl Proxy {
             return answer;
         }
         match self.to_target(inbound, Reason::Passthrough).await {
-            Local::Answered(answer) => upgrade::pass(inbound, answer, None),
+            Local::Answered(answer) => {
+                (self.learner.begin(inbound.routed.clone())).note_head(answer.status());
+                upgrade::pass(inbound, answer, None)
+            }
             Local::Failed(answer) => answer,
             Local::NotPrimary => no_primary(false),
         }
@@ -413,22 +443,16 @@ impl Proxy {
 
     async fn read(&self, inbound: &mut Inbound, token: Token, level: Consistency) -> Answer {
         let class = Class::Read;
-        if self.config.is_primary_only {
-            return self.forward(inbound, token, class, level).await;
-        }
-        if let Some(answer) = self.first_answer(inbound).await {
+        if inbound.routed.why.place() != Place::Local
+            && !self.is_home(inbound)
+            && let Some(answer) = Box::pin(self.first_answer(inbound, &token, level)).await
+        {
             return answer;
         }
         if let Some(answer) = self.answer_while_starting(inbound).await {
             return answer;
         }
         if let Some(answer) = self.answer_while_stale(inbound, level).await {
-            return answer;
-        }
-        if self.me.forwards_writes
-            && self.is_home(inbound)
-            && let Some(answer) = self.answer_at_home(inbound, &token, class, level).await
-        {
             return answer;
         }
         loop {
@@ -440,32 +464,15 @@ impl Proxy {
                 Current::InEpoch(epoch) => Some(epoch),
                 Current::No => return self.forward(inbound, token, class, level).await,
             };
-            let commit_count = self.node.commit_count();
             if let Some(answer) = self
                 .answer(inbound, &token, class, level, leased_epoch)
                 .await
             {
-                self.judge_suspect(inbound, commit_count);
                 return answer;
             }
             if self.is_over(inbound) || !inbound.body.is_whole() {
                 return no_primary(true);
             }
-        }
-    }
-
-    async fn write(&self, inbound: &mut Inbound, token: Token) -> Answer {
-        let (class, level) = (Class::Write, Consistency::Session);
-        let at_home = match self.home(inbound).filter(|_| self.me.forwards_writes) {
-            Some(home) if home != self.me.id => self.detour_home(inbound, home).await,
-            Some(_) if self.is_home(inbound) => {
-                self.answer_at_home(inbound, &token, class, level).await
-            }
-            _ => None,
-        };
-        match at_home {
-            Some(answer) => answer,
-            None => self.forward(inbound, token, class, level).await,
         }
     }
 
@@ -546,18 +553,16 @@ impl Proxy {
             }
             _ => None,
         };
-        let is_likely_to_write = inbound.detour == Some(Detour::Write);
-        inbound.suspect_if(is_likely_to_write);
-        if class == Class::Write || is_likely_to_write {
-            self.wait_for_loans(inbound).await;
+        // A transaction that reads first would not wait for a lent database. A detour may have
+        // failed at a write on its replica.
+        if self.me.forwards_writes
+            && (!inbound.is_safe() || inbound.detour.is_some())
+            && !(inbound.is_endless() && inbound.method.is_safe())
+            && self.node.primary() == Primary::Here
+        {
+let turn = self.node.make_writable(&inbound.method, inbound.path.as_str()).await; inbound.keep(turn);
         }
-        let before = self.before();
-        let answer = self.answer(inbound, token, class, level, leased_epoch);
-        let mut answer = answer.await?;
-        if is_likely_to_write {
-            self.tell_of_commit(inbound, &mut answer, before);
-        }
-        Some(answer)
+        (self.answer(inbound, token, class, level, leased_epoch)).await
     }
 
     /// Has this node's program answer. Nothing if a write came after this node was primary, or if a
@@ -576,43 +581,31 @@ impl Proxy {
             true => Reason::Primary,
             false => Reason::Current,
         };
-        let before = self.before();
-        let local = match reason {
-            Reason::Current => self.read_unless_stuck(inbound, reason, before).await,
-            _ => self.to_target(inbound, reason).await,
+        let mut run = self.learner.begin(inbound.routed.clone());
+        let mut answer = match self.to_target(inbound, reason).await {
+            Local::NotPrimary => return None,
+            Local::Failed(answer) => return Some(answer),
+            Local::Answered(answer) => answer,
         };
-        match local {
-            Local::NotPrimary => None,
-            Local::Answered(_)
-                if leased_epoch.is_some() && self.node.leased_epoch() != leased_epoch =>
-            {
-                let may_have_written =
-                    inbound.is_suspected() && self.has_committed_since(before.commit_count).await;
-                may_have_written.then(|| outcome_unknown("the program", "the primary has changed"))
+        if leased_epoch.is_some() && self.node.leased_epoch() != leased_epoch {
+            match level {
+                _ if !inbound.may_write() => return None,
+                Consistency::Eventual | Consistency::Session => {}
+                _ => return Some(outcome_unknown("the program", "the primary has changed")),
             }
-            Local::Answered(mut answer) => {
-                self.pages.note(inbound, answer.status());
-                if inbound.detour == Some(Detour::Write) {
-                    // The replica is told of a commit at the end of the page too.
-                    writing::wait_for_end_of_page(&mut answer).await;
-                } else if reason == Reason::Current && self.node.leased_epoch().is_none() {
-                    let has_given_up = self.has_given_up(inbound, &mut answer, before).await;
-                    let second = self.second_answer(inbound, &answer, before, has_given_up);
-                    if let Some(second) = second.await {
-                        return Some(second);
-                    }
-                    // A session that began elsewhere does not move here when its cookie is renewed.
-                    if self.sets_session(answer.headers())
-                        && (!inbound.session().has_cookie || self.is_home(inbound))
-                        && self.config.redirect == Redirect::Forward
-                    {
-                        sessions::set_home(answer.headers_mut(), Some(self.me.id));
-                    }
-                }
-                Some(self.finish(inbound, answer, token, kind).await)
-            }
-            Local::Failed(answer) => Some(answer),
         }
+        self.pages.note(inbound, answer.status());
+        let content = answer.headers().get(CONTENT_TYPE);
+        run.is_bound = self.begins_session(inbound, answer.headers())
+            || self.me.forwards_writes
+                && content.is_some_and(|it| it.as_bytes().starts_with(b"text/event-stream"));
+        if reason == Reason::Current && self.node.leased_epoch().is_none() {
+            if let Some(second) = self.second_answer(inbound, &answer, &mut run).await {
+                return Some(second);
+            }
+            self.note_home(inbound, answer.headers_mut());
+        }
+        Some(self.finish(inbound, answer, token, kind, run).await)
     }
 
     fn replay(&self) -> Option<Answer> {
@@ -627,9 +620,8 @@ impl Proxy {
     async fn to_target(&self, inbound: &mut Inbound, reason: Reason) -> Local {
         let target = self.config.target.authority();
         let deadline = Instant::now() + TARGET_PATIENCE;
-        let is_write = matches!(reason, Reason::Primary | Reason::Home)
-            && !inbound.method.is_safe()
-            || inbound.is_suspected();
+        let is_write =
+            reason == Reason::Primary && !inbound.method.is_safe() || inbound.may_write();
         let commit_count = self.node.commit_count();
         let mut broken = 0;
         loop {
@@ -662,7 +654,7 @@ impl Proxy {
                     if let Some(in_flight) = in_flight {
                         answer.extensions_mut().insert(in_flight);
                     }
-                    return Local::Answered(answer.map(ReadAhead::from));
+                    return Local::Answered(answer);
                 }
                 Err(error) => error,
             };
@@ -697,8 +689,8 @@ impl Proxy {
                     }
                     broken += 1;
                     // On the primary, the commits of other requests would rule out every retry.
-                    let may_write = inbound.is_suspected() || self.node.leased_epoch().is_none();
-                    if !inbound.is_safe()
+                    let may_write = inbound.may_write() || self.node.leased_epoch().is_none();
+                    if !(inbound.is_safe() || inbound.may_write() && inbound.upgrade.is_none())
                         || may_write && self.has_committed_since(commit_count).await
                         || broken >= SAFE_TRIES
                         || !inbound.body.is_whole()
@@ -738,7 +730,7 @@ impl Proxy {
 
     fn kind(&self, class: Class, level: Consistency, caller: &Token) -> Kind {
         match class {
-            Class::Write => Kind::Write { is_at_home: false },
+            Class::Write => Kind::Write,
             _ => Kind::Read {
                 before: (level == Consistency::Eventual)
                     .then(|| self.here(caller, self.newest().names)),

@@ -16,6 +16,8 @@ pub(super) const REFUSED: HeaderName = HeaderName::from_static("litefs-refused")
 pub(super) const DETOUR: HeaderName = HeaderName::from_static("litefs-detour");
 /// Marks the response to a read that was likely to write, if the primary committed meanwhile.
 pub(super) const COMMITTED: HeaderName = HeaderName::from_static("litefs-committed");
+/// The version of the primary's table of pages, in the response to a read that is not local.
+pub(super) const PAGES: HeaderName = HeaderName::from_static("litefs-pages");
 /// Name the node that served a response, and its region.
 pub(super) const NODE: HeaderName = HeaderName::from_static("litefs-node");
 pub(super) const REGION: HeaderName = HeaderName::from_static("litefs-region");

@@ -14,6 +14,7 @@ use tokio::sync::Notify;
 use super::answer::{Answer, bad_request, say};
 use super::body::{AttemptBody, KEPT_LEN, Pause, RequestBody};
 use super::headers::{self, Hop};
+use super::learning::Routed;
 use super::program::Way;
 use super::sessions::Session;
 use super::{cookies, cors, forwarded, grpc, links, rules};
@@ -40,7 +41,9 @@ const EXPECT_IS_OURS: &str = ";expect";
 pub(super) enum Detour {
     /// The primary's program may have a better response.
     Primary,
-    /// The request is a read that is likely to write. Earlier releases take it for `Primary`.
+    /// The request is a read that may write. The response names the version of the table of pages.
+    Unproven,
+    /// The same between this release and 0.4.0. The response says whether anything was committed.
     Write,
     /// The request's session lives on that node, which need not be the primary.
     Home,
@@ -55,16 +58,15 @@ pub(super) struct Inbound {
     pub(super) upgrade: Option<OnUpgrade>,
     pub(super) started: Instant,
     pub(super) is_http2: bool,
-    /// Its path is one whose GETs may write (`proxy.always-forward`).
-    pub(super) is_always_forwarded: bool,
-    /// Reads of its shape have written, and this node is the primary.
-    is_suspected: bool,
+    pub(super) routed: Routed,
+    /// It is a read that goes to the primary because it may write.
+    may_write: bool,
     /// The primary has been asked in place of this node's program.
     pub(super) had_detour: bool,
     /// The detour by which another node sent the request here.
     pub(super) detour: Option<Detour>,
     /// Keeps the databases that the request is to write on this node.
-    databases: Option<Arc<()>>,
+    databases: Option<Box<dyn Send + Sync>>,
     pub(super) is_grpc: bool,
     session: Session,
     memory: Vec<Part>,
@@ -88,17 +90,16 @@ impl Inbound {
         self.session
     }
 
-    /// Notes that this node is the primary, and that reads of this shape have written.
-    pub(super) fn suspect_if(&mut self, is_so: bool) {
-        self.is_suspected |= is_so;
+    pub(super) fn set_may_write(&mut self, may_write: bool) {
+        self.may_write = may_write && self.method != Method::OPTIONS;
     }
 
-    pub(super) fn is_suspected(&self) -> bool {
-        self.is_suspected
+    pub(super) fn may_write(&self) -> bool {
+        self.may_write
     }
 
     /// Keeps these databases on this node, and returns those that were kept before.
-    pub(super) fn keep(&mut self, databases: Option<Arc<()>>) -> Option<Arc<()>> {
+    pub(super) fn keep(&mut self, databases: Option<Box<dyn Send + Sync>>) -> Option<Box<dyn Send + Sync>> {
         std::mem::replace(&mut self.databases, databases)
     }
 
@@ -174,6 +175,7 @@ impl Inbound {
         inbound.detour = (inbound.headers.remove(headers::DETOUR)).map(|to| match to.as_bytes() {
             b"home" => Detour::Home,
             b"write" => Detour::Write,
+            b"unproven" => Detour::Unproven,
             _ => Detour::Primary,
         });
         let mark = inbound.headers.remove(headers::FORWARDED_BY_NODE);
@@ -254,8 +256,8 @@ impl Inbound {
             upgrade: upgrade.filter(|_| hop.upgrade.is_some()),
             started: Instant::now(),
             is_http2: version == Version::HTTP_2,
-            is_always_forwarded: false,
-            is_suspected: false,
+            routed: Routed::default(),
+            may_write: false,
             had_detour: false,
             detour: None,
             databases: None,
@@ -271,7 +273,10 @@ impl Inbound {
 
     /// Whether the request can be made again if nobody knows what became of it.
     pub(super) fn is_safe(&self) -> bool {
-        rules::is_safe(&self.method) && !self.is_always_forwarded && self.upgrade.is_none()
+        let is_read = self.routed.why.class() == rules::Class::Read && !self.may_write;
+        (is_read || self.method == Method::OPTIONS)
+            && self.upgrade.is_none()
+            && rules::is_safe(&self.method)
     }
 
     /// Returns whether the request asks for an upgrade or for server-sent events.
@@ -344,6 +349,7 @@ impl Inbound {
             let to = HeaderValue::from_static(match detour {
                 Detour::Primary => "primary",
                 Detour::Write => "write",
+                Detour::Unproven => "unproven",
                 Detour::Home => "home",
             });
             request.headers_mut().insert(headers::DETOUR, to);

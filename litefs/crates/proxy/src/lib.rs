@@ -5,7 +5,8 @@
 //!             ▲                          └─▶ primary's node: api ─▶ handle
 //!             └──────── upgrade ◀── answer + position ◀──────────┘
 //! ```
-//! `rules` classifies a request. `token` and `level` say how fresh a read must be, and `positions`
+//! `rules` gives a request its place, by what `learning` knows of its page.
+//! `token` and `level` say how fresh a read must be, and `positions`
 //! and `freshness` wait until it is.
 //!
 //! A client carries the positions that it has seen in a cookie or a header ([`token`]). A read
@@ -34,8 +35,8 @@ mod health;
 mod hold;
 mod inbound;
 mod last;
+mod learning;
 mod links;
-mod memory;
 mod moment;
 mod moves;
 mod nodes;
@@ -44,14 +45,12 @@ mod peer;
 mod port;
 mod positions;
 mod program;
-mod read_ahead;
 mod recent;
 mod requests;
 mod room;
 mod rules;
 mod server;
 mod sessions;
-mod shapes;
 mod socket;
 mod spans;
 #[cfg(test)]
@@ -170,6 +169,13 @@ impl Front {
         (self.proxy.as_ref()).map_or_else(Vec::new, |proxy| proxy.pages.all())
     }
 
+    /// Returns the pages that this node's program has served most.
+    #[must_use]
+    pub fn busiest_pages(&self) -> Vec<litefs_api::pages::BusyPage> {
+        let now_ms = litefs_base::clock::wall_ms();
+        (self.proxy.as_ref()).map_or_else(Vec::new, |it| it.learner.tally.lock().busiest(now_ms))
+    }
+
     /// Returns what wakes its waiters when the program gets a request, if there is a proxy.
     #[must_use]
     pub fn program_is_asked(&self) -> Option<Arc<tokio::sync::Notify>> {
@@ -208,6 +214,7 @@ impl Front {
 
     /// Takes no more clients, and gives their requests a moment.
     pub async fn stop(self: Arc<Self>) {
+        self.proxy.iter().for_each(|proxy| proxy.learner.store());
         let running = self.running.lock().take();
         if let Some(running) = running {
             running.stop().await;
@@ -253,14 +260,19 @@ async fn keep_trunks(nodes: Weak<Nodes>, node: Arc<dyn ProxyNode>) {
 }
 
 /// Asks the primary now and then where it is: a connection is there when a write comes, and what
-/// `bounded` goes by.
+/// `bounded` goes by. It also keeps the table of pages current.
 async fn keep_warm(proxy: Weak<Proxy>, node: Arc<dyn ProxyNode>) {
     loop {
         let changed = node.primary_changed();
-        let is_silent = match proxy.upgrade() {
-            Some(proxy) => !proxy.look_at_primary().await,
-            None => return,
+        let Some(proxy) = proxy.upgrade() else {
+            return;
         };
-        let _ = tokio::time::timeout(if is_silent { SILENT } else { WARM }, changed).await;
+        let (is_heard, ()) = tokio::join!(proxy.look_at_primary(), proxy.share_pages());
+        let is_due = proxy.learner.sharing.is_due.clone();
+        drop(proxy);
+        tokio::select! {
+            _ = tokio::time::timeout(if is_heard { WARM } else { SILENT }, changed) => {}
+            () = is_due.notified() => {}
+        }
     }
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use hyper::body::Incoming;
 use hyper::http::uri::{Authority, PathAndQuery};
-use hyper::{Request, Response};
+use hyper::{Method, Request, Response};
 use parking_lot::Mutex;
 
 use super::body::AttemptBody;
@@ -90,12 +90,14 @@ impl Nodes {
 
     /// Asks one of a node's own routes. Such requests are few and are read at once, so they need no
     /// seat.
-    pub(super) fn get(
+    pub(super) fn ask(
         &self,
         peer: &Arc<Peer>,
+        method: Method,
         path: &PathAndQuery,
     ) -> impl Future<Output = Result<Response<Incoming>, SendError>> + use<> {
         let mut request = Request::new(AttemptBody::empty());
+        *request.method_mut() = method;
         *request.uri_mut() = links::uri(&peer.authority, path);
         self.route_over(peer, peer.trunk_for(Some(0))).send(request)
     }
@@ -106,7 +108,7 @@ impl Nodes {
             return;
         }
         let (asked, peer) = (
-            self.get(peer, &PathAndQuery::from_static("/info")),
+            self.ask(peer, Method::GET, &PathAndQuery::from_static("/info")),
             peer.clone(),
         );
         tokio::spawn(async move {

@@ -31,8 +31,8 @@ pub struct Identity {
     pub region: String,
     /// Whether its programs can write while it is a replica (`write-forwarding: sqlite`).
     pub forwards_writes: bool,
-    /// Whether it hears at once of each write that it refuses to a program.
-    pub sees_refused_writes: bool,
+    /// Where it stores the table of pages.
+    pub pages_file: std::path::PathBuf,
 }
 
 /// The latest attempts of the program to write the databases of `proxy.db` on this replica.
@@ -40,14 +40,6 @@ pub struct Identity {
 pub struct WriteAttempts {
     /// When a thread last made its first attempt.
     pub began_at: Option<Instant>,
-    /// When any thread last made one.
-    pub refused_at: Option<Instant>,
-    /// When a thread last made one that shows a busy handler.
-    pub repeated_at: Option<Instant>,
-    /// When the node last borrowed a database for a thread that still waited.
-    pub granted_at: Option<Instant>,
-    /// The first attempt of the oldest thread that may still get the lock, or may have it.
-    pub waiting_since: Option<Instant>,
     /// Another program was the last to ask for a lock, so the commits on this node are its own.
     pub is_outsiders_turn: bool,
 }
@@ -67,21 +59,11 @@ pub trait ProxyNode: Send + Sync + 'static {
     fn write_attempts(&self) -> WriteAttempts {
         WriteAttempts::default()
     }
-    /// Ends when they may have changed, since the call.
-    fn next_write_attempt(&self) -> Waiting {
-        Box::pin(std::future::pending())
-    }
-    /// Notes that a request runs again, because a write in it was refused.
-    fn note_repeated(&self) {}
-    /// Gets lent databases back, or borrows the likeliest, until the result is dropped. It gives up
-    /// after a few seconds, and returns nothing if no primary lends. `only` is the one database
-    /// that `all` matches, if so.
+    /// On the primary: gets lent databases back, and keeps them until the result is dropped. It
+    /// gives up after a few seconds. `only` is the one database that `all` matches, if so.
     fn make_writable(
         &self,
-        _all: &litefs_base::DatabaseFilter,
-        _only: Option<&DbName>,
-    ) -> futures_util::future::BoxFuture<'_, Option<std::sync::Arc<()>>> {
-        Box::pin(async { Some(Default::default()) })
+_m: &hyper::Method, _t: &str) -> futures_util::future::BoxFuture<'_, Option<Box<dyn Send + Sync>>> { Box::pin(async { None })
     }
     /// Identity of the cluster, once it is known.
     fn cluster_id(&self) -> Option<String>;

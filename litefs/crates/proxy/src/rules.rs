@@ -1,41 +1,187 @@
-//! Classifies a request by its method and path alone.
+//! Decides where a request runs ([`route`]), and whether a replica's response stands ([`after`]).
+//! Both functions are pure.
+//!
+//! INV-PROXY-7: a read runs a second time only if no program on this node committed during the
+//! first, and the first has a status of `proxy.retry-on-primary`. Without write forwarding, so does
+//! a plain page that has begun a session.
 
-use hyper::Method;
+use hyper::{Method, StatusCode};
 
-use litefs_config::PathPattern;
+use super::sessions::Session;
+use litefs_config::{self as config, PathPattern, Redirect};
 
 /// Path of the health check.
 pub(super) const HEALTH: &str = "/litefs/health";
 
-/// What becomes of a request.
+/// Where a request runs.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Place {
+    Local,
+    /// On the replica where its session began.
+    Home,
+    /// On the primary, and here if there is none.
+    PrimaryIfAny,
+    /// On the primary. It waits for one.
+    Primary,
+}
+
+/// Why a request runs in its place. [`Why::text`] describes each.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash)]
+pub(super) enum Why {
+    Health,
+    Passthrough,
+    ListedLocal,
+    Options,
+    Proven,
+    Presumed,
+    NoPrimary,
+    Home,
+    Session,
+    Unproven,
+    Unclear,
+    Bound,
+    Status,
+    StandIn,
+    #[default]
+    Method,
+    ListedForward,
+    Lasting,
+    PrimaryOnly,
+}
+
+impl Place {
+    pub(super) fn name(self) -> &'static str {
+        match self {
+            Place::Local => "local",
+            Place::Home => "home",
+            Place::PrimaryIfAny | Place::Primary => "primary",
+        }
+    }
+}
+
+impl Why {
+    fn row(self) -> (Place, &'static str) {
+        use Place::{Home, Local, Primary, PrimaryIfAny};
+        match self {
+            Why::Health => (Local, "is the health check"),
+            Why::Passthrough => (Local, "is in proxy.passthrough"),
+            Why::ListedLocal => (Local, "is in proxy.local"),
+            Why::Options => (Local, "only asks for options"),
+            Why::Proven => (Local, "has shown that it only reads"),
+            Why::Presumed => (Local, "is a read, and write forwarding is off"),
+            Why::NoPrimary => (Local, "could not reach the primary's program"),
+            Why::Home => (Home, "has a session that began on a replica"),
+            Why::Session => (PrimaryIfAny, "has a cookie of proxy.session-cookies"),
+            Why::Unproven => (PrimaryIfAny, "had yet to show that it only reads"),
+            Why::Unclear => (PrimaryIfAny, "ran beside a commit, perhaps its own"),
+            Why::Bound => (PrimaryIfAny, "wrote, began a session or was a long poll"),
+            Why::Status => (PrimaryIfAny, "ended with another status than 200"),
+            Why::StandIn => (PrimaryIfAny, "could not be served by its replica"),
+            Why::Method => (Primary, "has a method that writes"),
+            Why::ListedForward => (Primary, "is in proxy.always-forward"),
+            Why::Lasting => (Primary, "is a socket, an event stream or a long poll"),
+            Why::PrimaryOnly => (Primary, "its program runs on the primary only"),
+        }
+    }
+
+    pub(super) fn place(self) -> Place {
+        self.row().0
+    }
+
+    pub(super) fn text(self) -> &'static str {
+        self.row().1
+    }
+
+    pub(super) fn class(self) -> Class {
+        match self {
+            Why::Method | Why::ListedForward | Why::Lasting => Class::Write,
+            _ => Class::Read,
+        }
+    }
+}
+
+/// What a request is promised.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Class {
-    /// The program gets it as it is.
-    Passthrough,
-    /// It is about this node.
-    Health,
-    /// This node answers, once it is current enough.
+    /// It sees data that is current enough.
     Read,
-    /// The primary answers.
+    /// It runs at most once, on the primary.
     Write,
 }
 
-/// Says what becomes of a request.
-#[must_use]
-pub(super) fn classify(
-    method: &Method,
-    path: &str,
-    passthrough: &[PathPattern],
-    always_forward: &[PathPattern],
-) -> Class {
-    let is_any = |patterns: &[PathPattern]| patterns.iter().any(|p| p.matches(path));
-    if is_any(passthrough) {
-        return Class::Passthrough;
+/// The facts that decide a request's place.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Asked<'a> {
+    pub(super) method: &'a Method,
+    pub(super) path: &'a str,
+    pub(super) session: Session,
+    /// Another node has sent it.
+    pub(super) is_forwarded: bool,
+    /// It asks for an upgrade or for server-sent events.
+    pub(super) is_endless: bool,
+    /// Its protocol pairs `GET`s with `POST`s.
+    pub(super) is_paired: bool,
+    /// Whether its shape is local, if the table of pages knows.
+    pub(super) is_local: Option<bool>,
+    pub(super) forwards_writes: bool,
+    /// A replica has refused a write during a read.
+    pub(super) has_refused_write: bool,
+}
+
+/// Says why a request runs where. The first rule that fits decides.
+pub(super) fn route(asked: &Asked<'_>, config: &config::Proxy) -> Why {
+    let is_in = |patterns: &[PathPattern]| patterns.iter().any(|it| it.matches(asked.path));
+    let (lists, Session { has_cookie, home }) = (&config.routing, asked.session);
+    let may_pass = !config.is_primary_only && !asked.is_forwarded;
+    let forwards = config.redirect == Redirect::Forward;
+    match asked.is_local {
+        _ if may_pass && is_in(&lists.passthrough) => Why::Passthrough,
+        _ if !is_safe(asked.method) => Why::Method,
+        _ if asked.path == HEALTH => Why::Health,
+        _ if is_in(&lists.always_forward) => Why::ListedForward,
+        _ if !config.is_primary_only && is_in(&lists.local) => Why::ListedLocal,
+        _ if asked.is_paired || asked.is_endless && asked.forwards_writes => Why::Lasting,
+        _ if config.is_primary_only => Why::PrimaryOnly,
+        _ if has_cookie && forwards && home.is_some() => Why::Home,
+        _ if has_cookie && (forwards || asked.forwards_writes) => Why::Session,
+        _ if asked.method == Method::OPTIONS => Why::Options,
+        _ if asked.is_endless || !forwards && !asked.forwards_writes => Why::Presumed,
+        Some(true) => Why::Proven,
+        None if !asked.forwards_writes && !asked.has_refused_write => Why::Presumed,
+        _ => Why::Unproven,
     }
-    match *method {
-        _ if path == HEALTH && is_safe(method) => Class::Health,
-        Method::GET | Method::HEAD | Method::OPTIONS if !is_any(always_forward) => Class::Read,
-        _ => Class::Write,
+}
+
+/// The facts of a read that a replica's program has answered.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Answered {
+    pub(super) status: StatusCode,
+    pub(super) begins_session: bool,
+    pub(super) has_query: bool,
+    pub(super) forwards_writes: bool,
+    /// A program on this node has committed meanwhile.
+    pub(super) has_committed: bool,
+}
+
+/// What becomes of a replica's response.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum After {
+    Deliver,
+    /// It has failed, and the primary may do better.
+    Retry,
+    /// Its form will need the session on the primary.
+    MoveSession,
+}
+
+/// Says whether the primary gets a read that a replica has answered (INV-PROXY-7).
+pub(super) fn after(answered: &Answered, config: &config::Proxy) -> After {
+    // A redirect or a query may have used up a code.
+    let may_move = answered.begins_session && !answered.has_query && !answered.forwards_writes;
+    match answered.status.as_u16() {
+        _ if answered.has_committed => After::Deliver,
+        status if config.routing.retry_on_primary.contains(&status) => After::Retry,
+        200 if may_move => After::MoveSession,
+        _ => After::Deliver,
     }
 }
 
@@ -43,12 +189,6 @@ pub(super) fn classify(
 #[must_use]
 pub(super) fn is_safe(method: &Method) -> bool {
     matches!(*method, Method::GET | Method::HEAD | Method::OPTIONS)
-}
-
-/// Whether it is a GET or HEAD of a path that is always forwarded, because it may write.
-#[must_use]
-pub(super) fn may_write(method: &Method, class: Class) -> bool {
-    class == Class::Write && matches!(*method, Method::GET | Method::HEAD)
 }
 
 #[cfg(test)]
@@ -81,35 +221,101 @@ mod tests {
         assert!(!hostile.matches(&"a".repeat(60_000)));
     }
 
+    fn config(facts: &str) -> config::Proxy {
+        let mut config = crate::tests::config(":1");
+        let list = |all: &str| Vec::from_iter(all.split(' ').map(|it| PathPattern::new(it.into())));
+        config.routing.passthrough = list("*.png");
+        config.routing.always_forward = list("/admin/* /feed/own");
+        config.routing.local = list("/feed*");
+        config.routing.retry_on_primary = vec![404, 500];
+        config.is_primary_only = facts.contains("primary-only");
+        if facts.contains("replay") {
+            config.redirect = Redirect::FlyReplay;
+        }
+        config
+    }
+
     #[test]
-    fn requests_are_classified_by_method_and_path() {
-        let pass = [PathPattern::new("*.png".into())];
-        let always = [
-            PathPattern::new("/admin/*".into()),
-            PathPattern::new("/ws".into()),
-        ];
-        for (method, path, want) in [
-            ("GET", "/", Class::Read),
-            ("HEAD", "/x", Class::Read),
-            ("POST", "/", Class::Write),
-            ("DELETE", "/x", Class::Write),
-            ("OPTIONS", "/x", Class::Read),
-            ("OPTIONS", "/admin/x", Class::Write),
-            ("OPTIONS", HEALTH, Class::Health),
-            ("PROPFIND", "/x", Class::Write),
-            ("GET", "/admin/x", Class::Write),
-            ("GET", "/ws", Class::Write),
-            ("GET", "/x.png", Class::Passthrough),
-            ("POST", "/x.png", Class::Passthrough),
-            ("GET", HEALTH, Class::Health),
-            ("POST", HEALTH, Class::Write),
+    fn each_request_has_its_place_with_write_forwarding_and_without() {
+        use Why::*;
+        for (method, path, facts, with, without) in [
+            ("GET", "/", "", Unproven, Presumed),
+            ("HEAD", "/", "", Unproven, Presumed),
+            ("GET", "/", "refused", Unproven, Unproven),
+            ("GET", "/", "proven refused", Proven, Proven),
+            ("GET", "/", "demoted", Unproven, Unproven),
+            ("GET", "/", "replay demoted", Unproven, Presumed),
+            ("OPTIONS", "/", "", Options, Options),
+            ("POST", "/", "proven", Method, Method),
+            ("PROPFIND", "/", "", Method, Method),
+            ("GET", "/", "proven session", Session, Session),
+            ("GET", "/", "replay session", Session, Presumed),
+            ("GET", "/", "session home", Home, Home),
+            ("GET", "/", "proven home", Proven, Proven),
+            ("POST", "/", "session home", Method, Method),
+            ("GET", "/", "endless proven", Lasting, Presumed),
+            ("GET", "/", "endless refused", Lasting, Presumed),
+            ("GET", "/", "endless session home", Lasting, Home),
+            ("GET", "/", "paired proven", Lasting, Lasting),
+            ("GET", "/admin/x", "proven", ListedForward, ListedForward),
+            ("OPTIONS", "/admin/x", "", ListedForward, ListedForward),
+            ("GET", "/feed", "endless session", ListedLocal, ListedLocal),
+            ("GET", "/feed", "demoted", ListedLocal, ListedLocal),
+            ("POST", "/feed", "", Method, Method),
+            ("GET", "/feed/own", "", ListedForward, ListedForward),
+            ("GET", "/feed", "primary-only", PrimaryOnly, PrimaryOnly),
+            ("POST", "/x.png", "", Passthrough, Passthrough),
+            ("POST", "/x.png", "forwarded", Method, Method),
+            ("GET", "/x.png", "primary-only", PrimaryOnly, PrimaryOnly),
+            ("OPTIONS", HEALTH, "primary-only", Health, Health),
+            ("POST", HEALTH, "", Method, Method),
         ] {
-            let method: Method = method.parse().unwrap();
-            assert_eq!(
-                classify(&method, path, &pass, &always),
-                want,
-                "{method} {path}"
-            );
+            let has = |fact| facts.contains(fact);
+            for (forwards_writes, want) in [(true, with), (false, without)] {
+                let asked = Asked {
+                    method: &method.parse().unwrap(),
+                    path,
+                    session: crate::sessions::Session {
+                        has_cookie: has("session"),
+                        home: has("home").then_some(7),
+                    },
+                    is_forwarded: has("forwarded"),
+                    is_endless: has("endless"),
+                    is_paired: has("paired"),
+                    is_local: (has("proven") || has("demoted")).then_some(has("proven")),
+                    forwards_writes,
+                    has_refused_write: has("refused"),
+                };
+                assert_eq!(route(&asked, &config(facts)), want, "{asked:?}");
+            }
+        }
+    }
+
+    #[test]
+    fn only_a_failed_read_without_a_commit_is_repeated_with_write_forwarding() {
+        use After::*;
+        for (status, facts, with, without) in [
+            (200, "", Deliver, Deliver),
+            (302, "", Deliver, Deliver),
+            (503, "", Deliver, Deliver),
+            (404, "", Retry, Retry),
+            (500, "session query", Retry, Retry),
+            (500, "committed", Deliver, Deliver),
+            (200, "session", Deliver, MoveSession),
+            (200, "session committed", Deliver, Deliver),
+            (200, "session query", Deliver, Deliver),
+            (302, "session", Deliver, Deliver),
+        ] {
+            for (forwards_writes, want) in [(true, with), (false, without)] {
+                let answered = Answered {
+                    status: StatusCode::from_u16(status).unwrap(),
+                    begins_session: facts.contains("session"),
+                    has_query: facts.contains("query"),
+                    forwards_writes,
+                    has_committed: facts.contains("committed"),
+                };
+                assert_eq!(after(&answered, &config("")), want, "{answered:?}");
+            }
         }
     }
 }

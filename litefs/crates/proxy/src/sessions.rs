@@ -5,7 +5,7 @@
 //! the same result.
 
 use hyper::HeaderMap;
-use hyper::header::{ACCEPT, HeaderName, HeaderValue, SET_COOKIE};
+use hyper::header::{ACCEPT, AUTHORIZATION, HeaderName, HeaderValue, SET_COOKIE};
 use hyper::http::uri::PathAndQuery;
 
 use super::headers;
@@ -35,6 +35,17 @@ impl Session {
         let home = home.and_then(|id| u64::from_str_radix(id, 16).ok());
         Session { has_cookie, home }
     }
+}
+
+/// Returns whether a request has `Authorization`, or any cookie of the program.
+pub(super) fn has_credentials(request: &HeaderMap) -> bool {
+    request.contains_key(AUTHORIZATION) || programs_cookies(request).next().is_some()
+}
+
+/// Returns the cookies of a request that are not the proxy's.
+pub(super) fn programs_cookies(request: &HeaderMap) -> impl Iterator<Item = &[u8]> {
+    headers::raw_cookies(request)
+        .filter(|it| !(it.is_empty() || it.starts_with(b"__txid") || it.starts_with(b"__litefs")))
 }
 
 /// Gives a browser its home for 30 days, or takes it away.

@@ -34,16 +34,10 @@ struct Site {
     _runtime: tokio::runtime::Runtime,
 }
 
-/// Serves a primary's clients; the program is called with each connection once it has read a
-/// request's headers from it.
-fn site(
-    change: impl FnOnce(&mut config::Proxy),
-    program: impl Fn(&FakeNode, TcpStream) + Send + Sync + 'static,
-) -> Site {
-    let target = TcpListener::bind("127.0.0.1:0").unwrap();
-    let mut config = config::Proxy {
+pub(crate) fn config(target: &str) -> config::Proxy {
+    config::Proxy {
         addr: ListenAddr::any(0),
-        target: target.local_addr().unwrap().to_string().parse().unwrap(),
+        target: target.parse().unwrap(),
         databases: DatabaseFilter::new(vec!["*".parse().unwrap()]),
         only: None,
         max_lag: None,
@@ -52,6 +46,7 @@ fn site(
         routing: ProxyRouting {
             passthrough: Vec::new(),
             always_forward: Vec::new(),
+            local: Vec::new(),
             session_cookies: Vec::new(),
             retry_on_primary: Vec::new(),
         },
@@ -66,7 +61,17 @@ fn site(
         },
         consistency: Consistency::Session,
         redirect: Redirect::Forward,
-    };
+    }
+}
+
+/// Serves a primary's clients; the program is called with each connection once it has read a
+/// request's headers from it.
+fn site(
+    change: impl FnOnce(&mut config::Proxy),
+    program: impl Fn(&FakeNode, TcpStream) + Send + Sync + 'static,
+) -> Site {
+    let target = TcpListener::bind("127.0.0.1:0").unwrap();
+    let mut config = config(&target.local_addr().unwrap().to_string());
     change(&mut config);
     let node = FakeNode::new();
     node.set_primary(Primary::Here);

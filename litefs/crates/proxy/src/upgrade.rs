@@ -6,6 +6,7 @@ use std::task::Poll;
 
 use futures_util::future::OptionFuture;
 use futures_util::{FutureExt as _, StreamExt as _, TryStreamExt as _};
+use hyper::body::Incoming;
 use hyper::upgrade::Upgraded;
 use hyper::{Response, StatusCode, Version};
 use hyper_util::rt::TokioIo;
@@ -19,7 +20,6 @@ use super::headers;
 use super::hold::{Chunks, Hold};
 use super::inbound::Inbound;
 use super::port::{InFlight, Primary, ProxyNode};
-use super::read_ahead::ReadAhead;
 use super::socket::LINGER;
 use litefs_net::allowance::{Claim, Use};
 
@@ -32,7 +32,7 @@ const RELAY_LEN: usize = 2 * READ_LEN;
 /// `as_primary` is primary no more: the client connects again, and comes to the node that is.
 pub(super) fn pass(
     inbound: &mut Inbound,
-    mut answer: Response<impl Into<ReadAhead>>,
+    mut answer: Response<Incoming>,
     as_primary: Option<Arc<dyn ProxyNode>>,
 ) -> Answer {
     // The version belongs to one connection (RFC 9110, 6.2). hyper adapts it to the client's.
@@ -40,7 +40,7 @@ pub(super) fn pass(
     let in_flight = answer.extensions_mut().remove::<InFlight>();
     if answer.status() != StatusCode::SWITCHING_PROTOCOLS {
         headers::strip_hop_by_hop(answer.headers_mut());
-        return answer.map(|body| AnswerBody::theirs(body.into(), in_flight));
+        return answer.map(|body| AnswerBody::theirs(body, in_flight));
     }
     let Some(client) = inbound.upgrade.take() else {
         return say(

@@ -436,6 +436,11 @@ impl DataDir {
         self.root.join("probe")
     }
 
+    /// Returns the file of the proxy's table of pages.
+    pub fn pages(&self) -> PathBuf {
+        self.root.join("pages")
+    }
+
     pub fn raft(&self) -> PathBuf {
         self.root.join("raft")
     }

@@ -6,14 +6,20 @@ use ltx::Pos;
 
 use litefs_base::DbName;
 use litefs_db::Db;
+use litefs_decide::loans::lending::BlockingLoan;
 
 /// Borrows databases from the primary for programs of this node.
 pub trait Loans: Send + Sync {
     /// Handles a program's open of a halt lock. Returns once the lock is in the right state. Uses
     /// the mount.
-    fn lock_opened(&self, db: &Arc<Db>);
+    fn lock_opened(&self, db: &Arc<Db>, thread: u32);
     /// Handles a program's close of a halt lock.
     fn lock_closed(&self, db: &Db);
+    /// Returns whether [`Loans::wanted`] must hear of a write lock although the database is
+    /// writable. It is quick, and does not use the mount.
+    fn follows_writers(&self, db: &Db) -> bool;
+    /// Returns the loans of this primary that have kept a writer out for too long.
+    fn blocking(&self) -> Vec<BlockingLoan>;
     /// Borrows a database that a program is about to write. Returns once it is writable, or after a
     /// timeout. Uses the mount. `process` and `thread` are the program's ids.
     fn wanted(&self, db: &Arc<Db>, process: u32, thread: u32);

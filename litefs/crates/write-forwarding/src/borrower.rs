@@ -6,7 +6,7 @@
 //! ```
 
 use std::collections::{HashMap, HashSet};
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::{Duration, Instant};
 
@@ -21,17 +21,20 @@ use tokio_util::sync::CancellationToken;
 
 use super::Lender;
 use super::halt_lock::Locks;
-use crate::{Refusals, terms};
+use crate::lender::REVOKE_TRY;
+use crate::{Refusals, processes};
 use litefs_api::client::path_with_queries;
 use litefs_api::loans::{Loan, Taken};
 use litefs_base::complaint::is_news;
 use litefs_base::files::with_suffix;
-use litefs_base::timeouts::LOAN_IDLE;
 use litefs_base::{DbName, chain};
 use litefs_cluster::ports::Epochs;
 use litefs_cluster::roles::{Forwarding, Roles};
 use litefs_db::NodeContext;
 use litefs_db::{Db, DbError};
+use litefs_decide::loans::borrowing::{Action, Borrowing, Grant, Purpose, Writers};
+use litefs_decide::loans::lending::BlockingLoan;
+use litefs_decide::timing::{FORWARD_PATIENCE, RETRY};
 use litefs_net::{NODE_IDLE, Pool};
 use litefs_store::Loans;
 use litefs_traces::{self as traces, Wait};
@@ -41,17 +44,6 @@ const ANSWER: Duration = Duration::from_secs(4);
 /// The slowest expected way of a commit to the primary and on to a majority, in bytes a second. A
 /// request gets that time too, for as long as the primary renews the loan.
 const SLOWEST: u64 = 50_000;
-/// How long a program waits for its commit. It cannot be interrupted meanwhile.
-const PATIENCE: Duration = Duration::from_secs(5);
-/// How long it may take to come to where the primary is.
-const CATCH_UP: Duration = Duration::from_secs(5);
-/// The pause before a retry.
-const RETRY: Duration = Duration::from_millis(50);
-/// How long one try to revoke writes may take while other databases wait.
-const REVOKE_TRY: Duration = Duration::from_millis(20);
-/// How long a new loan is kept for its first commit, even if others want it. The program may be in
-/// SQLite's busy handler, which sleeps for up to 100 ms.
-const FIRST_COMMIT: Duration = Duration::from_millis(200);
 const POLL: Duration = Duration::from_micros(300);
 /// While the mount has this file, only a program with the halt lock commits on a replica.
 const NO_FORWARDING: &str = ".no-write-forwarding";
@@ -63,55 +55,37 @@ struct Borrowed {
     url: String,
     id: String,
     epoch: u64,
-    until: Mutex<Instant>,
+    /// A leaf lock.
+    state: Mutex<Borrowing>,
     /// The primary's position. A thread holds this lock while it sends. Order: before the locks of
     /// the database.
     sent: Mutex<Pos>,
-    ended: CancellationToken,
-    /// Programs here have been able to write; and whether they never will (again). Changed with the
-    /// role locked.
-    is_open: AtomicBool,
-    is_closed: AtomicBool,
-    /// A program has the halt lock. Otherwise the loan ends when another node wants the database,
-    /// or after [`LOAN_IDLE`] without a write.
-    is_kept: AtomicBool,
-    is_wanted: AtomicBool,
-    /// Each request of the proxy that is to write has a clone.
-    requests: Arc<()>,
-    used_at: Mutex<Instant>,
-    has_commit: AtomicBool,
+    /// Interrupts a large commit once the loan is lost.
+    lost: CancellationToken,
+    /// litefs has a clone while it is about to write.
+    announced: Arc<()>,
     /// Wakes the task that renews the loan.
     changed: Notify,
 }
 
 impl Borrowed {
-    fn end(&self) {
-        self.ended.cancel();
+    fn lose(&self) {
+        self.state.lock().lose();
+        self.lost.cancel();
         self.changed.notify_one();
     }
 
-    /// Notes whether other programs wait for the database.
-    fn heard(&self, is_wanted: bool) {
-        if is_wanted && !self.is_wanted.swap(true, Ordering::AcqRel) {
-            self.changed.notify_one();
-        }
+    fn is_lost(&self) -> bool {
+        self.state.lock().is_lost()
     }
+}
 
-    /// Returns whether no program needs it now. `is_expected`: one is about to ask for the lock.
-    fn is_spare(&self, is_expected: bool) -> bool {
-        let is_wanted = self.is_wanted.load(Ordering::Acquire);
-        let keep_for = match self.has_commit.load(Ordering::Acquire) {
-            true if is_wanted => Duration::ZERO,
-            false if is_wanted => FIRST_COMMIT,
-            false if is_expected => return false,
-            _ if Arc::strong_count(&self.requests) > 1 => return false,
-            _ => LOAN_IDLE,
-        };
-        // A thread holds `sent` while it sends.
-        self.is_open.load(Ordering::Acquire)
-            && !self.is_kept.load(Ordering::Acquire)
-            && self.sent.try_lock().is_some()
-            && self.used_at.lock().elapsed() >= keep_for
+fn grant(loan: &Loan, asked_at: Instant) -> Grant {
+    Grant {
+        asked_at,
+        waited: Duration::from_millis(loan.waited_ms),
+        ttl: Duration::from_millis(loan.ttl_ms),
+        is_wanted: loan.is_wanted,
     }
 }
 
@@ -230,11 +204,6 @@ impl Borrower {
         self.borrowed.lock().get(db.name()).cloned()
     }
 
-    /// Returns whether a database is on loan, or is being asked for.
-    pub(super) fn is_at(&self, db: &DbName) -> bool {
-        self.asking.lock().contains(db) || self.borrowed.lock().contains_key(db)
-    }
-
     /// Returns whether this node is a replica that hears its primary. Around a change of the
     /// primary, any program's write may fail.
     pub(super) fn follows_a_primary(&self) -> bool {
@@ -249,46 +218,49 @@ impl Borrower {
         self.node.dirs.files.join(NO_FORWARDING).exists()
     }
 
-    /// Borrows a database, or waits until a lent one is back. Gives up after a few seconds.
-    pub(super) fn obtain(&self, db: &Arc<Db>) {
-        let node = &self.node;
-        if node.is_primary() {
-            self.lender.wait_for(db);
-        } else if node.role.forwards_writes {
-            let borrowed = self.borrow(db, false);
-            if let Some(refusals) = self.refusals.get() {
-                refusals.note_loan(db.name(), borrowed.is_ok());
-            }
-            if let Err(error) = borrowed {
-                let error = format!("{error:#}");
-                tracing::info!(db = %db.name(), error, "a program wants to write; the primary does not lend the database");
-            }
+    /// Borrows a database, or waits until a lent one is back. Gives up after a few seconds. Returns
+    /// whether it had to wait.
+    pub(super) fn obtain(&self, db: &Arc<Db>) -> bool {
+        if self.node.is_primary() {
+            return self.lender.wait_for(db);
         }
+        let begin = Instant::now();
+        // litefs may have the write lock already. If that takes long, a program has it.
+        let is_returning = || self.of(db).is_some_and(|it| it.state.lock().is_returning());
+        while db.is_writable() && is_returning() && begin.elapsed() < RETRY {
+            std::thread::sleep(POLL);
+        }
+        let waits = !db.is_writable() && self.node.role.forwards_writes;
+        while waits && self.borrow_or_queue(db) && begin.elapsed() < FORWARD_PATIENCE {}
+        waits
+    }
+
+    /// Asks once for a loan. Returns whether other writers come first.
+    fn borrow_or_queue(&self, db: &Arc<Db>) -> bool {
+        self.borrow(db, Purpose::Write).is_err_and(|error| {
+            tracing::info!(db = %db.name(), error = format!("{error:#}"), "a program wants to write; the primary does not lend the database");
+            error.is::<InUse>()
+        })
     }
 
     /// Borrows a database for a program that waits in its busy handler.
     pub(super) fn borrow_soon(self: &Arc<Self>, db: &Arc<Db>) {
         if !self.asking.lock().contains(db.name()) && !self.stopped.is_cancelled() {
             let (this, db) = (self.clone(), db.clone());
-            self.runtime.spawn_blocking(move || this.obtain(&db));
+            self.runtime
+                .spawn_blocking(move || this.borrow_or_queue(&db));
         }
-    }
-
-    /// Returns a handle that keeps a loan, unless another node wants the database.
-    pub(super) fn keep(&self, db: &Db) -> Option<Arc<()>> {
-        Some(self.of(db)?.requests.clone())
     }
 
     /// Returns whether a database is borrowed for a program with the halt lock.
     pub(super) fn keeps(&self, db: &Db) -> bool {
         self.of(db)
-            .is_some_and(|b| b.is_kept.load(Ordering::Acquire))
+            .is_some_and(|b| b.state.lock().purpose() == Purpose::HaltLock)
     }
 
     /// Returns whether others wait for a database that is on loan.
     pub(super) fn is_wanted(&self, db: &Db) -> bool {
-        self.of(db)
-            .is_some_and(|b| b.is_wanted.load(Ordering::Acquire))
+        self.of(db).is_some_and(|b| b.state.lock().is_wanted())
     }
 
     async fn ask(
@@ -329,34 +301,31 @@ impl Borrower {
         })
     }
 
-    async fn ask_for(&self, url: &str, db: &DbName, id: &str, renew: &str) -> Result<Loan, Answer> {
-        let query = [("name", db.as_str()), ("id", id), ("renew", renew)];
-        let response = self.ask(Method::POST, url, "/halt", &query, Bytes::new());
+    async fn ask_for(&self, url: &str, query: &[(&str, &str)]) -> Result<Loan, Answer> {
+        let response = self.ask(Method::POST, url, "/halt", query, Bytes::new());
         let loan = serde_json::from_slice(&response.await?);
         loan.map_err(|e| Answer::Unknown(e.into()))
     }
 
-    /// Borrows a database: when this returns, programs here may write it; with `is_kept` until it
-    /// is given back. Blocks.
+    /// Borrows a database: when this returns, programs here may write it. Blocks.
     ///
     /// # Errors
     /// No primary can be reached, or it does not lend the database now.
-    pub(super) fn borrow(&self, db: &Arc<Db>, is_kept: bool) -> anyhow::Result<()> {
+    pub(super) fn borrow(&self, db: &Arc<Db>, purpose: Purpose) -> anyhow::Result<()> {
         let deadline = Instant::now() + ANSWER;
         while !self.asking.lock().insert(db.name().clone()) {
             ensure!(Instant::now() < deadline, "it is being borrowed already");
             std::thread::sleep(POLL);
         }
-        let done = self.borrow_alone(db, is_kept);
+        let done = self.borrow_alone(db, purpose);
         self.asking.lock().remove(db.name());
         done
     }
 
-    fn borrow_alone(&self, db: &Arc<Db>, is_kept: bool) -> anyhow::Result<()> {
+    fn borrow_alone(&self, db: &Arc<Db>, purpose: Purpose) -> anyhow::Result<()> {
         let deadline = Instant::now() + ANSWER;
         while let Some(borrowed) = self.of(db) {
-            if db.is_writable() && !borrowed.ended.is_cancelled() {
-                borrowed.is_kept.fetch_or(is_kept, Ordering::AcqRel);
+            if db.is_writable() && borrowed.state.lock().share(purpose) {
                 return Ok(());
             }
             ensure!(
@@ -368,7 +337,7 @@ impl Borrower {
         self.await_files(db, self.epochs.followed.load(Ordering::Acquire), deadline)?;
         let mut span = Wait::begin("borrow", traces::Kind::Client);
         span.text("db.namespace", db.name());
-        (self.begin_loan(db, is_kept)).inspect_err(|error| span.fail(error))
+        (self.begin_loan(db, purpose)).inspect_err(|error| span.fail(error))
     }
 
     /// Waits until the primary of an epoch has the files that rows may name (INV-FILES-6).
@@ -384,13 +353,14 @@ impl Borrower {
         Ok(())
     }
 
-    fn begin_loan(&self, db: &Arc<Db>, is_kept: bool) -> anyhow::Result<()> {
+    fn begin_loan(&self, db: &Arc<Db>, purpose: Purpose) -> anyhow::Result<()> {
         let url = self.target.borrow().clone();
         let url = url.context("no primary is known")?;
         let queued = self.queued.lock().remove(db.name());
         let id = queued.unwrap_or_else(|| format!("{:016x}", rand::random::<u64>()));
         let sent = Instant::now();
-        let asked = self.ask_for(&url, db.name(), &id, "false");
+        let query = [("name", db.name().as_str()), ("id", &id)];
+        let asked = self.ask_for(&url, &query);
         let loan = match self.runtime.block_on(asked) {
             Ok(loan) => loan,
             Err(Answer::Refused(error) | Answer::Unknown(error)) => {
@@ -402,41 +372,33 @@ impl Borrower {
             Err(Answer::Taken) => bail!("no answer"),
         };
         let pos: Pos = loan.pos.parse().context("where the database is")?;
-        let ttl = Duration::from_millis(loan.ttl_ms);
-        let sent = sent + Duration::from_millis(loan.waited_ms).min(sent.elapsed());
+        let state = Borrowing::new(loan.epoch, purpose, grant(&loan, sent), Instant::now());
         let borrowed = Arc::new(Borrowed {
             db: db.clone(),
             url,
             id,
             epoch: loan.epoch,
-            until: Mutex::new(terms::borrowed_until(sent, ttl)),
+            state: Mutex::new(state),
             sent: Mutex::new(pos),
-            ended: CancellationToken::new(),
-            is_open: AtomicBool::new(false),
-            is_closed: AtomicBool::new(false),
-            is_kept: AtomicBool::new(is_kept),
-            is_wanted: AtomicBool::new(loan.is_wanted),
-            requests: Arc::default(),
-            used_at: Mutex::new(Instant::now() + CATCH_UP),
-            has_commit: AtomicBool::new(false),
+            lost: CancellationToken::new(),
+            announced: Arc::default(),
             changed: Notify::new(),
         });
         self.borrowed
             .lock()
             .insert(db.name().clone(), borrowed.clone());
-        self.renew(borrowed.clone(), sent + ttl / 3);
+        self.tend(borrowed.clone());
         if let Err(error) = self.open(&borrowed, pos) {
             self.give_back(db);
             return Err(error);
         }
-        *borrowed.used_at.lock() = Instant::now();
         borrowed.changed.notify_one();
         tracing::info!(db = %db.name(), loan = borrowed.id, %pos, "programs here may write, the primary lends the database");
         Ok(())
     }
 
     fn open(&self, borrowed: &Borrowed, pos: Pos) -> anyhow::Result<()> {
-        let deadline = Instant::now() + CATCH_UP;
+        let deadline = Instant::now() + FORWARD_PATIENCE;
         let db = &borrowed.db;
         // An equal position counts only if the histories agree (INV-LOST-5). Compare them here: the
         // last loan may have left a lost commit since the stream has done that.
@@ -444,7 +406,7 @@ impl Borrower {
             || pos == Pos::ZERO || db.history().upstream_epoch() == Some(borrowed.epoch);
         while !is_compared() || db.logged_pos() != pos || db.replica().check_descent() {
             ensure!(
-                Instant::now() < deadline && !borrowed.ended.is_cancelled(),
+                Instant::now() < deadline && !borrowed.is_lost(),
                 "this node has not reached the primary's position {pos}"
             );
             std::thread::sleep(POLL);
@@ -459,103 +421,101 @@ impl Borrower {
             ports.node.role.was_primary.store(true, Ordering::Release);
         }
         let _changing = self.roles.changing.lock();
-        let is_closed = borrowed.is_closed.load(Ordering::Acquire);
-        ensure!(!is_closed, "the loan is over already");
         let seen = ports.epochs.seen.read();
         ensure!(
-            *seen == borrowed.epoch && !ports.node.is_primary(),
-            "the epoch of the loan is over"
+            borrowed.state.lock().may_open(*seen, Instant::now()) && !ports.node.is_primary(),
+            "the loan or its epoch is over"
         );
         borrowed.db.write_access().borrow_in(borrowed.epoch)?;
-        borrowed.is_open.store(true, Ordering::Release);
+        borrowed.state.lock().opened(Instant::now());
         self.roles.watcher.written_at(&borrowed.db.paths().relative);
         Ok(())
     }
 
-    /// Keeps a loan for as long as it is not given back, and ends it here if the primary does not
-    /// renew it.
-    fn renew(&self, borrowed: Arc<Borrowed>, first_at: Instant) {
+    /// Performs the actions of a loan until it is over.
+    fn tend(&self, borrowed: Arc<Borrowed>) {
         let this = self.this.clone();
         let mut role = self.roles.ports.role.subscribe();
         let mut changes = self.node.hub.subscribe();
         self.runtime.spawn(async move {
-            let mut renew_at = tokio::time::Instant::from_std(first_at);
-            let mut is_closing = false;
-            loop {
-                let mut until = *borrowed.until.lock();
-                if !borrowed.is_kept.load(Ordering::Acquire) {
-                    until = until.min(Instant::now() + LOAN_IDLE / 2);
-                }
-                tokio::select! {
-                    () = tokio::time::sleep_until(renew_at.min(until.into())) => {}
-                    () = borrowed.changed.notified() => {}
-                    _ = role.changed() => {}
-                    _ = changes.recv() => {}
-                }
-                let Some(this) = this.upgrade() else { return };
-                if !this.is_current(&borrowed) {
-                    return;
-                }
-                let seen = role.borrow().epoch;
-                let until = *borrowed.until.lock();
-                let is_over = terms::is_over(until, borrowed.epoch, seen, Instant::now());
-                if is_over || borrowed.ended.is_cancelled() {
-                    match is_closing {
-                        true => borrowed.end(),
-                        false => drop(tokio::task::spawn_blocking(move || this.end(&borrowed))),
+            while let Some(this) = this.upgrade().filter(|it| it.is_current(&borrowed)) {
+                let (seen, writers) = (role.borrow().epoch, this.writers(&borrowed));
+                let action = borrowed.state.lock().next(seen, writers, Instant::now());
+                let loan = borrowed.clone();
+                match action {
+                    Action::Stop => return loan.lost.cancel(),
+                    Action::Renew(until) => {
+                        // The next action notices a timeout.
+                        let _ = tokio::time::timeout_at(until.into(), this.renew(&loan)).await;
                     }
-                    return;
-                }
-                let refusals = this.refusals.get();
-                let is_expected = refusals.is_some_and(|it| it.expects(borrowed.db.name()));
-                if !is_closing && borrowed.is_spare(is_expected) {
-                    // This waits for a transaction that is open, so the loan is renewed meanwhile.
-                    is_closing = true;
-                    let (this, borrowed) = (this.clone(), borrowed.clone());
-                    tokio::task::spawn_blocking(move || this.close(&borrowed));
-                }
-                // A thread that sends holds this lock. `close` sends the rest itself.
-                let sent = borrowed
-                    .sent
-                    .try_lock()
-                    .filter(|_| !is_closing)
-                    .map(|sent| *sent);
-                if sent.is_some_and(|sent| sent != borrowed.db.log().end_pos()) {
-                    // These commits are from programs whose writes the kernel serves. They may be
-                    // large, so the loan is renewed meanwhile.
-                    let (this, borrowed) = (this.clone(), borrowed.clone());
-                    tokio::task::spawn_blocking(move || this.send_logged(&borrowed));
-                }
-                if is_expected || Arc::strong_count(&borrowed.requests) > 1 {
-                    // The loan stays although it is idle. Only a renewal or a commit tells that
-                    // another node waits.
-                    renew_at = renew_at.min(tokio::time::Instant::now() + LOAN_IDLE);
-                }
-                if tokio::time::Instant::now() < renew_at {
-                    continue;
-                }
-                let asked = Instant::now();
-                let renewed = this.ask_for(&borrowed.url, borrowed.db.name(), &borrowed.id, "true");
-                let Ok(renewed) = tokio::time::timeout_at(until.into(), renewed).await else {
-                    continue;
-                };
-                match renewed {
-                    Ok(loan) => {
-                        let ttl = Duration::from_millis(loan.ttl_ms);
-                        *borrowed.until.lock() = terms::borrowed_until(asked, ttl);
-                        borrowed.heard(loan.is_wanted);
-                        renew_at = tokio::time::Instant::from_std(asked) + ttl / 3;
+                    Action::Return => drop(tokio::task::spawn_blocking(move || this.close(&loan))),
+                    Action::Wait(until) => {
+                        // These commits are from programs whose writes the kernel serves.
+                        let sent = loan.sent.try_lock().map(|sent| *sent);
+                        let is_open = loan.state.lock().is_open();
+                        if is_open && sent.is_some_and(|sent| sent != loan.db.log().end_pos()) {
+                            tokio::task::spawn_blocking(move || this.send_logged(&loan));
+                        }
+                        tokio::select! {
+                            () = tokio::time::sleep_until(until.into()) => {}
+                            () = borrowed.changed.notified() => {}
+                            _ = role.changed() => {}
+                            _ = changes.recv() => {}
+                        }
                     }
-                    // Given back by another thread, if it is closed.
-                    Err(Answer::Refused(_)) if borrowed.is_closed.load(Ordering::Acquire) => return,
-                    Err(Answer::Refused(_)) => borrowed.end(),
-                    Err(_) => renew_at += RETRY,
-                }
-                if borrowed.db.primary().is_in_doubt() {
-                    borrowed.end();
                 }
             }
         });
+    }
+
+    fn writers(&self, borrowed: &Borrowed) -> Writers {
+        if borrowed.sent.is_locked() {
+            Writers::Sending
+        } else if Arc::strong_count(&borrowed.announced) > 1 {
+            Writers::Announced
+        } else if (self.refusals.get()).is_some_and(|it| it.expects(borrowed.db.name())) {
+            Writers::Expected
+        } else {
+            Writers::Idle
+        }
+    }
+
+    /// Asks for more time, and names the process for which others wait.
+    async fn renew(self: &Arc<Self>, borrowed: &Borrowed) {
+        let (this, db) = (self.clone(), borrowed.db.clone());
+        let process = match self.is_wanted(&db) {
+            true => tokio::task::spawn_blocking(move || this.holder(&db))
+                .await
+                .ok()
+                .flatten(),
+            false => None,
+        };
+        let query = [
+            ("name", borrowed.db.name().as_str()),
+            ("id", &borrowed.id),
+            ("renew", "true"),
+            ("node", &self.node.hostname),
+            ("process", process.as_deref().unwrap_or_default()),
+        ];
+        let asked_at = Instant::now();
+        match self.ask_for(&borrowed.url, &query).await {
+            Ok(loan) => borrowed
+                .state
+                .lock()
+                .renewed(grant(&loan, asked_at), Instant::now()),
+            Err(Answer::Refused(_)) => borrowed.lose(),
+            Err(_) => {}
+        }
+        if borrowed.db.primary().is_in_doubt() {
+            borrowed.lose();
+        }
+    }
+
+    /// Describes the process with the open transaction, or else with the halt lock.
+    fn holder(&self, db: &Db) -> Option<String> {
+        let writer = self.refusals.get()?.writer_of(self, db);
+        let pid = writer.or_else(|| self.locks.opener(db.name()))?;
+        Some(format!("{} (pid {pid})", processes::name(pid)?))
     }
 
     fn is_current(&self, borrowed: &Arc<Borrowed>) -> bool {
@@ -566,17 +526,15 @@ impl Borrower {
 
     /// Takes the right to write from programs here, if they let us. Returns whether they have it no
     /// more.
-    fn try_close(&self, borrowed: &Borrowed) -> bool {
+    fn try_close(&self, borrowed: &Arc<Borrowed>) -> bool {
         let db = &borrowed.db;
         // Should this node become the primary, they keep it.
         let _changing = self.roles.changing.lock();
-        if !db.status().is_borrowed_in(borrowed.epoch) {
-            borrowed.is_closed.store(true, Ordering::Release);
+        if !self.is_current(borrowed) || !db.status().is_borrowed_in(borrowed.epoch) {
             return true;
         }
         match db.write_access().revoke_writes(REVOKE_TRY) {
             Ok(()) => {
-                borrowed.is_closed.store(true, Ordering::Release);
                 db.write_access().loan_ended();
                 true
             }
@@ -592,18 +550,15 @@ impl Borrower {
         }
     }
 
-    /// Ends a loan that the primary does not keep any more.
-    fn end(&self, borrowed: &Arc<Borrowed>) {
-        tracing::warn!(db = %borrowed.db.name(), loan = borrowed.id, "the loan is over: programs here cannot write any more");
-        borrowed.ended.cancel();
-        self.close(borrowed);
-    }
-
     fn close(&self, borrowed: &Arc<Borrowed>) {
+        borrowed.state.lock().give_back();
+        if borrowed.is_lost() {
+            tracing::warn!(db = %borrowed.db.name(), loan = borrowed.id, "the loan is over: programs here cannot write any more");
+        }
         while !self.try_close(borrowed) {
             std::thread::sleep(POLL);
         }
-        if !borrowed.ended.is_cancelled()
+        if !borrowed.is_lost()
             && let Answer::Refused(error) | Answer::Unknown(error) = self.send(borrowed)
         {
             tracing::error!(db = %borrowed.db.name(), error = format!("{error:#}"), "the primary lacks some commits of this node");
@@ -641,7 +596,7 @@ impl Borrower {
             Answer::Refused(error) => {
                 let error = format!("{error:#}");
                 tracing::error!(error, "the primary refuses the commits of this node");
-                borrowed.end();
+                borrowed.lose();
             }
             Answer::Unknown(_) => {}
         }
@@ -683,7 +638,7 @@ impl Borrower {
                     tokio::select! {
                         biased;
                         answer = asked => answer,
-                        () = borrowed.ended.cancelled(), if is_large => {
+                        () = borrowed.lost.cancelled(), if is_large => {
                             Err(Answer::Unknown(anyhow::anyhow!("the loan is over")))
                         }
                     }
@@ -693,7 +648,8 @@ impl Borrower {
                         *sent = pos;
                         borrowed.db.primary().lender_has(borrowed.epoch, pos);
                         let taken = serde_json::from_slice::<Taken>(&response);
-                        borrowed.heard(taken.is_ok_and(|taken| taken.is_wanted));
+                        let is_wanted = taken.is_ok_and(|taken| taken.is_wanted);
+                        borrowed.state.lock().committed(is_wanted, Instant::now());
                     }
                     Err(answer) => return answer,
                 }
@@ -703,9 +659,9 @@ impl Borrower {
 
     /// Sends until the primary decides. `may_have_it` is set once it may have taken the commit.
     fn commit_until(&self, borrowed: &Borrowed, may_have_it: &mut bool) -> anyhow::Result<()> {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + FORWARD_PATIENCE;
         loop {
-            ensure!(!borrowed.ended.is_cancelled(), "the loan is over");
+            ensure!(!borrowed.is_lost(), "the loan is over");
             let answer = self.send(borrowed);
             *may_have_it |= !matches!(answer, Answer::Refused(_));
             match answer {
@@ -721,7 +677,7 @@ impl Borrower {
         let borrowed = self.of(db).context("the loan is over")?;
         let mut may_have_it = false;
         // The loan itself is harmless, and some programs take the write lock at each start.
-        let done = match self.are_writes_to_fail() && !borrowed.is_kept.load(Ordering::Acquire) {
+        let done = match self.are_writes_to_fail() && !self.keeps(db) {
             true => Err(anyhow::anyhow!("the mount has the file {NO_FORWARDING}")),
             false => self.commit_until(&borrowed, &mut may_have_it),
         };
@@ -730,52 +686,54 @@ impl Borrower {
             // and they must stay true.
             let seen = self.epochs.seen.read();
             ensure!(*seen == borrowed.epoch, "another node is the primary now");
-            *borrowed.used_at.lock() = Instant::now();
             ensure!(
                 db.primary().accept_forwarded(pos)?,
                 "the database is elsewhere"
             );
-            if !borrowed.has_commit.swap(true, Ordering::AcqRel) {
-                borrowed.changed.notify_one();
-            }
+            borrowed.changed.notify_one();
             Ok(())
         })
         .inspect_err(|_| {
             // It counts like a commit, so that the proxy does not repeat its read (INV-PROXY-7).
             (self.node.role.commit_count).fetch_add(may_have_it.into(), Ordering::AcqRel);
-            borrowed.end();
+            borrowed.lose();
         })
     }
 }
 
 impl Loans for Borrower {
-    fn lock_opened(&self, db: &Arc<Db>) {
-        self.open_lock(db);
+    fn lock_opened(&self, db: &Arc<Db>, thread: u32) {
+        self.open_lock(db, thread);
     }
 
     fn lock_closed(&self, db: &Db) {
         self.locks.closed(db);
     }
 
+    fn follows_writers(&self, db: &Db) -> bool {
+        db.is_borrowed()
+            || self.refusals.get().is_some_and(|it| it.has_waiters())
+            || !self.lender.state.lock().is_here(db.name())
+    }
+
     fn wanted(&self, db: &Arc<Db>, process: u32, thread: u32) {
-        match self.refusals.get() {
-            Some(refusals) if refusals.is_tracing() => {
-                return refusals.imitate(db, process, thread);
-            }
-            Some(refusals) => refusals.note_delayed(db.name(), process),
-            None => {}
+        if let (Some(refusals), Some(this)) = (self.refusals.get(), self.this.upgrade()) {
+            refusals.serve(&this, db, (process, thread));
         }
-        self.obtain(db);
+    }
+
+    fn blocking(&self) -> Vec<BlockingLoan> {
+        self.lender.state.lock().blocking(Instant::now()).collect()
     }
 
     fn obtain_for_node(&self, db: &Arc<Db>) -> Option<Arc<()>> {
         if self.node.is_primary() {
             self.lender.wait_for(db);
-        } else if let Err(error) = self.borrow(db, false) {
+        } else if let Err(error) = self.borrow(db, Purpose::Write) {
             let error = format!("{error:#}");
             tracing::debug!(db = %db.name(), error, "the primary does not lend the database");
         }
-        self.keep(db)
+        Some(self.of(db)?.announced.clone())
     }
 
     fn adopt(&self, name: &DbName) -> Result<bool, String> {
@@ -828,7 +786,7 @@ impl Forwarding for Borrower {
         let all: Vec<Arc<Borrowed>> = self.borrowed.lock().values().cloned().collect();
         let deadline = Instant::now() + patience;
         for borrowed in all {
-            borrowed.end();
+            borrowed.lose();
             while !self.try_close(&borrowed) && Instant::now() < deadline {
                 std::thread::sleep(POLL);
             }

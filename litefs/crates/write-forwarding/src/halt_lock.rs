@@ -29,6 +29,7 @@ use litefs_base::DbName;
 use litefs_base::files::with_suffix;
 use litefs_base::timeouts::HALT_LOCK_PATIENCE;
 use litefs_db::Db;
+use litefs_decide::loans::borrowing::Purpose;
 
 /// How often the lock is checked while a program has the file open.
 const LOOK: Duration = Duration::from_millis(3);
@@ -40,7 +41,7 @@ const RETRY: Duration = Duration::from_millis(100);
 /// Lock files that programs have open.
 #[derive(Default)]
 pub(super) struct Locks {
-    /// Order: after `Lender::lent`, before `lent`. Never held during a call into the mount.
+    /// Order: after `Lender::state`, before `lent`. Never held during a call into the mount.
     open: Mutex<HashMap<DbName, Open>>,
     /// Databases that this node lends, or is about to: the lock is not to be had here.
     lent: Mutex<HashSet<DbName>>,
@@ -51,6 +52,8 @@ pub(super) struct Locks {
 #[derive(Default)]
 struct Open {
     handle_count: u32,
+    /// The first of the processes that have it open. The kernel names no holder of an OFD lock.
+    opener: Option<u32>,
     /// The lock is as it should be.
     is_watched: bool,
     /// On the primary: the daemon has the lock, for a program of another node.
@@ -66,6 +69,10 @@ impl Locks {
         if let Some(open) = self.open.lock().get_mut(db.name()) {
             open.handle_count = open.handle_count.saturating_sub(1);
         }
+    }
+
+    pub(super) fn opener(&self, db: &DbName) -> Option<u32> {
+        self.open.lock().get(db)?.opener
     }
 
     /// Has the lock taken for a program of another node. Returns whether no program here can have
@@ -107,12 +114,15 @@ impl Locks {
 
     /// Notes that a program opens a lock file. Returns `true` for the first one, whose caller must
     /// watch the lock. Later callers wait until it is watched.
-    fn opened(&self, db: &Db) -> bool {
+    fn opened(&self, db: &Db, process: Option<u32>) -> bool {
         let mut is_counted = false;
         loop {
             let mut all = self.open.lock();
             let is_first = !all.contains_key(db.name());
             let open = all.entry(db.name().clone()).or_default();
+            if open.handle_count == 0 {
+                open.opener = process;
+            }
             open.handle_count += u32::from(!std::mem::replace(&mut is_counted, true));
             if is_first || open.is_watched {
                 return is_first;
@@ -137,8 +147,8 @@ enum Owner {
 
 impl Borrower {
     /// Takes the lock before the program that opens the file can ask for it.
-    pub(super) fn open_lock(&self, db: &Arc<Db>) {
-        if !self.locks.opened(db) {
+    pub(super) fn open_lock(&self, db: &Arc<Db>, thread: u32) {
+        if !self.locks.opened(db, crate::processes::of_thread(thread)) {
             return;
         }
         // No other thread gets here meanwhile. The map stays unlocked, because a FUSE thread may
@@ -268,7 +278,7 @@ impl HaltLock {
             self.owner = Owner::Us;
             borrower.locks.is_needed(self.db.name(), true);
         } else if self.is_waited_for(borrower) {
-            borrower.lender.want(name);
+            borrower.lender.writer_waits(name);
         }
     }
 
@@ -292,7 +302,7 @@ impl HaltLock {
     /// Lets the program have it that waits, once it may write.
     fn offer(&mut self, borrower: &Borrower) {
         let since = *self.waits_since.get_or_insert_with(Instant::now);
-        if let Err(error) = borrower.borrow(&self.db, true) {
+        if let Err(error) = borrower.borrow(&self.db, Purpose::HaltLock) {
             if error.is::<InUse>() {
                 self.waits_since = None; // a program may hold the lock for any time
                 return;
@@ -320,7 +330,7 @@ impl HaltLock {
             // The loan may have ended with an epoch, or a program may have had the lock when this
             // node was the primary.
             if !borrower.keeps(&self.db)
-                && let Err(error) = borrower.borrow(&self.db, true)
+                && let Err(error) = borrower.borrow(&self.db, Purpose::HaltLock)
             {
                 let error = format!("{error:#}");
                 tracing::info!(db = %self.db.name(), error, "a program has the halt lock; the primary does not lend the database");

@@ -1,8 +1,7 @@
 //! The primary lends databases to programs of other nodes, and takes their commits.
 
-use std::collections::{HashMap, HashSet};
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::{Duration, Instant};
 
 use axum::body::Bytes;
@@ -11,27 +10,24 @@ use tokio::runtime::Handle;
 
 use super::LeasedEpoch;
 use super::halt_lock::Locks;
-use super::turns::Turns;
-use crate::terms::{self, Answer, Lent};
 use litefs_api::NodeError;
+use litefs_api::conduct::PROBE_DB;
 use litefs_api::loans::{Loan, LoansApi, Taken};
 use litefs_base::complaint::is_news;
 use litefs_base::timeouts::LOAN_TTL;
-use litefs_base::{DbName, chain};
+use litefs_base::{DatabaseFilter, DbName, chain};
 use litefs_cluster::ports::Epochs;
 use litefs_cluster::roles::{Roles, is_undecided};
 use litefs_db::log::ltx_meta;
 use litefs_db::range::{LtxRange, Wants};
 use litefs_db::{Db, DbError, NodeContext, record_from_log};
+use litefs_decide::loans::lending::{Answer, Ask, Holder, Lending, OVERDUE};
+use litefs_decide::timing::LEND_PATIENCE;
 use litefs_store::Store;
 
-/// How long a request waits for the database's current writer.
-const PATIENCE: Duration = Duration::from_secs(2);
-/// How long it waits for the requests of the proxy, which a loan might fail (`requests`).
-const FOR_REQUESTS: Duration = Duration::from_millis(300);
 /// How long one try to revoke writes may take while other databases wait.
-const REVOKE_TRY: Duration = Duration::from_millis(20);
-const POLL: Duration = Duration::from_millis(2);
+pub(crate) const REVOKE_TRY: Duration = Duration::from_millis(20);
+pub(crate) const POLL: Duration = Duration::from_millis(2);
 /// The pause before a retry.
 const RETRY: Duration = Duration::from_secs(1);
 
@@ -44,19 +40,14 @@ pub struct Lender {
     epochs: Arc<Epochs>,
     leased_epoch: LeasedEpoch,
     runtime: Handle,
-    /// Order: after `taking`, before `wanted`, `turns`, `Locks::open` and the locks of the
-    /// databases.
-    lent: Mutex<HashMap<DbName, Lent>>,
-    /// Databases that are lent and that others want to write.
-    wanted: Mutex<HashSet<DbName>>,
-    /// A leaf lock.
-    turns: Mutex<HashMap<DbName, Turns>>,
+    /// Order: after `taking`, before `Locks::open`. The mount takes it, so it is held for no I/O.
+    pub(super) state: Mutex<Lending>,
     /// A thread holds the read lock until a forwarded commit is logged, so `recall` can wait for
-    /// it. Lock order: after `Epochs::seen`, before `lent`.
+    /// it. Lock order: after `Epochs::seen`, before `state`.
     taking: RwLock<()>,
     pub(super) locks: Arc<Locks>,
-    /// Each running request of the proxy that is to write has a clone.
-    pub(super) requests: Arc<()>,
+    /// `proxy.db`.
+    pub(super) proxied: OnceLock<DatabaseFilter>,
 }
 
 impl Lender {
@@ -70,12 +61,10 @@ impl Lender {
             roles,
             leased_epoch,
             runtime: Handle::current(),
-            lent: Mutex::default(),
-            wanted: Mutex::default(),
-            turns: Mutex::default(),
+            state: Mutex::default(),
             taking: RwLock::default(),
             locks: Arc::default(),
-            requests: Arc::default(),
+            proxied: OnceLock::new(),
         })
     }
 
@@ -100,123 +89,110 @@ impl Lender {
     pub(crate) fn ask_back(&self, patience: Duration) -> bool {
         let deadline = Instant::now() + patience;
         loop {
-            let lent: Vec<DbName> = self.lent.lock().keys().cloned().collect();
-            if lent.is_empty() || Instant::now() >= deadline {
-                return lent.is_empty();
+            let are_back = self.state.lock().want_all(Instant::now());
+            if are_back || Instant::now() >= deadline {
+                return are_back;
             }
-            self.wanted.lock().extend(lent);
             std::thread::sleep(POLL);
         }
     }
 
     /// Ends all loans, with their last commits in the log. The databases stay closed to writers.
     pub(crate) fn recall(&self) {
-        let all = std::mem::take(&mut *self.lent.lock());
+        let all = self.state.lock().recall();
         drop(self.taking.write());
-        self.turns.lock().clear();
-        for (name, lent) in all {
+        for (name, id) in all {
             self.locks.returned(&name);
-            tracing::warn!(db = %name, loan = lent.id, "ending a loan, because this node stops being the primary");
+            tracing::warn!(db = %name, loan = id, "ending a loan, because this node stops being the primary");
         }
     }
 
     /// Ends all loans, and gives the databases back to programs here. Blocks.
     pub fn stop(&self) {
-        let all = self.lent.lock().clone();
-        for (name, lent) in all {
-            if let Err(error) = self.take_back(&name, &lent.id) {
+        let all = self.state.lock().all();
+        for (name, id) in all {
+            if let Err(error) = self.take_back(&name, &id) {
                 tracing::error!(db = %name, error = chain(&error), "cannot end a loan");
             }
         }
     }
 
-    /// Waits until a database is back that a program here wants to write, for a while.
-    pub(super) fn wait_for(&self, db: &Db) {
-        let deadline = Instant::now() + PATIENCE;
+    /// Waits until a database is back that a program here wants to write, or its loan is overdue.
+    /// Returns whether it had to wait.
+    pub(super) fn wait_for(&self, db: &Db) -> bool {
+        let (deadline, mut has_waited) = (Instant::now() + OVERDUE, false);
         // The loan ends after litefs has released SQLite's locks.
-        while Instant::now() < deadline && self.local_waits(db.name()) {
+        while Instant::now() < deadline && self.writer_waits(db.name()) == Some(true) {
             std::thread::sleep(POLL);
+            has_waited = true;
         }
+        has_waited
     }
 
-    /// Asks for a database back, for a program here. Returns whether it is lent.
-    pub(super) fn local_waits(&self, name: &DbName) -> bool {
-        let lent = self.lent.lock();
-        let is_lent = lent.contains_key(name);
-        if is_lent {
-            self.wanted.lock().insert(name.clone());
-            self.with_turns(name, |turns| turns.local_waits(Instant::now()));
-        }
-        is_lent
-    }
-
-    fn with_turns<T>(&self, name: &DbName, call: impl FnOnce(&mut Turns) -> T) -> T {
-        call(self.turns.lock().entry(name.clone()).or_default())
-    }
-
-    pub(super) fn lends_any(&self) -> bool {
-        !self.lent.lock().is_empty()
+    /// See [`Lending::writer_waits`].
+    pub(super) fn writer_waits(&self, name: &DbName) -> Option<bool> {
+        self.state.lock().writer_waits(name, Instant::now())
     }
 
     /// Returns whether a database is lent, or being taken back.
     pub(crate) fn is_lent(&self, name: &DbName) -> bool {
-        self.lent.lock().contains_key(name)
+        self.state.lock().is_lent(name)
     }
 
-    /// Asks the borrower to return a database once no program there has the halt lock.
-    pub(super) fn want(&self, name: &DbName) {
-        if self.is_lent(name) {
-            self.wanted.lock().insert(name.clone());
-        }
-    }
-
-    fn is_wanted(&self, name: &DbName) -> bool {
-        let is_wanted = self.wanted.lock().contains(name);
-        is_wanted || self.with_turns(name, |turns| turns.has_borrowers())
+    /// Returns whether a loan could fail a request. A write of a file waits by itself.
+    fn is_proxied(&self, name: &DbName) -> bool {
+        self.proxied.get().is_some_and(|all| all.matches(name))
+            && !name.is_files()
+            && PROBE_DB.get().is_none_or(|probe| probe != name.as_str())
     }
 
     /// Lends it if its programs let us, within one try.
     fn try_lend(&self, db: &Arc<Db>, id: &str) -> Result<Option<Loan>, NodeError> {
         // No epoch begins or ends meanwhile.
         let _changing = self.roles.changing.lock();
-        let epoch = self.epoch()?;
-        let now = Instant::now();
-        let answer = terms::asked(self.lent.lock().get(db.name()), id, epoch, now);
-        let pos = db.pos();
-        match answer {
-            Answer::Wait => return Ok(None),
-            Answer::Renew => {}
-            Answer::Lend if self.roles.stops_lending.load(Ordering::Acquire) => return Ok(None),
-            Answer::Lend if !self.with_turns(db.name(), |turns| turns.is_turn_of(id, pos, now)) => {
-                return Ok(None);
-            }
-            Answer::Lend if !db.is_writable() => return Ok(None), // a commit is in doubt
-            Answer::Lend if !self.locks.lend(db.name()) => {
-                return Ok(None);
-            }
-            Answer::Lend => match db.write_access().lend(REVOKE_TRY) {
-                Ok(()) => {}
-                Err(DbError::Locked { .. }) => return Ok(None),
-                Err(error) => {
-                    if let Err(error) = db.write_access().grant_writes() {
-                        self.roles.leave_closed(db, &error);
-                    }
-                    return Err(disk_error(&format!("lend {}", db.name()), &error));
-                }
-            },
-        }
-        let lent = Lent {
-            id: id.to_owned(),
+        let (name, epoch) = (db.name(), self.epoch()?);
+        let ask = Ask {
+            db: name,
+            id,
             epoch,
-            until: terms::lent_until(Instant::now()),
+            pos: db.pos(),
+            is_proxied: self.is_proxied(name),
         };
-        self.lent.lock().insert(db.name().clone(), lent);
-        self.with_turns(db.name(), |turns| turns.lent(id));
-        if answer == Answer::Lend {
-            tracing::info!(db = %db.name(), loan = id, pos = %db.pos(), "lent to another node");
-            self.watch(db.name().clone(), id.to_owned());
+        // A database with a commit in doubt is not writable.
+        let can_lend = !self.roles.stops_lending.load(Ordering::Acquire) && db.is_writable();
+        let is_free = || can_lend && self.locks.lend(name);
+        let answer = self.state.lock().ask(ask, Instant::now(), is_free);
+        let is_lent = match answer {
+            Answer::Wait => false,
+            Answer::Lent => true,
+            Answer::Revoke => self.revoke(db, id)?,
+        };
+        Ok(is_lent.then(|| self.loan(db, id, epoch)))
+    }
+
+    /// Takes a database from the programs here, and returns whether its loan has begun.
+    fn revoke(&self, db: &Arc<Db>, id: &str) -> Result<bool, NodeError> {
+        let revoked = db.write_access().lend(REVOKE_TRY);
+        let (name, pos, now) = (db.name(), db.pos(), Instant::now());
+        if revoked.is_ok() && self.state.lock().revoked(name, id, now) {
+            tracing::info!(db = %name, loan = id, %pos, "lent to another node");
+            self.watch(name.clone(), id.to_owned());
+            return Ok(true);
         }
-        Ok(Some(self.loan(db, id, epoch)))
+        self.state.lock().not_revoked(name, pos, now);
+        match revoked {
+            Ok(()) | Err(DbError::Locked { .. }) => Ok(false),
+            Err(error) => {
+                if let Err(error) = db.write_access().grant_writes() {
+                    self.roles.leave_closed(db, &error);
+                }
+                Err(disk_error(&format!("lend {name}"), &error))
+            }
+        }
+    }
+
+    fn time_left(&self, name: &DbName, id: &str) -> Option<Duration> {
+        self.state.lock().time_left(name, id, Instant::now())
     }
 
     fn loan(&self, db: &Db, id: &str, epoch: u64) -> Loan {
@@ -225,7 +201,7 @@ impl Lender {
             pos: db.pos().to_string(),
             epoch,
             ttl_ms: u64::try_from(LOAN_TTL.as_millis()).unwrap_or(u64::MAX),
-            is_wanted: self.is_wanted(db.name()),
+            is_wanted: self.state.lock().is_wanted(db.name()),
             waited_ms: 0,
         }
     }
@@ -234,17 +210,9 @@ impl Lender {
     fn watch(&self, name: DbName, id: String) {
         let this = self.this.clone();
         self.runtime.spawn(async move {
-            loop {
-                let until = {
-                    let Some(this) = this.upgrade() else { return };
-                    let lent = this.lent.lock();
-                    match lent.get(&name).filter(|lent| lent.id == id) {
-                        Some(lent) => lent.until,
-                        None => return,
-                    }
-                };
-                if Instant::now() < until {
-                    tokio::time::sleep_until(until.into()).await;
+            while let Some(left) = this.upgrade().and_then(|it| it.time_left(&name, &id)) {
+                if !left.is_zero() {
+                    tokio::time::sleep(left).await;
                     continue;
                 }
                 tracing::warn!(db = %name, loan = id, "the borrower is silent: taking the database back");
@@ -267,7 +235,7 @@ impl LoansApi for Lender {
     fn adopt(&self, name: &DbName) -> Result<(), NodeError> {
         self.epoch()?;
         // The other node may have written the file a moment ago.
-        if !self.store.await_files(PATIENCE) {
+        if !self.store.await_files(LEND_PATIENCE) {
             return Err(NodeError::NotReady("files are being placed".to_owned()));
         }
         let is_adopted = (self.roles.watcher).adopt_for_sqlite(&self.store, name.as_str().as_ref());
@@ -277,16 +245,12 @@ impl LoansApi for Lender {
     fn lend(&self, name: &DbName, id: &str) -> Result<Loan, NodeError> {
         let db = self.db(name)?;
         let begin = Instant::now();
-        self.turns.lock().retain(|_, turns| !turns.is_over(begin));
-        self.with_turns(name, |turns| turns.asks(id, begin));
-        while Arc::strong_count(&self.requests) > 1 && begin.elapsed() < FOR_REQUESTS {
-            std::thread::sleep(POLL);
-        }
+        self.state.lock().borrower_arrives(name, id, begin);
         let failed = loop {
             let waited_ms = u64::try_from(begin.elapsed().as_millis()).unwrap_or(0);
             match self.try_lend(&db, id) {
                 Ok(Some(loan)) => return Ok(Loan { waited_ms, ..loan }),
-                Ok(None) if begin.elapsed() < PATIENCE => std::thread::sleep(POLL),
+                Ok(None) if begin.elapsed() < LEND_PATIENCE => std::thread::sleep(POLL),
                 Ok(None) if db.is_writable() || self.is_lent(name) => {
                     break NodeError::InUse(name.clone());
                 }
@@ -296,7 +260,7 @@ impl LoansApi for Lender {
                 Err(error) => break error,
             }
         };
-        self.with_turns(name, |turns| turns.leaves(id, Instant::now()));
+        self.state.lock().borrower_leaves(name, id, Instant::now());
         // No other thread may lend it meanwhile.
         let _changing = self.roles.changing.lock();
         if !self.is_lent(name) {
@@ -305,36 +269,43 @@ impl LoansApi for Lender {
         Err(failed)
     }
 
-    fn renew(&self, name: &DbName, id: &str) -> Result<Loan, NodeError> {
+    fn renew(&self, name: &DbName, id: &str, holder: Holder) -> Result<Loan, NodeError> {
         let db = self.db(name)?;
         // Not under `roles.changing`: loans of other databases hold that while they sync.
         let epoch = self.epoch()?;
-        let mut all = self.lent.lock();
-        let now = Instant::now();
-        match all.get_mut(name) {
-            Some(lent) if terms::may_commit(Some(lent), id, epoch, now) => {
-                lent.until = terms::lent_until(now);
-            }
-            _ => return Err(over(name)),
+        let (mut state, now) = (self.state.lock(), Instant::now());
+        if !state.renew(name, id, epoch, now) {
+            return Err(over(name));
         }
-        drop(all);
+        state.name_holder(name, id, holder);
+        let blocking = state.blocking(now).find(|it| it.database == name.as_str());
+        drop(state);
+        if let Some(blocking) = blocking.filter(|_| is_news("blocking loan", id)) {
+            tracing::warn!(loan = id, "{blocking}");
+        }
         Ok(self.loan(&db, id, epoch))
     }
 
     fn take_back(&self, name: &DbName, id: &str) -> Result<(), NodeError> {
-        let Some(lent) = self.lent.lock().get(name).cloned() else {
+        let Some(epoch) = self.state.lock().reclaim(name, id) else {
             return Ok(());
         };
-        if lent.id != id {
-            return Ok(());
-        }
+        // Another thread may end this loan first, and the next one may begin.
+        let is_current = || self.time_left(name, id).is_some();
         let db = self.db(name)?;
         let is_open = self
             .roles
-            .reopen(lent.epoch, || self.leased_epoch(), [&db])
+            .reopen(
+                epoch,
+                || self.leased_epoch().filter(|_| is_current()),
+                [&db],
+            )
             .map_err(|error| disk_error(&format!("take {name} back"), &error))?;
         let node = &self.node;
-        if !is_open && node.takes_writes() && node.role.epoch.load(Ordering::Acquire) == lent.epoch
+        if !is_open
+            && is_current()
+            && node.takes_writes()
+            && node.role.epoch.load(Ordering::Acquire) == epoch
         {
             // The lease may come back in time: `watch` tries again.
             return Err(NodeError::NotReady(format!(
@@ -342,16 +313,13 @@ impl LoansApi for Lender {
             )));
         }
         // If the epoch is over, the loan has ended with it.
-        let mut all = self.lent.lock();
-        if all.get(name).is_some_and(|lent| lent.id == id) {
-            all.remove(name);
-            self.wanted.lock().remove(name);
-            let pos = db.pos();
-            self.with_turns(name, |turns| turns.returned(pos, Instant::now()));
-            self.locks.returned(name);
-            tracing::info!(db = %name, loan = id, pos = %db.pos(), "taken back from another node");
+        let (pos, mut state) = (db.pos(), self.state.lock());
+        if !state.reclaimed(name, id, pos, Instant::now()) {
+            return Ok(());
         }
-        drop(all);
+        self.locks.returned(name);
+        drop(state);
+        tracing::info!(db = %name, loan = id, %pos, "taken back from another node");
         if is_undecided(node, &db) {
             node.role.has_doubts.store(true, Ordering::Release); // skipped while lent
         }
@@ -365,7 +333,7 @@ impl LoansApi for Lender {
             why: e.to_string(),
         })?;
         // INV-FILES-2: the borrower may have stored a file that this commit names.
-        if !name.is_files() && !self.store.await_files(PATIENCE) {
+        if !name.is_files() && !self.store.await_files(LEND_PATIENCE) {
             return Err(NodeError::NotReady("files are still being placed".into()));
         }
         let pos = {
@@ -375,8 +343,11 @@ impl LoansApi for Lender {
             let epoch = (self.leased_epoch)(*seen)
                 .ok_or_else(|| refused("this node is not the primary any more".into()))?;
             let _taking = self.taking.read();
-            let is_good = terms::may_commit(self.lent.lock().get(name), id, epoch, Instant::now());
-            if !is_good {
+            if !self
+                .state
+                .lock()
+                .may_commit(name, id, epoch, Instant::now())
+            {
                 return Err(over(name));
             }
             let mut meta = record_from_log(&meta);
@@ -413,7 +384,7 @@ impl LoansApi for Lender {
                     tracing::warn!(db = %name, error = chain(&error), "readers here do not see the last commit yet");
                 }
                 Ok(Taken {
-                    is_wanted: self.is_wanted(name),
+                    is_wanted: self.state.lock().is_wanted(name),
                 })
             }
         }

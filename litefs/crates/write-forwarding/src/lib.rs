@@ -2,8 +2,8 @@
 //!
 //! `lender` is the primary's side and `borrower` the replica's. `halt_lock` turns a lock on
 //! `NAME-lock` into a loan, and `refusals` does so with a refused lock of SQLite.
-//! The invariants are in `db::primary::forwarded`, and the user
-//! documentation is in docs/develop/write-forwarding.md.
+//! `decide::loans` makes the decisions. The invariants are there and in `db::primary::forwarded`.
+//! The user documentation is in docs/develop/write-forwarding.md.
 //!
 //! This crate knows `cluster` and the parts below that.
 
@@ -14,15 +14,13 @@ mod lender;
 mod processes;
 mod refusals;
 mod requests;
-mod terms;
-mod turns;
 
 use std::sync::Arc;
 
-pub use attempts::Latest;
 pub use borrower::Borrower;
 pub use lender::Lender;
-pub use refusals::{FailedWrite, Refusals, Served, Source};
+pub use refusals::{FailedWrite, Latest, Refusals, Served, Source};
+pub use requests::Prepared;
 
 /// Takes the highest epoch seen, and returns the epoch in which this node may act as the primary.
 pub type LeasedEpoch = Arc<dyn Fn(u64) -> Option<u64> + Send + Sync>;

@@ -38,9 +38,30 @@ pub(crate) fn is_outsider(mut pid: u32) -> bool {
     false
 }
 
+/// Returns the process of a thread (proc_pid_status(5)).
+pub(crate) fn of_thread(thread: u32) -> Option<u32> {
+    let status = std::fs::read_to_string(format!("/proc/{thread}/status")).ok()?;
+    let id = status.lines().find_map(|line| line.strip_prefix("Tgid:"))?;
+    id.trim().parse().ok()
+}
+
 pub(crate) fn name(pid: u32) -> Option<String> {
     let name = std::fs::read_to_string(format!("/proc/{pid}/comm")).ok()?;
     Some(name.replace(|c: char| c.is_control() || c == '`', ""))
+}
+
+/// Returns the process and the inode of each POSIX write lock that begins at a byte, on one FUSE
+/// connection. proc_locks(5) has the format: `1: POSIX ADVISORY WRITE 812 00:2f:7 120 120`.
+pub(crate) fn lock_holders(connection: u32, byte: u64) -> Vec<(u32, u64)> {
+    let locks = std::fs::read_to_string("/proc/locks").unwrap_or_default();
+    let device = format!("00:{connection:02x}:");
+    let holder = |line| match Vec::from_iter(str::split_whitespace(line))[..] {
+        [_, "POSIX", _, "WRITE", pid, file, start, _] if start.parse() == Ok(byte) => {
+            Some((pid.parse().ok()?, file.strip_prefix(&device)?.parse().ok()?))
+        }
+        _ => None,
+    };
+    locks.lines().filter_map(holder).collect()
 }
 
 #[cfg(test)]

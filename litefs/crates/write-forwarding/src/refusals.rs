@@ -1,4 +1,4 @@
-//! Acts on the write locks that the kernel has refused to programs (adr/0021).
+//! Acts on the write locks that the kernel has refused, or that the mount delays (adr/0021).
 //!
 //! | node | a program wants to write |
 //! |---|---|
@@ -10,38 +10,43 @@
 use std::io::{self, Read as _, Write as _};
 use std::os::fd::AsFd;
 use std::path::Path;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
-use fuse::{LockTrace, LockTracing, TracedLock};
+use fuse::{LockRange, LockTrace, LockTracing, TracedLock};
 use parking_lot::Mutex;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use sqlite_format::locks::{db::RESERVED, shm};
-use tokio::sync::Notify;
 
-use crate::attempts::{Attempt, Attempts, Latest, TICK};
+use crate::attempts::{Attempt, Attempts, Outcome, TICK};
 use crate::{Borrower, processes};
 use litefs_base::complaint::is_news;
+use litefs_base::files::with_suffix;
 use litefs_base::{DatabaseFilter, DbName};
 use litefs_db::Db;
 
 /// The locks of this time are taken together. That bounds the work for programs that spin.
 const BATCH: Duration = Duration::from_millis(1);
-/// How often the thread looks for series that have ended, while there are any.
-const LOOK: Duration = Duration::from_millis(200);
 /// `doctor` names a failed write for so long.
 const REMEMBERED: Duration = Duration::from_secs(3600);
-/// A program's message about a write may come this long after the proxy has repeated its request.
-const MESSAGE_DELAY: Duration = Duration::from_secs(1);
 
-/// A write that failed because another node had the database, and that the proxy has not repeated.
+/// A write that failed because another node had the database.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FailedWrite {
     /// Unknown if only a program's output told of the failure.
     pub db: Option<DbName>,
     /// The name of the process, if this node can see it.
     pub program: Option<String>,
+}
+
+/// The latest attempts to write the proxy's databases on this replica.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Latest {
+    /// When the proxy's program last began to ask for a write lock.
+    pub began_at: Option<Instant>,
+    /// Another program was the last to ask for a lock, so the commits on this node are its own.
+    pub is_outsiders_turn: bool,
 }
 
 /// Where a node hears of the locks that it refuses.
@@ -69,11 +74,13 @@ pub struct Served {
 pub struct Refusals {
     borrower: Weak<Borrower>,
     trace: Option<LockTrace>,
+    /// The number of the traced FUSE connection.
+    connection: Option<u32>,
     served: Option<Served>,
     /// Order: before the locks of the borrower.
     state: Mutex<State>,
-    /// Wakes its waiters at each attempt, each loan, and each end of a wait.
-    pub noted: Arc<Notify>,
+    /// Whether `state` follows any thread. The mount reads this at each write lock.
+    has_waiters: AtomicBool,
     is_tracing: bool,
     /// A byte wakes the thread, which ends when this is closed. A leaf lock.
     stop: Mutex<Option<io::PipeWriter>>,
@@ -82,10 +89,7 @@ pub struct Refusals {
 #[derive(Default)]
 struct State {
     attempts: Attempts,
-    /// When the proxy last had a request run again because of a write.
-    repeated_at: Option<Instant>,
-    /// When a program first said that a write failed, until it is known whether that counts.
-    reported_at: Option<Instant>,
+    latest: Latest,
     failed: Option<(Instant, FailedWrite)>,
 }
 
@@ -99,20 +103,24 @@ impl Refusals {
         source: Source<'_>,
         served: Option<Served>,
     ) -> io::Result<Arc<Refusals>> {
-        let trace = match source {
-            Source::Kernel(it, connection) => Some(it.trace(connection, shm::RECOVER.start)?),
-            Source::None | Source::Mount => None,
+        let (trace, connection) = match source {
+            Source::Kernel(it, no) => (Some(it.trace(no, shm::RECOVER.start)?), Some(no)),
+            Source::None | Source::Mount => (None, None),
         };
+        if let Some(served) = &served {
+            let _ = borrower.lender.proxied.set(served.databases.clone());
+        }
         let refusals = Arc::new(Refusals {
             borrower: Arc::downgrade(borrower),
             trace,
+            connection,
             is_tracing: !matches!(source, Source::None),
             served,
             state: Mutex::default(),
-            noted: Arc::default(),
+            has_waiters: AtomicBool::new(false),
             stop: Mutex::default(),
         });
-        if refusals.is_tracing {
+        if refusals.is_tracing || borrower.serves_locks {
             let ((stopped, stop), this) = (io::pipe()?, refusals.clone());
             *refusals.stop.lock() = Some(stop);
             let thread = std::thread::Builder::new().name("refusals".into());
@@ -132,12 +140,53 @@ impl Refusals {
         self.is_tracing
     }
 
-    /// Handles a lock that the mount is about to refuse.
-    pub(crate) fn imitate(&self, db: &Arc<Db>, pid: u32, thread: u32) {
-        if let Some(borrower) = self.borrower.upgrade() {
-            self.act(&mut self.state.lock(), &borrower, db, (pid, thread));
+    pub(crate) fn has_waiters(&self) -> bool {
+        self.has_waiters.load(Ordering::Acquire)
+    }
+
+    /// Handles a write lock that the mount serves. It waits for the database, unless the node
+    /// imitates the kernel.
+    pub(crate) fn serve(&self, borrower: &Arc<Borrower>, db: &Arc<Db>, (pid, thread): (u32, u32)) {
+        // A writer has a read lock by now, unlike a reader that mends the wal-index.
+        let readers = LockRange {
+            start: shm::READ[0].start,
+            end: shm::READ[4].start,
+        };
+        let is_writer = served_holders(borrower, db, readers).contains(&pid);
+        let before = foreign_count(db);
+        let mut state = self.state.lock();
+        // SQLite counts only its own sleeps, so a wait at each try would multiply the busy timeout.
+        let waits = !self.is_tracing && !state.attempts.is_refused(thread, db.name());
+        if waits || db.is_writable() {
+            state.attempts.forget(thread);
         }
-        self.wake();
+        if waits && is_writer && !borrower.node.is_primary() {
+            self.note_beginning(&mut state, db, pid);
+        }
+        drop(state);
+        let has_waited = waits && borrower.obtain(db);
+        let outcome = match db.is_writable() {
+            true if has_waited && foreign_count(db) != before => Outcome::Overtaken,
+            true => return,
+            false => Outcome::Refused,
+        };
+        if is_writer {
+            self.act(&mut self.state.lock(), borrower, db, (pid, thread), outcome);
+            self.wake();
+        }
+    }
+
+    /// Returns the process that has SQLite's write lock of a database.
+    pub(crate) fn writer_of(&self, borrower: &Borrower, db: &Db) -> Option<u32> {
+        let start = shm::WRITE.start;
+        let Some(connection) = self.connection else {
+            let holders = served_holders(borrower, db, LockRange { start, end: start });
+            return holders.into_iter().find(|pid| *pid != std::process::id());
+        };
+        let is_db =
+            |ino| database_of(borrower, ino, start).is_some_and(|it| it.name() == db.name());
+        let mut holders = processes::lock_holders(connection, start).into_iter();
+        holders.find_map(|(pid, ino)| is_db(ino).then_some(pid))
     }
 
     /// Has the thread follow the attempts that it has not read itself.
@@ -146,34 +195,28 @@ impl Refusals {
         let _ = self.stop.lock().as_mut().map(|pipe| pipe.write(&[0]));
     }
 
-    /// Notes a writer whose lock the mount delays until the loan.
-    pub(crate) fn note_delayed(&self, db: &DbName, pid: u32) {
-        self.state.lock().note_turn(self.is_outsider(db, pid));
-    }
-
-    /// Returns whether a process is known to serve no request. Returns nothing for a database that
-    /// is not the proxy's.
-    fn is_outsider(&self, db: &DbName, pid: u32) -> Option<bool> {
-        let served = self.served.as_ref().filter(|it| it.databases.matches(db))?;
-        Some(served.is_in_exec && processes::is_outsider(pid))
+    fn note_beginning(&self, state: &mut State, db: &Db, pid: u32) {
+        if let Some(served) = self
+            .served
+            .as_ref()
+            .filter(|it| it.databases.matches(db.name()))
+        {
+            state.latest.is_outsiders_turn = served.is_in_exec && processes::is_outsider(pid);
+            if !state.latest.is_outsiders_turn {
+                state.latest.began_at = Some(Instant::now());
+            }
+        }
     }
 
     /// Returns the latest attempts, with all that programs have made before the call.
     pub fn latest(&self) -> Latest {
         let (state, had_work) = self.look();
-        let latest = state.attempts.latest;
+        let latest = state.latest;
         drop(state);
         if had_work {
             self.wake();
         }
         latest
-    }
-
-    /// Notes that the proxy has a request run again, because a write in it was refused.
-    pub fn note_repeated(&self) {
-        let mut state = self.state.lock();
-        state.repeated_at = Some(Instant::now());
-        state.attempts.forget_given_up();
     }
 
     /// Notes that a program's output tells of a refused write. That is the only sign without a
@@ -186,36 +229,24 @@ impl Refusals {
         if is_known || borrower.node.role.forwards_writes || !borrower.follows_a_primary() {
             return;
         }
-        let (mut state, now) = (self.state.lock(), Instant::now());
-        // Clients can put such words into an access log, so no request runs again for them.
-        state.attempts.latest = Latest {
-            began_at: Some(now),
-            ..Latest::default()
+        let mut state = self.state.lock();
+        state.latest = Latest {
+            began_at: Some(Instant::now()),
+            is_outsiders_turn: false,
         };
-        state.judge_report(now);
-        state.reported_at.get_or_insert(now);
+        let (db, program) = (None, None);
+        state.fail(FailedWrite { db, program });
     }
 
     /// Returns the last write that failed here within the last hour.
     pub fn failed_write(&self) -> Option<FailedWrite> {
-        let mut state = self.state.lock();
-        state.judge_report(Instant::now());
+        let state = self.state.lock();
         let (at, failed) = state.failed.as_ref()?;
         (at.elapsed() < REMEMBERED).then(|| failed.clone())
     }
 
     pub(crate) fn expects(&self, db: &DbName) -> bool {
         self.state.lock().attempts.expects(db, Instant::now())
-    }
-
-    /// Notes whether the primary has lent a database.
-    pub(crate) fn note_loan(&self, db: &DbName, is_lent: bool) {
-        let attempts = &mut self.state.lock().attempts;
-        match is_lent {
-            true => attempts.granted(db, Instant::now()),
-            false => attempts.excuse(db),
-        }
-        self.noted.notify_waiters();
     }
 
     fn run(&self, mut stopped: &io::PipeReader) {
@@ -229,19 +260,21 @@ impl Refusals {
             std::thread::sleep(BATCH);
             let (mut state, _) = self.look();
             if let Some(borrower) = self.borrower.upgrade() {
-                let is_on_loan = |db: &DbName| borrower.is_at(db);
-                let before = state.attempts.latest;
-                (state.attempts).tick(Instant::now(), processes::time_if_awake, is_on_loan);
-                if state.attempts.latest != before {
-                    self.noted.notify_waiters();
+                let was_writable = |it: &Attempt| {
+                    let db = borrower.lender.store.get(it.db.as_str());
+                    db.is_some_and(|db| db.is_writable() || commit_count(&db) != it.commit_count)
+                };
+                let now = Instant::now();
+                for failed in state
+                    .attempts
+                    .tick(now, processes::time_if_awake, was_writable)
+                {
+                    state.fail(failed);
                 }
-                state.judge_series(&borrower);
             }
-            let next = match state.attempts.has_waiters() {
-                true => Some(TICK),
-                false => (!state.attempts.is_empty()).then_some(LOOK),
-            };
-            pause = next.and_then(|it| it.try_into().ok());
+            let has_waiters = state.attempts.has_waiters();
+            self.has_waiters.store(has_waiters, Ordering::Release);
+            pause = TICK.try_into().ok().filter(|_| has_waiters);
         }
     }
 
@@ -254,8 +287,11 @@ impl Refusals {
             && let Some(borrower) = self.borrower.upgrade()
         {
             for lock in of_writers(&locks, std::process::id()) {
-                if let Some(db) = database_of(&borrower, lock).filter(|db| !db.is_writable()) {
-                    self.act(&mut state, &borrower, &db, (lock.pid, lock.thread));
+                let writer = (lock.pid, lock.thread);
+                match database_of(&borrower, lock.ino, lock.start) {
+                    Some(db) if db.is_writable() => state.attempts.note_contention(Instant::now()),
+                    Some(db) => self.act(&mut state, &borrower, &db, writer, Outcome::Refused),
+                    None => {}
                 }
             }
         }
@@ -268,66 +304,37 @@ impl Refusals {
         borrower: &Arc<Borrower>,
         db: &Arc<Db>,
         (pid, thread): (u32, u32),
+        outcome: Outcome,
     ) {
-        let node = &borrower.node;
-        let is_primary = node.is_primary();
-        if is_primary && !borrower.lender.local_waits(db.name()) {
-            return;
-        }
+        let (is_primary, is_refused) = (borrower.node.is_primary(), outcome == Outcome::Refused);
+        let is_excused = match is_primary {
+            true => is_refused && borrower.lender.writer_waits(db.name()).is_none(),
+            false => !borrower.follows_a_primary(),
+        };
         let attempt = Attempt {
-            db: db.name(),
+            db: db.name().clone(),
             pid,
             thread,
-            commit_count: node.role.commit_count.load(Ordering::Acquire),
+            outcome,
+            commit_count: commit_count(db),
+            is_excused,
         };
-        let mut is_outsider = None;
-        let is_proxied = || {
-            is_outsider = self.is_outsider(db.name(), pid);
-            is_outsider == Some(false)
-        };
-        let program = || processes::name(pid);
-        let is_repeated = (state.attempts).note(&attempt, Instant::now(), is_proxied, program);
-        state.note_turn(is_outsider);
-        // On the primary, a program that waits gets the database back.
-        if is_primary && is_repeated || !is_primary && !borrower.follows_a_primary() {
-            state.attempts.excuse(db.name());
+        let now = Instant::now();
+        let is_first = state.attempts.note(attempt, now, || processes::name(pid));
+        self.has_waiters.store(true, Ordering::Release);
+        if is_primary || !is_refused {
+            return;
         }
-        if is_repeated && !is_primary && node.role.forwards_writes {
+        if is_first {
+            self.note_beginning(state, db, pid);
+        }
+        if borrower.node.role.forwards_writes && state.attempts.count_for_loan(db.name(), now) {
             borrower.borrow_soon(db);
         }
-        self.noted.notify_waiters();
     }
 }
 
 impl State {
-    fn note_turn(&mut self, is_outsider: Option<bool>) {
-        let turn = &mut self.attempts.latest.is_outsiders_turn;
-        *turn = is_outsider.unwrap_or(*turn);
-    }
-
-    /// Counts a series as failed if no commit followed it, here or by the proxy on the primary.
-    fn judge_series(&mut self, borrower: &Borrower) {
-        let commit_count = borrower.node.role.commit_count.load(Ordering::Acquire);
-        for (db, series) in (self.attempts).take_ended(Instant::now(), |db| borrower.is_at(db)) {
-            if series.commit_count == commit_count
-                && !series.is_excused
-                && self.repeated_at < Some(series.began_at)
-            {
-                let (db, program) = (Some(db), series.program);
-                self.fail(FailedWrite { db, program });
-            }
-        }
-    }
-
-    fn judge_report(&mut self, now: Instant) {
-        if let Some(at) = self.reported_at.take_if(|at| now - *at >= MESSAGE_DELAY)
-            && (self.repeated_at).is_none_or(|repeated_at| repeated_at + MESSAGE_DELAY < at)
-        {
-            let (db, program) = (None, None);
-            self.fail(FailedWrite { db, program });
-        }
-    }
-
     fn fail(&mut self, failed: FailedWrite) {
         let db = failed.db.as_ref().map(DbName::as_str);
         if is_news("failed write", db.unwrap_or_default()) {
@@ -357,10 +364,30 @@ fn of_writers(locks: &[TracedLock], own_pid: u32) -> impl Iterator<Item = &Trace
     })
 }
 
-fn database_of(borrower: &Borrower, lock: &TracedLock) -> Option<Arc<Db>> {
+fn commit_count(db: &Db) -> u64 {
+    db.activity().commit_count.load(Ordering::Relaxed)
+}
+
+/// Returns a number that changes with each commit of another node.
+fn foreign_count(db: &Db) -> u64 {
+    db.pos().txid.0.wrapping_sub(commit_count(db))
+}
+
+/// Returns the processes with a lock in the wal-index, if the mount serves the locks.
+fn served_holders(borrower: &Borrower, db: &Db, range: LockRange) -> Vec<u32> {
+    let invalidator = borrower.node.mount.invalidator.lock().clone();
+    let path = with_suffix(&db.paths().relative, "-shm");
+    let holders = invalidator
+        .iter()
+        .flat_map(|it| it.lock_holders(&path, range));
+    holders.map(|it| it.pid).collect()
+}
+
+/// Returns the database of a lock that begins at the byte `start` of an inode.
+fn database_of(borrower: &Borrower, ino: u64, start: u64) -> Option<Arc<Db>> {
     let invalidator = borrower.node.mount.invalidator.lock().clone()?;
-    let path = invalidator.path_of(lock.ino)?;
-    let main = match lock.start == shm::WRITE.start {
+    let path = invalidator.path_of(ino)?;
+    let main = match start == shm::WRITE.start {
         true => Path::new(path.to_str()?.strip_suffix("-shm")?),
         false => &path,
     };

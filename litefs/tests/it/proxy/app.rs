@@ -19,6 +19,9 @@ use rusqlite::Connection;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::Notify;
 
+/// How long `/form` works between its read and its write.
+pub(super) const FORM_TIME: Duration = Duration::from_millis(400);
+
 /// Where all programs of the tests run.
 pub(super) fn runtime() -> &'static tokio::runtime::Runtime {
     static RUNTIME: OnceLock<tokio::runtime::Runtime> = OnceLock::new();
@@ -157,6 +160,17 @@ impl State {
         let _ = self.sql(|db| db.execute_batch(sql)).await;
     }
 
+    /// Reads and then writes in a plain `BEGIN`. Only a writer on another node can fail that.
+    async fn save_form(&self) -> Result<Response<Body>, Response<Body>> {
+        let _one = self.writing.lock().await;
+        let saved = self.sql(|db| {
+            db.execute_batch("BEGIN; CREATE TEMP TABLE n AS SELECT count(*) FROM t")?;
+            std::thread::sleep(FORM_TIME);
+            db.execute_batch("INSERT INTO t(v) VALUES('form'); COMMIT")
+        });
+        saved.await.map(|()| text(StatusCode::OK, "saved"))
+    }
+
     async fn wait(&self) {
         let go_on = self.go_on.notified();
         if !self.is_open.load(Ordering::Acquire) {
@@ -171,8 +185,15 @@ async fn answer(state: &Arc<State>, request: Request<Incoming>) -> Response<Body
         let _ = state.insert("before the break".into()).await;
         std::panic::resume_unwind(Box::new(()));
     }
+    if request.headers().contains_key("x-write") {
+        let value = state.requests.load(Ordering::Acquire);
+        if let Err(failed) = state.insert(format!("{} {value}", state.name)).await {
+            return failed;
+        }
+    }
     let answer = match request.uri().path().split('/').nth(1) {
         Some(kind @ ("visit" | "hasty" | "hasty-at-the-end")) => write(state, kind).await,
+        Some("blog") => Ok(text(StatusCode::OK, state.name.clone())),
         _ => route(state, request).await,
     };
     answer.unwrap_or_else(|refused| refused)
@@ -244,6 +265,7 @@ async fn route(
             state.insert("slow".into()).await?;
             Ok(text(StatusCode::CREATED, format!("{name} slow")))
         }
+        "/form" => state.save_form().await,
         "/headers" => {
             let mut out = format!("{} {}\n", request.method(), request.uri());
             for (name, value) in request.headers() {

@@ -1,5 +1,6 @@
 //! Reads that only the primary's program can answer: they write, or need its memory or files.
 
+use super::writing_reads::FORWARDING;
 use super::*;
 
 fn requests(site: &Site) -> usize {
@@ -70,7 +71,7 @@ fn a_node_without_its_program_is_unhealthy_and_has_the_primary_answer() {
 }
 
 /// Returns the cookies of a browser whose session began with this response.
-pub(super) fn session_of(answer: &Answer) -> String {
+fn session_of(answer: &Answer) -> String {
     let home = answer.head.split_once("__litefs_node=").unwrap().1;
     let home = home.split(';').next().unwrap();
     format!("Cookie: PHPSESSID=1; __litefs_node={home}\r\n")
@@ -117,29 +118,21 @@ fn a_session_that_begins_with_a_redirect_stays_on_its_node_until_it_writes() {
 }
 
 #[test]
-fn with_write_forwarding_a_handler_runs_once_and_a_session_writes_at_home() {
+fn with_write_forwarding_a_session_begins_on_the_primary_and_each_handler_runs_once() {
     let dir = testkit::fixture!();
-    // The closing brace ends the section `proxy`.
-    let more = "}\nwrite-forwarding: sqlite-immediate\nlog: {debug: false";
-    let (primary, _relay, replica) = pair(dir.path(), more);
-    let refused = get(replica.proxy, "/wrong-password", "");
-    assert_eq!((refused.status, refused.body.as_str()), (401, "replica"));
-    let session = session_of(&get(replica.proxy, "/session", ""));
-    let written = ask(replica.proxy, "POST", "/add", &session, "x");
-    assert_eq!(written.body, "replica added");
-    assert_eq!(session_of(&written), session);
-    assert_eq!(requests(&primary), 0);
-    let token = written.header("litefs-position").unwrap();
-    assert_eq!(get(primary.proxy, "/count", &with(token)).body, "primary 3");
+    let (primary, _relay, replica) = pair(dir.path(), FORWARDING);
+    for path in ["/wrong-password", "/session", "/login"].repeat(10) {
+        let answer = get(replica.proxy, path, "");
+        assert_eq!(answer.body, "primary");
+        assert!(!answer.head.contains("__litefs_node"), "{answer:?}");
+    }
+    assert_eq!((requests(&primary), requests(&replica)), (30, 0));
 }
 
 #[test]
 fn a_get_that_committed_at_its_home_runs_nowhere_else() {
     let dir = testkit::fixture!();
-    let sites = three(
-        dir.path(),
-        "}\nwrite-forwarding: sqlite-immediate\nlog: {debug: false",
-    );
+    let sites = three(dir.path(), &format!(", local: [/login]{FORWARDING}"));
     let primary = sites.cluster.primary();
     let others = sites.cluster.others(primary);
     let session = session_of(&get(sites.proxies[others[0]], "/login", ""));

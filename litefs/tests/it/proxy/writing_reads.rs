@@ -1,35 +1,67 @@
-//! Reads that write: the proxy finds them while they run, and learns their shapes.
+//! Reads that write: a page runs on the primary until it has shown that it only reads.
 
 use super::*;
 use crate::refused_locks::{doctor, require_tracing};
 
 /// The closing brace ends the section `proxy`.
-const FORWARDING: &str = "}\nwrite-forwarding: sqlite-immediate\nlog: {debug: false";
+pub(super) const FORWARDING: &str = "}\nwrite-forwarding: sqlite\nlog: {debug: false";
 
 fn requests(app: &App) -> usize {
     app.state.requests.load(Ordering::Acquire)
 }
 
+/// Asks for a page until the node with this name serves it. A star becomes a new number each time.
+fn earn(proxy: u16, path: &str, name: &str) {
+    let mut no = 0;
+    wait_for("the page to be local", || {
+        no += 1;
+        let answer = get(proxy, &path.replace('*', &no.to_string()), "");
+        assert_eq!(
+            (
+                answer.header("litefs-committed"),
+                answer.header("litefs-pages")
+            ),
+            (None, None)
+        );
+        answer.body.contains(name)
+    });
+}
+
 #[test]
-fn a_read_that_waits_for_the_write_lock_goes_to_the_primary_and_takes_its_shape_along() {
-    let dir = testkit::fixture!();
-    require_tracing!();
-    let sites = three(dir.path(), "");
-    let primary = sites.cluster.primary();
-    let replica = sites.cluster.others(primary)[0];
-    for path in ["/visit/1", "/visit/2", "/visit/30"] {
-        let answer = get(sites.proxies[replica], path, "");
-        assert_eq!(answer.body, format!("node{primary} visited"));
-        assert_eq!(answer.header("litefs-committed"), None);
+fn without_write_forwarding_one_refused_write_sends_unknown_pages_to_the_primary() {
+    for first in ["/visit/1", "/hasty/1", "/hasty-at-the-end/1"] {
+        let dir = testkit::fixture!();
+        require_tracing!();
+        let sites = three(dir.path(), "");
+        let primary = sites.cluster.primary();
+        let others = sites.cluster.others(primary);
+        let proxy = sites.proxies[others[0]];
+        assert_eq!(get(proxy, first, "").status, 200);
+        // Only the first of these pages fails.
+        let is_repeated = first == "/visit/1";
+        assert_eq!(requests(&sites.apps[primary]), usize::from(is_repeated));
+        for path in [first, "/visit/a-slug", "/hasty/2"] {
+            let answer = get(proxy, path, "");
+            assert!(
+                answer.body.contains(&format!("node{primary}")),
+                "{first} {path}"
+            );
+        }
+        earn(
+            sites.proxies[others[1]],
+            "/blog/*",
+            &format!("node{primary}"),
+        );
+        earn(proxy, "/count", &format!("node{}", others[0]));
+        let advice = if is_repeated {
+            "always-forward: [\"/visit/*\"]"
+        } else {
+            "failed-write"
+        };
+        wait_for("the advice", || {
+            doctor(&sites.cluster.nodes[primary]).contains(advice)
+        });
     }
-    let app = &sites.apps[replica];
-    assert_eq!(requests(app), 1);
-    wait_for("the replica to serve other reads", || {
-        get(sites.proxies[replica], "/count", "").body == format!("node{replica} 3")
-    });
-    wait_for("the advice", || {
-        doctor(&sites.cluster.nodes[primary]).contains("always-forward: [\"/visit/*\"]")
-    });
 }
 
 #[test]
@@ -46,68 +78,125 @@ fn a_read_that_has_written_on_the_primary_is_not_repeated_when_its_program_break
 }
 
 #[test]
-fn a_write_at_home_does_not_run_without_a_primary() {
-    let dir = testkit::fixture!();
-    require_tracing!();
-    let (mut primary, _relay, replica) = pair(
-        dir.path(),
-        &format!(", primary-redirect-timeout: 1s{FORWARDING}"),
-    );
-    let session = detours::session_of(&get(replica.proxy, "/session", ""));
-    primary.node.stop();
-    let before = requests(&replica.app);
-    assert_eq!(
-        ask(replica.proxy, "POST", "/hasty/1", &session, "").status,
-        503
-    );
-    assert_eq!(requests(&replica.app), before);
-}
-
-#[test]
-fn with_write_forwarding_only_the_first_read_of_a_shape_and_a_trial_borrow() {
+fn a_page_that_always_writes_never_runs_on_a_replica() {
     let dir = testkit::fixture!();
     let (primary, _relay, replica) = pair(dir.path(), FORWARDING);
-    assert_eq!(get(replica.proxy, "/visit/1", "").body, "replica visited");
-    for no in 2..12 {
-        let answer = get(replica.proxy, &format!("/visit/{no}"), "");
-        let node = if no == 6 { "replica" } else { "primary" };
-        assert_eq!(answer.body, format!("{node} visited"), "{no}");
-    }
-    assert_eq!(rows(&primary.node, "SELECT count(*) FROM t"), 12);
-    assert!(get(replica.proxy, "/count", "").body.starts_with("replica"));
-}
-
-#[test]
-fn a_write_that_fails_behind_a_200_is_made_on_the_primary() {
-    for more in ["", FORWARDING] {
-        let dir = testkit::fixture!();
-        require_tracing!();
-        let sites = three(dir.path(), more);
-        let primary = sites.cluster.primary();
-        let replica = sites.proxies[sites.cluster.others(primary)[0]];
-        for path in ["/hasty/1", "/hasty-at-the-end/1"] {
-            let answer = get(replica, path, "");
-            assert_eq!(answer.body.trim(), format!("node{primary}"), "{path}{more}");
+    for kind in ["visit", "hasty", "hasty-at-the-end"] {
+        for no in 0..30 {
+            get(replica.proxy, &format!("/{kind}/{}", no.max(10)), "");
         }
-        let node = &sites.cluster.nodes[primary];
-        assert_eq!(rows(node, "SELECT count(*) FROM t"), 2);
+    }
+    assert_eq!((requests(&primary.app), requests(&replica.app)), (90, 0));
+    assert_eq!(rows(&primary.node, "SELECT count(*) FROM t"), 91);
+}
+
+#[test]
+fn a_local_page_that_writes_runs_once_and_has_to_earn_its_place_again() {
+    for kind in ["sqlite", "sqlite-immediate"] {
+        let dir = testkit::fixture!();
+        let (primary, _relay, replica) = pair(dir.path(), &FORWARDING.replace("sqlite", kind));
+        earn(replica.proxy, "/count", "replica");
+        assert!(requests(&primary.app) >= 5);
+        for want in ["replica 2", "primary 3"] {
+            assert_eq!(get(replica.proxy, "/count", "x-write: 1\r\n").body, want);
+        }
+        earn(replica.proxy, "/count", "replica");
     }
 }
 
 #[test]
-fn a_session_at_home_writes_in_transactions_that_read_first() {
+fn the_table_of_pages_reaches_all_nodes_and_outlives_a_failover_and_a_stop_of_all() {
     let dir = testkit::fixture!();
-    require_tracing!();
-    let (primary, _relay, replica) = pair(dir.path(), FORWARDING);
-    let session = detours::session_of(&get(replica.proxy, "/session", ""));
-    for (no, method) in [(1, "GET"), (2, "GET"), (3, "POST")] {
-        let answer = ask(replica.proxy, method, &format!("/hasty/{no}"), &session, "");
-        assert_eq!(answer.body, "replica");
-        assert_eq!(rows(&primary.node, "SELECT count(*) FROM t"), 1 + no);
-        // This write waits until the database is back.
-        (primary.node.open("app.db").execute_batch("BEGIN IMMEDIATE")).unwrap();
+    let mut sites = three(dir.path(), FORWARDING);
+    let first = sites.cluster.primary();
+    let others = sites.cluster.others(first);
+    earn(
+        sites.proxies[others[0]],
+        "/blog/post-*",
+        &format!("node{}", others[0]),
+    );
+    let has_table = |no| dir.path().join(format!("node{no}/data/pages")).exists();
+    wait_for("all nodes to have the table", || (0..3).all(has_table));
+    let assert_local = |nodes: &[usize]| {
+        for &no in nodes {
+            wait_for_proxy(sites.proxies[no]);
+            wait_for("the node", || {
+                get(sites.proxies[no], "/litefs/health", "").status == 200
+            });
+            assert_eq!(
+                get(sites.proxies[no], "/blog/a-new-one", "").body,
+                format!("node{no}")
+            );
+        }
+    };
+    sites.cluster.nodes[first].kill();
+    assert_ne!(sites.cluster.primary(), first);
+    assert_local(&others);
+    for &no in &others {
+        sites.cluster.nodes[no].kill();
     }
-    assert_eq!(requests(&primary.app), 0);
+    sites.cluster.nodes.iter_mut().for_each(Node::spawn);
+    sites
+        .cluster
+        .nodes
+        .iter_mut()
+        .for_each(Node::wait_until_ready);
+    assert_local(&[0, 1, 2]);
+}
+
+#[test]
+fn an_unknown_read_runs_locally_without_a_primary_and_a_listed_one_always() {
+    let dir = testkit::fixture!();
+    let (mut primary, _relay, replica) =
+        pair(dir.path(), &format!(", local: [/blog/*]{FORWARDING}"));
+    for _ in 0..2 {
+        assert_eq!(
+            get(replica.proxy, "/blog/1", "x-write: 1\r\n").body,
+            "replica"
+        );
+    }
+    assert_eq!(get(replica.proxy, "/count", "").body, "primary 3");
+    primary.node.kill();
+    assert_eq!(get(replica.proxy, "/count", "").body, "replica 3");
+}
+
+#[test]
+fn event_streams_stay_on_the_primary_however_clean_they_are() {
+    let dir = testkit::fixture!();
+    let (primary, _relay, replica) = pair(dir.path(), FORWARDING);
+    primary.app.release();
+    replica.app.release();
+    for headers in ["", "Accept: text/event-stream\r\n"].repeat(10) {
+        assert!(
+            get(replica.proxy, "/events", headers)
+                .body
+                .contains("primary")
+        );
+        earn(replica.proxy, "/count", "replica");
+    }
+}
+
+#[test]
+fn the_command_pages_says_where_each_page_runs_and_shows_no_key() {
+    let dir = testkit::fixture!();
+    let (_primary, _relay, replica) = pair(dir.path(), FORWARDING);
+    earn(replica.proxy, "/blog/k7Qx2LmZ?code=hidden", "replica");
+    ask(replica.proxy, "POST", "/add", "", "x");
+    let url = format!("http://127.0.0.1:{}", replica.node.port);
+    let mut command = std::process::Command::new(env!("CARGO_BIN_EXE_litefs"));
+    let text = command
+        .args(["pages", "--url", &url])
+        .output()
+        .unwrap()
+        .stdout;
+    let text = Vec::from_iter(std::str::from_utf8(&text).unwrap().split_whitespace()).join(" ");
+    for row in [
+        "GET /blog/*?code 1 0 local has shown that it only reads",
+        "primary had yet to show",
+        "POST /add 1 1 primary has a method that writes",
+    ] {
+        assert!(text.contains(row), "{text}");
+    }
 }
 
 #[test]
@@ -131,10 +220,10 @@ fn a_page_that_fails_only_on_a_current_replica_is_named() {
     assert!(doctor(&replica.node).contains("/in-memory got 404 on a replica"));
 }
 
-/// Returns a primary and a replica that run `throttled.py`, and the port of the replica's proxy.
-fn throttled(dir: &Path, kind: &str) -> (Node, Node, u16) {
+/// Returns a primary and a replica that run `waiting.py`, and the port of the replica's proxy.
+fn waiting(dir: &Path, kind: &str) -> (Node, Node, u16) {
     let (ports, at) = (free_ports(4), dir.display());
-    let script = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/it/proxy/throttled.py");
+    let script = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/it/proxy/waiting.py");
     let options = |name: &str, proxy: u16, program: u16| Options {
         keys: format!(
             "exec: python3 {script} {program} {at}/{name}/mnt\nwrite-forwarding: {kind}\n\
@@ -148,45 +237,21 @@ fn throttled(dir: &Path, kind: &str) -> (Node, Node, u16) {
     let replica = Node::replica_with(dir, "replica", &primary, options);
     crate::harness::assert_same(&primary, &replica, "a.db");
     ports.iter().copied().for_each(wait_for_proxy);
-    wait_for("the replica's program", || {
-        get(ports[2], "/", "").body.contains("/replica/")
-    });
+    earn(ports[2], "/", "/replica/");
     (primary, replica, ports[2])
 }
 
 #[test]
-fn a_read_is_not_repeated_while_its_writer_gets_no_processor() {
-    let dir = testkit::fixture!();
-    require_tracing!();
-    let (primary, _replica, proxy) = throttled(dir.path(), "sqlite-immediate");
-    assert!(get(proxy, "/late", "").body.contains("/replica/"));
-    wait_for("the write", || dir.path().join("replica/written").exists());
-    assert_eq!(crate::loans::count(&primary.open("a.db")), 1);
-}
-
-#[test]
-fn the_write_of_a_shell_or_of_a_session_at_home_does_not_count_against_a_read() {
-    let kinds = ["sqlite-immediate", "sqlite-blocking"];
-    for (kind, is_of_shell) in [true, false]
-        .into_iter()
-        .flat_map(|it| kinds.map(|kind| (kind, it)))
-    {
+fn the_write_of_a_shell_does_not_count_against_a_read() {
+    for kind in ["sqlite", "sqlite-immediate"] {
         let dir = testkit::fixture!();
-        let (_primary, replica, proxy) = throttled(dir.path(), kind);
-        let session = detours::session_of(&get(proxy, "/login", ""));
-        let first = std::thread::spawn(move || get(proxy, "/beside", ""));
+        let (_primary, replica, proxy) = waiting(dir.path(), kind);
+        let first = std::thread::spawn(move || get(proxy, "/", "x-wait: 1\r\n"));
         wait_for("the read", || dir.path().join("replica/began").exists());
-        match is_of_shell {
-            true => assert!(crate::loans::insert(&replica.open("a.db"), "of a shell").is_ok()),
-            false => assert!(
-                ask(proxy, "POST", "/", &session, "")
-                    .body
-                    .contains("/replica/")
-            ),
-        }
+        assert!(crate::loans::insert(&replica.open("a.db"), "of a shell").is_ok());
         std::fs::write(dir.path().join("go"), "").unwrap();
-        for answer in [first.join().unwrap(), get(proxy, "/beside", "")] {
-            assert!(answer.body.contains("/replica/"), "{kind} {is_of_shell}");
+        for answer in [first.join().unwrap(), get(proxy, "/", "")] {
+            assert!(answer.body.contains("/replica/"), "{kind}");
         }
     }
 }

@@ -10,6 +10,7 @@ use std::sync::atomic::Ordering;
 use ltx::Checksum;
 
 use super::{Answer, Desk};
+use litefs_api::pages::{BusyPage, busiest};
 use litefs_api::status::{DbCopy, Detail, NodeStatus, Status};
 use litefs_api::summary::{Choice, Counters, DbCounts, Pick, is_match};
 use litefs_base::DbName;
@@ -126,6 +127,16 @@ pub(super) fn narrow(mut status: NodeStatus, pick: &Pick) -> NodeStatus {
         replica.databases.retain(|db| pick.has(&db.name));
     }
     status
+}
+
+/// Adds up the pages of all nodes. A node may have responded at two addresses.
+pub(super) fn busiest_pages(own: &NodeStatus, answers: &[Answer]) -> Vec<BusyPage> {
+    let heard = answers.iter().filter_map(|(_, it)| it.as_ref().ok());
+    let ours = heard
+        .filter(|it| it.cluster_id == own.cluster_id)
+        .chain([own]);
+    let by_node = BTreeMap::from_iter(ours.map(|it| (&it.node.id, &it.pages)));
+    busiest(by_node.into_values().flatten().cloned())
 }
 
 /// Returns the round trips from the primary to its replicas in milliseconds, by id.

@@ -34,6 +34,7 @@ fn node(n: u64, databases: &[(&str, u64, i64)]) -> NodeStatus {
         readings: Vec::new(),
         held_output: None,
         failing_for_ms: None,
+        blocking_loans: Vec::new(),
         is_draining: false,
         is_async_chosen: false,
         durability: Some("quorum".to_owned()),
@@ -62,6 +63,7 @@ fn node(n: u64, databases: &[(&str, u64, i64)]) -> NodeStatus {
         members_heard_ms_ago: BTreeMap::new(),
         database_count: None,
         counters: None,
+        pages: Vec::new(),
     }
 }
 

@@ -1,207 +1,193 @@
 //! Sends a request to another node because this node's program is the wrong one to answer it.
 //!
-//! A read may write, or need a session or a file that only one node has. The node is chosen before
-//! the handler runs where that is possible: by the home of a session, or by what such a request
-//! did before. A detour is tried once. It waits for no election and for no program.
-//!
-//! INV-PROXY-7: a read runs a second time only if no program on this node committed during the
-//! first. The first has failed, has begun a session on a plain page, or waits for a write lock that
-//! this node will not give.
+//! `rules` decides, and this module acts. A detour waits for no election and for no program.
 
-use std::hash::Hash;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use hyper::header::HOST;
+use hyper::body::Incoming;
 use hyper::{HeaderMap, Method, Response, StatusCode};
 
-use super::writing::Before;
-use super::{Local, Proxy, Reason};
-use crate::answer::{Answer, body_lost, outcome_unknown};
+use super::{Proxy, RETRY, TAKEOVER};
+use crate::answer::{Answer, body_lost};
+use crate::headers::{COMMITTED, PAGES};
 use crate::inbound::{Detour, Inbound};
-use crate::memory::Memory;
+use crate::learning::{Outcome, Run, outcome_of};
 use crate::port::Primary;
-use crate::read_ahead::ReadAhead;
+use crate::rules::{self, After, Answered, Class, Why};
 use crate::sessions;
 use crate::token::Token;
-use litefs_config::Redirect;
+use litefs_config::{Consistency, Redirect};
 
 /// How long the primary may take to better a response that this node already has.
 const SECOND_ANSWER: Duration = Duration::from_secs(10);
-/// How long a page goes straight to the primary after it last began a session.
-const BEGINNING: Duration = Duration::from_secs(7 * 24 * 3600);
-
-/// The reads that belong on the primary, as earlier ones have shown.
-pub(super) struct Learned {
-    /// Pages that begin a session. Its writes will need it on the primary.
-    beginning: Memory,
-}
-
-impl Default for Learned {
-    fn default() -> Learned {
-        Learned {
-            beginning: Memory::new(BEGINNING),
-        }
-    }
-}
-
-/// Identifies a URL without the values in its query, which differ between visitors.
-fn page(inbound: &Inbound) -> impl Hash {
-    let pairs = inbound.path.query().into_iter().flat_map(|q| q.split('&'));
-    let names: Vec<_> = pairs.filter_map(|pair| pair.split('=').next()).collect();
-    (inbound.headers.get(HOST), inbound.path.path(), names)
-}
+pub(super) const NO_PROGRAM: &str = "its program does not listen";
 
 impl Proxy {
-    pub(super) fn sets_session(&self, answer: &HeaderMap) -> bool {
+    fn sets_session(&self, answer: &HeaderMap) -> bool {
         sessions::sets_cookie(answer, &self.config.routing.session_cookies)
     }
 
-    /// Has another node answer a read, if that is known to be the right one.
-    pub(super) async fn first_answer(&self, inbound: &mut Inbound) -> Option<Answer> {
-        if let Some(home) = self.home(inbound) {
-            if home == self.me.id {
-                return None;
-            }
-            if let Some(answer) = self.detour_home(inbound, home).await {
-                return Some(answer);
-            }
-        }
-        if self.is_writing(inbound) {
-            inbound.suspect_if(self.node.primary() == Primary::Here);
-            self.wait_for_loans(inbound).await;
-            return self.write_on_primary(inbound).await;
-        }
-        if inbound.session().has_cookie {
-            return self.detour(inbound).await;
-        }
-        let beginning = &self.learned.beginning;
-        if inbound.method == Method::OPTIONS || !beginning.contains(page(inbound), inbound.started)
-        {
-            return None;
-        }
-        let answer = self.detour(inbound).await?;
-        match self.sets_session(answer.headers()) {
-            true => beginning.insert(page(inbound), inbound.started),
-            false if answer.status() == StatusCode::OK => beginning.remove(page(inbound)),
-            false => {}
-        }
-        Some(answer)
+    pub(super) fn begins_session(&self, inbound: &Inbound, answer: &HeaderMap) -> bool {
+        !inbound.session().has_cookie && self.sets_session(answer)
     }
 
-    /// Returns whether the operator lets a read run twice.
-    pub(super) fn may_run_twice(&self, inbound: &Inbound) -> bool {
-        inbound.is_safe()
-            && inbound.method != Method::OPTIONS
-            && !self.config.routing.retry_on_primary.is_empty()
+    /// Returns whether this node is a replica on which the session of a read began.
+    pub(super) fn is_home(&self, inbound: &Inbound) -> bool {
+        inbound.routed.why == Why::Home
+            && inbound.session().home == Some(self.me.id)
+            && self.node.leased_epoch().is_none()
     }
 
-    /// Hands a read to this node's program. The primary answers if that program gets stuck at a
-    /// write.
-    pub(super) async fn read_unless_stuck(
+    /// Has the right program answer a read that is not local. Returns nothing if this replica's
+    /// program has to do that.
+    pub(super) async fn first_answer(
         &self,
         inbound: &mut Inbound,
-        reason: Reason,
-        before: Before,
-    ) -> Local {
-        let may_get_stuck = self.me.sees_refused_writes
-            && !self.me.forwards_writes
-            && self.may_run_twice(inbound)
-            && !self.is_home(inbound)
-            && self.primary_for_detour(inbound).is_some();
-        if may_get_stuck {
-            let may_write = tokio::select! {
-                biased;
-                local = self.to_target(inbound, reason) => return local,
-                may_write = self.stuck(before) => may_write,
-            };
-            self.node.note_repeated();
-            if may_write {
-                self.suspect(&inbound.path);
-            }
-            match self.write_on_primary(inbound).await {
-                Some(answer) => return Local::Failed(answer),
-                // The first handler waits on, and this node may be about to become the primary.
-                None if may_write => {
-                    let why = "it waits to write, and the primary does not respond";
-                    return Local::Failed(outcome_unknown("the program", why));
-                }
-                None => {}
-            }
+        token: &Token,
+        level: Consistency,
+    ) -> Option<Answer> {
+        let why = inbound.routed.why;
+        let home = (inbound.session().home).filter(|id| why == Why::Home && *id != self.me.id);
+        if let Some(url) = home.and_then(|id| self.node.url_of(id))
+            && let Some(answer) = self.detour_to(inbound, &url, Detour::Home).await
+        {
+            return Some(answer);
         }
-        self.to_target(inbound, reason).await
+        inbound.set_may_write(why == Why::Unproven || self.me.forwards_writes);
+        let deadline = inbound.started + TAKEOVER;
+        while inbound.body.is_whole() {
+            let changed = self.node.primary_changed();
+            // The time without a primary counts as lag. So only a handoff is waited for.
+            let lag = (self.node.lag_ms()).map(|ms| Duration::from_millis(ms.unsigned_abs()));
+            let is_recent = inbound.may_write() && lag.is_some_and(|lag| lag < TAKEOVER);
+            let answer = match self.node.primary() {
+                Primary::Here => {
+                    let answer =
+                        self.answer_as_primary(inbound, token, Class::Read, level, deadline);
+                    answer.await
+                }
+                Primary::Unknown => None,
+                Primary::At(_) if self.confirm.is_primary_silent() && !is_recent => None,
+                Primary::At(_) if self.config.redirect == Redirect::FlyReplay => self.replay(),
+                Primary::At(_) if !inbound.may_write() => self.detour(inbound).await,
+                Primary::At(url) => match self.try_on_primary(inbound, &url).await {
+                    Err(why) if why == NO_PROGRAM => break,
+                    answer => answer.ok(),
+                },
+            };
+            if answer.is_some() {
+                return answer;
+            }
+            if !is_recent || inbound.started.elapsed() >= TAKEOVER {
+                break;
+            }
+            let _ = tokio::time::timeout(RETRY, changed).await;
+        }
+        inbound.set_may_write(false);
+        inbound.routed.why = Why::NoPrimary;
+        (!inbound.body.is_whole()).then(body_lost)
     }
 
-    /// Returns the primary's response, if it is to replace the one of this node's program.
-    /// `has_given_up` says that a write of that program has failed.
+    /// Sends a read that may write to the primary. If that has no table of pages, this node learns.
+    async fn try_on_primary(&self, inbound: &mut Inbound, url: &str) -> Result<Answer, String> {
+        let detour = match self.learner.has_learning_primary() {
+            true => Detour::Unproven,
+            false => Detour::Write,
+        };
+        let mut answer = self.to_node(inbound, url, Some(detour)).await?;
+        let has_committed = answer.headers_mut().remove(COMMITTED).is_some();
+        if let Some(version) = answer.headers_mut().remove(PAGES) {
+            (self.learner).note_version(version.to_str().ok().and_then(|it| it.parse().ok()));
+        }
+        let outcome = outcome_of(
+            answer.status(),
+            self.begins_session(inbound, answer.headers()),
+        );
+        if let (Detour::Write, Some(shapes), Some(outcome)) =
+            (detour, &inbound.routed.shapes, outcome)
+        {
+            let outcome = if has_committed {
+                Outcome::Unclear
+            } else {
+                outcome
+            };
+            self.learner.note_run(shapes, outcome);
+        }
+        Ok(answer)
+    }
+
+    /// Returns the primary's response, if it is to replace the one of this replica's program.
     pub(super) async fn second_answer(
         &self,
         inbound: &mut Inbound,
-        first: &Response<ReadAhead>,
-        before: Before,
-        has_given_up: bool,
+        first: &Response<Incoming>,
+        run: &mut Run,
     ) -> Option<Answer> {
-        if inbound.method == Method::OPTIONS {
-            return None;
-        }
         let status = first.status();
-        let begins_session = self.sets_session(first.headers()) && !inbound.session().has_cookie;
-        if begins_session {
-            self.learned.beginning.insert(page(inbound), Instant::now());
-        }
-        // A form needs its session on the primary. A redirect or a query may have used up a code.
-        let is_plain_page = status == StatusCode::OK && inbound.path.query().is_none();
-        let moves_session = begins_session && is_plain_page && !self.me.forwards_writes;
-        // A page that looks right is better than one without its session.
-        let has_given_up = has_given_up && self.may_run_twice(inbound) && !self.is_home(inbound);
-        let has_failed = (self.config.routing.retry_on_primary).contains(&status.as_u16());
-        if !(has_failed || has_given_up || moves_session)
-            || self.has_committed_since(before.commit_count).await
+        let mut answered = Answered {
+            status,
+            begins_session: self.begins_session(inbound, first.headers()),
+            has_query: inbound.path.query().is_some(),
+            forwards_writes: self.me.forwards_writes,
+            has_committed: false,
+        };
+        // Only a response that might be repeated pays for the look at the commits.
+        if inbound.method == Method::OPTIONS
+            || rules::after(&answered, &self.config) == After::Deliver
         {
             return None;
         }
+        answered.has_committed = self.has_committed_since(run.start.count).await;
+        let after =
+            Some(rules::after(&answered, &self.config)).filter(|it| *it != After::Deliver)?;
         let had = self.here(&Token::default(), self.newest().names);
-        let second = async {
-            match has_given_up {
-                true => {
-                    self.primary_for_detour(inbound)?;
-                    self.node.note_repeated();
-                    self.write_on_primary(inbound).await
-                }
-                false => self.detour(inbound).await,
-            }
-        };
-        let mut second = tokio::time::timeout(SECOND_ANSWER, second).await.ok()??;
-        let is_mended = status.is_server_error() && second.status() < StatusCode::BAD_REQUEST;
-        if is_mended {
-            self.suspect(&inbound.path);
+        let second = tokio::time::timeout(SECOND_ANSWER, self.detour(inbound));
+        let mut second = second.await.ok()??;
+        if after == After::MoveSession {
+            return Some(second).filter(|it| it.status() == status);
         }
-        if is_mended && !self.me.forwards_writes {
+        if status.is_server_error() && second.status() < StatusCode::BAD_REQUEST {
+            run.is_bound = true;
             self.observer.note_writing(inbound.path.path());
         }
-        if !has_given_up && has_failed && second.status().is_success() {
-            self.observer
-                .note_difference(inbound, status, &had, &second, before);
+        if second.status().is_success() && !run.has_asked_to_write() {
+            (self.observer).note_difference(inbound, status, &had, &second);
         }
-        let is_trouble = |status: StatusCode| {
-            status.is_server_error() || status == StatusCode::TOO_MANY_REQUESTS
-        };
-        let replaces_session = self.home(inbound).is_some() && self.sets_session(second.headers());
-        let is_better = match has_failed {
-            true => is_trouble(status) || !(is_trouble(second.status()) || replaces_session),
-            // The write may have been another request's, and this one may have used up a code.
-            false if has_given_up => {
-                is_trouble(status) || second.status() < StatusCode::BAD_REQUEST
-            }
-            false => second.status() == status,
-        };
-        if status.is_server_error() && self.home(inbound).is_some() && !self.me.forwards_writes {
+        let is_trouble =
+            |it: StatusCode| it.is_server_error() || it == StatusCode::TOO_MANY_REQUESTS;
+        let has_home = inbound.routed.why == Why::Home;
+        let replaces_session = has_home && self.sets_session(second.headers());
+        if status.is_server_error() && has_home && !self.me.forwards_writes {
             // The request may have to write, so it would fail at home every time.
             sessions::set_home(second.headers_mut(), None);
         }
-        if is_mended {
-            self.node.note_repeated();
+        (is_trouble(status) || !(is_trouble(second.status()) || replaces_session)).then_some(second)
+    }
+
+    /// Makes this replica the home of a session that began here. A session that began elsewhere
+    /// does not move when its cookie is renewed.
+    pub(super) fn note_home(&self, inbound: &Inbound, answer: &mut HeaderMap) {
+        if self.sets_session(answer)
+            && (!inbound.session().has_cookie || self.is_home(inbound))
+            && self.config.redirect == Redirect::Forward
+        {
+            sessions::set_home(answer, Some(self.me.id));
         }
-        is_better.then_some(second)
+    }
+
+    /// Takes the cookie of a home away once the session has moved to the primary: it got a write,
+    /// failed as a write on a replica does, or began anew there.
+    pub(super) fn forget_home(&self, inbound: &Inbound, answer: &mut Answer) {
+        let has_moved = match answer.status() {
+            StatusCode::INTERNAL_SERVER_ERROR => !self.me.forwards_writes,
+            status => inbound.routed.why.class() == Class::Write && !status.is_server_error(),
+        };
+        if inbound.session().home.is_some()
+            && (has_moved || self.sets_session(answer.headers()))
+            && !sessions::sets_home(answer.headers())
+        {
+            sessions::set_home(answer.headers_mut(), None);
+        }
     }
 
     /// Commits do not say which request made them, so any commit counts.
@@ -214,31 +200,16 @@ impl Proxy {
 
     /// Has the primary's program answer a read, if that is possible now.
     pub(super) async fn detour(&self, inbound: &mut Inbound) -> Option<Answer> {
-        self.detour_as(inbound, Detour::Primary).await
-    }
-
-    pub(super) async fn detour_as(&self, inbound: &mut Inbound, detour: Detour) -> Option<Answer> {
-        let url = self.primary_for_detour(inbound)?;
-        inbound.had_detour = true;
-        self.detour_to(inbound, &url, detour).await
-    }
-
-    fn primary_for_detour(&self, inbound: &Inbound) -> Option<String> {
         let Primary::At(url) = self.node.primary() else {
             return None;
         };
         let is_possible = self.config.redirect == Redirect::Forward
             && !self.confirm.is_primary_silent()
-            && inbound.body.is_empty()
-            && !inbound.had_detour;
-        is_possible.then_some(url)
-    }
-
-    /// Has the program of a session's home answer, if that is possible now.
-    pub(super) async fn detour_home(&self, inbound: &mut Inbound, home: u64) -> Option<Answer> {
-        let url = self.node.url_of(home).filter(|_| inbound.body.is_whole())?;
-        let answer = self.detour_to(inbound, &url, Detour::Home).await;
-        answer.or_else(|| (!inbound.body.is_whole()).then(body_lost))
+            && inbound.body.is_empty();
+        if !is_possible || std::mem::replace(&mut inbound.had_detour, true) {
+            return None;
+        }
+        self.detour_to(inbound, &url, Detour::Primary).await
     }
 
     async fn detour_to(&self, inbound: &mut Inbound, url: &str, detour: Detour) -> Option<Answer> {

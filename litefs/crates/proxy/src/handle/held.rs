@@ -1,6 +1,7 @@
 //! Makes the head of a response wait for its mark, and answers in its place if it may not leave.
 
 use hyper::StatusCode;
+use hyper::body::Incoming;
 use hyper::header::HeaderValue;
 
 use super::Proxy;
@@ -9,12 +10,11 @@ use crate::headers::HISTORY;
 use crate::hold::{Held, Hold};
 use crate::inbound::Inbound;
 use crate::port::Confirming;
-use crate::read_ahead::ReadAhead;
 use litefs_traces::Kind;
 
 /// The body of a response, and the mark for which its head waits.
 pub(super) struct HeldAnswer {
-    body: Box<Held<ReadAhead>>,
+    body: Box<Held<Incoming>>,
     head: Option<Confirming>,
 }
 

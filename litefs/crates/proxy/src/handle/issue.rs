@@ -5,6 +5,7 @@
 use std::sync::Arc;
 
 use hyper::Response;
+use hyper::body::{Body as _, Incoming};
 
 use super::held::HeldAnswer;
 use super::{Kind, Proxy};
@@ -12,8 +13,8 @@ use crate::answer::Answer;
 use crate::cookies::Issued;
 use crate::headers::POSITION;
 use crate::inbound::Inbound;
+use crate::learning::Run;
 use crate::moment::Moment;
-use crate::read_ahead::ReadAhead;
 use crate::recent::Newest;
 use crate::token::{Seen, Token};
 use crate::{caching, upgrade};
@@ -24,22 +25,27 @@ impl Proxy {
     pub(super) async fn finish(
         &self,
         inbound: &mut Inbound,
-        answer: Response<ReadAhead>,
+        answer: Response<Incoming>,
         caller: &Token,
         kind: Kind,
+        mut run: Box<Run>,
     ) -> Answer {
         self.observer.note_socket(inbound, answer.status());
-        let is_write = matches!(kind, Kind::Write { .. });
-        let is_at_home = matches!(kind, Kind::Write { is_at_home: true });
+        let is_write = matches!(kind, Kind::Write);
         let now_ms = litefs_base::clock::wall_ms();
         let is_shared = !is_write && caching::is_shared(&inbound.headers, answer.headers(), now_ms);
-        let as_primary = (is_write && !is_at_home).then(|| self.node.clone());
+        let as_primary = is_write.then(|| self.node.clone());
+        let is_streamed = answer.body().size_hint().exact().is_none() && !inbound.is_endless();
         let mut answer = upgrade::pass(inbound, answer, as_primary);
         let held = HeldAnswer::mark(&mut answer).await;
         if !is_shared {
             // Before the wait: a later position would make the client's next read wait longer.
             self.add_token(inbound, &mut answer, caller, kind).await;
         }
+        run.note_head(answer.status());
+        // The wait for a majority is no part of the run. A program that has stated a length has
+        // made its page, but PHP saves a session just before it ends a response without one.
+        answer.body_mut().run = Some(run).filter(|_| is_streamed);
         self.release(inbound, answer, held).await
     }
 
@@ -50,10 +56,9 @@ impl Proxy {
         caller: &Token,
         kind: Kind,
     ) {
-        let is_write = matches!(kind, Kind::Write { .. });
+        let is_write = matches!(kind, Kind::Write);
         let leased_epoch = self.node.leased_epoch();
         let mut is_misnamed = false;
-        // A replica's program that gets a write has borrowed the database.
         if leased_epoch.is_some() || is_write {
             let (filter, only) = (&self.config.databases, self.config.only.as_ref());
             let misnamed = || self.positions.all_if_misnamed(filter, &self.newest().names);

@@ -5,8 +5,8 @@
 use hyper::{HeaderMap, Method, StatusCode, header};
 use parking_lot::Mutex;
 
-use crate::headers::raw_cookies;
 use crate::inbound::Inbound;
+use crate::sessions::programs_cookies;
 use litefs_api::conduct::{Page, digest};
 
 const MAX_PAGE_COUNT: usize = 64;
@@ -89,8 +89,7 @@ fn identity(url: &str, headers: &HeaderMap) -> u32 {
         .get(header::HOST)
         .map_or(&[][..], |it| it.as_bytes());
     let host = host.split(|byte| *byte == b':').next().unwrap_or_default();
-    let is_ours = |cookie: &[u8]| cookie.starts_with(b"__txid") || cookie.starts_with(b"__litefs");
-    let cookies = raw_cookies(headers).filter(|cookie| !is_ours(cookie));
+    let cookies = programs_cookies(headers);
     let choosing = (headers.iter())
         .filter(|(name, _)| CHOOSING.iter().any(|part| name.as_str().contains(part)))
         .map(|(_, value)| value.as_bytes());

@@ -72,7 +72,7 @@ impl Proxy {
         let sent = tokio::select! {
             biased;
             sent = route.send(request) => sent,
-            () = self.silence(&peer), if detour.is_some() => Err(match has_left() {
+            () = self.silence(&peer, inbound.may_write()), if detour.is_some() => Err(match has_left() {
                 true => SendError::Broken("it does not respond".to_owned()),
                 false => SendError::Connect("it does not respond".to_owned()),
             }),
@@ -107,7 +107,7 @@ impl Proxy {
                 answer.extensions_mut().insert(Relayed);
                 Ok(answer)
             }
-            Some(Refusal::NoProgram) => Err("its program does not listen".to_owned()),
+            Some(Refusal::NoProgram) => Err(super::detour::NO_PROGRAM.to_owned()),
             Some(Refusal::NotPrimary) => Err("it is not the primary".to_owned()),
             Some(Refusal::NoProxy) => Ok(say(
                 StatusCode::BAD_GATEWAY,
@@ -126,15 +126,9 @@ impl Proxy {
     }
 
     /// Returns whether a request may go elsewhere after another node's program may have run it.
-    /// A read that is likely to write may have committed, and so may a home with write forwarding
-    /// (INV-PROXY-7).
+    /// A home with write forwarding may have committed (INV-PROXY-7).
     pub(super) fn may_repeat(&self, inbound: &Inbound, detour: Option<Detour>) -> bool {
-        inbound.is_safe()
-            && match detour {
-                Some(Detour::Write) => false,
-                Some(Detour::Home) => !self.me.forwards_writes,
-                Some(Detour::Primary) | None => true,
-            }
+        inbound.is_safe() && !(detour == Some(Detour::Home) && self.me.forwards_writes)
     }
 
     /// Ends once a response is not worth waiting for: another node is the primary, and this one is
@@ -175,9 +169,12 @@ impl Proxy {
         }
     }
 
-    /// Ends once a node is silent.
-    async fn silence(&self, peer: &Arc<Peer>) {
+    /// Ends once a node is silent. A read that may write cannot go elsewhere, so it waits longer.
+    async fn silence(&self, peer: &Arc<Peer>, may_write: bool) {
         let looking = async {
+            if may_write {
+                tokio::time::sleep(self.config.timeouts.primary_redirect).await;
+            }
             while !peer.is_silent() {
                 tokio::time::sleep(FIRST_PROBE).await;
             }

@@ -5,11 +5,11 @@ use std::sync::{Arc, Once};
 use hyper::StatusCode;
 use parking_lot::Mutex;
 
-use super::writing::Before;
 use crate::answer::Answer;
 use crate::headers::POSITION;
 use crate::inbound::Inbound;
 use crate::port::{Primary, ProxyNode};
+use crate::rules::Why;
 use crate::token::Token;
 use litefs_base::DbName;
 
@@ -18,14 +18,15 @@ const MAX_PATH_COUNT: usize = 16;
 /// Signs that a program is not set up for several nodes. They last until the node stops.
 #[derive(Debug, Clone, Default)]
 pub struct Sightings {
-    /// Paths whose reads could not write on this replica, or made several commits there. Their
-    /// first segments differ.
+    /// Paths whose reads could not write on this replica. Their first segments differ.
     pub writing_paths: Vec<String>,
     /// How many reads have failed here and worked on the primary, although this node had all that
     /// they saw there. And the path and the status of the last one.
     pub differing: Option<(u32, String, u16)>,
     /// A path at which this replica's program has accepted a WebSocket.
     pub socket_path: Option<String>,
+    /// The names of busy pages that stay on this primary, because each run meets a commit.
+    pub far_pages: Vec<String>,
     /// `proxy.target`, if the program should run here and has not served a request yet.
     pub unheard_target: Option<String>,
 }
@@ -57,18 +58,15 @@ impl Observer {
         self.sightings.lock().clone()
     }
 
-    /// Notes a read that only the primary can serve, or serve quickly.
+    /// Notes a read that only the primary can serve.
     pub(super) fn note_writing(&self, path: &str) {
         let start = |path: &str| path.split_inclusive('/').take(2).collect::<String>();
         let is_alike = |known: &String| start(known) == start(path);
         let paths = &mut self.sightings.lock().writing_paths;
-        if paths.len() == MAX_PATH_COUNT || paths.iter().any(is_alike) {
+        if self.forwards_writes || paths.len() == MAX_PATH_COUNT || paths.iter().any(is_alike) {
             return;
         }
         paths.push(path.to_owned());
-        if self.forwards_writes {
-            return;
-        }
         tracing::warn!(
             path,
             "a read failed on this replica and succeeded on the primary; if it writes, add its \
@@ -76,7 +74,7 @@ impl Observer {
         );
     }
 
-    /// Notes a read that has failed here, if neither a write nor a later commit explains why it
+    /// Notes a read that has failed here, if no later commit explains why it
     /// worked on the primary. `had` is where this node was.
     pub(super) fn note_difference(
         &self,
@@ -84,7 +82,6 @@ impl Observer {
         status: StatusCode,
         had: &Token,
         second: &Answer,
-        before: Before,
     ) {
         let text = second
             .headers()
@@ -92,7 +89,7 @@ impl Observer {
             .and_then(|it| it.to_str().ok());
         let saw = text.and_then(|text| Token::parse(text, self.only.as_ref()).ok());
         let has_all = |saw: Token| saw.iter().all(|(db, seen)| had.get(db) == Some(seen));
-        if saw.is_some_and(has_all) && self.node.write_attempts().refused_at < Some(before.at) {
+        if saw.is_some_and(has_all) {
             let differing = &mut self.sightings.lock().differing;
             let count = differing.as_ref().map_or(1, |it| it.0.saturating_add(1));
             *differing = Some((count, inbound.path.path().to_owned(), status.as_u16()));
@@ -103,6 +100,7 @@ impl Observer {
     pub(super) fn note_socket(&self, inbound: &Inbound, status: StatusCode) {
         if status == StatusCode::SWITCHING_PROTOCOLS
             && matches!(self.node.primary(), Primary::At(_))
+            && inbound.routed.why != Why::ListedLocal
             && !self.forwards_writes
         {
             self.sightings.lock().socket_path = Some(inbound.path.path().to_owned());

@@ -23,6 +23,7 @@ impl Proxy {
         let is_unheard = should_run && !self.has_program_answered.load(Ordering::Acquire);
         Sightings {
             unheard_target: is_unheard.then(|| self.config.target.to_string()),
+            far_pages: (self.learner.tally.lock()).far_pages(litefs_base::clock::wall_ms()),
             ..self.observer.sightings()
         }
     }

@@ -1,0 +1,40 @@
+//! `litefs pages`: shows where the proxy runs the busiest pages.
+
+use super::NodeArgs;
+use super::output::Output;
+use super::table::table;
+use litefs_api::client::Client;
+use litefs_api::pages::BusyPage;
+use litefs_api::status::Detail;
+
+/// Show the busiest pages, where each runs, and why.
+///
+/// It adds up the last 30 to 60 minutes of all nodes that respond. A page has one row for each
+/// reason. A star stands for an id, a slug, or a part that may be secret.
+#[derive(Debug, clap::Args)]
+pub(super) struct Args {
+    #[command(flatten)]
+    node: NodeArgs,
+    #[command(flatten)]
+    output: Output,
+}
+
+pub(super) async fn run(args: &Args) -> anyhow::Result<i32> {
+    let client = Client::new(crate::local_cluster::running_node(&args.node.url));
+    let status = super::status::ask_for(&client, Detail::Summary).await?;
+    let json = serde_json::json!({ "pages": status.pages });
+    Ok(args.output.done(show(status.pages), &json))
+}
+
+fn show(pages: Vec<BusyPage>) -> String {
+    if pages.is_empty() {
+        return "No proxy has counted a request in the last 30 minutes.".to_owned();
+    }
+    let rows = Vec::from_iter(pages.into_iter().map(|it| {
+        let (count, forwarded) = (it.count.to_string(), it.forwarded_count.to_string());
+        [it.page, count, forwarded, it.runs, it.why]
+    }));
+    table(["PAGE", "REQUESTS", "FORWARDED", "RUNS", "WHY"], &rows)
+        + "\nThese are the last 30 to 60 minutes. A local page runs on the visitor's node.\n\
+           proxy.local and proxy.always-forward overrule what the proxy learns."
+}

@@ -1,0 +1,215 @@
+//! Learns which pages only read, by watching requests run.
+//!
+//! If nothing was committed on the primary while a request ran, that request did not write. So the
+//! primary promotes pages (`commits`), and a replica demotes those that ran beside a write. `table`
+//! has the verdicts for the `shape`s of URLs, and `sharing` gives them to all nodes.
+
+mod commits;
+mod shape;
+mod sharing;
+mod table;
+mod tally;
+#[cfg(test)]
+mod tests;
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use hyper::StatusCode;
+use parking_lot::Mutex;
+
+use self::commits::{Commits, LONGEST_TAIL, Sample};
+pub(crate) use self::shape::Shapes;
+pub(crate) use self::table::{Outcome, Report, Verdicts};
+use crate::port::{Identity, ProxyNode};
+use crate::positions::Positions;
+use crate::rules::{Place, Why};
+use litefs_base::clock::wall_ms;
+
+/// A response that takes so long to begin is taken for a long poll. It gains nothing from a replica.
+const LONG_POLL: Duration = Duration::from_secs(5);
+
+/// Its locks are leaf locks.
+pub(crate) struct Learner {
+    node: Arc<dyn ProxyNode>,
+    me: Identity,
+    positions: Arc<Positions>,
+    table: Mutex<table::Table>,
+    commits: Mutex<Commits>,
+    pub(crate) tally: Mutex<tally::Tally>,
+    /// The last read on this replica that met no write, and its end.
+    last: Mutex<Option<(Shapes, Instant)>>,
+    pub(crate) sharing: sharing::Sharing,
+}
+
+/// A request whose place is decided.
+#[derive(Clone, Default)]
+pub(crate) struct Routed {
+    pub(crate) name: String,
+    pub(crate) why: Why,
+    pub(crate) is_forwarded: bool,
+    /// Its shapes, if its run teaches something about them.
+    pub(crate) shapes: Option<Shapes>,
+}
+
+/// A request that this node's program has. It ends with the last byte of its response.
+pub(crate) struct Run {
+    learner: Arc<Learner>,
+    routed: Routed,
+    pub(crate) start: Sample,
+    /// The epoch in which this node is the primary, and the quiet time before the start.
+    on_primary: Option<(u64, Duration)>,
+    head: Option<(Sample, StatusCode)>,
+    /// The response has shown that the page belongs on the primary.
+    pub(crate) is_bound: bool,
+}
+
+impl Learner {
+    pub(crate) fn new(positions: Arc<Positions>) -> Arc<Learner> {
+        let (node, me) = (positions.node.clone(), positions.node.identity());
+        Arc::new(Learner {
+            table: Mutex::new(sharing::load(&me.pages_file)),
+            node,
+            me,
+            positions,
+            commits: Mutex::default(),
+            tally: Mutex::default(),
+            last: Mutex::default(),
+            sharing: sharing::Sharing::default(),
+        })
+    }
+
+    /// Returns whether a read is local, if that is known, and whether a read's write was refused.
+    pub(crate) fn visit(&self, shapes: &Shapes) -> (Option<bool>, bool) {
+        let last = self.last.lock().take();
+        if let Some((last, end)) = last
+            && (self.node.write_attempts().began_at)
+                .is_some_and(|at| end < at && at < end + LONGEST_TAIL)
+        {
+            self.demote(&last, Some(end), true);
+        }
+        let mut table = self.table.lock();
+        (table.visit(shapes), table.has_refused_write)
+    }
+
+    /// Begins to watch a request, just before the program gets it.
+    pub(crate) fn begin(self: &Arc<Self>, routed: Routed) -> Box<Run> {
+        let start = self.sample();
+        let epoch = self.node.leased_epoch();
+        Box::new(Run {
+            learner: self.clone(),
+            routed,
+            start,
+            on_primary: epoch.map(|epoch| (epoch, self.commits.lock().quiet(start))),
+            head: None,
+            is_bound: false,
+        })
+    }
+
+    pub(crate) fn note_run(&self, shapes: &Shapes, outcome: Outcome) {
+        self.table.lock().note_run(shapes, outcome, wall_ms());
+    }
+
+    fn demote(&self, shapes: &Shapes, began: Option<Instant>, has_asked_to_write: bool) {
+        let (mut table, is_carried) = (self.table.lock(), self.me.forwards_writes);
+        table.has_refused_write |= has_asked_to_write && !is_carried;
+        let began = began.filter(|_| is_carried);
+        table.note_misplaced(shapes, began, (Instant::now(), wall_ms()));
+        self.sharing.is_due.notify_one();
+    }
+
+    fn sample(&self) -> Sample {
+        let (at, count) = (Instant::now(), self.node.commit_count());
+        Sample { at, count }
+    }
+}
+
+/// Returns what a response shows without a look at the commits. An error shows nothing.
+pub(crate) fn outcome_of(status: StatusCode, is_bound: bool) -> Option<Outcome> {
+    match status.as_u16() {
+        400.. => None,
+        _ if is_bound => Some(Outcome::Bound),
+        200 | 206 | 304 => Some(Outcome::Clean),
+        _ => Some(Outcome::Redirect),
+    }
+}
+
+impl Run {
+    /// Notes the head of the response. On the primary, its commits must be captured by now.
+    pub(crate) fn note_head(&mut self, status: StatusCode) {
+        let head = self.learner.sample();
+        self.head = Some((head, status));
+        self.is_bound |= self.learner.me.forwards_writes && head.at - self.start.at > LONG_POLL;
+        if self.routed.why == Why::Method && status < StatusCode::BAD_REQUEST {
+            (self.learner.commits.lock()).note_write(&self.routed.name, self.start, head);
+        }
+    }
+
+    /// Returns whether the program has asked for a write lock on this replica since the start.
+    pub(crate) fn has_asked_to_write(&self) -> bool {
+        self.learner.node.write_attempts().began_at > Some(self.start.at)
+    }
+
+    fn end_on_replica(&self, shapes: Shapes) {
+        let (learner, end) = (&self.learner, self.learner.sample());
+        let has_asked = self.has_asked_to_write();
+        // A file needs no lock, and neither does a database that is still borrowed.
+        let has_committed =
+            end.count != self.start.count && !learner.node.write_attempts().is_outsiders_turn;
+        if self.is_bound || has_asked || has_committed {
+            learner.demote(
+                &shapes,
+                (!self.is_bound).then_some(self.start.at),
+                has_asked,
+            );
+        } else {
+            *learner.last.lock() = Some((shapes, end.at));
+        }
+    }
+
+    /// Judges the run once its tail is over.
+    fn end_on_primary(&self, name: String, shapes: Shapes) -> Option<()> {
+        let ((epoch, quiet), (head, status)) = self.on_primary.zip(self.head)?;
+        let (learner, start) = (self.learner.clone(), self.start);
+        let (outcome, is_forwarded) = (outcome_of(status, self.is_bound), self.routed.is_forwarded);
+        let runtime = tokio::runtime::Handle::try_current().ok()?;
+        runtime.spawn(async move {
+            let mut outcome = outcome;
+            if outcome == Some(Outcome::Clean) {
+                tokio::time::sleep(commits::tail(quiet)).await;
+                learner.positions.capture(&learner.node.in_use()).await;
+                let samples = [start, head, learner.sample()];
+                outcome = Some(learner.commits.lock().judge(quiet, samples));
+            }
+            // After the epoch, a write may have failed without a trace.
+            if let Some(outcome) = outcome.filter(|_| learner.node.leased_epoch() == Some(epoch)) {
+                learner.note_run(&shapes, outcome);
+            }
+            let why = match outcome {
+                Some(Outcome::Clean | Outcome::Explained) => Why::Unproven,
+                Some(Outcome::Unclear) => Why::Unclear,
+                Some(Outcome::Bound) => Why::Bound,
+                Some(Outcome::Redirect) | None => Why::Status,
+            };
+            (learner.tally.lock()).note(name, why, is_forwarded, wall_ms());
+        });
+        Some(())
+    }
+}
+
+impl Drop for Run {
+    fn drop(&mut self) {
+        let (name, why) = (std::mem::take(&mut self.routed.name), self.routed.why);
+        match self.routed.shapes.take() {
+            Some(shapes) if self.on_primary.is_none() => self.end_on_replica(shapes),
+            Some(shapes) if why.place() != Place::Local => {
+                self.end_on_primary(name, shapes);
+                return;
+            }
+            _ => {}
+        }
+        if self.head.is_some() {
+            (self.learner.tally.lock()).note(name, why, self.routed.is_forwarded, wall_ms());
+        }
+    }
+}

@@ -1,0 +1,292 @@
+//! Runs the table of pages and the judge of commits on made-up traffic.
+
+use proptest::prelude::*;
+
+use super::table::{MAX_OTHER_COUNT, MAX_SETTLED_COUNT, Table};
+use super::*;
+
+fn shapes(url: &str) -> Shapes {
+    Shapes::of(&url.parse().unwrap(), false)
+}
+
+/// Returns a number below `bound` that looks random.
+fn draw(state: &mut u64, bound: u64) -> u64 {
+    *state =
+        (state.wrapping_mul(6_364_136_223_846_793_005)).wrapping_add(1_442_695_040_888_963_407);
+    (*state >> 33) % bound
+}
+
+/// A primary, and a replica that shares its table after each request.
+#[derive(Default)]
+struct Pair {
+    primary: Table,
+    replica: Table,
+    now_ms: i64,
+}
+
+impl Pair {
+    /// Returns whether the replica served it. `outcome` is what the primary would see.
+    fn ask(&mut self, url: &str, outcome: Outcome, writes: bool) -> bool {
+        self.now_ms += 10;
+        let (shapes, now) = (shapes(url), Instant::now());
+        let is_local = self.replica.visit(&shapes) == Some(true);
+        if !is_local {
+            self.primary.note_run(&shapes, outcome, self.now_ms);
+        } else if writes {
+            (self.replica).note_misplaced(&shapes, Some(now), (now, self.now_ms));
+        }
+        if self.primary.version != self.replica.version {
+            let report = self.replica.report();
+            self.primary.hear(&report, self.now_ms);
+            (self.replica).adopt(self.primary.verdicts(), &report, self.now_ms);
+        }
+        is_local
+    }
+
+    fn read(&mut self, url: &str) -> bool {
+        self.ask(url, Outcome::Clean, false)
+    }
+
+    fn write(&mut self, url: &str) -> bool {
+        self.ask(url, Outcome::Unclear, true)
+    }
+
+    /// Reads 200 URLs, each with another number in place of the star.
+    fn read_many(&mut self, pattern: &str) {
+        for no in 0..200 {
+            self.read(&pattern.replace('*', &no.to_string()));
+        }
+    }
+}
+
+#[test]
+fn a_page_is_local_after_five_clean_runs_and_speaks_for_no_other() {
+    let mut pair = Pair::default();
+    for (url, other) in [
+        ("/a/1", "/a/2"),
+        ("/b", "/b?code=a"),
+        ("/c?do=x", "/c?do=y"),
+    ] {
+        assert_eq!((0..99).filter(|_| !pair.read(url)).count(), 5);
+        assert!(!pair.read(other), "{other}");
+    }
+    let with_cookie = Shapes::of(&"/b".parse().unwrap(), true);
+    assert_eq!(pair.replica.visit(&with_cookie), None);
+}
+
+#[test]
+fn a_pattern_covers_only_the_parts_that_have_varied() {
+    for (pattern, covered, others) in [
+        (
+            "/post-*",
+            "/new-one",
+            "/logout /cron.php /7 /a-1/b /a-1?code=1",
+        ),
+        (
+            "/issues/*/edit",
+            "/issues/999/edit",
+            "/issues/1/watch /users/1/edit",
+        ),
+        ("/u/name*/posts/*", "/u/x1/posts/9", "/u/name1/delete/1"),
+        (
+            "/w?title=T*&do=view",
+            "/w?title=A_b&do=view",
+            "/w?title=T1&do=purge",
+        ),
+        ("/a/b/c/d/e/f-*/g", "/a/b/c/d/e/x-y/g", "/z/b/c/d/e/f-1/g"),
+    ] {
+        let mut pair = Pair::default();
+        pair.read_many(pattern);
+        assert!(pair.read(covered), "{covered}");
+        for other in others.split(' ') {
+            assert!(!pair.read(other), "{other}");
+        }
+    }
+}
+
+#[test]
+fn an_exception_stays_on_the_primary_and_its_siblings_stay_local() {
+    let mut pair = Pair::default();
+    for no in 0..200 {
+        assert!(!pair.ask("/count-me", Outcome::Bound, true));
+        assert!(pair.read(&format!("/post-{no}")) || no < 20);
+    }
+    assert_eq!((0..99).filter(|_| pair.write("/sign-out")).count(), 1);
+    assert!(pair.read("/another-post"));
+}
+
+#[test]
+fn a_page_that_writes_at_every_tenth_run_settles_on_the_primary() {
+    for url in ["/page", "/page/*"] {
+        let mut pair = Pair::default();
+        let loans = (1..=2000).filter(|no| {
+            let url = url.replace('*', &no.to_string());
+            match no % 10 {
+                0 => pair.write(&url),
+                _ => pair.read(&url) && *no > 500,
+            }
+        });
+        assert!(loans.count() <= 4, "{url}");
+    }
+}
+
+#[test]
+fn a_page_that_writes_once_a_day_stays_local() {
+    for (view_count, far_count) in [(1000, 5), (30, 5 * 20)] {
+        let mut pair = Pair::default();
+        let of_day = |_| {
+            let count = (0..view_count).filter(|_| !pair.read("/")).count();
+            assert!(pair.write("/"));
+            pair.now_ms += 24 * 3600 * 1000;
+            count
+        };
+        assert_eq!((0..20).map(of_day).sum::<usize>(), far_count);
+    }
+}
+
+#[test]
+fn a_local_page_that_begins_to_write_always_borrows_three_times() {
+    let mut pair = Pair::default();
+    pair.read_many("/a/*");
+    let loans = (1000..1100).filter(|no| pair.write(&format!("/a/{no}")));
+    assert_eq!(loans.count(), 3);
+}
+
+#[test]
+fn a_site_is_local_after_1000_requests_although_most_runs_meet_a_commit() {
+    for mut seed in 0..10 {
+        let (mut pair, mut far_count) = (Pair::default(), 0);
+        for no in 0..3000 {
+            let page = draw(&mut seed, 5000);
+            let url = match page % 5 {
+                0 => format!("/blog/{}/{}/post-{page}", 2020 + page % 7, page % 12),
+                1 => format!("/products/{page}"),
+                2 => format!("/shelf-{}/book-{page}/", page % 37),
+                3 => format!("/users/u{page}/posts?page={}", page % 3),
+                _ => format!("/page-{page}"),
+            };
+            let outcome = match draw(&mut seed, 4) {
+                0 => Outcome::Clean,
+                _ => Outcome::Unclear,
+            };
+            far_count += usize::from(!pair.ask(&url, outcome, false) && no >= 1000);
+        }
+        assert!(far_count < 40, "{far_count} of 2000");
+    }
+}
+
+#[test]
+fn a_crawler_neither_grows_the_table_nor_pushes_a_hot_page_out() {
+    let mut pair = Pair::default();
+    pair.read_many("/hot");
+    for no in 0..4000 {
+        let junk = shapes(&format!("/a/b?name{no}=c"));
+        for _ in 0..if no % 2 == 0 { 5 } else { 1 } {
+            pair.primary.note_run(&junk, Outcome::Clean, 0);
+        }
+        let missing = shapes(&format!("/x{no}"));
+        pair.primary.note_run(&missing, Outcome::Redirect, 0);
+        assert!(no % 20 > 0 || pair.read("/hot"), "{no}");
+    }
+    let verdicts = serde_json::to_value(pair.primary.verdicts()).unwrap();
+    assert!(verdicts["shapes"].as_array().unwrap().len() <= MAX_SETTLED_COUNT + MAX_OTHER_COUNT);
+}
+
+#[test]
+fn a_demotion_survives_verdicts_that_were_made_before_it() {
+    let (mut pair, page) = (Pair::default(), shapes("/a"));
+    pair.read_many("/a");
+    let report = pair.replica.report();
+    (pair.replica).note_misplaced(&page, None, (Instant::now(), 0));
+    pair.replica.adopt(pair.primary.verdicts(), &report, 0);
+    assert!(!pair.read("/a"));
+    assert_eq!(pair.primary.visit(&page), Some(false));
+}
+
+#[test]
+fn a_rare_wrong_explanation_never_makes_a_page_local() {
+    let (mut pair, mut seed) = (Pair::default(), 1);
+    for _ in 0..1000 {
+        let outcome = match draw(&mut seed, 20) {
+            0 => Outcome::Explained,
+            _ => Outcome::Unclear,
+        };
+        assert!(!pair.ask("/a", outcome, true));
+    }
+    assert!((0..10).any(|_| pair.ask("/b", Outcome::Explained, false)));
+}
+
+#[test]
+fn a_run_is_judged_by_the_commits_that_no_write_request_accounts_for() {
+    use Outcome::*;
+    let zero = Instant::now();
+    let sample = |(ms, count)| Sample {
+        at: zero + Duration::from_millis(ms),
+        count,
+    };
+    // The run lasts from 100 to 300 ms, and 10 commits precede it.
+    let (first, second) = ([(110, 10), (120, 11)], [(130, 11), (140, 12)]);
+    for (quiet_s, writes, at_head, at_end, want) in [
+        (0, &[][..], 10, 10, Clean),
+        (0, &[], 11, 11, Unclear),
+        (9, &[], 11, 11, Bound),
+        (9, &[], 10, 11, Unclear),
+        (9, &[first, second], 12, 12, Explained),
+        (9, &[first, second], 13, 13, Unclear),
+        // Its own commit falls into a write request.
+        (0, &[first, [(130, 11), (140, 13)]], 13, 13, Unclear),
+        // Such a request may commit nothing.
+        (0, &[[(0, 9), (1, 9)], first], 11, 11, Unclear),
+        // It may have committed before the run.
+        (
+            0,
+            &[[(0, 8), (1, 9)], [(90, 9), (120, 11)]],
+            11,
+            11,
+            Unclear,
+        ),
+        // It may have ended a long poll.
+        (0, &[[(290, 10), (299, 11)]], 11, 11, Unclear),
+        (0, &[[(301, 10), (305, 11)]], 10, 11, Explained),
+    ] {
+        let mut commits = Commits::default();
+        for [from, to] in writes {
+            commits.note_write("POST /", sample(*from), sample(*to));
+        }
+        let samples = [(100, 10), (300, at_head), (320, at_end)].map(sample);
+        let found = commits.judge(Duration::from_secs(quiet_s), samples);
+        assert_eq!(found, want, "{quiet_s} {writes:?} {at_head} {at_end}");
+    }
+}
+
+#[test]
+fn only_a_busy_page_that_never_had_a_verdict_is_named_as_far() {
+    let mut tally = tally::Tally::default();
+    tally.note("writes".into(), Why::Bound, true, 0);
+    for no in 0..150 {
+        for name in ["far", "writes", &format!("a{no}"), &format!("b{no}")] {
+            tally.note(name.into(), Why::Unclear, true, 0);
+        }
+        tally.note("writes".into(), Why::Bound, true, 0);
+    }
+    assert_eq!(tally.far_pages(0), ["far"]);
+    assert!(tally.busiest(3600 * 1000).is_empty());
+}
+
+#[test]
+fn a_table_of_format_1_is_understood() {
+    let mut pair = Pair::default();
+    pair.read_many("/blog/post-*?page=1");
+    (0..5).for_each(|_| assert!(!pair.read("/")));
+    panic!(
+        "GOLDEN {}",
+        serde_json::to_string(&pair.primary.verdicts()).unwrap()
+    );
+}
+
+proptest! {
+    #[test]
+    fn any_url_has_few_different_shapes_and_a_short_name(url in "/[a-cX0-9/?&=.%-]{0,300}") {
+        crate::fuzz::check_url(&url.parse().unwrap());
+    }
+}

@@ -1,0 +1,29 @@
+// The busiest pages, with where each runs and why: the table of `litefs pages`.
+
+import { badge, card, empty, h, prose, table } from "./dom.js";
+import { number } from "./format.js";
+
+/** @import { Status } from "./types.js" */
+
+const HEADINGS = ["Page", "Requests", "Forwarded", "Runs", "Why"];
+const FOOT =
+  "These are the last 30 to 60 minutes. A local page runs on the visitor's node. " +
+  "`proxy.local` and `proxy.always-forward` overrule what the proxy learns.";
+
+/** @param {Status} status */
+export function pagesView({ pages = [] }) {
+  const rows = pages.map(({ page, count, forwardedCount, runs, why }) => [
+    h("code", {}, page),
+    number(count),
+    number(forwardedCount),
+    badge(runs === "local" ? "good" : "plain", runs),
+    why,
+  ]);
+  return card(
+    "Busiest pages",
+    null,
+    rows.length
+      ? [table(HEADINGS, rows), h("p.foot", {}, prose(FOOT))]
+      : empty("No proxy has counted a request in the last 30 minutes."),
+  );
+}
