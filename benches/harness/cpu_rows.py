@@ -3,7 +3,7 @@
 import sqlite3
 import subprocess
 
-from . import cpu, crowds, report, sizes
+from . import cpu, crowds, report, sizes, sockets
 from .options import Options
 from .processes import Failure
 
@@ -14,6 +14,7 @@ ROWS = {
     "proxy": cpu.reads,
     "tenants": crowds.tenants,
     "stalled": crowds.stalled,
+    "sockets": sockets.run,
 }
 
 

@@ -23,7 +23,7 @@ ROWS = {
 }
 BACKUP_ROWS = ["restore", "writer", "requests"]
 FILE_ROWS = ["reads", "many", "large", "far"]
-CPU_ROWS = ["writes", "sixteenth", "sizes", "proxy", "tenants", "stalled"]
+CPU_ROWS = ["writes", "sixteenth", "sizes", "proxy", "tenants", "stalled", "sockets"]
 OWN_ROWS = {"backups": BACKUP_ROWS, "files": FILE_ROWS, "cpu": CPU_ROWS}
 USAGE = """\
 Prints the tables of docs/reference/benchmarks.md. `make bench` builds and installs what they need.

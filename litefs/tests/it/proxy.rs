@@ -8,6 +8,7 @@ mod detours;
 mod distance;
 mod drains;
 mod gated;
+mod idle;
 mod loans;
 mod outages;
 mod primary_only;

@@ -18,14 +18,17 @@ use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use parking_lot::Mutex;
 use tokio::net::{TcpStream, UnixStream};
+use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 
+use super::idle::{Idle, may_idle};
 use super::limits::Limits;
 use super::routes::Route;
 use super::{Forwarded, NodeError, OwnNames, access, browsers};
 use litefs_net::allowance::{Allowance, head_len};
 use litefs_net::as_last;
+use litefs_net::idle::Detachable;
 use litefs_net::trunk::{self, Pipe};
 use litefs_net::{Admitted, Lobby, Origin, Seat, Slot, Strangers, admit, admit_local};
 use litefs_security::Security;
@@ -87,6 +90,7 @@ struct Client {
     cut_off: CancellationToken,
     /// Set when the connection turns into a trunk.
     trunk: Mutex<Option<OnUpgrade>>,
+    idle: Idle,
 }
 
 impl Client {
@@ -97,7 +101,14 @@ impl Client {
             seat: Mutex::new(lobby.map(|lobby| lobby.enter(cut_off.clone()))),
             cut_off,
             trunk: Mutex::default(),
+            idle: Idle::default(),
         })
+    }
+
+    /// An event stream gives its slot back, as a WebSocket does. Its memory bounds it.
+    fn detach_events(&self, response: Response) -> Response {
+        self.idle
+            .detach_events(response, || drop(self.slot.lock().split(1)))
     }
 }
 
@@ -109,8 +120,16 @@ impl Connections {
             return;
         }
         let client = Client::new(slot, self.is_guarded().then_some(&self.lobby));
-        let serving = self.admit_and_serve(&client, tcp, from);
-        client.cut_off.run_until_cancelled(serving).await;
+        // An idle connection keeps this future, so the parts that it does not need are boxed.
+        let serving = || async {
+            if let Some(admitted) = Box::pin(self.admit(tcp, from)).await {
+                self.serve(client.clone(), admitted).await;
+            }
+        };
+        tokio::select! {
+            () = serving() => {}
+            () = client.cut_off.cancelled() => {}
+        }
         if client.seat.lock().is_some() {
             strangers.note_failure(from.ip(), Instant::now());
         }
@@ -123,34 +142,32 @@ impl Connections {
         client.cut_off.run_until_cancelled(serving).await;
     }
 
+    fn idle_runtime(&self) -> Handle {
+        let runtime = self.forwarded.as_ref().and_then(|it| it.runtime());
+        runtime.unwrap_or_else(Handle::current)
+    }
+
     fn is_guarded(&self) -> bool {
         self.security
             .as_ref()
             .is_some_and(|security| !security.allows_plaintext())
     }
 
-    async fn admit_and_serve(
-        self: &Arc<Self>,
-        client: &Arc<Client>,
-        tcp: TcpStream,
-        from: SocketAddr,
-    ) {
+    async fn admit(&self, tcp: TcpStream, from: SocketAddr) -> Option<Admitted> {
         let admitting = admit(tcp, from.ip(), self.security.as_ref());
         let admitted = tokio::select! {
             admitted = admitting => admitted,
-            () = tokio::time::sleep(HEADER_TIMEOUT) => return,
-            () = self.closing.cancelled() => return,
+            () = tokio::time::sleep(HEADER_TIMEOUT) => return None,
+            () = self.closing.cancelled() => return None,
         };
-        match admitted {
-            Ok(admitted) => {
-                if admitted.origin.is_node() {
-                    self.guards.strangers.note_node(from.ip());
-                }
-                self.serve(client.clone(), admitted).await;
-            }
-            // The other end reports the reason. Strangers must not fill this node's log.
-            Err(error) => tracing::debug!(%from, %error, "handshake failed"),
+        // The other end reports the reason. Strangers must not fill this node's log.
+        let admitted = admitted
+            .inspect_err(|error| tracing::debug!(%from, %error, "handshake failed"))
+            .ok()?;
+        if admitted.origin.is_node() {
+            self.guards.strangers.note_node(from.ip());
         }
+        Some(admitted)
     }
 
     /// Answers requests until the connection ends.
@@ -160,26 +177,42 @@ impl Connections {
             true => MAX_CLIENT_HEAD_LEN,
             false => MAX_HEAD_LEN,
         };
-        let service = self.service(client.clone(), origin.clone());
-        let io = TokioIo::new(admitted.stream);
+        let service = || self.service(client.clone(), origin.clone());
         if admitted.is_http2 {
-            let http = http2::Builder::new(TokioExecutor::new())
-                .timer(TokioTimer::new())
-                .max_concurrent_streams(MAX_STREAMS)
-                .keep_alive_interval(PING)
-                .serve_connection(io, service);
-            self.run(http, |http| http.graceful_shutdown()).await;
+            let hyper = |io| {
+                let http = http2::Builder::new(TokioExecutor::new())
+                    .timer(TokioTimer::new())
+                    .max_concurrent_streams(MAX_STREAMS)
+                    .keep_alive_interval(PING)
+                    .serve_connection(TokioIo::new(io), service());
+                self.run(http, |http| http.graceful_shutdown())
+            };
+            Box::pin(hyper(admitted.stream)).await;
         } else {
-            let http = http1_builder(max_head_len)
-                .serve_connection(io, service)
-                .with_upgrades();
-            self.run(http, |http| http.graceful_shutdown()).await;
+            let hyper = |io| {
+                let http =
+                    http1_builder(max_head_len).serve_connection(TokioIo::new(io), service());
+                self.run(http.with_upgrades(), |http| http.graceful_shutdown())
+            };
+            client
+                .idle
+                .serve(Detachable::new(admitted.stream), hyper, || {
+                    self.idle_runtime()
+                })
+                .await;
         }
         let upgrade = client.trunk.lock().take();
         if let Some(upgrade) = upgrade {
             let serve_pipe = |slot, pipe| self.clone().serve_pipe(slot, pipe, origin.clone());
             let (slots, retired) = (&self.forwarding, outdated(&origin));
-            trunk::serve(upgrade, slots, serve_pipe, retired, &self.closing).await;
+            Box::pin(trunk::serve(
+                upgrade,
+                slots,
+                serve_pipe,
+                retired,
+                &self.closing,
+            ))
+            .await;
         }
     }
 
@@ -187,11 +220,16 @@ impl Connections {
     /// the other node could not tell whether that was done.
     async fn serve_pipe(self: Arc<Self>, slot: Slot, pipe: Pipe, origin: Origin) {
         let client = Client::new(slot, None);
-        let http = http1_builder(MAX_HEAD_LEN)
-            .serve_connection(TokioIo::new(pipe), self.service(client.clone(), origin))
-            .with_upgrades();
-        // The other node reports a failure.
-        let _ = client.cut_off.run_until_cancelled(http).await;
+        let hyper = |io| {
+            let service = self.service(client.clone(), origin.clone());
+            let http = http1_builder(MAX_HEAD_LEN).serve_connection(TokioIo::new(io), service);
+            // The other node reports a failure.
+            async { drop(http.with_upgrades().await) }
+        };
+        let serving = client
+            .idle
+            .serve(Detachable::new(pipe), hyper, || self.idle_runtime());
+        client.cut_off.run_until_cancelled(serving).await;
     }
 
     fn service(
@@ -210,6 +248,8 @@ impl Connections {
     async fn run<F: Future<Output = hyper::Result<()>>>(&self, http: F, end: impl Fn(Pin<&mut F>)) {
         let mut http = pin!(http);
         let result = tokio::select! {
+            // The stand-in of an idle request must be read before a shutdown.
+            biased;
             result = &mut http => result,
             () = self.closing.cancelled() => {
                 end(http.as_mut());
@@ -233,6 +273,9 @@ impl Connections {
             cut_off,
             ..
         } = client;
+        if let Some(response) = client.idle.take_response() {
+            return end_if_outdated(origin, client.detach_events(response));
+        }
         if self.is_guarded()
             && let Err(refusal) = access::check(&self.routes, origin, &mut request)
         {
@@ -242,6 +285,9 @@ impl Connections {
         let forwarded = self.forwarded.as_ref();
         let response = match forwarded.filter(|forwarded| forwarded.takes(request.headers())) {
             Some(_) if !move_to(&self.forwarding, slot) => no_room(),
+            Some(forwarded) if may_idle(&request) => {
+                client.detach_events(client.idle.wait_for(forwarded.handle(request)).await)
+            }
             Some(forwarded) => forwarded.handle(request).await,
             None => {
                 if let Err(refusal) = browsers::check(&self.names, origin, &request) {
@@ -266,11 +312,15 @@ impl Connections {
                 }
             }
         };
-        let is_upgrade = response.status() == StatusCode::SWITCHING_PROTOCOLS;
-        match origin {
-            Origin::Tls(session) if !is_upgrade && session.is_outdated() => as_last(response),
-            _ => response,
-        }
+        end_if_outdated(origin, response)
+    }
+}
+
+fn end_if_outdated(origin: &Origin, response: Response) -> Response {
+    let is_upgrade = response.status() == StatusCode::SWITCHING_PROTOCOLS;
+    match origin {
+        Origin::Tls(session) if !is_upgrade && session.is_outdated() => as_last(response),
+        _ => response,
     }
 }
 

@@ -26,6 +26,7 @@ pub mod events;
 pub mod files;
 pub mod findings;
 pub mod heartbeats;
+mod idle;
 pub mod illness;
 pub mod incidents;
 pub mod info;

@@ -126,6 +126,10 @@ pub trait NodeApi: Send + Sync + 'static {
 pub trait Forwarded: Send + Sync + 'static {
     /// Whether a request with these headers is one.
     fn takes(&self, headers: &HeaderMap) -> bool;
+    /// Returns the runtime in which idle requests go on, unless that is the current one.
+    fn runtime(&self) -> Option<tokio::runtime::Handle> {
+        None
+    }
     /// Answers it.
     fn handle(
         &self,

@@ -179,7 +179,10 @@ fn show(report: &Report) -> String {
     for (kind, names) in &report.write_forwarding {
         let (kind, cost) = match kind.as_str() {
             "sqlite-blocking" => ("sqlite", "each lock passes through litefs"),
-            _ => ("sqlite-immediate", "a write waits in the program's busy timeout"),
+            _ => (
+                "sqlite-immediate",
+                "a write waits in the program's busy timeout",
+            ),
         };
         let names = names.join(", ");
         out += &format!("Write forwarding on {names} is `{kind}`: {cost}.\n");

@@ -65,10 +65,23 @@ mod tests {
 
     #[test]
     fn locks_are_named_once_they_take_a_tenth_of_the_time_of_enough_pages() {
-        for (count, lock_count, is_named) in [(100, 5000, true), (100, 4999, false), (99, 9000, false)] {
+        for (count, lock_count, is_named) in
+            [(100, 5000, true), (100, 4999, false), (99, 9000, false)]
+        {
             let time = Duration::from_secs(1);
-            let found = slow_locks(Pages { count, time, lock_count }, || Duration::from_micros(10));
-            assert_eq!(found.is_some(), is_named, "{count} pages, {lock_count} locks");
+            let found = slow_locks(
+                Pages {
+                    count,
+                    time,
+                    lock_count,
+                },
+                || Duration::from_micros(10),
+            );
+            assert_eq!(
+                found.is_some(),
+                is_named,
+                "{count} pages, {lock_count} locks"
+            );
         }
     }
 }

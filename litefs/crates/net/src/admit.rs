@@ -8,9 +8,8 @@ use std::time::Duration;
 use hyper::Response;
 use hyper::header::{CONNECTION, HeaderValue};
 use tokio::net::{TcpStream, UnixStream};
-use tokio_rustls::TlsAcceptor;
 
-use super::{Stream, Tcp, local, tune};
+use super::{ServerTls, Stream, Tcp, local, tune};
 use litefs_security::{Security, Session};
 
 /// The first byte of TLS: a record of type `handshake` (RFC 8446, 5.1).
@@ -64,10 +63,10 @@ pub async fn admit(
     tcp.peek(&mut first).await?;
     if let Some(security) = security.filter(|_| first == [HANDSHAKE]) {
         let keys = security.keys();
-        let tls = TlsAcceptor::from(keys.server.clone()).accept(tcp).await?;
-        let session = Session::new(security, &keys, tls.get_ref().1)?;
+        let tls = ServerTls::accept(tcp, keys.server.clone()).await?;
+        let session = Session::new(security, &keys, &tls.tls)?;
         return Ok(Admitted {
-            stream: Stream::Tls(Box::new(tls.into()), Some(session.clone())),
+            stream: Stream::Accepted(tls, session.clone()),
             origin: Origin::Tls(session),
             is_http2: false,
         });

@@ -11,7 +11,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpStream, UnixStream};
 use tokio_rustls::TlsStream;
 
-use super::Tcp;
+use super::{ServerTls, Tcp};
 use litefs_security::Session;
 
 /// Unsent bytes that the kernel may hold. Live records wait behind no more than this.
@@ -23,6 +23,8 @@ pub enum Stream {
     Plain(Tcp),
     /// TLS. No byte passes once the session is revoked; a command has no session.
     Tls(Box<TlsStream<Tcp>>, Option<Arc<Session>>),
+    /// The same at the end that has accepted the connection.
+    Accepted(Box<ServerTls>, Arc<Session>),
     /// The node's Unix socket.
     Local(UnixStream),
 }
@@ -36,6 +38,7 @@ impl Stream {
         match self {
             Stream::Plain(tcp) => tune(tcp),
             Stream::Tls(tls, _) => tune(tls.get_ref().0),
+            Stream::Accepted(tls, _) => tune(&tls.io),
             Stream::Local(_) => {}
         }
     }
@@ -48,6 +51,7 @@ impl Stream {
         match self {
             Stream::Plain(tcp) => socket2::SockRef::from(&**tcp).try_clone(),
             Stream::Tls(tls, _) => socket2::SockRef::from(&**tls.get_ref().0).try_clone(),
+            Stream::Accepted(tls, _) => socket2::SockRef::from(&*tls.io).try_clone(),
             Stream::Local(unix) => socket2::SockRef::from(unix).try_clone(),
         }
     }
@@ -56,6 +60,10 @@ impl Stream {
         let io: &mut dyn Io = match self {
             Stream::Plain(tcp) => tcp,
             Stream::Local(unix) => unix,
+            Stream::Accepted(tls, session) => {
+                session.check()?;
+                tls
+            }
             Stream::Tls(tls, session) => {
                 if let Some(session) = session {
                     session.check()?;

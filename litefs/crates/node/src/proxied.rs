@@ -82,7 +82,12 @@ impl ProxyNode for Proxied {
         }
     }
 
-    fn make_writable(&self, m: &hyper::Method, t: &str) -> BoxFuture<'_, Option<Box<dyn Send + Sync>>> { let p = self.borrower.prepare(m, t);
+    fn make_writable(
+        &self,
+        m: &hyper::Method,
+        t: &str,
+    ) -> BoxFuture<'_, Option<Box<dyn Send + Sync>>> {
+        let p = self.borrower.prepare(m, t);
         Box::pin(async { Some(Box::new(p.await) as _) })
     }
 

@@ -8,6 +8,8 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::Bytes;
+use http_body_util::Either;
+use http_body_util::combinators::UnsyncBoxBody;
 use hyper::HeaderMap;
 use hyper::body::{Body, Frame, Incoming, SizeHint};
 use parking_lot::Mutex;
@@ -19,7 +21,7 @@ use super::outflow::Outflow;
 use super::port::InFlight;
 use super::requests::Running;
 use super::server::Busy;
-use litefs_net::allowance::{Claim, NARROW_LEN, Part};
+use litefs_net::allowance::{Claim, NARROW_LEN, Part, Reporting};
 
 /// So much of a request can be sent again, and the rest of the chunk that reaches this length.
 pub(super) const KEPT_LEN: usize = 128 << 10;
@@ -309,6 +311,9 @@ impl Body for AttemptBody {
     }
 }
 
+/// The body of another server: as hyper reads it, or an event stream.
+pub(super) type Theirs = Either<Incoming, UnsyncBoxBody<Bytes, BodyError>>;
+
 /// The body of an answer.
 pub(super) struct AnswerBody {
     kind: Kind,
@@ -330,16 +335,16 @@ enum Kind {
     /// The body has failed, and the next poll says so.
     Broken(Option<BodyError>),
     Ours(Option<Bytes>),
-    Theirs(Incoming),
+    Theirs(Theirs),
     /// The body of this node's program, while it is held.
-    Held(Box<Held<Incoming>>),
+    Held(Box<Held<Theirs>>),
     /// A long body that is complete otherwise.
     Flowing(Outflow<AnswerBody>),
 }
 
 impl AnswerBody {
     /// What another server sends.
-    pub(super) fn theirs(body: Incoming, in_flight: Option<InFlight>) -> AnswerBody {
+    pub(super) fn theirs(body: Theirs, in_flight: Option<InFlight>) -> AnswerBody {
         AnswerBody {
             kind: Kind::Theirs(body),
             _in_flight: in_flight,
@@ -365,7 +370,7 @@ impl AnswerBody {
     }
 
     /// Holds the body of the program. An upgrade has none, but its head waits too.
-    pub(super) fn hold(&mut self, hold: hold::Hold) -> Box<Held<Incoming>> {
+    pub(super) fn hold(&mut self, hold: hold::Hold) -> Box<Held<Theirs>> {
         let source = match std::mem::replace(&mut self.kind, Kind::Ours(None)) {
             Kind::Theirs(body) => Some(body),
             other => {
@@ -377,7 +382,7 @@ impl AnswerBody {
     }
 
     /// Takes back the result of [`hold`](AnswerBody::hold), once the head may leave.
-    pub(super) fn release(&mut self, held: Box<Held<Incoming>>) {
+    pub(super) fn release(&mut self, held: Box<Held<Theirs>>) {
         if !held.is_end_stream() {
             self.kind = Kind::Held(held);
         }
@@ -420,12 +425,16 @@ impl AnswerBody {
     }
 
     /// Holds the connection busy. A cut leaves it idle, so that it can be closed in turn.
-    pub(super) fn holding(mut self, busy: Busy) -> AnswerBody {
+    pub(super) fn holding(mut self, busy: Busy) -> Reporting<AnswerBody> {
+        let mut claim = None;
         match &self.kind {
-            Kind::Flowing(flow) => flow.change(|body| body.busy = Some(busy)),
+            Kind::Flowing(flow) => flow.change(|body| {
+                claim = body.memory.first().map(Part::claim).cloned();
+                body.busy = Some(busy);
+            }),
             _ => self.busy = Some(busy),
         }
-        self
+        Reporting(self, claim)
     }
 }
 
@@ -450,7 +459,7 @@ impl Body for AnswerBody {
         let polled = match &mut this.kind {
             Kind::Broken(error) => Poll::Ready(error.take().map(Err)),
             Kind::Ours(text) => Poll::Ready(text.take().map(|text| Ok(Frame::data(text)))),
-            Kind::Theirs(body) => Pin::new(body).poll_frame(cx).map_err(Into::into),
+            Kind::Theirs(body) => Pin::new(body).poll_frame(cx),
             Kind::Held(body) => Pin::new(&mut **body).poll_frame(cx),
             Kind::Flowing(body) => return Pin::new(body).poll_frame(cx),
         };

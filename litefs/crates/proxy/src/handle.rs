@@ -85,10 +85,6 @@ const UNKNOWN: Duration = Duration::from_millis(200);
 const TAKEOVER: Duration = Duration::from_secs(2);
 const TAKEOVER_PACE: Duration = Duration::from_millis(5);
 
-/// The memory of the connection by which another node forwards a request. TLS buffers 64 KiB of a
-/// stalled response (`DEFAULT_BUFFER_LIMIT` in rustls), but most responses are short.
-const NODE_LINK_LEN: usize = 48 << 10;
-
 /// The proxy of a node.
 pub(super) struct Proxy {
     pub(super) config: config::Proxy,
@@ -216,7 +212,7 @@ impl Proxy {
             spans::begin(&mut inbound);
             self.requests.run(inbound.is_endless())
         });
-        let has_memory = why == Why::Health || inbound.take_memory(&self.allowance(), 0).await;
+        let has_memory = why == Why::Health || inbound.take_memory(&self.allowance()).await;
         let mut answer = match why {
             _ if !has_memory => no_memory(),
             Why::Passthrough => self.pass_through(&mut inbound).await,
@@ -263,7 +259,7 @@ impl Proxy {
         if self.node.cluster_id().is_none_or(|ours| ours != cluster) {
             return Refusal::OtherCluster.answer();
         }
-        if !inbound.take_memory(&self.allowance(), NODE_LINK_LEN).await {
+        if !inbound.take_memory(&self.allowance()).await {
             return no_memory();
         }
         spans::begin(&mut inbound);
@@ -434,7 +430,7 @@ impl Proxy {
         match self.to_target(inbound, Reason::Passthrough).await {
             Local::Answered(answer) => {
                 (self.learner.begin(inbound.routed.clone())).note_head(answer.status());
-                upgrade::pass(inbound, answer, None)
+                upgrade::pass(inbound, answer)
             }
             Local::Failed(answer) => answer,
             Local::NotPrimary => no_primary(false),
@@ -560,7 +556,11 @@ impl Proxy {
             && !(inbound.is_endless() && inbound.method.is_safe())
             && self.node.primary() == Primary::Here
         {
-let turn = self.node.make_writable(&inbound.method, inbound.path.as_str()).await; inbound.keep(turn);
+            let turn = self
+                .node
+                .make_writable(&inbound.method, inbound.path.as_str())
+                .await;
+            inbound.keep(turn);
         }
         (self.answer(inbound, token, class, level, leased_epoch)).await
     }
@@ -648,6 +648,9 @@ let turn = self.node.make_writable(&inbound.method, inbound.path.as_str()).await
                             claim: inbound.claim().cloned(),
                         });
                     }
+                    if reason == Reason::Primary {
+                        upgrade::end_with_primary(inbound, &mut answer, &self.node, None);
+                    }
                     self.has_program_answered.store(true, Ordering::Relaxed);
                     // Only nodes say so.
                     answer.headers_mut().remove(headers::REFUSED);
@@ -659,6 +662,14 @@ let turn = self.node.make_writable(&inbound.method, inbound.path.as_str()).await
                 Err(error) => error,
             };
             match &error {
+                SendError::Full => {
+                    let advice = "raise `memory` in litefs.yml if it lasts";
+                    return Local::Failed(say(
+                        StatusCode::SERVICE_UNAVAILABLE,
+                        error.why(),
+                        advice,
+                    ));
+                }
                 SendError::Refused(_) if inbound.detour.is_some() => {
                     return Local::Failed(Refusal::NoProgram.answer());
                 }

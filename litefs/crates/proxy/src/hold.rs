@@ -222,6 +222,8 @@ impl<B: Body<Data = Bytes, Error: Into<BodyError>> + Unpin> Body for Held<B> {
         let this = self.get_mut();
         this.read_ahead(cx);
         let Some(first) = this.queue.front_mut() else {
+            // An idle stream would keep the room of its longest queue.
+            this.queue.shrink_to_fit();
             return match this.source {
                 Some(_) => Poll::Pending,
                 None => Poll::Ready(None),

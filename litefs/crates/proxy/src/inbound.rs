@@ -32,6 +32,9 @@ const BUFFERED_LEN: usize = 64 << 10;
 /// The memory of a request with narrow reads: its task, its connection to the program or to another
 /// node, and the chunks of its response.
 const REQUEST_LEN: usize = 48 << 10;
+/// The memory of the connection by which another node forwards a request. TLS buffers 64 KiB of a
+/// stalled response, but most responses are short.
+const NODE_LINK_LEN: usize = 48 << 10;
 /// What follows the cluster's id where the expectation is the node's and not the client's.
 const EXPECT_IS_OURS: &str = ";expect";
 
@@ -78,6 +81,7 @@ pub(super) struct Inbound {
     /// The client waits to be asked for the body.
     expects: bool,
     accepts_events: bool,
+    is_from_node: bool,
 }
 
 impl Inbound {
@@ -99,28 +103,52 @@ impl Inbound {
     }
 
     /// Keeps these databases on this node, and returns those that were kept before.
-    pub(super) fn keep(&mut self, databases: Option<Box<dyn Send + Sync>>) -> Option<Box<dyn Send + Sync>> {
+    pub(super) fn keep(
+        &mut self,
+        databases: Option<Box<dyn Send + Sync>>,
+    ) -> Option<Box<dyn Send + Sync>> {
         std::mem::replace(&mut self.databases, databases)
     }
 
-    /// Takes the memory for the request, and `more_len` bytes. Returns `false` if there is no room
-    /// in time.
-    pub(super) async fn take_memory(&mut self, all: &Arc<Allowance>, more_len: usize) -> bool {
+    /// Returns the memory of the request and its response.
+    pub(super) fn memory_len(&self) -> usize {
         let head_len = allowance::head_len(self.path.as_str(), &self.headers);
-        let len = REQUEST_LEN + head_len + self.body.held_len() + more_len;
+        let link_len = if self.is_from_node { NODE_LINK_LEN } else { 0 };
+        REQUEST_LEN + head_len + self.body.held_len() + link_len
+    }
+
+    /// Returns whether its connection from another node is detached while it is idle (`net::idle`).
+    pub(super) fn may_idle(&self) -> bool {
+        self.is_from_node
+            && self.method == Method::GET
+            && self.body.is_empty()
+            && self.upgrade.is_none()
+    }
+
+    /// Copies the head out of hyper's buffer, and returns its memory. The spelling of the names lies
+    /// in that buffer too, so a further try sends them in title case.
+    pub(super) fn compact(&mut self) -> usize {
+        self.extensions = Extensions::new();
+        self.path = self
+            .path
+            .as_str()
+            .parse()
+            .unwrap_or_else(|_| self.path.clone());
+        for value in self.headers.values_mut() {
+            *value = HeaderValue::from_bytes(value.as_bytes()).unwrap_or_else(|_| value.clone());
+        }
+        allowance::head_len(self.path.as_str(), &self.headers) / 2
+    }
+
+    /// Takes the memory for the request. Returns `false` if there is no room in time.
+    pub(super) async fn take_memory(&mut self, all: &Arc<Allowance>) -> bool {
         let usage = match self.is_endless() {
             true => Use::Lasting,
             false if self.method.is_safe() => Use::Read,
             false => Use::Request,
         };
-        let claim = all.claim();
-        let taken = match claim.take_now(usage, len) {
-            None => {
-                let waiting = tokio::time::timeout(allowance::PATIENCE, claim.take(usage, len));
-                Box::pin(waiting).await.ok()
-            }
-            taken => taken,
-        };
+        let claim = all.claim_for(self.is_from_node);
+        let taken = claim.take_in_time(usage, self.memory_len()).await;
         // A call of gRPC may be silent for any time.
         if !self.is_grpc {
             self.body.report_to(&claim);
@@ -192,6 +220,7 @@ impl Inbound {
             None => mark,
         };
         let cluster = cluster.to_owned();
+        inbound.is_from_node = true;
         Ok((inbound, cluster))
     }
 
@@ -267,6 +296,7 @@ impl Inbound {
             span: Span::NONE,
             extensions: parts.extensions,
             hop,
+            is_from_node: false,
             expects,
         })
     }

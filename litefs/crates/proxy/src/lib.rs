@@ -37,6 +37,7 @@ mod inbound;
 mod last;
 mod learning;
 mod links;
+mod long_poll;
 mod moment;
 mod moves;
 mod nodes;
@@ -49,6 +50,7 @@ mod recent;
 mod requests;
 mod room;
 mod rules;
+mod runtime;
 mod server;
 mod sessions;
 mod socket;
@@ -60,7 +62,7 @@ mod upgrade;
 mod window;
 
 use std::pin::Pin;
-use std::sync::{Arc, LazyLock, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use anyhow::anyhow;
@@ -91,18 +93,6 @@ pub use requests::Requests;
 const WARM: Duration = Duration::from_secs(3);
 /// How often a primary that did not answer is asked again.
 const SILENT: Duration = Duration::from_millis(250);
-
-/// Serves the clients. tokio runs ready tasks in turn, so in the node's runtime Raft's heartbeats
-/// would wait behind all requests. It has one thread, because two would wake each other for each
-/// request.
-static RUNTIME: LazyLock<std::io::Result<Handle>> = LazyLock::new(|| {
-    let mut builder = tokio::runtime::Builder::new_current_thread();
-    let runtime = builder.thread_name("proxy-capture").enable_all().build()?;
-    let handle = runtime.handle().clone();
-    let thread = std::thread::Builder::new().name("proxy".into());
-    thread.spawn(move || runtime.block_on(std::future::pending::<()>()))?;
-    Ok(handle)
-});
 
 /// A node's proxy, if it has one, and what of it every node has.
 pub struct Front {
@@ -140,7 +130,7 @@ impl Front {
         let Some(proxy) = &self.proxy else {
             return Ok(());
         };
-        let runtime = RUNTIME.as_ref();
+        let runtime = runtime::RUNTIME.as_ref();
         let runtime = runtime.map_err(|error| anyhow!("start the proxy's thread: {error}"))?;
         let running = runtime.spawn(server::start(proxy.clone())).await??;
         *self.running.lock() = Some(running);
@@ -225,6 +215,10 @@ impl Front {
 impl Forwarded for Front {
     fn takes(&self, headers: &HeaderMap) -> bool {
         headers.contains_key(headers::FORWARDED_BY_NODE)
+    }
+
+    fn runtime(&self) -> Option<Handle> {
+        self.proxy.as_ref().map(|_| runtime::handle())
     }
 
     fn handle(

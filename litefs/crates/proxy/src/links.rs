@@ -14,7 +14,7 @@ use hyper_util::client::legacy;
 use hyper_util::rt::TokioIo;
 
 use super::body::AttemptBody;
-use super::room::Seat;
+use super::room::{self, Seat};
 use litefs_net::allowance::{Allowance, LimitedConnector};
 use litefs_net::trunk::Trunk;
 use litefs_net::{Dialer, NODE_IDLE, pool_builder};
@@ -38,6 +38,8 @@ pub(super) enum SendError {
     Connect(String),
     /// Something was sent.
     Broken(String),
+    /// It was sent, and there is no room to wait for its response.
+    Full,
 }
 
 impl SendError {
@@ -55,6 +57,9 @@ impl SendError {
     pub(super) fn why(&self) -> &str {
         match self {
             SendError::Refused(why) | SendError::Connect(why) | SendError::Broken(why) => why,
+            SendError::Full => {
+                "the program has not responded yet, and the primary has no room to wait"
+            }
         }
     }
 }
@@ -107,13 +112,9 @@ pub(super) async fn send_by_trunk(
     let exchange = async {
         let shaken = http1(MAX_NODE_HEADERS).handshake(TokioIo::new(pipe)).await;
         let (mut sender, connection) = shaken?;
-        // The task ends with the body of the response, or when that is dropped.
-        tokio::spawn(async move {
-            // The request or the body reports a failure.
-            let _ = connection.await;
-            drop(seat);
-        });
-        sender.send_request(request).await
+        let fate = fate.clone();
+        let backlog_len = move || fate.backlog_len();
+        room::exchange(seat, backlog_len, connection, sender.send_request(request)).await
     };
     exchange.await.map_err(|error| match fate.is_unread() {
         true => SendError::Connect(innermost(&error)),

@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use super::body::AttemptBody;
 use super::inbound::Inbound;
 use super::links::{self, CONNECT, Link, SendError};
-use super::peer::Peer;
+use super::peer::{Peer, WIDE_FROM};
 use super::room::{Room, Seat};
 use litefs_net::allowance::Allowance;
 use litefs_net::trunk::Trunk;
@@ -71,7 +71,13 @@ impl Nodes {
     /// its small frames that is unread would keep a whole read buffer of h2.
     pub(super) fn choose(&self, peer: &Arc<Peer>, inbound: &Inbound) -> Route {
         let body_len = inbound.body.len();
-        let seat = self.room.take(body_len).filter(|_| !inbound.is_endless());
+        let mut seat = self.room.take(body_len).filter(|_| !inbound.is_endless());
+        if let Some(seat) = seat
+            .as_mut()
+            .filter(|_| body_len.is_some_and(|len| len <= WIDE_FROM))
+        {
+            seat.if_late = peer.round_trip().zip(inbound.claim().cloned());
+        }
         let trunk = seat.as_ref().and_then(|_| peer.trunk_for(body_len));
         Route {
             seat: seat.filter(|_| trunk.is_some()),

@@ -63,7 +63,10 @@ pub trait ProxyNode: Send + Sync + 'static {
     /// gives up after a few seconds. `only` is the one database that `all` matches, if so.
     fn make_writable(
         &self,
-_m: &hyper::Method, _t: &str) -> futures_util::future::BoxFuture<'_, Option<Box<dyn Send + Sync>>> { Box::pin(async { None })
+        _m: &hyper::Method,
+        _t: &str,
+    ) -> futures_util::future::BoxFuture<'_, Option<Box<dyn Send + Sync>>> {
+        Box::pin(async { None })
     }
     /// Identity of the cluster, once it is known.
     fn cluster_id(&self) -> Option<String>;

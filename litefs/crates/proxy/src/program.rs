@@ -12,6 +12,7 @@ use hyper::client::conn::http1::SendRequest;
 use hyper::header::{HOST, HeaderValue};
 use hyper::http::uri::{Authority, PathAndQuery};
 use hyper::{Request, Response};
+use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 use tower_service::Service as _;
@@ -19,7 +20,8 @@ use tower_service::Service as _;
 use super::body::AttemptBody;
 use super::links::{self, CONNECT, Link, SendError};
 use litefs_net::Dialer;
-use litefs_net::allowance::{Allowance, Claim, LimitedConnector, Use};
+use litefs_net::allowance::{Allowance, Claim, Limited, LimitedConnector, Use};
+use litefs_net::idle::{self, Detachable, Recording, Unanswered, WeakDetachable};
 
 /// A program may close an idle connection just when a request is sent on it. The outcome of that
 /// request is unknown. No usual server closes a connection so soon after a response.
@@ -27,7 +29,7 @@ const KEPT_FOR: Duration = Duration::from_secs(1);
 /// A connection with larger buffers is not kept again. Steady small requests would otherwise hold
 /// the memory that a download has taken.
 const KEPT_BUFFERS_LEN: usize = 1 << 20;
-const MAX_HEADERS: usize = 200;
+pub(super) const MAX_HEADERS: usize = 200;
 /// How often a request whose connection is slow to open looks for an idle one.
 const LOOK: Duration = Duration::from_millis(10);
 
@@ -35,6 +37,13 @@ const LOOK: Duration = Duration::from_millis(10);
 struct Sender {
     http: SendRequest<AttemptBody>,
     claim: Arc<Claim>,
+    io: WeakDetachable<Limited>,
+}
+
+/// A request that the program has got.
+pub(super) enum Sent {
+    Answered(Response<Incoming>),
+    Idle(Unanswered<Limited>),
 }
 
 /// The connection that a request needs.
@@ -82,10 +91,11 @@ impl Program {
     pub(super) async fn send(
         &self,
         way: Way,
+        may_idle: bool,
         mut request: Request<AttemptBody>,
-    ) -> Result<Response<Incoming>, SendError> {
+    ) -> Result<Sent, SendError> {
         if way == Way::Grpc {
-            return self.grpc.send(request).await;
+            return self.grpc.send(request).await.map(Sent::Answered);
         }
         // A client of HTTP/1.0 need not name the host.
         if !request.headers().contains_key(HOST)
@@ -98,12 +108,30 @@ impl Program {
                 Some(sender) => (sender, false),
                 None => Box::pin(self.connect_or_take(way)).await?,
             };
-            match sender.http.try_send_request(request).await {
+            let io = may_idle.then(|| sender.io.upgrade()).flatten();
+            let recording = io
+                .as_ref()
+                .filter(|_| way == Way::Endless)
+                .map(Recording::begin);
+            let idle = async {
+                let io = io?;
+                tokio::time::sleep(idle::AFTER).await;
+                Unanswered::detach(&io)
+            };
+            let sent = tokio::select! {
+                biased;
+                sent = sender.http.try_send_request(request) => sent,
+                Some(request) = idle => return Ok(Sent::Idle(request)),
+            };
+            match sent {
                 Ok(response) => {
                     if way == Way::Plain {
                         self.keep(sender);
                     }
-                    return Ok(response);
+                    return Ok(Sent::Answered(match recording {
+                        Some(recording) => recording.add_to(response),
+                        None => response,
+                    }));
                 }
                 // hyper returns a request of which it has written nothing.
                 Err(mut error) => match error.take_message().filter(|_| !is_new) {
@@ -141,11 +169,15 @@ impl Program {
         let io = connector.call(uri).await;
         let io = io.map_err(|error| SendError::unconnected(&error))?;
         let claim = io.inner().claim();
-        let shaken = links::http1(MAX_HEADERS).handshake(io).await;
+        let shared = Detachable::new(io.into_inner());
+        let io = shared.downgrade();
+        let shaken = links::http1(MAX_HEADERS)
+            .handshake(TokioIo::new(shared))
+            .await;
         let (http, connection) = shaken.map_err(|error| SendError::unconnected(&error))?;
         // The task ends after the last response of the sender, or with an upgrade.
         tokio::spawn(connection.with_upgrades());
-        Ok(Sender { http, claim })
+        Ok(Sender { http, claim, io })
     }
 
     /// Takes the newest connection that is idle.
@@ -211,10 +243,13 @@ mod tests {
             tcp.write_all(head).await.unwrap();
         };
         let request = Request::new(AttemptBody::empty());
-        let (response, ()) = tokio::join!(program.send(Way::Plain, request), head);
+        let (response, ()) = tokio::join!(program.send(Way::Plain, false, request), head);
+        let Ok(Sent::Answered(response)) = response else {
+            panic!("no response")
+        };
         assert!(program.kept.lock().senders.is_empty());
         tcp.write_all(b"ok").await.unwrap();
-        assert_eq!(response.unwrap().collect().await.unwrap().to_bytes(), "ok");
+        assert_eq!(response.collect().await.unwrap().to_bytes(), "ok");
         assert_eq!(tcp.read(&mut [0; 4096]).await.unwrap(), 0);
     }
 }

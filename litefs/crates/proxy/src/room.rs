@@ -2,12 +2,21 @@
 //!
 //! The kernel holds what is unread of a connection, but h2 holds what is unread of a pipe on the
 //! heap, up to the pipe's window. A request that finds no room goes by a connection of its own.
+//!
+//! A long poll would keep its seat from the pages. So a request whose response is late gives the
+//! seat up. The unread bytes of that response need a seat again, or else memory of clients.
+//! Without either, it is cut off.
 
+use std::pin::pin;
 use std::sync::Arc;
+use std::time::Duration;
 
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use hyper::Response;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 
 use super::peer::WIDE_FROM;
+use litefs_net::allowance::{Claim, NARROW_LEN, Use};
+use litefs_net::idle::AFTER;
 use litefs_net::trunk::PIPE_WINDOW;
 
 /// Requests in trunks at a time. Each may have a window of its response unread on this node.
@@ -22,7 +31,60 @@ pub(super) struct Room {
 }
 
 /// The room of one request, until it is dropped.
-pub(super) type Seat = [OwnedSemaphorePermit; 2];
+pub(super) struct Seat {
+    permits: [OwnedSemaphorePermit; 2],
+    /// The round trip and the request's claim, if it may give the seat up.
+    pub(super) if_late: Option<(Duration, Arc<Claim>)>,
+}
+
+/// Marks a response whose request gave its seat up.
+#[derive(Clone)]
+pub(super) struct Late;
+
+/// Waits for a response on a pipe. The task of `connection` ends with the body of that response.
+pub(super) async fn exchange<B>(
+    mut seat: Option<Seat>,
+    backlog_len: impl Fn() -> usize + Send + 'static,
+    connection: impl Future<Output: Send> + Send + 'static,
+    response: impl Future<Output = hyper::Result<Response<B>>>,
+) -> hyper::Result<Response<B>> {
+    // The channel keeps the seat until the task ends. The request or the body reports a failure.
+    let (keep, kept) = oneshot::channel();
+    let mut task = tokio::spawn(async move { drop((connection.await, kept)) });
+    let mut response = pin!(response);
+    let in_time = match seat.as_mut().and_then(|seat| seat.if_late.take()) {
+        Some((trip, claim)) => tokio::time::timeout(trip + AFTER, &mut response)
+            .await
+            .or(Err(claim)),
+        None => Ok(response.as_mut().await),
+    };
+    let claim = match in_time {
+        Ok(response) => return response.inspect(|_| drop(keep.send(seat))),
+        Err(claim) => claim,
+    };
+    let seats = seat.map(|seat| seat.permits[0].semaphore().clone());
+    let mut response = response.await?;
+    response.extensions_mut().insert(Late);
+    tokio::spawn(async move {
+        let mut memory = None;
+        let _seat = loop {
+            drop(memory.take());
+            if let Some(Ok(seat)) = seats.clone().map(Semaphore::try_acquire_owned) {
+                break seat;
+            }
+            let len = backlog_len();
+            memory = claim.try_take(Use::Read, len);
+            if memory.is_none() && len > NARROW_LEN {
+                claim.cut();
+            }
+            if tokio::time::timeout(AFTER, &mut task).await.is_ok() {
+                return;
+            }
+        };
+        drop(task.await);
+    });
+    Ok(response)
+}
 
 impl Room {
     /// Makes the room for windows of `len` bytes in all.
@@ -41,10 +103,13 @@ impl Room {
             Some(len) => u32::try_from(len).ok()?,
             None => PIPE_WINDOW,
         };
-        Some([
-            self.requests.clone().try_acquire_owned().ok()?,
-            self.bodies.clone().try_acquire_many_owned(len).ok()?,
-        ])
+        Some(Seat {
+            permits: [
+                self.requests.clone().try_acquire_owned().ok()?,
+                self.bodies.clone().try_acquire_many_owned(len).ok()?,
+            ],
+            if_late: None,
+        })
     }
 }
 
@@ -63,5 +128,50 @@ mod tests {
         drop(chunked);
         assert_eq!(fill(Some(512 << 10)).len(), 8);
         assert_eq!(fill(Some(0)).len(), MAX_REQUESTS);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_long_poll_has_no_seat_until_its_response_begins() {
+        for (delay, is_kept) in [(AFTER / 2, true), (99 * AFTER, false)] {
+            let room = Room::new(PIPE_WINDOW as usize);
+            let claim = Arc::<litefs_net::allowance::Allowance>::default().claim();
+            let mut seat = room.take(Some(0)).unwrap();
+            seat.if_late = Some((Duration::ZERO, claim));
+            let response = async {
+                tokio::time::sleep(delay).await;
+                assert_eq!(room.take(Some(0)).is_none(), is_kept);
+                Ok(Response::new(()))
+            };
+            let open = std::future::pending::<()>();
+            exchange(Some(seat), || 0, open, response).await.unwrap();
+            tokio::time::sleep(AFTER).await;
+            assert!(room.take(Some(0)).is_none());
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_late_response_is_cut_off_only_without_memory_and_without_a_seat() {
+        let all = Arc::new(litefs_net::allowance::Allowance::new(2 << 20, 0));
+        let (room, claims) = (
+            Room::new(PIPE_WINDOW as usize),
+            [(); 3].map(|()| all.claim()),
+        );
+        for claim in &claims {
+            let mut seat = room.take(Some(0)).unwrap();
+            seat.if_late = Some((Duration::ZERO, claim.clone()));
+            let response = async {
+                tokio::time::sleep(9 * AFTER).await;
+                Ok(Response::new(()))
+            };
+            tokio::spawn(exchange(
+                Some(seat),
+                || 1 << 20,
+                std::future::pending::<()>(),
+                response,
+            ));
+            tokio::time::sleep(2 * AFTER).await;
+        }
+        tokio::time::sleep(20 * AFTER).await;
+        assert_eq!(claims.map(|claim| claim.is_cut()), [false, false, true]);
     }
 }

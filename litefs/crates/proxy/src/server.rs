@@ -22,7 +22,6 @@ use tokio::sync::Semaphore;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
-use super::body::AnswerBody;
 use super::forwarded::Client;
 use super::handle::Proxy;
 use super::socket::Socket;
@@ -137,7 +136,7 @@ async fn connection(
     proxy: Arc<Proxy>,
     tcp: TcpStream,
     client: IpAddr,
-    (slot, memory): (Slot, Part),
+    (slot, mut memory): (Slot, Part),
     stop: CancellationToken,
 ) {
     tune(&tcp);
@@ -158,6 +157,8 @@ async fn connection(
         () = stop.cancelled() => return,
         () = claim.until_cut() => return,
     };
+    // An upgrade ends this task, and frees the buffers.
+    let _buffers = memory.split(CONNECTION_LEN / 4 * 3);
     let activity = Arc::new(Activity::new(is_http2, claim.clone()));
     let io = TokioIo::new(Socket::new(tcp, activity.clone(), (slot, memory)));
     let service = service_fn({
@@ -174,9 +175,7 @@ async fn connection(
                 if answer.status() == StatusCode::SWITCHING_PROTOCOLS {
                     busy.activity.state.lock().is_upgraded = true;
                 }
-                Ok::<Response<AnswerBody>, std::convert::Infallible>(
-                    answer.map(|body| body.holding(busy)),
-                )
+                Ok::<Response<_>, std::convert::Infallible>(answer.map(|body| body.holding(busy)))
             })
         }
     });

@@ -5,7 +5,8 @@ use hyper::{Response, StatusCode};
 
 use super::inbound::Inbound;
 use super::links::SendError;
-use super::program::Program;
+use super::long_poll;
+use super::program::{Program, Sent};
 use litefs_traces::{self as traces, Span};
 
 /// A client must not choose the name of a span, so other methods share one.
@@ -33,8 +34,18 @@ pub(super) async fn ask_program(
     let mut writer = traces::Writer::new(span, !inbound.is_safe());
     let mut request = inbound.for_target(&program.authority);
     writer.0.add_to(request.headers_mut());
-    let _page = litefs_base::page_locks::begin_page();
-    let sent = program.send(inbound.way(), request).await;
+    let page = litefs_base::page_locks::begin_page();
+    let sent = program
+        .send(inbound.way(), inbound.may_idle(), request)
+        .await;
+    let sent = match sent {
+        Ok(Sent::Answered(response)) => Ok(response),
+        Ok(Sent::Idle(request)) => {
+            drop(page);
+            long_poll::wait(inbound, request).await
+        }
+        Err(error) => Err(error),
+    };
     note_outcome(&mut writer.0, &sent);
     sent
 }

@@ -3,44 +3,74 @@
 use std::io;
 use std::sync::Arc;
 use std::task::Poll;
+use std::time::Duration;
 
 use futures_util::future::OptionFuture;
-use futures_util::{FutureExt as _, StreamExt as _, TryStreamExt as _};
-use hyper::body::Incoming;
+use futures_util::{FutureExt as _, StreamExt as _, TryStreamExt as _, stream};
+use http_body_util::{BodyExt as _, StreamBody};
+use hyper::body::{Frame, Incoming};
 use hyper::upgrade::Upgraded;
-use hyper::{Response, StatusCode, Version};
+use hyper::{Method, Response, StatusCode, Version};
 use hyper_util::rt::TokioIo;
-use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
-use tokio_util::io::ReaderStream;
+use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _};
 use tokio_util::sync::CancellationToken;
 
 use super::answer::{Answer, say};
-use super::body::{AnswerBody, BodyError};
+use super::body::{AnswerBody, BodyError, Theirs};
 use super::headers;
 use super::hold::{Chunks, Hold};
 use super::inbound::Inbound;
-use super::port::{InFlight, Primary, ProxyNode};
+use super::port::{InFlight, Primary, ProxyNode, replaced};
+use super::runtime;
 use super::socket::LINGER;
-use litefs_net::allowance::{Claim, Use};
+use litefs_net::allowance::{Claim, Limited, Use};
+use litefs_net::idle::{Recording, is_event_stream, read_chunks};
 
-/// Bytes that are read at a time from an upgraded connection.
-const READ_LEN: usize = 8 << 10;
-/// The memory of a relay, which takes the place of that of its request.
-const RELAY_LEN: usize = 2 * READ_LEN;
+/// An idle WebSocket or a detached event stream counts as so much, in place of its request. TLS and
+/// the allocator add a little: see `scripts/bench cpu --rows sockets`.
+const IDLE_LEN: usize = 7680;
+/// How long the bytes of a former primary may still arrive. Then its streams close, and a safe
+/// request goes to the next primary. It is probed at this pace while it has other requests.
+pub(super) const LAST_WORDS: Duration = Duration::from_millis(500);
 
-/// Passes an answer on. A connection that is upgraded by it, and may be written through, ends when
-/// `as_primary` is primary no more: the client connects again, and comes to the node that is.
-pub(super) fn pass(
-    inbound: &mut Inbound,
-    mut answer: Response<Incoming>,
-    as_primary: Option<Arc<dyn ProxyNode>>,
-) -> Answer {
+/// The primary that serves a stream: the node at this URL, or else this one.
+#[derive(Clone)]
+struct Ending(Arc<dyn ProxyNode>, Option<String>);
+
+/// Has a WebSocket or an event stream end with the role of its node. The client then connects
+/// again, and finds the others at the next primary.
+pub(super) fn end_with_primary<B>(
+    inbound: &Inbound,
+    answer: &mut Response<B>,
+    node: &Arc<dyn ProxyNode>,
+    url: Option<&str>,
+) {
+    if answer.status() == StatusCode::SWITCHING_PROTOCOLS
+        || inbound.method == Method::GET && is_event_stream(answer)
+    {
+        let ending = Ending(node.clone(), url.map(str::to_owned));
+        answer.extensions_mut().insert(ending);
+    }
+}
+
+/// Passes an answer on.
+pub(super) fn pass(inbound: &mut Inbound, mut answer: Response<Incoming>) -> Answer {
     // The version belongs to one connection (RFC 9110, 6.2). hyper adapts it to the client's.
     *answer.version_mut() = Version::HTTP_11;
     let in_flight = answer.extensions_mut().remove::<InFlight>();
+    let ending = answer.extensions_mut().remove::<Ending>();
     if answer.status() != StatusCode::SWITCHING_PROTOCOLS {
+        let detached = Recording::<Limited>::events(&mut answer, inbound.claim());
+        if let Some(claim) = inbound.claim().filter(|_| detached.is_some()) {
+            *inbound.memory() = vec![claim.add(Use::Lasting, IDLE_LEN)];
+        }
         headers::strip_hop_by_hop(answer.headers_mut());
-        return answer.map(|body| AnswerBody::theirs(body, in_flight));
+        let theirs = |body: Incoming| match detached {
+            Some(chunks) => events(chunks.err_into().boxed(), ending),
+            None if ending.is_some() => events(body.into_data_stream().err_into().boxed(), ending),
+            None => Theirs::Left(body),
+        };
+        return answer.map(|body| AnswerBody::theirs(theirs(body), in_flight));
     }
     let Some(client) = inbound.upgrade.take() else {
         return say(
@@ -54,16 +84,26 @@ pub(super) fn pass(
     let hop = headers::strip_hop_by_hop(answer.headers_mut());
     hop.restore(answer.headers_mut());
     let claim = inbound.claim().cloned();
-    let memory = (claim.as_ref()).map(|claim| claim.add(Use::Lasting, RELAY_LEN));
+    let memory = (claim.as_ref()).map(|claim| claim.add(Use::Lasting, IDLE_LEN));
     inbound.memory().clear();
-    tokio::spawn(async move {
+    runtime::handle().spawn(async move {
         match tokio::try_join!(client, server) {
-            Ok((client, server)) => relay(client, server, hold, claim, as_primary).await,
+            Ok((client, server)) => relay(client, server, hold, claim, ending).await,
             Err(error) => tracing::debug!(%error, "a connection closed before it was upgraded"),
         }
         drop(memory);
     });
     answer.map(|_| AnswerBody::ours(""))
+}
+
+/// Makes the body of an event stream. It breaks off at its ending, so it does not look complete.
+fn events(mut chunks: Chunks, ending: Option<Ending>) -> Theirs {
+    let mut ended = role_ended(ending).boxed().fuse();
+    let frames = stream::poll_fn(move |cx| match ended.poll_unpin(cx) {
+        Poll::Ready(()) => Poll::Ready(Some(Err("the primary has changed".into()))),
+        Poll::Pending => chunks.poll_next_unpin(cx).map_ok(Frame::data),
+    });
+    Theirs::Right(StreamBody::new(frames).boxed_unsync())
 }
 
 /// Relays both directions. The server is the program or another node.
@@ -74,13 +114,15 @@ async fn relay(
     server: Upgraded,
     hold: Option<Hold>,
     claim: Option<Arc<Claim>>,
-    as_primary: Option<Arc<dyn ProxyNode>>,
+    ending: Option<Ending>,
 ) {
     let (mut from_client, to_client) = tokio::io::split(TokioIo::new(client));
     let (from_server, to_server) = tokio::io::split(TokioIo::new(server));
     let (stop, delivered) = (CancellationToken::new(), CancellationToken::new());
-    let down = async {
-        let mut chunks = read_until(from_server, stop.clone());
+    // Closures make these futures in their place. Variables would each keep a second copy.
+    let (stop, delivered, claim) = (&stop, &delivered, &claim);
+    let down = || async move {
+        let mut chunks = read_until(from_server, claim.clone(), stop.clone());
         if let Some(hold) = hold {
             chunks = hold.upgraded(chunks);
         }
@@ -90,37 +132,40 @@ async fn relay(
         delivered.cancel();
         Ok(())
     };
-    let up = async {
+    let up = || async move {
         tokio::select! {
             biased;
             () = stop.cancelled() => {}
-            passed = pass_on(&mut from_client, to_server) => passed?,
+            passed = pass_on(&mut from_client, to_server, claim.clone()) => passed?,
         }
         // A close with unread bytes is a reset, which discards what the client has yet to get.
-        let mut sink = tokio::io::sink();
         tokio::select! {
-            discarded = tokio::io::copy(&mut from_client, &mut sink) => discarded.map(drop),
+            discarded = pass_on(&mut from_client, tokio::io::sink(), None) => discarded,
             () = delivered.cancelled().then(|()| tokio::time::sleep(LINGER)) => Ok(()),
         }
     };
-    let role = async {
-        role_ended(as_primary).await;
+    let role = || async move {
+        role_ended(ending).await;
         stop.cancel();
         tokio::time::sleep(LINGER).await;
     };
     tokio::select! {
         // An error says that the client is gone.
-        _ = futures_util::future::try_join(down, up) => {}
-        () = role => {}
+        _ = futures_util::future::try_join(down(), up()) => {}
+        () = role() => {}
         Some(()) = OptionFuture::from(claim.as_deref().map(Claim::until_cut)) => {}
     }
 }
 
 /// Reads the server's bytes. After `stop` they end with those that have arrived.
-fn read_until(server: impl AsyncRead + Unpin + Send + 'static, stop: CancellationToken) -> Chunks {
-    let mut chunks = ReaderStream::with_capacity(server, READ_LEN).err_into();
+fn read_until(
+    server: impl AsyncRead + Unpin + Send + 'static,
+    claim: Option<Arc<Claim>>,
+    stop: CancellationToken,
+) -> Chunks {
+    let mut chunks = read_chunks(server, claim).err_into();
     let mut stopped = Box::pin(stop.cancelled_owned());
-    Box::pin(futures_util::stream::poll_fn(move |cx| {
+    Box::pin(stream::poll_fn(move |cx| {
         match chunks.poll_next_unpin(cx) {
             Poll::Pending => stopped.poll_unpin(cx).map(|()| None),
             ready => ready,
@@ -156,16 +201,15 @@ async fn deliver(
 async fn pass_on(
     client: &mut (impl AsyncRead + Unpin),
     mut server: impl AsyncWrite + Unpin,
+    claim: Option<Arc<Claim>>,
 ) -> io::Result<()> {
-    let mut buffer = vec![0; READ_LEN];
-    loop {
-        let len = client.read(&mut buffer).await?;
-        if len == 0 || send(&mut server, &buffer[..len]).await.is_err() {
-            // The server may have closed already.
-            let _ = server.shutdown().await;
-            return Ok(());
-        }
-    }
+    let mut chunks = read_chunks(client, claim);
+    while let Some(chunk) = chunks.try_next().await?
+        && send(&mut server, &chunk).await.is_ok()
+    {}
+    // The server may have closed already.
+    let _ = server.shutdown().await;
+    Ok(())
 }
 
 async fn send(to: &mut (impl AsyncWrite + Unpin), bytes: &[u8]) -> io::Result<()> {
@@ -173,11 +217,15 @@ async fn send(to: &mut (impl AsyncWrite + Unpin), bytes: &[u8]) -> io::Result<()
     to.flush().await
 }
 
-/// Ends once the node is no longer the primary. Never ends without a node.
-async fn role_ended(node: Option<Arc<dyn ProxyNode>>) {
-    let Some(node) = node else {
+/// Never ends without an ending.
+async fn role_ended(ending: Option<Ending>) {
+    let Some(Ending(node, url)) = ending else {
         return std::future::pending().await;
     };
+    if let Some(url) = url {
+        replaced(&*node, &url).await;
+        return tokio::time::sleep(LAST_WORDS).await;
+    }
     loop {
         let changed = node.primary_changed();
         if node.primary() != Primary::Here {

@@ -11,6 +11,7 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::time::timeout;
 
 use super::frame::WireBuf;
+use litefs_net::idle::Detachable;
 use litefs_net::{Stream, Tcp, tune};
 
 /// Both halves of a connection.
@@ -33,24 +34,27 @@ impl Conn {
     /// Takes an upgraded HTTP connection; plain TCP loses hyper's layers on the way.
     #[must_use]
     pub fn from_upgraded(upgraded: Upgraded) -> Conn {
-        match upgraded.downcast::<TokioIo<Stream>>() {
-            Ok(parts) => match parts.io.into_inner() {
-                Stream::Plain(tcp) => Conn::from_tcp(tcp, parts.read_buf),
-                other => {
-                    let socket = other
-                        .socket()
-                        .ok()
-                        .filter(|_| matches!(other, Stream::Tls(..)));
-                    let Conn { read, write, .. } = Conn::from_io(other);
-                    let read = Box::new(AsyncReadExt::chain(io::Cursor::new(parts.read_buf), read));
-                    Conn {
-                        read,
-                        write,
-                        socket,
-                    }
-                }
+        let (stream, read_buf) = match upgraded.downcast::<TokioIo<Stream>>() {
+            Ok(parts) => (parts.io.into_inner(), parts.read_buf),
+            Err(other) => match other.downcast::<TokioIo<Detachable<Stream>>>() {
+                Ok(parts) => match parts.io.inner().detach() {
+                    Some(stream) => (stream, parts.read_buf),
+                    None => return Conn::from_io(parts.io.into_inner()),
+                },
+                Err(other) => return Conn::from_io(TokioIo::new(other)),
             },
-            Err(upgraded) => Conn::from_io(TokioIo::new(upgraded)),
+        };
+        let socket = match stream {
+            Stream::Plain(tcp) => return Conn::from_tcp(tcp, read_buf),
+            Stream::Local(_) => None,
+            Stream::Tls(..) | Stream::Accepted(..) => stream.socket().ok(),
+        };
+        let Conn { read, write, .. } = Conn::from_io(stream);
+        let read = Box::new(AsyncReadExt::chain(io::Cursor::new(read_buf), read));
+        Conn {
+            read,
+            write,
+            socket,
         }
     }
 

@@ -77,7 +77,8 @@ fn event_streams_and_requests_beyond_the_bound_get_connections_of_their_own() {
     let (world, _apps) = far_pair(dir.path());
     let _events = begin_responses(&world, 20, "Accept: text/event-stream\r\n");
     assert!(connection_count(&world) > TRUNKS + 20);
-    let _others = begin_responses(&world, 64 + 20, "");
+    // A request whose response is late has no seat meanwhile.
+    let _others = [64, 20].map(|count| begin_responses(&world, count, ""));
     assert!(connection_count(&world) > TRUNKS + 40);
 }
 

@@ -17,8 +17,14 @@ pub(super) fn choose(inputs: &Inputs<'_>, framework: &Framework) -> Fact {
         _ => false,
     };
     let (kind, reason) = match has_settings {
-        true => ("sqlite-immediate", "its settings have a busy timeout and BEGIN IMMEDIATE"),
-        false => ("sqlite", "it may write in a GET or at its start. Give it a busy timeout"),
+        true => (
+            "sqlite-immediate",
+            "its settings have a busy timeout and BEGIN IMMEDIATE",
+        ),
+        false => (
+            "sqlite",
+            "it may write in a GET or at its start. Give it a busy timeout",
+        ),
     };
     Fact::new(kind.to_owned(), format!("{reason}; see --write-forwarding"))
 }
@@ -54,6 +60,11 @@ fn has_no_timeout_below(text: &str, least: u32) -> bool {
 }
 
 fn numbers_after(text: &str, key: &str) -> impl Iterator<Item = Option<u32>> {
-    let number = |rest: &str| rest.split(|c: char| !c.is_ascii_digit()).next()?.parse().ok();
+    let number = |rest: &str| {
+        rest.split(|c: char| !c.is_ascii_digit())
+            .next()?
+            .parse()
+            .ok()
+    };
     text.split(key).skip(1).map(number)
 }

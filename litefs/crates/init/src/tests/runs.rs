@@ -323,7 +323,11 @@ fn only_a_program_with_both_settings_gets_the_immediate_kind() {
     ] {
         let gems = format!("GEM\n    rails ({version})");
         let text = format!("default:\n  {options}");
-        let files = [("Gemfile", "gem 'rails'"), ("Gemfile.lock", &gems), ("config/database.yml", &text)];
+        let files = [
+            ("Gemfile", "gem 'rails'"),
+            ("Gemfile.lock", &gems),
+            ("config/database.yml", &text),
+        ];
         assert_eq!(is_chosen(&files), is_so, "{version} {options}");
     }
 }

@@ -8,6 +8,7 @@
 //! first whose bytes times their wait is greatest. No client is cut off while there is room.
 
 mod kernel_buffer;
+mod progress;
 mod reads;
 #[cfg(test)]
 mod tests;
@@ -24,10 +25,16 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-pub use reads::{LimitedConnector, NARROW_LEN, ReadLimit};
+pub use progress::{Progress, Reporting};
+pub use reads::{Limited, LimitedConnector, NARROW_LEN, ReadLimit};
 
 /// A client that has neither sent nor taken its next bytes for so long has stalled.
 pub const STALL: Duration = Duration::from_secs(2);
+/// The same for a client behind another node. A trunk reports progress in steps of half a window,
+/// which take eight seconds at 0.5 Mbit/s.
+const FORWARDED_STALL: Duration = Duration::from_secs(12);
+/// A stream waits for room only while other streams get some at this pace.
+const STANDSTILL: Duration = Duration::from_millis(500);
 /// How long a request waits for room. Clients that came with it have stalled twice by then.
 pub const PATIENCE: Duration = Duration::from_secs(5);
 /// The least time between two searches for stalled clients.
@@ -72,6 +79,8 @@ struct State {
     used: [usize; USE_COUNT],
     /// The claims whose clients have ever kept the node waiting, by address.
     claims: BTreeMap<usize, Weak<Claim>>,
+    /// How many parts for [`Use::Lasting`] were ever taken.
+    lasting_count: u64,
     searched_at: Option<Instant>,
     warned_at: Option<Instant>,
 }
@@ -112,7 +121,14 @@ impl Allowance {
     /// Makes the claim of a connection or a request. It has no part yet.
     #[must_use]
     pub fn claim(self: &Arc<Self>) -> Arc<Claim> {
+        self.claim_for(false)
+    }
+
+    /// Makes the claim of a request, which another node may have forwarded.
+    #[must_use]
+    pub fn claim_for(self: &Arc<Self>, is_forwarded: bool) -> Arc<Claim> {
         Arc::new_cyclic(|this| Claim {
+            is_forwarded,
             this: this.clone(),
             is_listed: AtomicBool::new(false),
             allowance: self.clone(),
@@ -163,7 +179,12 @@ impl Allowance {
                 true => claim.len_of(usage),
                 false => (claim.lens.iter().map(|len| len.load(Ordering::Relaxed))).sum(),
             };
-            (waited >= STALL && len > 0 && !claim.is_cut()).then_some((len, waited, claim))
+            let stall = if claim.is_forwarded {
+                FORWARDED_STALL
+            } else {
+                STALL
+            };
+            (waited >= stall && len > 0 && !claim.is_cut()).then_some((len, waited, claim))
         });
         let mut stalled: Vec<_> = stalled.collect();
         stalled.sort_unstable_by_key(|(len, waited, _)| *len as u128 * waited.as_millis());
@@ -196,6 +217,7 @@ pub struct Claim {
     this: Weak<Claim>,
     /// It is in [`State::claims`].
     is_listed: AtomicBool,
+    is_forwarded: bool,
     allowance: Arc<Allowance>,
     lens: [AtomicUsize; USE_COUNT],
     /// A leaf lock.
@@ -230,6 +252,7 @@ impl Claim {
 
     fn part(self: &Arc<Self>, state: &mut State, usage: Use, len: usize) -> Part {
         state.used[usage as usize] += len;
+        state.lasting_count += u64::from(usage == Use::Lasting);
         self.lens[usage as usize].fetch_add(len, Ordering::Relaxed);
         let claim = self.clone();
         Part { claim, usage, len }
@@ -244,15 +267,57 @@ impl Claim {
     /// Takes a part if there is room. Of the spare uses, one claim leaves an eighth to the others.
     #[must_use]
     pub fn try_take(self: &Arc<Self>, usage: Use, len: usize) -> Option<Part> {
-        let (own_limit, limit) = self.allowance.limits(usage);
         let mut state = self.allowance.state.lock();
+        self.fits(&state, usage, len)
+            .then(|| self.part(&mut state, usage, len))
+    }
+
+    /// Returns whether there is room for a part.
+    #[must_use]
+    pub fn has_room(&self, usage: Use, len: usize) -> bool {
+        self.fits(&self.allowance.state.lock(), usage, len)
+    }
+
+    /// Takes a part for a request that turns out to last, unless streams have used up their share.
+    /// Other uses do not count, because the request has its memory already.
+    #[must_use]
+    pub fn try_last(self: &Arc<Self>, len: usize) -> Option<Part> {
+        let (usage, mut state) = (Use::Lasting, self.allowance.state.lock());
+        let fits = state.used[usage as usize] + len <= self.allowance.limits(usage).1;
+        fits.then(|| self.part(&mut state, usage, len))
+    }
+
+    /// Waits for room for [`PATIENCE`] at most. Idle streams never make room, so a further one is
+    /// refused sooner.
+    pub async fn take_in_time(self: &Arc<Self>, usage: Use, len: usize) -> Option<Part> {
+        if let Some(part) = self.take_now(usage, len) {
+            return Some(part);
+        }
+        Box::pin(async {
+            let standstill = async {
+                let (count, mut seen) = (|| self.allowance.state.lock().lasting_count, None);
+                while seen.replace(count()) != seen {
+                    tokio::time::sleep(STANDSTILL).await;
+                }
+            };
+            tokio::select! {
+                biased;
+                taken = tokio::time::timeout(PATIENCE, self.take(usage, len)) => taken.ok(),
+                () = standstill, if usage == Use::Lasting => None,
+            }
+        })
+        .await
+    }
+
+    fn fits(&self, state: &State, usage: Use, len: usize) -> bool {
+        let (own_limit, limit) = self.allowance.limits(usage);
         let free = (own_limit.saturating_sub(state.used[usage as usize]))
             .min(limit.saturating_sub(state.used.iter().sum()));
         let left_to_others = match usage {
             Use::ReadAhead | Use::Speed => (self.len_of(usage) + len) / 7,
             Use::Connection | Use::Request | Use::Read | Use::Lasting => 0,
         };
-        (len + left_to_others <= free).then(|| self.part(&mut state, usage, len))
+        len + left_to_others <= free
     }
 
     /// Cuts off stalled clients if there is no room for such a part. Their memory is free soon.
@@ -328,7 +393,8 @@ impl Claim {
         }
     }
 
-    fn cut(&self) {
+    /// Has the client disconnected.
+    pub fn cut(&self) {
         self.is_cut.store(true, Ordering::SeqCst);
         self.waker.wake();
         let free = self.on_cut.lock().take();
@@ -354,6 +420,14 @@ pub struct Part {
 }
 
 impl Part {
+    /// Moves up to `len` of its bytes into a part of their own.
+    #[must_use]
+    pub fn split(&mut self, len: usize) -> Part {
+        let (claim, usage, len) = (self.claim.clone(), self.usage, len.min(self.len));
+        self.len -= len;
+        Part { claim, usage, len }
+    }
+
     /// Returns the claim that it belongs to.
     #[must_use]
     pub fn claim(&self) -> &Arc<Claim> {

@@ -115,3 +115,48 @@ async fn the_kernels_buffer_grows_only_for_a_fast_reader_and_while_there_is_room
         assert_eq!(all.used_len(), 0);
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_client_that_takes_a_long_chunk_slowly_has_not_stalled() {
+    use {bytes::Buf as _, http_body_util::BodyExt as _};
+    let claim = allowance(64).claim();
+    let _all = claim.add(Use::Request, 64 * KIB);
+    claim.set_waiting(Some(Instant::now()));
+    let mut body = Reporting(
+        http_body_util::Full::from("a long chunk"),
+        Some(claim.clone()),
+    );
+    let mut chunk = body
+        .frame()
+        .await
+        .unwrap()
+        .unwrap()
+        .into_data()
+        .ok()
+        .unwrap();
+    for len in [1, 1, 1, 0] {
+        chunk.advance(len);
+        tokio::time::sleep(STALL * 3 / 4).await;
+        claim.make_room(Use::Request, KIB);
+        assert_eq!(claim.is_cut(), len == 0);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_stream_waits_while_others_get_room_and_is_refused_soon_otherwise() {
+    let all = allowance(64);
+    let mut parts = fill(&all, Use::Lasting);
+    let take = async || all.claim().take_in_time(Use::Lasting, KIB).await;
+    let began = Instant::now();
+    assert!(take().await.is_none() && began.elapsed() < 2 * STANDSTILL);
+    let leave = async {
+        while parts.pop().is_some() {
+            tokio::time::sleep(STANDSTILL / 2).await;
+        }
+    };
+    let (taken, ()) = tokio::join!(
+        futures_util::future::join_all((0..9).map(|_| take())),
+        leave
+    );
+    assert!(taken.iter().all(Option::is_some));
+}

@@ -9,8 +9,9 @@ use std::task::{Context, Poll, Waker, ready};
 use bytes::{BufMut as _, Bytes, BytesMut};
 use h2::client::{ResponseFuture, SendRequest};
 use h2::server::SendResponse;
-use h2::{Reason, RecvStream, SendStream};
+use h2::{FlowControl, Reason, RecvStream, SendStream};
 use hyper::{Request, Response};
+use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use super::client::Shared;
@@ -43,15 +44,26 @@ enum Receiving {
     Data(RecvStream),
 }
 
-/// Tells what became of a pipe that failed.
+/// Tells what has become of a pipe.
 pub struct Fate {
     trunk: Arc<Shared>,
     /// All bytes of the pipe come after so many bytes of the TCP connection.
     offset: u64,
     is_unread: AtomicBool,
+    /// From the first bytes of the other end until the pipe is dropped. Order: before the lock of h2.
+    flow: Mutex<Option<FlowControl>>,
 }
 
 impl Fate {
+    /// Returns the bytes that have arrived, and lie on the heap until the pipe is read.
+    #[must_use]
+    pub fn backlog_len(&self) -> usize {
+        self.flow
+            .lock()
+            .as_ref()
+            .map_or(0, FlowControl::used_capacity)
+    }
+
     /// Returns whether it is certain that the other node has read nothing of the pipe.
     #[must_use]
     pub fn is_unread(&self) -> bool {
@@ -69,6 +81,7 @@ impl Pipe {
             offset: trunk.receipt.written_len(),
             trunk,
             is_unread: AtomicBool::new(false),
+            flow: Mutex::default(),
         });
         let pipe = Pipe {
             sending: Sending::Request(sender, path),
@@ -143,7 +156,11 @@ impl Pipe {
                             self.note_unread();
                         }
                     });
-                    self.receiving = Receiving::Data(response?.into_body());
+                    let mut data = response?.into_body();
+                    if let Some(fate) = &self.fate {
+                        *fate.flow.lock() = Some(data.flow_control().clone());
+                    }
+                    self.receiving = Receiving::Data(data);
                 }
                 Receiving::Data(data) => {
                     let chunk = ready!(data.poll_data(cx)).transpose()?;
@@ -178,6 +195,9 @@ impl Drop for Pipe {
     /// Lets the bytes go out that are written. h2 would cancel an open stream.
     fn drop(&mut self) {
         self.end();
+        if let Some(fate) = &self.fate {
+            *fate.flow.lock() = None;
+        }
     }
 }
 

@@ -1,11 +1,11 @@
 //! Makes the head of a response wait for its mark, and answers in its place if it may not leave.
 
 use hyper::StatusCode;
-use hyper::body::Incoming;
 use hyper::header::HeaderValue;
 
 use super::Proxy;
 use crate::answer::{Answer, say};
+use crate::body::Theirs;
 use crate::headers::HISTORY;
 use crate::hold::{Held, Hold};
 use crate::inbound::Inbound;
@@ -14,7 +14,7 @@ use litefs_traces::Kind;
 
 /// The body of a response, and the mark for which its head waits.
 pub(super) struct HeldAnswer {
-    body: Box<Held<Incoming>>,
+    body: Box<Held<Theirs>>,
     head: Option<Confirming>,
 }
 

@@ -34,9 +34,8 @@ impl Proxy {
         let is_write = matches!(kind, Kind::Write);
         let now_ms = litefs_base::clock::wall_ms();
         let is_shared = !is_write && caching::is_shared(&inbound.headers, answer.headers(), now_ms);
-        let as_primary = is_write.then(|| self.node.clone());
         let is_streamed = answer.body().size_hint().exact().is_none() && !inbound.is_endless();
-        let mut answer = upgrade::pass(inbound, answer, as_primary);
+        let mut answer = upgrade::pass(inbound, answer);
         let held = HeldAnswer::mark(&mut answer).await;
         if !is_shared {
             // Before the wait: a later position would make the client's next read wait longer.

@@ -13,7 +13,8 @@ use crate::inbound::{Detour, Inbound};
 use crate::links::SendError;
 use crate::peer::Peer;
 use crate::port::replaced;
-use crate::{grpc, spans, upgrade};
+use crate::upgrade::LAST_WORDS;
+use crate::{grpc, room, spans, upgrade};
 use litefs_net::allowance::Use;
 use litefs_net::trunk::PIPE_WINDOW;
 use litefs_traces::Kind;
@@ -21,9 +22,6 @@ use litefs_traces::Kind;
 /// A request that has waited so long has its node probed. The pauses double up to the second value.
 const FIRST_PROBE: Duration = Duration::from_millis(500);
 const RAREST_PROBE: Duration = Duration::from_secs(30);
-/// How long a former primary has for a response before a safe request goes to the next one. It is
-/// probed at this pace while it has other requests.
-const LAST_WORDS: Duration = Duration::from_millis(500);
 /// How often a request looks at the result of a probe.
 const LOOK: Duration = Duration::from_millis(50);
 /// The bytes of a response that may lie unread in TLS: a record, and its plain text.
@@ -79,7 +77,7 @@ impl Proxy {
             error = self.give_up(url, &peer, inbound.is_safe(), has_left), if detour != Some(Detour::Home) => Err(error),
         };
         spans::note_outcome(&mut span, &sent);
-        let answer = match sent {
+        let mut answer = match sent {
             Ok(answer) => answer,
             Err(SendError::Broken(why)) => {
                 if let Some(fault) = inbound.body.fault() {
@@ -98,12 +96,20 @@ impl Proxy {
         match Refusal::of(&answer) {
             None => {
                 self.warn_of_split_session(inbound, answer.status());
-                let most = if is_trunk { PIPE_WINDOW } else { TLS_LEN };
+                let most = match is_trunk {
+                    true if answer.extensions().get::<room::Late>().is_some() => 0,
+                    true => PIPE_WINDOW,
+                    false if inbound.is_endless() => TLS_LEN / 4,
+                    false => TLS_LEN,
+                };
                 let len = answer.body().size_hint().exact().unwrap_or(u64::MAX);
                 let len = usize::try_from(len.min(most.into())).unwrap_or_default();
                 let unread = inbound.claim().map(|claim| claim.add(Use::Speed, len));
                 inbound.memory().extend(unread);
-                let mut answer = grpc::unpack(upgrade::pass(inbound, answer, None));
+                if detour != Some(Detour::Home) {
+                    upgrade::end_with_primary(inbound, &mut answer, &self.node, Some(url));
+                }
+                let mut answer = grpc::unpack(upgrade::pass(inbound, answer));
                 answer.extensions_mut().insert(Relayed);
                 Ok(answer)
             }
