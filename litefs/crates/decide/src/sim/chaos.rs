@@ -4,6 +4,7 @@
 pub(crate) mod birth;
 mod drills;
 mod gated;
+mod loans;
 mod platform;
 mod volumes;
 
@@ -228,6 +229,10 @@ pub(crate) fn run(seed: u64, keeps_log: bool) -> Result<Report, Failure> {
     if seed >= FIRST_LOAN_SEED {
         let kinds = [Forwarding::Alone, Forwarding::WithRequests];
         chaos.world.setting.forwarding = chaos.world.pick(&kinds);
+        if seed.is_multiple_of(3) {
+            chaos.loan_drill();
+            chaos.make_peace();
+        }
     }
     let (named_seed, seed) = (seed, seed % FIRST_FILES_SEED);
     chaos.world.net.has_many_leases = seed % 6 == 3;
