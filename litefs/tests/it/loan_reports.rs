@@ -18,7 +18,8 @@ fn assert_is_named<T>(primary: &Node, holder: T) {
     db.busy_timeout(Duration::from_secs(1)).unwrap();
     insert(&db, "blocked").unwrap_err();
     assert!(begin.elapsed() < Duration::from_secs(15), "each try waits");
-    let text = format!("(pid {}) on replica has borrowed a.db", std::process::id());
+    let node = litefs_config::os_hostname();
+    let text = format!("(pid {}) on {node} has borrowed a.db", std::process::id());
     wait_for("the warning", || primary.log().contains(&text));
     assert!(begin.elapsed() >= Duration::from_secs(10));
     for said in [status(primary), doctor(primary)] {
@@ -87,10 +88,11 @@ fn a_transaction_that_has_read_and_waits_through_another_nodes_commit_is_named()
         let late = std::thread::spawn(move || insert(&late, "lost").unwrap_err());
         // The length of the transaction is what is tested.
         std::thread::sleep(Duration::from_secs(1));
-        assert!(!doctor(loser).contains("failed-write"));
+        let is_named = || loser.log().contains("write has failed on this node");
+        assert!(!is_named());
         first.execute_batch("COMMIT").unwrap();
         late.join().unwrap();
-        wait_for("the finding", || doctor(loser).contains("failed-write"));
+        wait_for("the finding", is_named);
     }
 }
 

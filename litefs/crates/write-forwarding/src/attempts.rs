@@ -48,6 +48,9 @@ pub(crate) enum Outcome {
     /// Another node committed while the mount delayed the lock. SQLite then returns
     /// `SQLITE_BUSY_SNAPSHOT`, unless it can begin the transaction again.
     Overtaken,
+    /// Overtaken, and then another thread of its process asked for the lock. SQLite refuses the
+    /// next attempts itself while that thread has it (`unixShmLock` in os_unix.c).
+    BehindSibling,
     /// The database became writable in time. The kernel does not report a granted lock.
     Served,
 }
@@ -128,8 +131,13 @@ impl Attempts {
     }
 
     /// Notes that a thread asks the mount for the lock again, so it has not given up.
-    pub(crate) fn forget(&mut self, thread: u32) {
+    pub(crate) fn note_asking(&mut self, pid: u32, thread: u32) {
         self.waiters.remove(&thread);
+        for it in self.waiters.values_mut().filter(|it| it.last.pid == pid) {
+            if it.last.outcome == Outcome::Overtaken && it.silence < PAUSE / 4 {
+                it.last.outcome = Outcome::BehindSibling;
+            }
+        }
     }
 
     /// Counts a refusal. Returns whether a program waits, so that a loan is worth asking for.
@@ -175,7 +183,7 @@ impl Attempts {
                 (it.time, it.ticked_at) = (time.or(it.time), now);
             }
         }
-        (self.waiters.extract_if(|_, it| it.silence >= PAUSE))
+        (self.waiters.extract_if(|_, it| it.is_silent()))
             .filter(|(_, it)| it.last.outcome != Outcome::Served && !it.last.is_excused)
             .map(|(_, it)| FailedWrite {
                 db: Some(it.last.db),
@@ -198,11 +206,21 @@ impl Attempts {
     /// Returns whether a program is likely to ask for a database's lock again.
     pub(crate) fn expects(&self, db: &DbName, now: Instant) -> bool {
         (self.series.get(db)).is_some_and(|series| now < series.expected_until)
-            || self.waiters.values().any(|it| it.last.db == *db)
+            || self
+                .waiters
+                .values()
+                .any(|it| it.last.db == *db && it.silence < PAUSE)
     }
 }
 
 impl Waiter {
+    fn is_silent(&self) -> bool {
+        match self.last.outcome {
+            Outcome::BehindSibling => self.silence >= LONGEST_STALL,
+            _ => self.silence >= PAUSE,
+        }
+    }
+
     fn waits(&self) -> bool {
         self.last.outcome == Outcome::Refused && (!self.is_hasty || self.silence < TICK * 2)
     }
@@ -250,6 +268,18 @@ mod tests {
         assert_eq!(given_up(&tries[1..], Outcome::Refused, 500, |_| None), "0");
         assert_eq!(given_up(&tries[..1], Outcome::Refused, 1, |_| None), "");
         assert_eq!(given_up(&tries[..1], Outcome::Overtaken, 0, |_| None), "0");
+    }
+
+    #[test]
+    fn a_thread_behind_another_of_its_process_is_judged_later() {
+        for (pid, silence) in [(1, LONGEST_STALL), (2, PAUSE)] {
+            let (mut attempts, begin) = (Attempts::default(), Instant::now());
+            attempts.note(attempt(1, Outcome::Overtaken), begin, || None);
+            attempts.note_asking(pid, 2);
+            let mut ticks = (0..3000).map(|no| begin + TICK * no);
+            let end = ticks.find(|now| !attempts.tick(*now, |_, _| None, |_| true).is_empty());
+            assert_eq!(end, Some(begin + silence));
+        }
     }
 
     #[test]

@@ -158,7 +158,7 @@ impl Refusals {
         // SQLite counts only its own sleeps, so a wait at each try would multiply the busy timeout.
         let waits = !self.is_tracing && !state.attempts.is_refused(thread, db.name());
         if waits || db.is_writable() {
-            state.attempts.forget(thread);
+            state.attempts.note_asking(pid, thread);
         }
         if waits && is_writer && !borrower.node.is_primary() {
             self.note_beginning(&mut state, db, pid);
