@@ -27,7 +27,8 @@ fn lose_with(
     step: impl FnOnce(&Node),
     wake: impl FnOnce(&mut Cluster, usize, usize),
 ) -> (Cluster, usize, usize) {
-    let keys = format!("durability: gated\nwrite-forwarding: sqlite{more}");
+    // With served locks, a child of this process would hang in closing the paused node's files.
+    let keys = format!("durability: gated\nwrite-forwarding: sqlite-immediate{more}");
     let keys = patient(options(&keys));
     let mut cluster = Cluster::start(dir, 3, &keys);
     let old = cluster.primary();
