@@ -29,6 +29,3 @@ pub const LEND_PATIENCE: Duration = Duration::from_secs(2);
 /// How long a borrower's program waits for each step: the loan, catching up, and its commit. It
 /// cannot be interrupted meanwhile.
 pub const FORWARD_PATIENCE: Duration = Duration::from_secs(5);
-
-// A borrower outwaits both rounds of the proxy's requests.
-const _: () = assert!(2 * super::loans::requests::LONG.as_millis() < FORWARD_PATIENCE.as_millis());

@@ -17,11 +17,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use crate::mutation::mutated;
+use crate::timing::FORWARD_PATIENCE;
 
 /// A request that runs for so long counts as a long poll, and so do the others of its page.
 pub const LONG: Duration = Duration::from_secs(2);
 /// A borrower's next request arrives within this time: a repeated one, or one for a second database.
 const NEXT_ASK: Duration = Duration::from_millis(500);
+
+// A borrower outwaits both `Awaiting` and `Holding`.
+const _: () = assert!(2 * LONG.as_millis() < FORWARD_PATIENCE.as_millis());
 
 /// Names a request. Later requests have higher tickets.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
