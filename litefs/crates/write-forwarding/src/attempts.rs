@@ -82,6 +82,9 @@ pub(crate) struct Attempt {
     pub(crate) commit_count: u64,
     /// Writes are bound to fail now, as around a change of the primary.
     pub(crate) is_excused: bool,
+    /// When this node last revoked writes for a loan. Until then the thread may have waited unseen
+    /// for a writer here, so its busy handler may be at its long pauses.
+    pub(crate) revoked_at: Option<Instant>,
 }
 
 #[derive(Debug, Default)]
@@ -89,8 +92,6 @@ pub(crate) struct Attempts {
     series: HashMap<DbName, Series>,
     /// By the id of the thread.
     waiters: HashMap<u32, Waiter>,
-    /// When a writer on this node last kept another one out.
-    contended_at: Option<Instant>,
 }
 
 impl Attempts {
@@ -110,8 +111,8 @@ impl Attempts {
             .map_or(1, |it| it.count.saturating_add(1));
         if self.waiters.len() < MAX_THREAD_COUNT {
             let waiter = Waiter {
+                is_hasty: old.is_none() && attempt.revoked_at.is_none_or(|at| now - at > PAUSE),
                 last: attempt,
-                is_hasty: old.is_none() && self.contended_at.is_none_or(|at| now - at > PAUSE),
                 program: old.map_or_else(program, |it| it.program),
                 last_at: now,
                 ticked_at: now,
@@ -122,12 +123,6 @@ impl Attempts {
             self.waiters.insert(waiter.last.thread, waiter);
         }
         count < PATIENT_COUNT
-    }
-
-    /// Notes that a writer on this node has kept a thread out. That thread may be in the long
-    /// pauses of its busy handler by the time a loan keeps it out.
-    pub(crate) fn note_contention(&mut self, now: Instant) {
-        self.contended_at = Some(now);
     }
 
     /// Notes that a thread asks the mount for the lock again, so it has not given up.
@@ -245,6 +240,7 @@ mod tests {
             outcome,
             commit_count: 0,
             is_excused: false,
+            revoked_at: None,
         }
     }
 

@@ -533,6 +533,7 @@ impl Borrower {
         if !self.is_current(borrowed) || !db.status().is_borrowed_in(borrowed.epoch) {
             return true;
         }
+        *self.lender.revoked_at.lock() = Some(Instant::now());
         match db.write_access().revoke_writes(REVOKE_TRY) {
             Ok(()) => {
                 db.write_access().loan_ended();
@@ -554,6 +555,10 @@ impl Borrower {
         borrowed.state.lock().give_back();
         if borrowed.is_lost() {
             tracing::warn!(db = %borrowed.db.name(), loan = borrowed.id, "the loan is over: programs here cannot write any more");
+        }
+        if let Some(refusals) = self.refusals.get() {
+            // A refusal from before this loan must not be read after it, as if it were new.
+            refusals.latest();
         }
         while !self.try_close(borrowed) {
             std::thread::sleep(POLL);

@@ -46,6 +46,8 @@ pub struct Lender {
     /// it. Lock order: after `Epochs::seen`, before `state`.
     taking: RwLock<()>,
     pub(super) locks: Arc<Locks>,
+    /// When this node last began to revoke writes, as lender or as borrower. A leaf lock.
+    pub(super) revoked_at: Mutex<Option<Instant>>,
     /// `proxy.db`.
     pub(super) proxied: OnceLock<DatabaseFilter>,
 }
@@ -64,6 +66,7 @@ impl Lender {
             state: Mutex::default(),
             taking: RwLock::default(),
             locks: Arc::default(),
+            revoked_at: Mutex::default(),
             proxied: OnceLock::new(),
         })
     }
@@ -172,6 +175,7 @@ impl Lender {
 
     /// Takes a database from the programs here, and returns whether its loan has begun.
     fn revoke(&self, db: &Arc<Db>, id: &str) -> Result<bool, NodeError> {
+        *self.revoked_at.lock() = Some(Instant::now());
         let revoked = db.write_access().lend(REVOKE_TRY);
         let (name, pos, now) = (db.name(), db.pos(), Instant::now());
         if revoked.is_ok() && self.state.lock().revoked(name, id, now) {

@@ -288,10 +288,9 @@ impl Refusals {
         {
             for lock in of_writers(&locks, std::process::id()) {
                 let writer = (lock.pid, lock.thread);
-                match database_of(&borrower, lock.ino, lock.start) {
-                    Some(db) if db.is_writable() => state.attempts.note_contention(Instant::now()),
-                    Some(db) => self.act(&mut state, &borrower, &db, writer, Outcome::Refused),
-                    None => {}
+                let db = database_of(&borrower, lock.ino, lock.start);
+                if let Some(db) = db.filter(|db| !db.is_writable()) {
+                    self.act(&mut state, &borrower, &db, writer, Outcome::Refused);
                 }
             }
         }
@@ -318,6 +317,7 @@ impl Refusals {
             outcome,
             commit_count: commit_count(db),
             is_excused,
+            revoked_at: *borrower.lender.revoked_at.lock(),
         };
         let now = Instant::now();
         let is_first = state.attempts.note(attempt, now, || processes::name(pid));
