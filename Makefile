@@ -29,7 +29,7 @@ BIN = target/$(PROFILE)
 SHIPPED := target/$(shell uname -m)-unknown-linux-gnu/release/litefs
 BUILD = cargo build --profile $(PROFILE)
 export PATH := $(PATH):$(abspath target/tools/nextest/bin)
-SUITES := matrix regions gated forwarding uploads backups upgrade incidents platform small
+SUITES := matrix init regions gated forwarding uploads backups upgrade incidents platform small
 PARTS := applications arm64 backup board conformance dashboard deploy kernels monitoring openapi traces
 
 NEXTEST := $(if $(shell command -v cargo-nextest),,target/tools/nextest/bin/cargo-nextest)
@@ -94,6 +94,7 @@ dist: setup
 SUITE := matrix
 JEPSEN = $(JEPSEN_$(SUITE))
 JEPSEN_matrix := --seconds 60
+JEPSEN_init := --seconds 60 --jobs 6 --pace-ms 300
 JEPSEN_regions := --seconds 60 --jobs 4 --pace-ms 40
 JEPSEN_gated := --seconds 60 --jobs 5 --pace-ms 100
 JEPSEN_forwarding := $(JEPSEN_gated) --runs 30 --write-forwarding on

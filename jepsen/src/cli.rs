@@ -151,6 +151,16 @@ enum Command {
         #[command(flatten)]
         common: Common,
     },
+    /// An application as `litefs init` deploys it across regions, compared with one plain machine.
+    Init {
+        /// How many runs; 30 are each once on both FUSE paths.
+        #[arg(long, default_value_t = 30)]
+        runs: usize,
+        #[command(flatten)]
+        jobs: Jobs,
+        #[command(flatten)]
+        common: Common,
+    },
     /// Runs with replicated files across regions, mostly under kills and cuts.
     Uploads {
         /// How many runs; 15 are each once.
@@ -235,6 +245,8 @@ enum Command {
     },
     #[command(hide = true)]
     Program(http::Args),
+    #[command(hide = true, subcommand)]
+    Site(http::site::Process),
     #[command(hide = true)]
     Client(client::Args),
     #[command(hide = true)]
@@ -269,6 +281,7 @@ fn go(cli: Cli) -> anyhow::Result<bool> {
         Command::Client(args) => client::run(args),
         Command::Spin => nemesis::busy::spin(),
         Command::Program(args) => http::run(args)?,
+        Command::Site(process) => process.run()?,
         Command::Put(args) => replaced::put(args)?,
         Command::Look { path } => replaced::look(path)?,
         Command::Content { path } => println!("{}", serde_json::to_string(&content(path)?)?),
@@ -318,16 +331,20 @@ fn go(cli: Cli) -> anyhow::Result<bool> {
         Command::Everyday { runs, jobs, common }
         | Command::Regions { runs, jobs, common }
         | Command::Gated { runs, jobs, common }
+        | Command::Init { runs, jobs, common }
+        | Command::Slice { runs, jobs, common }
         | Command::Uploads { runs, jobs, common }
         | Command::Backups { runs, jobs, common }
         | Command::Small { runs, jobs, common }
         | Command::Platform { runs, jobs, common } => {
             let base = plan(&cli, common)?;
             if let Some(why) = prepare(&base)? {
-                println!("skipped: {why}");
+                println!("skipped: {why}\n0 passed, 0 failed, 1 skipped");
                 return Ok(true);
             }
             return match cli.command {
+                Command::Init { .. } => matrix::init(&base, *runs, jobs.jobs),
+                Command::Slice { .. } => matrix::slice(&base, *runs, jobs.jobs),
                 Command::Regions { .. } => matrix::regions(&base, *runs, jobs.jobs),
                 Command::Gated { .. } => matrix::gated(&base, *runs, jobs.jobs),
                 Command::Uploads { .. } => matrix::uploads(&base, *runs, jobs.jobs),
@@ -352,14 +369,6 @@ fn go(cli: Cli) -> anyhow::Result<bool> {
                 std::time::Duration::from_secs(*budget),
                 only.as_deref(),
             );
-        }
-        Command::Slice { runs, jobs, common } => {
-            let base = plan(&cli, common)?;
-            if let Some(why) = prepare(&base)? {
-                println!("skipped: {why}\n0 passed, 0 failed, 1 skipped");
-                return Ok(true);
-            }
-            return matrix::slice(&base, *runs, jobs.jobs);
         }
     }
     Ok(true)

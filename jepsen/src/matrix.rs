@@ -280,6 +280,28 @@ const UPLOADS: [Cell; 15] = [
     cell("uploads", "rolling", Gated).across(THREE, Lossy),
 ];
 
+/// The runs of the files of `litefs init`. A third have no fault, because the oracle is strictest
+/// then. Their number is odd, so a second round gives each the other FUSE path. The first region of
+/// each is a good place for the primary.
+#[rustfmt::skip]
+const INIT: [Cell; 15] = [
+    cell("site", "none", Gated).across(THREE, Clean),
+    cell("site", "kill-primary", Gated).across(THREE, Clean),
+    cell("site", "partition-primary", Gated).across(THREE, Jitter),
+    cell("site", "none", Gated).across(NEAR, Clean),
+    cell("site", "rolling", Gated).across(THREE, Clean),
+    cell("site", "power-primary", Gated).across(THREE, Jitter),
+    cell("site", "none", Gated).across(THREE, Jitter),
+    cell("site", "handoff", Gated).across(THREE, Clean),
+    cell("site", BRIEFLY, Gated).across(NEAR, Clean),
+    cell("site", "none", Gated).across(APART, Clean),
+    cell("site", "power-all", Gated).across(NEAR, Jitter),
+    cell("site", "suspend-primary", Gated).across(APART, Clean),
+    cell("site", "none", Gated).across(THREE, Lossy),
+    cell("site", "kill-one+partition-one", Gated).across(THREE, Lossy),
+    cell("site", "disk-lost", Gated).across(THREE, Clean),
+];
+
 /// The moves of a platform. The first fourteen runs are each move once.
 #[rustfmt::skip]
 const PLATFORM: [Cell; 25] = [
@@ -376,8 +398,9 @@ struct Cell {
     durability: Durability,
     /// Regions and their links, in place of those on the command line.
     distance: Option<(&'static str, Links)>,
-    /// The machines are small, and have passthrough or not.
-    small: Option<Passthrough>,
+    is_small: bool,
+    /// The FUSE path, unless the command line names one.
+    passthrough: Option<Passthrough>,
 }
 
 const fn cell(workload: &'static str, fault: &'static str, durability: Durability) -> Cell {
@@ -386,7 +409,8 @@ const fn cell(workload: &'static str, fault: &'static str, durability: Durabilit
         fault,
         durability,
         distance: None,
-        small: None,
+        is_small: false,
+        passthrough: None,
     }
 }
 
@@ -422,9 +446,19 @@ fn small_cells() -> impl Iterator<Item = Cell> + Clone {
         // Held output needs memory too.
         let safe = if workload == "http" { Gated } else { Quorum };
         [(safe, On), (Async, Off), (safe, Off), (Async, On)].map(|(durability, way)| Cell {
-            small: Some(way),
+            is_small: true,
+            passthrough: Some(way),
             ..cell(workload, fault, durability)
         })
+    })
+}
+
+fn init_cells() -> impl Iterator<Item = Cell> {
+    let paths = [Passthrough::On, Passthrough::Off].map(Some).into_iter();
+    let cells = INIT.into_iter().cycle().zip(paths.cycle());
+    cells.map(|(cell, passthrough)| Cell {
+        passthrough,
+        ..cell
     })
 }
 
@@ -450,9 +484,11 @@ impl Cell {
             plan.asked.regions = regions.map_err(anyhow::Error::msg)?;
             plan.asked.links = Some(links);
         }
-        if let Some(way) = self.small {
-            plan.asked.is_small = true;
+        if let Some(way) = self.passthrough {
             plan.asked.passthrough.get_or_insert(way == Passthrough::On);
+        }
+        if self.is_small {
+            plan.asked.is_small = true;
             plan.asked.forwarding.get_or_insert(false);
         }
         plan.add_nodes()?;
@@ -663,6 +699,17 @@ pub(crate) fn gated(base: &Plan, runs: usize, jobs: u8) -> Result<bool> {
     run_all(base, (0..).zip(cells).collect(), jobs, true)
 }
 
+/// Runs so many with the files of `litefs init`, and repeats a run as the slice does. Returns
+/// whether all was well.
+pub(crate) fn init(base: &Plan, runs: usize, jobs: u8) -> Result<bool> {
+    run_all(
+        base,
+        (0..).zip(init_cells().take(runs)).collect(),
+        jobs,
+        true,
+    )
+}
+
 /// Runs so many with replicated files, and repeats a run as the slice does. Returns whether all was
 /// well.
 pub(crate) fn uploads(base: &Plan, runs: usize, jobs: u8) -> Result<bool> {
@@ -740,7 +787,8 @@ mod tests {
     #[test]
     fn every_workload_meets_every_fault() {
         let cells = cells();
-        for workload in workload::ALL {
+        // The site has its own runs.
+        for workload in workload::ALL.iter().filter(|it| it.name() != "site") {
             let is_new = workload.name() == "uploads";
             for fault in FAULTS.iter().filter(|it| !(is_new && it.mixes_versions())) {
                 let is_it = |cell: &&Cell| {
@@ -767,6 +815,7 @@ mod tests {
             .chain(GATED_FAR)
             .chain(BACKUPS)
             .chain(UPLOADS)
+            .chain(INIT)
         {
             let mut regions = cell.distance.iter().flat_map(|(names, _)| names.split(' '));
             assert!(regions.all(|name| name.parse::<wan::Region>().is_ok()));
@@ -779,6 +828,14 @@ mod tests {
     }
 
     #[test]
+    fn each_run_of_init_meets_both_fuse_paths() {
+        let cells = Vec::from_iter(init_cells().take(2 * INIT.len()));
+        for (first, second) in cells.iter().zip(&cells[INIT.len()..]) {
+            assert_ne!(first.passthrough, second.passthrough, "{first}");
+        }
+    }
+
+    #[test]
     fn every_move_of_a_platform_has_a_run() {
         for fault in MOVES {
             assert!(PLATFORM.iter().any(|cell| cell.fault == fault.name));
@@ -787,7 +844,7 @@ mod tests {
 
     #[test]
     fn the_slice_meets_every_workload_that_shares_its_databases() {
-        let has_own_runs = |name| ["exclusive", "uploads"].contains(&name);
+        let has_own_runs = |name| ["exclusive", "uploads", "site"].contains(&name);
         for workload in workload::ALL.iter().filter(|w| !has_own_runs(w.name())) {
             let first = SLICE[..11].iter().map(|(names, _)| *names);
             let all = first.chain(SLICE_GATED.map(|cell| cell.workload));

@@ -247,14 +247,7 @@ impl Disk {
     }
 
     pub(crate) fn unmount(&self) -> Result<()> {
-        let deadline = Instant::now() + Duration::from_secs(30);
-        loop {
-            match run(Command::new("umount").arg(&self.at)) {
-                Ok(()) => return Ok(()),
-                Err(e) if Instant::now() > deadline => return Err(e),
-                Err(_) => std::thread::sleep(Duration::from_millis(20)),
-            }
-        }
+        unmount(&self.at)
     }
 
     /// The power fails: what was not synced is forgotten, and nothing works until the machine is up again.
@@ -391,6 +384,18 @@ pub(crate) fn abort_fuse(at: &Path) {
     }
 }
 
+/// Unmounts a file system, once no process uses it.
+pub(crate) fn unmount(at: &Path) -> Result<()> {
+    let deadline = Instant::now() + Duration::from_secs(30);
+    loop {
+        match run(Command::new("umount").arg(at)) {
+            Ok(()) => return Ok(()),
+            Err(e) if Instant::now() > deadline => return Err(e),
+            Err(_) => std::thread::sleep(Duration::from_millis(20)),
+        }
+    }
+}
+
 /// Takes away all that is mounted at a place.
 pub(crate) fn detach(at: &Path) {
     while run(Command::new("umount").arg("-l").arg(at)).is_ok() {}
@@ -402,6 +407,21 @@ pub(crate) fn signal(child: &Child, signal: i32) {
         // SAFETY: the child is ours and not yet waited for.
         unsafe { libc::kill(pid, signal) };
     }
+}
+
+/// Sends a signal to the processes of an executable in a container. Returns their number.
+pub(crate) fn signal_runs_of(executable: &Path, signal: i32) -> usize {
+    let all = std::fs::read_dir("/proc").into_iter().flatten().flatten();
+    let runs = all.filter(|it| {
+        it.path()
+            .join("exe")
+            .read_link()
+            .is_ok_and(|it| it == executable)
+    });
+    let pids = runs.filter_map(|it| it.file_name().to_str()?.parse().ok());
+    // SAFETY: no memory is touched.
+    pids.filter(|pid| unsafe { libc::kill(*pid, signal) } == 0)
+        .count()
 }
 
 /// Waits for a child's end.

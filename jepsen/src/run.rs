@@ -19,6 +19,7 @@ use crate::drill::{self, Routine};
 use crate::durability::Durability;
 use crate::history::{self, Level, Micros, Op, Outcome, now};
 use crate::http::shop::{self, Shop};
+use crate::http::site::{self, Visitors};
 use crate::http::{Laggards, Sessions, Setup, Watchers};
 use crate::ledger;
 use crate::nemesis::copies::NAME as COPY;
@@ -33,6 +34,15 @@ const AFTER_HEALING: Duration = Duration::from_secs(3);
 /// Addresses for the machines of each place, where machines come and go.
 const HOSTS_OF_A_PLACE: usize = 4;
 const CONVERGE: Duration = Duration::from_secs(60);
+/// These faults need a litefs.yml, a clock or clients of the suite's own.
+const NOT_FOR_SITE: [&str; 6] = [
+    "slow-links",
+    "secrets",
+    "clock-jump",
+    "client-kill",
+    "clone",
+    "platform",
+];
 
 /// What is to be run.
 #[derive(Debug, Clone)]
@@ -95,10 +105,10 @@ impl Plan {
     }
 
     /// Names the small machines, or the regions and their links, after a space. Returns nothing if
-    /// the run has neither.
+    /// the run has neither. For the site it names all options.
     pub(crate) fn place(&self) -> String {
         match self.options() {
-            Ok(options) if options.is_small => format!(" {options}"),
+            Ok(options) if options.is_small || self.workload.is_site() => format!(" {options}"),
             Ok(Options {
                 distance: Some(distance),
                 ..
@@ -115,11 +125,22 @@ impl Plan {
         if self.workload.has(&workload::shop::OPERATOR) {
             asked.backup.get_or_insert(Backup::On);
         }
+        if self.workload.is_site() {
+            asked.backup.get_or_insert(Backup::On);
+            asked.forwarding = Some(true);
+        }
         Ok(Options::draw(self.seed, &asked, self.durability, &faults))
     }
 
     fn mixes_versions(&self) -> bool {
         (self.faults()).is_ok_and(|faults| faults.iter().any(Fault::mixes_versions))
+    }
+
+    fn suits_site(&self) -> bool {
+        self.durability == Durability::Gated
+            && self.asked.forwarding != Some(false)
+            && self.asked.backup != Some(Backup::S3)
+            && !self.fault.split('+').any(|it| NOT_FOR_SITE.contains(&it))
     }
 
     /// Says why this cannot be run here, if so.
@@ -131,6 +152,13 @@ impl Plan {
         }
         if !self.asked.regions.is_empty() && wan::cannot_run().is_some() {
             return Some("regions need /dev/net/tun, and CUBIC in the kernel".into());
+        }
+        if self.workload.is_site() && !self.suits_site() {
+            return Some(format!(
+                "site runs litefs.yml as `init` writes it: with --durability gated, and without \
+                 --write-forwarding off, --backup s3 and the faults {}",
+                NOT_FOR_SITE.join(", ")
+            ));
         }
         let needs_clock = self.fault.contains("clock-jump") && crate::cluster::faketime().is_none();
         let needs_other = self.mixes_versions() && self.daemon.other.is_none();
@@ -200,7 +228,7 @@ impl Plan {
             workload: self.workload.clone(),
             seed: self.seed,
             pace_ms: self.pace_ms,
-            has_relays: (self.workload.is_http() && !is_far)
+            has_relays: (self.workload.is_http() && !is_far && !self.workload.is_site())
                 || faults.iter().any(|f| f.name.contains("slow-link")),
             fake_clocks: faults.iter().any(|f| f.name == "clock-jump"),
             has_slow_disks: faults.iter().any(|f| f.name.contains("slow-disk")),
@@ -283,6 +311,7 @@ impl Plan {
                 .chain(checker::gaps_compared(&evidence))
                 .chain(checker::shown_and_lost(&evidence))
                 .chain(receipts.summary())
+                .chain(receipts.site.iter().map(|it| format!("site: {it}")))
                 .chain(
                     (agreed_count > 0).then(|| format!("feed: {agreed_count} comparisons agreed")),
                 )
@@ -295,6 +324,9 @@ impl Plan {
 
     /// Makes the databases, on the primary; on the next one if the role changes meanwhile, as it may on a slow machine.
     fn create_databases(&self, cluster: &mut Cluster) -> Result<()> {
+        if self.workload.is_site() {
+            return site::await_deploy(cluster);
+        }
         let mut tries = 0;
         loop {
             let primary = cluster.primary_soon()?;
@@ -318,6 +350,8 @@ impl Plan {
                 .into_iter()
                 .map(String::from),
         );
+        let is_site = self.workload.is_site();
+        databases.extend(is_site.then(|| site::JOBS.to_owned()));
         self.create_databases(cluster)?;
         cluster.wait("the databases to be everywhere", READY, |c| {
             databases.iter().all(|db| c.is_level(db))
@@ -328,7 +362,9 @@ impl Plan {
             cluster.start_clients(index)?;
         }
         let has_rows = !self.workload.names().is_empty();
-        let sessions = (self.workload.is_http() && has_rows).then(|| self.sessions(cluster));
+        let visitors = is_site.then(|| Visitors::start(cluster, self.setup(cluster)));
+        let sessions =
+            (self.workload.is_http() && has_rows && !is_site).then(|| self.sessions(cluster));
         // With `quorum`, a node that has restarted may show a commit in doubt.
         let is_watched = sessions.is_some() && self.durability != Durability::Quorum;
         let watchers = is_watched.then(|| Watchers::start(&self.setup(cluster), &cluster.hub));
@@ -367,13 +403,16 @@ impl Plan {
             let answered = since.filter(|e| e.outcome == Some(Outcome::Ok));
             let answered = answered.filter(|e| rows.are_in(&e.db, e.seen));
             let answered: BTreeSet<Service<'_>> = answered.map(Service::of).collect();
-            services.is_subset(&answered)
+            services.is_subset(&answered) && visitors.iter().all(|it| it.have_resumed(healed))
         });
         cluster.note("clients stop");
         if let Some(count) = laggards.map(Laggards::stop) {
             anyhow::ensure!(count > 0, "no slow client has got a byte");
         }
         let mut receipts = shop.stop();
+        if let Some(visitors) = visitors {
+            receipts.site = Some(visitors.stop(cluster, &mut receipts.uploads)?);
+        }
         let drill = routine.map(|it| it.stop(cluster)).transpose()?;
         databases.extend(shop::reported_databases(&receipts));
         let watched = watchers.map(Watchers::stop);
@@ -418,7 +457,7 @@ impl Plan {
             kept_apart.insert(db.clone(), rows_kept_apart(cluster, db)?);
         }
         let mut copies = BTreeMap::new();
-        for db in [COPY, ARCHIVE]
+        for db in [COPY, ARCHIVE, site::JOBS]
             .into_iter()
             .chain(shop::sources(&self.workload))
         {

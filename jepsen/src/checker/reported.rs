@@ -80,6 +80,8 @@ pub struct Receipts {
     pub finals: Vec<BTreeMap<String, String>>,
     /// The pictures.
     pub uploads: super::Uploads,
+    /// The visits of the workload `site`.
+    pub site: Option<super::Site>,
 }
 
 impl Receipts {

@@ -33,6 +33,10 @@ fn has_faulted(child: &mut Child) -> bool {
 impl Cluster {
     /// Starts those of a node's programs that do not run.
     pub(crate) fn start_clients(&mut self, index: usize) -> Result<()> {
+        // litefs itself starts the programs of the site.
+        if self.settings.workload.is_site() {
+            return Ok(());
+        }
         // A program behind the proxy is there once.
         let programs = if self.settings.workload.is_http() {
             1

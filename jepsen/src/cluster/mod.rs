@@ -1,7 +1,9 @@
 //! Nodes on machines of their own: a network namespace, a disk, a daemon, and a client that uses the mount.
 
 mod clients;
+mod container;
 mod faults;
+mod image;
 mod machines;
 mod node;
 mod settings;
@@ -122,6 +124,9 @@ impl Cluster {
         let start_store = || Store::start(&hub, wan::address(host_count), &store_dir).map(Arc::new);
         let store = settings.options.has_s3.then(start_store).transpose()?;
         settings.daemon.store = store.as_deref().map(Store::address);
+        if settings.workload.is_site() {
+            image::init(&settings)?;
+        }
         let delays = Arc::new(Delays::new(settings.nodes));
         let (roles, is_over) = (Roles::default(), Arc::new(AtomicBool::new(false)));
         let mut nodes = Vec::new();

@@ -12,6 +12,7 @@ use anyhow::{Context as _, Result, bail};
 use serde::Deserialize;
 use wan::Namespace;
 
+use super::container::{self, Container};
 use super::{END, PORT, Settings, Trouble, address};
 use crate::checker::{Restart, Usage};
 use crate::durability::Durability;
@@ -42,6 +43,8 @@ pub(crate) struct Node {
     pub(crate) syncs: Syncs,
     /// Holds all its processes, if it is a small machine.
     group: Option<Group>,
+    /// Holds its daemon and programs, if it runs the files of `litefs init`.
+    container: Option<Container>,
     daemon: Option<Child>,
     /// Uses up its quota of CPU.
     busy_program: Option<Child>,
@@ -114,6 +117,11 @@ impl Node {
             disk: Disk::new(&dir, disk_bytes.max(workload::most_mib() << 24))?,
             dir,
             net,
+            container: (settings
+                .workload
+                .is_site()
+                .then(|| Container::new(settings)))
+            .transpose()?,
             daemon: None,
             busy_program: None,
             clients: BTreeMap::new(),
@@ -136,7 +144,7 @@ impl Node {
     }
 
     pub(crate) fn mount(&self) -> PathBuf {
-        self.dir.join("mnt")
+        (self.container.as_ref()).map_or_else(|| self.dir.join("mnt"), Container::mount)
     }
 
     pub(crate) fn data(&self) -> PathBuf {
@@ -315,19 +323,44 @@ impl Node {
         )
     }
 
+    /// Writes the files that the daemon needs, and returns its command.
+    fn daemon_command(&self, litefs: &Path, settings: &Settings) -> Result<Command> {
+        let Some(container) = &self.container else {
+            let config = self.dir.join("litefs.yml");
+            fs::write(&config, self.config(settings))?;
+            let mut command = self.command(litefs);
+            command.arg("mount").arg("-config").arg(&config);
+            return Ok(command);
+        };
+        let Peers::Hosts(hosts) = &self.peers else {
+            bail!("the site has no staging machine");
+        };
+        container::publish(settings, hosts)?;
+        let mut command = self.command(Path::new("unshare"));
+        container.prepare(&mut command, settings, self.host, &self.data(), litefs)?;
+        Ok(command)
+    }
+
+    /// Sends a signal to all its programs.
+    fn signal_programs(&self, signal: i32) {
+        for (child, _) in self.clients.values() {
+            os::signal(child, signal);
+        }
+        if let Some(container) = &self.container {
+            container.signal_programs(signal);
+        }
+    }
+
     /// Starts the daemon; it may take a while until it is ready.
     pub(crate) fn start(&mut self, settings: &Settings) -> Result<()> {
         if self.daemon.is_some() {
             return Ok(());
         }
         self.starts += 1;
-        let config = self.dir.join("litefs.yml");
-        fs::write(&config, self.config(settings))?;
         let log = File::create(self.log_path(self.starts))?;
         let other = settings.daemon.other.as_ref().filter(|_| self.runs_other);
         let litefs = other.unwrap_or(&settings.daemon.litefs);
-        let mut command = self.command(litefs);
-        command.arg("mount").arg("-config").arg(&config);
+        let mut command = self.daemon_command(litefs, settings)?;
         if settings.daemon.debug {
             command.arg("-debug");
         }
@@ -395,7 +428,10 @@ impl Node {
     }
 
     pub(crate) fn is_ready(&self) -> bool {
-        self.is_running() && self.last_log().contains(": ready ")
+        let check = || os::ask(http::PROXY_PORT, "GET", "/litefs/health", ASK);
+        self.is_running()
+            && self.last_log().contains(": ready ")
+            && (self.container.is_none() || matches!(self.net.inside(check), Ok((200, _))))
     }
 
     /// Returns whether the node has caught up and is a member. `/litefs/health` asks the same, but
@@ -463,9 +499,7 @@ impl Node {
 
     /// Stops the whole machine: the daemon and its programs.
     pub(crate) fn suspend(&mut self) {
-        for (child, _) in self.clients.values() {
-            os::signal(child, libc::SIGSTOP);
-        }
+        self.signal_programs(libc::SIGSTOP);
         self.pause();
         self.is_suspended = true;
     }
@@ -473,9 +507,10 @@ impl Node {
     /// Has the daemon go on, and its programs before it, if they were stopped too: they write at
     /// once.
     pub(crate) fn resume(&mut self) {
-        let is_suspended = std::mem::take(&mut self.is_suspended);
-        let clients = self.clients.values().filter(|_| is_suspended);
-        for child in clients.map(|(child, _)| child).chain(&self.daemon) {
+        if std::mem::take(&mut self.is_suspended) {
+            self.signal_programs(libc::SIGCONT);
+        }
+        if let Some(child) = &self.daemon {
             os::signal(child, libc::SIGCONT);
         }
         self.note_pause();
@@ -501,6 +536,7 @@ impl Node {
         self.is_dark = true;
         self.should_run = false;
         self.see();
+        // The keepers of `exec` kill the programs of a container.
         let clients = self.clients.values().map(|(child, _)| child);
         for child in clients.chain(&self.daemon) {
             os::signal(child, libc::SIGKILL);
@@ -514,6 +550,9 @@ impl Node {
         self.kill_clients(None);
         self.end_busy_program();
         os::detach(&self.mount());
+        if let Some(Err(error)) = self.container.as_ref().map(Container::remove) {
+            eprintln!("n{}: {error:#}", self.host);
+        }
     }
 
     /// Ends all that runs, and unmounts the disk.

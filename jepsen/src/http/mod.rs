@@ -9,6 +9,7 @@ mod laggards;
 mod program;
 mod sessions;
 pub(crate) mod shop;
+pub(crate) mod site;
 mod watchers;
 mod wire;
 

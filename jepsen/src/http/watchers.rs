@@ -13,12 +13,9 @@ use std::time::Duration;
 use wan::Namespace;
 
 use super::sessions::Setup;
-use super::wire::{Message, read_chunk, read_frame};
+use super::wire::{Message, UPGRADE, read_chunk, read_frame};
 use crate::checker::{Output, Shown};
 use crate::history::now;
-
-const UPGRADE: &str = "Connection: Upgrade\r\nUpgrade: websocket\r\nSec-WebSocket-Version: 13\r\n\
-                       Sec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n";
 
 /// All watchers of a run.
 #[derive(Debug)]

@@ -2,6 +2,14 @@
 
 use std::io::{self, BufRead, Read as _};
 
+/// The headers that ask for a WebSocket.
+pub(super) const UPGRADE: &str = "Connection: Upgrade\r\nUpgrade: websocket\r\nSec-WebSocket-Version: 13\r\n\
+                       Sec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n";
+
+/// The first byte of a whole text frame, and a flag in the second.
+const TEXT: u8 = 0x81;
+const MASKED: u8 = 0x80;
+
 /// A request or an answer.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Message {
@@ -85,14 +93,26 @@ pub(super) fn read_chunk(from: &mut impl BufRead) -> io::Result<Option<Vec<u8>>>
 /// Returns a server's WebSocket frame for a text of at most 125 bytes.
 pub(super) fn frame(text: &str) -> Vec<u8> {
     let len = u8::try_from(text.len()).expect("a short text");
-    [&[0x81, len], text.as_bytes()].concat()
+    [&[TEXT, len], text.as_bytes()].concat()
 }
 
-/// Reads the text of such a frame.
+/// Returns a client's frame. Its masking key is zero, and so changes no byte (RFC 6455, 5.3).
+pub(super) fn masked_frame(text: &str) -> Vec<u8> {
+    let plain = frame(text);
+    [&[plain[0], plain[1] | MASKED, 0, 0, 0, 0], &plain[2..]].concat()
+}
+
+/// Reads the text of either frame. Any other frame, such as a close, is an error.
 pub(super) fn read_frame(from: &mut impl BufRead) -> io::Result<String> {
     let mut head = [0; 2];
     from.read_exact(&mut head)?;
-    Ok(String::from_utf8_lossy(&read_bytes(from, head[1].into())?).into_owned())
+    if head[0] != TEXT {
+        return Err(io::ErrorKind::ConnectionAborted.into());
+    }
+    if head[1] & MASKED != 0 {
+        from.read_exact(&mut [0; 4])?;
+    }
+    Ok(String::from_utf8_lossy(&read_bytes(from, (head[1] & !MASKED).into())?).into_owned())
 }
 
 /// Fails if the connection ends early. A number that is cut short would name another row.

@@ -19,6 +19,7 @@ mod register;
 mod schema;
 mod set;
 pub(crate) mod shop;
+pub(crate) mod site;
 mod steps;
 pub(crate) mod turns;
 mod unique_ids;
@@ -118,7 +119,7 @@ impl std::fmt::Debug for dyn Workload {
 }
 
 /// All workloads.
-pub(crate) const ALL: [&dyn Workload; 22] = [
+pub(crate) const ALL: [&dyn Workload; 23] = [
     &set::Set,
     &bank::Bank,
     &register::Register,
@@ -141,6 +142,7 @@ pub(crate) const ALL: [&dyn Workload; 22] = [
     &shop::TENANTS,
     &shop::OPERATOR,
     &shop::UPLOADS,
+    &site::Site,
 ];
 
 /// Those of a run: all at the same time, each with databases of its own.
@@ -161,6 +163,9 @@ impl FromStr for Workloads {
         let all = Workloads(all?);
         if all.is_http() && !all.0.iter().all(|it| it.is_http()) {
             return Err("the clients of a run use either the mount or the proxy".into());
+        }
+        if all.is_site() && all.0.len() > 1 {
+            return Err("the workload site runs alone".into());
         }
         Ok(all)
     }
@@ -201,6 +206,11 @@ impl Workloads {
 
     pub(crate) fn has(&self, workload: &dyn Workload) -> bool {
         self.0.iter().any(|own| own.name() == workload.name())
+    }
+
+    /// Returns whether the nodes run the files of `litefs init`.
+    pub(crate) fn is_site(&self) -> bool {
+        self.has(&site::Site)
     }
 
     pub(crate) fn is_http(&self) -> bool {

@@ -63,7 +63,7 @@ pub(crate) fn create(mount: &Path, workloads: &Workloads) -> Result<()> {
 /// Returns the databases that all nodes must have before the clients begin.
 pub(crate) fn databases(workloads: &Workloads) -> Vec<&'static str> {
     let mut all = sources(workloads);
-    if workloads.has(&UPLOADS) {
+    if workloads.has(&UPLOADS) || workloads.is_site() {
         all.extend([pictures::DB, ".litefs-files/files.db"]);
     }
     all

@@ -17,8 +17,9 @@ use rusqlite::Connection;
 use super::program::open;
 use crate::checker::Picture;
 
-pub(super) const DB: &str = "pictures.db";
-pub(super) const SCHEMA: &str = "CREATE TABLE IF NOT EXISTS pictures(name TEXT UNIQUE, sum TEXT)";
+pub(in crate::http) const DB: &str = "pictures.db";
+pub(in crate::http) const SCHEMA: &str =
+    "CREATE TABLE IF NOT EXISTS pictures(name TEXT UNIQUE, sum TEXT)";
 /// The directory of the files, in the mount.
 const DIR: &str = "up";
 pub(crate) const SECTION: &str = "files: {paths: ['up/**']}\n";
@@ -26,7 +27,7 @@ pub(crate) const SECTION: &str = "files: {paths: ['up/**']}\n";
 const NEWEST_COUNT: i64 = 4;
 
 /// Describes the contents of a file.
-pub(super) fn sum(bytes: &[u8]) -> String {
+pub(in crate::http) fn sum(bytes: &[u8]) -> String {
     format!("{} bytes, crc {:08x}", bytes.len(), crc32fast::hash(bytes))
 }
 

@@ -1,0 +1,263 @@
+//! Guarantee: the site behaves as on one plain machine.
+//!
+//! | | without a fault | with faults |
+//! |---|---|---|
+//! | a request | succeeds | may fail until all is healed |
+//! | a successful response | equals the plain machine's | the same |
+//! | a side effect | happens as often as there | that of a POST happens no more often |
+//! | a row that a response has shown | is on all nodes at the end | the same |
+//!
+//! After a fault the proxy may repeat a GET, and the next worker may repeat a job.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::Serialize;
+
+use super::{Anomaly, Evidence, PROOF, alive, anomaly};
+use crate::history::Micros;
+
+const GUARANTEE: &str = "one machine";
+
+/// A few requests of one browser.
+#[derive(Debug, Clone, Default, Serialize)]
+pub struct Visit {
+    /// The name of its kind.
+    pub kind: &'static str,
+    /// Its number, which is also that of its row.
+    pub id: i64,
+    /// The node of its first request.
+    pub node: usize,
+    /// When it began.
+    pub begin: Micros,
+    /// Its successful responses and its messages.
+    pub responses: Vec<String>,
+    /// The failure that ended it.
+    pub error: Option<String>,
+    /// The rows that it was shown, each with its database.
+    pub rows: BTreeSet<(String, i64)>,
+    /// How many requests succeeded.
+    pub request_count: usize,
+    /// How many of those a replica's program served.
+    pub replica_count: usize,
+}
+
+/// The visits to one deployment.
+#[derive(Debug, Clone, Default, Serialize)]
+pub struct Visits {
+    /// All of them.
+    pub all: Vec<Visit>,
+    /// How often each request or job had its side effect.
+    pub effects: BTreeMap<String, usize>,
+}
+
+/// The history of the workload `site`.
+#[derive(Debug, Serialize)]
+pub struct Site {
+    /// The visits of the run.
+    pub cluster: Visits,
+    /// The same visits on one plain machine.
+    pub plain: Visits,
+    /// How many writes began on a replica.
+    pub replica_write_count: usize,
+}
+
+impl std::fmt::Display for Site {
+    /// Says how much was compared.
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let sum = |of: fn(&Visit) -> usize| self.cluster.all.iter().map(of).sum::<usize>();
+        write!(
+            f,
+            "{} visits, {} failed; {} mails, {} on one machine; replicas served {} of {} \
+             requests, and began {} writes",
+            self.cluster.all.len(),
+            sum(|it| it.error.iter().len()),
+            self.cluster.effects.values().sum::<usize>(),
+            self.plain.effects.values().sum::<usize>(),
+            sum(|it| it.replica_count),
+            sum(|it| it.request_count),
+            self.replica_write_count,
+        )
+    }
+}
+
+/// Returns the kinds of visits that have not succeeded since `healed`, each with the node.
+#[must_use]
+pub fn not_resumed(visits: &[Visit], healed: Micros) -> BTreeSet<(&'static str, usize)> {
+    let nodes = BTreeSet::from_iter(visits.iter().map(|it| it.node));
+    let all = visits
+        .iter()
+        .flat_map(|it| nodes.iter().map(|node| (it.kind, *node)));
+    let resumed = (visits.iter()).filter(|it| it.error.is_none() && it.begin >= healed);
+    &BTreeSet::from_iter(all) - &BTreeSet::from_iter(resumed.map(|it| (it.kind, it.node)))
+}
+
+/// Checks the visits, if the run has any.
+#[must_use]
+pub fn site(evidence: &Evidence) -> Vec<Anomaly> {
+    let Some(site) = &evidence.watched.receipts.site else {
+        return Vec::new();
+    };
+    let (visits, is_healthy) = (&site.cluster.all, evidence.faults.is_healthy);
+    let plain = BTreeMap::from_iter(site.plain.all.iter().map(|it| (it.id, it)));
+    let mut all = wrong_effects(site, is_healthy);
+    for visit in visits {
+        all.extend(compare(visit, plain.get(&visit.id).copied(), is_healthy));
+        all.extend(lost_rows(visit, evidence));
+    }
+    for (kind, node) in not_resumed(visits, evidence.healed) {
+        let text = format!("no visit `{kind}` succeeded on n{node} after healing");
+        all.push(anomaly(alive::GUARANTEE, "", text));
+    }
+    if visits.iter().all(|it| it.replica_count == 0) {
+        all.push(anomaly(PROOF, "", "no replica served a request"));
+    }
+    if is_healthy && site.replica_write_count == 0 {
+        all.push(anomaly(PROOF, "", "no write began on a replica"));
+    }
+    all
+}
+
+fn compare(visit: &Visit, plain: Option<&Visit>, is_healthy: bool) -> Option<Anomaly> {
+    let name = format!("{} {} at {}", visit.kind, visit.id, visit.begin);
+    let Some(plain @ Visit { error: None, .. }) = plain else {
+        let why = plain
+            .and_then(|it| it.error.as_deref())
+            .unwrap_or("no result");
+        return Some(anomaly(
+            PROOF,
+            "",
+            format!("{name} fails on one machine: {why}"),
+        ));
+    };
+    let mut pairs = visit.responses.iter().zip(&plain.responses);
+    let text = match (pairs.find(|(ours, theirs)| ours != theirs), &visit.error) {
+        (Some((ours, theirs)), _) => format!("{name} got {ours:?}, and on one machine {theirs:?}"),
+        (None, Some(error)) if is_healthy => format!("{name} failed without a fault: {error}"),
+        (None, _) => return None,
+    };
+    Some(anomaly(GUARANTEE, "", text))
+}
+
+fn wrong_effects(site: &Site, is_healthy: bool) -> Vec<Anomaly> {
+    let both = [&site.cluster.effects, &site.plain.effects];
+    let causes = BTreeSet::from_iter(both.into_iter().flat_map(BTreeMap::keys));
+    let judge = |cause: &String| {
+        let [count, plain] = both.map(|it| it.get(cause).copied().unwrap_or(0));
+        let is_wrong = is_healthy && count != plain || cause.starts_with("POST") && count > plain;
+        let text = format!("{cause} sent {count} mails, and on one machine {plain}");
+        is_wrong.then(|| anomaly(GUARANTEE, "", text))
+    };
+    causes.into_iter().filter_map(judge).collect()
+}
+
+fn lost_rows(visit: &Visit, evidence: &Evidence) -> Vec<Anomaly> {
+    let judge = |(db, id): &(String, i64)| {
+        let finals = evidence.finals.get(db).or(evidence.copies.get(db));
+        // `same` reports a final state that cannot be read.
+        let is_kept = finals.is_some_and(|all| {
+            (all.iter().flat_map(|it| &it.content)).all(|it| it.ids.contains(id))
+        });
+        let text = format!(
+            "{} {} was shown row {id}, and it is lost",
+            visit.kind, visit.id
+        );
+        (!is_kept).then(|| anomaly("shown", db, text))
+    };
+    visit.rows.iter().filter_map(judge).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::checker::tests::{evidence, holding};
+
+    /// Changes a good run with one visit before healing and one after it. Returns the violated
+    /// guarantees without faults, and with them.
+    fn verdicts(change: impl Fn(&mut Site)) -> [String; 2] {
+        let visit = |id: i64| Visit {
+            kind: "note",
+            id,
+            begin: id.unsigned_abs(),
+            responses: vec!["saved".into(), "found".into()],
+            rows: [("a.db".into(), 1)].into(),
+            replica_count: 1,
+            ..Visit::default()
+        };
+        let visits = Visits {
+            all: vec![visit(1), visit(2)],
+            effects: [("POST /a".into(), 1), ("GET /b".into(), 1)].into(),
+        };
+        [true, false].map(|is_healthy| {
+            let mut run = evidence(Vec::new(), vec![holding(&[1, 2]), holding(&[1])]);
+            (run.healed, run.faults.is_healthy) = (2, is_healthy);
+            change(run.watched.receipts.site.insert(Site {
+                cluster: visits.clone(),
+                plain: visits.clone(),
+                replica_write_count: 1,
+            }));
+            Vec::from_iter(site(&run).iter().map(|it| it.guarantee)).join(", ")
+        })
+    }
+
+    fn fail(visit: &mut Visit) {
+        visit.error = visit.responses.pop();
+    }
+
+    #[test]
+    fn a_site_that_behaves_as_one_machine_is_accepted() {
+        assert_eq!(verdicts(|_| {}), ["", ""]);
+    }
+
+    #[test]
+    fn only_a_fault_excuses_a_failed_request() {
+        assert_eq!(verdicts(|it| fail(&mut it.cluster.all[0])), [GUARANTEE, ""]);
+    }
+
+    #[test]
+    fn no_fault_excuses_a_wrong_response() {
+        let found = verdicts(|it| it.cluster.all[0].responses[1] = "missing".into());
+        assert_eq!(found, [GUARANTEE; 2]);
+    }
+
+    #[test]
+    fn a_fault_excuses_the_second_mail_of_a_get_but_not_of_a_post() {
+        for (cause, count, with_faults) in [
+            ("POST /a", 2, GUARANTEE),
+            ("POST /unasked", 1, GUARANTEE),
+            ("POST /a", 0, ""),
+            ("GET /b", 2, ""),
+        ] {
+            let found = verdicts(|it| it.cluster.effects.extend([(cause.into(), count)]));
+            assert_eq!(found, [GUARANTEE, with_faults], "{cause} {count}");
+        }
+    }
+
+    #[test]
+    fn a_shown_row_must_be_on_every_node() {
+        for (db, id) in [("a.db", 2), ("gone.db", 1)] {
+            let found = verdicts(|it| it.cluster.all[0].rows.extend([(db.into(), id)]));
+            assert_eq!(found, ["shown"; 2]);
+        }
+    }
+
+    #[test]
+    fn each_kind_of_visit_must_succeed_on_each_node_after_healing() {
+        assert_eq!(verdicts(|it| fail(&mut it.cluster.all[1]))[1], "alive");
+        assert_eq!(verdicts(|it| it.cluster.all[0].node = 1)[1], "alive");
+        assert_eq!(verdicts(|it| it.cluster.all[0].kind = "chat")[1], "alive");
+    }
+
+    #[test]
+    fn a_failing_oracle_or_idle_replicas_prove_nothing() {
+        assert_eq!(verdicts(|it| fail(&mut it.plain.all[0])), [PROOF; 2]);
+        assert_eq!(verdicts(|it| it.plain.all.truncate(1)), [PROOF; 2]);
+        assert_eq!(verdicts(|it| it.replica_write_count = 0), [PROOF, ""]);
+        let idle = |it: &mut Site| {
+            it.cluster
+                .all
+                .iter_mut()
+                .for_each(|it| it.replica_count = 0)
+        };
+        assert_eq!(verdicts(idle), [PROOF; 2]);
+    }
+}

@@ -1,0 +1,78 @@
+//! One plain machine: the same processes in an ordinary directory, without litefs.
+
+use std::fs;
+use std::path::Path;
+use std::process::{Child, Command};
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
+
+use anyhow::{Result, ensure};
+use wan::Namespace;
+
+use super::visits::{self, KINDS};
+use super::{OUTSIDE, outside, outside_dir};
+use crate::checker::{Visit, Visits};
+use crate::cluster::READY;
+use crate::http::{PROXY_PORT, Setup};
+use crate::os;
+
+/// So many visits run at the same time.
+const VISITOR_COUNT: usize = 12;
+
+/// A process that ends when this is dropped.
+struct Running(Child);
+
+impl Drop for Running {
+    fn drop(&mut self) {
+        let _ = self.0.kill();
+        let _ = self.0.wait();
+    }
+}
+
+/// Starts the application in `dir`, and makes the same visits there.
+pub(super) fn repeat(visits: &[Visit], dir: &Path, setup: &Setup) -> Result<Visits> {
+    let (net, suite, outside) = (
+        Namespace::new()?,
+        std::env::current_exe()?,
+        outside_dir(dir),
+    );
+    net.run("ip link set lo up")?;
+    fs::create_dir_all(&outside)?;
+    let process = |args: &[&str]| -> Command {
+        let mut command = net.command(&suite);
+        command.arg("site").args(args).current_dir(dir);
+        os::die_with_us(command.env(OUTSIDE, &outside));
+        command
+    };
+    os::run(&mut process(&["migrate"]))?;
+    let _worker = Running(process(&["work"]).spawn()?);
+    let _server = Running(process(&["serve", &PROXY_PORT.to_string()]).spawn()?);
+    let setup = Setup {
+        addresses: Arc::new(Mutex::new(vec!["127.0.0.1".to_owned()])),
+        node_count: 1,
+        events: Arc::default(),
+        ..setup.clone()
+    };
+    let all = net.inside(|| make_all(visits, &setup))?;
+    let effects = outside::effects(&outside)?;
+    Ok(Visits { all, effects })
+}
+
+fn make_all(visits: &[Visit], setup: &Setup) -> Result<Vec<Visit>> {
+    let began = Instant::now();
+    while setup.connect(0).is_err() {
+        ensure!(began.elapsed() < READY, "the plain machine does not listen");
+        std::thread::sleep(Duration::from_millis(20));
+    }
+    let make = |visit: &Visit| {
+        let kind = KINDS.into_iter().find(|kind| kind.0 == visit.kind)?;
+        Some(visits::make(setup, kind, visit.id, 0))
+    };
+    let shares = visits.chunks(visits.len() / VISITOR_COUNT + 1);
+    Ok(std::thread::scope(|scope| {
+        let threads = shares.map(|it| scope.spawn(|| Vec::from_iter(it.iter().filter_map(make))));
+        // The checker reports the visits that a panic leaves out.
+        let ended = Vec::from_iter(threads).into_iter().flat_map(|it| it.join());
+        ended.flatten().collect()
+    }))
+}

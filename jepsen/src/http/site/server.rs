@@ -1,0 +1,89 @@
+//! The site's web server, with its WebSocket rooms.
+
+use std::io::{BufReader, Write as _};
+use std::net::{TcpListener, TcpStream};
+use std::sync::{Arc, Mutex, PoisonError};
+
+use anyhow::Result;
+
+use super::pages::{Pages, Response};
+use super::tables::{First, is_replica};
+use crate::http::wire::{Message, frame, read_frame};
+
+/// The header of a response that a replica's program has made.
+pub(super) const FROM_REPLICA: &str = "x-from-replica";
+
+struct Server {
+    pages: Pages,
+    /// The open sockets, each with the name of its room.
+    members: Mutex<Vec<(String, Arc<TcpStream>)>>,
+}
+
+/// Serves until a signal ends the process.
+pub(super) fn serve(port: u16) -> Result<()> {
+    let server = Arc::new(Server {
+        pages: Pages::new(),
+        members: Mutex::default(),
+    });
+    for stream in TcpListener::bind(("127.0.0.1", port))?.incoming() {
+        let (server, stream) = (server.clone(), Arc::new(stream?));
+        std::thread::spawn(move || {
+            // A client may leave at any byte.
+            let _ = server.serve(&stream);
+            server.members().retain(|it| !Arc::ptr_eq(&it.1, &stream));
+        });
+    }
+    Ok(())
+}
+
+impl Server {
+    fn members(&self) -> std::sync::MutexGuard<'_, Vec<(String, Arc<TcpStream>)>> {
+        self.members.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn serve(&self, stream: &Arc<TcpStream>) -> Result<()> {
+        stream.set_nodelay(true)?;
+        let (mut from, mut to) = (BufReader::new(&**stream), &**stream);
+        while let Some(request) = Message::read(&mut from)? {
+            let line = request.first.rsplit_once(' ').unwrap_or_default().0;
+            if let Some(room) = line.strip_prefix("GET /rooms/") {
+                self.members().push((room.to_owned(), stream.clone()));
+                to.write_all(
+                    b"HTTP/1.1 101 -\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\r\n",
+                )?;
+                loop {
+                    self.tell_room(room, &read_frame(&mut from)?)?;
+                }
+            }
+            let mut response = self.pages.serve(line, &request).unwrap_or_else(|error| {
+                eprintln!("{line}: {error:#}");
+                Response::new(500, format!("{error:#}"))
+            });
+            if is_replica() {
+                response = response.with(FROM_REPLICA, "yes");
+            }
+            let Response {
+                status,
+                headers,
+                body,
+            } = response;
+            let head = format!(
+                "HTTP/1.1 {status} -\r\n{headers}Content-Length: {}",
+                body.len()
+            );
+            to.write_all(format!("{head}\r\n\r\n{body}").as_bytes())?;
+        }
+        Ok(())
+    }
+
+    /// Stores a message, and sends it to all members of its room.
+    fn tell_room(&self, room: &str, text: &str) -> Result<()> {
+        let stored = self.pages.rows.add(text.parse()?, First::Read);
+        stored.inspect_err(|error| eprintln!("room {room}: {error:#}"))?;
+        for (_, member) in self.members().iter().filter(|it| it.0 == room) {
+            // The member's own thread notices that it has left.
+            let _ = (&**member).write_all(&frame(text));
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,107 @@
+//! The kinds of visits. The requests of a visit depend only on its id.
+
+use anyhow::{Context as _, Result};
+
+use super::browser::Browser;
+use super::pages::{AWAY, READING, SELDOM_WRITING};
+use crate::checker::Visit;
+use crate::dice::Dice;
+use crate::http::Setup;
+
+/// A name, and the steps of a visit with a given id.
+pub(super) type Kind = (&'static str, fn(&mut Browser<'_>, i64) -> Result<()>);
+
+pub(super) const UPLOAD: &str = "upload";
+pub(super) const KINDS: [Kind; 10] = [
+    ("browse", browse),
+    ("note", note),
+    ("cart", cart),
+    ("login", login),
+    ("verify", verify),
+    ("confirm", confirm),
+    ("return", come_back),
+    ("chat", chat),
+    (UPLOAD, upload),
+    ("order", order),
+];
+
+/// Makes one visit, which begins at `node`.
+pub(super) fn make(setup: &Setup, (name, steps): Kind, id: i64, node: usize) -> Visit {
+    let mut browser = Browser::new(setup, name, id, node);
+    let error = steps(&mut browser, id).err().map(|it| format!("{it:#}"));
+    Visit {
+        error,
+        ..browser.visit
+    }
+}
+
+fn browse(browser: &mut Browser<'_>, _: i64) -> Result<()> {
+    let mut paths = READING.iter().chain(&SELDOM_WRITING);
+    paths.try_for_each(|path| browser.ask(&format!("GET {path}")))
+}
+
+fn note(browser: &mut Browser<'_>, id: i64) -> Result<()> {
+    browser.write(&format!("POST /notes/{id}"))?;
+    browser.change_node().ask(&format!("GET /notes/{id}"))
+}
+
+/// A page begins a session in the program's memory, and a slow form needs that session.
+fn cart(browser: &mut Browser<'_>, id: i64) -> Result<()> {
+    browser.ask(&format!("GET /products/{id}"))?;
+    browser.write(&format!("POST /cart/{id}"))?;
+    browser.change_node().ask(&format!("GET /cart/{id}"))
+}
+
+/// A GET redeems a one-time code, and stores a session.
+fn login(browser: &mut Browser<'_>, id: i64) -> Result<()> {
+    browser.write(&format!("GET /callback?code={id}"))?;
+    browser.change_node().ask("GET /me")
+}
+
+/// A slow GET redeems a one-time code, and opens no database.
+fn verify(browser: &mut Browser<'_>, id: i64) -> Result<()> {
+    browser.ask(&format!("GET /verify?code={id}"))
+}
+
+/// A GET always writes.
+fn confirm(browser: &mut Browser<'_>, id: i64) -> Result<()> {
+    browser.write(&format!("GET /confirm/{id}"))?;
+    browser.ask(&format!("GET /notes/{id}"))
+}
+
+/// A page that mostly reads notes the return of a visitor.
+fn come_back(browser: &mut Browser<'_>, id: i64) -> Result<()> {
+    let path = Dice::new(id.unsigned_abs()).one(&SELDOM_WRITING);
+    browser.cookies.insert(AWAY.to_owned(), id.to_string());
+    browser.write(&format!("GET {}", path.unwrap_or_default()))?;
+    browser.change_node().ask(&format!("GET /notes/{id}"))
+}
+
+/// Two sockets enter one room through different nodes.
+fn chat(browser: &mut Browser<'_>, id: i64) -> Result<()> {
+    let room = format!("GET /rooms/{id}");
+    let mut listener = browser.open_socket(&room)?;
+    let mut sender = browser.change_node().open_socket(&room)?;
+    browser.say(&mut sender)?;
+    browser.hear(&mut listener).context("the other member")
+}
+
+fn upload(browser: &mut Browser<'_>, id: i64) -> Result<()> {
+    browser.upload(&format!("POST /pictures/add/{id}"), &picture(id))?;
+    browser
+        .change_node()
+        .ask(&format!("GET /pictures/look/{id}"))
+}
+
+/// Returns the file of an upload. It is ASCII, because the program reads bodies as text.
+pub(super) fn picture(id: i64) -> Vec<u8> {
+    let mut dice = Dice::new(id.unsigned_abs());
+    let len = usize::try_from(dice.between(1000, 100_000)).unwrap_or(0);
+    Vec::from_iter(dice.bytes(len).iter().map(|byte| byte & 0x7f))
+}
+
+/// A form writes to two databases, and the worker completes the order.
+fn order(browser: &mut Browser<'_>, id: i64) -> Result<()> {
+    browser.write(&format!("POST /orders/{id}"))?;
+    browser.reload_until(&format!("GET /orders/{id}"), "found")
+}
