@@ -1,7 +1,7 @@
 /* The least that a FUSE daemon can do for SQLite. No file system on FUSE that keeps SQLite's files
 ** and honours its syncs needs fewer requests, or less work for each.
 **
-** usage: fuse_floor BACKING MOUNTPOINT passthrough|writeback [spin|watch|quorum]     as root; SIGTERM ends it
+** usage: fuse_floor BACKING MOUNTPOINT passthrough|writeback [spin|watch|quorum|locks]     as root; SIGTERM ends it
 ** build: cc -O2 -o fuse_floor fuse_floor.c
 **
 ** It has no library, no lock, no subdirectory and no check of permissions. The kernel may keep all
@@ -9,6 +9,7 @@
 ** With `spin` it never sleeps, so a request does not have to wake it. That takes a whole core.
 ** With `watch` it sees each write to a WAL, as write forwarding needs. With `quorum`, one that ends a
 ** commit also waits for a majority. With synchronous=NORMAL no other call can still fail the commit.
+** With `locks` it is asked for each lock and unlock. It grants all, so only one process may use it.
 */
 #define _GNU_SOURCE
 #include <dirent.h>
@@ -40,7 +41,7 @@ struct open_out { uint64_t fh; uint32_t flags; int32_t backing_id; };
 
 /* A node's number is its descriptor. The kernel's number of the root, 1, is no file's descriptor. */
 static struct { char name[256]; uint64_t lookups; int backing_id; } nodes[MAX_FILES];
-static int device, root, has_passthrough, watches_wal, has_quorum;
+static int device, root, has_passthrough, watches_wal, has_quorum, serves_locks;
 static char request[MAX_WRITE + 4096], data[MAX_WRITE];
 static struct fuse_in_header *const head = (void *)request;
 
@@ -106,6 +107,7 @@ static struct open_out open_file(int fd) {
 static void init(const struct fuse_init_in *in) {
   has_passthrough = has_passthrough && in->flags & FUSE_INIT_EXT && in->flags2 & PASSTHROUGH_IN_FLAGS2;
   uint32_t flags = FUSE_ASYNC_READ | FUSE_BIG_WRITES | FUSE_MAX_PAGES | FUSE_HANDLE_KILLPRIV_V2;
+  if (serves_locks) flags |= FUSE_POSIX_LOCKS;
   struct fuse_init_out out = {
       .major = 7, .minor = 40, .max_readahead = in->max_readahead, .max_write = MAX_WRITE, .max_pages = 256,
       .flags = in->flags & (flags | (has_passthrough ? FUSE_INIT_EXT : FUSE_WRITEBACK_CACHE)),
@@ -146,6 +148,10 @@ static void serve(void *body) {
   case FUSE_READDIR: return list(body);
   case FUSE_GETATTR: return reply_attributes(fd);
   case FUSE_RELEASE: return reply(0, 0, 0);
+  case FUSE_SETLK:
+  case FUSE_SETLKW: return reply(0, 0, 0);
+  case FUSE_GETLK: return reply(0, &(struct fuse_lk_out){.lk.type = F_UNLCK}, sizeof(struct fuse_lk_out));
+  case FUSE_FLUSH: return reply(serves_locks ? 0 : ENOSYS, 0, 0); /* a close ends the locks of its process */
   case FUSE_INTERRUPT: return;
   case FUSE_FORGET: return forget(head->nodeid, ((struct fuse_forget_in *)body)->nlookup);
   case FUSE_BATCH_FORGET: {
@@ -199,12 +205,13 @@ static void serve(void *body) {
 
 int main(int argc, char **argv) {
   if (argc < 4) {
-    fprintf(stderr, "usage: fuse_floor BACKING MOUNTPOINT passthrough|writeback [spin|watch|quorum]\n");
+    fprintf(stderr, "usage: fuse_floor BACKING MOUNTPOINT passthrough|writeback [spin|watch|quorum|locks]\n");
     return 2;
   }
   has_passthrough = !strcmp(argv[3], "passthrough");
   const char *more = argc > 4 ? argv[4] : "";
   if ((has_quorum = !strcmp(more, "quorum"))) start_majority(argv[1]);
+  serves_locks = !strcmp(more, "locks");
   watches_wal = has_quorum || !strcmp(more, "watch");
   if ((root = open(argv[1], O_RDONLY | O_DIRECTORY)) < 0) die(argv[1]);
   if ((device = open("/dev/fuse", O_RDWR | (strcmp(more, "spin") ? 0 : O_NONBLOCK))) < 0) die("/dev/fuse");

@@ -36,7 +36,8 @@ def is_known(name: str) -> bool:
 def has_daemon(name: str) -> bool:
     return bool(
         re.fullmatch(
-            r"(litefs|other)(-off|-forwarding|-blocking)?|floor-(passthrough|writeback)(-spin)?",
+            r"(litefs|other)(-off|-forwarding|-blocking)?"
+            r"|floor-(passthrough|writeback)(-spin|-locks)?",
             name,
         )
     )
@@ -86,8 +87,8 @@ def floor(top: Path, mode: str, env: Mapping[str, str] | None) -> Iterator[Direc
         command = [compiled("fuse_floor"), backing, mount, *mode.split("-")]
         with Process(command, top / "log", env) as process:
             has_passthrough = "passthrough true" in process.read_line()
-            spins = ", spinning" if mode.endswith("spin") else ""
-            title = f"floor ({'with' if has_passthrough else 'no'} passthrough{spins})"
+            more = {"spin": ", spinning", "locks": ", serves locks"}.get(mode.split("-")[-1], "")
+            title = f"floor ({'with' if has_passthrough else 'no'} passthrough{more})"
             yield Directory(mount, title, daemon_pid=process.child.pid)
     finally:
         unmount(mount)

@@ -56,8 +56,8 @@ CONTENDERS = f"""\
 contenders of speed, account and requests:
   plain, litefs, litefs-off (without passthrough), litefs-forwarding and litefs-blocking (the two
   kinds of write forwarding), other, other-off, floor-passthrough and
-  floor-writeback (benches/fuse_floor.c; add -spin for one that never sleeps), and NAME=DIR for a
-  directory that is already there
+  floor-writeback (benches/fuse_floor.c; add -spin for one that never sleeps, or -locks for one that
+  serves locks), and NAME=DIR for a directory that is already there
 contenders of peers:
   {", ".join(systems.SYSTEMS)}
 rows of regions:
