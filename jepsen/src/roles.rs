@@ -11,7 +11,7 @@ use crate::checker::Claim;
 use crate::history::{Micros, now};
 use crate::os;
 
-const EVERY: Duration = Duration::from_millis(100);
+pub(crate) const EVERY: Duration = Duration::from_millis(100);
 const PATIENCE: Duration = Duration::from_millis(400);
 
 /// What a node was, from a moment on.
@@ -45,6 +45,7 @@ pub(crate) fn watch(
     net: &Namespace,
     host: usize,
     port: u16,
+    pause: Duration,
     roles: Roles,
     is_over: Arc<AtomicBool>,
 ) {
@@ -80,7 +81,7 @@ pub(crate) fn watch(
                     claim.end = end;
                 }
             }
-            std::thread::sleep(EVERY);
+            std::thread::sleep(pause);
         }
     });
 }

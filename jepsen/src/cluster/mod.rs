@@ -129,6 +129,8 @@ impl Cluster {
         }
         let delays = Arc::new(Delays::new(settings.nodes));
         let (roles, is_over) = (Roles::default(), Arc::new(AtomicBool::new(false)));
+        // Otherwise these questions would outnumber the requests of the site's visitors.
+        let pause = roles::EVERY * if settings.workload.is_site() { 5 } else { 1 };
         let mut nodes = Vec::new();
         for (host, net) in nets.iter().enumerate() {
             if settings.has_relays {
@@ -141,7 +143,7 @@ impl Cluster {
                 )
                 .context("relay")?;
             }
-            roles::watch(net, host, PORT, roles.clone(), is_over.clone());
+            roles::watch(net, host, PORT, pause, roles.clone(), is_over.clone());
             if host < settings.nodes {
                 let dir = settings.dir.join(format!("n{host}"));
                 fs::create_dir_all(dir.join("mnt"))?;

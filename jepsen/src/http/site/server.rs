@@ -2,41 +2,55 @@
 
 use std::io::{BufReader, Write as _};
 use std::net::{TcpListener, TcpStream};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError, RwLock};
 
 use anyhow::Result;
 
 use super::pages::{Pages, Response};
-use super::tables::{First, is_replica};
+use super::tables::{First, POLL, is_replica};
 use crate::http::wire::{Message, frame, read_frame};
+use crate::interrupt;
 
 /// The header of a response that a replica's program has made.
 pub(super) const FROM_REPLICA: &str = "x-from-replica";
 
 struct Server {
     pages: Pages,
+    /// Each running request holds a read lock.
+    running: RwLock<()>,
     /// The open sockets, each with the name of its room.
     members: Mutex<Vec<(String, Arc<TcpStream>)>>,
 }
 
-/// Serves until a signal ends the process.
+/// Serves until SIGTERM, and then finishes the requests that it has.
 pub(super) fn serve(port: u16) -> Result<()> {
     let server = Arc::new(Server {
         pages: Pages::new(),
+        running: RwLock::default(),
         members: Mutex::default(),
     });
-    for stream in TcpListener::bind(("127.0.0.1", port))?.incoming() {
-        let (server, stream) = (server.clone(), Arc::new(stream?));
-        std::thread::spawn(move || {
-            // A client may leave at any byte.
-            let _ = server.serve(&stream);
-            server.members().retain(|it| !Arc::ptr_eq(&it.1, &stream));
-        });
+    let (listener, accepting) = (TcpListener::bind(("127.0.0.1", port))?, server.clone());
+    interrupt::listen();
+    std::thread::spawn(move || accepting.accept(&listener));
+    while !interrupt::is_asked() {
+        std::thread::sleep(POLL);
     }
-    Ok(())
+    let _finished = server.running.write();
+    std::process::exit(0)
 }
 
 impl Server {
+    fn accept(self: &Arc<Self>, listener: &TcpListener) {
+        for stream in listener.incoming().flatten() {
+            let (server, stream) = (self.clone(), Arc::new(stream));
+            std::thread::spawn(move || {
+                // A client may leave at any byte.
+                let _ = server.serve(&stream);
+                server.members().retain(|it| !Arc::ptr_eq(&it.1, &stream));
+            });
+        }
+    }
+
     fn members(&self) -> std::sync::MutexGuard<'_, Vec<(String, Arc<TcpStream>)>> {
         self.members.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -55,6 +69,7 @@ impl Server {
                     self.tell_room(room, &read_frame(&mut from)?)?;
                 }
             }
+            let _running = self.running.read();
             let mut response = self.pages.serve(line, &request).unwrap_or_else(|error| {
                 eprintln!("{line}: {error:#}");
                 Response::new(500, format!("{error:#}"))

@@ -21,7 +21,7 @@ use crate::workload;
 pub(super) const MAIN: &str = "site-wal.db";
 /// Has the row `ID` for each job, and `-ID` once that is done.
 pub(crate) const JOBS: &str = "jobs.db";
-const POLL: Duration = Duration::from_millis(200);
+pub(super) const POLL: Duration = Duration::from_millis(200);
 
 /// The first statement of a transaction.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
