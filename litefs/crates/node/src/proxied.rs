@@ -16,7 +16,7 @@ use litefs_cluster::primary_programs::PrimaryPrograms;
 use litefs_db::{Db, NodeContext, Published};
 use litefs_net::allowance::Allowance;
 use litefs_proxy::token::Standing;
-use litefs_proxy::{Identity, InFlight, Primary, ProxyNode, Waiting, WriteAttempts};
+use litefs_proxy::{Identity, InFlight, Primary, ProxyNode, Turn, Waiting, WriteAttempts};
 use litefs_write_forwarding::{Borrower, Refusals};
 
 /// How often a request looks whether a majority has confirmed the lease.
@@ -82,13 +82,9 @@ impl ProxyNode for Proxied {
         }
     }
 
-    fn make_writable(
-        &self,
-        m: &hyper::Method,
-        t: &str,
-    ) -> BoxFuture<'_, Option<Box<dyn Send + Sync>>> {
-        let p = self.borrower.prepare(m, t);
-        Box::pin(async { Some(Box::new(p.await) as _) })
+    fn take_turn(&self, method: &hyper::Method, target: &str) -> BoxFuture<'_, Turn> {
+        let prepared = self.borrower.prepare(method, target);
+        Box::pin(async { Box::new(prepared.await) as Turn })
     }
 
     fn cluster_id(&self) -> Option<String> {

@@ -322,7 +322,7 @@ pub(super) struct AnswerBody {
     busy: Option<Busy>,
     _in_flight: Option<InFlight>,
     /// Keeps databases on this node: a program may write until its response ends.
-    pub(super) databases: Option<Box<dyn Send + Sync>>,
+    pub(super) databases: Option<super::port::Turn>,
     pub(super) run: Option<Box<Run>>,
     running: Option<Running>,
     memory: Vec<Part>,

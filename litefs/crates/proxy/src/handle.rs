@@ -556,11 +556,8 @@ impl Proxy {
             && !(inbound.is_endless() && inbound.method.is_safe())
             && self.node.primary() == Primary::Here
         {
-            let turn = self
-                .node
-                .make_writable(&inbound.method, inbound.path.as_str())
-                .await;
-            inbound.keep(turn);
+            let turn = self.node.take_turn(&inbound.method, inbound.path.as_str());
+            inbound.keep(Some(turn.await));
         }
         (self.answer(inbound, token, class, level, leased_epoch)).await
     }

@@ -15,6 +15,7 @@ use super::answer::{Answer, bad_request, say};
 use super::body::{AttemptBody, KEPT_LEN, Pause, RequestBody};
 use super::headers::{self, Hop};
 use super::learning::Routed;
+use super::port::Turn;
 use super::program::Way;
 use super::sessions::Session;
 use super::{cookies, cors, forwarded, grpc, links, rules};
@@ -69,7 +70,7 @@ pub(super) struct Inbound {
     /// The detour by which another node sent the request here.
     pub(super) detour: Option<Detour>,
     /// Keeps the databases that the request is to write on this node.
-    databases: Option<Box<dyn Send + Sync>>,
+    databases: Option<Turn>,
     pub(super) is_grpc: bool,
     session: Session,
     memory: Vec<Part>,
@@ -103,10 +104,7 @@ impl Inbound {
     }
 
     /// Keeps these databases on this node, and returns those that were kept before.
-    pub(super) fn keep(
-        &mut self,
-        databases: Option<Box<dyn Send + Sync>>,
-    ) -> Option<Box<dyn Send + Sync>> {
+    pub(super) fn keep(&mut self, databases: Option<Turn>) -> Option<Turn> {
         std::mem::replace(&mut self.databases, databases)
     }
 

@@ -85,7 +85,7 @@ pub use api::{Waited, check_pos, routes, wait_path};
 pub use confirmed::{Confirmed, confirmed_path};
 pub use handle::Sightings;
 pub use port::{
-    Confirming, Identity, InFlight, Marking, Primary, ProxyNode, Waiting, WriteAttempts,
+    Confirming, Identity, InFlight, Marking, Primary, ProxyNode, Turn, Waiting, WriteAttempts,
 };
 pub use requests::Requests;
 

@@ -4,6 +4,8 @@ use std::future::Future;
 use std::pin::Pin;
 use std::time::Instant;
 
+use futures_util::future::BoxFuture;
+
 use super::token::Standing;
 use litefs_base::illness::{HeldOutput, Illness};
 pub use litefs_base::output::{Confirming, InFlight, Marking};
@@ -44,6 +46,9 @@ pub struct WriteAttempts {
     pub is_outsiders_turn: bool,
 }
 
+/// New loans wait until this is dropped.
+pub type Turn = Box<dyn Send + Sync>;
+
 /// What somebody waits for.
 pub type Waiting = Pin<Box<dyn Future<Output = ()> + Send>>;
 
@@ -59,14 +64,10 @@ pub trait ProxyNode: Send + Sync + 'static {
     fn write_attempts(&self) -> WriteAttempts {
         WriteAttempts::default()
     }
-    /// On the primary: gets lent databases back, and keeps them until the result is dropped. It
-    /// gives up after a few seconds. `only` is the one database that `all` matches, if so.
-    fn make_writable(
-        &self,
-        _m: &hyper::Method,
-        _t: &str,
-    ) -> futures_util::future::BoxFuture<'_, Option<Box<dyn Send + Sync>>> {
-        Box::pin(async { None })
+    /// On the primary: waits a few seconds at most until lent databases are back. `target` is the
+    /// request's path with its query.
+    fn take_turn(&self, _method: &hyper::Method, _target: &str) -> BoxFuture<'_, Turn> {
+        Box::pin(async { Box::new(()) as Turn })
     }
     /// Identity of the cluster, once it is known.
     fn cluster_id(&self) -> Option<String>;
@@ -89,11 +90,11 @@ pub trait ProxyNode: Send + Sync + 'static {
     fn leased_epoch(&self) -> Option<u64>;
     /// Says whether this node has the lease, or needs none. After a sign that the machine was
     /// paused, it waits until a majority confirms the lease, or the lease ends (INV-LEASE-4).
-    fn confirm_lease(&self) -> futures_util::future::BoxFuture<'_, bool> {
+    fn confirm_lease(&self) -> BoxFuture<'_, bool> {
         Box::pin(async { true })
     }
     /// Returns this primary's epoch, if a majority confirms after the call that none is newer.
-    fn confirm_epoch(&self) -> futures_util::future::BoxFuture<'_, Option<u64>> {
+    fn confirm_epoch(&self) -> BoxFuture<'_, Option<u64>> {
         Box::pin(async { None })
     }
     /// Announces a request to the program, if the node waits for it before a handoff or a stop.

@@ -83,6 +83,7 @@ impl Proxy {
             }
             let _ = tokio::time::timeout(RETRY, changed).await;
         }
+        inbound.keep(None);
         inbound.set_may_write(false);
         inbound.routed.why = Why::NoPrimary;
         (!inbound.body.is_whole()).then(body_lost)

@@ -69,7 +69,11 @@ impl Learner {
             _ => return None,
         };
         let report = self.table.lock().report();
-        let path = path_with_query("/v1/routing", "report", &serde_json::to_string(&report).ok()?);
+        let path = path_with_query(
+            "/v1/routing",
+            "report",
+            &serde_json::to_string(&report).ok()?,
+        );
         let answer = nodes.ask(&peer, hyper::Method::POST, &path.parse().ok()?);
         let body = litefs_net::read_body(answer.await.ok()?, MAX_LEN).await;
         let verdicts = serde_json::from_slice(&body.ok()?).ok()?;
