@@ -116,6 +116,8 @@ def with_litefs(litefs: Path, has_tls: bool) -> Iterator[Payers]:
         # Afterwards both programs run, and have the database open.
         for index in (PRIMARY, 1):
             ask_at_pace(connect(site.port(index)), "GET", 1, 0)
+            # The proxy sends a first read to the primary.
+            ask_at_pace(connect(site.ports[site.in_order[index]][1]), "GET", 1, 0)
         pids = [primary, replica, int(output("pgrep", "-fx", program))]
         yield Payers(connect(site.port(PRIMARY)), pids)
 

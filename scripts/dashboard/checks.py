@@ -122,7 +122,9 @@ def the_keyboard_a_small_screen_and_the_dark_theme_work(scene: Scene) -> None:
     page = scene.open(scene.cluster.primary().url, viewport=size, color_scheme="dark")
     expect(part(page, "Verdict")).to_be_visible()
     for key, name in zip(
-        "234561", ("Nodes", "Backup", "Incidents", "Doctor", "Busiest pages", "Regions"), strict=True
+        "234561",
+        ("Nodes", "Backup", "Incidents", "Doctor", "Busiest pages", "Regions"),
+        strict=True,
     ):
         page.keyboard.press(key)
         expect(page.get_by_role("navigation").locator("a").nth(int(key) - 1)).to_have_attribute(

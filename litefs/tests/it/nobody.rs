@@ -63,7 +63,7 @@ fn a_node_without_root_forwards_writes_in_the_slow_way_and_says_so() {
     fs::set_permissions(dir.path(), fs::Permissions::from_mode(0o755)).unwrap();
     fs::copy(env!("CARGO_BIN_EXE_litefs"), dir.path().join("litefs")).unwrap();
     let mut options = options(dir.path());
-    options.keys += "write-forwarding: sqlite\n";
+    options.keys += "write-forwarding: sqlite-immediate\n";
     let primary = Node::primary_with(dir.path(), options.clone());
     let replica = Node::replica_with(dir.path(), "replica", &primary, options);
     sh(&primary, "sqlite3 a.db 'CREATE TABLE t(v)'");

@@ -35,7 +35,8 @@ impl<'a> Browser<'a> {
         Browser {
             setup,
             node,
-            cookies: BTreeMap::new(),
+            // The proxy tells visitors with cookies apart. A seldom write must not differ so.
+            cookies: [("theme".to_owned(), "dark".to_owned())].into(),
             visit: Visit {
                 kind,
                 id,

@@ -241,10 +241,7 @@ impl Desk {
             members_heard_ms_ago: self.members_heard_ms_ago(),
             database_count: pick.map(|_| self.ports.store.matching(|db| db.pos().txid.0 > 0).len()),
             counters: (detail == Detail::Summary).then(|| self.counters()),
-            pages: match detail {
-                Detail::Summary => self.front.busiest_pages(),
-                _ => Vec::new(),
-            },
+            pages: self.own_pages(detail),
         }
     }
 }

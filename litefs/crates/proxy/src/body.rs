@@ -16,7 +16,6 @@ use parking_lot::Mutex;
 use tokio::time::{Instant, Sleep};
 
 use super::hold::{self, Held};
-use super::learning::Run;
 use super::outflow::Outflow;
 use super::port::InFlight;
 use super::requests::Running;
@@ -323,7 +322,8 @@ pub(super) struct AnswerBody {
     _in_flight: Option<InFlight>,
     /// Keeps databases on this node: a program may write until its response ends.
     pub(super) databases: Option<super::port::Turn>,
-    pub(super) run: Option<Box<Run>>,
+    /// The learner watches the request until this is dropped.
+    pub(super) run: Option<Box<dyn Send + Sync>>,
     running: Option<Running>,
     memory: Vec<Part>,
     map_trailers: Option<fn(&HeaderMap) -> HeaderMap>,

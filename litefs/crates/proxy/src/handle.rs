@@ -190,7 +190,13 @@ impl Proxy {
 
     /// Brings the table of pages up to date, and stores it.
     pub(super) async fn share_pages(&self) {
-        let _ = tokio::time::timeout(super::WARM, self.learner.share(&self.nodes)).await;
+        let exchange = self.learner.share(|url, path| async move {
+            let peer = self.nodes.peer(&url)?;
+            (self.nodes.ask(&peer, Method::POST, &path.parse().ok()?))
+                .await
+                .ok()
+        });
+        let _ = tokio::time::timeout(super::WARM, exchange).await;
         self.learner.store();
     }
 
@@ -697,8 +703,8 @@ impl Proxy {
                     }
                     broken += 1;
                     // On the primary, the commits of other requests would rule out every retry.
-                    let may_write = inbound.may_write() || self.node.leased_epoch().is_none();
-                    if !(inbound.is_safe() || inbound.may_write() && inbound.upgrade.is_none())
+                    let may_write = self.node.leased_epoch().is_none();
+                    if !inbound.is_safe()
                         || may_write && self.has_committed_since(commit_count).await
                         || broken >= SAFE_TRIES
                         || !inbound.body.is_whole()

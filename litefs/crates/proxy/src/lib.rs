@@ -258,6 +258,7 @@ async fn keep_trunks(nodes: Weak<Nodes>, node: Arc<dyn ProxyNode>) {
 async fn keep_warm(proxy: Weak<Proxy>, node: Arc<dyn ProxyNode>) {
     loop {
         let changed = node.primary_changed();
+        let began = tokio::time::Instant::now();
         let Some(proxy) = proxy.upgrade() else {
             return;
         };
@@ -265,8 +266,9 @@ async fn keep_warm(proxy: Weak<Proxy>, node: Arc<dyn ProxyNode>) {
         let is_due = proxy.learner.sharing.is_due.clone();
         drop(proxy);
         tokio::select! {
-            _ = tokio::time::timeout(if is_heard { WARM } else { SILENT }, changed) => {}
-            () = is_due.notified() => {}
-        }
+                    _ = tokio::time::timeout(if is_heard { WARM } else { SILENT }, changed) => {}
+                    // A table that changes at each request is not fetched at each.
+        () = is_due.notified() => tokio::time::sleep_until(began + SILENT / 2).await,
+                }
     }
 }

@@ -60,7 +60,7 @@ litefs dev --regions fra,ams,lhr <../keys >../out &
 started 0
 says '^Ready'
 says 'links +site.db to site.db in the mount'
-prints 'Litefs-Region: lhr|litefs-region: lhr' curl -sfi http://localhost:8082
+eventually prints 'Litefs-Region: lhr|litefs-region: lhr' curl -sfi http://localhost:8082
 curl -sf -X POST http://localhost:8082
 says 'files in media/, such as media/cat.png'
 says 'litefs dev with .--files media.'

@@ -157,7 +157,15 @@ fn an_unknown_read_runs_locally_without_a_primary_and_a_listed_one_always() {
     }
     assert_eq!(get(replica.proxy, "/count", "").body, "primary 3");
     primary.node.kill();
-    assert_eq!(get(replica.proxy, "/count", "").body, "replica 3");
+    // The relay still accepts connections, so the first reads may have reached a program.
+    wait_for("the replica to serve the read", || {
+        let answer = get(replica.proxy, "/count", "");
+        assert!(
+            answer.status == 502 || answer.body == "replica 3",
+            "{answer:?}"
+        );
+        answer.status == 200
+    });
 }
 
 #[test]

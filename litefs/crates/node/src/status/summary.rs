@@ -76,6 +76,13 @@ impl Desk {
         choose(&candidates, text, by_level.into_values())
     }
 
+    pub(super) fn own_pages(&self, detail: Detail) -> Vec<BusyPage> {
+        match detail {
+            Detail::Summary => self.front.busiest_pages(),
+            _ => Vec::new(),
+        }
+    }
+
     pub(super) fn counters(&self) -> Counters {
         let waits = self.election.as_ref().map(|e| e.quorum.waits.totals());
         let (wait_count, wait_us) = waits.unwrap_or_default();

@@ -2,7 +2,7 @@
 //!
 //! `rules` decides, and this module acts. A detour waits for no election and for no program.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use hyper::body::Incoming;
 use hyper::{HeaderMap, Method, Response, StatusCode};
@@ -53,8 +53,13 @@ impl Proxy {
         {
             return Some(answer);
         }
-        inbound.set_may_write(why == Why::Unproven || self.me.forwards_writes);
-        let deadline = inbound.started + TAKEOVER;
+        // Without write forwarding, a read is safe to repeat until one has written.
+        let has_written = || {
+            self.learner.has_refused_write() || !self.observer.sightings().writing_paths.is_empty()
+        };
+        inbound.set_may_write(self.me.forwards_writes || why == Why::Unproven && has_written());
+        // A handoff may first wait that long for a running request.
+        let deadline = inbound.started + 2 * TAKEOVER;
         while inbound.body.is_whole() {
             let changed = self.node.primary_changed();
             // The time without a primary counts as lag. So only a handoff is waited for.
@@ -78,7 +83,7 @@ impl Proxy {
             if answer.is_some() {
                 return answer;
             }
-            if !is_recent || inbound.started.elapsed() >= TAKEOVER {
+            if !is_recent || Instant::now() >= deadline {
                 break;
             }
             let _ = tokio::time::timeout(RETRY, changed).await;
@@ -181,6 +186,7 @@ impl Proxy {
     pub(super) fn forget_home(&self, inbound: &Inbound, answer: &mut Answer) {
         let has_moved = match answer.status() {
             StatusCode::INTERNAL_SERVER_ERROR => !self.me.forwards_writes,
+            _ if inbound.is_endless() && inbound.method.is_safe() => false,
             status => inbound.routed.why.class() == Class::Write && !status.is_server_error(),
         };
         if inbound.session().home.is_some()

@@ -44,7 +44,11 @@ impl Proxy {
         run.note_head(answer.status());
         // The wait for a majority is no part of the run. A program that has stated a length has
         // made its page, but PHP saves a session just before it ends a response without one.
-        answer.body_mut().run = Some(run).filter(|_| is_streamed);
+        answer.body_mut().run = is_streamed.then_some(run as _);
+        if !is_streamed && !is_write {
+            // A slow download must not delay a loan.
+            inbound.keep(None);
+        }
         self.release(inbound, answer, held).await
     }
 

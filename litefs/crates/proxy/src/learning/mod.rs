@@ -92,6 +92,10 @@ impl Learner {
         (table.visit(shapes), table.has_refused_write)
     }
 
+    pub(crate) fn has_refused_write(&self) -> bool {
+        self.table.lock().has_refused_write
+    }
+
     /// Begins to watch a request, just before the program gets it.
     pub(crate) fn begin(self: &Arc<Self>, routed: Routed) -> Box<Run> {
         let start = self.sample();

@@ -56,8 +56,9 @@ pub(crate) struct Shapes {
     pub(super) own_key: u64,
     /// The hash of all that no pattern leaves open.
     frame: u64,
-    /// The hash and the form of each part that a pattern may leave open, without the numbers.
-    parts: Vec<(u64, Form)>,
+    /// The parts that a pattern may leave open, without the numbers. Each has its hash, its form,
+    /// and whether it is in the query.
+    parts: Vec<(u64, Form, bool)>,
 }
 
 fn hash(seed: u64, index: u64, text: &str) -> u64 {
@@ -77,13 +78,13 @@ impl Shapes {
             let form = Form::of(value);
             frame = hash(frame, form as u64, name);
             if !matches!(form, Form::Empty | Form::Number) {
-                parts.push((hash(0, index, value), form));
+                parts.push((hash(0, index, value), form, name != "/"));
             }
         }
         // Of too many parts, the first words are the least likely to be data.
-        parts.sort_by_key(|(_, form)| *form != Form::Word);
+        parts.sort_by_key(|(_, form, _)| *form != Form::Word);
         let fixed = parts.drain(..parts.len().saturating_sub(OPEN_COUNT));
-        let frame = fixed.fold(frame, |frame, (value, _)| hash(frame, value, ""));
+        let frame = fixed.fold(frame, |frame, (value, ..)| hash(frame, value, ""));
         Shapes {
             own_key: hash(frame, 0, url.as_str()),
             frame,
@@ -95,7 +96,7 @@ impl Shapes {
     pub(crate) fn all(&self) -> impl Iterator<Item = Shape> {
         let pattern = |open: u32| {
             let fixed = (self.parts.iter().enumerate()).filter(|(at, _)| open >> at & 1 == 0);
-            let key = fixed.fold(self.frame, |key, (_, (value, _))| hash(key, *value, ""));
+            let key = fixed.fold(self.frame, |key, (_, (value, ..))| hash(key, *value, ""));
             let open = Some(open);
             Shape { key, open }
         };
@@ -103,17 +104,23 @@ impl Shapes {
         std::iter::once(Shape { key, open }).chain((0..1 << self.parts.len()).map(pattern))
     }
 
+    /// Returns the key of the pattern that leaves the numbers and the query's values open.
+    pub(super) fn page_key(&self) -> u64 {
+        let fixed = self.parts.iter().filter(|(.., is_in_query)| !is_in_query);
+        fixed.fold(self.frame, |key, (value, ..)| hash(key, *value, ""))
+    }
+
     /// Adds this URL to the values that a shape has had, as one of 64 bits for each open part.
     /// Returns whether each of those parts has had enough different ones.
     pub(super) fn add_variety(&self, shape: Shape, seen: &mut [u64; OPEN_COUNT]) -> bool {
-        let numbers = [(self.own_key, Form::Number)];
+        let numbers = [(self.own_key, Form::Number, false)];
         let (open, parts) = match shape.open {
             None => return true,
             Some(0) => (1, &numbers[..]),
             Some(open) => (open, &self.parts[..]),
         };
         let mut is_varied = true;
-        for (at, (value, form)) in parts.iter().enumerate() {
+        for (at, (value, form, _)) in parts.iter().enumerate() {
             seen[at] |= 1 << (value % 64);
             is_varied &= open >> at & 1 == 0 || seen[at].count_ones() >= form.needed_variety();
         }

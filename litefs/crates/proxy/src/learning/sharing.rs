@@ -11,7 +11,6 @@ use tokio::sync::Notify;
 
 use super::Learner;
 use super::table::{Report, Table, Verdicts};
-use crate::nodes::Nodes;
 use crate::port::Primary;
 use litefs_api::client::path_with_query;
 use litefs_base::clock::wall_ms;
@@ -61,11 +60,14 @@ impl Learner {
         table.verdicts()
     }
 
-    /// Gets the primary's table, if it differs from this node's.
-    pub(crate) async fn share(&self, nodes: &Nodes) -> Option<()> {
+    /// Gets the primary's table, if it differs from this node's. `post` takes a node's URL and a path.
+    pub(crate) async fn share<F>(&self, post: impl FnOnce(String, String) -> F) -> Option<()>
+    where
+        F: Future<Output = Option<hyper::Response<hyper::body::Incoming>>>,
+    {
         let version = (*self.sharing.of_primary.lock())?;
-        let peer = match self.node.primary() {
-            Primary::At(url) if version != self.version() => nodes.peer(&url)?,
+        let url = match self.node.primary() {
+            Primary::At(url) if version != self.version() => url,
             _ => return None,
         };
         let report = self.table.lock().report();
@@ -74,8 +76,7 @@ impl Learner {
             "report",
             &serde_json::to_string(&report).ok()?,
         );
-        let answer = nodes.ask(&peer, hyper::Method::POST, &path.parse().ok()?);
-        let body = litefs_net::read_body(answer.await.ok()?, MAX_LEN).await;
+        let body = litefs_net::read_body(post(url, path).await?, MAX_LEN).await;
         let verdicts = serde_json::from_slice(&body.ok()?).ok()?;
         self.table.lock().adopt(verdicts, &report, wall_ms());
         Some(())

@@ -190,9 +190,8 @@ impl Table {
         began: Option<Instant>,
         (now, now_ms): (Instant, i64),
     ) {
-        let with_other_ids = || Some(shapes.all().nth(1)?.key);
-        let decider = self.decide(shapes).map(|it| it.0).or_else(with_other_ids);
-        for key in BTreeSet::from_iter(decider.into_iter().chain([shapes.own_key])) {
+        let decider = self.decide(shapes).map_or(shapes.page_key(), |it| it.0);
+        for key in BTreeSet::from([decider, shapes.own_key]) {
             let entry = self.entries.entry(key).or_default();
             match began.filter(|_| entry.is_local) {
                 Some(began) if entry.paid_at > Some(began) => {}
