@@ -487,7 +487,9 @@ mod tests {
     fn confirm_of(node: &Arc<FakeNode>, pattern: &str) -> Arc<Confirm> {
         let nodes = Nodes::new(&litefs_net::Dialer::Plain, &Arc::default());
         let filter = DatabaseFilter::new(vec![pattern.parse().unwrap()]);
-        Arc::new(Confirm::new(Positions::new(node.clone()), nodes, filter, None).or_all())
+        let positions = Positions::new(node.clone());
+        let learner = Learner::new(positions.clone());
+        Arc::new(Confirm::new(positions, nodes, filter, None).for_proxy(learner))
     }
 
     #[tokio::test]

@@ -555,16 +555,6 @@ impl Proxy {
             }
             _ => None,
         };
-        // A transaction that reads first would not wait for a lent database. A detour may have
-        // failed at a write on its replica.
-        if self.me.forwards_writes
-            && (!inbound.is_safe() || inbound.detour.is_some())
-            && !(inbound.is_endless() && inbound.method.is_safe())
-            && self.node.primary() == Primary::Here
-        {
-            let turn = self.node.take_turn(&inbound.method, inbound.path.as_str());
-            inbound.keep(Some(turn.await));
-        }
         (self.answer(inbound, token, class, level, leased_epoch)).await
     }
 
@@ -584,6 +574,16 @@ impl Proxy {
             true => Reason::Primary,
             false => Reason::Current,
         };
+        // A transaction that reads first would not wait for a lent database. Even a local page may
+        // write, and the primary has nowhere to repeat it.
+        if self.me.forwards_writes
+            && !matches!(inbound.routed.why, Why::ListedLocal | Why::Options)
+            && self.node.primary() == Primary::Here
+        {
+            inbound.keep(None);
+            let turn = self.node.take_turn(&inbound.method, inbound.path.as_str());
+            inbound.keep(Some(turn.await));
+        }
         let mut run = self.learner.begin(inbound.routed.clone());
         let mut answer = match self.to_target(inbound, reason).await {
             Local::NotPrimary => return None,

@@ -33,6 +33,9 @@ const IDLE_LEN: usize = 7680;
 /// request goes to the next primary. It is probed at this pace while it has other requests.
 pub(super) const LAST_WORDS: Duration = Duration::from_millis(500);
 
+/// A message has no response, so its handler gets this long before a loan may begin.
+const MESSAGE_TURN: Duration = Duration::from_millis(250);
+
 /// The primary that serves a stream: the node at this URL, or else this one.
 #[derive(Clone)]
 struct Ending(Arc<dyn ProxyNode>, Option<String>);
@@ -119,6 +122,9 @@ async fn relay(
     let (mut from_client, to_client) = tokio::io::split(TokioIo::new(client));
     let (from_server, to_server) = tokio::io::split(TokioIo::new(server));
     let (stop, delivered) = (CancellationToken::new(), CancellationToken::new());
+    let lender = (ending.as_ref())
+        .filter(|Ending(node, url)| url.is_none() && node.identity().forwards_writes)
+        .map(|it| it.0.clone());
     // Closures make these futures in their place. Variables would each keep a second copy.
     let (stop, delivered, claim) = (&stop, &delivered, &claim);
     let down = || async move {
@@ -136,11 +142,11 @@ async fn relay(
         tokio::select! {
             biased;
             () = stop.cancelled() => {}
-            passed = pass_on(&mut from_client, to_server, claim.clone()) => passed?,
+            passed = pass_on(&mut from_client, to_server, claim.clone(), lender) => passed?,
         }
         // A close with unread bytes is a reset, which discards what the client has yet to get.
         tokio::select! {
-            discarded = pass_on(&mut from_client, tokio::io::sink(), None) => discarded,
+            discarded = pass_on(&mut from_client, tokio::io::sink(), None, None) => discarded,
             () = delivered.cancelled().then(|()| tokio::time::sleep(LINGER)) => Ok(()),
         }
     };
@@ -195,6 +201,7 @@ async fn deliver(
 }
 
 /// Writes the client's bytes to the server, until they end or the server takes no more.
+/// A message may write, so on the primary it takes a turn with the loans of `lender` (INV-LOAN-4).
 ///
 /// # Errors
 /// The client's connection is broken.
@@ -202,11 +209,18 @@ async fn pass_on(
     client: &mut (impl AsyncRead + Unpin),
     mut server: impl AsyncWrite + Unpin,
     claim: Option<Arc<Claim>>,
+    lender: Option<Arc<dyn ProxyNode>>,
 ) -> io::Result<()> {
     let mut chunks = read_chunks(client, claim);
-    while let Some(chunk) = chunks.try_next().await?
-        && send(&mut server, &chunk).await.is_ok()
-    {}
+    while let Some(chunk) = chunks.try_next().await? {
+        if let Some(node) = &lender {
+            let turn = node.take_turn(&Method::CONNECT, "").await;
+            tokio::spawn(tokio::time::sleep(MESSAGE_TURN).map(|()| drop(turn)));
+        }
+        if send(&mut server, &chunk).await.is_err() {
+            break;
+        }
+    }
     // The server may have closed already.
     let _ = server.shutdown().await;
     Ok(())

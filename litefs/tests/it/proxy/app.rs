@@ -185,6 +185,9 @@ async fn answer(state: &Arc<State>, request: Request<Incoming>) -> Response<Body
         let _ = state.insert("before the break".into()).await;
         std::panic::resume_unwind(Box::new(()));
     }
+    if request.headers().contains_key("x-hasty") {
+        state.insert_hastily().await;
+    }
     if request.headers().contains_key("x-write") {
         let value = state.requests.load(Ordering::Acquire);
         if let Err(failed) = state.insert(format!("{} {value}", state.name)).await {
@@ -349,13 +352,16 @@ async fn route(
             Ok(response)
         }
         "/ws" | "/ws-here" => {
-            let upgrade = hyper::upgrade::on(&mut request);
+            let (upgrade, state) = (hyper::upgrade::on(&mut request), state.clone());
             tokio::spawn(async move {
                 let Ok(upgraded) = upgrade.await else { return };
                 let mut io = TokioIo::new(upgraded);
                 let _ = io.write_all(name.as_bytes()).await;
                 let mut buf = [0; 1024];
                 while let Ok(n @ 1..) = io.read(&mut buf).await {
+                    if &buf[..n] == b"hasty" {
+                        state.insert_hastily().await;
+                    }
                     if io.write_all(&buf[..n]).await.is_err() {
                         return;
                     }

@@ -218,6 +218,39 @@ fn a_request_waits_on_the_primary_until_a_lent_database_is_back() {
 }
 
 #[test]
+fn a_loan_fails_neither_a_local_page_nor_a_message_on_the_primary() {
+    let dir = testkit::fixture!();
+    // With this kind, a transaction that has read fails during any loan.
+    let (primary, _relay, replica) = pair(
+        dir.path(),
+        &FORWARDING.replace("sqlite", "sqlite-immediate"),
+    );
+    earn(replica.proxy, "/count", "replica");
+    let mut socket = connect(replica.proxy);
+    let mut exchange = |sent: &str, end: &str| {
+        socket.write_all(sent.as_bytes()).unwrap();
+        let (mut got, mut byte) = (Vec::new(), [0]);
+        while !got.ends_with(end.as_bytes()) {
+            socket.read_exact(&mut byte).unwrap();
+            got.extend(byte);
+        }
+    };
+    exchange(
+        "GET /ws-here HTTP/1.1\r\nHost: a\r\nConnection: upgrade\r\nUpgrade: websocket\r\n\r\n",
+        "\r\n\r\nprimary",
+    );
+    let (db, sql) = (replica.node.open("app.db"), "INSERT INTO t(v) VALUES(1)");
+    db.execute(sql, []).unwrap();
+    assert_eq!(
+        get(primary.proxy, "/count", "x-hasty: 1\r\n").body,
+        "primary 3"
+    );
+    db.execute(sql, []).unwrap();
+    exchange("hasty", "hasty");
+    assert_eq!(rows(&primary.node, "SELECT count(*) FROM t"), 5);
+}
+
+#[test]
 fn a_page_that_fails_only_on_a_current_replica_is_named() {
     let dir = testkit::fixture!();
     let (_primary, _relay, replica) = pair(dir.path(), "");

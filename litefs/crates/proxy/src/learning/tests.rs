@@ -274,14 +274,18 @@ fn only_a_busy_page_that_never_had_a_verdict_is_named_as_far() {
 }
 
 #[test]
-fn a_table_of_format_1_is_understood() {
-    let mut pair = Pair::default();
-    pair.read_many("/blog/post-*?page=1");
-    (0..5).for_each(|_| assert!(!pair.read("/")));
-    panic!(
-        "GOLDEN {}",
-        serde_json::to_string(&pair.primary.verdicts()).unwrap()
-    );
+fn a_table_of_format_1_is_understood_and_another_counts_as_empty() {
+    let text = r#"{"format":1,"version":7,"hasRefusedWrite":false,"shapes":[
+        [6818459882447816020,false,true,1,5],[5392826644449985687,true,true,0,0]]}"#;
+    let other = text.replacen('1', "2", 1);
+    for (text, want) in [(text, [Some(false), Some(true)]), (&other, [None, None])] {
+        let mut table = Table::default();
+        table.adopt(serde_json::from_str(text).unwrap(), &Report::default(), 0);
+        assert_eq!(
+            ["/", "/blog/a-post?page=2"].map(|url| table.visit(&shapes(url))),
+            want
+        );
+    }
 }
 
 proptest! {
