@@ -12,7 +12,7 @@ mod tally;
 #[cfg(test)]
 mod tests;
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use hyper::StatusCode;
@@ -39,6 +39,7 @@ pub(crate) struct Learner {
     pub(crate) tally: Mutex<tally::Tally>,
     /// The last read on this replica that met no write, and its end.
     last: Mutex<Option<(Shapes, Instant)>>,
+    first_head_at: OnceLock<Instant>,
     pub(crate) sharing: sharing::Sharing,
 }
 
@@ -75,6 +76,7 @@ impl Learner {
             commits: Mutex::default(),
             tally: Mutex::default(),
             last: Mutex::default(),
+            first_head_at: OnceLock::new(),
             sharing: sharing::Sharing::default(),
         })
     }
@@ -143,7 +145,10 @@ impl Run {
     pub(crate) fn note_head(&mut self, status: StatusCode) {
         let head = self.learner.sample();
         self.head = Some((head, status));
-        self.is_bound |= self.learner.me.forwards_writes && head.at - self.start.at > LONG_POLL;
+        // Servers such as Gunicorn listen before they load the program. That wait is no long poll.
+        let loaded_at = *self.learner.first_head_at.get_or_init(|| head.at);
+        let waited = head.at - self.start.at.max(loaded_at);
+        self.is_bound |= self.learner.me.forwards_writes && waited > LONG_POLL;
         if self.routed.why == Why::Method && status < StatusCode::BAD_REQUEST {
             (self.learner.commits.lock()).note_write(&self.routed.name, self.start, head);
         }
