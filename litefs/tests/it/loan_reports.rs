@@ -1,4 +1,4 @@
-//! What a cluster says of loans that block others, and of writes that fail.
+//! A cluster reports loans that block others, and writes that fail.
 
 use std::time::{Duration, Instant};
 

@@ -100,7 +100,7 @@ impl Why {
     }
 }
 
-/// What a request is promised.
+/// The guarantee that a request gets.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Class {
     /// It sees data that is current enough.
@@ -163,7 +163,7 @@ pub(super) struct Answered {
     pub(super) has_committed: bool,
 }
 
-/// What becomes of a replica's response.
+/// The proxy's next step after a replica's response.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum After {
     Deliver,

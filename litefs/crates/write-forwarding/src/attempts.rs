@@ -41,7 +41,7 @@ struct Series {
     ask_at: Instant,
 }
 
-/// What has become of a thread's last attempt.
+/// The outcome of a thread's last attempt.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Outcome {
     Refused,

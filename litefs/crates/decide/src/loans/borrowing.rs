@@ -42,7 +42,7 @@ pub enum Purpose {
     HaltLock,
 }
 
-/// What the writers on this node do with the database.
+/// The use that this node's writers make of the database.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Writers {
     Idle,

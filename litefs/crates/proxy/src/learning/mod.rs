@@ -26,7 +26,7 @@ use crate::positions::Positions;
 use crate::rules::{Place, Why};
 use litefs_base::clock::wall_ms;
 
-/// A response that takes so long to begin is taken for a long poll. It gains nothing from a replica.
+/// A response that takes so long to begin counts as a long poll. It gains nothing from a replica.
 const LONG_POLL: Duration = Duration::from_secs(5);
 
 /// Its locks are leaf locks.

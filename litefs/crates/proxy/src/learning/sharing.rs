@@ -1,7 +1,7 @@
 //! Gives all nodes the primary's table of pages, and keeps it through a restart.
 //!
-//! The primary names its table's version in the responses that a replica gets anyway. A replica with
-//! another version sends its report, and gets the verdicts. A lost table costs only time.
+//! The primary names its table's version in the responses that a replica gets anyway. A replica
+//! with another version sends its report, and gets the verdicts. A lost table costs only time.
 
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};

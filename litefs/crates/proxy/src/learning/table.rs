@@ -38,7 +38,7 @@ pub(super) const MAX_OTHER_COUNT: usize = 2048;
 const REPORTED_COUNT: usize = 64;
 pub(super) const FORMAT_VERSION: u32 = 1;
 
-/// What one run on the primary has shown.
+/// The evidence of one run on the primary.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Outcome {
     /// Nothing was committed.
@@ -108,7 +108,7 @@ pub(crate) struct Verdicts {
     shapes: Vec<(u64, bool, bool, u8, i64)>,
 }
 
-/// What a replica has seen since its last report.
+/// A replica's demotions and local runs since its last report.
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub(crate) struct Report {
