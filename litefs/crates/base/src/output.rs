@@ -10,3 +10,12 @@ pub type Marking = BoxFuture<'static, Confirming>;
 
 /// Counts a request as being in the program, until it is dropped.
 pub type InFlight = std::sync::Arc<dyn Send + Sync>;
+
+/// The latest attempts of the proxy's program to write the databases of `proxy.db` on a replica.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct WriteAttempts {
+    /// When a thread last began to ask for a write lock.
+    pub began_at: Option<std::time::Instant>,
+    /// Another program was the last to ask for a lock, so the commits on this node are its own.
+    pub is_outsiders_turn: bool,
+}

@@ -75,11 +75,7 @@ impl ProxyNode for Proxied {
     }
 
     fn write_attempts(&self) -> WriteAttempts {
-        let latest = self.refusals.latest();
-        WriteAttempts {
-            began_at: latest.began_at,
-            is_outsiders_turn: latest.is_outsiders_turn,
-        }
+        self.refusals.latest()
     }
 
     fn take_turn(&self, method: &hyper::Method, target: &str) -> BoxFuture<'_, Turn> {

@@ -102,14 +102,10 @@ async fn positions_route(
     Query(query): Query<PositionsQuery>,
 ) -> Result<Json<PositionsReply>, NodeError> {
     let list = query.db.unwrap_or_default();
-    let bad = || NodeError::BadParameter {
-        name: "db",
-        why: format!(
-            "{:?} is not a list of database names",
-            list.chars().take(80).collect::<String>()
-        ),
-    };
-    let filter = freshness::parse_filter(&list).ok_or_else(bad)?;
+    let filter = freshness::parse_filter(&list).ok_or_else(|| {
+        let start: String = list.chars().take(80).collect();
+        bad("db", format!("{start:?} is not a list of database names"))
+    })?;
     let only = match filter.patterns() {
         [name] if !name.as_str().contains(['*', '?']) => name.as_str().parse().ok(),
         _ => None,
@@ -138,8 +134,8 @@ async fn pages_route(
     Query(query): Query<PagesQuery>,
 ) -> Result<Json<Verdicts>, NodeError> {
     let report = serde_json::from_str::<Report>(&required(query.report, "report")?);
-    let report = report.map_err(|error| bad("report", error.to_string()))?;
-    let no_proxy = || bad("report", "this node has no proxy".into());
+    let report = report.map_err(|error| bad("report", error))?;
+    let no_proxy = || bad("report", "this node has no proxy");
     Ok(Json(desk.learner.ok_or_else(no_proxy)?.hear(&report)))
 }
 
@@ -189,7 +185,7 @@ async fn wait(
         None => DEFAULT_TIMEOUT,
         Some(text) => {
             let parsed = text.parse::<GoDuration>();
-            let parsed = parsed.map_err(|e| bad("timeout", e.to_string()))?;
+            let parsed = parsed.map_err(|e| bad("timeout", e))?;
             parsed.positive().unwrap_or_default().min(MAX_TIMEOUT)
         }
     };
@@ -198,23 +194,15 @@ async fn wait(
         .filter(|text| !text.is_empty() || desk.positions.node.is_gating());
     if query.confirmed {
         if query.pos.is_some() || query.consistency.is_some() {
-            return Err(bad(
-                "confirmed",
-                "it cannot be combined with pos or consistency".into(),
-            ));
+            let why = "it cannot be combined with pos or consistency";
+            return Err(bad("confirmed", why));
         }
-        let history = history.map(|text| {
-            text.parse().map_err(|_| {
-                bad(
-                    "history",
-                    "it is not a number: pass that of the header Litefs-History".into(),
-                )
-            })
-        });
+        let why = "it is not a number: pass that of the header Litefs-History";
+        let history = history.map(|text| text.parse().map_err(|_| bad("history", why)));
         return confirmed::wait(&*desk.positions.node, history.transpose()?, timeout).await;
     }
     if history.is_some() {
-        return Err(bad("history", "it needs confirmed=true".into()));
+        return Err(bad("history", "it needs confirmed=true"));
     }
     let db: DbName = required(query.db, "db")?.parse()?;
     let goal = goal(&db, query.pos.as_deref(), query.consistency.as_deref())?;
@@ -245,7 +233,8 @@ async fn wait(
     Ok((StatusCode::GATEWAY_TIMEOUT, Json(body)).into_response())
 }
 
-fn bad(name: &'static str, why: String) -> NodeError {
+fn bad(name: &'static str, why: impl std::fmt::Display) -> NodeError {
+    let why = why.to_string();
     NodeError::BadParameter { name, why }
 }
 
@@ -257,24 +246,20 @@ enum Goal {
 fn goal(db: &DbName, pos: Option<&str>, consistency: Option<&str>) -> Result<Goal, NodeError> {
     let given = |text: Option<&str>| text.filter(|text| !text.is_empty()).map(str::to_owned);
     match (given(pos), given(consistency)) {
-        (Some(_), Some(_)) => Err(bad("consistency", "it cannot be combined with pos".into())),
+        (Some(_), Some(_)) => Err(bad("consistency", "it cannot be combined with pos")),
         (None, None) => Err(NodeError::MissingParameter("pos")),
         (Some(text), None) => {
-            let token =
-                Token::parse(text.trim(), Some(db)).map_err(|e| bad("pos", e.to_string()))?;
+            let token = Token::parse(text.trim(), Some(db)).map_err(|e| bad("pos", e))?;
             match token.get(db) {
                 _ if token.rest.is_some() => Ok(Goal::Level(Consistency::Strong)),
                 Some(seen) => Ok(Goal::Seen(Token::of(db.clone(), *seen))),
                 None => Err(bad("pos", format!("it has no position for {db}"))),
             }
         }
-        (None, Some(text)) => match text
-            .parse()
-            .map_err(|e: litefs_config::ConsistencyError| bad("consistency", e.to_string()))?
-        {
+        (None, Some(text)) => match text.parse().map_err(|e| bad("consistency", e))? {
             Consistency::Session => Err(bad(
                 "consistency",
-                "session needs the client's position: give it as pos".into(),
+                "session needs the client's position: give it as pos",
             )),
             level => Ok(Goal::Level(level)),
         },

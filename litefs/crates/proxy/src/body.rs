@@ -1,7 +1,6 @@
 //! Streams bodies chunk by chunk. Only the first 128 KiB of a request are buffered, for a retry.
 
 use std::error::Error;
-use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
@@ -31,6 +30,15 @@ const LEAST_KEPT_LEN: usize = 64;
 const STEP_LEN: usize = 2 << 10;
 
 pub(super) type BodyError = Box<dyn Error + Send + Sync>;
+pub(super) type Polled = Poll<Option<Result<Frame<Bytes>, BodyError>>>;
+
+fn failed(error: impl Into<BodyError>) -> Polled {
+    Poll::Ready(Some(Err(error.into())))
+}
+
+fn is_over(deadline: &mut Option<Pin<Box<Sleep>>>, cx: &mut Context<'_>) -> bool {
+    (deadline.as_mut()).is_some_and(|at| at.as_mut().poll(cx).is_ready())
+}
 
 /// The body of a request: given to one attempt after the other, for as long as nothing of it is
 /// lost.
@@ -177,25 +185,14 @@ pub(super) struct Pause {
     pub(super) opened: Pin<Box<dyn Future<Output = ()> + Send>>,
 }
 
-/// The body of one attempt.
+/// The body of one attempt. The default is empty.
+#[derive(Default)]
 pub(super) struct AttemptBody {
     source: Option<Arc<Mutex<Source>>>,
     /// Of what is kept, the next to be sent.
     next: usize,
     left: Option<u64>,
     pause: Option<Pause>,
-}
-
-impl AttemptBody {
-    /// A body without anything in it.
-    pub(super) fn empty() -> AttemptBody {
-        AttemptBody {
-            source: None,
-            next: 0,
-            left: Some(0),
-            pause: None,
-        }
-    }
 }
 
 impl Drop for AttemptBody {
@@ -214,10 +211,7 @@ impl Body for AttemptBody {
     type Data = Bytes;
     type Error = BodyError;
 
-    fn poll_frame(
-        self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
+    fn poll_frame(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Polled {
         let this = self.get_mut();
         let Some(shared) = &this.source else {
             return Poll::Ready(None);
@@ -242,26 +236,20 @@ impl Body for AttemptBody {
             let is_first = this.next == source.kept.len() + 1;
             return Poll::Ready(is_first.then(|| Ok(Frame::trailers(trailers.clone()))));
         }
-        if source
-            .deadline
-            .as_mut()
-            .is_some_and(|at| at.as_mut().poll(cx).is_ready())
-        {
+        if is_over(&mut source.deadline, cx) {
             source.fault = Some(Fault::Late);
-            return Poll::Ready(Some(Err(
-                "the request took too long to arrive (proxy.read-timeout)".into(),
-            )));
+            return failed("the request took too long to arrive (proxy.read-timeout)");
         }
         let Some(next) = ready!(source.poll_client(cx)) else {
             (source.is_spent, source.fault) = (true, Some(Fault::Stalled));
-            return Poll::Ready(Some(Err("the request body has stalled".into())));
+            return failed("the request body has stalled");
         };
         let mut frame = match next {
             Some(Ok(frame)) => frame,
             Some(Err(error)) => {
                 source.is_spent = true;
                 source.fault = Some(Fault::Broken);
-                return Poll::Ready(Some(Err(error.into())));
+                return failed(error);
             }
             None => {
                 source.is_done = true;
@@ -314,9 +302,11 @@ impl Body for AttemptBody {
 pub(super) type Theirs = Either<Incoming, UnsyncBoxBody<Bytes, BodyError>>;
 
 /// The body of an answer.
+#[derive(Default)]
 pub(super) struct AnswerBody {
     kind: Kind,
-    deadline: Option<Pin<Box<Sleep>>>,
+    /// It must have gone out by then.
+    pub(super) deadline: Option<Pin<Box<Sleep>>>,
     /// The connection is in use until this is dropped.
     busy: Option<Busy>,
     _in_flight: Option<InFlight>,
@@ -324,9 +314,11 @@ pub(super) struct AnswerBody {
     pub(super) databases: Option<super::port::Turn>,
     /// The learner watches the request until this is dropped.
     pub(super) run: Option<Box<dyn Send + Sync>>,
-    running: Option<Running>,
+    /// Its request counts as running until it has gone out.
+    pub(super) running: Option<Running>,
     memory: Vec<Part>,
-    map_trailers: Option<fn(&HeaderMap) -> HeaderMap>,
+    /// Rewrites the trailers when they come.
+    pub(super) map_trailers: Option<fn(&HeaderMap) -> HeaderMap>,
     /// The last poll gave a frame, which may still be in hyper's buffer.
     is_unflushed: bool,
 }
@@ -342,13 +334,19 @@ enum Kind {
     Flowing(Outflow<AnswerBody>),
 }
 
+impl Default for Kind {
+    fn default() -> Kind {
+        Kind::Ours(None)
+    }
+}
+
 impl AnswerBody {
     /// What another server sends.
     pub(super) fn theirs(body: Theirs, in_flight: Option<InFlight>) -> AnswerBody {
         AnswerBody {
             kind: Kind::Theirs(body),
             _in_flight: in_flight,
-            ..AnswerBody::ours("")
+            ..AnswerBody::default()
         }
     }
 
@@ -357,15 +355,7 @@ impl AnswerBody {
         let text = text.into();
         AnswerBody {
             kind: Kind::Ours((!text.is_empty()).then_some(text)),
-            _in_flight: None,
-            databases: None,
-            run: None,
-            running: None,
-            memory: Vec::new(),
-            map_trailers: None,
-            deadline: None,
-            busy: None,
-            is_unflushed: false,
+            ..AnswerBody::default()
         }
     }
 
@@ -388,24 +378,6 @@ impl AnswerBody {
         }
     }
 
-    /// Must have gone out by then.
-    pub(super) fn until(mut self, deadline: Option<tokio::time::Instant>) -> AnswerBody {
-        self.deadline = deadline.map(|at| Box::pin(tokio::time::sleep_until(at)));
-        self
-    }
-
-    /// Has the trailers rewritten when they come.
-    pub(super) fn map_trailers(mut self, map: fn(&HeaderMap) -> HeaderMap) -> AnswerBody {
-        self.map_trailers = Some(map);
-        self
-    }
-
-    /// Counts its request as running until it has gone out.
-    pub(super) fn counted(mut self, running: Option<Running>) -> AnswerBody {
-        self.running = running;
-        self
-    }
-
     /// Keeps the memory of its request until it has gone out, or until its client is cut off.
     pub(super) fn keeping(mut self, memory: Vec<Part>) -> AnswerBody {
         let is_short = (self.size_hint().exact()).is_some_and(|len| len <= NARROW_LEN as u64);
@@ -419,7 +391,7 @@ impl AnswerBody {
             None => self,
             Some(claim) => AnswerBody {
                 kind: Kind::Flowing(Outflow::new(self, claim)),
-                ..AnswerBody::ours("")
+                ..AnswerBody::default()
             },
         }
     }
@@ -442,19 +414,10 @@ impl Body for AnswerBody {
     type Data = Bytes;
     type Error = BodyError;
 
-    fn poll_frame(
-        self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
+    fn poll_frame(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Polled {
         let this = self.get_mut();
-        if this
-            .deadline
-            .as_mut()
-            .is_some_and(|at| at.as_mut().poll(cx).is_ready())
-        {
-            return Poll::Ready(Some(Err(
-                "the answer took too long (proxy.write-timeout)".into()
-            )));
+        if is_over(&mut this.deadline, cx) {
+            return failed("the answer took too long (proxy.write-timeout)");
         }
         let polled = match &mut this.kind {
             Kind::Broken(error) => Poll::Ready(error.take().map(Err)),

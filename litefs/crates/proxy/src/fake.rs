@@ -4,12 +4,14 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
+use futures_util::future::BoxFuture;
 use ltx::{Checksum, Pos, Txid};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
-use super::port::{Identity, Primary, ProxyNode, Waiting};
+use super::port::{Identity, InFlight, Primary, ProxyNode, Turn, Waiting, WriteAttempts};
 use super::token::Standing;
+use litefs_base::illness::{HeldOutput, Illness};
 use litefs_base::{ChangeHub, Changes, DatabaseFilter, DbName};
 use litefs_net::allowance::Allowance;
 
@@ -190,5 +192,97 @@ impl ProxyNode for FakeNode {
 
     fn arrivals(&self) -> Changes {
         ChangeHub::new().subscribe()
+    }
+
+    fn write_attempts(&self) -> WriteAttempts {
+        WriteAttempts::default()
+    }
+
+    fn take_turn(&self, _method: &hyper::Method, _target: &str) -> BoxFuture<'_, Turn> {
+        Box::pin(async { Box::new(()) as Turn })
+    }
+
+    fn voter_urls(&self) -> Vec<String> {
+        Vec::new()
+    }
+
+    fn is_taking_over(&self) -> bool {
+        false
+    }
+
+    fn confirm_lease(&self) -> BoxFuture<'_, bool> {
+        Box::pin(async { true })
+    }
+
+    fn confirm_epoch(&self) -> BoxFuture<'_, Option<u64>> {
+        Box::pin(async { None })
+    }
+
+    fn begin_request(&self, _is_write: bool) -> Option<InFlight> {
+        None
+    }
+
+    fn has_caught_up(&self) -> bool {
+        true
+    }
+
+    fn awaits_vote(&self) -> bool {
+        false
+    }
+
+    fn illness(&self) -> Option<Illness> {
+        None
+    }
+
+    fn has_unproven_program(&self) -> bool {
+        false
+    }
+
+    fn held_output(&self) -> Option<HeldOutput> {
+        None
+    }
+
+    fn is_draining(&self) -> bool {
+        false
+    }
+
+    fn newest_visible(&self, db: &DbName) -> Option<Standing> {
+        self.standing(db)
+    }
+
+    fn has_files(&self) -> bool {
+        false
+    }
+
+    fn shows_files(&self, _txid: ltx::Txid) -> bool {
+        true
+    }
+
+    fn is_gating(&self) -> bool {
+        false
+    }
+
+    fn is_gated(&self, _db: &DbName) -> bool {
+        false
+    }
+
+    fn history(&self) -> u64 {
+        0
+    }
+
+    fn uncaptured_at(&self) -> Option<std::time::Instant> {
+        None
+    }
+
+    fn uncaptured(&self) -> Option<DbName> {
+        None
+    }
+
+    fn is_program_outdated(&self) -> bool {
+        false
+    }
+
+    fn snapshot_time(&self) -> std::time::Duration {
+        std::time::Duration::ZERO
     }
 }

@@ -9,22 +9,19 @@ use std::time::{Duration, Instant};
 
 use futures_util::FutureExt as _;
 use futures_util::future::{BoxFuture, Shared};
-use hyper::StatusCode;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Semaphore;
 
 use super::learning::Learner;
-use super::links::SendError;
 use super::moment::Moment;
 use super::nodes::Nodes;
 use super::peer::Peer;
-use super::port::{Primary, ProxyNode, replaced};
+use super::port::{Primary, replaced};
 use super::positions::{List, Positions, Wanted};
 use super::token::{self, Token};
 use litefs_api::client::path_with_query;
 use litefs_base::{DatabaseFilter, DbName};
-use litefs_net::read_body;
 
 /// Route of the node's port.
 const PATH: &str = "/v1/positions";
@@ -35,9 +32,6 @@ const PATIENCE: Duration = Duration::from_secs(2);
 const OVERLAP: u32 = 16;
 /// Answers that this node was not at yet, of which so many are kept, for `bounded`.
 const KEPT: usize = 64;
-/// How often a question is asked again whose connection broke.
-const TRIES: u32 = 3;
-const MAX_ANSWER_LEN: usize = 32 << 20;
 /// The primary's clock may gain one part in so many on this node's.
 const DRIFT: u32 = 100;
 
@@ -65,9 +59,9 @@ impl From<List> for PositionsReply {
     fn from(list: List) -> PositionsReply {
         let texts = (list.token.iter()).map(|(db, seen)| Token::of(db.clone(), *seen).to_text());
         PositionsReply {
-            epoch: list.moment.epoch,
+            epoch: list.moment.map_or(0, |it| it.epoch),
             positions: texts.collect(),
-            moment: Some(list.moment),
+            moment: list.moment,
             list: list.name,
             is_partial: list.is_partial,
             pages: None,
@@ -87,7 +81,7 @@ pub(super) struct Evidence {
 
 impl Evidence {
     /// Completes a list by the one after which it was asked for.
-    fn of(list: Listed, base: Option<Evidence>, asked_at: Instant) -> Option<Evidence> {
+    fn of(list: List, base: Option<Evidence>, asked_at: Instant) -> Option<Evidence> {
         let token = match list.is_partial {
             false => Arc::new(list.token),
             true => {
@@ -109,14 +103,6 @@ impl Evidence {
     }
 }
 
-/// A list as it has arrived. Earlier releases give no moment.
-struct Listed {
-    moment: Option<Moment>,
-    token: Token,
-    name: Option<String>,
-    is_partial: bool,
-}
-
 /// A question. It has a task of its own: a read that stops waiting would close the connection.
 #[derive(Clone)]
 struct Question {
@@ -126,7 +112,6 @@ struct Question {
 
 /// Asks the primary about some databases. Reads that wait at the same time share a question.
 pub(super) struct Confirm {
-    node: Arc<dyn ProxyNode>,
     positions: Arc<Positions>,
     nodes: Arc<Nodes>,
     path: String,
@@ -220,7 +205,6 @@ impl Confirm {
             token::encode(pattern.as_str(), &mut list);
         }
         Confirm {
-            node: positions.node.clone(),
             positions,
             nodes,
             path: path_with_query(PATH, "db", &list),
@@ -270,7 +254,7 @@ impl Confirm {
 
     /// Returns how long a question waits for the one before it.
     fn pace(&self) -> Duration {
-        let round_trip = match self.node.primary() {
+        let round_trip = match self.positions.node.primary() {
             Primary::At(url) => self.nodes.peer(&url).and_then(|peer| peer.round_trip()),
             Primary::Here | Primary::Unknown => None,
         };
@@ -299,18 +283,10 @@ impl Confirm {
     }
 
     /// Gets the positions from whichever node is the primary, also if that changes meanwhile.
-    async fn list(&self, since: Option<&str>) -> Option<Listed> {
+    async fn list(&self, since: Option<&str>) -> Option<List> {
         loop {
-            let url = match self.node.primary() {
-                Primary::Here => {
-                    let own = own(&self.positions, &self.wanted, since).await?;
-                    return Some(Listed {
-                        moment: Some(own.moment),
-                        token: own.token,
-                        name: own.name,
-                        is_partial: own.is_partial,
-                    });
-                }
+            let url = match self.positions.node.primary() {
+                Primary::Here => return own(&self.positions, &self.wanted, since).await,
                 Primary::At(url) => url,
                 Primary::Unknown => return None,
             };
@@ -319,7 +295,7 @@ impl Confirm {
                 listed = tokio::time::timeout(PATIENCE, self.fetch(&peer, since)) => {
                     return listed.inspect_err(|_| self.nodes.probe(&peer)).ok()?;
                 }
-                () = replaced(&*self.node, &url) => {}
+                () = replaced(&*self.positions.node, &url) => {}
             }
         }
     }
@@ -372,34 +348,20 @@ impl Confirm {
         matches!(self.proof.lock().last, Heard::Silence)
     }
 
-    async fn fetch(&self, peer: &Arc<Peer>, since: Option<&str>) -> Option<Listed> {
+    async fn fetch(&self, peer: &Arc<Peer>, since: Option<&str>) -> Option<List> {
         let mut path = self.path.clone();
         if let Some(since) = since {
             path.push_str("&since=");
             token::encode(since, &mut path);
         }
-        let path = path.parse().ok()?;
-        let mut tries = 0;
-        let answer = loop {
-            match self.nodes.ask(peer, hyper::Method::GET, &path).await {
-                Ok(answer) => break answer,
-                // The connection was kept by us alone.
-                Err(SendError::Broken(_)) if tries < TRIES => tries += 1,
-                Err(_) => return None,
-            }
-        };
-        if answer.status() != StatusCode::OK {
-            return None;
-        }
-        let body = read_body(answer, MAX_ANSWER_LEN).await.ok()?;
-        let reply: PositionsReply = serde_json::from_slice(&body).ok()?;
+        let reply: PositionsReply = self.nodes.fetch(peer, hyper::Method::GET, &path).await?;
         (self.learner.iter()).for_each(|it| it.note_version(reply.pages));
         let mut token = Token::default();
         for text in &reply.positions {
             token.merge(Token::parse(text, None).ok()?);
         }
-        token.retain(|db, _| self.wanted.filter.matches(db) || self.node.may_come(db));
-        Some(Listed {
+        token.retain(|db, _| self.wanted.filter.matches(db) || self.positions.node.may_come(db));
+        Some(List {
             moment: reply.moment,
             token,
             name: reply.list,

@@ -28,7 +28,8 @@ pub(super) fn pack(mut answer: Answer) -> Answer {
     }
     answer.headers_mut().remove(CONTENT_LENGTH);
     answer.headers_mut().insert(TRAILER, BETWEEN_NODES.into());
-    answer.map(|body| body.map_trailers(pack_trailers))
+    answer.body_mut().map_trailers = Some(pack_trailers);
+    answer
 }
 
 /// Undoes [`pack`].
@@ -37,7 +38,8 @@ pub(super) fn unpack(mut answer: Answer) -> Answer {
         return answer;
     }
     answer.headers_mut().remove(TRAILER);
-    answer.map(|body| body.map_trailers(unpack_trailers))
+    answer.body_mut().map_trailers = Some(unpack_trailers);
+    answer
 }
 
 fn pack_trailers(trailers: &HeaderMap) -> HeaderMap {

@@ -38,6 +38,7 @@ use std::time::{Duration, Instant};
 use hyper::body::Incoming;
 use hyper::header::{CONTENT_TYPE, HeaderValue};
 use hyper::{Method, Request, Response, StatusCode};
+use tokio::time::timeout_at;
 
 use self::current::Current;
 pub use self::sightings::Sightings;
@@ -62,6 +63,7 @@ use super::positions::Positions;
 use super::program::Program;
 use super::recent::{Newest, Recent};
 use super::rules::{self, Asked, Class, Place, Why};
+use super::sessions::Session;
 use super::token::Token;
 use super::{cookies, cors, grpc, requests, sessions, spans, upgrade};
 use litefs_base::DbName;
@@ -94,7 +96,7 @@ pub(super) struct Proxy {
     recent: Recent,
     confirm: Arc<Confirm>,
     program: Program,
-    nodes: Arc<Nodes>,
+    pub(super) nodes: Arc<Nodes>,
     health: Health,
     pub(super) requests: requests::Counter,
     pub(super) pages: pages::Pages,
@@ -133,16 +135,6 @@ enum Reason {
     Primary,
 }
 
-/// What is answered.
-enum Kind {
-    Write,
-    Read {
-        /// Where this node was when an `eventual` read began. Such a read gets a cookie only if the
-        /// node has moved since. The client of any other read is to find on any node what it saw.
-        before: Option<Token>,
-    },
-}
-
 impl Proxy {
     pub(super) fn new(
         config: config::Proxy,
@@ -154,7 +146,7 @@ impl Proxy {
         Proxy {
             node: positions.node.clone(),
             me: positions.node.identity(),
-            observer: sightings::Observer::new(positions.node.clone(), config.only.clone()),
+            observer: sightings::Observer::default(),
             recent: Recent::new(positions.node.clone(), config.databases.clone()),
             confirm: Arc::new(
                 Confirm::new(
@@ -188,18 +180,6 @@ impl Proxy {
         self.node.primary() == Primary::Here || self.confirm.ask(Instant::now()).await.is_some()
     }
 
-    /// Brings the table of pages up to date, and stores it.
-    pub(super) async fn share_pages(&self) {
-        let exchange = self.learner.share(|url, path| async move {
-            let peer = self.nodes.peer(&url)?;
-            (self.nodes.ask(&peer, Method::POST, &path.parse().ok()?))
-                .await
-                .ok()
-        });
-        let _ = tokio::time::timeout(super::WARM, exchange).await;
-        self.learner.store();
-    }
-
     /// Answers a client.
     pub(super) async fn serve(
         self: Arc<Self>,
@@ -222,17 +202,11 @@ impl Proxy {
         let mut answer = match why {
             _ if !has_memory => no_memory(),
             Why::Passthrough => self.pass_through(&mut inbound).await,
-            Why::Health => {
-                let (node, query) = (&*self.node, inbound.path.query());
-                let health = &self.health;
-                Box::pin(health.answer(&self.config, node, self.progress(), query)).await
-            }
-            _ => match self.wishes(&mut inbound).await {
-                Ok((token, level)) if why.place() == Place::Primary => {
-                    self.forward(&mut inbound, token, why.class(), level).await
-                }
-                Ok((token, level)) => self.read(&mut inbound, token, level).await,
-                Err(answer) => *answer,
+            Why::Health => Box::pin(self.check().answer(inbound.path.query())).await,
+            _ => match self.read_wishes(&mut inbound).await {
+                Ok(()) if why.place() == Place::Primary => self.forward(&mut inbound).await,
+                Ok(()) => self.read(&mut inbound).await,
+                Err(why) => bad_request(&why),
             },
         };
         self.forget_home(&inbound, &mut answer);
@@ -250,10 +224,8 @@ impl Proxy {
             // A balancer of connections can send the client elsewhere only with a new connection.
             answer = as_last(answer);
         }
-        self.deliver(
-            &mut inbound,
-            answer.map(|body| body.counted(running.flatten())),
-        )
+        answer.body_mut().running = running.flatten();
+        self.deliver(&mut inbound, answer)
     }
 
     /// Answers a node, if this one is the primary or the home of the session.
@@ -270,11 +242,10 @@ impl Proxy {
         }
         spans::begin(&mut inbound);
         let running = self.requests.run(inbound.is_endless());
-        let (token, level) = match self.wishes(&mut inbound).await {
-            Ok(wishes) => wishes,
-            Err(answer) => return *answer,
-        };
-        let class = self.route(&mut inbound, true).class();
+        if let Err(why) = self.read_wishes(&mut inbound).await {
+            return bad_request(&why);
+        }
+        self.route(&mut inbound, true);
         while self.node.primary() != Primary::Here
             && self.node.is_taking_over()
             && inbound.started.elapsed() < TAKEOVER
@@ -286,12 +257,13 @@ impl Proxy {
         let commit_count = self.node.commit_count();
         // The sessions of a draining node move to the primary, as they would after its stop.
         let answer = if is_for_home && !self.node.is_draining() {
-            match self.make_current(inbound.started, &token, level).await {
-                Current::Yes => self.answer(&mut inbound, &token, class, level, None).await,
+            let (token, level) = (&inbound.token, inbound.level);
+            match self.make_current(inbound.started, token, level).await {
+                Current::Yes => self.answer(&mut inbound, None).await,
                 _ => None,
             }
         } else {
-            (self.answer_as_primary(&mut inbound, &token, class, level, deadline)).await
+            self.answer_as_primary(&mut inbound, deadline).await
         };
         let mut answer = answer.unwrap_or_else(|| Refusal::NotPrimary.answer());
         answer.headers_mut().extend(match inbound.detour {
@@ -302,7 +274,7 @@ impl Proxy {
             _ => None,
         });
         self.requests.note_own(&answer);
-        let answer = answer.map(|body| body.counted(running));
+        answer.body_mut().running = running;
         match inbound.is_grpc {
             true => self.deliver(&mut inbound, grpc::pack(answer)),
             false => self.deliver(&mut inbound, answer),
@@ -311,7 +283,7 @@ impl Proxy {
 
     /// Decides where a request runs, and notes that in it.
     fn route(&self, inbound: &mut Inbound, is_forwarded: bool) -> Why {
-        inbound.read_session(&self.config.routing.session_cookies);
+        inbound.session = Session::of(&inbound.headers, &self.config.routing.session_cookies);
         let (method, url) = (&inbound.method, &inbound.path);
         let shapes = matches!(*method, Method::GET | Method::HEAD)
             .then(|| Shapes::of(url, sessions::has_credentials(&inbound.headers)));
@@ -320,7 +292,7 @@ impl Proxy {
         let asked = Asked {
             method,
             path: url.path(),
-            session: inbound.session(),
+            session: inbound.session,
             is_forwarded,
             is_endless: inbound.is_endless(),
             is_paired: sessions::is_paired(url, &inbound.headers),
@@ -358,10 +330,10 @@ impl Proxy {
             // hyper closes a connection with an unread body. A next request on it would be lost.
             answer = as_last(answer);
         }
-        let databases = inbound.keep(None);
-        answer.body_mut().databases = databases.filter(|_| !inbound.is_endless());
+        answer.body_mut().databases = inbound.databases.take().filter(|_| !inbound.is_endless());
         let deadline = (self.config.timeouts.write).map(|limit| (inbound.started + limit).into());
-        answer.map(|body| (body.until(deadline)).keeping(std::mem::take(inbound.memory())))
+        answer.body_mut().deadline = deadline.map(|at| Box::pin(tokio::time::sleep_until(at)));
+        answer.map(|body| body.keeping(std::mem::take(&mut inbound.memory)))
     }
 
     /// Names this node in a response that it served, if the operator wants that.
@@ -382,8 +354,8 @@ impl Proxy {
         }
     }
 
-    /// What the client has seen, and what it wants to be promised.
-    async fn wishes(&self, inbound: &mut Inbound) -> Result<(Token, Consistency), Box<Answer>> {
+    /// Notes what the client has seen, and which consistency it wants.
+    async fn read_wishes(&self, inbound: &mut Inbound) -> Result<(), String> {
         let only = self.config.only.as_ref();
         let (mut token, mut cookie_level) = (Token::default(), None);
         // A cookie is a browser's, whose user cannot help what is in it.
@@ -396,13 +368,8 @@ impl Proxy {
             }
         }
         for value in inbound.headers.get_all(POSITION) {
-            let text = value.to_str().unwrap_or("?");
-            match Token::parse(text, only) {
-                Ok(seen) => token.merge(seen),
-                Err(error) => {
-                    return Err(Box::new(bad_request(&format!("Litefs-Position: {error}"))));
-                }
-            }
+            let seen = Token::parse(value.to_str().unwrap_or("?"), only);
+            token.merge(seen.map_err(|error| format!("Litefs-Position: {error}"))?);
         }
         // Databases that are no business of this proxy's can make nobody wait.
         token.retain(|db, _| match only {
@@ -410,21 +377,17 @@ impl Proxy {
             Some(only) => db == only,
             None => self.config.databases.matches(db),
         });
-        let level = match inbound.headers.get(CONSISTENCY) {
-            Some(value) => match value.to_str().unwrap_or("?").trim().parse() {
-                Ok(level) => level,
-                Err(error) => {
-                    let error = format!("Litefs-Consistency: {error}");
-                    return Err(Box::new(bad_request(&error)));
-                }
-            },
+        inbound.level = match inbound.headers.get(CONSISTENCY) {
+            Some(value) => (value.to_str().unwrap_or("?").trim().parse())
+                .map_err(|error| format!("Litefs-Consistency: {error}"))?,
             // Preflights and the checks of balancers must not depend on a primary.
             None if inbound.method == Method::OPTIONS => Consistency::Eventual,
             None => cookie_level
                 .and_then(|text| text.parse().ok())
                 .unwrap_or(self.config.consistency),
         };
-        Ok((self.without_other_clusters(token).await, level))
+        inbound.token = self.without_other_clusters(token).await;
+        Ok(())
     }
 
     async fn pass_through(&self, inbound: &mut Inbound) -> Answer {
@@ -443,77 +406,51 @@ impl Proxy {
         }
     }
 
-    async fn read(&self, inbound: &mut Inbound, token: Token, level: Consistency) -> Answer {
-        let class = Class::Read;
+    async fn read(&self, inbound: &mut Inbound) -> Answer {
         if inbound.routed.why.place() != Place::Local
             && !self.is_home(inbound)
-            && let Some(answer) = Box::pin(self.first_answer(inbound, &token, level)).await
+            && let Some(answer) = Box::pin(self.first_answer(inbound)).await
         {
             return answer;
         }
         if let Some(answer) = self.answer_while_starting(inbound).await {
             return answer;
         }
-        if let Some(answer) = self.answer_while_stale(inbound, level).await {
+        if let Some(answer) = self.answer_while_stale(inbound).await {
             return answer;
         }
         loop {
             let span = (inbound.span).child("wait for position", traces::Kind::Internal);
-            let current = self.make_current(inbound.started, &token, level).await;
+            let (token, level) = (&inbound.token, inbound.level);
+            let current = self.make_current(inbound.started, token, level).await;
             span.end_if_longer(NOTABLE_WAIT);
             let leased_epoch = match current {
                 Current::Yes => None,
                 Current::InEpoch(epoch) => Some(epoch),
-                Current::No => return self.forward(inbound, token, class, level).await,
+                Current::No => return self.forward(inbound).await,
             };
-            if let Some(answer) = self
-                .answer(inbound, &token, class, level, leased_epoch)
-                .await
-            {
+            if let Some(answer) = self.answer(inbound, leased_epoch).await {
                 return answer;
             }
-            if self.is_over(inbound) || !inbound.body.is_whole() {
+            let patience = self.config.timeouts.primary_redirect + self.config.timeouts.wait;
+            if inbound.started.elapsed() >= patience || !inbound.body.is_whole() {
                 return no_primary(true);
             }
         }
     }
 
-    fn is_over(&self, inbound: &Inbound) -> bool {
-        inbound.started.elapsed()
-            >= self.config.timeouts.primary_redirect + self.config.timeouts.wait
-    }
-
     /// Has the primary answer, whoever that is.
-    async fn forward(
-        &self,
-        inbound: &mut Inbound,
-        token: Token,
-        class: Class,
-        level: Consistency,
-    ) -> Answer {
-        let is_behind = class == Class::Read && !self.config.is_primary_only;
+    async fn forward(&self, inbound: &mut Inbound) -> Answer {
+        let is_behind = inbound.routed.why.place() != Place::Primary;
         let deadline = Instant::now() + self.config.timeouts.primary_redirect;
         loop {
             let (changed, began) = (self.node.primary_changed(), Instant::now());
-            match self.node.primary() {
-                Primary::Here => {
-                    let answer = self
-                        .answer_as_primary(inbound, &token, class, level, deadline)
-                        .await;
-                    if let Some(answer) = answer {
-                        return answer;
-                    }
-                }
-                Primary::At(_) if self.config.redirect == Redirect::FlyReplay => {
-                    if let Some(answer) = self.replay() {
-                        return answer;
-                    }
-                }
-                Primary::At(url) => match self.to_node(inbound, &url, None).await {
-                    Ok(answer) => return answer,
-                    Err(why) => tracing::debug!(%url, why, "the primary is tried again"),
-                },
-                Primary::Unknown => {}
+            let answer = match self.node.primary() {
+                Primary::Here => self.answer_as_primary(inbound, deadline).await,
+                _ => self.hand_to_primary(inbound).await,
+            };
+            if let Some(answer) = answer {
+                return answer;
             }
             let now = Instant::now();
             if now >= deadline {
@@ -536,40 +473,22 @@ impl Proxy {
 
     /// Has this node's program answer as the primary's. Nothing if this node is not the primary, or
     /// has no right to answer a read by then.
-    async fn answer_as_primary(
-        &self,
-        inbound: &mut Inbound,
-        token: &Token,
-        class: Class,
-        level: Consistency,
-        deadline: Instant,
-    ) -> Option<Answer> {
-        let leased_epoch = match class {
-            Class::Read => {
-                let lead = self.lead(token, level);
-                Some(
-                    tokio::time::timeout_at(deadline.into(), lead)
-                        .await
-                        .ok()??,
-                )
-            }
-            _ => None,
-        };
-        (self.answer(inbound, token, class, level, leased_epoch)).await
+    async fn answer_as_primary(&self, inbound: &mut Inbound, deadline: Instant) -> Option<Answer> {
+        let mut leased_epoch = None;
+        if inbound.routed.why.class() == Class::Read {
+            let lead = self.lead(&inbound.token, inbound.level);
+            leased_epoch = Some(timeout_at(deadline.into(), lead).await.ok()??);
+        }
+        self.answer(inbound, leased_epoch).await
     }
 
     /// Has this node's program answer. Nothing if a write came after this node was primary, or if a
     /// read's epoch is over: another may have been primary when the program looked.
-    async fn answer(
-        &self,
-        inbound: &mut Inbound,
-        token: &Token,
-        class: Class,
-        level: Consistency,
-        leased_epoch: Option<u64>,
-    ) -> Option<Answer> {
+    async fn answer(&self, inbound: &mut Inbound, leased_epoch: Option<u64>) -> Option<Answer> {
         self.pages.asked.notify_waiters();
-        let kind = self.kind(class, level, token);
+        let (class, level) = (inbound.routed.why.class(), inbound.level);
+        let before = (class == Class::Read && level == Consistency::Eventual)
+            .then(|| self.here(&inbound.token, self.newest().names));
         let reason = match class == Class::Write || leased_epoch.is_some() {
             true => Reason::Primary,
             false => Reason::Current,
@@ -580,9 +499,9 @@ impl Proxy {
             && !matches!(inbound.routed.why, Why::ListedLocal | Why::Options)
             && self.node.primary() == Primary::Here
         {
-            inbound.keep(None);
+            inbound.databases = None;
             let turn = self.node.take_turn(&inbound.method, inbound.path.as_str());
-            inbound.keep(Some(turn.await));
+            inbound.databases = Some(turn.await);
         }
         let mut run = self.learner.begin(inbound.routed.clone());
         let mut answer = match self.to_target(inbound, reason).await {
@@ -608,7 +527,18 @@ impl Proxy {
             }
             self.note_home(inbound, answer.headers_mut());
         }
-        Some(self.finish(inbound, answer, token, kind, run).await)
+        Some(self.finish(inbound, answer, before, run).await)
+    }
+
+    /// Makes one try to have another node answer as the primary.
+    async fn hand_to_primary(&self, inbound: &mut Inbound) -> Option<Answer> {
+        match self.node.primary() {
+            Primary::At(_) if self.config.redirect == Redirect::FlyReplay => self.replay(),
+            Primary::At(url) => (self.to_node(inbound, &url, None).await)
+                .inspect_err(|why| tracing::debug!(%url, why, "the primary is tried again"))
+                .ok(),
+            Primary::Here | Primary::Unknown => None,
+        }
     }
 
     fn replay(&self) -> Option<Answer> {
@@ -740,15 +670,5 @@ impl Proxy {
             }
         }
         self.positions.token(&names)
-    }
-
-    fn kind(&self, class: Class, level: Consistency, caller: &Token) -> Kind {
-        match class {
-            Class::Write => Kind::Write,
-            _ => Kind::Read {
-                before: (level == Consistency::Eventual)
-                    .then(|| self.here(caller, self.newest().names)),
-            },
-        }
     }
 }

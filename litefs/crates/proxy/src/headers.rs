@@ -63,18 +63,9 @@ pub(super) fn strip_hop_by_hop(headers: &mut HeaderMap) -> Hop {
         false => None,
     };
     let wants_trailers = names_in(headers, &header::TE, "trailers");
-    if headers.contains_key(header::CONNECTION) {
-        let named: Vec<HeaderName> = headers
-            .get_all(header::CONNECTION)
-            .iter()
-            .filter_map(|value| value.to_str().ok())
-            .flat_map(|value| value.split(','))
-            .filter_map(|name| name.trim().parse().ok())
-            .filter(|name| !is_end_to_end(name))
-            .collect();
-        for name in named {
-            headers.remove(name);
-        }
+    let named = list(headers, header::CONNECTION).filter_map(|name| name.parse().ok());
+    for name in Vec::from_iter(named.filter(|name| !is_end_to_end(name))) {
+        headers.remove(name);
     }
     remove_all(headers, &own);
     Hop {
@@ -139,12 +130,8 @@ fn is_end_to_end(name: &HeaderName) -> bool {
 
 /// Whether a list header has a token in it.
 pub(super) fn names_in(headers: &HeaderMap, name: &HeaderName, token: &str) -> bool {
-    headers
-        .get_all(name)
-        .iter()
-        .filter_map(|value| value.to_str().ok())
-        .flat_map(|value| value.split([',', ';']))
-        .any(|word| word.trim().eq_ignore_ascii_case(token))
+    let mut words = list(headers, name.clone()).flat_map(|element| element.split(';'));
+    words.any(|word| word.trim().eq_ignore_ascii_case(token))
 }
 
 /// Returns the elements of a header that is a list with commas.

@@ -61,9 +61,11 @@ impl State {
     }
 }
 
-/// What the proxy knows of its node's start.
-#[derive(Debug, Clone, Copy)]
-pub(super) struct Progress {
+/// One check of a node.
+pub(super) struct Check<'a> {
+    pub(super) config: &'a config::Proxy,
+    pub(super) node: &'a dyn ProxyNode,
+    pub(super) health: &'a Health,
     pub(super) have_programs_started: bool,
     /// Another node is the primary, and responds.
     pub(super) can_forward: bool,
@@ -73,15 +75,9 @@ pub(super) struct Progress {
 #[derive(Default)]
 pub(super) struct Health(tokio::sync::Mutex<Option<(Instant, bool)>>);
 
-impl Health {
-    pub(super) async fn answer(
-        &self,
-        config: &config::Proxy,
-        node: &dyn ProxyNode,
-        progress: Progress,
-        query: Option<&str>,
-    ) -> Answer {
-        let (state, text) = self.state(config, node, progress).await;
+impl Check<'_> {
+    pub(super) async fn answer(&self, query: Option<&str>) -> Answer {
+        let (state, text) = self.state().await;
         let status = match state.is_accepted_by(query) {
             true => StatusCode::OK,
             false => StatusCode::SERVICE_UNAVAILABLE,
@@ -96,24 +92,15 @@ impl Health {
     }
 
     /// Returns the state, and the text of the response.
-    pub(super) async fn state(
-        &self,
-        config: &config::Proxy,
-        node: &dyn ProxyNode,
-        progress: Progress,
-    ) -> (State, String) {
-        match self.fault(config, node, progress).await {
+    pub(super) async fn state(&self) -> (State, String) {
+        match self.fault().await {
             Some((state, why)) => (state, format!("{}: {why}", state.name())),
             None => (State::Ready, "OK".to_owned()),
         }
     }
 
-    async fn fault(
-        &self,
-        config: &config::Proxy,
-        node: &dyn ProxyNode,
-        progress: Progress,
-    ) -> Option<(State, String)> {
+    async fn fault(&self) -> Option<(State, String)> {
+        let (config, node) = (self.config, self.node);
         if node.is_draining() {
             return Some((State::Draining, "this node is about to stop".to_owned()));
         }
@@ -123,11 +110,11 @@ impl Health {
         if let Some(illness) = node.illness().filter(counts) {
             return Some((State::Ill, illness.why));
         }
-        let without_program = match progress.can_forward {
+        let without_program = match self.can_forward {
             true => State::Forwarding,
             false => State::Starting,
         };
-        if !node.has_caught_up() && (progress.can_forward || !progress.have_programs_started) {
+        if !node.has_caught_up() && (self.can_forward || !self.have_programs_started) {
             return Some((
                 without_program,
                 "this node has not caught up yet".to_owned(),
@@ -159,7 +146,7 @@ impl Health {
     }
 
     async fn probe(&self, target: &str) -> bool {
-        let mut last = self.0.lock().await;
+        let mut last = self.health.0.lock().await;
         if let Some((_, listens)) = last.filter(|(at, _)| at.elapsed() < REMEMBERED) {
             return listens;
         }

@@ -20,7 +20,7 @@ use http_body_util::{BodyExt as _, StreamBody};
 use hyper::body::{Body, Frame, SizeHint};
 use tokio::time::{Instant, timeout_at};
 
-use super::body::BodyError;
+use super::body::{BodyError, Polled};
 use super::port::{Confirming, Marking, ProxyNode};
 use super::window::Window;
 use litefs_base::timeouts::COMMIT_PATIENCE;
@@ -215,10 +215,7 @@ impl<B: Body<Data = Bytes, Error: Into<BodyError>> + Unpin> Body for Held<B> {
     type Data = Bytes;
     type Error = BodyError;
 
-    fn poll_frame(
-        self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
+    fn poll_frame(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Polled {
         let this = self.get_mut();
         this.read_ahead(cx);
         let Some(first) = this.queue.front_mut() else {

@@ -18,8 +18,9 @@ use super::learning::Routed;
 use super::port::Turn;
 use super::program::Way;
 use super::sessions::Session;
+use super::token::Token;
 use super::{cookies, cors, forwarded, grpc, links, rules};
-use litefs_config::PathPattern;
+use litefs_config::Consistency;
 use litefs_net::allowance::{self, Allowance, Claim, Part, Use};
 use litefs_traces::Span;
 
@@ -53,6 +54,13 @@ pub(super) enum Detour {
     Home,
 }
 
+const DETOURS: [(Detour, &str); 4] = [
+    (Detour::Primary, "primary"),
+    (Detour::Unproven, "unproven"),
+    (Detour::Write, "write"),
+    (Detour::Home, "home"),
+];
+
 /// A request.
 pub(super) struct Inbound {
     pub(super) method: Method,
@@ -70,10 +78,14 @@ pub(super) struct Inbound {
     /// The detour by which another node sent the request here.
     pub(super) detour: Option<Detour>,
     /// Keeps the databases that the request is to write on this node.
-    databases: Option<Turn>,
+    pub(super) databases: Option<Turn>,
     pub(super) is_grpc: bool,
-    session: Session,
-    memory: Vec<Part>,
+    pub(super) session: Session,
+    /// The positions that the client has seen.
+    pub(super) token: Token,
+    pub(super) level: Consistency,
+    /// Its parts of the allowance. They go on to its response.
+    pub(super) memory: Vec<Part>,
     /// It ends when the head of the response is ready.
     pub(super) span: Span,
     /// Holds hyper's record of how the names of the headers were spelt.
@@ -86,26 +98,12 @@ pub(super) struct Inbound {
 }
 
 impl Inbound {
-    /// Finds its session, which has a cookie with one of these names.
-    pub(super) fn read_session(&mut self, names: &[PathPattern]) {
-        self.session = Session::of(&self.headers, names);
-    }
-
-    pub(super) fn session(&self) -> Session {
-        self.session
-    }
-
     pub(super) fn set_may_write(&mut self, may_write: bool) {
         self.may_write = may_write && self.method != Method::OPTIONS;
     }
 
     pub(super) fn may_write(&self) -> bool {
         self.may_write
-    }
-
-    /// Keeps these databases on this node, and returns those that were kept before.
-    pub(super) fn keep(&mut self, databases: Option<Turn>) -> Option<Turn> {
-        std::mem::replace(&mut self.databases, databases)
     }
 
     /// Returns the memory of the request and its response.
@@ -155,11 +153,6 @@ impl Inbound {
         !self.memory.is_empty()
     }
 
-    /// Returns its parts of the allowance. They go on to its response.
-    pub(super) fn memory(&mut self) -> &mut Vec<Part> {
-        &mut self.memory
-    }
-
     /// Returns its claim, once it has memory.
     pub(super) fn claim(&self) -> Option<&Arc<Claim>> {
         self.memory.first().map(Part::claim)
@@ -198,28 +191,22 @@ impl Inbound {
     ) -> Result<(Inbound, String), Box<Answer>> {
         let mut inbound = Inbound::new(request, timeout)?;
         inbound.is_grpc = inbound.headers.remove(grpc::BETWEEN_NODES).is_some();
-        inbound.detour = (inbound.headers.remove(headers::DETOUR)).map(|to| match to.as_bytes() {
-            b"home" => Detour::Home,
-            b"write" => Detour::Write,
-            b"unproven" => Detour::Unproven,
-            _ => Detour::Primary,
+        inbound.detour = (inbound.headers.remove(headers::DETOUR)).map(|to| {
+            let known = DETOURS.iter().find(|(_, name)| to == name);
+            known.map_or(Detour::Primary, |it| it.0)
         });
         let mark = inbound.headers.remove(headers::FORWARDED_BY_NODE);
         let mark = mark
             .as_ref()
             .and_then(|mark| mark.to_str().ok())
             .unwrap_or_default();
-        let cluster = match mark.strip_suffix(EXPECT_IS_OURS) {
-            Some(cluster) => {
-                inbound.expects = false;
-                inbound.headers.remove(header::EXPECT);
-                cluster
-            }
-            None => mark,
-        };
-        let cluster = cluster.to_owned();
+        let cluster = mark.strip_suffix(EXPECT_IS_OURS);
+        if cluster.is_some() {
+            inbound.expects = false;
+            inbound.headers.remove(header::EXPECT);
+        }
         inbound.is_from_node = true;
-        Ok((inbound, cluster))
+        Ok((inbound, cluster.unwrap_or(mark).to_owned()))
     }
 
     fn new(
@@ -290,6 +277,8 @@ impl Inbound {
             databases: None,
             is_grpc: false,
             session: Session::default(),
+            token: Token::default(),
+            level: Consistency::Eventual,
             memory: Vec::new(),
             span: Span::NONE,
             extensions: parts.extensions,
@@ -358,34 +347,22 @@ impl Inbound {
         let waits = is_long || self.expects && !is_trunk;
         let uri = links::uri(authority, &self.path);
         let mut request = self.outbound(uri, waits.then_some(ASK_NODE), is_ours && is_trunk);
-        if !waits {
-            request.headers_mut().remove(header::EXPECT);
+        let headers = request.headers_mut();
+        if is_ours {
+            headers.insert(header::EXPECT, HeaderValue::from_static("100-continue"));
+        } else if !waits {
+            headers.remove(header::EXPECT);
         }
         let suffix = if is_ours { EXPECT_IS_OURS } else { "" };
         // The id was read from a file of ours.
         let mark = HeaderValue::try_from(format!("{cluster}{suffix}"));
         let mark = mark.unwrap_or(HeaderValue::from_static("?"));
-        request
-            .headers_mut()
-            .insert(headers::FORWARDED_BY_NODE, mark);
+        headers.insert(headers::FORWARDED_BY_NODE, mark);
         if self.is_grpc {
-            request
-                .headers_mut()
-                .insert(grpc::BETWEEN_NODES, HeaderValue::from_static("1"));
+            headers.insert(grpc::BETWEEN_NODES, HeaderValue::from_static("1"));
         }
-        if let Some(detour) = detour {
-            let to = HeaderValue::from_static(match detour {
-                Detour::Primary => "primary",
-                Detour::Write => "write",
-                Detour::Unproven => "unproven",
-                Detour::Home => "home",
-            });
-            request.headers_mut().insert(headers::DETOUR, to);
-        }
-        if is_ours {
-            request
-                .headers_mut()
-                .insert(header::EXPECT, HeaderValue::from_static("100-continue"));
+        if let Some((_, name)) = DETOURS.iter().find(|it| Some(it.0) == detour) {
+            headers.insert(headers::DETOUR, HeaderValue::from_static(name));
         }
         request
     }

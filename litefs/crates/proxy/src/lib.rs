@@ -199,7 +199,7 @@ impl Front {
 
     /// Returns the text of `GET /litefs/health`, if there is a proxy.
     pub async fn health(&self) -> Option<String> {
-        Some(self.proxy.as_ref()?.health_text().await)
+        Some(self.proxy.as_ref()?.check().state().await.1)
     }
 
     /// Takes no more clients, and gives their requests a moment.
@@ -262,13 +262,28 @@ async fn keep_warm(proxy: Weak<Proxy>, node: Arc<dyn ProxyNode>) {
         let Some(proxy) = proxy.upgrade() else {
             return;
         };
-        let (is_heard, ()) = tokio::join!(proxy.look_at_primary(), proxy.share_pages());
+        let (is_heard, _) = tokio::join!(proxy.look_at_primary(), share_pages(&proxy));
+        proxy.learner.store();
         let is_due = proxy.learner.sharing.is_due.clone();
         drop(proxy);
         tokio::select! {
-                    _ = tokio::time::timeout(if is_heard { WARM } else { SILENT }, changed) => {}
-                    // A table that changes at each request is not fetched at each.
-        () = is_due.notified() => tokio::time::sleep_until(began + SILENT / 2).await,
-                }
+            _ = tokio::time::timeout(if is_heard { WARM } else { SILENT }, changed) => {}
+            // A table that changes at each request is not fetched at each.
+            () = is_due.notified() => tokio::time::sleep_until(began + SILENT / 2).await,
+        }
     }
+}
+
+/// Exchanges this node's report for the primary's table of pages, if the two tables differ.
+async fn share_pages(proxy: &Proxy) -> Option<()> {
+    let (url, report) = proxy.learner.due_report()?;
+    let (peer, text) = (
+        proxy.nodes.peer(&url)?,
+        serde_json::to_string(&report).ok()?,
+    );
+    let path = litefs_api::client::path_with_query("/v1/routing", "report", &text);
+    let verdicts = proxy.nodes.fetch(&peer, hyper::Method::POST, &path);
+    let verdicts = tokio::time::timeout(WARM, verdicts).await.ok()??;
+    proxy.learner.adopt(verdicts, &report);
+    Some(())
 }

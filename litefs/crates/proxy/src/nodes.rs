@@ -5,9 +5,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use hyper::body::Incoming;
-use hyper::http::uri::{Authority, PathAndQuery};
+use hyper::http::uri::Authority;
 use hyper::{Method, Request, Response};
 use parking_lot::Mutex;
+use serde::de::{DeserializeOwned, IgnoredAny};
 
 use super::body::AttemptBody;
 use super::inbound::Inbound;
@@ -20,6 +21,9 @@ use litefs_net::{Connector, Dialer};
 
 /// How long a probe waits. A late response still ends the node's silence.
 const PROBE_PATIENCE: Duration = Duration::from_secs(3);
+/// Tries of a request to a node's own route, while its connections break.
+const TRIES: u32 = 4;
+const MAX_JSON_LEN: usize = 32 << 20;
 
 /// The other nodes.
 pub(super) struct Nodes {
@@ -94,30 +98,40 @@ impl Nodes {
         }
     }
 
-    /// Asks one of a node's own routes. Such requests are few and are read at once, so they need no
-    /// seat.
-    pub(super) fn ask(
+    /// Returns the JSON of one of a node's own routes. Such requests are few and are read at once,
+    /// so they need no seat.
+    pub(super) async fn fetch<T: DeserializeOwned>(
         &self,
         peer: &Arc<Peer>,
         method: Method,
-        path: &PathAndQuery,
-    ) -> impl Future<Output = Result<Response<Incoming>, SendError>> + use<> {
-        let mut request = Request::new(AttemptBody::empty());
-        *request.method_mut() = method;
-        *request.uri_mut() = links::uri(&peer.authority, path);
-        self.route_over(peer, peer.trunk_for(Some(0))).send(request)
+        path: &str,
+    ) -> Option<T> {
+        for _ in 0..TRIES {
+            let mut request = Request::new(AttemptBody::default());
+            *request.method_mut() = method.clone();
+            *request.uri_mut() = links::uri(&peer.authority, &path.parse().ok()?);
+            let route = self.route_over(peer, peer.trunk_for(Some(0)));
+            match route.send(request).await {
+                Ok(response) if response.status().is_success() => {
+                    let body = litefs_net::read_body(response, MAX_JSON_LEN).await;
+                    return serde_json::from_slice(&body.ok()?).ok();
+                }
+                // The other node may have closed a kept connection.
+                Err(SendError::Broken(_)) => {}
+                _ => break,
+            }
+        }
+        None
     }
 
     /// Has [`Peer::is_silent`] find out whether a node responds. All callers share one request.
-    pub(super) fn probe(&self, peer: &Arc<Peer>) {
+    pub(super) fn probe(self: &Arc<Self>, peer: &Arc<Peer>) {
         if !peer.begin_probe() {
             return;
         }
-        let (asked, peer) = (
-            self.ask(peer, Method::GET, &PathAndQuery::from_static("/info")),
-            peer.clone(),
-        );
+        let (this, peer) = (self.clone(), peer.clone());
         tokio::spawn(async move {
+            let asked = this.fetch::<IgnoredAny>(&peer, Method::GET, "/info");
             let _ = tokio::time::timeout(PROBE_PATIENCE, asked).await;
             peer.end_probe();
         });

@@ -1,14 +1,10 @@
 //! The interface that the proxy needs from its node.
 
-use std::future::Future;
-use std::pin::Pin;
-use std::time::Instant;
-
 use futures_util::future::BoxFuture;
 
 use super::token::Standing;
 use litefs_base::illness::{HeldOutput, Illness};
-pub use litefs_base::output::{Confirming, InFlight, Marking};
+pub use litefs_base::output::{Confirming, InFlight, Marking, WriteAttempts};
 use litefs_base::{Changes, DatabaseFilter, DbName};
 
 /// Where writes go, as this node knows.
@@ -37,20 +33,11 @@ pub struct Identity {
     pub pages_file: std::path::PathBuf,
 }
 
-/// The latest attempts of the program to write the databases of `proxy.db` on this replica.
-#[derive(Debug, Clone, Copy, Default)]
-pub struct WriteAttempts {
-    /// When a thread last made its first attempt.
-    pub began_at: Option<Instant>,
-    /// Another program was the last to ask for a lock, so the commits on this node are its own.
-    pub is_outsiders_turn: bool,
-}
-
 /// New loans wait until this is dropped.
 pub type Turn = Box<dyn Send + Sync>;
 
 /// What somebody waits for.
-pub type Waiting = Pin<Box<dyn Future<Output = ()> + Send>>;
+pub type Waiting = BoxFuture<'static, ()>;
 
 /// The node. No call blocks unless it says so.
 pub trait ProxyNode: Send + Sync + 'static {
@@ -61,14 +48,10 @@ pub trait ProxyNode: Send + Sync + 'static {
     /// Counts the captured commits of programs on this node.
     fn commit_count(&self) -> u64;
     /// Returns the attempts up to this moment.
-    fn write_attempts(&self) -> WriteAttempts {
-        WriteAttempts::default()
-    }
+    fn write_attempts(&self) -> WriteAttempts;
     /// On the primary: waits a few seconds at most until lent databases are back. `target` is the
     /// request's path with its query.
-    fn take_turn(&self, _method: &hyper::Method, _target: &str) -> BoxFuture<'_, Turn> {
-        Box::pin(async { Box::new(()) as Turn })
-    }
+    fn take_turn(&self, method: &hyper::Method, target: &str) -> BoxFuture<'_, Turn>;
     /// Identity of the cluster, once it is known.
     fn cluster_id(&self) -> Option<String>;
     /// Where writes go.
@@ -76,13 +59,9 @@ pub trait ProxyNode: Send + Sync + 'static {
     /// Host name of the primary, if it is another node and known.
     fn primary_hostname(&self) -> Option<String>;
     /// Addresses of the other nodes that may become the primary.
-    fn voter_urls(&self) -> Vec<String> {
-        Vec::new()
-    }
+    fn voter_urls(&self) -> Vec<String>;
     /// Whether this node was elected, and does not take writes yet.
-    fn is_taking_over(&self) -> bool {
-        false
-    }
+    fn is_taking_over(&self) -> bool;
     /// Ends when another node may have become primary, since the call.
     fn primary_changed(&self) -> Waiting;
     /// The epoch in which this node is primary at this moment: nobody else can have been since it
@@ -90,44 +69,26 @@ pub trait ProxyNode: Send + Sync + 'static {
     fn leased_epoch(&self) -> Option<u64>;
     /// Says whether this node has the lease, or needs none. After a sign that the machine was
     /// paused, it waits until a majority confirms the lease, or the lease ends (INV-LEASE-4).
-    fn confirm_lease(&self) -> BoxFuture<'_, bool> {
-        Box::pin(async { true })
-    }
+    fn confirm_lease(&self) -> BoxFuture<'_, bool>;
     /// Returns this primary's epoch, if a majority confirms after the call that none is newer.
-    fn confirm_epoch(&self) -> BoxFuture<'_, Option<u64>> {
-        Box::pin(async { None })
-    }
+    fn confirm_epoch(&self) -> BoxFuture<'_, Option<u64>>;
     /// Announces a request to the program, if the node waits for it before a handoff or a stop.
     /// Call it before [`primary`](ProxyNode::primary).
-    fn begin_request(&self, _is_write: bool) -> Option<InFlight> {
-        None
-    }
+    fn begin_request(&self, is_write: bool) -> Option<InFlight>;
     /// How far this node is behind, in milliseconds; nothing before it was level once.
     fn lag_ms(&self) -> Option<i64>;
     /// Whether this node has had everything that its primary had, since its start.
-    fn has_caught_up(&self) -> bool {
-        true
-    }
+    fn has_caught_up(&self) -> bool;
     /// Returns whether this node is a candidate that the primary has yet to make a member.
-    fn awaits_vote(&self) -> bool {
-        false
-    }
+    fn awaits_vote(&self) -> bool;
     /// Why this node is too ill to serve clients, if it is.
-    fn illness(&self) -> Option<Illness> {
-        None
-    }
+    fn illness(&self) -> Option<Illness>;
     /// Returns whether this node's program has failed, and may be about to fail again.
-    fn has_unproven_program(&self) -> bool {
-        false
-    }
+    fn has_unproven_program(&self) -> bool;
     /// Returns why this node holds the output of its programs, if it has done so for too long.
-    fn held_output(&self) -> Option<HeldOutput> {
-        None
-    }
+    fn held_output(&self) -> Option<HeldOutput>;
     /// Returns whether this node drains before a stop.
-    fn is_draining(&self) -> bool {
-        false
-    }
+    fn is_draining(&self) -> bool;
     /// Databases that there are.
     fn databases(&self) -> Vec<DbName>;
     /// Returns one of the program's databases that a filter takes.
@@ -139,17 +100,11 @@ pub trait ProxyNode: Send + Sync + 'static {
     fn standing(&self, db: &DbName) -> Option<Standing>;
     /// The newest position that a program here can have seen. It is ahead of
     /// [`standing`](ProxyNode::standing) while a replica applies a transaction.
-    fn newest_visible(&self, db: &DbName) -> Option<Standing> {
-        self.standing(db)
-    }
+    fn newest_visible(&self, db: &DbName) -> Option<Standing>;
     /// Whether this node replicates ordinary files. Their database is in each token then.
-    fn has_files(&self) -> bool {
-        false
-    }
+    fn has_files(&self) -> bool;
     /// Whether programs see the files of a transaction that their database has here.
-    fn shows_files(&self, _txid: ltx::Txid) -> bool {
-        true
-    }
+    fn shows_files(&self, txid: ltx::Txid) -> bool;
     /// Whether a database could come to be here.
     fn may_come(&self, db: &DbName) -> bool;
     /// Whether it is plain that the standing of a database is that of its last commit here.
@@ -161,51 +116,26 @@ pub trait ProxyNode: Send + Sync + 'static {
     /// is back.
     fn is_seen(&self, db: &DbName) -> bool;
     /// Returns whether any database is gated.
-    fn is_gating(&self) -> bool {
-        false
-    }
-
+    fn is_gating(&self) -> bool;
     /// Returns whether a database is gated. A mark captures its commits.
-    fn is_gated(&self, _db: &DbName) -> bool {
-        false
-    }
-
+    fn is_gated(&self, db: &DbName) -> bool;
     /// Begins to mark all that programs can have seen of the gated databases. Returns nothing if
     /// that is confirmed.
-    fn mark(&self) -> Option<Marking> {
-        None
-    }
-
+    fn mark(&self) -> Option<Marking>;
     /// Returns the history number. It changes when the node loses a commit that programs could see.
-    fn history(&self) -> u64 {
-        0
-    }
-
+    fn history(&self) -> u64;
     /// Returns a time after the last write to a gated database that could not be captured. No mark
     /// covers such a write.
-    fn uncaptured_at(&self) -> Option<std::time::Instant> {
-        None
-    }
-
+    fn uncaptured_at(&self) -> Option<std::time::Instant>;
     /// Returns a gated database that has such writes now.
-    fn uncaptured(&self) -> Option<DbName> {
-        None
-    }
-
+    fn uncaptured(&self) -> Option<DbName>;
     /// Returns whether the program may remember a lost commit, and is about to restart.
-    fn is_program_outdated(&self) -> bool {
-        false
-    }
-
+    fn is_program_outdated(&self) -> bool;
     /// Returns how much longer than usual a mark may take now, because a snapshot may be on its
     /// way.
-    fn snapshot_time(&self) -> std::time::Duration {
-        std::time::Duration::ZERO
-    }
-
+    fn snapshot_time(&self) -> std::time::Duration;
     /// Returns the memory of the node's clients.
     fn allowance(&self) -> std::sync::Arc<litefs_net::allowance::Allowance>;
-
     /// Tells of databases that move.
     fn changes(&self) -> Changes;
     /// Tells of databases whose [`newest_visible`](ProxyNode::newest_visible) moves before that.

@@ -22,10 +22,8 @@ const SHOWN: Duration = Duration::from_micros(500);
 /// Positions of this node, as tokens.
 pub(super) struct Positions {
     pub(super) node: Arc<dyn ProxyNode>,
-    /// Counts moves while somebody waits.
-    moves: watch::Sender<u64>,
-    /// Order: before `ChangeHub::subscribers`.
-    waiters: Mutex<Waiters>,
+    /// Tells of moves while a request waits. Order: before `ChangeHub::subscribers`.
+    moves: Mutex<Option<watch::Sender<()>>>,
     /// Held while positions are listed, so that a list with a later moment has no older position.
     /// Order: before the locks of the databases.
     listing: Mutex<Option<Moves>>,
@@ -41,9 +39,10 @@ pub(super) struct Wanted {
 }
 
 /// The primary's positions.
+#[derive(Default)]
 pub(super) struct List {
-    /// The list misses nothing from before this moment.
-    pub(super) moment: Moment,
+    /// The list misses nothing from before this moment. Earlier releases give none.
+    pub(super) moment: Option<Moment>,
     pub(super) token: Token,
     /// A later list can go on from this one, if it has a name.
     pub(super) name: Option<String>,
@@ -57,28 +56,12 @@ impl Wanted {
     }
 }
 
-#[derive(Default)]
-struct Waiters {
-    count: usize,
-    has_task: bool,
-}
-
-/// Somebody waits, until this is dropped.
-struct Waiter<'a>(&'a Positions);
-
-impl Drop for Waiter<'_> {
-    fn drop(&mut self) {
-        self.0.waiters.lock().count -= 1;
-    }
-}
-
 impl Positions {
     /// Makes it; nothing runs yet.
     pub(super) fn new(node: Arc<dyn ProxyNode>) -> Arc<Positions> {
         Arc::new(Positions {
             node,
-            moves: watch::Sender::new(0),
-            waiters: Mutex::default(),
+            moves: Mutex::default(),
             listing: Mutex::default(),
         })
     }
@@ -157,10 +140,8 @@ impl Positions {
     pub(super) fn list(&self, epoch: u64, wanted: &Wanted, since: Option<&str>) -> List {
         let mut moves = self.listing.lock();
         let mut list = List {
-            moment: Moment::now(epoch),
-            token: Token::default(),
-            name: None,
-            is_partial: false,
+            moment: Some(Moment::now(epoch)),
+            ..List::default()
         };
         let names = match (self.all_if_wanted(wanted), &wanted.only) {
             (Some(all), _) => all,
@@ -221,14 +202,9 @@ impl Positions {
         if self.has(token) {
             return;
         }
-        let mut moves = self.moves.subscribe();
-        let _waiter = self.wait();
+        let mut moves = self.subscribe();
         // What moved before the subscription is seen here, what moves after it is told.
-        while !self.has(token) {
-            if moves.changed().await.is_err() {
-                return;
-            }
-        }
+        while !self.has(token) && moves.changed().await.is_ok() {}
     }
 
     /// Waits until programs here see what this node has of a token: a replica may have shown a
@@ -263,26 +239,21 @@ impl Positions {
         }
     }
 
-    fn wait(self: &Arc<Self>) -> Waiter<'_> {
-        let mut waiters = self.waiters.lock();
-        waiters.count += 1;
-        if !std::mem::replace(&mut waiters.has_task, true) {
-            // Subscribed when the call returns, not when the task begins.
-            let changes = self.node.changes();
-            tokio::spawn(pass_on(self.clone(), changes));
-        }
-        drop(waiters);
-        Waiter(self)
+    fn subscribe(self: &Arc<Self>) -> watch::Receiver<()> {
+        let relay = || {
+            // It has subscribed when the call returns, not only when the task begins.
+            tokio::spawn(pass_on(self.clone(), self.node.changes()));
+            watch::Sender::new(())
+        };
+        self.moves.lock().get_or_insert_with(relay).subscribe()
     }
 }
 
+/// A node that stops leaves its waiters waiting: they have not reached their positions.
 async fn pass_on(positions: Arc<Positions>, mut changes: litefs_base::Changes) {
-    loop {
-        let is_over = changes.recv().await.is_none();
-        positions.moves.send_modify(|n| *n += 1);
-        let mut waiters = positions.waiters.lock();
-        if waiters.count == 0 || is_over {
-            waiters.has_task = false;
+    while changes.recv().await.is_some() {
+        let unheard = positions.moves.lock().take_if(|it| it.send(()).is_err());
+        if unheard.is_some() {
             return;
         }
     }
@@ -304,7 +275,7 @@ mod tests {
         node.put("app.db", 1, 1);
         let positions = Positions::new(node.clone());
         positions.reach(&seen(1)).await;
-        assert!(!positions.waiters.lock().has_task);
+        assert!(positions.moves.lock().is_none());
         let waiting = {
             let positions = positions.clone();
             tokio::spawn(async move { positions.reach(&seen(3)).await })
@@ -315,9 +286,9 @@ mod tests {
         assert!(!waiting.is_finished());
         node.put("app.db", 3, 1);
         waiting.await.unwrap();
-        assert_eq!(positions.waiters.lock().count, 0);
+        assert!(positions.moves.lock().iter().all(watch::Sender::is_closed));
         node.put("app.db", 4, 1);
-        while positions.waiters.lock().has_task {
+        while positions.moves.lock().is_some() {
             tokio::task::yield_now().await;
         }
     }

@@ -242,7 +242,7 @@ mod tests {
             let head = b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\n";
             tcp.write_all(head).await.unwrap();
         };
-        let request = Request::new(AttemptBody::empty());
+        let request = Request::new(AttemptBody::default());
         let (response, ()) = tokio::join!(program.send(Way::Plain, false, request), head);
         let Ok(Sent::Answered(response)) = response else {
             panic!("no response")

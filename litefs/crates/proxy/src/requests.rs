@@ -1,7 +1,6 @@
 //! Counts requests: those that a draining node waits for, and what clients got.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
@@ -72,7 +71,8 @@ pub(super) struct Unanswered<'a> {
 impl Drop for Unanswered<'_> {
     fn drop(&mut self) {
         if self.started.elapsed() >= HUNG {
-            self.counter.note_failure(self.started);
+            let (_, failures) = &mut *self.counter.counts.lock();
+            *failures = Some(Failures::add(*failures, self.started, Instant::now()));
         }
     }
 }
@@ -82,55 +82,38 @@ pub(super) type Running = Arc<()>;
 
 #[derive(Default)]
 pub(super) struct Counter {
-    begun_count: AtomicU64,
     running: Running,
-    response_count: AtomicU64,
-    error_count: AtomicU64,
-    forwarded_count: AtomicU64,
-    response_us: AtomicU64,
-    served_count: AtomicU64,
     /// A leaf lock.
-    failures: Mutex<Option<Failures>>,
+    counts: Mutex<(Requests, Option<Failures>)>,
 }
 
 impl Counter {
     pub(super) fn note_client(&self, started: Instant) -> Unanswered<'_> {
-        self.begun_count.fetch_add(1, Ordering::Relaxed);
+        self.counts.lock().0.begun_count += 1;
         let counter = self;
         Unanswered { counter, started }
     }
 
-    fn note_failure(&self, started: Instant) {
-        let mut failures = self.failures.lock();
-        *failures = Some(Failures::add(*failures, started, Instant::now()));
-    }
-
     /// Counts the response to a client.
     pub(super) fn note_response(&self, request: Unanswered<'_>, answer: &Answer) {
-        let started = std::mem::ManuallyDrop::new(request).started;
-        let us = u64::try_from(started.elapsed().as_micros()).unwrap_or_default();
-        self.response_us.fetch_add(us, Ordering::Relaxed);
-        self.response_count.fetch_add(1, Ordering::Relaxed);
-        if answer.status().is_server_error() {
-            self.error_count.fetch_add(1, Ordering::Relaxed);
-            self.note_failure(started);
-        } else {
-            *self.failures.lock() = None;
-        }
-        if answer.extensions().get::<Relayed>().is_some()
-            || answer.headers().contains_key(FLY_REPLAY)
-        {
-            self.forwarded_count.fetch_add(1, Ordering::Relaxed);
-        } else {
-            self.note_own(answer);
-        }
+        let (started, now) = (std::mem::ManuallyDrop::new(request).started, Instant::now());
+        let is_error = answer.status().is_server_error();
+        let is_forwarded = answer.extensions().get::<Relayed>().is_some()
+            || answer.headers().contains_key(FLY_REPLAY);
+        let (counts, failures) = &mut *self.counts.lock();
+        counts.response_us += u64::try_from((now - started).as_micros()).unwrap_or_default();
+        counts.response_count += 1;
+        counts.error_count += u64::from(is_error);
+        counts.forwarded_count += u64::from(is_forwarded);
+        counts.served_count += u64::from(!is_forwarded && !is_error);
+        *failures = is_error.then(|| Failures::add(*failures, started, now));
     }
 
-    /// Counts a response that this node has made.
+    /// Counts a response that this node has made for another node.
     pub(super) fn note_own(&self, answer: &Answer) {
         if !answer.status().is_server_error() {
-            self.served_count.fetch_add(1, Ordering::Relaxed);
-            *self.failures.lock() = None;
+            let (counts, failures) = &mut *self.counts.lock();
+            (counts.served_count, *failures) = (counts.served_count + 1, None);
         }
     }
 
@@ -139,15 +122,11 @@ impl Counter {
     }
 
     pub(super) fn read(&self) -> Requests {
+        let (counts, failures) = *self.counts.lock();
         Requests {
-            begun_count: self.begun_count.load(Ordering::Relaxed),
             running_count: Arc::strong_count(&self.running) - 1,
-            response_count: self.response_count.load(Ordering::Relaxed),
-            error_count: self.error_count.load(Ordering::Relaxed),
-            forwarded_count: self.forwarded_count.load(Ordering::Relaxed),
-            response_us: self.response_us.load(Ordering::Relaxed),
-            served_count: self.served_count.load(Ordering::Relaxed),
-            failing_for: (*self.failures.lock()).and_then(|it| it.lasting(Instant::now())),
+            failing_for: failures.and_then(|it| it.lasting(Instant::now())),
+            ..counts
         }
     }
 }

@@ -3,7 +3,6 @@
 //! Each connection and each request takes its memory from the node's allowance first
 //! (`net::allowance`). A client that exceeds a timeout is disconnected.
 
-use std::future::Future;
 use std::net::IpAddr;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
@@ -92,8 +91,8 @@ pub(super) async fn serve(
     slots: Arc<Semaphore>,
     stop: CancellationToken,
 ) {
-    // Each connection holds one more of it.
-    let served = Arc::new(());
+    // Each connection holds a receiver.
+    let served = tokio::sync::watch::Sender::new(());
     let mut clients = Clients::new(listener, slots);
     loop {
         let next = async {
@@ -104,19 +103,14 @@ pub(super) async fn serve(
         let Some(((slot, tcp, client), memory)) = stop.run_until_cancelled(next).await else {
             break;
         };
-        let (proxy, stop, alive) = (proxy.clone(), stop.clone(), served.clone());
+        let (proxy, stop, alive) = (proxy.clone(), stop.clone(), served.subscribe());
         tokio::spawn(async move {
             connection(proxy, tcp, client.ip(), (slot, memory), stop).await;
             drop(alive);
         });
     }
     drop(clients);
-    let all = async {
-        while Arc::strong_count(&served) > 1 {
-            tokio::time::sleep(Duration::from_millis(10)).await;
-        }
-    };
-    if tokio::time::timeout(DRAIN, all).await.is_err() {
+    if tokio::time::timeout(DRAIN, served.closed()).await.is_err() {
         tracing::warn!("requests through the proxy that are still under way are cut off");
     }
 }
@@ -218,22 +212,15 @@ async fn run<F: Future<Output = Result<(), E>>, E: std::fmt::Display>(
     let mut watch = FuturesUnordered::from_iter([stop.run_until_cancelled(watch)]);
     let ended = tokio::select! {
         biased;
-        ended = &mut http => Some(ended),
+        ended = &mut http => ended,
         which = watch.next() => match which.flatten() {
             // Half a request, or an answer that nobody reads: nothing is lost with it.
             Some(TooLong::Head | TooLong::Answer) => return,
-            Some(TooLong::Idle) | None => None,
-        },
-    };
-    let ended = match ended {
-        Some(ended) => ended,
-        None => {
-            end(http.as_mut());
-            match tokio::time::timeout(DRAIN, http).await {
-                Ok(ended) => ended,
-                Err(_) => return,
+            Some(TooLong::Idle) | None => {
+                end(http.as_mut());
+                tokio::time::timeout(DRAIN, http).await.unwrap_or(Ok(()))
             }
-        }
+        },
     };
     if let Err(error) = ended {
         tracing::debug!(%error, "connection to the proxy ended");

@@ -94,14 +94,10 @@ fn grant(loan: &Loan, asked_at: Instant) -> Grant {
 #[error("{0}")]
 pub(super) struct InUse(String);
 
-/// The primary's answer to a transaction.
-enum Answer {
-    Taken,
-    /// It will not take place.
-    Refused(anyhow::Error),
-    /// The transaction is in doubt.
-    Unknown(anyhow::Error),
-}
+/// The request will not take place. After any other error, it is in doubt.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+struct Refused(String);
 
 /// The replica's side of all loans.
 pub struct Borrower {
@@ -184,14 +180,9 @@ impl Borrower {
     /// Gives everything back. Blocks.
     pub fn stop(&self) {
         self.locks.stop();
-        let all: Vec<Arc<Db>> = self
-            .borrowed
-            .lock()
-            .values()
-            .map(|b| b.db.clone())
-            .collect();
-        for db in all {
-            self.give_back(&db);
+        let all: Vec<Arc<Borrowed>> = self.borrowed.lock().values().cloned().collect();
+        for borrowed in all {
+            self.give_back(&borrowed.db);
         }
     }
 
@@ -270,7 +261,7 @@ impl Borrower {
         path: &str,
         query: &[(&str, &str)],
         body: Bytes,
-    ) -> Result<Bytes, Answer> {
+    ) -> anyhow::Result<Bytes> {
         let url = format!("{}{path}", url.trim_end_matches('/'));
         let mut head = Request::builder()
             .method(method)
@@ -279,32 +270,28 @@ impl Borrower {
         let patience = ANSWER + Duration::from_millis(body.len() as u64 * 1000 / SLOWEST);
         let sent = tokio::select! {
             biased;
-            () = self.stopped.cancelled() => {
-                return Err(Answer::Unknown(anyhow::anyhow!("this node is stopping")));
-            }
+            () = self.stopped.cancelled() => bail!("this node is stopping"),
             sent = self.pool.ask(head, body, patience) => sent,
         };
-        let response = sent
-            .map_err(|e| Answer::Unknown(anyhow::Error::from(e).context(format!("ask {url}"))))?;
+        let response = sent.with_context(|| format!("ask {url}"))?;
         let status = response.status();
         if status.is_success() {
             return Ok(response.into_body());
         }
         let text = String::from_utf8_lossy(response.body());
-        let error = anyhow::anyhow!("{url} answered {status}: {}", text.trim());
+        let error = format!("{url} answered {status}: {}", text.trim());
         Err(match status {
             StatusCode::CONFLICT | StatusCode::NOT_FOUND | StatusCode::BAD_REQUEST => {
-                Answer::Refused(error)
+                Refused(error).into()
             }
-            StatusCode::LOCKED => Answer::Unknown(InUse(error.to_string()).into()),
-            _ => Answer::Unknown(error),
+            StatusCode::LOCKED => InUse(error).into(),
+            _ => anyhow::anyhow!(error),
         })
     }
 
-    async fn ask_for(&self, url: &str, query: &[(&str, &str)]) -> Result<Loan, Answer> {
+    async fn ask_for(&self, url: &str, query: &[(&str, &str)]) -> anyhow::Result<Loan> {
         let response = self.ask(Method::POST, url, "/halt", query, Bytes::new());
-        let loan = serde_json::from_slice(&response.await?);
-        loan.map_err(|e| Answer::Unknown(e.into()))
+        Ok(serde_json::from_slice(&response.await?)?)
     }
 
     /// Borrows a database: when this returns, programs here may write it. Blocks.
@@ -361,16 +348,11 @@ impl Borrower {
         let sent = Instant::now();
         let query = [("name", db.name().as_str()), ("id", &id)];
         let asked = self.ask_for(&url, &query);
-        let loan = match self.runtime.block_on(asked) {
-            Ok(loan) => loan,
-            Err(Answer::Refused(error) | Answer::Unknown(error)) => {
-                if error.is::<InUse>() {
-                    self.queued.lock().insert(db.name().clone(), id);
-                }
-                return Err(error);
+        let loan = self.runtime.block_on(asked).inspect_err(|error| {
+            if error.is::<InUse>() {
+                self.queued.lock().insert(db.name().clone(), id.clone());
             }
-            Err(Answer::Taken) => bail!("no answer"),
-        };
+        })?;
         let pos: Pos = loan.pos.parse().context("where the database is")?;
         let state = Borrowing::new(loan.epoch, purpose, grant(&loan, sent), Instant::now());
         let borrowed = Arc::new(Borrowed {
@@ -388,10 +370,7 @@ impl Borrower {
             .lock()
             .insert(db.name().clone(), borrowed.clone());
         self.tend(borrowed.clone());
-        if let Err(error) = self.open(&borrowed, pos) {
-            self.give_back(db);
-            return Err(error);
-        }
+        (self.open(&borrowed, pos)).inspect_err(|_| self.give_back(db))?;
         borrowed.changed.notify_one();
         tracing::info!(db = %db.name(), loan = borrowed.id, %pos, "programs here may write, the primary lends the database");
         Ok(())
@@ -503,7 +482,7 @@ impl Borrower {
                 .state
                 .lock()
                 .renewed(grant(&loan, asked_at), Instant::now()),
-            Err(Answer::Refused(_)) => borrowed.lose(),
+            Err(error) if error.is::<Refused>() => borrowed.lose(),
             Err(_) => {}
         }
         if borrowed.db.primary().is_in_doubt() {
@@ -564,7 +543,7 @@ impl Borrower {
             std::thread::sleep(POLL);
         }
         if !borrowed.is_lost()
-            && let Answer::Refused(error) | Answer::Unknown(error) = self.send(borrowed)
+            && let Err(error) = self.send(borrowed)
         {
             tracing::error!(db = %borrowed.db.name(), error = format!("{error:#}"), "the primary lacks some commits of this node");
         }
@@ -577,7 +556,7 @@ impl Borrower {
         let name = borrowed.db.name();
         let query = [("name", name.as_str()), ("id", &borrowed.id)];
         let given = self.ask(Method::DELETE, &borrowed.url, "/halt", &query, Bytes::new());
-        if let Err(Answer::Refused(error) | Answer::Unknown(error)) = self.runtime.block_on(given) {
+        if let Err(error) = self.runtime.block_on(given) {
             tracing::warn!(db = %name, error = format!("{error:#}"), "cannot return a borrowed database: the primary takes it back when the loan expires");
         }
         let mut all = self.borrowed.lock();
@@ -597,67 +576,48 @@ impl Borrower {
     /// Sends commits that no program waits for, and ends the loan if the primary refuses them.
     fn send_logged(&self, borrowed: &Borrowed) {
         match self.send(borrowed) {
-            Answer::Taken => borrowed.changed.notify_one(),
-            Answer::Refused(error) => {
+            Ok(()) => borrowed.changed.notify_one(),
+            Err(error) if error.is::<Refused>() => {
                 let error = format!("{error:#}");
                 tracing::error!(error, "the primary refuses the commits of this node");
                 borrowed.lose();
             }
-            Answer::Unknown(_) => {}
+            Err(_) => {}
         }
     }
 
     /// Sends the logged commits that the primary lacks, and then the pending one.
-    fn send(&self, borrowed: &Borrowed) -> Answer {
-        let mut sent = borrowed.sent.lock();
+    fn send(&self, borrowed: &Borrowed) -> anyhow::Result<()> {
+        let (db, mut sent) = (&borrowed.db, borrowed.sent.lock());
+        let query = [("name", db.name().as_str()), ("lockID", &borrowed.id)];
         loop {
-            let logged = match borrowed.db.history().to_forward_after(*sent) {
-                Ok(logged) => logged,
+            let mut next = match db.history().to_forward_after(*sent) {
                 Err(error @ (DbError::Corrupt { .. } | DbError::NotForwardable { .. })) => {
-                    return Answer::Refused(error.into());
+                    bail!(Refused(chain(&error)))
                 }
-                Err(error) => return Answer::Unknown(error.into()),
-            };
-            let next = match logged.is_empty() {
-                true => borrowed
-                    .db
-                    .primary()
-                    .forwarded_commit()
-                    .filter(|(pos, _)| pos != &*sent)
-                    .into_iter()
-                    .collect(),
-                false => logged,
+                logged => logged?,
             };
             if next.is_empty() {
-                return Answer::Taken;
+                match db.primary().forwarded_commit() {
+                    Some(pending) if pending.0 != *sent => next.push(pending),
+                    _ => return Ok(()),
+                }
             }
             for (pos, ltx) in next {
-                let query = [
-                    ("name", borrowed.db.name().as_str()),
-                    ("lockID", &borrowed.id),
-                ];
-                let ltx_len = ltx.len();
+                let is_large = ltx.len() as u64 > SLOWEST;
                 let asked = self.ask(Method::POST, &borrowed.url, "/tx", &query, ltx);
-                let is_large = ltx_len as u64 > SLOWEST;
-                let answer = self.runtime.block_on(async {
+                let response = self.runtime.block_on(async {
                     tokio::select! {
                         biased;
-                        answer = asked => answer,
-                        () = borrowed.lost.cancelled(), if is_large => {
-                            Err(Answer::Unknown(anyhow::anyhow!("the loan is over")))
-                        }
+                        response = asked => response,
+                        () = borrowed.lost.cancelled(), if is_large => bail!("the loan is over"),
                     }
-                });
-                match answer {
-                    Ok(response) => {
-                        *sent = pos;
-                        borrowed.db.primary().lender_has(borrowed.epoch, pos);
-                        let taken = serde_json::from_slice::<Taken>(&response);
-                        let is_wanted = taken.is_ok_and(|taken| taken.is_wanted);
-                        borrowed.state.lock().committed(is_wanted, Instant::now());
-                    }
-                    Err(answer) => return answer,
-                }
+                })?;
+                *sent = pos;
+                db.primary().lender_has(borrowed.epoch, pos);
+                let taken = serde_json::from_slice::<Taken>(&response);
+                let is_wanted = taken.is_ok_and(|taken| taken.is_wanted);
+                borrowed.state.lock().committed(is_wanted, Instant::now());
             }
         }
     }
@@ -667,14 +627,13 @@ impl Borrower {
         let deadline = Instant::now() + FORWARD_PATIENCE;
         loop {
             ensure!(!borrowed.is_lost(), "the loan is over");
-            let answer = self.send(borrowed);
-            *may_have_it |= !matches!(answer, Answer::Refused(_));
-            match answer {
-                Answer::Taken => return Ok(()),
-                Answer::Refused(error) => return Err(error),
-                Answer::Unknown(error) if Instant::now() >= deadline => return Err(error),
-                Answer::Unknown(_) => std::thread::sleep(RETRY),
+            let sent = self.send(borrowed);
+            let is_refused = sent.as_ref().is_err_and(anyhow::Error::is::<Refused>);
+            *may_have_it |= !is_refused;
+            if sent.is_ok() || is_refused || Instant::now() >= deadline {
+                return sent;
             }
+            std::thread::sleep(RETRY);
         }
     }
 
@@ -746,9 +705,9 @@ impl Loans for Borrower {
         let query = [("name", name.as_str())];
         let asked = self.ask(Method::POST, &url, "/adopt", &query, Bytes::new());
         match self.runtime.block_on(asked) {
-            Ok(_) | Err(Answer::Taken) => Ok(true),
-            Err(Answer::Refused(_)) => Ok(false),
-            Err(Answer::Unknown(error)) => Err(format!("{error:#}")),
+            Ok(_) => Ok(true),
+            Err(error) if error.is::<Refused>() => Ok(false),
+            Err(error) => Err(format!("{error:#}")),
         }
     }
 

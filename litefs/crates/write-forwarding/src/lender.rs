@@ -412,12 +412,3 @@ fn disk_error(what: &str, error: &DbError) -> NodeError {
         source: std::io::Error::from_raw_os_error(error.errno()),
     }
 }
-
-impl std::fmt::Debug for Lender {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let is_primary = self.node.is_primary();
-        f.debug_struct("Lender")
-            .field("is_primary", &is_primary)
-            .finish_non_exhaustive()
-    }
-}

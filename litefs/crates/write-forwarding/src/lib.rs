@@ -19,7 +19,7 @@ use std::sync::Arc;
 
 pub use borrower::Borrower;
 pub use lender::Lender;
-pub use refusals::{FailedWrite, Latest, Refusals, Served, Source};
+pub use refusals::{FailedWrite, Refusals, Served, Source};
 pub use requests::Prepared;
 
 /// Takes the highest epoch seen, and returns the epoch in which this node may act as the primary.

@@ -23,6 +23,7 @@ use crate::attempts::{Attempt, Attempts, Outcome, TICK};
 use crate::{Borrower, processes};
 use litefs_base::complaint::is_news;
 use litefs_base::files::with_suffix;
+use litefs_base::output::WriteAttempts;
 use litefs_base::{DatabaseFilter, DbName};
 use litefs_db::Db;
 
@@ -38,15 +39,6 @@ pub struct FailedWrite {
     pub db: Option<DbName>,
     /// The name of the process, if this node can see it.
     pub program: Option<String>,
-}
-
-/// The latest attempts to write the proxy's databases on this replica.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Latest {
-    /// When the proxy's program last began to ask for a write lock.
-    pub began_at: Option<Instant>,
-    /// Another program was the last to ask for a lock, so the commits on this node are its own.
-    pub is_outsiders_turn: bool,
 }
 
 /// Where a node hears of the locks that it refuses.
@@ -89,7 +81,7 @@ pub struct Refusals {
 #[derive(Default)]
 struct State {
     attempts: Attempts,
-    latest: Latest,
+    latest: WriteAttempts,
     failed: Option<(Instant, FailedWrite)>,
 }
 
@@ -209,7 +201,7 @@ impl Refusals {
     }
 
     /// Returns the latest attempts, with all that programs have made before the call.
-    pub fn latest(&self) -> Latest {
+    pub fn latest(&self) -> WriteAttempts {
         let (state, had_work) = self.look();
         let latest = state.latest;
         drop(state);
@@ -230,7 +222,7 @@ impl Refusals {
             return;
         }
         let mut state = self.state.lock();
-        state.latest = Latest {
+        state.latest = WriteAttempts {
             began_at: Some(Instant::now()),
             is_outsiders_turn: false,
         };

@@ -11,7 +11,6 @@ use crate::{Borrower, Lender};
 use litefs_decide::loans::requests::Ticket;
 
 /// A request that may write. New loans wait until it is dropped.
-#[derive(Debug)]
 pub struct Prepared {
     lender: Arc<Lender>,
     ticket: Ticket,

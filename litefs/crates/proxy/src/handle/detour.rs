@@ -16,7 +16,7 @@ use crate::port::Primary;
 use crate::rules::{self, After, Answered, Class, Why};
 use crate::sessions;
 use crate::token::Token;
-use litefs_config::{Consistency, Redirect};
+use litefs_config::Redirect;
 
 /// How long the primary may take to better a response that this node already has.
 const SECOND_ANSWER: Duration = Duration::from_secs(10);
@@ -28,26 +28,24 @@ impl Proxy {
     }
 
     pub(super) fn begins_session(&self, inbound: &Inbound, answer: &HeaderMap) -> bool {
-        !inbound.session().has_cookie && self.sets_session(answer)
+        !inbound.session.has_cookie && self.sets_session(answer)
     }
 
     /// Returns whether this node is a replica on which the session of a read began.
     pub(super) fn is_home(&self, inbound: &Inbound) -> bool {
         inbound.routed.why == Why::Home
-            && inbound.session().home == Some(self.me.id)
+            && inbound.session.home == Some(self.me.id)
             && self.node.leased_epoch().is_none()
     }
 
     /// Has the right program answer a read that is not local. Returns nothing if this replica's
     /// program has to do that.
-    pub(super) async fn first_answer(
-        &self,
-        inbound: &mut Inbound,
-        token: &Token,
-        level: Consistency,
-    ) -> Option<Answer> {
+    pub(super) async fn first_answer(&self, inbound: &mut Inbound) -> Option<Answer> {
         let why = inbound.routed.why;
-        let home = (inbound.session().home).filter(|id| why == Why::Home && *id != self.me.id);
+        let home = inbound
+            .session
+            .home
+            .filter(|id| why == Why::Home && *id != self.me.id);
         if let Some(url) = home.and_then(|id| self.node.url_of(id))
             && let Some(answer) = self.detour_to(inbound, &url, Detour::Home).await
         {
@@ -55,7 +53,8 @@ impl Proxy {
         }
         // Without write forwarding, a read is safe to repeat until one has written.
         let has_written = || {
-            self.learner.has_refused_write() || !self.observer.sightings().writing_paths.is_empty()
+            self.learner.has_refused_write()
+                || !self.observer.sightings.lock().writing_paths.is_empty()
         };
         inbound.set_may_write(self.me.forwards_writes || why == Why::Unproven && has_written());
         // A handoff may first wait that long for a running request.
@@ -66,11 +65,7 @@ impl Proxy {
             let lag = (self.node.lag_ms()).map(|ms| Duration::from_millis(ms.unsigned_abs()));
             let is_recent = inbound.may_write() && lag.is_some_and(|lag| lag < TAKEOVER);
             let answer = match self.node.primary() {
-                Primary::Here => {
-                    let answer =
-                        self.answer_as_primary(inbound, token, Class::Read, level, deadline);
-                    answer.await
-                }
+                Primary::Here => self.answer_as_primary(inbound, deadline).await,
                 Primary::Unknown => None,
                 Primary::At(_) if self.confirm.is_primary_silent() && !is_recent => None,
                 Primary::At(_) if self.config.redirect == Redirect::FlyReplay => self.replay(),
@@ -88,7 +83,7 @@ impl Proxy {
             }
             let _ = tokio::time::timeout(RETRY, changed).await;
         }
-        inbound.keep(None);
+        inbound.databases = None;
         inbound.set_may_write(false);
         inbound.routed.why = Why::NoPrimary;
         (!inbound.body.is_whole()).then(body_lost)
@@ -105,19 +100,13 @@ impl Proxy {
         if let Some(version) = answer.headers_mut().remove(PAGES) {
             (self.learner).note_version(version.to_str().ok().and_then(|it| it.parse().ok()));
         }
-        let outcome = outcome_of(
-            answer.status(),
-            self.begins_session(inbound, answer.headers()),
-        );
-        if let (Detour::Write, Some(shapes), Some(outcome)) =
-            (detour, &inbound.routed.shapes, outcome)
-        {
-            let outcome = if has_committed {
-                Outcome::Unclear
-            } else {
-                outcome
-            };
-            self.learner.note_run(shapes, outcome);
+        let is_bound = self.begins_session(inbound, answer.headers());
+        if let (Detour::Write, Some(shapes)) = (detour, &inbound.routed.shapes) {
+            match outcome_of(answer.status(), is_bound) {
+                Some(_) if has_committed => self.learner.note_run(shapes, Outcome::Unclear),
+                Some(outcome) => self.learner.note_run(shapes, outcome),
+                None => {}
+            }
         }
         Ok(answer)
     }
@@ -154,7 +143,9 @@ impl Proxy {
         }
         if status.is_server_error() && second.status() < StatusCode::BAD_REQUEST {
             run.is_bound = true;
-            self.observer.note_writing(inbound.path.path());
+            if !self.me.forwards_writes {
+                self.observer.note_writing(inbound.path.path());
+            }
         }
         if second.status().is_success() && !run.has_asked_to_write() {
             (self.observer).note_difference(inbound, status, &had, &second);
@@ -174,7 +165,7 @@ impl Proxy {
     /// does not move when its cookie is renewed.
     pub(super) fn note_home(&self, inbound: &Inbound, answer: &mut HeaderMap) {
         if self.sets_session(answer)
-            && (!inbound.session().has_cookie || self.is_home(inbound))
+            && (!inbound.session.has_cookie || self.is_home(inbound))
             && self.config.redirect == Redirect::Forward
         {
             sessions::set_home(answer, Some(self.me.id));
@@ -189,7 +180,7 @@ impl Proxy {
             _ if inbound.is_endless() && inbound.method.is_safe() => false,
             status => inbound.routed.why.class() == Class::Write && !status.is_server_error(),
         };
-        if inbound.session().home.is_some()
+        if inbound.session.home.is_some()
             && (has_moved || self.sets_session(answer.headers()))
             && !sessions::sets_home(answer.headers())
         {
@@ -232,7 +223,7 @@ impl Proxy {
             && sessions::is_in_query(&inbound.path)
             && !sessions::is_paired(&inbound.path, &inbound.headers)
         {
-            self.observer.split_session_warning.call_once(|| {
+            self.observer.split_session_warning.get_or_init(|| {
                 tracing::warn!(
                     "the primary's program refused a POST that names a session; if a GET opens \
                      that session in memory, list the GET's path under proxy, such as \

@@ -4,34 +4,44 @@
 
 use std::sync::Arc;
 
-use hyper::Response;
 use hyper::body::{Body as _, Incoming};
+use hyper::{Response, StatusCode};
 
+use super::Proxy;
 use super::held::HeldAnswer;
-use super::{Kind, Proxy};
 use crate::answer::Answer;
 use crate::cookies::Issued;
 use crate::headers::POSITION;
 use crate::inbound::Inbound;
 use crate::learning::Run;
 use crate::moment::Moment;
+use crate::port::Primary;
 use crate::recent::Newest;
+use crate::rules::{Class, Why};
 use crate::token::{Seen, Token};
 use crate::{caching, upgrade};
 use litefs_base::DbName;
 
 impl Proxy {
     /// Gives the client the position with which this node answered (INV-PROXY-2).
+    ///
+    /// `before` is where this node was when an `eventual` read began. Such a read gets a cookie
+    /// only if the node has moved since.
     pub(super) async fn finish(
         &self,
         inbound: &mut Inbound,
         answer: Response<Incoming>,
-        caller: &Token,
-        kind: Kind,
+        before: Option<Token>,
         mut run: Box<Run>,
     ) -> Answer {
-        self.observer.note_socket(inbound, answer.status());
-        let is_write = matches!(kind, Kind::Write);
+        if answer.status() == StatusCode::SWITCHING_PROTOCOLS
+            && matches!(self.node.primary(), Primary::At(_))
+            && inbound.routed.why != Why::ListedLocal
+            && !self.me.forwards_writes
+        {
+            self.observer.sightings.lock().socket_path = Some(inbound.path.path().to_owned());
+        }
+        let is_write = inbound.routed.why.class() == Class::Write;
         let now_ms = litefs_base::clock::wall_ms();
         let is_shared = !is_write && caching::is_shared(&inbound.headers, answer.headers(), now_ms);
         let is_streamed = answer.body().size_hint().exact().is_none() && !inbound.is_endless();
@@ -39,7 +49,7 @@ impl Proxy {
         let held = HeldAnswer::mark(&mut answer).await;
         if !is_shared {
             // Before the wait: a later position would make the client's next read wait longer.
-            self.add_token(inbound, &mut answer, caller, kind).await;
+            self.add_token(inbound, &mut answer, before).await;
         }
         run.note_head(answer.status());
         // The wait for a majority is no part of the run. A program that has stated a length has
@@ -47,19 +57,13 @@ impl Proxy {
         answer.body_mut().run = is_streamed.then_some(run as _);
         if !is_streamed && !is_write {
             // A slow download must not delay a loan.
-            inbound.keep(None);
+            inbound.databases = None;
         }
         self.release(inbound, answer, held).await
     }
 
-    async fn add_token(
-        &self,
-        inbound: &mut Inbound,
-        answer: &mut Answer,
-        caller: &Token,
-        kind: Kind,
-    ) {
-        let is_write = matches!(kind, Kind::Write);
+    async fn add_token(&self, inbound: &mut Inbound, answer: &mut Answer, before: Option<Token>) {
+        let is_write = inbound.routed.why.class() == Class::Write;
         let leased_epoch = self.node.leased_epoch();
         let mut is_misnamed = false;
         if leased_epoch.is_some() || is_write {
@@ -78,8 +82,9 @@ impl Proxy {
             self.positions.capture(&names).await;
         }
         let Newest { names, has_more } = self.newest();
+        let caller = &inbound.token;
         let here = self.here(caller, names);
-        let is_unmoved = matches!(&kind, Kind::Read { before: Some(before) } if *before == here);
+        let is_unmoved = before.as_ref() == Some(&here);
         let mut token = self.advanced(caller, here, leased_epoch);
         if is_misnamed {
             token.rest = token.rest.max(leased_epoch.map(Moment::now));
@@ -155,7 +160,7 @@ impl Proxy {
     }
 
     fn warn_of_wrong_name(&self, all: &[DbName]) {
-        self.observer.wrong_name_warning.call_once(|| {
+        self.observer.wrong_name_warning.get_or_init(|| {
             let some: Vec<&str> = all.iter().take(10).map(DbName::as_str).collect();
             tracing::warn!(
                 named = %self.config.databases,

@@ -47,7 +47,7 @@ impl Proxy {
         url: &str,
         detour: Option<Detour>,
     ) -> Result<Answer, String> {
-        inbound.keep(None);
+        inbound.databases = None;
         // A new node learns the id from its stream.
         let cluster = self
             .node
@@ -70,6 +70,7 @@ impl Proxy {
         let sent = tokio::select! {
             biased;
             sent = route.send(request) => sent,
+            never = self.keep_probing(&peer) => never,
             () = self.silence(&peer, inbound.may_write()), if detour.is_some() => Err(match has_left() {
                 true => SendError::Broken("it does not respond".to_owned()),
                 false => SendError::Connect("it does not respond".to_owned()),
@@ -105,7 +106,7 @@ impl Proxy {
                 let len = answer.body().size_hint().exact().unwrap_or(u64::MAX);
                 let len = usize::try_from(len.min(most.into())).unwrap_or_default();
                 let unread = inbound.claim().map(|claim| claim.add(Use::Speed, len));
-                inbound.memory().extend(unread);
+                inbound.memory.extend(unread);
                 if detour != Some(Detour::Home) {
                     upgrade::end_with_primary(inbound, &mut answer, &self.node, Some(url));
                 }
@@ -138,8 +139,7 @@ impl Proxy {
     }
 
     /// Ends once a response is not worth waiting for: another node is the primary, and this one is
-    /// silent or the request can go there instead. The probes begin before that, so that the
-    /// verdict is ready when the next primary is.
+    /// silent or the request can go there instead.
     async fn give_up(
         &self,
         url: &str,
@@ -147,10 +147,7 @@ impl Proxy {
         is_safe: bool,
         has_left: impl Fn() -> bool,
     ) -> SendError {
-        tokio::select! {
-            () = replaced(&*self.node, url) => {}
-            () = self.keep_probing(peer) => {}
-        }
+        replaced(&*self.node, url).await;
         if !has_left() {
             return SendError::Connect("another node is the primary now".to_owned());
         }
@@ -165,8 +162,8 @@ impl Proxy {
         SendError::Broken("another node is primary now, and it does not answer".to_owned())
     }
 
-    /// Never ends.
-    async fn keep_probing(&self, peer: &Arc<Peer>) {
+    /// Probes while a request waits, so that the verdict is ready when the next primary is.
+    async fn keep_probing(&self, peer: &Arc<Peer>) -> ! {
         let mut pause = FIRST_PROBE;
         loop {
             tokio::time::sleep(pause).await;
@@ -177,17 +174,11 @@ impl Proxy {
 
     /// Ends once a node is silent. A read that may write cannot go elsewhere, so it waits longer.
     async fn silence(&self, peer: &Arc<Peer>, may_write: bool) {
-        let looking = async {
-            if may_write {
-                tokio::time::sleep(self.config.timeouts.primary_redirect).await;
-            }
-            while !peer.is_silent() {
-                tokio::time::sleep(FIRST_PROBE).await;
-            }
-        };
-        tokio::select! {
-            () = looking => {}
-            () = self.keep_probing(peer) => {}
+        if may_write {
+            tokio::time::sleep(self.config.timeouts.primary_redirect).await;
+        }
+        while !peer.is_silent() {
+            tokio::time::sleep(FIRST_PROBE).await;
         }
     }
 }

@@ -1,6 +1,6 @@
 //! What the proxy has seen of its program, for `litefs doctor`.
 
-use std::sync::{Arc, Once};
+use std::sync::OnceLock;
 
 use hyper::StatusCode;
 use parking_lot::Mutex;
@@ -8,10 +8,7 @@ use parking_lot::Mutex;
 use crate::answer::Answer;
 use crate::headers::POSITION;
 use crate::inbound::Inbound;
-use crate::port::{Primary, ProxyNode};
-use crate::rules::Why;
 use crate::token::Token;
-use litefs_base::DbName;
 
 const MAX_PATH_COUNT: usize = 16;
 
@@ -32,38 +29,21 @@ pub struct Sightings {
 }
 
 /// Collects the sightings.
+#[derive(Default)]
 pub(super) struct Observer {
-    node: Arc<dyn ProxyNode>,
-    forwards_writes: bool,
-    only: Option<DbName>,
     /// A leaf lock.
-    sightings: Mutex<Sightings>,
-    pub(super) split_session_warning: Once,
-    pub(super) wrong_name_warning: Once,
+    pub(super) sightings: Mutex<Sightings>,
+    pub(super) split_session_warning: OnceLock<()>,
+    pub(super) wrong_name_warning: OnceLock<()>,
 }
 
 impl Observer {
-    pub(super) fn new(node: Arc<dyn ProxyNode>, only: Option<DbName>) -> Observer {
-        Observer {
-            forwards_writes: node.identity().forwards_writes,
-            node,
-            only,
-            sightings: Mutex::default(),
-            split_session_warning: Once::new(),
-            wrong_name_warning: Once::new(),
-        }
-    }
-
-    pub(super) fn sightings(&self) -> Sightings {
-        self.sightings.lock().clone()
-    }
-
     /// Notes a read that only the primary can serve.
     pub(super) fn note_writing(&self, path: &str) {
         let start = |path: &str| path.split_inclusive('/').take(2).collect::<String>();
         let is_alike = |known: &String| start(known) == start(path);
         let paths = &mut self.sightings.lock().writing_paths;
-        if self.forwards_writes || paths.len() == MAX_PATH_COUNT || paths.iter().any(is_alike) {
+        if paths.len() == MAX_PATH_COUNT || paths.iter().any(is_alike) {
             return;
         }
         paths.push(path.to_owned());
@@ -87,23 +67,12 @@ impl Observer {
             .headers()
             .get(POSITION)
             .and_then(|it| it.to_str().ok());
-        let saw = text.and_then(|text| Token::parse(text, self.only.as_ref()).ok());
+        let saw = text.and_then(|text| Token::parse(text, None).ok());
         let has_all = |saw: Token| saw.iter().all(|(db, seen)| had.get(db) == Some(seen));
         if saw.is_some_and(has_all) {
             let differing = &mut self.sightings.lock().differing;
             let count = differing.as_ref().map_or(1, |it| it.0.saturating_add(1));
             *differing = Some((count, inbound.path.path().to_owned(), status.as_u16()));
-        }
-    }
-
-    /// Notes a response of this node's program, if it opens a WebSocket that cannot write.
-    pub(super) fn note_socket(&self, inbound: &Inbound, status: StatusCode) {
-        if status == StatusCode::SWITCHING_PROTOCOLS
-            && matches!(self.node.primary(), Primary::At(_))
-            && inbound.routed.why != Why::ListedLocal
-            && !self.forwards_writes
-        {
-            self.sightings.lock().socket_path = Some(inbound.path.path().to_owned());
         }
     }
 }

@@ -8,7 +8,7 @@ use tokio::net::TcpStream;
 
 use super::{Proxy, RETRY, Sightings};
 use crate::answer::{Answer, body_lost, still_starting};
-use crate::health::Progress;
+use crate::health::Check;
 use crate::inbound::Inbound;
 use crate::port::Primary;
 use litefs_config::{Consistency, Redirect};
@@ -24,21 +24,13 @@ impl Proxy {
         Sightings {
             unheard_target: is_unheard.then(|| self.config.target.to_string()),
             far_pages: (self.learner.tally.lock()).far_pages(litefs_base::clock::wall_ms()),
-            ..self.observer.sightings()
+            ..self.observer.sightings.lock().clone()
         }
     }
 
     /// Learns that the node's programs start, whether it has caught up or not.
     pub(crate) fn programs_start(&self) {
         self.have_programs_started.store(true, Ordering::Release);
-    }
-
-    /// Returns the text of the health check.
-    pub(crate) async fn health_text(&self) -> String {
-        let state = self
-            .health
-            .state(&self.config, &*self.node, self.progress());
-        state.await.1
     }
 
     /// Returns once this node's program serves pages. One that listens while requests wait may
@@ -57,8 +49,11 @@ impl Proxy {
         }
     }
 
-    pub(super) fn progress(&self) -> Progress {
-        Progress {
+    pub(crate) fn check(&self) -> Check<'_> {
+        Check {
+            config: &self.config,
+            node: &*self.node,
+            health: &self.health,
             have_programs_started: self.have_programs_started.load(Ordering::Acquire),
             can_forward: matches!(self.node.primary(), Primary::At(_))
                 && self.node.cluster_id().is_some()
@@ -72,8 +67,7 @@ impl Proxy {
     /// A program that has crashed is starting too. Servers such as Gunicorn listen before they load
     /// the program, so a request would wait there for the next crash.
     pub(super) async fn answer_while_starting(&self, inbound: &mut Inbound) -> Option<Answer> {
-        if self.node.has_unproven_program() && self.progress().can_forward && !self.is_home(inbound)
-        {
+        if self.node.has_unproven_program() && self.check().can_forward && !self.is_home(inbound) {
             let answer = match self.config.redirect {
                 Redirect::FlyReplay => self.replay(),
                 _ => self.detour(inbound).await,
@@ -85,13 +79,8 @@ impl Proxy {
         let deadline = inbound.started + self.config.timeouts.primary_redirect;
         while !self.have_programs_started.load(Ordering::Acquire) && !self.node.has_caught_up() {
             let changed = self.node.primary_changed();
-            let answer = match (self.node.primary(), self.config.redirect) {
-                (Primary::At(_), Redirect::FlyReplay) => self.replay(),
-                (Primary::At(url), _) => self.to_node(inbound, &url, None).await.ok(),
-                _ => None,
-            };
-            if answer.is_some() {
-                return answer;
+            if let Some(answer) = self.hand_to_primary(inbound).await {
+                return Some(answer);
             }
             if !inbound.body.is_whole() {
                 return Some(body_lost());
@@ -105,16 +94,12 @@ impl Proxy {
     }
 
     /// Has the primary answer, if this node's databases are out of date and a primary is there.
-    pub(super) async fn answer_while_stale(
-        &self,
-        inbound: &mut Inbound,
-        level: Consistency,
-    ) -> Option<Answer> {
+    pub(super) async fn answer_while_stale(&self, inbound: &mut Inbound) -> Option<Answer> {
         let lag = self.config.max_lag.zip(self.node.lag_ms());
         let is_behind =
             lag.is_some_and(|(max, ms)| u128::from(ms.unsigned_abs()) > max.as_millis());
         let is_stale = !self.node.has_caught_up()
-            || is_behind && level != Consistency::Eventual
+            || is_behind && inbound.level != Consistency::Eventual
             || self.node.illness().is_some_and(|i| i.cause.is_of_disk());
         match is_stale && !self.is_home(inbound) {
             true => self.detour(inbound).await,

@@ -12,18 +12,15 @@ use tokio::sync::Notify;
 use super::Learner;
 use super::table::{Report, Table, Verdicts};
 use crate::port::Primary;
-use litefs_api::client::path_with_query;
 use litefs_base::clock::wall_ms;
 use litefs_base::files;
-
-const MAX_LEN: usize = 1 << 20;
 
 #[derive(Default)]
 pub(crate) struct Sharing {
     /// The version of the primary's table. A primary of release 0.4.0 has none. A leaf lock.
     of_primary: Mutex<Option<u64>>,
     stored_version: AtomicU64,
-    /// Wakes the task that calls [`Learner::share`].
+    /// Wakes the task that calls [`Learner::due_report`].
     pub(crate) is_due: std::sync::Arc<Notify>,
 }
 
@@ -60,26 +57,20 @@ impl Learner {
         table.verdicts()
     }
 
-    /// Gets the primary's table, if it differs from this node's. `post` takes a node's URL and a path.
-    pub(crate) async fn share<F>(&self, post: impl FnOnce(String, String) -> F) -> Option<()>
-    where
-        F: Future<Output = Option<hyper::Response<hyper::body::Incoming>>>,
-    {
+    /// Returns the primary's URL and a report for it, if its table differs from this node's.
+    pub(crate) fn due_report(&self) -> Option<(String, Report)> {
         let version = (*self.sharing.of_primary.lock())?;
-        let url = match self.node.primary() {
-            Primary::At(url) if version != self.version() => url,
-            _ => return None,
-        };
-        let report = self.table.lock().report();
-        let path = path_with_query(
-            "/v1/routing",
-            "report",
-            &serde_json::to_string(&report).ok()?,
-        );
-        let body = litefs_net::read_body(post(url, path).await?, MAX_LEN).await;
-        let verdicts = serde_json::from_slice(&body.ok()?).ok()?;
-        self.table.lock().adopt(verdicts, &report, wall_ms());
-        Some(())
+        match self.node.primary() {
+            Primary::At(url) if version != self.version() => {
+                Some((url, self.table.lock().report()))
+            }
+            _ => None,
+        }
+    }
+
+    /// Takes the primary's response to a report.
+    pub(crate) fn adopt(&self, verdicts: Verdicts, report: &Report) {
+        self.table.lock().adopt(verdicts, report, wall_ms());
     }
 
     /// Begins to store the table if it has changed. No caller has to wait for a slow disk.
