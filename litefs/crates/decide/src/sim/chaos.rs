@@ -6,6 +6,7 @@ mod drills;
 mod gated;
 mod loans;
 mod platform;
+mod regions;
 mod volumes;
 
 use std::collections::BTreeSet;
@@ -18,6 +19,7 @@ use super::loans::FIRST_LOAN_SEED;
 use super::members::{FIRST_PLATFORM_SEED, FIRST_VOLUME_SEED, Seating};
 use super::mutants::{Mutant, is_on};
 use super::raft::Durability;
+use super::regions::FIRST_REGION_SEED;
 use super::world::{Counts, Forwarding, Id, MACHINE, MS, Node, Thread, Us, World};
 use litefs_base::DbName;
 
@@ -46,13 +48,21 @@ const HEAL: Us = 12_000 * MS;
 /// How long it may take if disks stay slow.
 const HEAL_SLOWLY: Us = 40_000 * MS;
 
+/// What a platform moves at random times.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Platform {
+    Idle,
+    Machines,
+    MachinesAndVolumes,
+}
+
 struct Chaos {
     world: World,
     dbs: Vec<DbName>,
     is_peace: bool,
     /// Whether the run also has slow disks, stopped machines and unusual programs.
     has_everyday_faults: bool,
-    has_volume_moves: bool,
+    platform: Platform,
     /// Machines to start or to continue, and when.
     due: Vec<(Us, Id)>,
     /// The highest number that a machine has had, as far as the platform has changed any.
@@ -69,7 +79,7 @@ fn begin(seed: u64, keeps_log: bool) -> Chaos {
         dbs: names.into(),
         is_peace: false,
         has_everyday_faults: false,
-        has_volume_moves: false,
+        platform: Platform::Idle,
         due: Vec::new(),
         last_machine: 0,
         snapshot: None,
@@ -86,16 +96,24 @@ fn start(seed: u64, keeps_log: bool, has_files: bool) -> Chaos {
     world.setting.is_gated = seed >= FIRST_GATED_SEED;
     world.setting.has_counters = seed >= FIRST_COUNTER_SEED;
     let seed = seed % FIRST_GATED_SEED;
-    let durabilities: Vec<_> = dbs
+    let mut durabilities: Vec<_> = dbs
         .iter()
         .map(|db| (db.clone(), some_durability(&mut world)))
         .collect();
     let mut n = if world.one_in(5) { 5 } else { 3 };
-    if seed >= FIRST_FAR_SEED {
+    if seed >= FIRST_REGION_SEED {
+        // These clusters are large. Three nodes begin them, and the others ask to join.
+        dbs.truncate(2);
+        if !world.setting.is_gated {
+            durabilities[0].1 = Durability::Quorum;
+        }
+        n = 3;
+        world.start_fleet(seed);
+    } else if seed >= FIRST_FAR_SEED {
         n = world.pick(&[3, 3, 5, 6]);
         world.spread(n);
     }
-    for id in 1..=n {
+    for id in world.nodes.len() as u64 + 1..=n {
         world.add(id);
         world.start(id);
     }
@@ -113,7 +131,11 @@ fn start(seed: u64, keeps_log: bool, has_files: bool) -> Chaos {
         world,
         dbs,
         has_everyday_faults,
-        has_volume_moves: (FIRST_VOLUME_SEED..FIRST_FAR_SEED).contains(&seed),
+        platform: match seed {
+            FIRST_PLATFORM_SEED..FIRST_VOLUME_SEED => Platform::Machines,
+            FIRST_VOLUME_SEED..FIRST_FAR_SEED => Platform::MachinesAndVolumes,
+            _ => Platform::Idle,
+        },
         ..chaos
     }
 }
@@ -236,8 +258,12 @@ pub(crate) fn run(seed: u64, keeps_log: bool) -> Result<Report, Failure> {
     }
     let (named_seed, seed) = (seed, seed % FIRST_FILES_SEED);
     chaos.world.net.has_many_leases = seed % 6 == 3;
-    // A drill needs the times of one place, and voters that stay.
-    if seed >= FIRST_COUNTER_SEED {
+    let has_regions = seed % FIRST_GATED_SEED >= FIRST_REGION_SEED;
+    // The other drills need the times of one place, and voters that stay.
+    if has_regions {
+        chaos.region_drills();
+        chaos.make_peace();
+    } else if seed >= FIRST_COUNTER_SEED {
         chaos.collide(seed);
         chaos.make_peace();
     } else if seed.is_multiple_of(3)
@@ -248,11 +274,14 @@ pub(crate) fn run(seed: u64, keeps_log: bool) -> Result<Report, Failure> {
     } else if seed % 3 == 2 && seed % FIRST_GATED_SEED < FIRST_PLATFORM_SEED {
         chaos.drill(seed / 3);
         chaos.make_peace();
-    } else if seed % 3 == 2 && chaos.has_volume_moves {
+    } else if seed % 3 == 2 && chaos.platform == Platform::MachinesAndVolumes {
         chaos.volume_drill(seed / 3);
         chaos.make_peace();
     }
-    chaos.live();
+    // Random faults take long in large clusters.
+    if !has_regions || seed % 5 == 4 {
+        chaos.live();
+    }
     let world = &mut chaos.world;
     let commits = world.client.committed.iter();
     for commit in commits {
@@ -302,11 +331,11 @@ impl Chaos {
                 if self.has_everyday_faults {
                     self.everyday_fault();
                 }
-                if self.world.seating().is_some() {
+                if self.platform != Platform::Idle {
                     self.world.check(); // while the nodes of the last news are as they were
                     self.platform_move();
                 }
-                if self.has_volume_moves {
+                if self.platform == Platform::MachinesAndVolumes {
                     self.volume_move();
                 }
             }

@@ -9,10 +9,10 @@ use ltx::{Pos, Txid};
 use super::mutants::{Mutant, is_on};
 use super::plots::Moment;
 use super::raft::Durability;
-use super::store::{Disk, Tx};
+use super::store::{Copy, Disk, Tx};
 use super::world::{Id, MS, Us, What, World, us};
 use crate::epochs;
-use crate::members::is_commit_quorum;
+use crate::members::{is_commit_quorum, is_quorum};
 use crate::timing::COMMIT_POLL;
 use litefs_base::DbName;
 use litefs_base::timeouts::COMMIT_PATIENCE;
@@ -119,8 +119,8 @@ pub(crate) struct Client {
     pub(crate) committed: Vec<Committed>,
     /// Lost with a disk, or with what was not synced.
     pub(crate) excused: BTreeSet<u64>,
-    /// Went from a voter's disk by a restore or by rot. A majority may lack them, so they must only
-    /// be kept somewhere.
+    /// Went from a voter's disk by a restore or by rot. Until a majority has them again, they must
+    /// only be kept somewhere.
     pub(crate) reverted: BTreeSet<u64>,
     /// Went with a database that was removed.
     pub(crate) dropped: BTreeSet<u64>,
@@ -190,12 +190,7 @@ impl World {
         self.after(id, lasts..lasts + MS, What::WriteEnds { db, writer });
     }
 
-    fn copy_of_writer(
-        &mut self,
-        id: Id,
-        db: &DbName,
-        writer: u64,
-    ) -> Option<&mut super::store::Copy> {
+    fn copy_of_writer(&mut self, id: Id, db: &DbName, writer: u64) -> Option<&mut Copy> {
         let copy = self.node(id).disk.dbs.get_mut(db)?;
         (copy.writer == Some(writer)).then_some(copy)
     }
@@ -408,6 +403,43 @@ impl World {
         }
         if let Some(w) = self.client.waiting.get_mut(&no) {
             w.is_here = true;
+        }
+    }
+
+    /// Returns the transactions of the newest primary that a majority of its voters has on disk. It
+    /// reads the disks, and counts those that have accepted the epoch (INV-QUORUM-1).
+    pub(super) fn on_majority(&self, id: Id) -> Vec<u64> {
+        let (primary, mut safe) = (&self.nodes[&id], Vec::new());
+        let is_newest = |epoch: &u64| self.nodes.values().all(|it| it.disk.seen <= *epoch);
+        let Some(epoch) = self.primary_epoch(id).filter(is_newest) else {
+            return safe;
+        };
+        let sets = primary.raft.sets();
+        for (db, copy) in &primary.disk.dbs {
+            let is_safe = |index: &usize| {
+                let has =
+                    |it: &Copy| *index < it.synced && it.log[*index].id == copy.log[*index].id;
+                let nodes = self.nodes.values().filter(|it| it.disk.accepted == epoch);
+                let holders = nodes.filter(|it| it.disk.dbs.get(db).is_some_and(has));
+                is_quorum(&sets, &holders.map(|it| it.id).collect())
+            };
+            let len = (0..copy.log.len())
+                .rfind(is_safe)
+                .map_or(0, |last| last + 1);
+            safe.extend(copy.log[..len].iter().map(|tx| tx.id));
+        }
+        safe
+    }
+
+    /// Ends the exemption of the reverted transactions that a majority of a primary's voters has.
+    pub(super) fn end_exemptions(&mut self, id: Id) {
+        if self.client.reverted.is_empty() {
+            return;
+        }
+        for tx in self.on_majority(id) {
+            if self.client.reverted.remove(&tx) {
+                self.count("reverted commits that a majority has");
+            }
         }
     }
 

@@ -50,7 +50,11 @@ impl World {
         self.note(|| format!("a lease of {lease:?}"));
     }
 
-    fn flawed(&mut self, mut link: Link, [has_jitter, has_loss, is_narrow]: [bool; 3]) -> Link {
+    pub(super) fn flawed(
+        &mut self,
+        mut link: Link,
+        [has_jitter, has_loss, is_narrow]: [bool; 3],
+    ) -> Link {
         if has_jitter {
             link.jitter = Duration::from_millis(self.random(0..60));
         }

@@ -11,10 +11,11 @@ use ltx::Pos;
 use super::distance::FIRST_FAR_SEED;
 use super::mutants::{Mutant, is_on};
 use super::plots::Moment;
+use super::regions::Fleet;
 use super::world::{Id, MACHINE, MS, Us, World};
 use crate::beginning::is_founded;
 use crate::members;
-use crate::seats::{self, Fitness, Seat};
+use crate::seats::{self, Fitness, Layout, Seat};
 use crate::witness::may_change_voters;
 use litefs_base::DbName;
 
@@ -32,6 +33,8 @@ pub(super) struct Seating {
     heard: BTreeMap<Id, Us>,
     /// The nodes that have been given a place.
     members: BTreeSet<Id>,
+    /// `None` if all machines are in one place.
+    pub(super) fleet: Option<Fleet>,
 }
 
 /// A change of the voters on its way.
@@ -94,6 +97,7 @@ impl World {
             let heard = seating.heard.entry(other).or_insert(self.now);
             *heard = if answers { self.now } else { *heard };
             let silence = self.now - *heard;
+            let is_far_voter = seating.fleet.is_some() && voters.contains(&other);
             seats::Node {
                 id: other,
                 seat: match () {
@@ -104,19 +108,38 @@ impl World {
                 fitness: match () {
                     () if other == id => Fitness::Fit,
                     () if answers && self.nodes[&other].disk.accepted == epoch => Fitness::Fit,
+                    // A far voter accepts a new epoch later than a near standby.
+                    () if answers && is_far_voter => Fitness::Fit,
                     () if silence > SILENCE => Fitness::Absent,
                     () => Fitness::Doubtful,
                 },
                 is_witness: false,
                 is_needed: other == id,
-                preference: (false, 0),
+                preference: (false, 0, false),
+                region: String::new(),
+                round_trip: None,
+                age: Duration::ZERO,
+                release: None,
                 uptime: Duration::from_secs(MACHINE - other % MACHINE),
                 silence: Duration::from_micros(silence),
             }
         };
-        let nodes: Vec<seats::Node> = all.into_iter().map(node).collect();
-        let seats = seats::plan(&nodes);
+        let mut nodes: Vec<seats::Node> = all.into_iter().map(node).collect();
+        let mut layout = Layout::All;
+        if let Some(fleet) = &seating.fleet {
+            layout = fleet.layout;
+            for node in &mut nodes {
+                fleet.describe(id, node);
+            }
+        }
+        let seats = seats::plan(&nodes, layout);
         seating.members = seats.voters.union(&seats.standbys).copied().collect();
+        // Across regions a change is often slow or fails. Its new voters ask until it has begun.
+        for node in nodes.iter().filter(|it| it.seat == Seat::Asking) {
+            if seating.fleet.is_some() && seats.voters.contains(&node.id) {
+                seating.members.remove(&node.id);
+            }
+        }
         seats.voters
     }
 

@@ -14,7 +14,8 @@
 //! and checks the promises. It cannot run here, because its executor exists only in that crate's
 //! tests.
 //!
-//! [`distance`] puts the machines of some seeds into regions.
+//! [`distance`] puts the machines of some seeds into regions. With [`regions`], those also decide
+//! which nodes vote.
 //!
 //! [`gates`] and [`proxy`] add `durability: gated` to some seeds, with clients on every node.
 //! [`descent`] adds epoch tables to those, and histories whose positions are equal.
@@ -37,10 +38,12 @@ pub(crate) mod invariants;
 mod loans;
 pub(crate) mod members;
 pub(crate) mod mutants;
+mod network;
 pub(crate) mod plots;
 mod programs;
 mod proxy;
 pub(crate) mod raft;
+mod regions;
 pub(crate) mod role;
 pub(crate) mod store;
 pub(crate) mod stream;

@@ -19,6 +19,10 @@ use std::cell::Cell;
 pub(crate) enum Mutant {
     /// A node takes what an older epoch sends.
     LowerEpochTaken,
+    /// The votes are given without a look at the regions.
+    RegionsIgnored,
+    /// The nearest nodes vote, however new their machines are.
+    AgeIgnored,
     /// The first report with a database decides about it, not the most advanced one.
     FirstReport,
     /// Which epoch a node accepted is not looked at when a copy is chosen, nor the epoch of the
@@ -149,8 +153,10 @@ pub(crate) enum Mutant {
 }
 
 /// All of them, to be named from outside.
-pub(crate) const ALL: [Mutant; 64] = [
+pub(crate) const ALL: [Mutant; 66] = [
     Mutant::LowerEpochTaken,
+    Mutant::RegionsIgnored,
+    Mutant::AgeIgnored,
     Mutant::FirstReport,
     Mutant::TxidOnly,
     Mutant::CopyKeepsEpoch,

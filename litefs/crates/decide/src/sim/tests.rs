@@ -12,6 +12,7 @@ use super::loans::FIRST_LOAN_SEED;
 use super::members::{FIRST_PLATFORM_SEED, FIRST_VOLUME_SEED};
 use super::mutants::{ALL, Mutant, set};
 use super::raft::Durability;
+use super::regions::FIRST_REGION_SEED;
 use super::world::{Counts, MS};
 
 /// Runs seeds until one fails.
@@ -53,6 +54,41 @@ fn across_regions_the_invariants_hold() {
 }
 
 #[test]
+fn writes_go_on_while_regions_are_lost_and_machines_come_and_go() {
+    let counts = invariants_hold(FIRST_REGION_SEED, 6, 60);
+    for reached in [
+        "writes go on without a region",
+        "writes go on without the added machines",
+        "writes go on without one added machine",
+        "writes go on after a blue-green deploy",
+        "writes go on after a handoff to a standby",
+        "cuts between two sets of voters",
+        "commits of a quorum",
+    ] {
+        assert!(counts.contains_key(reached), "no {reached}");
+    }
+    invariants_hold(FIRST_GATED_SEED + FIRST_REGION_SEED, 1, 10);
+}
+
+#[test]
+fn votes_that_ignore_regions_or_ages_are_found() {
+    // Each search begins at a seed that is known to show the fault.
+    for (mutant, first, fault) in [
+        (Mutant::RegionsIgnored, 4, "without a region"),
+        (Mutant::AgeIgnored, 10, "after a blue-green deploy"),
+        (Mutant::AgeIgnored, 18, "without the added machines"),
+    ] {
+        set(&[mutant]);
+        let mut seeds = FIRST_REGION_SEED + first..FIRST_REGION_SEED + 100;
+        let shows = |seed: &u64| chaos::run(*seed, false).is_err_and(|it| it.what.contains(fault));
+        let Some(seed) = seeds.find(shows) else {
+            panic!("with {mutant:?}, writes still go on {fault}");
+        };
+        println!("{mutant:?}, seed {seed}: no writes {fault}");
+    }
+}
+
+#[test]
 fn while_a_platform_replaces_machines_the_invariants_hold() {
     let counts = invariants_hold(FIRST_PLATFORM_SEED, 15, 150);
     for reached in ["machines destroyed", "changes of the voters"] {
@@ -66,6 +102,7 @@ fn while_a_platform_restores_volumes_the_invariants_hold() {
     for reached in [
         "volumes restored",
         "logs that rot",
+        "reverted commits that a majority has",
         "a copy waits",
         "an ill primary gives its role away",
     ] {

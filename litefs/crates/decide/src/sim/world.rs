@@ -1,20 +1,20 @@
 //! Machines, the network between them, and time, which goes from one event to the next.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
 
-use consensus::Timing;
 use ltx::Pos;
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 
 use super::client::Client;
-use super::distance::{MESSAGE_LEN, Wires};
+use super::distance::MESSAGE_LEN;
 use super::fence::{Answering, Fence};
 use super::gates::Gates;
 use super::invariants::{self, Invariant};
 use super::loans::{Call, Link, Loans, Reply};
 use super::members::{Change, Seating};
+use super::network::Network;
 use super::plots::{Moment, Plot, Relief};
 use super::proxy::Request;
 use super::raft::Raft;
@@ -310,6 +310,8 @@ pub(crate) struct World {
     pub(crate) nodes: BTreeMap<Id, Node>,
     pub(crate) conns: BTreeMap<u64, Conn>,
     pub(crate) net: Network,
+    /// The node whose step the invariants are checking. Between steps, a fault may change any node.
+    pub(crate) stepping: Option<Id>,
     pub(crate) plots: Vec<Plot>,
     /// Moments of the step that is being done, and where.
     moments: Vec<(Id, Moment)>,
@@ -330,31 +332,6 @@ pub(crate) struct World {
     pub(crate) trace: u64,
 }
 
-/// The faults of requests and streams.
-#[derive(Debug)]
-pub(crate) struct Network {
-    /// Pairs of machines between which nothing comes through.
-    pub(crate) cut: BTreeSet<(u64, u64)>,
-    /// Pairs of machines between which streams stand still, in this direction; nothing is lost.
-    pub(crate) frozen: BTreeSet<(u64, u64)>,
-    /// Machines that refuse connections, and are not silent, when they are down or cut off.
-    pub(crate) refusing: BTreeSet<u64>,
-    pub(crate) delay: Range<Us>,
-    pub(crate) wires: Wires,
-    /// The times of the shortest lease, which follows the distance.
-    pub(crate) timing: Timing,
-    /// Whether nodes ask for longer leases too.
-    pub(crate) has_many_leases: bool,
-    pub(crate) lose_percent: u32,
-    /// How often a stream may stall before it breaks.
-    pub(crate) stalls: u32,
-    pub(crate) double_percent: u32,
-    /// One in how many times the log does not reach back to where a replica is.
-    pub(crate) short_logs: u64,
-    /// One in how many times what is sent is compacted.
-    pub(crate) compactions: u64,
-}
-
 impl World {
     pub(crate) fn new(seed: u64, keeps_log: bool) -> World {
         World {
@@ -364,20 +341,8 @@ impl World {
             next_no: 0,
             nodes: BTreeMap::new(),
             conns: BTreeMap::new(),
-            net: Network {
-                cut: BTreeSet::new(),
-                frozen: BTreeSet::new(),
-                refusing: (0..MACHINE).filter(|no| no % 2 == seed % 2).collect(),
-                delay: 100..1_000,
-                wires: Wires::new(),
-                timing: Timing::default(),
-                has_many_leases: false,
-                lose_percent: 0,
-                stalls: 200,
-                double_percent: 0,
-                short_logs: 25,
-                compactions: 10,
-            },
+            net: Network::new(seed),
+            stepping: None,
             plots: Vec::new(),
             moments: Vec::new(),
             reliefs: BTreeMap::new(),
@@ -700,7 +665,9 @@ impl World {
             self.trace = self.trace.rotate_left(5) ^ self.now ^ to << 32 ^ self.next_no;
             self.handle(to, what);
             self.tend_gates(to);
+            self.stepping = Some(to);
             self.check();
+            self.stepping = None;
             for (id, moment) in std::mem::take(&mut self.moments) {
                 self.strike(id, moment);
             }
@@ -793,6 +760,7 @@ impl World {
         self.tell_accepted(id);
         self.follow(id);
         self.take_in(id);
+        self.end_exemptions(id);
         self.drive_handoff(id);
         self.tend_loans(id);
     }

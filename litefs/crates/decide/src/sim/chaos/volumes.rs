@@ -79,6 +79,9 @@ impl Chaos {
         let elsewhere: BTreeSet<u64> = others.flat_map(|node| transactions(&node.disk)).collect();
         self.world.client.excused.extend(&lost - &elsewhere);
         self.world.client.reverted.extend(lost);
+        for other in self.world.ids() {
+            self.world.end_exemptions(other);
+        }
         self.later(id, 5, 500);
     }
 

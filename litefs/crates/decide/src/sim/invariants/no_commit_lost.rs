@@ -1,5 +1,6 @@
 //! Each epoch begins with all commits that a quorum acknowledged in earlier ones. Commits of
-//! removed databases are exempt, and so are those that a voter's disk has lost.
+//! removed databases are exempt. So are those that a voter's disk has lost, until a majority has
+//! them again.
 
 use super::Invariant;
 use crate::sim::client::{Committed, News, Opened, Promise};

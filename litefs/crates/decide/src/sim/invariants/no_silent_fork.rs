@@ -1,6 +1,7 @@
 //! A node that has caught up has the primary's history of each database that the primary knows. A
 //! node keeps its own diverged transactions.
 
+use std::cmp::Ordering;
 use std::collections::BTreeMap;
 
 use ltx::Txid;
@@ -51,14 +52,17 @@ impl Invariant for NoSilentFork {
                 _ => {}
             }
         }
-        let nodes: Vec<&Node> = world.nodes.values().filter(|node| node.is_up).collect();
-        for (i, one) in nodes.iter().enumerate() {
+        let up = || world.nodes.values().filter(|node| node.is_up);
+        // A step changes the logs of one node only.
+        for one in up().filter(|node| world.stepping.is_none_or(|id| id == node.id)) {
             let Some(epoch) = history_of(one) else {
                 continue;
             };
-            for other in &nodes[i + 1..] {
-                if history_of(other) == Some(epoch) {
-                    compare(epoch, one, other)?;
+            for other in up().filter(|node| history_of(node) == Some(epoch)) {
+                match one.id.cmp(&other.id) {
+                    Ordering::Less => compare(epoch, one, other)?,
+                    Ordering::Greater => compare(epoch, other, one)?,
+                    Ordering::Equal => {}
                 }
             }
         }
