@@ -51,8 +51,15 @@ pub(crate) struct Distance {
 }
 
 impl Distance {
+    pub(crate) fn region(&self, place: usize) -> Region {
+        self.regions[place % self.regions.len()]
+    }
+
     fn link(&self, a: usize, b: usize) -> Link {
-        let [from, to] = [a, b].map(|node| self.regions[node % self.regions.len()]);
+        self.between(self.region(a), self.region(b))
+    }
+
+    pub(crate) fn between(&self, from: Region, to: Region) -> Link {
         let mut link = Link::between(from, to);
         if self.links.have(Links::Jitter) {
             link.jitter = JITTER;

@@ -1,5 +1,7 @@
 //! Every workload under every fault, and a table.
 
+mod init;
+
 use std::fmt;
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
@@ -280,28 +282,6 @@ const UPLOADS: [Cell; 15] = [
     cell("uploads", "rolling", Gated).across(THREE, Lossy),
 ];
 
-/// The runs of the files of `litefs init`. A third have no fault, because the oracle is strictest
-/// then. Their number is odd, so a second round gives each the other FUSE path. The first region of
-/// each is a good place for the primary.
-#[rustfmt::skip]
-const INIT: [Cell; 15] = [
-    cell("site", "none", Gated).across(THREE, Clean),
-    cell("site", "kill-primary", Gated).across(THREE, Clean),
-    cell("site", "partition-primary", Gated).across(THREE, Jitter),
-    cell("site", "none", Gated).across(NEAR, Clean),
-    cell("site", "rolling", Gated).across(THREE, Clean),
-    cell("site", "power-primary", Gated).across(THREE, Jitter),
-    cell("site", "none", Gated).across(THREE, Jitter),
-    cell("site", "handoff", Gated).across(THREE, Clean),
-    cell("site", BRIEFLY, Gated).across(NEAR, Clean),
-    cell("site", "none", Gated).across(APART, Clean),
-    cell("site", "power-all", Gated).across(NEAR, Jitter),
-    cell("site", "suspend-primary", Gated).across(APART, Clean),
-    cell("site", "none", Gated).across(THREE, Lossy),
-    cell("site", "kill-one+partition-one", Gated).across(THREE, Lossy),
-    cell("site", "disk-lost", Gated).across(THREE, Clean),
-];
-
 /// The moves of a platform. The first fourteen runs are each move once.
 #[rustfmt::skip]
 const PLATFORM: [Cell; 25] = [
@@ -450,15 +430,6 @@ fn small_cells() -> impl Iterator<Item = Cell> + Clone {
             passthrough: Some(way),
             ..cell(workload, fault, durability)
         })
-    })
-}
-
-fn init_cells() -> impl Iterator<Item = Cell> {
-    let paths = [Passthrough::On, Passthrough::Off].map(Some).into_iter();
-    let cells = INIT.into_iter().cycle().zip(paths.cycle());
-    cells.map(|(cell, passthrough)| Cell {
-        passthrough,
-        ..cell
     })
 }
 
@@ -704,7 +675,7 @@ pub(crate) fn gated(base: &Plan, runs: usize, jobs: u8) -> Result<bool> {
 pub(crate) fn init(base: &Plan, runs: usize, jobs: u8) -> Result<bool> {
     run_all(
         base,
-        (0..).zip(init_cells().take(runs)).collect(),
+        (0..).zip(init::cells().take(runs)).collect(),
         jobs,
         true,
     )
@@ -815,7 +786,7 @@ mod tests {
             .chain(GATED_FAR)
             .chain(BACKUPS)
             .chain(UPLOADS)
-            .chain(INIT)
+            .chain(init::cells().take(30))
         {
             let mut regions = cell.distance.iter().flat_map(|(names, _)| names.split(' '));
             assert!(regions.all(|name| name.parse::<wan::Region>().is_ok()));
@@ -824,14 +795,6 @@ mod tests {
                 "{cell}"
             );
             assert!(crate::nemesis::faults(cell.fault).is_ok(), "{cell}");
-        }
-    }
-
-    #[test]
-    fn each_run_of_init_meets_both_fuse_paths() {
-        let cells = Vec::from_iter(init_cells().take(2 * INIT.len()));
-        for (first, second) in cells.iter().zip(&cells[INIT.len()..]) {
-            assert_ne!(first.passthrough, second.passthrough, "{first}");
         }
     }
 

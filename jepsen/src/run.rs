@@ -23,7 +23,7 @@ use crate::http::site::{self, Visitors};
 use crate::http::{Laggards, Sessions, Setup, Watchers};
 use crate::ledger;
 use crate::nemesis::copies::NAME as COPY;
-use crate::nemesis::platform::ARCHIVE;
+use crate::nemesis::platform::{ARCHIVE, LOSSES};
 use crate::nemesis::{self, Fault};
 use crate::options::{Asked, Backup, Options};
 use crate::report::Report;
@@ -159,6 +159,10 @@ impl Plan {
                  --write-forwarding off, --backup s3 and the faults {}",
                 NOT_FOR_SITE.join(", ")
             ));
+        }
+        let is_loss = LOSSES.iter().any(|it| it.name == self.fault);
+        if is_loss && (!self.workload.is_site() || self.asked.regions.len() < 3) {
+            return Some("this fault needs --workload site, and three or more --regions".into());
         }
         let needs_clock = self.fault.contains("clock-jump") && crate::cluster::faketime().is_none();
         let needs_other = self.mixes_versions() && self.daemon.other.is_none();

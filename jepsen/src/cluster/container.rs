@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result};
 
 use super::image::{self, APP, Image};
-use super::{END, Settings, address};
+use super::{END, Labels, Node, Settings, address};
 use crate::http::site;
 use crate::os;
 
@@ -44,11 +44,12 @@ impl Container {
         &self,
         command: &mut Command,
         settings: &Settings,
-        host: usize,
-        volume: &Path,
+        node: &Node,
         litefs: &Path,
     ) -> Result<()> {
         self.remove()?;
+        let data = node.data();
+        let (host, labels, volume) = (node.host, node.labels, data.as_path());
         fs::create_dir_all(volume)?;
         let (project, outside) = (image::project(settings), site::outside_dir(&settings.dir));
         let mut build = Command::new("sh");
@@ -60,16 +61,13 @@ impl Container {
         let steps = image.steps.join("\n");
         os::run((self.enter(&mut Command::new("unshare"))).args(["sh", "-ec", &steps]))?;
 
-        let region = |host: usize| match &settings.options.distance {
-            Some(it) => it.regions[host % settings.nodes % it.regions.len()].to_string(),
-            None => "iad".to_owned(),
-        };
         let secret = fs::read_to_string(project.join("litefs.secret"))?;
         (self.enter(command).args(image.command).envs(image.env))
             .env("FLY_APP_NAME", APP)
             .env("FLY_MACHINE_ID", format!("n{host}"))
-            .env("FLY_REGION", region(host))
-            .env("PRIMARY_REGION", region(0))
+            .env("FLY_REGION", labels.region_name())
+            .env("FLY_IMAGE_REF", format!("{APP}:{}", labels.release_no))
+            .env("PRIMARY_REGION", Labels::first(settings, 0).region_name())
             .env("LITEFS_SECRET", secret)
             .env(site::OUTSIDE, outside);
         Ok(())

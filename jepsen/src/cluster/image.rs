@@ -46,12 +46,15 @@ pub(super) fn init(settings: &Settings) -> Result<()> {
 
 fn edit(path: &Path, settings: &Settings) -> Result<()> {
     let mut text = fs::read_to_string(path)?;
-    for line in [
+    // An older version does not write these keys.
+    let layout = ["  layout: near", "  home: \"${PRIMARY_REGION}\""].into_iter();
+    let layout = layout.filter(|_| !settings.options.begins_with_other);
+    for line in layout.chain([
         "fuse:\n",
         "lease:\n",
         "durability: gated",
         "write-forwarding: sqlite",
-    ] {
+    ]) {
         let has_line = text.contains(&format!("\n{line}"));
         ensure!(has_line, "the litefs.yml of `init` lacks {line:?}");
     }

@@ -4,6 +4,7 @@ mod clients;
 mod container;
 mod faults;
 mod image;
+mod layout;
 mod machines;
 mod node;
 mod settings;
@@ -27,6 +28,7 @@ use crate::relay::{self, Delays};
 use crate::roles::{self, Roles};
 use crate::store::{self, Store};
 
+pub(crate) use layout::Labels;
 pub(crate) use machines::Front;
 pub(crate) use node::{Node, Peers, faketime};
 pub(crate) use settings::{Daemon, Settings};
@@ -102,7 +104,7 @@ fn bridged(node_count: usize) -> std::io::Result<(Namespace, Vec<Namespace>)> {
 }
 
 impl Cluster {
-    /// Starts all nodes, and returns once all of them vote.
+    /// Starts all nodes, and returns once each votes or stands by.
     pub(crate) fn start(mut settings: Settings, hosts_of_a_place: usize) -> Result<Cluster> {
         let host_count = settings.nodes * hosts_of_a_place;
         let (hub, nets, network) = match &settings.options.distance {
@@ -173,7 +175,7 @@ impl Cluster {
         for node in &mut cluster.nodes {
             node.start(&cluster.settings)?;
         }
-        cluster.wait("all nodes to vote", READY, Cluster::all_vote)?;
+        cluster.wait("all nodes to be seated", READY, Cluster::all_are_seated)?;
         Ok(cluster)
     }
 
@@ -247,14 +249,17 @@ impl Cluster {
         }
     }
 
-    fn all_vote(&self) -> bool {
+    fn all_are_seated(&self) -> bool {
         let overviews: Vec<Option<Overview>> = self.nodes.iter().map(Node::overview).collect();
         let Some(primary) = overviews.iter().flatten().find(|o| o.is_primary) else {
             return false;
         };
         let members = || primary.voters.iter().chain(&primary.learners);
-        // Of four or six nodes, one stands by.
-        let may_stand_by = usize::from(self.nodes.len() > 2 && self.nodes.len().is_multiple_of(2));
+        let may_stand_by = match self.nodes.len() {
+            count if self.settings.workload.is_site() => count.saturating_sub(layout::VOTER_COUNT),
+            // Of four or six nodes, one stands by.
+            count => usize::from(count > 2 && count.is_multiple_of(2)),
+        };
         overviews.iter().all(|overview| {
             let id = overview.as_ref().map(|o| &o.node.id);
             members().any(|member| Some(&member.id) == id)
@@ -294,10 +299,10 @@ impl Cluster {
         self.nodes.iter().all(Node::is_ready)
     }
 
-    /// Waits until all nodes are voters that have all the primary has, as far as writes go on meanwhile.
+    /// Waits until all nodes are ready, and each votes or stands by.
     pub(crate) fn settle(&mut self) -> Result<()> {
         self.wait("all nodes to be ready", READY, Cluster::all_ready)?;
-        self.wait("all nodes to vote", READY, Cluster::all_vote)
+        self.wait("all nodes to be seated", READY, Cluster::all_are_seated)
     }
 
     /// The same; that it is not so is a trouble after a fault, and the checkers see what is left.

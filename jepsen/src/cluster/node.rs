@@ -13,7 +13,7 @@ use serde::Deserialize;
 use wan::Namespace;
 
 use super::container::{self, Container};
-use super::{END, PORT, Settings, Trouble, address};
+use super::{END, Labels, PORT, Settings, Trouble, address};
 use crate::checker::{Restart, Usage};
 use crate::durability::Durability;
 use crate::group::Group;
@@ -36,6 +36,7 @@ pub(crate) struct Node {
     /// Its place, and its address (`machines`).
     pub(crate) index: usize,
     pub(crate) host: usize,
+    pub(crate) labels: Labels,
     pub(crate) peers: Peers,
     dir: PathBuf,
     net: Namespace,
@@ -90,6 +91,8 @@ pub(crate) struct Overview {
     pub(crate) node: Peer,
     pub(crate) is_primary: bool,
     is_member: bool,
+    #[serde(default)]
+    pub(super) is_changing: bool,
     pub(crate) voters: Vec<Peer>,
     pub(crate) learners: Vec<Peer>,
 }
@@ -111,6 +114,7 @@ impl Node {
         let node = Node {
             index,
             host: index,
+            labels: Labels::first(settings, index),
             peers: Peers::Hosts(Vec::new()),
             syncs: Syncs::default(),
             group: is_small.then(Group::new).transpose()?,
@@ -337,7 +341,7 @@ impl Node {
         };
         container::publish(settings, hosts)?;
         let mut command = self.command(Path::new("unshare"));
-        container.prepare(&mut command, settings, self.host, &self.data(), litefs)?;
+        container.prepare(&mut command, settings, self, litefs)?;
         Ok(command)
     }
 

@@ -360,7 +360,7 @@ fn both(a: usize, b: usize) -> [(usize, usize); 2] {
 }
 
 /// Everything between two groups.
-fn between(ours: &[usize], theirs: &[usize]) -> BTreeSet<(usize, usize)> {
+pub(super) fn between(ours: &[usize], theirs: &[usize]) -> BTreeSet<(usize, usize)> {
     let pairs = ours.iter().flat_map(|a| theirs.iter().map(|b| (*a, *b)));
     pairs.flat_map(|(a, b)| both(a, b)).collect()
 }

@@ -40,7 +40,7 @@ pub(crate) struct Fault {
     is_quiet: bool,
     /// It holds until writes must have gone on.
     is_long: bool,
-    /// It is one of [`platform::MOVES`].
+    /// It is one of [`platform::MOVES`] or [`platform::LOSSES`].
     pub(crate) is_platform: bool,
     /// It is one of [`busy::FAULTS`].
     pub(crate) is_busy: bool,
@@ -270,7 +270,9 @@ pub(crate) const FAULTS: &[Fault] = &[
 
 /// Returns all faults and moves.
 pub(crate) fn all() -> impl Iterator<Item = &'static Fault> {
-    FAULTS.iter().chain(busy::FAULTS).chain(platform::MOVES)
+    [FAULTS, busy::FAULTS, platform::MOVES, platform::LOSSES]
+        .into_iter()
+        .flatten()
 }
 
 /// Finds faults by `a` or `a+b`.

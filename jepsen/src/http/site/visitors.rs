@@ -56,9 +56,11 @@ impl Shared {
         let (node, turn) = (index % setup.node_count, index / setup.node_count);
         Dice::new(setup.seed ^ (node as u64) << 32).shuffle(&mut kinds);
         kinds.rotate_left(turn * KINDS.len() / VISITORS_OF_A_NODE);
+        // A larger cluster gets about as many visits as one of three nodes.
+        let pace_ms = setup.pace_ms * setup.node_count.max(3) as u64 / 3;
         loop {
             for kind in kinds {
-                std::thread::sleep(Duration::from_millis(dice.below(2 * setup.pace_ms)));
+                std::thread::sleep(Duration::from_millis(dice.below(2 * pace_ms)));
                 if self.is_over.load(Ordering::Acquire) {
                     return;
                 }

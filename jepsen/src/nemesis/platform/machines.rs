@@ -15,11 +15,16 @@ fn add(cluster: &mut Cluster, places: &[usize]) -> Result<Vec<usize>> {
         cluster.add_machine(host)?;
         hosts.push(host);
     }
+    start_extras(cluster)?;
+    Ok(hosts)
+}
+
+/// Starts the machines that were added, and waits until all are healthy.
+pub(super) fn start_extras(cluster: &mut Cluster) -> Result<()> {
     for node in &mut cluster.machines.extras {
         node.start(&cluster.settings)?;
     }
-    await_health(cluster)?;
-    Ok(hosts)
+    await_health(cluster)
 }
 
 fn await_health(cluster: &mut Cluster) -> Result<()> {
@@ -47,7 +52,7 @@ fn switch_off(cluster: &mut Cluster, hosts: &[usize], dice: &mut Dice) -> &'stat
     how
 }
 
-fn hosts_of(cluster: &Cluster, places: &[usize]) -> Vec<usize> {
+pub(super) fn hosts_of(cluster: &Cluster, places: &[usize]) -> Vec<usize> {
     places.iter().map(|at| cluster.nodes[*at].host).collect()
 }
 

@@ -3,6 +3,7 @@
 //! A move is a story with several steps, and is over when its function returns. Each ends with as
 //! many machines as it began with.
 
+mod losses;
 mod machines;
 mod volumes;
 
@@ -17,6 +18,7 @@ use crate::cluster::Cluster;
 use crate::dice::Dice;
 use crate::history::{Micros, Op, Outcome, now};
 
+pub(crate) use losses::LOSSES;
 pub(crate) use volumes::ARCHIVE;
 
 /// How long the cluster may take to write again while a majority is well.
@@ -73,6 +75,9 @@ pub(super) fn make(cluster: &mut Cluster, name: &str, dice: &mut Dice) -> Result
         "scale" => machines::scale(cluster, &all, dice),
         "sleep" => machines::sleep(cluster, &[replica], dice),
         "sleep-all" => machines::sleep(cluster, &all, dice),
+        "scale-back" => losses::scale_back(cluster, dice),
+        "partition-region" | "power-region" => losses::lose_region(cluster, name, dice),
+        "blue-green-kill" => losses::blue_green(cluster, &all),
         _ => {
             let other = dice.one(&MOVES[1..MOVES.len() - 1]);
             let other = other.context("there are no moves")?.name;

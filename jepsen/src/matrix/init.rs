@@ -1,0 +1,58 @@
+//! The runs of the files of `litefs init`.
+//!
+//! Each list has an odd length, so its second round gives each run the other FUSE path. The first
+//! region of a run is the primary's home.
+
+use super::{APART, BRIEFLY, Cell, NEAR, Passthrough, THREE, cell};
+use crate::distance::Links::{Clean, Jitter, Lossy};
+use crate::durability::Durability::Gated;
+
+/// Three other regions are nearer to the home than these, and three are farther.
+const MIDWAY: &str = "iad sjc fra";
+
+/// Runs on three machines. A third have no fault, because the oracle is strictest then.
+#[rustfmt::skip]
+const PLAIN: [Cell; 15] = [
+    cell("site", "none", Gated).across(THREE, Clean),
+    cell("site", "kill-primary", Gated).across(THREE, Clean),
+    cell("site", "partition-primary", Gated).across(THREE, Jitter),
+    cell("site", "none", Gated).across(NEAR, Clean),
+    cell("site", "rolling", Gated).across(THREE, Clean),
+    cell("site", "power-primary", Gated).across(THREE, Jitter),
+    cell("site", "none", Gated).across(THREE, Jitter),
+    cell("site", "handoff", Gated).across(THREE, Clean),
+    cell("site", BRIEFLY, Gated).across(NEAR, Clean),
+    cell("site", "none", Gated).across(APART, Clean),
+    cell("site", "power-all", Gated).across(NEAR, Jitter),
+    cell("site", "suspend-primary", Gated).across(APART, Clean),
+    cell("site", "none", Gated).across(THREE, Lossy),
+    cell("site", "kill-one+partition-one", Gated).across(THREE, Lossy),
+    cell("site", "disk-lost", Gated).across(THREE, Clean),
+];
+
+/// Runs that scale or lose regions. A region that is named twice has two machines.
+#[rustfmt::skip]
+const LOSSES: [Cell; 5] = [
+    cell("site", "scale-back", Gated).across(MIDWAY, Clean),
+    cell("site", "partition-region", Gated).across("iad fra sin iad fra", Clean),
+    cell("site", "blue-green-kill", Gated).across(THREE, Clean),
+    cell("site", "power-region", Gated).across("iad ord lhr fra iad", Clean),
+    cell("site", "scale-back", Gated).across(MIDWAY, Jitter),
+];
+
+/// Returns the runs without an end. Every third is a loss, so that few large clusters run at once.
+pub(super) fn cells() -> impl Iterator<Item = Cell> {
+    let mut plain = on_both_paths(PLAIN);
+    let triples = on_both_paths(LOSSES).map(move |loss| [plain.next(), plain.next(), Some(loss)]);
+    triples.flatten().flatten()
+}
+
+fn on_both_paths<const LEN: usize>(cells: [Cell; LEN]) -> impl Iterator<Item = Cell> {
+    const { assert!(LEN % 2 == 1) };
+    let paths = [Passthrough::On, Passthrough::Off].map(Some).into_iter();
+    let cells = cells.into_iter().cycle().zip(paths.cycle());
+    cells.map(|(cell, passthrough)| Cell {
+        passthrough,
+        ..cell
+    })
+}
