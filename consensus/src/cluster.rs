@@ -200,7 +200,7 @@ impl Cluster {
             // The view says why Raft has stopped.
             _ = self.watch_leader() => {}
             () = self.send_heartbeats(asked) => {}
-            () = self.probe_voters() => {}
+            () = self.probe_members() => {}
         }
         if self.is_expelled() {
             self.shutdown().await;
@@ -729,7 +729,7 @@ impl ViewFeed {
                 .iter()
                 .map(|(id, m)| (*id, (m.clone(), false)));
             *self.members.write() = voters.chain(learners).collect();
-            self.distances.keep(|id| view.is_member(*id));
+            self.distances.keep(&view);
             let has_stopped = view.stopped.is_some();
             sender.send_if_modified(|last| {
                 let is_new = *last != view;

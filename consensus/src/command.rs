@@ -28,6 +28,30 @@ pub enum Durability {
     Gated,
 }
 
+/// The region in which the leader is at home, and the requests that may move it.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Home {
+    /// Empty if there is no home.
+    pub region: String,
+    /// The setting with which it began.
+    pub configured: String,
+    /// When the present period began, in milliseconds since 1970.
+    pub since_ms: i64,
+    /// The requests of that period, and the writes among them, by region.
+    pub demand: BTreeMap<String, (u64, u64)>,
+    /// The same for the period before.
+    pub former_demand: BTreeMap<String, (u64, u64)>,
+}
+
+impl Home {
+    /// Returns whether the cluster has no home.
+    #[must_use]
+    pub fn is_none(&self) -> bool {
+        self.region.is_empty()
+    }
+}
+
 /// A change of the replicated state.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -58,6 +82,8 @@ pub enum Command {
     /// Names the cluster that this one was recovered from; empty: there is none, or it no longer
     /// matters.
     SetOrigin(String),
+    /// Replaces the primary's home.
+    SetHome(Home),
 }
 
 /// How many departed members are remembered. An older one counts as removed.
@@ -90,6 +116,9 @@ pub struct ClusterState {
     /// The cluster that this one was recovered from, for as long as that matters.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub origin: String,
+    /// Where the leader belongs, unless a region or a priority is preferred.
+    #[serde(default, skip_serializing_if = "Home::is_none")]
+    pub home: Home,
     /// Commands of a later version, oldest first. They are kept as they came, and done by the first
     /// version that knows them, so that all nodes end with the same state.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -103,11 +132,16 @@ impl ClusterState {
         self.databases.get(db).copied().unwrap_or(self.durability)
     }
 
-    /// Returns how much a member is wanted as leader: by its region, then by its priority.
+    /// Returns how much a member is wanted as leader: by the preferred region, by its priority, and
+    /// by the home.
     #[must_use]
-    pub fn preference(&self, member: &Member) -> (bool, u32) {
-        let is_there = !self.preferred_region.is_empty() && member.region == self.preferred_region;
-        (is_there, member.priority)
+    pub fn preference(&self, member: &Member) -> (bool, u32, bool) {
+        let is_in = |region: &str| !region.is_empty() && member.region.eq_ignore_ascii_case(region);
+        (
+            is_in(&self.preferred_region),
+            member.priority,
+            is_in(&self.home.region),
+        )
     }
 
     /// Says whether a former member may join again without an operator.
@@ -174,12 +208,13 @@ impl ClusterState {
             }
             Command::Expel(nodes) => self.expelled.extend(nodes),
             Command::SetOrigin(cluster) => self.origin = cluster,
+            Command::SetHome(home) => self.home = home,
         }
     }
 }
 
 /// Newest version of commands that is known here; grows when one is added or changes its meaning.
-pub(crate) const COMMAND_VERSION: u32 = 6;
+pub(crate) const COMMAND_VERSION: u32 = 7;
 
 /// A command as it is in the log: any version can carry it, also one that does not know it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -193,6 +228,7 @@ impl Proposal {
         Ok(Proposal {
             // Older nodes must go on doing the commands that they know.
             version: match command {
+                Command::SetHome(_) => 7,
                 Command::SetOrigin(_) => 6,
                 Command::SetDurability {
                     value: Some(Durability::Gated),
@@ -319,10 +355,10 @@ mod tests {
             version: COMMAND_VERSION,
             command: serde_json::json!({ "grow_wings": 2 }),
         };
-        assert_eq!(state.apply(later), Outcome::Unknown { version: 7 });
+        assert_eq!(state.apply(later), Outcome::Unknown { version: 8 });
         assert_eq!(
             state.apply(strange.clone()),
-            Outcome::Unknown { version: 6 }
+            Outcome::Unknown { version: 7 }
         );
         assert_eq!((state.cluster_id.as_str(), state.unknown.len()), ("", 2));
 
@@ -332,5 +368,15 @@ mod tests {
         state.retry_unknown();
         assert_eq!(state.cluster_id, "a");
         assert_eq!(state.unknown, [strange]);
+    }
+
+    #[test]
+    fn a_state_of_version_6_gets_the_home_that_it_had_put_aside() {
+        let old = r#"{"cluster_id":"a","durability":"gated","databases":{},"origin":"b",
+            "unknown":[{"version":7,"command":{"set_home":{"region":"lhr"}}}]}"#;
+        let mut state: ClusterState = serde_json::from_str(old).unwrap();
+        assert!(state.home.is_none());
+        state.retry_unknown();
+        assert_eq!((&*state.origin, &*state.home.region), ("b", "lhr"));
     }
 }

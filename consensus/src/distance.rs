@@ -3,13 +3,15 @@
 //! Each response is a sample of a round trip. The least of the recent samples counts, which leaves
 //! out handshakes, disks and busy machines. Voters also probe each other. That tells each voter the
 //! round trips of the others, and keeps the connections open that an election needs.
+//! A cluster with a home also measures between all of its regions, but seldom.
 //!
 //! No lease rests on these numbers. They decide how long a lease is asked for, and which voter
 //! should lead.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use openraft::type_config::TypeConfigExt;
 use parking_lot::Mutex;
 
@@ -24,6 +26,8 @@ use crate::wire::{Answer, Rpc};
 pub const PROBE_INTERVAL: Duration = Duration::from_secs(5);
 /// How soon a voter is probed again that did not answer.
 const PROBE_RETRY: Duration = Duration::from_secs(1);
+/// How often members probe the other regions.
+const REGION_INTERVAL: Duration = Duration::from_secs(60);
 /// A round trip counts for one to two of these periods.
 const ROUND_TRIP_PERIOD: Duration = Duration::from_secs(15);
 /// A stall counts for one to two of these periods.
@@ -72,7 +76,11 @@ struct Samples {
     /// The lease that outlasts the stalls which this node's machine may cause at any time.
     for_expected_stalls: Duration,
     own: BTreeMap<NodeId, Recent>,
-    /// The round trips that other voters have reported.
+    /// The members without a vote. No lease has to reach them.
+    learners: BTreeSet<NodeId>,
+    /// The voters that a change is about to make.
+    coming: BTreeSet<NodeId>,
+    /// The round trips that other members have reported.
     of_others: BTreeMap<NodeId, RoundTrips>,
     /// The ages that this node's lease had when it was renewed.
     waits: Option<Recent>,
@@ -119,11 +127,17 @@ impl Distances {
         self.samples.lock().inherited = Some((lease.min(MAX_STALL_LEASE), until));
     }
 
-    /// Forgets nodes that are not members.
-    pub(crate) fn keep(&self, is_member: impl Fn(&NodeId) -> bool) {
+    /// Notes the learners, and forgets nodes that are not members.
+    pub(crate) fn keep(&self, view: &View) {
         let mut samples = self.samples.lock();
-        samples.own.retain(|id, _| is_member(id));
-        samples.of_others.retain(|id, _| is_member(id));
+        samples.own.retain(|id, _| view.is_member(*id));
+        samples.of_others.retain(|id, _| view.is_member(*id));
+        samples.learners = view.learners.keys().copied().collect();
+    }
+
+    /// Makes the lease long enough for these voters too.
+    pub(crate) fn expect_voters(&self, coming: BTreeSet<NodeId>) {
+        self.samples.lock().coming = coming;
     }
 
     /// Returns the last known round trip to a member, or zero.
@@ -135,15 +149,23 @@ impl Distances {
     /// Returns the round trips to the members that have answered lately.
     pub(crate) fn current(&self) -> RoundTrips {
         let (now, samples) = (TypeConfig::now(), self.samples.lock());
+        let is_learner = |id: &NodeId| samples.learners.contains(id);
+        let interval = |id: &NodeId| match is_learner(id) || is_learner(&self.me) {
+            true => REGION_INTERVAL,
+            false => PROBE_INTERVAL,
+        };
         let own = samples.own.iter();
-        own.filter(|(_, recent)| now < recent.sampled_at + PROBE_INTERVAL * 3)
+        own.filter(|(id, recent)| now < recent.sampled_at + interval(id) * 3)
             .map(|(id, recent)| (*id, recent.value))
             .collect()
     }
 
-    /// Returns the round trip to the farthest member that a majority needs once a nearer one fails.
+    /// Returns the round trip to the farthest voter that a majority needs once a nearer one fails.
     pub(crate) fn far(&self) -> Duration {
-        let mut all: Vec<Duration> = self.samples.lock().own.values().map(|r| r.value).collect();
+        let samples = self.samples.lock();
+        let counts = |id: &NodeId| !samples.learners.contains(id) || samples.coming.contains(id);
+        let voters = samples.own.iter().filter(|(id, _)| counts(id));
+        let mut all: Vec<Duration> = voters.map(|(_, recent)| recent.value).collect();
         all.sort_unstable();
         let needed_count = all.len().div_ceil(2) + 1;
         all.into_iter().take(needed_count).max().unwrap_or_default()
@@ -207,6 +229,14 @@ impl Distances {
     }
 }
 
+/// Returns the members that stand for their regions, if the cluster has a home.
+fn one_of_each_region(view: &View) -> BTreeSet<NodeId> {
+    let members = view.learners.iter().chain(&view.voters);
+    let members = members.filter(|_| !view.state.home.is_none());
+    let last = BTreeMap::from_iter(members.map(|(id, member)| (&member.region, *id)));
+    last.into_values().collect()
+}
+
 impl Cluster {
     /// Returns the lease that this node asks for as the leader, and the times that follow from it.
     #[must_use]
@@ -235,37 +265,74 @@ impl Cluster {
         self.inner.distances.current()
     }
 
+    /// Returns the round trips that each member has measured, as far as this node knows them.
+    #[must_use]
+    pub fn all_round_trips(&self) -> BTreeMap<NodeId, BTreeMap<NodeId, Duration>> {
+        let mut all = self.inner.distances.samples.lock().of_others.clone();
+        all.insert(self.inner.node_id, self.round_trips());
+        all
+    }
+
     /// Returns how soon a voter hears from a majority of the voters, if that is known.
     #[must_use]
     pub fn round_trip_to_majority(&self, voter: NodeId) -> Option<Duration> {
         self.inner.distances.to_majority(&self.view(), voter, None)
     }
 
-    /// Probes the other voters for as long as this node votes, until Raft stops.
-    pub(crate) async fn probe_voters(&self) {
-        let mut views = self.watch();
+    /// Probes the other members, until Raft stops.
+    pub(crate) async fn probe_members(&self) {
+        let (mut views, me) = (self.watch(), self.inner.node_id);
         loop {
-            let mut voters = views.borrow_and_update().voters.clone();
-            let known = voters.clone();
-            if voters.remove(&self.inner.node_id).is_none() {
-                voters.clear();
-            }
-            let probes = voters.keys().map(|id| self.probe(*id));
+            let view = views.borrow_and_update().clone();
+            let known = (view.voters.clone(), one_of_each_region(&view));
+            let others = known
+                .0
+                .keys()
+                .filter(|id| **id != me && known.0.contains_key(&me));
+            let voters: BTreeSet<NodeId> = others.copied().collect();
+            let regions = known.1.difference(&voters).filter(|id| **id != me);
             let probing = async {
-                futures_util::future::join_all(probes).await;
+                let regions = join_all(regions.map(|id| self.probe_region(*id)));
+                tokio::join!(biased; join_all(voters.iter().map(|id| self.probe(*id))), regions);
                 std::future::pending().await
             };
+            let is_new = |now: &View| now.voters != known.0 || one_of_each_region(now) != known.1;
             tokio::select! {
                 biased;
-                changed = views.wait_for(|view| view.voters != known) => if changed.is_err() { return },
+                changed = views.wait_for(is_new) => if changed.is_err() { return },
                 () = probing => {}
             }
         }
     }
 
+    /// Probes a member for its region. Never returns.
+    async fn probe_region(&self, id: NodeId) {
+        // The second round gets the measurements that the member has made meanwhile.
+        let mut pause = PROBE_INTERVAL;
+        loop {
+            // The first sample includes the handshake.
+            if self.ask_for_round_trips(id).await {
+                self.ask_for_round_trips(id).await;
+            }
+            TypeConfig::sleep(std::mem::replace(&mut pause, REGION_INTERVAL)).await;
+        }
+    }
+
+    /// Notes a member's round trips, and returns whether it has answered.
+    async fn ask_for_round_trips(&self, id: NodeId) -> bool {
+        let peer = self.inner.network.peer(id);
+        let answer = peer.exchange(Rpc::Probe, PROBE_INTERVAL).await;
+        let mut trips = RoundTrips::new();
+        if let Ok(Ok(Answer::RoundTripsMs(all))) = &answer {
+            trips.extend(all.iter().map(|(id, ms)| (*id, Duration::from_millis(*ms))));
+        }
+        (self.inner.distances.samples.lock().of_others).insert(id, trips);
+        answer.is_ok()
+    }
+
     /// Probes one voter. Never returns.
     async fn probe(&self, id: NodeId) {
-        let (peer, distances) = (self.inner.network.peer(id), &self.inner.distances);
+        let peer = self.inner.network.peer(id);
         let mut was_connected = false;
         loop {
             // An election that may be near needs the connections.
@@ -275,15 +342,8 @@ impl Cluster {
             }
             // A candidate sends its request for a vote and its fence at the same time. Two probes
             // keep a connection for each. An older node refuses them, which serves as well.
-            let ask = || peer.exchange(Rpc::Probe, PROBE_INTERVAL);
-            let (answer, _) = tokio::join!(biased; ask(), ask());
-            let is_connected = answer.is_ok();
-            let reported = match answer {
-                Ok(Ok(Answer::RoundTripsMs(trips))) => trips,
-                _ => BTreeMap::new(),
-            };
-            let trips = (reported.into_iter()).map(|(id, ms)| (id, Duration::from_millis(ms)));
-            (distances.samples.lock().of_others).insert(id, trips.collect());
+            let second = peer.exchange(Rpc::Probe, PROBE_INTERVAL);
+            let (is_connected, _) = tokio::join!(biased; self.ask_for_round_trips(id), second);
             match (
                 std::mem::replace(&mut was_connected, is_connected),
                 is_connected,
@@ -336,6 +396,20 @@ mod tests {
                 distances.answered(1, ms(200));
                 assert_eq!(distances.to(1), ms(if second < 30 { 50 } else { 200 }));
             }
+        });
+    }
+
+    #[test]
+    fn a_far_learner_lengthens_the_lease_only_when_it_is_about_to_vote() {
+        world::run(0, |_| async move {
+            let distances = Distances::new(0, None);
+            distances.samples.lock().learners = [3].into();
+            for (id, trip) in [(1, 17), (2, 22), (3, 236)] {
+                distances.answered(id, ms(trip));
+            }
+            assert_eq!(distances.timing().lease, ms(750));
+            distances.expect_voters([0, 1, 3].into());
+            assert_eq!(distances.timing().lease, ms(1200));
         });
     }
 }

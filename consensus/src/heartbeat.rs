@@ -165,7 +165,12 @@ impl Cluster {
     async fn send_heartbeat(&self, to: NodeId, rpc: Rpc) {
         let inner = &self.inner;
         let peer = inner.network.peer(to).at_place(self.place_of(to));
-        let patience = inner.distances.timing().promise * 2;
+        let is_learner = inner.view.borrow().learners.contains_key(&to);
+        let patience = match is_learner {
+            // The lease does not follow its distance.
+            true => inner.distances.patience(),
+            false => inner.distances.timing().promise * 2,
+        };
         let answer = peer.call(rpc, patience).await;
         // A heartbeat names only an entry that the member has acknowledged.
         if let Ok(Answer::Append(AppendResponse::Conflict)) = answer {

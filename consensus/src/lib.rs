@@ -56,7 +56,7 @@ mod view;
 mod wire;
 
 pub use cluster::{Cluster, Options};
-pub use command::{ClusterState, Command, Durability};
+pub use command::{ClusterState, Command, Durability, Home};
 pub use distance::PROBE_INTERVAL;
 pub use error::Error;
 pub use lease::Lease;

@@ -61,6 +61,18 @@ impl Cluster {
         voters: BTreeMap<NodeId, Member>,
         learners: BTreeMap<NodeId, Member>,
     ) -> Result<(), Error> {
+        let distances = &self.inner.distances;
+        distances.expect_voters(voters.keys().copied().collect());
+        let result = self.replace_members(voters, learners).await;
+        distances.expect_voters(BTreeSet::new());
+        result
+    }
+
+    async fn replace_members(
+        &self,
+        voters: BTreeMap<NodeId, Member>,
+        learners: BTreeMap<NodeId, Member>,
+    ) -> Result<(), Error> {
         self.leading()?;
         let (view, id) = (self.view(), self.inner.node_id);
         if !voters.contains_key(&id) {

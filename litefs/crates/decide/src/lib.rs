@@ -20,6 +20,7 @@ pub mod epoch_table;
 pub mod epochs;
 pub mod fence;
 pub mod history;
+pub mod home;
 pub mod lineage;
 pub mod loans;
 pub mod members;

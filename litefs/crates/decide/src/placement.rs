@@ -1,20 +1,22 @@
 //! Decides which voter should have the primary's role.
 //!
-//! The preferred region counts first, then the priority, then the round trip to a majority. That
-//! round trip is what each `quorum` commit costs.
+//! The preferred region counts first, then the priority, then the home, then the round trip to a
+//! majority. That round trip is what each `quorum` commit costs.
 
 use std::cmp::Reverse;
 use std::time::Duration;
 
 /// A move must save this much, and a tenth of the round trip. So noise never moves the role.
-const LEAST_GAIN: Duration = Duration::from_millis(15);
+pub(crate) const LEAST_GAIN: Duration = Duration::from_millis(15);
+
+/// Whether a node is in the preferred region, its priority, and whether it is in the home region.
+pub type Preference = (bool, u32, bool);
 
 /// A voter that could be the primary.
 #[derive(Debug, Clone, Copy)]
 pub struct Voter {
     pub id: u64,
-    /// Whether it is in the preferred region, and its priority.
-    pub preference: (bool, u32),
+    pub preference: Preference,
     /// The round trip within which it hears from a majority, if that is known.
     pub to_majority: Option<Duration>,
 }
@@ -23,12 +25,13 @@ pub struct Voter {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Move {
     Preferred(u64),
+    Home(u64),
     Nearer(u64),
 }
 
 impl Move {
     pub fn voter(self) -> u64 {
-        let (Move::Preferred(id) | Move::Nearer(id)) = self;
+        let (Move::Preferred(id) | Move::Home(id) | Move::Nearer(id)) = self;
         id
     }
 
@@ -36,6 +39,8 @@ impl Move {
     pub fn delay(self) -> Duration {
         match self {
             Move::Preferred(_) => Duration::from_secs(5),
+            // A rolling deploy may have yet to restart the node at home.
+            Move::Home(_) => Duration::from_secs(60),
             // Voters report their round trips every five seconds.
             Move::Nearer(_) => Duration::from_secs(15),
         }
@@ -46,7 +51,12 @@ impl Move {
 pub fn choose(primary: &Voter, others: impl Iterator<Item = Voter>) -> Option<Move> {
     let best = best(others)?;
     if best.preference != primary.preference {
-        return (best.preference > primary.preference).then_some(Move::Preferred(best.id));
+        let (region, priority, _) = primary.preference;
+        return match best.preference {
+            it if it < primary.preference => None,
+            it if it == (region, priority, true) => Some(Move::Home(best.id)),
+            _ => Some(Move::Preferred(best.id)),
+        };
     }
     let own = primary.to_majority?;
     let gain = own.saturating_sub(best.to_majority?);
@@ -77,7 +87,7 @@ mod tests {
     fn voter((id, priority, ms): (u64, u32, u64)) -> Voter {
         Voter {
             id,
-            preference: (false, priority),
+            preference: (false, priority, false),
             to_majority: (ms > 0).then(|| Duration::from_millis(ms)),
         }
     }
@@ -100,5 +110,18 @@ mod tests {
             let chosen = choose(&voter(primary), others.map(voter).into_iter());
             assert_eq!(chosen, expected, "{primary:?} {others:?}");
         }
+    }
+
+    #[test]
+    fn the_home_counts_more_than_distance_and_less_than_the_users_preference() {
+        let home = Voter {
+            preference: (false, 0, true),
+            ..voter((1, 0, 200))
+        };
+        let (near, preferred) = (voter((2, 0, 10)), voter((3, 1, 300)));
+        assert_eq!(choose(&home, [near].into_iter()), None);
+        assert_eq!(choose(&near, [home].into_iter()), Some(Move::Home(1)));
+        assert_eq!(choose(&home, [preferred].into_iter()), Some(Preferred(3)));
+        assert_eq!(choose(&preferred, [home].into_iter()), None);
     }
 }

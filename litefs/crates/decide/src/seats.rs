@@ -5,15 +5,35 @@
 //!   copies.
 //! - A witness votes only to make the number odd.
 //! - A voter that is absent gives its vote up, unless fewer than three voters would remain.
-//! - A new node gets a vote, and the node that has run longest stands by. Platforms replace old
-//!   machines by new ones, so the new ones are then a majority before the old ones stop.
+//! - With [`Layout::All`], a new node gets a vote, and the node that has run longest stands by.
+//!   Platforms replace old machines by new ones, so the new ones are then a majority before the old
+//!   ones stop, if they have as many regions. `near` has the rules of the other layout.
+//!
+//! INV-ELECT-5: while candidates in three regions may vote, no region has a majority of the votes.
+
+mod near;
+#[cfg(test)]
+mod tests;
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+pub use self::near::core_regions;
+use crate::mutation::mutated;
+use crate::placement::Preference;
+
 /// With fewer voters, the cluster survives no failure.
 const ENOUGH: usize = 3;
+
+/// How many candidates vote (`lease.layout`).
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Layout {
+    /// As many as the rules allow.
+    All,
+    /// Three, near the primary.
+    Near,
+}
 
 /// A node's place in the cluster now.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -39,7 +59,7 @@ pub enum Fitness {
 }
 
 /// A member, or a node that asks to become one.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone)]
 pub struct Node {
     pub id: u64,
     pub seat: Seat,
@@ -47,12 +67,27 @@ pub struct Node {
     pub is_witness: bool,
     /// It is the primary, or is about to get the role.
     pub is_needed: bool,
-    /// Whether it is in the preferred region, and its priority.
-    pub preference: (bool, u32),
-    /// How long its process has run.
-    pub uptime: Duration,
+    pub preference: Preference,
+    /// A node without one is a region of its own.
+    pub region: String,
+    /// The primary's round trip to it, once that is measured.
+    pub round_trip: Option<Duration>,
+    pub machine: Machine,
+    /// It neither drains nor is ill, so it could take the role.
+    pub is_well: bool,
     /// How long the primary has not heard it.
     pub silence: Duration,
+}
+
+/// What a platform has done with a node.
+#[derive(Debug, Clone, Default)]
+pub struct Machine {
+    /// How long ago it first started with its data directory.
+    pub age: Duration,
+    /// How long its process has run. In its first run, that is its age.
+    pub uptime: Duration,
+    /// The release of its program, if that is known.
+    pub release: Option<String>,
 }
 
 /// The members that a cluster should have.
@@ -80,28 +115,77 @@ impl Node {
         }
     }
 
+    fn shares_region(&self, other: &Node) -> bool {
+        self.id == other.id
+            || !self.region.is_empty() && self.region == other.region && !mutated!(RegionsIgnored)
+    }
+
+    /// Counts the nodes that are in its region.
+    fn count_beside(&self, nodes: &[&Node]) -> usize {
+        nodes.iter().filter(|it| it.shares_region(self)).count()
+    }
+
     fn rank(&self) -> impl Ord + use<> {
         let standing = (self.is_needed, self.fitness, self.preference, self.seat);
-        Reverse((standing, Reverse(self.uptime), self.id))
+        Reverse((
+            !self.is_witness,
+            standing,
+            Reverse(self.machine.uptime),
+            self.id,
+        ))
+    }
+}
+
+fn region_count(nodes: &[&Node]) -> usize {
+    let is_first = |index: &usize| nodes[*index].count_beside(&nodes[..*index]) == 0;
+    (0..nodes.len()).filter(is_first).count()
+}
+
+/// Takes up to `count` nodes in their order: at most `per_region` of a region, and one witness.
+fn take<'a>(able: &[&'a Node], count: usize, per_region: usize) -> Vec<&'a Node> {
+    let mut voters: Vec<&Node> = Vec::new();
+    for node in able {
+        let has_room = voters.len() < count && node.count_beside(&voters) < per_region;
+        if node.is_needed || has_room && !voters.iter().any(|it| it.is_witness) {
+            voters.push(node);
+        }
+    }
+    voters
+}
+
+/// Returns the largest odd number of voters of which no region has the majority (INV-ELECT-5).
+/// In fewer than three regions there is none, and the regions do not count.
+fn most<'a>(able: &[&'a Node]) -> Option<Vec<&'a Node>> {
+    let largest = |per_region: fn(usize) -> usize| {
+        let counts = (ENOUGH..=able.len()).filter(|count| count % 2 == 1);
+        counts.rev().find_map(|count| {
+            Some(take(able, count, per_region(count))).filter(|it| it.len() == count)
+        })
+    };
+    // A witness confirms no commit, so it cannot stand in for a third region.
+    let candidates = Vec::from_iter(able.iter().copied().filter(|node| !node.is_witness));
+    match region_count(&candidates) {
+        ENOUGH.. => largest(|count| count / 2),
+        _ => largest(|count| count),
     }
 }
 
 /// Chooses the next members. `nodes` has the primary, which is fit and needed.
-pub fn plan(nodes: &[Node]) -> Seats {
+pub fn plan(nodes: &[Node], layout: Layout) -> Seats {
     let mut able: Vec<&Node> = nodes.iter().filter(|node| node.may_vote()).collect();
     able.sort_by_key(|node| node.rank());
-    let (witnesses, mut voters): (Vec<&Node>, Vec<&Node>) =
-        able.into_iter().partition(|node| node.is_witness);
     let present = || nodes.iter().filter(|node| node.seat == Seat::Voter);
-    if present().count() == 1 {
+    let candidates = || able.iter().copied().filter(|node| !node.is_witness);
+    let chosen = match layout {
         // The lease of a lone voter allows one new voter at a time.
-        voters.truncate(2);
-    } else if voters.len().is_multiple_of(2) {
-        match witnesses.first() {
-            Some(witness) => voters.push(witness),
-            None if voters.len() > ENOUGH => drop(voters.pop()),
-            None => {}
-        }
+        _ if present().count() == 1 => None,
+        Layout::All => most(&able),
+        Layout::Near => near::three(nodes, &able),
+    };
+    let mut voters = chosen.unwrap_or_else(|| candidates().take(2).collect());
+    // A handoff within a region needs two voters there. A fourth voter denies them the majority.
+    if voters.len() == ENOUGH && region_count(&voters) == 2 {
+        voters.extend(candidates().find(|node| node.count_beside(&voters) == 0));
     }
     if voters.len() < ENOUGH {
         let is_left_out = |node: &&Node| voters.iter().all(|voter| voter.id != node.id);
@@ -138,139 +222,4 @@ pub fn plan(nodes: &[Node]) -> Seats {
 pub fn margin(voter_count: usize, answering_count: usize) -> i64 {
     let count = |n: usize| i64::try_from(n).unwrap_or(i64::MAX);
     count(answering_count) - count(voter_count / 2 + 1)
-}
-
-#[cfg(test)]
-mod tests {
-    use proptest::prelude::*;
-
-    use super::*;
-
-    /// Reads nodes 1, 2, ... from words. Node 1 is the primary, and lower ids have run longer.
-    ///
-    /// `v`oter, `s`tandby or `a`sking; then `w`itness, `-` absent, `?` doubtful, `<` reverted,
-    /// `x` unwilling, `!` needed, `+` preferred.
-    fn nodes(words: &str) -> Vec<Node> {
-        let node = |(word, id): (&str, u64)| Node {
-            id,
-            seat: match &word[..1] {
-                "v" => Seat::Voter,
-                "s" => Seat::Standby,
-                _ => Seat::Asking,
-            },
-            fitness: match () {
-                () if word.contains('-') => Fitness::Absent,
-                () if word.contains('?') => Fitness::Doubtful,
-                () if word.contains('<') => Fitness::Reverted,
-                () if word.contains('x') => Fitness::Unwilling,
-                () => Fitness::Fit,
-            },
-            is_witness: word.contains('w'),
-            is_needed: id == 1 || word.contains('!'),
-            preference: (word.contains('+'), 0),
-            uptime: Duration::from_secs(100 - id),
-            silence: Duration::from_secs(id),
-        };
-        words.split(' ').zip(1..).map(node).collect()
-    }
-
-    fn seat_of(seats: &Seats, id: u64) -> Option<Seat> {
-        let voter = seats.voters.contains(&id).then_some(Seat::Voter);
-        voter.or(seats.standbys.contains(&id).then_some(Seat::Standby))
-    }
-
-    #[test]
-    fn the_voters_stay_odd_and_at_least_three() {
-        for (before, after) in [
-            ("v", "v"),
-            ("v a a", "v . v"),
-            ("v v a", "v v v"),
-            ("v aw", "v ."),
-            ("v v aw", "v v v"),
-            // A new node takes the vote of the oldest, unless that is preferred.
-            ("v v v a", "v s v v"),
-            ("v v+ v a", "v v s v"),
-            ("v v+ v+ a", "v v v s"),
-            ("v s v v a", "v v v v v"),
-            ("v v v a a a", "v s v v v v"),
-            ("v v v a?", "v v v ."),
-            ("v v v s", "v v v s"),
-            ("v v v s!", "v s v v"),
-            ("v v v? a", "v v s v"),
-            ("v v v? s", "v v s v"),
-            ("v v v? s?", "v v v s"),
-            // Absent nodes.
-            ("v v v-", "v v v"),
-            ("v v v- s", "v v . v"),
-            ("v v v s-", "v v v ."),
-            ("v v v v v-", "v s v v ."),
-            ("v v v v- v-", "v v v . ."),
-            ("v v v- v- v-", "v v v v v"),
-            ("v v- v- a", "v v . v"),
-            // Witnesses.
-            ("v v vw a", "v v s v"),
-            ("v v- vw", "v v v"),
-            ("v v- vw a", "v . v v"),
-            ("v v v- sw", "v v . v"),
-            ("v v vw- aw", "v v . v"),
-            // Nodes that must not vote.
-            ("v v vx", "v v ."),
-            ("v v v<", "v v s"),
-            ("v v- vx", "v v v"),
-            ("v v v< s", "v v s v"),
-        ] {
-            let nodes = nodes(before);
-            let seats = plan(&nodes);
-            let word = |node: &Node| match seat_of(&seats, node.id) {
-                Some(Seat::Voter) => "v",
-                Some(_) => "s",
-                None => ".",
-            };
-            let words: Vec<&str> = nodes.iter().map(word).collect();
-            assert_eq!(words.join(" "), after, "after {before}");
-        }
-    }
-
-    proptest! {
-        #![proptest_config(ProptestConfig {
-            rng_seed: proptest::test_runner::RngSeed::Fixed(1),
-            cases: 4000,
-            failure_persistence: None,
-            ..ProptestConfig::default()
-        })]
-
-        #[test]
-        fn changes_come_to_an_end_and_give_votes_only_to_fit_nodes(
-            others in "( [vvsa]w?[-?<x+]?){0,7}"
-        ) {
-            let mut nodes = nodes(&format!("v{others}"));
-            for round in 0.. {
-                let seats = plan(&nodes);
-                prop_assert!(seats.voters.contains(&1));
-                for node in nodes.iter().filter(|node| seats.voters.contains(&node.id)) {
-                    prop_assert!(node.seat == Seat::Voter || node.fitness == Fitness::Fit);
-                    let is_unchanged = |n: &Node| seats.voters.contains(&n.id) == (n.seat == Seat::Voter);
-                    prop_assert!(node.fitness >= Fitness::Absent || nodes.iter().all(is_unchanged));
-                }
-                let now = |node: &Node| Some(node.seat).filter(|seat| *seat != Seat::Asking);
-                if nodes.iter().all(|node| seat_of(&seats, node.id) == now(node)) {
-                    break;
-                }
-                prop_assert!(round < 3, "{nodes:?}");
-                nodes.retain_mut(|node| {
-                    let seat = seat_of(&seats, node.id);
-                    let was_asking = node.seat == Seat::Asking;
-                    node.seat = seat.unwrap_or(node.seat);
-                    seat.is_some() || was_asking
-                });
-            }
-        }
-    }
-
-    #[test]
-    fn the_margin_counts_the_voters_beyond_a_majority() {
-        let margins = [(1, 1), (2, 2), (3, 3), (3, 2), (3, 1), (5, 5)];
-        let margins = margins.map(|(all, answering)| margin(all, answering));
-        assert_eq!(margins, [0, 0, 1, 0, -1, 2]);
-    }
 }

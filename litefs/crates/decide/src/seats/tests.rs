@@ -29,12 +29,25 @@ fn nodes(words: &str) -> Vec<Node> {
         region: word.matches(char::is_uppercase).collect(),
         round_trip: (word.bytes().find(u8::is_ascii_uppercase))
             .map(|it| Duration::from_millis(20) * u32::from(it - b'A')),
-        age: Duration::from_hours(24 * (100 - if word.contains('=') { 1 } else { id })),
-        release: Some(word.contains('*').to_string()),
-        uptime: Duration::from_secs(100 - id),
+        machine: machine(word, id),
+        is_well: !word.contains('~'),
         silence: Duration::from_secs(id),
     };
     words.split(' ').zip(1..).map(node).collect()
+}
+
+/// A machine with `%` has restarted a moment ago, and one with `~` drains.
+fn machine(word: &str, id: u64) -> Machine {
+    let age = Duration::from_hours(24 * (100 - if word.contains('=') { 1 } else { id }));
+    Machine {
+        age,
+        uptime: if word.contains('%') {
+            Duration::ZERO
+        } else {
+            age
+        },
+        release: Some(word.contains('*').to_string()),
+    }
 }
 
 fn seat_of(seats: &Seats, id: u64) -> Option<Seat> {
@@ -108,7 +121,7 @@ fn no_region_gets_a_majority_while_three_can_vote() {
         ("vA vB vC sA aB", "v v v v v", "v v v s s"),
         ("vA vA vB aC", "v s v v", "v s v v"),
         ("vA vB vC? sA", "v v v s", "v v v s"),
-        ("vA vB vCw aA", "v v v s", "v v v s"),
+        ("vA vB vCw aA", "v v s v", "v v s v"),
         ("vA vB vC sA!", "v v v v", "v v v v"),
         // Two regions.
         ("vA vB vC- sA", "v v . v", "v v . v"),
@@ -133,6 +146,13 @@ fn three_near_nodes_vote_and_the_oldest_machines_of_the_newest_release_keep_the_
         ("vA vB vC aA* aB* aC*", "v s s s v v"),
         ("vA vB vC aD* aE* aF*", "v s s v v s"),
         ("vA vB vC aB*", "v v v s"),
+        // A rolling deploy, in both orders.
+        ("vA*% vB*% vC*% sD sE sF", "v v v s s s"),
+        ("vA vB vC sD*% sE*% sF*%", "v v v s s s"),
+        ("vA vE sF? vB sC", "v v s v s"),
+        // A node that could take the role comes first.
+        ("vA vB~ vC~ sD sE", "v s s v v"),
+        ("vA vB vC aD*~ aE*~ aF*~", "v v v s s s"),
         // The user's preference and the home have seats.
         ("vA vB vC sF+", "v v s v"),
         ("vA vB vC sF^", "v v s v"),
@@ -154,7 +174,7 @@ fn added_machines_get_no_majority_while_one_of_the_oldest_three_is_down() {
     ] {
         let mut nodes = nodes(before);
         for added in &mut nodes[3..] {
-            added.age = Duration::from_hours(1);
+            added.machine.age = Duration::from_hours(1);
         }
         assert_eq!(planned(&nodes, Layout::Near), after, "{before}");
     }

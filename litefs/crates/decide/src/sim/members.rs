@@ -118,9 +118,11 @@ impl World {
                 preference: (false, 0, false),
                 region: String::new(),
                 round_trip: None,
-                age: Duration::ZERO,
-                release: None,
-                uptime: Duration::from_secs(MACHINE - other % MACHINE),
+                is_well: true,
+                machine: seats::Machine {
+                    uptime: Duration::from_secs(MACHINE - other % MACHINE),
+                    ..seats::Machine::default()
+                },
                 silence: Duration::from_micros(silence),
             }
         };

@@ -55,8 +55,9 @@ impl Fleet {
         node.is_needed |= self.successor == Some(node.id);
         node.region = machine.region.to_string();
         node.round_trip = Some(self.region(primary).round_trip(machine.region));
-        node.age = since_command + Duration::from_secs(node.id * 7 % 30);
-        node.release = Some(machine.release.to_string());
+        node.machine.age = since_command + Duration::from_secs(node.id * 7 % 30);
+        node.machine.uptime = node.machine.age;
+        node.machine.release = Some(machine.release.to_string());
     }
 }
 

@@ -311,7 +311,7 @@ pub(crate) struct World {
     pub(crate) conns: BTreeMap<u64, Conn>,
     pub(crate) net: Network,
     /// The node whose step the invariants are checking. Between steps, a fault may change any node.
-    pub(crate) stepping: Option<Id>,
+    stepping: Option<Id>,
     pub(crate) plots: Vec<Plot>,
     /// Moments of the step that is being done, and where.
     moments: Vec<(Id, Moment)>,
@@ -333,6 +333,11 @@ pub(crate) struct World {
 }
 
 impl World {
+    /// Returns whether the present step may have changed a node.
+    pub(crate) fn may_have_changed(&self, node: Id) -> bool {
+        self.stepping.is_none_or(|id| id == node)
+    }
+
     pub(crate) fn new(seed: u64, keeps_log: bool) -> World {
         World {
             now: 0,

@@ -54,7 +54,7 @@ impl Invariant for NoSilentFork {
         }
         let up = || world.nodes.values().filter(|node| node.is_up);
         // A step changes the logs of one node only.
-        for one in up().filter(|node| world.stepping.is_none_or(|id| id == node.id)) {
+        for one in up().filter(|node| world.may_have_changed(node.id)) {
             let Some(epoch) = history_of(one) else {
                 continue;
             };
