@@ -28,6 +28,7 @@ from . import (
     small,
     speed,
     training,
+    voters,
 )
 from .processes import Failure
 
@@ -46,6 +47,7 @@ PARTS = {
     "regions": regions.run,
     "gated": gated.run,
     "deploys": deploys.run,
+    "voters": voters.run,
     "backups": backup_rows.run,
     "cost": cost.run,
     "files": files.run,

@@ -33,6 +33,8 @@ class Layout:
     followers: Sequence[str] = ()
     # Hosts on which no node runs at first.
     spares: Sequence[str] = ()
+    # As after `litefs init`: three of the voters vote, and the first is the home.
+    is_near: bool = False
 
 
 @dataclass(frozen=True)
@@ -83,6 +85,8 @@ class Site:
         lease["peers"] = [urls[peer] for peer in self.peers]
         lease["candidate"] = region not in self.layout.followers
         lease |= {"ttl": self.options.ttl} if self.options.ttl else {}
+        if self.layout.is_near:
+            lease |= {"layout": "near", "region": region, "home": self.home}
         values = {"db": self.mount(region) / "app.db", "port": PROGRAM, "node": region}
         proxy = {"addr": f":{PROXY}", "target": f"127.0.0.1:{PROGRAM}", "db": "app.db"}
         return {
@@ -173,7 +177,8 @@ class Site:
             count = len(self.layout.voters)
             voters, standbys = state.get("voters", []), state.get("learners", [])
             # Of an even number of candidates, one stands by.
-            return len(voters) + len(standbys) == count and len(standbys) <= 1 - count % 2
+            least = min(3, count) if self.layout.is_near else count - 1 + count % 2
+            return len(voters) + len(standbys) == count and len(voters) >= least
 
         def are_healthy() -> bool:
             return all(self.ask(name, "/litefs/health").status == 200 for name in self.regions)

@@ -503,7 +503,10 @@ impl Plan {
                 is_gentle: faults.iter().all(|f| f.is_gentle),
                 had_full_disk: faults.iter().any(|f| f.name.contains("disk-full")),
                 restarts: cluster.ever().flat_map(|n| n.restarts.clone()).collect(),
-                pauses: cluster.ever().flat_map(|n| n.pauses.clone()).collect(),
+                pauses: cluster
+                    .ever()
+                    .flat_map(crate::cluster::Node::pauses)
+                    .collect(),
                 clones: cluster.injected.clones.clone(),
                 lost_majority: cluster.injected.lost_majority,
                 lost_disks: cluster.injected.lost_disks.clone(),

@@ -6,6 +6,7 @@ import { backupInWords } from "./databases.js";
 import { h } from "./dom.js";
 import { findingsCard, problemList } from "./findings.js";
 import { ago, count, number, time } from "./format.js";
+import { homeCard } from "./home.js";
 import { incidentsCard } from "./incidents.js";
 import { nameOf, nodeWith } from "./nodes.js";
 import { regionsCard } from "./regions.js";
@@ -133,5 +134,6 @@ export function overview(state, status) {
     tiles(state, status),
     h("div.halves", {}, regionsCard(status), charts(samples)),
     h("div.halves", {}, incidentsCard(state.incidents, 3), findingsCard(status.findings, 3)),
+    homeCard(status),
   ];
 }

@@ -123,6 +123,13 @@ export interface Status {
   missing?: { id: string; hostname: string; region: string }[];
   databases: Database[];
   databaseCounts: { all: number; matching: number; behind: number };
+  home?: {
+    region: string;
+    sources: { region: string; count: number; writeCount: number }[];
+    meanMs: number | null;
+    betterRegion: string | null;
+    savedMs: number | null;
+  };
   pages?: { page: string; runs: string; why: string; count: number; forwardedCount: number }[];
 }
 

@@ -61,7 +61,7 @@ pub(crate) struct Node {
     pub(crate) is_stopped: bool,
     stopped_at: Micros,
     /// When it stood still, as checkers want it.
-    pub(crate) pauses: Vec<(usize, Micros, Micros)>,
+    pauses: Vec<(usize, Micros, Micros)>,
     /// So are its programs.
     is_suspended: bool,
     /// The power was cut, or the disk is out.
@@ -98,6 +98,10 @@ pub(crate) struct Overview {
 }
 
 impl Node {
+    pub(crate) fn pauses(&self) -> Vec<(usize, Micros, Micros)> {
+        self.pauses.clone()
+    }
+
     /// Makes a machine with an empty disk. Nothing runs on it yet.
     pub(super) fn new(
         index: usize,

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Result, bail};
 
+use super::cuts::{between, both};
 use super::{Fault, busy, copies, disks, platform, replaced, secrets};
 use crate::client::PROGRAMS;
 use crate::cluster::{Cluster, Node};
@@ -352,17 +353,6 @@ fn in_operations(
         _ => return Ok(None),
     }
     Ok(Some((said, has_effect)))
-}
-
-/// Both ways between two nodes.
-fn both(a: usize, b: usize) -> [(usize, usize); 2] {
-    [(a, b), (b, a)]
-}
-
-/// Everything between two groups.
-pub(super) fn between(ours: &[usize], theirs: &[usize]) -> BTreeSet<(usize, usize)> {
-    let pairs = ours.iter().flat_map(|a| theirs.iter().map(|b| (*a, *b)));
-    pairs.flat_map(|(a, b)| both(a, b)).collect()
 }
 
 /// Makes disks slow, each by a time of its own: as often by tens of milliseconds as by hundreds.

@@ -5,6 +5,7 @@
 
 pub(crate) mod busy;
 pub(crate) mod copies;
+mod cuts;
 mod disks;
 mod inject;
 pub(crate) mod platform;

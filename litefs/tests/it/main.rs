@@ -34,6 +34,7 @@ mod killed_writers;
 mod kills;
 mod large;
 mod last_connection;
+mod layout;
 mod limits;
 mod litefs_habits;
 mod litestream;

@@ -8,6 +8,7 @@ mod detours;
 mod distance;
 mod drains;
 mod gated;
+mod home;
 mod idle;
 mod loans;
 mod outages;

@@ -271,3 +271,24 @@ fn a_node_whose_secret_is_missing_or_weak_does_not_start() {
         fails(&mut litefs(dir, "mount -- true"), 2, why);
     }
 }
+
+#[test]
+fn a_node_with_a_new_secret_names_the_cause_and_does_not_recover_beside_its_peers() {
+    let dir = testkit::fixture!();
+    let mut cluster = Cluster::start(dir.path(), 3, &with_secret(dir.path(), ""));
+    works(&mut litefs(dir.path(), "secret new secret2"));
+    let no = (cluster.primary() + 1) % 3;
+    let node = &mut cluster.nodes[no];
+    node.stop();
+    node.options.keys = section(dir.path(), "2");
+    node.spawn();
+    wait_for("the cause in the status", || {
+        let status = on(node, "status").output().unwrap();
+        String::from_utf8_lossy(&status.stdout).contains("refuse this node")
+    });
+    wait_for("the cause in the log", || {
+        node.log().contains("refuse this node")
+    });
+    assert!(!node.log().contains("cluster recover"), "{}", node.log());
+    fails(&mut on(node, "cluster recover --yes"), 1, "second primary");
+}

@@ -16,7 +16,7 @@ pub(crate) fn quorum() -> Options {
 }
 
 /// Starts a machine with an empty disk, whose peers are all nodes so far.
-fn add_node(cluster: &mut Cluster, dir: &Path, options: Options) {
+pub(crate) fn add_node(cluster: &mut Cluster, dir: &Path, options: Options) {
     let ports = cluster.nodes.iter().map(|node| node.port);
     let ports: Vec<u16> = ports.chain(free_ports(1)).collect();
     let mut node = Node::elector(dir, cluster.nodes.len(), &ports, options);
@@ -29,7 +29,7 @@ fn members(cluster: &Cluster) -> Option<[Vec<usize>; 2]> {
     members_on(&cluster.nodes[cluster.primary()])
 }
 
-fn members_on(node: &Node) -> Option<[Vec<usize>; 2]> {
+pub(crate) fn members_on(node: &Node) -> Option<[Vec<usize>; 2]> {
     let answer = node.ask("GET", "/v1/cluster")?;
     let overview: Value = serde_json::from_str(answer.split_once("\r\n\r\n")?.1).ok()?;
     let numbers = |key: &str| {

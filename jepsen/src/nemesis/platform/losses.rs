@@ -11,7 +11,7 @@ use super::{await_writes, pause, platform};
 use crate::cluster::{Cluster, Labels, Node};
 use crate::dice::Dice;
 use crate::nemesis::Fault;
-use crate::nemesis::inject::between;
+use crate::nemesis::cuts::between;
 
 const ADDED_COUNT: usize = 3;
 

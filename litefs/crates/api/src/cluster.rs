@@ -159,6 +159,9 @@ pub struct Process {
     pub seen_epoch: u64,
     /// The term and the index of the last entry in its Raft log.
     pub log_end: Option<(u64, u64)>,
+    /// Version 0.4.0 does not tell.
+    #[serde(default)]
+    pub deployment: crate::layout::Deployment,
 }
 
 /// A node that another one names in its `lease.peers`.
@@ -278,7 +281,7 @@ pub trait ClusterApi: Send + Sync + 'static {
     /// Takes the votes of members that stop or are no candidates, where others remain.
     fn leave(&self, request: FenceRequest) -> Answering<'_, ()>;
     /// Makes the nodes that answer the voters. Those with these ids must be among them.
-    fn recover(&self, survivors: Vec<String>) -> Answering<'_, ()>;
+    fn recover(&self, survivors: Vec<String>, is_forced: bool) -> Answering<'_, ()>;
     /// Answers a message of Raft's.
     fn raft(&self, request: Bytes) -> Answering<'_, Bytes>;
     /// Ends older epochs here, and says what this node has.
@@ -362,6 +365,8 @@ fn routes_of_each_node(node: Option<Node>) -> Table {
         Route::post("/v1/cluster/recover", Need::ADMIN, Kind::Change)
             .does("recovers the cluster after most voters are lost")
             .required("survivors", "the new voters' ids, separated by commas")
+            .optional("force", "`true` counts a node with another secret as lost")
+            .of(crate::routes::Form::Flag)
             .to(recover),
         Route::post(HOLD_PATH, Need::ADMIN, Kind::Change)
             .does("keeps this node the primary while the connection is open")
@@ -491,6 +496,8 @@ async fn leave(
 #[derive(Deserialize)]
 struct SurvivorsQuery {
     survivors: Option<String>,
+    #[serde(default)]
+    force: bool,
 }
 
 async fn recover(
@@ -499,7 +506,8 @@ async fn recover(
 ) -> Result<Json<serde_json::Value>, NodeError> {
     let list = required(query.survivors, "survivors")?;
     let ids = list.split(',').map(|id| parse_id(id).map(show_id));
-    node.recover(ids.collect::<Result<_, _>>()?).await?;
+    node.recover(ids.collect::<Result<_, _>>()?, query.force)
+        .await?;
     Ok(Json(serde_json::json!({})))
 }
 

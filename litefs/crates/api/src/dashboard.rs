@@ -31,6 +31,7 @@ const FILES: &[(&str, &str)] = files![
     "dom.js",
     "findings.js",
     "format.js",
+    "home.js",
     "icon.svg",
     "incidents.js",
     "logs.js",

@@ -30,6 +30,7 @@ mod idle;
 pub mod illness;
 pub mod incidents;
 pub mod info;
+pub mod layout;
 pub mod limits;
 pub mod loans;
 pub mod logs;

@@ -173,6 +173,9 @@ pub struct NodeStatus {
     /// The region whose voters are to have the primary's role; empty: none.
     #[serde(default)]
     pub preferred_region: String,
+    /// The primary's home, with `lease.layout: near`. Only the primary tells.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub home: Option<crate::layout::Home>,
     /// Members that vote.
     #[serde(default)]
     pub voters: Vec<Peer>,
@@ -364,6 +367,9 @@ pub struct Status {
     pub durability: Option<String>,
     /// The region whose voters are to have the primary's role; empty: none.
     pub preferred_region: String,
+    /// The primary's home, with `lease.layout: near`. Only the primary tells.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub home: Option<crate::layout::Home>,
     /// Whether voters are being changed: until that is done, it takes a majority of the old ones
     /// too.
     pub is_changing: bool,

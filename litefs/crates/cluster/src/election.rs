@@ -4,8 +4,8 @@
 //! `tasks` lists the parts, and connects them.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use consensus::{Cluster, Lease, Member, NodeId, View};
@@ -29,6 +29,7 @@ pub(super) const POLL: Duration = Duration::from_millis(1);
 pub struct Election {
     pub cluster: Cluster,
     pub me: Member,
+
     role: Role,
     pub(crate) ports: Arc<Ports>,
     pub peers: Peers,
@@ -43,8 +44,17 @@ pub struct Election {
     listed_voters: Mutex<Vec<String>>,
     /// The warnings of `membership::neighbours`. A leaf lock.
     pub(crate) rivals: Mutex<Vec<String>>,
-    /// When a health check first found this node caught up, and no member.
-    ready_at: OnceLock<Instant>,
+    /// A leaf lock.
+    admission: Mutex<Admission>,
+}
+
+/// How far a new candidate is on its way to a seat.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Admission {
+    CatchingUp,
+    /// It has been caught up since then.
+    Waiting(Instant),
+    Over,
 }
 
 impl Election {
@@ -76,7 +86,10 @@ impl Election {
             is_outsider: AtomicBool::new(false),
             listed_voters: Mutex::new(ports.data_dir.voters()),
             rivals: Mutex::default(),
-            ready_at: OnceLock::new(),
+            admission: Mutex::new(match config.lease.role {
+                Role::Candidate if !cluster.is_initialized() => Admission::CatchingUp,
+                _ => Admission::Over,
+            }),
         })
     }
 
@@ -119,13 +132,20 @@ impl Election {
         self.is_candidate() || self.is_witness()
     }
 
-    /// Returns whether this node is a candidate that has caught up, and is about to become a
-    /// member. A node that is refused for long can serve its users all the same.
+    /// Returns whether this node is a new candidate that has caught up, and whose admission still
+    /// changes the members. A node that is refused for long can serve its users all the same.
     pub fn awaits_vote(&self) -> bool {
-        let is_new = self.is_candidate() && !self.cluster.is_initialized();
-        is_new
-            && *self.ports.ready.borrow()
-            && self.ready_at.get_or_init(Instant::now).elapsed() < ADMISSION
+        let is_ready = *self.ports.ready.borrow() && !self.ports.node.is_primary();
+        let mut admission = self.admission.lock();
+        if *admission == Admission::CatchingUp && is_ready {
+            *admission = Admission::Waiting(Instant::now());
+        }
+        matches!(*admission, Admission::Waiting(since) if is_ready && since.elapsed() < ADMISSION)
+    }
+
+    /// Notes that the change of the members which has admitted this node is complete.
+    pub(crate) fn note_seated(&self) {
+        *self.admission.lock() = Admission::Over;
     }
 
     /// Returns what an operator must know of other clusters and other primaries.
@@ -195,6 +215,20 @@ impl Election {
         };
         urls.retain(|url| !url.is_empty() && *url != self.me.url && self.is_settled());
         urls
+    }
+
+    /// Asks the other voters. Returns those that do not answer as themselves, each with the reason.
+    pub async fn unreached_voters(&self, view: &View) -> BTreeMap<NodeId, String> {
+        let others = view.voters.iter().filter(|(id, _)| **id != self.node_id());
+        let asked = others.map(|(id, member)| async move {
+            match self.peers.overview(&member.url).await {
+                Ok(it) if it.node.id == show_id(*id) => None,
+                Ok(_) => Some((*id, "another node has its address".to_owned())),
+                Err(error) => Some((*id, format!("{error:#}"))),
+            }
+        });
+        let answers = futures_util::future::join_all(asked).await;
+        answers.into_iter().flatten().collect()
     }
 
     /// Gives the lead away, and the role with it unless that does not even begin.

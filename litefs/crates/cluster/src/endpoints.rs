@@ -330,12 +330,13 @@ impl ClusterApi for Endpoints {
         })
     }
 
-    fn recover(&self, survivors: Vec<String>) -> Answering<'_, ()> {
+    fn recover(&self, survivors: Vec<String>, is_forced: bool) -> Answering<'_, ()> {
         Box::pin(async move {
             let recovered = async {
                 let (own, durability) = (self.overview(), self.first_durability);
-                match recover(&self.election, own, &survivors, &self.joining, durability).await? {
-                    Some(url) => self.peers.recover(&url, &survivors).await,
+                let agreed = (&survivors[..], is_forced);
+                match recover(&self.election, own, agreed, &self.joining, durability).await? {
+                    Some(url) => self.peers.recover(&url, &survivors, is_forced).await,
                     None => Ok(()),
                 }
             };

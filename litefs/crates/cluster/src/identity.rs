@@ -41,6 +41,7 @@ pub struct Identity {
     pub(crate) target: watch::Sender<Option<String>>,
     pub(crate) instance: u64,
     pub(crate) started: Instant,
+    pub(crate) deployment: litefs_api::layout::Deployment,
     /// The address at which the data directory was last used, if that is another one.
     pub(crate) former: Option<String>,
     /// Why this node must stop. A leaf lock.
@@ -87,6 +88,7 @@ impl Identity {
             is_leaving: self.election.is_leaving(),
             seen_epoch: self.ports.newest_epoch(),
             log_end: self.election.cluster.log_end(),
+            deployment: self.deployment.clone(),
         }
     }
 

@@ -18,6 +18,7 @@ pub mod fetch;
 mod following;
 pub mod gating;
 mod handoff;
+pub mod home;
 mod identity;
 pub mod inheritance;
 mod lease_guard;

@@ -136,8 +136,16 @@ impl Peers {
     }
 
     /// Has another survivor recover the cluster.
-    pub(crate) async fn recover(&self, url: &str, expected: &[String]) -> anyhow::Result<()> {
-        let path = format!("/v1/cluster/recover?survivors={}", expected.join(","));
+    pub(crate) async fn recover(
+        &self,
+        url: &str,
+        expected: &[String],
+        is_forced: bool,
+    ) -> anyhow::Result<()> {
+        let path = format!(
+            "/v1/cluster/recover?survivors={}&force={is_forced}",
+            expected.join(",")
+        );
         let recovered = self.post(url, &path, &(), ASK * 4).await;
         recovered.map(|_: serde_json::Value| ())
     }

@@ -10,6 +10,7 @@
 //! | `Winner` | takes over after an election |
 //! | `LeaseGuard` | ends the role with the lease |
 //! | `Confirmer` | confirms gated commits |
+//! | `Keeper` | counts requests, and keeps the primary's home |
 //! | `Voters` | watches and changes the members |
 //! | `Handoff` | gives the role away |
 //! | `Members` | finds this node's cluster, or begins one |
@@ -34,6 +35,7 @@ use crate::gating::confirmer::{self, Confirmer};
 use crate::handoff::holds::Hold;
 use crate::handoff::promote_at_start::take_role;
 use crate::handoff::{Handoff, give_away, placement};
+use crate::home::Keeper;
 use crate::identity::Identity;
 use crate::lease_guard::LeaseGuard;
 use crate::membership::{Members, Times, neighbours};
@@ -45,7 +47,8 @@ use crate::voters::Voters;
 use crate::voters::joining::Joining;
 use crate::{election_loop, warnings, witness};
 use litefs_api::cluster::ClusterApi;
-use litefs_config::{Resolved, Role};
+use litefs_api::layout::Deployment;
+use litefs_config::{Layout, Resolved, Role};
 use litefs_replication::replicas::Replicas;
 use litefs_store::data_dir::DataDir;
 
@@ -63,6 +66,7 @@ pub struct Elected {
     pub follower: Arc<Follower>,
     pub(crate) voters: Arc<Voters>,
     pub handoff: Arc<Handoff>,
+    pub home: Arc<Keeper>,
     pub api: Arc<dyn ClusterApi>,
     config: Resolved,
     /// Keeps the role here until the setup commands of `exec` have ended.
@@ -145,11 +149,22 @@ impl Elected {
         }
         let election = Election::new(&cluster, config, ports, &peers, &replicas);
         let joining = Arc::new(Joining::new(&config.lease.election.peers));
-        let identity = Arc::new(part! { Identity: election peers ports target;
+        let deployment = Deployment {
+            created_ms: data_dir.created_ms(),
+            is_first_run: !cluster.is_initialized(),
+            release: config.lease.election.release.clone(),
+            home: match &config.lease.election.layout {
+                Layout::All => None,
+                Layout::Near { home } => Some(home.clone()),
+            },
+        };
+        let (region, configured) = (&election.me.region, deployment.home.clone());
+        let home = Arc::new(Keeper::new(&cluster, &replicas, region, configured));
+        let identity = Arc::new(part! { Identity: election peers ports target deployment;
         instance: rand::random(), started, former, barred: Mutex::default() });
         let follower = Arc::new(part! { Follower: election roles target; });
         let voters = Arc::new(
-            part! { Voters: election cluster peers ports node replicas joining;
+            part! { Voters: election cluster peers ports node replicas joining identity home;
             review: <_>::default(), changing: <_>::default(), opened_at: Instant::now().into() },
         );
         let handoff = Arc::new(
@@ -163,7 +178,7 @@ impl Elected {
         );
         let has_setup = wants_role(config) && config.exec.len() > 1;
         let setup = Arc::new(Mutex::new(has_setup.then(|| handoff.holds.take())));
-        Ok(part! { Elected: election identity follower voters handoff config; api, setup })
+        Ok(part! { Elected: election identity follower voters handoff home config; api, setup })
     }
 
     /// Returns a check of whether other nodes may need this node's vote, now or later.

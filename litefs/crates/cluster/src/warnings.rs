@@ -1,17 +1,15 @@
 //! Logs the problems that keep a cluster from taking writes or from surviving a failure, and their
 //! end. They come from the list that `litefs status` shows, for what this node knows by itself.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use consensus::{NodeId, View};
-use futures_util::future::join_all;
 
 use super::election::{Election, peer};
 use super::voters::{Voters, names};
-use litefs_api::cluster::show_id;
 use litefs_api::status::{LeaseLength, NodeRole, NodeRow, Status};
 use litefs_api::verdict::Problem;
 use litefs_base::complaint::Complaint;
@@ -23,6 +21,9 @@ const PASSING: Duration = Duration::from_secs(5);
 const JOINING: Duration = Duration::from_secs(30);
 /// Voters that are restarted together miss each other for a moment.
 const RESTARTING: Duration = Duration::from_secs(2);
+
+/// The voters that this node does not reach, each with its error.
+type Missing = BTreeMap<NodeId, String>;
 
 /// Logs one kind of problem after a delay. `Complaint` limits the repeats.
 #[derive(Default)]
@@ -70,7 +71,7 @@ pub(super) async fn run(election: Arc<Election>, voters: Arc<Voters>) {
         let lasts = (minority.since).is_some_and(|since| since.elapsed() >= RESTARTING);
         if lasts && !is_observed {
             let quiet_ms = election.ports.quiet_ms();
-            let missing = missing.map(|ids| names(ids.iter().filter_map(|id| view.member(*id))));
+            let missing = missing.map(|ids| names(ids.keys().filter_map(|id| view.member(*id))));
             (election.ports.node.hooks.observations)
                 .note(incident::What::Cut { quiet_ms, missing });
         }
@@ -79,14 +80,13 @@ pub(super) async fn run(election: Arc<Election>, voters: Arc<Voters>) {
 }
 
 /// Describes the voters and the candidates without asking them. Only a primary hears any.
-fn status(
-    election: &Election,
-    voters: &Voters,
-    view: &View,
-    missing: Option<&BTreeSet<NodeId>>,
-) -> Status {
+fn status(election: &Election, voters: &Voters, view: &View, missing: Option<&Missing>) -> Status {
     let is_primary = election.ports.node.is_primary();
-    let is_silent = |id| missing.map_or(is_primary && voters.is_absent(id), |it| it.contains(&id));
+    let is_silent = |id| {
+        missing.map_or(is_primary && voters.is_absent(id), |it| {
+            it.contains_key(&id)
+        })
+    };
     let ms = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
     let lease = LeaseLength {
         ms: ms(election.cluster.timing().lease),
@@ -99,6 +99,7 @@ fn status(
             false => NodeRole::Voter,
         },
         votes: true,
+        error: missing.and_then(|it| it.get(id).cloned()),
         lease_length: Some(lease),
         ..NodeRow::default()
     });
@@ -122,24 +123,17 @@ fn status(
     }
 }
 
-/// Returns the voters that do not respond, if this voter has no primary and the others are too few
+/// Returns the voters that do not respond, if this member has no primary and too few remain
 /// to elect one. `node::first_sync` reports that for a node that is not ready yet.
-async fn missing_majority(election: &Election, view: &View) -> Option<BTreeSet<NodeId>> {
+async fn missing_majority(election: &Election, view: &View) -> Option<Missing> {
     let ports = &election.ports;
     let has_primary = || ports.node.is_primary() || ports.is_connected.load(Ordering::Acquire);
     if has_primary() || !*ports.ready.borrow() || election.is_outsider() {
         return None;
     }
     let me = election.node_id();
-    view.voters.get(&me)?;
-    let asked = view.voters.iter().map(|(id, member)| async move {
-        if *id == me {
-            return Some(me);
-        }
-        let overview = election.peers.overview(&member.url).await.ok()?;
-        (overview.node.id == show_id(*id)).then_some(*id)
-    });
-    let up: BTreeSet<_> = join_all(asked).await.into_iter().flatten().collect();
-    let missing = view.voters.keys().filter(|id| !up.contains(*id));
-    (!view.is_quorum(&up) && !has_primary()).then(|| missing.copied().collect())
+    view.member(me)?;
+    let missing = election.unreached_voters(view).await;
+    let up = view.voters.keys().filter(|id| !missing.contains_key(*id));
+    (!view.is_quorum(&up.copied().collect()) && !has_primary()).then_some(missing)
 }

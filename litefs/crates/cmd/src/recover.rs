@@ -30,7 +30,8 @@ pub(super) struct Args {
     /// Do not ask.
     #[arg(long, short)]
     yes: bool,
-    /// Recover although the backup shows that another cluster has taken this one's place.
+    /// Recover although the backup shows that another cluster has taken this one's place, or
+    /// although a node with another secret answers at a lost node's address.
     #[arg(long)]
     force: bool,
     #[command(flatten)]
@@ -41,6 +42,9 @@ pub(super) async fn run(args: &Args) -> anyhow::Result<i32> {
     let client = Client::new(args.node.url.clone());
     let before = status::ask(&client).await?;
     check_is_needed(&before)?;
+    for error in before.nodes.iter().filter_map(|row| row.error.as_ref()) {
+        litefs_api::layout::check_is_lost(error, args.force).map_err(anyhow::Error::msg)?;
+    }
     let (writer, newer) = backup_outlook(args, &before).await;
     match writer.and_then(|writer| successor(&before, &writer)) {
         Some(successor) if !args.force => bail!(
@@ -56,6 +60,7 @@ pub(super) async fn run(args: &Args) -> anyhow::Result<i32> {
     }
     let ids: Vec<&str> = survivors(&before).map(|row| row.node.id.as_str()).collect();
     let path = path_with_query("/v1/cluster/recover", "survivors", &ids.join(","));
+    let path = format!("{path}&force={}", args.force);
     let _: serde_json::Value = super::cluster::post(&client, &path).await?;
     let deadline = Instant::now() + ELECTION;
     while Instant::now() < deadline {

@@ -1,6 +1,7 @@
 //! `litefs status`: asks a node how the cluster is. Other commands find nodes with these functions.
 
 mod databases;
+mod layout;
 mod nodes;
 mod report;
 

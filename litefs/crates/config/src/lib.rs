@@ -23,6 +23,7 @@ mod files;
 mod hidden;
 mod if_copied;
 mod keys;
+mod layout;
 mod otlp;
 mod pasted;
 mod path_pattern;
@@ -47,6 +48,7 @@ pub use env::{Env, expand};
 pub use error::ConfigError;
 pub use if_copied::IfCopied;
 pub use keys::KEYS;
+pub use layout::Layout;
 pub use litefs_base::DatabaseFilter;
 pub use otlp::Otlp;
 pub use path_pattern::PathPattern;
@@ -113,7 +115,9 @@ pub fn parse(text: &str, overrides: &Overrides, env: &Env) -> Result<Resolved, C
             true => text.to_owned(),
             false => expand(text, env)?,
         };
-        Resolved::from_file(file::File::parse(&expanded)?, overrides, env.os_hostname())
+        let mut file = file::File::parse(&expanded)?;
+        file.release = layout::release(file.release, env.get("FLY_IMAGE_REF"));
+        Resolved::from_file(file, overrides, env.os_hostname())
     })
     .map_err(|mut error| {
         error.hide(text, env);

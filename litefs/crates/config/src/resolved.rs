@@ -38,6 +38,7 @@ pub struct Resolved {
     pub exit_on_error: bool,
     /// Whether programs start without waiting for the primary.
     pub skip_sync: bool,
+
     /// Where and how data is kept.
     pub data: Data,
     /// The mount.
@@ -208,6 +209,10 @@ pub struct Election {
     pub region: String,
     /// Among healthy candidates the one with the highest number is preferred as primary.
     pub priority: u32,
+    /// Which candidates vote.
+    pub layout: super::Layout,
+    /// The key `release`, which names the build of the user's application.
+    pub release: Option<String>,
     /// Asks for the primary's role once it has caught up.
     pub promote: bool,
     /// What the node does with a data directory that was used at another address.
@@ -276,6 +281,7 @@ impl Resolved {
             exec,
             exit_on_error: flag(file.exit_on_error, true),
             skip_sync: flag(file.skip_sync, false),
+
             fuse: Fuse::from_file(file.fuse.unwrap_or_default(), overrides)?,
             lease: Lease::from_file(file.lease.unwrap_or_default(), os_hostname, &http.addr)?,
             log: Log::from_file(&file.log.unwrap_or_default(), file.doctor, overrides)?,
@@ -284,6 +290,7 @@ impl Resolved {
             data,
             http,
         };
+        resolved.lease.election.release = file.release;
         resolved.log.otlp = super::Otlp::from_file(file.otlp.unwrap_or_default())?;
         resolved.log.webhook = super::webhook::from_file(file.incidents.unwrap_or_default())?;
         resolved.fuse.files = super::files::from_file(file.files.unwrap_or_default())?
@@ -455,6 +462,8 @@ impl Lease {
             region: file.region.unwrap_or_default(),
             priority: file.priority.map_or(0, |number| number.0),
             promote: flag(file.promote, false),
+            layout: super::Layout::parse(file.layout.as_deref(), file.home.as_deref())?,
+            release: None,
             if_copied: super::IfCopied::parse(file.if_copied.as_deref())?,
         };
         let hostname = file.hostname.filter(|hostname| !hostname.is_empty());

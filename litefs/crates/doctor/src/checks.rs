@@ -68,6 +68,9 @@ checks! {
         "A short stall ends the lease. Writes then stop, and the primary changes for no reason.";
     TWO_VOTERS "two-voters" Danger
         "A majority of two is two, so writes stop whenever either node is down.";
+    VITAL_REGION "vital-region" Warning
+        "The nodes in the other regions cannot elect a primary without it, and may lack its last \
+         commits.";
     DEFAULT_ASYNC "default-async" Warning
         "A failover can lose commits that clients have been told of.";
 

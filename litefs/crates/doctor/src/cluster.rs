@@ -22,6 +22,7 @@ pub fn check(status: &Status, heard: &[&NodeStatus]) -> Vec<Finding> {
     let far = primary.into_iter().flat_map(|node| distance(status, node));
     found.extend(far.flatten().chain(mixed_versions(status)));
     found.extend(super::program::compare(heard));
+    found.extend(vital_region(status));
     let checkups = heard
         .iter()
         .filter_map(|node| Some((node, node.checkup.as_ref()?)));
@@ -57,6 +58,15 @@ pub fn check(status: &Status, heard: &[&NodeStatus]) -> Vec<Finding> {
     super::arrange(found, asked.map_or(&[], |checkup| &checkup.ignored))
 }
 
+/// Finds a region without which the nodes in other regions take no writes.
+fn vital_region(status: &Status) -> Option<Finding> {
+    let has_others = |region: &&str| status.nodes.iter().any(|row| row.node.region != *region);
+    let regions = Vec::from_iter(status.vital_regions().into_iter().filter(has_others));
+    let problem = format!("writes stop if the region {} fails", regions.join(" or "));
+    let fix = "Run candidates in three regions. The votes then spread by themselves.";
+    (!regions.is_empty()).then(|| checks::VITAL_REGION.found(problem, fix))
+}
+
 /// Returns whether only the cluster can tell if this finding of a node's file is true.
 pub fn needs_cluster(finding: &Finding) -> bool {
     checks::DEFAULT_ASYNC.is_of(finding)
@@ -89,8 +99,7 @@ fn distance(status: &Status, primary: &NodeStatus) -> [Option<Finding>; 2] {
     };
     let mut trips: Vec<u64> = holders.clone().filter_map(trip).collect();
     trips.sort_unstable();
-    let near =
-        "Keep three candidates near each other, and give far nodes `lease.candidate: false`.";
+    let near = "Run three candidates near each other, with `lease.layout: near`.";
     // The primary is one of its majority.
     let to_majority = (holders.count() / 2)
         .checked_sub(1)

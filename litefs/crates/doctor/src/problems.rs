@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 
 use crate::checks::{self, Check};
 use crate::{Finding, some_of};
+use litefs_api::layout::{REFUSAL_REMEDY, is_refusal};
 use litefs_api::status::{LeaseType, NodeRole, NodeRow, Protection, Status, label};
 use litefs_api::verdict::{Problem, State};
 use litefs_base::entries::{LONG_SETUP, NEVER_ENDS, Phase};
@@ -178,6 +179,16 @@ fn waiting_level(status: &Status) -> Option<&'static str> {
     (["gated", "quorum"].into_iter()).find(|level| status.uses(level))
 }
 
+/// Names the nodes among these that run and refuse this one, with the cause and the remedy.
+fn refusal(silent: &[&NodeRow]) -> Option<String> {
+    let refuses = |row: &&NodeRow| row.error.as_deref().is_some_and(is_refusal);
+    let refusing = Vec::from_iter(silent.iter().copied().filter(refuses));
+    let (cause, names) = (refusing.first()?.error.as_ref()?, names(&refusing));
+    Some(format!(
+        "some are not lost, but refuse this node ({names}): {REFUSAL_REMEDY}. The error is: {cause}"
+    ))
+}
+
 fn no_primary(status: &Status) -> Option<Found<'_>> {
     const WHAT: &str = "this node reaches no primary, so it cannot write";
     if status.primary.is_some() {
@@ -200,6 +211,7 @@ fn no_primary(status: &Status) -> Option<Found<'_>> {
              recovered elsewhere, start no others, and stop this node",
             names(&silent)
         );
+        let advice = refusal(&silent).unwrap_or(advice);
         Found::new("no-majority", what, advice).on(&silent)
     } else {
         let advice = match status.lease {

@@ -10,7 +10,7 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 
 use super::phases::Joined;
-use litefs_api::cluster::show_id;
+use litefs_api::layout::{REFUSAL_REMEDY, is_refusal};
 use litefs_base::complaint::Complaint;
 use litefs_cluster::election::Election;
 use litefs_cluster::ports::Ports;
@@ -127,14 +127,16 @@ impl Wait {
                 format!("waiting for a primary: start a majority of the voters ({urls})")
             });
         }
-        let asked = view.voters.iter().map(|(id, member)| async {
-            let is_up = *id == election.node_id()
-                || (election.peers.overview(&member.url).await)
-                    .is_ok_and(|overview| overview.node.id == show_id(*id));
-            (!is_up).then(|| format!("{} ({})", member.hostname, member.url))
-        });
-        let missing = futures_util::future::join_all(asked).await;
-        let missing: Vec<String> = missing.into_iter().flatten().collect();
+        let unreached = election.unreached_voters(&view).await;
+        if let Some(error) = unreached.values().find(|error| is_refusal(error))
+            && unreached.len() * 2 >= view.voters.len()
+        {
+            return Some(format!(
+                "other voters run, and refuse this node: {REFUSAL_REMEDY}. The error is: {error}"
+            ));
+        }
+        let missing = unreached.keys().filter_map(|id| view.member(*id));
+        let missing = Vec::from_iter(missing.map(|it| format!("{} ({})", it.hostname, it.url)));
         let (all_count, up_count) = (view.voters.len(), view.voters.len() - missing.len());
         Some(match up_count * 2 > all_count {
             true => format!(

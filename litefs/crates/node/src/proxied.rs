@@ -13,7 +13,7 @@ use litefs_base::{Changes, DatabaseFilter, DbName, chain};
 use litefs_cluster::election::Election;
 use litefs_cluster::ports::Ports;
 use litefs_cluster::primary_programs::PrimaryPrograms;
-use litefs_db::{Db, NodeContext, Published};
+use litefs_db::{Db, Published};
 use litefs_net::allowance::Allowance;
 use litefs_proxy::token::Standing;
 use litefs_proxy::{Identity, InFlight, Primary, ProxyNode, Turn, Waiting, WriteAttempts};
@@ -24,10 +24,10 @@ const POLL: Duration = Duration::from_millis(2);
 
 pub(super) struct Proxied {
     pub(super) ports: Arc<Ports>,
-    pub(super) node: Arc<NodeContext>,
     pub(super) watcher: Arc<litefs_mount::watcher::Watcher>,
     pub(super) allowance: Arc<Allowance>,
     pub(super) region: String,
+    pub(super) home: Option<Arc<litefs_cluster::home::Keeper>>,
     pub(super) files: Option<Arc<litefs_files::Files>>,
     pub(super) marks: Arc<litefs_cluster::gating::marks::Marks>,
     pub(super) programs: Arc<PrimaryPrograms>,
@@ -41,7 +41,7 @@ pub(super) struct Proxied {
 impl Proxied {
     fn standing_of(&self, db: &Db, at: &Published) -> Option<Standing> {
         // A client may know of a primary's hidden commit. Its request waits until `is_seen`.
-        let hidden = at.hidden.filter(|_| self.node.is_primary());
+        let hidden = at.hidden.filter(|_| self.ports.node.is_primary());
         let pos = hidden.unwrap_or(at.pos);
         (pos.txid.0 > 0).then(|| Standing {
             pos,
@@ -54,10 +54,10 @@ impl Proxied {
 impl ProxyNode for Proxied {
     fn identity(&self) -> Identity {
         Identity {
-            id: self.node.node_id,
-            hostname: self.node.hostname.clone(),
+            id: self.ports.node.node_id,
+            hostname: self.ports.node.hostname.clone(),
             region: self.region.clone(),
-            forwards_writes: self.node.role.forwards_writes,
+            forwards_writes: self.ports.node.role.forwards_writes,
             pages_file: self.ports.data_dir.pages(),
         }
     }
@@ -71,7 +71,7 @@ impl ProxyNode for Proxied {
         // `litefs dev` writes its probe all the time.
         let probe = PROBE_DB.get().and_then(|name| self.ports.store.get(name));
         let of_probe = probe.map_or(0, |db| db.activity().commit_count.load(Ordering::Acquire));
-        (self.node.role.commit_count.load(Ordering::Acquire)).saturating_sub(of_probe)
+        (self.ports.node.role.commit_count.load(Ordering::Acquire)).saturating_sub(of_probe)
     }
 
     fn write_attempts(&self) -> WriteAttempts {
@@ -83,15 +83,19 @@ impl ProxyNode for Proxied {
         Box::pin(async { Box::new(prepared.await) as Turn })
     }
 
+    fn count_entry(&self, region: &str, is_write: bool) -> Option<Arc<()>> {
+        self.home.as_ref()?.count(region, is_write)
+    }
+
     fn cluster_id(&self) -> Option<String> {
         self.ports.cluster_id()
     }
 
     fn primary(&self) -> Primary {
-        if self.node.takes_writes() && !self.programs.holds_requests() {
+        if self.ports.node.takes_writes() && !self.programs.holds_requests() {
             return Primary::Here;
         }
-        if !self.node.is_primary()
+        if !self.ports.node.is_primary()
             && let Some(url) = self.ports.condition().primary_url()
         {
             return Primary::At(url);
@@ -100,7 +104,9 @@ impl ProxyNode for Proxied {
         // A node that takes over still follows the former primary, which would refuse the request.
         let target = self.target.borrow().clone();
         match target {
-            Some(url) if !self.node.is_primary() && !self.is_taking_over() => Primary::At(url),
+            Some(url) if !self.ports.node.is_primary() && !self.is_taking_over() => {
+                Primary::At(url)
+            }
             _ => Primary::Unknown,
         }
     }
@@ -121,7 +127,7 @@ impl ProxyNode for Proxied {
             let leader = view.leader.as_ref();
             view.is_candidate || leader.is_some_and(|(id, _)| *id == view.node_id)
         };
-        !self.node.is_primary() && self.election.as_ref().is_some_and(is_elected)
+        !self.ports.node.is_primary() && self.election.as_ref().is_some_and(is_elected)
     }
 
     fn primary_changed(&self) -> Waiting {
@@ -174,11 +180,11 @@ impl ProxyNode for Proxied {
     }
 
     fn lag_ms(&self) -> Option<i64> {
-        self.ports.lag.known_ms(self.node.is_primary())
+        self.ports.lag.known_ms(self.ports.node.is_primary())
     }
 
     fn has_caught_up(&self) -> bool {
-        self.node.is_primary() && !self.node.is_founding() || *self.ports.ready.borrow()
+        self.ports.node.is_primary() && !self.ports.node.is_founding() || *self.ports.ready.borrow()
     }
 
     fn awaits_vote(&self) -> bool {
@@ -236,7 +242,7 @@ impl ProxyNode for Proxied {
         };
         let at = db.published();
         // The standing of a primary includes its last commit in any case.
-        match at.arriving.filter(|_| !self.node.is_primary()) {
+        match at.arriving.filter(|_| !self.ports.node.is_primary()) {
             Some(pos) => Some(Standing {
                 pos,
                 epoch: at.epoch_at(pos, db.log()),
@@ -247,7 +253,7 @@ impl ProxyNode for Proxied {
     }
 
     fn has_files(&self) -> bool {
-        self.node.hooks.files.get().is_some()
+        self.ports.node.hooks.files.get().is_some()
     }
 
     fn shows_files(&self, txid: ltx::Txid) -> bool {
@@ -258,7 +264,7 @@ impl ProxyNode for Proxied {
         let is_companion = ["-wal", "-shm", "-journal", "-pos"]
             .iter()
             .any(|suffix| db.as_str().ends_with(suffix));
-        !is_companion && (self.node.is_primary() || self.ports.follows(db))
+        !is_companion && (self.ports.node.is_primary() || self.ports.follows(db))
     }
 
     fn is_captured(&self, name: &DbName) -> bool {
@@ -288,7 +294,7 @@ impl ProxyNode for Proxied {
     }
 
     fn is_gating(&self) -> bool {
-        self.node.gates().is_any_on()
+        self.ports.node.gates().is_any_on()
     }
 
     fn is_gated(&self, name: &DbName) -> bool {
@@ -301,11 +307,11 @@ impl ProxyNode for Proxied {
     }
 
     fn history(&self) -> u64 {
-        self.node.gates().history()
+        self.ports.node.gates().history()
     }
 
     fn uncaptured_at(&self) -> Option<std::time::Instant> {
-        *self.node.role.uncaptured_at.lock()
+        *self.ports.node.role.uncaptured_at.lock()
     }
 
     fn uncaptured(&self) -> Option<DbName> {
@@ -315,7 +321,7 @@ impl ProxyNode for Proxied {
     }
 
     fn is_program_outdated(&self) -> bool {
-        self.node.gates().are_programs_outdated()
+        self.ports.node.gates().are_programs_outdated()
     }
 
     fn snapshot_time(&self) -> Duration {
@@ -328,10 +334,10 @@ impl ProxyNode for Proxied {
     }
 
     fn changes(&self) -> Changes {
-        self.node.hub.subscribe()
+        self.ports.node.hub.subscribe()
     }
 
     fn arrivals(&self) -> Changes {
-        self.node.hooks.in_use.arrivals.subscribe()
+        self.ports.node.hooks.in_use.arrivals.subscribe()
     }
 }

@@ -58,6 +58,7 @@ pub(super) struct Desk {
     backups: Arc<Backups>,
     diverged: Arc<DivergedIndex>,
     files: Option<Arc<litefs_files::Files>>,
+    home: Option<Arc<litefs_cluster::home::Keeper>>,
     data_dir: std::path::PathBuf,
 }
 
@@ -106,6 +107,7 @@ impl Desk {
             diverged,
             target: watch::channel(None).1,
             files: None,
+            home: None,
             data_dir: config.data.dir.clone(),
         }
     }
@@ -115,10 +117,12 @@ impl Desk {
         self,
         target: watch::Receiver<Option<String>>,
         files: Option<Arc<litefs_files::Files>>,
+        home: Option<Arc<litefs_cluster::home::Keeper>>,
     ) -> Desk {
         Desk {
             target,
             files,
+            home,
             ..self
         }
     }
@@ -196,6 +200,7 @@ impl Desk {
             preferred_region: state
                 .map(|s| s.preferred_region.clone())
                 .unwrap_or_default(),
+            home: self.home.as_ref().and_then(|it| it.show()),
             voters: peers(|v| peers_of(&v.voters)).unwrap_or_default(),
             learners: peers(|v| peers_of(&v.learners)).unwrap_or_default(),
             is_changing: view.as_ref().is_some_and(|v| v.voter_sets.len() > 1),
@@ -560,6 +565,7 @@ fn put_together(own: NodeStatus, answers: Vec<Answer>) -> Status {
         epoch: heard.iter().map(|s| s.epoch).max().unwrap_or(0),
         durability: newest.durability.clone(),
         preferred_region: newest.preferred_region.clone(),
+        home: primary.and_then(|it| it.home.clone()),
         is_changing: newest.is_changing,
         unheld: newest.unheld.clone(),
         // Without a primary, a node that cannot fill its new cluster says why.

@@ -285,4 +285,8 @@ impl ProxyNode for FakeNode {
     fn snapshot_time(&self) -> std::time::Duration {
         std::time::Duration::ZERO
     }
+
+    fn count_entry(&self, _: &str, _: bool) -> Option<Arc<()>> {
+        None
+    }
 }

@@ -220,7 +220,7 @@ impl Proxy {
             );
         }
         let is_upgrade = answer.status() == StatusCode::SWITCHING_PROTOCOLS;
-        if !inbound.is_http2 && !is_upgrade && self.node.is_draining() {
+        if !inbound.via.is_http2 && !is_upgrade && self.node.is_draining() {
             // A balancer of connections can send the client elsewhere only with a new connection.
             answer = as_last(answer);
         }
@@ -253,12 +253,11 @@ impl Proxy {
             tokio::time::sleep(TAKEOVER_PACE).await;
         }
         let deadline = Instant::now() + self.config.timeouts.wait;
-        let is_for_home = inbound.detour == Some(Detour::Home) && self.is_home(&inbound);
+        let is_for_home = inbound.via.detour == Some(Detour::Home) && self.is_home(&inbound);
         let commit_count = self.node.commit_count();
         // The sessions of a draining node move to the primary, as they would after its stop.
         let answer = if is_for_home && !self.node.is_draining() {
-            let (token, level) = (&inbound.token, inbound.level);
-            match self.make_current(inbound.started, token, level).await {
+            match self.make_current(inbound.started, &inbound.wish).await {
                 Current::Yes => self.answer(&mut inbound, None).await,
                 _ => None,
             }
@@ -266,7 +265,7 @@ impl Proxy {
             self.answer_as_primary(&mut inbound, deadline).await
         };
         let mut answer = answer.unwrap_or_else(|| Refusal::NotPrimary.answer());
-        answer.headers_mut().extend(match inbound.detour {
+        answer.headers_mut().extend(match inbound.via.detour {
             Some(Detour::Unproven) => Some((headers::PAGES, self.learner.version().into())),
             Some(Detour::Write) if self.node.commit_count() != commit_count => {
                 Some((headers::COMMITTED, HeaderValue::from(1)))
@@ -283,7 +282,7 @@ impl Proxy {
 
     /// Decides where a request runs, and notes that in it.
     fn route(&self, inbound: &mut Inbound, is_forwarded: bool) -> Why {
-        inbound.session = Session::of(&inbound.headers, &self.config.routing.session_cookies);
+        inbound.wish.session = Session::of(&inbound.headers, &self.config.routing.session_cookies);
         let (method, url) = (&inbound.method, &inbound.path);
         let shapes = matches!(*method, Method::GET | Method::HEAD)
             .then(|| Shapes::of(url, sessions::has_credentials(&inbound.headers)));
@@ -292,7 +291,7 @@ impl Proxy {
         let asked = Asked {
             method,
             path: url.path(),
-            session: inbound.session,
+            session: inbound.wish.session,
             is_forwarded,
             is_endless: inbound.is_endless(),
             is_paired: sessions::is_paired(url, &inbound.headers),
@@ -300,7 +299,7 @@ impl Proxy {
             forwards_writes: self.me.forwards_writes,
             has_refused_write,
         };
-        let may_write = matches!(inbound.detour, Some(Detour::Unproven | Detour::Write));
+        let may_write = matches!(inbound.via.detour, Some(Detour::Unproven | Detour::Write));
         let why = match rules::route(&asked, &self.config) {
             why if !is_forwarded || why.place() != Place::Local => why,
             _ if may_write => Why::Unproven,
@@ -326,14 +325,18 @@ impl Proxy {
         cors::allow(&inbound.headers, answer.headers_mut());
         self.sign(&mut answer);
         let is_upgrade = answer.status() == StatusCode::SWITCHING_PROTOCOLS;
-        if !inbound.body.is_done() && !inbound.is_http2 && !is_upgrade {
+        if !inbound.body.is_done() && !inbound.via.is_http2 && !is_upgrade {
             // hyper closes a connection with an unread body. A next request on it would be lost.
             answer = as_last(answer);
         }
-        answer.body_mut().databases = inbound.databases.take().filter(|_| !inbound.is_endless());
+        answer.body_mut().databases = inbound
+            .kept
+            .databases
+            .take()
+            .filter(|_| !inbound.is_endless());
         let deadline = (self.config.timeouts.write).map(|limit| (inbound.started + limit).into());
         answer.body_mut().deadline = deadline.map(|at| Box::pin(tokio::time::sleep_until(at)));
-        answer.map(|body| body.keeping(std::mem::take(&mut inbound.memory)))
+        answer.map(|body| body.keeping(std::mem::take(&mut inbound.kept.memory)))
     }
 
     /// Names this node in a response that it served, if the operator wants that.
@@ -377,7 +380,7 @@ impl Proxy {
             Some(only) => db == only,
             None => self.config.databases.matches(db),
         });
-        inbound.level = match inbound.headers.get(CONSISTENCY) {
+        inbound.wish.level = match inbound.headers.get(CONSISTENCY) {
             Some(value) => (value.to_str().unwrap_or("?").trim().parse())
                 .map_err(|error| format!("Litefs-Consistency: {error}"))?,
             // Preflights and the checks of balancers must not depend on a primary.
@@ -386,7 +389,7 @@ impl Proxy {
                 .and_then(|text| text.parse().ok())
                 .unwrap_or(self.config.consistency),
         };
-        inbound.token = self.without_other_clusters(token).await;
+        inbound.wish.token = self.without_other_clusters(token).await;
         Ok(())
     }
 
@@ -421,8 +424,7 @@ impl Proxy {
         }
         loop {
             let span = (inbound.span).child("wait for position", traces::Kind::Internal);
-            let (token, level) = (&inbound.token, inbound.level);
-            let current = self.make_current(inbound.started, token, level).await;
+            let current = self.make_current(inbound.started, &inbound.wish).await;
             span.end_if_longer(NOTABLE_WAIT);
             let leased_epoch = match current {
                 Current::Yes => None,
@@ -476,9 +478,13 @@ impl Proxy {
     async fn answer_as_primary(&self, inbound: &mut Inbound, deadline: Instant) -> Option<Answer> {
         let mut leased_epoch = None;
         if inbound.routed.why.class() == Class::Read {
-            let lead = self.lead(&inbound.token, inbound.level);
+            let lead = self.lead(&inbound.wish.token, inbound.wish.level);
             leased_epoch = Some(timeout_at(deadline.into(), lead).await.ok()??);
         }
+        let entry =
+            (inbound.via.entry.as_ref()).map(|it| str::from_utf8(it.as_bytes()).unwrap_or(""));
+        let (region, is_write) = (entry.unwrap_or(&self.me.region), !inbound.method.is_safe());
+        inbound.kept.counted = self.node.count_entry(region, is_write);
         self.answer(inbound, leased_epoch).await
     }
 
@@ -486,9 +492,9 @@ impl Proxy {
     /// read's epoch is over: another may have been primary when the program looked.
     async fn answer(&self, inbound: &mut Inbound, leased_epoch: Option<u64>) -> Option<Answer> {
         self.pages.asked.notify_waiters();
-        let (class, level) = (inbound.routed.why.class(), inbound.level);
+        let (class, level) = (inbound.routed.why.class(), inbound.wish.level);
         let before = (class == Class::Read && level == Consistency::Eventual)
-            .then(|| self.here(&inbound.token, self.newest().names));
+            .then(|| self.here(&inbound.wish.token, self.newest().names));
         let reason = match class == Class::Write || leased_epoch.is_some() {
             true => Reason::Primary,
             false => Reason::Current,
@@ -499,9 +505,9 @@ impl Proxy {
             && !matches!(inbound.routed.why, Why::ListedLocal | Why::Options)
             && self.node.primary() == Primary::Here
         {
-            inbound.databases = None;
+            inbound.kept.databases = None;
             let turn = self.node.take_turn(&inbound.method, inbound.path.as_str());
-            inbound.databases = Some(turn.await);
+            inbound.kept.databases = Some(turn.await);
         }
         let mut run = self.learner.begin(inbound.routed.clone());
         let mut answer = match self.to_target(inbound, reason).await {
@@ -603,7 +609,7 @@ impl Proxy {
                         advice,
                     ));
                 }
-                SendError::Refused(_) if inbound.detour.is_some() => {
+                SendError::Refused(_) if inbound.via.detour.is_some() => {
                     return Local::Failed(Refusal::NoProgram.answer());
                 }
                 SendError::Refused(_) if Instant::now() < deadline => {

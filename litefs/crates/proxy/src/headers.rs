@@ -18,6 +18,8 @@ pub(super) const DETOUR: HeaderName = HeaderName::from_static("litefs-detour");
 pub(super) const COMMITTED: HeaderName = HeaderName::from_static("litefs-committed");
 /// The version of the primary's table of pages, in the response to a read that is not local.
 pub(super) const PAGES: HeaderName = HeaderName::from_static("litefs-pages");
+/// The region in which a forwarded request has entered the cluster.
+pub(super) const ENTRY: HeaderName = HeaderName::from_static("litefs-entry");
 /// Name the node that served a response, and its region.
 pub(super) const NODE: HeaderName = HeaderName::from_static("litefs-node");
 pub(super) const REGION: HeaderName = HeaderName::from_static("litefs-region");

@@ -69,23 +69,13 @@ pub(super) struct Inbound {
     pub(super) body: RequestBody,
     pub(super) upgrade: Option<OnUpgrade>,
     pub(super) started: Instant,
-    pub(super) is_http2: bool,
     pub(super) routed: Routed,
+    pub(super) wish: Wish,
+    pub(super) via: Via,
+    pub(super) kept: Kept,
     /// It is a read that goes to the primary because it may write.
     may_write: bool,
-    /// The primary has been asked in place of this node's program.
-    pub(super) had_detour: bool,
-    /// The detour by which another node sent the request here.
-    pub(super) detour: Option<Detour>,
-    /// Keeps the databases that the request is to write on this node.
-    pub(super) databases: Option<Turn>,
     pub(super) is_grpc: bool,
-    pub(super) session: Session,
-    /// The positions that the client has seen.
-    pub(super) token: Token,
-    pub(super) level: Consistency,
-    /// Its parts of the allowance. They go on to its response.
-    pub(super) memory: Vec<Part>,
     /// It ends when the head of the response is ready.
     pub(super) span: Span,
     /// Holds hyper's record of how the names of the headers were spelt.
@@ -94,7 +84,37 @@ pub(super) struct Inbound {
     /// The client waits to be asked for the body.
     expects: bool,
     accepts_events: bool,
-    is_from_node: bool,
+}
+
+/// What a request's cookies and headers ask of the node that runs it.
+pub(super) struct Wish {
+    pub(super) session: Session,
+    /// The positions that the client has seen.
+    pub(super) token: Token,
+    pub(super) level: Consistency,
+}
+
+/// The way of a request so far.
+#[derive(Default)]
+pub(super) struct Via {
+    pub(super) is_http2: bool,
+    /// The region of the node that has forwarded it. Version 0.4.0 leaves it empty.
+    pub(super) entry: Option<HeaderValue>,
+    /// The detour by which another node sent it here.
+    pub(super) detour: Option<Detour>,
+    /// The primary has been asked in place of this node's program.
+    pub(super) had_detour: bool,
+}
+
+/// What a request keeps, and passes on to its response.
+#[derive(Default)]
+pub(super) struct Kept {
+    /// Its parts of the allowance.
+    pub(super) memory: Vec<Part>,
+    /// Keeps the databases that it is to write on this node.
+    pub(super) databases: Option<Turn>,
+    /// The primary counts it in each minute until this is dropped.
+    pub(super) counted: Option<Arc<()>>,
 }
 
 impl Inbound {
@@ -109,13 +129,17 @@ impl Inbound {
     /// Returns the memory of the request and its response.
     pub(super) fn memory_len(&self) -> usize {
         let head_len = allowance::head_len(self.path.as_str(), &self.headers);
-        let link_len = if self.is_from_node { NODE_LINK_LEN } else { 0 };
+        let link_len = if self.via.entry.is_some() {
+            NODE_LINK_LEN
+        } else {
+            0
+        };
         REQUEST_LEN + head_len + self.body.held_len() + link_len
     }
 
     /// Returns whether its connection from another node is detached while it is idle (`net::idle`).
     pub(super) fn may_idle(&self) -> bool {
-        self.is_from_node
+        self.via.entry.is_some()
             && self.method == Method::GET
             && self.body.is_empty()
             && self.upgrade.is_none()
@@ -130,7 +154,7 @@ impl Inbound {
             .as_str()
             .parse()
             .unwrap_or_else(|_| self.path.clone());
-        for value in self.headers.values_mut() {
+        for value in self.headers.values_mut().chain(&mut self.via.entry) {
             *value = HeaderValue::from_bytes(value.as_bytes()).unwrap_or_else(|_| value.clone());
         }
         allowance::head_len(self.path.as_str(), &self.headers) / 2
@@ -143,19 +167,19 @@ impl Inbound {
             false if self.method.is_safe() => Use::Read,
             false => Use::Request,
         };
-        let claim = all.claim_for(self.is_from_node);
+        let claim = all.claim_for(self.via.entry.is_some());
         let taken = claim.take_in_time(usage, self.memory_len()).await;
         // A call of gRPC may be silent for any time.
         if !self.is_grpc {
             self.body.report_to(&claim);
         }
-        self.memory.extend(taken);
-        !self.memory.is_empty()
+        self.kept.memory.extend(taken);
+        !self.kept.memory.is_empty()
     }
 
     /// Returns its claim, once it has memory.
     pub(super) fn claim(&self) -> Option<&Arc<Claim>> {
-        self.memory.first().map(Part::claim)
+        self.kept.memory.first().map(Part::claim)
     }
 
     /// Takes a client's request.
@@ -173,10 +197,11 @@ impl Inbound {
             &headers::FORWARDED_BY_NODE,
             &headers::REFUSED,
             &headers::DETOUR,
+            &headers::ENTRY,
             &grpc::BETWEEN_NODES,
         ];
         headers::remove_all(&mut inbound.headers, &of_nodes);
-        inbound.is_grpc = inbound.is_http2 && grpc::is_call(&inbound.headers);
+        inbound.is_grpc = inbound.via.is_http2 && grpc::is_call(&inbound.headers);
         forwarded::add_client(&mut inbound.headers, client);
         Ok(inbound)
     }
@@ -191,10 +216,12 @@ impl Inbound {
     ) -> Result<(Inbound, String), Box<Answer>> {
         let mut inbound = Inbound::new(request, timeout)?;
         inbound.is_grpc = inbound.headers.remove(grpc::BETWEEN_NODES).is_some();
-        inbound.detour = (inbound.headers.remove(headers::DETOUR)).map(|to| {
+        inbound.via.detour = (inbound.headers.remove(headers::DETOUR)).map(|to| {
             let known = DETOURS.iter().find(|(_, name)| to == name);
             known.map_or(Detour::Primary, |it| it.0)
         });
+        let entry = inbound.headers.remove(headers::ENTRY);
+        inbound.via.entry = entry.or(Some(HeaderValue::from_static("")));
         let mark = inbound.headers.remove(headers::FORWARDED_BY_NODE);
         let mark = mark
             .as_ref()
@@ -205,7 +232,7 @@ impl Inbound {
             inbound.expects = false;
             inbound.headers.remove(header::EXPECT);
         }
-        inbound.is_from_node = true;
+
         Ok((inbound, cluster.unwrap_or(mark).to_owned()))
     }
 
@@ -269,21 +296,23 @@ impl Inbound {
             body,
             upgrade: upgrade.filter(|_| hop.upgrade.is_some()),
             started: Instant::now(),
-            is_http2: version == Version::HTTP_2,
             routed: Routed::default(),
+            wish: Wish {
+                session: Session::default(),
+                token: Token::default(),
+                level: Consistency::Eventual,
+            },
+            via: Via {
+                is_http2: version == Version::HTTP_2,
+                ..Via::default()
+            },
+            kept: Kept::default(),
             may_write: false,
-            had_detour: false,
-            detour: None,
-            databases: None,
             is_grpc: false,
-            session: Session::default(),
-            token: Token::default(),
-            level: Consistency::Eventual,
-            memory: Vec::new(),
             span: Span::NONE,
             extensions: parts.extensions,
             hop,
-            is_from_node: false,
+
             expects,
         })
     }

@@ -21,16 +21,16 @@ pub(super) async fn wait(
 ) -> Result<Response<Incoming>, SendError> {
     let claim = inbound.claim().cloned().ok_or(SendError::Full)?;
     let len = WAITING_LEN + inbound.compact();
-    inbound.memory = vec![claim.add(Use::Read, len)];
+    inbound.kept.memory = vec![claim.add(Use::Read, len)];
     if tokio::time::timeout(STALL, request.until_answered())
         .await
         .is_err()
     {
-        inbound.memory = vec![claim.try_last(len).ok_or(SendError::Full)?];
+        inbound.kept.memory = vec![claim.try_last(len).ok_or(SendError::Full)?];
         request.until_answered().await;
     }
     // All polls may get their responses at once. Those wait in the kernel for their turn.
-    inbound.memory = vec![claim.take(Use::Request, inbound.memory_len()).await];
+    inbound.kept.memory = vec![claim.take(Use::Request, inbound.memory_len()).await];
     let response = Box::pin(request.response(links::http1(MAX_HEADERS))).await;
     response.map_err(|error| SendError::broken(&error))
 }

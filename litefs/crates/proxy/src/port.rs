@@ -52,6 +52,9 @@ pub trait ProxyNode: Send + Sync + 'static {
     /// On the primary: waits a few seconds at most until lent databases are back. `target` is the
     /// request's path with its query.
     fn take_turn(&self, method: &hyper::Method, target: &str) -> BoxFuture<'_, Turn>;
+    /// On the primary: counts a request by the region of its entry. It counts again each minute,
+    /// for as long as the result lives.
+    fn count_entry(&self, region: &str, is_write: bool) -> Option<std::sync::Arc<()>>;
     /// Identity of the cluster, once it is known.
     fn cluster_id(&self) -> Option<String>;
     /// Where writes go.

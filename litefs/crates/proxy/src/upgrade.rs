@@ -65,7 +65,7 @@ pub(super) fn pass(inbound: &mut Inbound, mut answer: Response<Incoming>) -> Ans
     if answer.status() != StatusCode::SWITCHING_PROTOCOLS {
         let detached = Recording::<Limited>::events(&mut answer, inbound.claim());
         if let Some(claim) = inbound.claim().filter(|_| detached.is_some()) {
-            inbound.memory = vec![claim.add(Use::Lasting, IDLE_LEN)];
+            inbound.kept.memory = vec![claim.add(Use::Lasting, IDLE_LEN)];
         }
         headers::strip_hop_by_hop(answer.headers_mut());
         let theirs = |body: Incoming| match detached {
@@ -88,13 +88,14 @@ pub(super) fn pass(inbound: &mut Inbound, mut answer: Response<Incoming>) -> Ans
     hop.restore(answer.headers_mut());
     let claim = inbound.claim().cloned();
     let memory = (claim.as_ref()).map(|claim| claim.add(Use::Lasting, IDLE_LEN));
-    inbound.memory.clear();
+    inbound.kept.memory.clear();
+    let counted = inbound.kept.counted.take();
     runtime::handle().spawn(async move {
         match tokio::try_join!(client, server) {
             Ok((client, server)) => relay(client, server, hold, claim, ending).await,
             Err(error) => tracing::debug!(%error, "a connection closed before it was upgraded"),
         }
-        drop(memory);
+        drop((memory, counted));
     });
     answer.map(|_| AnswerBody::ours(""))
 }

@@ -321,6 +321,12 @@ impl Borrower {
             );
             std::thread::sleep(POLL);
         }
+        // Without a stream this node cannot catch up, and its loan would stop all other writers.
+        let is_connected = &self.roles.ports.is_connected;
+        while !is_connected.load(Ordering::Acquire) && self.target.borrow().is_some() {
+            ensure!(Instant::now() < deadline, "this node follows no primary");
+            std::thread::sleep(POLL * 10);
+        }
         self.await_files(db, self.epochs.followed.load(Ordering::Acquire), deadline)?;
         let mut span = Wait::begin("borrow", traces::Kind::Client);
         span.text("db.namespace", db.name());

@@ -35,7 +35,15 @@ impl Handoff {
             return;
         }
         if self.node.is_primary() && self.cluster.view().voters.len() >= 2 {
-            let handing = async { self.hand_over(self.staying_voter().await).await };
+            let handing = async {
+                let mut to = self.staying_voter().await;
+                if to.is_none() && has_spare_member(&self.cluster.view()) {
+                    // All voters stop. If no standby gets a vote, one of them must do.
+                    let _ = self.voters.review(Occasion::Leaving).await;
+                    to = self.staying_voter().await;
+                }
+                self.hand_over(to).await
+            };
             match tokio::time::timeout(LAST_HANDOFF, handing).await {
                 Ok(Ok(_)) => {}
                 Ok(Err(error)) => {

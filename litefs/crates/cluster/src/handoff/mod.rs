@@ -88,6 +88,10 @@ impl Handoff {
     async fn hand_over_now(self: &Arc<Self>, to: Option<NodeId>) -> anyhow::Result<Peer> {
         let (node, turn) = (&self.node, self.roles.turn());
         anyhow::ensure!(node.is_primary(), "this node is not the primary");
+        if !self.ports.condition().has_ill_disk() {
+            // Lost counts only delay a move of the home.
+            let _ = tokio::time::timeout(HANDOFF_PATIENCE, self.voters.home.save()).await;
+        }
         let _seated = self.seat_standby(to).await?;
         let view = self.cluster.view();
         let epoch = node.role.epoch.load(Ordering::Acquire);
@@ -155,7 +159,9 @@ impl Handoff {
         to: Option<NodeId>,
     ) -> anyhow::Result<Option<tokio::sync::MutexGuard<'_, Review>>> {
         // A review may wait for this node's disk, which may be the reason for the handoff.
-        let patience = FENCE_PATIENCE + self.peers.slack() * 2;
+        // But a standby cannot get the role without one.
+        let is_standby = to.is_some_and(|to| self.cluster.view().learners.contains_key(&to));
+        let patience = (FENCE_PATIENCE + self.peers.slack() * 2) * if is_standby { 4 } else { 1 };
         let Ok(mut review) = tokio::time::timeout(patience, self.voters.review.lock()).await else {
             return Ok(None);
         };

@@ -22,11 +22,23 @@ pub(crate) async fn run(handoff: Arc<Handoff>) {
     let mut unfit: HashMap<NodeId, u64> = HashMap::new();
     // The turn of the last attempt that failed, and the pause after it.
     let mut failed: Option<(u64, Duration)> = None;
+    // The turn in which the cluster got its first home, and the members of the last round.
+    let (mut founded_in, mut known) = (None, Vec::new());
     loop {
         litefs_base::clock::next_second().await;
         let turn = handoff.roles.turn();
+        if tend_home(&handoff).await {
+            founded_in = Some(turn);
+        }
         // A voter that has connected again may have another setting.
         let connected = connected(&handoff);
+        let is_member = |id: &NodeId| handoff.cluster.watch().borrow().is_member(*id);
+        let members = Vec::from_iter(connected.iter().copied().filter(is_member));
+        if members.iter().any(|id| !known.contains(id)) {
+            // A deploy may be under way.
+            planned.take_if(|(to, ..)| matches!(to, Move::Home(_)));
+        }
+        known = members;
         unfit.retain(|id, of| *of == turn && connected.contains(id));
         let fit = connected.into_iter().filter(|id| !unfit.contains_key(id));
         planned = match (better_voter(&handoff, fit), planned) {
@@ -37,8 +49,12 @@ pub(crate) async fn run(handoff: Arc<Handoff>) {
         };
         let pause =
             (failed.filter(|(of, _)| *of == turn)).map_or(Duration::ZERO, |(_, pause)| pause);
+        let delay = |to: Move| match to {
+            Move::Home(id) if founded_in == Some(turn) => Move::Preferred(id).delay(),
+            _ => to.delay(),
+        };
         let is_due =
-            |(to, _, since): &mut (Move, u64, Instant)| since.elapsed() >= to.delay().max(pause);
+            |(to, _, since): &mut (Move, u64, Instant)| since.elapsed() >= delay(*to).max(pause);
         let Some((to, ..)) = planned.take_if(is_due) else {
             continue;
         };
@@ -46,12 +62,28 @@ pub(crate) async fn run(handoff: Arc<Handoff>) {
             Ok(true) => {}
             Ok(false) => drop(unfit.insert(to.voter(), turn)),
             Err(error) => {
-                failed = Some((turn, (to.delay().max(pause) * 2).min(MAX_PAUSE)));
+                failed = Some((turn, (delay(to).max(pause) * 2).min(MAX_PAUSE)));
                 let (to, error) = (show_id(to.voter()), format!("{error:#}"));
                 tracing::warn!(to, error, "the preferred node does not take the role");
             }
         }
     }
+}
+
+/// Returns whether the cluster has got its first home.
+async fn tend_home(handoff: &Handoff) -> bool {
+    let home = &handoff.voters.home;
+    if !handoff.node.is_primary() {
+        home.forget();
+        return false;
+    }
+    // A new entry in Raft's log would keep the successor from winning at once.
+    let Ok(_no_handoff) = handoff.handing_over.try_lock() else {
+        return false;
+    };
+    // The next round tries again. `warnings` reports a cluster without a majority.
+    let tended = tokio::time::timeout(HANDOFF_PATIENCE, home.tend()).await;
+    matches!(tended, Ok(Ok(true)))
 }
 
 /// Returns the replicas that follow this node, are well, and do not drain.
@@ -75,16 +107,21 @@ fn better_voter(handoff: &Handoff, others: impl Iterator<Item = NodeId>) -> Opti
         })
     };
     choose(&voter(handoff.node.node_id)?, others.filter_map(voter))
+        .filter(|to| view.state.home.is_none() || !matches!(to, Move::Nearer(_)))
 }
 
-/// Returns whether the voter is a candidate. It may have been restarted with another setting.
+/// Returns whether the voter may have the role. It may have been restarted with another setting.
 async fn carry_out(handoff: &Arc<Handoff>, to: Move) -> anyhow::Result<bool> {
     let view = handoff.election.view_with_addresses();
     let Some(member) = view.voters.get(&to.voter()) else {
         return Ok(false);
     };
     let overview = handoff.peers.overview(&member.url).await?;
-    if !overview.candidate {
+    // After a deploy that has not ended, the node at home may have old code, or another home.
+    let ours = &handoff.voters.identity.deployment;
+    let theirs = overview.process.as_ref().map(|it| &it.deployment);
+    let is_alike = theirs.is_some_and(|it| it.release == ours.release && it.home == ours.home);
+    if !overview.candidate || matches!(to, Move::Home(_)) && !is_alike {
         return Ok(false);
     }
     if let Some(illness) = overview.illness {
@@ -108,6 +145,7 @@ async fn move_unless_lent(handoff: &Arc<Handoff>, to: Move, name: &str) -> anyho
     anyhow::ensure!(are_back, "a program on another node is writing");
     let why = match to {
         Move::Preferred(_) => "its region or priority is preferred",
+        Move::Home(_) => "it is in the home region",
         Move::Nearer(_) => "it reaches a majority sooner",
     };
     tracing::info!(to = name, why, "moving the primary's role");

@@ -122,12 +122,15 @@ impl Members {
         }
     }
 
-    /// Returns whether this node is a voter that hears its primary, or a primary that hears all
+    /// Returns whether this node is a member that hears its primary, or a primary that hears all
     /// members and has no request.
     fn is_calm(&self) -> bool {
         let election = &self.election;
         let view = election.cluster.view();
-        if view.voters.get(&view.node_id) != Some(&election.me) || election.is_outsider() {
+        if view.member(view.node_id) != Some(&election.me)
+            || election.is_outsider()
+            || election.awaits_vote()
+        {
             return false;
         }
         if !self.node.is_primary() {
@@ -154,6 +157,7 @@ impl Members {
         if self.node.is_primary() {
             self.times.followed_at = Instant::now();
             self.settled();
+            election.note_seated();
             let reviewed = self.look_after_members().await;
             self.look_after_founding().await.and(reviewed)?;
             return self.remember_own_voters(&view).await;
@@ -251,7 +255,7 @@ impl Members {
             let is_out = listed.is_none() || election.is_outsider();
             return Ok(is_connected && is_out && self.is_primary_there().await?);
         }
-        if listed != Some(&election.me) || election.is_outsider() {
+        if listed != Some(&election.me) || election.is_outsider() || election.awaits_vote() {
             return Ok(false);
         }
         if election.is_witness() {
@@ -348,6 +352,9 @@ impl Members {
         }
         if listed.is_some() || !election.wants_vote() {
             self.settled();
+        }
+        if listed.is_some() && has_final_voters(&election.cluster.view(), own_word) {
+            election.note_seated();
         }
         let remembered = self.remember_voters(own_word).await;
         // A primary of release 0d54981 gives a learner its vote only if it keeps asking.
@@ -495,6 +502,15 @@ impl Members {
         }
         Ok(())
     }
+}
+
+/// Returns whether the primary has ended the admission of this node, and this node has the result.
+/// Before that, the new voters could not elect without the old ones.
+fn has_final_voters(view: &View, primary: &Overview) -> bool {
+    let voters = primary.voters.iter().filter_map(|it| parse_id(&it.id).ok());
+    view.voter_sets == [voters.collect()]
+        && !primary.is_changing
+        && !primary.newcomers.contains(&show_id(view.node_id))
 }
 
 fn named((url, overview): &Answer) -> NamedPeer {

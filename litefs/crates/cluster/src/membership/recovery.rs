@@ -15,6 +15,7 @@ use crate::peers::Peers;
 use crate::voters::joining::Joining;
 use crate::voters::names;
 use litefs_api::cluster::{Overview, parse_id};
+use litefs_api::layout::check_is_lost;
 
 /// Goes on with the nodes that answer. `own` is this node's overview. Each of `expected` must
 /// answer, because the operator has agreed to the loss of the others only.
@@ -26,12 +27,12 @@ use litefs_api::cluster::{Overview, parse_id};
 pub(crate) async fn recover(
     election: &Election,
     own: Overview,
-    expected: &[String],
+    (expected, is_forced): (&[String], bool),
     joining: &Joining,
     durability: Durability,
 ) -> anyhow::Result<Option<String>> {
     let (view, hostname) = (election.view_with_addresses(), &election.me.hostname);
-    let survivors = find_survivors(&election.peers, &view, own, joining).await?;
+    let survivors = find_survivors(&election.peers, &view, own, joining, is_forced).await?;
     for id in expected {
         let answers = survivors.contains_key(&parse_id(id)?);
         anyhow::ensure!(answers, "node {id} does not answer {hostname}");
@@ -94,6 +95,7 @@ async fn find_survivors(
     view: &View,
     own: Overview,
     joining: &Joining,
+    is_forced: bool,
 ) -> anyhow::Result<BTreeMap<NodeId, Overview>> {
     anyhow::ensure!(own.cluster_id.is_some(), "this node belongs to no cluster");
     let members = view.voters.values().chain(view.learners.values());
@@ -101,6 +103,9 @@ async fn find_survivors(
     urls.extend(joining.named().into_iter().map(|peer| peer.url));
     urls.retain(|url| !url.is_empty());
     let answers = join_all(urls.iter().map(|url| peers.overview(url))).await;
+    for error in answers.iter().filter_map(|it| it.as_ref().err()) {
+        check_is_lost(&format!("{error:#}"), is_forced).map_err(anyhow::Error::msg)?;
+    }
     let answers = answers.into_iter().flatten();
     let mut found: Vec<Overview> = answers.filter(|o| o.cluster_id == own.cluster_id).collect();
     found.push(own);

@@ -21,23 +21,33 @@ use parking_lot::Mutex;
 
 use self::joining::Joining;
 use crate::election::Election;
-use crate::identity::check_is_no_copy;
+use crate::home::Keeper;
+use crate::identity::{Identity, check_is_no_copy};
 use crate::peers::Peers;
 use crate::ports::Ports;
-use litefs_api::cluster::{Overview, show_id};
+use litefs_api::cluster::{Overview, Process, show_id};
 use litefs_base::timeouts::VOTER_SILENCE;
 use litefs_db::NodeContext;
-use litefs_decide::seats::{self, Fitness, Node, Seat, Seats};
+use litefs_decide::seats::{self, Fitness, Layout, Machine, Node, Seat, Seats};
 use litefs_replication::replicas::Replicas;
 
 /// How soon the members are asked again while one of them is doubtful, or a change has failed.
 const AGAIN: Duration = Duration::from_secs(1);
+
+/// A node that does not answer counts as old, and not as one that runs another release.
+const UNKNOWN: Machine = Machine {
+    age: Duration::MAX,
+    uptime: Duration::ZERO,
+    release: None,
+};
 
 /// What the primary remembers between two reviews.
 #[derive(Debug, Default)]
 pub(super) struct Review {
     /// What the last survey was about.
     situation: Option<Situation>,
+    /// Its time and its result, while the votes depend on distances and ages.
+    surveyed: Option<(Instant, Vec<Node>)>,
     /// When to repeat that survey, if its result may change.
     again_at: Option<Instant>,
     /// The members that went back in time, until they have caught up.
@@ -51,6 +61,9 @@ struct Situation {
     voters: BTreeMap<NodeId, Member>,
     standbys: BTreeMap<NodeId, Member>,
     preferred_region: String,
+    home: String,
+    /// A member that has restarted quickly may have another release.
+    connected: BTreeSet<NodeId>,
     absent: BTreeSet<NodeId>,
     ill: BTreeSet<NodeId>,
     asking: BTreeSet<NodeId>,
@@ -79,6 +92,8 @@ pub(crate) struct Voters {
     pub(crate) node: Arc<NodeContext>,
     pub(crate) replicas: Arc<Replicas>,
     pub(crate) joining: Arc<Joining>,
+    pub(crate) identity: Arc<Identity>,
+    pub(crate) home: Arc<Keeper>,
     /// Allows one review of the members at a time. Order: after `Handoff::handing_over`.
     pub(crate) review: tokio::sync::Mutex<Review>,
     /// Allows one change of the voters at a time. Order: after `review`.
@@ -95,15 +110,15 @@ impl Voters {
     }
 
     /// Returns the nodes that follow this node, and have lately asked it to become members. A
-    /// former primary has no streams, so it counts the nodes that followed it before.
+    /// former primary has no streams, so it counts the nodes that followed it before. A request
+    /// lasts until the review after the one that has served it.
     pub(super) fn newcomers(&self) -> Vec<NodeId> {
         let follows = |id| {
             let replica = self.replicas.list().into_iter().find(|r| r.node_id == id);
             replica.is_some_and(|replica| replica.is_connected || !self.node.is_primary())
         };
         let asked = self.joining.requests().into_keys();
-        let view = self.cluster.view();
-        (asked.filter(|id| !view.is_member(*id) && follows(*id))).collect()
+        asked.filter(|id| follows(*id)).collect()
     }
 
     /// Returns how long a member has not answered this primary.
@@ -158,12 +173,20 @@ impl Voters {
         let view = self.cluster.view();
         self.note_reverted(review, &view);
         let members = || view.voters.keys().chain(view.learners.keys()).copied();
-        let is_ill = |id| self.ports.condition().illness_of(id).is_some();
+        let is_ill = |id| self.ports.condition().is_reported_unfit(id);
+        let layout = match self.identity.deployment.home {
+            Some(_) => Layout::Near,
+            None => Layout::All,
+        };
         let situation = Situation {
             epoch: view.epoch,
             voters: view.voters.clone(),
             standbys: view.learners.clone(),
             preferred_region: view.state.preferred_region.clone(),
+            home: view.state.home.region.clone(),
+            connected: (self.replicas.connected().into_iter())
+                .filter(|_| layout == Layout::Near)
+                .collect(),
             absent: members().filter(|id| self.is_absent(*id)).collect(),
             ill: members().filter(|id| is_ill(*id)).collect(),
             asking: newcomers.keys().copied().collect(),
@@ -172,11 +195,14 @@ impl Voters {
         let has_choice = view.voters.len() > 3
             || !(view.learners.is_empty() && newcomers.is_empty() && review.reverted.is_empty());
         let is_due = review.situation.as_ref() != Some(&situation)
-            || review.again_at.is_some_and(|at| at <= Instant::now());
+            || review.again_at.is_some_and(|at| at <= Instant::now())
+            || has_choice && self.has_better_voters(review, &view);
         if occasion != Occasion::Routine || has_choice && is_due {
             review.situation = Some(situation);
             let nodes = self.survey(review, &view, &newcomers, occasion).await;
-            let reseated = self.reseat(&view, &newcomers, &seats::plan(&nodes)).await;
+            review.surveyed = None;
+            let seats = seats::plan(&nodes, layout);
+            let reseated = self.reseat(&view, &newcomers, &seats).await;
             review.again_at = Some(Instant::now() + AGAIN);
             reseated?;
             let is_known =
@@ -185,11 +211,30 @@ impl Voters {
             let is_said = |node: &Node| node.fitness == Fitness::Absent && !self.is_absent(node.id);
             if nodes.iter().all(|node| is_known(node) && !is_said(node)) {
                 review.again_at = None;
+                review.surveyed = (layout == Layout::Near).then(|| (Instant::now(), nodes));
             }
         }
         let is_ours = occasion == Occasion::Routine;
         anyhow::ensure!(failures.is_empty() || !is_ours, "{}", failures.join("; "));
         Ok(())
+    }
+
+    /// Returns whether the last survey gives other voters with the distances and ages of now.
+    fn has_better_voters(&self, review: &Review, view: &View) -> bool {
+        let Some((at, mut nodes)) = review.surveyed.clone() else {
+            return false;
+        };
+        let (trips, elapsed) = (self.cluster.round_trips(), at.elapsed());
+        for node in &mut nodes {
+            node.round_trip = trips.get(&node.id).copied();
+            let Machine { age, uptime, .. } = &mut node.machine;
+            (*age, *uptime) = (age.saturating_add(elapsed), uptime.saturating_add(elapsed));
+        }
+        *self.home.core.lock() = seats::core_regions(&nodes);
+        seats::plan(&nodes, Layout::Near)
+            .voters
+            .iter()
+            .ne(view.voters.keys())
     }
 
     /// Ends a change of the voters that a former leader began.
@@ -293,6 +338,7 @@ impl Voters {
             join_all(asked).await.into_iter().collect();
         answers.extend((newcomers.iter()).map(|(id, (_, overview))| (*id, Some(overview.clone()))));
         let all = members.chain(newcomers.iter().map(|(id, (member, _))| (id, member)));
+        let (trips, now_ms) = (self.cluster.round_trips(), litefs_base::clock::wall_ms());
         let node = |(&id, member): (&NodeId, &Member)| {
             let answer = answers.get(&id);
             let overview = answer.and_then(Option::as_ref);
@@ -319,6 +365,7 @@ impl Voters {
                 _ if view.stays(id) && process.is_some_and(|p| p.is_ready) => Fitness::Fit,
                 _ => Fitness::Doubtful,
             };
+            let own = (id == me).then(|| self.identity.process());
             Node {
                 id,
                 seat: match () {
@@ -330,7 +377,10 @@ impl Voters {
                 is_witness: overview.is_some_and(|overview| overview.is_witness),
                 is_needed: id == me || occasion == Occasion::Handoff(id),
                 preference: view.state.preference(member),
-                uptime: process.map_or(Duration::MAX, |p| Duration::from_millis(p.uptime_ms)),
+                region: member.region.clone(),
+                round_trip: trips.get(&id).copied(),
+                machine: (own.as_ref().or(process)).map_or(UNKNOWN, |it| machine(it, now_ms)),
+                is_well: overview.is_none_or(|it| it.illness.is_none() && !it.is_draining),
                 silence: self.silence_of(id),
             }
         };
@@ -368,6 +418,21 @@ impl Voters {
             true => change.await.context("change the standbys"),
             false => self.change_voters(goal, change).await,
         }
+    }
+}
+
+/// A node of version 0.4.0 does not tell its age, and counts as old.
+fn machine(process: &Process, now_ms: i64) -> Machine {
+    let deployment = &process.deployment;
+    let age_ms = now_ms.saturating_sub(deployment.created_ms.unwrap_or(0));
+    let age = Duration::from_millis(age_ms.try_into().unwrap_or(0));
+    Machine {
+        age,
+        uptime: match deployment.is_first_run {
+            true => age,
+            false => Duration::from_millis(process.uptime_ms),
+        },
+        release: deployment.release.clone(),
     }
 }
 

@@ -69,7 +69,8 @@ fn say(line: impl std::fmt::Display) {
 #[derive(Debug, clap::Args)]
 pub(super) struct Args {
     /// The regions, nine at most: ams, arn, bom, cdg, dfw, fra, gru, iad, jnb, lhr, nrt, ord, sin,
-    /// sjc, syd, yyz. A region that is named again gets a further node.
+    /// sjc, syd, yyz. A region that is named again gets a further node. The first is the primary's
+    /// home. It votes with its two nearest, and the others stand by.
     #[arg(long, value_name = "LIST", value_delimiter = ',', default_value = "fra,iad,sin", value_parser = parse_region)]
     regions: Vec<Region>,
     /// Further regions, whose nodes follow and do not vote. Commits wait only for the voters.

@@ -334,6 +334,8 @@ impl Plan {
                 "type": "raft",
                 "hostname": self.name(site.index),
                 "region": self.regions[site.index].to_string(),
+                "layout": "near",
+                "home": self.regions[0].to_string(),
                 "advertise-url": url(&site.ports),
                 "peers": Vec::from_iter(peers.iter().map(url)),
                 "candidate": is_candidate,

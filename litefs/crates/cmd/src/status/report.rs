@@ -8,6 +8,7 @@ use std::time::Duration;
 use indicatif::HumanDuration;
 
 use super::databases::show_databases;
+use super::layout;
 use super::nodes::show_by_region;
 use super::{View, primary};
 use litefs_api::events::rfc3339;
@@ -108,8 +109,19 @@ fn show_cluster(status: &Status, view: View) -> String {
     let lines = [
         ("time", status.time_ms.map(show_time)),
         ("may fail", may_fail),
+        ("may go", layout::may_go(status)),
+        ("depends on", layout::depends_on(status)),
         ("cluster", Some(cluster.to_owned())),
         ("primary", Some(show_primary(status))),
+        (
+            "home",
+            status.home.as_ref().map(|it| layout::home(status, it)),
+        ),
+        (
+            "writes from",
+            status.home.as_ref().and_then(layout::sources),
+        ),
+        ("better home", status.home.as_ref().and_then(layout::better)),
         ("epoch", Some(status.epoch.to_string())),
         ("durability", Some(durability.to_owned())),
         ("asked", Some(asked)),

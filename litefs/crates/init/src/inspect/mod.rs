@@ -63,6 +63,15 @@ pub(crate) fn app(inputs: &Inputs<'_>, reasons: &mut Reasons) -> Option<App> {
     let file_dirs = uploads::find(inputs, &framework, reasons);
     let placement = placement::find(inputs, &framework, program.as_ref(), reasons);
     let durability = durability::choose(inputs, &regions, reasons);
+    if inputs
+        .config
+        .as_ref()
+        .is_none_or(crate::read::config::OwnConfig::needs_election)
+    {
+        let price =
+            "others stand by. A commit is on two disks; two voters lost at once stop writes";
+        reasons.say("voters", "the three nearest", price);
+    }
     let mut env = databases.env.clone();
     if let (Some(program), Some(ports)) = (&program, ports) {
         env.extend(program::variables(

@@ -195,8 +195,9 @@ fn lease(cx: &Context<'_>) -> String {
     let url = |host: &str| quote::yaml(&format!("http://{host}:{port}"));
     let mut out = format!("lease:\n  type: raft\n  hostname: \"{node}\"\n");
     if cx.inputs.target == Target::Fly {
-        out += "  region: \"${FLY_REGION}\"\n";
+        out += "  region: \"${FLY_REGION}\"\n  home: \"${PRIMARY_REGION}\"\n";
     }
+    out += "  layout: near # three near nodes vote, and the others stand by\n";
     out += &format!(
         "  advertise-url: {}\n  peers:\n",
         url(&format!("{node}{suffix}"))

@@ -173,6 +173,10 @@ impl Joined {
         self.elected.as_ref().map(|it| it.election.clone())
     }
 
+    pub(crate) fn home(&self) -> Option<Arc<litefs_cluster::home::Keeper>> {
+        self.elected.as_ref().map(|it| it.home.clone())
+    }
+
     /// Starts to follow, to act on elections, and to maintain the databases. The API must be
     /// served.
     pub(crate) fn run(&mut self, config: &Resolved) -> anyhow::Result<()> {

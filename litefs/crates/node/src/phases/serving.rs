@@ -93,7 +93,7 @@ fn desk(
         joined.election(),
         joined.diverged.clone(),
     );
-    Arc::new(desk.following(joined.target.subscribe(), joined.files()))
+    Arc::new(desk.following(joined.target.subscribe(), joined.files(), joined.home()))
 }
 
 impl Serving {
@@ -241,9 +241,15 @@ fn front(
     }
     let node = proxied::Proxied {
         region: config.lease.election.region.clone(),
+        // A replayed request seems to come from the primary's own region.
+        home: joined.home().filter(|_| {
+            config
+                .proxy
+                .iter()
+                .all(|it| it.redirect == litefs_config::Redirect::Forward)
+        }),
         files: joined.files(),
         marks: Marks::new(node.clone(), store.clone(), joined.roles.watcher.clone()),
-        node: node.clone(),
         watcher: joined.roles.watcher.clone(),
         allowance,
         programs: joined.roles.programs.clone(),

@@ -40,6 +40,7 @@ fn node(n: u64, databases: &[(&str, u64, i64)]) -> NodeStatus {
         durability: Some("quorum".to_owned()),
         history: None,
         preferred_region: String::new(),
+        home: None,
         database_durability: BTreeMap::from([("b.db".to_owned(), "async".to_owned())]),
         voters: (1..=3).map(named).collect(),
         learners: Vec::new(),

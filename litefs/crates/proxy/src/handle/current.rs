@@ -3,6 +3,7 @@
 use std::time::{Duration, Instant};
 
 use super::Proxy;
+use crate::inbound::Wish;
 use crate::port::Primary;
 use crate::token::Token;
 use litefs_base::DbName;
@@ -24,12 +25,8 @@ pub(super) enum Current {
 
 impl Proxy {
     /// Brings this node to where a read may be answered by it.
-    pub(super) async fn make_current(
-        &self,
-        started: Instant,
-        token: &Token,
-        level: Consistency,
-    ) -> Current {
+    pub(super) async fn make_current(&self, started: Instant, wish: &Wish) -> Current {
+        let (token, level) = (&wish.token, wish.level);
         // This is `reach_session` without its waits, and in the same order (INV-PROXY-5).
         let positions = &self.positions;
         if level == Consistency::Session
@@ -40,15 +37,11 @@ impl Proxy {
         {
             return Current::Yes;
         }
-        Box::pin(self.wait_until_current(started, token, level)).await
+        Box::pin(self.wait_until_current(started, wish)).await
     }
 
-    async fn wait_until_current(
-        &self,
-        started: Instant,
-        token: &Token,
-        level: Consistency,
-    ) -> Current {
+    async fn wait_until_current(&self, started: Instant, wish: &Wish) -> Current {
+        let (token, level) = (&wish.token, wish.level);
         let deadline = started + self.config.timeouts.wait;
         let wait = async {
             match level {

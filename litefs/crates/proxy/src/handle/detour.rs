@@ -28,13 +28,13 @@ impl Proxy {
     }
 
     pub(super) fn begins_session(&self, inbound: &Inbound, answer: &HeaderMap) -> bool {
-        !inbound.session.has_cookie && self.sets_session(answer)
+        !inbound.wish.session.has_cookie && self.sets_session(answer)
     }
 
     /// Returns whether this node is a replica on which the session of a read began.
     pub(super) fn is_home(&self, inbound: &Inbound) -> bool {
         inbound.routed.why == Why::Home
-            && inbound.session.home == Some(self.me.id)
+            && inbound.wish.session.home == Some(self.me.id)
             && self.node.leased_epoch().is_none()
     }
 
@@ -43,6 +43,7 @@ impl Proxy {
     pub(super) async fn first_answer(&self, inbound: &mut Inbound) -> Option<Answer> {
         let why = inbound.routed.why;
         let home = inbound
+            .wish
             .session
             .home
             .filter(|id| why == Why::Home && *id != self.me.id);
@@ -83,7 +84,7 @@ impl Proxy {
             }
             let _ = tokio::time::timeout(RETRY, changed).await;
         }
-        inbound.databases = None;
+        inbound.kept.databases = None;
         inbound.set_may_write(false);
         inbound.routed.why = Why::NoPrimary;
         (!inbound.body.is_whole()).then(body_lost)
@@ -165,7 +166,7 @@ impl Proxy {
     /// does not move when its cookie is renewed.
     pub(super) fn note_home(&self, inbound: &Inbound, answer: &mut HeaderMap) {
         if self.sets_session(answer)
-            && (!inbound.session.has_cookie || self.is_home(inbound))
+            && (!inbound.wish.session.has_cookie || self.is_home(inbound))
             && self.config.redirect == Redirect::Forward
         {
             sessions::set_home(answer, Some(self.me.id));
@@ -180,7 +181,7 @@ impl Proxy {
             _ if inbound.is_endless() && inbound.method.is_safe() => false,
             status => inbound.routed.why.class() == Class::Write && !status.is_server_error(),
         };
-        if inbound.session.home.is_some()
+        if inbound.wish.session.home.is_some()
             && (has_moved || self.sets_session(answer.headers()))
             && !sessions::sets_home(answer.headers())
         {
@@ -204,7 +205,7 @@ impl Proxy {
         let is_possible = self.config.redirect == Redirect::Forward
             && !self.confirm.is_primary_silent()
             && inbound.body.is_empty();
-        if !is_possible || std::mem::replace(&mut inbound.had_detour, true) {
+        if !is_possible || std::mem::replace(&mut inbound.via.had_detour, true) {
             return None;
         }
         self.detour_to(inbound, &url, Detour::Primary).await

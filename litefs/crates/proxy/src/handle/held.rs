@@ -53,7 +53,7 @@ impl Proxy {
             if !body.wait_for_head(head).await {
                 span.fail("not confirmed");
                 // The client's connection is spent on the first upgrade.
-                inbound.had_detour |= answer.status() == StatusCode::SWITCHING_PROTOCOLS;
+                inbound.via.had_detour |= answer.status() == StatusCode::SWITCHING_PROTOCOLS;
                 drop((span, answer, body));
                 return self.answer_for_unconfirmed(inbound).await;
             }

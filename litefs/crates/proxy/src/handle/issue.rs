@@ -57,7 +57,7 @@ impl Proxy {
         answer.body_mut().run = is_streamed.then_some(run as _);
         if !is_streamed && !is_write {
             // A slow download must not delay a loan.
-            inbound.databases = None;
+            inbound.kept.databases = None;
         }
         self.release(inbound, answer, held).await
     }
@@ -82,7 +82,7 @@ impl Proxy {
             self.positions.capture(&names).await;
         }
         let Newest { names, has_more } = self.newest();
-        let caller = &inbound.token;
+        let caller = &inbound.wish.token;
         let here = self.here(caller, names);
         let is_unmoved = before.as_ref() == Some(&here);
         let mut token = self.advanced(caller, here, leased_epoch);

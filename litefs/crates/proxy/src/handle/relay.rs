@@ -14,7 +14,7 @@ use crate::links::SendError;
 use crate::peer::Peer;
 use crate::port::replaced;
 use crate::upgrade::LAST_WORDS;
-use crate::{grpc, room, spans, upgrade};
+use crate::{grpc, headers, room, spans, upgrade};
 use litefs_net::allowance::Use;
 use litefs_net::trunk::PIPE_WINDOW;
 use litefs_traces::Kind;
@@ -47,7 +47,7 @@ impl Proxy {
         url: &str,
         detour: Option<Detour>,
     ) -> Result<Answer, String> {
-        inbound.databases = None;
+        inbound.kept.databases = None;
         // A new node learns the id from its stream.
         let cluster = self
             .node
@@ -62,6 +62,9 @@ impl Proxy {
         let route = self.nodes.choose(&peer, inbound);
         let is_trunk = route.is_trunk();
         let mut request = inbound.for_node(&peer.authority, &cluster, detour, is_trunk);
+        if let Ok(region) = self.me.region.parse() {
+            request.headers_mut().insert(headers::ENTRY, region);
+        }
         let mut span = inbound.span.child("forward", Kind::Client);
         span.text("server.address", peer.authority.host());
         span.add_to(request.headers_mut());
@@ -106,7 +109,7 @@ impl Proxy {
                 let len = answer.body().size_hint().exact().unwrap_or(u64::MAX);
                 let len = usize::try_from(len.min(most.into())).unwrap_or_default();
                 let unread = inbound.claim().map(|claim| claim.add(Use::Speed, len));
-                inbound.memory.extend(unread);
+                inbound.kept.memory.extend(unread);
                 if detour != Some(Detour::Home) {
                     upgrade::end_with_primary(inbound, &mut answer, &self.node, Some(url));
                 }

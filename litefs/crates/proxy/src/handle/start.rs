@@ -99,7 +99,7 @@ impl Proxy {
         let is_behind =
             lag.is_some_and(|(max, ms)| u128::from(ms.unsigned_abs()) > max.as_millis());
         let is_stale = !self.node.has_caught_up()
-            || is_behind && inbound.level != Consistency::Eventual
+            || is_behind && inbound.wish.level != Consistency::Eventual
             || self.node.illness().is_some_and(|i| i.cause.is_of_disk());
         match is_stale && !self.is_home(inbound) {
             true => self.detour(inbound).await,
