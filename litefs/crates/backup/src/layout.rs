@@ -20,6 +20,8 @@ use crate::{Error, Target, claim};
 pub(crate) const SNAPSHOTS: u8 = 9;
 /// The highest level of merged files.
 pub(crate) const TOP_LEVEL: u8 = 3;
+/// The content of an expired upload whose number must stay taken (INV-BACKUP-8).
+pub(crate) const STUB: &[u8] = b"litefs fence\n";
 
 /// The number of an upload.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -81,6 +83,11 @@ impl File {
 
     pub(crate) fn snapshot(number: Number) -> File {
         File::new(SNAPSHOTS, Number(1), number)
+    }
+
+    /// Returns whether a listed file is a [`STUB`]. Even an encrypted one is shorter than a header.
+    pub(crate) fn is_stub(&self) -> bool {
+        self.len < ltx::HEADER_LEN as u64
     }
 
     /// Returns `None` for a name that is not that of an LTX file.
@@ -258,6 +265,9 @@ impl Label {
 
     /// Reads the label from the first bytes of a file.
     pub(crate) fn decode(key: &str, bytes: &[u8]) -> Result<Label, Error> {
+        if bytes == STUB {
+            return Err(Error::Missing(key.to_owned()));
+        }
         let header = Header::decode(bytes).map_err(|error| Error::damaged(key, error))?;
         let checksum = Checksum::new(header.node_id);
         let name = format!("/{}-{}.ltx", header.min_txid, header.max_txid);

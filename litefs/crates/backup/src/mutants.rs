@@ -56,4 +56,8 @@ pub(crate) enum Mutant {
     CopyUnbarred,
     /// A take-over on the primary that has the claim forgets who was shut out.
     DecisionUnbars,
+    /// A deposed primary continues a line that ends with its successor's upload.
+    SuccessorAdopted,
+    /// Retention deletes a fence like any other upload.
+    FenceExpires,
 }

@@ -15,7 +15,7 @@ use ltx::{Checksum, HEADER_LEN, Header, PageSize, Pgno, StreamReader, page_check
 use serde::{Deserialize, Serialize};
 
 use crate::download::{Pace, download};
-use crate::layout::State;
+use crate::layout::{STUB, State};
 use crate::store::Files;
 use crate::{Catalog, Error, Plan};
 
@@ -328,7 +328,13 @@ impl PartialFile {
         if result.as_ref().is_err_and(Error::is_damage) && mark.is_some() {
             result = self.fill_from(files, plan, pace, None, progress);
         }
-        if let Err(Error::Missing(_)) = result {
+        let has_expired = |error: &Error| match error {
+            Error::Damaged { key, .. } => files
+                .read(key, 0..HEADER_LEN as u64)
+                .is_ok_and(|it| it == STUB),
+            error => matches!(error, Error::Missing(_)),
+        };
+        if result.as_ref().is_err_and(has_expired) {
             // Retention may have removed a file that a newer snapshot replaces.
             let again = Catalog::of_history(files, &plan.folder.db, plan.history)?
                 .plan(plan.target)?

@@ -131,7 +131,14 @@ impl Member {
     /// As [`Catalog::plan`].
     pub fn listing(&self, files: &dyn Files) -> Result<Listing, Error> {
         let catalog = Catalog::open(files, &self.name)?;
-        let (oldest, newest) = (catalog.oldest()?, catalog.plan(Target::Newest)?.state);
+        let oldest = catalog.oldest()?;
+        let newest = match catalog.plan(Target::Newest) {
+            // Retention has begun to erase the database.
+            Err(Error::Missing(_)) if self.listed.dropped_ms == Some(0) => {
+                return Err(Error::NotKept(format!("{} has expired", self.name)));
+            }
+            plan => plan?.state,
+        };
         let mut histories = catalog.histories()?;
         if let Some(number) = catalog.newest_history().filter(|_| self.is_dropped()) {
             let first_txid = Txid(1);

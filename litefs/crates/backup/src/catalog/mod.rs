@@ -164,7 +164,7 @@ fn last_where(
 }
 
 /// Turns the error of a file that cannot be read into `None`.
-fn if_readable<T>(result: Result<T, Error>) -> Result<Option<T>, Error> {
+pub(crate) fn if_readable<T>(result: Result<T, Error>) -> Result<Option<T>, Error> {
     match result {
         Err(error) if error.is_unreadable() => Ok(None),
         result => result.map(Some),
@@ -226,7 +226,9 @@ impl<'a> Catalog<'a> {
 
     fn has_uploads(&self) -> Result<bool, Error> {
         let first = Number::first_of(1).to_string();
-        Ok(!self.files.list(&self.folder.level(0), &first)?.is_empty())
+        let page = self.files.list(&self.folder.level(0), &first)?;
+        let mut uploads = page.iter().filter_map(|entry| File::listed(0, entry));
+        Ok(uploads.any(|file| !file.is_stub()))
     }
 
     pub(crate) fn label(&self, file: &File) -> Result<Label, Error> {
@@ -262,12 +264,14 @@ impl<'a> Catalog<'a> {
         let mut cursors = [(); TOP_LEVEL as usize + 1].map(|()| Cursor::default());
         let has_later = |uploads: &Cursor| uploads.files.front().is_some_and(|f| f.min <= upto);
         let mut listed_again_at = None;
+        // A stub follows an expired snapshot while retention is under way. It counts as a gap.
+        let is_expired = |file: &File| file.is_stub() && index + 1 < self.snapshots.len();
         'chain: while end < upto {
             for level in (0..=TOP_LEVEL).rev() {
                 let cursor = &mut cursors[usize::from(level)];
                 self.seek(cursor, level, end)?;
                 let next = cursor.files.iter().take_while(|f| f.min == end.next());
-                if let Some(file) = next.filter(|file| file.max <= upto).last() {
+                if let Some(file) = next.filter(|f| f.max <= upto && !is_expired(f)).last() {
                     end = file.max;
                     files.push(*file);
                     continue 'chain;

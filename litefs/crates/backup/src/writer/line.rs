@@ -6,6 +6,9 @@
 //!
 //! INV-BACKUP-3: a new writer takes the next number of each line that is not settled, even with no
 //! commit to upload. An upload of an earlier writer that arrives late then fails.
+//!
+//! INV-BACKUP-9: a writer that finds a line continues it unchecked only after an earlier writer's
+//! upload. Otherwise its claim must still be the newest.
 
 use std::time::Duration;
 
@@ -222,6 +225,11 @@ impl Job<'_> {
             }
             Ok(label) => (label, Health::Sound),
         };
+        // INV-BACKUP-9. This writer's own label may be that of a snapshot which no successor could
+        // fence. A later label alone proves nothing: generations restart when the claim is lost.
+        if label.writer >= self.ticket.writer && !mutated!(SuccessorAdopted) {
+            self.term.confirm(self.ticket.writer)?;
+        }
         Ok(Some(Line {
             files: chain.files,
             end: chain.end,

@@ -15,6 +15,7 @@
 //! | `look` | checks every few minutes that the store still has the files |
 //! | `seam` | checks that a store which lags has not mixed the uploads of two primaries |
 //! | `upkeep` | periodic snapshots, retention and the daily check |
+//! | `fences` | keeps retention from freeing the number that a deposed primary would use |
 //!
 //! No program waits for any of this: the writer only reads the log and the files.
 
@@ -22,6 +23,7 @@ mod agenda;
 mod board;
 mod clock;
 mod dating;
+mod fences;
 mod line;
 mod look;
 mod order;

@@ -41,6 +41,8 @@ pub(super) struct Owner {
     /// The claim was another cluster's, and this primary has never had it.
     pub(super) is_stranger: bool,
     clock: Option<Clock>,
+    /// The end of the last standstill after which the claim was confirmed.
+    woke_ms: Option<i64>,
 }
 
 impl Owner {
@@ -316,6 +318,12 @@ impl Term {
         let has_jumped = (owner.clock).is_none_or(|clock| clock.has_jumped(self.read_clocks()));
         if owner.claim.databases.get(name).is_some_and(is_open) && !owner.is_in_doubt && !has_jumped
         {
+            // A successor may have come during a standstill, and fences no database that it lacks.
+            let woke_ms = self.node.woke_ms();
+            if woke_ms != owner.woke_ms {
+                self.confirm_locked(&owner, writer)?;
+                owner.woke_ms = woke_ms;
+            }
             return Ok(());
         }
         let mut names = self.board.lock().waiting_to_upload();

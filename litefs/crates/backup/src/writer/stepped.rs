@@ -95,6 +95,16 @@ impl Backup {
         next(&self.term).map(|(due, _)| due)
     }
 
+    /// Runs the next upload when it is due, ahead of all other work.
+    pub(crate) fn upload_next(&self) {
+        let mut board = self.term.board.lock();
+        if let Some(due) = board.next_due() {
+            advance_to(due);
+            let ticket = board.take(now().unwrap()).unwrap();
+            self.term.upload(&mut board, ticket);
+        }
+    }
+
     /// Does the next piece of work, if it is due before `until`. Otherwise lets that time pass.
     pub(crate) fn work(&self, until: Instant) -> bool {
         work_or_wait(&self.term, until)

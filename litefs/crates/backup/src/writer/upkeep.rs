@@ -9,13 +9,15 @@ use ltx::Txid;
 
 use super::agenda::{Chore, Kind};
 use super::board::{Board, Outcome, Standing, pause_after};
+use super::fences::Fences;
 use super::look::{is_fault, mend, newest_plan, note_fault};
 use super::seam::LAG;
 use super::snapshot::Snapshot;
 use super::term::Term;
 use super::threads;
+use crate::catalog::if_readable;
 use crate::claim::{Claim, Listed};
-use crate::layout::{Folder, Label, Number, SNAPSHOTS, TOP_LEVEL};
+use crate::layout::{File, Folder, Label, Number, SNAPSHOTS, STUB, TOP_LEVEL};
 use crate::store::PAGE_COUNT;
 use crate::{Catalog, Error, Pace, State};
 
@@ -220,15 +222,16 @@ fn prune(term: &Term, writer: u32, name: &str) -> Result<(), Error> {
     let Some(expired_ms) = term.expired_ms() else {
         return Ok(());
     };
-    let snapshots = Catalog::open(&*term.store, name)?.snapshots;
-    let expired = snapshots
+    let catalog = Catalog::open(&*term.store, name)?;
+    let expired = catalog
+        .snapshots
         .iter()
         .take_while(|file| file.modified_ms <= expired_ms);
     // The oldest snapshot goes last, so a deletion that was interrupted is taken up again.
     let Some(kept) = expired.skip(1).last() else {
         return Ok(());
     };
-    delete_before(term, writer, name, kept.max)?;
+    delete_before(term, writer, name, &catalog, kept.max)?;
     term.amend(writer, |claim| {
         if let Some(listed) = claim.databases.get_mut(name) {
             listed.lost.retain(|lost| lost.history >= kept.max.line());
@@ -240,12 +243,21 @@ fn prune(term: &Term, writer: u32, name: &str) -> Result<(), Error> {
     })
 }
 
-/// Deletes the files that only states before `kept` need.
-fn delete_before(term: &Term, writer: u32, name: &str, kept: Number) -> Result<(), Error> {
-    let folder = Folder::new(&*term.store, name);
-    let changes = (0..=TOP_LEVEL).map(|level| (folder.level(level), kept));
-    let folders = [(folder.own(), kept)].into_iter().chain(changes);
-    for (folder, last) in folders.chain([(folder.level(SNAPSHOTS), kept.prev())]) {
+/// Deletes the files that only states before `kept` need. Fences stay as stubs (INV-BACKUP-8).
+fn delete_before(
+    term: &Term,
+    writer: u32,
+    name: &str,
+    catalog: &Catalog<'_>,
+    kept: Number,
+) -> Result<(), Error> {
+    // The catalog of a deposed primary would have its successor's files.
+    term.confirm(writer)?;
+    let (db, mut fences) = (Folder::new(&*term.store, name), Fences::new(catalog));
+    let changes = (0..=TOP_LEVEL).map(|level| (db.level(level), kept));
+    let folders = [(db.own(), kept)].into_iter().chain(changes);
+    for (folder, last) in folders.chain([(db.level(SNAPSHOTS), kept.prev())]) {
+        let has_uploads = folder == db.level(0);
         let mut after = String::new();
         loop {
             let page = term.store.list(&folder, &after)?;
@@ -258,15 +270,24 @@ fn delete_before(term: &Term, writer: u32, name: &str, kept: Number) -> Result<(
             let expired = page
                 .iter()
                 .filter(|e| last_of(&e.name).is_some_and(|n| n <= last));
-            let keys = Vec::from_iter(expired.map(|entry| format!("{folder}/{}", entry.name)));
+            let mut keys =
+                Vec::from_iter(expired.clone().map(|it| format!("{folder}/{}", it.name)));
+            let has_more = page.len() == PAGE_COUNT && !keys.is_empty();
+            if has_uploads {
+                for fence in fences.search(expired.filter_map(|entry| File::listed(0, entry)))? {
+                    let spared = db.key(fence);
+                    keys.retain(|key| *key != spared);
+                }
+            }
             term.check(writer)?;
             term.store.delete(&keys)?;
             match page.last() {
-                Some(end) if page.len() == PAGE_COUNT && !keys.is_empty() => {
-                    after.clone_from(&end.name)
-                }
+                Some(end) if has_more => after.clone_from(&end.name),
                 _ => break,
             }
+        }
+        if has_uploads {
+            fences.expire(term, writer, &db)?;
         }
     }
     Ok(())
@@ -339,8 +360,10 @@ fn erase(term: &Arc<Term>, writer: u32, name: &str) -> Result<(), Error> {
     ticket.line = None;
     let change = |change: &dyn Fn(&mut Claim)| term.amend(writer, change);
     let erase = || {
-        let chain = Catalog::open(&*term.store, name)?.newest_chain()?;
+        let catalog = Catalog::open(&*term.store, name)?;
+        let chain = catalog.newest_chain()?;
         let files = chain.iter().flat_map(|chain| &chain.files);
+        let files = files.filter(|file| !file.is_stub());
         if files.map(|file| file.modified_ms).max() > term.expired_ms() {
             return Ok(());
         }
@@ -353,7 +376,13 @@ fn erase(term: &Arc<Term>, writer: u32, name: &str) -> Result<(), Error> {
                 .dropped_ms = Some(0)
         })?;
         if let Some(chain) = chain {
-            delete_before(term, writer, name, chain.end.end_of_line())?;
+            let last = if_readable(catalog.label(&chain.files[chain.files.len() - 1]))?;
+            delete_before(term, writer, name, &catalog, chain.end.end_of_line())?;
+            // A database that this cluster never had has no fence yet.
+            if last.is_some_and(|last| last.writer != writer && last.state.page_count > 0) {
+                let key = Folder::new(&*term.store, name).key(&File::upload(chain.end.next()));
+                term.store.put(&key, STUB.into(), None)?;
+            }
         }
         change(&|claim| drop((claim.databases.remove(name), claim.faults.remove(name))))
     };

@@ -151,6 +151,8 @@ pub(super) enum Weather {
     Flaky,
     /// Requests are slow. A write before this time is refused, and the others move that time.
     Throttled(i64),
+    /// Only the listings of the claim fail.
+    ClaimDown,
 }
 
 /// One machine's way to the bucket.
@@ -230,6 +232,9 @@ impl Files for Client {
     }
 
     fn list(&self, folder: &str, after: &str) -> Result<Vec<Entry>, Error> {
+        if folder == crate::claim::FOLDER && *self.weather.lock() == Weather::ClaimDown {
+            return Err(Error::Store("503".into()));
+        }
         let (bucket, prefix) = (self.request(false)?, format!("{folder}/"));
         let mut entries = Vec::new();
         for (key, versions) in bucket.objects.range(format!("{prefix}{after}\0")..) {

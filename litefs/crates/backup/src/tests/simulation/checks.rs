@@ -3,6 +3,7 @@
 //! 1. Each reported state stays reachable, and passes for the cluster's own only if it is.
 //! 2. Success means restorable.
 //! 3. Ownership does not move by accident.
+//! 4. A deposed primary uploads nothing (`deposed`).
 
 use ltx::{Pos, Txid};
 use rand::RngExt;

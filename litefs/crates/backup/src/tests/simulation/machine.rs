@@ -32,6 +32,7 @@ struct Host {
     origin: Mutex<Option<String>>,
     /// Whether it can reach the primary of another cluster.
     sees_others: AtomicBool,
+    woke_ms: Mutex<Option<i64>>,
 }
 
 impl Node for Host {
@@ -79,6 +80,10 @@ impl Node for Host {
         boot_ms()
     }
 
+    fn woke_ms(&self) -> Option<i64> {
+        *self.woke_ms.lock()
+    }
+
     fn look_at_status(&self) {}
 }
 
@@ -112,6 +117,7 @@ impl Machine {
             dbs: Mutex::new(volume.dbs.into_iter().map(open).collect()),
             origin: Mutex::new(volume.origin),
             sees_others: sees_others.into(),
+            woke_ms: Mutex::default(),
         });
         let settings = Settings {
             identity: volume.identity.clone(),
@@ -136,6 +142,10 @@ impl Machine {
 
     pub(super) fn lose_sight_of_others(&self) {
         self.host.sees_others.store(false, SeqCst);
+    }
+
+    pub(super) fn notice_standstill(&self) {
+        *self.host.woke_ms.lock() = Some(now_ms());
     }
 
     /// Returns a copy of its disks.

@@ -5,6 +5,7 @@
 
 mod bucket;
 mod checks;
+mod deposed;
 mod ledger;
 mod machine;
 mod rivals;
