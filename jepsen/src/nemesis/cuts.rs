@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 /// Both ways between two nodes.
-pub(super) fn both(a: usize, b: usize) -> [(usize, usize); 2] {
+fn both(a: usize, b: usize) -> [(usize, usize); 2] {
     [(a, b), (b, a)]
 }
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Result, bail};
 
-use super::cuts::{between, both};
+use super::cuts::between;
 use super::{Fault, busy, copies, disks, platform, replaced, secrets};
 use crate::client::PROGRAMS;
 use crate::cluster::{Cluster, Node};

@@ -2,7 +2,7 @@
 
 use std::fs::File;
 use std::path::Path;
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use crate::cli_cluster::{litefs, succeeds};
 use crate::harness::{Cluster, Node, Options, free_ports, wait_for};
@@ -27,7 +27,7 @@ fn site(dir: &Path, regions: [&str; 3], keys: &str) -> Cluster {
         let id = node.data().join("node-id");
         std::fs::create_dir_all(node.data()).unwrap();
         std::fs::write(&id, format!("{:016X}\n", no + 1)).unwrap();
-        let yesterday = SystemTime::now() - Duration::from_hours(24);
+        let yesterday = id.metadata().unwrap().modified().unwrap() - Duration::from_hours(24);
         File::open(id).unwrap().set_modified(yesterday).unwrap();
         node.spawn();
         node
