@@ -481,10 +481,6 @@ impl Proxy {
             let lead = self.lead(&inbound.wish.token, inbound.wish.level);
             leased_epoch = Some(timeout_at(deadline.into(), lead).await.ok()??);
         }
-        let entry =
-            (inbound.via.entry.as_ref()).map(|it| str::from_utf8(it.as_bytes()).unwrap_or(""));
-        let (region, is_write) = (entry.unwrap_or(&self.me.region), !inbound.method.is_safe());
-        inbound.kept.counted = self.node.count_entry(region, is_write);
         self.answer(inbound, leased_epoch).await
     }
 

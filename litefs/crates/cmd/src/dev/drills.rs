@@ -97,7 +97,7 @@ impl Drills {
             's' => target.map(Drill::Slow),
             'h' => (fit.find(|index| chosen.is_none_or(|chosen| chosen == *index)))
                 .map(Drill::HandOver)
-                .ok_or("A handoff needs a primary, and another voter that it reaches."),
+                .ok_or("A handoff needs a primary, and another candidate that it reaches."),
             'r' => Ok(Drill::Repair),
             _ => Err("The keys are k, c, s, h, r, ? and q."),
         }

@@ -43,6 +43,8 @@ pub(super) struct Plan {
     files: Value,
     /// Each candidate takes the role at its start.
     promotes: bool,
+    /// `lease.layout`.
+    layout: String,
     /// The proxies listen on all addresses.
     is_public: bool,
     ignored: Vec<Value>,
@@ -141,6 +143,10 @@ impl Plan {
             write_forwarding: (forwarding.filter(|it| *it != "none")).map(str::to_owned),
             files: files(project, &program),
             promotes: program.is_from_file && is_true(&file["lease"]["promote"]),
+            layout: file["lease"]["layout"]
+                .as_str()
+                .unwrap_or("near")
+                .to_owned(),
             is_public: args.public,
             ignored: match ignored {
                 Value::String(_) => vec![ignored.clone()],
@@ -334,7 +340,7 @@ impl Plan {
                 "type": "raft",
                 "hostname": self.name(site.index),
                 "region": self.regions[site.index].to_string(),
-                "layout": "near",
+                "layout": self.layout,
                 "home": self.regions[0].to_string(),
                 "advertise-url": url(&site.ports),
                 "peers": Vec::from_iter(peers.iter().map(url)),

@@ -41,14 +41,14 @@ pub(super) fn home(status: &Status, home: &Home) -> String {
     let is_preferred = |region: &str| !region.is_empty() && region == status.preferred_region;
     let note = match priority {
         _ if at_home().any(|row| row.role == NodeRole::Primary) => "",
-        None => " (no candidate answers there)",
+        None => " (no candidate answers there: start one, or check lease.home)",
         _ if candidates().any(|row| is_preferred(&row.node.region)) => {
             " (`litefs cluster prefer` overrules it)"
         }
         _ if candidates().any(|row| Some(row.node.priority) > priority) => {
             " (lease.priority overrules it)"
         }
-        _ => " (the role returns a minute after the last start, if the same release runs there)",
+        _ => " (the role returns after a minute without a change, if the release is the same)",
     };
     format!("{}{note}", home.region)
 }

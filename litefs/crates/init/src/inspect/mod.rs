@@ -70,7 +70,7 @@ pub(crate) fn app(inputs: &Inputs<'_>, reasons: &mut Reasons) -> Option<App> {
     {
         let price =
             "others stand by. A commit is on two disks; two voters lost at once stop writes";
-        reasons.say("voters", "the three nearest", price);
+        reasons.say("voters", "three near nodes", price);
     }
     let mut env = databases.env.clone();
     if let (Some(program), Some(ports)) = (&program, ports) {

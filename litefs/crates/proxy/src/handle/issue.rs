@@ -17,7 +17,7 @@ use crate::learning::Run;
 use crate::moment::Moment;
 use crate::port::Primary;
 use crate::recent::Newest;
-use crate::rules::{Class, Why};
+use crate::rules::{Class, Place, Why};
 use crate::token::{Seen, Token};
 use crate::{caching, upgrade};
 use litefs_base::DbName;
@@ -34,7 +34,8 @@ impl Proxy {
         before: Option<Token>,
         mut run: Box<Run>,
     ) -> Answer {
-        if answer.status() == StatusCode::SWITCHING_PROTOCOLS
+        let is_socket = answer.status() == StatusCode::SWITCHING_PROTOCOLS;
+        if is_socket
             && matches!(self.node.primary(), Primary::At(_))
             && inbound.routed.why != Why::ListedLocal
             && !self.me.forwards_writes
@@ -45,6 +46,9 @@ impl Proxy {
         let now_ms = litefs_base::clock::wall_ms();
         let is_shared = !is_write && caching::is_shared(&inbound.headers, answer.headers(), now_ms);
         let is_streamed = answer.body().size_hint().exact().is_none() && !inbound.is_endless();
+        if is_socket {
+            inbound.kept.counted = self.count_entry(inbound, &run);
+        }
         let mut answer = upgrade::pass(inbound, answer);
         let held = HeldAnswer::mark(&mut answer).await;
         if !is_shared {
@@ -52,6 +56,10 @@ impl Proxy {
             self.add_token(inbound, &mut answer, before).await;
         }
         run.note_head(answer.status());
+        // A scanner's requests fail, and must not move the home.
+        if !is_socket && answer.status() < StatusCode::BAD_REQUEST {
+            self.count_entry(inbound, &run);
+        }
         // The wait for a majority is no part of the run. A program that has stated a length has
         // made its page, but PHP saves a session just before it ends a response without one.
         answer.body_mut().run = is_streamed.then_some(run as _);
@@ -60,6 +68,15 @@ impl Proxy {
             inbound.kept.databases = None;
         }
         self.release(inbound, answer, held).await
+    }
+
+    /// Counts a request that needed the primary. One beside a commit waits as a write does.
+    fn count_entry(&self, inbound: &Inbound, run: &Run) -> Option<Arc<()>> {
+        (inbound.routed.why.place() != Place::Local).then(|| self.node.leased_epoch())??;
+        let entry = (inbound.via.entry.as_ref()).map(|it| str::from_utf8(it.as_bytes()));
+        let region = entry.unwrap_or(Ok(&self.me.region)).ok()?;
+        let is_write = !inbound.method.is_safe() || self.node.commit_count() != run.start.count;
+        self.node.count_entry(region, is_write)
     }
 
     async fn add_token(&self, inbound: &mut Inbound, answer: &mut Answer, before: Option<Token>) {
