@@ -84,6 +84,24 @@ class Cluster:
         logs = "".join(it.read_text() for it in self.directory.glob(".nodes/*/log"))
         return logs.count("lent to another node") > logs.count("taken back from another node")
 
+    def cpu_clock(self, region: str) -> Callable[[], float]:
+        """Returns a clock of the CPU seconds of a region's program, without those of litefs."""
+        variable, ticks = f"\0LITEFS_DIR={self.directory / region}\0".encode(), {}
+        for process in Path("/proc").glob("[0-9]*"):
+            with contextlib.suppress(OSError):
+                is_ours = variable in b"\0" + (process / "environ").read_bytes()
+                if is_ours and (process / "comm").read_text() != "litefs\n":
+                    ticks[process] = 0
+
+        def read() -> float:
+            for process in ticks:
+                with contextlib.suppress(OSError):  # utime and stime: proc_pid_stat(5)
+                    fields = (process / "stat").read_text().rpartition(")")[2].split()
+                    ticks[process] = int(fields[11]) + int(fields[12])
+            return sum(ticks.values()) / os.sysconf("SC_CLK_TCK")
+
+        return read
+
     def program_port(self, region: str) -> int:
         """Returns the port behind the proxy."""
         return int(re.findall(r"target: \S+:(\d+)", self.config(region))[0])

@@ -79,14 +79,18 @@ class Ghost(Application):
 
     def show_trap(self, far: Browser, near: Browser) -> None:
         """Makes the site private. Replicas keep their settings in memory."""
+
+        def visit() -> None:
+            for _ in range(8):
+                time.sleep(0.5)
+                for browser in (far, near):
+                    Browser("", browser.port).exchange("GET", "/", None, "")
+
+        visit()  # Until the page is local, the primary serves it and nothing goes wrong.
         settings = [{"key": "is_private", "value": True}, {"key": "password", "value": PASSWORD}]
         body = json.dumps({"settings": settings}).encode()
         near.send("PUT", f"{API}/settings/", body, "application/json")
-        # Visitors keep coming. Only pages from well after the last commit are compared.
-        for _ in range(8):
-            time.sleep(0.5)
-            for browser in (far, near):
-                Browser("", browser.port).exchange("GET", "/", None, "")
+        visit()  # Only pages from well after the last commit are compared.
 
     def write(self, browser: Browser, name: str) -> Item:
         post = {"title": name, "html": f"<p>{text_of(name)}</p>", "status": "published"}
