@@ -21,7 +21,7 @@ from harness.processes import Failure, wait
 from .application import FIRST_DATABASE, Application, Item, write_start
 from .browser import Browser
 from .cluster import FAR, PATIENCE, REGIONS, Cluster, Setup, only_loopback, running
-from .redmine import Redmine
+from .redmine import DATABASE, Redmine
 from .visit import Visit, responds
 from .wagtail import Wagtail
 
@@ -50,6 +50,19 @@ class Site(Application):
 
     def write(self, browser: Browser, name: str) -> Item:
         return Item(browser.send("POST", f"/{name}", b"").path, name)
+
+
+class BusyRedmine(Redmine):
+    """Has WAL mode and a busy timeout. Without them, SQLite fails its reads beside a writer."""
+
+    def create(self, project: Path) -> None:
+        super().create(project)
+        for config in ("config", "instances/default/config"):
+            (self.home / config / "database.yml").write_text(
+                DATABASE.replace("}", ", timeout: 5000}")
+            )
+        with contextlib.closing(sqlite3.connect(project / FIRST_DATABASE)) as db:
+            db.executescript("PRAGMA journal_mode = wal")
 
 
 def copy_last(db: sqlite3.Connection, table: str, **changes: object) -> None:
@@ -87,7 +100,7 @@ def add_to_redmine(db: sqlite3.Connection, no: int) -> str:
 SITES: dict[str, tuple[type[Application], Callable[[sqlite3.Connection, int], str]]] = {
     "site": (Site, add_to_site),
     "wagtail": (Wagtail, add_to_wagtail),
-    "redmine": (Redmine, add_to_redmine),
+    "redmine": (BusyRedmine, add_to_redmine),
 }
 
 

@@ -25,6 +25,7 @@ fn a_healthy_cluster_is_shown_by_region_with_its_measurements() {
 verdict     healthy
 time        1970-01-01T01:00:00Z
 may fail    1 more node
+depends on  one region: writes stop if iad fails
 cluster     LFSC1
 primary     n1 (http://n1:20202)
 epoch       3
