@@ -41,18 +41,27 @@ fn assert_is_served(site: &Site) {
 fn a_stalled_download_or_websocket_gives_its_memory_to_the_next_client() {
     const UPGRADE: &str = "\r\nConnection: upgrade\r\nUpgrade: a";
     let stall = |(status, more): (&'static str, &'static str)| {
+        let (full, is_full) = mpsc::channel();
         let site = site_with_first(move |mut tcp| {
             let _ = write!(tcp, "HTTP/1.1 {status}{more}\r\n\r\n");
-            while tcp.write_all(&[b'x'; 64 << 10]).is_ok() {}
+            // The first write that times out shows that all buffers on the way are full.
+            for timeout in [Some(Duration::from_millis(500)), None] {
+                tcp.set_write_timeout(timeout).unwrap();
+                while tcp.write_all(&[b'x'; 64 << 10]).is_ok() {}
+                let _ = full.send(());
+            }
         });
         // Without room for larger buffers, the transfer's memory does not change.
         let _others = (site.node.allowance().claim()).add(Use::Request, ALLOWED_LEN / 2);
         let mut stalled = site.connect(&format!("GET / HTTP/1.1{more}"));
         assert!(read_head(&mut stalled).unwrap().contains(status));
+        // An upgrade frees the buffers of its connection after the head. That would leave room.
+        is_full.recv_timeout(PATIENCE).unwrap();
         let _rest = use_up(&site);
         assert_is_served(&site);
         let mut rest = Vec::new();
-        stalled.read_to_end(&mut rest).unwrap();
+        let len = stalled.take(64 << 20).read_to_end(&mut rest).unwrap();
+        assert!(len < 64 << 20, "{status} was not cut off");
         assert!(!rest.ends_with(b"0\r\n\r\n"), "it looks complete");
     };
     std::thread::scope(|scope| {
