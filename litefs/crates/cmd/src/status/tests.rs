@@ -50,6 +50,7 @@ a.db      async       n1    0000000000000007  8000000000000000  primary
 verdict     healthy
 time        1970-01-01T01:00:00Z
 may fail    1 more node
+depends on  one region: writes stop if iad fails
 primary     n1 (http://n1:20202)
 epoch       3
 durability  quorum
