@@ -6,7 +6,7 @@ import re
 import time
 import urllib.parse
 import urllib.request
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from email.message import Message
 from html.parser import HTMLParser
 from http.cookiejar import CookieJar
@@ -78,7 +78,6 @@ class Request(NamedTuple):
     method: str
     path: str
     seconds: float
-    work: float  # the CPU time of the primary's program meanwhile
 
 
 class Browser:
@@ -88,7 +87,6 @@ class Browser:
         self.cookies = CookieJar()
         self.place = ""  # where the user writes, for an application that has such places
         self.requests: list[Request] = []  # a redirect counts by itself
-        self.work: Callable[[], float] = float
 
     def exchange(self, method: str, path: str, body: bytes | None, kind: str) -> Page:
         headers = self.headers | {"Host": HOST}
@@ -97,7 +95,7 @@ class Browser:
         request = urllib.request.Request(SITE + path, headers=headers)
         self.cookies.add_cookie_header(request)
         connection = http.client.HTTPConnection("127.0.0.1", self.port, PATIENCE)
-        work, begin = self.work(), time.monotonic()
+        begin = time.monotonic()
         try:
             connection.request(method, path, body, dict(request.header_items()))
             response = connection.getresponse()
@@ -106,7 +104,7 @@ class Browser:
             raise Failure(f"{method} {path}: {error!r}") from error
         finally:
             connection.close()
-        self.requests.append(Request(method, path, time.monotonic() - begin, self.work() - work))
+        self.requests.append(Request(method, path, time.monotonic() - begin))
         self.cookies.extract_cookies(response, request)
         return Page(path, response.status, response.headers, content)
 

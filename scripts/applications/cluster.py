@@ -1,14 +1,13 @@
 """One `litefs dev` in three regions, around a copy of an application's project."""
 
 import inspect
-import os
 import re
 import shlex
 import shutil
 import socket
 import subprocess
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from pathlib import Path
 from typing import NamedTuple
 
@@ -84,24 +83,6 @@ class Cluster:
         """Returns whether a primary has lent a database, and not taken it back."""
         logs = "".join(it.read_text() for it in self.directory.glob(".nodes/*/log"))
         return logs.count("lent to another node") > logs.count("taken back from another node")
-
-    def cpu_clock(self, region: str) -> Callable[[], float]:
-        """Returns a clock of the CPU seconds of a region's program, without those of litefs."""
-        variable, ticks = f"\0LITEFS_DIR={self.directory / region}\0".encode(), {}
-        for process in Path("/proc").glob("[0-9]*"):
-            with suppress(OSError):
-                is_ours = variable in b"\0" + (process / "environ").read_bytes()
-                if is_ours and (process / "comm").read_text() != "litefs\n":
-                    ticks[process] = 0
-
-        def read() -> float:
-            for process in ticks:
-                with suppress(OSError):  # utime and stime: proc_pid_stat(5)
-                    fields = (process / "stat").read_text().rpartition(")")[2].split()
-                    ticks[process] = int(fields[11]) + int(fields[12])
-            return sum(ticks.values()) / os.sysconf("SC_CLK_TCK")
-
-        return read
 
     def program_port(self, region: str) -> int:
         """Returns the port behind the proxy."""

@@ -31,12 +31,10 @@ class Twins(NamedTuple):
     far: float
     near: float
     round_trip: float
-    # How much longer the primary's program computed for the far one, as in a garbage collection.
-    more_work: float
 
     def extra(self) -> float:
         """Returns how many round trips longer the request took in Singapore."""
-        return round((self.far - self.more_work - self.near) / self.round_trip, 1)
+        return (self.far - self.near) / self.round_trip
 
 
 class Result(NamedTuple):
@@ -138,8 +136,6 @@ class Visit:
     ) -> None:
         regions = self.cluster.regions()
         far.port, near.port = regions[FAR].port, primary_of(regions).port
-        primary = next(name for name, region in regions.items() if region.is_primary)
-        far.work = near.work = self.cluster.cpu_clock(primary)
         requests: dict[tuple[str, str], list[Request]] = {}
         for browser, (name, action) in itertools.product((far, near), steps.items()):
             browser.requests = requests[browser.user, name] = []
@@ -155,7 +151,7 @@ class Visit:
             for index, (a, b) in enumerate(zip(there, here, strict=True)):
                 label = f"{name}: {a.method} {a.path}"
                 self.twins[name, index] = Twins(
-                    label, a.seconds, b.seconds, regions[FAR].round_trip, max(0, a.work - b.work)
+                    label, a.seconds, b.seconds, regions[FAR].round_trip
                 )
 
     def go_through_kill(self, far: Browser) -> tuple[float, int]:

@@ -62,7 +62,7 @@ impl Status {
     }
 }
 
-/// What to do about nodes that run, and refuse this one.
+/// The remedy if other nodes run and refuse this one.
 pub const REFUSAL_REMEDY: &str = "give this node the secret that they have, and check its clock. \
     A new secret takes several steps: see docs/operate/security.md";
 

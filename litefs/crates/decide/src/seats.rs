@@ -79,7 +79,7 @@ pub struct Node {
     pub silence: Duration,
 }
 
-/// What a platform has done with a node.
+/// The age, the uptime and the release of a node's machine.
 #[derive(Debug, Clone, Default)]
 pub struct Machine {
     /// How long ago it first started with its data directory.

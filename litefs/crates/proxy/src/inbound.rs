@@ -86,7 +86,7 @@ pub(super) struct Inbound {
     accepts_events: bool,
 }
 
-/// What a request's cookies and headers ask of the node that runs it.
+/// The session and the consistency that a request's cookies and headers ask for.
 pub(super) struct Wish {
     pub(super) session: Session,
     /// The positions that the client has seen.
@@ -106,7 +106,7 @@ pub(super) struct Via {
     pub(super) had_detour: bool,
 }
 
-/// What a request keeps, and passes on to its response.
+/// The resources that a request holds, and passes on to its response.
 #[derive(Default)]
 pub(super) struct Kept {
     /// Its parts of the allowance.

@@ -81,7 +81,7 @@ async fn tend_home(handoff: &Handoff) -> bool {
     let Ok(_no_handoff) = handoff.handing_over.try_lock() else {
         return false;
     };
-    // The next round tries again. `warnings` reports a cluster without a majority.
+    // After a failure the next round sets the home again. The counts of that hour may be lost.
     let tended = tokio::time::timeout(HANDOFF_PATIENCE, home.tend()).await;
     matches!(tended, Ok(Ok(true)))
 }

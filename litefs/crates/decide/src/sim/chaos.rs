@@ -48,7 +48,7 @@ const HEAL: Us = 12_000 * MS;
 /// How long it may take if disks stay slow.
 const HEAL_SLOWLY: Us = 40_000 * MS;
 
-/// What a platform moves at random times.
+/// The things that a platform moves at random times.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Platform {
     Idle,

@@ -29,7 +29,7 @@ pub(crate) struct Network {
     pub(crate) double_percent: u32,
     /// One in how many times the log does not reach back to where a replica is.
     pub(crate) short_logs: u64,
-    /// One in how many times what is sent is compacted.
+    /// A stream compacts one in so many of its transfers.
     pub(crate) compactions: u64,
 }
 

@@ -15,7 +15,7 @@ use crate::seats::{self, Layout};
 /// From this seed on, the primary gives the votes by region.
 pub(crate) const FIRST_REGION_SEED: u64 = 2 * FIRST_FAR_SEED;
 
-/// What a platform knows of a machine.
+/// A machine's region and release, and the command that made it.
 #[derive(Debug, Clone, Copy)]
 struct Machine {
     region: Region,
