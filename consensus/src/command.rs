@@ -84,6 +84,9 @@ pub enum Command {
     SetOrigin(String),
     /// Replaces the primary's home.
     SetHome(Home),
+    /// Replaces the releases of the user's application, unless the state has this revision or a
+    /// later one. Their form is the caller's.
+    SetReleases(u64, Value),
 }
 
 /// How many departed members are remembered. An older one counts as removed.
@@ -119,6 +122,9 @@ pub struct ClusterState {
     /// Where the leader belongs, unless a region or a priority is preferred.
     #[serde(default, skip_serializing_if = "Home::is_none")]
     pub home: Home,
+    /// The revision and the value of the last `SetReleases` that took effect.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub releases: Option<(u64, Value)>,
     /// Commands of a later version, oldest first. They are kept as they came, and done by the first
     /// version that knows them, so that all nodes end with the same state.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -209,12 +215,17 @@ impl ClusterState {
             Command::Expel(nodes) => self.expelled.extend(nodes),
             Command::SetOrigin(cluster) => self.origin = cluster,
             Command::SetHome(home) => self.home = home,
+            Command::SetReleases(revision, value) => {
+                if self.releases.as_ref().is_none_or(|it| it.0 < revision) {
+                    self.releases = Some((revision, value));
+                }
+            }
         }
     }
 }
 
 /// Newest version of commands that is known here; grows when one is added or changes its meaning.
-pub(crate) const COMMAND_VERSION: u32 = 7;
+pub(crate) const COMMAND_VERSION: u32 = 8;
 
 /// A command as it is in the log: any version can carry it, also one that does not know it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -228,6 +239,7 @@ impl Proposal {
         Ok(Proposal {
             // Older nodes must go on doing the commands that they know.
             version: match command {
+                Command::SetReleases(..) => 8,
                 Command::SetHome(_) => 7,
                 Command::SetOrigin(_) => 6,
                 Command::SetDurability {

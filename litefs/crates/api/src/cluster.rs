@@ -116,6 +116,9 @@ pub struct Overview {
     /// Its section `files`, if it has one and its version knows it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub files: Option<String>,
+    /// How well its program would serve if it had the primary's role.
+    #[serde(default)]
+    pub fitness: crate::deploys::Fitness,
 }
 
 impl Overview {

@@ -19,6 +19,7 @@ pub mod conduct;
 mod connection;
 mod credentials;
 pub mod dashboard;
+pub mod deploys;
 pub mod diverged;
 pub mod drain;
 pub mod error;

@@ -19,6 +19,7 @@ pub struct Handlers<V> {
     pub loans: Arc<dyn loans::LoansApi>,
     pub illness: Arc<dyn illness::IllnessApi>,
     pub drain: Arc<dyn drain::DrainApi>,
+    pub deploys: Arc<dyn crate::deploys::DeploysApi>,
     pub member: Member,
     /// The state of the standby route. It is `None` on a node with a static lease.
     pub standby: Option<standby::Voter>,
@@ -50,6 +51,9 @@ pub fn table<V: verify::VerifyApi>(node: Option<&Handlers<V>>, of_proxy: Table) 
         .merge(illness::routes(node.map(|node| node.illness.clone())))
         .merge(cluster::routes(node.map(|node| node.member.clone())))
         .merge(drain::routes(node.map(|node| node.drain.clone())))
+        .merge(crate::deploys::routes(
+            node.map(|node| node.deploys.clone()),
+        ))
         .merge(standby::routes(node.and_then(|node| node.standby.clone())))
         .merge(heartbeats::routes(node.and_then(
             |node| match &node.member {

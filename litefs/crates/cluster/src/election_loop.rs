@@ -43,6 +43,7 @@ pub(crate) async fn run(winner: Arc<Winner>, follower: Arc<Follower>, handoff: A
             _ if !election.is_settled() => {}
             Some(_) if !election.is_candidate() => witness::pass_lead_on(election, &mut said).await,
             Some(lease) if !election.is_primary_in(lease.epoch) => {
+                ports.ledger.learn(&election.cluster.view());
                 *handoff.voters.opened_at.lock() = Instant::now();
                 let (epoch, early) = (lease.epoch, early.take(lease.epoch));
                 if !handoff.passes_lead_on(epoch).await {

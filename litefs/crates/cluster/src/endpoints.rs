@@ -310,6 +310,7 @@ impl ClusterApi for Endpoints {
             newcomers: self.voters.newcomers().into_iter().map(show_id).collect(),
             may_return: false,
             knows_gated: true,
+            fitness: self.ports.ledger.fitness(),
             files: self.ports.node.placed_files().map(|files| files.section()),
         }
     }
@@ -634,6 +635,12 @@ impl ClusterApi for Endpoints {
             if election.is_witness() {
                 let what = "a witness has no databases, and is never the primary";
                 return Err(NodeError::conflict(what, "promote a candidate"));
+            }
+            if self.ports.ledger.fitness() < litefs_api::deploys::Fitness::Booting {
+                let what = "this node stops, or does not have the current release";
+                let remedy =
+                    "promote another node, or make this one's release current with `litefs deploy`";
+                return Err(NodeError::conflict(what, remedy));
             }
             if !election.is_settled() {
                 let what = "this node has a new address, and may run on a copy of a volume";

@@ -22,6 +22,7 @@ pub mod home;
 mod identity;
 pub mod inheritance;
 mod lease_guard;
+pub mod ledger;
 mod membership;
 mod metrics;
 pub mod peers;

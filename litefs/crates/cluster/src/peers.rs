@@ -20,6 +20,7 @@ use litefs_api::client::path_with_query;
 use litefs_api::cluster::{
     FenceReply, FenceRequest, Invitation, JoinReply, JoinRequest, Overview, Peer, show_id,
 };
+use litefs_api::deploys;
 use litefs_api::heartbeats::Heartbeats;
 use litefs_api::illness::Report;
 use litefs_api::incidents::Facts;
@@ -205,6 +206,16 @@ impl Peers {
         self.tell(url, "/v1/illness", report).await
     }
 
+    /// Asks the primary for a step of a deploy.
+    pub async fn deploy_step(
+        &self,
+        url: &str,
+        request: &deploys::Request,
+        patience: Duration,
+    ) -> anyhow::Result<deploys::Reply> {
+        self.post(url, deploys::STEP_PATH, request, patience).await
+    }
+
     /// Sends facts of incidents, and gets those that this node lacks.
     pub async fn exchange_facts(&self, url: &str, ours: &Facts) -> anyhow::Result<Facts> {
         self.post(url, "/v1/incidents/facts", ours, ASK).await
@@ -240,12 +251,7 @@ impl Peers {
         self.ask(post_of_json(url), body, ASK).await.map(drop)
     }
 
-    pub(crate) async fn handoff(
-        &self,
-        url: &str,
-        to: NodeId,
-        patience: Duration,
-    ) -> anyhow::Result<Peer> {
+    pub async fn handoff(&self, url: &str, to: NodeId, patience: Duration) -> anyhow::Result<Peer> {
         let url = format!("{}/handoff?node={}", base(url), show_id(to));
         self.ask_for_json(Request::post(url), Bytes::new(), patience)
             .await

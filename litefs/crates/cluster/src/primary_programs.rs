@@ -9,21 +9,24 @@
 
 use std::convert::Infallible;
 use std::sync::{Arc, OnceLock};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use tokio::sync::{Mutex, MutexGuard, Notify, watch};
 
-use super::ports::RoleNow;
+use super::ports::Ports;
 use litefs_base::output::InFlight;
 use litefs_base::timeouts::{HANDOFF_GRACE, RUNNING_REQUESTS};
-use litefs_config::ExecCommand;
-use litefs_exec::Supervisor;
+use litefs_config::Resolved;
+use litefs_exec::{Rest, Supervisor};
 
 /// How long the program gets to exit after this node stops being the primary. The next primary may
 /// already be running its own copy of the program.
 const GRACE_WITHOUT_ROLE: Duration = Duration::from_secs(1);
 /// A program without `if-primary` gets requests again if it takes longer than this to end.
 const ENDING: Duration = Duration::from_secs(1);
+
+/// The part of the platform's time for a stop that the handoff and the web server get.
+const AFTER_JOBS: Duration = Duration::from_secs(15);
 
 /// Holds requests, and starts and ends those entries.
 pub struct PrimaryPrograms {
@@ -36,6 +39,14 @@ pub struct PrimaryPrograms {
     /// Whether the proxy holds new requests. Each request in the program has a receiver.
     holds_requests: watch::Sender<bool>,
     handoff_ended: Notify,
+    /// How long a worker may take to finish its job, while the site goes on.
+    job_grace: Duration,
+    /// Until when a deploy has the proxy hold new requests. A leaf lock.
+    paused_until: parking_lot::Mutex<Option<Instant>>,
+    /// Each writing request has a receiver of the channel that was here at its start. A leaf lock.
+    writes: parking_lot::Mutex<watch::Sender<()>>,
+    /// Announces the end of a pause, and that the program is about to end.
+    pub news: watch::Sender<()>,
 }
 
 /// Keeps the programs from starting again until a handoff has succeeded or failed.
@@ -52,7 +63,9 @@ impl Drop for Stopped<'_> {
 }
 
 impl PrimaryPrograms {
-    pub fn new(commands: &[ExecCommand]) -> Arc<PrimaryPrograms> {
+    pub fn new(config: &Resolved) -> Arc<PrimaryPrograms> {
+        let (commands, deploy) = (&config.exec, config.lease.election.deploy.as_ref());
+        let stop_timeout = deploy.map_or(Duration::ZERO, |it| it.stop_timeout);
         Arc::new(PrimaryPrograms {
             has_entries: commands.iter().any(|command| command.if_primary),
             is_primary_only: commands.last().is_some_and(|command| command.if_primary),
@@ -60,20 +73,23 @@ impl PrimaryPrograms {
             running_in: Mutex::default(),
             holds_requests: watch::Sender::new(false),
             handoff_ended: Notify::new(),
+            job_grace: HANDOFF_GRACE.max(stop_timeout.saturating_sub(AFTER_JOBS)),
+            paused_until: <_>::default(),
+            writes: <_>::default(),
+            news: <_>::default(),
         })
     }
 
     /// Follows the role. A program never runs on into another epoch: its memory would be outdated.
-    pub async fn follow(
-        &self,
-        supervisor: &Arc<Supervisor>,
-        mut role: watch::Receiver<RoleNow>,
-    ) -> Infallible {
+    pub async fn follow(&self, supervisor: &Arc<Supervisor>, ports: &Ports) -> Infallible {
         let _ = self.supervisor.set(supervisor.clone());
+        let (mut role, mut releases) = (ports.role.subscribe(), ports.ledger.changes());
         loop {
             let mut running_in = self.running_in.lock().await;
             let now = role.borrow_and_update().clone();
-            let epoch = (self.has_entries && now.is_primary).then_some(now.epoch);
+            let may_run =
+                self.has_entries && now.is_primary && ports.ledger.allows_primary_programs();
+            let epoch = may_run.then_some(now.epoch);
             if running_in.take_if(|old| Some(*old) != epoch).is_some() {
                 self.holds_requests.send_replace(self.is_primary_only);
                 self.end(GRACE_WITHOUT_ROLE).await;
@@ -87,6 +103,7 @@ impl PrimaryPrograms {
             drop(running_in);
             tokio::select! {
                 Ok(()) = role.changed() => {}
+                Ok(()) = releases.changed() => {}
                 () = self.handoff_ended.notified() => {}
             }
         }
@@ -101,6 +118,7 @@ impl PrimaryPrograms {
         };
         if self.is_primary_only {
             self.finish_requests().await;
+            self.close_sockets();
         }
         if stopped.running_in.take().is_some() {
             self.end(HANDOFF_GRACE).await;
@@ -126,15 +144,50 @@ impl PrimaryPrograms {
         let _ = tokio::time::timeout(RUNNING_REQUESTS, self.holds_requests.closed()).await;
     }
 
-    /// Ends the primary's workers, and finishes the running requests. A stopping node then asks its
-    /// other programs to end.
-    pub async fn before_stop(self: &Arc<Self>) {
-        if let Some(supervisor) = self.supervisor.get().cloned() {
-            // A panic is in the log.
-            let _ =
-                tokio::task::spawn_blocking(move || supervisor.retire_workers(HANDOFF_GRACE)).await;
+    /// Most servers wait for their WebSockets before they end. The proxy closes those when it hears
+    /// news while requests are held.
+    fn close_sockets(&self) {
+        self.news.send_replace(());
+    }
+
+    /// Lets the primary's workers finish their jobs. They start again when the result is dropped.
+    pub async fn finish_jobs(&self) -> Option<Rest> {
+        let (supervisor, grace) = (self.supervisor.get()?.clone(), self.job_grace);
+        // A panic is in the log.
+        tokio::task::spawn_blocking(move || supervisor.rest_workers(grace))
+            .await
+            .ok()
+    }
+
+    /// Waits a while for the writing requests that run now. It holds no others.
+    pub async fn outlast_writes(&self) {
+        let running = std::mem::take(&mut *self.writes.lock());
+        let _ = tokio::time::timeout(HANDOFF_GRACE, running.closed()).await;
+    }
+
+    /// Has the proxy hold new requests for the primary for so long, from now on.
+    pub fn pause(&self, time: Duration) {
+        *self.paused_until.lock() = Some(Instant::now() + time);
+        if time.is_zero() {
+            self.news.send_replace(());
         }
+    }
+
+    pub fn is_paused(&self) -> bool {
+        self.paused_until
+            .lock()
+            .is_some_and(|at| Instant::now() < at)
+    }
+
+    /// Returns once no writing request runs.
+    pub async fn until_idle(&self) {
+        self.holds_requests.closed().await;
+    }
+
+    /// Finishes the running requests. A stopping node then asks its programs to end.
+    pub async fn before_stop(self: &Arc<Self>) {
         self.finish_requests().await;
+        self.close_sockets();
         if !self.is_primary_only {
             let this = self.clone();
             tokio::spawn(async move {
@@ -145,12 +198,14 @@ impl PrimaryPrograms {
     }
 
     pub fn holds_requests(&self) -> bool {
-        *self.holds_requests.borrow()
+        *self.holds_requests.borrow() || self.is_paused()
     }
 
-    pub fn begin_request(&self, is_write: bool) -> Option<InFlight> {
+    /// `is_write` includes reads that may write, and `has_write_method` does not.
+    pub fn begin_request(&self, is_write: bool, has_write_method: bool) -> Option<InFlight> {
+        let write = has_write_method.then(|| self.writes.lock().subscribe());
         (self.is_primary_only || is_write)
-            .then(|| Arc::new(self.holds_requests.subscribe()) as InFlight)
+            .then(|| Arc::new((self.holds_requests.subscribe(), write)) as InFlight)
     }
 
     async fn end(&self, grace: Duration) {

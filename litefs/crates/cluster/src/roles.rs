@@ -266,7 +266,7 @@ impl Roles {
 
     /// Waits at most `patience` until no database is lent, and returns whether that is so. The caller
     /// has made sure that no new loan begins. Blocks.
-    pub(super) fn await_loans(&self, patience: Duration) -> bool {
+    pub fn await_loans(&self, patience: Duration) -> bool {
         self.loans.get().is_none_or(|loans| {
             // Wait for a loan that is beginning, to ask it back too.
             drop(self.changing.lock());
@@ -428,7 +428,7 @@ impl Roles {
 
     /// Returns which turn as the primary this is, or was if the node is a replica now. Read it
     /// before the look at role and lease that decides whether the turn is to end.
-    pub(crate) fn turn(&self) -> u64 {
+    pub fn turn(&self) -> u64 {
         self.turns.load(Ordering::Acquire)
     }
 

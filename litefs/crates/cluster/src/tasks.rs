@@ -222,6 +222,8 @@ impl Elected {
         spawn(tell_accepted(election.clone()));
         let refuse_streams = move |view: &View| source.set_expelled(view.state.expelled.clone());
         spawn(follow(cluster.watch(), refuse_streams));
+        let ledger = ports.ledger.clone();
+        spawn(follow(cluster.watch(), move |view| ledger.learn(view)));
         spawn(warnings::run(election.clone(), voters.clone()));
         let looking = neighbours::run(identity.clone(), voters.clone(), peers.clone());
         spawn(looking);

@@ -19,6 +19,7 @@ pub(crate) struct File {
     pub(crate) exit_on_error: Option<Flag>,
     pub(crate) skip_sync: Option<Flag>,
     pub(crate) release: Option<String>,
+    pub(crate) deploy: Option<Deploy>,
     pub(crate) strict_verify: Option<Flag>,
     pub(crate) memory: Option<ByteSize>,
     pub(crate) data: Option<Data>,
@@ -36,6 +37,18 @@ pub(crate) struct File {
     pub(crate) proxy: Option<Proxy>,
     pub(crate) backup: Option<Backup>,
     pub(crate) tracing: Option<Tracing>,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default, deny_unknown_fields, rename_all = "kebab-case")]
+pub(crate) struct Deploy {
+    pub(crate) check: Option<String>,
+    pub(crate) start_timeout: Option<GoDuration>,
+    pub(crate) stop_timeout: Option<GoDuration>,
+    pub(crate) sources: Option<Vec<String>>,
+    /// The file has the key `release`.
+    #[serde(skip)]
+    pub(crate) is_named: bool,
 }
 
 #[derive(Debug, Default, Deserialize)]
@@ -216,6 +229,8 @@ pub(crate) struct ExecLine {
     pub(crate) if_primary: bool,
     #[serde(deserialize_with = "flag")]
     pub(crate) background: bool,
+    #[serde(deserialize_with = "flag")]
+    pub(crate) migrate: bool,
     pub(crate) name: Option<String>,
 }
 

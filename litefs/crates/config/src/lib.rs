@@ -13,6 +13,7 @@ mod addr;
 mod aliases;
 mod backup;
 mod consistency;
+mod deploy;
 mod durability;
 mod duration;
 mod encoding;
@@ -40,6 +41,7 @@ use std::path::{Path, PathBuf};
 pub use self::backup::Backup;
 pub use addr::{AddrError, ListenAddr, NodeUrl};
 pub use consistency::{Consistency, ConsistencyError};
+pub use deploy::Deploy;
 pub use durability::{DURABILITY_REMEDY, DurabilityError, parse_durability, show_durability};
 pub use duration::GoDuration;
 pub use encoding::decode as decode_text;
@@ -116,6 +118,9 @@ pub fn parse(text: &str, overrides: &Overrides, env: &Env) -> Result<Resolved, C
             false => expand(text, env)?,
         };
         let mut file = file::File::parse(&expanded)?;
+        if let Some(deploy) = &mut file.deploy {
+            deploy.is_named = file.release.as_ref().is_some_and(|it| !it.is_empty());
+        }
         file.release = layout::release(file.release, env.get("FLY_IMAGE_REF"));
         Resolved::from_file(file, overrides, env.os_hostname())
     })

@@ -69,6 +69,8 @@ pub struct ProxyRouting {
     pub session_cookies: Vec<PathPattern>,
     /// Statuses of a replica's program after which the primary gets the read.
     pub retry_on_primary: Vec<u16>,
+    /// `deploy.check`: the page that shows whether the program serves. Without it, a connection does.
+    pub check: Option<hyper::Uri>,
 }
 
 /// The keys `proxy.*-timeout`.
@@ -195,6 +197,7 @@ impl Proxy {
                 local,
                 session_cookies,
                 retry_on_primary,
+                check: None,
             },
             is_primary_only,
             consistency,

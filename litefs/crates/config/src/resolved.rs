@@ -71,6 +71,8 @@ pub struct ExecCommand {
     pub if_primary: bool,
     /// The list goes on without waiting for this command. The last command never has this.
     pub background: bool,
+    /// Run once for each release, on the primary.
+    pub migrate: bool,
     /// Stands before each line of its output. A command with `background` always has one.
     pub name: Option<String>,
 }
@@ -213,6 +215,8 @@ pub struct Election {
     pub layout: super::Layout,
     /// The key `release`, which names the build of the user's application.
     pub release: Option<String>,
+    /// Section `deploy`.
+    pub deploy: Option<super::Deploy>,
     /// Asks for the primary's role once it has caught up.
     pub promote: bool,
     /// What the node does with a data directory that was used at another address.
@@ -291,6 +295,9 @@ impl Resolved {
             http,
         };
         resolved.lease.election.release = file.release;
+        if let Some(deploy) = file.deploy.filter(|_| resolved.lease.role != Role::Witness) {
+            super::deploy::apply(deploy, &mut resolved)?;
+        }
         resolved.log.otlp = super::Otlp::from_file(file.otlp.unwrap_or_default())?;
         resolved.log.webhook = super::webhook::from_file(file.incidents.unwrap_or_default())?;
         resolved.fuse.files = super::files::from_file(file.files.unwrap_or_default())?
@@ -464,6 +471,7 @@ impl Lease {
             promote: flag(file.promote, false),
             layout: super::Layout::parse(file.layout.as_deref(), file.home.as_deref())?,
             release: None,
+            deploy: None,
             if_copied: super::IfCopied::parse(file.if_copied.as_deref())?,
         };
         let hostname = file.hostname.filter(|hostname| !hostname.is_empty());
@@ -661,6 +669,21 @@ fn exec_commands(exec: file::Exec, overrides: &Overrides) -> Result<Vec<ExecComm
             "put the web server last, without `background`, and the background entries before it",
         ));
     }
+    let mut stay = exec
+        .0
+        .iter()
+        .filter(|it| it.background)
+        .chain(exec.0.last());
+    if let Some(line) = stay.find(|line| line.migrate) {
+        return Err(ConfigError::setting(
+            "exec.migrate",
+            format!(
+                "`{}` has it, but that entry is meant to keep running",
+                line.cmd
+            ),
+            "give the migration an entry of its own, before the web server's",
+        ));
+    }
     let commands: Result<Vec<_>, _> = exec.0.iter().map(exec_command).collect();
     named(commands?)
 }
@@ -710,6 +733,7 @@ fn exec_command(line: &file::ExecLine) -> Result<ExecCommand, ConfigError> {
         if_candidate: line.if_candidate,
         if_primary: line.if_primary,
         background: line.background,
+        migrate: line.migrate,
         name: line.name.clone(),
     })
 }

@@ -15,6 +15,7 @@ pub mod beginning;
 pub mod choice;
 pub mod confirmation;
 pub mod copies;
+pub mod deploys;
 pub mod doubts;
 pub mod epoch_table;
 pub mod epochs;

@@ -61,7 +61,9 @@ impl Current {
 
     fn may_run(&self, index: usize) -> bool {
         let worker = &self.workers[&index];
-        !self.stopping && worker.is_due && (self.has_role || !worker.if_primary)
+        let may_work = self.has_role && self.rest_count == 0 && !self.run.order.is_on_trial;
+        let goes_on = !self.stopping && self.run.phase == super::runs::Phase::Running;
+        goes_on && worker.is_due && (may_work || !worker.if_primary)
     }
 
     pub(super) fn worker(&mut self, index: usize) -> &mut Worker {
@@ -84,16 +86,27 @@ impl Shared {
     }
 }
 
+/// Keeps the primary's workers from starting, until it is dropped.
+#[derive(Debug)]
+#[must_use]
+pub struct Rest(Arc<Shared>);
+
+impl Drop for Rest {
+    fn drop(&mut self) {
+        self.0.current.lock().rest_count -= 1;
+        self.0.news.notify_all();
+    }
+}
+
 impl Supervisor {
-    /// Ends the background entries with `if-primary` before a stop: TERM, and KILL after `grace`.
-    /// Blocks until their processes are gone.
-    pub fn retire_workers(&self, grace: Duration) {
+    /// Ends the background entries with `if-primary`: TERM, and KILL after `grace`. Blocks until
+    /// their processes are gone.
+    pub fn rest_workers(&self, grace: Duration) -> Rest {
         let mut current = self.shared.current.lock();
-        for worker in current.workers.values_mut() {
-            worker.is_due &= !worker.if_primary;
-        }
+        current.rest_count += 1;
         current.ask_workers_to_end(OF_PRIMARY);
         (self.shared).await_workers(&mut current, OF_PRIMARY, Instant::now() + grace);
+        Rest(self.shared.clone())
     }
 }
 

@@ -22,7 +22,9 @@ mod limits;
 pub mod output;
 mod primary;
 mod reap;
+pub mod release;
 mod restart;
+mod runs;
 mod signals;
 
 use std::collections::BTreeMap;
@@ -44,8 +46,10 @@ use litefs_base::illness::{ProgramEvent, STEADY};
 use litefs_base::timeouts::EXEC_GRACE;
 use litefs_config::ExecCommand;
 
+pub use background::Rest;
 pub use limits::raise_file_limit;
 pub use reap::reap_if_first_process;
+pub use runs::Order;
 pub use signals::FORWARDED;
 pub use signals::Signals;
 
@@ -156,6 +160,11 @@ struct Current {
     has_role: bool,
     turn: primary::Turn,
     last: restart::Last,
+    run: runs::Run,
+    /// How many callers keep the primary's workers from running.
+    rest_count: usize,
+    /// When a stop kills the programs.
+    stop_at: Option<Instant>,
     /// The entries with `background`, by their index in the list.
     workers: BTreeMap<usize, background::Worker>,
 }
@@ -163,7 +172,9 @@ struct Current {
 impl Current {
     /// Returns whether no further program may start.
     fn is_ending(&self) -> bool {
-        self.stopping || self.turn == primary::Turn::Ending
+        self.stopping
+            || self.run.phase != runs::Phase::Running
+            || self.turn == primary::Turn::Ending
     }
 }
 
@@ -173,7 +184,20 @@ impl Supervisor {
     /// # Errors
     /// If the thread cannot be started. What becomes of the programs is told by [`Self::wait`].
     pub fn start(programs: Programs) -> io::Result<Self> {
+        Self::start_in(runs::Phase::Running, programs)
+    }
+
+    /// Like [`Self::start`], but no program runs before [`Self::resume`].
+    ///
+    /// # Errors
+    /// If the thread cannot be started.
+    pub fn halted(programs: Programs) -> io::Result<Self> {
+        Self::start_in(runs::Phase::Halted, programs)
+    }
+
+    fn start_in(phase: runs::Phase, programs: Programs) -> io::Result<Self> {
         let shared = Arc::<Shared>::default();
+        shared.current.lock().run.phase = phase;
         for (index, command) in programs.commands.iter().enumerate() {
             let is_skipped = command.if_candidate && !programs.is_candidate;
             programs.entries.add(EntryStatus {
@@ -276,6 +300,7 @@ impl Supervisor {
     /// # Errors
     /// As [`Self::wait`].
     pub async fn shutdown(&self, grace: Duration) -> Result<i32, ExecError> {
+        self.shared.current.lock().stop_at = Some(Instant::now() + grace);
         self.signal(Signal::TERM);
         if let Ok(end) = tokio::time::timeout(grace, self.wait_or_idle()).await {
             return end;
@@ -340,7 +365,7 @@ impl Runner {
                 let spawned = (thread::Builder::new().name("exec".into())).spawn_scoped(scope, run);
                 (spawned.map(drop)).map_err(|source| ExecError::start(&command.label(), source))
             });
-            let end = spawned.map_or_else(Progress::Failed, |()| self.run_list());
+            let end = spawned.map_or_else(Progress::Failed, |()| self.run_as_ordered());
             let mut current = shared.current.lock();
             if matches!(end, Progress::Idle) && !current.workers.is_empty() {
                 // The last entry is for candidates only.
@@ -349,7 +374,10 @@ impl Runner {
             let is_told = std::mem::replace(&mut current.stopping, true);
             current.ask_workers_to_end(background::ALL);
             shared.news.notify_all();
-            shared.await_workers(&mut current, background::ALL, Instant::now() + EXEC_GRACE);
+            let deadline = current
+                .stop_at
+                .unwrap_or_else(|| Instant::now() + EXEC_GRACE);
+            shared.await_workers(&mut current, background::ALL, deadline);
             match end {
                 Progress::Idle if is_told => Progress::Ended(0),
                 end => end,
@@ -374,6 +402,12 @@ impl Runner {
             if is_last {
                 (self.programs.after_setup)();
             }
+            let order = self.shared.current.lock().run.order.clone();
+            if command.migrate && order.skips_migration {
+                self.programs.entries.note(index, ProgramEvent::Succeeded);
+                continue;
+            }
+            order.on_entry.inspect(|tell| tell(index));
             if command.if_candidate && !self.programs.is_candidate {
                 tracing::info!(program = %command.label(), "not a candidate, program skipped");
                 continue;
@@ -423,6 +457,18 @@ impl Runner {
                 false => event_of(&end),
             };
             self.programs.entries.note(index, event.clone());
+            let how = match &event {
+                ProgramEvent::Failed(failure) => Some(failure.as_str()),
+                ProgramEvent::Succeeded if is_last => Some("it has ended"),
+                _ => None,
+            };
+            if how.is_some_and(|how| {
+                self.fails_trial(format!("`{}` failed ({how})", command.label()))
+            }) {
+                self.programs.entries.note(index, ProgramEvent::Stopped);
+                report(ProgramEvent::Stopped);
+                return Ok(None);
+            }
             let ProgramEvent::Failed(failure) = event else {
                 report(event);
                 if is_restarted && !is_ending {

@@ -64,8 +64,8 @@ impl Runner {
         let (shared, of_setup) = (&self.shared, self.shared.current.lock().all.clone());
         loop {
             let mut current = shared.current.lock();
-            (shared.news).wait_while(&mut current, |c| !c.has_role && !c.stopping);
-            if current.stopping {
+            (shared.news).wait_while(&mut current, |c| !c.has_role && !c.is_ending());
+            if current.is_ending() {
                 return Progress::Ended(0);
             }
             current.turn = Turn::Running;

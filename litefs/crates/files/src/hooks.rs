@@ -268,6 +268,19 @@ impl Files {
         Ok(())
     }
 
+    /// Returns whether a change touches replicated files.
+    pub fn is_concerned(&self, change: &Change<'_>) -> bool {
+        match *change {
+            Change::Rename(from, to) | Change::Exchange(from, to) => {
+                self.moves_files(from, to) || self.moves_files(to, from)
+            }
+            Change::Make(path)
+            | Change::Remove(path)
+            | Change::Attributes(path)
+            | Change::Resize(path) => self.concerns(change, path),
+        }
+    }
+
     /// Runs a change of names or attributes, and stores it.
     ///
     /// # Errors
@@ -284,11 +297,7 @@ impl Files {
             | Change::Attributes(path)
             | Change::Resize(path) => (path, None),
         };
-        let is_concerned = match second {
-            Some(to) => self.moves_files(first, to) || self.moves_files(to, first),
-            None => self.concerns(change, first),
-        };
-        if !is_concerned {
+        if !self.is_concerned(change) {
             return act();
         }
         let writer = self.writer();

@@ -18,6 +18,7 @@
 //! | `new_database` | the first open of an empty file or a wal-index |
 //! | `among_files` | the first open of a replicated file that contains a database |
 //! | `bound_files` | finds programs that have a database as a mount of its own |
+//! | `deploying` | tells a deploy what its programs are about to do |
 //! | `names` | tells databases, their companions and virtual files apart |
 //!
 //! This crate knows `db`, `store`, `files` and `cut-off`, but no connection.
@@ -26,6 +27,7 @@ mod among_files;
 mod bound_files;
 mod changes;
 mod commits;
+mod deploying;
 mod first_opens;
 mod names;
 mod new_database;
@@ -47,6 +49,7 @@ use fuse::{
 };
 
 use crate::watcher::Watcher;
+use deploying::Wishes;
 use litefs_base::chain;
 use litefs_base::lag::Lag;
 use litefs_base::mounts::MountRecord;
@@ -414,6 +417,7 @@ impl fuse::Volume for LiteVolume {
 
     fn open_may_block(&self, request: &OpenRequest<'_>) -> bool {
         if self.begins_database(request)
+            || Wishes(self).may_wait(|it| it.of_open(request))
             || self.ends_file(request)
             || self.damaged_at(request).is_some()
         {
@@ -448,6 +452,9 @@ impl fuse::Volume for LiteVolume {
 
     fn lock_may_wait(&self, path: &Path, request: &LockRequest) -> bool {
         litefs_base::page_locks::count_lock();
+        if Wishes(self).may_wait(|it| it.of_lock(path, request)) {
+            return true;
+        }
         let wants_to_write = request.kind == LockKind::Exclusive && request.range.overlaps(WRITE);
         wants_to_write
             && request.pid != std::process::id()
@@ -458,7 +465,10 @@ impl fuse::Volume for LiteVolume {
     }
 
     fn before_lock(&self, path: &Path, request: &LockRequest) -> Result<(), Errno> {
-        if let (Some(db), Some(loans)) = (self.owner_by(path, "-shm"), self.store.loans.get()) {
+        Wishes(self).admit(|it| it.of_lock(path, request))?;
+        if let (Some(db), Some(loans)) = (self.owner_by(path, "-shm"), self.store.loans.get())
+            && request.range.overlaps(WRITE)
+        {
             loans.wanted(&db, request.pid, request.caller.pid);
         }
         // The lock itself decides whether the program may write. litefs holds it while writes are
@@ -488,6 +498,7 @@ impl fuse::Volume for LiteVolume {
     }
 
     fn open(&self, request: &OpenRequest<'_>) -> Result<OpenAnswer, Errno> {
+        Wishes(self).admit(|it| it.of_open(request))?;
         if let Some(files) = &self.files {
             files.guard(request.path, request.caller)?;
             if self.ends_file(request) {
@@ -586,6 +597,7 @@ impl fuse::Volume for LiteVolume {
         change: &fuse::Change<'_>,
         act: &mut dyn FnMut() -> Result<(), Errno>,
     ) -> Result<(), Errno> {
+        Wishes(self).admit(|it| it.of_change(change))?;
         match &self.files {
             Some(files) => files.changing(change, act),
             None => act(),
@@ -597,6 +609,7 @@ impl fuse::Volume for LiteVolume {
     }
 
     fn before(&self, op: &Op<'_>, caller: Caller) -> Result<Flow, Errno> {
+        Wishes(self).admit(|it| it.of_op(op, caller))?;
         match (&self.files, op) {
             (
                 Some(files),

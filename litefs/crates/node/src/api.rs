@@ -125,6 +125,29 @@ impl Api {
         epoch: u64,
         when_locked: &mut dyn FnMut() -> Result<(), NodeError>,
     ) -> Result<Pos, NodeError> {
+        if self.ports.ledger.own().stage == litefs_api::deploys::Stage::Deploying {
+            // Its undo would take this write back.
+            let remedy = "try again when `litefs status` shows its end";
+            return Err(NodeError::conflict(
+                "the primary is deploying a release",
+                remedy,
+            ));
+        }
+        let db = self.write_over(name, from, header, when_locked)?;
+        let at = db.published();
+        let len = u64::from(at.page_count) * u64::from(at.page_size);
+        self.until_confirmed(&db, epoch, len, || Some(at.pos.txid))?;
+        Ok(at.pos)
+    }
+
+    /// Like [`replace`](Api::replace), but returns once the transaction is logged.
+    pub(super) fn write_over(
+        &self,
+        name: &DbName,
+        from: &Connection,
+        header: &DbHeader,
+        when_locked: &mut dyn FnMut() -> Result<(), NodeError>,
+    ) -> Result<Arc<Db>, NodeError> {
         let what = || format!("import {name}");
         let sqlite = |error| sqlite_error(what(), error);
         let io = |source| NodeError::io(what(), source);
@@ -173,10 +196,7 @@ impl Api {
         db.primary()
             .capture_wal()
             .map_err(|e| NodeError::io(chain(&e), std::io::Error::other("capture")))?;
-        let at = db.published();
-        let len = u64::from(at.page_count) * u64::from(at.page_size);
-        self.until_confirmed(&db, epoch, len, || Some(at.pos.txid))?;
-        Ok(at.pos)
+        Ok(db)
     }
 
     /// Writes the body of an import into a file, and checks it.

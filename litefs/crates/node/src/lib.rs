@@ -14,6 +14,7 @@ mod backups;
 mod bare_dir;
 mod checkup;
 mod conduct;
+mod deploys;
 mod disk_watch;
 mod diverged;
 mod diverged_index;
@@ -57,10 +58,11 @@ use phases::{Claimed, Joined, Listeners, Mounted, Opened, Serving};
 ///
 /// # Errors
 /// Whatever keeps the node from starting or running; `litefs_cmd::exit::code_of` maps it.
-pub fn run(config: Resolved) -> anyhow::Result<i32> {
+pub fn run(mut config: Resolved) -> anyhow::Result<i32> {
     // SAFETY: no other thread runs until the runtime is built.
     let secrets = unsafe { security::read(&config) }?;
     litefs_base::memory::tune_allocator();
+    deploys::name_release(&mut config);
     let has_programs = !config.exec.is_empty();
     let drop_privileges = move || {
         if let Err(error) = privileges::drop_unneeded(has_programs) {
@@ -154,7 +156,7 @@ async fn run_joined(
         joined.run(config)?;
         tokio::spawn(announcer::serve_manager(joined.roles.ports.clone()));
         let lock = claimed.programs_lock.take();
-        programs::run(config, signals, joined, &serving.front, lock).await
+        programs::run(config, signals, joined, &serving, lock).await
     };
     let code = running.await;
     announcer::stopping();

@@ -2,15 +2,15 @@
 
 use std::convert::Infallible;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::Context;
 
-use super::first_sync;
-use super::phases::Joined;
+use super::phases::{Joined, Serving};
+use super::{deploys, first_sync};
 use litefs_base::illness::ProgramEvent;
-use litefs_base::timeouts::EXEC_GRACE;
-use litefs_cluster::roles::Roles;
+use litefs_base::timeouts::{EXEC_GRACE, LAST_HANDOFF};
+use litefs_cluster::ledger::Ledger;
 use litefs_cluster::tasks::Elected;
 use litefs_config::Resolved;
 use litefs_db::gating::Gates;
@@ -19,12 +19,29 @@ use litefs_exec::{Programs, Signals, Supervisor, asks_to_stop};
 /// How long a program has to end before a restart. None of its responses can leave any more.
 const RESTART_GRACE: Duration = Duration::from_secs(1);
 
+/// Tells the ledger of the programs, before other nodes can ask about them.
+pub(super) fn announce(config: &Resolved, ledger: &Ledger) {
+    let election = &config.lease.election;
+    if let Some(release) = election
+        .release
+        .as_ref()
+        .filter(|_| deploys::takes_part(config))
+    {
+        ledger.take_part(release);
+        ledger.change_own(|own| {
+            own.fault = Some("this node has not started its release yet".to_owned())
+        });
+    }
+    let boots = !config.exec.is_empty() && config.proxy.iter().any(|it| !it.is_primary_only);
+    ledger.change_own(|own| own.is_booting = boots);
+}
+
 /// Returns the node's exit code, once a signal asks it to stop or its programs have ended.
 pub(super) async fn run(
     config: &Resolved,
     signals: &mut Signals,
     joined: &Joined,
-    front: &litefs_proxy::Front,
+    serving: &Serving,
     lock: Option<std::fs::File>,
 ) -> anyhow::Result<i32> {
     let programs = programs(config, joined, lock);
@@ -32,7 +49,7 @@ pub(super) async fn run(
     let asking = promotion
         .as_ref()
         .map(tokio::task::JoinHandle::abort_handle);
-    let code = supervise(config, signals, joined, front, programs, promotion).await;
+    let code = supervise(config, signals, joined, serving, programs, promotion).await;
     if let Some(asking) = asking {
         asking.abort();
     }
@@ -80,11 +97,11 @@ async fn supervise(
     config: &Resolved,
     signals: &mut Signals,
     joined: &Joined,
-    front: &litefs_proxy::Front,
+    serving: &Serving,
     programs: Programs,
     promotion: Option<tokio::task::JoinHandle<()>>,
 ) -> anyhow::Result<i32> {
-    let (roles, ports) = (&joined.roles, &joined.roles.ports);
+    let (roles, ports, front) = (&joined.roles, &joined.roles.ports, &serving.front);
     front.start().await?;
     tokio::select! {
         () = first_sync::until_programs_may_start(config, joined) => {}
@@ -105,11 +122,16 @@ async fn supervise(
     }
     let history = ports.node.gates().history();
     ports.node.gates().programs_start_in(history);
-    let supervisor = Arc::new(Supervisor::start(programs).context("start programs")?);
+    let supervisor = match ports.ledger.release() {
+        Some(_) => Supervisor::halted(programs),
+        None => Supervisor::start(programs),
+    };
+    let supervisor = Arc::new(supervisor.context("start programs")?);
     let end = tokio::select! {
-        end = run_programs(&supervisor, signals, roles) => end,
+        end = run_programs(config, &supervisor, signals, joined, serving) => end,
+        never = deploys::run(config, &serving.deploys, &supervisor) => match never {},
         never = restart_after_losses(&supervisor, ports.node.gates(), history) => match never {},
-        never = roles.programs.follow(&supervisor, ports.role.subscribe()) => match never {},
+        never = roles.programs.follow(&supervisor, ports) => match never {},
     };
     tokio::task::spawn_blocking(move || supervisor.end_leftovers()).await?;
     end
@@ -138,30 +160,41 @@ async fn restart_after_losses(
 
 /// Runs the programs until they have ended, or were told to.
 async fn run_programs(
+    config: &Resolved,
     supervisor: &Supervisor,
     signals: &mut Signals,
-    roles: &Roles,
+    joined: &Joined,
+    serving: &Serving,
 ) -> anyhow::Result<i32> {
-    let mut role = roles.ports.role.subscribe();
-    loop {
+    let (roles, mut role) = (&joined.roles, joined.roles.ports.role.subscribe());
+    let signal = loop {
         tokio::select! {
             code = supervisor.wait() => return Ok(code?),
             signal = signals.recv() => {
                 if asks_to_stop(signal) {
-                    roles.programs.before_stop().await;
+                    break signal;
                 }
-                // `shutdown` sends TERM. A second one makes many programs quit without saving.
-                let is_term = signal == rustix::process::Signal::TERM;
-                if !is_term && !supervisor.signal(signal) && asks_to_stop(signal) {
-                    return Ok(0);
-                }
-                if asks_to_stop(signal) {
-                    return Ok(supervisor.shutdown(EXEC_GRACE).await?);
-                }
+                supervisor.signal(signal);
             }
             // The new role may remove the cause of a program's failure, such as a read-only
             // database.
             Ok(()) = role.changed() => supervisor.hurry(),
         }
+    };
+    let began = Instant::now();
+    serving.deploys.before_stop().await;
+    let _rest = roles.programs.finish_jobs().await;
+    serving.hand_over_first(config, joined).await;
+    roles.programs.before_stop().await;
+    // `shutdown` sends TERM. A second one makes many programs quit without saving.
+    if signal != rustix::process::Signal::TERM && !supervisor.signal(signal) {
+        return Ok(0);
     }
+    let left = |all: Duration| {
+        all.saturating_sub(began.elapsed() + LAST_HANDOFF)
+            .max(RESTART_GRACE)
+    };
+    let grace =
+        (config.lease.election.deploy.as_ref()).map_or(EXEC_GRACE, |it| left(it.stop_timeout));
+    Ok(supervisor.shutdown(grace).await?)
 }

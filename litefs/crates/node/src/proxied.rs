@@ -8,6 +8,7 @@ use futures_util::future::BoxFuture;
 use tokio::sync::watch;
 
 use litefs_api::conduct::PROBE_DB;
+use litefs_api::deploys::Stage;
 use litefs_base::illness::{HeldOutput, Illness};
 use litefs_base::{Changes, DatabaseFilter, DbName, chain};
 use litefs_cluster::election::Election;
@@ -16,7 +17,9 @@ use litefs_cluster::primary_programs::PrimaryPrograms;
 use litefs_db::{Db, Published};
 use litefs_net::allowance::Allowance;
 use litefs_proxy::token::Standing;
-use litefs_proxy::{Identity, InFlight, Primary, ProxyNode, Turn, Waiting, WriteAttempts};
+use litefs_proxy::{
+    Identity, InFlight, Primary, ProxyNode, Readiness, Service, Turn, Waiting, WriteAttempts,
+};
 use litefs_write_forwarding::{Borrower, Refusals};
 
 /// How often a request looks whether a majority has confirmed the lease.
@@ -80,7 +83,14 @@ impl ProxyNode for Proxied {
 
     fn take_turn(&self, method: &hyper::Method, target: &str) -> BoxFuture<'_, Turn> {
         let prepared = self.borrower.prepare(method, target);
-        Box::pin(async { Box::new(prepared.await) as Turn })
+        // The message of a WebSocket waits here. A request waits before it comes so far.
+        let is_message = method == hyper::Method::CONNECT;
+        Box::pin(async move {
+            while is_message && self.programs.is_paused() {
+                tokio::time::sleep(10 * POLL).await;
+            }
+            Box::new(prepared.await) as Turn
+        })
     }
 
     fn count_entry(&self, region: &str, is_write: bool) -> Option<Arc<()>> {
@@ -92,8 +102,12 @@ impl ProxyNode for Proxied {
     }
 
     fn primary(&self) -> Primary {
-        if self.ports.node.takes_writes() && !self.programs.holds_requests() {
-            return Primary::Here;
+        // The role first: the service depends on it.
+        let takes_writes = self.ports.node.takes_writes() && !self.programs.holds_requests();
+        match self.service() {
+            Service::All if takes_writes => return Primary::Here,
+            Service::Reads | Service::Waits => return Primary::Unknown,
+            _ => {}
         }
         if !self.ports.node.is_primary()
             && let Some(url) = self.ports.condition().primary_url()
@@ -127,12 +141,21 @@ impl ProxyNode for Proxied {
             let leader = view.leader.as_ref();
             view.is_candidate || leader.is_some_and(|(id, _)| *id == view.node_id)
         };
-        !self.ports.node.is_primary() && self.election.as_ref().is_some_and(is_elected)
+        match self.ports.node.is_primary() {
+            // Its release is about to be current.
+            true => {
+                self.service() == Service::Forwards
+                    && self.ports.ledger.own().stage == Stage::Deploying
+            }
+            false => self.election.as_ref().is_some_and(is_elected),
+        }
     }
 
     fn primary_changed(&self) -> Waiting {
         let (mut role, mut target) = (self.ports.role.subscribe(), self.target.clone());
         target.mark_unchanged();
+        let (mut releases, mut programs) =
+            (self.ports.ledger.changes(), self.programs.news.subscribe());
         Box::pin(async move {
             let target_changed = async {
                 if target.changed().await.is_err() {
@@ -142,6 +165,8 @@ impl ProxyNode for Proxied {
             };
             tokio::select! {
                 _ = role.changed() => {}
+                Ok(()) = releases.changed() => {}
+                Ok(()) = programs.changed() => {}
                 () = target_changed => {}
             }
         })
@@ -175,8 +200,26 @@ impl ProxyNode for Proxied {
         })
     }
 
-    fn begin_request(&self, is_write: bool) -> Option<InFlight> {
-        self.programs.begin_request(is_write)
+    fn begin_request(&self, is_write: bool, method: &hyper::Method) -> Option<InFlight> {
+        self.programs.begin_request(is_write, !method.is_safe())
+    }
+
+    fn service(&self) -> Service {
+        self.ports.ledger.service()
+    }
+
+    fn deploy_age(&self) -> Duration {
+        self.ports.ledger.age()
+    }
+
+    fn readiness(&self) -> Readiness {
+        let (ledger, own) = (&self.ports.ledger, self.ports.ledger.own());
+        match (own.fault, own.stage) {
+            _ if ledger.release().is_none() => Readiness::Own,
+            (Some(why), _) => Readiness::Not(why),
+            (None, Stage::Current | Stage::StandingIn) => Readiness::Own,
+            (None, _) => Readiness::Excused,
+        }
     }
 
     fn lag_ms(&self) -> Option<i64> {

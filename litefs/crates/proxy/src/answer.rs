@@ -150,6 +150,15 @@ pub(super) fn no_primary(is_read: bool) -> Answer {
     }
 }
 
+/// Nothing of the request was done.
+pub(super) fn no_release() -> Answer {
+    say(
+        StatusCode::SERVICE_UNAVAILABLE,
+        "a deploy is under way, or no node with the current release is up; nothing of this request was done",
+        "send it again in a moment; see `litefs status` if it lasts",
+    )
+}
+
 /// Neither this node nor a primary could answer in time.
 pub(super) fn still_starting() -> Answer {
     say(

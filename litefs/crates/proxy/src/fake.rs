@@ -218,7 +218,19 @@ impl ProxyNode for FakeNode {
         Box::pin(async { None })
     }
 
-    fn begin_request(&self, _is_write: bool) -> Option<InFlight> {
+    fn service(&self) -> crate::Service {
+        crate::Service::All
+    }
+
+    fn deploy_age(&self) -> std::time::Duration {
+        std::time::Duration::MAX
+    }
+
+    fn readiness(&self) -> crate::Readiness {
+        crate::Readiness::Own
+    }
+
+    fn begin_request(&self, _is_write: bool, _: &hyper::Method) -> Option<InFlight> {
         None
     }
 

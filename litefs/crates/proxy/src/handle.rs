@@ -43,7 +43,7 @@ use tokio::time::timeout_at;
 use self::current::Current;
 pub use self::sightings::Sightings;
 use super::answer::{
-    Answer, Refusal, Relayed, bad_body, bad_request, body_lost, no_memory, no_primary,
+    Answer, Refusal, Relayed, bad_body, bad_request, body_lost, no_memory, no_primary, no_release,
     outcome_unknown, say,
 };
 use super::body::AnswerBody;
@@ -58,7 +58,7 @@ use super::last::Last;
 use super::learning::{Learner, Routed, Shapes};
 use super::links::SendError;
 use super::nodes::Nodes;
-use super::port::{Identity, Primary, ProxyNode};
+use super::port::{Identity, Primary, ProxyNode, Service};
 use super::positions::Positions;
 use super::program::Program;
 use super::recent::{Newest, Recent};
@@ -193,6 +193,10 @@ impl Proxy {
         };
         let started = inbound.started;
         let why = self.route(&mut inbound, false);
+        let is_check = why != Why::Health
+            && inbound.method.is_safe()
+            && super::health::is_check(&self.config, inbound.path.path(), &inbound.headers);
+        let why = if is_check { Why::Health } else { why };
         let unanswered = (why != Why::Health).then(|| self.requests.note_client(started));
         let running = (why != Why::Health).then(|| {
             spans::begin(&mut inbound);
@@ -201,10 +205,15 @@ impl Proxy {
         let has_memory = why == Why::Health || inbound.take_memory(&self.allowance()).await;
         let mut answer = match why {
             _ if !has_memory => no_memory(),
-            Why::Passthrough => self.pass_through(&mut inbound).await,
+            _ if is_check => Box::pin(self.answer_check(&mut inbound)).await,
+            Why::Passthrough if self.may_read() => self.pass_through(&mut inbound).await,
             Why::Health => Box::pin(self.check().answer(inbound.path.query())).await,
             _ => match self.read_wishes(&mut inbound).await {
                 Ok(()) if why.place() == Place::Primary => self.forward(&mut inbound).await,
+                Ok(()) if !rules::is_safe(&inbound.method) => {
+                    inbound.routed.why = Why::Method;
+                    self.forward(&mut inbound).await
+                }
                 Ok(()) => self.read(&mut inbound).await,
                 Err(why) => bad_request(&why),
             },
@@ -258,7 +267,7 @@ impl Proxy {
         // The sessions of a draining node move to the primary, as they would after its stop.
         let answer = if is_for_home && !self.node.is_draining() {
             match self.make_current(inbound.started, &inbound.wish).await {
-                Current::Yes => self.answer(&mut inbound, None).await,
+                Current::Yes if self.may_read() => self.answer(&mut inbound, None).await,
                 _ => None,
             }
         } else {
@@ -313,6 +322,7 @@ impl Proxy {
             name: litefs_api::pages::name(method.as_str(), url.path(), url.query()),
             why,
             is_forwarded,
+            is_writer: is_local.map_or(url.query().is_some(), |is_local| !is_local),
             shapes: shapes.filter(|_| teaches),
         };
         inbound.set_may_write(may_write);
@@ -410,6 +420,9 @@ impl Proxy {
     }
 
     async fn read(&self, inbound: &mut Inbound) -> Answer {
+        if !self.may_read() {
+            return Box::pin(self.answer_from_current(inbound)).await;
+        }
         if inbound.routed.why.place() != Place::Local
             && !self.is_home(inbound)
             && let Some(answer) = Box::pin(self.first_answer(inbound)).await
@@ -427,6 +440,7 @@ impl Proxy {
             let current = self.make_current(inbound.started, &inbound.wish).await;
             span.end_if_longer(NOTABLE_WAIT);
             let leased_epoch = match current {
+                _ if !self.may_read() => return self.forward(inbound).await,
                 Current::Yes => None,
                 Current::InEpoch(epoch) => Some(epoch),
                 Current::No => return self.forward(inbound).await,
@@ -444,7 +458,7 @@ impl Proxy {
     /// Has the primary answer, whoever that is.
     async fn forward(&self, inbound: &mut Inbound) -> Answer {
         let is_behind = inbound.routed.why.place() != Place::Primary;
-        let deadline = Instant::now() + self.config.timeouts.primary_redirect;
+        let mut deadline = Instant::now() + self.config.timeouts.primary_redirect;
         loop {
             let (changed, began) = (self.node.primary_changed(), Instant::now());
             let answer = match self.node.primary() {
@@ -455,8 +469,16 @@ impl Proxy {
                 return answer;
             }
             let now = Instant::now();
+            let awaits_release = self.node.service() != Service::All;
+            if awaits_release {
+                deadline = deadline.max(inbound.started + TARGET_PATIENCE);
+            }
             if now >= deadline {
-                return no_primary(is_behind);
+                return if awaits_release {
+                    no_release()
+                } else {
+                    no_primary(is_behind)
+                };
             }
             if !inbound.body.is_whole() {
                 return body_lost();
@@ -560,9 +582,10 @@ impl Proxy {
         let commit_count = self.node.commit_count();
         let mut broken = 0;
         loop {
-            let in_flight = self.node.begin_request(is_write);
-            if reason == Reason::Primary
-                && (!self.node.confirm_lease().await || self.node.primary() != Primary::Here)
+            let in_flight = self.node.begin_request(is_write, &inbound.method);
+            if reason == Reason::Current && !self.may_read()
+                || reason == Reason::Primary
+                    && (!self.node.confirm_lease().await || self.node.primary() != Primary::Here)
             {
                 return Local::NotPrimary;
             }
@@ -587,6 +610,7 @@ impl Proxy {
                         upgrade::end_with_primary(inbound, &mut answer, &self.node, None);
                     }
                     self.has_program_answered.store(true, Ordering::Relaxed);
+                    self.health.note(answer.status());
                     // Only nodes say so.
                     answer.headers_mut().remove(headers::REFUSED);
                     if let Some(in_flight) = in_flight {

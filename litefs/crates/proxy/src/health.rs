@@ -3,16 +3,19 @@
 //! Only `ready` is 200 by default, because a rolling deploy takes 200 as the sign to stop the next
 //! node. `?accept=` lists further states that are good enough for the caller.
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use hyper::header::{self, HeaderValue};
-use hyper::{Response, StatusCode};
+use hyper::{HeaderMap, Request, Response, StatusCode};
+use hyper_util::rt::TokioIo;
 use tokio::net::TcpStream;
 
 use super::answer::Answer;
 use super::body::AnswerBody;
-use super::links::CONNECT;
-use super::port::{Primary, ProxyNode};
+use super::links::{self, CONNECT};
+use super::port::{Primary, ProxyNode, Readiness, Service};
+use super::program::MAX_HEADERS;
 use litefs_base::illness::Illness;
 use litefs_config as config;
 
@@ -71,9 +74,35 @@ pub(super) struct Check<'a> {
     pub(super) can_forward: bool,
 }
 
-/// Knows when the program was last probed, and whether it listened.
+/// What is known of the program.
 #[derive(Default)]
-pub(super) struct Health(tokio::sync::Mutex<Option<(Instant, bool)>>);
+pub(super) struct Health {
+    /// When it was last probed, and what was wrong.
+    last: tokio::sync::Mutex<Option<(Instant, Option<String>)>>,
+    /// Its last response was below 500, so a connection is proof enough.
+    is_proven: AtomicBool,
+}
+
+impl Health {
+    /// Notes the status of a response of the program.
+    pub(super) fn note(&self, status: StatusCode) {
+        self.is_proven
+            .store(!status.is_server_error(), Ordering::Relaxed);
+    }
+}
+
+/// Returns whether a read is a platform's check of this node. The page may have visitors too.
+pub(super) fn is_check(config: &config::Proxy, path: &str, headers: &HeaderMap) -> bool {
+    let Some(check) = &config.routing.check else {
+        return false;
+    };
+    let agent = headers
+        .get(header::USER_AGENT)
+        .map_or(&[][..], HeaderValue::as_bytes);
+    // The kubelet's probes, and Fly's checks, which Consul's agent makes.
+    (["kube-probe/", "Consul Health Check"].iter()).any(|it| agent.starts_with(it.as_bytes()))
+        || path == check.path() && path != "/" && !agent.starts_with(b"Mozilla/")
+}
 
 impl Check<'_> {
     pub(super) async fn answer(&self, query: Option<&str>) -> Answer {
@@ -104,7 +133,9 @@ impl Check<'_> {
         if node.is_draining() {
             return Some((State::Draining, "this node is about to stop".to_owned()));
         }
-        let should_listen = !config.is_primary_only || node.primary() == Primary::Here;
+        let readiness = node.readiness();
+        let should_listen = readiness == Readiness::Own
+            && (!config.is_primary_only || node.primary() == Primary::Here);
         // A replica does not run the program of `if-primary`, and forwards well without it.
         let counts = |illness: &Illness| should_listen || illness.cause.is_of_disk();
         if let Some(illness) = node.illness().filter(counts) {
@@ -119,6 +150,9 @@ impl Check<'_> {
                 without_program,
                 "this node has not caught up yet".to_owned(),
             ));
+        }
+        if let Readiness::Not(why) = readiness {
+            return Some((without_program, why));
         }
         if node.awaits_vote() {
             // A deploy must not stop the old voters before the new ones can take their place.
@@ -140,19 +174,65 @@ impl Check<'_> {
             }
             _ => {}
         }
-        let why = "the program does not listen at proxy.target";
-        (should_listen && !self.probe(config.target.authority().as_str()).await)
-            .then(|| (without_program, why.to_owned()))
+        match should_listen {
+            true => Some((without_program, self.probe().await?)),
+            false => None,
+        }
     }
 
-    async fn probe(&self, target: &str) -> bool {
-        let mut last = self.health.0.lock().await;
-        if let Some((_, listens)) = last.filter(|(at, _)| at.elapsed() < REMEMBERED) {
-            return listens;
+    /// Returns what is wrong with the program.
+    async fn probe(&self) -> Option<String> {
+        let mut last = self.health.last.lock().await;
+        if let Some((_, fault)) = last.as_ref().filter(|(at, _)| at.elapsed() < REMEMBERED) {
+            return fault.clone();
         }
-        let connected = tokio::time::timeout(CONNECT, TcpStream::connect(target)).await;
-        let listens = matches!(connected, Ok(Ok(_)));
-        *last = Some((Instant::now(), listens));
-        listens
+        // Gunicorn listens before it loads the program, also after a crash.
+        let is_proven =
+            self.health.is_proven.load(Ordering::Relaxed) && !self.node.has_unproven_program();
+        let asking = async {
+            match is_proven || self.node.service() != Service::All {
+                true => self.connect().await.map(|_| 200),
+                false => self.ask().await,
+            }
+        };
+        let fault = match tokio::time::timeout(CONNECT, asking).await {
+            Ok(Some(..500)) => None,
+            Ok(Some(status)) => Some(format!("the program answers deploy.check with {status}")),
+            Ok(None) => Some("the program does not listen at proxy.target".to_owned()),
+            Err(_) => Some("the program does not answer at proxy.target".to_owned()),
+        };
+        (self.health.is_proven).fetch_and(fault.is_none(), Ordering::Relaxed);
+        last.insert((Instant::now(), fault)).1.clone()
+    }
+
+    async fn connect(&self) -> Option<TcpStream> {
+        TcpStream::connect(self.config.target.authority().as_str())
+            .await
+            .ok()
+    }
+
+    /// See [`Front::probe`](crate::Front::probe).
+    pub(super) async fn ask(&self) -> Option<u16> {
+        let io = TokioIo::new(self.connect().await?);
+        let Some(page) = &self.config.routing.check else {
+            return Some(200);
+        };
+        let host = page.authority().unwrap_or(self.config.target.authority());
+        let request = Request::get(page.path_and_query()?.as_str())
+            .header(header::HOST, host.as_str())
+            .header(header::USER_AGENT, "litefs-check")
+            .header("x-forwarded-proto", page.scheme_str().unwrap_or("http"));
+        let (mut sender, connection) = links::http1(MAX_HEADERS).handshake(io).await.ok()?;
+        tokio::spawn(connection);
+        let response = sender
+            .send_request(request.body(String::new()).ok()?)
+            .await
+            .ok()?;
+        let status = response.status();
+        self.health.note(status);
+        // Many servers log an error if their client leaves early.
+        let body = http_body_util::Limited::new(response.into_body(), 1 << 20);
+        let _ = tokio::time::timeout(REMEMBERED, http_body_util::BodyExt::collect(body)).await;
+        Some(status.as_u16())
     }
 }

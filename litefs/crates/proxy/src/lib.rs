@@ -85,7 +85,8 @@ pub use api::{Waited, check_pos, routes, wait_path};
 pub use confirmed::{Confirmed, confirmed_path};
 pub use handle::Sightings;
 pub use port::{
-    Confirming, Identity, InFlight, Marking, Primary, ProxyNode, Turn, Waiting, WriteAttempts,
+    Confirming, Identity, InFlight, Marking, Primary, ProxyNode, Readiness, Service, Turn, Waiting,
+    WriteAttempts,
 };
 pub use requests::Requests;
 
@@ -183,6 +184,12 @@ impl Front {
         if let Some(proxy) = &self.proxy {
             proxy.until_serving().await;
         }
+    }
+
+    /// Asks the program for the page of `deploy.check`, and returns its status if it answers. A
+    /// connection counts as 200 without such a page.
+    pub async fn probe(&self) -> Option<u16> {
+        self.proxy.as_ref()?.check().ask().await
     }
 
     /// Begins to take a mark, as a response does. Returns nothing if a response could leave now.

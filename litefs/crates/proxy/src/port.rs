@@ -3,6 +3,7 @@
 use futures_util::future::BoxFuture;
 
 use super::token::Standing;
+pub use litefs_api::deploys::Service;
 use litefs_base::illness::{HeldOutput, Illness};
 pub use litefs_base::output::{Confirming, InFlight, Marking, WriteAttempts};
 use litefs_base::{Changes, DatabaseFilter, DbName};
@@ -31,6 +32,17 @@ pub struct Identity {
     pub forwards_writes: bool,
     /// Where it stores the table of pages.
     pub pages_file: std::path::PathBuf,
+}
+
+/// What a node's release means for its health.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Readiness {
+    /// Its own program decides.
+    Own,
+    /// It forwards all requests until a rollout replaces it.
+    Excused,
+    /// It is not ready, for this reason.
+    Not(String),
 }
 
 /// New loans wait until this is dropped.
@@ -77,7 +89,13 @@ pub trait ProxyNode: Send + Sync + 'static {
     fn confirm_epoch(&self) -> BoxFuture<'_, Option<u64>>;
     /// Announces a request to the program, if the node waits for it before a handoff or a stop.
     /// Call it before [`primary`](ProxyNode::primary).
-    fn begin_request(&self, is_write: bool) -> Option<InFlight>;
+    fn begin_request(&self, is_write: bool, method: &hyper::Method) -> Option<InFlight>;
+    /// Says which requests this node's program gets, because of its release.
+    fn service(&self) -> Service;
+    /// Returns how long ago a deploy last began or ended.
+    fn deploy_age(&self) -> std::time::Duration;
+    /// Says what the release means for this node's health.
+    fn readiness(&self) -> Readiness;
     /// How far this node is behind, in milliseconds; nothing before it was level once.
     fn lag_ms(&self) -> Option<i64>;
     /// Whether this node has had everything that its primary had, since its start.

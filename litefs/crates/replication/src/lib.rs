@@ -104,6 +104,9 @@ pub enum SourceError {
     /// No such database (any more).
     #[error("database {0} does not exist here")]
     NotFound(DbName),
+    /// A deploy keeps the database's commits from the replicas.
+    #[error("a migration is changing {0}")]
+    Withheld(DbName),
     /// Disk failure.
     #[error("{what}")]
     Io {
@@ -201,6 +204,12 @@ pub trait Source: Send + Sync + 'static {
 
     /// Returns where the files are, if there are any. Rows that were read before need them.
     fn files_needed(&self) -> Option<FilesNeeded> {
+        None
+    }
+
+    /// Returns a text that the replica must have before all that was read so far, and its number.
+    /// Returns nothing if its number is `sent_no`, which is zero at first.
+    fn notice(&self, _sent_no: u64) -> Option<(u64, String)> {
         None
     }
 
@@ -316,6 +325,9 @@ pub trait Sink: Send + Sync + 'static {
     fn take_new_damage(&self) -> bool {
         false
     }
+
+    /// Takes the text of [`Source::notice`]. The stream waits until this returns.
+    fn notice(&self, _text: &str) {}
 
     /// Learns that the primary needs copies of pages that its disk has damaged. Does not block.
     fn asked_for_pages(&self) {}

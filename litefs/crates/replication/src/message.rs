@@ -40,6 +40,7 @@ const FLAG_HAS_GATED: u8 = 8;
 const FLAG_TAKES_ORIGINS: u8 = 16;
 const FLAG_TAKES_EPOCHS: u8 = 32;
 const FLAG_TAKES_AFTER: u8 = 64;
+const FLAG_TAKES_OFFERED: u8 = 128;
 
 /// A replica introduces itself.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -81,6 +82,8 @@ pub struct Takes {
     pub epochs: bool,
     /// [`Message::After`].
     pub after: bool,
+    /// [`Message::Offered`].
+    pub offered: bool,
 }
 
 /// The primary accepts. The fields are declared in the order in which they are sent.
@@ -277,6 +280,8 @@ pub enum Message {
     },
     /// The sender's commit at the position in `Hello`.
     Origin(Origin),
+    /// The text of [`Source::notice`](crate::Source::notice).
+    Notice(String),
     /// The sender's epochs. They come right before `Open`, or else once it has the database.
     Epochs(EpochTable),
     /// The following frames of this database wait until the files of this position are in place.
@@ -325,6 +330,7 @@ impl Message {
                             | (u8::from(h.takes.origins) * FLAG_TAKES_ORIGINS)
                             | (u8::from(h.takes.epochs) * FLAG_TAKES_EPOCHS)
                             | (u8::from(h.takes.after) * FLAG_TAKES_AFTER)
+                            | (u8::from(h.takes.offered) * FLAG_TAKES_OFFERED)
                     }
                     _ => 0,
                 };
@@ -360,6 +366,7 @@ impl Message {
             Message::Unknown => Kind::Unknown,
             Message::Heartbeat { .. } => Kind::Heartbeat,
             Message::Bye { .. } => Kind::Bye,
+            Message::Notice(_) => Kind::Notice,
             Message::History { .. } => Kind::History,
             Message::Decided { .. } => Kind::Decided,
             Message::Permissions { .. } => Kind::Permissions,
@@ -426,6 +433,7 @@ impl Message {
                 body(&short(why))
             }
             Message::Open { db } => body(&db.to_string()),
+            Message::Notice(text) => body(text),
             Message::Ask { generation, why } => body(&(*generation, short(why))),
             Message::SnapshotBegin {
                 generation,
@@ -566,6 +574,7 @@ fn decode_control(kind: Kind, flags: u8, f: &mut Fields<'_>) -> Result<Message, 
             is_caught_up: f.read()?,
             nak_count: f.read()?,
         },
+        Kind::Notice => Message::Notice(f.read()?),
         Kind::Bye => Message::Bye { why: f.read()? },
         Kind::History => decode_history(f)?,
         Kind::Epochs => decode_epochs(f)?,
@@ -624,6 +633,7 @@ fn decode_hello(flags: u8, f: &mut Fields<'_>) -> Result<Hello, String> {
             origins: flags & FLAG_TAKES_ORIGINS != 0,
             epochs: flags & FLAG_TAKES_EPOCHS != 0,
             after: flags & FLAG_TAKES_AFTER != 0,
+            offered: flags & FLAG_TAKES_OFFERED != 0,
         },
     })
 }

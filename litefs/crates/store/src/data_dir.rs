@@ -2,7 +2,7 @@
 
 use std::fs::{self, File};
 use std::io::ErrorKind;
-use std::os::unix::fs::FileExt;
+use std::os::unix::fs::{DirBuilderExt, FileExt};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
@@ -445,6 +445,35 @@ impl DataDir {
     /// Returns the file of the proxy's table of pages.
     pub fn pages(&self) -> PathBuf {
         self.root.join("pages")
+    }
+
+    /// Returns the directory of deploys.
+    pub fn deploy(&self) -> PathBuf {
+        self.root.join("deploy")
+    }
+
+    /// Reads a file of that directory. Returns nothing if it is missing or unreadable.
+    pub fn deploy_note<T: serde::de::DeserializeOwned>(&self, name: &str) -> Option<T> {
+        let path = self.deploy().join(name);
+        let note = serde_json::from_slice(&read_small(&path).ok()?);
+        let complain = |error: &_| tracing::error!(path = %path.display(), %error, "cannot read a file, which is ignored");
+        note.inspect_err(complain).ok()
+    }
+
+    /// Replaces a file of that directory, durably.
+    pub fn set_deploy_note(&self, name: &str, note: &impl Serialize) -> anyhow::Result<()> {
+        let (dir, mut note) = (self.deploy(), serde_json::to_value(note)?);
+        note["version"] = 1.into();
+        if !dir.exists() {
+            // It gets copies of private databases.
+            let made = fs::DirBuilder::new()
+                .recursive(true)
+                .mode(0o700)
+                .create(&dir);
+            (made.and_then(|()| File::open(&self.root)?.sync_all()))
+                .with_context(|| format!("create {}", dir.display()))?;
+        }
+        self.write_durably(&dir.join(name), note.to_string().as_bytes())
     }
 
     pub fn raft(&self) -> PathBuf {

@@ -14,6 +14,7 @@
 pub mod data_dir;
 pub mod destination;
 pub mod diverged;
+pub mod doorman;
 pub mod identity;
 mod links;
 mod loans;
@@ -89,6 +90,8 @@ pub struct Store {
     is_open: AtomicBool,
     /// Borrows databases from the primary. This field is set once, while the node starts.
     pub loans: std::sync::OnceLock<Arc<dyn Loans>>,
+    /// Watches the programs while this node deploys. A leaf lock: clone the value to use it.
+    pub doorman: RwLock<Option<Arc<dyn doorman::Doorman>>>,
     /// The backup, if there is one. This field is set while the node starts.
     pub backup: std::sync::OnceLock<Arc<destination::Destination>>,
 }
@@ -133,6 +136,7 @@ impl Store {
             accounted: Default::default(),
             is_open: AtomicBool::new(false),
             loans: Default::default(),
+            doorman: RwLock::default(),
             backup: Default::default(),
         };
         let metas = &store.node.dirs.metas;

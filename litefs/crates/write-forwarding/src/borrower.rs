@@ -24,6 +24,7 @@ use super::halt_lock::Locks;
 use crate::lender::REVOKE_TRY;
 use crate::{Refusals, processes};
 use litefs_api::client::path_with_queries;
+use litefs_api::conduct::PROBE_DB;
 use litefs_api::loans::{Loan, Taken};
 use litefs_base::complaint::is_news;
 use litefs_base::files::with_suffix;
@@ -202,11 +203,16 @@ impl Borrower {
             && self.roles.ports.lag.primary_hostname().is_some()
             && self.roles.has_long_been_replica()
             && !self.are_writes_to_fail()
+            && self.roles.ports.ledger.may_borrow()
     }
 
     /// A start script makes this file while it tries whether a migration has anything to write.
     fn are_writes_to_fail(&self) -> bool {
         self.node.dirs.files.join(NO_FORWARDING).exists()
+    }
+
+    fn is_doomed(&self, db: &Db) -> bool {
+        self.are_writes_to_fail() && !self.keeps(db)
     }
 
     /// Borrows a database, or waits until a lent one is back. Gives up after a few seconds. Returns
@@ -309,7 +315,22 @@ impl Borrower {
         done
     }
 
+    /// Old code must not write to a newer schema, nor new code to an older one (INV-DEPLOY-2).
+    fn check_release(&self, db: &Db) -> anyhow::Result<()> {
+        let ports = &self.roles.ports;
+        if ports.ledger.may_borrow() || PROBE_DB.get().is_some_and(|it| it == db.name().as_str()) {
+            return Ok(());
+        }
+        // While the kernel has the locks, the mount does not see the attempt.
+        let doorman = ports.store.doorman.read().clone();
+        if let Some(doorman) = doorman.filter(|_| !db.name().is_files()) {
+            doorman.admit(litefs_store::doorman::Wish::Write);
+        }
+        bail!("a deploy is under way, or this node's release is not the current one")
+    }
+
     fn borrow_alone(&self, db: &Arc<Db>, purpose: Purpose) -> anyhow::Result<()> {
+        self.check_release(db)?;
         let deadline = Instant::now() + ANSWER;
         while let Some(borrowed) = self.of(db) {
             if db.is_writable() && borrowed.state.lock().share(purpose) {
@@ -397,6 +418,7 @@ impl Borrower {
             std::thread::sleep(POLL);
         }
         self.await_files(db, borrowed.epoch, Instant::now())?;
+        self.check_release(db)?; // the stream has brought the releases by now
         let ports = &self.roles.ports;
         let wal = with_suffix(&borrowed.db.paths().relative, "-wal");
         if ports.node.is_served_by_kernel(&wal) {
@@ -429,6 +451,10 @@ impl Borrower {
                 let loan = borrowed.clone();
                 match action {
                     Action::Stop => return loan.lost.cancel(),
+                    // Its commit would fail, so no other writer is to wait for that.
+                    Action::Renew(_) if this.is_wanted(&loan.db) && this.is_doomed(&loan.db) => {
+                        loan.lose()
+                    }
                     Action::Renew(until) => {
                         // The next action notices a timeout.
                         let _ = tokio::time::timeout_at(until.into(), this.renew(&loan)).await;
@@ -647,7 +673,7 @@ impl Borrower {
         let borrowed = self.of(db).context("the loan is over")?;
         let mut may_have_it = false;
         // The loan itself is harmless, and some programs take the write lock at each start.
-        let done = match self.are_writes_to_fail() && !self.keeps(db) {
+        let done = match self.is_doomed(db) {
             true => Err(anyhow::anyhow!("the mount has the file {NO_FORWARDING}")),
             false => self.commit_until(&borrowed, &mut may_have_it),
         };

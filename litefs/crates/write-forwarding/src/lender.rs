@@ -12,6 +12,7 @@ use super::LeasedEpoch;
 use super::halt_lock::Locks;
 use litefs_api::NodeError;
 use litefs_api::conduct::PROBE_DB;
+use litefs_api::deploys::Service;
 use litefs_api::loans::{Loan, LoansApi, Taken};
 use litefs_base::complaint::is_news;
 use litefs_base::timeouts::LOAN_TTL;
@@ -162,7 +163,9 @@ impl Lender {
             is_proxied: self.is_proxied(name),
         };
         // A database with a commit in doubt is not writable.
-        let can_lend = !self.roles.stops_lending.load(Ordering::Acquire) && db.is_writable();
+        let can_lend = !self.roles.stops_lending.load(Ordering::Acquire) && db.is_writable()
+&& self.roles.ports.ledger.service() == Service::All // INV-DEPLOY-1
+&& !self.roles.programs.is_paused();
         let is_free = || can_lend && self.locks.lend(name);
         let answer = self.state.lock().ask(ask, Instant::now(), is_free);
         let is_lent = match answer {

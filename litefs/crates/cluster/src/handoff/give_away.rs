@@ -23,6 +23,7 @@ use futures_util::stream::FuturesUnordered;
 
 use super::Handoff;
 use litefs_api::cluster::{Overview, show_id};
+use litefs_api::deploys::Fitness;
 use litefs_base::illness::Cause;
 use litefs_base::timeouts::DRAIN;
 use litefs_decide::successor::Search;
@@ -83,11 +84,10 @@ impl Handoff {
             // The election loop sees to an epoch that is not open yet.
             if is_open {
                 let to = match cause {
-                    Some(_) => to,
-                    None => self.ready_successor(to).await?,
+                    Some(_) if self.ports.ledger.release().is_none() => to,
+                    _ => self.ready_successor(to).await?,
                 };
-                let handed = self.hand_over_unless_held(Some(to)).await?;
-                handed.context("a command holds the role")?;
+                self.after_jobs(to).await?;
             }
             return Ok(());
         }
@@ -122,10 +122,7 @@ impl Handoff {
     /// Returns the best voter if it can take over at once, or else `willing`. A drain has the time
     /// to choose, and no reason to stop writes for a node that is behind.
     async fn ready_successor(&self, willing: NodeId) -> anyhow::Result<NodeId> {
-        let view = self.election.view_with_addresses();
-        if let Ok(best) = self.choose(&view, None)
-            && let Some(member) = view.voters.get(&best)
-            && (self.peers.overview(&member.url).await).is_ok_and(|it| it.is_willing())
+        if let Some((best, _)) = self.fittest().await
             && self.until_close_behind(best).await.is_ok()
         {
             return Ok(best);
@@ -166,7 +163,9 @@ impl Handoff {
             let Some((id, overview)) = answer else {
                 continue;
             };
-            let is_willing = overview.is_willing();
+            // A program that fails here may recover. One of an outdated release never serves.
+            let is_barred = cause == Some(Cause::Program) && overview.fitness == Fitness::Barred;
+            let is_willing = overview.is_willing() && !is_barred;
             search.hear(id, overview.illness.map(|i| i.cause), is_willing);
             if let Some(to) = search.successor() {
                 return Ok(to);

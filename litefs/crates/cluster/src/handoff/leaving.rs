@@ -129,14 +129,19 @@ impl Handoff {
         let asked = connected.map(async |replica| {
             let (id, member) = (replica.node_id, view.voters.get(&replica.node_id)?);
             let overview = self.peers.overview(&member.url).await.ok()?;
-            overview.is_willing().then(|| Voter {
+            let voter = Voter {
                 id,
                 preference: view.state.preference(member),
                 to_majority: self.cluster.round_trip_to_majority(id),
-            })
+            };
+            overview
+                .is_willing()
+                .then(|| (self.rank(overview.fitness), voter))
         });
-        let staying = join_all(asked).await.into_iter().flatten();
-        placement::best(staying).map(|voter| voter.id)
+        let staying = Vec::from_iter(join_all(asked).await.into_iter().flatten());
+        let top = staying.iter().map(|it| it.0).max()?;
+        let fittest = staying.into_iter().filter(|it| it.0 == top);
+        placement::best(fittest.map(|it| it.1)).map(|voter| voter.id)
     }
 }
 

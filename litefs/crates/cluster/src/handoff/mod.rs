@@ -5,6 +5,7 @@
 //!                                              └─ not in time ─▶ programs write here again
 //! ```
 
+mod fittest;
 pub(crate) mod give_away;
 pub(crate) mod holds;
 pub(crate) mod leaving;
@@ -92,6 +93,10 @@ impl Handoff {
             // Lost counts only delay a move of the home.
             let _ = tokio::time::timeout(HANDOFF_PATIENCE, self.voters.home.save()).await;
         }
+        let to = match (to, self.ports.ledger.release()) {
+            (None, Some(_)) => self.fittest().await.map(|it| it.0),
+            _ => to,
+        };
         let _seated = self.seat_standby(to).await?;
         let view = self.cluster.view();
         let epoch = node.role.epoch.load(Ordering::Acquire);

@@ -121,8 +121,13 @@ async fn carry_out(handoff: &Arc<Handoff>, to: Move) -> anyhow::Result<bool> {
     let ours = &handoff.voters.identity.deployment;
     let theirs = overview.process.as_ref().map(|it| &it.deployment);
     let is_alike = theirs.is_some_and(|it| it.release == ours.release && it.home == ours.home);
-    if !overview.candidate || matches!(to, Move::Home(_)) && !is_alike {
+    if !overview.candidate {
         return Ok(false);
+    }
+    if handoff.rank(overview.fitness) < handoff.ports.ledger.fitness()
+        || matches!(to, Move::Home(_)) && !is_alike
+    {
+        return Ok(true); // the move is planned again
     }
     if let Some(illness) = overview.illness {
         anyhow::bail!("it is ill: {illness}");
@@ -130,6 +135,7 @@ async fn carry_out(handoff: &Arc<Handoff>, to: Move) -> anyhow::Result<bool> {
     anyhow::ensure!(!overview.is_draining, "it drains");
     // Programs cannot write while a handoff waits for a voter that is far behind.
     handoff.until_close_behind(to.voter()).await?;
+    let _rest = handoff.roles.programs.finish_jobs().await;
     handoff.roles.stops_lending.store(true, Ordering::Release);
     let moved = move_unless_lent(handoff, to, &member.hostname).await;
     (handoff.roles.stops_lending).store(false, Ordering::Release);

@@ -19,6 +19,7 @@ use ltx::Pos;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
+use crate::ledger::Ledger;
 use litefs_api::illness::{IllnessApi, Report};
 use litefs_base::files::with_suffix;
 use litefs_base::illness::Condition;
@@ -45,6 +46,7 @@ pub struct Ports {
     pub lag: Arc<Lag>,
     pub data_dir: DataDir,
     pub last_run: LastRun,
+    pub ledger: Arc<Ledger>,
     /// A leaf lock.
     opening: Mutex<Option<last_sign::Opening>>,
     condition: Arc<Condition>,
@@ -87,6 +89,7 @@ impl Ports {
         let is_primary = node.is_primary();
         Ok(Arc::new(Ports {
             dialer,
+            ledger: Arc::new(Ledger::open(&node, &store, &data_dir)),
             epochs: Arc::new(Epochs::read(store.clone(), data_dir.clone())),
             node,
             store,

@@ -294,6 +294,10 @@ impl Sink for StoreSink {
         self.node.role.has_new_damage.swap(false, Ordering::AcqRel)
     }
 
+    fn notice(&self, text: &str) {
+        self.ports.ledger.hear(text);
+    }
+
     fn asked_for_pages(&self) {
         let repairs = &self.node.hooks.repairs;
         repairs.is_asked.store(true, Ordering::Release);
@@ -498,6 +502,7 @@ impl Sink for StoreSink {
         }
         self.ports.lag.heard(primary_ms, caught_up);
         if caught_up {
+            self.ports.ledger.caught_up(primary_ms);
             self.end_gates(|_| true);
             // The primary may later create a database with the name of one that only this node has.
             if !self.has_own.load(Ordering::Acquire)

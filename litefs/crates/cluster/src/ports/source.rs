@@ -61,49 +61,7 @@ impl StoreSource {
         (end.0 > 0).then(|| db.history().epoch_table(end, next))
     }
 
-    /// Makes this node refuse streams to these nodes.
-    pub(crate) fn set_expelled(&self, nodes: BTreeSet<u64>) {
-        *self.expelled.lock() = nodes;
-    }
-}
-
-impl Source for StoreSource {
-    fn cluster_id(&self) -> String {
-        self.ports.cluster_id().unwrap_or_default()
-    }
-
-    fn node_id(&self) -> u64 {
-        self.node.node_id
-    }
-
-    fn epoch(&self) -> Option<u64> {
-        self.ports.primary_epoch()
-    }
-
-    fn may_resume(&self, epoch: u64) -> bool {
-        self.ports.newest_epoch() == epoch
-    }
-
-    fn is_expelled(&self, node_id: u64) -> bool {
-        self.expelled.lock().contains(&node_id)
-    }
-
-    fn databases(&self) -> Vec<(DbName, Pos)> {
-        let all = self.store.all();
-        let all = all.iter().map(|db| (db.name().clone(), db.logged_pos()));
-        all.filter(|(_, pos)| pos.txid.0 > 0).collect()
-    }
-
-    fn changes(&self) -> Changes {
-        self.node.hub.subscribe()
-    }
-
-    fn read_after(
-        &self,
-        name: &DbName,
-        after: Pos,
-        max_bytes: usize,
-    ) -> Result<Fetch, SourceError> {
+    fn read_log(&self, name: &DbName, after: Pos, max_bytes: usize) -> Result<Fetch, SourceError> {
         let Some(db) = self.store.get(name.as_str()) else {
             return Ok(match self.store.ended(name) {
                 Some(ended) if ended.pos == after => Fetch::UpToDate,
@@ -163,6 +121,82 @@ impl Source for StoreSource {
         }
     }
 
+    /// Returns the position after which a deploy keeps commits from the replicas, if there are any.
+    fn withheld_after(&self, name: &DbName) -> Option<Pos> {
+        // The winner of an election needs all that this node has reported.
+        let withheld = self
+            .ports
+            .ledger
+            .withheld()
+            .filter(|_| self.may_resume(self.node.role.epoch.load(Ordering::Acquire)))?;
+        let end = withheld.end_of(name);
+        let is_past = match self.store.get(name.as_str()) {
+            Some(db) => db.log().end_pos().txid.max(db.logged_pos().txid) > end.txid,
+            None => end != Pos::ZERO && self.ports.logged_pos(name) != end,
+        };
+        is_past.then_some(end)
+    }
+
+    /// Makes this node refuse streams to these nodes.
+    pub(crate) fn set_expelled(&self, nodes: BTreeSet<u64>) {
+        *self.expelled.lock() = nodes;
+    }
+}
+
+impl Source for StoreSource {
+    fn cluster_id(&self) -> String {
+        self.ports.cluster_id().unwrap_or_default()
+    }
+
+    fn node_id(&self) -> u64 {
+        self.node.node_id
+    }
+
+    fn epoch(&self) -> Option<u64> {
+        self.ports.primary_epoch()
+    }
+
+    fn may_resume(&self, epoch: u64) -> bool {
+        self.ports.newest_epoch() == epoch
+    }
+
+    fn is_expelled(&self, node_id: u64) -> bool {
+        self.expelled.lock().contains(&node_id)
+    }
+
+    fn databases(&self) -> Vec<(DbName, Pos)> {
+        let all = self.store.all();
+        let all = all.iter().map(|db| (db.name().clone(), db.logged_pos()));
+        all.filter(|(_, pos)| pos.txid.0 > 0).collect()
+    }
+
+    fn changes(&self) -> Changes {
+        self.node.hub.subscribe()
+    }
+
+    fn read_after(
+        &self,
+        name: &DbName,
+        after: Pos,
+        max_bytes: usize,
+    ) -> Result<Fetch, SourceError> {
+        let fetch = self.read_log(name, after, max_bytes)?;
+        match (self.withheld_after(name), fetch) {
+            (None, fetch) => Ok(fetch),
+            (Some(Pos::ZERO), _) if after == Pos::ZERO => Ok(Fetch::Unknown),
+            (Some(end), _) if after == end => Ok(Fetch::UpToDate),
+            (Some(end), Fetch::Records(mut records)) if records[0].meta.max_txid <= end.txid => {
+                records.retain(|it| it.meta.max_txid <= end.txid);
+                Ok(Fetch::Records(records))
+            }
+            _ => Err(SourceError::Withheld(name.clone())),
+        }
+    }
+
+    fn notice(&self, sent_no: u64) -> Option<(u64, String)> {
+        self.ports.ledger.notice(sent_no)
+    }
+
     fn pack(&self, name: &DbName, record: &LtxRange, packing: Packing) -> Bytes {
         self.node.packed.shortest(name, record, packing)
     }
@@ -191,6 +225,9 @@ impl Source for StoreSource {
         let reader =
             OutgoingSnapshot::open(db.clone(), have, request.resume_at, request.replica_at)
                 .map_err(|e| source_error(name, e))?;
+        if self.withheld_after(name).is_some() {
+            return Err(SourceError::Withheld(name.clone()));
+        }
         Ok(Box::new(Reader {
             name: name.clone(),
             node: self.node.clone(),
@@ -257,7 +294,8 @@ impl Source for StoreSource {
     }
 
     fn files_needed(&self) -> Option<litefs_replication::FilesNeeded> {
-        let (last_name, end) = self.store.files_needed()?;
+        let needed = self.store.files_needed();
+        let (last_name, end) = self.ports.ledger.withheld().map_or(needed, |it| it.files)?;
         Some(litefs_replication::FilesNeeded { last_name, end })
     }
 

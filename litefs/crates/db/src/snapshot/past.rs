@@ -20,8 +20,8 @@ const READ_LEN: usize = 1 << 20;
 /// The record of a state, and the record after it if there is one.
 type Found = (RecordMeta, Option<RecordMeta>);
 
-/// Fills the empty file `out` with the last state that `admits`. Returns `None` if the log does not
-/// reach that state.
+/// Fills `out`, which is empty or has an earlier copy, with the last state that `admits`. Returns
+/// `None` if the log does not reach that state.
 ///
 /// # Errors
 /// The disk fails.
@@ -37,10 +37,8 @@ pub fn copy_state(
     };
     // This fails on file systems such as ext4 (ioctl_ficlone(2)). All pages are written then.
     let main = File::open(&db.paths.main).map_err(failed())?;
-    let cloned = rustix::fs::ioctl_ficlone(out, main)
-        .ok()
-        .and_then(|()| out.metadata().ok());
-    let count = cloned.map_or(0, |file| file.len() / u64::from(size.get()));
+    let _ = rustix::fs::ioctl_ficlone(out, main);
+    let count = out.metadata().map_err(failed())?.len() / u64::from(size.get());
     let have = PageChecksums::scan(out, size, count.try_into().unwrap_or(0), 1).map_err(failed())?;
     let mut snapshot = OutgoingSnapshot::open(db.clone(), have.to_raw(), None, Pos::ZERO)?;
     let size = snapshot.page_size();

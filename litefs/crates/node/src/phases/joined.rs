@@ -103,6 +103,7 @@ impl Joined {
             opened.last_run,
         )?;
         crate::incidents::observe_start(&ports);
+        crate::programs::announce(config, &ports.ledger);
         let (events, _) = broadcast::channel(1024);
         let replicas = Replicas::new(node.history.clone());
         let diverged = Arc::<DivergedIndex>::default();
@@ -126,7 +127,7 @@ impl Joined {
         let roles = Roles::new(
             ports.clone(),
             mounted.watcher.clone(),
-            PrimaryPrograms::new(&config.exec),
+            PrimaryPrograms::new(config),
             Holders::new(opened.survivors.clone(), data_dir.clone()),
         );
         let elected = match config.lease.role.is_elected() {

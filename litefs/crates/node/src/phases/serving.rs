@@ -9,6 +9,7 @@ use super::Joined;
 use crate::api::Api;
 use crate::backups::{Backups, Seat};
 use crate::checkup::Checker;
+use crate::deploys::Site;
 use crate::drain::Drain;
 use crate::feed::Feeds;
 use crate::incidents::Recorder;
@@ -17,6 +18,7 @@ use crate::{diverged, output_watch, proxied, status, verify};
 use litefs_api::Server;
 use litefs_api::cluster::Member;
 use litefs_api::table::{Handlers, Reports, table};
+use litefs_base::timeouts::LAST_UPLOAD;
 use litefs_cluster::fetch::FetchSource;
 use litefs_cluster::gating::marks::Marks;
 use litefs_cluster::ports::Ports;
@@ -39,6 +41,7 @@ pub(crate) struct Listeners {
 
 pub(crate) struct Serving {
     pub(crate) front: Arc<litefs_proxy::Front>,
+    pub(crate) deploys: Arc<Site>,
     sender: Arc<Sender>,
     stop_http: oneshot::Sender<()>,
     http: tokio::task::JoinHandle<()>,
@@ -96,6 +99,41 @@ fn desk(
     Arc::new(desk.following(joined.target.subscribe(), joined.files(), joined.home()))
 }
 
+fn api(config: &Resolved, joined: &Joined, backups: &Arc<Backups>) -> Arc<Api> {
+    let ports = &joined.roles.ports;
+    Arc::new(Api {
+        backups: backups.clone(),
+        ports: ports.clone(),
+        hostname: ports.node.hostname.clone(),
+        is_candidate: config.is_candidate(),
+        mount: config.fuse.dir.clone(),
+        replicas: joined.replicas.clone(),
+        events: joined.events.clone(),
+        elected: joined.elected.clone(),
+        leased_epoch: joined.leased_epoch.clone(),
+        target: joined.target.subscribe(),
+    })
+}
+
+fn deploys(
+    config: &Resolved,
+    joined: &Joined,
+    api: &Arc<Api>,
+    front: &Arc<litefs_proxy::Front>,
+) -> Arc<Site> {
+    let is_primary_only = config.proxy.iter().any(|it| it.is_primary_only);
+    Arc::new(Site {
+        api: api.clone(),
+        roles: joined.roles.clone(),
+        front: front.clone(),
+        traced: (!joined.locks.are_served()).then(|| joined.refusals.clone()),
+        is_watchful: config.write_forwarding.is_on() && !is_primary_only,
+        started_ms: litefs_base::clock::wall_ms(),
+        claim: <_>::default(),
+        ordered: <_>::default(),
+    })
+}
+
 impl Serving {
     pub(crate) fn start(config: &Resolved, joined: &Joined, listeners: Listeners) -> Serving {
         let (elected, replicas, target) = (&joined.elected, &joined.replicas, &joined.target);
@@ -104,18 +142,7 @@ impl Serving {
         let sender = Sender::new(joined.source.clone(), replicas.clone(), send_config(ports));
         let for_winner = elected.as_ref().map(|_| sender_for_winner(joined));
         let backups = Backups::new(ports.clone());
-        let api = Arc::new(Api {
-            backups: backups.clone(),
-            ports: ports.clone(),
-            hostname: node.hostname.clone(),
-            is_candidate: config.is_candidate(),
-            mount: config.fuse.dir.clone(),
-            replicas: replicas.clone(),
-            events: joined.events.clone(),
-            elected: elected.clone(),
-            leased_epoch: joined.leased_epoch.clone(),
-            target: target.subscribe(),
-        });
+        let api = api(config, joined, &backups);
         let memory = node.memory;
         let allowance = Arc::new(Allowance::new(memory.for_clients(), memory.for_output()));
         let front = front(config, joined, allowance.clone());
@@ -145,8 +172,10 @@ impl Serving {
         let feeds = Feeds::new(store.clone(), node.memory.for_feeds());
         let advising = desk.clone().advise_on_durability(config);
         let reading = desk.clone().keep_reading();
+        let deploys = deploys(config, joined, &api, &front);
         let handlers = Handlers {
             server: server.clone(),
+            deploys: deploys.clone(),
             drain: Drain::new(ports, &desk, &front, &joined.borrower),
             reports: Reports {
                 incidents: recorder.clone(),
@@ -185,6 +214,7 @@ impl Serving {
         tasks.spawn(reading);
         tasks.spawn(recorder.clone().watch_pages(front.clone()));
         Serving {
+            deploys,
             front,
             sender,
             stop_http,
@@ -193,6 +223,27 @@ impl Serving {
             recorder,
             feeds,
             tasks,
+        }
+    }
+
+    /// Hands the role over before the program is asked to end, which may take long. The program must
+    /// be able to write as a replica, or have said by the section `deploy` that it need not.
+    pub(crate) async fn hand_over_first(&self, config: &Resolved, joined: &Joined) {
+        let may_leave = config.write_forwarding.is_on() || config.lease.election.deploy.is_some();
+        if let Some(elected) = &joined.elected
+            && may_leave
+            && joined.roles.ports.node.is_primary()
+            && config.proxy.iter().any(|it| !it.is_primary_only)
+        {
+            if let Ok(writer) = self.backups.writer() {
+                // The next primary uploads the rest, or logs why it cannot.
+                let until = std::time::Instant::now() + LAST_UPLOAD;
+                let upload = tokio::task::spawn_blocking(move || writer.upload(None, until));
+                let _ = tokio::time::timeout(LAST_UPLOAD, upload).await;
+            }
+            if elected.handoff.before_stop().await {
+                tokio::time::sleep(LINGER).await;
+            }
         }
     }
 

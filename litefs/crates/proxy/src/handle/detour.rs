@@ -12,7 +12,7 @@ use crate::answer::{Answer, body_lost};
 use crate::headers::{COMMITTED, PAGES};
 use crate::inbound::{Detour, Inbound};
 use crate::learning::{Outcome, Run, outcome_of};
-use crate::port::Primary;
+use crate::port::{Primary, Service};
 use crate::rules::{self, After, Answered, Class, Why};
 use crate::sessions;
 use crate::token::Token;
@@ -79,7 +79,13 @@ impl Proxy {
             if answer.is_some() {
                 return answer;
             }
-            if !is_recent || Instant::now() >= deadline {
+            let is_over = match self.node.service() {
+                Service::All => !is_recent || Instant::now() >= deadline,
+                // A short migration is waited for. In a long one, reads go on here.
+                Service::Reads if !inbound.routed.is_writer => self.node.deploy_age() >= TAKEOVER,
+                _ => return Some(self.answer_from_current(inbound).await),
+            };
+            if is_over {
                 break;
             }
             let _ = tokio::time::timeout(RETRY, changed).await;
@@ -136,6 +142,10 @@ impl Proxy {
         answered.has_committed = self.has_committed_since(run.start.count).await;
         let after =
             Some(rules::after(&answered, &self.config)).filter(|it| *it != After::Deliver)?;
+        if status.is_server_error() && self.node.service() != Service::All {
+            // It may have to write, or a migration has arrived meanwhile.
+            return Some(Box::pin(self.forward(inbound)).await);
+        }
         let had = self.here(&Token::default(), self.newest().names);
         let second = tokio::time::timeout(SECOND_ANSWER, self.detour(inbound));
         let mut second = second.await.ok()??;

@@ -1,16 +1,18 @@
-//! Has the primary answer reads while this node cannot: it is starting, far behind or ill, or its
-//! program crashes.
+//! Has the primary answer reads while this node cannot: it is starting, far behind or ill, its
+//! program crashes, or its release is not the current one.
 
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
+use hyper::{Method, StatusCode, header};
 use tokio::net::TcpStream;
 
-use super::{Proxy, RETRY, Sightings};
+use super::{Current, Proxy, RETRY, Sightings};
 use crate::answer::{Answer, body_lost, still_starting};
-use crate::health::Check;
+use crate::health::{Check, State};
 use crate::inbound::Inbound;
-use crate::port::Primary;
+use crate::port::{Primary, Service};
+use crate::{headers, spans, upgrade};
 use litefs_config::{Consistency, Redirect};
 
 /// The longest pause between two looks at a program that serves nothing.
@@ -19,6 +21,7 @@ const LONGEST_LOOK: Duration = Duration::from_secs(2);
 impl Proxy {
     pub(crate) fn sightings(&self) -> Sightings {
         let should_run = self.have_programs_started.load(Ordering::Acquire)
+            && self.node.service() == Service::All
             && (!self.config.is_primary_only || self.node.primary() == Primary::Here);
         let is_unheard = should_run && !self.has_program_answered.load(Ordering::Acquire);
         Sightings {
@@ -59,6 +62,55 @@ impl Proxy {
                 && self.node.cluster_id().is_some()
                 && !self.confirm.is_primary_silent(),
         }
+    }
+
+    /// Answers a platform's check of the program's own page. No other node does that.
+    pub(super) async fn answer_check(&self, inbound: &mut Inbound) -> Answer {
+        if self.check().state().await.0 == State::Ready
+            && self.may_read()
+            && let Ok(answer) = spans::ask_program(&self.program, inbound).await
+        {
+            self.health.note(answer.status());
+            return upgrade::pass(inbound, answer);
+        }
+        self.check().answer(None).await
+    }
+
+    /// Returns whether this node's program may answer reads (INV-DEPLOY-2).
+    pub(super) fn may_read(&self) -> bool {
+        matches!(self.node.service(), Service::All | Service::Reads)
+    }
+
+    /// Has the current release answer a read. A page of the former release may still ask for its
+    /// assets, which only this node's program has.
+    pub(super) async fn answer_from_current(&self, inbound: &mut Inbound) -> Answer {
+        inbound.set_may_write(
+            self.me.forwards_writes && inbound.routed.why.place() != super::Place::Local,
+        );
+        let answer = self.forward(inbound).await;
+        if answer.status() != StatusCode::NOT_FOUND
+            || inbound.method != Method::GET
+            || !inbound.body.is_empty()
+            || headers::names_in(&inbound.headers, &header::ACCEPT, "text/html")
+            || self.node.readiness() != crate::Readiness::Excused
+            || self.node.mark().is_some()
+            || !matches!(
+                self.make_current(inbound.started, &inbound.wish).await,
+                Current::Yes
+            )
+        {
+            return answer;
+        }
+        let own = spans::ask_program(&self.program, inbound).await.ok();
+        let own = own.filter(|it| {
+            let kind = it
+                .headers()
+                .get(header::CONTENT_TYPE)
+                .and_then(|it| it.to_str().ok());
+            it.status().is_success()
+                && !kind.is_some_and(|it| it.contains("html") || it.contains("json"))
+        });
+        own.map_or(answer, |own| upgrade::pass(inbound, own))
     }
 
     /// Has the primary answer until this node has databases for its program. Returns nothing from

@@ -61,6 +61,11 @@ impl Inbound {
                     is_caught_up,
                     nak_count,
                 } => self.heartbeat(now_ms, is_caught_up, nak_count),
+                Message::Notice(text) => {
+                    let sink = self.receiver.sink.clone();
+                    let taken = tokio::task::spawn_blocking(move || sink.notice(&text)).await;
+                    taken.map_err(|error| ReceiveError::Protocol(error.to_string()))?;
+                }
                 Message::Bye { why } => return Err(ReceiveError::Closed(why)),
                 Message::Epochs(table) if usize::from(stream) > self.streams.len() => {
                     epochs = Some(table);

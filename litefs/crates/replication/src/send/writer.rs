@@ -66,6 +66,8 @@ pub(super) struct Writer {
     permissions: Option<SentPermissions>,
     takes_packed: bool,
     takes_origins: bool,
+    /// The number of the last notice. `None` for a replica that does not know them.
+    notice_no: Option<u64>,
     /// The streams whose epochs are not sent yet. `None` for a replica that does not know them.
     owed_epochs: Option<HashSet<u16>>,
     gates: SentGates,
@@ -102,6 +104,7 @@ impl Writer {
             permissions: hello.takes.permissions.then(SentPermissions::default),
             takes_packed: hello.takes.packed,
             takes_origins: hello.takes.origins,
+            notice_no: hello.takes.offered.then_some(0),
             owed_epochs: hello.takes.epochs.then(HashSet::new),
             gates: SentGates::new(hello),
             needs: ordering::SentNeeds::new(hello, &greeting.filter, &greeting.positions),
@@ -245,11 +248,16 @@ impl Writer {
             (self.rounds.turn, self.lent) = (turn, Lent::Back(None));
             return Ok(false);
         }
-        let is_idle = turn.is_none();
+        let mut is_idle = turn.is_none();
         let mut found_nothing = false;
         if let Some(turn) = turn {
             self.rounds.has_sent |= matches!(turn, Turn::Send);
             found_nothing = self.run_turn(turn, now)?;
+        }
+        if let Some((no, text)) = self.notice_no.and_then(|no| self.sender.source.notice(no)) {
+            Message::Notice(text).encode(0, &mut self.wire);
+            // The next round takes the changes that came before it, and then owes a mark.
+            (self.notice_no, self.rounds.owes_mark, is_idle) = (Some(no), true, false);
         }
         let bulk = self.encode_frames();
         let is_caught_up = is_idle && self.session.is_caught_up();

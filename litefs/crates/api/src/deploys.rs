@@ -1,0 +1,134 @@
+//! The routes of deploys, and a node's report of its release.
+
+use std::sync::Arc;
+
+use axum::Json;
+use axum::extract::{Query, State};
+use serde::{Deserialize, Serialize};
+
+use super::cluster::Answering;
+use super::error::NodeError;
+use super::routes::{Content, Kind, Need, Route, Table};
+pub use litefs_decide::deploys::history::{Open, Outcome, Record, Releases, Standing};
+pub use litefs_decide::deploys::steps::{Fitness, Service};
+
+/// The path of [`Request`].
+pub const STEP_PATH: &str = "/v1/releases/step";
+
+/// What a node does with its release.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Stage {
+    /// It runs the current release.
+    Current,
+    /// It migrates, or boots the new release as its first node.
+    Deploying,
+    /// Its release has failed.
+    Failed,
+    /// Another release is current, so it forwards all requests.
+    Forwarding,
+    /// It is the primary, and serves with a former release because no node has the current one.
+    StandingIn,
+    /// It waits for a primary, or for another node's deploy.
+    #[default]
+    #[serde(other)]
+    Waiting,
+}
+
+/// Response of `GET /v1/releases`.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct Report {
+    /// This node's release. Nothing if it takes no part in deploys.
+    pub release: Option<String>,
+    /// What it does with that.
+    pub stage: Stage,
+    /// The cluster's releases, as far as it knows them.
+    pub releases: Releases,
+}
+
+/// A request of a deploying node to the primary.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Request {
+    /// The id of the caller's cluster.
+    pub cluster: Option<String>,
+    /// The caller's id, 16 hex digits.
+    pub node: String,
+    /// What it asks for.
+    pub wish: Wish,
+}
+
+/// What a deploying node asks for.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Wish {
+    /// To go first among the nodes of this release, for some seconds.
+    Claim(String),
+    /// That new writes wait for a moment, because its migration begins to read.
+    Pause,
+    /// That they go on.
+    Resume,
+    /// The primary's role. Says whether a migration follows.
+    Role(bool),
+    /// To note a failure.
+    Note(Record),
+    /// To note that the data is as it was before the deploy with this number.
+    Restored(u64),
+}
+
+/// The primary's reply.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct Reply {
+    /// The revision of its releases.
+    pub revision: u64,
+    /// After a pause: a digest of its positions.
+    pub digest: u32,
+}
+
+/// What the routes need of a node.
+pub trait DeploysApi: Send + Sync + 'static {
+    /// Describes the releases.
+    fn report(&self) -> Report;
+    /// Begins to make this node's release the current one.
+    ///
+    /// # Errors
+    /// This node cannot deploy.
+    fn order(&self) -> Result<Report, NodeError>;
+    /// Notes that the data is as it was before a deploy. Any node takes this.
+    fn restored(&self, no: u64) -> Answering<'_, Report>;
+    /// Answers a deploying node.
+    fn grant(&self, request: Request) -> Answering<'_, Reply>;
+}
+
+type Node = Arc<dyn DeploysApi>;
+
+#[derive(Deserialize)]
+struct Which {
+    no: u64,
+}
+
+/// Declares the routes.
+pub fn routes(node: Option<Node>) -> Table {
+    let routes = [
+        Route::get("/v1/releases", Need::Observer, Kind::Query)
+            .does("lists the deploys, and names this node's release")
+            .to(async |State(node): State<Node>| Json(node.report())),
+        Route::post("/v1/releases/deploy", Need::ADMIN, Kind::Change)
+            .does("begins to make this node's release the current one")
+            .to(async |State(node): State<Node>| node.order().map(Json)),
+        Route::post("/v1/releases/restored", Need::ADMIN, Kind::Change)
+            .does("notes that a restore has taken a deploy back")
+            .required("no", "the number of that deploy")
+            .to(async |State(node): State<Node>, Query(it): Query<Which>| {
+                node.restored(it.no).await.map(Json)
+            }),
+        Route::post(STEP_PATH, Need::Node, Kind::Loan)
+            .does("asks the primary for a step of the caller's deploy")
+            .takes(Content::Json)
+            .to(async |State(node): State<Node>, Json(it): Json<Request>| {
+                node.grant(it).await.map(Json)
+            }),
+    ];
+    Table::new(node, routes)
+}

@@ -1,0 +1,102 @@
+//! Gives the role to a node whose program serves. That counts before preference and distance.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::Context;
+use consensus::NodeId;
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
+use tokio::time::{Instant, timeout_at};
+
+use super::Handoff;
+use crate::election::LOOK;
+use litefs_api::cluster::show_id;
+use litefs_api::deploys::Fitness;
+use litefs_base::timeouts::LAST_HANDOFF;
+use litefs_decide::placement::{Voter, best};
+
+/// Once a member has answered, the others get this long, and a round trip.
+const STRAGGLERS: Duration = Duration::from_millis(250);
+
+impl Handoff {
+    /// Asks the members, and returns the best one that is willing and well.
+    pub async fn fittest(&self) -> Option<(NodeId, Fitness)> {
+        let view = self.election.view_with_addresses();
+        let others = (view.voters.iter().chain(&view.learners)).filter(|it| *it.0 != view.node_id);
+        let asked = others.map(|(id, member)| async {
+            let it = self.peers.overview(&member.url).await.ok()?;
+            let voter = Voter {
+                id: *id,
+                preference: view.state.preference(member),
+                to_majority: self.cluster.round_trip_to_majority(*id),
+            };
+            let rank = (
+                self.rank(it.fitness),
+                self.replicas.connected().contains(id),
+                view.voters.contains_key(id),
+            );
+            let is_able = it.node.id == show_id(*id) && it.is_willing() && it.illness.is_none();
+            is_able.then_some((rank, voter))
+        });
+        let (mut asked, mut able) = (FuturesUnordered::from_iter(asked), Vec::new());
+        let mut deadline = Instant::now() + LAST_HANDOFF;
+        while let Ok(Some(answer)) = timeout_at(deadline, asked.next()).await {
+            able.extend(answer);
+            if !able.is_empty() {
+                deadline = deadline.min(Instant::now() + STRAGGLERS + self.peers.slack() / 4);
+            }
+        }
+        let top = able.iter().map(|it| it.0).max()?;
+        let voter = best(able.into_iter().filter(|it| it.0 == top).map(|it| it.1))?;
+        Some((voter.id, top.0))
+    }
+
+    /// A node whose version does not tell has older code, if the cluster has a release.
+    pub(super) fn rank(&self, theirs: Fitness) -> Fitness {
+        let ledger = &self.ports.ledger;
+        match theirs {
+            Fitness::Untold if ledger.release().and(ledger.releases().current()).is_some() => {
+                Fitness::Former
+            }
+            Fitness::Untold => Fitness::Serving,
+            told => told,
+        }
+    }
+
+    /// Lets the workers finish their jobs while the site goes on, and then hands the role over.
+    ///
+    /// # Errors
+    /// The handoff failed, or a command holds the role.
+    pub async fn after_jobs(self: &Arc<Self>, to: NodeId) -> anyhow::Result<()> {
+        const HELD: &str = "a command or a deploy holds the role";
+        anyhow::ensure!(!self.holds.any(), HELD);
+        let _rest = self.roles.programs.finish_jobs().await;
+        self.hand_over_unless_held(Some(to))
+            .await?
+            .map(drop)
+            .context(HELD)
+    }
+
+    /// Keeps the role on this node, once it has it, until the result is dropped.
+    pub fn hold(&self) -> Box<dyn Send + Sync> {
+        Box::new(self.holds.take())
+    }
+
+    /// Hands the role over while this node's program still serves. Returns whether that has worked.
+    pub async fn before_stop(self: &Arc<Self>) -> bool {
+        let handing = async {
+            let deadline = Instant::now() + LAST_HANDOFF / 2;
+            let may_wait = || Instant::now() < deadline && !self.ports.ledger.own().is_booting;
+            loop {
+                match self.fittest().await {
+                    Some((_, Fitness::Booting)) if may_wait() => tokio::time::sleep(LOOK).await,
+                    None | Some((_, Fitness::Barred)) => return false,
+                    // `leave` tries again, and logs the error.
+                    Some((to, _)) => return self.hand_over(Some(to)).await.is_ok(),
+                }
+            }
+        };
+        tokio::time::timeout(LAST_HANDOFF, handing).await == Ok(true)
+    }
+}

@@ -1,0 +1,359 @@
+//! What this node knows of the releases, and what its programs may do because of that.
+//!
+//! The primary learns the releases from Raft. A replica learns them from its stream, before any
+//! commit that depends on them (INV-DEPLOY-2). `node::deploys` changes them.
+
+use std::collections::HashMap;
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, OnceLock};
+use std::time::{Duration, Instant};
+
+use consensus::View;
+use ltx::Pos;
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+use tokio::sync::watch;
+
+use litefs_api::deploys::{Fitness, Releases, Report, Service, Stage, Standing};
+use litefs_base::DbName;
+use litefs_db::NodeContext;
+use litefs_decide::deploys::steps::service;
+use litefs_store::Store;
+use litefs_store::data_dir::DataDir;
+
+const FILE: &str = "releases";
+
+/// The text of the stream's frame `Notice`.
+#[derive(Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Notice {
+    releases: Releases,
+    /// The stream has no commit of the open deploy.
+    is_withheld: bool,
+    /// The sender's clock.
+    at_ms: i64,
+}
+
+/// The positions at which a primary's streams end during its deploy.
+#[derive(Debug)]
+pub(crate) struct Withheld {
+    epoch: u64,
+    ends: HashMap<DbName, Pos>,
+    /// `Store::files_needed` of that moment.
+    pub(crate) files: Option<(Pos, Pos)>,
+}
+
+impl Withheld {
+    pub(crate) fn end_of(&self, db: &DbName) -> Pos {
+        self.ends.get(db).copied().unwrap_or(Pos::ZERO)
+    }
+}
+
+/// The state of this node's own release.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Own {
+    pub stage: Stage,
+    /// Why the node is not ready, if its release is the reason.
+    pub fault: Option<String>,
+    /// Its programs have the data to themselves.
+    pub is_alone: bool,
+    /// Its program has yet to answer.
+    pub is_booting: bool,
+    pub is_stopping: bool,
+}
+
+/// The contents of a [`Ledger`].
+#[derive(Debug)]
+pub struct Known {
+    releases: Arc<Releases>,
+    /// When they came.
+    heard_at: Instant,
+    standing: Standing,
+    own: Own,
+    /// The data may be half changed until this node has caught up with this time of the primary.
+    exposed_until_ms: Option<i64>,
+    withheld: Option<Arc<Withheld>>,
+    /// Counts the changes that replicas must hear of.
+    notice_no: u64,
+    /// The last epoch in which this node has led, and has taken the releases from Raft.
+    led_epoch: u64,
+}
+
+pub struct Ledger {
+    node: Arc<NodeContext>,
+    store: Arc<Store>,
+    data_dir: DataDir,
+    /// This node's release, if it takes part in deploys.
+    release: OnceLock<String>,
+    /// A leaf lock.
+    known: watch::Sender<Known>,
+    /// The revision on the disk. Order: before `known`.
+    saved: Mutex<u64>,
+}
+
+impl Ledger {
+    pub(crate) fn open(node: &Arc<NodeContext>, store: &Arc<Store>, data_dir: &DataDir) -> Ledger {
+        let releases: Releases = data_dir.deploy_note(FILE).unwrap_or_default();
+        Ledger {
+            node: node.clone(),
+            store: store.clone(),
+            data_dir: data_dir.clone(),
+            release: OnceLock::new(),
+            saved: Mutex::new(releases.revision),
+            known: watch::Sender::new(Known {
+                heard_at: Instant::now(),
+                standing: Standing::Unknown,
+                own: Own::default(),
+                exposed_until_ms: releases.open.as_ref().map(|_| i64::MAX),
+                withheld: None,
+                notice_no: releases.revision,
+                led_epoch: 0,
+                releases: Arc::new(releases),
+            }),
+        }
+    }
+
+    /// Makes this node take part in deploys. Call it before the node serves.
+    pub fn take_part(&self, release: &str) {
+        self.release.get_or_init(|| release.to_owned());
+        self.known
+            .send_modify(|it| it.standing = it.releases.standing(release));
+    }
+
+    pub fn release(&self) -> Option<&str> {
+        self.release.get().map(String::as_str)
+    }
+
+    pub fn releases(&self) -> Arc<Releases> {
+        self.known.borrow().releases.clone()
+    }
+
+    /// Returns a channel that announces each change.
+    pub fn changes(&self) -> watch::Receiver<Known> {
+        self.known.subscribe()
+    }
+
+    pub fn report(&self) -> Report {
+        let known = self.known.borrow();
+        Report {
+            release: self.release.get().cloned(),
+            stage: known.own.stage,
+            releases: (*known.releases).clone(),
+        }
+    }
+
+    pub fn own(&self) -> Own {
+        self.known.borrow().own.clone()
+    }
+
+    pub fn change_own(&self, change: impl FnOnce(&mut Own)) {
+        self.known.send_if_modified(|known| {
+            let before = known.own.clone();
+            change(&mut known.own);
+            known.own != before
+        });
+    }
+
+    /// Returns whether this node is the primary, and has Raft's releases.
+    pub fn leads(&self) -> bool {
+        self.node.is_known_as_primary() && self.known.borrow().led_epoch == self.epoch()
+    }
+
+    fn epoch(&self) -> u64 {
+        self.node.role.epoch.load(Ordering::Acquire)
+    }
+
+    /// Returns whether the data may be in the middle of a migration or an undo.
+    pub fn is_exposed(&self) -> bool {
+        self.is_exposed_by(&self.known.borrow())
+    }
+
+    fn is_exposed_by(&self, known: &Known) -> bool {
+        match self.node.is_primary() {
+            true => known.releases.open.is_some() || known.led_epoch != self.epoch(),
+            false => known.exposed_until_ms.is_some(),
+        }
+    }
+
+    /// Says which requests this node's program gets.
+    pub fn service(&self) -> Service {
+        if self.release().is_none() {
+            return Service::All;
+        }
+        let known = self.known.borrow();
+        let is_wanted = match (known.standing, known.own.stage) {
+            (Standing::Current, stage) => stage != Stage::Deploying,
+            (Standing::Former, Stage::StandingIn) => self.node.is_primary(),
+            _ => false,
+        };
+        service(
+            known.releases.open.is_some(),
+            is_wanted,
+            self.is_exposed_by(&known),
+        )
+    }
+
+    /// Returns how long ago the releases last changed.
+    pub fn age(&self) -> Duration {
+        self.known.borrow().heard_at.elapsed()
+    }
+
+    /// Returns whether programs here may borrow. Those of a former release may finish their work.
+    pub fn may_borrow(&self) -> bool {
+        let known = self.known.borrow();
+        self.release().is_none()
+            || matches!(known.standing, Standing::Current | Standing::Former)
+                && known.releases.open.is_none()
+                && known.own.stage != Stage::Deploying
+    }
+
+    /// Returns whether the entries with `if-primary` may run while this node is the primary.
+    pub(crate) fn allows_primary_programs(&self) -> bool {
+        // In this order: a release serves before it stops being alone.
+        let is_alone = self.known.borrow().own.is_alone;
+        is_alone || self.service() == Service::All
+    }
+
+    pub fn fitness(&self) -> Fitness {
+        let known = self.known.borrow();
+        match self.release().map_or(Standing::Current, |_| known.standing) {
+            _ if known.own.is_stopping => Fitness::Barred,
+            Standing::Current if known.own.is_booting => Fitness::Booting,
+            Standing::Current => Fitness::Serving,
+            Standing::Former => Fitness::Former,
+            Standing::Outdated | Standing::Unknown => Fitness::Barred,
+        }
+    }
+
+    fn take(&self, known: &mut Known, releases: Releases) -> bool {
+        let is_news = releases.revision >= known.releases.revision && releases != *known.releases;
+        if is_news {
+            known.standing = releases.standing(self.release().unwrap_or_default());
+            (known.releases, known.heard_at) = (Arc::new(releases), Instant::now());
+            known.notice_no += 1;
+        }
+        is_news
+    }
+
+    /// Blocks.
+    fn save(&self) {
+        let mut saved = self.saved.lock();
+        let releases = self.releases();
+        if *saved != releases.revision {
+            match self.data_dir.set_deploy_note(FILE, &*releases) {
+                Ok(()) => *saved = releases.revision,
+                Err(error) => {
+                    tracing::error!(error = format!("{error:#}"), "cannot store the releases")
+                }
+            }
+        }
+    }
+
+    /// Takes the releases from Raft, if this node leads.
+    pub fn learn(self: &Arc<Self>, view: &View) {
+        if !view.is_leader {
+            return;
+        }
+        let value = view.state.releases.as_ref().map(|it| &it.1);
+        let releases = value.and_then(|it| Releases::deserialize(it).ok());
+        let is_news = self.known.send_if_modified(|known| {
+            let is_news = releases.is_some_and(|it| self.take(known, it));
+            // The takeover may fetch a migration.
+            known.exposed_until_ms = known.releases.open.as_ref().map(|_| i64::MAX);
+            std::mem::replace(&mut known.led_epoch, view.epoch) != view.epoch || is_news
+        });
+        if is_news && value.is_some() {
+            // Any name wakes the streams.
+            for db in self.store.some_matching(1, |db| db.pos() != Pos::ZERO) {
+                self.node.hub.publish(db.name());
+            }
+            let this = self.clone();
+            tokio::task::spawn_blocking(move || this.save());
+        }
+    }
+
+    /// Returns the notice for a stream, unless it has the number `sent_no`.
+    pub(crate) fn notice(&self, sent_no: u64) -> Option<(u64, String)> {
+        let known = Some(self.known.borrow()).filter(|it| it.notice_no != sent_no)?;
+        let notice = Notice {
+            releases: (*known.releases).clone(),
+            is_withheld: known
+                .withheld
+                .as_ref()
+                .is_some_and(|it| it.epoch == self.epoch()),
+            at_ms: litefs_base::clock::wall_ms(),
+        };
+        Some((known.notice_no, serde_json::to_string(&notice).ok()?))
+    }
+
+    /// Takes the primary's notice. Blocks.
+    pub(crate) fn hear(&self, text: &str) {
+        let Ok(notice) = serde_json::from_str::<Notice>(text) else {
+            return tracing::error!("cannot read the primary's releases: upgrade this node");
+        };
+        self.known.send_modify(|known| {
+            let last_no = |known: &Known| {
+                known
+                    .releases
+                    .records
+                    .iter()
+                    .rfind(|it| it.has_migrated)
+                    .map(|it| it.no)
+            };
+            let before = last_no(known);
+            self.take(known, notice.releases);
+            if known.releases.open.is_some() && !notice.is_withheld {
+                known.exposed_until_ms = Some(i64::MAX);
+            } else if known.exposed_until_ms.is_some() || last_no(known) != before {
+                known.exposed_until_ms = Some(notice.at_ms);
+            }
+        });
+        self.save();
+    }
+
+    /// Learns that this node has all that the primary had at a time.
+    pub(crate) fn caught_up(&self, primary_ms: i64) {
+        let end = |known: &mut Known| {
+            known
+                .exposed_until_ms
+                .take_if(|ms| *ms <= primary_ms)
+                .is_some()
+        };
+        self.known.send_if_modified(end);
+    }
+
+    /// Returns where the streams end, if they do. Ask after reading what is to be sent.
+    pub(crate) fn withheld(&self) -> Option<Arc<Withheld>> {
+        let withheld = self.known.borrow().withheld.clone();
+        withheld.filter(|it| it.epoch == self.epoch())
+    }
+
+    /// Keeps all further commits of this epoch from the replicas.
+    pub fn withhold(&self) {
+        let all = self.store.all();
+        let withheld = Withheld {
+            epoch: self.epoch(),
+            ends: all
+                .iter()
+                .map(|db| (db.name().clone(), db.logged_pos()))
+                .collect(),
+            files: self.store.files_needed(),
+        };
+        self.known
+            .send_modify(|it| it.withheld = Some(Arc::new(withheld)));
+    }
+
+    /// Lets the replicas have all commits again.
+    pub fn share(&self) {
+        let end = |known: &mut Known| {
+            known
+                .withheld
+                .take()
+                .inspect(|_| known.notice_no += 1)
+                .is_some()
+        };
+        if self.known.send_if_modified(end) {
+            (self.store.all().iter()).for_each(|db| self.node.hub.publish(db.name()));
+        }
+    }
+}

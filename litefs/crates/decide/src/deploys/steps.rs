@@ -1,0 +1,327 @@
+//! The next step of a node in a deploy. [`next`] is pure, and a node asks it after each step.
+//!
+//! ```text
+//! claim ─▶ start guarded ─┬─ answers ─▶ role ───────────────────────────▶ current
+//!                         ├─ fails ─────────────────────────────────────▶ failed
+//!                         └─ wants to write ─▶ role ─▶ copy ─▶ open ─┬─ answers ─▶ share ─▶ current
+//!                                                                    └─ fails ─▶ undo ─▶ failed
+//! ```
+
+use serde::{Deserialize, Serialize};
+
+use super::history::{Baseline, Open, Outcome, Record, Releases, Standing};
+use super::plan::{Arrival, Plan};
+
+const INTERRUPTED: &str = "its node stopped or lost the primary's role";
+
+/// The rights with which a node's programs run.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Mode {
+    /// They may read. Their first write waits, and the current release goes on meanwhile.
+    Guarded,
+    /// They have the data to themselves, in this open deploy.
+    Alone(u64),
+    /// As on any node.
+    Plain,
+}
+
+/// How far the programs of a deploy have come.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub enum Progress {
+    /// The migration runs, or the server boots.
+    #[default]
+    Starting,
+    /// A guarded program has tried to write.
+    WantsToWrite,
+    /// The server has answered below 500.
+    Answers,
+    /// They have failed, for this reason.
+    Failed(String),
+}
+
+/// The programs of a node, from their start until a [`Step::Stop`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Run {
+    /// Their rights.
+    pub mode: Mode,
+    /// The plan under which they started.
+    pub plan: Plan,
+    /// How far they are.
+    pub progress: Progress,
+    /// All entries before the last one have succeeded.
+    pub is_set_up: bool,
+}
+
+/// The last result of a step that holds only while the node stays the primary without a break.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub enum Done {
+    /// There is none.
+    #[default]
+    Nothing,
+    /// [`Step::Prepare`] has copied the data for the deploy with this number, at this time.
+    Prepared(u64, Baseline, i64),
+    /// [`Step::Share`] has ended. Says whether the release has changed data.
+    Shared(bool),
+    /// [`Step::Inspect`] has ended. Says whether the data may have commits of the open deploy.
+    Inspected(bool),
+    /// [`Step::Undo`] has ended, or has refused for this reason.
+    Undone(Result<(), String>),
+}
+
+/// What a node knows.
+#[derive(Debug, Clone)]
+pub struct Facts<'a> {
+    /// The newest releases that it has heard of. On the primary these are Raft's.
+    pub releases: &'a Releases,
+    /// Its own release.
+    pub arrival: &'a Arrival,
+    /// The result of [`Arrival::plan`].
+    pub plan: Plan,
+    /// Its host name.
+    pub node: &'a str,
+    /// Its clock, in milliseconds since 1970.
+    pub now_ms: i64,
+    /// Its programs, if they are started.
+    pub run: Option<&'a Run>,
+    /// It is reset when the node's turn as the primary ends, and when a deploy ends.
+    pub done: &'a Done,
+    /// The number of the deploy whose copies are on its volume.
+    pub copies: Option<u64>,
+    /// The other facts.
+    pub is: Flags,
+}
+
+/// The facts of a node that are true or false.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Flags {
+    /// It is the primary, and has Raft's state of its epoch.
+    pub primary: bool,
+    /// Its data may be in the middle of a migration or an undo.
+    pub exposed: bool,
+    /// It is a candidate that has caught up once, and does not stop.
+    pub able: bool,
+    /// The primary has let it go first among the nodes of its release.
+    pub first: bool,
+    /// It notices each attempt of a program to write, and its program can run on a replica.
+    pub watchful: bool,
+    /// It is the primary, and has found no node of the current release.
+    pub stand_in: bool,
+    /// An operator has run `litefs deploy` on it.
+    pub ordered: bool,
+}
+
+/// What a node does next. Any step may fail, and is then asked for again.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Step {
+    /// Nothing, until a fact changes.
+    Wait,
+    /// Ask the primary to go first.
+    Claim,
+    /// Start the programs. The migration is among them under [`Plan::Deploy`].
+    Start(Mode),
+    /// Give running programs other rights. If guarded ones may have read older data, they restart.
+    Allow(Mode),
+    /// End all programs, and wait for that.
+    Stop,
+    /// Ask the primary for its role.
+    TakeRole,
+    /// End all loans, copy the databases durably, and keep further commits from the replicas.
+    Prepare(u64),
+    /// Send all commits to the replicas, and wait until a majority has them.
+    Share,
+    /// Look for commits of the open deploy. If there are none, wait until a majority has accepted
+    /// this epoch, so that no takeover can bring them back.
+    Inspect,
+    /// Write the copies back unless another primary has committed since, and share the result.
+    Undo,
+    /// Put this revision into Raft.
+    Propose(Releases),
+    /// Have the primary note a failure that has changed nothing.
+    Report(Record),
+}
+
+/// Returns the next step.
+#[must_use]
+pub fn next(facts: &Facts<'_>) -> Step {
+    let Facts { plan, is, run, .. } = *facts;
+    if let Some(open) = &facts.releases.open {
+        return facts.in_open_deploy(open);
+    }
+    let standing = facts.releases.standing(&facts.arrival.release);
+    match (plan, run) {
+        (_, None) if is.exposed => Step::Wait,
+        (Plan::Join, None) => Step::Start(Mode::Plain),
+        (Plan::Forward, None) if is.stand_in && standing == Standing::Former => {
+            Step::Start(Mode::Plain)
+        }
+        (Plan::Forward | Plan::Refuse, None) => Step::Wait,
+        // A program may write by itself, and only a replica can refuse that.
+        (Plan::Forward, Some(_)) if is.primary && standing != Standing::Former => Step::Stop,
+        (Plan::Join | Plan::Forward, Some(run)) if run.mode == Mode::Plain => Step::Wait,
+        (Plan::Join, Some(run)) if run.progress == Progress::Answers => Step::Allow(Mode::Plain),
+        (_, Some(run)) if run.plan == plan && run.mode == Mode::Guarded => facts.while_guarded(run),
+        (_, Some(_)) => Step::Stop,
+        (_, None) if !is.able => Step::Wait,
+        (Plan::Retry, None) if is.watchful => Step::Start(Mode::Guarded),
+        (Plan::Retry, None) => Step::Wait,
+        (_, None) if !is.first => Step::Claim,
+        (_, None) if is.watchful && !is.primary => Step::Start(Mode::Guarded),
+        (_, None) => facts.open(),
+    }
+}
+
+impl Facts<'_> {
+    fn while_guarded(&self, run: &Run) -> Step {
+        match &run.progress {
+            _ if !self.is.able => Step::Wait,
+            Progress::Answers if !self.is.primary => Step::TakeRole,
+            Progress::Answers => self.end(self.record(Outcome::Served, "")),
+            _ if self.plan == Plan::Retry => Step::Wait,
+            Progress::Failed(why) => Step::Report(self.record(Outcome::Failed, why)),
+            Progress::Starting if !self.is.primary => Step::Wait,
+            Progress::Starting | Progress::WantsToWrite => self.open(),
+        }
+    }
+
+    /// Works towards an open deploy.
+    fn open(&self) -> Step {
+        let no = self.releases.revision + 1;
+        match *self.done {
+            _ if !self.is.primary => Step::TakeRole,
+            Done::Prepared(of, baseline, began_ms) if of == no => {
+                let record = Record {
+                    no,
+                    began_ms,
+                    ended_ms: 0,
+                    ..self.record(Outcome::Unfinished, "")
+                };
+                Step::Propose(self.releases.with_open(Open { record, baseline }))
+            }
+            _ => Step::Prepare(no),
+        }
+    }
+
+    fn in_open_deploy(&self, open: &Open) -> Step {
+        let (no, is) = (open.record.no, self.is);
+        let is_undecided = open.record.outcome == Outcome::Unfinished;
+        let is_unbroken = match *self.done {
+            Done::Prepared(of, baseline, _) => of == no && baseline == open.baseline,
+            Done::Shared(_) => true,
+            _ => false,
+        };
+        if is_unbroken && is_undecided && is.able {
+            return self.while_alone(open);
+        }
+        let has_copies = self.copies == Some(no);
+        let mut record = open.record.clone();
+        if is_undecided {
+            (record.outcome, record.why) = (Outcome::Interrupted, INTERRUPTED.to_owned());
+        }
+        match self.done {
+            _ if self.run.is_some_and(|it| it.mode != Mode::Plain) => Step::Stop,
+            _ if !is.primary && (has_copies || is.ordered) => Step::TakeRole,
+            _ if !is.primary => Step::Wait,
+            Done::Nothing | Done::Prepared(..) | Done::Shared(_) => Step::Inspect,
+            Done::Inspected(false) => self.end(record),
+            _ if self.run.is_some() => Step::Stop,
+            _ if !has_copies && is.ordered => self.end(open.given_up(self.now_ms)),
+            _ if !has_copies => Step::Wait,
+            // INV-DEPLOY-4: a proposal to accept the release may still be on its way.
+            _ if is_undecided => Step::Propose(self.releases.with_open(Open { record, ..*open })),
+            Done::Inspected(true) => Step::Undo,
+            Done::Undone(result) => {
+                record.has_migrated = true;
+                if let Err(obstacle) = result {
+                    record.outcome = Outcome::Unfinished;
+                    record.why = format!("{}; it is not undone, because {obstacle}", record.why);
+                }
+                self.end(record)
+            }
+        }
+    }
+
+    fn while_alone(&self, open: &Open) -> Step {
+        let mode = Mode::Alone(open.record.no);
+        let Some(run) = self.run else {
+            return Step::Start(mode);
+        };
+        let mut record = open.record.clone();
+        record.is_set_up = run.is_set_up;
+        match (&run.progress, self.done) {
+            _ if run.mode != mode => Step::Allow(mode),
+            (Progress::Starting | Progress::WantsToWrite, _) => Step::Wait,
+            (Progress::Answers, Done::Shared(has_migrated)) => {
+                (record.outcome, record.has_migrated) = (Outcome::Served, *has_migrated);
+                self.end(record)
+            }
+            (Progress::Answers, _) => Step::Share,
+            (Progress::Failed(why), _) => {
+                (record.outcome, record.why) = (Outcome::Failed, why.clone());
+                Step::Propose(self.releases.with_open(Open { record, ..*open }))
+            }
+        }
+    }
+
+    fn record(&self, outcome: Outcome, why: &str) -> Record {
+        Record {
+            release: self.arrival.release.clone(),
+            node: self.node.to_owned(),
+            arrived_ms: self.arrival.since.ms,
+            began_ms: self.now_ms,
+            ended_ms: self.now_ms,
+            outcome,
+            is_rollback: self.plan == Plan::RollBack,
+            is_set_up: self.run.is_some_and(|it| it.is_set_up),
+            why: why.to_owned(),
+            ..Record::default()
+        }
+    }
+
+    fn end(&self, record: Record) -> Step {
+        let ended_ms = self.now_ms;
+        Step::Propose(self.releases.with_ended(Record { ended_ms, ..record }))
+    }
+}
+
+/// Which requests a node's own program gets (INV-DEPLOY-2).
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum Service {
+    /// All that the routing gives it.
+    #[default]
+    All,
+    /// Reads, on the data from before the open deploy. Other requests wait.
+    Reads,
+    /// None. The primary gets them.
+    Forwards,
+    /// None. They wait for the end of the open deploy.
+    Waits,
+}
+
+/// Says which requests a node's program gets. `is_wanted` says that its release is current or stands
+/// in. `is_exposed` says that the node's data may be in the middle of a migration or an undo.
+#[must_use]
+pub fn service(is_open: bool, is_wanted: bool, is_exposed: bool) -> Service {
+    match (is_open, is_wanted && !is_exposed) {
+        (false, true) => Service::All,
+        (true, true) => Service::Reads,
+        (false, false) => Service::Forwards,
+        (true, false) => Service::Waits,
+    }
+}
+
+/// How well a node would serve as the primary. The role goes to a higher one.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Fitness {
+    /// Its release must not serve.
+    Barred,
+    /// Its release may stand in for the current one.
+    Former,
+    /// Its program has not answered yet.
+    Booting,
+    /// Its version does not tell.
+    #[default]
+    Untold,
+    /// Its program serves, or starts with the role.
+    Serving,
+}

@@ -1,0 +1,265 @@
+//! The parts of a node that a deploy uses, its requests to the primary, and the primary's replies.
+
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, ensure};
+use consensus::Command;
+use parking_lot::Mutex;
+use tokio::sync::watch;
+use tokio::time::{sleep, timeout};
+
+use super::data;
+use crate::api::Api;
+use litefs_api::NodeError;
+use litefs_api::cluster::{Answering, parse_id, show_id};
+use litefs_api::deploys::{DeploysApi, Releases, Reply, Report, Request, Service, Stage, Wish};
+use litefs_base::timeouts::{EXEC_GRACE, HANDOFF_RESPONSE};
+use litefs_cluster::ledger::Ledger;
+use litefs_cluster::roles::Roles;
+use litefs_cluster::tasks::Elected;
+use litefs_write_forwarding::Refusals;
+
+/// How long a migration that has only read keeps writes waiting.
+pub(super) const PAUSE: Duration = Duration::from_secs(1);
+/// A claim ends after so long without a renewal.
+pub(super) const CLAIM: Duration = Duration::from_secs(5);
+/// How long Raft, or a primary that has nothing to wait for, may take.
+const REPLY: Duration = Duration::from_secs(5);
+
+pub(crate) struct Site {
+    pub(crate) api: Arc<Api>,
+    pub(crate) roles: Arc<Roles>,
+    pub(crate) front: Arc<litefs_proxy::Front>,
+    /// Tells of refused writes, if the kernel has the locks.
+    pub(crate) traced: Option<Arc<Refusals>>,
+    /// See `Flags::watchful`.
+    pub(crate) is_watchful: bool,
+    /// When this node started, in milliseconds since 1970.
+    pub(crate) started_ms: i64,
+    /// On the primary: the last claim's release, node and time. A leaf lock.
+    pub(crate) claim: Mutex<Option<(String, u64, Instant)>>,
+    /// The revision at which an operator ran `litefs deploy`.
+    pub(crate) ordered: watch::Sender<Option<u64>>,
+}
+
+/// Returns the pause between two looks at a program that has booted for so long.
+pub(super) fn boot_pause(age: Duration) -> Duration {
+    (age / 50).clamp(Duration::from_millis(25), Duration::from_secs(2))
+}
+
+impl Site {
+    pub(super) fn ledger(&self) -> &Arc<Ledger> {
+        &self.api.ports.ledger
+    }
+
+    pub(super) fn elected(&self) -> anyhow::Result<&Elected> {
+        self.api
+            .elected
+            .as_deref()
+            .context("this cluster has a fixed primary")
+    }
+
+    /// Notes when the program has answered after each start.
+    pub(super) async fn watch_boots(&self) -> Infallible {
+        let (ledger, mut changes) = (self.ledger(), self.ledger().changes());
+        loop {
+            let began = Instant::now();
+            while self.api.elected.is_some()
+                && ledger.own().is_booting
+                && ledger.service() == Service::All
+            {
+                match timeout(EXEC_GRACE, self.front.probe()).await {
+                    Ok(Some(..500)) => ledger.change_own(|own| own.is_booting = false),
+                    Ok(Some(_)) => sleep(PAUSE).await,
+                    _ => sleep(boot_pause(began.elapsed())).await,
+                }
+            }
+            // The ledger owns the sender.
+            let _ = changes.changed().await;
+        }
+    }
+
+    /// Begins no further deploy, and waits until an open one of this primary is undone.
+    pub(crate) async fn before_stop(&self) {
+        let (ledger, mut changes) = (self.ledger(), self.ledger().changes());
+        ledger.change_own(|own| own.is_stopping = true);
+        let is_open = || {
+            ledger.leads()
+                && ledger.releases().open.is_some()
+                && ledger.own().stage == Stage::Deploying
+        };
+        // Otherwise its next start does that.
+        let _ = timeout(EXEC_GRACE, async {
+            while is_open() && changes.changed().await.is_ok() {}
+        })
+        .await;
+    }
+
+    /// Puts the next revision into Raft, and waits until the ledger has it.
+    pub(super) async fn propose(&self, next: Releases) -> anyhow::Result<()> {
+        let command = Command::SetReleases(next.revision, serde_json::to_value(&next)?);
+        timeout(REPLY, self.elected()?.election.cluster.propose(command)).await??;
+        self.until_revision(next.revision).await?;
+        ensure!(
+            *self.ledger().releases() == next,
+            "the releases have changed meanwhile"
+        );
+        Ok(())
+    }
+
+    async fn until_revision(&self, revision: u64) -> anyhow::Result<()> {
+        let mut changes = self.ledger().changes();
+        while self.ledger().releases().revision < revision {
+            timeout(REPLY, changes.changed())
+                .await
+                .context("wait for the primary's releases")??;
+        }
+        Ok(())
+    }
+
+    /// Asks the primary, which may be this node. Returns once this node has its releases.
+    pub(super) async fn ask(&self, wish: Wish) -> anyhow::Result<Reply> {
+        let (ports, peers) = (&self.api.ports, &self.elected()?.election.peers);
+        let me = ports.node.node_id;
+        if ports.node.is_primary() {
+            return self.reply(me, wish).await;
+        }
+        let url = self
+            .api
+            .target
+            .borrow()
+            .clone()
+            .context("no primary is known")?;
+        let patience = match wish {
+            Wish::Role(_) => HANDOFF_RESPONSE,
+            _ => REPLY,
+        };
+        let (cluster, node) = (ports.cluster_id(), show_id(me));
+        let request = Request {
+            cluster,
+            node,
+            wish,
+        };
+        let reply = match peers.deploy_step(&url, &request, patience).await {
+            // Version 0.4.0 knows no deploys. This node needs its role even to note a failure.
+            Err(error) if error.to_string().contains(" answered 404") => match request.wish {
+                Wish::Claim(_) => Reply::default(),
+                Wish::Role(_) | Wish::Note(_) => peers
+                    .handoff(&url, me, HANDOFF_RESPONSE)
+                    .await
+                    .map(|_| Reply::default())?,
+                _ => return Err(error),
+            },
+            reply => reply?,
+        };
+        self.until_revision(reply.revision).await?;
+        Ok(reply)
+    }
+
+    async fn reply(&self, node: u64, wish: Wish) -> anyhow::Result<Reply> {
+        let (programs, releases) = (&self.roles.programs, self.ledger().releases());
+        ensure!(self.ledger().leads(), "this node is not the primary");
+        let mut digest = 0;
+        match wish {
+            Wish::Claim(release) => {
+                let mut claim = self.claim.lock();
+                let is_taken = claim.as_ref().is_some_and(|(of, by, at)| {
+                    *of == release && *by != node && at.elapsed() < CLAIM
+                });
+                ensure!(!is_taken, "another node deploys this release");
+                *claim = Some((release, node, Instant::now()));
+            }
+            Wish::Pause => {
+                programs.pause(PAUSE);
+                // If a request commits later, the migration starts again.
+                let _ = timeout(PAUSE / 4, programs.until_idle()).await;
+                let store = self.api.ports.store.clone();
+                tokio::task::spawn_blocking(move || data::capture(&store)).await??;
+                digest = data::digest(&data::positions(&self.api.ports.store));
+            }
+            Wish::Resume => programs.pause(Duration::ZERO),
+            Wish::Role(will_migrate) => self.hand_over(node, will_migrate).await?,
+            Wish::Note(record) => {
+                ensure!(releases.open.is_none(), "another deploy is under way");
+                self.propose(releases.with_ended(record)).await?;
+            }
+            Wish::Restored(no) => {
+                ensure!(
+                    self.ledger().own().stage != Stage::Deploying,
+                    "the primary is deploying a release"
+                );
+                self.propose(releases.with_restored(no, litefs_base::clock::wall_ms()))
+                    .await?;
+            }
+        }
+        let revision = self.ledger().releases().revision;
+        Ok(Reply { revision, digest })
+    }
+
+    async fn hand_over(&self, to: u64, will_migrate: bool) -> anyhow::Result<()> {
+        let (programs, elected) = (self.roles.programs.clone(), self.elected()?);
+        // The workers must not stop for a node that cannot have the role yet.
+        ensure!(
+            elected.election.cluster.view().is_member(to),
+            "the node is no member yet"
+        );
+        let handoff = elected.handoff.clone();
+        // A job may take longer than the caller waits.
+        let handing = tokio::spawn(async move {
+            if will_migrate {
+                if programs.is_paused() {
+                    programs.pause(2 * PAUSE);
+                }
+                programs.outlast_writes().await;
+            }
+            let handed = handoff.after_jobs(to).await;
+            programs.pause(Duration::ZERO);
+            handed
+        });
+        handing.await?
+    }
+}
+
+fn refusal(error: anyhow::Error) -> NodeError {
+    NodeError::conflict(format!("{error:#}"), "see `litefs status`, and try again")
+}
+
+impl DeploysApi for Site {
+    fn report(&self) -> Report {
+        self.ledger().report()
+    }
+
+    fn order(&self) -> Result<Report, NodeError> {
+        let report = self.report();
+        if report.release.is_none() || !self.api.is_candidate {
+            return Err(NodeError::conflict(
+                "this node has no release, or is no candidate",
+                "run this on a candidate whose litefs.yml has the section `deploy`",
+            ));
+        }
+        self.ordered.send_replace(Some(report.releases.revision));
+        Ok(report)
+    }
+
+    fn restored(&self, no: u64) -> Answering<'_, Report> {
+        Box::pin(async move {
+            self.ask(Wish::Restored(no)).await.map_err(refusal)?;
+            Ok(self.report())
+        })
+    }
+
+    fn grant(&self, request: Request) -> Answering<'_, Reply> {
+        Box::pin(async move {
+            if request.cluster != self.api.ports.cluster_id() {
+                return Err(refusal(anyhow::anyhow!(
+                    "this node belongs to another cluster"
+                )));
+            }
+            self.reply(parse_id(&request.node)?, request.wish)
+                .await
+                .map_err(refusal)
+        })
+    }
+}

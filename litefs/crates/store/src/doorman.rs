@@ -1,0 +1,30 @@
+//! The trait through which the mount reports the programs of a release that has not served yet.
+
+/// What a program is about to do.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Wish {
+    /// It locks a database, and so begins to read.
+    Read,
+    /// It takes the write lock of a WAL. This request can wait through a change of the role.
+    Lock,
+    /// It changes a database in another way.
+    Write,
+    /// It changes a replicated file.
+    File,
+}
+
+/// Watches the programs of a deploy.
+pub trait Doorman: Send + Sync {
+    /// Returns whether a database is no part of the application.
+    fn ignores(&self, database: &std::path::Path) -> bool;
+    /// Returns whether [`admit`](Doorman::admit) has anything to do. It is quick.
+    fn minds(&self, wish: Wish) -> bool;
+    /// Returns whether the program may go on. It may block for seconds.
+    fn admit(&self, wish: Wish) -> bool;
+}
+
+impl std::fmt::Debug for dyn Doorman {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("Doorman")
+    }
+}
