@@ -3,20 +3,25 @@ name: @name@
 
 x-environment: &environment@environment@
 
+# One service builds the image for all, because each build is a release of its own.
+x-build: &build
+  context: .
+  dockerfile: @dockerfile@
+@args@
 x-node: &node
-  build:
-    context: .
-    dockerfile: @dockerfile@
-@inherited@  devices: ["/dev/fuse"]
+  image: @image@
+  pull_policy: never
+  env_file: @env_file@
+  devices: ["/dev/fuse"]
   cap_add: [SYS_ADMIN, LINUX_IMMUTABLE, SYS_PTRACE]
   security_opt: ["apparmor=unconfined"] # the default profile forbids mounts
   secrets: [litefs]
   restart: unless-stopped
-  stop_grace_period: 60s # time for the primary to hand its role over
-  healthcheck: # succeeds once the node has caught up
-    test: ["CMD", "litefs", "run", "--wait", "3s", "--", "litefs", "version"]
+  stop_grace_period: @grace@s # time for the primary to hand its role over, and for jobs to end
+  healthcheck:
+    test: @test@
     interval: 5s
-    start_period: 60s
+    start_period: @patience@ # time for a migration
 
 services:
 @services@

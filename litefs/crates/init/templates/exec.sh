@@ -1,24 +1,8 @@
 #!/bin/sh
 # Written by `litefs init`. litefs.yml starts the program through this script.
-#   exec.sh CMD...            runs CMD as the program's user; litefs itself needs root
-#   exec.sh --migrate CMD...  does the same, on the primary if CMD has to write
+# It runs its arguments as the program's user, because litefs itself needs root.
 set -eu
-user=@user@
-mount=@mount@
-
-if [ "$1" = --migrate ]; then
-  shift
-  # A migration with nothing to do succeeds on a replica, and the role stays where it is. That try
-  # must not write: another node may be migrating too.
-  if [ -e "$mount/.primary" ]; then
-    : >"$mount/.no-write-forwarding"
-    sh "$0" "$@" && is_done=yes || is_done=
-    rm -f "$mount/.no-write-forwarding"
-    [ -z "$is_done" ] || exit 0
-    echo "litefs: the migration has to write, so it runs again with this node as the primary" >&2
-  fi
-  exec litefs run --promote --wait 10m -- sh "$0" "$@"
-fi
+user=@user@@migrate@
 [ -n "$user" ] || exec "$@"
 
 uid=${user%%:*} gid=0 home=/ groups=--clear-groups

@@ -14,7 +14,7 @@ put() {
 # link TARGET PATH: makes the program's path lead into the mount. It never replaces a database.
 link() {
   if [ -e "$2" ] && [ ! -L "$2" ]; then
-    echo "$2 exists: move it away, run this again, and bring it in with litefs import" >&2
+    echo "$2 exists: move it away, run this again, and bring it in with litefs import and litefs deploy" >&2
     exit 1
   fi
   mkdir -p "$(dirname "$2")"
@@ -50,6 +50,12 @@ put 644 "$unit" "$drop_in"
 [ -z "$root" ] || exit 0
 systemctl daemon-reload
 systemctl enable litefs
+if systemctl is-active --quiet litefs; then
+  systemctl restart litefs
+  # The next machine may follow only if this succeeds.
+  @health@
+  exit
+fi
 # A new node is ready only once its peers run.
 systemctl restart --no-block litefs
 echo "litefs is starting: see litefs status, and journalctl -u litefs"

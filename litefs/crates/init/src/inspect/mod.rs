@@ -1,6 +1,7 @@
 //! Finds out what the project runs. A fact comes from a flag, or from the first file that has it.
 
 mod database;
+pub(crate) mod deploy;
 pub(crate) mod durability;
 mod forwarding;
 mod framework;
@@ -33,6 +34,8 @@ pub(crate) struct App {
     pub(crate) regions: Vec<String>,
     /// Nothing if the project's own litefs.yml starts the program.
     pub(crate) program: Option<Program>,
+    /// Nothing without `program`.
+    pub(crate) deploy: Option<deploy::Deploy>,
     pub(crate) ports: Ports,
     pub(crate) databases: Databases,
     pub(crate) file_dirs: Vec<uploads::Dir>,
@@ -60,6 +63,13 @@ pub(crate) fn app(inputs: &Inputs<'_>, reasons: &mut Reasons) -> Option<App> {
     };
     let ports = ports::find(inputs, &framework, program.as_ref(), reasons);
     let databases = database::find(inputs, &framework, program.as_ref(), reasons);
+    let imports = reasons
+        .first_deploy
+        .iter()
+        .any(|it| it.contains("litefs import"));
+    if imports && program.as_ref().is_some_and(|it| it.migration.is_some()) {
+        reasons.warn_of_first_deploy("after an import, run `litefs deploy` to migrate that data.");
+    }
     let file_dirs = uploads::find(inputs, &framework, reasons);
     let placement = placement::find(inputs, &framework, program.as_ref(), reasons);
     let durability = durability::choose(inputs, &regions, reasons);
@@ -82,10 +92,13 @@ pub(crate) fn app(inputs: &Inputs<'_>, reasons: &mut Reasons) -> Option<App> {
             reasons,
         ));
     }
+    let deploy = (program.as_ref().zip(ports))
+        .map(|(program, ports)| deploy::find(inputs, &framework, program, ports.program, reasons));
     let app = App {
         name,
         regions,
         program,
+        deploy,
         ports: ports?,
         databases,
         file_dirs,

@@ -94,6 +94,14 @@ impl Service {
         }
     }
 
+    /// Returns the command of `healthcheck`, as one line.
+    pub(crate) fn health_check(&self) -> Option<String> {
+        match &self.keys["healthcheck"]["test"] {
+            Value::Sequence(list) => Some(Vec::from_iter(list.iter().filter_map(text)).join(" ")),
+            line => text(line),
+        }
+    }
+
     /// Returns the words of `command` or `entrypoint`.
     pub(crate) fn words(&self, key: &str) -> Option<Vec<String>> {
         match &self.keys[key] {

@@ -26,6 +26,8 @@ pub(crate) struct Stage {
     pub(crate) volumes: Vec<String>,
     pub(crate) entrypoint: Start,
     pub(crate) cmd: Start,
+    /// The arguments of `HEALTHCHECK`.
+    pub(crate) health_check: String,
     args: Vec<(String, String)>,
     shell: Vec<String>,
     has_own_cmd: bool,
@@ -162,6 +164,7 @@ impl Stage {
             ("VOLUME", _) => self
                 .volumes
                 .extend(serde_json::from_str(rest).unwrap_or(words)),
+            ("HEALTHCHECK", _) => self.health_check = words::expand(rest, &known),
             ("RUN", _) => self.has_run_shell |= !rest.starts_with('['),
             ("SHELL", _) => self.shell = serde_json::from_str(rest).unwrap_or_default(),
             ("CMD", _) => (self.cmd, self.has_own_cmd) = (self.start(rest), true),

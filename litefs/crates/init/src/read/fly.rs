@@ -67,22 +67,31 @@ impl FlyToml {
         port.parse().ok().filter(|_| !self.checks_litefs())
     }
 
-    /// Returns `kill_timeout` if it is at least a minute. A text is one of Go's durations.
-    pub(crate) fn long_kill_timeout(&self) -> Option<&Value> {
+    /// Returns `kill_timeout` as it is written, and in seconds.
+    pub(crate) fn kill_timeout(&self) -> Option<(&Value, u64)> {
         let older = || self.item(&["experimental", "kill_timeout"]);
         let item = self.item(&["kill_timeout"]).or_else(older)?;
-        let (text, mut seconds) = (text(item)?.replace("ms", "u"), 0.0);
-        for part in text.split_inclusive(char::is_alphabetic) {
-            let number = part.trim_end_matches(char::is_alphabetic);
-            seconds += number.parse::<f64>().ok()?
-                * match &part[number.len()..] {
-                    "h" => 3600.0,
-                    "m" => 60.0,
-                    "s" | "" => 1.0,
-                    _ => 0.001,
-                };
-        }
-        item.as_value().filter(|_| seconds >= 60.0)
+        item.as_value().zip(super::words::seconds(&text(item)?))
+    }
+
+    /// Returns the path and the headers of the first HTTP check of the program at `port`.
+    pub(crate) fn own_check(&self, port: u16) -> Option<(String, Vec<(String, String)>)> {
+        let of_service =
+            ["checks", "http_checks"].map(|key| tables(self.service().and_then(|it| it.get(key))));
+        let named = tables(self.0.get("checks")).into_iter().flatten();
+        let named = named.flat_map(|(_, check)| tables(Some(&check)));
+        let named = named.filter(|it| it.get("port").and_then(text) == Some(port.to_string()));
+        of_service
+            .into_iter()
+            .flatten()
+            .chain(named)
+            .find_map(|check| {
+                let path = text(check.get("path")?).filter(|it| !it.starts_with(HEALTH_PATH))?;
+                let headers = tables(check.get("headers")).into_iter().flatten();
+                let headers =
+                    headers.filter_map(|(name, value)| Some((name.to_string(), text(&value)?)));
+                Some((path, headers.collect()))
+            })
     }
 
     pub(crate) fn checks_litefs(&self) -> bool {

@@ -10,7 +10,7 @@ pub(crate) mod words;
 
 use crate::Error;
 use crate::args::Target;
-use crate::memory::{Memory, NO_DIGEST};
+use crate::memory::{Memory, NO_DIGEST, digest};
 use crate::plan::{Fact, Reasons};
 use crate::project::{Project, Source, inside};
 use compose::Service;
@@ -94,6 +94,14 @@ impl<'a> Inputs<'a> {
 
     pub(crate) fn flag(&self, flag: &str) -> Option<Fact> {
         self.memory.flag(flag)
+    }
+
+    /// Returns the text of a generated file that the user has edited. This run keeps that file.
+    pub(crate) fn edited(&self, path: &str) -> Option<String> {
+        let written = self.memory.digests.get(path)?;
+        self.project
+            .text(path)
+            .filter(|text| digest(text.as_bytes()) != *written)
     }
 
     /// Returns each variable once. The platform's file wins over the Dockerfile.

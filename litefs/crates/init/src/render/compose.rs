@@ -2,13 +2,13 @@
 
 use yaml_serde::Value;
 
-use super::{Context, Deployment, SECRET};
+use super::{Context, Deployment, ROLLOUT_PATIENCE, SECRET};
 use crate::changes::Output;
+use crate::inspect::deploy::{COMPOSE_FILE as PATH, grace_of_service};
 use crate::plan::{Commands, Reasons};
 use crate::quote::{self, yaml, yaml_unexpanded};
 use crate::read::compose::scalar;
 
-const PATH: &str = "compose.litefs.yml";
 const FIRST_HOST_PORT: usize = 8080;
 
 pub(super) fn deployment(cx: &Context<'_>, reasons: &mut Reasons) -> Deployment {
@@ -29,13 +29,24 @@ pub(super) fn deployment(cx: &Context<'_>, reasons: &mut Reasons) -> Deployment 
             ),
         ];
         services += &quote::fill(include_str!("../../templates/compose-node.yml"), &values);
+        if host_port == FIRST_HOST_PORT {
+            services += "    build: *build\n";
+        }
         volumes += &format!("  {}: {{}}\n", yaml(node));
     }
+    let (args, env_file) = inherited(cx);
+    let test = format!("CMD {}", cx.health_command("1s"));
+    let test = Vec::from_iter(test.split(' ').map(yaml)).join(", ");
     let values = [
         ("name", &*yaml(&format!("{}-litefs", app.name))),
         ("dockerfile", &yaml_unexpanded(cx.dockerfile_path())),
         ("environment", &environment(cx)),
-        ("inherited", &inherited(cx)),
+        ("image", &yaml(&format!("localhost/{}-litefs", app.name))),
+        ("args", &args),
+        ("env_file", &env_file),
+        ("grace", &grace_of_service(cx.inputs).to_string()),
+        ("test", &format!("[{test}]")),
+        ("patience", ROLLOUT_PATIENCE),
         ("services", &services),
         ("volumes", &volumes),
         ("secret", SECRET),
@@ -56,14 +67,28 @@ pub(super) fn deployment(cx: &Context<'_>, reasons: &mut Reasons) -> Deployment 
     }
     let last_port = FIRST_HOST_PORT + app.regions.len().saturating_sub(1);
     let reason = format!("a service for each node, on ports {FIRST_HOST_PORT} to {last_port}");
-    let compose = format!("docker compose -f {PATH}");
-    let first = quote::shell(app.regions.first().map_or("", String::as_str));
-    let commands = Commands {
-        deploy: format!("{compose} up --build --wait"),
+    (vec![Output::text(PATH, text, &reason)], commands(cx))
+}
+
+fn commands(cx: &Context<'_>) -> Commands {
+    let (compose, nodes) = (format!("docker compose -f {PATH}"), &cx.app.regions);
+    let first = quote::shell(nodes.first().map_or("", String::as_str));
+    let (nodes, health) = (
+        quote::shell_line(nodes),
+        cx.health_command(ROLLOUT_PATIENCE),
+    );
+    Commands {
+        // A plain `up` replaces all containers at once. The nodes of a new cluster start together.
+        deploy: format!(
+            "{compose} build && {compose} up -d --no-recreate && (for node in {nodes}; do \
+             {compose} up -d $node && {compose} exec -T $node {health} || exit; done)"
+        ),
         doctor: format!("{compose} exec {first} litefs doctor"),
-        add_region: format!("{} && {compose} up --wait", cx.init_with_region()),
-    };
-    (vec![Output::text(PATH, text, &reason)], commands)
+        add_region: format!(
+            "{} && {compose} up --wait --no-recreate",
+            cx.init_with_region()
+        ),
+    }
 }
 
 /// Returns the entries of `environment`. Those of the project's service keep their `${NAME}`.
@@ -82,8 +107,8 @@ fn environment(cx: &Context<'_>) -> String {
     }
 }
 
-/// Returns the lines for the build arguments and the files of variables.
-fn inherited(cx: &Context<'_>) -> String {
+/// Returns the line for the build arguments, and the files of variables.
+fn inherited(cx: &Context<'_>) -> (String, String) {
     let keys = cx
         .inputs
         .service
@@ -91,11 +116,14 @@ fn inherited(cx: &Context<'_>) -> String {
         .map_or(&Value::Null, |it| &it.keys);
     let args = match &keys["build"]["args"] {
         Value::Null => String::new(),
-        args => format!("    args: {}\n", flow(args)),
+        args => format!("  args: {}\n", flow(args)),
     };
     match &keys["env_file"] {
-        Value::Null => args + "  env_file: [{path: .env.production, required: false}]\n",
-        files => args + &format!("  env_file: {}\n", flow(files)),
+        Value::Null => (
+            args,
+            "[{path: .env.production, required: false}]".to_owned(),
+        ),
+        files => (args, flow(files)),
     }
 }
 

@@ -58,6 +58,7 @@ fn new(cx: &Context<'_>) -> String {
         more += &format!("write-forwarding: {kind} # the program may write on any node\n");
     }
     more += &files(cx);
+    more += &deploy(cx);
     // In a container, an entry point may change the user where init cannot see it.
     let has_user = app.program.as_ref().is_some_and(|it| it.user.is_some());
     let allows_other = has_user || cx.inputs.target.has_image();
@@ -77,6 +78,24 @@ fn new(cx: &Context<'_>) -> String {
             ("more", &more),
             ("exec", &exec(cx)),
         ],
+    )
+}
+
+fn deploy(cx: &Context<'_>) -> String {
+    let Some(deploy) = &cx.app.deploy else {
+        return String::new();
+    };
+    let sources = match (deploy.has_sources, cx.inputs.target.has_image()) {
+        (false, _) => "",
+        (true, false) => "  sources: [\".\"] # a change of this code is a new release\n",
+        (true, true) => "  sources: [\".\"] # names the release if the image has no stamp\n",
+    };
+    format!(
+        "deploy: # a release migrates once, and is undone if it fails before it has served\n  \
+         check: {} # must respond below 500\n  \
+         stop-timeout: {}s # the platform's time from SIGTERM to SIGKILL\n{sources}",
+        text(&deploy.check),
+        deploy.stop_seconds
     )
 }
 
@@ -214,19 +233,15 @@ fn exec(cx: &Context<'_>) -> String {
         let line = text(&format!("{prefix}{}", quote::shell_line(words)));
         format!("  - cmd: {line}\n{condition}")
     };
-    let (as_user, migrating) = (
-        format!("sh {INSTALLED_SCRIPT} "),
-        format!("sh {INSTALLED_SCRIPT} --migrate "),
-    );
+    let as_user = format!("sh {INSTALLED_SCRIPT} ");
     let start = if program.user.is_some() { &as_user } else { "" };
-    let (migrate, if_migrating, if_starting) = match cx.app.placement.is_primary_only {
-        true => (start, "    if-primary: true\n", "    if-primary: true\n"),
-        false if cx.inputs.has_shell() => (&*migrating, "    if-candidate: true\n", ""),
-        false => ("litefs run --promote -- ", "    if-candidate: true\n", ""),
+    let (if_migrating, if_starting) = match cx.app.placement.is_primary_only {
+        true => ("    if-primary: true\n", "    if-primary: true\n"),
+        false => ("    if-candidate: true\n", ""),
     };
     let migration = program.migration.as_ref();
     let migration = migration.map_or(String::new(), |it| {
-        entry(migrate, it, if_migrating) + "    name: migrate\n"
+        entry(start, it, if_migrating) + "    name: migrate\n    migrate: true\n"
     });
     let workers = String::from_iter(program.workers.iter().map(|worker| {
         let name = text(&worker.name);

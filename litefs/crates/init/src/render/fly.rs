@@ -3,8 +3,9 @@
 use toml_edit::{ArrayOfTables, DocumentMut, Item, Table, TableLike, Value};
 
 use super::config::MOVE_FROM_LITEFS;
-use super::{Context, Deployment, SECRET, image};
+use super::{Context, Deployment, ROLLOUT_PATIENCE, SECRET, image};
 use crate::changes::{Output, Share};
+use crate::inspect::deploy::STOP_SECONDS;
 use crate::plan::{Commands, Reasons};
 use crate::read::fly::{FlyToml, HEALTH_PATH, list, tables};
 use crate::{Error, quote};
@@ -40,8 +41,12 @@ fn edit(cx: &Context<'_>, old: &FlyToml, new: &mut DocumentMut) -> Option<()> {
         set(top, "primary_region", region.as_str());
     }
     set(top, "kill_signal", "SIGTERM");
-    let timeout = old.long_kill_timeout().cloned();
-    set(top, "kill_timeout", timeout.unwrap_or(60.into()));
+    let timeout = old.kill_timeout().filter(|it| it.1 >= STOP_SECONDS);
+    set(
+        top,
+        "kill_timeout",
+        timeout.map_or(STOP_SECONDS.cast_signed().into(), |it| it.0.clone()),
+    );
     if cx.dockerfile_path() != "Dockerfile" || old.item(&["build", "dockerfile"]).is_some() {
         set(table(top, "build")?, "dockerfile", cx.dockerfile_path());
     }
@@ -64,6 +69,10 @@ fn edit(cx: &Context<'_>, old: &FlyToml, new: &mut DocumentMut) -> Option<()> {
     let deploy = table(top, "deploy")?;
     set(deploy, "strategy", "rolling");
     set(deploy, "max_unavailable", 1);
+    if !old.checks_litefs() && !deploy.contains_key("wait_timeout") {
+        // flyctl waits this long for a Machine's checks (`WaitTimeout` in internal/appconfig).
+        set(deploy, "wait_timeout", ROLLOUT_PATIENCE);
+    }
     if app.program.is_some() {
         deploy.remove("release_command");
     }

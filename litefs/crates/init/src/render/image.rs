@@ -44,6 +44,19 @@ pub(super) fn files(
     if !keeps_start(cx) {
         wanted += &start(cx);
     }
+    if cx
+        .inputs
+        .config
+        .as_ref()
+        .is_none_or(|own| own.has("deploy"))
+    {
+        // A builder repeats a step whenever an earlier one has changed, wherever the code lies.
+        wanted += &format!(
+            "# Names the release. Code that is added after this step would not migrate.\n\
+             ARG LITEFS_RELEASE\nRUN {}\n",
+            json!([INSTALLED, "stamp"])
+        );
+    }
     wanted += END;
     let (before, after) = &file.around;
     if !after.trim().is_empty() {

@@ -3,13 +3,13 @@
 //! The objects have fixed names, because the litefs.yml in the image names the pods. Text from the
 //! project reaches the chart only through values.yaml, which Helm does not treat as a template.
 
-use super::{Context, Deployment, SECRET};
+use super::{Context, Deployment, ROLLOUT_PATIENCE, SECRET};
 use crate::changes::Output;
+use crate::inspect::deploy::MANIFESTS;
 use crate::plan::{Commands, Fact, Reasons};
 use crate::quote::{self, yaml, yaml_unexpanded};
 use crate::read::fly::HEALTH_PATH;
 
-const MANIFESTS: &str = "deploy/litefs.k8s.yml";
 const CHART: &str = "deploy/litefs-chart";
 const OBJECTS: &str = include_str!("../../templates/kubernetes.yml");
 
@@ -106,15 +106,20 @@ fn commands(cx: &Context<'_>, image: &str, is_pushed: bool) -> Commands {
         "kubectl create secret generic {name}-litefs --from-file=secret={SECRET} \
          --dry-run=client -o yaml | kubectl apply -f -"
     ));
-    // With `Parallel`, a rollout stops a pod even if another is down (`updateStatefulSet` in
-    // pkg/controller/statefulset). No disruption budget applies to it.
+    // With `Parallel`, a rollout replaces the last pod even if another is down (`updateStatefulSet`
+    // in pkg/controller/statefulset). No disruption budget applies to it. So all pods must be ready,
+    // unless the last one is not: a failed release stops there, and its fix begins there.
     steps.push(format!(
-        "(! kubectl get statefulset/{name} >/dev/null 2>&1 || kubectl rollout status \
-         statefulset/{name} --timeout=2m)"
+        "(! kubectl wait --for=condition=Ready --timeout=0 pod/{name}-$(($(kubectl get \
+         statefulset/{name} --ignore-not-found -o 'jsonpath={{.spec.replicas}}') - 1)) \
+         >/dev/null 2>&1 || kubectl rollout status statefulset/{name} --timeout=2m)"
     ));
     steps.push(format!("kubectl apply -f {MANIFESTS}"));
     // A new image under the old name changes nothing that `apply` sees.
     steps.push(format!("kubectl rollout restart statefulset/{name}"));
+    steps.push(format!(
+        "kubectl rollout status statefulset/{name} --timeout={ROLLOUT_PATIENCE}"
+    ));
     Commands {
         deploy: steps.join(" && "),
         doctor: format!("kubectl exec {name}-0 -- litefs doctor"),

@@ -21,6 +21,14 @@ const SECRET: &str = "litefs.secret";
 const BINARY: &str = ".litefs/litefs";
 const SCRIPT: &str = ".litefs/exec.sh";
 const INSTALLED_SCRIPT: &str = "/etc/litefs-exec.sh";
+/// A litefs.yml of version 0.4.0 migrates through the script, which then needs these lines.
+const MIGRATE_FLAG: &str = r#"
+if [ "$1" = --migrate ]; then
+  shift
+  exec litefs run --promote --wait 10m -- sh "$0" "$@"
+fi"#;
+/// How long a rollout waits for one node, which may have to migrate.
+const ROLLOUT_PATIENCE: &str = "15m";
 
 /// What each renderer looks at.
 struct Context<'a> {
@@ -42,6 +50,10 @@ pub(crate) fn all(
     outputs.extend(secret(&cx, product, reasons)?);
     outputs.push(config::file(&cx, product, reasons)?);
     outputs.extend(cx.script());
+    if cx.migrates_by_script() {
+        reasons.warn(format!("litefs.yml still has `{INSTALLED_SCRIPT} --migrate`, so each start takes the primary's \
+             role and migrates. Take `migrate: true` and the section `deploy` from litefs.yml.new."));
+    }
     if let Some(dockerfile) = &inputs.dockerfile {
         outputs.extend(image::files(&cx, dockerfile, product, reasons)?);
     }
@@ -92,16 +104,41 @@ impl Context<'_> {
         file.map_or("Dockerfile", |file| &file.path)
     }
 
-    /// Returns the script that changes the user and runs migrations, if the program needs it.
+    /// Returns whether the user's edits keep this text in litefs.yml.
+    fn config_keeps(&self, text: &str) -> bool {
+        let edited = self
+            .app
+            .program
+            .as_ref()
+            .and_then(|_| self.inputs.edited("litefs.yml"));
+        edited.is_some_and(|it| it.contains(text))
+    }
+
+    fn migrates_by_script(&self) -> bool {
+        self.config_keeps(&format!("{INSTALLED_SCRIPT} --migrate"))
+    }
+
+    /// Returns the script that changes the user, if litefs.yml needs it.
     fn script(&self) -> Option<Output> {
         let program = self.app.program.as_ref()?;
-        let migrates = program.migration.is_some() && !self.app.placement.is_primary_only;
         let user = quote::shell(program.user.as_deref().unwrap_or_default());
-        let values = [("user", &*user), ("mount", &quote::shell(&self.app.mount))];
+        let migrate = if self.migrates_by_script() {
+            MIGRATE_FLAG
+        } else {
+            ""
+        };
+        let values = [("user", &*user), ("migrate", migrate)];
         let text = quote::fill(include_str!("../../templates/exec.sh"), &values);
-        let reason = "sets the program's user, and migrates on the primary";
-        let is_needed = self.inputs.has_shell() && (migrates || program.user.is_some());
-        is_needed.then(|| Output::text(SCRIPT, text, reason))
+        let is_needed = program.user.is_some() || self.config_keeps(INSTALLED_SCRIPT);
+        is_needed.then(|| Output::text(SCRIPT, text, "sets the program's user"))
+    }
+
+    /// Returns the command that succeeds if its node is ready within `wait`.
+    fn health_command(&self, wait: &str) -> String {
+        match self.app.ports.proxy {
+            Some(port) => format!("litefs health --port {port} --wait {wait}"),
+            None => format!("litefs run --wait {wait} -- litefs version"),
+        }
     }
 
     /// Returns the command that runs init again with one more region.

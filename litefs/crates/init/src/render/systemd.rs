@@ -1,12 +1,12 @@
 //! Writes a script that installs the project on a machine, with a drop-in for the package's unit.
 
-use super::{Context, Deployment, INSTALLED_SCRIPT, SCRIPT, SECRET};
+use super::{Context, Deployment, INSTALLED_SCRIPT, ROLLOUT_PATIENCE, SCRIPT, SECRET};
 use crate::changes::Output;
+use crate::inspect::deploy::DROP_IN;
 use crate::plan::{Commands, Reasons};
 use crate::quote::{self, shell};
 
 const INSTALL: &str = ".litefs/install.sh";
-const DROP_IN: &str = ".litefs/litefs.conf";
 
 pub(super) fn deployment(cx: &Context<'_>, reasons: &mut Reasons) -> Deployment {
     let app = cx.app;
@@ -35,6 +35,7 @@ pub(super) fn deployment(cx: &Context<'_>, reasons: &mut Reasons) -> Deployment 
         ("config", &shell(cx.config_path())),
         ("secret", SECRET),
         ("drop_in", DROP_IN),
+        ("health", &cx.health_command(ROLLOUT_PATIENCE)),
     ];
     let install = quote::fill(include_str!("../../templates/install.sh"), &values);
     let files = vec![
@@ -50,7 +51,7 @@ pub(super) fn deployment(cx: &Context<'_>, reasons: &mut Reasons) -> Deployment 
         ),
     ];
     let commands = Commands {
-        deploy: format!("sudo sh {INSTALL}    # on each machine"),
+        deploy: format!("sudo sh {INSTALL}    # on each machine in turn; stop if it fails"),
         doctor: "sudo litefs doctor".to_owned(),
         add_region: format!("sudo LITEFS_HOST=NEW sh {INSTALL}    # on the new machine"),
     };

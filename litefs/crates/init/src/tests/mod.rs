@@ -1,5 +1,6 @@
 //! Runs the command on small projects in temporary directories.
 
+mod deploys;
 mod parsers;
 mod platforms;
 mod projects;

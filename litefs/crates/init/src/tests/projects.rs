@@ -35,7 +35,7 @@ fn rails_gets_links_its_user_and_a_migration() {
         "Dockerfile",
         &[link, "ENV DB=/litefs/main.sqlite3", "USER 0:0"],
     );
-    let migration = "exec.sh --migrate bin/rails db:prepare\"\n    if-candidate: true";
+    let migration = "exec.sh bin/rails db:prepare\"\n    if-candidate: true";
     dir.assert_has("litefs.yml", &[migration, "exec.sh in rails s", "/cable"]);
     dir.assert_has(".litefs/exec.sh", &["user=1000:1000"]);
 }
@@ -150,7 +150,7 @@ fn an_image_without_a_shell_gets_no_script() {
     dir.init("--user root --database-env DB --migrate '/app up'");
     dir.assert_has(
         "litefs.yml",
-        &["litefs run --promote -- /app up", "\"/app -p 80 'a?'\""],
+        &["cmd: \"/app up\"", "migrate: true", "\"/app -p 80 'a?'\""],
     );
     assert!(!dir.path(".litefs/exec.sh").exists());
 }
@@ -172,10 +172,11 @@ fn a_fly_toml_keeps_its_comments_and_what_it_loses_is_remembered() {
     let again = dir.init("");
     assert_eq!(again.0["outcome"], "up-to-date");
     assert!(again.says("litefs import --name shop.db /data/shop.db"));
+    assert!(again.says("run `litefs deploy`"));
     let parts = [
         "/data/litefs",
         "localhost:5000",
-        "--migrate up now",
+        "up now\"\n    if-candidate: true\n    name: migrate\n    migrate: true",
         "\"serve all\"",
     ];
     dir.assert_has("litefs.yml", &parts);

@@ -352,7 +352,11 @@ fn a_migration_at_the_front_of_the_command_becomes_an_entry_of_its_own() {
         dir.init("");
         dir.assert_has(
             "litefs.yml",
-            &["--migrate node migrate.js\"", "cmd: \"node shop.js\""],
+            &[
+                "cmd: \"node migrate.js\"",
+                "migrate: true",
+                "cmd: \"node shop.js\"",
+            ],
         );
         assert_eq!(dir.init("").0["outcome"], "up-to-date");
     }

@@ -1,0 +1,210 @@
+//! The section `deploy`, and the commands that roll a release out.
+
+use super::*;
+
+/// Runs the printed command with a shell function for each tool. Returns its calls, and whether it
+/// has succeeded. A call fails if it matches `failing`.
+fn deploy(target: &str, failing: &str) -> (String, bool) {
+    let dir = Dir::with(&NODE);
+    let report = dir.init(&format!("--target {target}"));
+    let command = report.0["commands"]["deploy"].as_str().unwrap();
+    let script = format!(
+        "tool() {{ echo \"$*\" >>calls; case $* in {failing}) return 1;; get*) echo 3;; esac; }}\n\
+         docker() {{ tool \"$@\"; }}\nkubectl() {{ tool \"$@\"; }}\n{command}"
+    );
+    let mut sh = std::process::Command::new("/bin/sh");
+    let status = sh
+        .args(["-c", &script])
+        .env("PATH", dir.path(""))
+        .current_dir(dir.path(""))
+        .status();
+    (dir.read("calls"), status.unwrap().success())
+}
+
+#[test]
+fn compose_replaces_one_node_at_a_time_and_stops_at_an_unhealthy_one() {
+    let (calls, is_done) = deploy("compose", "*node2*health*");
+    let calls = calls.replace("compose -f compose.litefs.yml ", "");
+    let step =
+        |node| format!("up -d {node}\nexec -T {node} litefs health --port 8080 --wait 15m\n");
+    assert_eq!(
+        calls,
+        format!(
+            "build\nup -d --no-recreate\n{}{}",
+            step("node1"),
+            step("node2")
+        )
+    );
+    assert!(!is_done && deploy("compose", "none").1);
+}
+
+#[test]
+fn kubernetes_takes_the_fix_for_a_stuck_rollout_and_stops_no_second_pod() {
+    for (failing, restarts, succeeds) in [
+        ("none", true, true),
+        ("get*|wait*--1|*status*=2m", true, true),
+        ("wait*-2|*status*=2m", true, true),
+        ("*status*=2m", false, false),
+        ("*status*=15m", true, false),
+    ] {
+        let (calls, is_done) = deploy("kubernetes", failing);
+        assert_eq!(
+            (calls.contains("rollout restart"), is_done),
+            (restarts, succeeds),
+            "{calls}"
+        );
+    }
+}
+
+#[test]
+fn the_check_is_the_users_own_or_the_frameworks() {
+    let image = |line: &str| format!("{}HEALTHCHECK --interval=5s CMD {line}\n", NODE[0].1);
+    let fly = "[http_service]\ninternal_port = 3000\n[[http_service.checks]]\npath = '/up'\n\
+        headers = {Host = 'shop.test', X-Forwarded-Proto = 'https'}";
+    let named = "[checks.a]\nport = 9\npath = '/a'\n[checks.b]\nport = 3000\npath = 'b'";
+    let service =
+        "services: {web: {build: ., healthcheck: {test: [CMD, wget, 'localhost:3000/ok']}}}";
+    let rails = "# get 'old' => 'rails/health#show'\nget \"up\" => \"rails/health#show\"";
+    let cases: [(&[(&str, &str)], &str); 10] = [
+        (&[], "/"),
+        (&[("fly.toml", fly)], "https://shop.test/up"),
+        (&[("fly.toml", named)], "/b"),
+        (&[("compose.yml", service)], "/ok"),
+        (
+            &[(
+                "Dockerfile",
+                &image("curl -H 'Host: a.test' http://127.0.0.1:$PORT/h?x=1||exit 1"),
+            )],
+            "http://a.test/h?x=1",
+        ),
+        (&[("Dockerfile", &image("curl localhost:9000/other"))], "/"),
+        (
+            &[("Dockerfile", &image("curl localhost:3000/$UNKNOWN"))],
+            "/",
+        ),
+        (
+            &[("Gemfile", "gem 'rails'"), ("config/routes.rb", rails)],
+            "/up",
+        ),
+        (
+            &[
+                ("composer.json", "\"laravel/framework\""),
+                ("bootstrap/app.php", "    health: '/ok',"),
+            ],
+            "/ok",
+        ),
+        (
+            &[
+                ("manage.py", "import django"),
+                ("settings.py", "\nALLOWED_HOSTS = [\n '.a.test']"),
+            ],
+            "https://a.test/",
+        ),
+    ];
+    for (files, check) in cases {
+        let dir = Dir::with(&[&NODE, files].concat());
+        assert_eq!(dir.init("").value("check"), check);
+        assert_eq!(dir.init("").0["outcome"], "up-to-date");
+        dir.assert_has("litefs.yml", &[&format!("check: \"{check}\"")]);
+    }
+}
+
+#[test]
+fn the_time_to_stop_follows_the_platforms_file() {
+    for (target, path, from, to, seconds) in [
+        (
+            "fly",
+            "fly.toml",
+            "kill_timeout = 60",
+            "kill_timeout = '5m'",
+            300,
+        ),
+        (
+            "fly",
+            "fly.toml",
+            "kill_timeout = 60",
+            "kill_timeout = 20",
+            20,
+        ),
+        (
+            "compose",
+            "compose.litefs.yml",
+            "period: 60s",
+            "period: 1m30s",
+            90,
+        ),
+        (
+            "kubernetes",
+            "deploy/litefs.k8s.yml",
+            "Seconds: 75",
+            "Seconds: 615",
+            600,
+        ),
+        (
+            "systemd",
+            ".litefs/litefs.conf",
+            "[Service]",
+            "[Service]\nTimeoutStopSec=2min 5s",
+            125,
+        ),
+    ] {
+        let dir = Dir::with(&NODE);
+        dir.init(&format!(
+            "--target {target} --command app --port 3000 --database a.db"
+        ));
+        dir.assert_has("litefs.yml", &["stop-timeout: 60s"]);
+        dir.replace(path, from, to);
+        dir.init("");
+        dir.assert_has("litefs.yml", &[&format!("stop-timeout: {seconds}s")]);
+        dir.assert_has(path, &[to]);
+    }
+    let dir = Dir::with(&[
+        NODE[0],
+        (
+            "compose.yml",
+            "services: {a: {build: ., stop_grace_period: 3m}}",
+        ),
+    ]);
+    dir.init("");
+    dir.assert_has("litefs.yml", &["stop-timeout: 180s"]);
+    dir.assert_has("compose.litefs.yml", &["stop_grace_period: 180s"]);
+}
+
+#[test]
+fn an_image_is_stamped_last_and_a_machine_hashes_only_its_own_code() {
+    let dir = Dir::with(&NODE);
+    dir.init("");
+    dir.assert_has("Dockerfile", &["\"stamp\"]\n# litefs init: end"]);
+    for (command, is_own) in [
+        ("python3 app.py", true),
+        ("./server", true),
+        ("gitea -c ./app.ini", false),
+    ] {
+        let dir = Dir::with(&[]);
+        let report = dir.init(&format!(
+            "--command '{command}' --port 3000 --database a.db"
+        ));
+        assert_eq!(dir.read("litefs.yml").contains("sources:"), is_own);
+        assert_eq!(report.says("outside this directory"), !is_own);
+    }
+}
+
+#[test]
+fn an_edited_file_that_migrates_through_the_script_keeps_the_script() {
+    let dir = Dir::with(&NODE);
+    dir.init("--migrate up");
+    assert!(!dir.path(".litefs/exec.sh").exists());
+    dir.replace(
+        "litefs.yml",
+        "\"up\"",
+        "\"sh /etc/litefs-exec.sh --migrate up\"",
+    );
+    for _ in 0..2 {
+        assert!(dir.init("").says("Take `migrate: true`"));
+        dir.assert_has("Dockerfile", &["COPY .litefs/exec.sh /etc/litefs-exec.sh"]);
+        dir.assert_has(
+            ".litefs/exec.sh",
+            &["user=''\nif [ \"$1\" = --migrate ]", "run --promote"],
+        );
+    }
+}
