@@ -178,3 +178,9 @@ fn files_are_restored_as_the_manual_says() {
 fn the_files_of_init_have_no_finding() {
     follow("init", &[]);
 }
+
+#[test]
+#[ignore = "nightly"]
+fn dev_rehearses_a_good_deploy_and_undoes_a_bad_one() {
+    follow("dev_deploy", &["sqlite3", "python3", "curl"]);
+}

@@ -20,15 +20,17 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, bail, ensure};
 use wan::Region;
 
-use super::files::{Copies, can_copy};
+use super::files::{Copies, Listing, can_copy};
 use super::plan::{self, Plan, Ports, Site};
-use super::program::{LITEFS, MIGRATED, SCRIPT};
+use super::program::{LITEFS, MIGRATED, STARTED};
 use super::relay::{self, Network, Relay, Uplink};
+use super::release::{Release, Start};
 use super::{Args, say};
 use crate::local_cluster::LocalCluster;
 use crate::node_process::{NodeProcess, is_interrupted, wait_until};
 use litefs_api::client::{Client, ClientError, path_with_query};
 use litefs_api::cluster::Overview;
+use litefs_api::deploys::{Report, Stage};
 use litefs_base::illness::Cause;
 use litefs_config::NodeUrl;
 use litefs_net::Dialer;
@@ -65,7 +67,8 @@ pub(super) struct Cluster {
     pub(super) dir: PathBuf,
     pub(super) is_kept: bool,
     import: Option<PathBuf>,
-    setup: Option<String>,
+    /// The current release, if the nodes take part in deploys.
+    pub(super) release: Option<Release>,
     project: PathBuf,
     /// The copies of the project, and when to look for edits again.
     copies: Option<(Copies, Instant)>,
@@ -100,13 +103,13 @@ impl Cluster {
             dir,
             is_kept: args.dir.is_some(),
             import,
-            setup: args.setup.clone(),
+            release: None,
             project,
             copies: None,
             _lock: lock,
         };
         cluster.make_copies(args)?;
-        cluster.write_script().context("write the script of exec")?;
+        cluster.link_litefs().context("make a link to litefs")?;
         cluster.announce();
         Ok(cluster)
     }
@@ -175,15 +178,14 @@ impl Cluster {
         self.dir.join(".nodes")
     }
 
-    /// Writes what entries of `exec` call, and removes the signs of an earlier run.
-    fn write_script(&self) -> io::Result<()> {
+    /// Links what entries of `exec` call, and removes the signs of an earlier run.
+    fn link_litefs(&self) -> io::Result<()> {
         let nodes = self.nodes_dir();
-        for name in [LITEFS, MIGRATED, SPREAD] {
+        for name in [LITEFS, MIGRATED, SPREAD, STARTED] {
             // A first run has none of them.
             let _ = fs::remove_file(nodes.join(name));
         }
-        std::os::unix::fs::symlink(std::env::current_exe()?, nodes.join(LITEFS))?;
-        fs::write(nodes.join(SCRIPT), include_str!("exec.sh"))
+        std::os::unix::fs::symlink(std::env::current_exe()?, nodes.join(LITEFS))
     }
 
     fn announce(&self) {
@@ -203,12 +205,26 @@ impl Cluster {
         let done = self.dir.join(".nodes/setup-status");
         fs::write(&done, "").with_context(|| format!("write {}", done.display()))?;
         let script = self.setup_script(&done)?;
-        let copies = self.copies.as_ref().filter(|_| self.setup.is_some());
-        let before = copies.map(|(copies, _)| copies.list_first());
-        self.launch(0, if is_new { &all[..1] } else { &all }, Some(&script))?;
-        if !is_new {
-            self.start_stopped()?;
+        let before = self.before_setup();
+        let is_alone = !self.nodes[1..]
+            .iter()
+            .any(|it| it.home.join("data").exists());
+        let kept = Release::kept(self.nodes.iter().map(|it| &*it.home));
+        let (release, start) = match kept {
+            _ if !self.plan.deploys() => (None, Start::SetsUp(&script)),
+            None if is_alone => (Some(Release::new(false)), Start::Deploys(&script)),
+            kept => (kept, Start::SetsUp(&script)),
+        };
+        self.launch(
+            0,
+            if is_alone { &all[..1] } else { &all },
+            release.as_ref(),
+            start,
+        )?;
+        for index in (1..self.nodes.len()).filter(|_| !is_alone) {
+            self.launch(index, &all, release.as_ref(), Start::Waits)?;
         }
+        self.release = release;
         self.wait_for("the setup", Duration::MAX, |_| {
             match fs::read_to_string(&done)?.trim() {
                 "" => Ok(false),
@@ -218,12 +234,11 @@ impl Cluster {
                 }
             }
         })?;
-        if let Some(((copies, _), before)) = self.copies.as_ref().zip(before) {
-            copies.spread(&before)?;
-        }
+        self.after_setup(before)?;
         fs::write(self.nodes_dir().join(SPREAD), "").context("end the setup")?;
         let began = Instant::now();
         self.wait_for_first_program()?;
+        fs::write(self.nodes_dir().join(STARTED), "").context("start the other programs")?;
         // The other copies start at once, and share the processors.
         let patience = (began.elapsed() * 2).max(HEAD_START / 3);
         self.start_stopped()?;
@@ -235,6 +250,20 @@ impl Cluster {
         // A new cluster has it from its files.
         set.map(drop)
             .or_else(|error| if is_new { Ok(()) } else { Err(error) })
+    }
+
+    /// Brings the copies up to date, and lists the first one if `--setup` may write there.
+    pub(super) fn before_setup(&mut self) -> Option<Listing> {
+        self.copies.as_mut()?.1 = Instant::now();
+        self.pass_edits_on();
+        let (copies, _) = self.copies.as_ref()?;
+        self.plan.setup.is_some().then(|| copies.list_first())
+    }
+
+    /// Gives all copies the files that `--setup` has written.
+    pub(super) fn after_setup(&self, before: Option<Listing>) -> anyhow::Result<()> {
+        (self.copies.as_ref().zip(before))
+            .map_or(Ok(()), |((copies, _), before)| copies.spread(&before))
     }
 
     /// Returns the script that imports and sets up, and then writes its exit code into `done`.
@@ -268,14 +297,10 @@ impl Cluster {
                 &file,
             ])
         }));
-        steps.extend(self.setup.as_ref().map(|setup| {
-            let setup = self.plan.fill(
-                self.nodes[0].site(&nodes, &self.project),
-                setup,
-                plan::quote,
-            );
-            plan::line(["sh", "-c", &setup])
-        }));
+        steps.extend(
+            self.plan
+                .setup_line(self.nodes[0].site(&nodes, &self.project)),
+        );
         let done = plan::quote(&done.to_string_lossy());
         let spread = plan::quote(&nodes.join(SPREAD).to_string_lossy());
         Ok(format!(
@@ -300,12 +325,26 @@ impl Cluster {
         let began = Instant::now();
         self.wait_for("the program", Duration::MAX, |cluster| {
             cluster.check_first_program()?;
-            Ok(cluster.port_hint().is_none() || began.elapsed() > patience)
+            let is_deployed = cluster.release.is_none()
+                || cluster.nodes[0]
+                    .report()
+                    .is_some_and(|it| it.stage != Stage::Deploying);
+            Ok(is_deployed && (cluster.port_hint().is_none() || began.elapsed() > patience))
         })
     }
 
     /// Fails if the first node's program keeps failing. A voter outlives its program.
     fn check_first_program(&self) -> anyhow::Result<()> {
+        if let Some(report) = self.nodes[0]
+            .report()
+            .filter(|it| it.stage == Stage::Failed)
+        {
+            let (name, last) = (&self.nodes[0].name, report.releases.records.last());
+            bail!(
+                "the start in {name} has failed: {}",
+                last.map_or("see the output above", |it| &it.why)
+            );
+        }
         match self.nodes[0].overview().and_then(|view| view.illness) {
             Some(illness) if illness.cause == Cause::Program => bail!(illness.why),
             _ => Ok(()),
@@ -378,16 +417,48 @@ impl Cluster {
 
     /// Starts every node that does not run.
     pub(super) fn start_stopped(&mut self) -> anyhow::Result<()> {
-        let all = self.peers();
+        let release = self.release.clone();
         for index in 0..self.nodes.len() {
             if !self.nodes[index].process.is_started() {
-                self.launch(index, &all, None)?;
+                self.start_node(index, release.as_ref())?;
             }
         }
         Ok(())
     }
 
-    fn launch(&mut self, index: usize, peers: &[Ports], setup: Option<&str>) -> anyhow::Result<()> {
+    pub(super) fn start_node(
+        &mut self,
+        index: usize,
+        release: Option<&Release>,
+    ) -> anyhow::Result<()> {
+        self.launch(index, &self.peers(), release, Start::Usual)
+    }
+
+    pub(super) fn stop_node(&mut self, index: usize) {
+        self.nodes[index].process.terminate();
+        self.nodes[index].process.finish(Instant::now() + END);
+    }
+
+    /// Stops the nodes that a failed rehearsal has left with another release.
+    pub(super) fn stop_other_releases(&mut self) {
+        let current = self.release.as_ref().map(|it| it.id.clone());
+        for index in 0..self.nodes.len() {
+            if self.nodes[index]
+                .report()
+                .is_some_and(|it| it.release != current)
+            {
+                self.stop_node(index);
+            }
+        }
+    }
+
+    fn launch(
+        &mut self,
+        index: usize,
+        peers: &[Ports],
+        release: Option<&Release>,
+        start: Start<'_>,
+    ) -> anyhow::Result<()> {
         let node = &self.nodes[index];
         let (nodes, tmp) = (self.nodes_dir(), self.dir.join("tmp").join(&node.name));
         let (site, config) = (
@@ -395,7 +466,7 @@ impl Cluster {
             node.home.join("litefs.yml"),
         );
         fs::create_dir_all(&node.home)
-            .and_then(|()| fs::write(&config, self.plan.config(site, peers, setup)))
+            .and_then(|()| fs::write(&config, self.plan.config(site, peers, release, start)))
             .with_context(|| format!("write {}", config.display()))?;
         let (output, input) = io::pipe()?;
         let variables = self
@@ -516,6 +587,14 @@ impl Node {
         })
     }
 
+    pub(super) fn report(&self) -> Option<Report> {
+        let ask = || {
+            self.ask(async |client| client.get_json("/v1/releases").await)
+                .ok()
+        };
+        self.process.is_started().then(ask)?
+    }
+
     fn overview(&self) -> Option<Overview> {
         let ask = || {
             self.ask(async |client| client.get_json("/v1/cluster").await)
@@ -525,7 +604,7 @@ impl Node {
     }
 
     /// Says why the node has ended by itself, once.
-    fn take_end(&mut self) -> Option<String> {
+    pub(super) fn take_end(&mut self) -> Option<String> {
         let (status, name) = (self.process.take_end()?, &self.name);
         let log = fs::read_to_string(self.home.join("log")).unwrap_or_default();
         let is_trouble = |line: &&str| line.contains(" ERROR ");

@@ -11,7 +11,7 @@ use crate::node_process::{is_interrupted, wait_until};
 
 pub(super) const HELP: &str = "
 Keys:  k kill the primary   c cut it off   s slow it down   h hand its role over
-       r repair everything   ? show this again   q quit
+       d deploy this directory   r repair everything   ? show this again   q quit
 A digit first chooses another region: 3 c cuts the third one off, 2 h hands over to the second.
 ";
 
@@ -68,6 +68,14 @@ impl Drills {
             }
             return Ok(());
         }
+        if key == 'd' {
+            match obstacle_to_deploy(cluster) {
+                Some(why) => say(why),
+                None => say(super::rehearsal::run(cluster)?),
+            }
+            (self.chosen, self.primary) = (None, cluster.primary());
+            return Ok(());
+        }
         match self.choose(key, cluster) {
             Ok(drill) => self.run(drill, cluster),
             Err(why) => {
@@ -99,7 +107,7 @@ impl Drills {
                 .map(Drill::HandOver)
                 .ok_or("A handoff needs a primary, and another candidate that it reaches."),
             'r' => Ok(Drill::Repair),
-            _ => Err("The keys are k, c, s, h, r, ? and q."),
+            _ => Err("The keys are k, c, s, h, d, r, ? and q."),
         }
     }
 
@@ -178,6 +186,24 @@ impl Drills {
     }
 }
 
+fn obstacle_to_deploy(cluster: &Cluster) -> Option<&'static str> {
+    let is_apart = |(index, node): (usize, &Node)| {
+        index > 0 && !node.process.is_started() || cluster.network.uplink(index) == Uplink::Cut
+    };
+    match cluster.release {
+        None if !cluster.plan.deploys() => {
+            Some("A deploy needs a program behind `--`, or the section `deploy` in litefs.yml.")
+        }
+        None => {
+            Some("The data in this --dir has no release. Start with a new one to rehearse deploys.")
+        }
+        _ if cluster.nodes.iter().enumerate().any(is_apart) => {
+            Some("A deploy needs all regions. Press r to repair everything.")
+        }
+        _ => None,
+    }
+}
+
 /// Says where pages come from, if the program runs on the primary only.
 fn of_pages(cluster: &Cluster, primary: Option<usize>) -> String {
     let Some(primary) = primary.map(|index| &cluster.nodes[index]) else {
@@ -219,6 +245,7 @@ fn cause(drill: Drill, cluster: &mut Cluster, names: &[String]) -> anyhow::Resul
         }
         Drill::Repair => {
             (0..names.len()).for_each(|index| cluster.network.set_uplink(index, Uplink::Healthy));
+            cluster.stop_other_releases();
             cluster.start_stopped()?;
             cluster.until_formed()?;
             "Repaired everything".to_owned()

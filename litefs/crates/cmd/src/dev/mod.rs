@@ -14,6 +14,7 @@
 //! | `relay` | the network between the regions |
 //! | `keys`, `drills` | reads the user's keys, and carries them out |
 //! | `probes`, `outcome` | writes and reads during a drill; says what became of that |
+//! | `release`, `rehearsal` | names the release; deploys the working directory |
 //! | `findings` | prints what the nodes find out about the program |
 //! | `local` | tells other commands of this cluster |
 //!
@@ -30,7 +31,9 @@ mod probes;
 mod program;
 mod project;
 pub(crate) mod rebind;
+mod rehearsal;
 mod relay;
+mod release;
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -61,7 +64,7 @@ fn say(line: impl std::fmt::Display) {
 ///
 /// Each region gets a node, a mount, a proxy and a copy of this directory, with the real delays
 /// between them. It runs what litefs.yml names, or CMD, and says what would go wrong in production.
-/// Keys kill the primary, cut a region off, slow it down, or hand the role over.
+/// Keys kill the primary, cut a region off, slow it down, hand the role over, or rehearse a deploy.
 ///
 /// The program finds its port in $PORT and its database in $DATABASE_PATH. $LITEFS_DIR is the mount,
 /// $LITEFS_REGION the region, and $LITEFS_URL the node's API. In CMD, {port}, {db}, {dir}, {region}
@@ -92,7 +95,8 @@ pub(super) struct Args {
     /// Begin with a copy of this database.
     #[arg(long, value_name = "FILE")]
     import: Option<PathBuf>,
-    /// Run this shell command on the primary before the program, such as a migration.
+    /// Run this shell command on the primary before the program, such as a migration. A rehearsed
+    /// deploy runs it again.
     #[arg(long, value_name = "LINE")]
     setup: Option<String>,
     /// Run the program on the primary only, because it keeps documents in memory.

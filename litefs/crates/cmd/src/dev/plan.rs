@@ -6,8 +6,9 @@ use serde_json::{Map, Value, json};
 use wan::Region;
 
 use super::Args;
-use super::program::Program;
+use super::program::{LITEFS, MIGRATED, Program, STARTED};
 use super::project::Project;
+use super::release::{Release, Start};
 use crate::doctor::paragraph;
 use crate::local_cluster::BACKUP_HINT;
 use litefs_base::DbName;
@@ -39,6 +40,10 @@ pub(super) struct Plan {
     pub(super) program: Program,
     proxy: Option<Map<String, Value>>,
     write_forwarding: Option<String>,
+    /// The section `deploy`, if the nodes can have a release.
+    deploy: Option<Map<String, Value>>,
+    /// The line of `--setup`.
+    pub(super) setup: Option<String>,
     /// The section `files`.
     files: Value,
     /// Each candidate takes the role at its start.
@@ -141,6 +146,12 @@ impl Plan {
             origin,
             proxy: has_proxy.then_some(proxy),
             write_forwarding: (forwarding.filter(|it| *it != "none")).map(str::to_owned),
+            deploy: match file["deploy"].as_object() {
+                _ if !has_proxy => None,
+                Some(section) => Some(section.clone()),
+                None => (!program.is_from_file || program.migrates()).then(Map::new),
+            },
+            setup: args.setup.clone(),
             files: files(project, &program),
             promotes: program.is_from_file && is_true(&file["lease"]["promote"]),
             layout: file["lease"]["layout"]
@@ -231,7 +242,11 @@ impl Plan {
             ..Overrides::default()
         };
         let env = Env::new([], String::new());
-        let parsed = config::parse(&self.config(site, &[], None), &overrides, &env);
+        let parsed = config::parse(
+            &self.config(site, &[], None, Start::Usual),
+            &overrides,
+            &env,
+        );
         parsed.map(drop).map_err(ConfigError::without_secrets)
     }
 
@@ -274,6 +289,10 @@ impl Plan {
         self.proxy.is_some()
     }
 
+    pub(super) fn deploys(&self) -> bool {
+        self.deploy.is_some()
+    }
+
     pub(super) fn forwards_writes(&self) -> bool {
         (self.write_forwarding.iter()).any(|value| !value.trim().eq_ignore_ascii_case("off"))
     }
@@ -306,17 +325,84 @@ impl Plan {
         })
     }
 
-    /// Returns a node's litefs.yml. With `setup`, the node takes the role and runs that script first.
-    pub(super) fn config(&self, site: Site<'_>, peers: &[Ports], setup: Option<&str>) -> String {
-        let url = |ports: &Ports| format!("http://127.0.0.1:{}", ports.relay);
-        let mut exec =
-            Vec::from_iter(setup.map(|script| json!({"cmd": line(["sh", "-c", script])})));
-        let fill = |word: &str| self.fill(site, word, str::to_owned);
-        match self.has_program() {
-            true => exec.extend(self.program.exec(site, fill)),
-            // A node ends with its last program.
-            false => exec.extend(setup.map(|_| json!({"cmd": "sleep 2147483647"}))),
+    /// Returns the command of `--setup`.
+    pub(super) fn setup_line(&self, site: Site<'_>) -> Option<String> {
+        Some(line([
+            "sh",
+            "-c",
+            &self.fill(site, self.setup.as_ref()?, quote),
+        ]))
+    }
+
+    fn exec(&self, site: Site<'_>, has_release: bool, start: Start<'_>) -> Vec<Value> {
+        let in_nodes = |name| quote(&site.nodes.join(name).to_string_lossy());
+        let shell = |script: &str| line(["sh", "-c", script]);
+        let is_migration = |entry: &Value| is_true(&entry["migrate"]);
+        let mut exec = self
+            .program
+            .exec(site, |word| self.fill(site, word, str::to_owned));
+        let (Start::Deploys(script) | Start::SetsUp(script)) = start else {
+            exec.splice(
+                ..0,
+                self.setup_line(site)
+                    .map(|cmd| json!({"cmd": cmd, "migrate": true})),
+            );
+            exec.retain(|entry| has_release || !is_migration(entry));
+            if matches!(start, Start::Waits) && self.has_program() {
+                let script = format!("until [ -e {} ]; do sleep 0.1; done", in_nodes(STARTED));
+                exec.insert(0, json!({"cmd": shell(&script)}));
+            }
+            return exec;
+        };
+        if let Some(last) = exec.iter().rposition(is_migration) {
+            let (cmd, if_primary) = (
+                format!("touch {}", in_nodes(MIGRATED)),
+                is_true(&exec[last]["if-primary"]),
+            );
+            exec.insert(last + 1, json!({"cmd": cmd, "if-primary": if_primary}));
         }
+        exec.insert(0, json!({"cmd": shell(script), "migrate": true}));
+        // A node ends with its last program.
+        exec.extend((!self.has_program()).then(|| json!({"cmd": "sleep 2147483647"})));
+        for entry in exec
+            .iter_mut()
+            .filter(|it| is_migration(it) && matches!(start, Start::SetsUp(_)))
+        {
+            entry["migrate"] = false.into();
+            // A node with a release ignores `lease.promote`.
+            if has_release && !is_true(&entry["if-primary"]) {
+                let (litefs, port, cmd) = (
+                    in_nodes(LITEFS),
+                    site.ports.api,
+                    entry["cmd"].as_str().unwrap_or_default(),
+                );
+                entry["cmd"] =
+                    format!("{litefs} run --url=http://127.0.0.1:{port} --promote -- {cmd}").into();
+            }
+        }
+        exec
+    }
+
+    /// Returns a node's litefs.yml.
+    pub(super) fn config(
+        &self,
+        site: Site<'_>,
+        peers: &[Ports],
+        release: Option<&Release>,
+        start: Start<'_>,
+    ) -> String {
+        let url = |ports: &Ports| format!("http://127.0.0.1:{}", ports.relay);
+        let deploy = self
+            .deploy
+            .clone()
+            .zip(release)
+            .map(|(mut section, release)| {
+                let check = if release.has_page { "/" } else { "connect" };
+                section.entry("check").or_insert(check.into());
+                // Nobody wants to wait for production's jobs here.
+                section.insert("stop-timeout".into(), "35s".into());
+                section
+            });
         let mut proxy = self.proxy.clone().unwrap_or_default();
         let host = if self.is_public { "" } else { "127.0.0.1" };
         proxy.insert("addr".into(), format!("{host}:{}", site.ports.proxy).into());
@@ -345,13 +431,15 @@ impl Plan {
                 "advertise-url": url(&site.ports),
                 "peers": Vec::from_iter(peers.iter().map(url)),
                 "candidate": is_candidate,
-                "promote": setup.is_some() || self.promotes && is_candidate,
+                "promote": matches!(start, Start::SetsUp(_)) || self.promotes && is_candidate,
             },
             "durability": self.durability,
             "write-forwarding": self.write_forwarding,
             "proxy": self.has_proxy().then_some(proxy),
             "files": self.files,
-            "exec": exec,
+            "exec": self.exec(site, release.is_some(), start),
+            "release": release.map(|it| &it.id),
+            "deploy": deploy,
             "log": {"timestamp": true},
             "doctor": {"ignore": ignored},
         });
@@ -475,7 +563,12 @@ mod tests {
             no_expand_env: true,
             ..Overrides::default()
         };
-        let text = plan.config(site, &[site.ports], None);
+        let text = plan.config(
+            site,
+            &[site.ports],
+            plan.deploys().then(|| Release::new(false)).as_ref(),
+            Start::Usual,
+        );
         config::parse(&text, &overrides, &Env::new([], "box".into())).unwrap()
     }
 
@@ -566,12 +659,12 @@ mod tests {
         assert_eq!(
             Vec::from_iter(lines),
             [
-                "sh /d/.nodes/litefs-exec.sh --migrate /work/migrate",
+                "/work/migrate",
                 "/d/.nodes/litefs run --url=http://127.0.0.1:11 --promote -- seed",
                 "web -b :14 /my dir/$HOME/a.db"
             ]
         );
-        assert!(exec[0].if_candidate && plan.program.migrates());
+        assert!(exec[0].if_candidate && exec[0].migrate);
         assert_eq!(
             resolved(&fixed).exec[2].argv[1..5],
             ["rebind", "8000", "14", "--"]
@@ -647,10 +740,14 @@ mod tests {
     fn the_backup_of_production_is_left_alone_and_the_summary_says_so() {
         let file = Some("backup: {url: 's3://bucket/app'}");
         let without = plan(&[], file).unwrap();
-        assert!(!without.config(site(), &[], None).contains("s3:"));
+        assert!(
+            !without
+                .config(site(), &[], None, Start::Usual)
+                .contains("s3:")
+        );
         assert!(without.summary().contains("`--set backup.url="));
         let with = plan(&["--set", "backup.url=file:///b"], file).unwrap();
-        assert!(!with.config(site(), &[], None).contains("s3:"));
+        assert!(!with.config(site(), &[], None, Start::Usual).contains("s3:"));
         assert!(!with.summary().contains("never uses"));
     }
 

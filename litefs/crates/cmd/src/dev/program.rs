@@ -6,7 +6,7 @@
 //! | the image's `WORKDIR` | its copy of the project |
 //! | the port of `proxy.target` | its own, in the command or else by `rebind` |
 //! | an entry `litefs link` | a link in its copy |
-//! | the script of `litefs init` | `exec.sh` |
+//! | the script of `litefs init` | none: the user stays, and its `--migrate` becomes `migrate: true` |
 
 use std::path::{Component, Path, PathBuf};
 
@@ -18,10 +18,11 @@ use super::project::Project;
 use litefs_config::ConfigError;
 
 const INIT_SCRIPT: &str = "/etc/litefs-exec.sh";
-/// In the nodes' directory: the script, a link to this executable, and the sign of a migration.
-pub(super) const SCRIPT: &str = "litefs-exec.sh";
+/// In the nodes' directory: a link to this executable, and the signs that the first node has
+/// migrated and has started its program.
 pub(super) const LITEFS: &str = "litefs";
 pub(super) const MIGRATED: &str = "migrated";
+pub(super) const STARTED: &str = "started";
 
 /// A link in each copy of the project, and the name of its target in the mount.
 pub(super) type Link = (PathBuf, String);
@@ -168,10 +169,11 @@ impl Program {
         (self.entries.last()).is_some_and(|(_, keys)| is_true(&keys["if-primary"]))
     }
 
-    /// Returns whether an entry migrates through the script of `litefs init`.
+    /// Returns whether an entry has `migrate`.
     pub(super) fn migrates(&self) -> bool {
-        let mut all = self.entries.iter();
-        all.any(|(words, _)| words.windows(2).any(|it| it == [INIT_SCRIPT, "--migrate"]))
+        self.entries
+            .iter()
+            .any(|(_, keys)| is_true(&keys["migrate"]))
     }
 
     pub(super) fn has_several_entries(&self) -> bool {
@@ -181,12 +183,16 @@ impl Program {
     /// Returns a label and a text for each thing that was taken.
     pub(super) fn summary(&self) -> Vec<(&'static str, String)> {
         let entry = |(words, keys): &(Vec<String>, Value)| {
-            let (label, words) = match &Vec::from_iter(words.iter().map(String::as_str))[..] {
-                [_, INIT_SCRIPT, "--migrate", rest @ ..] => ("migrates", line(rest)),
-                [_, INIT_SCRIPT, rest @ ..] | rest => ("runs", line(rest)),
-            };
+            let (label, words) = (
+                if is_true(&keys["migrate"]) {
+                    "migrates"
+                } else {
+                    "runs"
+                },
+                line(words),
+            );
             let keys = keys.as_object().into_iter().flatten();
-            let keys = keys.filter(|(_, value)| is_true(value));
+            let keys = keys.filter(|(key, value)| is_true(value) && *key != "migrate");
             (
                 label,
                 keys.fold(words, |text, (key, _)| format!("{text} ({key})")),
@@ -238,10 +244,7 @@ impl Program {
     pub(super) fn exec(&self, site: Site<'_>, fill: impl Fn(&str) -> String) -> Vec<Value> {
         let in_nodes = |name| site.nodes.join(name).display().to_string();
         let entry = |(index, (words, keys)): (usize, &(Vec<String>, Value))| {
-            let mut words = Vec::from_iter(words.iter().map(|word| match &**word {
-                INIT_SCRIPT => in_nodes(SCRIPT),
-                word => self.localise(site, word),
-            }));
+            let mut words = Vec::from_iter(words.iter().map(|word| self.localise(site, word)));
             if matches!(&words[..], [litefs, run, ..] if litefs.ends_with("litefs") && run == "run")
                 && !words.iter().any(|word| word.contains("-url"))
             {
@@ -269,8 +272,16 @@ fn entries_of(exec: &Value) -> Result<Vec<(Vec<String>, Value)>, ConfigError> {
     let entry = |entry: &Value| {
         let cmd = entry.as_str().or(entry["cmd"].as_str()).unwrap_or_default();
         let refuse = || ConfigError::setting("exec", "an entry has an unclosed quote", "close it");
-        let keys = entry.as_object().cloned().unwrap_or_default();
-        Ok((shlex::split(cmd).ok_or_else(refuse)?, Value::Object(keys)))
+        let mut keys = Value::Object(entry.as_object().cloned().unwrap_or_default());
+        let mut words = shlex::split(cmd).ok_or_else(refuse)?;
+        if let Some(at) = words.windows(2).position(|it| it[1] == INIT_SCRIPT) {
+            words.drain(at..at + 2);
+            if words.get(at).is_some_and(|it| it == "--migrate") {
+                words.remove(at);
+                keys["migrate"] = true.into();
+            }
+        }
+        Ok((words, keys))
     };
     match exec {
         Value::Array(entries) => entries.iter().map(entry).collect(),
