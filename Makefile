@@ -30,7 +30,7 @@ SHIPPED := target/$(shell uname -m)-unknown-linux-gnu/release/litefs
 BUILD = cargo build --profile $(PROFILE)
 export PATH := $(PATH):$(abspath target/tools/nextest/bin)
 SUITES := matrix init regions gated forwarding uploads backups upgrade incidents platform small
-PARTS := applications arm64 backup board conformance dashboard deploy kernels monitoring openapi traces
+PARTS := applications arm64 backup board conformance dashboard deploy kernels monitoring openapi rollouts traces
 
 NEXTEST := $(if $(shell command -v cargo-nextest),,target/tools/nextest/bin/cargo-nextest)
 LITESTREAM := target/tools/bin/litestream
@@ -164,6 +164,11 @@ e2e-deploy: PACKAGES += lintian e2fsprogs busybox-static podman runc netavark aa
 e2e-deploy: dist
 	@export LITEFS_BIN=$(SHIPPED); \
 	scripts/check-dist all; status=$$?; scripts/check-init $$LITEFS_BIN all && exit $$status
+
+nightly e2e-rollouts: PACKAGES += podman runc netavark binutils iproute2
+e2e-rollouts: setup
+	$(BUILD) -p litefs -p wan
+	@scripts/check-deploys $(BIN)/litefs
 
 nightly e2e-kernels: PACKAGES += qemu-system-x86 e2fsprogs xz-utils zstd
 e2e-kernels: setup

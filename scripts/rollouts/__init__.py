@@ -1,0 +1,1 @@
+"""Rolling deploys of real frameworks in containers, for scripts/check-deploys."""

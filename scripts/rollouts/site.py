@@ -1,0 +1,164 @@
+"""Builds the Dockerfile of `litefs init`, and runs its Compose services with Podman, far apart.
+
+No image is pulled: the base image is nearly empty, and containers get this machine's /usr.
+"""
+
+import http.client
+import json
+import re
+import shutil
+import subprocess
+from collections.abc import Sequence
+from contextlib import closing, suppress
+from pathlib import Path
+from typing import Any
+
+from harness.distance import Network
+from harness.install import conda, run
+from harness.processes import Failure
+
+from .apps import App, Release
+
+SYSTEM = [it for it in ("bin", "lib", "lib64", "share") if Path("/usr", it).exists()]
+COMMON = [
+    *["--ulimit=nofile=4096:4096", "--ulimit=nproc=4096:4096"],
+    *[f"--volume=/usr/{it}:/usr/{it}:ro" for it in SYSTEM],
+]
+REGIONS = ("iad", "fra", "sin")
+
+
+class Engine:
+    """A Podman with a store of its own, and with the image `localhost/base`."""
+
+    def __init__(self, top: Path, litefs: Path) -> None:
+        self.top, self.litefs = top, litefs
+        self.command = [
+            *["podman", f"--root={top}/store", f"--runroot={top}/run", f"--tmpdir={top}/tmp"],
+            *["--storage-driver=overlay", "--runtime=runc", "--cgroup-manager=cgroupfs"],
+            *["--events-backend=none", f"--network-config-dir={top}/networks"],
+        ]
+        root = top / "base/root"
+        for name in "usr/local/bin", "etc", "tmp":
+            (root / name).mkdir(parents=True)
+        for name in SYSTEM:
+            (root / name).symlink_to(f"usr/{name}")
+        (root / "etc/passwd").write_text("root:x:0:0::/:/bin/sh\n")
+        run("strip", "-o", root / "usr/local/bin/litefs", litefs)
+        (root.parent / "Dockerfile").write_text("FROM scratch\nCOPY root /\n")
+        self.build("localhost/base", root.parent)
+
+    def podman(self, *arguments: str | Path) -> str:
+        return run(*self.command, *arguments).strip()
+
+    def build(self, tag: str, project: Path) -> str:
+        flags = ["--quiet", "--network=none", "--pull-never", "--layers=false", f"--tag={tag}"]
+        return self.podman("build", *flags, *COMMON, project).split()[-1]
+
+
+class Site:
+    """One cluster. `logs` gets the output of all its containers."""
+
+    def __init__(
+        self, engine: Engine, network: Network, app: App, flags: Sequence[str], logs: Path
+    ) -> None:
+        self.engine, self.network, self.app, self.logs = engine, network, app, logs
+        self.home = engine.top / logs.name
+        self.project, self.packages = self.home / "shop", app.packages()
+        self.images: dict[Release, str] = {}
+        self.running: dict[str, subprocess.Popen[bytes]] = {}
+        self.balanced: set[str] = set()  # the nodes that get visitors
+        self.release = Release("v1")  # the last one that has served
+        self.write(self.release)
+        run(
+            *[str(engine.litefs), "init", "--yes", "--target=compose", "--image=localhost/base"],
+            *["--database=/app/app.db", "--database-env=DB", "--files=media", *flags],
+            cwd=self.project,
+        )
+        compose = conda("docker-compose", "5") / "docker-compose"
+        text = run(compose, f"--file={self.project}/compose.litefs.yml", "config", "--format=json")
+        self.services: dict[str, Any] = json.loads(text)["services"]
+        self.nodes = [it for it in REGIONS if it in self.services]
+
+    def write(self, release: Release) -> None:
+        for old in [*self.project.glob("**/migrations")]:
+            shutil.rmtree(old)
+        for name, text in self.app.files(release).items():
+            path = self.project / name
+            path.parent.mkdir(parents=True, exist_ok=True)
+            if name != "Dockerfile" or not path.exists():
+                path.write_text(release.fill(text))
+
+    def image(self, release: Release) -> str:
+        """All releases get the same tag, as with Compose."""
+        if release not in self.images:
+            self.write(release)
+            self.images[release] = self.engine.build("localhost/shop", self.project)
+        return self.images[release]
+
+    def start(self, node: str, release: Release) -> None:
+        service, volume = self.services[node], self.home / node
+        volume.mkdir(0o700, exist_ok=True)
+        command = [
+            *[*self.engine.command, "run", f"--name={node}", "--pull=never", *COMMON],
+            f"--network=ns:{self.network.namespaces[node]}",
+            *[f"--add-host={host}:{address}" for host, address in self.network.addresses.items()],
+            *[f"--env={key}={value}" for key, value in service["environment"].items()],
+            *[f"--device={device['source']}" for device in service["devices"]],
+            *[f"--cap-add={capability}" for capability in service["cap_add"]],
+            *[f"--security-opt={option}" for option in service["security_opt"]],
+            f"--volume={volume}:{service['volumes'][0]['target']}",
+            f"--volume={self.project}/litefs.secret:/run/secrets/litefs:ro",
+            *[f"--volume={self.packages}", "--log-driver=k8s-file", self.image(release)],
+        ]
+        with (self.logs / f"{node}.log").open("a") as log:
+            print(f"--- {release.name}", file=log, flush=True)
+            self.running[node] = subprocess.Popen(
+                command, stdin=subprocess.DEVNULL, stdout=log, stderr=log, start_new_session=True
+            )
+
+    def stop(self, *nodes: str) -> None:
+        self.balanced.difference_update(nodes)
+        if nodes := tuple(it for it in nodes if it in self.running):
+            self.engine.podman("rm", "--force", "--ignore", "--time=60", *nodes)
+        for node in nodes:
+            self.running.pop(node).wait()
+
+    def await_health(self, node: str) -> None:
+        """Waits as the printed command does. A healthy node then gets visitors."""
+        process = self.running[node]
+        while not self.request(node, "/litefs/health")[0]:
+            with suppress(subprocess.TimeoutExpired):
+                raise Failure(f"the container of {node} ended with {process.wait(0.1)}")
+        _, *check, _ = self.services[node]["healthcheck"]["test"]
+        self.engine.podman("exec", node, *check, "150s")
+        self.balanced.add(node)
+
+    def connect(self, node: str, port: int = 8080) -> http.client.HTTPConnection:
+        connection = http.client.HTTPConnection("127.0.0.1", port, timeout=60)
+        with self.network.inside(node):
+            connection.connect()
+        return connection
+
+    def request(self, node: str, path: str, word: str = "", port: int = 8080) -> tuple[int, str]:
+        """Posts the word, if there is one. The status is 0 if no response came."""
+        headers = {"Host": "shop.test" if port == 8080 else "localhost"}
+        headers |= {"Litefs-Consistency": "strong"} if path == "/all" else {}
+        try:
+            with closing(self.connect(node, port)) as connection:
+                connection.request("POST" if word else "GET", path, word or None, headers)
+                response = connection.getresponse()
+                return response.status, response.read().decode()
+        except (OSError, http.client.HTTPException) as error:
+            return 0, repr(error)
+
+    def primary(self) -> str:
+        for node in self.running:
+            status, text = self.request(node, "/info", port=20202)
+            if status == 200 and json.loads(text)["isPrimary"]:
+                return node
+        raise Failure("no node is the primary")
+
+    def migrated(self) -> list[str]:
+        """Returns the name of a migration for each time that it has written."""
+        logs = "".join(it.read_text(errors="replace") for it in self.logs.glob("*.log"))
+        return re.findall(r"(?m)migrating (\w+)$", logs)
