@@ -4,6 +4,7 @@ mod app;
 mod bad_clients;
 mod browser;
 mod client;
+mod deploys;
 mod detours;
 mod distance;
 mod drains;

@@ -1,0 +1,287 @@
+//! Deploys of good and bad releases. `release.py` says what the words of their names do.
+
+use std::net::TcpStream;
+use std::path::PathBuf;
+
+use super::*;
+
+const USUAL: &str = "durability: gated\nwrite-forwarding: sqlite";
+
+struct Site {
+    cluster: Cluster,
+    dir: PathBuf,
+    ports: Vec<u16>,
+    keys: &'static str,
+}
+
+impl Site {
+    /// Starts nodes with a first release, and writes one row. Node 0 is the primary.
+    fn start(dir: &Path, count: usize, keys: &'static str, release: &str) -> Site {
+        std::fs::write(dir.join("release.py"), include_str!("release.py")).unwrap();
+        let ports = free_ports(9);
+        let options = Options {
+            lease_keys: ", ttl: 3s".into(),
+            ..Options::default()
+        };
+        let nodes = (0..count).map(|i| Node::elector(dir, i, &ports[..count], options.clone()));
+        let cluster = Cluster {
+            nodes: nodes.collect(),
+        };
+        let mut site = Site {
+            cluster,
+            dir: dir.to_owned(),
+            ports,
+            keys,
+        };
+        (0..count).for_each(|i| site.spawn(i, release));
+        (0..count).for_each(|i| site.until_healthy(i));
+        site.cluster.promote(0);
+        assert_eq!(site.post(0), format!("{release} 1"));
+        site
+    }
+
+    fn spawn(&mut self, i: usize, release: &str) {
+        let (node, top) = (&mut self.cluster.nodes[i], self.dir.display());
+        let (proxy, web, mount) = (self.ports[3 + i], self.ports[6 + i], node.dir.join("mnt"));
+        let is_lonely = self.keys.contains("# on the primary only");
+        let entry = |step| {
+            format!(
+                "cmd: python3 {top}/release.py {step} {web} {} {release} {top}, if-primary: {is_lonely}",
+                mount.display()
+            )
+        };
+        node.options.keys = format!(
+            "{}\nrelease: {release}\ndeploy: {{check: /up}}\nfiles: {{paths: ['media/**']}}\n\
+             exec: [{{{}, migrate: true}}, {{{}}}]\n\
+             proxy: {{addr: '127.0.0.1:{proxy}', target: '127.0.0.1:{web}', db: app.db}}",
+            self.keys,
+            entry("migrate"),
+            entry("serve"),
+        );
+        node.spawn();
+    }
+
+    fn replace(&mut self, i: usize, release: &str) {
+        self.cluster.nodes[i].stop();
+        self.spawn(i, release);
+    }
+
+    fn get(&self, i: usize, path: &str) -> Answer {
+        wait_for("the proxy", || {
+            TcpStream::connect(("127.0.0.1", self.ports[3 + i])).is_ok()
+        });
+        get(self.ports[3 + i], path, "")
+    }
+
+    fn post(&self, i: usize) -> String {
+        ask(self.ports[3 + i], "POST", "/", "", "").body
+    }
+
+    fn until_healthy(&self, i: usize) {
+        wait_for("health", || self.get(i, "/litefs/health").status == 200);
+    }
+
+    fn until_stage(&self, i: usize, stage: &str) {
+        let report = || {
+            self.cluster.nodes[i]
+                .ask("GET", "/v1/releases")
+                .unwrap_or_default()
+        };
+        wait_for(stage, || {
+            report().contains(&format!(r#""stage":"{stage}""#))
+        });
+    }
+
+    fn until_at(&self, word: &str) {
+        wait_for(word, || self.dir.join(word).exists());
+    }
+
+    fn go(&self) {
+        std::fs::write(self.dir.join("go"), "").unwrap();
+    }
+
+    fn migrations(&self) -> String {
+        std::fs::read_to_string(self.dir.join("migrations")).unwrap()
+    }
+
+    /// Checks the upload, and the databases that the migration makes and removes.
+    fn until_files(&self, i: usize, is_migrated: bool) {
+        let node = &self.cluster.nodes[i];
+        let photo = if is_migrated {
+            "converted photo"
+        } else {
+            "photo"
+        };
+        wait_for(photo, || {
+            std::fs::read_to_string(node.path("media/photo")).is_ok_and(|it| it == photo)
+        });
+        wait_for("the databases", || {
+            node.pos("new.db").is_some() == is_migrated
+                && node.pos("old.db").is_none() == is_migrated
+        });
+    }
+}
+
+#[test]
+fn a_migration_runs_once_while_reads_go_on_and_writes_wait() {
+    let dir = testkit::fixture!();
+    let mut site = Site::start(dir.path(), 3, USUAL, "v1");
+    site.replace(2, "renames-stalls");
+    site.until_at("stalls");
+    std::thread::scope(|scope| {
+        let write = scope.spawn(|| site.post(1));
+        assert_eq!(site.get(0, "/").body, "v1 1");
+        assert_eq!(
+            [0, 1, 2].map(|i| site.get(i, "/up").status),
+            [200, 200, 503]
+        );
+        site.until_files(0, false);
+        site.go();
+        assert_eq!(write.join().unwrap(), "renames-stalls 2");
+    });
+    site.until_files(0, true);
+    assert_eq!(site.get(0, "/").body, "renames-stalls 2");
+    let old = site.cluster.nodes[0].open("app.db");
+    old.busy_timeout(Duration::ZERO).unwrap();
+    assert!(old.execute("delete from notes", []).is_err());
+    drop(old);
+
+    // An old machine restarts, and then is the last one that is left.
+    site.replace(0, "v1");
+    site.until_stage(0, "forwarding");
+    site.replace(1, "renames-stalls");
+    site.until_healthy(1);
+    site.cluster.nodes[2].stop();
+    assert_eq!(site.post(0), "renames-stalls 3");
+    assert_eq!(site.migrations(), "v1 renames-stalls ");
+}
+
+#[test]
+fn a_release_without_a_migration_boots_beside_the_old_one_and_rolls_back() {
+    let dir = testkit::fixture!();
+    let mut site = Site::start(dir.path(), 3, USUAL, "v1");
+    site.replace(2, "boots");
+    site.until_at("boots");
+    assert_eq!(site.post(2), "v1 2");
+    site.go();
+    site.until_healthy(2);
+    site.until_stage(0, "forwarding");
+    assert_eq!(site.get(0, "/static/boots").body, "boots 2");
+    assert_eq!(site.get(0, "/static/v1").body, "v1 2");
+    site.cluster.nodes[2].stop();
+    assert_eq!(site.post(0), "v1 3");
+    site.spawn(2, "v1");
+    site.until_stage(0, "current");
+    assert_eq!(site.migrations(), "v1 boots ");
+}
+
+fn loses_no_row_that_came_after_its_read(dir: &Path, keys: &'static str, first: &str) {
+    let mut site = Site::start(dir, 3, keys, first);
+    site.replace(2, "renames-reads");
+    site.until_at("reads");
+    assert_eq!(site.post(1), format!("{first} 2"));
+    site.go();
+    site.until_healthy(2);
+    assert_eq!(site.post(0), "renames-reads 3");
+    site.until_files(1, true);
+}
+
+#[test]
+fn a_migration_loses_no_row_that_came_after_its_read() {
+    let dir = testkit::fixture!();
+    loses_no_row_that_came_after_its_read(dir.path(), USUAL, "v1");
+}
+
+#[test]
+fn a_migration_loses_no_row_with_traced_locks() {
+    let dir = testkit::fixture!();
+    loses_no_row_that_came_after_its_read(dir.path(), "write-forwarding: sqlite-immediate", "v1");
+}
+
+/// Deploys each release on the last node, and a good one after them.
+fn are_undone(mut site: Site, first: &str, releases: &[&str]) {
+    let last = site.cluster.nodes.len() - 1;
+    for (count, release) in (2..).zip(releases) {
+        site.replace(last, release);
+        site.until_stage(last, "failed");
+        assert_eq!(site.get(last, "/up").status, 503);
+        let kept = site.cluster.nodes[last].data().join("deploy/undone/app.db");
+        rusqlite::Connection::open(kept)
+            .unwrap()
+            .prepare("select text from notes")
+            .unwrap();
+        if last == 0 {
+            site.replace(0, first);
+            site.until_healthy(0);
+        }
+        assert_eq!(site.post(0), format!("{first} {count}"), "{release}");
+        (0..=last).for_each(|i| site.until_files(i, false));
+    }
+    site.replace(last, "renames");
+    site.until_healthy(last);
+    site.until_files(0, true);
+}
+
+#[test]
+fn releases_that_fail_are_undone_with_their_files() {
+    let dir = testkit::fixture!();
+    let site = Site::start(dir.path(), 3, USUAL, "v1");
+    are_undone(
+        site,
+        "v1",
+        &["renames-fails", "renames-crashes", "renames-500"],
+    );
+}
+
+#[test]
+fn a_release_is_undone_with_quorum_and_a_rollback_journal() {
+    let dir = testkit::fixture!();
+    let site = Site::start(
+        dir.path(),
+        3,
+        "durability: quorum\nwrite-forwarding: sqlite",
+        "journal",
+    );
+    are_undone(site, "journal", &["renames-fails"]);
+}
+
+#[test]
+fn a_release_on_the_primary_only_is_undone() {
+    let dir = testkit::fixture!();
+    let site = Site::start(
+        dir.path(),
+        3,
+        "durability: gated # on the primary only",
+        "v1",
+    );
+    are_undone(site, "v1", &["renames-crashes"]);
+}
+
+#[test]
+fn one_machine_undoes_a_migration_that_a_kill_has_interrupted() {
+    let dir = testkit::fixture!();
+    let mut site = Site::start(dir.path(), 1, USUAL, "v1");
+    site.replace(0, "renames-stalls");
+    site.until_at("stalls");
+    site.cluster.nodes[0].kill();
+    site.spawn(0, "v1");
+    site.until_healthy(0);
+    are_undone(site, "v1", &["renames-fails"]);
+}
+
+#[test]
+fn the_old_release_goes_on_when_the_migrating_node_dies() {
+    let dir = testkit::fixture!();
+    let mut site = Site::start(dir.path(), 3, USUAL, "v1");
+    site.replace(2, "renames-stalls");
+    site.until_at("stalls");
+    assert_eq!(site.get(0, "/").body, "v1 1");
+    site.cluster.nodes[2].kill();
+    assert_eq!(site.post(0), "v1 2");
+    site.until_files(0, false);
+    site.go();
+    site.spawn(2, "renames-stalls");
+    site.until_healthy(2);
+    assert_eq!(site.post(1), "renames-stalls 3");
+    site.until_files(1, true);
+}

@@ -1,0 +1,77 @@
+"""A web program with a migration. Its arguments: step, port, mount, release, the test's directory.
+
+The words of a release's name say what it does.
+"""
+
+import contextlib
+import http.server
+import sqlite3
+import sys
+import time
+from pathlib import Path
+
+step, port, release = sys.argv[1], int(sys.argv[2]), sys.argv[4]
+mount, top = Path(sys.argv[3]), Path(sys.argv[5])
+column = "text" if "renames" in release else "body"
+
+
+def connect(name: str = "app.db") -> sqlite3.Connection:
+    return sqlite3.connect(mount / name, timeout=10, isolation_level=None)
+
+
+def stop_at(word: str) -> None:
+    """Waits for the test, if the release has that word."""
+    if word in release:
+        (top / word).touch()
+        while not (top / "go").exists():
+            time.sleep(0.02)
+
+
+def migrate() -> None:
+    db, photo = connect(), mount / "media/photo"
+    if not db.execute("pragma table_info(notes)").fetchall():
+        mode = "delete" if "journal" in release else "wal"
+        db.executescript(f"pragma journal_mode={mode}; create table notes(body)")
+        with contextlib.closing(connect("old.db")) as old:
+            old.execute("create table t(x)")
+        photo.parent.mkdir(exist_ok=True)
+        photo.write_text("photo")
+    if "renames" in release:
+        rows = db.execute("select body from notes").fetchall()
+        stop_at("reads")
+        db.executescript("drop table notes; create table notes(text)")
+        db.executemany("insert into notes values(?)", rows)
+        photo.write_text(f"converted {photo.read_text()}")
+        connect("new.db").execute("create table t(x)")
+        (mount / "old.db").unlink()
+        stop_at("stalls")
+    if "fails" in release:
+        sys.exit(3)
+    with (top / "migrations").open("a") as log:
+        log.write(f"{release} ")
+
+
+class Page(http.server.BaseHTTPRequestHandler):
+    def do_GET(self) -> None:
+        with contextlib.closing(connect()) as db:
+            if self.command == "POST":
+                db.execute(f"insert into notes({column}) values('x')")
+            [(count,)] = db.execute(f"select count({column}) from notes")
+        is_missing = self.path.startswith("/static/") and self.path != f"/static/{release}"
+        text = f"{release} {count}".encode()
+        self.send_response(500 if "500" in release else 404 if is_missing else 200)
+        self.send_header("Content-Length", str(len(text)))
+        self.end_headers()
+        self.wfile.write(text)
+
+    def do_POST(self) -> None:
+        self.do_GET()
+
+
+if step == "migrate":
+    migrate()
+elif "crashes" in release:
+    sys.exit(4)
+else:
+    stop_at("boots")
+    http.server.ThreadingHTTPServer(("127.0.0.1", port), Page).serve_forever()
