@@ -114,6 +114,24 @@ impl Acks {
             .find(|end| is_majority(&self.holders(epoch, db, end.txid, &is_ours, counts(end))))
     }
 
+    /// Returns what [`newest_on_majority`](Acks::newest_on_majority) would return if a process of
+    /// a voter acknowledged everything (INV-GATE-9).
+    pub fn offer(
+        &mut self,
+        epoch: u64,
+        db: &DbName,
+        primary: u64,
+        (voter, instance): (u64, u64),
+        is_ours: impl Fn(Pos) -> bool,
+        is_majority: impl Fn(&BTreeSet<u64>) -> bool,
+    ) -> Option<Pos> {
+        if !self.accepted.contains(&voter) || self.instances.get(&voter) != Some(&instance) {
+            return None;
+        }
+        let with_voter = |nodes: &BTreeSet<u64>| is_majority(&(nodes | &[voter].into()));
+        self.newest_on_majority(epoch, db, primary, is_ours, with_voter)
+    }
+
     /// Returns the nodes that have a transaction of the primary's history. `here` is the primary,
     /// if it counts. `is_ours` says whether a position at or after the transaction is in that
     /// history.
@@ -240,5 +258,34 @@ mod tests {
         );
         let of_others = of(&mut acks, &[pos(99), other, pos(101)]);
         assert!(of_others.is_empty(), "shorter than ours, and another");
+    }
+
+    #[test]
+    fn an_offer_needs_the_primarys_sync_and_the_process_that_has_accepted_the_epoch() {
+        let (mut acks, db) = (Acks::default(), "a.db".parse().unwrap());
+        let offer = |acks: &mut Acks, instance, needed| {
+            acks.offer(
+                1,
+                &db,
+                1,
+                (2, instance),
+                |_| true,
+                |nodes| nodes.len() >= needed,
+            )
+        };
+        acks.greeted(2, 1, 70);
+        acks.accepted(2, 1);
+        assert_eq!(offer(&mut acks, 70, 2), None);
+        acks.synced_here(1, &db, pos(8));
+        assert_eq!(offer(&mut acks, 70, 2), Some(pos(8)));
+        acks.acked(2, 1, &db, pos(7));
+        assert_eq!(offer(&mut acks, 70, 3), None, "the voter counts once");
+        acks.accepted(3, 1);
+        acks.acked(3, 1, &db, pos(6));
+        assert_eq!(offer(&mut acks, 70, 3), Some(pos(6)));
+        acks.greeted(2, 1, 71);
+        assert_eq!(offer(&mut acks, 71, 2), None);
+        acks.accepted(2, 1);
+        assert_eq!(offer(&mut acks, 70, 2), None);
     }
 }

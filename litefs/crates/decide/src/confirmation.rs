@@ -193,6 +193,26 @@ impl Confirmation {
         }
     }
 
+    /// Confirms the part of an offer that its primary has sent, and that is on disk here. Returns
+    /// the end of that part (INV-GATE-9).
+    pub fn take_offer(&mut self, epoch: u64, offer: Pos, durable: Pos) -> Option<Txid> {
+        let (of, sent) = self.joined?;
+        let is_of_sender = of == epoch || mutated!(OfferOutlivesStream);
+        if !is_of_sender || self.is_replacing || !self.has(durable) {
+            return None;
+        }
+        let own = match mutated!(OfferTakenUnsynced) {
+            true => sent,
+            false => sent.min(durable.txid),
+        };
+        let pos = match offer.txid <= own {
+            true => offer,
+            false => self.pos_at(own)?,
+        };
+        self.tell(epoch, pos);
+        Some(pos.txid)
+    }
+
     fn settle(&mut self) {
         let Some((epoch, told)) = self.told.filter(|_| !self.is_replacing) else {
             return;
@@ -332,6 +352,32 @@ mod tests {
         let mut known = showing(1..=5);
         assert!(known.shows(pos(2, 4)));
         assert_eq!(known.mark(), Some(Txid(4)));
+    }
+
+    #[test]
+    fn an_offer_confirms_only_what_its_primary_has_sent_and_the_disk_has() {
+        let mut known = showing(1..=6);
+        known.joined(7, pos(1, 5));
+        for (epoch, offer, durable, confirmed) in [
+            (6, 9, pos(1, 5), 0),
+            (7, 9, pos(2, 5), 0),
+            (7, 9, pos(1, 2), 2),
+            (7, 3, pos(1, 5), 3),
+            // The sixth is a borrower's own commit.
+            (7, 9, pos(1, 6), 5),
+        ] {
+            let taken = known.take_offer(epoch, pos(1, offer), durable);
+            assert_eq!(
+                [taken.unwrap_or_default(), known.confirmed()],
+                [Txid(confirmed); 2]
+            );
+        }
+        known.joined(7, pos(1, 6));
+        assert_eq!(
+            known.confirmed(),
+            Txid(5),
+            "the offer itself is not believed"
+        );
     }
 
     #[test]

@@ -25,6 +25,7 @@ pub mod lineage;
 pub mod loans;
 pub mod members;
 mod mutation;
+pub mod offers;
 pub mod placement;
 pub mod seats;
 #[cfg(test)]

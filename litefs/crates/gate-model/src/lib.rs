@@ -11,6 +11,7 @@
 //! | `stream` | records, snapshots, acceptance and acknowledgements |
 //! | `takeover` | elections, fences, the choice of a copy, and the fetch |
 //! | `gate` | one node's confirmed TXID, queue and history number, and a request to its proxy |
+//! | `offer` | a voter that confirms by itself, and releases the primary's responses |
 //! | `model` | the steps, their bounds, and the properties |
 //! | `mutant` | the rules, each as a way to break it |
 //!
@@ -24,6 +25,7 @@ mod gate;
 mod history;
 mod model;
 mod mutant;
+mod offer;
 mod state;
 mod stream;
 mod takeover;

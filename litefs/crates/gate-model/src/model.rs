@@ -66,6 +66,7 @@ pub(crate) enum Step {
     Accept(u8),
     Thaw,
     Confirmed(u8, History),
+    Offered(u8, History),
     ShowQueue,
     Serve,
 }
@@ -122,6 +123,9 @@ impl<const N: usize> Cluster<N> {
             if node.gate.is_some() {
                 for pos in sent.confirmed.positions_from(1) {
                     add(Step::Confirmed(epoch, pos));
+                }
+                for pos in sent.history.positions_from(sent.confirmed.txid().max(1)) {
+                    add(Step::Offered(epoch, pos));
                 }
             }
             if epoch < node.seen || node.has_led(epoch) || self.is_idle(epoch) {
@@ -195,6 +199,7 @@ impl<const N: usize> Model for Cluster<N> {
             Step::Accept(epoch) => state.accept(n, epoch)?,
             Step::Thaw => state.thaw(n)?,
             Step::Confirmed(epoch, pos) => state.believe(n, epoch, pos)?,
+            Step::Offered(epoch, pos) => state.take_offer(n, epoch, pos)?,
             Step::ShowQueue => state.nodes[n].show_queue(),
             Step::Serve => state.serve(n)?,
         }

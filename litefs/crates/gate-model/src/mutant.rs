@@ -59,4 +59,12 @@ pub(crate) enum Mutant {
     MarkWithoutCapture,
     /// The proxy does not wait for the mark.
     MarkIgnored,
+    /// The primary offers a position that it has not synced.
+    OfferBeforeSync,
+    /// A voter takes an offer for records that it has not synced.
+    OfferTakenUnsynced,
+    /// A voter takes an offer and its records after a fence.
+    OfferTakenAfterFence,
+    /// A voter counts the records of its next stream for an offer.
+    OfferOutlivesStream,
 }

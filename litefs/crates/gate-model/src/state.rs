@@ -197,7 +197,7 @@ impl<const N: usize> State<N> {
     }
 
     /// Returns whether a majority holds a position or a later one. The primary must be part of it.
-    fn is_on_majority(&self, epoch: u8, pos: History) -> bool {
+    pub(crate) fn is_on_majority(&self, epoch: u8, pos: History) -> bool {
         let holds = |node: &&Node| node.parts[usize::from(epoch)].counted.contains(pos);
         let holders = || self.nodes.iter().filter(holds);
         let are_enough = match self.is_founding {

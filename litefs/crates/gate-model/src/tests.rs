@@ -201,4 +201,8 @@ mutant_is_found! {
     a_mark_before_the_read_is_found: MarkBeforeRead within request(2, 1, 0),
     a_mark_without_a_capture_is_found: MarkWithoutCapture within request(2, 1, 0),
     a_response_that_is_not_held_is_found: MarkIgnored within request(2, 1, 0),
+    an_offer_before_the_primarys_sync_is_found: OfferBeforeSync within request(2, 1, 1),
+    an_offer_taken_before_the_voters_sync_is_found: OfferTakenUnsynced within request(2, 1, 1),
+    an_offer_taken_after_a_fence_is_found: OfferTakenAfterFence within request(2, 1, 0),
+    an_offer_kept_for_the_next_stream_is_found: OfferOutlivesStream within request(2, 2, 0),
 }

@@ -5,6 +5,7 @@ pub(crate) mod birth;
 mod drills;
 mod gated;
 mod loans;
+pub(crate) mod offers;
 mod platform;
 mod regions;
 mod volumes;
@@ -18,6 +19,7 @@ use super::gates::{FIRST_COUNTER_SEED, FIRST_GATED_SEED};
 use super::loans::FIRST_LOAN_SEED;
 use super::members::{FIRST_PLATFORM_SEED, FIRST_VOLUME_SEED, Seating};
 use super::mutants::{Mutant, is_on};
+use super::offers::{Confirmers, FIRST_OFFER_SEED};
 use super::raft::Durability;
 use super::regions::FIRST_REGION_SEED;
 use super::world::{Counts, Forwarding, Id, MACHINE, MS, Node, Thread, Us, World};
@@ -248,7 +250,10 @@ pub(crate) fn waits_beside_loans(seed: u64) -> [u64; 2] {
 pub(crate) fn run(seed: u64, keeps_log: bool) -> Result<Report, Failure> {
     let has_files = seed % FIRST_LOAN_SEED >= FIRST_FILES_SEED;
     let mut chaos = start(seed % FIRST_FILES_SEED, keeps_log, has_files);
-    if seed >= FIRST_LOAN_SEED {
+    if seed >= FIRST_OFFER_SEED {
+        chaos.world.setting.confirmers = Confirmers::Voters;
+    }
+    if seed % FIRST_OFFER_SEED >= FIRST_LOAN_SEED {
         let kinds = [Forwarding::Alone, Forwarding::WithRequests];
         chaos.world.setting.forwarding = chaos.world.pick(&kinds);
         if seed.is_multiple_of(3) {

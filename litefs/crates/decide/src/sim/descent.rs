@@ -15,7 +15,7 @@ use litefs_base::DbName;
 /// A sender's description of a database. Only the simulation knows `log`.
 #[derive(Debug, Clone)]
 pub(crate) struct Upstream {
-    epoch: u64,
+    pub(crate) epoch: u64,
     pub(crate) table: EpochTable,
     log: Vec<Tx>,
 }

@@ -10,6 +10,7 @@ use ltx::{Pos, Txid};
 
 use super::descent::Upstream;
 use super::mutants::{Mutant, is_on};
+use super::offers::Heard;
 use super::plots::Moment;
 use super::store::{Copy, Tx, end_of};
 use super::world::{Id, MS, What, World};
@@ -30,6 +31,7 @@ pub(crate) struct Gates {
     pub(crate) history: u64,
     pub(crate) dbs: BTreeMap<DbName, Gate>,
     pub(crate) upstreams: BTreeMap<DbName, Upstream>,
+    pub(crate) heard: Heard,
 }
 
 /// The gate of one database.
@@ -129,7 +131,7 @@ impl World {
         (pos.txid > gate.shown).then(|| self.files_show(id, db, pos))?
     }
 
-    fn show_confirmed(&mut self, id: Id, db: &DbName) -> Option<()> {
+    pub(crate) fn show_confirmed(&mut self, id: Id, db: &DbName) -> Option<()> {
         let confirmed = self.gate(id, db)?.0.known.confirmed();
         self.show_queue(id, db, confirmed)
     }
@@ -243,6 +245,7 @@ impl World {
 
     /// Handles `Confirmed`.
     pub(crate) fn take_confirmed(&mut self, id: Id, db: &DbName, epoch: u64, pos: Pos) {
+        (self.process(id).commits.gates.heard).confirm(db, epoch, pos.txid);
         if epochs::may_take(epoch, self.nodes[&id].disk.seen) {
             // The database may not be here yet, and the primary does not say this again.
             let gate = self.process(id).commits.gates.dbs.entry(db.clone());

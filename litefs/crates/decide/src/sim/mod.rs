@@ -19,6 +19,7 @@
 //!
 //! [`gates`] and [`proxy`] add `durability: gated` to some seeds, with clients on every node.
 //! [`descent`] adds epoch tables to those, and histories whose positions are equal.
+//! [`offers`] lets voters confirm, and hold the primary's responses.
 //!
 //! [`files`] makes one database that of ordinary files, which the rows of the others name.
 //!
@@ -39,6 +40,7 @@ mod loans;
 pub(crate) mod members;
 pub(crate) mod mutants;
 mod network;
+mod offers;
 pub(crate) mod plots;
 mod programs;
 mod proxy;

@@ -116,6 +116,14 @@ pub(crate) enum Mutant {
     NumberSurvivesSnapshot,
     /// The proxy takes the mark without a capture.
     MarkWithoutCapture,
+    /// The primary offers a position that it has not synced.
+    OfferBeforeSync,
+    /// A voter takes an offer for records that it has not synced.
+    OfferTakenUnsynced,
+    /// A voter takes an offer and its records after a fence.
+    OfferTakenAfterFence,
+    /// A voter counts the records of its next stream for an offer.
+    OfferOutlivesStream,
     /// Two commits count as one if they have the same position.
     KnownByPosition,
     /// A commit of an unknown epoch counts as the sender's.
@@ -153,7 +161,7 @@ pub(crate) enum Mutant {
 }
 
 /// All of them, to be named from outside.
-pub(crate) const ALL: [Mutant; 66] = [
+pub(crate) const ALL: [Mutant; 70] = [
     Mutant::LowerEpochTaken,
     Mutant::RegionsIgnored,
     Mutant::AgeIgnored,
@@ -203,6 +211,10 @@ pub(crate) const ALL: [Mutant; 66] = [
     Mutant::ReplacementUnnoticed,
     Mutant::NumberSurvivesSnapshot,
     Mutant::MarkWithoutCapture,
+    Mutant::OfferBeforeSync,
+    Mutant::OfferTakenUnsynced,
+    Mutant::OfferTakenAfterFence,
+    Mutant::OfferOutlivesStream,
     Mutant::KnownByPosition,
     Mutant::UnknownDescentCounts,
     Mutant::BelievesByPosition,

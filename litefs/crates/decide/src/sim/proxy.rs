@@ -26,6 +26,12 @@ enum Stage {
     Read(u64),
     Marked(u64, Txid),
     Confirmed(u64),
+    /// The response of the primary of an epoch waits on another node.
+    Early {
+        tx: u64,
+        epoch: u64,
+        mark: Txid,
+    },
 }
 
 impl World {
@@ -53,6 +59,13 @@ impl World {
         let is_same = self.nodes[&id].process.commits.gates.history == request.history;
         let (gate, copy) = self.gate(id, db)?;
         let stage = match request.stage {
+            Stage::Early { tx, epoch, mark } => match self.verdict(id, db, epoch, mark) {
+                Some(is_kept) => {
+                    is_kept.then(|| self.client.released(id, db, tx));
+                    return None;
+                }
+                None => request.stage,
+            },
             Stage::Noted => Stage::Read(gate.newest_visible(copy)?),
             Stage::Read(tx) => match gate.known.mark() {
                 None => Stage::Confirmed(tx),
@@ -71,10 +84,25 @@ impl World {
                 return None;
             }
         };
+        if let (Stage::Read(_), Stage::Marked(tx, mark)) = (request.stage, stage)
+            && let Some(epoch) = self.primary_epoch(id).filter(|_| is_same)
+        {
+            for holder in self.holders_for(id) {
+                let stage = Stage::Early { tx, epoch, mark };
+                self.after(
+                    holder,
+                    0..3 * MS,
+                    What::Serve(Request {
+                        stage,
+                        ..request.clone()
+                    }),
+                );
+            }
+        }
         // Some programs are slow, and a stream sends long after its request.
         let time = match stage {
             Stage::Read(_) if self.one_in(4) => 0..2_000 * MS,
-            Stage::Marked(..) => 5 * MS..60 * MS,
+            Stage::Marked(..) | Stage::Early { .. } => 5 * MS..60 * MS,
             _ => 0..3 * MS,
         };
         let request = Request { stage, ..request };

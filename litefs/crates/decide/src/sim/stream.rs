@@ -41,6 +41,8 @@ pub(crate) struct Conn {
     told_epochs: BTreeSet<DbName>,
     /// The last `Confirmed` of each database.
     confirmed: BTreeMap<DbName, Pos>,
+    /// The last `Offered` of each database.
+    offered: BTreeMap<DbName, Pos>,
     /// The last `After` of each database, as the client has it.
     after: BTreeMap<DbName, Pos>,
     naks_seen: u64,
@@ -116,6 +118,11 @@ pub(crate) enum Frame {
         epoch: u64,
         pos: Pos,
     },
+    Offered {
+        db: DbName,
+        epoch: u64,
+        pos: Pos,
+    },
     Epochs {
         db: DbName,
         upstream: Upstream,
@@ -154,6 +161,7 @@ impl World {
             told_unknown: BTreeSet::new(),
             told_epochs: BTreeSet::new(),
             confirmed: BTreeMap::new(),
+            offered: BTreeMap::new(),
             after: BTreeMap::new(),
             naks_seen: 0,
             naks_sent: 0,
@@ -453,7 +461,7 @@ impl World {
         Some(())
     }
 
-    /// Tells a replica what is confirmed. The frame may overtake the records that it is about.
+    /// Tells a replica what is confirmed and offered. The frames may overtake their records.
     fn send_confirmed(&mut self, no: u64, server: Id, epoch: u64, db: &DbName) {
         if let Some(gate) = self.nodes[&server].process.commits.gates.dbs.get(db)
             && let Some(pos) = gate.known.told_in(epoch)
@@ -462,6 +470,14 @@ impl World {
         {
             let db = db.clone();
             self.push(no, false, Frame::Confirmed { db, epoch, pos });
+        }
+        if let Some(conn) = self.conns.get(&no).filter(|it| it.wanted.is_none())
+            && let Some(pos) = self.offer(server, conn.client, epoch, db)
+            && let Some(conn) = self.conns.get_mut(&no)
+            && conn.offered.insert(db.clone(), pos) != Some(pos)
+        {
+            let db = db.clone();
+            self.push(no, false, Frame::Offered { db, epoch, pos });
         }
     }
 
@@ -602,6 +618,10 @@ impl World {
             Frame::Pages { db, epoch, log } => self.take_pages(id, no, &db, epoch, log),
             Frame::Dropped { db, epoch, log } => self.take_drop(id, no, &db, epoch, log),
             Frame::Confirmed { db, epoch, pos } => self.take_confirmed(id, &db, epoch, pos),
+            Frame::Offered { db, epoch, pos } => {
+                (self.process(id).commits.gates.heard.offers).insert(db.clone(), (no, epoch, pos));
+                self.take_offer(id, no, &db);
+            }
             Frame::Epochs { db, upstream } => {
                 (self.process(id).commits.gates.upstreams).insert(db.clone(), upstream);
                 self.refuse_if_twin(id, no, &db);
@@ -659,6 +679,7 @@ impl World {
     }
 
     pub(crate) fn ack(&mut self, id: Id, no: u64, db: &DbName) {
+        self.take_offer(id, no, db);
         let copy = &self.nodes[&id].disk.dbs[db];
         let (pos, durable) = (copy.shown_pos(), copy.durable);
         let db = db.clone();
@@ -683,7 +704,7 @@ impl World {
             return;
         }
         let disk = &mut self.node(id).disk;
-        let may = epochs::may_take(epoch, disk.seen);
+        let may = epochs::may_take(epoch, disk.seen) || is_on(Mutant::OfferTakenAfterFence);
         let copy = disk.dbs.entry(db.clone()).or_default();
         if !may || copy.is_primary {
             self.break_conn(no);

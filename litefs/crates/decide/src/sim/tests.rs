@@ -4,6 +4,7 @@
 
 use testkit::seeds::{self, variable};
 
+use super::chaos::offers::{Drill, loses_a_response};
 use super::chaos::{self, Failure, Report};
 use super::distance::FIRST_FAR_SEED;
 use super::files::FIRST_FILES_SEED;
@@ -11,6 +12,7 @@ use super::gates::{FIRST_COUNTER_SEED, FIRST_GATED_SEED};
 use super::loans::FIRST_LOAN_SEED;
 use super::members::{FIRST_PLATFORM_SEED, FIRST_VOLUME_SEED};
 use super::mutants::{ALL, Mutant, set};
+use super::offers::FIRST_OFFER_SEED;
 use super::raft::Durability;
 use super::regions::FIRST_REGION_SEED;
 use super::world::{Counts, MS};
@@ -122,6 +124,51 @@ fn with_gated_no_released_commit_is_lost() {
     }
     for first in [FIRST_PLATFORM_SEED, FIRST_VOLUME_SEED, FIRST_FAR_SEED] {
         invariants_hold(FIRST_GATED_SEED + first, 1, 10);
+    }
+}
+
+#[test]
+fn with_offers_no_released_commit_is_lost() {
+    let first = FIRST_OFFER_SEED + FIRST_GATED_SEED;
+    let counts = invariants_hold(first, 6, 100);
+    for reached in [
+        "offers that confirm a commit",
+        "early responses released",
+        "early responses released in a later epoch",
+        "early responses refused",
+    ] {
+        assert!(counts.contains_key(reached), "no {reached}");
+    }
+    for kind in [
+        FIRST_PLATFORM_SEED,
+        FIRST_VOLUME_SEED,
+        FIRST_FAR_SEED,
+        FIRST_COUNTER_SEED - FIRST_GATED_SEED,
+        FIRST_FILES_SEED,
+        FIRST_LOAN_SEED,
+    ] {
+        invariants_hold(first + kind, 1, 10);
+    }
+}
+
+#[test]
+fn broken_rules_of_offers_are_found() {
+    for (mutant, drill) in [
+        (Mutant::OfferBeforeSync, Drill::PrimaryUnsynced),
+        (Mutant::OfferTakenUnsynced, Drill::VoterUnsynced),
+        (Mutant::OfferTakenAfterFence, Drill::LateStream),
+        (Mutant::OfferOutlivesStream, Drill::OfferAlone),
+    ] {
+        set(&[mutant]);
+        let found = (0..40).find(|seed| loses_a_response(*seed, drill) == Some(true));
+        let seed = found.unwrap_or_else(|| panic!("{mutant:?} is not found"));
+        println!("{mutant:?}, seed {seed}");
+        set(&[]);
+        let kept = Vec::from_iter((0..seed + 4).filter_map(|seed| loses_a_response(seed, drill)));
+        assert!(
+            !kept.is_empty() && !kept.contains(&true),
+            "{drill:?}: {kept:?}"
+        );
     }
 }
 

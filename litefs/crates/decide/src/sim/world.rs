@@ -15,6 +15,7 @@ use super::invariants::{self, Invariant};
 use super::loans::{Call, Link, Loans, Reply};
 use super::members::{Change, Seating};
 use super::network::Network;
+use super::offers::Confirmers;
 use super::plots::{Moment, Plot, Relief};
 use super::proxy::Request;
 use super::raft::Raft;
@@ -290,6 +291,7 @@ pub(crate) struct Setting {
     /// Whether all programs raise counters.
     pub(crate) has_counters: bool,
     pub(crate) forwarding: Forwarding,
+    pub(crate) confirmers: Confirmers,
 }
 
 /// Whether programs write on replicas, and whether the primary serves requests beside them.
