@@ -24,7 +24,7 @@ pub use log::{ENCRYPTED, SEGMENT};
 pub use ltx::{LTX, LTX_V1};
 pub use sqlite::{DB_HEADER, JOURNAL, WAL, WAL_INDEX};
 pub use text::{CONFIG, CREDENTIALS, HEADERS, POSITION_TOKEN, PRICES, PROJECT};
-pub use wire::{EPOCHS, HEARTBEATS, PACKED, RAFT, STREAM};
+pub use wire::{EARLY, EPOCHS, HEARTBEATS, PACKED, RAFT, STREAM};
 
 const MIB: usize = 1 << 20;
 /// Memory that a target may use for each byte of its input, beside its fixed amount.

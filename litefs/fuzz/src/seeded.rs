@@ -94,6 +94,7 @@ properties! {
     nothing_of_a_backup_makes_its_parsers_panic: BACKUP,
     a_raft_message_is_refused_or_survives_a_round_trip: RAFT,
     the_frames_of_heartbeats_survive_a_round_trip: HEARTBEATS,
+    an_early_response_is_the_same_in_reads_of_any_length: EARLY,
     a_position_token_is_refused_or_survives_a_round_trip: POSITION_TOKEN,
     no_header_removes_the_cookies_of_a_request: HEADERS,
     a_configuration_is_accepted_or_refused_with_its_name: CONFIG,

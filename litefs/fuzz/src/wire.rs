@@ -1,6 +1,7 @@
 //! Targets for the messages between nodes.
 
 use bytes::{Buf, BytesMut};
+use litefs::api::early;
 use litefs::api::heartbeats::fuzz::{received, sent};
 use litefs::db::packed::format::{pack, unpack};
 use litefs::db::range::RangeMeta;
@@ -70,6 +71,17 @@ pub const HEARTBEATS: Target = Target {
         Some(())
     },
     seeds: || vec![sent(&["{}", "{}", r#"{"v":1}"#].map(Into::into))],
+    fixed_bytes: MIB,
+};
+
+/// The body of an early response gives the same data, however it is cut into reads.
+pub const EARLY: Target = Target {
+    check: |input| {
+        let decoded = early::fuzz::decode(input, usize::MAX);
+        assert_eq!(early::fuzz::decode(input, 3), decoded);
+        decoded.1.then_some(())
+    },
+    seeds: || vec![b"\x11\0\x02\0\0\x003 5 a%2Edb:12 b:7hi\0\0\x01\0\0\0!".to_vec()],
     fixed_bytes: MIB,
 };
 

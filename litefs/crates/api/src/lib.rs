@@ -21,6 +21,7 @@ mod credentials;
 pub mod dashboard;
 pub mod diverged;
 pub mod drain;
+pub mod early;
 pub mod error;
 pub mod events;
 pub mod files;

@@ -49,6 +49,11 @@ pub trait CommitWait: Send + Sync {
     fn hides(&self, db: &DbName) -> bool;
     /// Returns whether a majority has `pos`, this primary's last position, on disk.
     fn has(&self, db: &dyn LoggedDb, pos: Pos) -> bool;
+
+    /// Returns the offer to a voter, which is given by its id and its instance (INV-GATE-9).
+    fn offer(&self, _db: &DbName, _epoch: u64, _voter: (u64, u64)) -> Option<Pos> {
+        None
+    }
 }
 
 /// Receives each new entry of diverged transactions.

@@ -11,7 +11,7 @@ use ltx::{Pos, Txid};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
-use super::gating::{Gates, Marked};
+use super::gating::{Gates, Marked, Part};
 use crate::{DbError, DbFiles, Marker, steps};
 use litefs_base::disk::OpenMode;
 use litefs_decide::confirmation::Confirmation;
@@ -29,6 +29,8 @@ pub struct Gate {
     state: Mutex<Option<State>>,
     /// Held while the marker changes. Order: before `state`.
     marker: Mutex<Saved>,
+    /// The epoch and the position at which this primary last switched the gate off. A leaf lock.
+    released: Mutex<Option<(u64, Pos)>>,
 }
 
 #[derive(Debug)]
@@ -70,6 +72,7 @@ impl Gate {
             sight: AtomicU8::new(Sight::Seen as u8),
             state: Mutex::default(),
             marker: Mutex::new(saved),
+            released: Mutex::default(),
         })
     }
 
@@ -160,8 +163,27 @@ impl Gate {
         });
         if is_news {
             self.files.node.hooks.observations.note_confirmation();
+            self.gates().heard.news.notify_waiters();
             self.gates().news.publish(&self.files.name);
         }
+    }
+
+    /// Returns the result of `offer`, which gets a test for the positions of this history.
+    pub fn offer(&self, offer: impl FnOnce(&dyn Fn(Pos) -> bool) -> Option<Pos>) -> Option<Pos> {
+        self.read(|state| offer(&|pos| state.known.has(pos)))?
+    }
+
+    /// Confirms the part of an offer that is on disk, and returns its end (INV-GATE-9).
+    pub fn take_offer(&self, epoch: u64, offer: Pos, durable: Pos) -> Option<Txid> {
+        let mut taken = None;
+        self.change(|known| taken = known.take_offer(epoch, offer, durable));
+        taken
+    }
+
+    /// Returns how far [`switch_off`](Gate::switch_off) has released the primary of an epoch.
+    #[must_use]
+    pub fn released_in(&self, epoch: u64) -> Option<Pos> {
+        Some(self.released.lock().filter(|it| it.0 == epoch)?.1)
     }
 
     /// Tells the decisions something, and acts on the result.
@@ -249,6 +271,12 @@ impl Gate {
         let mut saved = self.marker.lock();
         let mut locked = self.state.lock();
         if let Some(state) = locked.take() {
+            let (node, known) = (&self.files.node, &state.known);
+            let last = known.pos_at(known.mark().unwrap_or(known.confirmed()));
+            let epoch = node
+                .is_primary()
+                .then(|| node.role.epoch.load(Ordering::Acquire));
+            *self.released.lock() = epoch.zip(last);
             self.is_on.store(false, Ordering::SeqCst);
             self.leave();
             for (_, mark) in state.marks {
@@ -332,7 +360,7 @@ impl Gate {
 }
 
 impl Marked for Gate {
-    fn mark(&self) -> Option<watch::Receiver<bool>> {
+    fn mark(&self) -> Option<Part> {
         let mut locked = self.state.lock();
         let State { known, marks, .. } = locked.as_mut()?;
         let mut txid = known.mark()?;
@@ -347,7 +375,11 @@ impl Marked for Gate {
             while marks.pop_front_if(|(_, mark)| mark.is_closed()).is_some() {}
             marks.push_back((txid, watch::Sender::new(false)));
         }
-        marks.back().map(|(_, mark)| mark.subscribe())
+        marks.back().map(|(_, mark)| Part {
+            db: self.files.name.clone(),
+            txid,
+            is_confirmed: mark.subscribe(),
+        })
     }
 }
 

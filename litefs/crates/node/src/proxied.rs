@@ -11,6 +11,7 @@ use litefs_api::conduct::PROBE_DB;
 use litefs_base::illness::{HeldOutput, Illness};
 use litefs_base::{Changes, DatabaseFilter, DbName, chain};
 use litefs_cluster::election::Election;
+use litefs_cluster::gating::early;
 use litefs_cluster::ports::Ports;
 use litefs_cluster::primary_programs::PrimaryPrograms;
 use litefs_db::{Db, Published};
@@ -304,6 +305,14 @@ impl ProxyNode for Proxied {
 
     fn mark(&self) -> Option<litefs_proxy::Marking> {
         self.marks.take()
+    }
+
+    fn mark_for_voter(&self) -> Option<litefs_api::early::Taking> {
+        early::take_mark(&self.ports, &self.marks)
+    }
+
+    fn holder(&self) -> Option<litefs_api::early::Holder> {
+        early::holder(&self.ports)
     }
 
     fn history(&self) -> u64 {

@@ -581,6 +581,7 @@ impl Proxy {
                             history,
                             asked_at: inbound.started,
                             claim: inbound.claim().cloned(),
+                            is_early: inbound.via.can_hold,
                         });
                     }
                     if reason == Reason::Primary {
@@ -589,6 +590,7 @@ impl Proxy {
                     self.has_program_answered.store(true, Ordering::Relaxed);
                     // Only nodes say so.
                     answer.headers_mut().remove(headers::REFUSED);
+                    litefs_api::early::strip(answer.headers_mut());
                     if let Some(in_flight) = in_flight {
                         answer.extensions_mut().insert(in_flight);
                     }

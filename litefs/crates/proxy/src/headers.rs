@@ -8,6 +8,9 @@ use super::forwarded::{X_FORWARDED_FOR, X_FORWARDED_HOST, X_FORWARDED_PROTO};
 
 /// Marks a request that another node forwards, with the id of its cluster.
 pub(super) const FORWARDED_BY_NODE: HeaderName = HeaderName::from_static("litefs-forward");
+/// A second value of that header, which asks for an early response. A header of its own would not
+/// do: a node of 0.4.0 would pass it on for any client.
+pub(super) const CAN_HOLD: HeaderValue = HeaderValue::from_static("early");
 /// Marks an answer of a node that did not give the request to its program, with the reason.
 pub(super) const REFUSED: HeaderName = HeaderName::from_static("litefs-refused");
 /// Marks a forwarded request that the sender's own program can answer too, with a [`Detour`].

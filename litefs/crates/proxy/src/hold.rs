@@ -6,6 +6,8 @@
 //! The head of a response, each frame of its body and its end get a mark after they were read
 //! (INV-GATE-3 in `db::gating`). The proxy reads ahead meanwhile. Otherwise a download would move
 //! one frame in each round trip.
+//!
+//! Output for a far voter leaves as soon as it has its mark, and waits there (`api::early`).
 
 use std::collections::VecDeque;
 use std::future::poll_fn;
@@ -21,8 +23,9 @@ use hyper::body::{Body, Frame, SizeHint};
 use tokio::time::{Instant, timeout_at};
 
 use super::body::{BodyError, Polled};
-use super::port::{Confirming, Marking, ProxyNode};
+use super::port::ProxyNode;
 use super::window::Window;
+use litefs_api::early::{self, Encoder, Leaving, MarkText, Taking};
 use litefs_base::timeouts::COMMIT_PATIENCE;
 use litefs_net::allowance::{Claim, Part, Use};
 
@@ -45,12 +48,17 @@ pub(super) struct Hold {
     pub(super) asked_at: std::time::Instant,
     /// Pays for the frames that are read ahead.
     pub(super) claim: Option<Arc<Claim>>,
+    /// The output goes to a voter that has asked to hold it.
+    pub(super) is_early: bool,
 }
 
 impl Hold {
     /// Begins to take a mark. Returns nothing if the output that was read may leave at once.
-    fn mark(&self) -> Option<Marking> {
-        let marking = self.node.mark();
+    fn mark(&self) -> Option<Taking> {
+        let marking = match self.is_early {
+            true => self.node.mark_for_voter(),
+            false => self.node.mark().map(early::held_here),
+        };
         if marking.is_none() && self.node.history() == self.history {
             return None;
         }
@@ -58,19 +66,16 @@ impl Hold {
     }
 
     /// Waits until the mark is taken. Without one, the history number has changed.
-    async fn marked(self, began: Instant, marking: Option<Marking>) -> Confirming {
+    async fn marked(self, began: Instant, marking: Option<Taking>) -> Leaving {
         let confirming = match marking {
             Some(marking) => self.in_time(began, marking).await,
             None => None,
         };
         Box::pin(async move {
-            let is_confirmed = match confirming {
-                Some(confirming) => self.in_time(began, confirming).await == Some(true),
-                None => false,
-            };
+            let mark = self.in_time(began, confirming?).await??;
             // INV-SYNC-2
             let is_covered = (self.node.uncaptured_at()).is_none_or(|at| at < self.asked_at);
-            is_confirmed && is_covered && self.node.history() == self.history
+            (is_covered && self.node.history() == self.history).then_some(mark)
         })
     }
 
@@ -95,7 +100,9 @@ impl Hold {
     /// Holds the bytes that the program sends on an upgraded connection. It parses none of them.
     pub(super) fn upgraded(self, chunks: Chunks) -> Chunks {
         let frames = StreamBody::new(chunks.map_ok(Frame::data));
-        Box::pin(Held::new(Some(frames), self).into_data_stream())
+        let mut held = Held::new(Some(frames), self);
+        held.begin_pieces(true);
+        Box::pin(held.into_data_stream())
     }
 }
 
@@ -110,12 +117,13 @@ pub(super) struct Held<B> {
     /// Bytes of data that the client has taken.
     sent_len: usize,
     window: Window,
+    encoder: Option<Encoder>,
 }
 
 struct Entry {
     /// `None` is the end of the body.
     frame: Option<Result<Frame<Bytes>, BodyError>>,
-    confirming: Option<Confirming>,
+    confirming: Option<Leaving>,
     /// Without room, nothing more is read until this entry has left.
     room: Option<Part>,
 }
@@ -136,11 +144,12 @@ impl<B: Body<Data = Bytes, Error: Into<BodyError>> + Unpin> Held<B> {
             len: 0,
             sent_len: 0,
             window: Window::new(),
+            encoder: None,
         }
     }
 
     /// Takes the mark of the response's head. The commits that it covers are captured afterwards.
-    pub(super) async fn mark_head(&mut self) -> Option<Confirming> {
+    pub(super) async fn mark_head(&mut self) -> Option<Leaving> {
         // A short body arrives with its head, and needs no mark of its own.
         let is_gating = self.hold.node.is_gating();
         let first = poll_fn(|cx| Poll::Ready(is_gating.then(|| self.read(cx)).flatten())).await;
@@ -151,8 +160,8 @@ impl<B: Body<Data = Bytes, Error: Into<BodyError>> + Unpin> Held<B> {
         Some(marking?.await)
     }
 
-    /// Reads ahead until the mark of the head is decided. Returns whether the head may leave.
-    pub(super) async fn wait_for_head(&mut self, mut confirming: Confirming) -> bool {
+    /// Reads ahead until the mark of the head is decided. Returns `None` if it may not leave.
+    pub(super) async fn wait_for_head(&mut self, mut confirming: Leaving) -> Option<MarkText> {
         poll_fn(|cx| {
             let verdict = confirming.poll_unpin(cx);
             if verdict.is_pending() {
@@ -161,6 +170,15 @@ impl<B: Body<Data = Bytes, Error: Into<BodyError>> + Unpin> Held<B> {
             verdict
         })
         .await
+    }
+
+    /// Sends later marks along, if the output goes to a voter and can have any. Returns whether so.
+    pub(super) fn begin_pieces(&mut self, is_upgrade: bool) -> bool {
+        let has_marks = is_upgrade
+            || self.source.is_some()
+            || self.queue.iter().any(|it| it.confirming.is_some());
+        self.encoder = (self.hold.is_early && has_marks).then(Encoder::default);
+        self.encoder.is_some()
     }
 
     /// Reads a frame if one is there. It has no mark yet.
@@ -217,6 +235,9 @@ impl<B: Body<Data = Bytes, Error: Into<BodyError>> + Unpin> Body for Held<B> {
 
     fn poll_frame(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Polled {
         let this = self.get_mut();
+        if let Some(rest) = this.encoder.as_mut().and_then(|it| it.rest.take()) {
+            return Poll::Ready(Some(*rest));
+        }
         this.read_ahead(cx);
         let Some(first) = this.queue.front_mut() else {
             // An idle stream would keep the room of its longest queue.
@@ -226,28 +247,37 @@ impl<B: Body<Data = Bytes, Error: Into<BodyError>> + Unpin> Body for Held<B> {
                 None => Poll::Ready(None),
             };
         };
-        if let Some(confirming) = &mut first.confirming
-            && !ready!(confirming.poll_unpin(cx))
-        {
+        let mark = match &mut first.confirming {
+            Some(confirming) => ready!(confirming.poll_unpin(cx)),
+            None => Some(MarkText::default()),
+        };
+        let Some(mark) = mark else {
             // An error breaks the response off, so that it does not look complete (`socket`).
             (this.source, this.len) = (None, 0);
             this.queue.clear();
             let error = "no majority has confirmed what the program could see";
             return Poll::Ready(Some(Err(error.into())));
-        }
+        };
         this.len -= first.len();
         this.sent_len = this.sent_len.saturating_add(first.len());
         this.window.count_sent(first.len(), Instant::now());
-        Poll::Ready(this.queue.pop_front().and_then(|entry| entry.frame))
+        let frame = this.queue.pop_front().and_then(|entry| entry.frame);
+        Poll::Ready(match &mut this.encoder {
+            Some(encoder) => Some(encoder.put(&mark, frame)),
+            None => frame,
+        })
     }
 
     fn is_end_stream(&self) -> bool {
-        self.source.is_none() && self.queue.is_empty()
+        self.source.is_none()
+            && self.queue.is_empty()
+            && self.encoder.as_ref().is_none_or(|it| it.rest.is_none())
     }
 
     fn size_hint(&self) -> SizeHint {
         let is_data = |entry: &Entry| matches!(&entry.frame, Some(Ok(frame)) if frame.is_data());
         let rest = match &self.source {
+            _ if self.encoder.is_some() => None,
             Some(source) => source.size_hint().exact(),
             // Trailers and errors need a body of unknown length.
             None => self.queue.iter().all(is_data).then_some(0),

@@ -104,6 +104,8 @@ pub(super) struct Via {
     pub(super) detour: Option<Detour>,
     /// The primary has been asked in place of this node's program.
     pub(super) had_detour: bool,
+    /// The node that has forwarded it can hold the response (`api::early`).
+    pub(super) can_hold: bool,
 }
 
 /// The resources that a request holds, and passes on to its response.
@@ -222,6 +224,8 @@ impl Inbound {
         });
         let entry = inbound.headers.remove(headers::ENTRY);
         inbound.via.entry = entry.or(Some(HeaderValue::from_static("")));
+        let values = inbound.headers.get_all(headers::FORWARDED_BY_NODE);
+        inbound.via.can_hold = values.iter().any(|it| it == headers::CAN_HOLD);
         let mark = inbound.headers.remove(headers::FORWARDED_BY_NODE);
         let mark = mark
             .as_ref()

@@ -3,6 +3,7 @@
 use futures_util::future::BoxFuture;
 
 use super::token::Standing;
+use litefs_api::early;
 use litefs_base::illness::{HeldOutput, Illness};
 pub use litefs_base::output::{Confirming, InFlight, Marking, WriteAttempts};
 use litefs_base::{Changes, DatabaseFilter, DbName};
@@ -125,6 +126,14 @@ pub trait ProxyNode: Send + Sync + 'static {
     /// Begins to mark all that programs can have seen of the gated databases. Returns nothing if
     /// that is confirmed.
     fn mark(&self) -> Option<Marking>;
+    /// The same for output that goes to a voter, which can wait for the mark itself.
+    fn mark_for_voter(&self) -> Option<early::Taking> {
+        self.mark().map(early::held_here)
+    }
+    /// Returns the wait for the primary's marks, if this node is such a voter.
+    fn holder(&self) -> Option<early::Holder> {
+        None
+    }
     /// Returns the history number. It changes when the node loses a commit that programs could see.
     fn history(&self) -> u64;
     /// Returns a time after the last write to a gated database that could not be captured. No mark

@@ -23,6 +23,7 @@ use super::inbound::Inbound;
 use super::port::{InFlight, Primary, ProxyNode, replaced};
 use super::runtime;
 use super::socket::LINGER;
+use litefs_api::early::Pieces;
 use litefs_net::allowance::{Claim, Limited, Use};
 use litefs_net::idle::{Recording, is_event_stream, read_chunks};
 
@@ -62,6 +63,7 @@ pub(super) fn pass(inbound: &mut Inbound, mut answer: Response<Incoming>) -> Ans
     *answer.version_mut() = Version::HTTP_11;
     let in_flight = answer.extensions_mut().remove::<InFlight>();
     let ending = answer.extensions_mut().remove::<Ending>();
+    let pieces = answer.extensions_mut().remove::<Pieces>();
     if answer.status() != StatusCode::SWITCHING_PROTOCOLS {
         let detached = Recording::<Limited>::events(&mut answer, inbound.claim());
         if let Some(claim) = inbound.claim().filter(|_| detached.is_some()) {
@@ -73,7 +75,11 @@ pub(super) fn pass(inbound: &mut Inbound, mut answer: Response<Incoming>) -> Ans
             None if ending.is_some() => events(body.into_data_stream().err_into().boxed(), ending),
             None => Theirs::Left(body),
         };
-        return answer.map(|body| AnswerBody::theirs(theirs(body), in_flight));
+        let decoded = |body| match pieces {
+            Some(pieces) => Theirs::Right(pieces.decode(body).boxed_unsync()),
+            None => body,
+        };
+        return answer.map(|body| AnswerBody::theirs(decoded(theirs(body)), in_flight));
     }
     let Some(client) = inbound.upgrade.take() else {
         return say(
@@ -92,7 +98,7 @@ pub(super) fn pass(inbound: &mut Inbound, mut answer: Response<Incoming>) -> Ans
     let counted = inbound.kept.counted.take();
     runtime::handle().spawn(async move {
         match tokio::try_join!(client, server) {
-            Ok((client, server)) => relay(client, server, hold, claim, ending).await,
+            Ok((client, server)) => relay(client, server, hold, pieces, claim, ending).await,
             Err(error) => tracing::debug!(%error, "a connection closed before it was upgraded"),
         }
         drop((memory, counted));
@@ -117,6 +123,7 @@ async fn relay(
     client: Upgraded,
     server: Upgraded,
     hold: Option<Hold>,
+    pieces: Option<Pieces>,
     claim: Option<Arc<Claim>>,
     ending: Option<Ending>,
 ) {
@@ -132,6 +139,10 @@ async fn relay(
         let mut chunks = read_until(from_server, claim.clone(), stop.clone());
         if let Some(hold) = hold {
             chunks = hold.upgraded(chunks);
+        }
+        if let Some(pieces) = pieces {
+            let frames = StreamBody::new(chunks.map_ok(Frame::data));
+            chunks = pieces.decode(frames).into_data_stream().boxed();
         }
         if deliver(chunks, to_client, claim.as_deref()).await.is_err() {
             stop.cancel();

@@ -98,11 +98,13 @@ pub enum Kind {
     Epochs = 51,
     /// The position of the files that the following frames of a database need.
     After = 52,
+    /// The position that is confirmed as far as this replica has it on disk.
+    Offered = 53,
 }
 
 impl Kind {
     /// All kinds, in the order of their numbers.
-    pub const ALL: [Kind; 30] = [
+    pub const ALL: [Kind; 31] = [
         Kind::Hello,
         Kind::Positions,
         Kind::Filter,
@@ -133,6 +135,7 @@ impl Kind {
         Kind::Origin,
         Kind::Epochs,
         Kind::After,
+        Kind::Offered,
     ];
 
     fn from_wire(n: u8) -> Option<Kind> {

@@ -1,4 +1,4 @@
-//! Decides when a replica is told that a database is gated, and what is confirmed.
+//! Decides when a replica is told that a database is gated, and what is confirmed or offered.
 
 use std::collections::HashMap;
 
@@ -14,6 +14,9 @@ pub(super) struct SentGates {
     has_gated: bool,
     /// Has only the databases that the primary knows.
     sent: HashMap<u16, Option<Pos>>,
+    /// The id and the instance of the replica, if it knows offers.
+    pub(super) taker: Option<(u64, u64)>,
+    offered: HashMap<u16, Pos>,
 }
 
 /// The replica's version knows no gates, and its programs would show commits that can be lost.
@@ -26,12 +29,29 @@ impl SentGates {
             takes_gates: hello.takes.gates,
             has_gated: hello.has_gated,
             sent: HashMap::new(),
+            taker: hello
+                .takes
+                .offered
+                .then_some((hello.node_id, hello.instance)),
+            offered: HashMap::new(),
         }
     }
 
     /// Returns whether the state of a database has been looked at before.
     pub(super) fn knows(&self, stream: u16) -> bool {
         self.sent.contains_key(&stream)
+    }
+
+    /// Returns whether the replica may hold responses until more of a database is confirmed.
+    pub(super) fn may_be_awaited(&self, stream: u16) -> bool {
+        !self.offered.is_empty() && self.sent.get(&stream).is_some_and(Option::is_some)
+    }
+
+    /// Returns whether an offer is news, and takes it as told. The first one of a connection always
+    /// is: it tells the replica that it counts.
+    pub(super) fn is_offer_due(&mut self, stream: u16, offer: Pos, confirmed: Pos) -> bool {
+        (offer.txid > confirmed.txid || self.offered.is_empty())
+            && self.offered.insert(stream, offer) != Some(offer)
     }
 
     /// Returns whether the replica must be told this state, and takes it as told.
@@ -56,6 +76,8 @@ mod tests {
             takes_gates,
             has_gated,
             sent,
+            taker: None,
+            offered: HashMap::new(),
         }
     }
 

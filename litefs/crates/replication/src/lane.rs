@@ -11,6 +11,7 @@
 //! - frames of an older generation than the last nak are passed over, and still reported done.
 
 use std::collections::VecDeque;
+use std::mem::discriminant;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -81,6 +82,8 @@ pub(super) enum What {
     Gated(u64, Option<Pos>),
     /// The epoch of the sender, and a later confirmed position. It overtakes records.
     Confirmed(u64, Pos),
+    /// The epoch of the sender, and its offer. It overtakes records.
+    Offered(u64, Pos),
     /// The epoch of the sender, and the position of the files that later items need.
     After(u64, Pos),
     /// A record the sender gave up half way.
@@ -99,6 +102,7 @@ impl What {
                 | What::Permissions(..)
                 | What::Gated(..)
                 | What::Confirmed(..)
+                | What::Offered(..)
                 | What::After(..)
         )
     }
@@ -320,11 +324,12 @@ struct Queue {
 }
 
 impl Queue {
-    /// Adds an item. A confirmation goes before the last records, and replaces one that waits
-    /// there. Between them it would split their batch, and each batch costs a sync.
+    /// Adds an item. A confirmation or an offer goes before the last records, and replaces one that
+    /// waits there. Between them it would split their batch, and each batch costs a sync.
     fn add(&mut self, item: Item, next_seq: impl FnOnce() -> u64) {
         let is_record = |item: &Item| matches!(item.what, What::LtxRange { .. });
-        let is_confirmation = |item: &Item| matches!(item.what, What::Confirmed(..));
+        let is_confirmation =
+            |item: &Item| matches!(item.what, What::Confirmed(..) | What::Offered(..));
         let mut index = self.items.len();
         if is_confirmation(&item) {
             index -= self
@@ -333,8 +338,12 @@ impl Queue {
                 .rev()
                 .take_while(|it| is_record(it))
                 .count();
-            if index > 0 && is_confirmation(&self.items[index - 1]) {
-                self.items[index - 1] = item;
+            let before = self.items.range_mut(..index).rev();
+            let mut waiting = before.take_while(|it| is_confirmation(it));
+            if let Some(same) =
+                waiting.find(|it| discriminant(&it.what) == discriminant(&item.what))
+            {
+                *same = item;
                 return;
             }
         }
@@ -350,6 +359,8 @@ struct Work {
     writer: Option<Box<dyn SnapshotWriter>>,
     applied: Applied,
     failures: u32,
+    /// The offer of this connection and its epoch, until its records are here.
+    offer: Option<(u64, Pos)>,
     /// To be done before anything from the queue, with what it covers.
     retry: Option<(Job, Cover)>,
 }
@@ -502,6 +513,9 @@ impl Lane {
                 if job.is_drop() || matches!(job, Job::Apply(_) | Job::SnapshotFinish(_)) {
                     work.failures = 0;
                     self.note_arrival(work, &job);
+                    work.retry = (work.offer).map(|(epoch, pos)| {
+                        (Job::Single(What::Offered(epoch, pos)), Cover::default())
+                    });
                 }
                 self.done(sink, work, &job, cover);
                 After::Again
@@ -582,6 +596,10 @@ impl Lane {
             }
             Job::Single(What::Confirmed(epoch, pos)) => {
                 work.applied = sink.confirmed(&self.db, *epoch, *pos)?
+            }
+            Job::Single(What::Offered(epoch, pos)) => {
+                work.applied = sink.offered(&self.db, *epoch, *pos)?;
+                work.offer = (work.applied.durable.txid < pos.txid).then_some((*epoch, *pos));
             }
             Job::Nak => {
                 let have = sink.applied(&self.db).pos;

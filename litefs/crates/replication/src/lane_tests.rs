@@ -216,3 +216,17 @@ fn confirmations_overtake_records_and_leave_their_batch_whole() {
         ]
     );
 }
+
+#[test]
+fn an_offer_replaces_only_an_offer_and_leaves_the_batch_whole() {
+    let mut queue = Queue::default();
+    for txid in 2..=4 {
+        queue.add(record(0, txid, txid, 10), || txid);
+        queue.add(item(0, What::Offered(1, pos(txid))), || 8);
+        queue.add(item(0, What::Confirmed(1, pos(txid - 1))), || 9);
+    }
+    let jobs = jobs(&mut Decider::default(), queue.items.into()).unwrap();
+    let first = [What::Offered(1, pos(4)), What::Confirmed(1, pos(3))];
+    assert_eq!(jobs[..2], first.map(|it| format!("{it:?}")));
+    assert_eq!(jobs[2..], ["apply 3"]);
+}

@@ -178,6 +178,16 @@ pub trait Source: Send + Sync + 'static {
         None
     }
 
+    /// Returns the offer to a voter, which is given by its id and its instance (INV-GATE-9).
+    fn offered(&self, _db: &DbName, _epoch: u64, _voter: (u64, u64)) -> Option<Pos> {
+        None
+    }
+
+    /// Returns the position up to which the end of a gate has released all output in an epoch.
+    fn released(&self, _db: &DbName, _epoch: u64) -> Option<Pos> {
+        None
+    }
+
     /// Returns where each epoch began in the history of a database. Returns `None` if this node
     /// has never heard of it. The stream sends in `epoch`.
     fn epochs(&self, _db: &DbName, _epoch: u64) -> Option<EpochTable> {
@@ -189,7 +199,7 @@ pub trait Source: Send + Sync + 'static {
         None
     }
 
-    /// Subscribes to the changes of [`Source::confirmed`].
+    /// Subscribes to the changes of [`Source::confirmed`] and [`Source::offered`].
     fn confirmations(&self) -> Option<Changes> {
         None
     }
@@ -396,6 +406,17 @@ pub trait Sink: Send + Sync + 'static {
     /// # Errors
     /// As [`Sink::apply`].
     fn confirmed(&self, db: &DbName, _sender_epoch: u64, _pos: Pos) -> Result<Applied, SinkError> {
+        Ok(self.applied(db))
+    }
+
+    /// Hears of a confirmation as soon as it arrives, however busy the database is. Does not block.
+    fn hear_confirmed(&self, _db: &DbName, _upstream: &Arc<Upstream>, _pos: Pos) {}
+
+    /// Confirms as much of an offer as is on disk. The receiver repeats it after later records.
+    ///
+    /// # Errors
+    /// As [`Sink::apply`].
+    fn offered(&self, db: &DbName, _sender_epoch: u64, _pos: Pos) -> Result<Applied, SinkError> {
         Ok(self.applied(db))
     }
 

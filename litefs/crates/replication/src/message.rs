@@ -40,6 +40,7 @@ const FLAG_HAS_GATED: u8 = 8;
 const FLAG_TAKES_ORIGINS: u8 = 16;
 const FLAG_TAKES_EPOCHS: u8 = 32;
 const FLAG_TAKES_AFTER: u8 = 64;
+const FLAG_TAKES_OFFERED: u8 = 128;
 
 /// A replica introduces itself.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -81,6 +82,8 @@ pub struct Takes {
     pub epochs: bool,
     /// [`Message::After`].
     pub after: bool,
+    /// [`Message::Offered`].
+    pub offered: bool,
 }
 
 /// The primary accepts. The fields are declared in the order in which they are sent.
@@ -281,6 +284,8 @@ pub enum Message {
     Epochs(EpochTable),
     /// The following frames of this database wait until the files of this position are in place.
     After(Pos),
+    /// This position is confirmed as far as the replica has it on disk (INV-GATE-9).
+    Offered(Pos),
 }
 
 type WirePos = (u64, u64);
@@ -325,6 +330,7 @@ impl Message {
                             | (u8::from(h.takes.origins) * FLAG_TAKES_ORIGINS)
                             | (u8::from(h.takes.epochs) * FLAG_TAKES_EPOCHS)
                             | (u8::from(h.takes.after) * FLAG_TAKES_AFTER)
+                            | (u8::from(h.takes.offered) * FLAG_TAKES_OFFERED)
                     }
                     _ => 0,
                 };
@@ -368,6 +374,7 @@ impl Message {
             Message::Origin(_) => Kind::Origin,
             Message::Epochs(_) => Kind::Epochs,
             Message::After(_) => Kind::After,
+            Message::Offered(_) => Kind::Offered,
         }
     }
 
@@ -467,7 +474,7 @@ impl Message {
             Message::Confirmed { sender_epoch, pos } => body(&(*sender_epoch, pos.map(pos_out))),
             Message::Origin(it) => body(&(pos_out(it.pos), it.epoch, it.timestamp_ms)),
             Message::Epochs(table) => epochs_body(table),
-            Message::After(files) => body(&pos_out(*files)),
+            Message::After(pos) | Message::Offered(pos) => body(&pos_out(*pos)),
             Message::Alive | Message::Unknown => Vec::new(),
             Message::Record(_)
             | Message::RecordPart { .. }
@@ -570,6 +577,7 @@ fn decode_control(kind: Kind, flags: u8, f: &mut Fields<'_>) -> Result<Message, 
         Kind::History => decode_history(f)?,
         Kind::Epochs => decode_epochs(f)?,
         Kind::After => Message::After(f.pos()?),
+        Kind::Offered => Message::Offered(f.pos()?),
         Kind::Origin => Message::Origin(Origin {
             pos: pos_in(f.read()?)?,
             epoch: f.read()?,
@@ -624,6 +632,7 @@ fn decode_hello(flags: u8, f: &mut Fields<'_>) -> Result<Hello, String> {
             origins: flags & FLAG_TAKES_ORIGINS != 0,
             epochs: flags & FLAG_TAKES_EPOCHS != 0,
             after: flags & FLAG_TAKES_AFTER != 0,
+            offered: flags & FLAG_TAKES_OFFERED != 0,
         },
     })
 }

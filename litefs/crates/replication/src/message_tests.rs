@@ -172,6 +172,7 @@ fn one_of_each() -> Vec<Message> {
             .unwrap(),
         ),
         Message::After(pos(4, 1)),
+        Message::Offered(pos(4, 1)),
     ]
 }
 

@@ -255,6 +255,7 @@ impl Receiver {
                 origins: true,
                 epochs: true,
                 after: true,
+                offered: true,
             },
             has_gated: self.sink.has_gated(),
         });

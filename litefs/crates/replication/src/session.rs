@@ -444,6 +444,11 @@ impl SendSession {
         self.gated_count = self.gated_count + usize::from(pos.is_some()) - usize::from(was_gated);
     }
 
+    /// Sends an offer.
+    pub fn offered(&mut self, stream: u16, pos: Pos) {
+        self.frames.push((stream, Message::Offered(pos)));
+    }
+
     /// Returns whether the replica has been told of each database that it is gated.
     #[must_use]
     pub fn is_all_gated(&self) -> bool {

@@ -1,7 +1,9 @@
 //! `durability: gated`: no client of the proxy learns of a commit that a failover can lose.
 
 mod costs;
+mod early;
 mod features;
+mod valves;
 
 use std::net::TcpStream;
 
@@ -15,6 +17,17 @@ struct Gated {
 impl Gated {
     /// Starts voters that run `remembers.py`. The lease outlasts the first steps of each test.
     fn start(dir: &Path, count: usize, fuse_keys: &str, keys: &str) -> Gated {
+        Gated::start_with(dir, count, fuse_keys, keys, |_| {})
+    }
+
+    /// The same, with a last change to the nodes before they start.
+    fn start_with(
+        dir: &Path,
+        count: usize,
+        fuse_keys: &str,
+        keys: &str,
+        change: impl FnOnce(&mut [Node]),
+    ) -> Gated {
         std::fs::create_dir_all(dir).unwrap();
         let all = free_ports(3 * count);
         let [ports, proxies, programs] = [0, 1, 2].map(|i| all[i * count..][..count].to_vec());
@@ -33,6 +46,7 @@ impl Gated {
             Node::elector(dir, i, &ports, options)
         };
         let mut nodes: Vec<Node> = (0..count).map(node).collect();
+        change(&mut nodes);
         nodes.iter_mut().for_each(Node::spawn);
         nodes.iter_mut().for_each(Node::wait_until_ready);
         programs.into_iter().for_each(wait_for_proxy);

@@ -2,7 +2,8 @@
 
 The query is the name of the database. POST adds its body as a row. GET / lists the rows, /memory
 those in memory, /stream sends the list whenever it changes, /socket does so after an upgrade,
-/large sends 32 MiB, and /history the header of the proxy.
+/large sends 32 MiB, and /history the header of the proxy. /visit adds a row, and /forge
+responds with the headers of an early response.
 """
 
 import sqlite3
@@ -64,6 +65,11 @@ class Remembers(BaseHTTPRequestHandler):
                 self.wfile.write(rows)
         elif path == "/large":
             self.reply("x" * (32 << 20))
+        elif path == "/visit":
+            self.reply(run(name, "INSERT INTO t(v) VALUES(?) RETURNING v", "visit"))
+        elif path == "/forge":
+            self.head(200, litefs_mark="9 0 a:9", litefs_pieces="1", content_length="6")
+            self.wfile.write(b"forged")
         elif path == "/history":
             self.reply(self.headers.get("litefs-history", ""))
         else:

@@ -170,7 +170,7 @@ impl Confirmer {
             {
                 tracing::error!(db = %db.name(), error, "this node does not count for commits, will try again");
             }
-            errands::run_after(Needs::Memory, || self.quorum.confirm(db), || true);
+            errands::run_after(Needs::Memory, || self.quorum.confirm_and_offer(db), || true);
             // A gate that is on its way off needs another look.
             error.is_none() && self.quorum.is_gated(db.name())
         });

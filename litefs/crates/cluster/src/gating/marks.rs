@@ -12,6 +12,7 @@ use std::thread::Thread;
 use std::time::{Duration, Instant};
 
 use futures_util::FutureExt as _;
+use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
@@ -76,6 +77,14 @@ impl Marks {
 
     /// Begins to take a mark. Returns nothing if all that programs can have seen is confirmed.
     pub fn take(self: &Arc<Self>) -> Option<Marking> {
+        self.take_as(confirming)
+    }
+
+    /// The same with another use for the mark. `wait` gets `None` if no mark can be taken.
+    pub(super) fn take_as<T: Send + 'static>(
+        self: &Arc<Self>,
+        wait: impl FnOnce(Option<Mark>) -> T + Send + 'static,
+    ) -> Option<BoxFuture<'static, T>> {
         // Ask this first. A file leaves that list only once the checks below can see it.
         let has_new_files = self.watcher.has_written();
         if !has_new_files && !self.node.gates().is_any_on() {
@@ -83,7 +92,7 @@ impl Marks {
         }
         if !has_new_files && self.is_all_captured() {
             let mark = Some(self.node.gates().mark()).filter(|mark| !mark.is_clear())?;
-            return Some(Box::pin(std::future::ready(confirming(Some(mark)))));
+            return Some(Box::pin(std::future::ready(wait(Some(mark)))));
         }
         let (sender, marked) = oneshot::channel();
         let mut asked = self.asked.lock();
@@ -99,7 +108,7 @@ impl Marks {
             drop(asked);
             thread.unpark();
         }
-        Some(Box::pin(marked.map(|mark| confirming(mark.ok()))))
+        Some(Box::pin(marked.map(|mark| wait(mark.ok()))))
     }
 
     /// Returns whether a quick check shows that no capture is needed.

@@ -7,6 +7,9 @@
 //! | 3. copy | `db::replica::queue` | each replica syncs the range, hides it, and acknowledges it |
 //! | 4. count | [`confirmer`] | the primary syncs its log, and finds what a majority has |
 //! | 5. release | `db::gate` | the database's `Gate` releases the marks up to there |
+//!
+//! The response to a far voter leaves after step 2, and waits on that voter ([`early`]).
 
 pub(super) mod confirmer;
+pub mod early;
 pub mod marks;

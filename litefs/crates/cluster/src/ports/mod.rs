@@ -171,6 +171,11 @@ impl Ports {
         self.filter.matches(db)
     }
 
+    /// Returns whether `lease.databases` leaves no database out.
+    pub(crate) fn follows_all(&self) -> bool {
+        self.filter.patterns().is_empty()
+    }
+
     /// Returns the epoch in which this node is the primary, if it is.
     pub fn primary_epoch(&self) -> Option<u64> {
         self.node

@@ -275,6 +275,29 @@ impl Sink for StoreSink {
         Ok(db.status().applied())
     }
 
+    fn hear_confirmed(&self, name: &DbName, upstream: &Arc<Upstream>, pos: Pos) {
+        self.node.gates().heard.confirm(name, upstream, pos.txid);
+    }
+
+    fn offered(&self, name: &DbName, sender_epoch: u64, offer: Pos) -> Result<Applied, SinkError> {
+        let _epoch = self.epochs.check(sender_epoch)?;
+        let heard = &self.node.gates().heard;
+        heard.has_offer.store(true, Ordering::Release);
+        let Some(db) = self.store.get(name.as_str()) else {
+            return Ok(self.applied(name));
+        };
+        // The offer must not enter `Gates::told`, which is believed for records that are only logged.
+        let durable = db.status().applied().durable;
+        if let Some(txid) = db.gate().take_offer(sender_epoch, offer, durable) {
+            (db.replica().show_confirmed()).map_err(|e| sink_error(name, e))?;
+            let upstream = self.upstreams.lock().get(name).cloned();
+            if let Some(upstream) = upstream.filter(|it| it.epoch == sender_epoch) {
+                heard.confirm(name, &upstream, txid);
+            }
+        }
+        Ok(db.status().applied())
+    }
+
     fn is_twin(&self, name: &DbName, upstream: &Arc<Upstream>) -> Result<bool, SinkError> {
         let _epoch = self.epochs.check(upstream.epoch)?;
         (self.upstreams.lock()).insert(name.clone(), upstream.clone());
@@ -517,6 +540,7 @@ impl Sink for StoreSink {
     fn connected(&self, primary: &PrimaryInfo) {
         self.has_own.store(false, Ordering::Release);
         self.node.gates().told.lock().clear();
+        (self.node.gates().heard.has_offer).store(false, Ordering::Release);
         self.ungated.lock().clear();
         *self.ports.opening.lock() = None;
         self.node.hooks.observations.await_commit(None);

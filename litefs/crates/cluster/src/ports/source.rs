@@ -239,6 +239,14 @@ impl Source for StoreSource {
         }
     }
 
+    fn offered(&self, name: &DbName, epoch: u64, voter: (u64, u64)) -> Option<Pos> {
+        self.node.hooks.commit_wait.get()?.offer(name, epoch, voter)
+    }
+
+    fn released(&self, name: &DbName, epoch: u64) -> Option<Pos> {
+        self.store.get(name.as_str())?.gate().released_in(epoch)
+    }
+
     fn epochs(&self, name: &DbName, epoch: u64) -> Option<EpochTable> {
         self.epoch_table(name, Some(epoch))
     }

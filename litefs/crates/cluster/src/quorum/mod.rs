@@ -10,6 +10,7 @@
 //!   later takeover may ask only the new voters.
 
 mod metrics;
+mod offers;
 
 use std::collections::{BTreeSet, HashMap};
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
@@ -81,6 +82,8 @@ pub struct Quorum {
     arrivals: Mutex<Arrivals>,
     /// The cluster's settings have been known once.
     knows_settings: AtomicBool,
+    /// A stream has asked for an offer. Clusters in one place pay nothing for offers.
+    has_far_stream: AtomicBool,
     /// Times are counted from here.
     begin: Instant,
     /// Voters there will be, while they change.
@@ -101,6 +104,7 @@ impl Quorum {
             changed: Wakeups::default(),
             arrivals: Mutex::default(),
             knows_settings: AtomicBool::new(false),
+            has_far_stream: AtomicBool::new(false),
             begin: Instant::now(),
             coming: Mutex::default(),
             waits: WaitMetrics::default(),
@@ -146,7 +150,7 @@ impl Quorum {
 
     pub(super) fn confirm_all(&self) {
         for db in self.gated_store().iter().flat_map(|store| store.all()) {
-            self.confirm(&db);
+            self.confirm_and_offer(&db);
         }
     }
 
@@ -332,7 +336,10 @@ impl AckListener for Quorum {
         drop(known);
         self.changed.of(db).notify_all();
         if let Some(db) = self.gated_store().and_then(|store| store.get(db.as_str())) {
-            self.confirm(&db);
+            match self.raises_offers(node_id) {
+                true => self.confirm_and_offer(&db),
+                false => self.confirm(&db),
+            }
         }
     }
 
@@ -376,6 +383,10 @@ impl CommitWait for Quorum {
 
     fn is_gated(&self, db: &DbName) -> bool {
         durability_of(&self.view.borrow(), db) == Durability::Gated
+    }
+
+    fn offer(&self, db: &DbName, epoch: u64, voter: (u64, u64)) -> Option<Pos> {
+        self.offer_to(&*self.gated_store()?.get(db.as_str())?, epoch, voter)
     }
 
     fn has_gated(&self) -> bool {

@@ -9,22 +9,28 @@
 //! | module | job |
 //! |---|---|
 //! | this one | what the databases of a node share: marks, and the history number |
+//! | `heard` | the primary's confirmations, for its responses that wait on this node |
 //! | `db::gate` | one database: its marks, and its marker on disk |
 //! | `decide::confirmation` | decides what is confirmed |
 //!
 //! INV-GATE-3: output leaves only after a [`Mark`] that was taken after it is confirmed, and if the
 //! history number is then still the one from before its request.
 
+mod heard;
+
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Instant;
 
+use ltx::Txid;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, watch};
 
 use litefs_base::memory::Budget;
 use litefs_base::{ChangeHub, DbName};
+
+pub use heard::Heard;
 
 /// The gates of all databases of a node.
 #[derive(Debug)]
@@ -39,6 +45,8 @@ pub struct Gates {
     /// position. It says so once, and an empty or removed database may leave the store in between.
     /// A leaf lock.
     pub told: Mutex<HashMap<DbName, (u64, ltx::Pos)>>,
+    /// The confirmations for which the primary's responses wait on this node.
+    pub heard: Heard,
     /// The history number under which the programs of `exec` started, or 0.
     programs_history: AtomicU64,
     /// When they first started.
@@ -56,12 +64,20 @@ pub struct Gates {
 /// The gate of one database, as a mark needs it.
 pub(super) trait Marked: Send + Sync {
     /// Returns this database's part of a mark, unless all that programs see is confirmed.
-    fn mark(&self) -> Option<watch::Receiver<bool>>;
+    fn mark(&self) -> Option<Part>;
 }
 
 /// Everything that programs could have seen at one moment.
 #[derive(Debug, Clone, Default)]
-pub struct Mark(Vec<watch::Receiver<bool>>);
+pub struct Mark(Vec<Part>);
+
+/// The last transaction of one database in a mark.
+#[derive(Debug, Clone)]
+pub(super) struct Part {
+    pub(super) db: DbName,
+    pub(super) txid: Txid,
+    pub(super) is_confirmed: watch::Receiver<bool>,
+}
 
 impl Mark {
     /// Returns whether all of it was confirmed from the start.
@@ -70,10 +86,25 @@ impl Mark {
         self.0.is_empty()
     }
 
+    /// Returns the transactions that it still waits for. Returns `None` if one of them is lost, or
+    /// is not known yet because its database is being replaced.
+    #[must_use]
+    pub fn open_ends(&self) -> Option<Vec<(DbName, Txid)>> {
+        let end = |part: &Part| {
+            let is_known = part.is_confirmed.has_changed().is_ok() && part.txid != Txid(u64::MAX);
+            is_known.then(|| (part.db.clone(), part.txid))
+        };
+        self.0
+            .iter()
+            .filter(|part| !*part.is_confirmed.borrow())
+            .map(end)
+            .collect()
+    }
+
     /// Waits until all of it is confirmed. Returns `false` if some of it is lost.
     pub async fn confirmed(self) -> bool {
         for mut part in self.0 {
-            if part.wait_for(|is_confirmed| *is_confirmed).await.is_err() {
+            if part.is_confirmed.wait_for(|it| *it).await.is_err() {
                 return false;
             }
         }
@@ -90,6 +121,7 @@ impl Default for Gates {
             // JavaScript reads integers of up to 53 bits exactly.
             history: watch::Sender::new(rand::random_range(1..1 << 48)),
             told: Mutex::default(),
+            heard: Heard::default(),
             programs_history: AtomicU64::new(0),
             programs_started_at: OnceLock::new(),
             led_in: AtomicU64::new(0),

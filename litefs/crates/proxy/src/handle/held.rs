@@ -1,6 +1,7 @@
 //! Makes the head of a response wait for its mark, and answers in its place if it may not leave.
 
 use hyper::StatusCode;
+use hyper::body::Body as _;
 use hyper::header::HeaderValue;
 
 use super::Proxy;
@@ -9,13 +10,13 @@ use crate::body::Theirs;
 use crate::headers::HISTORY;
 use crate::hold::{Held, Hold};
 use crate::inbound::Inbound;
-use crate::port::Confirming;
+use litefs_api::early::{self, Leaving};
 use litefs_traces::Kind;
 
 /// The body of a response, and the mark for which its head waits.
 pub(super) struct HeldAnswer {
     body: Box<Held<Theirs>>,
-    head: Option<Confirming>,
+    head: Option<Leaving>,
 }
 
 impl HeldAnswer {
@@ -48,15 +49,25 @@ impl Proxy {
         let Some(HeldAnswer { mut body, head }) = held else {
             return answer;
         };
+        let is_upgrade = answer.status() == StatusCode::SWITCHING_PROTOCOLS;
         if let Some(head) = head {
             let mut span = inbound.span.child("wait for majority", Kind::Internal);
-            if !body.wait_for_head(head).await {
+            let Some(mark) = body.wait_for_head(head).await else {
                 span.fail("not confirmed");
                 // The client's connection is spent on the first upgrade.
-                inbound.via.had_detour |= answer.status() == StatusCode::SWITCHING_PROTOCOLS;
+                inbound.via.had_detour |= is_upgrade;
                 drop((span, answer, body));
                 return self.answer_for_unconfirmed(inbound).await;
-            }
+            };
+            early::put_mark(answer.headers_mut(), mark);
+        }
+        // The trailers of gRPC need a body of unknown length.
+        let len = body
+            .size_hint()
+            .exact()
+            .filter(|_| !is_upgrade && !inbound.is_grpc);
+        if body.begin_pieces(is_upgrade) {
+            early::announce_pieces(answer.headers_mut(), len);
         }
         answer.body_mut().release(body);
         answer
@@ -64,13 +75,7 @@ impl Proxy {
 
     async fn answer_for_unconfirmed(&self, inbound: &mut Inbound) -> Answer {
         if !inbound.is_safe() {
-            // INV-PROXY-1
-            return say(
-                StatusCode::BAD_GATEWAY,
-                "no majority has confirmed the commits that this request made or saw: whether it \
-                 was done is not known",
-                "check whether it was done before you send it again",
-            );
+            return unconfirmed();
         }
         self.detour(inbound).await.unwrap_or_else(|| {
             say(
@@ -80,4 +85,14 @@ impl Proxy {
             )
         })
     }
+}
+
+/// The response in place of an unconfirmed one, if the request cannot be repeated (INV-PROXY-1).
+pub(super) fn unconfirmed() -> Answer {
+    say(
+        StatusCode::BAD_GATEWAY,
+        "no majority has confirmed the commits that this request made or saw: whether it was done \
+         is not known",
+        "check whether it was done before you send it again",
+    )
 }

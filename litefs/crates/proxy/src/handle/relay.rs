@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use hyper::StatusCode;
-use hyper::body::Body as _;
+use hyper::body::{Body as _, Incoming};
+use hyper::{Response, StatusCode};
 use hyper_util::client::legacy::connect::capture_connection;
 
 use super::Proxy;
@@ -15,6 +15,7 @@ use crate::peer::Peer;
 use crate::port::replaced;
 use crate::upgrade::LAST_WORDS;
 use crate::{grpc, headers, room, spans, upgrade};
+use litefs_api::early::{self, Holder, Pieces};
 use litefs_net::allowance::Use;
 use litefs_net::trunk::PIPE_WINDOW;
 use litefs_traces::Kind;
@@ -65,6 +66,10 @@ impl Proxy {
         if let Ok(region) = self.me.region.parse() {
             request.headers_mut().insert(headers::ENTRY, region);
         }
+        let holder = self.node.holder().filter(|_| detour != Some(Detour::Home));
+        if holder.is_some() {
+            (request.headers_mut()).append(headers::FORWARDED_BY_NODE, headers::CAN_HOLD);
+        }
         let mut span = inbound.span.child("forward", Kind::Client);
         span.text("server.address", peer.authority.host());
         span.add_to(request.headers_mut());
@@ -100,16 +105,13 @@ impl Proxy {
         match Refusal::of(&answer) {
             None => {
                 self.warn_of_split_session(inbound, answer.status());
-                let most = match is_trunk {
-                    true if answer.extensions().get::<room::Late>().is_some() => 0,
-                    true => PIPE_WINDOW,
-                    false if inbound.is_endless() => TLS_LEN / 4,
-                    false => TLS_LEN,
-                };
-                let len = answer.body().size_hint().exact().unwrap_or(u64::MAX);
-                let len = usize::try_from(len.min(most.into())).unwrap_or_default();
-                let unread = inbound.claim().map(|claim| claim.add(Use::Speed, len));
-                inbound.kept.memory.extend(unread);
+                drop(span);
+                if !receive(inbound, &mut answer, is_trunk, holder).await {
+                    return match self.may_repeat(inbound, detour) && inbound.body.is_whole() {
+                        true => Err("no majority has confirmed its response".to_owned()),
+                        false => Ok(super::held::unconfirmed()),
+                    };
+                }
                 if detour != Some(Detour::Home) {
                     upgrade::end_with_primary(inbound, &mut answer, &self.node, Some(url));
                 }
@@ -184,4 +186,35 @@ impl Proxy {
             tokio::time::sleep(FIRST_PROBE).await;
         }
     }
+}
+
+/// Counts the memory of a response, and holds it if it is early. Returns whether it may leave.
+async fn receive(
+    inbound: &mut Inbound,
+    answer: &mut Response<Incoming>,
+    is_trunk: bool,
+    holder: Option<Holder>,
+) -> bool {
+    let confirming = early::receive(answer, holder);
+    let most = match is_trunk {
+        true if answer.extensions().get::<room::Late>().is_some() => 0,
+        true => PIPE_WINDOW,
+        false if inbound.is_endless() => TLS_LEN / 4,
+        false => TLS_LEN,
+    };
+    let in_pieces = answer.extensions().get::<Pieces>().and_then(|it| it.len);
+    let len = in_pieces
+        .or(answer.body().size_hint().exact())
+        .unwrap_or(u64::MAX);
+    let len = usize::try_from(len.min(most.into())).unwrap_or_default();
+    let unread = inbound.claim().map(|claim| claim.add(Use::Speed, len));
+    if let Some(confirming) = confirming {
+        let mut span = inbound.span.child("wait for majority", Kind::Internal);
+        if !confirming.await {
+            span.fail("not confirmed");
+            return false;
+        }
+    }
+    inbound.kept.memory.extend(unread);
+    true
 }

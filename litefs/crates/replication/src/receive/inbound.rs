@@ -42,6 +42,7 @@ pub(super) struct Stream {
     partial: Option<(RecordStart, BytesMut)>,
     /// Whether the database is gated, once the primary has said so.
     is_gated: Option<bool>,
+    upstream: Option<Arc<Upstream>>,
 }
 
 impl Inbound {
@@ -70,6 +71,9 @@ impl Inbound {
                 Message::Open { db } => self.open(stream, &db, epochs.take(), origin.take())?,
                 Message::Confirmed { sender_epoch, pos } => {
                     self.confirmed(stream, sender_epoch, pos)?
+                }
+                Message::Offered(pos) => {
+                    self.push(stream, 0, 0, What::Offered(self.sender_epoch, pos))?;
                 }
                 Message::After(files) => {
                     self.push(stream, 0, 0, What::After(self.sender_epoch, files))?;
@@ -120,6 +124,7 @@ impl Inbound {
             link,
             partial: None,
             is_gated: None,
+            upstream: None,
         });
         // The check comes first, because a twin must not acknowledge its position (INV-LOST-5).
         self.push_upstream(stream, epochs, origin)?;
@@ -138,6 +143,7 @@ impl Inbound {
             table,
             origin,
         });
+        self.stream(stream)?.upstream = Some(upstream.clone());
         self.push(stream, 0, 0, What::Upstream(upstream))
     }
 
@@ -177,8 +183,13 @@ impl Inbound {
 
     /// Takes `Confirmed`, which may come between the parts of a record.
     fn confirmed(&mut self, stream: u16, epoch: u64, pos: Option<Pos>) -> Result<(), ReceiveError> {
+        let sink = self.receiver.sink.clone();
+        let slot = self.stream(stream)?;
+        if let Some((upstream, pos)) = slot.upstream.as_ref().zip(pos) {
+            sink.hear_confirmed(&slot.lane.db, upstream, pos);
+        }
         match pos {
-            _ if self.stream(stream)?.is_gated.replace(pos.is_some()) != Some(pos.is_some()) => {
+            _ if slot.is_gated.replace(pos.is_some()) != Some(pos.is_some()) => {
                 self.push(stream, 0, 0, What::Gated(epoch, pos))
             }
             Some(pos) => self.push(stream, 0, 0, What::Confirmed(epoch, pos)),

@@ -1,4 +1,4 @@
-//! Tells a replica which databases are gated, and what is confirmed.
+//! Tells a replica which databases are gated, and what is confirmed or offered.
 
 use super::Writer;
 use crate::send::SendError;
@@ -25,7 +25,15 @@ impl Writer {
 
     /// Sends the state of a database's gate, if the replica does not know it.
     pub(super) fn send_confirmed(&mut self, stream: u16, db: &DbName) -> Result<(), SendError> {
-        let confirmed = self.sender.source.confirmed(db, self.epoch);
+        let source = &self.sender.source;
+        let confirmed = source.confirmed(db, self.epoch);
+        // The end of a gate releases the responses that wait on the replica too.
+        if confirmed.is_none()
+            && self.gates.may_be_awaited(stream)
+            && let Some(last) = source.released(db, self.epoch)
+        {
+            self.session.confirmed(stream, Some(last));
+        }
         let is_due = self.gates.is_due(stream, confirmed).map_err(|_| {
             SendError::Closed(format!(
                 "the durability of {db} is gated, which the replica's version of litefs does not \
@@ -34,6 +42,14 @@ impl Writer {
         })?;
         if is_due {
             self.session.confirmed(stream, confirmed);
+        }
+        // A near voter would save less time than the frame costs.
+        if self.distance.is_far()
+            && let Some((voter, confirmed)) = self.gates.taker.zip(confirmed)
+            && let Some(offer) = source.offered(db, self.epoch, voter)
+            && self.gates.is_offer_due(stream, offer, confirmed)
+        {
+            self.session.offered(stream, offer);
         }
         Ok(())
     }
