@@ -3,7 +3,8 @@
 The query is the name of the database. POST adds its body as a row. GET / lists the rows, /memory
 those in memory, /stream sends the list whenever it changes, /socket does so after an upgrade,
 /large sends 32 MiB, and /history the header of the proxy. /visit adds a row, and /forge
-responds with the headers of an early response.
+responds with the headers of an early response. /events is /stream as an event stream, and
+/trailer adds a row between its body and its trailer.
 """
 
 import sqlite3
@@ -55,8 +56,9 @@ class Remembers(BaseHTTPRequestHandler):
 
     def do_GET(self) -> None:
         path, _, name = self.path.partition("?")
-        if path == "/stream":
-            self.head(200, transfer_encoding="chunked")
+        if path in ("/stream", "/events"):
+            kind = {"content_type": "text/event-stream"} if path == "/events" else {}
+            self.head(200, transfer_encoding="chunked", **kind)
             for rows in changes(name):
                 self.wfile.write(b"%x\r\n%s\r\n" % (len(rows), rows))
         elif path == "/socket":
@@ -67,6 +69,11 @@ class Remembers(BaseHTTPRequestHandler):
             self.reply("x" * (32 << 20))
         elif path == "/visit":
             self.reply(run(name, "INSERT INTO t(v) VALUES(?) RETURNING v", "visit"))
+        elif path == "/trailer":
+            self.head(200, transfer_encoding="chunked", trailer="x-row")
+            self.wfile.write(b"5\r\nbody;\r\n")
+            row = run(name, "INSERT INTO t(v) VALUES(?) RETURNING v", "late")
+            self.wfile.write(f"0\r\nx-row: {row}\r\n\r\n".encode())
         elif path == "/forge":
             self.head(200, litefs_mark="9 0 a:9", litefs_pieces="1", content_length="6")
             self.wfile.write(b"forged")

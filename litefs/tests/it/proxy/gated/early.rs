@@ -94,6 +94,26 @@ fn beside_a_dead_voter_all_output_takes_one_trip_and_outlives_the_primary_with_i
 }
 
 #[test]
+fn events_and_trailers_take_one_trip() {
+    let dir = testkit::fixture!();
+    let (world, valves, primary, others) = start(dir.path(), 3, FORWARDING);
+    let (proxy, accept) = (world.proxies[others[0]], "Accept: text/event-stream");
+    valves.close(primary, &others, Way::Acks);
+    world.add(others[0], "a.db", "new");
+    let mut events = connect(proxy);
+    write!(
+        events,
+        "GET /events?a.db HTTP/1.1\r\nHost: a\r\n{accept}\r\n\r\n"
+    )
+    .unwrap();
+    read_until(&mut events, "\r\n\r\n8\r\nold;new;\r\n");
+    let answer = get(proxy, "/trailer?a.db", "Connection: TE\r\nTE: trailers\r\n");
+    assert_eq!(answer.body.to_lowercase().trim(), "body;x-row: late;");
+    read_until(&mut events, "\r\nold;new;late;\r\n");
+    assert_eq!(world.wait(primary, "timeout=10ms"), 504);
+}
+
+#[test]
 fn output_that_has_overtaken_a_lost_commit_reaches_no_client() {
     let dir = testkit::fixture!();
     let (mut world, valves, primary, others) = start(dir.path(), 3, FORWARDING);
