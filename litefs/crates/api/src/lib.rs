@@ -22,6 +22,7 @@ pub mod dashboard;
 pub mod deploys;
 pub mod diverged;
 pub mod drain;
+pub mod early;
 pub mod error;
 pub mod events;
 pub mod files;

@@ -604,6 +604,7 @@ impl Proxy {
                             history,
                             asked_at: inbound.started,
                             claim: inbound.claim().cloned(),
+                            is_early: inbound.via.can_hold,
                         });
                     }
                     if reason == Reason::Primary {
@@ -613,6 +614,7 @@ impl Proxy {
                     self.health.note(answer.status());
                     // Only nodes say so.
                     answer.headers_mut().remove(headers::REFUSED);
+                    litefs_api::early::strip(answer.headers_mut());
                     if let Some(in_flight) = in_flight {
                         answer.extensions_mut().insert(in_flight);
                     }

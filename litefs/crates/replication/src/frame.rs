@@ -98,13 +98,15 @@ pub enum Kind {
     Epochs = 51,
     /// The position of the files that the following frames of a database need.
     After = 52,
+    /// The position that is confirmed as far as this replica has it on disk.
+    Offered = 53,
     /// The releases of the user's application.
     Notice = 54,
 }
 
 impl Kind {
     /// All kinds, in the order of their numbers.
-    pub const ALL: [Kind; 31] = [
+    pub const ALL: [Kind; 32] = [
         Kind::Hello,
         Kind::Positions,
         Kind::Filter,
@@ -135,6 +137,7 @@ impl Kind {
         Kind::Origin,
         Kind::Epochs,
         Kind::After,
+        Kind::Offered,
         Kind::Notice,
     ];
 

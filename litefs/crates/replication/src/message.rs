@@ -82,7 +82,7 @@ pub struct Takes {
     pub epochs: bool,
     /// [`Message::After`].
     pub after: bool,
-    /// [`Message::Offered`].
+    /// [`Message::Offered`] and [`Message::Notice`].
     pub offered: bool,
 }
 
@@ -286,6 +286,8 @@ pub enum Message {
     Epochs(EpochTable),
     /// The following frames of this database wait until the files of this position are in place.
     After(Pos),
+    /// This position is confirmed as far as the replica has it on disk (INV-GATE-9).
+    Offered(Pos),
 }
 
 type WirePos = (u64, u64);
@@ -375,6 +377,7 @@ impl Message {
             Message::Origin(_) => Kind::Origin,
             Message::Epochs(_) => Kind::Epochs,
             Message::After(_) => Kind::After,
+            Message::Offered(_) => Kind::Offered,
         }
     }
 
@@ -475,7 +478,7 @@ impl Message {
             Message::Confirmed { sender_epoch, pos } => body(&(*sender_epoch, pos.map(pos_out))),
             Message::Origin(it) => body(&(pos_out(it.pos), it.epoch, it.timestamp_ms)),
             Message::Epochs(table) => epochs_body(table),
-            Message::After(files) => body(&pos_out(*files)),
+            Message::After(pos) | Message::Offered(pos) => body(&pos_out(*pos)),
             Message::Alive | Message::Unknown => Vec::new(),
             Message::Record(_)
             | Message::RecordPart { .. }
@@ -579,6 +582,7 @@ fn decode_control(kind: Kind, flags: u8, f: &mut Fields<'_>) -> Result<Message, 
         Kind::History => decode_history(f)?,
         Kind::Epochs => decode_epochs(f)?,
         Kind::After => Message::After(f.pos()?),
+        Kind::Offered => Message::Offered(f.pos()?),
         Kind::Origin => Message::Origin(Origin {
             pos: pos_in(f.read()?)?,
             epoch: f.read()?,
