@@ -67,7 +67,7 @@ pub struct Own {
 pub struct Known {
     releases: Arc<Releases>,
     /// When they came.
-    heard_at: Instant,
+    heard_at: Option<Instant>,
     standing: Standing,
     own: Own,
     /// The data may be half changed until this node has caught up with this time of the primary.
@@ -101,7 +101,7 @@ impl Ledger {
             release: OnceLock::new(),
             saved: Mutex::new(releases.revision),
             known: watch::Sender::new(Known {
-                heard_at: Instant::now(),
+                heard_at: None,
                 standing: Standing::Unknown,
                 own: Own::default(),
                 exposed_until_ms: releases.open.as_ref().map(|_| i64::MAX),
@@ -195,7 +195,10 @@ impl Ledger {
 
     /// Returns how long ago the releases last changed.
     pub fn age(&self) -> Duration {
-        self.known.borrow().heard_at.elapsed()
+        self.known
+            .borrow()
+            .heard_at
+            .map_or(Duration::MAX, |at| at.elapsed())
     }
 
     /// Returns whether programs here may borrow. Those of a former release may finish their work.
@@ -229,7 +232,7 @@ impl Ledger {
         let is_news = releases.revision >= known.releases.revision && releases != *known.releases;
         if is_news {
             known.standing = releases.standing(self.release().unwrap_or_default());
-            (known.releases, known.heard_at) = (Arc::new(releases), Instant::now());
+            (known.releases, known.heard_at) = (Arc::new(releases), Some(Instant::now()));
             known.notice_no += 1;
         }
         is_news

@@ -35,6 +35,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
+use futures_util::future::OptionFuture;
 use hyper::body::Incoming;
 use hyper::header::{CONTENT_TYPE, HeaderValue};
 use hyper::{Method, Request, Response, StatusCode};
@@ -527,12 +528,15 @@ impl Proxy {
             let turn = self.node.take_turn(&inbound.method, inbound.path.as_str());
             inbound.kept.databases = Some(turn.await);
         }
+        let was_held = class == Class::Write && self.node.deploy_age() < 2 * TAKEOVER;
+        let place = OptionFuture::from(was_held.then(|| self.program.queue())).await;
         let mut run = self.learner.begin(inbound.routed.clone());
         let mut answer = match self.to_target(inbound, reason).await {
             Local::NotPrimary => return None,
             Local::Failed(answer) => return Some(answer),
             Local::Answered(answer) => answer,
         };
+        drop(place);
         if leased_epoch.is_some() && self.node.leased_epoch() != leased_epoch {
             match level {
                 _ if !inbound.may_write() => return None,

@@ -152,7 +152,8 @@ impl Check<'_> {
             ));
         }
         if let Readiness::Not(why) = readiness {
-            return Some((without_program, why));
+            // A check that accepts `forwarding` must still stop the rollout of a bad release.
+            return Some((State::Starting, why));
         }
         if node.awaits_vote() {
             // A deploy must not stop the old voters before the new ones can take their place.

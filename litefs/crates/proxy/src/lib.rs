@@ -195,7 +195,9 @@ impl Front {
     /// Begins to take a mark, as a response does. Returns nothing if a response could leave now.
     #[must_use]
     pub fn mark(&self) -> Option<Marking> {
-        self.positions.node.mark()
+        let node = &self.positions.node;
+        // A deploy keeps its commits from the voters, and no response waits for them.
+        (node.service() != Service::Waits).then(|| node.mark())?
     }
 
     /// Returns how much longer than usual a mark may wait, because of a large commit.

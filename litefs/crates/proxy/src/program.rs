@@ -14,6 +14,7 @@ use hyper::http::uri::{Authority, PathAndQuery};
 use hyper::{Request, Response};
 use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
+use tokio::sync::{Semaphore, oneshot};
 use tokio::time::Instant;
 use tower_service::Service as _;
 
@@ -32,6 +33,10 @@ const KEPT_BUFFERS_LEN: usize = 1 << 20;
 pub(super) const MAX_HEADERS: usize = 200;
 /// How often a request whose connection is slow to open looks for an idle one.
 const LOOK: Duration = Duration::from_millis(10);
+
+/// So many of the writes that a deploy has held run at once. Each has its place this long at most.
+const PLACE_COUNT: usize = 4;
+const PLACE: Duration = Duration::from_millis(250);
 
 /// The sending end of a connection.
 struct Sender {
@@ -65,6 +70,7 @@ pub(super) struct Program {
     grpc: Link,
     /// A leaf lock.
     kept: Arc<Mutex<Kept>>,
+    places: Arc<Semaphore>,
 }
 
 #[derive(Default)]
@@ -84,7 +90,19 @@ impl Program {
             plain: connector.with_growing_buffer(),
             endless,
             kept: Arc::default(),
+            places: Arc::new(Semaphore::new(PLACE_COUNT)),
         }
+    }
+
+    /// Waits for a place, which ends when the result is dropped. A hundred writes at once would
+    /// fight for SQLite's lock until their busy timeouts, and starve a small machine's lease.
+    pub(super) async fn queue(&self) -> oneshot::Sender<()> {
+        let (place, (end, ended)) = (
+            self.places.clone().acquire_owned().await,
+            oneshot::channel(),
+        );
+        tokio::spawn(async move { drop((tokio::time::timeout(PLACE, ended).await, place)) });
+        end
     }
 
     /// Sends a request. Only that of gRPC has an authority in its address.

@@ -268,6 +268,10 @@ impl Joined {
         });
         let ending = tokio::task::spawn_blocking(move || {
             self.lender.stop();
+            for db in self.roles.ports.store.all() {
+                // The next start would write the queue too, and warn of lost pages.
+                let _ = db.replica().show_all();
+            }
             if upkeep.is_some_and(|thread| thread.join().is_err()) {
                 tracing::error!("the upkeep thread panicked");
             }
