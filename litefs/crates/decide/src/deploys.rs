@@ -5,6 +5,7 @@
 //! | [`history`] | the cluster's releases, which Raft keeps |
 //! | [`plan`] | whether a node's start is a deploy, a rollback, or neither |
 //! | [`steps`] | the next step of a node |
+//! | [`exposure`] | whether its data may be in the middle of a change |
 //!
 //! Invariants:
 //! - INV-DEPLOY-1: a migration writes only on the primary, in the epoch of its open deploy. No
@@ -15,6 +16,11 @@
 //! - INV-DEPLOY-4: an undo begins only once Raft has the failure. It takes back only commits that
 //!   the deploying node has made during the deploy.
 
+pub mod exposure;
 pub mod history;
 pub mod plan;
+#[cfg(test)]
+mod sim;
 pub mod steps;
+#[cfg(test)]
+mod tests;

@@ -120,7 +120,11 @@ impl Arrival {
         let before = self.before.as_ref().map(|id| all.last_of(id));
         // A machine that slept through two deploys may wake with the first of them.
         let came_from_later = before.flatten().is_some_and(|it| it.no > last.no);
-        last.no > current || came_from_later
+        // An earlier rollout may get ahead while this one is interrupted.
+        let is_earlier = |it: &Record| !it.is_rollback && it.arrived_ms < last.arrived_ms;
+        let was_passed =
+            last.outcome == Outcome::Interrupted && all.current().is_some_and(is_earlier);
+        last.no > current || came_from_later || was_passed
     }
 
     /// A failed release gets another try when a person has changed something since.

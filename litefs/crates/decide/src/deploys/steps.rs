@@ -205,7 +205,10 @@ impl Facts<'_> {
         let (no, is) = (open.record.no, self.is);
         let is_undecided = open.record.outcome == Outcome::Unfinished;
         let is_unbroken = match *self.done {
-            Done::Prepared(of, baseline, _) => of == no && baseline == open.baseline,
+            // Raft may have taken the proposal of an earlier turn, whose copies are gone.
+            Done::Prepared(of, baseline, began_ms) => {
+                (of, baseline, began_ms) == (no, open.baseline, open.record.began_ms)
+            }
             Done::Shared(_) => true,
             _ => false,
         };

@@ -1,0 +1,126 @@
+//! What one node knows of the releases, as in `cluster::ledger`.
+
+use std::rc::Rc;
+
+use super::Mutant;
+use super::deployer::Stage;
+use super::programs::IDS;
+use super::world::World;
+use crate::deploys::exposure::Exposure;
+use crate::deploys::history::{Releases, Standing};
+use crate::deploys::steps::{Fitness, Progress, Service, service};
+
+#[derive(Clone)]
+pub(super) struct Notice {
+    pub(super) releases: Rc<Releases>,
+    pub(super) is_withheld: bool,
+    pub(super) at_ms: i64,
+}
+
+#[derive(Clone, Default)]
+pub(super) struct Saved {
+    releases: Rc<Releases>,
+    is_exposed: bool,
+}
+
+#[derive(Clone, Default)]
+pub(super) struct Ledger {
+    pub(super) releases: Rc<Releases>,
+    pub(super) exposure: Exposure,
+    /// The streams of this epoch end at this commit.
+    pub(super) withheld: Option<(u64, usize)>,
+    pub(super) notice_no: u64,
+}
+
+impl Ledger {
+    pub(super) fn open(saved: &Saved, mutant: Option<Mutant>) -> Ledger {
+        Ledger {
+            releases: saved.releases.clone(),
+            exposure: Exposure::at_start(
+                &saved.releases,
+                saved.is_exposed && mutant != Some(Mutant::ExposureForgotten),
+            ),
+            withheld: None,
+            notice_no: saved.releases.revision,
+        }
+    }
+
+    pub(super) fn saved(&self) -> Saved {
+        Saved {
+            releases: self.releases.clone(),
+            is_exposed: self.exposure.is_exposed(),
+        }
+    }
+
+    fn take(&mut self, releases: &Rc<Releases>) {
+        if releases.revision > self.releases.revision {
+            self.releases = releases.clone();
+            self.notice_no += 1;
+        }
+    }
+
+    pub(super) fn learn(&mut self, releases: &Rc<Releases>, has_taken_over: bool) {
+        self.exposure.lead(&self.releases, releases, has_taken_over);
+        self.take(releases);
+    }
+
+    pub(super) fn hear(&mut self, notice: &Notice) {
+        self.exposure.hear(
+            &self.releases,
+            &notice.releases,
+            notice.is_withheld,
+            notice.at_ms,
+        );
+        self.take(&notice.releases);
+    }
+
+    pub(super) fn share(&mut self) {
+        self.notice_no += u64::from(self.withheld.take().is_some());
+    }
+}
+
+impl World {
+    pub(super) fn standing(&self, me: usize) -> Standing {
+        let node = &self.nodes[me];
+        node.ledger.releases.standing(IDS[node.release])
+    }
+
+    pub(super) fn is_exposed(&self, me: usize) -> bool {
+        let ledger = &self.nodes[me].ledger;
+        match self.primary() == Some(me) {
+            true => ledger.releases.open.is_some(),
+            false => ledger.exposure.is_exposed() && !self.is(Mutant::ExposureIgnored),
+        }
+    }
+
+    pub(super) fn service(&self, me: usize) -> Service {
+        let (node, is_primary) = (&self.nodes[me], self.primary() == Some(me));
+        let is_wanted = match (self.standing(me), node.deployer.stage) {
+            (Standing::Current, stage) => stage != Stage::Deploying,
+            (Standing::Former, Stage::StandingIn) => is_primary,
+            _ => false,
+        };
+        if is_primary && self.is(Mutant::OpenDeployIgnored) {
+            return service(false, is_wanted, false);
+        }
+        service(
+            node.ledger.releases.open.is_some(),
+            is_wanted,
+            self.is_exposed(me),
+        )
+    }
+
+    pub(super) fn fitness(&self, me: usize) -> Fitness {
+        let deployer = &self.nodes[me].deployer;
+        let answers = deployer
+            .run()
+            .is_some_and(|it| it.progress == Progress::Answers);
+        match self.standing(me) {
+            _ if deployer.stops_by.is_some() => Fitness::Barred,
+            Standing::Current if answers || self.story.is_primary_only => Fitness::Serving,
+            Standing::Current => Fitness::Booting,
+            Standing::Former => Fitness::Former,
+            Standing::Outdated | Standing::Unknown => Fitness::Barred,
+        }
+    }
+}

@@ -1,0 +1,227 @@
+//! Migrations, servers and their visitors. Each read and each write is checked.
+
+use rand::RngExt;
+
+use super::Mutant;
+use super::world::World;
+use crate::deploys::plan::Plan;
+use crate::deploys::steps::{Mode, Progress, Run, Service};
+
+/// The releases, in the order of their builds.
+pub(super) const IDS: [&str; 3] = ["v0", "v1", "v2"];
+/// The commits of one migration.
+const PART_COUNT: u8 = 2;
+
+pub(super) fn index_of(id: &str) -> usize {
+    IDS.iter().position(|it| *it == id).unwrap()
+}
+
+/// The behaviour of a release.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Code {
+    /// It has no migration.
+    Plain,
+    /// It has none, and its server crashes.
+    Broken,
+    Migrates,
+    FailsHalfWay,
+    /// It migrates, and its server crashes.
+    Crashes,
+    /// It migrates, and its server is slow to fail.
+    Answers500,
+}
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(super) struct Data {
+    /// How many parts of each release's migration have taken effect.
+    pub(super) schema: [u8; IDS.len()],
+    /// The commit that added the newest row. The rows before it are those of its parent.
+    pub(super) row: usize,
+}
+
+#[derive(Clone)]
+pub(super) struct Program {
+    pub(super) run: Run,
+    /// The migration rebuilds the table from the data that it has read. It has no version table.
+    read: Option<Data>,
+    written_count: u8,
+}
+
+impl Program {
+    pub(super) fn new(mode: Mode, plan: Plan) -> Program {
+        Program {
+            run: Run {
+                mode,
+                plan,
+                progress: Progress::Starting,
+                is_set_up: false,
+            },
+            read: None,
+            written_count: 0,
+        }
+    }
+}
+
+#[derive(Clone, Default)]
+pub(super) struct Visitors {
+    /// The newest row that a visitor was told of.
+    pub(super) told_row: usize,
+    /// The row whose response the gate holds.
+    held_row: Option<usize>,
+    pub(super) has_answered: [bool; IDS.len()],
+}
+
+impl World {
+    fn code(&self, release: usize) -> Code {
+        match self.story.codes[release] {
+            code if !self.platform.is_mended => code,
+            Code::Plain | Code::Broken => Code::Plain,
+            _ => Code::Migrates,
+        }
+    }
+
+    fn has_migration(&self, release: usize) -> bool {
+        !matches!(self.code(release), Code::Plain | Code::Broken)
+    }
+
+    pub(super) fn has_schema_of(&self, data: Data, release: usize) -> bool {
+        !self.has_migration(release) || data.schema[release] == PART_COUNT
+    }
+
+    pub(super) fn allow(&mut self, me: usize, mode: Mode, plan: Plan) {
+        let (data, goes_on) = (
+            self.data(me),
+            mode == Mode::Plain || self.is(Mutant::StaleReadKept),
+        );
+        let program = self.nodes[me].deployer.program.as_mut().unwrap();
+        match goes_on || program.read == Some(data) {
+            true => program.run.mode = mode,
+            false => *program = Program::new(mode, plan),
+        }
+    }
+
+    pub(super) fn run_program(&mut self, me: usize) {
+        let Some(mut program) = self.nodes[me].deployer.program.take() else {
+            return;
+        };
+        let (is_primary, service) = (self.primary() == Some(me), self.service(me));
+        let may_serve = !self.story.is_primary_only
+            || is_primary && (program.run.mode != Mode::Plain || service == Service::All);
+        match program.run.progress {
+            Progress::Failed(_) if program.run.plan != Plan::Retry => {}
+            _ if !program.run.is_set_up => self.migrate(me, &mut program),
+            _ if !may_serve => program.run.progress = Progress::Starting,
+            Progress::Answers => self.serve(me, program.run.mode, service),
+            _ => self.boot(me, &mut program.run),
+        }
+        self.nodes[me].deployer.program = Some(program);
+    }
+
+    fn migrate(&mut self, me: usize, program: &mut Program) {
+        let (release, run) = (self.nodes[me].release, &mut program.run);
+        let Some(data) = &mut program.read else {
+            run.is_set_up = run.plan != Plan::Deploy || !self.has_migration(release);
+            return program.read = Some(self.data(me));
+        };
+        let fails = self.code(release) == Code::FailsHalfWay && program.written_count > 0;
+        if run.mode == Mode::Guarded {
+            run.progress = Progress::WantsToWrite;
+        } else if fails || self.primary() != Some(me) {
+            run.progress = Progress::Failed("the migration fails".to_owned());
+            self.step(me, format_args!("its migration fails"));
+        } else {
+            let open = self.raft.releases.open.as_ref();
+            let is_own = open.is_some_and(|it| {
+                run.mode == Mode::Alone(it.record.no) && it.baseline.epoch == self.raft.epoch
+            });
+            self.check(
+                is_own,
+                "INV-DEPLOY-1: a migration writes outside its deploy",
+            );
+            self.check(
+                data.schema[release] == program.written_count,
+                "a release migrates twice",
+            );
+            self.check_rows(*data);
+            data.schema[release] += 1;
+            program.written_count += 1;
+            run.is_set_up = program.written_count == PART_COUNT;
+            self.commit(me, *data);
+            self.step(me, format_args!("migrates to {data:?}"));
+        }
+    }
+
+    fn boot(&mut self, me: usize, run: &mut Run) {
+        let release = self.nodes[me].release;
+        let code = self.code(release);
+        if !self
+            .rng
+            .random_ratio(1, if code == Code::Answers500 { 8 } else { 2 })
+        {
+            return;
+        }
+        let answers = matches!(code, Code::Plain | Code::Migrates);
+        self.visitors.has_answered[release] |= answers;
+        run.progress = match answers || self.is(Mutant::AnswerNotAwaited) {
+            true => Progress::Answers,
+            false => Progress::Failed("the server fails".to_owned()),
+        };
+        self.step(me, format_args!("{:?}", run.progress));
+    }
+
+    fn serve(&mut self, me: usize, mode: Mode, service: Service) {
+        let (data, is_primary) = (self.data(me), self.primary() == Some(me));
+        // A node that has not caught up since its start serves only while it has no primary.
+        let is_asked = self.nodes[me].deployer.has_caught_up || self.primary_of(me).is_none();
+        if is_asked && matches!(service, Service::All | Service::Reads) {
+            self.check_schema(me, data);
+        }
+        let row = self.commits.len();
+        if is_primary && service == Service::All {
+            self.check(
+                self.raft.releases.open.is_none(),
+                "INV-DEPLOY-1: a request writes in an open deploy",
+            );
+            self.check_rows(data);
+            match self.visitors.held_row.filter(|it| self.has_row(data, *it)) {
+                Some(held) if !self.is_confirmed(held) => return,
+                Some(held) => self.visitors.told_row = held,
+                None => {}
+            }
+            self.visitors.held_row = Some(row);
+            self.commit(me, Data { row, ..data });
+        } else if is_primary && mode == Mode::Plain && self.story.has_timers {
+            self.commit(me, Data { row, ..data });
+        }
+    }
+
+    fn check_schema(&mut self, me: usize, data: Data) {
+        let own = self.nodes[me].release;
+        let fits = |(release, part_count): (usize, u8)| match release.cmp(&own) {
+            std::cmp::Ordering::Less => part_count == 0 || part_count == PART_COUNT,
+            std::cmp::Ordering::Equal => self.has_schema_of(data, own),
+            std::cmp::Ordering::Greater => part_count == 0,
+        };
+        if !self.platform.is_forced[own] && !data.schema.into_iter().enumerate().all(fits) {
+            self.log(me, format_args!("serves {data:?}"));
+            self.check(
+                false,
+                "INV-DEPLOY-2: a request meets another release's schema",
+            );
+        }
+    }
+
+    fn check_rows(&mut self, data: Data) {
+        self.check(
+            self.has_row(data, self.visitors.told_row),
+            "a row that a visitor saw is lost",
+        );
+    }
+
+    fn has_row(&self, mut data: Data, row: usize) -> bool {
+        while data.row > row {
+            data = self.commits[self.commits[data.row].parent].data;
+        }
+        data.row == row
+    }
+}
