@@ -23,7 +23,7 @@ use crate::http::site::{self, Visitors};
 use crate::http::{Laggards, Sessions, Setup, Watchers};
 use crate::ledger;
 use crate::nemesis::copies::NAME as COPY;
-use crate::nemesis::platform::{ARCHIVE, LOSSES};
+use crate::nemesis::platform::{ARCHIVE, DEPLOYS, LOSSES};
 use crate::nemesis::{self, Fault};
 use crate::options::{Asked, Backup, Options};
 use crate::report::Report;
@@ -160,8 +160,8 @@ impl Plan {
                 NOT_FOR_SITE.join(", ")
             ));
         }
-        let is_loss = LOSSES.iter().any(|it| it.name == self.fault);
-        if is_loss && (!self.workload.is_site() || self.asked.regions.len() < 3) {
+        let needs_site = LOSSES.iter().chain(DEPLOYS).any(|it| it.name == self.fault);
+        if needs_site && (!self.workload.is_site() || self.asked.regions.len() < 3) {
             return Some("this fault needs --workload site, and three or more --regions".into());
         }
         let needs_clock = self.fault.contains("clock-jump") && crate::cluster::faketime().is_none();
@@ -316,6 +316,7 @@ impl Plan {
                 .chain(checker::shown_and_lost(&evidence))
                 .chain(receipts.summary())
                 .chain(receipts.site.iter().map(|it| format!("site: {it}")))
+                .chain(receipts.site.iter().filter_map(|it| it.deploys.summary()))
                 .chain(
                     (agreed_count > 0).then(|| format!("feed: {agreed_count} comparisons agreed")),
                 )

@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Serialize;
 
-use super::{Anomaly, Evidence, PROOF, alive, anomaly};
+use super::{Anomaly, Deploys, Evidence, PROOF, alive, anomaly};
 use crate::history::Micros;
 
 const GUARANTEE: &str = "one machine";
@@ -59,6 +59,8 @@ pub struct Site {
     pub plain: Visits,
     /// How many writes began on a replica.
     pub replica_write_count: usize,
+    /// The releases that were deployed meanwhile.
+    pub deploys: Deploys,
 }
 
 impl std::fmt::Display for Site {
@@ -194,6 +196,7 @@ mod tests {
                 cluster: visits.clone(),
                 plain: visits.clone(),
                 replica_write_count: 1,
+                deploys: Deploys::default(),
             }));
             Vec::from_iter(site(&run).iter().map(|it| it.guarantee)).join(", ")
         })

@@ -59,16 +59,24 @@ impl Container {
 
         let image = Image::parse(&fs::read_to_string(project.join("Dockerfile"))?)?;
         let steps = image.steps.join("\n");
-        os::run((self.enter(&mut Command::new("unshare"))).args(["sh", "-ec", &steps]))?;
+        // Each start builds the image again, so the stamp needs a name.
+        let mut build = Command::new("unshare");
+        self.enter(&mut build)
+            .env("LITEFS_RELEASE", format!("r{}", labels.release.no));
+        os::run(build.args(["sh", "-ec", &steps]))?;
 
         let secret = fs::read_to_string(project.join("litefs.secret"))?;
         (self.enter(command).args(image.command).envs(image.env))
             .env("FLY_APP_NAME", APP)
             .env("FLY_MACHINE_ID", format!("n{host}"))
             .env("FLY_REGION", labels.region_name())
-            .env("FLY_IMAGE_REF", format!("{APP}:{}", labels.release_no))
+            .env("FLY_IMAGE_REF", format!("{APP}:{}", labels.release.no))
             .env("PRIMARY_REGION", Labels::first(settings, 0).region_name())
             .env("LITEFS_SECRET", secret)
+            .env(
+                site::Release::VARIABLE,
+                serde_json::to_string(&labels.release)?,
+            )
             .env(site::OUTSIDE, outside);
         Ok(())
     }

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use anyhow::Result;
 
 use super::{Cluster, READY, address};
-use crate::checker::Window;
+use crate::checker::{Rollout, Window};
 use crate::history::{Micros, now};
 use crate::replaced::{Look, Put};
 
@@ -26,6 +26,8 @@ pub(crate) struct Injected {
     pub(crate) windows: Vec<Window>,
     /// Each fault, and from when to when it held.
     pub(crate) spans: Vec<(&'static str, Micros, Micros)>,
+    /// The releases that were deployed.
+    pub(crate) rollouts: Vec<Rollout>,
     /// How many faults were injected.
     pub(crate) count: u64,
     /// Their kinds, and whether any of each had an effect.

@@ -79,6 +79,10 @@ impl Image {
                 // A container is given the litefs under test.
                 ("COPY", rest) if rest.starts_with("--from=") => {}
                 ("COPY", rest) => image.steps.push(format!("install -D {rest}")),
+                ("RUN", rest) if rest.starts_with('[') => {
+                    let words: Vec<String> = serde_json::from_str(rest)?;
+                    image.steps.push(format!("'{}'", words.join("' '")));
+                }
                 ("RUN", rest) => image.steps.push(rest.to_owned()),
                 ("ENV", rest) if !rest.contains(['\'', '"', ' ']) => {
                     let (name, value) = rest.split_once('=').context("ENV without a value")?;
@@ -86,6 +90,7 @@ impl Image {
                 }
                 ("CMD", rest) => image.command = serde_json::from_str(rest)?,
                 ("" | "FROM" | "EXPOSE", _)
+                | ("ARG", "LITEFS_RELEASE")
                 | ("WORKDIR", "/app")
                 | ("USER", "0:0")
                 | ("STOPSIGNAL", "SIGTERM")
@@ -109,6 +114,8 @@ mod tests {
         assert_eq!(image.steps, ["install -D d /etc/d", "ln -s e f"]);
         assert_eq!(image.env, [("G".to_owned(), "h".to_owned())]);
         assert_eq!(image.command, ["litefs", "mount"]);
+        let stamped = Image::parse("ARG LITEFS_RELEASE\nRUN [\"litefs\",\"stamp\"]").unwrap();
+        assert_eq!(stamped.steps, ["'litefs' 'stamp'"]);
         assert!(Image::parse("USER app").is_err());
     }
 }

@@ -8,6 +8,7 @@ use anyhow::{Context as _, Result};
 use wan::Region;
 
 use super::{Cluster, Node, READY, Settings};
+use crate::http::site::Release;
 
 /// The number of voters with the litefs.yml of `init`.
 pub(super) const VOTER_COUNT: usize = 3;
@@ -20,7 +21,7 @@ const POLL: Duration = Duration::from_millis(400);
 pub(crate) struct Labels {
     /// A run in one place has none.
     pub(crate) region: Option<Region>,
-    pub(crate) release_no: u32,
+    pub(crate) release: Release,
 }
 
 impl Labels {
@@ -28,7 +29,7 @@ impl Labels {
     pub(super) fn first(settings: &Settings, place: usize) -> Labels {
         Labels {
             region: (settings.options.distance.as_ref()).map(|it| it.region(place)),
-            release_no: 1,
+            release: Release::FIRST,
         }
     }
 

@@ -40,11 +40,32 @@ const LOSSES: [Cell; 5] = [
     cell("site", "scale-back", Gated).across(MIDWAY, Jitter),
 ];
 
-/// Returns the runs without an end. Every third is a loss, so that few large clusters run at once.
+/// Runs that deploy good and bad releases.
+#[rustfmt::skip]
+const DEPLOYS: [Cell; 5] = [
+    cell("site", "deploy", Gated).across(THREE, Clean),
+    cell("site", "deploy-kill", Gated).across(THREE, Clean),
+    cell("site", "deploy-partition", Gated).across(THREE, Jitter),
+    cell("site", "deploy", Gated).across(NEAR, Clean),
+    cell("site", "deploy-power", Gated).across(NEAR, Clean),
+];
+
+/// Returns the runs without an end. The first thirty have each run of each list. The losses lie
+/// apart, so that few large clusters run at once.
 pub(super) fn cells() -> impl Iterator<Item = Cell> {
-    let mut plain = on_both_paths(PLAIN);
-    let triples = on_both_paths(LOSSES).map(move |loss| [plain.next(), plain.next(), Some(loss)]);
-    triples.flatten().flatten()
+    let (mut plain, mut deploys) = (on_both_paths(PLAIN), on_both_paths(DEPLOYS));
+    let groups = on_both_paths(LOSSES).map(move |loss| {
+        [
+            plain.next(),
+            Some(loss),
+            deploys.next(),
+            plain.next(),
+            plain.next(),
+            deploys.next(),
+            plain.next(),
+        ]
+    });
+    groups.flatten().flatten()
 }
 
 fn on_both_paths<const LEN: usize>(cells: [Cell; LEN]) -> impl Iterator<Item = Cell> {

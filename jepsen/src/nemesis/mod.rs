@@ -41,7 +41,7 @@ pub(crate) struct Fault {
     is_quiet: bool,
     /// It holds until writes must have gone on.
     is_long: bool,
-    /// It is one of [`platform::MOVES`] or [`platform::LOSSES`].
+    /// It is one of [`platform::MOVES`], [`platform::LOSSES`] or [`platform::DEPLOYS`].
     pub(crate) is_platform: bool,
     /// It is one of [`busy::FAULTS`].
     pub(crate) is_busy: bool,
@@ -271,9 +271,15 @@ pub(crate) const FAULTS: &[Fault] = &[
 
 /// Returns all faults and moves.
 pub(crate) fn all() -> impl Iterator<Item = &'static Fault> {
-    [FAULTS, busy::FAULTS, platform::MOVES, platform::LOSSES]
-        .into_iter()
-        .flatten()
+    [
+        FAULTS,
+        busy::FAULTS,
+        platform::MOVES,
+        platform::LOSSES,
+        platform::DEPLOYS,
+    ]
+    .into_iter()
+    .flatten()
 }
 
 /// Finds faults by `a` or `a+b`.

@@ -12,6 +12,7 @@ mod browser;
 mod oracle;
 mod outside;
 mod pages;
+mod releases;
 mod server;
 mod tables;
 mod visitors;
@@ -21,6 +22,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::Result;
 
+pub(crate) use releases::{Flaw, Release};
 pub(crate) use tables::JOBS;
 pub(crate) use visitors::{Visitors, await_deploy};
 
@@ -62,8 +64,11 @@ pub(crate) enum Process {
 impl Process {
     pub(crate) fn run(self) -> Result<()> {
         match self {
-            Process::Migrate => tables::migrate(),
+            Process::Migrate => tables::migrate().and_then(|()| releases::OWN.migrate()),
             Process::Work => tables::work(),
+            Process::Serve { .. } if releases::OWN.flaw == Some(Flaw::Crashes) => {
+                anyhow::bail!("this release crashes")
+            }
             Process::Serve { port } => server::serve(port),
         }
     }

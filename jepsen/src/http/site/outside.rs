@@ -15,7 +15,7 @@ fn path(name: &str) -> Result<PathBuf> {
     Ok(Path::new(&dir).join(name))
 }
 
-fn append(name: &str, line: &str) -> Result<()> {
+pub(super) fn append(name: &str, line: &str) -> Result<()> {
     let mut file = File::options()
         .append(true)
         .create(true)
@@ -50,7 +50,7 @@ pub(super) fn replica_write_count(dir: &Path) -> Result<usize> {
     Ok(count_lines(&dir.join(REPLICA_WRITES))?.len())
 }
 
-fn count_lines(path: &Path) -> Result<BTreeMap<String, usize>> {
+pub(super) fn count_lines(path: &Path) -> Result<BTreeMap<String, usize>> {
     let mut counts = BTreeMap::new();
     if path.exists() {
         for line in fs::read_to_string(path)?.lines() {

@@ -13,7 +13,7 @@ use std::time::Duration;
 use anyhow::Result;
 use rusqlite::Connection;
 
-use super::outside;
+use super::{outside, releases};
 use crate::http::shop::pictures;
 use crate::workload;
 
@@ -51,8 +51,10 @@ impl Table {
         let pooled = idle().pop();
         let mut connection = pooled.map_or_else(|| Connection::open(self.db), Ok)?;
         let result = work(&mut connection);
+        let checked = releases::OWN.check(self.db, &connection);
         idle().push(connection);
-        result.map_err(|error| anyhow::anyhow!(workload::show(&error)))
+        let value = result.map_err(|error| anyhow::anyhow!(workload::show(&error)))?;
+        checked.map(|()| value)
     }
 
     pub(super) fn has(&self, id: i64) -> Result<bool> {
@@ -94,7 +96,10 @@ pub(super) fn is_replica() -> bool {
 /// Creates the tables. It only reads if they exist.
 pub(super) fn migrate() -> Result<()> {
     for (name, schema) in [(MAIN, ""), (JOBS, ""), (pictures::DB, pictures::SCHEMA)] {
-        if !Table::new(name).with(|db| db.prepare("SELECT 1 FROM sqlite_schema")?.exists([]))? {
+        if !Connection::open(name)?
+            .prepare("SELECT 1 FROM sqlite_schema")?
+            .exists([])?
+        {
             workload::create_one(Path::new(name), "wal", |db| db.execute_batch(schema))?;
         }
     }

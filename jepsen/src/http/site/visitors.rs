@@ -10,8 +10,8 @@ use anyhow::Result;
 use super::browser::Browser;
 use super::pages::{READING, SELDOM_WRITING};
 use super::visits::{self, KINDS, UPLOAD};
-use super::{oracle, outside, outside_dir};
-use crate::checker::{Promise, Sent, Site, Uploads, Visit, Visits, not_resumed};
+use super::{oracle, outside, outside_dir, releases};
+use crate::checker::{Deploys, Promise, Sent, Site, Uploads, Visit, Visits, not_resumed};
 use crate::cluster::{Cluster, READY};
 use crate::dice::Dice;
 use crate::history::Micros;
@@ -128,6 +128,10 @@ impl Visitors {
             cluster: Visits { all, effects },
             plain,
             replica_write_count: outside::replica_write_count(&outside_dir(dir))?,
+            deploys: Deploys {
+                rollouts: cluster.injected.rollouts.clone(),
+                mismatches: releases::mismatches(&outside_dir(dir))?,
+            },
         })
     }
 }

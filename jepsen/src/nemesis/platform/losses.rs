@@ -85,7 +85,7 @@ pub(super) fn blue_green(cluster: &mut Cluster, all: &[usize]) -> Result<String>
     let (old, mut new) = (hosts_of(cluster, all), Vec::new());
     for place in all {
         let mut labels = cluster.nodes[*place].labels;
-        labels.release_no += 1;
+        labels.release.no += 1;
         new.push(cluster.add_labelled(*place, labels)?);
     }
     start_extras(cluster)?;

@@ -3,6 +3,7 @@
 //! A move is a story with several steps, and is over when its function returns. Each ends with as
 //! many machines as it began with.
 
+mod deploys;
 mod losses;
 mod machines;
 mod volumes;
@@ -18,6 +19,7 @@ use crate::cluster::Cluster;
 use crate::dice::Dice;
 use crate::history::{Micros, Op, Outcome, now};
 
+pub(crate) use deploys::DEPLOYS;
 pub(crate) use losses::LOSSES;
 pub(crate) use volumes::ARCHIVE;
 
@@ -78,6 +80,7 @@ pub(super) fn make(cluster: &mut Cluster, name: &str, dice: &mut Dice) -> Result
         "scale-back" => losses::scale_back(cluster, dice),
         "partition-region" | "power-region" => losses::lose_region(cluster, name, dice),
         "blue-green-kill" => losses::blue_green(cluster, &all),
+        _ if name.starts_with("deploy") => deploys::roll_out(cluster, name, &all, dice),
         _ => {
             let other = dice.one(&MOVES[1..MOVES.len() - 1]);
             let other = other.context("there are no moves")?.name;
