@@ -4,6 +4,7 @@ import { badge, card, empty, facts, h, searchField } from "./dom.js";
 import { findingsCard, problemList } from "./findings.js";
 import { bytes, clock, duration, time } from "./format.js";
 import { lagOf, nameOf, nodeWith, problemsOf, roleBadge } from "./nodes.js";
+import { releaseOf } from "./releases.js";
 import { programsCard } from "./traffic.js";
 
 /** @import { Line, Logs, NodeRow, State, Status } from "./types.js" */
@@ -56,6 +57,7 @@ function checks({ logs }, status, node) {
         node.files?.isOn && `${node.files.count.toLocaleString()}, ${bytes(node.files.bytes)}`,
       ],
       ["Region", node.region],
+      ["Release", releaseOf(node)],
       ["Version", node.version],
       ["Address", node.url && h("code", {}, node.url)],
       ["Id", h("code", {}, node.id)],

@@ -2,6 +2,7 @@
 
 import { badge, card, h, table } from "./dom.js";
 import { bytes, count, duration, roundTrip } from "./format.js";
+import { deploysCard, releaseOf } from "./releases.js";
 
 /** @import { NodeRow, Status } from "./types.js" */
 
@@ -68,6 +69,7 @@ export function nodesView(status) {
   const nodes = byRegion(status, nodeWith(status, status.primary)).flatMap(
     (region) => region.nodes,
   );
+  const hasReleases = nodes.some((node) => node.release);
   const rows = nodes.map((node) => {
     const [lagMs, trouble] = [lagOf(node), node.illness?.why ?? node.error];
     return [
@@ -78,8 +80,10 @@ export function nodesView(status) {
       node.primaryRoundTripMs === null ? "–" : roundTrip(node.primaryRoundTripMs),
       node.freeBytes === undefined ? "–" : bytes(node.freeBytes),
       node.version ?? "–",
+      ...(hasReleases ? [releaseOf(node) ?? "–"] : []),
     ];
   });
   const headings = ["Node", "Role", "Region", "Lag", "To the primary", "Free disk", "Version"];
-  return card("Nodes", count(nodes.length, "node"), table(headings, rows));
+  if (hasReleases) headings.push("Release");
+  return [card("Nodes", count(nodes.length, "node"), table(headings, rows)), deploysCard(status)];
 }

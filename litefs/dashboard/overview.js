@@ -10,11 +10,14 @@ import { homeCard } from "./home.js";
 import { incidentsCard } from "./incidents.js";
 import { nameOf, nodeWith } from "./nodes.js";
 import { regionsCard } from "./regions.js";
+import { deploysCard } from "./releases.js";
 import { trafficCard } from "./traffic.js";
 
 /** @import { Child, State, Status } from "./types.js" */
 
 export const TONES = { healthy: "good", degraded: "warn", down: "bad" };
+/** With these problems a cluster is down although its primary can write. */
+const OF_SITE = ["site-down", "no-release", "stuck-deploy", "unfinished-deploy"];
 const MARKS = {
   good: "M6 12.5l4 4 8-9",
   warn: "M12 6v7.5M12 18h0",
@@ -57,9 +60,11 @@ function verdictBanner(status) {
       ? `Nothing fails now. Read ${open.join(" and ")} below.`
       : "Nothing needs you now.",
     degraded: "Writes work, and something needs you.",
-    down: status.nodes.some((node) => node.role === "unreachable")
-      ? "This node reaches no primary that can write. It may be the one that is cut off: look at another node's dashboard first."
-      : "This node reaches no primary that can write.",
+    down: OF_SITE.includes(problems[0]?.kind ?? "")
+      ? "The cluster has a primary, and no program serves there."
+      : status.nodes.some((node) => node.role === "unreachable")
+        ? "This node reaches no primary that can write. It may be the one that is cut off: look at another node's dashboard first."
+        : "This node reaches no primary that can write.",
   }[state];
   return banner(TONES[state], headline(status), meaning, problemList(problems, status.timeMs));
 }
@@ -132,6 +137,7 @@ export function overview(state, status) {
     !state.status.error && verdictBanner(status),
     h("div.halves", {}, trafficCard(state.frames, status), programCharts(samples)),
     tiles(state, status),
+    deploysCard(status, 3),
     h("div.halves", {}, regionsCard(status), charts(samples)),
     h("div.halves", {}, incidentsCard(state.incidents, 3), findingsCard(status.findings, 3)),
     homeCard(status),

@@ -76,6 +76,12 @@ export interface NodeRow {
   error: string | null;
   counters?: Counters;
   programs?: Program[];
+  release?: {
+    id: string;
+    stage: "current" | "deploying" | "failed" | "forwarding" | "standing_in" | "waiting";
+    isMigrating: boolean;
+    isBooting: boolean;
+  };
   readings?: (Reading & { msAgo: number })[];
 }
 
@@ -106,6 +112,17 @@ export interface Backup {
   verifiedMs: number | null;
 }
 
+export interface Deploy {
+  release: string;
+  node: string;
+  beganMs: number;
+  endedMs: number;
+  outcome: "served" | "failed" | "interrupted" | "restored" | "unfinished";
+  hasMigrated: boolean;
+  isRollback: boolean;
+  why: string;
+}
+
 export interface Status {
   verdict: { state: Health; problems: Problem[] };
   timeMs: number;
@@ -116,6 +133,7 @@ export interface Status {
   failureTolerance: number | null;
   findings: Finding[];
   backup?: Backup;
+  releases?: { records: Deploy[]; open: { record: Deploy } | null };
   asked: string;
   primary: string | null;
   nodes: NodeRow[];

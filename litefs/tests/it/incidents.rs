@@ -40,7 +40,7 @@ fn calm(keys: &str) -> Options {
 
 /// Starts a webhook that refuses its first request. Returns its setting, and the bodies that it
 /// took.
-fn webhook() -> (String, Arc<Mutex<Vec<Value>>>) {
+pub(crate) fn webhook() -> (String, Arc<Mutex<Vec<Value>>>) {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap();
     let bodies = Arc::<Mutex<Vec<Value>>>::default();

@@ -58,6 +58,7 @@ mod proxy;
 mod recovery;
 mod refused_locks;
 mod regions;
+mod releases;
 mod removed;
 mod replica_files;
 mod restores;

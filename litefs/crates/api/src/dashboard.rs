@@ -40,6 +40,7 @@ const FILES: &[(&str, &str)] = files![
     "overview.js",
     "pages.js",
     "regions.js",
+    "releases.js",
     "style.css",
     "traffic.js",
 ];

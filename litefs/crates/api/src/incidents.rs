@@ -25,6 +25,9 @@ pub struct Incidents {
     pub unreached: Vec<String>,
     /// The incidents, newest first.
     pub incidents: Vec<Incident>,
+    /// The deploys, newest first. Only one that fails is an incident.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub deploys: Vec<super::deploys::Record>,
 }
 
 /// The request and the response of an exchange of facts.

@@ -4,6 +4,8 @@
 //! /v1/status?only=node`), and puts the answers together. A node that does not answer is a row that
 //! says so.
 
+pub mod releases;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -14,8 +16,10 @@ use cost::usage::Usage;
 pub use incident::Silence;
 use serde::{Deserialize, Serialize};
 
+use self::releases::NodeRelease;
 use super::backup::BackupStatus;
 use super::cluster::{Answering, Peer};
+use super::deploys::Releases;
 use super::error::NodeError;
 use super::findings::{Checkup, Finding};
 use super::routes::{Kind, Need, Route, Table};
@@ -143,6 +147,9 @@ pub struct NodeStatus {
     /// The entries of its `exec`, once they may start. Release 0ef0da9 does not tell.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub programs: Vec<EntryStatus>,
+    /// Its release, if it takes part in deploys.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub release: Option<NodeRelease>,
     /// Why it cannot respond, if it holds the output of its programs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub held_output: Option<HeldOutput>,
@@ -220,6 +227,9 @@ pub struct NodeStatus {
     /// What `litefs doctor` has found on it. Release 0d54981 does not tell.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub checkup: Option<Checkup>,
+    /// Of the primary: the deploys, if there are any.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub releases: Option<Releases>,
     /// Of the primary: its backup.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backup: Option<BackupStatus>,
@@ -401,6 +411,9 @@ pub struct Status {
     /// The primary's backup, if it makes one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backup: Option<BackupStatus>,
+    /// The deploys, if there are any. They are missing with `detail=nodes`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub releases: Option<Releases>,
     /// The node that was asked.
     pub asked: String,
     /// The primary, if one answers.
@@ -470,6 +483,9 @@ pub struct NodeRow {
     /// The entries of its `exec`, once they may start. Release 0ef0da9 does not tell.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub programs: Vec<EntryStatus>,
+    /// Its release, if it takes part in deploys.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub release: Option<NodeRelease>,
     /// Why it cannot respond, if it holds the output of its programs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub held_output: Option<HeldOutput>,

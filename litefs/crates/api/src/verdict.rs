@@ -16,7 +16,7 @@ pub struct Verdict {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum State {
-    /// The node that was asked finds no primary that can write.
+    /// The node that was asked finds no primary that can write, or the site serves no page.
     Down,
     /// No problem needs the operator.
     Healthy,

@@ -19,6 +19,8 @@ const EXAMPLES: &[(&str, &[&str])] = &[
     ("mount", &["mount -- myapp --database /litefs/app.db"]),
     ("run", &["run --promote -- python3 manage.py migrate"]),
     ("link", &["link media /litefs/media"]),
+    ("stamp", &["stamp"]),
+    ("health", &["health", "health --port 8081 --wait 15m"]),
     ("export", &["export --name app.db /backup/app.db"]),
     ("import", &["import --name app.db old.db"]),
     ("status", &["status --watch", "status --url http://node2:20202 --json"]),
@@ -38,6 +40,7 @@ const EXAMPLES: &[(&str, &[&str])] = &[
     ("dashboard", &["dashboard", "dashboard --url http://node2:20202 --port 20280"]),
     ("handoff", &["handoff --to node2"]),
     ("promote", &["promote --url http://node2:20202"]),
+    ("deploy", &["deploy --url http://node2:20202"]),
     ("drain", &["drain", "drain --idle 15s --timeout 1m", "drain --undo"]),
     ("bench", &["bench failover"]),
     ("bench failover", &["bench failover --kills 5 --handoffs 5"]),
@@ -52,7 +55,7 @@ const EXAMPLES: &[(&str, &[&str])] = &[
     ("backup now", &["backup now"]),
     ("backup verify", &["backup verify", "backup verify --from s3://bucket/app"]),
     ("backup list", &["backup list", "backup list --db app.db --until 2026-12-01"]),
-    ("restore", &["restore --db app.db -o copy.db", "restore --db app.db --txid 42 --into-cluster", "restore --db app.db --from s3://bucket/app -o copy.db"]),
+    ("restore", &["restore --db app.db -o copy.db", "restore --db app.db --txid 42 --into-cluster", "restore --db app.db --from s3://bucket/app -o copy.db", "restore --before-deploy --dry-run"]),
     ("branch", &["branch app.db preview.db", "branch app.db before.db --at 2026-12-01T14:00:00Z"]),
     ("verify", &["verify --db app.db"]),
     ("wait", &["wait --db app.db --consistency strong"]),
@@ -70,10 +73,10 @@ const EXAMPLES: &[(&str, &[&str])] = &[
 #[rustfmt::skip]
 const GROUPS: &[(&str, &[&str])] = &[
     ("Begin", &["dev", "init", "doctor"]),
-    ("Run a node and its programs", &["mount", "run", "link", "wait", "changes"]),
-    ("Watch", &["status", "dashboard", "pages", "incidents", "cost"]),
+    ("Run a node and its programs", &["mount", "run", "link", "stamp", "wait", "changes"]),
+    ("Watch", &["status", "health", "dashboard", "pages", "incidents", "cost"]),
     ("Copy and restore data", &["import", "export", "backup", "restore", "branch", "verify", "lost"]),
-    ("Change the cluster", &["cluster", "handoff", "promote", "drain", "secret", "token"]),
+    ("Change the cluster", &["cluster", "handoff", "promote", "deploy", "drain", "secret", "token"]),
     ("Other", &["bench", "version", "completions"]),
 ];
 

@@ -14,6 +14,8 @@ use litefs_config::NodeUrl;
 
 /// The node gives the others two seconds to respond, and more across regions.
 const PATIENCE: Duration = Duration::from_secs(15);
+/// So many deploys follow the list.
+const DEPLOY_COUNT: usize = 10;
 
 /// List what went wrong: when, for how long, what was lost, and what to do.
 ///
@@ -52,13 +54,16 @@ enum Command {
 pub(super) async fn run(args: &Args) -> anyhow::Result<i32> {
     let client = Client::new(crate::local_cluster::running_node(&args.url));
     let all: Incidents = ask(&client, "/v1/incidents").await?;
+    let deploys = crate::deploy::list(&all.deploys[..all.deploys.len().min(DEPLOY_COUNT)]);
     let text = match &args.command {
         None | Some(Command::List) if args.json => serde_json::to_string_pretty(&all)? + "\n",
-        None | Some(Command::List) if all.incidents.is_empty() => "no incidents\n".to_owned(),
+        None | Some(Command::List) if all.incidents.is_empty() => {
+            format!("no incidents\n{deploys}")
+        }
         None | Some(Command::List) if args.markdown => {
             Vec::from_iter(all.incidents.iter().map(|it| it.to_markdown(all.time_ms))).join("\n")
         }
-        None | Some(Command::List) => list(&all),
+        None | Some(Command::List) => list(&all) + &deploys,
         Some(command @ (Command::Show { id } | Command::Dismiss { id })) => {
             let mut incident = find(&client, &all, id.trim()).await?;
             if let Command::Dismiss { .. } = command {

@@ -13,6 +13,7 @@ mod cluster;
 mod cost;
 mod dashboard;
 mod dashes;
+mod deploy;
 mod dev;
 #[cfg(test)]
 mod docs_tests;
@@ -21,6 +22,7 @@ mod drain;
 pub mod exit;
 mod export;
 mod handoff;
+mod health;
 mod help;
 mod import;
 mod incidents;
@@ -38,6 +40,7 @@ mod recover;
 mod run;
 mod scribe;
 mod secret;
+mod stamp;
 mod status;
 mod table;
 mod token;
@@ -84,6 +87,9 @@ enum Command {
     Dashboard(dashboard::Args),
     Handoff(handoff::HandoffArgs),
     Promote(handoff::PromoteArgs),
+    Health(health::Args),
+    Stamp(stamp::Args),
+    Deploy(deploy::Args),
     Drain(drain::Args),
     Bench(bench::Args),
     Lost(lost::Args),
@@ -163,6 +169,9 @@ pub fn main(args: impl IntoIterator<Item = OsString>, node: RunNode) -> i32 {
         Command::Dashboard(args) => block_on(dashboard::run(&args)),
         Command::Handoff(args) => block_on(handoff::handoff(&args)),
         Command::Promote(args) => block_on(handoff::promote(&args)),
+        Command::Health(args) => block_on(health::run(&args)),
+        Command::Stamp(args) => stamp::run(&args),
+        Command::Deploy(args) => block_on(deploy::run(&args)),
         Command::Drain(args) => block_on(drain::run(&args)),
         Command::Bench(args) => bench::run(&args),
         Command::Lost(args) => block_on(lost::run(&args)),
@@ -252,6 +261,9 @@ mod tests {
             "litefs export -name x",
             "litefs export path",
             "litefs import -name x -url nowhere path",
+            "litefs restore -before-deploy -db app.db",
+            "litefs restore -before-deploy -o dir",
+            "litefs restore -all",
             "litefs run",
             "litefs run app",
             "litefs run -promote -with-halt-lock-on x -- app",

@@ -53,6 +53,8 @@ checks! {
         "Only the primary writes. On the other nodes a write waits for the busy timeout, and fails.";
     MIGRATION_ON_REPLICAS "migration-on-replicas" Danger
         "A migration fails on a replica, and the program after it does not start.";
+    OLD_MIGRATION "old-migration-script" Danger
+        "A migration may run twice or never, and old code meets the new schema.";
     STATE_IN_MEMORY "state-in-memory" Danger
         "Each node has its own copy of the documents. Users on different nodes do not see each \
          other, and edits on replicas are lost.";
@@ -88,6 +90,8 @@ checks! {
     LOW_DISK "low-disk" Warning
         "A migration, a VACUUM or a snapshot needs room for a second copy of the database. \
          Without it, commits fail or a replica stays behind.";
+    NO_ROOM_TO_UNDO "no-room-to-undo" Warning
+        "litefs copies the databases before a migration, and writes them back if it fails.";
     LOW_MEMORY "low-memory" Warning
         "The kernel kills litefs or the program when both are busy.";
     FEW_FILES "few-open-files" Warning
@@ -102,6 +106,9 @@ checks! {
          replication up.";
     NO_DATABASE "no-database" Warning
         "Only databases in the mount are replicated, so litefs protects nothing of this program.";
+    NO_RELEASE_ID "no-release-id" Danger
+        "The migration runs at each start, old code meets the new schema, and a release that fails \
+         is not undone.";
     WRONG_PROXY_DB "wrong-proxy-db" Danger
         "The proxy waits for the wrong database, so clients do not see their own writes.";
     SILENT_PROGRAM "program-not-listening" Danger
@@ -145,6 +152,14 @@ checks! {
         "Writes of that database wait on all other nodes, and then fail.";
     NO_PAGES "no-pages" Danger
         "Visitors of this node get errors, or no response.";
+    SITE_DOWN "site-down" Danger
+        "Visitors get errors, or no response.";
+    UNFINISHED_DEPLOY "unfinished-deploy" Danger
+        "The data may be half migrated, so no release may write to it.";
+    FAILED_RELEASE "failed-release" Danger
+        "These nodes fail their health check, and their programs serve no visitor.";
+    MIXED_RELEASES "mixed-releases" Warning
+        "Nodes without the current release send all requests to the primary.";
     OTHER_CLUSTER "other-cluster" Danger
         "Two clusters with the same peers take writes apart from each other.";
     NOT_REPLICATED "not-replicated" Danger

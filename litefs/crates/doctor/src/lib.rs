@@ -9,6 +9,7 @@
 //! | `program` | the databases, files and responses of the program, also across nodes | no |
 //! | `cluster` | the status of all nodes | no |
 //! | `problems` | the same, for what is wrong now | no |
+//! | `releases` | the part of those that is about deploys | no |
 //! | `verdict` | the problems: the first lines of `litefs status`, and the log's warnings | no |
 //!
 //! Only `host` does I/O. `checks` has the name and the reason of every check.
@@ -24,6 +25,7 @@ pub mod host;
 pub mod machine;
 pub mod problems;
 pub mod program;
+pub mod releases;
 pub mod settings;
 pub mod usage;
 pub mod verdict;

@@ -7,12 +7,13 @@
 use std::collections::BTreeMap;
 
 use crate::checks::{self, Check};
-use crate::{Finding, some_of};
+use crate::{Finding, releases, some_of};
 use litefs_api::layout::{REFUSAL_REMEDY, is_refusal};
+use litefs_api::status::releases::stands_aside;
 use litefs_api::status::{LeaseType, NodeRole, NodeRow, Protection, Status, label};
 use litefs_api::verdict::{Problem, State};
 use litefs_base::entries::{LONG_SETUP, NEVER_ENDS, Phase};
-use litefs_base::illness::STEADY;
+use litefs_base::illness::{Cause, Hold, STEADY};
 
 /// A replica that lacks commits, and has not been caught up for so long, is behind.
 const BEHIND_MS: u64 = 5000;
@@ -63,11 +64,11 @@ impl<'a> Found<'a> {
         self
     }
 
-    fn since(self, since_ms: Option<i64>) -> Self {
+    pub(crate) fn since(self, since_ms: Option<i64>) -> Self {
         Found { since_ms, ..self }
     }
 
-    fn down_if(mut self, is_down: bool) -> Self {
+    pub(crate) fn down_if(mut self, is_down: bool) -> Self {
         self.state = if is_down { State::Down } else { self.state };
         self
     }
@@ -75,7 +76,7 @@ impl<'a> Found<'a> {
     fn text(&self) -> String {
         let is_sentence = self.advice.starts_with(char::is_uppercase);
         let joint = if is_sentence { ". " } else { ": " };
-        format!("{}{joint}{}", self.what, self.advice)
+        format!("{}{joint}{}", self.what, self.advice).replace(char::is_control, " ")
     }
 
     pub(crate) fn into_problem(self) -> Problem {
@@ -105,6 +106,7 @@ impl<'a> Found<'a> {
 /// Returns all problems. It ignores `status.verdict` and `status.findings`.
 pub(crate) fn problems(status: &Status) -> Vec<Found<'_>> {
     let mut found = Vec::from_iter(no_primary(status));
+    found.extend(releases::problems(status));
     found.extend(silent_voters(status));
     found.extend(missing(status));
     found.extend(status.nodes.iter().filter_map(diverged));
@@ -134,11 +136,13 @@ pub fn unheld_warning(names: &[String]) -> String {
     unheld(names).text()
 }
 
-/// Returns how old the oldest commit is that a node lacks, at most.
+/// Returns how old the oldest commit is that a node lacks, at most. A deploy withholds commits on
+/// purpose, so they do not count.
 pub fn lag_ms(status: &Status, row: &NodeRow) -> Option<u64> {
     let copies = status.databases.iter().flat_map(|db| &db.copies);
     let behind = copies.filter(|copy| copy.node == row.node.id && copy.behind > Some(0));
-    behind.filter_map(|copy| copy.lag_ms).max()
+    let oldest = behind.filter_map(|copy| copy.lag_ms).max();
+    oldest.filter(|_| !releases::is_open(status))
 }
 
 pub(crate) fn name(row: &NodeRow) -> &str {
@@ -148,11 +152,11 @@ pub(crate) fn name(row: &NodeRow) -> &str {
     }
 }
 
-fn names(rows: &[&NodeRow]) -> String {
+pub(crate) fn names(rows: &[&NodeRow]) -> String {
     Vec::from_iter(rows.iter().map(|row| name(row))).join(", ")
 }
 
-fn rows(status: &Status, is_wanted: impl Fn(&NodeRow) -> bool) -> Vec<&NodeRow> {
+pub(crate) fn rows(status: &Status, is_wanted: impl Fn(&NodeRow) -> bool) -> Vec<&NodeRow> {
     status.nodes.iter().filter(|row| is_wanted(row)).collect()
 }
 
@@ -163,7 +167,7 @@ fn voters(status: &Status) -> (usize, Vec<&NodeRow>) {
 }
 
 /// Turns an age into a time. Nodes report ages, so their clocks need not be in sync.
-fn before(status: &Status, age_ms: Option<u64>) -> Option<i64> {
+pub(crate) fn before(status: &Status, age_ms: Option<u64>) -> Option<i64> {
     status.time_ms?.checked_sub_unsigned(age_ms?)
 }
 
@@ -290,6 +294,9 @@ fn missing(status: &Status) -> impl Iterator<Item = Found<'_>> {
 
 fn held_output<'a>(status: &Status, row: &'a NodeRow) -> Option<Found<'a>> {
     let held = row.held_output.as_ref()?;
+    if held.cause == Hold::Unconfirmed && releases::is_open(status) {
+        return None;
+    }
     let what = format!("{} cannot respond: {held}", label(&row.node));
     let mut found = Found::new("held-output", what, held.cause.remedy()).on(&[row]);
     found.databases.clone_from(&held.databases);
@@ -314,7 +321,7 @@ fn blocking_loans<'a>(status: &'a Status, row: &'a NodeRow) -> impl Iterator<Ite
 fn no_pages<'a>(status: &Status, row: &'a NodeRow) -> Option<Found<'a>> {
     let is_explained =
         status.primary.is_none() || row.held_output.is_some() || row.illness.is_some();
-    let for_ms = row.failing_for_ms.filter(|_| !is_explained)?;
+    let for_ms = releases::failing_for_ms(status, row).filter(|_| !is_explained)?;
     let what = format!("{} serves no page: all requests fail or hang", name(row));
     let advice = "see the program's output, and check that it listens at proxy.target";
     let found = Found::new("no-pages", what, advice).on(&[row]);
@@ -347,6 +354,9 @@ fn diverged(row: &NodeRow) -> Option<Found<'_>> {
 
 fn illness<'a>(status: &Status, row: &'a NodeRow) -> Option<Found<'a>> {
     let illness = row.illness.as_ref()?;
+    if illness.cause == Cause::Program && stands_aside(row.release.as_ref()) {
+        return None;
+    }
     let what = format!("{} is ill: {}", label(&row.node), illness.why);
     let found = Found::new("ill-node", what, illness.cause.remedy()).on(&[row]);
     let found = found.down_if(row.role == NodeRole::Primary && illness.cause.is_of_disk());
@@ -374,7 +384,8 @@ fn waiting_entry<'a>(status: &Status, row: &'a NodeRow) -> Option<Found<'a>> {
     let running = entries.find(|it| !it.is_background && it.phase == Phase::Running)?;
     let waiting = entries.find(|it| it.phase == Phase::Waiting)?;
     let ran = std::time::Duration::from_millis(running.for_ms);
-    if running.name.contains("migrat") && ran < LONG_MIGRATION {
+    let is_migrating = row.release.iter().any(|it| it.is_migrating);
+    if is_migrating || running.name.contains("migrat") && ran < LONG_MIGRATION {
         return None;
     }
     let what = format!(
@@ -435,6 +446,9 @@ fn not_replicated(row: &NodeRow) -> impl Iterator<Item = Found<'_>> {
 fn backup(status: &Status) -> Option<Found<'_>> {
     let backup = status.backup.as_ref()?;
     let why = backup.health.problem.as_ref()?.trim_end_matches('.');
+    if (status.releases.iter()).any(|all| releases::delays_backup(all, why)) {
+        return None;
+    }
     let what = format!("the backup has a problem: {why}");
     let advice = "Remove the cause, and check with `litefs backup verify`";
     let found = Found::new("backup", what, advice).checked_as(checks::BACKUP_FAILS);

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use super::{Finding, checks};
 use litefs_api::conduct::{Conduct, Page, Written};
 use litefs_api::status::NodeStatus;
+use litefs_api::status::releases::stands_aside;
 use litefs_base::illness::Cause;
 
 /// Responses that are further apart may differ because time has passed.
@@ -59,8 +60,10 @@ pub fn replace_guess(found: &mut Vec<Finding>, seen: Vec<Finding>) {
     found.extend(seen);
 }
 
-/// Compares the nodes that have responded.
+/// Compares the nodes that have responded, and whose programs are meant to serve.
 pub(super) fn compare(heard: &[&NodeStatus]) -> Vec<Finding> {
+    let mut heard = heard.to_vec();
+    heard.retain(|node| !stands_aside(node.release.as_ref()));
     let nodes = heard.iter().filter_map(|node| {
         let conduct = node.checkup.as_ref()?.conduct.as_ref()?;
         Some((node.node.hostname.as_str(), conduct))
@@ -70,7 +73,7 @@ pub(super) fn compare(heard: &[&NodeStatus]) -> Vec<Finding> {
     nodes.sort_by_key(|(name, _)| *name);
     let mut found = differing_files(&nodes);
     found.extend(differing_pages(&nodes));
-    found.extend(failing_replicas(heard));
+    found.extend(failing_replicas(&heard));
     found
 }
 

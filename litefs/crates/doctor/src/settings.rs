@@ -48,6 +48,7 @@ pub fn check(config: &Resolved, around: &Surroundings) -> Vec<Finding> {
         database_outside(config, around),
         replica_writes(config),
         migration_on_replicas(config),
+        old_migration_script(config),
         state_in_memory(config),
         other_user(config),
         short_lease(config),
@@ -217,7 +218,7 @@ fn migration_on_replicas(config: &Resolved) -> Option<Finding> {
         // `litefs run` takes the role, and so does the script of `litefs init`.
         let takes_role =
             |word: &String| word.ends_with("litefs") || word.ends_with("litefs-exec.sh");
-        words.iter().any(migrates) && !words.iter().take(2).any(takes_role)
+        !command.migrate && words.iter().any(migrates) && !words.iter().take(2).any(takes_role)
     };
     let program = on_replicas(config).find(is_migration)?.argv[0].display();
     (!config.lease.election.promote && !config.write_forwarding.is_on()).then(|| {
@@ -226,6 +227,33 @@ fn migration_on_replicas(config: &Resolved) -> Option<Finding> {
             "Make the migration an entry of its own with `if-candidate: true`, and add \
              `promote: true` under lease.",
         )
+    })
+}
+
+/// Finds the entry that `litefs init` of version 0.4.0 wrote.
+fn old_migration_script(config: &Resolved) -> Option<Finding> {
+    let is_call = |pair: &[String]| pair[0].ends_with("exec.sh") && pair[1] == "--migrate";
+    (config.exec.iter().any(|it| words(it).windows(2).any(is_call))).then(|| {
+        checks::OLD_MIGRATION.found(
+            "the migration runs through `exec.sh --migrate`, which first tries it on a replica",
+            "Run `litefs init` again in the project, and deploy its files (docs/operate/deploys.md).",
+        )
+    })
+}
+
+/// Returns the finding of a running node that takes no part in deploys, if it is meant to.
+pub fn without_release(config: &Resolved) -> Option<Finding> {
+    config.lease.election.deploy.as_ref()?;
+    Some(match config.lease.role.is_elected() {
+        true => checks::NO_RELEASE_ID.found(
+            "litefs.yml has the section `deploy`, and nothing names this node's release",
+            "Name the program's files in deploy.sources, or set `release` to a text that changes \
+             with each build (docs/operate/deploys.md).",
+        ),
+        false => checks::NO_RELEASE_ID.found(
+            "litefs.yml has the section `deploy`, and a fixed primary keeps no releases",
+            "Let the nodes elect their primary, with `type: raft` under lease.",
+        ),
     })
 }
 
@@ -401,5 +429,23 @@ mod tests {
         }
         let inside = ["DATABASE_URL=sqlite3:///litefs/a.db".to_owned()];
         assert_eq!(found(LEASE, &format!("{PROXY}\nexec: app"), &inside), []);
+    }
+
+    #[test]
+    fn only_the_migration_with_a_trial_is_told_to_run_init_again() {
+        let with = |entry: &str| {
+            found(
+                LEASE,
+                &format!("{PROXY}\nexec: [{{{entry}}}, {{cmd: x}}]"),
+                &[],
+            )
+        };
+        let old = with("cmd: sh /etc/litefs-exec.sh --migrate x migrate");
+        assert_eq!(ids(&old), ["old-migration-script"]);
+        assert_eq!(
+            with("cmd: sh /etc/litefs-exec.sh x --migrate, migrate: true"),
+            []
+        );
+        assert_eq!(with("cmd: x migrate, migrate: true"), []);
     }
 }

@@ -22,6 +22,8 @@ pub enum Kind {
     Program,
     /// The backup failed.
     Backup,
+    /// A release failed before it served. The history of releases tells that, and no fact.
+    Deploy,
     /// A kind of a later release.
     #[serde(other)]
     Other,
@@ -39,6 +41,7 @@ impl Kind {
             Kind::IllNode => "ill-node",
             Kind::Program => "program",
             Kind::Backup => "backup",
+            Kind::Deploy => "deploy",
             Kind::Other => "other",
         }
     }

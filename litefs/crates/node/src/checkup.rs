@@ -12,6 +12,7 @@ use parking_lot::Mutex;
 use super::conduct::Watcher;
 use litefs_api::conduct::is_probe;
 use litefs_api::findings::Checkup;
+use litefs_api::status::releases::is_serving;
 use litefs_base::{clock, files};
 use litefs_cluster::ports::Ports;
 use litefs_config::{Resolved, show_durability};
@@ -139,11 +140,22 @@ impl Checker {
         let mut databases = Vec::from_iter(all.iter().map(|db| (db, db.published())));
         databases.retain(|(_, at)| at.page_count > 0);
         databases.sort_by_key(|(_, at)| std::cmp::Reverse(at.timestamp_ms));
-        let lens =
-            (databases.iter()).map(|(_, at)| u64::from(at.page_count) * u64::from(at.page_size));
+        let lens = (databases.iter()).map(|(db, at)| {
+            (
+                db.name(),
+                u64::from(at.page_count) * u64::from(at.page_size),
+            )
+        });
+        let report = self.ports.ledger.report();
+        let has_release = report.release.is_some();
+        let may_deploy = has_release && self.config.is_candidate();
+        let copied = lens
+            .clone()
+            .filter(|(name, _)| may_deploy && !name.is_files());
         let load = Load {
             database_count: databases.len() as u64,
-            largest_len: lens.max().unwrap_or(0),
+            largest_len: lens.map(|(_, len)| len).max().unwrap_or(0),
+            copied_len: copied.map(|(_, len)| len).sum(),
         };
         let databases = databases.iter().map(|(db, _)| db);
         let sampled = databases.clone().take(SAMPLED_COUNT);
@@ -158,6 +170,7 @@ impl Checker {
             diverged: diverged.map(|db| db.name().clone()).collect(),
             is_program_silent: seen
                 .unheard_target
+                .filter(|_| !has_release || is_serving(report.stage))
                 .is_some_and(|target| !host::listens(&target)),
             writing_paths: seen.writing_paths,
             far_pages: seen.far_pages,
@@ -167,6 +180,7 @@ impl Checker {
         };
         let mut findings = self.of_node(sync_time, load);
         findings.extend(usage::check(&self.config, &usage));
+        findings.extend(settings::without_release(&self.config).filter(|_| !has_release));
         if matches!(self.locks, Locks::Served { why: None }) {
             let pages = litefs_base::page_locks::read();
             findings.extend(doctor::writes::slow_locks(pages, || self.request_time()));

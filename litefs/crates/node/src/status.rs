@@ -1,6 +1,7 @@
 //! Builds the answer of `GET /v1/status`: asks all nodes, then calls [`put_together`].
 
 mod readings;
+mod releases;
 mod summary;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -60,6 +61,8 @@ pub(super) struct Desk {
     files: Option<Arc<litefs_files::Files>>,
     home: Option<Arc<litefs_cluster::home::Keeper>>,
     data_dir: std::path::PathBuf,
+    /// Says for each entry of `exec` whether it is a migration.
+    migrates: Vec<bool>,
 }
 
 impl Desk {
@@ -109,6 +112,7 @@ impl Desk {
             files: None,
             home: None,
             data_dir: config.data.dir.clone(),
+            migrates: config.exec.iter().map(|it| it.migrate).collect(),
         }
     }
 
@@ -148,6 +152,13 @@ impl Desk {
         all.iter().map(|path| path.display().to_string()).collect()
     }
 
+    fn damaged_databases(&self) -> BTreeMap<String, usize> {
+        (self.ports.store.all().iter())
+            .filter(|db| db.damaged_count() > 0)
+            .map(|db| (db.name().to_string(), db.damaged_count()))
+            .collect()
+    }
+
     /// Does not block.
     fn own_status(&self, detail: Detail, pick: Option<&Pick>) -> NodeStatus {
         let node = &self.ports.node;
@@ -182,6 +193,8 @@ impl Desk {
             epoch: self.known_epoch(view.as_ref().map(|view| view.epoch), is_primary),
             illness: self.ports.condition().illness(),
             programs: self.ports.condition().entries.list(),
+            release: self.own_release(),
+            releases: self.releases_if(is_primary && detail.has_databases()),
             held_output: self.ports.condition().held_output(),
             failing_for_ms: failing_for.map(millis),
             blocking_loans: (self.ports.store.loans.get())
@@ -219,10 +232,7 @@ impl Desk {
             local: self.local_databases(),
             unreplicated: self.ports.store.unreplicated(),
             files: crate::files::status(self.files.as_deref(), &self.ports.store, &self.data_dir),
-            damaged: (self.ports.store.all().iter())
-                .filter(|db| db.damaged_count() > 0)
-                .map(|db| (db.name().to_string(), db.damaged_count()))
-                .collect(),
+            damaged: self.damaged_databases(),
             replaced: (self.ports.store.all().iter())
                 .filter(|db| db.primary().is_replaced_by_other())
                 .map(|db| db.name().to_string())
@@ -339,7 +349,7 @@ impl Desk {
         let trips: BTreeMap<String, Duration> = trips.into_iter().flatten().collect();
         // The wait for a silent node may have outlasted this node's role.
         let is_stale = own.is_primary != self.ports.node.is_known_as_primary();
-        let own = if is_stale {
+        let mut own = if is_stale {
             NodeStatus {
                 checkup: own.checkup,
                 ..self.own_status(detail, pick)
@@ -347,10 +357,11 @@ impl Desk {
         } else {
             own
         };
+        own.releases = (own.releases.take()).or_else(|| self.releases_if(detail.has_databases()));
         let from_primary =
             (detail == Detail::Summary).then(|| summary::trips_of_primary(&own, &answers));
         let pages = summary::busiest_pages(&own, &answers);
-        let mut status = put_together(own, answers);
+        let mut status = put_together(own, answers, time_ms);
         status.pages = pages;
         status.findings.take_if(|_| !detail.has_findings());
         for row in &mut status.nodes {
@@ -367,7 +378,6 @@ impl Desk {
                 .filter(|(id, _)| !view.is_member(*id));
             status.departed = departed.map(|(id, member)| peer(*id, member)).collect();
         }
-        status.time_ms = Some(time_ms);
         status.incidents_ms = self
             .ports
             .node
@@ -376,6 +386,12 @@ impl Desk {
             .incidents_ms
             .lock()
             .clone();
+        let failures = status
+            .releases
+            .iter()
+            .flat_map(litefs_api::status::releases::failures);
+        status.incidents_ms.extend(failures.map(|it| it.began_ms));
+        status.incidents_ms.sort_unstable_by(|a, b| b.cmp(a));
         status.incidents_ms.retain(|ms| time_ms - ms < DAY_MS);
         status.verdict = detail.has_databases().then(|| verdict(&status));
         status
@@ -491,7 +507,7 @@ fn by_name(databases: &[DbStanding]) -> BTreeMap<String, DbStanding> {
 }
 
 /// Combines this node's status with the answers from these addresses.
-fn put_together(own: NodeStatus, answers: Vec<Answer>) -> Status {
+fn put_together(own: NodeStatus, answers: Vec<Answer>, time_ms: i64) -> Status {
     let is_ours = |s: &NodeStatus| {
         own.cluster_id.is_none() || s.cluster_id.is_none() || s.cluster_id == own.cluster_id
     };
@@ -550,7 +566,7 @@ fn put_together(own: NodeStatus, answers: Vec<Answer>) -> Status {
     let voter_count = newest.voters.len();
     let mut status = Status {
         verdict: None,
-        time_ms: None,
+        time_ms: Some(time_ms),
         primary_heard_ms_ago: (heard.iter().filter_map(|s| s.primary_heard_ms_ago).min())
             .filter(|_| primary.is_none()),
         findings: None,
@@ -573,6 +589,7 @@ fn put_together(own: NodeStatus, answers: Vec<Answer>) -> Status {
             Some(primary) => primary.backup.clone(),
             None => heard.iter().find_map(|node| node.backup.clone()),
         },
+        releases: (primary.and_then(|it| it.releases.clone())).or_else(|| own.releases.clone()),
         asked: own.node.id.clone(),
         primary: primary_id,
         nodes,
@@ -617,6 +634,7 @@ fn members_of(
                 lag_ms: status.lag_ms,
                 illness: status.illness.clone(),
                 programs: status.programs.clone(),
+                release: status.release.clone(),
                 held_output: status.held_output.clone(),
                 failing_for_ms: status.failing_for_ms,
                 blocking_loans: status.blocking_loans.clone(),

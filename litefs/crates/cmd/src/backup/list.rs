@@ -8,7 +8,11 @@ use serde_json::{Value, json};
 use super::source::{First, Source, SourceArgs};
 use super::when::{self, When};
 use crate::output::Output;
-use crate::table::table;
+use crate::table::table_without;
+use crate::{block_on, deploy};
+use litefs_api::client::Client;
+use litefs_api::deploys::Record;
+use litefs_api::status::releases::newest_first;
 use litefs_base::{DbName, parallel};
 
 /// List the databases of the backup, or the states of one.
@@ -18,6 +22,8 @@ use litefs_base::{DbName, parallel};
 ///
 /// If the backup has commits that the cluster's history lacks, the column HISTORY has the number
 /// that `--history` takes for them.
+///
+/// The deploys come from the node, so they are missing with --from.
 #[derive(Debug, clap::Args)]
 pub(super) struct Args {
     /// List the last states of this database.
@@ -41,13 +47,27 @@ pub(super) struct Args {
 pub(super) fn run(args: &Args) -> anyhow::Result<i32> {
     let first = args.db.as_ref().map_or(First::Nothing, First::One);
     let Source { url, files, .. } = args.source.open(first)?;
+    let deploys = deploys(&args.source);
     let Some(db) = &args.db else {
-        return databases(&url, &*files, args.output);
+        return databases(&url, &*files, &deploys, args.output);
     };
     let catalog = Catalog::of_history(&*files, db.as_str(), args.history)?;
     let mut changes = catalog.changes(when::target(args.until.as_ref()), args.limit)?;
     changes.reverse();
-    let rows = Vec::from_iter(changes.iter().map(|change| (row(change), change.history)));
+    // With --until, the time of the state after the last is not known.
+    let end_ms = if args.until.is_none() { i64::MAX } else { 0 };
+    let next_times = changes
+        .iter()
+        .skip(1)
+        .map(|it| it.state.time_ms)
+        .chain([end_ms]);
+    let rows = Vec::from_iter(changes.iter().zip(next_times).map(|(change, next_ms)| {
+        (
+            row(change),
+            change.history,
+            place(change.state.time_ms, next_ms, &deploys),
+        )
+    }));
     let text = with_histories(["TXID", "TIME", "COMMITS", "PAGES WRITTEN", "SIZE"], &rows);
     let states = Vec::from_iter(changes.iter().map(|change| {
         let mut state = when::json(&change.state);
@@ -56,21 +76,51 @@ pub(super) fn run(args: &Args) -> anyhow::Result<i32> {
         state["history"] = json!(change.history);
         state
     }));
-    let json = json!({"db": db.as_str(), "states": states});
+    let json = json!({"db": db.as_str(), "states": states, "deploys": deploys});
     Ok(args.output.done(text.trim_end(), &json))
 }
 
-/// Lays out rows of states. The last column shows only if some state is of another history.
-fn with_histories(header: [&str; 5], rows: &[([String; 5], Option<u32>)]) -> String {
-    if rows.iter().all(|(_, history)| history.is_none()) {
-        return table(header, &Vec::from_iter(rows.iter().map(|it| it.0.clone())));
-    }
-    let rows = Vec::from_iter(rows.iter().cloned().map(|([a, b, c, d, e], history)| {
-        let history = history.map_or_else(|| "current".to_owned(), |it| it.to_string());
-        [a, b, c, d, e, history]
-    }));
+/// Returns the deploys, newest first. A node of an older version knows none.
+fn deploys(source: &SourceArgs) -> Vec<Record> {
+    let ask = || block_on(deploy::ask(&Client::new(source.node.url.clone()))).ok();
+    let report = source
+        .from
+        .is_none()
+        .then(ask)
+        .flatten()
+        .unwrap_or_default();
+    newest_first(&report.releases).cloned().collect()
+}
+
+/// Says which deploy has made a state, and which ones began between it and the next.
+fn place(time_ms: i64, next_ms: i64, deploys: &[Record]) -> String {
+    let places = deploys
+        .iter()
+        .rev()
+        .filter_map(|it| match it.began_ms < time_ms {
+            true => (it.ended_ms == 0 || time_ms <= it.ended_ms)
+                .then(|| format!("migration of {}", it.release)),
+            false => (it.began_ms < next_ms).then(|| format!("before {}", it.release)),
+        });
+    incident::plain(&Vec::from_iter(places).join(", "))
+}
+
+/// Lays out rows of states, each with its history and its place among the deploys. Those two
+/// columns show only if some state has one.
+fn with_histories(header: [&str; 5], rows: &[([String; 5], Option<u32>, String)]) -> String {
+    let mut hidden = Vec::new();
+    hidden.extend(rows.iter().all(|it| it.1.is_none()).then_some("HISTORY"));
+    hidden.extend(rows.iter().all(|it| it.2.is_empty()).then_some("DEPLOY"));
+    let rows = Vec::from_iter(
+        rows.iter()
+            .cloned()
+            .map(|([a, b, c, d, e], history, place)| {
+                let history = history.map_or_else(|| "current".to_owned(), |it| it.to_string());
+                [a, b, c, d, e, history, place]
+            }),
+    );
     let [a, b, c, d, e] = header;
-    table([a, b, c, d, e, "HISTORY"], &rows)
+    table_without(&hidden, [a, b, c, d, e, "HISTORY", "DEPLOY"], &rows)
 }
 
 fn row(Change { state, range, .. }: &Change) -> [String; 5] {
@@ -98,7 +148,12 @@ pub(super) fn contents(url: &str, files: &dyn Files) -> anyhow::Result<Contents>
     })
 }
 
-fn databases(url: &str, files: &dyn Files, output: Output) -> anyhow::Result<i32> {
+fn databases(
+    url: &str,
+    files: &dyn Files,
+    deploys: &[Record],
+    output: Output,
+) -> anyhow::Result<i32> {
     let members = contents(url, files)?.databases;
     let listings = parallel::map(&members, |member| {
         (member.listing(files), member.last_state(files).err())
@@ -133,9 +188,14 @@ fn databases(url: &str, files: &dyn Files, output: Output) -> anyhow::Result<i32
         for (last, history) in current.map(|it| (it, None)).into_iter().chain(others) {
             let [from, to] = [oldest, last].map(|state| show_time(state.time_ms));
             let txid = last.pos.txid.to_string();
-            rows.push(([name.clone(), from, to, txid, size(&last)], history));
+            rows.push((
+                [name.clone(), from, to, txid, size(&last)],
+                history,
+                String::new(),
+            ));
         }
     }
     let text = with_histories(["DATABASE", "OLDEST", "NEWEST", "TXID", "SIZE"], &rows);
-    Ok(code.max(output.done(text.trim_end(), &json!({"url": url, "databases": listed}))))
+    let json = json!({"url": url, "databases": listed, "deploys": deploys});
+    Ok(code.max(output.done((text + &deploy::list(deploys)).trim_end(), &json)))
 }

@@ -1,5 +1,7 @@
 //! `litefs restore`: brings back a state of a database, into a file or into the cluster.
 
+mod before_deploy;
+
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 
@@ -28,10 +30,10 @@ use litefs_config::NodeUrl;
 /// interrupted continues where it stopped. A restore into the cluster is one transaction that all
 /// nodes follow, and it prints the command that undoes it.
 #[derive(Debug, clap::Args)]
-#[command(group = clap::ArgGroup::new("to").args(["file", "into_cluster", "dry_run"]).required(true).multiple(true))]
+#[command(group = clap::ArgGroup::new("to").args(["file", "into_cluster", "dry_run", "before_deploy"]).required(true).multiple(true))]
 pub(crate) struct Args {
     /// The database, by its path in the mount.
-    #[arg(long, value_name = "NAME", required_unless_present_any = ["all", "path"])]
+    #[arg(long, value_name = "NAME", required_unless_present_any = ["all", "path", "before_deploy"])]
     db: Option<DbName>,
     /// A replicated file or directory, by its path in the mount. With -o, FILE is a directory.
     #[arg(long = "file", value_name = "PATH", value_parser = super::files::path_in_mount,
@@ -39,8 +41,12 @@ pub(crate) struct Args {
     path: Option<PathBuf>,
     /// All databases of the backup, one after the other, and the replicated files. With -o, FILE
     /// is a directory.
-    #[arg(long, conflicts_with_all = ["db", "txid", "history"])]
+    #[arg(long, conflicts_with_all = ["db", "txid", "history"], default_value_if("before_deploy", "true", "true"))]
     all: bool,
+    /// Take the last deploy back, and discard all later commits. This implies --all and
+    /// --into-cluster. With --dry-run it only counts those commits.
+    #[arg(long, conflicts_with_all = ["db", "path", "timestamp", "txid", "history", "file", "from"])]
+    before_deploy: bool,
     /// The state at this time: "2026-12-01 14:00", "2026-12-01T14:00:00Z" or "5 minutes ago".
     /// Without a zone, that of this machine is assumed.
     #[arg(long, value_name = "TIME", value_parser = when::time, conflicts_with = "txid", alias = "at")]
@@ -61,7 +67,7 @@ pub(crate) struct Args {
     )]
     file: Option<PathBuf>,
     /// Replace the database on all nodes.
-    #[arg(long)]
+    #[arg(long, default_value_if("before_deploy", "true", "true"))]
     into_cluster: bool,
     /// Replace FILE if it exists.
     #[arg(long, requires = "file")]
@@ -80,6 +86,9 @@ type Done = (String, Value);
 
 pub(crate) fn run(args: &Args) -> anyhow::Result<i32> {
     litefs_base::memory::tune_allocator();
+    if args.before_deploy {
+        return before_deploy::run(args);
+    }
     let when = (args.timestamp.clone().map(When::Time)).or(args.txid.map(When::Txid));
     let target = when::target(when.as_ref());
     if let Some(path) = &args.path {

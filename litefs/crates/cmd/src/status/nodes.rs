@@ -24,18 +24,24 @@ pub(super) fn show_by_region(status: &Status, view: View) -> String {
     let rows = rows.into_iter().map(|row| {
         let [node, role, url, region, priority, version, id] = cells(row);
         let [lag, free, trip] = measurements(status, row).map(|it| dash(&it.unwrap_or_default()));
+        let release = row.release.as_ref();
+        let stage = dash(release.map_or("", |it| it.show_stage()));
+        let release = dash(&incident::plain(release.map_or("", |it| &it.id)));
         [
-            node, role, url, region, priority, version, id, lag, free, trip,
+            node, role, url, region, priority, version, id, lag, free, trip, stage, release,
         ]
     });
     #[rustfmt::skip]
     let header =
-        ["NODE", "ROLE", "URL", "REGION", "PRIORITY", "VERSION", "ID", "LAG", "FREE", "ROUND TRIP"];
-    let hidden: &[&str] = match view.is_wide {
-        true => &[],
-        false => &["URL", "PRIORITY", "VERSION", "ID"],
+        ["NODE", "ROLE", "URL", "REGION", "PRIORITY", "VERSION", "ID", "LAG", "FREE", "ROUND TRIP", "STAGE", "RELEASE"];
+    let mut hidden = match view.is_wide {
+        true => Vec::new(),
+        false => vec!["URL", "PRIORITY", "VERSION", "ID"],
     };
-    table_without(hidden, header, &Vec::from_iter(rows)) + &remarks(status)
+    if status.nodes.iter().all(|row| row.release.is_none()) {
+        hidden.extend(["STAGE", "RELEASE"]);
+    }
+    table_without(&hidden, header, &Vec::from_iter(rows)) + &remarks(status)
 }
 
 fn cells(row: &NodeRow) -> [String; 7] {

@@ -11,7 +11,9 @@ use super::databases::show_databases;
 use super::layout;
 use super::nodes::show_by_region;
 use super::{View, primary};
+use litefs_api::deploys::{Record, Releases};
 use litefs_api::events::rfc3339;
+use litefs_api::status::releases::{newest_first, show_outcome};
 use litefs_api::status::{LeaseType, Status, label};
 use litefs_api::verdict::{Problem, State};
 use litefs_doctor::count_in_words;
@@ -106,6 +108,8 @@ fn show_cluster(status: &Status, view: View) -> String {
         let (count, time) = (status.incidents_ms.len(), show_time(*ms));
         format!("{count} in the last day, the latest at {time}: see `litefs incidents`")
     });
+    let current = status.releases.as_ref().and_then(Releases::current);
+    let latest = status.releases.iter().flat_map(newest_first).next();
     let lines = [
         ("time", status.time_ms.map(show_time)),
         ("may fail", may_fail),
@@ -126,6 +130,11 @@ fn show_cluster(status: &Status, view: View) -> String {
         ("durability", Some(durability.to_owned())),
         ("asked", Some(asked)),
         ("lease", lease.map(|lease| format!("{} ms", lease.ms))),
+        ("release", current.map(show_deploy)),
+        (
+            "deploy",
+            latest.filter(|_| latest != current).map(show_deploy),
+        ),
         ("backup", backup),
         ("incidents", incidents),
         ("doctor", doctor),
@@ -134,6 +143,14 @@ fn show_cluster(status: &Status, view: View) -> String {
     let shown = lines.into_iter().filter(|(name, _)| is_shown(name));
     let known = shown.filter_map(|(name, value)| Some(line(name, &value?)));
     known.collect()
+}
+
+fn show_deploy(record: &Record) -> String {
+    let (time, outcome) = (show_time(record.began_ms), show_outcome(record));
+    incident::plain(&format!(
+        "{} (by {} at {time}): {outcome}",
+        record.release, record.node
+    ))
 }
 
 fn show_primary(status: &Status) -> String {

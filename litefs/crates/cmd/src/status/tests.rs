@@ -1,6 +1,6 @@
 use super::*;
 use litefs_api::status::{LeaseLength, Protection};
-use litefs_doctor::verdict::sample::{NOW_MS, healthy, kept, silence};
+use litefs_doctor::verdict::sample::{NOW_MS, deployed, healthy, kept, open_deploy, silence};
 
 fn text(status: &Status, lists_all: bool) -> String {
     let is_wide = false;
@@ -140,4 +140,21 @@ fn nodes_are_found_by_any_of_their_names_if_it_is_theirs_alone() {
     assert!(error.contains(ids), "{error}");
     let error = find(&status, "nobody").unwrap_err().to_string();
     assert!(error.contains("n1 (http://n1:20202)"), "{error}");
+}
+
+#[test]
+fn the_current_release_an_open_deploy_and_the_stage_of_each_node_are_shown() {
+    let mut status = deployed();
+    assert!(!text(&status, false).contains("\ndeploy "));
+    open_deploy(&mut status);
+    let expected = "
+release     v1 (by n1 at 1970-01-01T00:00:01Z): served
+deploy      v2 (by n1 at 1970-01-01T00:59:59Z): under way
+
+NODE  ROLE     REGION  LAG  FREE  ROUND TRIP  STAGE      RELEASE
+n1    primary  -       -    -     -           migrating  v2
+n2    voter    -       -    -     -           current    v1
+";
+    let text = text(&status, false);
+    assert!(text.contains(expected), "{text}");
 }

@@ -1,6 +1,8 @@
 //! A healthy cluster, which tests of the verdict and of its text make ill.
 
 use litefs_api::cluster::Peer;
+use litefs_api::deploys::{Open, Outcome, Record, Releases, Stage};
+use litefs_api::status::releases::NodeRelease;
 use litefs_api::status::{DbCopy, DbDiverged, DbRow, NodeRole, NodeRow, Status};
 
 /// 1970-01-01T01:00:00Z.
@@ -70,4 +72,54 @@ pub fn silence(status: &mut Status, index: usize, heard_ms_ago: Option<u64>) {
     (row.role, row.heard_ms_ago) = (NodeRole::Unreachable, heard_ms_ago);
     row.error = Some("connection refused".to_owned());
     status.failure_tolerance = status.failure_tolerance.map(|margin| margin - 1);
+}
+
+/// Returns the healthy cluster, in which all nodes run the current release v1.
+pub fn deployed() -> Status {
+    let mut status = healthy();
+    status.releases = Some(Releases::default().with_ended(record("v1", Outcome::Served, 2000)));
+    (0..3).for_each(|index| run(&mut status, index, "v1", Stage::Current));
+    status
+}
+
+fn record(release: &str, outcome: Outcome, ended_ms: i64) -> Record {
+    Record {
+        release: release.to_owned(),
+        node: "n1".to_owned(),
+        began_ms: ended_ms - 1000,
+        ended_ms,
+        outcome,
+        ..Record::default()
+    }
+}
+
+/// Gives a node a release.
+pub fn run(status: &mut Status, index: usize, id: &str, stage: Stage) {
+    status.nodes[index].release = Some(NodeRelease {
+        id: id.to_owned(),
+        stage,
+        is_migrating: stage == Stage::Deploying,
+        is_booting: false,
+    });
+}
+
+/// Lets n1 migrate for v2.
+pub fn open_deploy(status: &mut Status) {
+    let mut open = Open {
+        record: record("v2", Outcome::Unfinished, NOW_MS),
+        ..Open::default()
+    };
+    (open.record.ended_ms, open.baseline.epoch) = (0, status.epoch);
+    status.releases = status.releases.take().map(|all| all.with_open(open));
+    run(status, 0, "v2", Stage::Deploying);
+}
+
+/// Adds a deploy of v2 that has just ended. Its reason has a line break.
+pub fn end_deploy(status: &mut Status, outcome: Outcome, has_migrated: bool) {
+    let mut ended = record("v2", outcome, NOW_MS);
+    ended.has_migrated = has_migrated;
+    if outcome != Outcome::Served {
+        "it\ncrashed".clone_into(&mut ended.why);
+    }
+    status.releases = status.releases.take().map(|all| all.with_ended(ended));
 }

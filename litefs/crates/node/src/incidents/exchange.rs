@@ -16,6 +16,7 @@ use super::Recorder;
 use litefs_api::NodeError;
 use litefs_api::cluster::Answering;
 use litefs_api::incidents::{Facts, Incidents, IncidentsApi};
+use litefs_api::status::releases::newest_first;
 use litefs_base::clock;
 
 /// The bytes of facts in one request. With the ids, it stays below the limit of a body.
@@ -127,10 +128,14 @@ impl IncidentsApi for Recorder {
         Box::pin(async move {
             self.collect();
             let unreached = self.exchange_with(self.members()).await;
+            let releases = self.ports.ledger.report().releases;
+            let mut incidents = self.state.lock().journal.incidents();
+            super::deploys::add(&mut incidents, &releases);
             Ok(Incidents {
                 time_ms: clock::wall_ms(),
                 unreached,
-                incidents: self.state.lock().journal.incidents(),
+                incidents,
+                deploys: newest_first(&releases).cloned().collect(),
             })
         })
     }

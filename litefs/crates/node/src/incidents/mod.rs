@@ -8,6 +8,7 @@
 //! The crate `incident` decides what is an incident. Nothing is sent or written while nothing
 //! happens, and no step waits for the one beside it: the disk may be the very thing that hangs.
 
+mod deploys;
 mod exchange;
 mod watch;
 mod webhook;
@@ -18,7 +19,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use incident::{Ending, Fact, Journal, Pending, What};
+use incident::{Ending, Fact, Journal, Pending, Topic, What};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::task::JoinSet;
@@ -35,6 +36,7 @@ use litefs_cluster::ports::{LastRun, Ports, STATIC_EPOCH};
 use litefs_config::{Consistency, Resolved};
 use litefs_db::NodeContext;
 use litefs_db::Trust;
+use litefs_doctor::releases::delays_backup;
 use litefs_proxy::Front;
 use litefs_replication::replicas::Replicas;
 use litefs_store::data_dir::{DataDir, LastSession};
@@ -178,6 +180,7 @@ impl Recorder {
         tasks.spawn(recorder.clone().keep_collecting());
         tasks.spawn(recorder.clone().keep_saving());
         tasks.spawn(recorder.clone().keep_telling());
+        tasks.spawn(deploys::keep_telling(recorder.clone()));
         *recorder.tasks.lock() = tasks;
         recorder
     }
@@ -252,6 +255,11 @@ impl Recorder {
                     }
                     url.clone_from(&self.me.url);
                 }
+                What::Trouble {
+                    topic: Topic::Backup,
+                    why,
+                    ..
+                } if delays_backup(&self.ports.ledger.releases(), why) => continue,
                 What::Trouble { why, .. } => *why = why.chars().take(MAX_WHY_LEN).collect(),
                 What::Opened { .. } if self.needs_primary => self.opened.notify_one(),
                 _ => {}

@@ -12,6 +12,7 @@ use incident::{Ending, Pending, Topic, What};
 use super::Recorder;
 use crate::backups::Backups;
 use litefs_api::cluster::{parse_id, show_id};
+use litefs_api::status::releases::is_serving;
 use litefs_base::clock;
 use litefs_base::illness::{Cause, STEADY};
 use litefs_base::observations::span_ms;
@@ -73,10 +74,12 @@ fn is_pending(recorder: &Recorder, node: &str, topic: Option<&Topic>) -> bool {
     (pending.iter()).any(|it| it.node == node && it.topic.as_ref() == topic)
 }
 
-/// Notes a failure of the program, unless the journal has it.
+/// Notes a failure of the program, unless the journal has it. A failed deploy is its own incident.
 pub(super) fn begin_program_trouble(recorder: &Recorder) {
     if let Some(why) = recorder.ports.condition().program_failure()
         && !is_pending(recorder, &recorder.me.id, Some(&Topic::Program))
+        && let report = recorder.ports.ledger.report()
+        && (report.release.is_none() || is_serving(report.stage))
     {
         recorder.node.hooks.observations.note(What::Trouble {
             topic: Topic::Program,

@@ -1,5 +1,9 @@
 use super::*;
 
+fn put_together(own: NodeStatus, answers: Vec<Answer>) -> Status {
+    super::put_together(own, answers, 0)
+}
+
 fn named(n: u64) -> Peer {
     Peer {
         id: show_id(n),
@@ -30,6 +34,8 @@ fn node(n: u64, databases: &[(&str, u64, i64)]) -> NodeStatus {
         lag_ms: Some(7),
         illness: None,
         programs: Vec::new(),
+        release: None,
+        releases: None,
         missing: Vec::new(),
         readings: Vec::new(),
         held_output: None,

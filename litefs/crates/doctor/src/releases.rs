@@ -1,0 +1,281 @@
+//! The problems of releases, and of a site that serves no page. A deploy that goes well is none.
+
+use std::collections::BTreeMap;
+
+use crate::checks;
+use crate::problems::{Found, before, name, names, rows};
+use litefs_api::deploys::{Releases, Stage, Standing};
+use litefs_api::status::releases::{show_aftermath, stands_aside, unfinished};
+use litefs_api::status::{NodeRole, NodeRow, Status};
+use litefs_base::illness::Cause;
+use litefs_base::shell;
+
+/// A rollout has replaced all nodes within this time.
+const ROLLOUT_MS: i64 = 15 * 60_000;
+/// A proxy forgets failed requests after this time (`proxy::requests`).
+const FORGOTTEN_MS: i64 = 60_000;
+
+pub(crate) fn problems(status: &Status) -> Vec<Found<'_>> {
+    let primary = status.nodes.iter().find(|it| it.role == NodeRole::Primary);
+    let Some(all) = &status.releases else {
+        return Vec::from_iter(primary.and_then(|it| no_program_serves(status, it)));
+    };
+    // Each of these would also cause the later ones.
+    let of_site = primary.and_then(|primary| match all.open {
+        Some(_) => stuck_deploy(status, all, primary),
+        None => (unfinished_deploy(all, primary))
+            .or_else(|| barred_primary(status, all, primary))
+            .or_else(|| no_program_serves(status, primary))
+            .or_else(|| stand_in(all, primary))
+            .or_else(|| endless_rollout(status, all)),
+    });
+    Vec::from_iter(of_site.into_iter().chain(failed_releases(status, all)))
+}
+
+/// Returns whether a deploy is open. Writes then wait, and the primary withholds its commits.
+pub(crate) fn is_open(status: &Status) -> bool {
+    status.releases.iter().any(|all| all.open.is_some())
+}
+
+/// Returns whether an open deploy explains this problem of the backup, which takes only confirmed
+/// commits. The texts are those of `backup::writer`.
+pub fn delays_backup(all: &Releases, problem: &str) -> bool {
+    let delays = ["is over a minute late", "no majority has confirmed"];
+    all.open.is_some() && delays.iter().any(|it| problem.contains(it))
+}
+
+/// Returns for how long all requests to a node have failed, unless a migration has refused them.
+pub(crate) fn failing_for_ms(status: &Status, row: &NodeRow) -> Option<u64> {
+    let (since_ms, now_ms) = (
+        before(status, row.failing_for_ms),
+        status.time_ms.unwrap_or(0),
+    );
+    let mut records = status.releases.iter().flat_map(|all| &all.records);
+    let met_migration = records.any(|it| {
+        it.has_migrated
+            && since_ms < Some(it.ended_ms)
+            && now_ms.saturating_sub(it.ended_ms) < FORGOTTEN_MS
+    });
+    row.failing_for_ms
+        .filter(|_| !met_migration && !is_open(status))
+}
+
+fn is_in(row: &NodeRow, stage: Stage) -> bool {
+    row.release.iter().any(|it| it.stage == stage)
+}
+
+fn is_deploying(status: &Status) -> bool {
+    status.nodes.iter().any(|row| is_in(row, Stage::Deploying))
+}
+
+fn release_of(row: &NodeRow) -> &str {
+    row.release.as_ref().map_or("", |it| &it.id)
+}
+
+/// Returns a command that asks this node, in backticks.
+fn command(words: &str, row: &NodeRow) -> String {
+    match row.node.url.as_str() {
+        "" => format!("`litefs {words}` on {}", name(row)),
+        url => format!("`litefs {words} {}`", shell::flag("url", url)),
+    }
+}
+
+/// Returns the sentence that offers the release of a node. Only a candidate can deploy.
+fn or_deploy(purpose: &str, rows: &[&NodeRow]) -> String {
+    let able = rows.iter().find(|it| it.candidate && it.release.is_some());
+    able.map_or_else(String::new, |row| {
+        format!(". To {purpose}, run {}", command("deploy", row))
+    })
+}
+
+fn go_back_or_on(primary: &NodeRow) -> String {
+    let purpose = format!(
+        "go on with the data as it is and release {}",
+        release_of(primary)
+    );
+    let restore = command("restore --before-deploy", primary);
+    format!(
+        "{restore}, which needs a backup{}",
+        or_deploy(&purpose, &[primary])
+    )
+}
+
+fn stuck_deploy<'a>(status: &Status, all: &Releases, primary: &NodeRow) -> Option<Found<'a>> {
+    let record = &all.open.as_ref()?.record;
+    let (release, node) = (&record.release, &record.node);
+    let what = format!(
+        "writes wait: {node} stopped or lost the primary's role in the deploy of release {release}"
+    );
+    let advice = format!(
+        "Start {node} with its volume, and it undoes its migration. If that volume is gone, run {}",
+        go_back_or_on(primary)
+    );
+    let found = Found::new("stuck-deploy", what, advice).checked_as(checks::UNFINISHED_DEPLOY);
+    (!has_working_deploy(status)).then(|| found.down_if(true).since(Some(record.began_ms)))
+}
+
+/// Returns whether the primary works on an open deploy. A new machine may have the name of the one
+/// that began it, so the name is not enough.
+pub fn has_working_deploy(status: &Status) -> bool {
+    let open = status.releases.as_ref().and_then(|all| all.open.as_ref());
+    let primary = status.nodes.iter().find(|it| it.role == NodeRole::Primary);
+    open.zip(primary).is_some_and(|(open, primary)| {
+        status.epoch == open.baseline.epoch || is_in(primary, Stage::Deploying)
+    })
+}
+
+fn unfinished_deploy<'a>(all: &Releases, primary: &NodeRow) -> Option<Found<'a>> {
+    let record = unfinished(all)?;
+    let what = format!(
+        "no release fits the data: release {} has changed it on {}, and has not served ({})",
+        record.release, record.node, record.why
+    );
+    let found = Found::new(
+        "unfinished-deploy",
+        what,
+        format!("Run {}", go_back_or_on(primary)),
+    );
+    let found = found.checked_as(checks::UNFINISHED_DEPLOY);
+    Some(found.down_if(true).since(Some(record.began_ms)))
+}
+
+fn barred_primary<'a>(status: &Status, all: &Releases, primary: &'a NodeRow) -> Option<Found<'a>> {
+    let own = primary.release.as_ref().filter(|_| !is_deploying(status))?;
+    let why = match all.standing(&own.id) {
+        _ if own.stage == Stage::Failed => "has failed",
+        Standing::Outdated => "is older than the last migration",
+        Standing::Unknown => "has not been deployed",
+        Standing::Current | Standing::Former => return None,
+    };
+    let what = format!(
+        "the primary {} serves no page: its release {} {why}",
+        name(primary),
+        own.id
+    );
+    let advice = match all.current() {
+        Some(current) => format!(
+            "Start a candidate with the current release, {}",
+            current.release
+        ),
+        None => "Deploy a release that works".to_owned(),
+    };
+    let purpose = format!("try release {} on the data as it is", own.id);
+    let found = Found::new(
+        "no-release",
+        what,
+        advice + &or_deploy(&purpose, &[primary]),
+    );
+    Some(
+        found
+            .on(&[primary])
+            .checked_as(checks::SITE_DOWN)
+            .down_if(true),
+    )
+}
+
+fn no_program_serves<'a>(status: &'a Status, primary: &NodeRow) -> Option<Found<'a>> {
+    let fails = |row: &NodeRow| {
+        let crashes = row.illness.iter().any(|it| it.cause == Cause::Program);
+        // Only a node with a release is known to have a site.
+        failing_for_ms(status, row).is_some()
+            || row.release.iter().any(|it| it.is_booting || crashes)
+    };
+    let servers = rows(status, |row| {
+        let needs_role = row.programs.last().is_some_and(|it| it.if_primary);
+        let has_program = match row.role {
+            NodeRole::Primary => true,
+            NodeRole::Voter | NodeRole::Follower => !row.is_witness && !needs_role,
+            NodeRole::Unreachable | NodeRole::Stranger => false,
+        };
+        has_program && row.version.is_some() && !stands_aside(row.release.as_ref())
+    });
+    let is_explained =
+        primary.held_output.is_some() || primary.illness.iter().any(|it| it.cause.is_of_disk());
+    if is_explained || servers.is_empty() || !servers.iter().all(|row| fails(row)) {
+        return None;
+    }
+    let what = format!(
+        "the site serves no page: no program answers below 500 ({})",
+        names(&servers)
+    );
+    let advice =
+        "Unless it still boots, read the program's output, and deploy a fix or the release before";
+    let found = Found::new("site-down", what, advice).on(&servers);
+    Some(found.checked_as(checks::SITE_DOWN).down_if(true))
+}
+
+fn stand_in<'a>(all: &Releases, primary: &'a NodeRow) -> Option<Found<'a>> {
+    let (node, own) = (name(primary), release_of(primary));
+    let what =
+        format!("{node} stands in with release {own}, because no candidate has the current one");
+    let advice = match all.current() {
+        Some(current) => format!("Start nodes with release {}", current.release),
+        None => "Deploy the release that fits the data".to_owned(),
+    };
+    let advice = advice + &or_deploy(&format!("make {own} the current release"), &[primary]);
+    let found = Found::new("stand-in", what, advice).on(&[primary]);
+    is_in(primary, Stage::StandingIn).then(|| found.checked_as(checks::MIXED_RELEASES))
+}
+
+fn endless_rollout<'a>(status: &'a Status, all: &Releases) -> Option<Found<'a>> {
+    // A node that is no candidate waits for a candidate to deploy its release.
+    let waits_in_vain = |row: &NodeRow| {
+        let for_ms = row.programs.last().map_or(0, |it| it.for_ms);
+        is_in(row, Stage::Waiting) && for_ms > ROLLOUT_MS.unsigned_abs() && !is_deploying(status)
+    };
+    let left = rows(status, |it| {
+        is_in(it, Stage::Forwarding) || waits_in_vain(it)
+    });
+    let current = all.current()?;
+    if left.is_empty() || status.time_ms?.saturating_sub(current.ended_ms) <= ROLLOUT_MS {
+        return None;
+    }
+    let each = left
+        .iter()
+        .map(|it| format!("{} has {}", name(it), release_of(it)));
+    let what = format!(
+        "the rollout of release {} has not ended, so nodes forward all requests: {}",
+        current.release,
+        crate::some_of(each)
+    );
+    let advice = format!(
+        "Deploy that release to them. If their code is the same, give all nodes one `release` in \
+         litefs.yml{}",
+        or_deploy("make their release the current one", &left)
+    );
+    let found = Found::new("endless-rollout", what, advice).on(&left);
+    Some(
+        found
+            .checked_as(checks::MIXED_RELEASES)
+            .since(Some(current.ended_ms)),
+    )
+}
+
+fn failed_releases<'a>(status: &'a Status, all: &Releases) -> Vec<Found<'a>> {
+    let mut by_release: BTreeMap<&str, Vec<&NodeRow>> = BTreeMap::new();
+    for row in rows(status, |row| is_in(row, Stage::Failed)) {
+        by_release.entry(release_of(row)).or_default().push(row);
+    }
+    let back = (all.current()).map_or_else(String::new, |it| {
+        format!(", or release {} again", it.release)
+    });
+    let found = by_release.into_iter().filter_map(|(release, rows)| {
+        let record = all.last_of(release).filter(|it| !it.has_changed_data())?;
+        let (nodes, aftermath) = (names(&rows), show_aftermath(record));
+        let what = format!(
+            "release {release} on {nodes} has failed: {}. {aftermath}",
+            record.why
+        );
+        let advice = format!("Deploy a fix{back}{}", or_deploy("try it once more", &rows));
+        let found = Found::new("failed-release", what, advice).on(&rows);
+        Some(
+            found
+                .checked_as(checks::FAILED_RELEASE)
+                .since(Some(record.ended_ms)),
+        )
+    });
+    found.collect()
+}
+
+#[cfg(test)]
+mod tests;

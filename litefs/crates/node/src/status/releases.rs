@@ -1,0 +1,31 @@
+//! Reads this node's release and the cluster's deploys for the status.
+
+use super::Desk;
+use litefs_api::deploys::Releases;
+use litefs_api::status::releases::{NodeRelease, is_serving};
+use litefs_base::entries::Phase;
+
+impl Desk {
+    pub(super) fn own_release(&self) -> Option<NodeRelease> {
+        let (own, entries) = (
+            self.ports.ledger.own(),
+            self.ports.condition().entries.list(),
+        );
+        let mut migrations = entries
+            .iter()
+            .zip(&self.migrates)
+            .filter(|(_, migrates)| **migrates);
+        Some(NodeRelease {
+            id: self.ports.ledger.release()?.to_owned(),
+            stage: own.stage,
+            is_migrating: migrations.any(|(it, _)| it.phase == Phase::Running),
+            is_booting: is_serving(own.stage) && own.is_booting,
+        })
+    }
+
+    /// Returns the deploys if they are wanted, and if there are any.
+    pub(super) fn releases_if(&self, is_wanted: bool) -> Option<Releases> {
+        let all = is_wanted.then(|| self.ports.ledger.report().releases);
+        all.filter(|all| all.revision > 0)
+    }
+}
