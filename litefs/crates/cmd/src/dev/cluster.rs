@@ -206,12 +206,21 @@ impl Cluster {
         fs::write(&done, "").with_context(|| format!("write {}", done.display()))?;
         let script = self.setup_script(&done)?;
         let before = self.before_setup();
-        let is_alone = !self.nodes[1..]
-            .iter()
-            .any(|it| it.home.join("data").exists());
+        // A first run that has failed leaves only the first node's data.
+        let is_alone = is_new
+            || self
+                .nodes
+                .get(1)
+                .is_some_and(|it| !it.home.join("data").exists());
         let kept = Release::kept(self.nodes.iter().map(|it| &*it.home));
+        let may_import =
+            self.import.is_some() || self.plan.setup.iter().any(|it| it.contains("litefs"));
         let (release, start) = match kept {
             _ if !self.plan.deploys() => (None, Start::SetsUp(&script)),
+            // A node refuses imports during a deploy.
+            None if is_alone && may_import => {
+                (Some(self.deploy_nothing()?), Start::SetsUp(&script))
+            }
             None if is_alone => (Some(Release::new(false)), Start::Deploys(&script)),
             kept => (kept, Start::SetsUp(&script)),
         };
@@ -250,6 +259,19 @@ impl Cluster {
         // A new cluster has it from its files.
         set.map(drop)
             .or_else(|error| if is_new { Ok(()) } else { Err(error) })
+    }
+
+    /// Gives a new cluster its release, and stops its node again.
+    fn deploy_nothing(&mut self) -> anyhow::Result<Release> {
+        let release = Release::new(false);
+        self.launch(0, &self.peers()[..1], Some(&release), Start::Empty)?;
+        self.wait_for("the first release", FORMING, |cluster| {
+            Ok(cluster.nodes[0]
+                .report()
+                .is_some_and(|it| it.stage == Stage::Current))
+        })?;
+        self.stop_node(0);
+        Ok(release)
     }
 
     /// Brings the copies up to date, and lists the first one if `--setup` may write there.

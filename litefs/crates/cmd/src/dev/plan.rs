@@ -335,6 +335,11 @@ impl Plan {
     }
 
     fn exec(&self, site: Site<'_>, has_release: bool, start: Start<'_>) -> Vec<Value> {
+        // A node ends with its last program.
+        let idle = json!({"cmd": "sleep 2147483647"});
+        if matches!(start, Start::Empty) {
+            return vec![idle];
+        }
         let in_nodes = |name| quote(&site.nodes.join(name).to_string_lossy());
         let shell = |script: &str| line(["sh", "-c", script]);
         let is_migration = |entry: &Value| is_true(&entry["migrate"]);
@@ -362,8 +367,7 @@ impl Plan {
             exec.insert(last + 1, json!({"cmd": cmd, "if-primary": if_primary}));
         }
         exec.insert(0, json!({"cmd": shell(script), "migrate": true}));
-        // A node ends with its last program.
-        exec.extend((!self.has_program()).then(|| json!({"cmd": "sleep 2147483647"})));
+        exec.extend((!self.has_program()).then_some(idle));
         for entry in exec
             .iter_mut()
             .filter(|it| is_migration(it) && matches!(start, Start::SetsUp(_)))

@@ -42,6 +42,8 @@ pub(super) enum Start<'a> {
     Usual,
     /// It runs this script and the migrations, as the first deploy of a cluster.
     Deploys(&'a str),
+    /// It runs no program, and only makes its release that of a new cluster.
+    Empty,
     /// It takes the role, and runs the same without a deploy.
     SetsUp(&'a str),
     /// It waits until the first node's program has started.
