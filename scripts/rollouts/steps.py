@@ -73,8 +73,8 @@ class Steps:
             stream.request("GET", "/stream", headers=headers)
             with stream.getresponse() as response:
                 expect(response.status in (101, 200), f"the stream got {response.status}")
-                visits, _ = self.roll(self.site.release.then("plain"))
-        return self.judge(visits, WRITE_SECONDS)
+                visits, start = self.roll(self.site.release.then("plain"))
+        return self.judge(visits, WRITE_SECONDS + (start if self.site.app.always_writes else 0))
 
     def a_rollback(self) -> str:
         visits, _ = self.roll(self.former)
