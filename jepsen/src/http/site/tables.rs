@@ -11,7 +11,7 @@ use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use anyhow::Result;
-use rusqlite::Connection;
+use rusqlite::{Connection, ErrorCode};
 
 use super::{outside, releases};
 use crate::http::shop::pictures;
@@ -51,7 +51,11 @@ impl Table {
         let pooled = idle().pop();
         let mut connection = pooled.map_or_else(|| Connection::open(self.db), Ok)?;
         let result = work(&mut connection);
-        let checked = releases::OWN.check(self.db, &connection);
+        let checked = match &result {
+            // A statement that never got its lock has met no schema.
+            Err(error) if error.sqlite_error_code() == Some(ErrorCode::DatabaseBusy) => Ok(()),
+            _ => releases::OWN.check(self.db, &connection),
+        };
         idle().push(connection);
         let value = result.map_err(|error| anyhow::anyhow!(workload::show(&error)))?;
         checked.map(|()| value)
