@@ -48,6 +48,7 @@ pub(crate) async fn run(winner: Arc<Winner>, follower: Arc<Follower>, handoff: A
                 let (epoch, early) = (lease.epoch, early.take(lease.epoch));
                 if !handoff.passes_lead_on(epoch).await {
                     takeover = winner.take_over(takeover, clock, epoch, view, early).await;
+                    ports.ledger.learn(&election.cluster.view());
                 }
             }
             Some(_) => {}

@@ -17,11 +17,20 @@ use tokio::sync::watch;
 use litefs_api::deploys::{Fitness, Releases, Report, Service, Stage, Standing};
 use litefs_base::DbName;
 use litefs_db::NodeContext;
+use litefs_decide::deploys::exposure::Exposure;
 use litefs_decide::deploys::steps::service;
 use litefs_store::Store;
 use litefs_store::data_dir::DataDir;
 
 const FILE: &str = "releases";
+
+/// The contents of that file.
+#[derive(Default, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+struct Saved {
+    releases: Releases,
+    is_exposed: bool,
+}
 
 /// The text of the stream's frame `Notice`.
 #[derive(Serialize, Deserialize)]
@@ -70,8 +79,7 @@ pub struct Known {
     heard_at: Option<Instant>,
     standing: Standing,
     own: Own,
-    /// The data may be half changed until this node has caught up with this time of the primary.
-    exposed_until_ms: Option<i64>,
+    exposure: Exposure,
     withheld: Option<Arc<Withheld>>,
     /// Counts the changes that replicas must hear of.
     notice_no: u64,
@@ -87,24 +95,27 @@ pub struct Ledger {
     release: OnceLock<String>,
     /// A leaf lock.
     known: watch::Sender<Known>,
-    /// The revision on the disk. Order: before `known`.
-    saved: Mutex<u64>,
+    /// The revision and the exposure on the disk. Order: before `known`.
+    saved: Mutex<(u64, bool)>,
 }
 
 impl Ledger {
     pub(crate) fn open(node: &Arc<NodeContext>, store: &Arc<Store>, data_dir: &DataDir) -> Ledger {
-        let releases: Releases = data_dir.deploy_note(FILE).unwrap_or_default();
+        let Saved {
+            releases,
+            is_exposed,
+        } = data_dir.deploy_note(FILE).unwrap_or_default();
         Ledger {
             node: node.clone(),
             store: store.clone(),
             data_dir: data_dir.clone(),
             release: OnceLock::new(),
-            saved: Mutex::new(releases.revision),
+            saved: Mutex::new((releases.revision, is_exposed)),
             known: watch::Sender::new(Known {
                 heard_at: None,
                 standing: Standing::Unknown,
                 own: Own::default(),
-                exposed_until_ms: releases.open.as_ref().map(|_| i64::MAX),
+                exposure: Exposure::at_start(&releases, is_exposed),
                 withheld: None,
                 notice_no: releases.revision,
                 led_epoch: 0,
@@ -171,7 +182,7 @@ impl Ledger {
     fn is_exposed_by(&self, known: &Known) -> bool {
         match self.node.is_primary() {
             true => known.releases.open.is_some() || known.led_epoch != self.epoch(),
-            false => known.exposed_until_ms.is_some(),
+            false => known.exposure.is_exposed(),
         }
     }
 
@@ -222,6 +233,7 @@ impl Ledger {
         match self.release().map_or(Standing::Current, |_| known.standing) {
             _ if known.own.is_stopping => Fitness::Barred,
             Standing::Current if known.own.is_booting => Fitness::Booting,
+            _ if self.release().is_none() && known.releases.current().is_some() => Fitness::Untold,
             Standing::Current => Fitness::Serving,
             Standing::Former => Fitness::Former,
             Standing::Outdated | Standing::Unknown => Fitness::Barred,
@@ -241,10 +253,19 @@ impl Ledger {
     /// Blocks.
     fn save(&self) {
         let mut saved = self.saved.lock();
-        let releases = self.releases();
-        if *saved != releases.revision {
-            match self.data_dir.set_deploy_note(FILE, &*releases) {
-                Ok(()) => *saved = releases.revision,
+        let known = self.known.borrow();
+        let (releases, is_exposed) = ((*known.releases).clone(), known.exposure.is_exposed());
+        drop(known);
+        let now = (releases.revision, is_exposed);
+        if *saved != now {
+            match self.data_dir.set_deploy_note(
+                FILE,
+                &Saved {
+                    releases,
+                    is_exposed,
+                },
+            ) {
+                Ok(()) => *saved = now,
                 Err(error) => {
                     tracing::error!(error = format!("{error:#}"), "cannot store the releases")
                 }
@@ -252,26 +273,39 @@ impl Ledger {
         }
     }
 
+    /// Stores each change. Runs until the process ends.
+    pub(crate) async fn keep_saved(self: Arc<Self>) {
+        let mut changes = self.changes();
+        while changes.changed().await.is_ok() {
+            let this = self.clone();
+            // A panic is in the log.
+            let _ = tokio::task::spawn_blocking(move || this.save()).await;
+        }
+    }
+
     /// Takes the releases from Raft, if this node leads.
-    pub fn learn(self: &Arc<Self>, view: &View) {
+    pub fn learn(&self, view: &View) {
         if !view.is_leader {
             return;
         }
         let value = view.state.releases.as_ref().map(|it| &it.1);
         let releases = value.and_then(|it| Releases::deserialize(it).ok());
         let is_news = self.known.send_if_modified(|known| {
+            let (before, exposure) = (known.releases.clone(), known.exposure);
             let is_news = releases.is_some_and(|it| self.take(known, it));
-            // The takeover may fetch a migration.
-            known.exposed_until_ms = known.releases.open.as_ref().map(|_| i64::MAX);
-            std::mem::replace(&mut known.led_epoch, view.epoch) != view.epoch || is_news
+            let has_taken_over = self.node.is_primary() && self.epoch() == view.epoch;
+            known
+                .exposure
+                .lead(&before, &known.releases, has_taken_over);
+            std::mem::replace(&mut known.led_epoch, view.epoch) != view.epoch
+                || is_news
+                || known.exposure != exposure
         });
         if is_news && value.is_some() {
             // Any name wakes the streams.
             for db in self.store.some_matching(1, |db| db.pos() != Pos::ZERO) {
                 self.node.hub.publish(db.name());
             }
-            let this = self.clone();
-            tokio::task::spawn_blocking(move || this.save());
         }
     }
 
@@ -295,34 +329,17 @@ impl Ledger {
             return tracing::error!("cannot read the primary's releases: upgrade this node");
         };
         self.known.send_modify(|known| {
-            let last_no = |known: &Known| {
-                known
-                    .releases
-                    .records
-                    .iter()
-                    .rfind(|it| it.has_migrated)
-                    .map(|it| it.no)
-            };
-            let before = last_no(known);
+            let before = known.releases.clone();
             self.take(known, notice.releases);
-            if known.releases.open.is_some() && !notice.is_withheld {
-                known.exposed_until_ms = Some(i64::MAX);
-            } else if known.exposed_until_ms.is_some() || last_no(known) != before {
-                known.exposed_until_ms = Some(notice.at_ms);
-            }
+            (known.exposure).hear(&before, &known.releases, notice.is_withheld, notice.at_ms);
         });
         self.save();
     }
 
     /// Learns that this node has all that the primary had at a time.
     pub(crate) fn caught_up(&self, primary_ms: i64) {
-        let end = |known: &mut Known| {
-            known
-                .exposed_until_ms
-                .take_if(|ms| *ms <= primary_ms)
-                .is_some()
-        };
-        self.known.send_if_modified(end);
+        self.known
+            .send_if_modified(|it| it.exposure.caught_up(primary_ms));
     }
 
     /// Returns where the streams end, if they do. Ask after reading what is to be sent.

@@ -223,6 +223,7 @@ impl Elected {
         let refuse_streams = move |view: &View| source.set_expelled(view.state.expelled.clone());
         spawn(follow(cluster.watch(), refuse_streams));
         let ledger = ports.ledger.clone();
+        spawn(ledger.clone().keep_saved());
         spawn(follow(cluster.watch(), move |view| ledger.learn(view)));
         spawn(warnings::run(election.clone(), voters.clone()));
         let looking = neighbours::run(identity.clone(), voters.clone(), peers.clone());

@@ -63,7 +63,7 @@ impl Current {
         let worker = &self.workers[&index];
         let may_work = self.has_role && self.rest_count == 0 && !self.run.order.is_on_trial;
         let goes_on = !self.stopping && self.run.phase == super::runs::Phase::Running;
-        goes_on && worker.is_due && (may_work || !worker.if_primary)
+        goes_on && !self.is_outdated && worker.is_due && (may_work || !worker.if_primary)
     }
 
     pub(super) fn worker(&mut self, index: usize) -> &mut Worker {
@@ -99,6 +99,16 @@ impl Drop for Rest {
 }
 
 impl Supervisor {
+    /// Asks all background entries to end, or lets them run again. Does not block.
+    pub fn set_outdated(&self, is_outdated: bool) {
+        let mut current = self.shared.current.lock();
+        current.is_outdated = is_outdated;
+        if is_outdated {
+            current.ask_workers_to_end(ALL);
+        }
+        self.shared.news.notify_all();
+    }
+
     /// Ends the background entries with `if-primary`: TERM, and KILL after `grace`. Blocks until
     /// their processes are gone.
     pub fn rest_workers(&self, grace: Duration) -> Rest {

@@ -163,6 +163,8 @@ struct Current {
     run: runs::Run,
     /// How many callers keep the primary's workers from running.
     rest_count: usize,
+    /// The data has a newer schema than the programs, so no worker runs.
+    is_outdated: bool,
     /// When a stop kills the programs.
     stop_at: Option<Instant>,
     /// The entries with `background`, by their index in the list.

@@ -125,15 +125,17 @@ impl Api {
         epoch: u64,
         when_locked: &mut dyn FnMut() -> Result<(), NodeError>,
     ) -> Result<Pos, NodeError> {
-        if self.ports.ledger.own().stage == litefs_api::deploys::Stage::Deploying {
-            // Its undo would take this write back.
-            let remedy = "try again when `litefs status` shows its end";
-            return Err(NodeError::conflict(
+        // The undo of a deploy would take this write back.
+        let check = || match self.ports.ledger.own().stage {
+            litefs_api::deploys::Stage::Deploying => Err(NodeError::conflict(
                 "the primary is deploying a release",
-                remedy,
-            ));
-        }
+                "do it again when `litefs status` shows the end of that",
+            )),
+            _ => Ok(()),
+        };
+        check()?;
         let db = self.write_over(name, from, header, when_locked)?;
+        check()?;
         let at = db.published();
         let len = u64::from(at.page_count) * u64::from(at.page_size);
         self.until_confirmed(&db, epoch, len, || Some(at.pos.txid))?;

@@ -99,9 +99,13 @@ pub(super) fn is_check(config: &config::Proxy, path: &str, headers: &HeaderMap) 
     let agent = headers
         .get(header::USER_AGENT)
         .map_or(&[][..], HeaderValue::as_bytes);
+    let is_tool = agent.is_empty() || agent.starts_with(b"curl/") || agent.starts_with(b"Wget");
     // The kubelet's probes, and Fly's checks, which Consul's agent makes.
     (["kube-probe/", "Consul Health Check"].iter()).any(|it| agent.starts_with(it.as_bytes()))
-        || path == check.path() && path != "/" && !agent.starts_with(b"Mozilla/")
+        || path == check.path()
+            && path != "/"
+            && is_tool
+            && !super::sessions::has_credentials(headers)
 }
 
 impl Check<'_> {

@@ -235,7 +235,10 @@ impl Borrower {
     /// Asks once for a loan. Returns whether other writers come first.
     fn borrow_or_queue(&self, db: &Arc<Db>) -> bool {
         self.borrow(db, Purpose::Write).is_err_and(|error| {
-            tracing::info!(db = %db.name(), error = format!("{error:#}"), "a program wants to write; the primary does not lend the database");
+            // A busy handler asks many times a second.
+            if litefs_base::complaint::is_news("borrow", &error.to_string()) {
+                tracing::info!(db = %db.name(), error = format!("{error:#}"), "a program wants to write; the primary does not lend the database");
+            }
             error.is::<InUse>()
         })
     }

@@ -52,14 +52,17 @@ impl Handoff {
         Some((voter.id, top.0))
     }
 
-    /// A node whose version does not tell has older code, if the cluster has a release.
+    /// A node without a release has older code, if this one and the cluster have one.
     pub(super) fn rank(&self, theirs: Fitness) -> Fitness {
-        let ledger = &self.ports.ledger;
+        let (ledger, releases) = (&self.ports.ledger, self.ports.ledger.releases());
         match theirs {
-            Fitness::Untold if ledger.release().and(ledger.releases().current()).is_some() => {
-                Fitness::Former
+            Fitness::Untold if ledger.release().and(releases.current()).is_none() => {
+                Fitness::Serving
             }
-            Fitness::Untold => Fitness::Serving,
+            Fitness::Untold if releases.records.iter().any(|it| it.has_changed_data()) => {
+                Fitness::Barred
+            }
+            Fitness::Untold => Fitness::Former,
             told => told,
         }
     }
@@ -71,7 +74,19 @@ impl Handoff {
     pub async fn after_jobs(self: &Arc<Self>, to: NodeId) -> anyhow::Result<()> {
         const HELD: &str = "a command or a deploy holds the role";
         anyhow::ensure!(!self.holds.any(), HELD);
-        let _rest = self.roles.programs.finish_jobs().await;
+        let condition = self.ports.condition();
+        let mut _rest = None;
+        // Visitors do not wait for a job, and no job ends for a handoff that will be refused.
+        if condition.illness().is_none()
+            && !self.ports.ledger.own().is_booting
+            && !condition.is_reported_unfit(to)
+        {
+            anyhow::ensure!(
+                self.replicas.connected().contains(&to),
+                "the node does not follow this one"
+            );
+            _rest = self.roles.programs.finish_jobs().await;
+        }
         self.hand_over_unless_held(Some(to))
             .await?
             .map(drop)

@@ -78,6 +78,12 @@ pub(crate) async fn run(handoff: Arc<Handoff>) {
 
 impl Handoff {
     async fn give_away(self: &Arc<Self>, epoch: u64, cause: Option<Cause>) -> anyhow::Result<()> {
+        // A migration that has filled the disk is about to fail, and only this node can undo it.
+        let is_migrating = self.ports.ledger.releases().open.is_some() && self.holds.any();
+        anyhow::ensure!(
+            !is_migrating || cause != Some(Cause::DiskFull),
+            "it deploys a release"
+        );
         let to = self.find_successor(cause).await?;
         let is_open = self.election.is_primary_in(epoch);
         if !cause.is_some_and(Cause::is_of_disk) {

@@ -45,7 +45,7 @@ pub struct Record {
     pub has_migrated: bool,
     /// The release had served before, so its migration did not run.
     pub is_rollback: bool,
-    /// All entries of `exec` before the last one have succeeded.
+    /// All entries of `exec` before the last one have succeeded, and the data has what they wrote.
     pub is_set_up: bool,
     /// Why it has not served.
     pub why: String,
@@ -194,9 +194,15 @@ impl Releases {
                 ..self.clone()
             },
         };
+        let had_served = |release: &str| {
+            let mut earlier = self.records.iter().filter(|it| it.no < no);
+            earlier.any(|it| it.release == release && it.outcome == Outcome::Served)
+        };
         for record in next.records.iter_mut().filter(|it| it.no >= no) {
             match record.outcome {
-                Outcome::Served if record.is_rollback => record.has_migrated = false,
+                Outcome::Served if record.is_rollback && had_served(&record.release) => {
+                    record.has_migrated = false
+                }
                 Outcome::Served | Outcome::Unfinished => {
                     (record.outcome, record.ended_ms) = (Outcome::Restored, now_ms);
                 }

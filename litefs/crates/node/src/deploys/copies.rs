@@ -261,7 +261,12 @@ impl Copies {
         if !std::mem::replace(&mut index.is_kept, true) {
             if_found(fs::remove_dir_all(&undone))?;
             let dbs = changed.keys().filter_map(|name| store.get(name.as_str()));
-            (dbs.filter(|db| data::len(db) > 0)).try_for_each(|db| copy(&db, &undone))?;
+            if let Err(error) =
+                (dbs.filter(|db| data::len(db) > 0)).try_for_each(|db| copy(&db, &undone))
+            {
+                // No client has seen that state, and the site must not stay down for it.
+                tracing::warn!("cannot keep all that the migration has left: {error:#}");
+            }
         }
         self.store(&index)?;
         // INV-FILES-2: the files come before their rows.

@@ -8,7 +8,7 @@ use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use ltx::{Pos, Txid};
 
-use litefs_api::cluster::show_id;
+use litefs_api::cluster::{Overview, show_id};
 use litefs_api::conduct::PROBE_DB;
 use litefs_base::DbName;
 use litefs_cluster::election::Election;
@@ -102,37 +102,48 @@ pub(super) fn has_commits_of(store: &Store, open: &Open) -> bool {
         || all(store).iter().any(is_unclear)
 }
 
-/// Returns whether no failover can lose a commit of a database. With `async` it is enough that all
-/// voters have it that follow this node.
-pub(super) fn is_shared(db: &Db, txid: Txid, election: &Election, replicas: &Replicas) -> bool {
+/// Returns whether a majority has a commit of a database. `witnesses` count without it.
+pub(super) fn is_shared(
+    db: &Db,
+    txid: Txid,
+    election: &Election,
+    replicas: &Replicas,
+    witnesses: &BTreeSet<u64>,
+) -> bool {
     let acked = replicas.acked(db.name()).into_iter();
     // A replica never hears of a database that was made and removed again.
     let has_it = |pos: Pos| pos.txid >= txid || pos == Pos::ZERO && len(db) == 0;
     let holders = acked
         .filter(|it| has_it(it.1.pos) || has_it(it.1.durable))
         .map(|it| it.0);
-    let (holders, view) = (
-        BTreeSet::from_iter(holders.chain([election.node_id()])),
-        election.cluster.view(),
-    );
-    let lacks = |id: &u64| view.voters.contains_key(id) && !holders.contains(id);
-    db.confirmed() >= txid && (view.is_quorum(&holders) || !replicas.connected().iter().any(lacks))
+    let holders = holders
+        .chain([election.node_id()])
+        .chain(witnesses.iter().copied());
+    db.confirmed() >= txid && election.cluster.view().is_quorum(&holders.collect())
 }
 
-/// Asks whether a majority has accepted an epoch. No takeover then takes an earlier one's commits.
-pub(super) async fn is_accepted(election: &Election, epoch: u64) -> bool {
+/// Asks the other voters, until those that `count` are a majority with this one. Returns those.
+pub(super) async fn voters(
+    election: &Election,
+    count: impl Fn(&Overview) -> bool,
+) -> BTreeSet<u64> {
     let view = election.view_with_addresses();
     let others = view.voters.iter().filter(|it| *it.0 != view.node_id);
     let mut asked = FuturesUnordered::from_iter(others.map(|(id, member)| async {
         let it = election.peers.overview(&member.url).await.ok()?;
-        (it.node.id == show_id(*id) && (it.accepted_epoch >= epoch || it.is_witness)).then_some(*id)
+        (it.node.id == show_id(*id) && count(&it)).then_some(*id)
     }));
     let mut nodes = BTreeSet::from([view.node_id]);
-    while !view.is_quorum(&nodes) {
-        let Some(answer) = asked.next().await else {
-            return false;
-        };
+    while !view.is_quorum(&nodes)
+        && let Some(answer) = asked.next().await
+    {
         nodes.extend(answer);
     }
-    true
+    nodes
+}
+
+/// Asks whether a majority has accepted an epoch. No takeover then takes an earlier one's commits.
+pub(super) async fn is_accepted(election: &Election, epoch: u64) -> bool {
+    let nodes = voters(election, |it| it.accepted_epoch >= epoch || it.is_witness).await;
+    election.cluster.view().is_quorum(&nodes)
 }

@@ -1,5 +1,6 @@
 //! The loop of deploys: it collects the facts, and takes the step that `decide::deploys` names.
 
+use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::os::unix::ffi::OsStrExt;
 use std::sync::Arc;
@@ -13,7 +14,7 @@ use tokio::time::sleep;
 use super::copies::Copies;
 use super::data;
 use super::site::{CLAIM, Site};
-use super::trial::{Rules, Trial};
+use super::trial::{Barrier, Rules, Trial};
 use litefs_api::deploys::{Fitness, Open, Outcome, Releases, Stage, Standing, Wish};
 use litefs_base::clock::wall_ms;
 use litefs_base::complaint::is_news;
@@ -28,6 +29,17 @@ const ARRIVAL: &str = "arrival";
 const LOOK: Duration = Duration::from_millis(50);
 /// The pause after a step that has failed, and between two searches for a fitter primary.
 const RETRY: Duration = Duration::from_millis(500);
+
+/// An undo that fails so often is given up. A shell may have held a lock.
+const UNDO_COUNT: u32 = 4;
+/// These differ at each start (systemd.exec(5), "Environment Variables"), or in each container.
+const PASSING: [&str; 5] = [
+    "INVOCATION_ID",
+    "JOURNAL_STREAM",
+    "SYSTEMD_EXEC_PID",
+    "WATCHDOG_PID",
+    "HOSTNAME",
+];
 
 /// What holds for one turn as the primary.
 #[derive(Default)]
@@ -56,6 +68,7 @@ pub(super) struct Deployer<'a> {
 /// A failed release gets another try once these differ.
 fn settings(config: &Resolved) -> u32 {
     let variables = std::env::vars_os()
+        .filter(|(name, _)| !PASSING.iter().any(|it| name == it))
         .map(|(name, value)| litefs_api::conduct::digest([name.as_bytes(), value.as_bytes()]));
     let keys = format!(
         "{:?}{:?}{:?}",
@@ -166,9 +179,7 @@ impl<'a> Deployer<'a> {
         if releases.open.is_none() && is_informed {
             self.tidy(&releases).await;
         }
-        if let (Some(run), Some(trial)) = (&mut self.run, &self.trial) {
-            (run.progress, run.is_set_up) = (trial.progress(), trial.is_set_up());
-        }
+        self.watch_programs(&releases).await;
         let ordered = *site.ordered.borrow();
         let open = releases
             .open
@@ -221,10 +232,35 @@ impl<'a> Deployer<'a> {
             return pause;
         }
         // A fitter node gets the role. Without one, a former release serves.
-        let fitter = handoff.fittest().await.filter(|it| it.1 > ledger.fitness());
+        let least = match ledger.fitness() {
+            Fitness::Barred => Fitness::Former,
+            _ => Fitness::Serving,
+        };
+        let fitter = handoff.fittest().await.filter(|it| it.1 >= least);
         let handed = OptionFuture::from(fitter.map(|(to, _)| handoff.after_jobs(to))).await;
         let stood_in = std::mem::replace(&mut self.turn.stands_in, !matches!(handed, Some(Ok(()))));
         Some(if stood_in { RETRY } else { Duration::ZERO })
+    }
+
+    /// Notes how far a trial is, and keeps the programs of an old release from a newer schema.
+    async fn watch_programs(&mut self, releases: &Releases) {
+        let Some(trial) = self.trial.clone() else {
+            let (ports, release) = (&self.site.api.ports, self.site.ledger().release());
+            let is_outdated = release.is_some_and(|it| releases.standing(it) == Standing::Outdated);
+            let bars = self.run.is_some() && (is_outdated || releases.open.is_some());
+            *ports.store.doorman.write() = bars.then(|| Arc::new(Barrier(ports.clone())) as _);
+            return self
+                .supervisor
+                .set_outdated(is_outdated && self.run.is_some());
+        };
+        let progress = trial.progress();
+        // A failover may discard those commits, and a later try must not skip their migration.
+        let is_void = matches!(progress, Progress::Failed(_))
+            && releases.open.is_some()
+            && (self.capture().await.is_err() || self.copies.has_commits());
+        if let Some(run) = &mut self.run {
+            (run.progress, run.is_set_up) = (progress, trial.is_set_up() && !is_void);
+        }
     }
 
     /// Removes what a deploy has left, once for each revision in which none is open.
@@ -242,7 +278,12 @@ impl<'a> Deployer<'a> {
         let last = releases.records.last();
         let is_mended = last.is_some_and(|it| it.outcome == Outcome::Served && !it.is_rollback);
         // After a refused undo, the copies are all that an operator without a backup has.
-        if last.is_none_or(|it| it.outcome != Outcome::Unfinished) {
+        let mut since = releases
+            .records
+            .iter()
+            .rev()
+            .take_while(|it| it.outcome != Outcome::Served);
+        if since.all(|it| it.outcome != Outcome::Unfinished) {
             let copies = self.copies.clone();
             if let Ok(Err(error)) = spawn_blocking(move || copies.discard(is_mended)).await {
                 tracing::warn!(%error, "cannot remove the copies in data.dir/deploy");
@@ -376,7 +417,10 @@ impl<'a> Deployer<'a> {
             Step::Undo => {
                 let view = site.elected()?.election.cluster.view();
                 let (epoch, is_only_voter) = (site.api.writing_epoch()?, view.voters.len() == 1);
-                let undone = spawn_blocking(move || copies.undo(epoch, is_only_voter)).await?;
+                let undo = move || copies.undo(epoch, is_only_voter);
+                let again =
+                    move || (1..UNDO_COUNT).fold(undo(), |last, _| last.or_else(|_| undo()));
+                let undone = spawn_blocking(again).await?;
                 self.share().await?;
                 self.turn.done = Done::Undone(undone.map_err(|error| format!("{error:#}")));
             }
@@ -446,7 +490,10 @@ impl<'a> Deployer<'a> {
     async fn stop(&mut self) -> anyhow::Result<()> {
         let (trial, supervisor) = (self.trial.take(), self.supervisor.clone());
         trial.iter().for_each(|it| it.kill());
-        spawn_blocking(move || supervisor.halt(RUNNING_REQUESTS)).await?;
+        // Only the current release may finish its requests, and write at its end.
+        let is_current =
+            self.site.ledger().fitness() >= Fitness::Booting && !self.site.ledger().is_exposed();
+        spawn_blocking(move || supervisor.halt(RUNNING_REQUESTS * u32::from(is_current))).await?;
         trial.inspect(|it| it.end());
         self.run = None;
         let boots = self.config.proxy.iter().any(|it| !it.is_primary_only);
@@ -518,9 +565,16 @@ impl<'a> Deployer<'a> {
         let (api, election) = (&self.site.api, &self.site.elected()?.election);
         self.capture().await?;
         api.ports.ledger.share();
+        let (mut witnesses, mut asked_at) = (BTreeSet::new(), Instant::now());
         let all = data::all(&api.ports.store).into_iter();
         for (txid, db) in Vec::from_iter(all.map(|db| (db.pos().txid, db))) {
-            while txid.0 > 0 && !data::is_shared(&db, txid, election, &api.replicas) {
+            while txid.0 > 0 && !data::is_shared(&db, txid, election, &api.replicas, &witnesses) {
+                if asked_at.elapsed() > CLAIM && api.replicas.connected().is_empty() {
+                    (witnesses, asked_at) = (
+                        data::voters(election, |it| it.is_witness).await,
+                        Instant::now(),
+                    );
+                }
                 ensure!(
                     self.turn_no() == self.turn.no,
                     "this node has lost the role"

@@ -275,11 +275,15 @@ impl Trial {
     }
 }
 
+fn is_probe(database: &Path) -> bool {
+    PROBE_DB
+        .get()
+        .is_some_and(|probe| database == Path::new(probe))
+}
+
 impl Doorman for Trial {
     fn ignores(&self, database: &Path) -> bool {
-        PROBE_DB
-            .get()
-            .is_some_and(|probe| database == Path::new(probe))
+        is_probe(database)
     }
 
     fn minds(&self, wish: Wish) -> bool {
@@ -319,5 +323,24 @@ impl Doorman for Trial {
             tracing::error!("refused a change of a file, which could not be undone: {error:#}")
         };
         wish != Wish::File || self.copies.add_files().inspect_err(complain).is_ok()
+    }
+}
+
+/// Refuses the writes of old programs on a node that has become the primary, until they are halted.
+pub(super) struct Barrier(pub(super) Arc<litefs_cluster::ports::Ports>);
+
+impl Doorman for Barrier {
+    fn ignores(&self, database: &Path) -> bool {
+        is_probe(database)
+    }
+
+    fn minds(&self, wish: Wish) -> bool {
+        wish != Wish::Read
+            && self.0.node.is_primary()
+            && self.0.ledger.service() != deploys::Service::All
+    }
+
+    fn admit(&self, wish: Wish) -> bool {
+        !self.minds(wish)
     }
 }

@@ -232,6 +232,7 @@ impl Serving {
         let may_leave = config.write_forwarding.is_on() || config.lease.election.deploy.is_some();
         if let Some(elected) = &joined.elected
             && may_leave
+            && joined.roles.ports.ledger.releases().open.is_none()
             && joined.roles.ports.node.is_primary()
             && config.proxy.iter().any(|it| !it.is_primary_only)
         {

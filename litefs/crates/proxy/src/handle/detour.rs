@@ -142,7 +142,9 @@ impl Proxy {
         answered.has_committed = self.has_committed_since(run.start.count).await;
         let after =
             Some(rules::after(&answered, &self.config)).filter(|it| *it != After::Deliver)?;
-        if status.is_server_error() && self.node.service() != Service::All {
+        let met_deploy = self.node.service() != Service::All
+            || self.node.deploy_age() < inbound.started.elapsed();
+        if status.is_server_error() && met_deploy && !inbound.via.had_detour {
             // It may have to write, or a migration has arrived meanwhile.
             return Some(Box::pin(self.forward(inbound)).await);
         }

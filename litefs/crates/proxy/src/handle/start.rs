@@ -66,12 +66,16 @@ impl Proxy {
 
     /// Answers a platform's check of the program's own page. No other node does that.
     pub(super) async fn answer_check(&self, inbound: &mut Inbound) -> Answer {
-        if self.check().state().await.0 == State::Ready
-            && self.may_read()
-            && let Ok(answer) = spans::ask_program(&self.program, inbound).await
+        (
+            inbound.via.had_detour,
+            inbound.routed.why,
+            inbound.routed.shapes,
+        ) = (true, super::Why::ListedLocal, None);
+        if (!self.config.is_primary_only || self.node.primary() == Primary::Here)
+            && self.check().state().await.0 == State::Ready
+            && let Some(answer) = self.answer(inbound, None).await
         {
-            self.health.note(answer.status());
-            return upgrade::pass(inbound, answer);
+            return answer;
         }
         self.check().answer(None).await
     }
