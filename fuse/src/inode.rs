@@ -15,7 +15,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::SystemTime;
 
 use fuser::BackingId;
-use parking_lot::{Mutex, RwLock};
+use parking_lot::{Condvar, Mutex, RwLock};
 use rustix::fs::Stat;
 
 use crate::cache::Cached;
@@ -38,6 +38,8 @@ pub(crate) struct Node {
     pub(crate) is_virtual: bool,
     /// Every request of the kernel about the file is answered with an I/O error.
     pub(crate) is_cut_off: AtomicBool,
+    /// The daemon has taken a name of the file, and no program has.
+    pub(crate) is_outdated: AtomicBool,
     pub(crate) open: Mutex<OpenState>,
     pub(crate) cached: Cached,
 }
@@ -97,7 +99,7 @@ impl Node {
         self.open.lock().file.clone()
     }
 
-    fn found_at(&self, path: &Path, is_only_name: bool) {
+    pub(crate) fn found_at(&self, path: &Path, is_only_name: bool) {
         {
             let names = self.names.read();
             if names.current == path && names.others.is_empty() && !names.is_gone {
@@ -133,6 +135,9 @@ impl Node {
 #[derive(Debug)]
 pub(crate) struct Inodes {
     tables: RwLock<Tables>,
+    /// The files that the daemon changes in place. A leaf lock.
+    patched: Mutex<Vec<BackingKey>>,
+    patch_ended: Condvar,
     pub(crate) barriers: Arc<crate::barrier::Barriers>,
 }
 
@@ -164,6 +169,8 @@ impl Inodes {
         tables.put(ROOT, Path::new(""), Some(root));
         Inodes {
             tables: RwLock::new(tables),
+            patched: Mutex::default(),
+            patch_ended: Condvar::new(),
             barriers: Arc::default(),
         }
     }
@@ -300,6 +307,24 @@ impl Inodes {
         }
     }
 
+    /// Runs `patch` unless a file is open. The file gets a new node, whose lookups wait meanwhile.
+    pub(crate) fn patch<T>(&self, key: BackingKey, patch: impl FnOnce() -> T) -> Option<T> {
+        self.patched.lock().push(key);
+        let is_free = self.find_backing(key).is_none_or(|node| {
+            // An open reaches the backing file under this lock.
+            let open = node.open.lock();
+            open.file.is_none().then(|| self.orphan(key)).is_some()
+        });
+        let done = is_free.then(patch);
+        self.patched.lock().retain(|it| *it != key);
+        self.patch_ended.notify_all();
+        done
+    }
+
+    pub(crate) fn await_patch(&self, key: BackingKey) {
+        (self.patch_ended).wait_while(&mut self.patched.lock(), |all| all.contains(&key));
+    }
+
     /// Returns whether a program is writing any watched file.
     pub(crate) fn has_writers(&self) -> bool {
         let all = Vec::from_iter(self.tables.read().by_ino.values().cloned());
@@ -347,6 +372,7 @@ impl Tables {
             lookups: AtomicU64::new(1),
             is_virtual: key.is_none(),
             is_cut_off: AtomicBool::new(false),
+            is_outdated: AtomicBool::new(false),
             open: Mutex::default(),
             cached: Cached::default(),
         });

@@ -54,6 +54,6 @@ pub use mount::{
 pub use notify::{Invalidator, KnownFile};
 pub use passthrough::probe as probe_passthrough;
 pub use volume::{
-    Caller, Change, Finish, Flow, LockHolder, LockKind, LockRange, LockRequest, Op, OpenAnswer,
-    OpenRequest, Serve, VirtualFile, Volume,
+    Caller, Change, Fields, Finish, Flow, LockHolder, LockKind, LockRange, LockRequest, Op,
+    OpenAnswer, OpenRequest, Serve, VirtualFile, Volume,
 };

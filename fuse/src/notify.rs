@@ -136,6 +136,23 @@ impl KnownFile {
         self.node.live_path()
     }
 
+    /// Returns whether both stand for one file.
+    #[must_use]
+    pub fn is(&self, other: &KnownFile) -> bool {
+        Arc::ptr_eq(&self.node, &other.node)
+    }
+
+    /// Returns how many watched handles no program has closed yet.
+    #[must_use]
+    pub fn writer_count(&self) -> usize {
+        self.node.open.lock().writers.len()
+    }
+
+    /// Learns that it has a name again, other than through the mount.
+    pub fn named(&self, path: &Path) {
+        self.node.found_at(path, true);
+    }
+
     /// Returns the backing file, while programs have it open.
     #[must_use]
     pub fn backing(&self) -> Option<Arc<File>> {
@@ -407,10 +424,24 @@ impl Invalidator {
         let held = rustix::fs::openat(&*self.root, path, how, Mode::empty()).ok();
         let before = held.as_ref().and_then(|old| rustix::fs::fstat(old).ok());
         change()?;
-        if let Some(st) = before {
-            name_is_gone(&self.inodes, self.cache.as_deref(), &self.root, &st, path);
-        }
+        before.inspect(|st| self.took_name(st, path));
         Ok(())
+    }
+
+    /// Learns that the daemon has taken a name from a file that was as `st` says. The file must
+    /// still exist, so that no other has its inode number.
+    pub fn took_name(&self, st: &Stat, path: &Path) {
+        if let Some(node) = self.inodes.find_backing(attr::key(st)) {
+            node.is_outdated.store(true, Ordering::Release);
+        }
+        name_is_gone(&self.inodes, self.cache.as_deref(), &self.root, st, path);
+    }
+
+    /// Runs `patch`, which changes a backing file in place, unless the file is open. Programs see
+    /// that as a replacement, so [`name`](Self::name) must follow. `patch` must not use the mount.
+    pub fn patching<T>(&self, path: &Path, patch: impl FnOnce() -> T) -> Option<T> {
+        self.inodes
+            .patch(attr::key(&stat_at(&self.root, path).ok()?), patch)
     }
 
     /// Learns that the file behind a path is about to be removed or replaced other than through the

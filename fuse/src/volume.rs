@@ -114,8 +114,12 @@ pub enum Op<'a> {
 /// A change of names or attributes, for a volume that watches files.
 #[derive(Debug, Clone, Copy)]
 pub enum Change<'a> {
-    /// A directory, a link or a file is made, and not opened.
+    /// A directory, a symbolic link or a file is made, and not opened.
     Make(&'a Path),
+    /// The file with the first name gets the second too.
+    Link(&'a Path, &'a Path),
+    /// A file is opened for writing, or an open creates it with this mode.
+    Open(&'a OpenRequest<'a>, u32),
     /// A name is removed, also that of a directory.
     Remove(&'a Path),
     /// The first name becomes the second.
@@ -123,9 +127,22 @@ pub enum Change<'a> {
     /// Two names swap.
     Exchange(&'a Path, &'a Path),
     /// The mode, the owner or the times are set.
-    Attributes(&'a Path),
+    Attributes(&'a Path, Fields),
     /// The length is set, and perhaps more.
     Resize(&'a Path),
+}
+
+/// The attributes that a request sets.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Fields {
+    /// The permission bits.
+    pub mode: bool,
+    /// The owner.
+    pub uid: bool,
+    /// The group.
+    pub gid: bool,
+    /// The time of the last write.
+    pub mtime: bool,
 }
 
 /// How a program has finished a version of a file.
@@ -405,6 +422,7 @@ pub trait Volume: Send + Sync + 'static {
     fn changing(
         &self,
         _change: &Change<'_>,
+        _caller: Caller,
         act: &mut dyn FnMut() -> Result<(), Errno>,
     ) -> Result<(), Errno> {
         act()

@@ -32,6 +32,15 @@ impl Change {
         !has_permissions && self.size.is_none() && self.atime.is_none()
     }
 
+    fn fields(&self) -> crate::Fields {
+        crate::Fields {
+            mode: self.mode.is_some(),
+            uid: self.uid.is_some(),
+            gid: self.gid.is_some(),
+            mtime: self.mtime.is_some(),
+        }
+    }
+
     fn times(&self) -> [libc::timespec; 2] {
         [timespec(self.atime), timespec(self.mtime)]
     }
@@ -72,8 +81,8 @@ impl<V: Volume> Shared<V> {
         };
         match c.size {
             None if c.is_only_mtime() && self.stat_node(node).is_ok_and(is_same) => set(),
-            None => self.changing(&crate::Change::Attributes(&path), set),
-            Some(_) => self.changing(&crate::Change::Resize(&path), set),
+            None => self.changing(&crate::Change::Attributes(&path, c.fields()), caller, set),
+            Some(_) => self.changing(&crate::Change::Resize(&path), caller, set),
         }
     }
 

@@ -13,7 +13,7 @@ use std::time::Duration;
 use fuser::FileHandle;
 
 use super::Shared;
-use super::handles::is_watched;
+use super::handles::{has_stopped_appending, is_watched};
 use super::sys::{Res, fstat};
 use crate::inode::Node;
 use crate::notify::KnownFile;
@@ -53,6 +53,7 @@ impl<V: Volume> Shared<V> {
         // A shared mapping needs a handle that also reads (mmap(2)).
         let _ = match is_unclosed {
             true => self.finish(node, Finish::Released),
+            false if has_stopped_appending(handle, flags) => self.finish(node, Finish::Closed),
             false if flags & libc::O_ACCMODE == libc::O_RDWR => self.finish(node, Finish::Unmapped),
             false => Ok(()),
         };
@@ -67,12 +68,17 @@ impl<V: Volume> Shared<V> {
     }
 
     /// Has the volume run a change of a name or of attributes.
-    pub(super) fn changing<T>(&self, change: &Change<'_>, act: impl FnOnce() -> Res<T>) -> Res<T> {
+    pub(super) fn changing<T>(
+        &self,
+        change: &Change<'_>,
+        caller: Caller,
+        act: impl FnOnce() -> Res<T>,
+    ) -> Res<T> {
         if !self.watches_files {
             return act();
         }
         let (mut act, mut result) = (Some(act), None);
-        self.volume.changing(change, &mut || {
+        self.volume.changing(change, caller, &mut || {
             result = act.take().map(|act| act()).transpose()?;
             Ok(())
         })?;

@@ -13,7 +13,7 @@ use super::Shared;
 use super::sys::{Res, fstat};
 use crate::attr;
 use crate::inode::{Node, OpenState};
-use crate::volume::{Caller, Op, OpenAnswer, OpenRequest, Serve, Volume};
+use crate::volume::{Caller, Change, Op, OpenAnswer, OpenRequest, Serve, Volume};
 
 /// How a handle is served. Its number carries this.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -37,6 +37,8 @@ pub(super) struct Opened {
 
 /// A bit beside the kind: the handle may write, and the volume may want to know when it ends.
 const WATCHED: u64 = 4 << 8;
+/// Another such bit: the handle was opened with `O_APPEND`.
+const APPENDS: u64 = 8 << 8;
 
 impl Kind {
     pub(super) fn of(handle: FileHandle) -> Kind {
@@ -59,7 +61,12 @@ impl<V: Volume> Shared<V> {
             Ok(answer) => answer,
             Err(e) => return reply.error(e),
         };
-        let opened = match self.add_handle(node, answer, request, |f| reply.open_backing(f)) {
+        let add = || self.add_handle(node, answer, request, |f| reply.open_backing(f));
+        let added = match request.writable && self.watches_files {
+            true => self.open_to_write(node, request, add),
+            false => add(),
+        };
+        let opened = match added {
             Ok(opened) => opened,
             Err(e) => {
                 self.volume
@@ -74,6 +81,21 @@ impl<V: Volume> Shared<V> {
             Some(id) => reply.opened_passthrough(opened.handle, opened.flags, &id),
             None => reply.opened(opened.handle, opened.flags),
         }
+    }
+
+    /// Lets the volume bring a file up to date first. Writes must not go to a replaced version.
+    fn open_to_write(
+        &self,
+        node: &Node,
+        request: &OpenRequest<'_>,
+        add: impl FnOnce() -> Res<Opened>,
+    ) -> Res<Opened> {
+        self.changing(&Change::Open(request, 0), request.caller, || {
+            match node.is_outdated.load(Ordering::Acquire) && node.live_path().is_none() {
+                true => Err(Errno::ESTALE),
+                false => add(),
+            }
+        })
     }
 
     /// Opens a file for the cache itself.
@@ -123,7 +145,7 @@ impl<V: Volume> Shared<V> {
             return Err(Errno::ESTALE);
         }
         let answer = self.volume.open(&request)?;
-        let made = (|| {
+        let made = self.changing(&Change::Open(&request, mode), caller, || {
             let existed = self.stat_path(&path).is_ok();
             let how = libc::O_CREAT | libc::O_RDWR | (flags & libc::O_EXCL);
             let file = self.open_backing_file(&path, how, mode & 0o7777)?;
@@ -140,7 +162,7 @@ impl<V: Volume> Shared<V> {
                 .add_handle(&node, answer, &request, |f| reply.open_backing(f))
                 .inspect_err(|_| self.inodes.forget(node.ino, 1))?;
             Ok((attr::from_stat(node.ino, &st), opened))
-        })();
+        });
         match made {
             Ok(made) => {
                 self.volume.after(&Op::Create { path: &path }, caller);
@@ -157,7 +179,7 @@ impl<V: Volume> Shared<V> {
     fn make_only(&self, request: &OpenRequest<'_>, mode: u32) -> Res<()> {
         let how = libc::O_CREAT | libc::O_EXCL | libc::O_RDWR;
         match self.open_backing_file(request.path, how, mode & 0o7777) {
-            Ok(_) => self.give(request.path, mode, request.caller, false)?,
+            Ok(_) => self.give_as(request.path, mode, request.caller, false, true)?,
             Err(e) if e.code() == libc::EEXIST => return Ok(()),
             Err(e) => return Err(e),
         }
@@ -237,7 +259,7 @@ impl<V: Volume> Shared<V> {
         flags.set(FopenFlags::FOPEN_KEEP_CACHE, is_cached);
         let mut handle = self.handle(kind, answer.mark);
         if let Some(process) = writer {
-            handle.0 |= WATCHED;
+            handle.0 |= WATCHED | (APPENDS * u64::from(request.flags & libc::O_APPEND != 0));
             state.writers.push((handle.0, process));
         }
         let needs_flush = is_watched || self.user_space_locks;
@@ -299,6 +321,12 @@ pub(super) fn mark(fh: FileHandle) -> u8 {
 
 pub(super) fn is_watched(fh: FileHandle) -> bool {
     fh.0 & WATCHED != 0
+}
+
+/// Returns whether `F_SETFL` has taken `O_APPEND` from a handle. A release has the last flags
+/// (`fuse_release` in fs/fuse/file.c).
+pub(super) fn has_stopped_appending(fh: FileHandle, last_flags: i32) -> bool {
+    fh.0 & APPENDS != 0 && last_flags & libc::O_APPEND == 0
 }
 
 fn is_write_only(flags: i32) -> bool {

@@ -35,7 +35,9 @@ impl<V: Volume> Shared<V> {
                 let node = self.inodes.intern(&st, &path);
                 // With the cache the kernel keeps the first length that it hears. The daemon may
                 // have changed the file before it could find the node to report that.
-                let again = self.cache.as_ref().and_then(|_| self.stat_node(&node).ok());
+                self.inodes.await_patch(attr::key(&st));
+                let may_differ = self.cache.is_some() || self.watches_files;
+                let again = may_differ.then(|| self.stat_node(&node).ok()).flatten();
                 let attr = attr::from_stat(node.ino, &again.unwrap_or(st));
                 Ok((attr, self.keep_name(&path)))
             }

@@ -24,8 +24,21 @@ impl<V: Volume> Shared<V> {
         Ok(if is_shared { mode | 0o022 } else { mode })
     }
 
-    /// Gives a new file or directory to the caller, as a file system would.
+    /// Gives a new file or directory to the caller, as a file system would. A watched file keeps
+    /// the mode that the caller has asked for, because that mode leaves this machine.
     pub(super) fn give(&self, path: &Path, mode: u32, caller: Caller, is_link: bool) -> Res<()> {
+        let may_share = self.allow_other && !self.volume.watches(path);
+        self.give_as(path, mode, caller, is_link, may_share)
+    }
+
+    pub(super) fn give_as(
+        &self,
+        path: &Path,
+        asked: u32,
+        caller: Caller,
+        is_link: bool,
+        may_share: bool,
+    ) -> Res<()> {
         let c = cstr(path)?;
         let root = self.root.as_raw_fd();
         // The file has already inherited the group of a directory with the setgid bit.
@@ -38,7 +51,10 @@ impl<V: Volume> Shared<V> {
                 libc::fchownat(root, c.as_ptr(), caller.uid, gid, libc::AT_SYMLINK_NOFOLLOW)
             })?;
         }
-        let (asked, mode) = (mode, self.shared_mode(mode, &parent)?);
+        let mode = match may_share {
+            true => self.shared_mode(asked, &parent)?,
+            false => asked,
+        };
         if !is_link && (mode != asked || mode & self.umask != 0) {
             let made = self.stat_path(path)?;
             let inherited = if is_dir(&made) {

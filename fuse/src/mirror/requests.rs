@@ -211,7 +211,7 @@ impl<V: Volume> Filesystem for MirrorFs<V> {
             let make = |path: PathBuf| {
                 let make = || s.make_node(&path, mode, rdev, caller);
                 match mode & libc::S_IFMT {
-                    libc::S_IFREG => s.changing(&volume::Change::Make(&path), make),
+                    libc::S_IFREG => s.changing(&volume::Change::Make(&path), caller, make),
                     _ => make(),
                 }
             };
@@ -231,7 +231,7 @@ impl<V: Volume> Filesystem for MirrorFs<V> {
         let (name, caller) = (name.to_owned(), caller(req));
         self.shared.do_hooked(self.shared.watches_files, move |s| {
             let make = |path: PathBuf| {
-                s.changing(&volume::Change::Make(&path), || {
+                s.changing(&volume::Change::Make(&path), caller, || {
                     s.make_dir(&path, mode, caller)
                 })
             };
@@ -247,7 +247,10 @@ impl<V: Volume> Filesystem for MirrorFs<V> {
         let (s, caller) = (&self.shared, caller(req));
         s.do_hooked(s.watches_files || s.volume.may_wait(&path), move |s| {
             let remove = || s.unlink(&path, caller, 0);
-            done(reply, s.changing(&volume::Change::Remove(&path), remove));
+            done(
+                reply,
+                s.changing(&volume::Change::Remove(&path), caller, remove),
+            );
         });
     }
 
@@ -257,7 +260,7 @@ impl<V: Volume> Filesystem for MirrorFs<V> {
         self.shared.do_hooked(self.shared.watches_files, move |s| {
             let remove = |path: PathBuf| {
                 let remove = || s.unlink(&path, caller, libc::AT_REMOVEDIR);
-                s.changing(&volume::Change::Remove(&path), remove)
+                s.changing(&volume::Change::Remove(&path), caller, remove)
             };
             done(reply, path.and_then(remove));
         });
@@ -274,7 +277,7 @@ impl<V: Volume> Filesystem for MirrorFs<V> {
         let (name, target, caller) = (link_name.to_owned(), target.to_owned(), caller(req));
         self.shared.do_hooked(self.shared.watches_files, move |s| {
             let make = |path: PathBuf| {
-                s.changing(&volume::Change::Make(&path), || {
+                s.changing(&volume::Change::Make(&path), caller, || {
                     s.make_symlink(&path, &target, caller)
                 })
             };
@@ -302,7 +305,9 @@ impl<V: Volume> Filesystem for MirrorFs<V> {
                     s.refuse_special_from(&to, &from)?;
                     change = volume::Change::Exchange(&from, &to);
                 }
-                s.changing(&change, || s.rename(&from, &to, flags.bits(), caller))
+                s.changing(&change, caller, || {
+                    s.rename(&from, &to, flags.bits(), caller)
+                })
             });
             done(reply, result);
         });
@@ -319,8 +324,8 @@ impl<V: Volume> Filesystem for MirrorFs<V> {
         let (name, caller) = (newname.to_owned(), caller(req));
         self.shared.do_hooked(self.shared.watches_files, move |s| {
             let link = |node: Arc<Node>| {
-                let to = s.node(newparent)?.child(&name);
-                s.changing(&volume::Change::Make(&to), || {
+                let (from, to) = (node.path(), s.node(newparent)?.child(&name));
+                s.changing(&volume::Change::Link(&from, &to), caller, || {
                     s.link(&node, newparent, &name, caller)
                 })
             };
@@ -353,7 +358,8 @@ impl<V: Volume> Filesystem for MirrorFs<V> {
             let shared = self.shared.clone();
             std::thread::spawn(move || open(&shared));
         } else {
-            self.shared.do_hooked(false, open);
+            self.shared
+                .do_hooked(self.shared.watches_files && request.writable, open);
         }
     }
 
@@ -667,7 +673,7 @@ impl<V: Volume> Filesystem for MirrorFs<V> {
         reply: ReplyCreate,
     ) {
         let (name, caller) = (name.to_owned(), caller(req));
-        self.shared.do_hooked(false, move |s| {
+        self.shared.do_hooked(self.shared.watches_files, move |s| {
             let _opening = s.openings.begin(None);
             let create = |path| s.create(path, mode, flags, caller, &reply);
             let (a, opened) = match s.new_path(parent, &name).and_then(create) {

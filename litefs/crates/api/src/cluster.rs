@@ -116,6 +116,12 @@ pub struct Overview {
     /// Its section `files`, if it has one and its version knows it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub files: Option<String>,
+    /// Whether the cluster replicates files, and this node lacks the section.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub lacks_files: bool,
+    /// Its volume, if it has the section and its version tells.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub room: Option<litefs_base::room::Room>,
 }
 
 impl Overview {
@@ -123,7 +129,7 @@ impl Overview {
     #[must_use]
     pub fn is_willing(&self) -> bool {
         let is_leaving = self.process.as_ref().is_some_and(|it| it.is_leaving);
-        self.candidate && !self.is_draining && !is_leaving
+        self.candidate && !self.is_draining && !is_leaving && !self.lacks_files
     }
 
     /// Returns the newest epoch that the node knows of, by Raft or by its databases.

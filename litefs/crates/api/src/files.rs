@@ -25,6 +25,9 @@ pub struct FilesStatus {
     pub unplaced: BTreeMap<String, String>,
     /// Whether it has moved files aside.
     pub has_kept: bool,
+    /// Its volume, unless that has no limit.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub room: Option<litefs_base::room::Room>,
 }
 
 /// Files that a node has moved aside together, because they differed from the cluster's.

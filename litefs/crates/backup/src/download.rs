@@ -90,7 +90,12 @@ pub(crate) fn download<T>(
     })
 }
 
-fn fetch(files: &dyn Files, key: &str, range: &Range<u64>, pace: Pace) -> Result<Bytes, Error> {
+pub(crate) fn fetch(
+    files: &dyn Files,
+    key: &str,
+    range: &Range<u64>,
+    pace: Pace,
+) -> Result<Bytes, Error> {
     for try_no in 1..pace.try_count {
         match files.read(key, range.clone()) {
             Err(Error::Store(_)) => std::thread::sleep(PAUSE * try_no),

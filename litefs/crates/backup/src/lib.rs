@@ -20,6 +20,7 @@ mod error;
 mod layout;
 mod location;
 mod mutants;
+mod pages;
 mod records;
 mod restore;
 mod stints;
@@ -37,6 +38,7 @@ pub use download::Pace;
 pub use error::Error;
 pub use layout::{State, is_backup_folder, is_backup_key};
 pub use location::Location;
+pub use pages::Pages;
 pub use restore::{PartialFile, Restored};
 pub use target::{Moment, Target, parse_txid, show_time};
 

@@ -26,15 +26,18 @@ const MARK_LEN: u64 = 8 << 20;
 
 /// How far the snapshot of an interrupted restore was read.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-struct Mark {
+pub(crate) struct Mark {
     key: String,
     offset: u64,
     last_pgno: u32,
 }
 
 /// Takes the pages of a restore.
-trait Sink {
-    fn page(&mut self, pgno: Pgno, data: &[u8]) -> Result<(), Error>;
+pub(crate) trait Sink {
+    /// Learns that the next file begins. The files come newest first.
+    fn begin(&mut self, _: &Header) {}
+    /// Takes a page, which its file has at `offset`.
+    fn page(&mut self, pgno: Pgno, data: &[u8], offset: u64) -> Result<(), Error>;
     /// Notes that the pages so far need not be downloaded again.
     fn mark(&mut self, mark: &Mark) -> Result<(), Error>;
     /// Counts bytes that were downloaded.
@@ -45,7 +48,7 @@ trait Sink {
 struct Discard<'a>(&'a dyn Fn() -> Result<(), Error>);
 
 impl Sink for Discard<'_> {
-    fn page(&mut self, _: Pgno, _: &[u8]) -> Result<(), Error> {
+    fn page(&mut self, _: Pgno, _: &[u8], _: u64) -> Result<(), Error> {
         Ok(())
     }
 
@@ -98,12 +101,14 @@ impl Seen {
             return Err(Error::damaged(key, "it has another page size"));
         }
         let (mut page, mut marked) = (vec![0; self.state.page_size.len()], reader.offset());
+        let mut offset = marked;
+        sink.begin(reader.header());
         while let Some(pgno) = reader.next_page(&mut page).map_err(failed)? {
             if self.lacks(pgno) {
                 self.add(pgno, &page);
-                sink.page(pgno, &page)?;
+                sink.page(pgno, &page, offset)?;
             }
-            let offset = reader.offset();
+            offset = reader.offset();
             if is_snapshot && offset - marked >= MARK_LEN {
                 sink.advance(offset - marked);
                 sink.mark(&Mark {
@@ -121,7 +126,7 @@ impl Seen {
 
 impl Plan {
     /// Gives each page to `sink` once. With `resumed`, the file has the snapshot's first pages.
-    fn read(
+    pub(crate) fn read(
         &self,
         files: &dyn Files,
         pace: Pace,
@@ -235,7 +240,7 @@ impl FileSink<'_> {
 }
 
 impl Sink for FileSink<'_> {
-    fn page(&mut self, pgno: Pgno, data: &[u8]) -> Result<(), Error> {
+    fn page(&mut self, pgno: Pgno, data: &[u8], _: u64) -> Result<(), Error> {
         let offset = self.page_size.offset(pgno);
         if offset != self.run_offset + self.run.len() as u64 || self.run.len() >= RUN_LEN {
             self.flush()?;

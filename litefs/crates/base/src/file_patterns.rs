@@ -7,6 +7,9 @@ use super::db_filter::reach;
 
 /// The directory in the mount that belongs to litefs.
 pub const FILES_DIR: &str = ".litefs-files";
+/// The hidden directory in which `litefs link` notes each path that an image has given. A note is
+/// replicated if its path is.
+pub const GIVEN_DIR: &str = ".litefs-given";
 /// The hidden database that carries the files.
 pub const FILES_DB: &str = ".litefs-files/files.db";
 /// Names in the mount's root that mean something to one node only.
@@ -37,9 +40,12 @@ impl FilePatterns {
     }
 }
 
-/// Returns the characters of a path, with a slash at its end.
+/// Returns the characters of a path, with a slash at its end. A note has those of its subject.
 fn chars_of(path: &Path) -> Vec<char> {
-    let text = path.to_string_lossy();
+    let text = path
+        .strip_prefix(GIVEN_DIR)
+        .unwrap_or(path)
+        .to_string_lossy();
     text.chars()
         .chain((!text.is_empty()).then_some('/'))
         .collect()

@@ -311,6 +311,12 @@ impl ClusterApi for Endpoints {
             may_return: false,
             knows_gated: true,
             files: self.ports.node.placed_files().map(|files| files.section()),
+            lacks_files: self.ports.store.lacks_section(),
+            room: self
+                .ports
+                .node
+                .placed_files()
+                .and_then(|files| files.room()),
         }
     }
 
@@ -652,6 +658,10 @@ impl ClusterApi for Endpoints {
             if self.ports.condition().is_draining() {
                 let remedy = "run `litefs drain --undo` first";
                 return Err(NodeError::conflict("this node drains", remedy));
+            }
+            if self.ports.store.lacks_section() && self.handoff.find_successor(None).await.is_ok() {
+                let what = "the cluster replicates files, and this node lacks the section `files`";
+                return Err(NodeError::conflict(what, "add it, and restart the node"));
             }
             // `litefs run -promote` holds the role. It may be the very program that keeps failing.
             if !self.handoff.holds.any() {

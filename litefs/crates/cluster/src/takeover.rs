@@ -164,6 +164,9 @@ impl Attempt<'_> {
             }
             Action::FenceHere => self.send(Event::FencedHere(fence_here(&winner.roles, epoch)?)),
             Action::Resume => tracing::info!(epoch, "the lease is back in the same epoch"),
+            Action::ReportRows(dbs) => {
+                (winner.ports.node.placed_files()).inspect(|files| files.report_rows(&dbs));
+            }
             Action::Prepare(wanted) => {
                 self.requests.abort_all();
                 let wanted = winner.note_removed(epoch, wanted)?;
@@ -172,7 +175,7 @@ impl Attempt<'_> {
                 self.send(Event::Prepared { wanted, writable });
             }
             Action::Fetch { node, wanted } => {
-                if !wanted.keys().any(DbName::is_files) {
+                if !wanted.keys().any(DbName::precedes_rows) {
                     winner.await_files()?;
                 }
                 for (db, pos) in &wanted {

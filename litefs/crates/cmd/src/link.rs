@@ -1,24 +1,27 @@
 //! `litefs link`: makes a directory of the program lead into the mount.
 //!
 //! It runs at each start, and not at an image's build, because a volume hides what the image has at
-//! its path. It removes no file, and replaces none.
+//! its path. It removes no file, and replaces none that was changed.
 
-use std::fs::{self, Metadata, Permissions};
-use std::io::{self, ErrorKind};
-use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, lchown, symlink};
+mod given;
+
+use std::fs::{self, Permissions};
+use std::io::ErrorKind;
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, symlink};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, bail, ensure};
 use rustix::mount::{UnmountFlags, mount_bind, unmount};
 
-use litefs_base::files::{is_database, with_suffix};
+use litefs_base::files::with_suffix;
 
 /// A directory with this file has been copied. A second copy would bring removed files back.
 const COPIED: &str = ".litefs-copied";
 
 /// Make a directory of your program lead into the mount.
 ///
-/// The mount gets the files that it lacks, except databases. PATH then becomes a link, and the old
+/// The mount gets each file once, except databases. A file that is removed stays removed, and an
+/// unchanged one follows a new version in PATH. PATH then becomes a link, and the old
 /// directory stays as PATH.before-litefs. A directory that cannot be moved, such as a volume, is
 /// covered by a bind mount. Run it in exec, before the program.
 #[derive(Debug, clap::Args)]
@@ -91,7 +94,7 @@ fn link(path: &Path, target: &Path) -> anyhow::Result<()> {
 fn fill(from: &Path, target: &Path) -> anyhow::Result<bool> {
     let copied = match from.metadata() {
         Ok(dir) if dir.is_dir() => fs::create_dir_all(target.parent().unwrap_or(target))
-            .and_then(|()| copy(from, &dir, target)),
+            .and_then(|()| given::give(from, target)),
         Ok(_) => bail!("it is no directory; name the directory that has this file"),
         Err(_) if target.exists() => Ok(()),
         // The program may run as any user, as in the mount's own directory.
@@ -108,63 +111,6 @@ fn fill(from: &Path, target: &Path) -> anyhow::Result<bool> {
         }
         copied => copied.map(|()| true).context("copy its files"),
     }
-}
-
-fn copy(from: &Path, about: &Metadata, to: &Path) -> io::Result<()> {
-    let own = |path: &Path| {
-        // Only root can give a file away.
-        let _ = lchown(path, Some(about.uid()), Some(about.gid()));
-    };
-    let made = match about.file_type() {
-        _ if to.symlink_metadata().is_ok() => Ok(()),
-        kind if kind.is_dir() => fs::create_dir(to).and_then(|()| {
-            own(to);
-            fs::set_permissions(to, about.permissions())
-        }),
-        kind if kind.is_symlink() => symlink(from.read_link()?, to),
-        kind if kind.is_file() && !is_of_database(from) => {
-            // Other nodes may copy the same file, and a crash must not leave a part under its name.
-            let part = to.with_file_name(format!(".part-{:016x}", rand::random::<u64>()));
-            fs::copy(from, &part)?;
-            own(&part);
-            #[expect(clippy::disallowed_methods, reason = "the mount stores a rename")]
-            fs::rename(part, to)
-        }
-        _ => Ok(()),
-    };
-    match made {
-        Err(error) if error.kind() != ErrorKind::AlreadyExists => return Err(error),
-        _ if !about.is_dir() => return Ok(()),
-        _ => {}
-    }
-    for entry in fs::read_dir(from)? {
-        let entry = entry?;
-        if ![COPIED, "lost+found"]
-            .iter()
-            .any(|it| entry.file_name() == *it)
-        {
-            copy(
-                &entry.path(),
-                &entry.metadata()?,
-                &to.join(entry.file_name()),
-            )?;
-        }
-    }
-    Ok(())
-}
-
-/// A copy of such a file may be torn. `litefs import` brings a database in.
-fn is_of_database(path: &Path) -> bool {
-    let name = path.to_str().unwrap_or_default();
-    let mut mains = ["-wal", "-shm", "-journal"].into_iter();
-    if is_database(path) {
-        eprintln!("litefs: the database {name} is not copied; `litefs import` brings it in");
-        return true;
-    }
-    mains.any(|end| {
-        name.strip_suffix(end)
-            .is_some_and(|it| is_database(it.as_ref()))
-    })
 }
 
 #[cfg(test)]
@@ -208,5 +154,30 @@ mod tests {
         fs::write(at("key"), "").unwrap();
         assert!(link(&at("key"), &at("mnt/key")).is_err() && !at("key").is_symlink());
         assert!(link(dir.path(), &at("mnt/all")).is_err());
+    }
+
+    #[test]
+    fn a_new_image_replaces_only_the_files_that_are_as_the_last_one_gave_them() {
+        let dir = tempfile::tempdir().unwrap();
+        let at = |path: &str| dir.path().join(path);
+        let deploy = |image: &str, names: &[&str]| {
+            for path in names.iter().map(|name| at(image).join(name)) {
+                fs::create_dir_all(path.parent().unwrap()).unwrap();
+                fs::write(path, image).unwrap();
+            }
+            link(&at(image), &at("mnt/m")).unwrap();
+        };
+        let names = ["same", "edited", "removed", "gone/a", "new"];
+        deploy("one", &names[..4]);
+        fs::write(at("mnt/m/edited"), "own").unwrap();
+        fs::remove_file(at("mnt/m/removed")).unwrap();
+        fs::remove_dir_all(at("mnt/m/gone")).unwrap();
+        for image in ["two", "three"] {
+            deploy(image, &names);
+            let texts =
+                names.map(|it| fs::read_to_string(at("mnt/m").join(it)).unwrap_or_default());
+            assert_eq!(texts, [image, "own", "", "", image]);
+            assert!(!at("mnt/m/gone").exists());
+        }
     }
 }

@@ -35,6 +35,13 @@ pub trait PlacedFiles: Send + Sync {
     /// Waits for the system call with which a file is being placed. No further one touches the
     /// path of a database whose lock the caller holds (INV-FILES-7).
     fn await_placer(&self);
+    /// Measures this node's volume, unless it has no limit.
+    fn room(&self) -> Option<litefs_base::room::Room>;
+    /// Returns whether the volume can hold a table of this length, and its files. The status
+    /// reports a refusal.
+    fn admit_table(&self, len: u64) -> bool;
+    /// Tells the operator that the newest rows of some databases may name lost files.
+    fn report_rows(&self, dbs: &[litefs_base::DbName]);
 }
 
 impl NodeContext {

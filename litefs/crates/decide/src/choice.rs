@@ -19,6 +19,8 @@
 //!   that the winner keeps. If the winner also keeps rows of that epoch, no copy suits both.
 //!   Files that only came by a snapshot of such an epoch give way to the longest ones, if rows
 //!   may need those. A winner has such files if its last attempt broke off after their fetch.
+//! - INV-TAKEOVER-5: the winner reports each database whose rows may lack their files by the last
+//!   two rules. It cannot read rows, so it may report a database that lacks none.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -142,6 +144,40 @@ impl Round {
     pub(crate) fn plan(&self) -> Vec<Wanted> {
         plan(&self.own, &self.reports)
     }
+
+    /// Returns the databases whose newest rows may lack their files (INV-TAKEOVER-5).
+    pub(crate) fn doubted_rows(&self) -> Vec<DbName> {
+        let (all, wanted, files) = (self.reports(), self.plan(), DbName::files());
+        let newest = all.iter().map(|it| it.accepted_epoch).max().unwrap_or(0);
+        let source_of = |db: &DbName| {
+            let from = wanted.iter().find(|it| it.db == *db).map(|it| it.from);
+            all.iter()
+                .copied()
+                .find(|it| Some(it.node) == from)
+                .unwrap_or(&self.own)
+        };
+        let Some(chosen) = source_of(&files).databases.get(&files) else {
+            return Vec::new();
+        };
+        let is_known = |db: &DbName| {
+            (all.iter()).any(|it| it.accepted_epoch == newest && it.databases.contains_key(db))
+        };
+        // Within the newest accepted epoch there is one history, and the longest files suit all rows.
+        let is_later = |it: &Standing| it.epoch > newest || it.unaccepted_after.is_some();
+        let has_forked = (all.iter().flat_map(|it| it.databases.values())).any(is_later);
+        let is_doubted = |db: &&DbName| {
+            let source = source_of(db);
+            let Some(rows) = source.databases.get(*db) else {
+                return false;
+            };
+            let came_together = (source.databases.get(&files))
+                .is_some_and(|it| it.pos == chosen.pos && it.epoch == rows.epoch);
+            (has_forked || !is_known(db) || !is_known(&files)) && !came_together
+        };
+        let names = BTreeSet::from_iter(all.iter().flat_map(|it| it.databases.keys()));
+        let rows = names.into_iter().filter(|db| db.is_of_programs());
+        rows.filter(is_doubted).cloned().collect()
+    }
 }
 
 /// Returns the databases that `own` has to fetch, each with its source.
@@ -187,7 +223,7 @@ fn files_of_kept_rows(
     let files = DbName::files();
     let (later, holder) = best.get(&files)?;
     let holder = sources.iter().find(|it| it.node == *holder)?;
-    let rows = || best.iter().filter(|(db, _)| !db.is_files());
+    let rows = || best.iter().filter(|(db, _)| db.is_of_programs());
     let is_lacking = |db, it: &Standing| holder.databases.get(db).map(|it| it.pos) != Some(it.pos);
     let is_only_copied = |it: &Standing| {
         it.epoch > accepted_epoch && it.made_in.is_some_and(|epoch| epoch <= accepted_epoch)

@@ -44,6 +44,8 @@ pub enum Action {
     FenceHere,
     /// Log that the lease is back. No other node is asked.
     Resume,
+    /// Tell the operator that the newest rows of these databases may lack their files.
+    ReportRows(Vec<DbName>),
     /// Cancel the open fences, inspect these databases here, and send [`Event::Prepared`].
     Prepare(Vec<Wanted>),
     /// Stream from a node until [`fetch_outcome`] has a result, and send [`Event::Fetched`].
@@ -353,16 +355,21 @@ impl Takeover {
             let (until, warning) = (now + RETRY_BEHIND, self.warn_once(behind.to_string()));
             return self.enter(State::Resting { until }, warning);
         }
-        self.enter(State::Preparing, [Action::Prepare(round.plan())])
+        let doubted = Some(round.doubted_rows()).filter(|it| !it.is_empty());
+        let actions = doubted.map(Action::ReportRows).into_iter();
+        self.enter(
+            State::Preparing,
+            actions.chain([Action::Prepare(round.plan())]),
+        )
     }
 
     fn fetch(&mut self, wanted: Vec<Wanted>, leased: Option<u64>) -> Vec<Action> {
         if wanted.is_empty() || mutated!(OpensBeforeFetch) {
             return self.accept(leased);
         }
-        let has_files = wanted.iter().any(|it| it.db.is_files());
+        let has_files = wanted.iter().any(|it| it.db.precedes_rows());
         let (wanted, later): (Vec<_>, _) = (wanted.into_iter())
-            .partition(|it| it.db.is_files() == has_files || mutated!(FilesFetchedWithRows));
+            .partition(|it| it.db.precedes_rows() == has_files || mutated!(FilesFetchedWithRows));
         let mut by_node: BTreeMap<u64, Positions> = BTreeMap::new();
         for Wanted { db, from, pos } in wanted {
             by_node.entry(from).or_default().insert(db, pos);

@@ -151,6 +151,9 @@ checks! {
         "Only one node has these files. They are gone after a failover, or with its machine.";
     MISSING_FILES "missing-files" Danger
         "Visitors of this node do not get these files. If it lacks all new ones, its rows wait too.";
+    FILES_FILL_VOLUME "files-fill-volume" Warning
+        "Each node has each replicated file twice. Uploads fail once a voter is down to its \
+         reserve, and a node without a vote stays behind.";
     LOCAL_FILES "files-on-one-node" Warning
         "Each machine has its own files. A visitor of another region does not get them, and a \
          deploy or a failover can lose them.";

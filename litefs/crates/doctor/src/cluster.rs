@@ -23,6 +23,7 @@ pub fn check(status: &Status, heard: &[&NodeStatus]) -> Vec<Finding> {
     found.extend(far.flatten().chain(mixed_versions(status)));
     found.extend(super::program::compare(heard));
     found.extend(vital_region(status));
+    found.extend(status.nodes.iter().filter_map(crate::files::filling));
     let checkups = heard
         .iter()
         .filter_map(|node| Some((node, node.checkup.as_ref()?)));

@@ -1,5 +1,7 @@
 //! Finds the problems of a node's replicated files.
 
+use indicatif::HumanBytes;
+
 use crate::checks;
 use crate::problems::Found;
 use crate::some_of;
@@ -38,8 +40,32 @@ pub(crate) fn problems(row: &NodeRow) -> Vec<Found<'_>> {
     }
     if files.has_kept {
         let what = format!("{node} keeps files that differed from the cluster's");
-        let advice = "Run `litefs lost list` on that node, copy what you need into the mount, and then discard the entries. Such files are left by a failover, a restore, or switching `files` on. An interrupted upload may be incomplete";
+        let advice = "Run `litefs lost list` on that node, copy what you need into the mount, and then discard the entries. Such files are left by a failover, two nodes that wrote one file at once, or switching `files` on. An interrupted upload may be incomplete";
         add("diverged", checks::DIVERGED, what, advice);
     }
     found
+}
+
+/// Warns once the files cannot grow by a half.
+pub(crate) fn filling(row: &NodeRow) -> Option<crate::Finding> {
+    let room = row.files.as_ref().filter(|it| it.is_on)?.room?;
+    let more = room.left().saturating_sub(room.reserve()) / 2;
+    let problem = match more {
+        _ if more > room.table_bytes / 2 => return None,
+        0 => "the volume has no room for new replicated files".to_owned(),
+        _ => format!(
+            "the volume has room for {} more of replicated files",
+            HumanBytes(more)
+        ),
+    };
+    let (size, advised) = (
+        HumanBytes(room.volume_bytes),
+        HumanBytes(room.advised_len()),
+    );
+    let fix = format!("Grow the volume from {size} to {advised} or more, or remove files.");
+    Some(
+        checks::FILES_FILL_VOLUME
+            .found(problem, fix)
+            .on(&row.node.hostname),
+    )
 }

@@ -26,6 +26,35 @@ pub(crate) struct Piece {
     pub(crate) checksum: u64,
 }
 
+/// The id of the one piece of zeros, which all files share. A file's last piece is never this one,
+/// so two files never have the same list of pieces.
+pub(crate) const HOLE_ID: i64 = -1;
+pub(crate) static ZEROS: std::sync::LazyLock<Vec<u8>> =
+    std::sync::LazyLock::new(|| vec![0; PIECE_LEN]);
+
+impl Piece {
+    pub(crate) fn hole() -> Piece {
+        static SUM: std::sync::LazyLock<u64> = std::sync::LazyLock::new(|| checksum(&ZEROS));
+        Piece {
+            id: HOLE_ID,
+            checksum: *SUM,
+        }
+    }
+
+    pub(crate) fn is_hole(self) -> bool {
+        self.id == HOLE_ID
+    }
+}
+
+/// Returns whether a file system has no data for a whole piece (`SEEK_DATA` in lseek(2)).
+pub(crate) fn is_unallocated(file: &File, index: usize) -> bool {
+    let offset = (index * PIECE_LEN) as u64;
+    match rustix::fs::seek(file, rustix::fs::SeekFrom::Data(offset)) {
+        Ok(data) => data >= offset + PIECE_LEN as u64,
+        Err(errno) => errno == rustix::io::Errno::NXIO,
+    }
+}
+
 pub(crate) fn checksum(bytes: &[u8]) -> u64 {
     crc_fast::checksum(crc_fast::CrcAlgorithm::Crc64Nvme, bytes)
 }
@@ -91,6 +120,28 @@ impl Attributes {
         (self.kind(), self.len, self.mtime_ns) == (other.kind(), other.len, other.mtime_ns)
     }
 
+    /// Returns the fields in which other attributes differ.
+    pub(crate) fn differing(&self, other: &Attributes) -> fuse::Fields {
+        fuse::Fields {
+            mode: self.mode != other.mode,
+            uid: self.uid != other.uid,
+            gid: self.gid != other.gid,
+            mtime: self.mtime_ns != other.mtime_ns,
+        }
+    }
+
+    /// Returns these attributes with some fields of others.
+    pub(crate) fn with(self, fields: fuse::Fields, other: &Attributes) -> Attributes {
+        let pick = |is_set| if is_set { other } else { &self };
+        Attributes {
+            mode: pick(fields.mode).mode,
+            uid: pick(fields.uid).uid,
+            gid: pick(fields.gid).gid,
+            mtime_ns: pick(fields.mtime).mtime_ns,
+            len: self.len,
+        }
+    }
+
     pub(crate) fn piece_count(&self) -> usize {
         usize::try_from(self.len.div_ceil(PIECE_LEN as u64)).unwrap_or(usize::MAX)
     }
@@ -124,6 +175,48 @@ impl Entry {
             pieces: Vec::new(),
             target: Vec::new(),
         }
+    }
+
+    pub(crate) fn with_attributes(&self, attributes: Attributes) -> Entry {
+        Entry {
+            attributes,
+            ..self.clone()
+        }
+    }
+
+    /// Returns whether both have one type and the same bytes, in whichever pieces.
+    pub(crate) fn has_contents_of(&self, other: &Entry) -> bool {
+        let shape = |it: &Entry| (it.attributes.kind(), it.attributes.len);
+        shape(self) == shape(other)
+            && self.target == other.target
+            && (self.pieces.iter().zip(&other.pieces)).all(|(a, b)| a.checksum == b.checksum)
+    }
+
+    /// Returns whether a file of the entry's length has its bytes.
+    pub(crate) fn is_in(&self, file: &File) -> io::Result<bool> {
+        for (index, piece) in self.pieces.iter().enumerate() {
+            let is_hole = piece.is_hole() && is_unallocated(file, index);
+            if !is_hole
+                && checksum(&read_piece(file, index, self.attributes.len)?) != piece.checksum
+            {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
+    /// Returns its bytes without the holes.
+    pub(crate) fn stored_len(&self) -> u64 {
+        let hole_count = self.pieces.iter().filter(|it| it.is_hole()).count();
+        (self.attributes.len).saturating_sub((hole_count * PIECE_LEN) as u64)
+    }
+
+    /// Returns a key that sorts files as their pieces were stored, and directories first.
+    pub(crate) fn age(&self) -> (bool, Option<i64>) {
+        (
+            !self.attributes.is_dir(),
+            self.pieces.last().map(|it| it.id),
+        )
     }
 
     pub(crate) fn contents(&self) -> Value {
@@ -201,6 +294,12 @@ impl Named {
             entry,
             removal,
         })
+    }
+
+    /// Returns the node on which a program has created the name, and has not closed its file yet.
+    pub(crate) fn reserved_by(&self) -> Option<u64> {
+        let (name, node) = self.removal.as_ref()?.first()?;
+        name.is_empty().then_some(*node)
     }
 
     /// Returns the entry, unless the name is removed.

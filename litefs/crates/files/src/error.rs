@@ -28,6 +28,22 @@ pub enum Error {
     /// No primary has taken the change in time.
     #[error("no primary has taken the change; see `litefs status`")]
     NoPrimary,
+    /// A change was sent, and no primary has confirmed it.
+    #[error("the outcome is unknown, and this node will follow the cluster's: {0}")]
+    InDoubt(Box<Error>),
+    /// The bytes would take the room that a node needs for rows.
+    #[error(
+        "the volume of {0} is too small for more files: remove some, or enlarge it; see `litefs doctor`"
+    )]
+    NoRoom(String),
+    /// Two nodes have written a file at once, and the other version cannot be kept.
+    #[error(
+        "another node has written the file too, and `lost-files` is full: see `litefs lost list`"
+    )]
+    CannotKeep,
+    /// Another node has made a directory of the file, or a file of its directory.
+    #[error("another node has taken the name or its directory; see `litefs lost list`")]
+    Displaced,
     /// A change of the primary has lost commits just before a removal.
     #[error(
         "the file stays, because a change of the primary has lost the commits before its removal; \
@@ -81,6 +97,7 @@ impl Error {
             Error::Io(error) => error.raw_os_error().unwrap_or(libc::EIO),
             Error::Sql { code, .. } if *code == rusqlite::ffi::SQLITE_FULL => libc::ENOSPC,
             Error::ReadOnly | Error::DatabaseOnReplica => libc::EROFS,
+            Error::NoRoom(_) | Error::CannotKeep => libc::ENOSPC,
             Error::TooLarge => libc::EFBIG,
             Error::TooMany => libc::EDQUOT,
             Error::Linked => libc::EMLINK,
@@ -99,6 +116,22 @@ impl Error {
                     ..
                 }
         )
+    }
+
+    /// Returns whether a version of a file will never be stored.
+    pub(crate) fn is_refusal(&self) -> bool {
+        matches!(self, Error::NoRoom(_) | Error::CannotKeep)
+    }
+
+    /// Returns the failure of a commit once more, for another change in it.
+    pub(crate) fn repeat(&self) -> Error {
+        match self {
+            Error::Sql { code, message } => Error::Sql {
+                code: *code,
+                message: message.clone(),
+            },
+            other => io::Error::from_raw_os_error(other.errno()).into(),
+        }
     }
 
     pub(crate) fn lacks_room(&self) -> bool {
@@ -128,6 +161,7 @@ impl Error {
         ];
         match self {
             Error::Io(_) => codes.contains(&self.errno()),
+            Error::NoRoom(_) | Error::CannotKeep | Error::Displaced => true,
             Error::Damaged(_) | Error::TooLarge | Error::TooMany => true,
             Error::InPlaceOfDatabase | Error::DatabaseOnReplica | Error::RowsLost => true,
             _ => false,

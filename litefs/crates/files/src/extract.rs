@@ -2,8 +2,7 @@
 
 use std::path::Path;
 
-use rusqlite::{Connection, OpenFlags};
-
+use crate::Past;
 use crate::entry::Named;
 use crate::error::{Error, Result};
 use crate::sql::Session;
@@ -28,37 +27,28 @@ pub struct Extracted {
 /// removal (INV-FILES-3). Another name that exists is replaced only with `may_replace`.
 ///
 /// # Errors
-/// The database is not one of files, a name exists, or the disk fails.
+/// The database is not one of files, a name exists, the files do not fit, or the disk fails.
 pub fn extract(
-    database: &Path,
+    past: &mut Past,
     only: &Path,
     into: &Path,
     may_replace: bool,
     restored: &dyn Fn(&str) -> Option<u64>,
 ) -> Result<Extracted> {
-    let mut connection = Connection::open_with_flags(database, OpenFlags::SQLITE_OPEN_READ_WRITE)?;
-    crate::sql::configure(&connection)?;
-    let table = &mut Session::new(&mut connection);
+    let table = &mut Session::new(&mut past.0);
     let (tree, mut done, mut dirs) = (Tree::open(into)?, Extracted::default(), Vec::new());
     if !table.has_tables()? {
         return Ok(done);
     }
-    let mut below = Below::new(only);
-    let mut first = table.get(only)?;
-    while let Some(Named {
-        path,
-        entry,
-        removal,
-    }) = match first.take() {
-        None => below.next(|dir, after| table.below(dir, after))?,
-        first => first,
-    } {
-        let has_rows = |(db, txid): &(String, u64)| restored(db).is_none_or(|it| it >= *txid);
-        if removal.is_some_and(|needs| needs.iter().all(has_rows))
-            || path.to_str().and_then(restored).is_some()
-        {
-            continue;
-        }
+    let all = choose(table, only, restored)?;
+    let is_new = |it: &&Named| matches!(tree.look(&it.path), Ok(None));
+    let len_of = |it: &Named| it.entry.stored_len().next_multiple_of(4096);
+    let replaced = all.iter().filter(|it| !is_new(it)).map(len_of).max();
+    check_output(
+        into,
+        all.iter().filter(is_new).map(len_of).chain(replaced).sum(),
+    )?;
+    for Named { path, entry, .. } in all {
         let (it, parents) = (entry.attributes, Vec::from_iter(path.ancestors().skip(1)));
         for dir in parents
             .into_iter()
@@ -81,7 +71,20 @@ pub fn extract(
             .spot(&path)?
             .ok_or(Error::Damaged("a name is below a file"))?;
         match spot.look()? {
-            Some(real) if it.is_dir() && real.is_dir() => {}
+            Some(real) if it.is_dir() && real.is_dir() => {
+                // A directory that was there before must not show private files.
+                if dirs.last().is_none_or(|(made, _)| *made != path) {
+                    dirs.push((
+                        path.clone(),
+                        crate::entry::Attributes {
+                            mode: it.mode & real.mode,
+                            ..it
+                        },
+                    ));
+                }
+            }
+            // An interrupted restore has written it.
+            Some(real) if real == it && spot.has_contents(&real, &entry, false)? => {}
             Some(_) if it.kind().is_file() && it.len == 0 => continue,
             Some(_) if !may_replace || it.is_dir() => {
                 let what = format!("{} exists already", into.join(&path).display());
@@ -105,4 +108,39 @@ pub fn extract(
             .transpose()?;
     }
     tree.sync().map(|()| done)
+}
+
+/// Returns the names to write, in the order of their pieces.
+fn choose(
+    table: &mut Session<'_>,
+    only: &Path,
+    restored: &dyn Fn(&str) -> Option<u64>,
+) -> Result<Vec<Named>> {
+    let (mut all, mut below) = (Vec::from_iter(table.get(only)?), Below::new(only));
+    while let Some(named) = below.next(|dir, after| table.below(dir, after))? {
+        all.push(named);
+    }
+    let has_rows = |(db, txid): &(String, u64)| restored(db).is_none_or(|it| it >= *txid);
+    all.retain(|it| {
+        !(it.removal.as_ref()).is_some_and(|needs| needs.iter().all(has_rows))
+            && it.path.to_str().and_then(restored).is_none()
+    });
+    all.sort_by_key(|it| it.entry.age());
+    Ok(all)
+}
+
+/// Refuses to restore `len` bytes into a directory if they would fill its volume.
+///
+/// # Errors
+/// They would.
+pub fn check_output(dir: &Path, len: u64) -> std::io::Result<()> {
+    let Some(room) = litefs_base::room::Room::of(dir) else {
+        return Ok(());
+    };
+    // A node may be running on that volume.
+    let (needed, free) = (len + len.min(room.floor() / 2), room.free_bytes);
+    (needed <= free).then_some(()).ok_or_else(|| {
+        let what = format!("no space left: this needs {needed} bytes in {}, which has {free} free; restore to another volume", dir.display());
+        std::io::Error::new(std::io::ErrorKind::StorageFull, what)
+    })
 }

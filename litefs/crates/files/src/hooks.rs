@@ -1,6 +1,6 @@
 //! Answers the mount's calls about ordinary files, which excludes databases and their companions.
 
-use std::os::unix::fs::{FileExt, MetadataExt};
+use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -10,7 +10,9 @@ use fuse::{Caller, Change, Errno, Finish, KnownFile, OpenRequest};
 use sqlite_format::header::{DB_HEADER_LEN, DbHeader};
 
 use crate::error::{Error, Result};
+use crate::naming::{Call, paths_of};
 use crate::record::Reading;
+use crate::room::{ROOM_PATIENCE, pause_for_room};
 use crate::state::Unstored;
 use crate::writing::{Author, Writer, disk_error};
 use crate::{Files, MAX_FILE_COUNT};
@@ -19,9 +21,6 @@ use litefs_db::{Db, PlacedFiles as _};
 
 /// How long a close waits for a node that has just started, or for the end of a database.
 const START_PATIENCE: Duration = Duration::from_secs(10);
-/// How long a close waits for room. Logs are compacted, and platforms enlarge volumes.
-const ROOM_PATIENCE: Duration = Duration::from_secs(30);
-const ROOM_PAUSE: Duration = Duration::from_millis(250);
 
 /// Returns the database that a name would be the WAL, the wal-index or a journal of.
 fn main_of(name: &str) -> Option<&str> {
@@ -71,6 +70,12 @@ impl Files {
         path.to_str().and_then(main_of).is_none()
             && (self.database_lens(path)).is_some_and(|(whole, len)| len >= whole)
             && !self.store.is_left_to_files(path)
+    }
+
+    /// Returns whether a file is replicated, and does not begin like a database.
+    #[must_use]
+    pub fn has_other_contents(&self, path: &Path) -> bool {
+        self.covers(path) && self.database_lens(path).is_none() && self.has_placed(path)
     }
 
     /// Returns whether a replicated file is to become a database if SQLite uses it.
@@ -174,8 +179,6 @@ impl Files {
         if !request.writable || !self.watches(path) {
             return Ok(());
         }
-        let is_linked =
-            || (self.node.dirs.files.join(path).symlink_metadata()).is_ok_and(|it| it.nlink() > 1);
         let is_full = || {
             self.local
                 .totals()
@@ -186,7 +189,7 @@ impl Files {
             // No program ignores the failure of an open.
             _ if !self.node.is_primary() && self.awaits_primary() => Error::NoPrimary,
             true if is_full() => Error::TooMany,
-            false if is_linked() => Error::Linked,
+
             _ => return Ok(()),
         };
         Err(refuse(path, &error))
@@ -219,7 +222,11 @@ impl Files {
             std::thread::sleep(Duration::from_millis(50));
         }
         let writer = Writer::new(self, Author::Close);
-        while let Some(path) = file.path().filter(|path| self.watches(path)) {
+        let name = || {
+            self.name_of(file)
+                .map_err(|error| to_errno(&self.complain(Path::new(""), error)))
+        };
+        while let Some(path) = name()?.filter(|path| self.watches(path)) {
             let claim = self.claims.one(&path);
             if file.path().as_ref() != Some(&path) {
                 continue; // it was renamed meanwhile
@@ -244,16 +251,15 @@ impl Files {
             let stored = (file.write_refused().map_err(Error::from))
                 .and_then(|()| writer.record(&path, reading, file.backing().as_deref()));
             // Its program may ignore an error, and commit the row.
-            if stored.as_ref().is_err_and(Error::lacks_room)
+            if stored
+                .as_ref()
+                .is_err_and(|it| it.lacks_room() && !it.is_refusal())
                 && !is_released
                 && writer.began.elapsed() < ROOM_PATIENCE
                 && self.check_is_running().is_ok()
             {
                 drop(claim);
-                if is_news("wait for room", "") {
-                    tracing::warn!(file = %path.display(), "the volume lacks room to replicate a file, so its close waits");
-                }
-                std::thread::sleep(ROOM_PAUSE);
+                pause_for_room();
                 continue;
             }
             let synced = stored.and_then(|()| match how {
@@ -263,32 +269,70 @@ impl Files {
                     .map_err(|error| disk_error(&error)),
                 _ => Ok(()),
             });
-            return synced.map_err(|error| self.failed(writer, &[&path], &error));
+            let is_last = how != Finish::Synced && file.writer_count() <= usize::from(!is_released);
+            if is_last {
+                self.note_rewrite(&path);
+            }
+            let error = match synced {
+                Ok(()) => break,
+                Err(error) if error.is_refusal() && is_last => {
+                    self.take_back(writer, &path, claim)
+                        .map_err(|it| to_errno(&self.failed(writer, &[&path], it)))?;
+                    self.complain(&path, error)
+                }
+                // The last close decides.
+                Err(error) if error.is_refusal() => self.complain(&path, error),
+                Err(error @ Error::Displaced) => {
+                    self.follow_table_at(&path);
+                    self.complain(&path, error)
+                }
+                Err(error) => self.failed(writer, &[&path], error),
+            };
+            return Err(to_errno(&error));
         }
         Ok(())
     }
 
-    /// Runs a change of names or attributes, and stores it.
+    /// Deletes a version that was refused, and puts the table's in its place.
+    fn take_back(
+        &self,
+        writer: Writer<'_>,
+        path: &Path,
+        claim: crate::claims::Claim<'_>,
+    ) -> Result<()> {
+        let (kernel, spot) = (
+            self.kernel().ok_or(Error::Stopping)?,
+            self.tree.existing(path)?,
+        );
+        let open = spot
+            .open_to_write()
+            .ok()
+            .filter(|_| self.tree.linked(path).is_none());
+        kernel.replacing(path, || spot.remove(false))?;
+        // The kernel releases the file after the close, and the old version needs its room now.
+        open.map(|it| it.set_len(0)).transpose()?;
+        self.local.note(path, None)?;
+        writer.release(path);
+        drop(claim);
+        if self.catch_up(&[path.to_owned()]).is_err() {
+            self.follow_table_at(path);
+        }
+        kernel.name(path);
+        Ok(())
+    }
+
+    /// Runs an open for writing or a change of names or attributes, as the table decides.
     ///
     /// # Errors
     /// The errno for the program.
     pub fn changing(
         &self,
         change: &Change<'_>,
+        caller: Caller,
         act: &mut dyn FnMut() -> Result<(), Errno>,
     ) -> Result<(), Errno> {
-        let (first, second) = match *change {
-            Change::Rename(from, to) | Change::Exchange(from, to) => (from, Some(to)),
-            Change::Make(path)
-            | Change::Remove(path)
-            | Change::Attributes(path)
-            | Change::Resize(path) => (path, None),
-        };
-        let is_concerned = match second {
-            Some(to) => self.moves_files(first, to) || self.moves_files(to, first),
-            None => self.concerns(change, first),
-        };
-        if !is_concerned {
+        let paths @ [first, second] = paths_of(change);
+        if !self.concerns(change, first) {
             return act();
         }
         let writer = self.writer();
@@ -298,26 +342,48 @@ impl Files {
             }
             return Err(refuse(first, &Error::ReadOnly));
         }
-        let paths = Vec::from_iter([first].into_iter().chain(second));
         if paths.iter().all(|path| path.iter().count() > 1) {
             self.wait_for_start();
         }
-        let _claim = second.map_or_else(
-            || self.claims.one(first),
-            |to| self.claims.trees([first, to]),
-        );
-        act()?;
-        if let Some(to) = second {
-            self.note_overwrite(to);
-            self.state.lock().follow_rename(first, to);
-        }
-        if self.state.lock().is_starting {
+        if self.state.lock().is_starting || self.patterns().is_none() {
             // The scribe may need the directory that the kernel holds for this request.
+            let _claim = self.claims.trees(paths);
+            act()?;
+            match change {
+                Change::Open(request, _) if request.writable => return Ok(()),
+                Change::Rename(..) | Change::Exchange(..) => self.note_rename(first, second),
+                _ => {}
+            }
             self.leave_to_upkeep(&paths, "the node is starting");
             return Ok(());
         }
-        self.record_change(writer, change)
-            .map_err(|error| self.failed(writer, &paths, &error))
+        let act = &mut || act().map_err(|it| std::io::Error::from_raw_os_error(it.code()).into());
+        let done = match change {
+            Change::Open(request, mode) => writer
+                .open(request, *mode, act)
+                .map(|()| self.store_if_unwritable(request)),
+            _ => Call::run(writer, change, caller.pid, act),
+        };
+        done.map_err(|error| match error {
+            Error::Io(_) => to_errno(&error),
+            Error::InDoubt(_) => to_errno(&self.complain(second, error)),
+            _ => refuse(second, &error),
+        })
+    }
+
+    /// Stores a file that an open for reading has created. No close reports it.
+    fn store_if_unwritable(&self, request: &OpenRequest<'_>) {
+        if !request.writable {
+            let _claim = self.claims.one(request.path);
+            if let Err(error) = self.writer().record(request.path, Reading::IfStamped, None) {
+                self.failed(self.writer(), &[request.path], error);
+            }
+        }
+    }
+
+    pub(crate) fn note_rename(&self, from: &Path, to: &Path) {
+        self.note_overwrite(to);
+        self.state.lock().follow_rename(from, to);
     }
 
     fn wait_for_start(&self) {
@@ -354,8 +420,17 @@ impl Files {
                 .is_ok_and(|real| real.is_some_and(|it| !it.is_ordinary()))
         };
         match change {
-            Change::Make(_) => self.watches(path),
+            Change::Make(_) | Change::Open(..) => self.watches(path),
+            Change::Link(_, to) => self.watches(to),
+            Change::Rename(_, to) | Change::Exchange(_, to) => {
+                self.moves_files(path, to) || self.moves_files(to, path)
+            }
             Change::Remove(_) => self.is_known(path) || self.watches(path) && !is_special(),
+            Change::Attributes(_, it)
+                if (it.mode || it.uid || it.gid) && self.is_being_written(path) =>
+            {
+                self.watches(path) && self.is_known(path) && self.writer().may_write()
+            }
             // The close stores these.
             _ if self.is_being_written(path) => false,
             _ => {
@@ -386,57 +461,30 @@ impl Files {
         is_found
     }
 
-    fn record_change(&self, writer: Writer<'_>, change: &Change<'_>) -> Result<()> {
-        let tree = |root, reading| {
-            writer.record_tree(root, &mut |path| match self.is_being_written(path) {
-                true => Ok(()),
-                false => writer.record(path, reading, None),
-            })
-        };
-        match *change {
-            Change::Make(path) | Change::Remove(path) | Change::Resize(path) => {
-                writer.record(path, Reading::Always, None)
-            }
-            Change::Attributes(path) => writer.record(path, Reading::IfResized, None),
-            // Two names of one file stay as they are (rename(2)).
-            Change::Rename(from, _) if self.tree.look(from)?.is_some() => Ok(()),
-            Change::Rename(_, to) if self.end_overwrite(to).is_err() => {
-                Err(Error::InPlaceOfDatabase)
-            }
-            // The close stores it.
-            Change::Rename(from, to)
-                if self.is_being_written(to) && !self.is_stored(from, to)? =>
-            {
-                tree(from, Reading::Always)
-            }
-            Change::Rename(from, to) if self.watches(to) && writer.rename(from, to)? => {
-                tree(to, Reading::IfStamped)
-            }
-            Change::Rename(from, to) | Change::Exchange(from, to) => {
-                tree(to, Reading::Always)?;
-                tree(from, Reading::Always)
-            }
-        }
-    }
-
-    /// Handles a change that the real files have and the table lacks (INV-FILES-1).
-    fn failed(&self, writer: Writer<'_>, paths: &[&Path], error: &Error) -> Errno {
-        // Many programs ignore the result of a close.
+    /// Reports a failure that the program may ignore, as many do for a close (INV-FILES-1).
+    fn complain(&self, path: &Path, error: Error) -> Error {
         if self.node.gates().is_any_on() {
             *self.node.role.uncaptured_at.lock() = Some(Instant::now());
         }
-        let why = error.to_string();
-        if is_news("store a file", &why) {
-            tracing::error!(file = %paths[0].display(), error = why, "cannot replicate a change, so the program gets an error");
+        if is_news("store a file", &error.to_string()) {
+            tracing::error!(file = %path.display(), %error, "cannot replicate a change, so the program gets an error");
         }
+        error
+    }
+
+    /// Handles a change that the real files have and the table lacks. The upkeep tries it again.
+    pub(crate) fn failed(&self, writer: Writer<'_>, paths: &[&Path], error: Error) -> Error {
         let unstored = Unstored {
-            why,
+            why: error.to_string(),
             has_failed: true,
             lacks_primary: matches!(error, Error::NoPrimary),
             since: writer.began,
         };
         self.note_unstored(paths, &unstored);
-        to_errno(error)
+        if is_news("store a file later", &unstored.why) {
+            tracing::warn!(file = %paths[0].display(), "the outcome of a change is unknown: this node has it, and keeps trying to send it");
+        }
+        self.complain(paths[0], error)
     }
 
     pub(crate) fn leave_to_upkeep(&self, paths: &[&Path], why: &str) {

@@ -85,6 +85,18 @@ pub fn has_any(data_dir: &Path) -> bool {
     fs::read_dir(data_dir.join(DIR)).is_ok_and(|mut all| all.next().is_some())
 }
 
+/// Returns whether a copy of `len` bytes keeps the directory within a sixteenth of the volume.
+pub(crate) fn has_room(data_dir: &Path, len: u64) -> bool {
+    litefs_base::room::Room::of(data_dir).is_none_or(|room| {
+        // Each file and each directory takes a block at least.
+        let taken = list(data_dir)
+            .into_iter()
+            .map(|it| it.len + (it.count + 2) * 4096);
+        taken.sum::<u64>() + len <= room.volume_bytes / 16
+            && len + room.floor() / 2 <= room.free_bytes
+    })
+}
+
 /// Lists the files that a node has moved aside, oldest first. It reads all their names.
 #[must_use]
 pub fn list(data_dir: &Path) -> Vec<Kept> {

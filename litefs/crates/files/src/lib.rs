@@ -10,13 +10,16 @@
 //! | module | job |
 //! |---|---|
 //! | `hooks` | what the mount asks: refusals, closes, changes of names |
-//! | `record`, `writing` | write a program's change into the table |
+//! | `opening`, `naming`, `newest`, `retries` | let the table decide an open, or a change of names |
+//! | `record`, `upload`, `writing`, `batch` | write a program's change into the table |
+//! | `overlap` | settles a file that two nodes have written at once |
+//! | `room` | refuses files that would fill a volume |
 //! | `place`, `staging` | make the real files follow the table |
 //! | `halves` | mends what a failover does between a file and its row |
 //! | `upkeep` | begins the table, retries changes, and frees space |
 //! | `table`, `entry`, `sql`, `scribe`, `local` | the two tables, and the ways to them |
 //! | `tree`, `claims`, `kept` | the real files |
-//! | `extract` | makes files of a restored database |
+//! | `past`, `restore`, `extract` | bring a past state into the cluster, or into a directory |
 //!
 //! Invariants:
 //! - INV-FILES-1: a close, a sync or a change of a name returns only once it is logged. Otherwise
@@ -31,9 +34,15 @@
 //!   name then leaves the table by a removal that waits for that database.
 //! - INV-FILES-6: a node that has lost commits does not pass on the steps that followed them: no
 //!   removal after a lost row, and no borrowed row before its lost file is stored again.
+//! - INV-FILES-8: a call changes a real name only after the newest table was found to have that
+//!   name as this node has it.
+//! - INV-FILES-9: a close replaces contents that its node has not seen only after it has copied them.
+//! - INV-FILES-10: a program's file is stored only if each voter keeps the floor of its volume, as
+//!   far as its last response shows.
 //!
 //! This crate knows `db` and `store`, but no connection.
 
+mod batch;
 mod claims;
 mod entry;
 mod error;
@@ -42,8 +51,16 @@ mod halves;
 mod hooks;
 pub mod kept;
 mod local;
+mod naming;
+mod newest;
+mod opening;
+mod overlap;
+mod past;
 mod place;
 mod record;
+mod restore;
+mod retries;
+mod room;
 mod scribe;
 mod sql;
 mod staging;
@@ -51,6 +68,7 @@ mod state;
 mod table;
 mod tree;
 mod upkeep;
+mod upload;
 mod writing;
 
 use std::path::{Path, PathBuf};
@@ -63,11 +81,13 @@ use ltx::{Pos, Txid};
 use parking_lot::{Condvar, Mutex};
 
 pub use self::error::Error;
-pub use self::extract::{Extracted, extract};
+pub use self::extract::{Extracted, check_output, extract};
 pub use self::local::remove as forget_placed;
+pub use self::past::Past;
 pub use self::scribe::run_scribe;
 use self::{claims::Claims, error::Result, local::Local, scribe::Scribe, sql::Session, tree::Tree};
 use crate::state::{Check, State};
+use litefs_base::room::Room;
 use litefs_base::{DatabaseFilter, DbName, FILES_DB, FilePatterns};
 use litefs_db::{NodeContext, PlacedFiles, Trust};
 use litefs_store::Store;
@@ -79,6 +99,11 @@ pub const MAX_FILE_COUNT: u64 = 1_000_000;
 
 /// Says why the cluster cannot take a section yet. Blocks.
 pub type Agreement = Box<dyn Fn(&str) -> Result<(), String> + Send + Sync>;
+
+/// The volumes of some nodes, by their names.
+pub type Rooms = std::collections::BTreeMap<String, Room>;
+/// Returns the volumes of the other voters. With `true` it waits a moment for new responses.
+pub type Survey = Box<dyn Fn(bool) -> Rooms + Send + Sync>;
 
 /// The settings and directories of a node at its start.
 #[derive(Debug)]
@@ -132,8 +157,12 @@ pub struct Files {
     claims: Claims,
     /// Held by the one upload of a replica whose batches are large. Order: after the claims.
     far_turn: Mutex<()>,
-    /// Held during a transaction. Order: after the claims, before the locks of databases.
-    scribe: Mutex<Scribe>,
+    /// Held by the one thread that asks for a loan. Order: after `far_turn`.
+    asking: Mutex<()>,
+    desk: batch::Desk,
+    /// A leaf lock.
+    keeper: Mutex<kept::Keeper>,
+    survey: std::sync::OnceLock<Survey>,
     scribe_pid: Arc<AtomicU32>,
     /// Held while the placer changes a real name. Order: after the locks of databases, which its
     /// holder only tries (INV-FILES-7).
@@ -171,7 +200,10 @@ impl Files {
         let tree = Tree::open(&node.dirs.files)?;
         let files = Arc::new_cyclic(|files| Files {
             tree,
-            scribe: Mutex::new(Scribe::new(
+            asking: Mutex::default(),
+            keeper: Mutex::new(kept::Keeper::new(&settings.data_dir)),
+            survey: std::sync::OnceLock::new(),
+            desk: batch::Desk::new(Scribe::new(
                 node.dirs.real_mount.join(FILES_DB),
                 scribe_pid.clone(),
                 files.clone(),
@@ -198,7 +230,8 @@ impl Files {
     ///
     /// # Errors
     /// A thread cannot start.
-    pub fn start(self: &Arc<Self>, agreement: Agreement) -> std::io::Result<()> {
+    pub fn start(self: &Arc<Self>, agreement: Agreement, survey: Survey) -> std::io::Result<()> {
+        self.survey.get_or_init(|| survey);
         let named = |name: &str| std::thread::Builder::new().name(name.into());
         let (first, second, mut threads) = (self.clone(), self.clone(), self.threads.lock());
         threads.push(named("files-place").spawn(move || place::run(&first))?);
@@ -217,7 +250,7 @@ impl Files {
         }
         let threads = std::mem::take(&mut *self.threads.lock());
         let has_panicked = threads.into_iter().any(|thread| thread.join().is_err());
-        self.scribe.lock().end();
+        self.desk.alone(Scribe::end);
         // The mount is in use until the kernel has released the scribe's files.
         let until = Instant::now() + Duration::from_secs(2);
         let is_open = || {
@@ -239,7 +272,7 @@ impl Files {
     /// Learns that a database has a new position. Does not block.
     pub fn notice(&self, db: &DbName) {
         let mut state = self.state.lock();
-        if db.is_files() || !state.waiting.is_empty() {
+        if db.is_placed() || !state.waiting.is_empty() {
             state.work.is_due = true;
             self.place.notify_one();
         }
@@ -279,6 +312,7 @@ impl Files {
     pub fn accounts_for(&self, path: &Path) -> bool {
         self.patterns()
             .is_some_and(|it| it.covers(path) || it.excepts(path))
+            || path.starts_with(litefs_base::GIVEN_DIR)
     }
 
     /// Describes the files of this node. It asks no other node.
@@ -317,10 +351,11 @@ impl Files {
 
     /// Reads the hidden database.
     fn read<T>(&self, read: impl FnOnce(&mut Session<'_>) -> Result<T>) -> Result<T> {
-        let mut scribe = self.scribe.lock();
-        self.check_is_running()?;
-        scribe.forget_if_ended();
-        read(&mut Session::new(&mut *scribe))
+        self.desk.alone(|scribe| {
+            self.check_is_running()?;
+            scribe.forget_if_ended();
+            read(&mut Session::new(scribe))
+        })
     }
 
     fn check_is_running(&self) -> Result<()> {
@@ -429,6 +464,32 @@ impl PlacedFiles for Files {
 
     fn has_placed(&self, path: &Path) -> bool {
         self.is_stored(path, path).unwrap_or(false)
+    }
+
+    fn room(&self) -> Option<Room> {
+        self.own_room()
+    }
+
+    fn admit_table(&self, len: u64) -> bool {
+        self.can_hold(len)
+    }
+
+    fn report_rows(&self, dbs: &[DbName]) {
+        let names = Vec::from_iter(dbs.iter().map(DbName::as_str)).join(", ");
+        let text = format!(
+            "After several changes of the primary, the newest rows of these databases may name files \
+             that the cluster lacks: {names}. Look for such files with `litefs lost list` on each node."
+        );
+        if litefs_base::complaint::is_news("rows without files", &text) {
+            let place = self
+                .keeper
+                .lock()
+                .place_for("rows-may-lack-files.txt".as_ref());
+            let failure = place
+                .and_then(|it| std::fs::write(it, format!("{text}\n")))
+                .err();
+            tracing::warn!(error = failure.map(|it| it.to_string()), "{text}");
+        }
     }
 
     fn await_placer(&self) {

@@ -3,7 +3,7 @@
 //! It tells an outdated copy, which may be replaced, from a file that only this node has.
 
 use std::os::unix::fs::OpenOptionsExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use parking_lot::Mutex;
 use rusqlite::Connection;
@@ -28,6 +28,28 @@ const SCHEMA: [&str; 7] = [
     "CREATE TRIGGER IF NOT EXISTS less AFTER DELETE ON names
      BEGIN UPDATE totals SET count = count - 1, len = len - old.len; END",
 ];
+
+/// A change that the local table gets once the cluster's has it.
+#[derive(Debug)]
+pub(crate) enum Note {
+    Put(PathBuf, Entry),
+    Delete(PathBuf),
+    Rename(PathBuf, PathBuf),
+}
+
+impl Note {
+    pub(crate) fn queue(&self, table: &mut Session<'_>) {
+        match self {
+            Note::Put(path, entry) => table.put(path, entry),
+            Note::Delete(path) => table.delete(path),
+            Note::Rename(from, to) => {
+                table.delete_below(to);
+                table.delete(to);
+                table.rename(from, to);
+            }
+        }
+    }
+}
 
 /// The local table. A leaf lock.
 #[derive(Debug)]
@@ -94,6 +116,19 @@ impl Local {
             Some(entry) => table.put(path, entry),
             None => table.delete(path),
         })
+    }
+
+    /// Returns another name with the very pieces of a file: its name before a rename.
+    pub(crate) fn former_name(
+        &self,
+        path: &Path,
+        entry: &Entry,
+    ) -> Result<Option<crate::entry::Named>> {
+        let condition =
+            "substr(contents, 1, 16) = substr(?1, 1, 16) AND contents = ?1 AND path != ?2 LIMIT 1";
+        Ok(self
+            .read(|table| table.select(condition, [entry.contents(), path.into()]))?
+            .pop())
     }
 
     /// Returns the number of names, and the bytes of all files.

@@ -104,7 +104,7 @@ pub(crate) fn configure(connection: &Connection) -> rusqlite::Result<()> {
     connection.busy_timeout(std::time::Duration::from_millis(200))?;
     connection.execute_batch(
         "PRAGMA synchronous = NORMAL; PRAGMA cache_size = -1500; PRAGMA secure_delete = OFF;
-         PRAGMA journal_size_limit = 8388608; PRAGMA trusted_schema = OFF",
+         PRAGMA journal_size_limit = 8388608; PRAGMA trusted_schema = OFF; PRAGMA temp_store = MEMORY",
     )
 }
 
@@ -112,16 +112,26 @@ pub(crate) fn configure(connection: &Connection) -> rusqlite::Result<()> {
 pub(crate) struct Session<'a> {
     sql: &'a mut dyn Sql,
     queued: Vec<Statement>,
+    /// The bytes of all values so far.
+    pub(crate) len: usize,
+    /// The token of the last change that it has noted.
+    pub(crate) noted: Option<i64>,
 }
 
 impl<'a> Session<'a> {
     pub(crate) fn new(sql: &'a mut dyn Sql) -> Session<'a> {
         let queued = Vec::new();
-        Session { sql, queued }
+        Session {
+            sql,
+            queued,
+            len: 0,
+            noted: None,
+        }
     }
 
     pub(crate) fn queue(&mut self, text: impl Into<String>, values: impl Into<Vec<Value>>) {
-        let (text, values) = (text.into(), values.into());
+        let (text, values): (_, Vec<Value>) = (text.into(), values.into());
+        self.len += values.iter().map(|it| it.bytes().len()).sum::<usize>();
         self.queued.push(Statement { text, values });
     }
 

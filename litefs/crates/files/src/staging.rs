@@ -8,7 +8,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
-use crate::entry::{Entry, INDEX_BITS, Piece, checksum, write_piece};
+use crate::entry::{Entry, INDEX_BITS, PIECE_LEN, Piece, ZEROS, checksum, read_piece, write_piece};
 use crate::error::{Error, Result};
 use crate::sql::{Row, Value};
 use crate::tree::{Spot, set_attributes};
@@ -18,7 +18,7 @@ use crate::tree::{Spot, set_attributes};
 pub(crate) struct Staged(PathBuf);
 
 impl Staged {
-    fn new(tmp: &Path) -> Staged {
+    pub(crate) fn new(tmp: &Path) -> Staged {
         Staged(tmp.join(format!("{:016x}.file", rand::random::<u64>())))
     }
 
@@ -42,7 +42,11 @@ impl Staged {
 
 impl Drop for Staged {
     fn drop(&mut self) {
-        let _ = std::fs::remove_file(&self.0);
+        if std::fs::remove_file(&self.0)
+            .is_err_and(|it| it.kind() == std::io::ErrorKind::IsADirectory)
+        {
+            let _ = std::fs::remove_dir_all(&self.0);
+        }
     }
 }
 
@@ -51,8 +55,8 @@ impl Drop for Staged {
 pub(crate) struct Partial {
     staged: Staged,
     file: File,
-    /// The checksums of those pieces, by id.
-    pieces: HashMap<i64, u64>,
+    /// The checksums of those pieces, by index.
+    pieces: HashMap<usize, u64>,
     last_id: Option<i64>,
 }
 
@@ -60,6 +64,7 @@ impl Partial {
     pub(crate) fn new(tmp: &Path) -> Result<Partial> {
         let staged = Staged::new(tmp);
         let file = File::options()
+            .read(true)
             .write(true)
             .create_new(true)
             .mode(0o600)
@@ -72,21 +77,58 @@ impl Partial {
         })
     }
 
-    /// Adds the missing pieces, which `read` returns if the table has them.
-    pub(crate) fn finish(
-        self,
+    /// Writes a piece. Zeros stay a hole.
+    fn write(&mut self, index: usize, bytes: &[u8], checksum: u64) -> Result<()> {
+        if self.pieces.contains_key(&index) || !ZEROS.starts_with(bytes) {
+            write_piece(&self.file, index, bytes)?;
+        }
+        self.pieces.insert(index, checksum);
+        Ok(())
+    }
+
+    /// Adds some pieces of an entry, which `read` returns if the table has them.
+    pub(crate) fn fill(
+        &mut self,
         entry: &Entry,
+        indices: impl Iterator<Item = usize>,
         mut read: impl FnMut(Piece) -> Result<Option<Vec<u8>>>,
-    ) -> Result<Staged> {
-        for (index, piece) in entry.pieces.iter().enumerate() {
-            if self.pieces.get(&piece.id) != Some(&piece.checksum) {
-                let bytes = read(*piece)?.ok_or(Error::Damaged("a piece is missing"))?;
-                write_piece(&self.file, index, &bytes)?;
+    ) -> Result<()> {
+        for (index, piece) in indices.map(|index| (index, entry.pieces[index])) {
+            let present = self.pieces.get(&index);
+            if present.map_or(!piece.is_hole(), |sum| *sum != piece.checksum) {
+                let bytes = read(piece)?.ok_or(Error::Damaged("a piece is missing"))?;
+                self.write(index, &bytes, piece.checksum)?;
             }
         }
-        self.file.set_len(entry.attributes.len)?;
+        Ok(self.file.set_len(entry.attributes.len)?)
+    }
+
+    /// Adds all missing pieces.
+    pub(crate) fn finish(
+        mut self,
+        entry: &Entry,
+        read: impl FnMut(Piece) -> Result<Option<Vec<u8>>>,
+    ) -> Result<Staged> {
+        self.fill(entry, 0..entry.pieces.len(), read)?;
         set_attributes(&self.file, &entry.attributes)?;
         Ok(self.staged)
+    }
+
+    /// Moves some of its pieces into a file that has the others.
+    pub(crate) fn patch(&self, file: &File, entry: &Entry, indices: &[usize]) -> Result<()> {
+        use rustix::fs::{FallocateFlags, fallocate};
+        for &index in indices {
+            let bytes = read_piece(&self.file, index, entry.attributes.len)?;
+            // So the move needs no further room. Some file systems cannot punch holes.
+            let how = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
+            let punch = |file| fallocate(file, how, (index * PIECE_LEN) as u64, PIECE_LEN as u64);
+            let _ = punch(&self.file);
+            if !ZEROS.starts_with(&bytes) || punch(file).is_err() {
+                write_piece(file, index, &bytes)?;
+            }
+        }
+        file.set_len(entry.attributes.len)?;
+        set_attributes(file, &entry.attributes)
     }
 }
 
@@ -124,12 +166,11 @@ impl Arriving {
         let rows = query(text, bounds.map(Value::Int))?;
         for row in &rows {
             let (id, bytes) = (row[0].int().unwrap_or(first), row[1].bytes());
-            write_piece(
-                &partial.file,
+            partial.write(
                 usize::try_from(id - first).unwrap_or(0),
                 bytes,
+                checksum(bytes),
             )?;
-            partial.pieces.insert(id, checksum(bytes));
             partial.last_id = Some(id);
         }
         Ok(!rows.is_empty())

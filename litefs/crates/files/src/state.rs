@@ -21,6 +21,10 @@ pub(crate) const SECTION: &str = "section";
 pub(crate) const ID: &str = "id";
 pub(crate) const CHECK: &str = "check";
 pub(crate) const JOINING: &str = "joining";
+/// In the hidden database: the primary still stores the files that it had before the patterns.
+pub(crate) const SHARING: &str = "sharing";
+/// In the hidden database: the volumes of the voters.
+pub(crate) const ROOMS: &str = "rooms";
 pub(crate) const OWN: [&str; 2] = ["own", "own token"];
 
 /// `status` names so many paths of each kind.
@@ -62,6 +66,14 @@ impl Unstored {
     }
 }
 
+/// What the kernel must forget.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Stale {
+    Nothing,
+    Attributes,
+    Name,
+}
+
 /// What the two threads have to do.
 #[derive(Debug, Default)]
 pub(crate) struct Work {
@@ -74,6 +86,12 @@ pub(crate) struct Work {
     pub(crate) to_check: BTreeSet<PathBuf>,
     /// Files that become databases on this primary, and that the table may still have.
     pub(crate) handed_over: BTreeSet<PathBuf>,
+    /// Names that have changed, and that the kernel may still know as they were.
+    pub(crate) unshown: Vec<(PathBuf, Stale)>,
+    /// The last change that the placer has followed.
+    pub(crate) followed: Cursor,
+    /// The setting [`ROOMS`].
+    pub(crate) rooms: (u64, crate::Rooms),
 }
 
 /// What `status` reports.
@@ -84,6 +102,8 @@ pub(crate) struct Faults {
     pub(crate) unplaced: BTreeMap<PathBuf, String>,
     /// Why the placer's last round has failed.
     pub(crate) failure: Option<String>,
+    /// Why this node takes no more of the table.
+    pub(crate) too_small: Option<String>,
 }
 
 /// What this node has written into the table.
@@ -101,6 +121,10 @@ pub(crate) struct Own {
     /// Databases that a program writes over. An upload may be a database, and the next one not.
     pub(crate) overwritten: BTreeSet<PathBuf>,
     pub(crate) halves: Halves,
+    /// Files to which programs have only appended since they were stored.
+    pub(crate) appended: BTreeSet<PathBuf>,
+    pub(crate) retries: crate::retries::Retries,
+    pub(crate) outdated: Vec<crate::overlap::Outdated>,
 }
 
 impl Own {
@@ -221,7 +245,12 @@ impl State {
         let unstored = (self.faults.unstored.iter())
             .filter(|(path, it)| !self.own.halves.is_on_its_way(path, it))
             .map(|(path, it)| (path.clone(), it.why.clone()));
-        let all = self.faults.failure.clone().map(|why| (PathBuf::new(), why));
+        let all = (self
+            .faults
+            .too_small
+            .clone()
+            .or(self.faults.failure.clone()))
+        .map(|why| (PathBuf::new(), why));
         let unplaced = (self.faults.unplaced.iter()).map(|(path, why)| (path.clone(), why.clone()));
         Status {
             is_on: self.patterns.is_some(),

@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
-use crate::entry::{Entry, Named, Piece, checksum, path_in};
+use crate::entry::{Attributes, Entry, HOLE_ID, Named, PIECE_LEN, Piece, checksum, path_in};
 use crate::error::{Error, Result};
 use crate::sql::{Row, Session, Value};
 
@@ -81,6 +81,63 @@ impl Session<'_> {
         Ok(self.select("path = ?", [path.into()])?.pop())
     }
 
+    /// Returns the entry of a name, unless that is removed or only reserved.
+    pub(crate) fn live(&mut self, path: &Path) -> Result<Option<Entry>> {
+        Ok(self.get(path)?.and_then(Named::live))
+    }
+
+    /// Returns the first such name below a directory.
+    pub(crate) fn first_live_below(&mut self, dir: &Path) -> Result<Option<PathBuf>> {
+        let condition = "path > ? AND path < ? AND needs IS NULL ORDER BY path LIMIT 1";
+        Ok(self.select(condition, bounds(dir))?.pop().map(|it| it.path))
+    }
+
+    /// Keeps a free name for an empty file of one node. Its row counts as removed on all nodes.
+    pub(crate) fn reserve(&mut self, path: &Path, attributes: Attributes, node: u64) -> Result<()> {
+        let old = self.get(path)?;
+        if old.as_ref().is_none_or(|it| it.removal.is_some()) {
+            self.discard(old.into_iter().flat_map(|it| it.entry.pieces));
+            let mut row = Entry::without_contents(Attributes {
+                len: 0,
+                ..attributes
+            })
+            .to_row(path);
+            row.push(serde_json::json!([["", node]]).to_string().as_str().into());
+            self.queue(
+                "REPLACE INTO names VALUES (?, ?, ?, ?, ?, ?, ?, ?, NULL)",
+                row,
+            );
+        }
+        Ok(())
+    }
+
+    /// Ends the reservations at and below a path.
+    pub(crate) fn release(&mut self, path: &Path) {
+        let text = "DELETE FROM names WHERE needs IS NOT NULL AND removed_ms IS NULL AND";
+        self.queue(format!("{text} path = ?"), [path.into()]);
+        self.queue(format!("{text} path > ? AND path < ?"), bounds(path));
+    }
+
+    /// Adds the piece of zeros. Release 0.4 reads it as any other. The trigger keeps that release
+    /// from deleting it, and the piece 0 keeps the numbers of its uploads positive.
+    pub(crate) fn add_hole(&mut self) -> Result<()> {
+        if self
+            .int("SELECT id FROM pieces WHERE id = ?", [HOLE_ID.into()])?
+            .is_none()
+        {
+            self.queue(
+                format!("REPLACE INTO pieces VALUES ({HOLE_ID}, zeroblob({PIECE_LEN})), (0, x'')"),
+                [],
+            );
+            self.queue(
+                "CREATE TRIGGER IF NOT EXISTS hole BEFORE DELETE ON pieces WHEN old.id <= 0
+                 BEGIN SELECT RAISE(IGNORE); END",
+                [],
+            );
+        }
+        Ok(())
+    }
+
     /// Returns the rows for which a condition holds.
     pub(crate) fn select(
         &mut self,
@@ -140,7 +197,7 @@ impl Session<'_> {
 
     /// Leaves pieces that no name needs any more to the upkeep.
     pub(crate) fn discard(&mut self, pieces: impl IntoIterator<Item = Piece>) {
-        for piece in pieces {
+        for piece in pieces.into_iter().filter(|it| !it.is_hole()) {
             self.queue(
                 "INSERT OR IGNORE INTO garbage VALUES (?)",
                 [piece.id.into()],
@@ -160,7 +217,10 @@ impl Session<'_> {
 
     /// Tells the other nodes that a name has changed.
     pub(crate) fn note_change(&mut self, path: &Path, is_tree: bool) {
-        let (token, is_tree) = (Value::Int(rand::random()), i64::from(is_tree).into());
+        let (token, is_tree) = (
+            Value::Int(*self.noted.insert(rand::random())),
+            i64::from(is_tree).into(),
+        );
         self.queue(
             "INSERT INTO changes VALUES (NULL, ?, ?, ?)",
             [token, path.into(), is_tree],

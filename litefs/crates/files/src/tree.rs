@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use rustix::fs::{self, AtFlags, Gid, Mode, OFlags, Timespec, Timestamps, Uid};
 use rustix::io::Errno;
 
-use crate::entry::{Attributes, Entry, checksum, read_piece};
+use crate::entry::{Attributes, Entry};
 use crate::error::Result;
 
 const NO_LINK: OFlags = OFlags::NOFOLLOW.union(OFlags::CLOEXEC);
@@ -56,6 +56,17 @@ impl Tree {
     /// Returns the attributes of a path, if it exists.
     pub(crate) fn look(&self, path: &Path) -> Result<Option<Attributes>> {
         self.spot(path)?.map_or(Ok(None), |spot| spot.look())
+    }
+
+    /// Returns the place of a path whose directory must exist.
+    pub(crate) fn existing<'a>(&self, path: &'a Path) -> Result<Spot<'a>> {
+        Ok(self.spot(path)?.ok_or(Errno::NOENT)?)
+    }
+
+    /// Returns the inode number of a file that has several names.
+    pub(crate) fn linked(&self, path: &Path) -> Option<u64> {
+        let st = self.existing(path).ok()?.stat().ok()?;
+        (st.st_nlink > 1 && !Attributes::of(&st).is_dir()).then_some(st.st_ino)
     }
 
     /// Calls `visit` for all names below a directory, parents first. It says whether to enter one.
@@ -141,13 +152,21 @@ impl Spot<'_> {
         if real.len == 0 || trusts_stamp && real.has_stamp_of(wanted) {
             return Ok(true);
         }
-        let file = self.open()?;
-        for (index, piece) in entry.pieces.iter().enumerate() {
-            if checksum(&read_piece(&file, index, real.len)?) != piece.checksum {
-                return Ok(false);
-            }
-        }
-        Ok(true)
+        Ok(entry.is_in(&self.open()?)?)
+    }
+
+    pub(crate) fn stat(&self) -> Result<fs::Stat> {
+        Ok(fs::statat(&self.dir, self.name, AtFlags::SYMLINK_NOFOLLOW)?)
+    }
+
+    pub(crate) fn open_to_write(&self) -> Result<File> {
+        let how = NO_LINK | OFlags::WRONLY | OFlags::NONBLOCK;
+        Ok(fs::openat(&self.dir, self.name, how, Mode::empty())?.into())
+    }
+
+    /// Like [`take`](Self::take), with the flags of renameat2(2).
+    pub(crate) fn take_with(&self, from: &Path, how: fs::RenameFlags) -> Result<()> {
+        self.change(|| fs::renameat_with(fs::CWD, from, &self.dir, self.name, how))
     }
 
     /// Changes the directory. Without root, one that its owner may not write is opened for that.

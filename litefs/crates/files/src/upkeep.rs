@@ -9,7 +9,7 @@ use crate::entry::{INDEX_BITS, Named, Needs};
 use crate::error::{Error, Result};
 use crate::record::Reading;
 use crate::sql::Value;
-use crate::state::{Check, ID, JOINING, SECTION, Unstored};
+use crate::state::{Check, ID, JOINING, SECTION, SHARING, Unstored};
 use crate::table::{Below, NAMES, PAGE_LEN, SETTINGS, SHARED, VERSION};
 use crate::writing::{Author, Scope, Writer, disk_error};
 use crate::{Agreement, Files};
@@ -21,6 +21,8 @@ const PAUSE: Duration = Duration::from_secs(2);
 /// A new primary looks so often whether writes are open.
 const PROMOTION_PAUSE: Duration = Duration::from_millis(10);
 const PROMOTION: Duration = Duration::from_secs(10);
+/// How often the voters are asked for their volumes while no file changes.
+const IDLE_SURVEY: Duration = Duration::from_secs(30);
 /// A removed file's pieces stay at least so long, for replicas that lack its rows.
 const REMOVED_MS: i64 = 10_000;
 /// An upload without a new piece for so long has ended with its node.
@@ -35,6 +37,10 @@ struct Upkeep<'a> {
     writer: Writer<'a>,
     /// The position at which the table was found to have nothing to free.
     clean_at: Option<Txid>,
+    /// When the voters were last asked for their volumes, and the table's position then.
+    surveyed: Option<(Instant, Txid)>,
+    /// One of them is near its reserve, so removed files give their room back at once.
+    is_short: bool,
 }
 
 pub(crate) fn run(files: &Files, agreement: &Agreement) {
@@ -42,6 +48,8 @@ pub(crate) fn run(files: &Files, agreement: &Agreement) {
         files,
         writer: Writer::new(files, Author::Upkeep),
         clean_at: None,
+        surveyed: None,
+        is_short: false,
     };
     let mut pause = Duration::ZERO;
     loop {
@@ -64,6 +72,7 @@ pub(crate) fn run(files: &Files, agreement: &Agreement) {
         } else {
             PAUSE
         };
+        files.forget_outdated();
         let chores = [
             if takes_writes {
                 upkeep.adopt_section(agreement)
@@ -73,6 +82,7 @@ pub(crate) fn run(files: &Files, agreement: &Agreement) {
             upkeep.revive(is_new),
             upkeep.store_rest(),
             upkeep.remove_handed_over(),
+            upkeep.survey(),
             if takes_writes {
                 upkeep.free_space()
             } else {
@@ -146,6 +156,7 @@ impl Upkeep<'_> {
                 }
             }
             table.set(SECTION, section.as_str().into());
+            table.set(SHARING, 1.into());
             table.note_change(Path::new(""), true);
             Ok(())
         });
@@ -247,7 +258,7 @@ impl Upkeep<'_> {
             self.end_joining()?;
             files.demand_check(Check::Stamps)?;
             files.notice(&litefs_base::DbName::files());
-        } else if is_joining {
+        } else if is_joining && (files.node.is_primary() || !self.is_sharing()?) {
             // Before the walk: new patterns may come during it.
             let patterns = files.patterns();
             let root = Path::new("");
@@ -258,12 +269,64 @@ impl Upkeep<'_> {
             for (path, error) in failures {
                 files.leave_to_upkeep(&[&path], &error.to_string());
             }
+            self.end_sharing()?;
             if files.patterns() == patterns && files.state.lock().faults.unstored.is_empty() {
                 self.end_joining()?;
             }
             files.state.lock().work.has_chores = false;
         }
         Ok(())
+    }
+
+    /// Returns whether the primary has yet to store its files. Its copies win, so the others wait.
+    fn is_sharing(&self) -> Result<bool> {
+        Ok(self.files.read(|table| table.setting(SHARING))?.int() == Some(1))
+    }
+
+    fn end_sharing(&self) -> Result<()> {
+        let section = self
+            .files
+            .patterns()
+            .as_deref()
+            .map(crate::state::section_text);
+        if self.files.node.is_primary() && self.is_sharing()? {
+            self.writer.commit(Scope::Pieces, |table| {
+                if Some(table.setting(SECTION)?) == section.as_deref().map(Value::from) {
+                    table.set(SHARING, 0.into());
+                }
+                Ok(())
+            })?;
+        }
+        Ok(())
+    }
+
+    /// Asks the voters for their volumes, and passes the responses on.
+    fn survey(&mut self) -> Result<()> {
+        let files = self.files;
+        let is_due = files.node.takes_writes()
+            && !files.state.lock().is_starting
+            && files.patterns().is_some();
+        let Some(txid) = files
+            .store
+            .files_db()
+            .filter(|_| is_due)
+            .map(|db| db.pos().txid)
+        else {
+            self.surveyed = None;
+            return Ok(());
+        };
+        if !self.is_short
+            && self
+                .surveyed
+                .is_some_and(|it| it.1 == txid && it.0.elapsed() < IDLE_SURVEY)
+        {
+            return Ok(());
+        }
+        let rooms = files.rooms(true);
+        self.surveyed = Some((Instant::now(), txid));
+        self.is_short = rooms.values().any(|it| it.left() < 2 * it.reserve());
+        self.clean_at.take_if(|_| self.is_short);
+        self.writer.publish_rooms(rooms)
     }
 
     /// Removes the files from the table that have become databases (INV-FILES-5).
@@ -362,14 +425,19 @@ impl Upkeep<'_> {
         Ok(())
     }
 
-    /// Returns whether an eighth of the database is free. New files use the rest.
+    /// Returns whether an eighth of the database is free, or less while room is short.
     fn has_much_free(&self) -> Result<bool> {
         let count = |text| {
             self.files
                 .read(|table| table.int(text, []))
                 .map(Option::unwrap_or_default)
         };
-        Ok(count("PRAGMA freelist_count")? > (count("PRAGMA page_count")? / 8).max(256))
+        let kept_count = if self.is_short {
+            0
+        } else {
+            count("PRAGMA page_count")? / 8
+        };
+        Ok(count("PRAGMA freelist_count")? > kept_count.max(256))
     }
 
     /// Returns whether no failover and no restore of the newest state can lose some rows.
@@ -386,8 +454,9 @@ impl Upkeep<'_> {
     fn purge(&self) -> Result<bool> {
         let files = self.files;
         let len = files.local.totals()?.1;
-        let is_short = litefs_base::files::free_len(&files.settings.data_dir)
-            .is_some_and(|free| free < (len / 4).max(64 << 20));
+        let is_short = self.is_short
+            || litefs_base::files::free_len(&files.settings.data_dir)
+                .is_some_and(|free| free < (len / 4).max(64 << 20));
         loop {
             let condition = "removed_ms IS NOT NULL AND (?1 OR abs(?2 - removed_ms) >= ?3) ORDER BY removed_ms LIMIT ?4";
             let values = [is_short.into(), wall_ms(), REMOVED_MS, PAGE_LEN].map(Value::Int);

@@ -5,12 +5,13 @@ use std::time::{Duration, Instant};
 use ltx::Txid;
 
 use crate::Files;
+use crate::batch::Coming;
 use crate::error::{Error, Result};
 use crate::sql::Session;
 use litefs_db::{Db, DbError};
 
-/// How long a change waits for a primary. Its program cannot be interrupted meanwhile.
-const PATIENCE: Duration = Duration::from_secs(10);
+/// How long a change waits while the table stands still. Its program cannot be interrupted.
+pub(crate) const PATIENCE: Duration = Duration::from_secs(10);
 /// A close outlasts several failovers. Its program may ignore an error, and then commit the row.
 const CLOSE_PATIENCE: Duration = Duration::from_secs(60);
 /// How often a commit is made again that no primary or majority has confirmed.
@@ -20,12 +21,14 @@ const POLL: Duration = Duration::from_millis(2);
 /// On whose behalf a node writes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Author {
-    /// A program waits. Its change replaces what the table has.
+    /// A program waits. Its file replaces another node's, which is kept.
     Program,
     /// The same, in a close or a sync.
     Close,
     /// litefs stores an earlier change. That gives way to a change from another node.
     Upkeep,
+    /// A restore writes the table, and the placer makes the files.
+    Restore,
 }
 
 /// What a commit changes.
@@ -67,39 +70,64 @@ impl<'a> Writer<'a> {
         let node = &self.files.node;
         match self.author {
             Author::Program | Author::Close => node.is_primary() || node.role.forwards_writes,
+            Author::Restore => node.is_primary(),
             Author::Upkeep => node.keeps_writers(),
         }
     }
 
-    /// Runs `work` in a transaction, and logs it (INV-FILES-1). It may run several times, also
-    /// after a commit that has taken place.
+    /// Runs `work` in a transaction, and logs it (INV-FILES-1). It may run several times, but not
+    /// again once the table has a change of a name that it has made.
     pub(crate) fn commit<T>(
         self,
         scope: Scope,
         mut work: impl FnMut(&mut Session<'_>) -> Result<T>,
     ) -> Result<(T, Txid)> {
-        let patience = if self.author == Author::Close {
-            CLOSE_PATIENCE
-        } else {
-            PATIENCE
+        let (mut done, mut noted) = (None, None);
+        let mut once = |table: &mut Session<'_>| {
+            let text = "SELECT no FROM changes WHERE token = ?";
+            if let Some(token) = noted
+                && table.int(text, [crate::sql::Value::Int(token)])?.is_some()
+            {
+                return Ok(());
+            }
+            (done, noted) = (Some(work(table)?), table.noted);
+            Ok(())
         };
-        let (store, mut until) = (&self.files.store, Instant::now() + patience);
-        let mut doubts = 0..DOUBT_COUNT;
+        let txid = self.with_table(|db, coming| self.files.join(db, scope, coming, &mut once))?;
+        Ok((done.ok_or(Error::Changed)?, txid))
+    }
+
+    /// Reads a table that has each change whose call has returned on any node.
+    pub(crate) fn read_newest<T>(
+        self,
+        read: impl FnOnce(&mut Session<'_>) -> Result<T>,
+    ) -> Result<T> {
+        // A borrower's commit returns once the primary shows it.
+        if !self.files.node.is_primary() {
+            self.with_table(|_, _| Ok(()))?;
+        }
+        self.files.read(read)
+    }
+
+    /// Calls `attempt` while this node may write the table, until it has a result.
+    fn with_table<T>(self, mut attempt: impl FnMut(&Db, Coming<'_>) -> Result<T>) -> Result<T> {
+        let (files, began) = (self.files, Instant::now());
+        let patience = match self.author {
+            Author::Close => CLOSE_PATIENCE,
+            _ => PATIENCE,
+        };
+        let (mut until, mut doubts, mut seen) = (began + patience, 0..DOUBT_COUNT, None);
         loop {
-            self.files.check_is_running()?;
+            files.check_is_running()?;
             // A change that has begun outlasts the role: its program may ignore an error, and
             // commit the row.
-            if !self.files.node.keeps_writers() {
+            if !files.node.keeps_writers() {
                 return Err(Error::ReadOnly);
             }
-            if let Some(db) = store.files_db() {
-                let loans = store.loans.get().filter(|_| !db.is_writable());
-                let _loan = loans.and_then(|loans| loans.obtain_for_node(&db));
+            if let Some(db) = files.store.files_db() {
+                let (coming, _loan) = (files.desk.announce(), self.obtain(&db));
                 let may_doubt = db.commits_wait();
-                match db
-                    .is_writable()
-                    .then(|| self.try_commit(&db, scope, &mut work))
-                {
+                match db.is_writable().then(|| attempt(&db, coming)) {
                     Some(Err(error)) if error.is_busy() => {}
                     Some(Err(error)) if may_doubt && error.is_io() && doubts.next().is_some() => {
                         until = until.max(Instant::now() + PATIENCE);
@@ -107,54 +135,23 @@ impl<'a> Writer<'a> {
                     Some(result) => return result,
                     None => {}
                 }
+                // Other changes go first, so there is a primary.
+                if seen.replace(db.pos()).is_some_and(|it| it != db.pos()) {
+                    until = until.max((Instant::now() + PATIENCE).min(began + CLOSE_PATIENCE));
+                }
             }
             if Instant::now() > until {
                 return Err(Error::NoPrimary);
             }
-            std::thread::sleep(POLL * 10);
+            std::thread::sleep(POLL * 5);
         }
     }
 
-    fn try_commit<T>(
-        self,
-        db: &Db,
-        scope: Scope,
-        work: &mut impl FnMut(&mut Session<'_>) -> Result<T>,
-    ) -> Result<(T, Txid)> {
-        let files = self.files;
-        files.read(|table| {
-            let before = db.pos();
-            let epoch = files.epoch();
-            let (done, own) = table.transact(|table| {
-                // The placer would not see the loss once this change has taken the place of the last.
-                let own = files.state.lock().own.before(epoch);
-                if let Some(own) = own
-                    && !table.has_change(own)?
-                    && own.no >= table.change_range()?.0
-                {
-                    files.state.lock().own.has_parted = true;
-                }
-                let done = work(table)?;
-                let own = (scope == Scope::Names).then(|| table.last_change());
-                Ok((done, own.transpose()?))
-            })?;
-            db.primary()
-                .capture_returned_commits()
-                .map_err(|error| disk_error(&error))?;
-            if db.commits_wait() {
-                db.sync_log().map_err(|error| disk_error(&error))?;
-            }
-            let (after, mut state) = (db.pos(), files.state.lock());
-            if let Some(own) = own {
-                (state.own.change, state.own.epoch) = (own, epoch);
-            }
-            // Otherwise another node has committed in between.
-            let is_alone = after.txid <= before.txid.next();
-            let earlier = state.own.nameless.filter(|(_, last)| *last == before);
-            let first = earlier.map_or(before, |(first, _)| first);
-            state.own.nameless = (scope == Scope::Pieces && is_alone).then_some((first, after));
-            Ok((done, after.txid))
-        })
+    /// Borrows the table, or gets it back. One thread asks for all.
+    fn obtain(self, db: &std::sync::Arc<Db>) -> Option<std::sync::Arc<()>> {
+        let loans = self.files.store.loans.get().filter(|_| !db.is_writable())?;
+        let _turn = self.files.asking.try_lock_for(PATIENCE / 5)?;
+        (!db.is_writable()).then(|| loans.obtain_for_node(db))?
     }
 
     /// Waits until a gated commit is confirmed. The next small file waits for all before it, so a

@@ -34,6 +34,12 @@ impl LiteVolume {
             && files.could_be_database(path)
     }
 
+    /// Returns whether a replicated file has other contents than a database, and so no companions.
+    pub(super) fn is_plain_file(&self, path: &Path) -> bool {
+        self.store.at(path).is_none()
+            && (self.files.as_ref()).is_some_and(|it| it.has_other_contents(path))
+    }
+
     /// Lets such an open go on, once the file is a database.
     pub(super) fn end_file(&self, path: &Path) -> Result<(), Errno> {
         let Some(name) = path.to_str().and_then(|it| it.parse::<DbName>().ok()) else {

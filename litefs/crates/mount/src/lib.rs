@@ -167,6 +167,7 @@ impl LiteVolume {
     fn has_main(&self, main: &Path) -> bool {
         self.has_pages(main)
             || std::fs::symlink_metadata(self.node.dirs.files.join(main)).is_ok_and(|m| m.is_file())
+                && !self.is_plain_file(main)
     }
 
     /// Returns whether programs may write the file at a path, which may be a companion.
@@ -584,16 +585,18 @@ impl fuse::Volume for LiteVolume {
     fn changing(
         &self,
         change: &fuse::Change<'_>,
+        caller: Caller,
         act: &mut dyn FnMut() -> Result<(), Errno>,
     ) -> Result<(), Errno> {
         match &self.files {
-            Some(files) => files.changing(change, act),
+            Some(_) if matches!(change, fuse::Change::Open(..)) && self.is_own(caller) => act(),
+            Some(files) => files.changing(change, caller, act),
             None => act(),
         }
     }
 
     fn hides(&self, name: &std::ffi::OsStr) -> bool {
-        name == litefs_base::FILES_DIR
+        name == litefs_base::FILES_DIR || name == litefs_base::GIVEN_DIR
     }
 
     fn before(&self, op: &Op<'_>, caller: Caller) -> Result<Flow, Errno> {
@@ -601,9 +604,14 @@ impl fuse::Volume for LiteVolume {
             (
                 Some(files),
                 Op::Create { path } | Op::Unlink { path } | Op::Truncate { path, .. },
-            ) => files.guard(path, caller)?,
+            ) => {
+                files.guard(path, caller)?;
+                files.note_rewrite(path);
+            }
             (Some(files), Op::Rename { from, to, .. } | Op::Link { from, to }) => {
                 files.guard(from, caller).and(files.guard(to, caller))?;
+                files.note_rewrite(from);
+                files.note_rewrite(to);
                 if matches!(op, Op::Link { .. }) {
                     files.may_link(from, to)?;
                 }

@@ -44,6 +44,7 @@ pub(super) struct Api {
     pub(super) elected: Option<Arc<Elected>>,
     pub(super) leased_epoch: LeasedEpoch,
     pub(super) backups: Arc<Backups>,
+    pub(super) files: Option<Arc<litefs_files::Files>>,
     /// The address of the node that this one follows.
     pub(super) target: watch::Receiver<Option<String>>,
 }
@@ -189,7 +190,7 @@ impl Api {
         let (path, mut file) = self.tmp()?;
         let remove = Remove(path.clone());
         let header = super::upload::receive(name, bytes, &mut file)?;
-        let from = open_alone(name, &path, &header)?;
+        let mut from = open_alone(name, &path, &header)?;
         let bad = |why: String| NodeError::BadDatabase {
             db: name.clone(),
             why,
@@ -199,6 +200,13 @@ impl Api {
             .map_err(|e| bad(e.to_string()))?;
         if check != "ok" {
             return Err(bad(check));
+        }
+        if name.is_placed() && litefs_files::Past::check(&mut from).is_err() {
+            let (db, why) = (
+                name.clone(),
+                "this name is reserved for the table of replicated files",
+            );
+            return Err(NodeError::Reserved { db, why });
         }
         Ok((remove, from, header))
     }
@@ -425,6 +433,10 @@ impl NodeApi for Api {
     ) -> Result<(Pos, Option<Txid>), NodeError> {
         let (epoch, mut undo) = (self.writing_epoch()?, None);
         let (_remove, from, header) = self.receive(name, bytes)?;
+        if let Some(files) = super::restored_files::in_use(self, name) {
+            let mut past = litefs_files::Past::new(from);
+            return super::restored_files::restore(self, files, false, &mut |work| work(&mut past));
+        }
         keep_private(self, name, private)?;
         let pos = self.replace(name, &from, &header, epoch, &mut || {
             // This way in must also work for a cluster whose own backup does not.

@@ -139,8 +139,9 @@ impl Checker {
         let mut databases = Vec::from_iter(all.iter().map(|db| (db, db.published())));
         databases.retain(|(_, at)| at.page_count > 0);
         databases.sort_by_key(|(_, at)| std::cmp::Reverse(at.timestamp_ms));
-        let lens =
-            (databases.iter()).map(|(_, at)| u64::from(at.page_count) * u64::from(at.page_size));
+        let lens = (databases.iter())
+            .filter(|(db, _)| db.name().is_of_programs())
+            .map(|(_, at)| u64::from(at.page_count) * u64::from(at.page_size));
         let load = Load {
             database_count: databases.len() as u64,
             largest_len: lens.max().unwrap_or(0),

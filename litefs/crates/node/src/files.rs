@@ -140,6 +140,7 @@ pub(crate) fn status(files: Option<&Files>, store: &Store, data_dir: &Path) -> O
         is_joining: own.is_joining,
         unstored: named(own.unstored),
         unplaced: named(own.unplaced),
+        room: files.and_then(litefs_db::PlacedFiles::room),
         has_kept,
     })
 }

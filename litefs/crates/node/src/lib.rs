@@ -33,6 +33,7 @@ mod programs;
 mod proxied;
 mod replacement;
 mod reports;
+mod restored_files;
 mod restores;
 mod room;
 #[cfg(test)]
@@ -43,6 +44,7 @@ mod upkeep;
 mod upload;
 mod usage;
 mod verify;
+mod voter_rooms;
 
 use std::time::Duration;
 

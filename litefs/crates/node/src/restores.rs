@@ -14,6 +14,7 @@ use sqlite_format::header::{DB_HEADER_LEN, DbHeader};
 use super::api::{Api, Remove, check_name, open_alone};
 use super::backups::private;
 use super::replacement::{LOCKED_UPLOAD, keep_private, undo_point};
+use super::restored_files;
 use litefs_api::backup::{BackedUp, BackedUpDb, BackupApi, Copied, Wanted};
 use litefs_api::{NodeApi, NodeError};
 use litefs_base::files::with_suffix;
@@ -24,9 +25,6 @@ use litefs_db::log::RecordMeta;
 use litefs_db::{Db, copy_state};
 use litefs_mount::watcher::Watcher;
 use litefs_net::Dialer;
-
-/// How long a restore waits for its files to be written.
-const PLACING: std::time::Duration = std::time::Duration::from_secs(600);
 
 pub(super) struct Restores {
     pub(super) api: Arc<Api>,
@@ -228,6 +226,37 @@ impl Restores {
         Ok(is_exact.then(|| (&found).into()))
     }
 
+    /// Reads the files that differ straight from the backup.
+    fn restore_files(
+        &self,
+        files: &litefs_files::Files,
+        name: &DbName,
+        wanted: Wanted,
+    ) -> Result<Copied, NodeError> {
+        let destination = self.api.backups.destination()?;
+        let store = &**destination.store()?;
+        let plan = self.plan(store, name, wanted)?.undiverged()?;
+        let (mut pages, state) = (backup::Pages::open(store, &plan, Pace::MODEST)?, plan.state);
+        let mut read = |out: &mut [u8], at| pages.read_at(out, at).map_err(std::io::Error::other);
+        let (pos, undo) = restored_files::restore(&self.api, files, true, &mut |work| {
+            litefs_files::Past::read(state.file_len(), &mut read, work)
+        })?;
+        if wanted.history.is_some() {
+            self.accept(name, wanted.history);
+        }
+        let undo_txid = undo.map(|txid| txid.to_string());
+        tracing::info!(db = %name, state = %state.pos.txid, before = undo_txid, %pos, "restored");
+        Ok(Copied {
+            txid: state.pos.txid.to_string(),
+            timestamp: show_time(state.time_ms),
+            bytes: state.file_len(),
+            source: "backup".to_owned(),
+            is_diverged: plan.diverged.is_some(),
+            undo_txid,
+            left_files: false,
+        })
+    }
+
     /// Gives a copy its name in the mount, unless the name is taken.
     fn place(&self, copy: &Copy, new: &DbName) -> std::io::Result<()> {
         let node = &self.api.ports.node;
@@ -315,6 +344,9 @@ impl BackupApi for Restores {
                 )
             })?;
         }
+        if let Some(files) = restored_files::in_use(&self.api, name) {
+            return self.restore_files(files, name, wanted);
+        }
         let copy = self.copy(name, wanted, Purpose::Restore)?;
         let mut head = [0; DB_HEADER_LEN];
         let header =
@@ -331,9 +363,8 @@ impl BackupApi for Restores {
         let from = open_alone(name, &copy.path.0, &header)?;
         keep_private(&self.api, name, copy.private)?;
         let pos = (self.api).replace(name, &from, &header, epoch, &mut save_present)?;
-        // The rows of that moment are restored next (INV-FILES-2).
-        if name.is_files() && !store.await_files(PLACING) {
-            tracing::warn!("the restored files are not in place yet; see `litefs status`");
+        if name.is_placed() {
+            restored_files::await_placing(&self.api);
         }
         if is_new || wanted.history.is_some() {
             self.accept(name, wanted.history);
@@ -342,7 +373,7 @@ impl BackupApi for Restores {
         tracing::info!(db = %name, state = %copy.state.pos.txid, before = undo_txid, %pos, "restored");
         Ok(Copied {
             undo_txid,
-            left_files: !name.is_files() && store.get(DbName::files().as_str()).is_some(),
+            left_files: name.is_of_programs() && store.get(DbName::files().as_str()).is_some(),
             ..copy.describe()
         })
     }

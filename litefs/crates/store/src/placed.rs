@@ -58,6 +58,13 @@ impl Store {
         (self.get(litefs_base::FILES_DB)).filter(|db| db.published().page_count > 0)
     }
 
+    /// Returns whether the cluster replicates files, and this node lacks the section. As the
+    /// primary it would keep new files to itself.
+    #[must_use]
+    pub fn lacks_section(&self) -> bool {
+        self.node.placed_files().is_none() && self.files_db().is_some()
+    }
+
     /// Returns the position that rows need which are read now, and the newest position.
     #[must_use]
     pub fn files_needed(&self) -> Option<(Pos, Pos)> {

@@ -137,7 +137,7 @@ impl Handoff {
 
     /// Passes the lead on instead of taking over, if this node is not well. Returns whether it did.
     pub(crate) async fn passes_lead_on(&self, epoch: u64) -> bool {
-        if !self.ports.condition().is_unfit() {
+        if !self.ports.condition().is_unfit() && !self.ports.store.lacks_section() {
             return false;
         }
         let cause = self.ports.condition().illness().map(|it| it.cause);
@@ -148,7 +148,7 @@ impl Handoff {
         self.election.lease().is_none()
     }
 
-    async fn find_successor(&self, cause: Option<Cause>) -> anyhow::Result<NodeId> {
+    pub(crate) async fn find_successor(&self, cause: Option<Cause>) -> anyhow::Result<NodeId> {
         let view = self.election.view_with_addresses();
         let others = view
             .voters

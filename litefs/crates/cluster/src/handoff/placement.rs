@@ -128,6 +128,7 @@ async fn carry_out(handoff: &Arc<Handoff>, to: Move) -> anyhow::Result<bool> {
         anyhow::bail!("it is ill: {illness}");
     }
     anyhow::ensure!(!overview.is_draining, "it drains");
+    anyhow::ensure!(!overview.lacks_files, "it lacks the section `files`");
     // Programs cannot write while a handoff waits for a voter that is far behind.
     handoff.until_close_behind(to.voter()).await?;
     handoff.roles.stops_lending.store(true, Ordering::Release);

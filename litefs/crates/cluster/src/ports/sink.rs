@@ -124,6 +124,11 @@ impl StoreSink {
         (self.ungated.lock()).retain(|name| !(has_history(name) && end(name)));
     }
 
+    /// Returns whether the volume can hold a database of this length, and the files made of it.
+    fn admits(&self, name: &DbName, len: u64) -> bool {
+        !name.is_placed() || (self.node.placed_files()).is_none_or(|files| files.admit_table(len))
+    }
+
     /// Returns a sink for the fetch of a takeover. Its sender is no primary.
     pub(crate) fn for_fetch(&self) -> Arc<StoreSink> {
         StoreSink::of(self.ports.clone(), self.paused.clone(), Sender::Fenced)
@@ -317,6 +322,18 @@ impl Sink for StoreSink {
             .records
             .last()
             .map_or(Pos::ZERO, |last| last.meta.post_pos());
+        let page_count = batch.records.iter().map(|it| it.meta.commit).max();
+        if !self.admits(
+            name,
+            u64::from(page_count.unwrap_or(0)) * u64::from(db.published().page_size),
+        ) {
+            // The log leads through a state that does not fit. A snapshot skips it, once files
+            // have been removed.
+            return Err(SinkError::PosMismatch {
+                have: db.logged_pos(),
+                want: end,
+            });
+        }
         db.unpack_and_apply(&batch.records, batch.sender_epoch, batch.wants)
             .and_then(|()| self.sender.has_sent(&db, batch.sender_epoch, end))
             .map_err(|e| sink_error(name, e))?;
@@ -438,6 +455,12 @@ impl Sink for StoreSink {
         let epoch = self.epochs.check(s.sender_epoch)?;
         let db = self.db(name)?;
         drop(epoch);
+        if !self.admits(name, u64::from(s.page_count) * u64::from(s.page_size)) {
+            return Err(SinkError::Io {
+                what: "the volume is too small for the replicated files".to_owned(),
+                source: std::io::ErrorKind::StorageFull.into(),
+            });
+        }
         db.leave_out_of_marks();
         let page_size = PageSize::new(s.page_size).ok_or_else(|| {
             SinkError::Invalid(format!("{name}: page size {} in a snapshot", s.page_size))
@@ -577,7 +600,7 @@ impl SnapshotWriter for Writer {
         let _epoch = self.epochs.check(self.sender_epoch)?;
         if let Some(writer) = self.writer.take() {
             let taken = writer.taken_count();
-            let placed = self.node.placed_files().filter(|_| name.is_files());
+            let placed = self.node.placed_files().filter(|_| name.is_placed());
             placed.iter().for_each(|files| files.forget_position(true));
             let pos = writer.finish(end);
             placed.iter().for_each(|files| files.forget_position(false));

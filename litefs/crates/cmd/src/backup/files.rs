@@ -7,7 +7,7 @@ use anyhow::Context as _;
 use indicatif::HumanBytes;
 use serde_json::{Value, json};
 
-use litefs_base::files::{if_found, with_suffix};
+use litefs_files::{Past, extract};
 
 /// Reads a path in the mount.
 pub(super) fn path_in_mount(text: &str) -> Result<PathBuf, String> {
@@ -33,24 +33,24 @@ pub(super) struct Output<'a> {
 }
 
 impl Output<'_> {
-    /// Writes the files of a restored database, and removes that. `restored` returns the TXIDs of
+    /// Writes the files of a state straight from the backup. `restored` returns the TXIDs of
     /// the other databases.
     pub(super) fn unpack(
         &self,
-        database: &Path,
+        store: &dyn backup::store::Files,
+        plan: &backup::Plan,
         restored: &dyn Fn(&str) -> Option<u64>,
     ) -> anyhow::Result<(String, Value)> {
         let (dir, _spinner) = (
             self.dir.display(),
             litefs_base::progress::spinner("writing files"),
         );
-        let written =
-            litefs_files::extract(database, self.only, self.dir, self.may_replace, restored);
-        for suffix in ["-wal", "-shm", ""] {
-            if_found(fs::remove_file(with_suffix(database, suffix)))?;
-        }
-        // It stays if it has anything else.
-        let _ = database.parent().map(fs::remove_dir);
+        fs::create_dir_all(self.dir).with_context(|| format!("create {dir}"))?;
+        let mut pages = backup::Pages::open(store, plan, backup::Pace::FAST)?;
+        let mut read = |out: &mut [u8], at| pages.read_at(out, at).map_err(std::io::Error::other);
+        let written = Past::read(plan.state.file_len(), &mut read, |past| {
+            extract(past, self.only, self.dir, self.may_replace, restored)
+        });
         let done = written.with_context(|| format!("write the files into {dir}"))?;
         anyhow::ensure!(
             done.count > 0 || self.only.as_os_str().is_empty(),

@@ -19,7 +19,7 @@ use litefs_api::backup::{BackedUp, Copied, show_privacy};
 use litefs_base::disk::{Disk, RealDisk};
 use litefs_base::files::{if_found, with_suffix};
 use litefs_base::shell;
-use litefs_base::{DbName, FILES_DB, FILES_DIR, parallel, progress};
+use litefs_base::{DbName, FILES_DB, parallel, progress};
 use litefs_config::NodeUrl;
 
 /// Restore a database from the backup: its newest state, or that of a time or a transaction.
@@ -115,7 +115,7 @@ impl Args {
     }
 }
 
-/// Restores the replicated files at and below a path, which needs all of their database.
+/// Restores the replicated files at and below a path.
 fn restore_files(args: &Args, only: &Path, target: Target) -> anyhow::Result<i32> {
     let db = DbName::files();
     let source = args.source.open(First::One(&db))?;
@@ -125,25 +125,22 @@ fn restore_files(args: &Args, only: &Path, target: Target) -> anyhow::Result<i32
         let (text, json) = restore_here(args, &source, &db, &plan, None)?;
         return Ok(args.output.done(text, &json));
     };
-    let database = dir.join(db.as_str());
-    check_output(&database, args.force)?;
-    fs::create_dir_all(dir.join(FILES_DIR)).with_context(|| format!("create {}", dir.display()))?;
-    let state = write_file(&*source.files, &plan, &database)?.state;
+    check_output(&dir.join(db.as_str()), true)?;
+    let state = plan.state;
     let output = super::files::Output {
         dir,
         only,
         may_replace: args.force,
     };
-    let (text, mut json) = output.unpack(&database, &|_| None)?;
+    let (text, mut json) = output.unpack(&*source.files, &plan, &|_| None)?;
     json["state"] = when::json(&state);
     Ok(args
         .output
         .done(format!("{text}, as of {}", show_time(state.time_ms)), &json))
 }
 
-const FILES_NOTE: &str = "To undo it, run all of those commands: otherwise rows and files disagree.\n\
-    Each node keeps the files that were written later. `litefs status` names them until you run \
-    `litefs lost discard` there.";
+const FILES_NOTE: &str =
+    "To undo it, run all of those commands: otherwise rows and files disagree.";
 
 /// Restores all databases to one moment. Changes nothing unless the backup has that moment of each.
 fn restore_all(args: &Args, target: Target) -> anyhow::Result<i32> {
@@ -153,8 +150,32 @@ fn restore_all(args: &Args, target: Target) -> anyhow::Result<i32> {
     for file in plans.iter().filter_map(|(db, _)| file_of(db)) {
         check_output(&file, args.force)?;
     }
-    let mut done = Vec::new();
+    let (mut done, mut files) = (Vec::new(), None);
+    let txid_of = |name: &str| {
+        let found = plans.iter().find(|(db, _)| db.as_str() == name);
+        found.map(|(_, plan)| plan.state.pos.txid.0)
+    };
     let restored = plans.iter().try_for_each(|(db, plan)| {
+        // The files come first, so a database finds its directory with the right owner and mode.
+        if let Some(dir) = args
+            .file
+            .as_deref()
+            .filter(|_| db.is_placed() && !args.dry_run)
+        {
+            let output = super::files::Output {
+                dir,
+                only: Path::new(""),
+                may_replace: args.force,
+            };
+            when::warn_if_diverged(plan.diverged.is_some());
+            let (text, written) = output.unpack(&*source.files, plan, &txid_of)?;
+            let mut json = when::json(&plan.state);
+            (json["db"], json["isDiverged"]) = (json!(FILES_DB), json!(plan.diverged.is_some()));
+            (json["path"], json["resumedBytes"]) = (written["path"].clone(), json!(0));
+            files = Some(written);
+            done.push((text, json));
+            return Ok(());
+        }
         let file = file_of(db);
         if let Some(dir) = file
             .as_deref()
@@ -175,37 +196,19 @@ fn restore_all(args: &Args, target: Target) -> anyhow::Result<i32> {
     // The commands that undo the first restores matter most after a failure.
     let (mut lines, databases): (Vec<_>, Vec<_>) = done.into_iter().unzip();
     let left_out = |db: &String| format!("left out {db}, which was not in the backup then");
-    lines.extend(absent.iter().map(left_out));
-    let mut json = json!({"databases": databases, "absent": absent});
-    let has_files = !args.dry_run && plans.iter().any(|(db, _)| db.is_files());
-    if has_files && args.file.is_none() {
+    let was_file =
+        |db: &&String| files.is_some() && args.file.iter().any(|it| it.join(db).exists());
+    lines.extend(absent.iter().filter(|db| !was_file(db)).map(left_out));
+    let can_undo = databases.iter().any(|it| it["undo"].is_string());
+    if can_undo && plans.iter().any(|(db, _)| db.is_placed()) {
         lines.push(FILES_NOTE.to_owned());
     }
-    let unpacked = restored.and_then(|()| {
-        let Some(dir) = args.file.as_deref().filter(|_| has_files) else {
-            return Ok(());
-        };
-        let txid_of = |name: &str| {
-            let found = plans.iter().find(|(db, _)| db.as_str() == name);
-            found.map(|(_, plan)| plan.state.pos.txid.0)
-        };
-        let output = super::files::Output {
-            dir,
-            only: Path::new(""),
-            may_replace: args.force,
-        };
-        let (text, files) = output.unpack(&dir.join(FILES_DB), &txid_of)?;
-        lines.retain(|line| !line.starts_with(&format!("restored {FILES_DB} ")));
-        // It was an ordinary file then.
-        for db in absent.iter().filter(|db| dir.join(db.as_str()).exists()) {
-            lines.retain(|line| *line != left_out(db));
-        }
-        lines.push(text);
+    let mut json = json!({"databases": databases, "absent": absent});
+    if let Some(files) = files {
         json["files"] = files;
-        Ok(())
-    });
+    }
     let code = args.output.done(lines.join("\n"), &json);
-    unpacked.map(|()| code)
+    restored.map(|()| code)
 }
 
 /// The plans of the databases that existed at a moment, and the names of the others.
@@ -244,7 +247,7 @@ fn plan_all(args: &Args, source: &Source, target: Target) -> anyhow::Result<Plan
         "the backup has no database of that time; `litefs backup list --db NAME` shows when one begins"
     );
     // A restored row must find its file.
-    plans.sort_by_key(|(db, _): &(DbName, Plan)| !db.is_files());
+    plans.sort_by_key(|(db, _): &(DbName, Plan)| !db.precedes_rows());
     Ok((plans, absent))
 }
 
@@ -342,6 +345,11 @@ fn check_output(file: &Path, may_replace: bool) -> anyhow::Result<()> {
 /// Restores into a file beside `path`, and then gives it that name.
 fn write_file(files: &dyn Files, plan: &Plan, path: &Path) -> anyhow::Result<Restored> {
     let partial_path = with_suffix(path, ".partial");
+    let written_len =
+        (partial_path.metadata()).map_or(0, |it| std::os::unix::fs::MetadataExt::blocks(&it) * 512);
+    if let Some(dir) = std::path::absolute(path)?.parent() {
+        litefs_files::check_output(dir, plan.state.file_len().saturating_sub(written_len))?;
+    }
     let (partial, bar) = (
         PartialFile::open(&partial_path)?,
         progress::spinner("restoring"),
@@ -378,8 +386,9 @@ fn import_into_cluster(
 ) -> anyhow::Result<Done> {
     let (node, name) = (&args.source.node, db.as_str());
     let private = backup::private(files, name, plan.state.pos.txid)?;
-    let left_files =
-        !args.all && !db.is_files() && Catalog::open(files, FILES_DB)?.newest_history().is_some();
+    let left_files = !args.all
+        && db.is_of_programs()
+        && Catalog::open(files, FILES_DB)?.newest_history().is_some();
     let path = std::env::temp_dir().join(format!("litefs-restore-{:016x}", rand::random::<u64>()));
     let import = || {
         let state = write_file(files, plan, &path)?.state;

@@ -82,9 +82,8 @@ pub(crate) enum News {
         row: u64,
         file: u64,
     },
-    /// A winner keeps these databases, which no node of the newest accepted epoch has reported.
-    KeepsUnknown {
-        node: Id,
+    /// A winner tells the operator that rows of these databases may lack their files.
+    Reports {
         dbs: Vec<DbName>,
     },
     /// A stream has led a node to this transaction.

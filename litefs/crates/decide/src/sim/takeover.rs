@@ -39,8 +39,6 @@ pub(crate) struct Attempts {
     /// Tells the events of the current attempt from those of earlier ones.
     current: u64,
     early: EarlyFences,
-    /// The other nodes' reports in the current attempt.
-    reports: Vec<Report>,
 }
 
 /// The fences that a candidate has sent with its requests for votes (`cluster::takeover`).
@@ -116,7 +114,6 @@ impl World {
         }
         let now = Duration::from_micros(self.clock(id));
         self.process(id).attempts.current = early.attempt;
-        self.process(id).attempts.reports.clear();
         for action in self.process(id).takeover.begin(won, now) {
             if !matches!(action, Action::Fence { node, .. } if early.asked.contains(&node)) {
                 self.perform(id, action);
@@ -136,13 +133,7 @@ impl World {
         if process.attempts.current != attempt {
             return;
         }
-        if let Event::Answered {
-            answer: Ok((report, _)),
-            ..
-        } = &event
-        {
-            process.attempts.reports.push(report.clone());
-        }
+
         let actions = process.takeover.handle(event, now, leased);
         if let Some(deadline) = process.takeover.deadline() {
             self.event_after(id, us(deadline.saturating_sub(now)), Event::Timer);
@@ -178,8 +169,11 @@ impl World {
                 self.count("a lease comes back in its epoch");
                 self.lengthen_lease(id);
             }
+            Action::ReportRows(dbs) => {
+                self.count("a winner reports rows that may lack files");
+                self.client.news.push(News::Reports { dbs });
+            }
             Action::Prepare(wanted) => {
-                self.note_unknown_databases(id);
                 let dbs = &self.nodes[&id].disk.dbs;
                 let mut names = wanted.iter().map(|w| w.db.clone());
                 let writable = names.find(|db| dbs.get(db).is_some_and(|copy| copy.is_primary));
@@ -215,25 +209,6 @@ impl World {
                 self.event_after(id, 0, Event::Resigned);
             }
         }
-    }
-
-    /// Tells the invariants which databases stay on a winner by INV-TAKEOVER-3.
-    fn note_unknown_databases(&mut self, node: Id) {
-        let own = self.report(node);
-        let all = || {
-            self.nodes[&node]
-                .process
-                .attempts
-                .reports
-                .iter()
-                .chain([&own])
-        };
-        let newest = all().map(|it| it.accepted_epoch).max();
-        let is_known = |db: &DbName| {
-            all().any(|it| Some(it.accepted_epoch) == newest && it.databases.contains_key(db))
-        };
-        let dbs = Vec::from_iter(own.databases.keys().filter(|db| !is_known(db)).cloned());
-        self.client.news.push(News::KeepsUnknown { node, dbs });
     }
 
     /// Finishes an action, or looks at it again later.

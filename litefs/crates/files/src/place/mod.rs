@@ -3,7 +3,10 @@
 //! It follows the list of changes. Where that list does not continue from its cursor, it compares
 //! all names with the local table. `one` places a single name.
 
+mod contents;
 mod one;
+mod request;
+mod whole;
 
 use std::collections::BTreeSet;
 use std::os::unix::ffi::OsStrExt;
@@ -16,7 +19,7 @@ use self::one::Placer;
 use crate::entry::Named;
 use crate::error::{Error, Result};
 use crate::sql::Value;
-use crate::state::{CHECK, Check, ID, JOINING, OWN, SECTION, section_in};
+use crate::state::{CHECK, Check, ID, JOINING, OWN, ROOMS, SECTION, section_in};
 use crate::table::{Below, Cursor};
 use crate::{Files, Verified};
 use litefs_base::complaint::is_news;
@@ -39,6 +42,8 @@ struct Follower<'a> {
     /// The same, as the local table has it.
     saved: Cursor,
     retried_at: Instant,
+    /// The position at which a full volume was last searched for removed files.
+    swept_at: Option<ltx::Txid>,
 }
 
 pub(crate) fn run(files: &Files) {
@@ -56,6 +61,7 @@ pub(crate) fn run(files: &Files) {
         cursor,
         saved: cursor,
         retried_at: Instant::now(),
+        swept_at: None,
     };
     let mut pause = Duration::ZERO;
     loop {
@@ -96,11 +102,19 @@ impl Follower<'_> {
             return Ok(UNPLACED_PAUSE);
         };
         let is_first = files.state.lock().is_starting;
+        self.placer.show_all();
         let uploads = self.read_head()?;
         if uploads.is_some() {
-            self.follow()?;
-            self.check()?;
-            self.catch_up_on_rest(is_first)?;
+            let placed = (self.follow().and_then(|()| self.check()))
+                .and_then(|()| self.catch_up_on_rest(is_first));
+            files.state.lock().work.followed = self.cursor;
+            self.placer.show_all();
+            if placed.as_ref().is_err_and(Error::lacks_room)
+                && self.swept_at.replace(txid) != Some(txid)
+            {
+                self.sweep()?;
+            }
+            placed?;
         }
         if is_first && files.node.is_primary() {
             files.begin_epoch();
@@ -126,6 +140,20 @@ impl Follower<'_> {
         })
     }
 
+    /// Does the removals first, because the file before them in the list needs their room.
+    fn sweep(&mut self) -> Result<()> {
+        let (files, mut all) = (self.files, Below::new(Path::new("")));
+        self.placer.arriving.keep_only(&[]);
+        while let Some(had) = all.next(|dir, after| files.local.read(|it| it.below(dir, after)))? {
+            if !files.state.lock().own.has_parted
+                && files.read(|table| table.live(&had.path))?.is_none()
+            {
+                self.placer.place(&had.path, Check::None)?;
+            }
+        }
+        Ok(())
+    }
+
     /// Adopts the table's patterns. Returns the uploads of other nodes, or `None` without tables.
     fn read_head(&mut self) -> Result<Option<Vec<i64>>> {
         let files = self.files;
@@ -148,6 +176,8 @@ impl Follower<'_> {
         if (&id, &section) != (&self.id, &self.placer.section) {
             self.join(id, section)?;
         }
+        files.state.lock().work.rooms =
+            serde_json::from_slice(setting(ROOMS).bytes()).unwrap_or_default();
         let own = files.state.lock().own.uploads.clone();
         let others = rows
             .iter()
@@ -194,6 +224,11 @@ impl Follower<'_> {
             let is_all =
                 i64::try_from(changes.len()).is_ok_and(|len| len + 1 < crate::table::PAGE_LEN);
             for change in changes {
+                if change.is_tree
+                    && let Err(error) = self.placer.place_whole(&change.path)
+                {
+                    tracing::debug!(%error, "a directory is placed name by name");
+                }
                 match change.is_tree {
                     true => self.compare(&change.path, Check::None)?,
                     false => self.placer.place(&change.path, Check::None)?,
@@ -321,6 +356,10 @@ impl Follower<'_> {
             self.retried_at = Instant::now();
             due.extend(files.state.lock().faults.unplaced.keys().cloned());
         }
+        if is_first {
+            // Release 0.4 has skipped these.
+            self.compare(litefs_base::GIVEN_DIR.as_ref(), Check::None)?;
+        }
         // The last run may have left removals waiting.
         let mut last = is_first.then(|| Value::from(""));
         while let Some(after) = last {
@@ -352,7 +391,7 @@ impl Follower<'_> {
         let (files, arriving) = (self.files, &mut self.placer.arriving);
         arriving.keep_only(uploads);
         let mut has_more = false;
-        for no in uploads {
+        for no in uploads.iter().take_while(|_| files.admit_piece().is_ok()) {
             let query = |text: &str, values| files.read(|table| table.rows(text, values));
             // A failure comes again when the file has its name, and is reported then.
             has_more |= arriving

@@ -6,17 +6,16 @@ use std::path::{Path, PathBuf};
 use crate::Files;
 use crate::entry::{Attributes, Entry, Named};
 use crate::error::{Error, Result};
-use crate::kept::Keeper;
 use crate::sql::Value;
-use crate::staging::{Arriving, Partial, Staged};
-use crate::state::{Check, SECTION};
+use crate::staging::Arriving;
+use crate::state::{Check, SECTION, Stale};
 use crate::table::{Below, Cursor};
 use crate::tree::Spot;
 use litefs_base::complaint::is_news;
 use litefs_db::PlacedFiles as _;
 
 pub(super) struct Placer<'a> {
-    files: &'a Files,
+    pub(super) files: &'a Files,
     /// The patterns in force, as the table has them.
     pub(super) section: Value,
     /// The table's history may not be the one that this node has followed.
@@ -29,18 +28,10 @@ pub(super) struct Placer<'a> {
     pub(super) arriving: Arriving,
     /// The newest change that this node is known to have followed.
     pub(super) anchor: Cursor,
-    keeper: Keeper,
-    /// How many claims it holds, and what the kernel must forget once it holds none.
+    /// It works for a program's request, for which the kernel may hold a directory.
+    pub(super) is_in_request: bool,
+    /// How many claims it holds.
     depth: usize,
-    stale: Vec<(PathBuf, Stale)>,
-}
-
-/// What the kernel must forget.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Stale {
-    Nothing,
-    Attributes,
-    Name,
 }
 
 /// A name, what the table wants there, and what this node has put there.
@@ -57,7 +48,11 @@ fn may_have_pages(files: &Files, path: &Path) -> bool {
 }
 
 /// Changes a real name, unless a database has arrived there since the look (INV-FILES-7).
-fn touch<T>(files: &Files, path: &Path, change: impl FnOnce() -> Result<T>) -> Result<T> {
+pub(super) fn touch<T>(
+    files: &Files,
+    path: &Path,
+    change: impl FnOnce() -> Result<T>,
+) -> Result<T> {
     let _placing = files.placing.lock();
     match may_have_pages(files, path) {
         true => Err(Error::Changed),
@@ -76,9 +71,8 @@ impl<'a> Placer<'a> {
             has_changed: false,
             arriving: Arriving::default(),
             anchor: Cursor::default(),
-            keeper: Keeper::new(&files.settings.data_dir),
+            is_in_request: false,
             depth: 0,
-            stale: Vec::new(),
         }
     }
 
@@ -110,15 +104,14 @@ impl<'a> Placer<'a> {
                 Check::None
             }),
         );
+        let stale = *placed.as_ref().unwrap_or(&Stale::Name);
+        (files.state.lock().work.unshown)
+            .extend((stale != Stale::Nothing).then(|| (path.to_owned(), stale)));
         drop(claim);
         self.depth -= 1;
-        let stale = *placed.as_ref().unwrap_or(&Stale::Name);
-        (self.stale).extend((stale != Stale::Nothing).then(|| (path.to_owned(), stale)));
         // The kernel may hold a directory for a request that waits for a claim.
-        if self.depth == 0 {
-            for (path, stale) in std::mem::take(&mut self.stale) {
-                self.show(&path, stale);
-            }
+        if self.depth == 0 && !self.is_in_request {
+            self.show_all();
         }
         let mut state = files.state.lock();
         match placed {
@@ -142,6 +135,13 @@ impl<'a> Placer<'a> {
         Ok(())
     }
 
+    /// Tells the kernel of the changed names. Only the placer's thread does so.
+    pub(super) fn show_all(&mut self) {
+        let all = self.files.state.lock().work.unshown.clone();
+        all.iter().for_each(|(path, stale)| self.show(path, *stale));
+        self.files.state.lock().work.unshown.drain(..all.len());
+    }
+
     fn show(&mut self, path: &Path, stale: Stale) {
         let Some(kernel) = self.files.kernel() else {
             return;
@@ -157,7 +157,7 @@ impl<'a> Placer<'a> {
     }
 
     /// Returns what the table wants at a path on this node (INV-FILES-3).
-    fn wanted(&self, path: &Path) -> Result<Option<Entry>> {
+    pub(super) fn wanted(&self, path: &Path) -> Result<Option<Entry>> {
         let files = self.files;
         let Some(Named { entry, removal, .. }) = files.read(|table| table.get(path))? else {
             files.state.lock().waiting.remove(path);
@@ -165,7 +165,8 @@ impl<'a> Placer<'a> {
             let is_current = files.read(|table| table.setting(SECTION))? == self.section;
             return is_current.then_some(None).ok_or(Error::Changed);
         };
-        let has_rows = removal.as_ref().map(|needs| files.has_rows(needs));
+        // The rows may be waiting for the directory that a request holds.
+        let has_rows = (removal.as_ref()).map(|needs| self.is_in_request || files.has_rows(needs));
         let mut state = files.state.lock();
         state.waiting.remove(path);
         match removal {
@@ -206,7 +207,11 @@ impl<'a> Placer<'a> {
             return Ok(Stale::Nothing);
         }
         // A program's close will replace the table's version.
-        if is_written() && (files.node.is_primary() || files.node.role.forwards_writes) {
+        let is_pinned = files.state.lock().own.retries.is_pinned(path);
+        if is_pinned
+            || files.is_unfinished(path, had.as_ref())?
+                && (files.node.is_primary() || files.node.role.forwards_writes)
+        {
             self.busy.insert(path.to_owned());
             return Ok(Stale::Nothing);
         }
@@ -229,7 +234,10 @@ impl<'a> Placer<'a> {
             // Another node has written the file before it had the database, or it is restored.
             true if has_bytes && files.node.is_primary() => {
                 if let Some(wanted) = job.wanted.filter(|_| wanted != had) {
-                    let (staged, kept) = (self.stage(path, wanted)?, self.keeper.place_for(path)?);
+                    let (staged, kept) = (
+                        self.stage(path, wanted, None)?,
+                        files.keeper.lock().place_for(path)?,
+                    );
                     rustix::fs::rename(staged.path(), &kept)?;
                     tracing::warn!(file = %path.display(), kept = %kept.display(), "a file has the name of a database, and is put aside; see `litefs lost list`");
                 }
@@ -284,14 +292,29 @@ impl<'a> Placer<'a> {
                         && real.has_stamp_of(&had.attributes)
                 })
         };
+        // Other nodes have a file for each name, so new rights are for this name alone.
+        let is_shared = |real: &Attributes, wanted: &Entry| {
+            let it = real.differing(&wanted.attributes);
+            (it.mode || it.uid || it.gid) && files.tree.linked(path).is_some()
+        };
         if let Some((real, wanted)) = real.zip(job.wanted)
+            && !is_shared(&real, wanted)
             && (is_kept(&real, wanted) || spot.has_contents(&real, wanted, false)?)
         {
             touch(files, path, || spot.set(&wanted.attributes))?;
             return Ok(Stale::Attributes);
         }
+        files.note_rewrite(path);
+        let mut partial = None;
+        if let (Some(real), Some(had), Some(wanted), Check::None) =
+            (real, job.had, job.wanted, job.check)
+            && real.has_stamp_of(&had.attributes)
+            && self.patch(path, had, wanted, &mut partial)?
+        {
+            return Ok(Stale::Name);
+        }
         let staged = match job.wanted.filter(|it| !it.attributes.is_dir()) {
-            Some(wanted) => Some(self.stage(path, wanted)?),
+            Some(wanted) => Some(self.stage(path, wanted, partial)?),
             None => None,
         };
         let is_left = match real {
@@ -373,13 +396,15 @@ impl<'a> Placer<'a> {
                 if !is_empty && !self.has_same_history()? {
                     return Err(Error::Changed);
                 }
+                let had = job.had.cloned().unwrap_or(Entry::without_contents(*real));
+                files.outdate(spot, path, had)?;
                 return match is_replaced {
                     true => Ok(true),
                     false => self.replacing(path, || spot.remove(false)).map(|()| false),
                 };
             }
         }
-        let kept = touch(files, path, || Ok(self.keeper.place_for(path)?))?;
+        let kept = touch(files, path, || Ok(files.keeper.lock().place_for(path)?))?;
         // A second name keeps the file where readers find it, until the new one is there.
         let is_linked =
             is_replaced && !real.is_dir() && touch(files, path, || spot.link(&kept)).is_ok();
@@ -390,50 +415,5 @@ impl<'a> Placer<'a> {
             tracing::warn!(file = %path.display(), kept = %kept.display(), "a file differs from the cluster's, and is moved aside; see `litefs lost list`");
         }
         Ok(is_linked)
-    }
-
-    fn stage(&mut self, path: &Path, wanted: &Entry) -> Result<Staged> {
-        let (files, tmp) = (self.files, &self.files.settings.tmp);
-        if wanted.attributes.kind().is_symlink() {
-            return Staged::symlink(tmp, wanted);
-        }
-        if let Ok(Some(staged)) = self.link_to_former_name(path, wanted) {
-            return Ok(staged);
-        }
-        let partial = self
-            .arriving
-            .take_for(wanted)
-            .map_or_else(|| Partial::new(tmp), Ok)?;
-        match partial.finish(wanted, |piece| files.read(|table| table.piece(piece))) {
-            Err(Error::Damaged(_)) if self.wanted(path)?.as_ref() != Some(wanted) => {
-                Err(Error::Changed)
-            }
-            staged => staged,
-        }
-    }
-
-    /// Spares the copy of a large file that was renamed.
-    fn link_to_former_name(&self, path: &Path, wanted: &Entry) -> Result<Option<Staged>> {
-        let files = self.files;
-        if wanted.pieces.len() < 2 || self.keeps_copies {
-            return Ok(None);
-        }
-        let condition =
-            "substr(contents, 1, 16) = substr(?1, 1, 16) AND contents = ?1 AND path != ?2";
-        let found = files
-            .local
-            .read(|table| table.select(condition, [wanted.contents(), path.into()]))?;
-        let Some(former) = found.first().filter(|it| !files.is_being_written(&it.path)) else {
-            return Ok(None);
-        };
-        let Some(spot) = files.tree.spot(&former.path)? else {
-            return Ok(None);
-        };
-        let is_unchanged = spot
-            .look()?
-            .is_some_and(|it| it.has_stamp_of(&former.entry.attributes));
-        is_unchanged
-            .then(|| Staged::link(&files.settings.tmp, &spot, wanted))
-            .transpose()
     }
 }

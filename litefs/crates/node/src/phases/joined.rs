@@ -182,10 +182,10 @@ impl Joined {
     pub(crate) fn run(&mut self, config: &Resolved) -> anyhow::Result<()> {
         let (ports, role) = (&self.roles.ports, config.lease.role);
         if let Some(files) = &self.files {
-            files.start(crate::files::agreement(
-                self.election(),
-                self.replicas.clone(),
-            ))?;
+            files.start(
+                crate::files::agreement(self.election(), self.replicas.clone()),
+                crate::voter_rooms::survey(self.election()),
+            )?;
         }
         if !matches!(role, Role::Primary | Role::Witness) {
             let standbys = Standbys::new(HttpDial {

@@ -105,6 +105,7 @@ impl Serving {
         let for_winner = elected.as_ref().map(|_| sender_for_winner(joined));
         let backups = Backups::new(ports.clone());
         let api = Arc::new(Api {
+            files: joined.files(),
             backups: backups.clone(),
             ports: ports.clone(),
             hostname: node.hostname.clone(),

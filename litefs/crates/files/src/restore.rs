@@ -1,0 +1,224 @@
+//! Makes the cluster's files those of a past state, by ordinary changes of the names that differ.
+//!
+//! Removals go first, so a restore needs no more room than the larger of the two states. The table's
+//! history goes on, so no node moves a file aside. A name that a program changes meanwhile stays.
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use crate::entry::{Entry, Named};
+use crate::error::{Error, Result};
+use crate::sql::Session;
+use crate::table::Below;
+use crate::upload::Part;
+use crate::writing::{Author, Scope, Writer};
+use crate::{Files, Past};
+use litefs_db::PlacedFiles as _;
+
+/// The names that one commit removes.
+const REMOVED_COUNT: usize = 200;
+/// How long the next file waits for the last to be placed, so that the free space is known.
+const PLACING: Duration = Duration::from_secs(600);
+
+/// A name that differs.
+struct Step {
+    path: PathBuf,
+    now: Option<Entry>,
+    then: Option<Entry>,
+}
+
+impl Step {
+    fn keeps_contents(&self) -> bool {
+        (self.now.as_ref().zip(self.then.as_ref())).is_some_and(|(a, b)| a.has_contents_of(b))
+    }
+}
+
+impl Files {
+    /// Returns whether the table is in use, and sound enough to take a restore.
+    #[must_use]
+    pub fn can_restore(&self) -> bool {
+        let is_sound = self
+            .store
+            .files_db()
+            .is_some_and(|db| db.damaged_count() == 0);
+        is_sound && !self.state.lock().is_starting && self.read(|table| table.last_change()).is_ok()
+    }
+
+    /// Restores a state on the primary. `save_present` runs before the first change, and returns
+    /// whether the backup has the present state. If not, replaced files go to `lost-files` here.
+    ///
+    /// # Errors
+    /// The state does not fit a voter, which changes nothing; or a step fails, and the next call
+    /// continues.
+    pub fn restore(
+        &self,
+        past: &mut Past,
+        save_present: &mut dyn FnMut() -> std::io::Result<bool>,
+    ) -> Result<()> {
+        let (past, writer) = (
+            &mut Session::new(&mut past.0),
+            Writer::new(self, Author::Restore),
+        );
+        let mut steps = self.differences(past)?;
+        let is_tight = self.check_room(&steps)?;
+        if !save_present()? {
+            self.keep_replaced(&steps)?;
+        }
+        let goes_first = |it: &&mut Step| {
+            let [now, then] =
+                [&it.now, &it.then].map(|it| it.as_ref().map(|it| it.attributes.kind()));
+            now.is_some() && (now != then || is_tight && !it.keeps_contents())
+        };
+        let mut removed = Vec::from_iter(steps.iter_mut().rev().filter(goes_first));
+        for some in removed.chunks_mut(REMOVED_COUNT) {
+            writer.commit(Scope::Names, |table| {
+                some.iter().try_for_each(|it| remove(table, it))
+            })?;
+            some.iter_mut().for_each(|it| it.now = None);
+        }
+        self.state.lock().work.has_chores = true;
+        self.upkeep.notify_one();
+        // In the order of the backup's pages.
+        steps.sort_by_key(|it| it.then.as_ref().map(Entry::age));
+        for step in &steps {
+            writer.may_write().then_some(()).ok_or(Error::NoPrimary)?;
+            if let Some(then) = &step.then {
+                writer.bring_back(past, step, then)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the names that differ, parents first.
+    fn differences(&self, past: &mut Session<'_>) -> Result<Vec<Step>> {
+        let (mut steps, has_tables) = (Vec::new(), past.has_tables()?);
+        let mut all = Below::new(Path::new(""));
+        while let Some(it) = all.next(|dir, after| self.read(|it| it.below(dir, after)))? {
+            if it.removal.is_none() && (!has_tables || past.live(&it.path)?.is_none()) {
+                steps.push(Step {
+                    path: it.path,
+                    now: Some(it.entry),
+                    then: None,
+                });
+            }
+        }
+        let mut all = Below::new(Path::new(""));
+        while has_tables
+            && let Some(Named {
+                path,
+                entry,
+                removal,
+            }) = all.next(|dir, after| past.below(dir, after))?
+        {
+            let now = self.read(|table| table.live(&path))?;
+            let is_same =
+                |it: &Entry| it.attributes == entry.attributes && it.has_contents_of(&entry);
+            let is_wanted = removal.is_none() && (entry.attributes.is_dir() || self.covers(&path));
+            if is_wanted && !now.as_ref().is_some_and(is_same) {
+                steps.push(Step {
+                    path,
+                    now,
+                    then: Some(entry),
+                });
+            }
+        }
+        steps.sort_by(|a, b| a.path.cmp(&b.path));
+        Ok(steps)
+    }
+
+    /// Refuses a state that does not fit. Returns whether it fits only once the old versions are gone.
+    fn check_room(&self, steps: &[Step]) -> Result<bool> {
+        let changed = || steps.iter().filter(|it| !it.keeps_contents());
+        let added: u64 = changed()
+            .flat_map(|it| &it.then)
+            .map(Entry::stored_len)
+            .sum();
+        let freed: u64 = changed()
+            .flat_map(|it| &it.now)
+            .map(Entry::stored_len)
+            .sum();
+        // The upkeep has yet to give back the room of files that were removed a moment ago.
+        let text = format!(
+            "SELECT (SELECT coalesce(sum(len), 0) FROM names WHERE removed_ms IS NOT NULL)
+             + (SELECT count(*) * {} FROM garbage)",
+            crate::entry::PIECE_LEN
+        );
+        let count = |text: &str| {
+            self.read(|table| table.int(text, []))
+                .map(|it| it.unwrap_or(0).cast_unsigned())
+        };
+        let unused = count(&text)? + count("PRAGMA freelist_count")? * count("PRAGMA page_size")?;
+        let mut is_tight = false;
+        for (name, room) in self.rooms(true).into_iter().filter(|_| added > 0) {
+            if room.left() + unused + 2 * freed < 2 * added + room.floor() * 3 / 4 {
+                return Err(Error::NoRoom(name));
+            }
+            is_tight |= room.left() < 2 * added + room.floor();
+        }
+        Ok(is_tight)
+    }
+
+    fn keep_replaced(&self, steps: &[Step]) -> Result<()> {
+        self.store
+            .await_files(PLACING)
+            .then_some(())
+            .ok_or(Error::Changed)?;
+        for step in steps.iter().filter(|it| !it.keeps_contents()) {
+            if step.now.as_ref().is_some_and(|it| it.attributes.len > 0)
+                && !self.is_database(&step.path)
+            {
+                let kept = self.keeper.lock().place_for(&step.path)?;
+                self.tree.existing(&step.path)?.link(&kept)?;
+            }
+        }
+        self.tree.sync()
+    }
+}
+
+fn remove(table: &mut Session<'_>, step: &Step) -> Result<()> {
+    if table.live(&step.path)? == step.now && table.first_live_below(&step.path)?.is_none() {
+        table.discard(step.now.iter().flat_map(|it| &it.pieces).copied());
+        table.delete(&step.path);
+        table.note_change(&step.path, false);
+    }
+    Ok(())
+}
+
+impl Writer<'_> {
+    fn bring_back(self, past: &mut Session<'_>, step: &Step, then: &Entry) -> Result<()> {
+        let (mut entry, upload) = self.upload(then.attributes, 0, &mut |index| {
+            let (piece, known) = (
+                then.pieces[index],
+                step.now.as_ref().and_then(|it| it.pieces.get(index)),
+            );
+            Ok(
+                match known.filter(|it| it.checksum == piece.checksum && !it.is_hole()) {
+                    _ if piece.is_hole() => Part::Known(piece),
+                    Some(known) => Part::Known(*known),
+                    None => Part::New(
+                        past.piece(piece)?
+                            .ok_or(Error::Damaged("a piece is missing"))?,
+                        piece.checksum,
+                    ),
+                },
+            )
+        })?;
+        entry.target.clone_from(&then.target);
+        let (_, txid) = self.commit(Scope::Names, |table| {
+            let (old, parent) = (
+                table.get(&step.path)?,
+                step.path.parent().unwrap_or(&step.path),
+            );
+            let has_parent = parent.file_name().is_none()
+                || table.live(parent)?.is_some_and(|it| it.attributes.is_dir());
+            if has_parent && old.clone().and_then(Named::live) == step.now {
+                upload.name(table, &step.path, old.as_ref(), entry.clone())?;
+            }
+            Ok(())
+        })?;
+        self.files
+            .wait_for(txid, PLACING)
+            .then_some(())
+            .ok_or(Error::Changed)
+    }
+}
