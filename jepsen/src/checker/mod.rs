@@ -7,6 +7,7 @@
 pub(crate) mod alive;
 mod backup;
 mod bank;
+mod claims;
 mod counter;
 mod cycles;
 mod dependencies;

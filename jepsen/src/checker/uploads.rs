@@ -48,6 +48,8 @@ pub struct Uploads {
     pub look_count: usize,
     /// The faults that those looks have found.
     pub faults: Vec<String>,
+    /// The results of the site's exclusive creations, each after its name.
+    pub claims: Vec<String>,
     /// The pictures of each node and of the backup, at the end.
     pub finals: BTreeMap<String, BTreeMap<String, Picture>>,
 }
@@ -105,6 +107,11 @@ pub fn uploads(evidence: &Evidence) -> Vec<Anomaly> {
     let is_idle = uploads.look_count == 0;
     let idle = is_idle.then(|| anomaly(PROOF, "", "no client saw its upload"));
     let faults = uploads.faults(evidence.faults.had_full_disk).into_iter();
+    let claims = evidence
+        .faults
+        .is_healthy
+        .then(|| super::claims::faults(uploads));
+    let faults = faults.chain(claims.unwrap_or_default());
     Vec::from_iter(faults.map(|it| anomaly(GUARANTEE, "", it)).chain(idle))
 }
 

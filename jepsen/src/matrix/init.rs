@@ -10,10 +10,12 @@ use crate::durability::Durability::Gated;
 /// Three other regions are nearer to the home than these, and three are farther.
 const MIDWAY: &str = "iad sjc fra";
 
-/// Runs on three machines. A third have no fault, because the oracle is strictest then.
+/// Runs on three machines. Five have no fault, because the oracle is strictest then.
 #[rustfmt::skip]
-const PLAIN: [Cell; 15] = [
+const PLAIN: [Cell; 17] = [
     cell("site", "none", Gated).across(THREE, Clean),
+    cell("site", "disk-full-primary", Gated).across(NEAR, Clean),
+    cell("site", "disk-full-one", Gated).across(THREE, Clean),
     cell("site", "kill-primary", Gated).across(THREE, Clean),
     cell("site", "partition-primary", Gated).across(THREE, Jitter),
     cell("site", "none", Gated).across(NEAR, Clean),

@@ -2,12 +2,17 @@
 
 #![expect(clippy::disallowed_methods, reason = "what programs do in the mount")]
 
+mod costs;
 mod databases;
 mod faults;
 mod halves;
+mod modes;
+mod one_directory;
 mod order;
 mod random;
+mod room;
 mod rules;
+mod three_nodes;
 
 use std::collections::BTreeMap;
 use std::fs;

@@ -9,6 +9,7 @@
 //! run. `checker::site` compares the two.
 
 mod browser;
+mod claims;
 mod oracle;
 mod outside;
 mod pages;

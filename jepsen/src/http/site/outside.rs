@@ -10,12 +10,12 @@ use anyhow::{Context as _, Result};
 const EFFECTS: &str = "effects";
 const REPLICA_WRITES: &str = "replica-writes";
 
-fn path(name: &str) -> Result<PathBuf> {
+pub(super) fn path(name: &str) -> Result<PathBuf> {
     let dir = std::env::var_os(super::OUTSIDE).context("OUTSIDE is not set")?;
     Ok(Path::new(&dir).join(name))
 }
 
-fn append(name: &str, line: &str) -> Result<()> {
+pub(super) fn append(name: &str, line: &str) -> Result<()> {
     let mut file = File::options()
         .append(true)
         .create(true)

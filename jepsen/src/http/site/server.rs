@@ -31,6 +31,7 @@ pub(super) fn serve(port: u16) -> Result<()> {
     });
     let (listener, accepting) = (TcpListener::bind(("127.0.0.1", port))?, server.clone());
     interrupt::listen();
+    std::thread::spawn(super::claims::keep_claiming);
     std::thread::spawn(move || accepting.accept(&listener));
     while !interrupt::is_asked() {
         std::thread::sleep(POLL);

@@ -89,6 +89,8 @@ pub(crate) struct Visitors {
 impl Visitors {
     pub(crate) fn start(cluster: &Cluster, setup: Setup) -> Visitors {
         cluster.hub.inside(|| warm_up(&setup));
+        // After a failure, `stop` fails.
+        let _ = super::claims::open(&outside_dir(&cluster.settings.dir));
         let shared = Arc::<Shared>::default();
         let start = |index| {
             let (setup, shared) = (setup.clone(), shared.clone());
@@ -122,6 +124,8 @@ impl Visitors {
         all.sort_by_key(|visit| visit.id);
         note_uploads(&all, uploads);
         let dir = &cluster.settings.dir;
+        uploads.claims = super::claims::close(&outside_dir(dir))?;
+        anyhow::ensure!(!uploads.claims.is_empty(), "no server has claimed a file");
         let plain = oracle::repeat(&all, &dir.join("plain"), &self.setup)?;
         let effects = outside::effects(&outside_dir(dir))?;
         Ok(Site {

@@ -41,8 +41,8 @@ pub enum Error {
         "another node has written the file too, and `lost-files` is full: see `litefs lost list`"
     )]
     CannotKeep,
-    /// Another node has made a directory of the file, or a file of its directory.
-    #[error("another node has taken the name or its directory; see `litefs lost list`")]
+    /// Another node has removed the open file, or has given a part of its path another type.
+    #[error("another node has removed or taken the name meanwhile; see `litefs lost list`")]
     Displaced,
     /// A change of the primary has lost commits just before a removal.
     #[error(

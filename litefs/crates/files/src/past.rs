@@ -11,7 +11,7 @@ use rusqlite::{Connection, OpenFlags, ffi};
 use crate::error::{Error, Result};
 
 /// Reads the bytes at an offset, which lie within one page.
-pub type ReadAt<'a> = &'a mut dyn FnMut(&mut [u8], u64) -> io::Result<()>;
+type ReadAt<'a> = &'a mut dyn FnMut(&mut [u8], u64) -> io::Result<()>;
 
 struct Source<'a> {
     len: u64,

@@ -156,6 +156,15 @@ impl Writer<'_> {
                     had.map(|it| Note::Put(path.to_owned(), it.with_attributes(entry.attributes)));
                 return Ok(Vec::from_iter(own));
             }
+            // A removed file does not come back. One that a failover has lost does.
+            Verdict::Replace { .. }
+                if self.author == Author::Close
+                    && had.is_some()
+                    && live.is_none()
+                    && table.has_changed(path)? =>
+            {
+                return Err(Error::Displaced);
+            }
             Verdict::Replace { attributes, keeps } => (attributes, live.filter(|_| keeps)),
         };
         let mut notes = self.put_parents(table, path)?;

@@ -261,6 +261,13 @@ impl Session<'_> {
         Ok(token == Some(cursor.token))
     }
 
+    /// Returns whether the list has a change of a name, or of a whole directory above it.
+    pub(crate) fn has_changed(&mut self, path: &Path) -> Result<bool> {
+        let text = "SELECT no FROM changes WHERE path = ?1
+            OR is_tree AND substr(?1, 1, length(path) + 1) = CAST(path || '/' AS BLOB) LIMIT 1";
+        Ok(self.int(text, [path.into()])?.is_some())
+    }
+
     pub(crate) fn last_change(&mut self) -> Result<Cursor> {
         let last = self.rows("SELECT no, token FROM changes ORDER BY no DESC LIMIT 1", [])?;
         Ok(last.first().map(cursor_in).unwrap_or_default())

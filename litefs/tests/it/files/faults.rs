@@ -10,7 +10,7 @@ use crate::harness::{Cluster, Node, Options, wait_for};
 use crate::old_kernels::OFF;
 use crate::writeback::SmallDisk;
 
-fn close(file: File) -> std::io::Result<()> {
+pub(super) fn close(file: File) -> std::io::Result<()> {
     // SAFETY: the descriptor is ours, and is not used again.
     match unsafe { libc::close(file.into_raw_fd()) } {
         0 => Ok(()),

@@ -8,7 +8,7 @@ use std::process::{Command, Stdio};
 use super::{DB, assert_same_files, bytes, options, pair, write};
 use crate::harness::{Node, wait_for};
 
-fn errno<T>(result: io::Result<T>) -> Option<i32> {
+pub(super) fn errno<T>(result: io::Result<T>) -> Option<i32> {
     result.err()?.raw_os_error()
 }
 
