@@ -90,7 +90,7 @@ fn link(path: &Path, target: &Path) -> anyhow::Result<()> {
     Ok(symlink(target, path)?)
 }
 
-/// Makes the target, and copies the files that it lacks. Returns false if this node may not write.
+/// Makes the target, and copies the files that it lacks. Returns false if this node cannot write.
 fn fill(from: &Path, target: &Path) -> anyhow::Result<bool> {
     let copied = match from.metadata() {
         Ok(dir) if dir.is_dir() => fs::create_dir_all(target.parent().unwrap_or(target))
@@ -105,6 +105,14 @@ fn fill(from: &Path, target: &Path) -> anyhow::Result<bool> {
         Err(error) if error.kind() == ErrorKind::ReadOnlyFilesystem => {
             eprintln!(
                 "litefs: this node is a replica, so the mount gets only the primary's files of {}",
+                from.display()
+            );
+            Ok(false)
+        }
+        // The program has to start, so that its users can remove files.
+        Err(error) if error.kind() == ErrorKind::StorageFull => {
+            eprintln!(
+                "litefs: a volume is full, so the mount lacks some files of {}; see `litefs doctor`",
                 from.display()
             );
             Ok(false)

@@ -232,6 +232,14 @@ impl Files {
     /// A thread cannot start.
     pub fn start(self: &Arc<Self>, agreement: Agreement, survey: Survey) -> std::io::Result<()> {
         self.survey.get_or_init(|| survey);
+        if self.settings.trust == Trust::Nothing
+            && self.node.role.was_primary.load(Ordering::Acquire)
+            && self.local.totals().is_ok_and(|(count, _)| count > 0)
+        {
+            tracing::warn!(
+                "this machine has stopped abruptly as the primary: its last rows may name files that were neither synced nor confirmed, and are lost"
+            );
+        }
         let named = |name: &str| std::thread::Builder::new().name(name.into());
         let (first, second, mut threads) = (self.clone(), self.clone(), self.threads.lock());
         threads.push(named("files-place").spawn(move || place::run(&first))?);

@@ -21,6 +21,8 @@ const STEP_LEN: u64 = 512 << 10;
 const AMPLE_LEN: u64 = 4 * crate::MAX_FILE_LEN;
 /// Changes of names let the table grow by no more than this in a commit.
 const NAMES_LEN: u64 = 64 << 10;
+/// The primary sends a refused record so often, and then snapshots (`replication::session`).
+const RECORD_TRY_COUNT: u32 = 2;
 
 pub(crate) fn pause_for_room() {
     if is_news("wait for room", "") {
@@ -120,7 +122,15 @@ impl Files {
             .then(|| self.own_room())
             .flatten()
             .filter(is_short);
-        self.state.lock().faults.too_small = short.map(|room| {
+        let mut state = self.state.lock();
+        let refused_count = std::mem::take(&mut state.faults.refused_count);
+        if short.is_some() {
+            state.faults.refused_count = refused_count.saturating_add(1);
+        } else if refused_count > RECORD_TRY_COUNT {
+            (state.work.wanted_len, state.work.is_due) = (Some(len + len / 4), true);
+            self.place.notify_one();
+        }
+        state.faults.too_small = short.map(|room| {
             let mib = (room.advised_len() + 3 * growth) >> 20;
             format!("its volume is too small for the files (no space left): remove some, or enlarge it to {mib} MiB")
         });

@@ -90,6 +90,8 @@ pub(crate) struct Work {
     pub(crate) unshown: Vec<(PathBuf, Stale)>,
     /// The last change that the placer has followed.
     pub(crate) followed: Cursor,
+    /// The free bytes that a snapshot of the table may need, after the volume was too small.
+    pub(crate) wanted_len: Option<u64>,
     /// The setting [`ROOMS`].
     pub(crate) rooms: (u64, crate::Rooms),
 }
@@ -104,6 +106,8 @@ pub(crate) struct Faults {
     pub(crate) failure: Option<String>,
     /// Why this node takes no more of the table.
     pub(crate) too_small: Option<String>,
+    /// How often in a row it has refused that.
+    pub(crate) refused_count: u32,
 }
 
 /// What this node has written into the table.

@@ -69,6 +69,12 @@ pub(super) fn at_once<T: Send>(count: usize, work: impl Fn(usize) -> T + Sync) -
     })
 }
 
+/// This process has one path open on several nodes. At a low descriptor, a node would take another's
+/// for the copy that a shell has saved, and put the close off (`fuse::mirror::closes`).
+pub(super) fn take_low_descriptors() -> [File; 13] {
+    [(); 13].map(|()| File::open("/dev/null").unwrap())
+}
+
 pub(super) fn to_append(node: &Node, name: &str) -> File {
     File::options()
         .append(true)
@@ -157,6 +163,7 @@ fn changes_that_wait_together_share_their_commits() {
 
 #[test]
 fn of_two_writers_at_once_the_later_wins_and_keeps_the_other_version() {
+    let _low = take_low_descriptors();
     for fuse_keys in ["", OFF] {
         let dir = testkit::fixture!();
         let (primary, replica) = pair(

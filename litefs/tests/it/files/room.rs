@@ -96,6 +96,11 @@ fn a_follower_that_is_too_small_says_so_and_recovers() {
         table.metadata().unwrap().len() < 5 << 20
     });
     write(&primary, "up/later", "later");
+    // The pauses between its requests for a snapshot grow as long as one wait.
+    let began = std::time::Instant::now();
+    wait_for("the next request", || {
+        follower.path("up/later").exists() || began.elapsed() > crate::harness::PATIENCE / 2
+    });
     assert_same_files(&primary, &follower);
     assert!(!has_kept_any(&follower));
 }
@@ -139,6 +144,7 @@ fn a_full_volume_takes_a_restore_of_other_files_and_its_undoing() {
 
 #[test]
 fn a_close_fails_if_lost_files_has_no_room_for_the_other_version() {
+    let _low = super::one_directory::take_low_descriptors();
     let dir = testkit::fixture!();
     let disk = SmallDisk::mount(&dir.path().join("disk"), c"size=32m");
     let primary = Node::primary_with(dir.path(), options(FORWARDING));

@@ -11,7 +11,6 @@ use super::mutants::{Mutant, is_on};
 use super::plots::Moment;
 use super::stream::Frame;
 use super::world::{Id, MS, Message, Us, What, World, us};
-use crate::choice::Report;
 use crate::epochs;
 use crate::takeover::{Action, Event, Positions, Stream, Won, fetch_outcome, is_unreported};
 use crate::timing::FENCE_PATIENCE;

@@ -6,6 +6,7 @@
 mod contents;
 mod one;
 mod request;
+mod shortage;
 mod whole;
 
 use std::collections::BTreeSet;
@@ -97,6 +98,7 @@ impl Follower<'_> {
     /// Places what has changed. Returns how long the next round may wait.
     fn round(&mut self) -> Result<Duration> {
         let files = self.files;
+        self.give_way()?;
         let generation = files.state.lock().generation;
         let Some(txid) = files.store.files_db().map(|db| db.pos().txid) else {
             return Ok(UNPLACED_PAUSE);
@@ -138,20 +140,6 @@ impl Follower<'_> {
             false if self.placer.busy.is_empty() => UNPLACED_PAUSE,
             false => BUSY_PAUSE,
         })
-    }
-
-    /// Does the removals first, because the file before them in the list needs their room.
-    fn sweep(&mut self) -> Result<()> {
-        let (files, mut all) = (self.files, Below::new(Path::new("")));
-        self.placer.arriving.keep_only(&[]);
-        while let Some(had) = all.next(|dir, after| files.local.read(|it| it.below(dir, after)))? {
-            if !files.state.lock().own.has_parted
-                && files.read(|table| table.live(&had.path))?.is_none()
-            {
-                self.placer.place(&had.path, Check::None)?;
-            }
-        }
-        Ok(())
     }
 
     /// Adopts the table's patterns. Returns the uploads of other nodes, or `None` without tables.
