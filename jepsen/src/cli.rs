@@ -153,7 +153,7 @@ enum Command {
     },
     /// An application as `litefs init` deploys it across regions, compared with one plain machine.
     Init {
-        /// How many runs; 30 have each fault, and 45 have each on both FUSE paths.
+        /// How many runs; 30 have each fault, and 51 have each on both FUSE paths.
         #[arg(long, default_value_t = 30)]
         runs: usize,
         #[command(flatten)]

@@ -138,9 +138,9 @@ impl<'a> Call<'a> {
                 }
                 notes
             }
-            Err(error) if error.lacks_room() && matches!(self.change, Change::Remove(_)) => {
-                // The file's own room lets the upkeep log the removal.
+            Err(error) if error.lacks_room() && self.goes_on_without_room() => {
                 self.act_once()?;
+                files.state.lock().follow_rename(self.first, self.second);
                 files.leave_to_upkeep(&paths, &error.to_string());
                 return Ok(Step::Done(Vec::new()));
             }
@@ -161,6 +161,15 @@ impl<'a> Call<'a> {
         drop(plan);
         (self.record_rest(is_recorded)).map_err(|error| files.failed(writer, &paths, error))?;
         Ok(Step::Done(notes))
+    }
+
+    /// A removal frees the room in which the upkeep logs it. A file that waits for room may do so
+    /// under another name.
+    fn goes_on_without_room(&self) -> bool {
+        match self.change {
+            Change::Rename(from, _) => self.writer.files.state.lock().is_unstored(from),
+            change => matches!(change, Change::Remove(_)),
+        }
     }
 
     fn act_once(&mut self) -> Result<()> {

@@ -62,7 +62,6 @@ impl Placer<'_> {
         else {
             return Ok(false);
         };
-        // A writer that closes during the next steps would wait for the claim, with its file open.
         let partial = partial.insert(self.begin(wanted)?);
         partial.fill(wanted, changed.iter().copied(), |piece| {
             self.read(path, wanted, piece)

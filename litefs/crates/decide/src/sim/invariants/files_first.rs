@@ -60,6 +60,7 @@ impl Invariant for FilesFirst {
                     let files = dbs.map(|dbs| dbs.get(&DbName::files()));
                     if let Some(((db, file), files)) = self.named.get(row).zip(files)
                         && !files.is_some_and(|files| files.has(*file))
+                        && (!self.reported.contains(db) || self.confirmed.contains(row))
                         && !is_excused(world, *file)
                     {
                         return Err(format!("{node} took {db} {row} before its file {file}"));
