@@ -312,6 +312,12 @@ impl ClusterApi for Endpoints {
             knows_gated: true,
             fitness: self.ports.ledger.fitness(),
             files: self.ports.node.placed_files().map(|files| files.section()),
+            lacks_files: self.ports.store.lacks_section(),
+            room: self
+                .ports
+                .node
+                .placed_files()
+                .and_then(|files| files.room()),
         }
     }
 
@@ -659,6 +665,10 @@ impl ClusterApi for Endpoints {
             if self.ports.condition().is_draining() {
                 let remedy = "run `litefs drain --undo` first";
                 return Err(NodeError::conflict("this node drains", remedy));
+            }
+            if self.ports.store.lacks_section() && self.handoff.find_successor(None).await.is_ok() {
+                let what = "the cluster replicates files, and this node lacks the section `files`";
+                return Err(NodeError::conflict(what, "add it, and restart the node"));
             }
             // `litefs run -promote` holds the role. It may be the very program that keeps failing.
             if !self.handoff.holds.any() {

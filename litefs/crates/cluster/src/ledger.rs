@@ -350,6 +350,7 @@ impl Ledger {
 
     /// Keeps all further commits of this epoch from the replicas.
     pub fn withhold(&self) {
+        self.store.is_withheld.store(true, Ordering::Release);
         let all = self.store.all();
         let withheld = Withheld {
             epoch: self.epoch(),
@@ -365,6 +366,7 @@ impl Ledger {
 
     /// Lets the replicas have all commits again.
     pub fn share(&self) {
+        self.store.is_withheld.store(false, Ordering::Release);
         let end = |known: &mut Known| {
             known
                 .withheld

@@ -44,6 +44,7 @@ pub(super) struct Api {
     pub(super) elected: Option<Arc<Elected>>,
     pub(super) leased_epoch: LeasedEpoch,
     pub(super) backups: Arc<Backups>,
+    pub(super) files: Option<Arc<litefs_files::Files>>,
     /// The address of the node that this one follows.
     pub(super) target: watch::Receiver<Option<String>>,
 }
@@ -69,6 +70,17 @@ impl Api {
         self.leased_epoch().ok_or_else(|| NodeError::NotPrimary {
             primary: self.ports.lag.primary_hostname(),
         })
+    }
+
+    /// Refuses an operator's write that the undo of a deploy could take back.
+    pub(super) fn check_no_deploy(&self) -> Result<(), NodeError> {
+        match self.ports.ledger.own().stage {
+            litefs_api::deploys::Stage::Deploying => Err(NodeError::conflict(
+                "the primary is deploying a release",
+                "do it again when `litefs status` shows the end of that",
+            )),
+            _ => Ok(()),
+        }
     }
 
     /// Registers a database that is about to get new contents. Responses do not wait for these,
@@ -125,17 +137,9 @@ impl Api {
         epoch: u64,
         when_locked: &mut dyn FnMut() -> Result<(), NodeError>,
     ) -> Result<Pos, NodeError> {
-        // The undo of a deploy would take this write back.
-        let check = || match self.ports.ledger.own().stage {
-            litefs_api::deploys::Stage::Deploying => Err(NodeError::conflict(
-                "the primary is deploying a release",
-                "do it again when `litefs status` shows the end of that",
-            )),
-            _ => Ok(()),
-        };
-        check()?;
+        self.check_no_deploy()?;
         let db = self.write_over(name, from, header, when_locked)?;
-        check()?;
+        self.check_no_deploy()?;
         let at = db.published();
         let len = u64::from(at.page_count) * u64::from(at.page_size);
         self.until_confirmed(&db, epoch, len, || Some(at.pos.txid))?;
@@ -211,7 +215,7 @@ impl Api {
         let (path, mut file) = self.tmp()?;
         let remove = Remove(path.clone());
         let header = super::upload::receive(name, bytes, &mut file)?;
-        let from = open_alone(name, &path, &header)?;
+        let mut from = open_alone(name, &path, &header)?;
         let bad = |why: String| NodeError::BadDatabase {
             db: name.clone(),
             why,
@@ -221,6 +225,13 @@ impl Api {
             .map_err(|e| bad(e.to_string()))?;
         if check != "ok" {
             return Err(bad(check));
+        }
+        if name.is_placed() && litefs_files::Past::check(&mut from).is_err() {
+            let (db, why) = (
+                name.clone(),
+                "this name is reserved for the table of replicated files",
+            );
+            return Err(NodeError::Reserved { db, why });
         }
         Ok((remove, from, header))
     }
@@ -447,6 +458,10 @@ impl NodeApi for Api {
     ) -> Result<(Pos, Option<Txid>), NodeError> {
         let (epoch, mut undo) = (self.writing_epoch()?, None);
         let (_remove, from, header) = self.receive(name, bytes)?;
+        if let Some(files) = super::restored_files::in_use(self, name) {
+            let mut past = litefs_files::Past::new(from);
+            return super::restored_files::restore(self, files, false, &mut |work| work(&mut past));
+        }
         keep_private(self, name, private)?;
         let pos = self.replace(name, &from, &header, epoch, &mut || {
             // This way in must also work for a cluster whose own backup does not.

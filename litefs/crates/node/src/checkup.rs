@@ -151,10 +151,14 @@ impl Checker {
         let may_deploy = has_release && self.config.is_candidate();
         let copied = lens
             .clone()
-            .filter(|(name, _)| may_deploy && !name.is_files());
+            .filter(|(name, _)| may_deploy && name.is_of_programs());
         let load = Load {
             database_count: databases.len() as u64,
-            largest_len: lens.map(|(_, len)| len).max().unwrap_or(0),
+            largest_len: lens
+                .filter(|(name, _)| name.is_of_programs())
+                .map(|(_, len)| len)
+                .max()
+                .unwrap_or(0),
             copied_len: copied.map(|(_, len)| len).sum(),
         };
         let databases = databases.iter().map(|(db, _)| db);

@@ -92,6 +92,8 @@ pub struct Store {
     pub loans: std::sync::OnceLock<Arc<dyn Loans>>,
     /// Watches the programs while this node deploys. A leaf lock: clone the value to use it.
     pub doorman: RwLock<Option<Arc<dyn doorman::Doorman>>>,
+    /// A deploy keeps new commits from the replicas, so none will be confirmed before its end.
+    pub is_withheld: AtomicBool,
     /// The backup, if there is one. This field is set while the node starts.
     pub backup: std::sync::OnceLock<Arc<destination::Destination>>,
 }
@@ -137,6 +139,7 @@ impl Store {
             is_open: AtomicBool::new(false),
             loans: Default::default(),
             doorman: RwLock::default(),
+            is_withheld: AtomicBool::new(false),
             backup: Default::default(),
         };
         let metas = &store.node.dirs.metas;

@@ -326,7 +326,7 @@ impl Borrower {
         }
         // While the kernel has the locks, the mount does not see the attempt.
         let doorman = ports.store.doorman.read().clone();
-        if let Some(doorman) = doorman.filter(|_| !db.name().is_files()) {
+        if let Some(doorman) = doorman.filter(|_| db.name().is_of_programs()) {
             doorman.admit(litefs_store::doorman::Wish::Write);
         }
         bail!("a deploy is under way, or this node's release is not the current one")
@@ -359,7 +359,10 @@ impl Borrower {
 
     /// Waits until the primary of an epoch has the files that rows may name (INV-FILES-6).
     fn await_files(&self, db: &Db, epoch: u64, until: Instant) -> anyhow::Result<()> {
-        let files = self.node.placed_files().filter(|_| !db.name().is_files());
+        let files = self
+            .node
+            .placed_files()
+            .filter(|_| db.name().is_of_programs());
         while files.as_ref().is_some_and(|it| it.are_owed_to(epoch)) {
             ensure!(
                 Instant::now() < until,

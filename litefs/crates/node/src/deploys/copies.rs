@@ -116,7 +116,7 @@ impl Copies {
 
     fn databases(&self) -> Vec<Arc<Db>> {
         let all = data::all(&self.api.ports.store).into_iter();
-        all.filter(|db| data::len(db) > 0 && !db.name().is_files())
+        all.filter(|db| data::len(db) > 0 && db.name().is_of_programs())
             .collect()
     }
 
@@ -161,7 +161,7 @@ impl Copies {
         let databases = live.map(|db| {
             let before = Before {
                 txid: db.pos().txid.0,
-                has_copy: has_copies && !db.name().is_files(),
+                has_copy: has_copies && db.name().is_of_programs(),
                 private: private(&db),
             };
             (db.name().to_string(), before)
@@ -209,7 +209,7 @@ impl Copies {
         let changed = names.filter_map(|name: DbName| {
             let before = index.databases.get(name.as_str());
             let mut epochs = match store.get(name.as_str()) {
-                _ if name.is_files() && (!index.has_changed_files || before.is_none()) => {
+                _ if name.is_placed() && (!index.has_changed_files || before.is_none()) => {
                     return None;
                 }
                 Some(db) => Vec::from_iter(
@@ -248,7 +248,7 @@ impl Copies {
         for (name, epochs) in &changed {
             // INV-DEPLOY-4. Each primary does the upkeep of the files.
             let is_own = is_only_voter
-                || name.is_files()
+                || name.is_placed()
                 || epochs.iter().all(|it| index.epochs.contains(it));
             ensure!(is_own, "another primary may have written to {name} since");
             let has_copy = index
@@ -270,7 +270,7 @@ impl Copies {
         }
         self.store(&index)?;
         // INV-FILES-2: the files come before their rows.
-        let (files, others): (Vec<_>, Vec<_>) = changed.into_keys().partition(DbName::is_files);
+        let (files, others): (Vec<_>, Vec<_>) = changed.into_keys().partition(DbName::is_placed);
         for name in files.iter().chain(&others) {
             let written = self.write_back(name, index.databases.get(name.as_str()));
             written.with_context(|| format!("{name} cannot be written"))?;
@@ -290,15 +290,16 @@ impl Copies {
         let (path, mut head) = (self.path(COPIES).join(name.as_str()), [0; DB_HEADER_LEN]);
         File::open(&path)?.read_exact_at(&mut head, 0)?;
         let header = DbHeader::parse(&head).context("it is encrypted, or its copy is damaged")?;
-        keep_private(&self.api, name, before.private)?;
-        (self.api).write_over(
-            name,
-            &open_alone(name, &path, &header)?,
-            &header,
-            &mut || Ok(()),
-        )?;
+        let from = open_alone(name, &path, &header)?;
+        if let Some(files) = crate::restored_files::in_use(&self.api, name) {
+            // `undone` has the versions that this replaces.
+            files.restore(&mut litefs_files::Past::new(from), &mut || Ok(true))?;
+        } else {
+            keep_private(&self.api, name, before.private)?;
+            self.api.write_over(name, &from, &header, &mut || Ok(()))?;
+        }
         ensure!(
-            !name.is_files() || self.api.ports.store.await_files(PLACING),
+            name.is_of_programs() || self.api.ports.store.await_files(PLACING),
             "the files are not in place"
         );
         Ok(())

@@ -102,6 +102,7 @@ fn desk(
 fn api(config: &Resolved, joined: &Joined, backups: &Arc<Backups>) -> Arc<Api> {
     let ports = &joined.roles.ports;
     Arc::new(Api {
+        files: joined.files(),
         backups: backups.clone(),
         ports: ports.clone(),
         hostname: ports.node.hostname.clone(),
