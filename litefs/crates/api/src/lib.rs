@@ -39,6 +39,7 @@ pub mod logs;
 pub mod metrics;
 pub mod openapi;
 pub mod pages;
+pub mod releases;
 mod replica_metrics;
 pub mod routes;
 pub mod server;

@@ -4,8 +4,6 @@
 //! /v1/status?only=node`), and puts the answers together. A node that does not answer is a row that
 //! says so.
 
-pub mod releases;
-
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -16,12 +14,12 @@ use cost::usage::Usage;
 pub use incident::Silence;
 use serde::{Deserialize, Serialize};
 
-use self::releases::NodeRelease;
 use super::backup::BackupStatus;
 use super::cluster::{Answering, Peer};
 use super::deploys::Releases;
 use super::error::NodeError;
 use super::findings::{Checkup, Finding};
+use super::releases::NodeRelease;
 use super::routes::{Kind, Need, Route, Table};
 use super::summary::{Choice, Counters, DbCounts, Pick, Reading};
 use super::verdict::Verdict;

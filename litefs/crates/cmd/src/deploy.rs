@@ -11,7 +11,7 @@ use super::output::Output;
 use super::table::table;
 use litefs_api::client::{Client, ClientError};
 use litefs_api::deploys::{Outcome, Record, Report};
-use litefs_api::status::releases::{show_aftermath, show_outcome};
+use litefs_api::releases::{show_aftermath, show_outcome};
 use litefs_base::progress;
 use litefs_config::parse_duration;
 

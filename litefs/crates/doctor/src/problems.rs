@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use crate::checks::{self, Check};
 use crate::{Finding, releases, some_of};
 use litefs_api::layout::{REFUSAL_REMEDY, is_refusal};
-use litefs_api::status::releases::stands_aside;
+use litefs_api::releases::stands_aside;
 use litefs_api::status::{LeaseType, NodeRole, NodeRow, Protection, Status, label};
 use litefs_api::verdict::{Problem, State};
 use litefs_base::entries::{LONG_SETUP, NEVER_ENDS, Phase};
@@ -446,9 +446,6 @@ fn not_replicated(row: &NodeRow) -> impl Iterator<Item = Found<'_>> {
 fn backup(status: &Status) -> Option<Found<'_>> {
     let backup = status.backup.as_ref()?;
     let why = backup.health.problem.as_ref()?.trim_end_matches('.');
-    if (status.releases.iter()).any(|all| releases::delays_backup(all, why)) {
-        return None;
-    }
     let what = format!("the backup has a problem: {why}");
     let advice = "Remove the cause, and check with `litefs backup verify`";
     let found = Found::new("backup", what, advice).checked_as(checks::BACKUP_FAILS);

@@ -4,8 +4,8 @@ use std::path::{Path, PathBuf};
 
 use super::{Finding, checks};
 use litefs_api::conduct::{Conduct, Page, Written};
+use litefs_api::releases::stands_aside;
 use litefs_api::status::NodeStatus;
-use litefs_api::status::releases::stands_aside;
 use litefs_base::illness::Cause;
 
 /// Responses that are further apart may differ because time has passed.

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use crate::checks;
 use crate::problems::{Found, before, name, names, rows};
 use litefs_api::deploys::{Releases, Stage, Standing};
-use litefs_api::status::releases::{show_aftermath, stands_aside, unfinished};
+use litefs_api::releases::{show_aftermath, stands_aside, unfinished};
 use litefs_api::status::{NodeRole, NodeRow, Status};
 use litefs_base::illness::Cause;
 use litefs_base::shell;
@@ -14,6 +14,8 @@ use litefs_base::shell;
 const ROLLOUT_MS: i64 = 15 * 60_000;
 /// A proxy forgets failed requests after this time (`proxy::requests`).
 const FORGOTTEN_MS: i64 = 60_000;
+/// The backup gets this time for the commits of a migration.
+const UPLOAD_MS: i64 = 60_000;
 
 pub(crate) fn problems(status: &Status) -> Vec<Found<'_>> {
     let primary = status.nodes.iter().find(|it| it.role == NodeRole::Primary);
@@ -37,11 +39,13 @@ pub(crate) fn is_open(status: &Status) -> bool {
     status.releases.iter().any(|all| all.open.is_some())
 }
 
-/// Returns whether an open deploy explains this problem of the backup, which takes only confirmed
+/// Returns whether a migration explains this problem of the backup, which takes only confirmed
 /// commits. The texts are those of `backup::writer`.
-pub fn delays_backup(all: &Releases, problem: &str) -> bool {
+pub fn delays_backup(all: &Releases, problem: &str, now_ms: i64) -> bool {
     let delays = ["is over a minute late", "no majority has confirmed"];
-    all.open.is_some() && delays.iter().any(|it| problem.contains(it))
+    let has_just_ended = (all.records.last())
+        .is_some_and(|it| it.has_migrated && now_ms.saturating_sub(it.ended_ms) < UPLOAD_MS);
+    (all.open.is_some() || has_just_ended) && delays.iter().any(|it| problem.contains(it))
 }
 
 /// Returns for how long all requests to a node have failed, unless a migration has refused them.
@@ -257,7 +261,7 @@ fn failed_releases<'a>(status: &'a Status, all: &Releases) -> Vec<Found<'a>> {
         by_release.entry(release_of(row)).or_default().push(row);
     }
     let back = (all.current()).map_or_else(String::new, |it| {
-        format!(", or release {} again", it.release)
+        format!(", or roll back to {}", it.release)
     });
     let found = by_release.into_iter().filter_map(|(release, rows)| {
         let record = all.last_of(release).filter(|it| !it.has_changed_data())?;

@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use super::conduct::Watcher;
 use litefs_api::conduct::is_probe;
 use litefs_api::findings::Checkup;
-use litefs_api::status::releases::is_serving;
+use litefs_api::releases::is_serving;
 use litefs_base::{clock, files};
 use litefs_cluster::ports::Ports;
 use litefs_config::{Resolved, show_durability};

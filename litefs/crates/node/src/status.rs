@@ -389,7 +389,7 @@ impl Desk {
         let failures = status
             .releases
             .iter()
-            .flat_map(litefs_api::status::releases::failures);
+            .flat_map(litefs_api::releases::failures);
         status.incidents_ms.extend(failures.map(|it| it.began_ms));
         status.incidents_ms.sort_unstable_by(|a, b| b.cmp(a));
         status.incidents_ms.retain(|ms| time_ms - ms < DAY_MS);

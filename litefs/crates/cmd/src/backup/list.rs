@@ -12,7 +12,7 @@ use crate::table::table_without;
 use crate::{block_on, deploy};
 use litefs_api::client::Client;
 use litefs_api::deploys::Record;
-use litefs_api::status::releases::newest_first;
+use litefs_api::releases::newest_first;
 use litefs_base::{DbName, parallel};
 
 /// List the databases of the backup, or the states of one.

@@ -13,7 +13,7 @@ use super::nodes::show_by_region;
 use super::{View, primary};
 use litefs_api::deploys::{Record, Releases};
 use litefs_api::events::rfc3339;
-use litefs_api::status::releases::{newest_first, show_outcome};
+use litefs_api::releases::{newest_first, show_outcome};
 use litefs_api::status::{LeaseType, Status, label};
 use litefs_api::verdict::{Problem, State};
 use litefs_doctor::count_in_words;

@@ -19,20 +19,6 @@ fn migrate_long(status: &mut Status) {
     let copy = &mut status.databases[0].copies[1];
     (copy.behind, copy.lag_ms) = (Some(3), Some(60_000));
     fail_requests(status);
-    fail_backup(status, "the upload of a.db is over a minute late");
-}
-
-fn fail_backup(status: &mut Status, why: &str) {
-    let health = backup::writer::Health {
-        problem: Some(why.to_owned()),
-        ..Default::default()
-    };
-    status.backup = Some(litefs_api::backup::BackupStatus {
-        url: "s3://b".to_owned(),
-        is_encrypted: false,
-        problem_for_ms: None,
-        health,
-    });
 }
 
 fn fail_requests(status: &mut Status) {
@@ -82,7 +68,6 @@ fn only_a_deploy_that_goes_wrong_is_a_problem() {
         (|s| { end_deploy(s, Unfinished, true); roll_out(s, false) }, Healthy, "", ""),
         (|s| wait(s, 60_000), Healthy, "", ""),
         (|s| wait(s, 1_000_000), Degraded, "endless-rollout", "n3 has v2"),
-        (|s| { migrate_long(s); fail_backup(s, "no bucket") }, Degraded, "backup", "no bucket"),
         (|s| boot(s, 2), Healthy, "", ""),
         (|s| boot(s, 3), Down, "site-down", "below 500 (n1, n2, n3)"),
         (|s| { roll_out(s, true); boot(s, 1) }, Down, "site-down", "below 500 (n1)"),
@@ -111,4 +96,15 @@ fn only_a_deploy_that_goes_wrong_is_a_problem() {
         let text = String::from_iter(found.problems.iter().map(|it| it.text.as_str()));
         assert!(text.contains(words), "case {index}: {text}");
     }
+}
+
+#[test]
+fn a_migration_excuses_only_a_late_backup_and_only_until_a_minute_after_its_end() {
+    let (mut status, late) = (deployed(), "the upload of a.db is over a minute late");
+    let is_excused = |it: &Status, why, ms| delays_backup(it.releases.as_ref().unwrap(), why, ms);
+    assert!(!is_excused(&status, late, NOW_MS));
+    open_deploy(&mut status);
+    assert!(is_excused(&status, late, NOW_MS) && !is_excused(&status, "no bucket", NOW_MS));
+    end_deploy(&mut status, Served, true);
+    assert!(is_excused(&status, late, NOW_MS) && !is_excused(&status, late, NOW_MS + UPLOAD_MS));
 }

@@ -2,7 +2,7 @@
 
 use litefs_api::cluster::Peer;
 use litefs_api::deploys::{Open, Outcome, Record, Releases, Stage};
-use litefs_api::status::releases::NodeRelease;
+use litefs_api::releases::NodeRelease;
 use litefs_api::status::{DbCopy, DbDiverged, DbRow, NodeRole, NodeRow, Status};
 
 /// 1970-01-01T01:00:00Z.

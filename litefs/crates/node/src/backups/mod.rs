@@ -247,6 +247,9 @@ impl Backups {
             ..Health::default()
         };
         let mut health = writer.map_or_else(failed, |writer| writer.health());
+        let (releases, now_ms) = (self.ports.ledger.releases(), litefs_base::clock::wall_ms());
+        (health.problem)
+            .take_if(|why| litefs_doctor::releases::delays_backup(&releases, why, now_ms));
         health.problem = health.problem.or_else(|| self.uncaptured_problem());
         let mut since = self.problem_since.lock();
         *since = (health.problem.is_some()).then(|| since.unwrap_or_else(Instant::now));

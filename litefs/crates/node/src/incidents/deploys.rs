@@ -7,7 +7,7 @@ use incident::{Incident, Kind, Line, plain};
 
 use super::Recorder;
 use litefs_api::deploys::{Outcome, Record, Releases};
-use litefs_api::status::releases::{failures, newest_first, show_aftermath, show_outcome};
+use litefs_api::releases::{failures, newest_first, show_aftermath, show_outcome};
 use litefs_base::clock;
 
 /// A deploy may be the cause of an incident that begins within this time after it.

@@ -16,7 +16,7 @@ use super::Recorder;
 use litefs_api::NodeError;
 use litefs_api::cluster::Answering;
 use litefs_api::incidents::{Facts, Incidents, IncidentsApi};
-use litefs_api::status::releases::newest_first;
+use litefs_api::releases::newest_first;
 use litefs_base::clock;
 
 /// The bytes of facts in one request. With the ids, it stays below the limit of a body.

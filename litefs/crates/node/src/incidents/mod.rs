@@ -19,7 +19,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use incident::{Ending, Fact, Journal, Pending, Topic, What};
+use incident::{Ending, Fact, Journal, Pending, What};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::task::JoinSet;
@@ -36,7 +36,6 @@ use litefs_cluster::ports::{LastRun, Ports, STATIC_EPOCH};
 use litefs_config::{Consistency, Resolved};
 use litefs_db::NodeContext;
 use litefs_db::Trust;
-use litefs_doctor::releases::delays_backup;
 use litefs_proxy::Front;
 use litefs_replication::replicas::Replicas;
 use litefs_store::data_dir::{DataDir, LastSession};
@@ -255,11 +254,6 @@ impl Recorder {
                     }
                     url.clone_from(&self.me.url);
                 }
-                What::Trouble {
-                    topic: Topic::Backup,
-                    why,
-                    ..
-                } if delays_backup(&self.ports.ledger.releases(), why) => continue,
                 What::Trouble { why, .. } => *why = why.chars().take(MAX_WHY_LEN).collect(),
                 What::Opened { .. } if self.needs_primary => self.opened.notify_one(),
                 _ => {}

@@ -12,7 +12,7 @@ use incident::{Ending, Pending, Topic, What};
 use super::Recorder;
 use crate::backups::Backups;
 use litefs_api::cluster::{parse_id, show_id};
-use litefs_api::status::releases::is_serving;
+use litefs_api::releases::is_serving;
 use litefs_base::clock;
 use litefs_base::illness::{Cause, STEADY};
 use litefs_base::observations::span_ms;

@@ -2,7 +2,7 @@
 
 use super::Desk;
 use litefs_api::deploys::Releases;
-use litefs_api::status::releases::{NodeRelease, is_serving};
+use litefs_api::releases::{NodeRelease, is_serving};
 use litefs_base::entries::Phase;
 
 impl Desk {

@@ -11,10 +11,10 @@ use serde_json::json;
 
 use super::{Args, FILES_NOTE, ask_primary, plan_all};
 use crate::backup::source::{First, post};
-use crate::{block_on, deploy, status};
+use crate::{block_on, deploy};
 use litefs_api::client::Client;
 use litefs_api::deploys::{Record, Releases, Report};
-use litefs_api::status::releases::show_outcome;
+use litefs_api::releases::show_outcome;
 use litefs_api::status::{Detail, Status};
 use litefs_base::{DbName, FILES_DB};
 use litefs_doctor::releases::has_working_deploy;
@@ -78,7 +78,8 @@ pub(super) fn run(args: &Args) -> anyhow::Result<i32> {
 }
 
 fn last_deploy(client: &Client) -> anyhow::Result<(Status, Record)> {
-    let status = block_on(status::ask_for(client, Detail::Databases))?;
+    let path = format!("/v1/status?{}", Detail::Databases.query());
+    let status: Status = block_on(async { Ok(client.get_large_json(&path).await?) })?;
     ensure!(
         status.primary.is_some(),
         "the cluster has no primary, so nothing was restored: see `litefs status`"

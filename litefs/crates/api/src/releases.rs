@@ -96,7 +96,7 @@ pub fn show_aftermath(record: &Record) -> String {
         _ if !record.has_migrated => "The data is as before".to_owned(),
         _ => format!(
             "Its changes are undone. {} keeps the databases of its last failed migration in \
-             deploy/undone of its data.dir",
+             deploy/undone of its data.dir, until a new release serves",
             plain(&record.node)
         ),
     }
