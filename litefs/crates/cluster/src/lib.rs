@@ -17,7 +17,7 @@ mod fence;
 pub mod fetch;
 mod following;
 pub mod gating;
-mod handoff;
+pub mod handoff;
 pub mod home;
 mod identity;
 pub mod inheritance;

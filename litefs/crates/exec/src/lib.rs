@@ -523,7 +523,7 @@ impl Runner {
         current.all.retain(|program| !program.is_gone());
         current.all.push(kept.clone());
         drop(current);
-        let end = await_end(&kept, &name, !is_last);
+        let end = await_end(&kept, &name, !is_last && !command.migrate);
         self.shared.current.lock().program = None;
         let code = end?;
         if code != 0 {

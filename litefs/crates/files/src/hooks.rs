@@ -273,8 +273,15 @@ impl Files {
             if is_last {
                 self.note_rewrite(&path);
             }
+            let is_new = (is_last || synced.is_ok()) && self.state.lock().own.created.remove(&path);
+            // A refusal must not delete the only copy of what the file had before this open.
+            let is_only_copy =
+                || !is_new && (!self.is_known(&path) || self.state.lock().is_unstored(&path));
             let error = match synced {
                 Ok(()) => break,
+                Err(error) if error.is_refusal() && is_last && is_only_copy() => {
+                    self.failed(writer, &[&path], error)
+                }
                 Err(error) if error.is_refusal() && is_last => {
                     self.take_back(writer, &path, claim)
                         .map_err(|it| to_errno(&self.failed(writer, &[&path], it)))?;

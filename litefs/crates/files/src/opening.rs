@@ -18,6 +18,9 @@ use crate::error::{Error, Result};
 use crate::newest::Need;
 use crate::writing::{PATIENCE, Scope, Writer};
 
+/// A file that is removed while it is open stays in `Own::created`, until that has so many.
+const MAX_CREATED_COUNT: usize = 4096;
+
 /// Runs a program's call on the real files.
 pub(crate) type Act<'a> = &'a mut dyn FnMut() -> Result<()>;
 
@@ -51,6 +54,13 @@ impl Writer<'_> {
                 files.state.lock().own.retries.expect(thread, path, pins);
             }
             Err(_) if is_exclusive && real.is_none() => self.release(path),
+            Ok(()) if real.is_none() => {
+                let created = &mut files.state.lock().own.created;
+                if created.len() >= MAX_CREATED_COUNT {
+                    created.clear();
+                }
+                created.insert(path.to_owned());
+            }
             _ => {}
         }
         opened

@@ -162,7 +162,8 @@ impl Files {
         {
             let has_left = self.bring_back(&it);
             match has_left {
-                Ok(true) => self.node.invalidate_name(&it.path),
+                // A sync holds the inode, for which a rename may wait with the directory.
+                Ok(true) => self.show_later(&it.path, crate::state::Stale::Name),
                 _ => self.state.lock().own.outdated.push(it),
             }
             has_left?;

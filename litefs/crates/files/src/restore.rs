@@ -92,9 +92,18 @@ impl Files {
     /// Returns the names that differ, parents first.
     fn differences(&self, past: &mut Session<'_>) -> Result<Vec<Step>> {
         let (mut steps, has_tables) = (Vec::new(), past.has_tables()?);
+        let section = has_tables
+            .then(|| past.setting(crate::state::SECTION))
+            .transpose()?;
+        let then = section.and_then(|it| crate::state::section_in(it.bytes()));
+        // A file that was not replicated then may have existed all the same.
+        let was_covered = |it: &Named| {
+            then.as_ref()
+                .is_some_and(|then| it.entry.attributes.is_dir() || then.covers(&it.path))
+        };
         let mut all = Below::new(Path::new(""));
         while let Some(it) = all.next(|dir, after| self.read(|it| it.below(dir, after)))? {
-            if it.removal.is_none() && (!has_tables || past.live(&it.path)?.is_none()) {
+            if it.removal.is_none() && was_covered(&it) && past.live(&it.path)?.is_none() {
                 steps.push(Step {
                     path: it.path,
                     now: Some(it.entry),
@@ -149,7 +158,8 @@ impl Files {
         };
         let unused = count(&text)? + count("PRAGMA freelist_count")? * count("PRAGMA page_size")?;
         let mut is_tight = false;
-        for (name, room) in self.rooms(true).into_iter().filter(|_| added > 0) {
+        let rooms = self.rooms(true).into_iter();
+        for (name, room) in rooms.filter(|it| added > 0 && !self.is_withheld_from(&it.0)) {
             if room.left() + unused + 2 * freed < 2 * added + room.floor() * 3 / 4 {
                 return Err(Error::NoRoom(name));
             }

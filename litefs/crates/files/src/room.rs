@@ -75,8 +75,23 @@ impl Files {
         };
         all.extend(self.own_room().map(|it| (self.node.hostname.clone(), it)));
         let len = self.table_len();
-        all.values_mut().for_each(|it| *it = it.with_table(len));
+        for (name, room) in &mut all {
+            *room = room.with_table(len);
+            if self.is_withheld_from(name) {
+                // It gets no commit before the end of the deploy, so a wait would free nothing.
+                (room.free_bytes, room.log_bytes) = (room.left(), 0);
+            }
+        }
         all
+    }
+
+    /// Returns whether a deploy keeps this node's commits from the node with that name.
+    pub(crate) fn is_withheld_from(&self, name: &str) -> bool {
+        name != self.node.hostname
+            && self
+                .store
+                .is_withheld
+                .load(std::sync::atomic::Ordering::Acquire)
     }
 
     /// A primary of release 0.4 leaves the figures of an earlier epoch in the table.
@@ -155,7 +170,15 @@ impl Writer<'_> {
         };
         let mut is_fresh = false;
         loop {
-            match files.rooms(is_fresh).into_iter().map(judge).max() {
+            // The undo of a deploy brings back a state that the others have.
+            let counts = |it: &(String, Room)| !is_restore || !files.is_withheld_from(&it.0);
+            match files
+                .rooms(is_fresh)
+                .into_iter()
+                .filter(counts)
+                .map(judge)
+                .max()
+            {
                 None | Some((Fit::Now, _)) => return Ok(()),
                 _ if !is_fresh => is_fresh = true,
                 // A restore has counted on the room that its removals free.

@@ -127,6 +127,8 @@ pub(crate) struct Own {
     pub(crate) halves: Halves,
     /// Files to which programs have only appended since they were stored.
     pub(crate) appended: BTreeSet<PathBuf>,
+    /// Open files that are new, and of which nothing is stored yet.
+    pub(crate) created: BTreeSet<PathBuf>,
     pub(crate) retries: crate::retries::Retries,
     pub(crate) outdated: Vec<crate::overlap::Outdated>,
 }
@@ -243,6 +245,10 @@ impl State {
         };
         let moved = Vec::from_iter(self.faults.unstored.iter().filter_map(moved));
         self.faults.unstored.extend(moved);
+        self.own.created.remove(to);
+        if self.own.created.remove(from) {
+            self.own.created.insert(to.to_owned());
+        }
     }
 
     pub(crate) fn status(&self) -> Status {

@@ -304,6 +304,8 @@ impl Upkeep<'_> {
     fn survey(&mut self) -> Result<()> {
         let files = self.files;
         let is_due = files.node.takes_writes()
+// A deploy would take this commit for a program's.
+&& files.store.doorman.read().is_none()
             && !files.state.lock().is_starting
             && files.patterns().is_some();
         let Some(txid) = files

@@ -5,7 +5,6 @@ use std::io::Read;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use ltx::{Pos, Txid};
@@ -496,7 +495,7 @@ impl NodeApi for Api {
         text.count(
             "litefs_role_changes_total",
             "Times that this node became the primary or stopped being the primary.",
-            self.ports.role_changes.load(Ordering::Relaxed),
+            self.ports.role.borrow().change_count,
         );
         #[expect(clippy::cast_precision_loss, reason = "Prometheus knows only f64")]
         let epoch = self.ports.role.borrow().epoch as f64;

@@ -10,7 +10,6 @@ use super::phases::{Joined, Serving};
 use super::{deploys, first_sync};
 use litefs_base::illness::ProgramEvent;
 use litefs_base::timeouts::{EXEC_GRACE, LAST_HANDOFF};
-use litefs_cluster::ledger::Ledger;
 use litefs_cluster::tasks::Elected;
 use litefs_config::Resolved;
 use litefs_db::gating::Gates;
@@ -18,23 +17,6 @@ use litefs_exec::{Programs, Signals, Supervisor, asks_to_stop};
 
 /// How long a program has to end before a restart. None of its responses can leave any more.
 const RESTART_GRACE: Duration = Duration::from_secs(1);
-
-/// Tells the ledger of the programs, before other nodes can ask about them.
-pub(super) fn announce(config: &Resolved, ledger: &Ledger) {
-    let election = &config.lease.election;
-    if let Some(release) = election
-        .release
-        .as_ref()
-        .filter(|_| deploys::takes_part(config))
-    {
-        ledger.take_part(release);
-        ledger.change_own(|own| {
-            own.fault = Some("this node has not started its release yet".to_owned())
-        });
-    }
-    let boots = !config.exec.is_empty() && config.proxy.iter().any(|it| !it.is_primary_only);
-    ledger.change_own(|own| own.is_booting = boots);
-}
 
 /// Returns the node's exit code, once a signal asks it to stop or its programs have ended.
 pub(super) async fn run(

@@ -16,13 +16,17 @@ const FRESH: Duration = Duration::from_millis(500);
 /// How long after a request its response is waited for.
 const PATIENCE: Duration = Duration::from_millis(500);
 
-/// A silent voter keeps its last figures, because it has to catch up when it is back.
+/// A silent voter keeps its last figures this long, because it has to catch up after a restart. A
+/// longer absence must not stop uploads. The voter then minds its own volume, as a follower does.
+const SILENCE: Duration = Duration::from_secs(20);
+
 #[derive(Default)]
 struct Voter {
     room: Option<Room>,
     asked_at: Option<Instant>,
     is_asked: bool,
     was_heard: bool,
+    silent_since: Option<Instant>,
 }
 
 #[derive(Default)]
@@ -76,7 +80,11 @@ pub(crate) fn survey(election: Option<Arc<Election>>) -> Survey {
 async fn ask(known: Arc<Known>, election: Arc<Election>, id: u64, url: String) {
     let overview = election.peers.overview(&url).await;
     if let Some(voter) = known.voters.lock().get_mut(&id) {
-        voter.room = overview.map_or(voter.room, |it| it.room);
+        voter.silent_since = overview
+            .is_err()
+            .then(|| voter.silent_since.unwrap_or_else(Instant::now));
+        let is_recent = voter.silent_since.is_some_and(|it| it.elapsed() < SILENCE);
+        voter.room = overview.map_or(voter.room.filter(|_| is_recent), |it| it.room);
         (voter.is_asked, voter.was_heard) = (false, true);
     }
     known.heard.notify_all();

@@ -19,99 +19,91 @@ use litefs_decide::placement::{Voter, best};
 /// Once a member has answered, the others get this long, and a round trip.
 const STRAGGLERS: Duration = Duration::from_millis(250);
 
-impl Handoff {
-    /// Asks the members, and returns the best one that is willing and well.
-    pub async fn fittest(&self) -> Option<(NodeId, Fitness)> {
-        let view = self.election.view_with_addresses();
-        let others = (view.voters.iter().chain(&view.learners)).filter(|it| *it.0 != view.node_id);
-        let asked = others.map(|(id, member)| async {
-            let it = self.peers.overview(&member.url).await.ok()?;
-            let voter = Voter {
-                id: *id,
-                preference: view.state.preference(member),
-                to_majority: self.cluster.round_trip_to_majority(*id),
-            };
-            let rank = (
-                self.rank(it.fitness),
-                self.replicas.connected().contains(id),
-                view.voters.contains_key(id),
-            );
-            let is_able = it.node.id == show_id(*id) && it.is_willing() && it.illness.is_none();
-            is_able.then_some((rank, voter))
-        });
-        let (mut asked, mut able) = (FuturesUnordered::from_iter(asked), Vec::new());
-        let mut deadline = Instant::now() + LAST_HANDOFF;
-        while let Ok(Some(answer)) = timeout_at(deadline, asked.next()).await {
-            able.extend(answer);
-            if !able.is_empty() {
-                deadline = deadline.min(Instant::now() + STRAGGLERS + self.peers.slack() / 4);
-            }
-        }
-        let top = able.iter().map(|it| it.0).max()?;
-        let voter = best(able.into_iter().filter(|it| it.0 == top).map(|it| it.1))?;
-        Some((voter.id, top.0))
-    }
-
-    /// A node without a release has older code, if this one and the cluster have one.
-    pub(super) fn rank(&self, theirs: Fitness) -> Fitness {
-        let (ledger, releases) = (&self.ports.ledger, self.ports.ledger.releases());
-        match theirs {
-            Fitness::Untold if ledger.release().and(releases.current()).is_none() => {
-                Fitness::Serving
-            }
-            Fitness::Untold if releases.records.iter().any(|it| it.has_changed_data()) => {
-                Fitness::Barred
-            }
-            Fitness::Untold => Fitness::Former,
-            told => told,
-        }
-    }
-
-    /// Lets the workers finish their jobs while the site goes on, and then hands the role over.
-    ///
-    /// # Errors
-    /// The handoff failed, or a command holds the role.
-    pub async fn after_jobs(self: &Arc<Self>, to: NodeId) -> anyhow::Result<()> {
-        const HELD: &str = "a command or a deploy holds the role";
-        anyhow::ensure!(!self.holds.any(), HELD);
-        let condition = self.ports.condition();
-        let mut _rest = None;
-        // Visitors do not wait for a job, and no job ends for a handoff that will be refused.
-        if condition.illness().is_none()
-            && !self.ports.ledger.own().is_booting
-            && !condition.is_reported_unfit(to)
-        {
-            anyhow::ensure!(
-                self.replicas.connected().contains(&to),
-                "the node does not follow this one"
-            );
-            _rest = self.roles.programs.finish_jobs().await;
-        }
-        self.hand_over_unless_held(Some(to))
-            .await?
-            .map(drop)
-            .context(HELD)
-    }
-
-    /// Keeps the role on this node, once it has it, until the result is dropped.
-    pub fn hold(&self) -> Box<dyn Send + Sync> {
-        Box::new(self.holds.take())
-    }
-
-    /// Hands the role over while this node's program still serves. Returns whether that has worked.
-    pub async fn before_stop(self: &Arc<Self>) -> bool {
-        let handing = async {
-            let deadline = Instant::now() + LAST_HANDOFF / 2;
-            let may_wait = || Instant::now() < deadline && !self.ports.ledger.own().is_booting;
-            loop {
-                match self.fittest().await {
-                    Some((_, Fitness::Booting)) if may_wait() => tokio::time::sleep(LOOK).await,
-                    None | Some((_, Fitness::Barred)) => return false,
-                    // `leave` tries again, and logs the error.
-                    Some((to, _)) => return self.hand_over(Some(to)).await.is_ok(),
-                }
-            }
+/// Asks the members, and returns the best one that is willing and well.
+pub async fn find(handoff: &Handoff) -> Option<(NodeId, Fitness)> {
+    let view = handoff.election.view_with_addresses();
+    let others = (view.voters.iter().chain(&view.learners)).filter(|it| *it.0 != view.node_id);
+    let asked = others.map(|(id, member)| async {
+        let it = handoff.peers.overview(&member.url).await.ok()?;
+        let voter = Voter {
+            id: *id,
+            preference: view.state.preference(member),
+            to_majority: handoff.cluster.round_trip_to_majority(*id),
         };
-        tokio::time::timeout(LAST_HANDOFF, handing).await == Ok(true)
+        let rank = (
+            rank(handoff, it.fitness),
+            handoff.replicas.connected().contains(id),
+            view.voters.contains_key(id),
+        );
+        let is_able = it.node.id == show_id(*id) && it.is_willing() && it.illness.is_none();
+        is_able.then_some((rank, voter))
+    });
+    let (mut asked, mut able) = (FuturesUnordered::from_iter(asked), Vec::new());
+    let mut deadline = Instant::now() + LAST_HANDOFF;
+    while let Ok(Some(answer)) = timeout_at(deadline, asked.next()).await {
+        able.extend(answer);
+        if !able.is_empty() {
+            deadline = deadline.min(Instant::now() + STRAGGLERS + handoff.peers.slack() / 4);
+        }
     }
+    let top = able.iter().map(|it| it.0).max()?;
+    let voter = best(able.into_iter().filter(|it| it.0 == top).map(|it| it.1))?;
+    Some((voter.id, top.0))
+}
+
+/// A node without a release has older code, if this one and the cluster have one.
+pub(super) fn rank(handoff: &Handoff, theirs: Fitness) -> Fitness {
+    let (ledger, releases) = (&handoff.ports.ledger, handoff.ports.ledger.releases());
+    match theirs {
+        Fitness::Untold if ledger.release().and(releases.current()).is_none() => Fitness::Serving,
+        Fitness::Untold if releases.records.iter().any(|it| it.has_changed_data()) => {
+            Fitness::Barred
+        }
+        Fitness::Untold => Fitness::Former,
+        told => told,
+    }
+}
+
+/// Lets the workers finish their jobs while the site goes on, and then hands the role over.
+///
+/// # Errors
+/// The handoff failed, or a command holds the role.
+pub async fn after_jobs(handoff: &Arc<Handoff>, to: NodeId) -> anyhow::Result<()> {
+    const HELD: &str = "a command or a deploy holds the role";
+    anyhow::ensure!(!handoff.holds.any(), HELD);
+    let condition = handoff.ports.condition();
+    let mut _rest = None;
+    // Visitors do not wait for a job, and no job ends for a handoff that will be refused.
+    if condition.illness().is_none()
+        && !handoff.ports.ledger.own().is_booting
+        && !condition.is_reported_unfit(to)
+    {
+        anyhow::ensure!(
+            handoff.replicas.connected().contains(&to),
+            "the node does not follow this one"
+        );
+        _rest = handoff.roles.programs.finish_jobs().await;
+    }
+    handoff
+        .hand_over_unless_held(Some(to))
+        .await?
+        .map(drop)
+        .context(HELD)
+}
+
+/// Hands the role over while this node's program still serves. Returns whether that has worked.
+pub async fn before_stop(handoff: &Arc<Handoff>) -> bool {
+    let handing = async {
+        let deadline = Instant::now() + LAST_HANDOFF / 2;
+        let may_wait = || Instant::now() < deadline && !handoff.ports.ledger.own().is_booting;
+        loop {
+            match find(handoff).await {
+                Some((_, Fitness::Booting)) if may_wait() => tokio::time::sleep(LOOK).await,
+                None | Some((_, Fitness::Barred)) => return false,
+                // `leave` tries again, and logs the error.
+                Some((to, _)) => return handoff.hand_over(Some(to)).await.is_ok(),
+            }
+        }
+    };
+    tokio::time::timeout(LAST_HANDOFF, handing).await == Ok(true)
 }

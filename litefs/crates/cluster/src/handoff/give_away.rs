@@ -21,7 +21,7 @@ use consensus::NodeId;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 
-use super::Handoff;
+use super::{Handoff, fittest};
 use litefs_api::cluster::{Overview, show_id};
 use litefs_api::deploys::Fitness;
 use litefs_base::illness::Cause;
@@ -93,7 +93,7 @@ impl Handoff {
                     Some(_) if self.ports.ledger.release().is_none() => to,
                     _ => self.ready_successor(to).await?,
                 };
-                self.after_jobs(to).await?;
+                fittest::after_jobs(self, to).await?;
             }
             return Ok(());
         }
@@ -128,7 +128,7 @@ impl Handoff {
     /// Returns the best voter if it can take over at once, or else `willing`. A drain has the time
     /// to choose, and no reason to stop writes for a node that is behind.
     async fn ready_successor(&self, willing: NodeId) -> anyhow::Result<NodeId> {
-        if let Some((best, _)) = self.fittest().await
+        if let Some((best, _)) = fittest::find(self).await
             && self.until_close_behind(best).await.is_ok()
         {
             return Ok(best);

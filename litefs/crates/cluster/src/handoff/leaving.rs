@@ -10,7 +10,7 @@ use std::time::Duration;
 use consensus::{NodeId, View};
 use futures_util::future::join_all;
 
-use super::Handoff;
+use super::{Handoff, fittest};
 use crate::election::{Election, LOOK};
 use crate::voters::Occasion;
 use litefs_api::cluster::parse_id;
@@ -136,7 +136,7 @@ impl Handoff {
             };
             overview
                 .is_willing()
-                .then(|| (self.rank(overview.fitness), voter))
+                .then(|| (fittest::rank(self, overview.fitness), voter))
         });
         let staying = Vec::from_iter(join_all(asked).await.into_iter().flatten());
         let top = staying.iter().map(|it| it.0).max()?;

@@ -5,7 +5,7 @@
 //!                                              └─ not in time ─▶ programs write here again
 //! ```
 
-mod fittest;
+pub mod fittest;
 pub(crate) mod give_away;
 pub(crate) mod holds;
 pub(crate) mod leaving;
@@ -55,6 +55,11 @@ pub struct Handoff {
 }
 
 impl Handoff {
+    /// Keeps the role on this node, once it has it, until the result is dropped.
+    pub fn hold(&self) -> Box<dyn Send + Sync> {
+        Box::new(self.holds.take())
+    }
+
     /// Gives the role to another voter: no commit is lost, and programs wait for a moment.
     ///
     /// # Errors
@@ -94,7 +99,7 @@ impl Handoff {
             let _ = tokio::time::timeout(HANDOFF_PATIENCE, self.voters.home.save()).await;
         }
         let to = match (to, self.ports.ledger.release()) {
-            (None, Some(_)) => self.fittest().await.map(|it| it.0),
+            (None, Some(_)) => fittest::find(self).await.map(|it| it.0),
             _ => to,
         };
         let _seated = self.seat_standby(to).await?;

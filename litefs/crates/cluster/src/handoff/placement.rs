@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use consensus::NodeId;
 
-use super::Handoff;
+use super::{Handoff, fittest};
 use litefs_api::cluster::show_id;
 use litefs_decide::placement::{Move, Voter, choose};
 use litefs_decide::timing::HANDOFF_PATIENCE;
@@ -124,7 +124,7 @@ async fn carry_out(handoff: &Arc<Handoff>, to: Move) -> anyhow::Result<bool> {
     if !overview.candidate {
         return Ok(false);
     }
-    if handoff.rank(overview.fitness) < handoff.ports.ledger.fitness()
+    if fittest::rank(handoff, overview.fitness) < handoff.ports.ledger.fitness()
         || matches!(to, Move::Home(_)) && !is_alike
     {
         return Ok(true); // the move is planned again

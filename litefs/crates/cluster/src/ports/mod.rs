@@ -13,7 +13,7 @@ mod sink;
 mod source;
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use ltx::Pos;
 use parking_lot::Mutex;
@@ -59,8 +59,6 @@ pub struct Ports {
     pub is_connected: AtomicBool,
     /// Announces each change of the primary.
     pub role: watch::Sender<RoleNow>,
-    /// How often this node became primary, or ceased to be.
-    pub role_changes: AtomicU64,
 }
 
 /// The primary, as far as this node knows.
@@ -71,6 +69,8 @@ pub struct RoleNow {
     pub followed: Option<String>,
     /// Newest epoch heard of.
     pub epoch: u64,
+    /// How often this node became primary, or ceased to be.
+    pub change_count: u64,
 }
 
 impl Ports {
@@ -105,12 +105,12 @@ impl Ports {
             role: watch::Sender::new(RoleNow {
                 is_primary,
                 followed: None,
+                change_count: 0,
                 epoch: match is_primary {
                     true => STATIC_EPOCH,
                     false => data_dir.epoch(),
                 },
             }),
-            role_changes: AtomicU64::new(0),
         }))
     }
 
@@ -192,7 +192,7 @@ impl Ports {
             let before = role.clone();
             change(role);
             if before.is_primary != role.is_primary {
-                self.role_changes.fetch_add(1, Ordering::Relaxed);
+                role.change_count += 1;
             }
             before != *role
         });

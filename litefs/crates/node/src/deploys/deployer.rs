@@ -19,6 +19,7 @@ use litefs_api::deploys::{Fitness, Open, Outcome, Releases, Stage, Standing, Wis
 use litefs_base::clock::wall_ms;
 use litefs_base::complaint::is_news;
 use litefs_base::timeouts::{LOAN_TTL, RUNNING_REQUESTS};
+use litefs_cluster::handoff::fittest;
 use litefs_config::{Deploy, Resolved};
 use litefs_decide::deploys::plan::{Arrival, Moment, Plan};
 use litefs_decide::deploys::steps::{Done, Facts, Flags, Mode, Progress, Run, Step, next};
@@ -236,8 +237,9 @@ impl<'a> Deployer<'a> {
             Fitness::Barred => Fitness::Former,
             _ => Fitness::Serving,
         };
-        let fitter = handoff.fittest().await.filter(|it| it.1 >= least);
-        let handed = OptionFuture::from(fitter.map(|(to, _)| handoff.after_jobs(to))).await;
+        let fitter = fittest::find(handoff).await.filter(|it| it.1 >= least);
+        let handed =
+            OptionFuture::from(fitter.map(|(to, _)| fittest::after_jobs(handoff, to))).await;
         let stood_in = std::mem::replace(&mut self.turn.stands_in, !matches!(handed, Some(Ok(()))));
         Some(if stood_in { RETRY } else { Duration::ZERO })
     }

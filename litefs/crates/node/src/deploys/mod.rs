@@ -18,13 +18,14 @@ use std::convert::Infallible;
 use std::ffi::OsString;
 use std::sync::Arc;
 
+use litefs_cluster::ledger::Ledger;
 use litefs_config::Resolved;
 use litefs_exec::Supervisor;
 
 pub(crate) use site::Site;
 
 /// Returns whether this node takes part in deploys.
-pub(crate) fn takes_part(config: &Resolved) -> bool {
+fn takes_part(config: &Resolved) -> bool {
     let election = &config.lease.election;
     election.deploy.is_some() && election.release.is_some() && config.lease.role.is_elected()
 }
@@ -56,6 +57,19 @@ pub(crate) fn name_release(config: &mut Resolved) {
                 .splice(..0, [litefs.clone()].into_iter().chain(words));
         }
     }
+}
+
+/// Tells the ledger of the programs, before other nodes can ask about them.
+pub(crate) fn announce(config: &Resolved, ledger: &Ledger) {
+    let election = &config.lease.election;
+    if let Some(release) = election.release.as_ref().filter(|_| takes_part(config)) {
+        ledger.take_part(release);
+        ledger.change_own(|own| {
+            own.fault = Some("this node has not started its release yet".to_owned())
+        });
+    }
+    let boots = !config.exec.is_empty() && config.proxy.iter().any(|it| !it.is_primary_only);
+    ledger.change_own(|own| own.is_booting = boots);
 }
 
 /// Starts and halts the programs as their release demands, and notes when the server has booted.

@@ -16,6 +16,7 @@ use litefs_api::NodeError;
 use litefs_api::cluster::{Answering, parse_id, show_id};
 use litefs_api::deploys::{DeploysApi, Releases, Reply, Report, Request, Service, Stage, Wish};
 use litefs_base::timeouts::{EXEC_GRACE, HANDOFF_RESPONSE};
+use litefs_cluster::handoff::fittest;
 use litefs_cluster::ledger::Ledger;
 use litefs_cluster::roles::Roles;
 use litefs_cluster::tasks::Elected;
@@ -214,7 +215,7 @@ impl Site {
                 }
                 programs.outlast_writes().await;
             }
-            let handed = handoff.after_jobs(to).await;
+            let handed = fittest::after_jobs(&handoff, to).await;
             programs.pause(Duration::ZERO);
             handed
         });

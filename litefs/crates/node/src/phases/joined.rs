@@ -103,7 +103,7 @@ impl Joined {
             opened.last_run,
         )?;
         crate::incidents::observe_start(&ports);
-        crate::programs::announce(config, &ports.ledger);
+        crate::deploys::announce(config, &ports.ledger);
         let (events, _) = broadcast::channel(1024);
         let replicas = Replicas::new(node.history.clone());
         let diverged = Arc::<DivergedIndex>::default();

@@ -21,6 +21,7 @@ use litefs_api::table::{Handlers, Reports, table};
 use litefs_base::timeouts::LAST_UPLOAD;
 use litefs_cluster::fetch::FetchSource;
 use litefs_cluster::gating::marks::Marks;
+use litefs_cluster::handoff::fittest;
 use litefs_cluster::ports::Ports;
 use litefs_config::{Resolved, Role};
 use litefs_net::LocalClients;
@@ -243,7 +244,7 @@ impl Serving {
                 let upload = tokio::task::spawn_blocking(move || writer.upload(None, until));
                 let _ = tokio::time::timeout(LAST_UPLOAD, upload).await;
             }
-            if elected.handoff.before_stop().await {
+            if fittest::before_stop(&elected.handoff).await {
                 tokio::time::sleep(LINGER).await;
             }
         }

@@ -23,6 +23,11 @@ const SECOND_ANSWER: Duration = Duration::from_secs(10);
 pub(super) const NO_PROGRAM: &str = "its program does not listen";
 
 impl Proxy {
+    /// The time without a primary counts as lag. So only a handoff is waited for.
+    fn has_recent_primary(&self) -> bool {
+        (self.node.lag_ms()).is_some_and(|ms| Duration::from_millis(ms.unsigned_abs()) < TAKEOVER)
+    }
+
     fn sets_session(&self, answer: &HeaderMap) -> bool {
         sessions::sets_cookie(answer, &self.config.routing.session_cookies)
     }
@@ -62,9 +67,7 @@ impl Proxy {
         let deadline = inbound.started + 2 * TAKEOVER;
         while inbound.body.is_whole() {
             let changed = self.node.primary_changed();
-            // The time without a primary counts as lag. So only a handoff is waited for.
-            let lag = (self.node.lag_ms()).map(|ms| Duration::from_millis(ms.unsigned_abs()));
-            let is_recent = inbound.may_write() && lag.is_some_and(|lag| lag < TAKEOVER);
+            let is_recent = inbound.may_write() && self.has_recent_primary();
             let answer = match self.node.primary() {
                 Primary::Here => self.answer_as_primary(inbound, deadline).await,
                 Primary::Unknown => None,
@@ -142,15 +145,20 @@ impl Proxy {
         answered.has_committed = self.has_committed_since(run.start.count).await;
         let after =
             Some(rules::after(&answered, &self.config)).filter(|it| *it != After::Deliver)?;
-        let met_deploy = self.node.service() != Service::All
-            || self.node.deploy_age() < inbound.started.elapsed();
-        if status.is_server_error() && met_deploy && !inbound.via.had_detour {
-            // It may have to write, or a migration has arrived meanwhile.
-            return Some(Box::pin(self.forward(inbound)).await);
-        }
+        // Its write may have met a deploy or a handoff. The next primary will do better.
+        let may_wait = status.is_server_error()
+            && !inbound.via.had_detour
+            && (self.node.service() != Service::All
+                || self.node.deploy_age() < inbound.started.elapsed()
+                || self.me.forwards_writes
+                    && run.has_asked_to_write()
+                    && self.has_recent_primary());
         let had = self.here(&Token::default(), self.newest().names);
         let second = tokio::time::timeout(SECOND_ANSWER, self.detour(inbound));
-        let mut second = second.await.ok()??;
+        let mut second = match second.await.ok()? {
+            None if may_wait => Box::pin(self.forward(inbound)).await,
+            second => second?,
+        };
         if after == After::MoveSession {
             return Some(second).filter(|it| it.status() == status);
         }

@@ -60,6 +60,12 @@ impl Proxy {
                 return self.answer_for_unconfirmed(inbound).await;
             };
             early::put_mark(answer.headers_mut(), mark);
+        } else if !inbound.method.is_safe()
+            && answer.status() < StatusCode::BAD_REQUEST
+            && self.node.uncaptured_at() >= Some(inbound.started)
+        {
+            // INV-FILES-1: its row may be confirmed, although its upload was refused.
+            return unconfirmed();
         }
         // The trailers of gRPC need a body of unknown length.
         let len = body
