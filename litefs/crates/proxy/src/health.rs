@@ -22,6 +22,9 @@ use litefs_config as config;
 /// Checks within this time share one connection to the program.
 const REMEMBERED: Duration = Duration::from_millis(250);
 
+/// The health pages of Rails and Laravel, and two common others.
+const USUAL_PAGES: [&str; 3] = ["/up", "/health", "/healthz"];
+
 /// The header that names the state.
 const STATE: &str = "litefs-health";
 
@@ -218,12 +221,24 @@ impl Check<'_> {
 
     /// See [`Front::probe`](crate::Front::probe).
     pub(super) async fn ask(&self) -> Option<u16> {
-        let io = TokioIo::new(self.connect().await?);
         let Some(page) = &self.config.routing.check else {
-            return Some(200);
+            return self.connect().await.map(|_| 200);
         };
+        let status = self.get(page, page.path_and_query()?.as_str()).await?;
+        // The default is a guess: an API may have no front page, or one that needs a visitor's host.
+        for path in USUAL_PAGES.iter().filter(|_| status == 500 && page == "/") {
+            if self.get(page, path).await == Some(200) {
+                return Some(200);
+            }
+        }
+        Some(status)
+    }
+
+    /// Asks the program for a path, at the host of `page`.
+    async fn get(&self, page: &hyper::Uri, path: &str) -> Option<u16> {
+        let io = TokioIo::new(self.connect().await?);
         let host = page.authority().unwrap_or(self.config.target.authority());
-        let request = Request::get(page.path_and_query()?.as_str())
+        let request = Request::get(path)
             .header(header::HOST, host.as_str())
             .header(header::USER_AGENT, "litefs-check")
             .header("x-forwarded-proto", page.scheme_str().unwrap_or("http"));

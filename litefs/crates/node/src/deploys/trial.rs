@@ -153,7 +153,10 @@ impl Trial {
     /// Asks the server until it answers below 500. A 502 or a 503 says that it still boots.
     async fn judge(&self) -> Progress {
         let (began, limit, mut error_count) = (Instant::now(), self.rules.start_timeout, 0);
-        while !self.rules.is_blank {
+        if self.rules.is_blank {
+            return Progress::Answers;
+        }
+        loop {
             let patience = if self.rules.is_strict {
                 limit.saturating_sub(began.elapsed())
             } else {
@@ -167,7 +170,7 @@ impl Trial {
             let is_over =
                 self.rules.is_strict && (error_count >= ERROR_COUNT || began.elapsed() >= limit);
             match status {
-                Some(..500) => break,
+                Some(..500) => return Progress::Answers,
                 Some(status) if is_over => {
                     return Progress::Failed(format!(
                         "the program answers deploy.check with {status}"
@@ -182,7 +185,6 @@ impl Trial {
                 _ => sleep(boot_pause(began.elapsed())).await,
             }
         }
-        Progress::Answers
     }
 
     /// A program may catch the error of a lock that the kernel has refused.
