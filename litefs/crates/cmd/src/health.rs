@@ -26,8 +26,8 @@ pub(super) struct Args {
     #[arg(long, default_value_t = 8080)]
     port: u16,
     /// How long to wait for that. A release that has failed ends the wait at once.
-    #[arg(long, value_name = "DURATION", default_value = "0s", value_parser = parse_duration)]
-    wait: Duration,
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
+    wait: Option<Duration>,
 }
 
 /// The result of one check.
@@ -47,7 +47,7 @@ pub(super) async fn run(args: &Args) -> anyhow::Result<i32> {
             Health::Failed(why) => {
                 bail!("this node's release has failed: {why}; see its log, and deploy a fix")
             }
-            Health::NotReady(why) if began.elapsed() >= args.wait => {
+            Health::NotReady(why) if began.elapsed() >= args.wait.unwrap_or_default() => {
                 bail!("this node is not ready: {why}")
             }
             Health::NotReady(_) => sleep(POLL).await,
@@ -102,7 +102,7 @@ mod tests {
             let args = Args {
                 port: url.port(),
                 node: NodeArgs { url },
-                wait: Duration::from_secs(wait),
+                wait: Some(Duration::from_secs(wait)),
             };
             let error = run(&args)
                 .await

@@ -27,7 +27,7 @@ pub use dial::{Connector, Dialer};
 pub use dial::{SOURCE, use_builtin_resolvers};
 pub use listen::{Clients, Slot, listen};
 pub use lobby::{Lobby, Seat};
-pub use local::LocalClients;
+pub use local::{LocalClients, relay_local};
 pub use meter::Tcp;
 pub use meter::traffic;
 pub use rate::{Rate, Strangers};

@@ -64,6 +64,26 @@ impl LocalClients {
     }
 }
 
+/// Leads the commands for the address `from` to the node at `to`, as `litefs dev` does with TCP.
+///
+/// # Errors
+/// Another process has the name, or no client can be taken in.
+pub async fn relay_local(from: SocketAddr, to: SocketAddr) -> std::io::Result<()> {
+    let listener = UnixListener::bind(format!("\0{}", name(from)))?;
+    loop {
+        let (mut client, _) = listener.accept().await?;
+        // The node will see this process's user, so the check is made here.
+        if is_root_or_same_user(&client)
+            && let Ok(mut node) = UnixStream::connect(format!("\0{}", name(to))).await
+            && is_root_or_same_user(&node)
+        {
+            tokio::spawn(
+                async move { tokio::io::copy_bidirectional(&mut client, &mut node).await },
+            );
+        }
+    }
+}
+
 /// Connects to the socket of the node that `tcp` leads to, if that node is on this machine.
 pub(super) async fn connect_beside(tcp: &TcpStream) -> Option<UnixStream> {
     let (here, there) = (tcp.local_addr().ok()?, tcp.peer_addr().ok()?);

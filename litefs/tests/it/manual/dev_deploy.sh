@@ -33,6 +33,11 @@ exec 3<>../keys
 echo 200 a >release
 dev --setup 'sh migrate.sh' -- python3 app.py
 has a a
+litefs health --wait 30s
+litefs health
+# The status prints the addresses of the relays.
+litefs lost list --url http://127.0.0.1:20303
+prints '^v7$' env LITEFS_RELEASE=v7 unshare -rm sh -c 'mount -t tmpfs none /etc; litefs stamp >&2; cat /etc/litefs-release'
 
 echo 500 b >release
 echo d >&3

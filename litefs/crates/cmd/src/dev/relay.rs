@@ -64,6 +64,10 @@ impl Network {
         for (to, (listener, port)) in relays.into_iter().enumerate() {
             let _inside = runtime.enter();
             listener.set_nonblocking(true)?;
+            runtime.spawn(litefs_net::relay_local(
+                listener.local_addr()?,
+                (Ipv4Addr::LOCALHOST, port).into(),
+            ));
             let listener = tokio::net::TcpListener::from_std(listener)?;
             runtime.spawn(network.clone().accept(listener, to, port));
         }

@@ -37,8 +37,10 @@ pub struct Record {
     pub arrived_ms: i64,
     /// All earlier commits are no later than this, and all commits of the release are later.
     pub began_ms: i64,
-    /// When it ended, or was restored. Zero while it is open.
+    /// When it ended. Zero while it is open.
     pub ended_ms: i64,
+    /// When a restore took it back, or zero.
+    pub restored_ms: i64,
     /// How it ended.
     pub outcome: Outcome,
     /// The release changed databases or files before it served or failed.
@@ -204,7 +206,7 @@ impl Releases {
                     record.has_migrated = false
                 }
                 Outcome::Served | Outcome::Unfinished => {
-                    (record.outcome, record.ended_ms) = (Outcome::Restored, now_ms);
+                    (record.outcome, record.restored_ms) = (Outcome::Restored, now_ms);
                 }
                 _ => {}
             }

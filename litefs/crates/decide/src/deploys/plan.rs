@@ -20,7 +20,7 @@ pub struct Moment {
 
 impl Moment {
     fn is_after(self, deploy: &Record) -> bool {
-        deploy.no <= self.revision && deploy.ended_ms < self.ms
+        deploy.no <= self.revision && deploy.ended_ms.max(deploy.restored_ms) < self.ms
     }
 }
 

@@ -19,7 +19,7 @@ fn nothing_is_written_without_consent() {
     }
     let (code, out) = dir.converse("", Some(true)).unwrap();
     assert_eq!((code, out.matches("[y/N]").count()), (0, 1));
-    assert!(out.contains("up --build --wait") && out.contains("Add a region"));
+    assert!(out.contains("up --wait --no-recreate") && out.contains("Add a region"));
 }
 
 #[test]

@@ -57,7 +57,7 @@ fn incident(record: &Record, all: &Releases) -> Incident {
         true => (all.records.iter())
             .find(|it| it.no > record.no && it.outcome == Outcome::Served)
             .map(|it| it.ended_ms),
-        false => Some(record.ended_ms),
+        false => Some(record.ended_ms.max(record.restored_ms)),
     };
     let advice = match record.outcome {
         _ if ended_ms.is_none() => {

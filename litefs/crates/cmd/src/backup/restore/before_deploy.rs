@@ -2,6 +2,7 @@
 //! began, and makes the release before it the current one.
 
 use std::collections::BTreeMap;
+use std::io::{IsTerminal as _, stdin};
 
 use anyhow::{Context as _, ensure};
 use backup::{Plan, Target, show_time};
@@ -54,6 +55,11 @@ pub(super) fn run(args: &Args) -> anyhow::Result<i32> {
     let mut json = json!({"deploy": record, "discarded": effect.discarded, "absent": effect.kept, "databases": []});
     if args.dry_run {
         return Ok(args.output.done("nothing was changed", &json));
+    }
+    if stdin().is_terminal() && std::io::stderr().is_terminal() {
+        eprint!("Pages may fail until the code is rolled back too. Go back? [y/N] ");
+        let reply = stdin().lines().next().transpose()?.unwrap_or_default();
+        ensure!(reply.trim().starts_with(['y', 'Y']), "nothing was restored");
     }
     let mut databases = Vec::new();
     for (db, _) in &plans {
