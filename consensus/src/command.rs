@@ -367,10 +367,10 @@ mod tests {
             version: COMMAND_VERSION,
             command: serde_json::json!({ "grow_wings": 2 }),
         };
-        assert_eq!(state.apply(later), Outcome::Unknown { version: 8 });
+        assert_eq!(state.apply(later), Outcome::Unknown { version: 9 });
         assert_eq!(
             state.apply(strange.clone()),
-            Outcome::Unknown { version: 7 }
+            Outcome::Unknown { version: 8 }
         );
         assert_eq!((state.cluster_id.as_str(), state.unknown.len()), ("", 2));
 

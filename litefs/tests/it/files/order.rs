@@ -264,6 +264,14 @@ fn a_restore_brings_back_rows_and_files_of_one_moment_or_a_single_file() {
         notes.contains("files are not restored")
     };
     assert!(has_note(&["--db=app.db"]) && has_note(&["--db=app.db", &from]));
+    // Those two have brought the row back without its file.
+    db.execute_batch("UPDATE pictures SET no = 3").unwrap();
+    let no = || {
+        replica
+            .open("app.db")
+            .query_row("SELECT no FROM pictures", [], |row| row.get(0))
+    };
+    wait_for("another row", || no() == Ok(3));
     assert!(!has_note(&["--all"]));
     for node in [&primary, &replica] {
         let no = || {

@@ -82,6 +82,11 @@ pub(crate) enum News {
         row: u64,
         file: u64,
     },
+    /// A winner keeps these databases, which no node of the newest accepted epoch has reported.
+    KeepsUnknown {
+        node: Id,
+        dbs: Vec<DbName>,
+    },
     /// A winner tells the operator that rows of these databases may lack their files.
     Reports {
         dbs: Vec<DbName>,

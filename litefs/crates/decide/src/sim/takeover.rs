@@ -11,6 +11,7 @@ use super::mutants::{Mutant, is_on};
 use super::plots::Moment;
 use super::stream::Frame;
 use super::world::{Id, MS, Message, Us, What, World, us};
+use crate::choice::Report;
 use crate::epochs;
 use crate::takeover::{Action, Event, Positions, Stream, Won, fetch_outcome, is_unreported};
 use crate::timing::FENCE_PATIENCE;
@@ -38,6 +39,8 @@ pub(crate) struct Attempts {
     /// Tells the events of the current attempt from those of earlier ones.
     current: u64,
     early: EarlyFences,
+    /// The other nodes' reports in the current attempt.
+    reports: Vec<Report>,
 }
 
 /// The fences that a candidate has sent with its requests for votes (`cluster::takeover`).
@@ -113,6 +116,7 @@ impl World {
         }
         let now = Duration::from_micros(self.clock(id));
         self.process(id).attempts.current = early.attempt;
+        self.process(id).attempts.reports.clear();
         for action in self.process(id).takeover.begin(won, now) {
             if !matches!(action, Action::Fence { node, .. } if early.asked.contains(&node)) {
                 self.perform(id, action);
@@ -132,7 +136,13 @@ impl World {
         if process.attempts.current != attempt {
             return;
         }
-
+        if let Event::Answered {
+            answer: Ok((report, _)),
+            ..
+        } = &event
+        {
+            process.attempts.reports.push(report.clone());
+        }
         let actions = process.takeover.handle(event, now, leased);
         if let Some(deadline) = process.takeover.deadline() {
             self.event_after(id, us(deadline.saturating_sub(now)), Event::Timer);
@@ -173,6 +183,7 @@ impl World {
                 self.client.news.push(News::Reports { dbs });
             }
             Action::Prepare(wanted) => {
+                self.note_unknown_databases(id);
                 let dbs = &self.nodes[&id].disk.dbs;
                 let mut names = wanted.iter().map(|w| w.db.clone());
                 let writable = names.find(|db| dbs.get(db).is_some_and(|copy| copy.is_primary));
@@ -208,6 +219,25 @@ impl World {
                 self.event_after(id, 0, Event::Resigned);
             }
         }
+    }
+
+    /// Tells the invariants which databases stay on a winner by INV-TAKEOVER-3.
+    fn note_unknown_databases(&mut self, node: Id) {
+        let own = self.report(node);
+        let all = || {
+            self.nodes[&node]
+                .process
+                .attempts
+                .reports
+                .iter()
+                .chain([&own])
+        };
+        let newest = all().map(|it| it.accepted_epoch).max();
+        let is_known = |db: &DbName| {
+            all().any(|it| Some(it.accepted_epoch) == newest && it.databases.contains_key(db))
+        };
+        let dbs = Vec::from_iter(own.databases.keys().filter(|db| !is_known(db)).cloned());
+        self.client.news.push(News::KeepsUnknown { node, dbs });
     }
 
     /// Finishes an action, or looks at it again later.

@@ -1,14 +1,18 @@
 //! A node takes no row, and opens writes with none, unless it has the file that the row names
 //! (INV-FILES-2).
 //!
-//! A winner may keep an unconfirmed row without its file only if a winner has reported its database
-//! (INV-TAKEOVER-5). A file that a disk itself has lost is excused, as for the other invariants.
+//! Three kinds of rows are exempt. A power cut or a lost disk may take an unconfirmed file from the
+//! primary. A row that one epoch has lost can come back in the next, without its file, if a row of
+//! that epoch stays too (INV-TAKEOVER-4). And an unconfirmed row of a new database may stay without
+//! its file: if only the winner knows that database (INV-TAKEOVER-3), or if lost files come back.
+//! A winner must have reported that database (INV-TAKEOVER-5). A report alone excuses nothing.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::Invariant;
 use crate::sim::client::{News, Opened, Promise};
-use crate::sim::world::World;
+use crate::sim::store::Tx;
+use crate::sim::world::{Id, World};
 use litefs_base::DbName;
 
 #[derive(Default)]
@@ -17,8 +21,12 @@ pub(super) struct FilesFirst {
     named: BTreeMap<u64, (DbName, u64)>,
     /// The rows that a quorum has acknowledged, or that a response has shown.
     confirmed: BTreeSet<u64>,
+    /// The databases that each winner alone has known, in its last attempt.
+    unknown: BTreeMap<Id, Vec<DbName>>,
     /// The databases that winners have reported since an epoch was last opened.
     reported: BTreeSet<DbName>,
+    /// The last epoch that was opened, and the transactions that it began with.
+    last: (u64, BTreeMap<DbName, BTreeSet<u64>>),
 }
 
 fn is_excused(world: &World, file: u64) -> bool {
@@ -28,13 +36,30 @@ fn is_excused(world: &World, file: u64) -> bool {
 impl FilesFirst {
     fn opened(&mut self, world: &World, opened: &Opened) -> Result<(), String> {
         let has = |db: &DbName, id: &u64| opened.dbs.get(db).is_some_and(|it| it.contains(id));
+        self.named.retain(|row, (db, _)| has(db, row));
         let (files, Opened { node, epoch, .. }) = (DbName::files(), opened);
+        let (last, began_with) = std::mem::replace(&mut self.last, (*epoch, opened.dbs.clone()));
         let reported = std::mem::take(&mut self.reported);
+        let was_lost = |tx: &Tx| {
+            tx.epoch < last && !(began_with.get(&files)).is_some_and(|it| it.contains(&tx.id))
+        };
+        let kept = (world.nodes.get(node)).and_then(|node| node.disk.dbs.get(&files));
+        if kept.is_some_and(|files| files.log.iter().any(was_lost)) {
+            self.named.retain(|row, (db, file)| {
+                has(&files, file)
+                    || began_with.contains_key(db)
+                    || self.confirmed.contains(row)
+                    || !reported.contains(db)
+            });
+        }
+        let unknown = self.unknown.remove(node).unwrap_or_default();
         self.named.retain(|row, (db, file)| {
-            let is_reported = reported.contains(db) && !self.confirmed.contains(row);
-            !(has(db, row) && !has(&files, file) && is_reported)
+            has(&files, file)
+                || !unknown.contains(db)
+                || self.confirmed.contains(row)
+                || !reported.contains(db)
         });
-        let mut all = self.named.iter().filter(|(row, (db, _))| has(db, row));
+        let mut all = self.named.iter();
         match all.find(|(_, (_, file))| !has(&files, file) && !is_excused(world, *file)) {
             Some((row, (db, file))) => Err(format!(
                 "{node} opened {epoch} with {db} {row}, and without its file {file}"
@@ -54,13 +79,13 @@ impl Invariant for FilesFirst {
                 }
                 News::Released { tx, .. } => _ = self.confirmed.insert(*tx),
                 News::Opened(opened) => self.opened(world, opened)?,
+                News::KeepsUnknown { node, dbs } => _ = self.unknown.insert(*node, dbs.clone()),
                 News::Reports { dbs } => self.reported.extend(dbs.iter().cloned()),
                 News::Took { node, row } => {
                     let dbs = world.nodes.get(node).map(|it| &it.disk.dbs);
                     let files = dbs.map(|dbs| dbs.get(&DbName::files()));
                     if let Some(((db, file), files)) = self.named.get(row).zip(files)
                         && !files.is_some_and(|files| files.has(*file))
-                        && (!self.reported.contains(db) || self.confirmed.contains(row))
                         && !is_excused(world, *file)
                     {
                         return Err(format!("{node} took {db} {row} before its file {file}"));
