@@ -511,6 +511,8 @@ impl Cluster {
         command.env("PYTHONUNBUFFERED", "1");
         command.arg("--log-file").arg(node.home.join("log"));
         command.arg(format!("--dial-from={}", relay::source_of(index)));
+        // The kernel measures the round trip to a relay, so it takes each region for a near one.
+        command.env("LITEFS_ALL_FAR", "1");
         let name = node.name.clone();
         std::thread::spawn(move || {
             for line in io::BufReader::new(output)
