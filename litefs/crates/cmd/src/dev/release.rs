@@ -25,7 +25,8 @@ impl Release {
     pub(super) fn kept<'a>(homes: impl Iterator<Item = &'a Path>) -> Option<Release> {
         let read = |home: &Path| {
             let note = std::fs::read(home.join("data/deploy/releases")).ok()?;
-            serde_json::from_slice::<Releases>(&note).ok()
+            let note: serde_json::Value = serde_json::from_slice(&note).ok()?;
+            serde_json::from_value::<Releases>(note.get("releases")?.clone()).ok()
         };
         let newest = homes.filter_map(read).max_by_key(|it| it.revision)?;
         Some(Release {
