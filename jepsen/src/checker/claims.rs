@@ -1,5 +1,6 @@
 //! Guarantee: on a healthy cluster, one node gets a name that all try to create, no call fails, and
-//! all nodes have the winner's bytes. A failover may lose a claim, because no response waits for it.
+//! all nodes have the winner's bytes. A failover may lose a claim, because no response waits for
+//! it.
 //! `uploads` still requires that all nodes agree then.
 
 use super::Uploads;

@@ -15,7 +15,7 @@ pub use litefs_decide::deploys::steps::{Fitness, Service};
 /// The path of [`Request`].
 pub const STEP_PATH: &str = "/v1/releases/step";
 
-/// What a node does with its release.
+/// The stage of a node's release.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Stage {
@@ -41,7 +41,7 @@ pub enum Stage {
 pub struct Report {
     /// This node's release. Nothing if it takes no part in deploys.
     pub release: Option<String>,
-    /// What it does with that.
+    /// The stage of that release.
     pub stage: Stage,
     /// The cluster's releases, as far as it knows them.
     pub releases: Releases,
@@ -54,11 +54,11 @@ pub struct Request {
     pub cluster: Option<String>,
     /// The caller's id, 16 hex digits.
     pub node: String,
-    /// What it asks for.
+    /// The caller's wish.
     pub wish: Wish,
 }
 
-/// What a deploying node asks for.
+/// The step that a deploying node asks for.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Wish {
@@ -86,7 +86,7 @@ pub struct Reply {
     pub digest: u32,
 }
 
-/// What the routes need of a node.
+/// The node's side of these routes.
 pub trait DeploysApi: Send + Sync + 'static {
     /// Describes the releases.
     fn report(&self) -> Report;

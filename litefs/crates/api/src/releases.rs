@@ -11,7 +11,7 @@ use crate::deploys::{Outcome, Record, Releases, Stage};
 pub struct NodeRelease {
     /// Its id.
     pub id: String,
-    /// What the node does with it.
+    /// The stage of that release.
     pub stage: Stage,
     /// An entry with `migrate: true` runs.
     pub is_migrating: bool,

@@ -1,7 +1,7 @@
 //! Reads any page of a state straight from the store, so that a restore needs no copy on disk.
 //!
-//! One pass checks the whole state (INV-BACKUP-4), and notes where each page is. That takes 16 bytes
-//! of memory a page.
+//! One pass checks the whole state (INV-BACKUP-4), and notes where each page is. That takes 16
+//! bytes of memory a page.
 
 use std::collections::VecDeque;
 

@@ -1,4 +1,4 @@
-//! What this node knows of the releases, and what its programs may do because of that.
+//! Keeps this node's knowledge of the releases, and derives the rights of its programs.
 //!
 //! The primary learns the releases from Raft. A replica learns them from its stream, before any
 //! commit that depends on them (INV-DEPLOY-2). `node::deploys` changes them.

@@ -69,7 +69,8 @@ pub struct ProxyRouting {
     pub session_cookies: Vec<PathPattern>,
     /// Statuses of a replica's program after which the primary gets the read.
     pub retry_on_primary: Vec<u16>,
-    /// `deploy.check`: the page that shows whether the program serves. Without it, a connection does.
+    /// `deploy.check`: the page that shows whether the program serves. Without it, a connection
+    /// does.
     pub check: Option<hyper::Uri>,
 }
 

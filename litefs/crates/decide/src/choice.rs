@@ -162,7 +162,8 @@ impl Round {
         let is_known = |db: &DbName| {
             (all.iter()).any(|it| it.accepted_epoch == newest && it.databases.contains_key(db))
         };
-        // Within the newest accepted epoch there is one history, and the longest files suit all rows.
+        // Within the newest accepted epoch there is one history, and the longest files suit all
+        // rows.
         let is_later = |it: &Standing| it.epoch > newest || it.unaccepted_after.is_some();
         let has_forked = (all.iter().flat_map(|it| it.databases.values())).any(is_later);
         let is_doubted = |db: &&DbName| {

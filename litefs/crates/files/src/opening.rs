@@ -1,4 +1,5 @@
-//! Lets a write begin from the newest version of a file, as the close-to-open rule of nfs(5) has it.
+//! Lets a write begin from the newest version of a file, as the close-to-open rule of nfs(5) has
+//! it.
 //!
 //! | the open | asks the table |
 //! |---|---|

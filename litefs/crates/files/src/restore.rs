@@ -1,7 +1,8 @@
 //! Makes the cluster's files those of a past state, by ordinary changes of the names that differ.
 //!
-//! Removals go first, so a restore needs no more room than the larger of the two states. The table's
-//! history goes on, so no node moves a file aside. A name that a program changes meanwhile stays.
+//! Removals go first, so a restore needs no more room than the larger of the two states. The
+//! table's history goes on, so no node moves a file aside. A name that a program changes meanwhile
+//! stays.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -135,7 +136,8 @@ impl Files {
         Ok(steps)
     }
 
-    /// Refuses a state that does not fit. Returns whether it fits only once the old versions are gone.
+    /// Refuses a state that does not fit. Returns whether it fits only once the old versions are
+    /// gone.
     fn check_room(&self, steps: &[Step]) -> Result<bool> {
         let changed = || steps.iter().filter(|it| !it.keeps_contents());
         let added: u64 = changed()

@@ -1,4 +1,5 @@
-//! Refuses new bytes before they endanger a voter (INV-FILES-10). `litefs_base::room` has the limits.
+//! Refuses new bytes before they endanger a voter (INV-FILES-10). `litefs_base::room` has the
+//! limits.
 //!
 //! The primary asks the voters for their volumes. It writes the responses into the table, where
 //! replicas find them.
@@ -129,7 +130,8 @@ impl Files {
         let growth = len.saturating_sub(self.table_len());
         let is_short = |room: &Room| {
             let least = room.floor() / if growth > NAMES_LEN { 2 } else { 8 };
-            // Something else has filled such a disk. The record is tried again, as for any database.
+            // Something else has filled such a disk. The record is tried again, as for any
+            // database.
             let is_full = room.free_bytes < NAMES_LEN;
             !is_full && (room.left() < least + 2 * growth || room.free_bytes < least / 2 + growth)
         };

@@ -225,7 +225,8 @@ impl Check<'_> {
             return self.connect().await.map(|_| 200);
         };
         let status = self.get(page, page.path_and_query()?.as_str()).await?;
-        // The default is a guess: an API may have no front page, or one that needs a visitor's host.
+        // The default is a guess: an API may have no front page, or one that needs a visitor's
+        // host.
         for path in USUAL_PAGES.iter().filter(|_| status == 500 && page == "/") {
             if self.get(page, path).await == Some(200) {
                 return Some(200);

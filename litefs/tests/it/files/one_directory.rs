@@ -69,8 +69,8 @@ pub(super) fn at_once<T: Send>(count: usize, work: impl Fn(usize) -> T + Sync) -
     })
 }
 
-/// This process has one path open on several nodes. At a low descriptor, a node would take another's
-/// for the copy that a shell has saved, and put the close off (`fuse::mirror::closes`).
+/// This process has one path open on several nodes. At a low descriptor, a node would take
+/// another's for the copy that a shell has saved, and put the close off (`fuse::mirror::closes`).
 pub(super) fn take_low_descriptors() -> [File; 13] {
     [(); 13].map(|()| File::open("/dev/null").unwrap())
 }

@@ -1,4 +1,5 @@
-//! Random calls from three nodes that are 20 ms apart, against all their orders in a plain directory.
+//! Random calls from three nodes that are 20 ms apart, against all their orders in a plain
+//! directory.
 
 use std::fs::{self, File, Permissions};
 use std::io::{self, Write};

@@ -36,7 +36,8 @@ pub fn take_mark(ports: &Arc<Ports>, marks: &Arc<Marks>) -> Option<Taking> {
     })
 }
 
-/// Names a mark. Its TXIDs are those of an epoch only if this node was its primary before and after.
+/// Names a mark. Its TXIDs are those of an epoch only if this node was its primary before and
+/// after.
 fn name(ports: &Ports, epoch: u64, mark: &Mark) -> Option<MarkText> {
     let ends = mark
         .open_ends()

@@ -291,7 +291,8 @@ impl Sink for StoreSink {
         let Some(db) = self.store.get(name.as_str()) else {
             return Ok(self.applied(name));
         };
-        // The offer must not enter `Gates::told`, which is believed for records that are only logged.
+        // The offer must not enter `Gates::told`, which is believed for records that are only
+        // logged.
         let durable = db.status().applied().durable;
         if let Some(txid) = db.gate().take_offer(sender_epoch, offer, durable) {
             (db.replica().show_confirmed()).map_err(|e| sink_error(name, e))?;

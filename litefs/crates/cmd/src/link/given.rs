@@ -1,7 +1,8 @@
 //! Gives the files of an image to the mount, each once.
 //!
-//! The mount's hidden directory `.litefs-given` has a note under the path of each. A directory's note
-//! is a directory. Any other is a symbolic link, whose target is the checksum of the given version.
+//! The mount's hidden directory `.litefs-given` has a note under the path of each. A directory's
+//! note is a directory. Any other is a symbolic link, whose target is the checksum of the given
+//! version.
 //!
 //! | the note | the mount's file | it gets |
 //! |---|---|---|

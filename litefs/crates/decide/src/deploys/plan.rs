@@ -40,7 +40,7 @@ pub struct Arrival {
     pub settings_since: Moment,
 }
 
-/// What a node does with its release.
+/// A node's plan for its release.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Plan {
     /// The release is current. The node runs it without its migration.

@@ -300,8 +300,9 @@ pub enum Service {
     Waits,
 }
 
-/// Says which requests a node's program gets. `is_wanted` says that its release is current or stands
-/// in. `is_exposed` says that the node's data may be in the middle of a migration or an undo.
+/// Says which requests a node's program gets. `is_wanted` says that its release is current or
+/// stands in. `is_exposed` says that the node's data may be in the middle of a migration or an
+/// undo.
 #[must_use]
 pub fn service(is_open: bool, is_wanted: bool, is_exposed: bool) -> Service {
     match (is_open, is_wanted && !is_exposed) {

@@ -1,4 +1,5 @@
-//! Makes a digest of the program's code: the files of `deploy.sources`, and the migration's command.
+//! Makes a digest of the program's code: the files of `deploy.sources`, and the migration's
+//! command.
 //!
 //! A program may write files of any name beside its code. So in a directory only known kinds of
 //! files count. Lock files stand for the installed packages, and source code for what each host

@@ -1,7 +1,7 @@
 //! Places names for a program's request, on that request's thread.
 //!
-//! The request cannot wait for the placer. That may be telling the kernel of a name, which waits for
-//! the directory that the request holds (`fuse_reverse_inval_entry` in fs/fuse/dir.c).
+//! The request cannot wait for the placer. That may be telling the kernel of a name, which waits
+//! for the directory that the request holds (`fuse_reverse_inval_entry` in fs/fuse/dir.c).
 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};

@@ -1,4 +1,5 @@
-//! Gets a node out of a full volume. It has to receive and to place a removal before that frees room.
+//! Gets a node out of a full volume. It has to receive and to place a removal before that frees
+//! room.
 
 use std::path::Path;
 use std::time::{Duration, Instant};

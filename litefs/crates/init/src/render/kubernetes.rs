@@ -107,8 +107,8 @@ fn commands(cx: &Context<'_>, image: &str, is_pushed: bool) -> Commands {
          --dry-run=client -o yaml | kubectl apply -f -"
     ));
     // With `Parallel`, a rollout replaces the last pod even if another is down (`updateStatefulSet`
-    // in pkg/controller/statefulset). No disruption budget applies to it. So all pods must be ready,
-    // unless the last one is not: a failed release stops there, and its fix begins there.
+    // in pkg/controller/statefulset). No disruption budget applies to it. So all pods must be
+    // ready, unless the last one is not: a failed release stops there, and its fix begins there.
     steps.push(format!(
         "(! kubectl wait --for=condition=Ready --timeout=0 pod/{name}-$(($(kubectl get \
          statefulset/{name} --ignore-not-found -o 'jsonpath={{.spec.replicas}}') - 1)) \

@@ -61,8 +61,8 @@ pub(super) fn capture(store: &Store) -> Result<(), DbError> {
     Ok(())
 }
 
-/// Returns the epochs of a database's commits after a TXID, oldest first, each with the count of its
-/// commits. Zero is an epoch that is not known.
+/// Returns the epochs of a database's commits after a TXID, oldest first, each with the count of
+/// its commits. Zero is an epoch that is not known.
 pub(super) fn epochs_after(db: &Db, mut after: Txid) -> Vec<(u64, u64)> {
     let end = db.logged_pos().txid;
     let table = db.history().epoch_table(end, None);

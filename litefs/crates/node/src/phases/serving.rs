@@ -228,8 +228,8 @@ impl Serving {
         }
     }
 
-    /// Hands the role over before the program is asked to end, which may take long. The program must
-    /// be able to write as a replica, or have said by the section `deploy` that it need not.
+    /// Hands the role over before the program is asked to end, which may take long. The program
+    /// must be able to write as a replica, or have said by the section `deploy` that it need not.
     pub(crate) async fn hand_over_first(&self, config: &Resolved, joined: &Joined) {
         let may_leave = config.write_forwarding.is_on() || config.lease.election.deploy.is_some();
         if let Some(elected) = &joined.elected

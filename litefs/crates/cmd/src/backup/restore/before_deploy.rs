@@ -20,7 +20,7 @@ use litefs_api::status::{Detail, Status};
 use litefs_base::{DbName, FILES_DB};
 use litefs_doctor::releases::has_working_deploy;
 
-/// What a restore does to the cluster's data.
+/// The effect of a restore on the cluster's data.
 struct Effect {
     /// How many commits each database loses, if any.
     discarded: BTreeMap<String, u64>,

@@ -180,7 +180,8 @@ impl World {
         true
     }
 
-    /// Moves a node towards a commit, up to the next change of the schema. Returns whether it is there.
+    /// Moves a node towards a commit, up to the next change of the schema. Returns whether it is
+    /// there.
     fn fetch(&mut self, me: usize, end: usize) -> bool {
         let (head, schema) = (self.nodes[me].volume.head, self.data(me).schema);
         let missing = self.path(end).take_while(|at| !self.leads_to(*at, head));
