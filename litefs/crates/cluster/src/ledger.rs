@@ -16,6 +16,7 @@ use tokio::sync::watch;
 
 use litefs_api::deploys::{Fitness, Releases, Report, Service, Stage, Standing};
 use litefs_base::DbName;
+use litefs_base::output::InFlight;
 use litefs_db::NodeContext;
 use litefs_decide::deploys::exposure::Exposure;
 use litefs_decide::deploys::steps::service;
@@ -23,6 +24,8 @@ use litefs_store::Store;
 use litefs_store::data_dir::DataDir;
 
 const FILE: &str = "releases";
+/// How long a migration's commits wait for the old program's reads. All writes wait meanwhile.
+const RUNNING_READS: Duration = Duration::from_secs(1);
 
 /// The contents of that file.
 #[derive(Default, Serialize, Deserialize)]
@@ -97,6 +100,8 @@ pub struct Ledger {
     known: watch::Sender<Known>,
     /// The revision and the exposure on the disk. Order: before `known`.
     saved: Mutex<(u64, bool)>,
+    /// Each read in this node's program has a clone.
+    reads: InFlight,
 }
 
 impl Ledger {
@@ -111,6 +116,7 @@ impl Ledger {
             data_dir: data_dir.clone(),
             release: OnceLock::new(),
             saved: Mutex::new((releases.revision, is_exposed)),
+            reads: Arc::new(()),
             known: watch::Sender::new(Known {
                 heard_at: None,
                 standing: Standing::Unknown,
@@ -210,6 +216,11 @@ impl Ledger {
             .borrow()
             .heard_at
             .map_or(Duration::MAX, |at| at.elapsed())
+    }
+
+    /// Returns whether a migration came after this node's release.
+    pub fn is_outdated(&self) -> bool {
+        self.known.borrow().standing == Standing::Outdated
     }
 
     /// Returns whether programs here may borrow. Those of a former release may finish their work.
@@ -323,17 +334,30 @@ impl Ledger {
         Some((known.notice_no, serde_json::to_string(&notice).ok()?))
     }
 
-    /// Takes the primary's notice. Blocks.
+    /// Keeps a migration from this replica until the result is dropped. Ask `service` afterwards.
+    pub fn begin_read(&self) -> Option<InFlight> {
+        self.release().map(|_| self.reads.clone())
+    }
+
+    /// Takes the primary's notice. Blocks, and so holds back the commits that follow it.
     pub(crate) fn hear(&self, text: &str) {
         let Ok(notice) = serde_json::from_str::<Notice>(text) else {
             return tracing::error!("cannot read the primary's releases: upgrade this node");
         };
+        let (was_exposed, began) = (self.is_exposed(), Instant::now());
         self.known.send_modify(|known| {
             let before = known.releases.clone();
             self.take(known, notice.releases);
             (known.exposure).hear(&before, &known.releases, notice.is_withheld, notice.at_ms);
         });
         self.save();
+        while !was_exposed
+            && self.is_exposed()
+            && Arc::strong_count(&self.reads) > 1
+            && began.elapsed() < RUNNING_READS
+        {
+            std::thread::sleep(RUNNING_READS / 200);
+        }
     }
 
     /// Learns that this node has all that the primary had at a time.

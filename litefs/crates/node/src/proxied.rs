@@ -78,6 +78,11 @@ impl ProxyNode for Proxied {
         (self.ports.node.role.commit_count.load(Ordering::Acquire)).saturating_sub(of_probe)
     }
 
+    fn file_commit_count(&self) -> u64 {
+        let files = self.ports.store.files_db();
+        files.map_or(0, |db| db.activity().commit_count.load(Ordering::Acquire))
+    }
+
     fn write_attempts(&self) -> WriteAttempts {
         self.refusals.latest()
     }
@@ -202,7 +207,8 @@ impl ProxyNode for Proxied {
     }
 
     fn begin_request(&self, is_write: bool, method: &hyper::Method) -> Option<InFlight> {
-        self.programs.begin_request(is_write, !method.is_safe())
+        let write = self.programs.begin_request(is_write, !method.is_safe());
+        write.or_else(|| self.ports.ledger.begin_read())
     }
 
     fn service(&self) -> Service {

@@ -60,6 +60,10 @@ pub trait ProxyNode: Send + Sync + 'static {
     fn url_of(&self, id: u64) -> Option<String>;
     /// Counts the captured commits of programs on this node.
     fn commit_count(&self) -> u64;
+    /// Counts those of them that are changes of replicated files.
+    fn file_commit_count(&self) -> u64 {
+        0
+    }
     /// Returns the attempts up to this moment.
     fn write_attempts(&self) -> WriteAttempts;
     /// On the primary: waits a few seconds at most until lent databases are back. `target` is the

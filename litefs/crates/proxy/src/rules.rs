@@ -3,7 +3,8 @@
 //!
 //! INV-PROXY-7: a read runs a second time only if no program on this node committed during the
 //! first, and the first has a status of `proxy.retry-on-primary`. Without write forwarding, so does
-//! a plain page that has begun a session.
+//! a plain page that has begun a session. After a refused write, changes of files do not count:
+//! any other request's thumbnail would fail that read.
 
 use hyper::{Method, StatusCode};
 

@@ -60,6 +60,8 @@ pub(crate) struct Run {
     learner: Arc<Learner>,
     routed: Routed,
     pub(crate) start: Sample,
+    /// The changes of files among the commits until then.
+    file_count: u64,
     /// The epoch in which this node is the primary, and the quiet time before the start.
     on_primary: Option<(u64, Duration)>,
     head: Option<(Sample, StatusCode)>,
@@ -108,6 +110,7 @@ impl Learner {
             learner: self.clone(),
             routed,
             start,
+            file_count: self.node.file_commit_count(),
             on_primary: epoch.map(|epoch| (epoch, self.commits.lock().quiet(start))),
             head: None,
             is_bound: false,
@@ -159,6 +162,13 @@ impl Run {
     /// Returns whether the program has asked for a write lock on this replica since the start.
     pub(crate) fn has_asked_to_write(&self) -> bool {
         self.learner.node.write_attempts().began_at > Some(self.start.at)
+    }
+
+    /// Returns whether a write to a database has come to nothing, though files may have changed.
+    pub(crate) fn has_asked_in_vain(&self) -> bool {
+        let node = &self.learner.node;
+        self.has_asked_to_write()
+            && node.commit_count() + self.file_count == self.start.count + node.file_commit_count()
     }
 
     fn end_on_replica(&self, shapes: Shapes) {
