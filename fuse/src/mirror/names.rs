@@ -41,6 +41,10 @@ impl<V: Volume> Shared<V> {
                 let attr = attr::from_stat(node.ino, &again.unwrap_or(st));
                 Ok((attr, self.keep_name(&path)))
             }
+            // The daemon cannot announce a new file while a request holds its directory.
+            Err(e) if e.code() == libc::ENOENT && self.volume.watches(&path) => {
+                Ok((attr::negative(), NO_KEEP))
+            }
             Err(e) if e.code() == libc::ENOENT => Ok((attr::negative(), self.keep_name(&path))),
             Err(e) => Err(e),
         }

@@ -25,6 +25,9 @@ pub enum Error {
          path in files.except"
     )]
     ReadOnly,
+    /// A migration came after this node's release.
+    #[error("this node's release is older than the data: deploy the current one here")]
+    Outdated,
     /// No primary has taken the change in time.
     #[error("no primary has taken the change; see `litefs status`")]
     NoPrimary,
@@ -96,7 +99,7 @@ impl Error {
         match self {
             Error::Io(error) => error.raw_os_error().unwrap_or(libc::EIO),
             Error::Sql { code, .. } if *code == rusqlite::ffi::SQLITE_FULL => libc::ENOSPC,
-            Error::ReadOnly | Error::DatabaseOnReplica => libc::EROFS,
+            Error::ReadOnly | Error::Outdated | Error::DatabaseOnReplica => libc::EROFS,
             Error::NoRoom(_) | Error::CannotKeep => libc::ENOSPC,
             Error::TooLarge => libc::EFBIG,
             Error::TooMany => libc::EDQUOT,

@@ -133,6 +133,9 @@ impl Files {
 
     /// Notes that the last change of this node has made a file under a name that the table lacked.
     pub(crate) fn note_stored(&self, path: &Path, txid: Txid) {
+        if self.store.is_withheld.load(Ordering::Acquire) {
+            return; // a failover ends the migration, so no row follows
+        }
         let confirmed = (self.store.files_db()).and_then(|db| db.gate().confirmed());
         let mut state = self.state.lock();
         let (change, epoch) = (state.own.change, state.own.epoch);

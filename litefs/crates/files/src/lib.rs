@@ -172,8 +172,9 @@ pub struct Files {
     state: Mutex<State>,
     /// Wakes the threads that wait for files.
     progress: Condvar,
-    /// Wake the two threads of this crate.
+    /// Wake the threads of this crate.
     place: Condvar,
+    herald: Condvar,
     upkeep: Condvar,
     threads: Mutex<Vec<JoinHandle<()>>>,
 }
@@ -219,6 +220,7 @@ impl Files {
             state: Mutex::new(state),
             progress: Condvar::new(),
             place: Condvar::new(),
+            herald: Condvar::new(),
             upkeep: Condvar::new(),
             threads: Mutex::default(),
         });
@@ -241,9 +243,11 @@ impl Files {
             );
         }
         let named = |name: &str| std::thread::Builder::new().name(name.into());
-        let (first, second, mut threads) = (self.clone(), self.clone(), self.threads.lock());
+        let ([first, second, third], mut threads) =
+            ([self; 3].map(Arc::clone), self.threads.lock());
         threads.push(named("files-place").spawn(move || place::run(&first))?);
         threads.push(named("files-upkeep").spawn(move || upkeep::run(&second, &agreement))?);
+        threads.push(named("files-herald").spawn(move || place::herald::run(&third))?);
         Ok(())
     }
 
@@ -253,7 +257,7 @@ impl Files {
     /// The disk fails. The next start must then compare all files.
     pub fn stop(&self) -> Result<()> {
         self.state.lock().is_stopping = true;
-        for waiting in [&self.progress, &self.place, &self.upkeep] {
+        for waiting in [&self.progress, &self.place, &self.herald, &self.upkeep] {
             waiting.notify_all();
         }
         let threads = std::mem::take(&mut *self.threads.lock());

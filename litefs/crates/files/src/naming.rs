@@ -123,10 +123,11 @@ impl<'a> Call<'a> {
             }
             _ => files.claims.trees(paths),
         };
-        let is_ours = |(path, stale): &(PathBuf, Stale)| {
-            *stale == Stale::Name && paths.iter().any(|it| it.starts_with(path))
-        };
-        self.is_kernel_behind |= files.state.lock().work.unshown.iter().any(is_ours);
+        let state = files.state.lock();
+        let unshown = state.work.unshown.iter().filter(|it| it.1 == Stale::Name);
+        let mut names = (unshown.map(|it| &it.0)).chain(state.work.untold.iter().map(|it| &it.0));
+        self.is_kernel_behind |= names.any(|name| paths.iter().any(|it| it.starts_with(name)));
+        drop(state);
         if self.is_kernel_behind && self.may_repeat {
             return Ok(Step::Repeat);
         }

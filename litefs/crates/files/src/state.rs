@@ -1,6 +1,6 @@
 //! What the threads of this crate know together, and the part of it that outlives a restart.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Instant;
@@ -74,7 +74,7 @@ pub(crate) enum Stale {
     Name,
 }
 
-/// What the two threads have to do.
+/// The work of this crate's threads.
 #[derive(Debug, Default)]
 pub(crate) struct Work {
     /// The placer has work, and the upkeep has.
@@ -88,6 +88,8 @@ pub(crate) struct Work {
     pub(crate) handed_over: BTreeSet<PathBuf>,
     /// Names that have changed, and that the kernel may still know as they were.
     pub(crate) unshown: Vec<(PathBuf, Stale)>,
+    /// The same, once the placer has given them to the herald. Each has the time of that.
+    pub(crate) untold: VecDeque<(PathBuf, Instant)>,
     /// The last change that the placer has followed.
     pub(crate) followed: Cursor,
     /// The free bytes that a snapshot of the table may need, after the volume was too small.

@@ -124,6 +124,12 @@ impl<'a> Writer<'a> {
             if !files.node.keeps_writers() {
                 return Err(Error::ReadOnly);
             }
+            // No loan will come, and the call holds a directory.
+            if self.author == Author::Program
+                && files.store.loans.get().is_some_and(|it| it.is_barred())
+            {
+                return Err(Error::Outdated);
+            }
             if let Some(db) = files.store.files_db() {
                 let (coming, _loan) = (files.desk.announce(), self.obtain(&db));
                 let may_doubt = db.commits_wait();
@@ -131,6 +137,11 @@ impl<'a> Writer<'a> {
                     Some(Err(error)) if error.is_busy() => {}
                     Some(Err(error)) if may_doubt && error.is_io() && doubts.next().is_some() => {
                         until = until.max(Instant::now() + PATIENCE);
+                        // That has ended the loan. Until it is closed, each further try would fail.
+                        let began = Instant::now();
+                        while db.is_borrowed() && began.elapsed() < PATIENCE / 10 {
+                            std::thread::sleep(POLL);
+                        }
                     }
                     Some(result) => return result,
                     None => {}

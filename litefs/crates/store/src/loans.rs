@@ -26,6 +26,8 @@ pub trait Loans: Send + Sync {
     /// Borrows a database for litefs itself, or on the primary gets it back. It may not be
     /// writable afterwards. A loan lasts while the result lives, unless another node wants it.
     fn obtain_for_node(&self, db: &Arc<Db>) -> Option<Arc<()>>;
+    /// Returns whether this replica gets no loan until it has another release.
+    fn is_barred(&self) -> bool;
     /// Has the primary make a database of a replicated file. Returns `false` if it has no such
     /// file. The database may not have arrived here yet.
     ///

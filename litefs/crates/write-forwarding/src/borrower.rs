@@ -738,6 +738,10 @@ impl Loans for Borrower {
         Some(self.of(db)?.announced.clone())
     }
 
+    fn is_barred(&self) -> bool {
+        !self.node.is_primary() && self.roles.ports.ledger.is_outdated()
+    }
+
     fn adopt(&self, name: &DbName) -> Result<bool, String> {
         let url = self.target.borrow().clone().ok_or("no primary is known")?;
         let query = [("name", name.as_str())];

@@ -328,6 +328,10 @@ impl Refusals {
 
 impl State {
     fn fail(&mut self, failed: FailedWrite) {
+        // litefs repeats its own writes, and reports those that fail.
+        if failed.db.as_ref().is_some_and(|db| !db.is_of_programs()) {
+            return;
+        }
         let db = failed.db.as_ref().map(DbName::as_str);
         if is_news("failed write", db.unwrap_or_default()) {
             tracing::warn!(

@@ -45,6 +45,26 @@ fn files_survive_a_kill_of_the_primary_and_no_node_shows_an_unfinished_one() {
     assert!(succeeds(old, &["lost", "list"]).contains("up/part"));
 }
 
+#[test]
+fn a_primary_reports_after_a_power_cut_that_rows_may_lack_files() {
+    let dir = testkit::fixture!();
+    let (mut primary, mut replica) = pair(dir.path(), &options(""));
+    write(&primary, "up/a", "a");
+    assert_same_files(&primary, &replica);
+    let warns = |node: &mut Node, is_power_cut: bool| {
+        node.kill();
+        if is_power_cut {
+            // The node takes that for another boot.
+            fs::remove_file(node.data().join("session")).unwrap();
+        }
+        node.launch();
+        node.log().contains("its last rows may name files")
+    };
+    assert!(!warns(&mut replica, true));
+    assert!(!warns(&mut primary, false));
+    assert!(warns(&mut primary, true));
+}
+
 fn hand_over_during_a_write(
     more: &str,
 ) -> Option<(tempfile::TempDir, Cluster, usize, std::io::Result<()>)> {

@@ -157,6 +157,47 @@ fn a_migration_runs_once_while_reads_go_on_and_writes_wait() {
 }
 
 #[test]
+fn a_running_read_ends_before_the_migration_reaches_its_node() {
+    let dir = testkit::fixture!();
+    let mut site = Site::start(dir.path(), 3, USUAL, "dawdles");
+    site.replace(2, "renames-boots");
+    site.until_at("boots");
+    std::thread::scope(|scope| {
+        let read = scope.spawn(|| site.get(1, "/slow").body);
+        site.until_at("dawdles");
+        site.go();
+        assert_eq!(read.join().unwrap(), "dawdles 1");
+    });
+    assert_eq!(site.post(1), "renames-boots 2");
+}
+
+#[test]
+fn calls_that_hold_a_directory_on_old_nodes_do_not_stall_a_deploy() {
+    let dir = testkit::fixture!();
+    let mut site = Site::start(dir.path(), 3, USUAL, "v1");
+    (0..2).for_each(|i| site.until_files(i, false));
+    site.replace(2, "renames-stalls");
+    site.until_at("stalls");
+    assert_eq!(site.get(0, "/").body, "v1 1");
+    std::thread::scope(|scope| {
+        let calls = [0, 1].map(|i| {
+            let path = site.cluster.nodes[i].path("media/album");
+            scope.spawn(|| std::fs::create_dir(path))
+        });
+        site.go();
+        assert_eq!(site.post(1), "renames-stalls 2");
+        // A call that has stalled the deploy ends with EIO.
+        for call in calls {
+            assert_eq!(
+                call.join().unwrap().unwrap_err().raw_os_error(),
+                Some(libc::EROFS)
+            );
+        }
+    });
+    site.until_files(0, true);
+}
+
+#[test]
 fn a_release_without_a_migration_boots_beside_the_old_one_and_rolls_back() {
     let dir = testkit::fixture!();
     let mut site = Site::start(dir.path(), 3, USUAL, "v1");

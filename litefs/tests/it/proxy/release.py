@@ -53,6 +53,9 @@ def migrate() -> None:
 
 class Page(http.server.BaseHTTPRequestHandler):
     def do_GET(self) -> None:
+        if self.path == "/slow":
+            stop_at("dawdles")
+            time.sleep(0.6)
         with contextlib.closing(connect()) as db:
             if self.command == "POST":
                 db.execute(f"insert into notes({column}) values('x')")

@@ -4,6 +4,7 @@
 //! all names with the local table. `one` places a single name.
 
 mod contents;
+pub(crate) mod herald;
 mod one;
 mod request;
 mod shortage;
@@ -305,7 +306,7 @@ impl Follower<'_> {
             (self.check_tree(&root, Check::Bytes))
                 .inspect_err(|_| _ = files.state.lock().work.to_check.insert(root.clone()))?;
             // The kernel believes that the program's change has failed.
-            files.node.invalidate_name(&root);
+            herald::tell(files, &root);
         }
         Ok(())
     }

@@ -308,6 +308,8 @@ impl<'a> Deployer<'a> {
         let came_late = releases
             .current()
             .is_some_and(|it| it.no <= arrival.since.revision);
+        let is_stranded = (releases.current())
+            .is_some_and(|it| releases.standing(&it.release) == Standing::Outdated);
         // Every visitor can read the fault, so it names no release.
         let (stage, fault) = match facts.plan {
             _ if is_trying || facts.copies.is_some() => {
@@ -327,6 +329,9 @@ impl<'a> Deployer<'a> {
             ),
             Plan::Forward if is.stand_in && releases.standing(release) == Standing::Former => {
                 (Stage::StandingIn, "")
+            }
+            Plan::Forward if is_stranded => {
+                (Stage::Forwarding, "no release serves; see `litefs status`")
             }
             Plan::Forward if came_late || is.stand_in => (
                 Stage::Forwarding,
