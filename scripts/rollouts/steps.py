@@ -13,15 +13,14 @@ from .visitors import Visit, Visitors, expect
 
 WRITE_SECONDS = 2
 RECOVERY_SECONDS = 5
-MAX_GAP_SECONDS = 2
 
 
 class Steps:
-    """`slack` is added to each limit of time."""
+    """`slack` is added to each limit of time. `gap` is the longest pause between two machines."""
 
-    def __init__(self, site: Site, chance: random.Random, slack: float) -> None:
+    def __init__(self, site: Site, chance: random.Random, slack: float, gap: float) -> None:
         self.site, self.chance, self.slack, self.visitors = site, chance, slack, Visitors(site)
-        self.former = site.release
+        self.former, self.gap = site.release, gap
 
     def order(self) -> list[str]:
         """A node with a failed release comes first, as on the platforms."""
@@ -42,7 +41,7 @@ class Steps:
         with self.visitors.coming() as visits:
             starts = []
             for node in self.order():
-                time.sleep(self.chance.uniform(0, MAX_GAP_SECONDS))
+                time.sleep(self.chance.uniform(0, self.gap))
                 starts.append(self.replace(node, release))
         self.former, self.site.release = self.site.release, release
         return visits, starts[0]
