@@ -123,8 +123,11 @@ impl Distances {
     /// Notes the lease of a leader that passes the lead to this node. The stalls that it has
     /// measured may go on, and a new leader has no samples during its busiest seconds.
     pub(crate) fn inherit(&self, lease: Duration) {
-        let until = TypeConfig::now() + INHERIT_PERIOD;
-        self.samples.lock().inherited = Some((lease.min(MAX_STALL_LEASE), until));
+        let (now, lease) = (TypeConfig::now(), lease.min(MAX_STALL_LEASE));
+        let inherited = &mut self.samples.lock().inherited;
+        if inherited.is_none_or(|(old, until)| old <= lease || until <= now) {
+            *inherited = Some((lease, now + INHERIT_PERIOD));
+        }
     }
 
     /// Notes the learners, and forgets nodes that are not members.
@@ -248,6 +251,11 @@ impl Cluster {
     /// warning, so a measurement is too late for it.
     pub fn expect_stalls(&self, length: Duration) {
         self.inner.distances.samples.lock().for_expected_stalls = crate::timing::lease_for(length);
+    }
+
+    /// Gives this node, and a successor, the longest lease of a busy machine for some seconds.
+    pub fn expect_load(&self) {
+        self.inner.distances.inherit(MAX_STALL_LEASE);
     }
 
     /// Returns the lease that this node would need, if [`Options::ttl`](crate::Options::ttl) is

@@ -11,6 +11,7 @@
 //! | voters that are 10 ms away or more | 700 ms and two round trips |
 //! | a stall in the last minutes | 1.5 times the longest wait for a renewal |
 //! | a transfer in the last seconds | that of the former leader |
+//! | a load that was announced in the last seconds, such as a deploy | 2.5 s |
 //!
 //! The round trip is the one to the farthest voter that a majority needs once a nearer one fails.
 //! A leader at rest asks for [`REST`] more, and waits that much longer between heartbeats.

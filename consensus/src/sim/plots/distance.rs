@@ -236,6 +236,21 @@ fn a_successor_does_not_inherit_what_rest_has_added() {
 }
 
 #[test]
+fn an_expected_load_lengthens_the_successors_lease_for_a_while() {
+    for busy in [1, 2] {
+        across(&[Iad, Iad, Iad], None, 1, |world| async move {
+            world.cluster(busy).expect_load();
+            let transfer = world.on(1, |c| async move { c.transfer_drained(2).await });
+            transfer.await.unwrap();
+            assert_eq!(world.leader_except(&[1]).await, 2);
+            assert_eq!(world.timing_of(2).lease, ms(2500));
+            world.sleep(ms(20_000)).await;
+            assert_eq!(world.timing_of(2).lease, ms(540));
+        });
+    }
+}
+
+#[test]
 fn rest_and_work_in_turn_do_not_look_like_stalls() {
     across(THREE, None, 1, |world| async move {
         let before = world.timing_of(1).lease;

@@ -211,6 +211,9 @@ impl<'a> Deployer<'a> {
         };
         let (step, plan, stage) = (next(&facts), facts.plan, self.publish(&facts));
         let holds = stage == Stage::Deploying || step == Step::TakeRole;
+        if holds {
+            site.expect_load();
+        }
         let handoff = &site.elected().ok()?.handoff;
         self.hold = holds.then(|| self.hold.take().unwrap_or_else(|| handoff.hold()));
         let pause = match self.take(&step, plan, &releases).await {

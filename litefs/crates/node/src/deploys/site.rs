@@ -62,6 +62,16 @@ impl Site {
             .context("this cluster has a fixed primary")
     }
 
+    /// A boot, a migration and the writes that have waited all stall a small machine. A lapse of
+    /// the lease would fail those writes, or undo the migration.
+    pub(super) fn expect_load(&self) {
+        if let Ok(elected) = self.elected()
+            && self.ledger().releases().current().is_some()
+        {
+            elected.election.cluster.expect_load();
+        }
+    }
+
     /// Notes when the program has answered after each start.
     pub(super) async fn watch_boots(&self) -> Infallible {
         let (ledger, mut changes) = (self.ledger(), self.ledger().changes());
@@ -86,6 +96,7 @@ impl Site {
     pub(crate) async fn before_stop(&self) {
         let (ledger, mut changes) = (self.ledger(), self.ledger().changes());
         ledger.change_own(|own| own.is_stopping = true);
+        self.expect_load();
         let is_open = || {
             ledger.leads()
                 && ledger.releases().open.is_some()
