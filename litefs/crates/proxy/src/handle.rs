@@ -549,10 +549,18 @@ impl Proxy {
         run.is_bound = self.begins_session(inbound, answer.headers())
             || self.me.forwards_writes
                 && content.is_some_and(|it| it.as_bytes().starts_with(b"text/event-stream"));
-        if reason == Reason::Current && self.node.leased_epoch().is_none() {
-            if let Some(second) = self.second_answer(inbound, &answer, &mut run).await {
-                return Some(second);
-            }
+        let is_replicas = reason == Reason::Current && self.node.leased_epoch().is_none();
+        // A handoff does not wait for a local page, and may have refused its seldom write.
+        let met_handoff = answer.status().is_server_error()
+            && run.began_on_primary()
+            && inbound.is_safe()
+            && self.node.primary() != Primary::Here;
+        if (is_replicas || met_handoff)
+            && let Some(second) = self.second_answer(inbound, &answer, &mut run).await
+        {
+            return Some(second);
+        }
+        if is_replicas {
             self.note_home(inbound, answer.headers_mut());
         }
         Some(self.finish(inbound, answer, before, run).await)
@@ -562,6 +570,10 @@ impl Proxy {
     async fn hand_to_primary(&self, inbound: &mut Inbound) -> Option<Answer> {
         match self.node.primary() {
             Primary::At(_) if self.config.redirect == Redirect::FlyReplay => self.replay(),
+            // The primary must neither repeat such a read nor hand its role over beneath it.
+            Primary::At(url) if inbound.may_write() => {
+                self.try_on_primary(inbound, &url).await.ok()
+            }
             Primary::At(url) => (self.to_node(inbound, &url, None).await)
                 .inspect_err(|why| tracing::debug!(%url, why, "the primary is tried again"))
                 .ok(),

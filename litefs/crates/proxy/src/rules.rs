@@ -4,7 +4,7 @@
 //! INV-PROXY-7: a read runs a second time only if no program on this node committed during the
 //! first, and the first has a status of `proxy.retry-on-primary`. Without write forwarding, so does
 //! a plain page that has begun a session. After a refused write, changes of files do not count:
-//! any other request's thumbnail would fail that read.
+//! any other request's thumbnail would fail that read. Nor does a transaction that began before it.
 
 use hyper::{Method, StatusCode};
 

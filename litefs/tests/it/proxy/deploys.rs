@@ -53,7 +53,7 @@ impl Site {
         node.options.keys = format!(
             "{}\nrelease: {release}\ndeploy: {{check: /up}}\nfiles: {{paths: ['media/**']}}\n\
              exec: [{{{}, migrate: true}}, {{{}}}]\n\
-             proxy: {{addr: '127.0.0.1:{proxy}', target: '127.0.0.1:{web}', db: app.db}}",
+             proxy: {{addr: '127.0.0.1:{proxy}', target: '127.0.0.1:{web}', db: app.db, local: ['/local/*']}}",
             self.keys,
             entry("migrate"),
             entry("serve"),
@@ -195,6 +195,40 @@ fn calls_that_hold_a_directory_on_old_nodes_do_not_stall_a_deploy() {
         }
     });
     site.until_files(0, true);
+}
+
+#[test]
+fn a_read_through_an_old_node_runs_once_although_the_role_moves() {
+    let dir = testkit::fixture!();
+    let mut site = Site::start(dir.path(), 3, USUAL, "v1");
+    for i in [2, 1] {
+        site.replace(i, "dawdles");
+        site.until_healthy(i);
+    }
+    std::thread::scope(|scope| {
+        let read = scope.spawn(|| site.get(0, "/slow?code=1").body);
+        site.until_at("dawdles");
+        site.go();
+        site.cluster.promote(1);
+        assert_eq!(read.join().unwrap(), "dawdles 1");
+    });
+    assert_eq!(std::fs::read(dir.path().join("runs")).unwrap(), b"x");
+}
+
+#[test]
+fn a_failed_read_is_repeated_unless_the_commit_beside_it_may_be_its_own() {
+    let dir = testkit::fixture!();
+    let site = Site::start(dir.path(), 2, USUAL, "holds");
+    site.until_files(1, false);
+    std::thread::scope(|scope| {
+        let first = scope.spawn(|| site.get(1, "/local/commit").status);
+        site.until_at("holds");
+        let second = scope.spawn(|| site.get(1, "/local/rollback").body);
+        site.until_at("rollback");
+        site.go();
+        assert_eq!(first.join().unwrap(), 500);
+        assert_eq!(second.join().unwrap(), "holds 2");
+    });
 }
 
 #[test]

@@ -7,12 +7,14 @@ import contextlib
 import http.server
 import sqlite3
 import sys
+import threading
 import time
 from pathlib import Path
 
 step, port, release = sys.argv[1], int(sys.argv[2]), sys.argv[4]
 mount, top = Path(sys.argv[3]), Path(sys.argv[5])
 column = "text" if "renames" in release else "body"
+turn = threading.Lock()
 
 
 def connect(name: str = "app.db") -> sqlite3.Connection:
@@ -51,9 +53,25 @@ def migrate() -> None:
         log.write(f"{release} ")
 
 
+def write_on_replica(end: str) -> None:
+    """Writes a file and a row, one request at a time. `end` is "commit" or "rollback"."""
+    (top / end).touch()
+    with turn, contextlib.closing(connect()) as db:
+        (mount / "media" / end).write_text("thumbnail")
+        db.executescript("begin; insert into notes values('x')")
+        stop_at("holds")
+        db.execute(end)
+
+
 class Page(http.server.BaseHTTPRequestHandler):
     def do_GET(self) -> None:
-        if self.path == "/slow":
+        if self.path.startswith("/local/") and (mount / ".primary").exists():
+            write_on_replica(self.path.removeprefix("/local/"))
+            self.send_error(500)
+            return
+        if self.path.startswith("/slow"):
+            with (top / "runs").open("a") as log:
+                log.write("x")
             stop_at("dawdles")
             time.sleep(0.6)
         with contextlib.closing(connect()) as db:

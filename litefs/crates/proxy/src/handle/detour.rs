@@ -100,7 +100,11 @@ impl Proxy {
     }
 
     /// Sends a read that may write to the primary. If that has no table of pages, this node learns.
-    async fn try_on_primary(&self, inbound: &mut Inbound, url: &str) -> Result<Answer, String> {
+    pub(super) async fn try_on_primary(
+        &self,
+        inbound: &mut Inbound,
+        url: &str,
+    ) -> Result<Answer, String> {
         let detour = match self.learner.has_learning_primary() {
             true => Detour::Unproven,
             false => Detour::Write,
@@ -150,6 +154,7 @@ impl Proxy {
         let may_wait = status.is_server_error()
             && !inbound.via.had_detour
             && (self.node.service() != Service::All
+                || run.began_on_primary() && inbound.body.is_whole()
                 || self.node.deploy_age() < inbound.started.elapsed()
                 || self.me.forwards_writes
                     && run.has_asked_to_write()

@@ -159,6 +159,10 @@ impl Run {
         }
     }
 
+    pub(crate) fn began_on_primary(&self) -> bool {
+        self.on_primary.is_some()
+    }
+
     /// Returns whether the program has asked for a write lock on this replica since the start.
     pub(crate) fn has_asked_to_write(&self) -> bool {
         self.learner.node.write_attempts().began_at > Some(self.start.at)
@@ -166,9 +170,18 @@ impl Run {
 
     /// Returns whether a write to a database has come to nothing, though files may have changed.
     pub(crate) fn has_asked_in_vain(&self) -> bool {
-        let node = &self.learner.node;
+        let (node, start) = (&self.learner.node, self.start);
+        let count = (node.commit_count() + self.file_count)
+            .abs_diff(start.count + node.file_commit_count());
+        // A program with one thread has let this request wait for that transaction.
+        let is_older = |(began, ended)| began < start.at && start.at < ended;
         self.has_asked_to_write()
-            && node.commit_count() + self.file_count == self.start.count + node.file_commit_count()
+            && count
+                <= node
+                    .write_attempts()
+                    .last_commit
+                    .is_some_and(is_older)
+                    .into()
     }
 
     fn end_on_replica(&self, shapes: Shapes) {
