@@ -91,6 +91,10 @@ pub(crate) enum News {
     Reports {
         dbs: Vec<DbName>,
     },
+    /// A power cut has taken these transactions from a node that warns of it (`Files::start`).
+    WarnsOfLoss {
+        txs: Vec<u64>,
+    },
     /// A stream has led a node to this transaction.
     Took {
         node: Id,

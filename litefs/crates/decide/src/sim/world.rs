@@ -7,7 +7,7 @@ use ltx::Pos;
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 
-use super::client::Client;
+use super::client::{Client, News};
 use super::distance::MESSAGE_LEN;
 use super::fence::{Answering, Fence};
 use super::gates::Gates;
@@ -505,7 +505,10 @@ impl World {
             true => rng.random_range(0..=unsynced),
             false => 0,
         });
-        self.client.excused.extend(lost);
+        self.client.excused.extend(&lost);
+        if self.nodes[&id].disk.was_primary {
+            self.client.news.push(News::WarnsOfLoss { txs: lost });
+        }
         self.client.forget_node(id);
         let node = self.node(id);
         node.is_up = false;

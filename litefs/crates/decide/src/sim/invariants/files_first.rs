@@ -1,11 +1,11 @@
 //! A node takes no row, and opens writes with none, unless it has the file that the row names
 //! (INV-FILES-2).
 //!
-//! Three kinds of rows are exempt. A power cut or a lost disk may take an unconfirmed file from the
-//! primary. A row that one epoch has lost can come back in the next, without its file, if a row of
-//! that epoch stays too (INV-TAKEOVER-4). And an unconfirmed row of a new database may stay without
-//! its file: if only the winner knows that database (INV-TAKEOVER-3), or if lost files come back.
-//! A winner must have reported that database (INV-TAKEOVER-5). A report alone excuses nothing.
+//! A row may lack its file only if litefs has reported that, and only for these causes:
+//! - A power cut has taken the file from a primary, which warns at its next start.
+//! - The row is unconfirmed, and a winner has reported its database (INV-TAKEOVER-5). The row came
+//!   back after an epoch had lost it (INV-TAKEOVER-4), or only the winner knew its database
+//!   (INV-TAKEOVER-3), or lost files came back beside a new database.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,6 +21,8 @@ pub(super) struct FilesFirst {
     named: BTreeMap<u64, (DbName, u64)>,
     /// The rows that a quorum has acknowledged, or that a response has shown.
     confirmed: BTreeSet<u64>,
+    /// The rows that an epoch began without.
+    lost: BTreeSet<u64>,
     /// The databases that each winner alone has known, in its last attempt.
     unknown: BTreeMap<Id, Vec<DbName>>,
     /// The databases that winners have reported since an epoch was last opened.
@@ -29,14 +31,11 @@ pub(super) struct FilesFirst {
     last: (u64, BTreeMap<DbName, BTreeSet<u64>>),
 }
 
-fn is_excused(world: &World, file: u64) -> bool {
-    world.client.excused.contains(&file) || world.client.reverted.contains(&file)
-}
-
 impl FilesFirst {
     fn opened(&mut self, world: &World, opened: &Opened) -> Result<(), String> {
         let has = |db: &DbName, id: &u64| opened.dbs.get(db).is_some_and(|it| it.contains(id));
-        self.named.retain(|row, (db, _)| has(db, row));
+        let lost = self.named.iter().filter(|(row, (db, _))| !has(db, row));
+        self.lost.extend(lost.map(|it| it.0));
         let (files, Opened { node, epoch, .. }) = (DbName::files(), opened);
         let (last, began_with) = std::mem::replace(&mut self.last, (*epoch, opened.dbs.clone()));
         let reported = std::mem::take(&mut self.reported);
@@ -44,23 +43,18 @@ impl FilesFirst {
             tx.epoch < last && !(began_with.get(&files)).is_some_and(|it| it.contains(&tx.id))
         };
         let kept = (world.nodes.get(node)).and_then(|node| node.disk.dbs.get(&files));
-        if kept.is_some_and(|files| files.log.iter().any(was_lost)) {
-            self.named.retain(|row, (db, file)| {
-                has(&files, file)
-                    || began_with.contains_key(db)
-                    || self.confirmed.contains(row)
-                    || !reported.contains(db)
-            });
-        }
+        let are_files_back = kept.is_some_and(|files| files.log.iter().any(was_lost));
         let unknown = self.unknown.remove(node).unwrap_or_default();
-        self.named.retain(|row, (db, file)| {
-            has(&files, file)
-                || !unknown.contains(db)
-                || self.confirmed.contains(row)
-                || !reported.contains(db)
+        let lacks_file = |row: &u64, (db, file): &(DbName, u64)| has(db, row) && !has(&files, file);
+        self.named.retain(|row, named| {
+            let db = &named.0;
+            let has_cause = self.lost.contains(row)
+                || unknown.contains(db)
+                || are_files_back && !began_with.contains_key(db);
+            let is_reported = has_cause && reported.contains(db) && !self.confirmed.contains(row);
+            !(is_reported && lacks_file(row, named))
         });
-        let mut all = self.named.iter();
-        match all.find(|(_, (_, file))| !has(&files, file) && !is_excused(world, *file)) {
+        match self.named.iter().find(|it| lacks_file(it.0, it.1)) {
             Some((row, (db, file))) => Err(format!(
                 "{node} opened {epoch} with {db} {row}, and without its file {file}"
             )),
@@ -81,12 +75,14 @@ impl Invariant for FilesFirst {
                 News::Opened(opened) => self.opened(world, opened)?,
                 News::KeepsUnknown { node, dbs } => _ = self.unknown.insert(*node, dbs.clone()),
                 News::Reports { dbs } => self.reported.extend(dbs.iter().cloned()),
+                News::WarnsOfLoss { txs } => self.named.retain(|_, (_, file)| !txs.contains(file)),
                 News::Took { node, row } => {
                     let dbs = world.nodes.get(node).map(|it| &it.disk.dbs);
                     let files = dbs.map(|dbs| dbs.get(&DbName::files()));
                     if let Some(((db, file), files)) = self.named.get(row).zip(files)
                         && !files.is_some_and(|files| files.has(*file))
-                        && !is_excused(world, *file)
+// A winner fetches such a row after its report, and `opened` judges it.
+&& !(self.lost.contains(row) && self.reported.contains(db))
                     {
                         return Err(format!("{node} took {db} {row} before its file {file}"));
                     }
