@@ -42,7 +42,7 @@ impl<V: Volume> Shared<V> {
                 Ok((attr, self.keep_name(&path)))
             }
             // The daemon cannot announce a new file while a request holds its directory.
-            Err(e) if e.code() == libc::ENOENT && self.volume.watches(&path) => {
+            Err(e) if e.code() == libc::ENOENT && self.volume.may_watch(&path) => {
                 Ok((attr::negative(), NO_KEEP))
             }
             Err(e) if e.code() == libc::ENOENT => Ok((attr::negative(), self.keep_name(&path))),

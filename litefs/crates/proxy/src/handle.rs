@@ -555,6 +555,11 @@ impl Proxy {
             && run.began_on_primary()
             && inbound.is_safe()
             && self.node.primary() != Primary::Here;
+        if met_handoff || is_replicas && answer.status().is_server_error() {
+            // Its repetition may wait for a handoff or a deploy, which must not wait for it.
+            answer.extensions_mut().remove::<super::InFlight>();
+            inbound.kept.databases = None;
+        }
         if (is_replicas || met_handoff)
             && let Some(second) = self.second_answer(inbound, &answer, &mut run).await
         {

@@ -3,8 +3,9 @@
 //!
 //! INV-PROXY-7: a read runs a second time only if no program on this node committed during the
 //! first, and the first has a status of `proxy.retry-on-primary`. Without write forwarding, so does
-//! a plain page that has begun a session. After a refused write, changes of files do not count:
-//! any other request's thumbnail would fail that read. Nor does a transaction that began before it.
+//! a plain page that has begun a session. If a write lock was asked for and the status is 5xx,
+//! changes of files do not count, nor does one transaction that began before the read. So a read
+//! that has joined another request's open transaction, and then fails, may write twice.
 
 use hyper::{Method, StatusCode};
 

@@ -176,7 +176,7 @@ impl Refusals {
     /// Notes that a program's commit was forwarded, and is about to return.
     pub(crate) fn note_commit(&self) {
         let mut state = self.state.lock();
-        state.latest.last_commit = state.asked_at.zip(Some(Instant::now()));
+        state.latest.last_commit = state.asked_at.take().zip(Some(Instant::now()));
     }
 
     /// Returns the process that has SQLite's write lock of a database.

@@ -211,12 +211,15 @@ impl<'a> Deployer<'a> {
         };
         let (step, plan, stage) = (next(&facts), facts.plan, self.publish(&facts));
         let holds = stage == Stage::Deploying || step == Step::TakeRole;
-        if holds {
-            site.expect_load();
-        }
+
         let handoff = &site.elected().ok()?.handoff;
         self.hold = holds.then(|| self.hold.take().unwrap_or_else(|| handoff.hold()));
-        let pause = match self.take(&step, plan, &releases).await {
+        let taken = tokio::select! {
+            biased;
+            never = site.keep_expecting_load(), if holds => match never {},
+            taken = self.take(&step, plan, &releases) => taken,
+        };
+        let pause = match taken {
             Ok(()) if step != Step::Wait => return Some(Duration::ZERO),
             Ok(()) => self.trial.as_ref().filter(|_| holds).map(|_| LOOK),
             Err(error) => {

@@ -64,11 +64,18 @@ impl Site {
 
     /// A boot, a migration and the writes that have waited all stall a small machine. A lapse of
     /// the lease would fail those writes, or undo the migration.
-    pub(super) fn expect_load(&self) {
+    fn expect_load(&self) {
         if let Ok(elected) = self.elected()
             && self.ledger().releases().current().is_some()
         {
             elected.election.cluster.expect_load();
+        }
+    }
+
+    pub(super) async fn keep_expecting_load(&self) -> Infallible {
+        loop {
+            self.expect_load();
+            sleep(CLAIM).await;
         }
     }
 

@@ -146,8 +146,8 @@ impl Proxy {
         {
             return None;
         }
-        answered.has_committed =
-            self.has_committed_since(run.start.count).await && !run.has_asked_in_vain();
+        answered.has_committed = self.has_committed_since(run.start.count).await
+            && !(status.is_server_error() && run.has_asked_in_vain());
         let after =
             Some(rules::after(&answered, &self.config)).filter(|it| *it != After::Deliver)?;
         // Its write may have met a deploy or a handoff. The next primary will do better.

@@ -81,8 +81,8 @@ impl Invariant for FilesFirst {
                     let files = dbs.map(|dbs| dbs.get(&DbName::files()));
                     if let Some(((db, file), files)) = self.named.get(row).zip(files)
                         && !files.is_some_and(|files| files.has(*file))
-// A winner fetches such a row after its report, and `opened` judges it.
-&& !(self.lost.contains(row) && self.reported.contains(db))
+                        // A winner fetches such a row after its report, and `opened` judges it.
+                        && !(self.lost.contains(row) && self.reported.contains(db))
                     {
                         return Err(format!("{node} took {db} {row} before its file {file}"));
                     }
