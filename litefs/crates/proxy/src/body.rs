@@ -14,11 +14,11 @@ use hyper::body::{Body, Frame, Incoming, SizeHint};
 use parking_lot::Mutex;
 use tokio::time::{Instant, Sleep};
 
+use super::activity::Busy;
 use super::hold::{self, Held};
 use super::outflow::Outflow;
 use super::port::InFlight;
 use super::requests::Running;
-use super::server::Busy;
 use litefs_net::allowance::{Claim, NARROW_LEN, Part, Reporting};
 
 /// So much of a request can be sent again, and the rest of the chunk that reaches this length.

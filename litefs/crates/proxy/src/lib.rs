@@ -15,6 +15,7 @@
 //!
 //! This crate knows `api` and `net`, but no database. It reaches the node only through `ProxyNode`.
 
+mod activity;
 mod answer;
 mod api;
 mod body;

@@ -6,7 +6,6 @@
 use std::net::IpAddr;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use futures_util::stream::FuturesUnordered;
@@ -15,24 +14,22 @@ use hyper::body::{Body as _, Incoming};
 use hyper::service::service_fn;
 use hyper::{Request, Response, StatusCode, Version};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
-use parking_lot::Mutex;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
+use super::activity::{Activity, Busy, Limits, TooLong, watch};
 use super::forwarded::Client;
 use super::handle::Proxy;
 use super::socket::Socket;
-use litefs_net::allowance::{Claim, Part, Use};
+use litefs_net::allowance::{Part, Use};
 use litefs_net::{Clients, Slot, begins_with_http2, listen};
 
 /// Connections at a time; more wait in the kernel's backlog.
 const MAX_CONNECTIONS: usize = 32_768;
 /// The memory of a connection: its task, and the two buffers of hyper.
 const CONNECTION_LEN: usize = 16 << 10;
-/// That memory covers a head of this length.
-const SHORT_HEAD_LEN: usize = 4 << 10;
 /// The further memory of a connection of HTTP/2, and the bytes of bodies that it may leave unread
 /// with and without room for speed.
 const HTTP2_LEN: usize = 32 << 10;
@@ -164,10 +161,10 @@ async fn connection(
             let answer = Box::pin(proxy.clone().serve(request, client.clone()));
             answer.map(move |answer| {
                 if lacks_chunks && answer.body().size_hint().exact().is_none() {
-                    (busy.activity.is_delimited_by_close).store(true, Ordering::Relaxed);
+                    busy.note_delimited_by_close();
                 }
                 if answer.status() == StatusCode::SWITCHING_PROTOCOLS {
-                    busy.activity.state.lock().is_upgraded = true;
+                    busy.note_upgrade();
                 }
                 Ok::<Response<_>, std::convert::Infallible>(answer.map(|body| body.holding(busy)))
             })
@@ -234,171 +231,9 @@ async fn within<T>(limit: Option<Duration>, what: impl Future<Output = T>) -> Op
     }
 }
 
-#[derive(Debug, Clone, Copy)]
-struct Limits {
-    head: Option<Duration>,
-    idle: Option<Duration>,
-    /// From a request's headers to the end of its answer.
-    answer: Option<Duration>,
-}
-
-/// What a connection is at.
-#[derive(Debug)]
-pub(super) struct Activity {
-    state: Mutex<State>,
-    is_http2: bool,
-    is_delimited_by_close: AtomicBool,
-    /// It waits for its client while no request is under way. Order: after `state`.
-    pub(super) claim: Arc<Claim>,
-}
-
-#[derive(Debug)]
-struct State {
-    /// When each request under way began.
-    under_way: Vec<Instant>,
-    /// Since when headers are on their way.
-    head_since: Option<Instant>,
-    idle_since: Instant,
-    /// The bytes of those headers so far.
-    head_len: usize,
-    /// The longest head that has memory, and the parts for it. hyper keeps its buffer.
-    longest_head: (usize, Vec<Part>),
-    is_upgraded: bool,
-}
-
-enum TooLong {
-    Head,
-    Idle,
-    Answer,
-}
-
-impl Activity {
-    fn new(is_http2: bool, claim: Arc<Claim>) -> Activity {
-        let now = Instant::now();
-        Activity {
-            state: Mutex::new(State {
-                under_way: Vec::new(),
-                head_since: (!is_http2).then_some(now),
-                idle_since: now,
-                head_len: 0,
-                longest_head: (SHORT_HEAD_LEN, Vec::new()),
-                is_upgraded: false,
-            }),
-            is_http2,
-            claim,
-            is_delimited_by_close: AtomicBool::new(false),
-        }
-    }
-
-    /// Returns whether only the close tells the client where the response ends.
-    pub(super) fn is_delimited_by_close(&self) -> bool {
-        self.is_delimited_by_close.load(Ordering::Relaxed)
-    }
-
-    pub(super) fn received(&self, len: usize) {
-        if self.is_http2 {
-            return; // pings, among others
-        }
-        let mut state = self.state.lock();
-        if state.under_way.is_empty() && !state.is_upgraded {
-            state.head_since.get_or_insert_with(Instant::now);
-            state.head_len += len;
-        }
-    }
-
-    /// Takes the memory for a long head that is not complete. Returns `false` if there is no room.
-    pub(super) fn may_read(&self) -> bool {
-        let State {
-            head_len,
-            longest_head: (longest, parts),
-            ..
-        } = &mut *self.state.lock();
-        if *head_len <= *longest {
-            return true;
-        }
-        // hyper doubles its buffer.
-        let part = self.claim.try_take(Use::Connection, 2 * *head_len);
-        *longest += *head_len;
-        part.map(|part| parts.push(part)).is_some()
-    }
-
-    /// Returns what takes too long, or when to look again.
-    fn judge(&self, limits: Limits, now: Instant) -> Result<Instant, TooLong> {
-        let state = self.state.lock();
-        let (since, limit, what) = match (state.under_way.iter().min(), state.head_since) {
-            (Some(first), _) => (*first, limits.answer, TooLong::Answer),
-            (None, Some(since)) => (since, limits.head, TooLong::Head),
-            (None, None) => (state.idle_since, limits.idle, TooLong::Idle),
-        };
-        let shortest = [limits.head, limits.idle, limits.answer]
-            .into_iter()
-            .flatten()
-            .min();
-        let look = now + shortest.unwrap_or(Duration::from_secs(60));
-        match limit.map(|limit| since + limit) {
-            Some(end) if end <= now => Err(what),
-            Some(end) => Ok(end.min(look)),
-            None => Ok(look),
-        }
-    }
-}
-
-/// Ends when a client takes too long, or is cut off.
-async fn watch(activity: Arc<Activity>, limits: Limits) -> TooLong {
-    loop {
-        match activity.judge(limits, Instant::now()) {
-            Ok(at) => tokio::select! {
-                () = tokio::time::sleep_until(at.into()) => {}
-                () = activity.claim.until_cut() => break,
-            },
-            Err(what) => return what,
-        }
-    }
-    // A request that has begun at this moment gets its response.
-    match activity.state.lock().under_way.is_empty() {
-        true => TooLong::Head,
-        false => TooLong::Idle,
-    }
-}
-
-/// A request is under way until this is dropped.
-#[derive(Debug)]
-pub(super) struct Busy {
-    activity: Arc<Activity>,
-    since: Instant,
-}
-
-impl Busy {
-    fn new(activity: Arc<Activity>) -> Busy {
-        let since = Instant::now();
-        {
-            let mut state = activity.state.lock();
-            state.under_way.push(since);
-            (state.head_since, state.head_len) = (None, 0);
-            activity.claim.set_waiting(None);
-        }
-        Busy { activity, since }
-    }
-}
-
-impl Drop for Busy {
-    fn drop(&mut self) {
-        let mut state = self.activity.state.lock();
-        let ours = state.under_way.iter().position(|at| *at == self.since);
-        if let Some(ours) = ours {
-            state.under_way.swap_remove(ours);
-        }
-        state.idle_since = Instant::now();
-        if state.under_way.is_empty() && !state.is_upgraded {
-            (self.activity.claim).set_waiting(Some(state.idle_since.into()));
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-    use litefs_net::allowance::Allowance;
 
     #[tokio::test]
     async fn clients_that_vanish_are_noticed() {
@@ -410,45 +245,5 @@ mod tests {
         let socket = socket2::SockRef::from(&tcp);
         assert!(socket.keepalive().unwrap());
         assert_eq!(socket.tcp_keepalive_time().unwrap(), SILENCE);
-    }
-
-    #[test]
-    fn slow_heads_and_silence_have_limits_of_their_own() {
-        let limits = Limits {
-            head: Some(Duration::from_secs(1)),
-            idle: Some(Duration::from_secs(5)),
-            answer: None,
-        };
-        let activity = Arc::new(Activity::new(false, Arc::<Allowance>::default().claim()));
-        let t0 = activity.state.lock().idle_since;
-        let after = |s| t0 + Duration::from_secs(s);
-        assert!(matches!(
-            activity.judge(limits, after(2)),
-            Err(TooLong::Head)
-        ));
-        let busy = Busy::new(activity.clone());
-        assert!(activity.judge(limits, after(100)).is_ok());
-        drop(busy);
-        let idle = activity.state.lock().idle_since;
-        assert!(
-            activity
-                .judge(limits, idle + Duration::from_secs(4))
-                .is_ok()
-        );
-        assert!(matches!(
-            activity.judge(limits, idle + Duration::from_secs(5)),
-            Err(TooLong::Idle)
-        ));
-        activity.received(1);
-        assert!(matches!(
-            activity.judge(limits, idle + Duration::from_secs(4)),
-            Err(TooLong::Head)
-        ));
-        let unlimited = Limits {
-            head: None,
-            idle: None,
-            answer: None,
-        };
-        assert!(activity.judge(unlimited, after(1000)).is_ok());
     }
 }

@@ -21,7 +21,7 @@ use socket2::SockRef;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, ReadBuf};
 use tokio::net::TcpStream;
 
-use super::server::Activity;
+use super::activity::Activity;
 use litefs_net::Slot;
 use litefs_net::allowance::{Part, ReadLimit};
 
