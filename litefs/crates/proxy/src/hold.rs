@@ -23,6 +23,7 @@ use hyper::body::{Body, Frame, SizeHint};
 use tokio::time::{Instant, timeout_at};
 
 use super::body::{BodyError, Polled};
+use super::links::MAX_HEAD_LEN;
 use super::port::ProxyNode;
 use super::window::Window;
 use litefs_api::early::{self, Encoder, Leaving, MarkText, Taking};
@@ -31,6 +32,8 @@ use litefs_net::allowance::{Claim, Part, Use};
 
 /// A small frame counts as so many bytes, because of its mark.
 const LEAST_LEN: usize = 1 << 10;
+/// hyper reads into buffers of at most this length (`max_buf_size`).
+const BUFFER_LEN: usize = MAX_HEAD_LEN;
 
 /// The bytes that come from the program on an upgraded connection.
 pub(super) type Chunks = BoxStream<'static, Result<Bytes, BodyError>>;
@@ -200,8 +203,12 @@ impl<B: Body<Data = Bytes, Error: Into<BodyError>> + Unpin> Held<B> {
     /// Queues a frame. Only one that has to wait takes room.
     fn push(&mut self, mut entry: Entry, waits: bool) {
         self.len += entry.len();
+        // A frame keeps the whole buffer that it was read into. A copy pays only for a short one.
+        let is_copied = entry.len() < BUFFER_LEN / 4 * 3;
         if waits && let Some(claim) = &self.hold.claim {
-            let len = entry.len().max(LEAST_LEN);
+            let len = entry
+                .len()
+                .max(if is_copied { LEAST_LEN } else { BUFFER_LEN });
             entry.room = claim.try_take(Use::ReadAhead, len);
             // Stalled clients give way, as far as this one has shown that it reads.
             if entry.room.is_none() && self.len < self.sent_len {
@@ -209,9 +216,8 @@ impl<B: Body<Data = Bytes, Error: Into<BodyError>> + Unpin> Held<B> {
             }
         }
         if let (Some(_), Some(Ok(frame))) = (&entry.room, &mut entry.frame)
-            && let Some(data) = frame.data_mut()
+            && let Some(data) = frame.data_mut().filter(|_| is_copied)
         {
-            // It would keep the whole buffer that it was read into.
             *data = Bytes::copy_from_slice(data);
         }
         self.queue.push_back(entry);
@@ -285,5 +291,34 @@ impl<B: Body<Data = Bytes, Error: Into<BodyError>> + Unpin> Body for Held<B> {
         rest.map_or_else(SizeHint::default, |rest| {
             SizeHint::with_exact(rest + self.len as u64)
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use http_body_util::Full;
+
+    use super::*;
+    use crate::fake::FakeNode;
+
+    #[tokio::test]
+    async fn a_long_frame_waits_without_a_copy_and_pays_for_its_whole_buffer() {
+        for (len, paid_len) in [(5000, 5000), (BUFFER_LEN - 5000, BUFFER_LEN)] {
+            let (node, data) = (FakeNode::new(), Bytes::from(vec![7; len]));
+            node.is_confirming.send_replace(false);
+            let hold = Hold {
+                node: node.clone(),
+                history: node.history(),
+                asked_at: std::time::Instant::now(),
+                claim: Some(node.allowance().claim()),
+                is_early: false,
+            };
+            let mut held = Held::new(Some(Full::new(data.clone())), hold);
+            assert!(held.frame().now_or_never().is_none());
+            assert_eq!(node.allowance().used_len(), paid_len);
+            node.is_confirming.send_replace(true);
+            let sent = held.frame().await.unwrap().unwrap().into_data().unwrap();
+            assert_eq!(sent.as_ptr() == data.as_ptr(), paid_len == BUFFER_LEN);
+        }
     }
 }

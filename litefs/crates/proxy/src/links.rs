@@ -22,7 +22,7 @@ use litefs_net::{Dialer, NODE_IDLE, pool_builder};
 /// How long it may take to connect.
 pub(super) const CONNECT: Duration = Duration::from_secs(2);
 /// Headers of an answer, at most. Nodes add theirs to those of a program.
-const MAX_HEAD_LEN: usize = 256 << 10;
+pub(super) const MAX_HEAD_LEN: usize = 256 << 10;
 const MAX_NODE_HEADERS: usize = 300;
 
 /// Sends requests over pooled connections.
