@@ -10,6 +10,7 @@
 mod admit;
 pub mod allowance;
 mod client;
+mod congestion;
 mod dial;
 pub mod idle;
 mod listen;
@@ -23,6 +24,7 @@ pub mod trunk;
 
 pub use admit::{Admitted, Origin, admit, admit_local, as_last, begins_with_http2};
 pub use client::{NODE_IDLE, Pool, pool_builder, read_body, send_once};
+pub use congestion::has_bbr;
 pub use dial::{Connector, Dialer};
 pub use dial::{SOURCE, use_builtin_resolvers};
 pub use listen::{Clients, Slot, listen};

@@ -4,7 +4,7 @@
 //! with a known address. So these counts add up to the cluster's traffic, with that of followers.
 //!
 //! The kernel does the counting. This module reads its counters when a connection closes, and when
-//! [`traffic`] is called. Reads and writes do no extra work.
+//! [`traffic`] is called.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -21,6 +21,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 
+use super::congestion::Congestion;
 use super::tcp_info;
 
 /// Further pairs of addresses share the entry [`OTHERS`].
@@ -112,12 +113,24 @@ impl Drop for Entry {
     }
 }
 
-/// A TCP connection or its reading half, which the meter may count.
+/// A TCP connection or one of its halves, which the meter may count.
 #[derive(Debug)]
 pub struct Tcp<T = TcpStream> {
     /// Must be the first field, so that it is dropped while the socket is open.
     entry: Option<Entry>,
     io: T,
+    congestion: Congestion,
+}
+
+impl<T> Tcp<T> {
+    fn new(entry: Option<Entry>, io: T) -> Tcp<T> {
+        let congestion = Congestion::new();
+        Tcp {
+            entry,
+            io,
+            congestion,
+        }
+    }
 }
 
 impl Tcp {
@@ -126,22 +139,21 @@ impl Tcp {
         let local = io.local_addr().map_or(UNSPECIFIED, |address| address.ip());
         let (fd, pair) = (io.as_raw_fd(), (local.to_canonical(), from.to_canonical()));
         METER.lock().open.insert(fd, (pair, Reading::default()));
-        let entry = Some(Entry(fd));
-        Tcp { entry, io }
+        Tcp::new(Some(Entry(fd)), io)
     }
 
     /// Splits the connection. It is counted until its reading half is dropped.
     #[must_use]
-    pub fn into_split(self) -> (Tcp<OwnedReadHalf>, OwnedWriteHalf) {
+    pub fn into_split(self) -> (Tcp<OwnedReadHalf>, Tcp<OwnedWriteHalf>) {
         let (entry, (io, write)) = (self.entry, self.io.into_split());
-        (Tcp { entry, io }, write)
+        (Tcp::new(entry, io), Tcp::new(None, write))
     }
 }
 
 /// Takes a connection that is not counted here.
 impl From<TcpStream> for Tcp {
     fn from(io: TcpStream) -> Tcp {
-        Tcp { entry: None, io }
+        Tcp::new(None, io)
     }
 }
 
@@ -163,13 +175,15 @@ impl<T: AsyncRead + Unpin> AsyncRead for Tcp<T> {
     }
 }
 
-impl AsyncWrite for Tcp {
+impl<T: AsyncWrite + AsRef<TcpStream> + Unpin> AsyncWrite for Tcp<T> {
     fn poll_write(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
         buf: &[u8],
     ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.io).poll_write(cx, buf)
+        let Tcp { io, congestion, .. } = &mut *self;
+        congestion.before_write(&SockRef::from(T::as_ref(io)), buf.len());
+        Pin::new(io).poll_write(cx, buf)
     }
 
     fn poll_write_vectored(
@@ -177,7 +191,10 @@ impl AsyncWrite for Tcp {
         cx: &mut Context<'_>,
         bufs: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.io).poll_write_vectored(cx, bufs)
+        let Tcp { io, congestion, .. } = &mut *self;
+        let len = bufs.iter().map(|buf| buf.len()).sum();
+        congestion.before_write(&SockRef::from(T::as_ref(io)), len);
+        Pin::new(io).poll_write_vectored(cx, bufs)
     }
 
     fn is_write_vectored(&self) -> bool {

@@ -13,8 +13,8 @@ use serde::de::{DeserializeOwned, IgnoredAny};
 use super::body::AttemptBody;
 use super::inbound::Inbound;
 use super::links::{self, CONNECT, Link, SendError};
-use super::peer::{Peer, WIDE_FROM};
-use super::room::{Room, Seat};
+use super::peer::Peer;
+use super::room::{Room, SHORT_LEN, Seat};
 use litefs_net::allowance::Allowance;
 use litefs_net::trunk::Trunk;
 use litefs_net::{Connector, Dialer};
@@ -78,7 +78,7 @@ impl Nodes {
         let mut seat = self.room.take(body_len).filter(|_| !inbound.is_endless());
         if let Some(seat) = seat
             .as_mut()
-            .filter(|_| body_len.is_some_and(|len| len <= WIDE_FROM))
+            .filter(|_| body_len.is_some_and(|len| len <= SHORT_LEN))
         {
             seat.if_late = peer.round_trip().zip(inbound.claim().cloned());
         }

@@ -4,9 +4,9 @@
 //! |---|---|---|
 //! | any, to a near node or one of an earlier release | a connection of its own | dialling is cheap, or there is no choice |
 //! | an upgrade, one for events, or one that finds no `room` | a connection of its own | unread bytes of a pipe are on the heap |
-//! | with a stated length over 1 MiB | a connection of its own | a pipe's window would slow it down |
-//! | with a body over 10 KiB | the wide trunk, once there is one | slow start would cost round trips |
-//! | any other | the next trunk without a large transfer | |
+//! | with a stated length over 8 MiB, or 1 MiB without BBR | a connection of its own | a pipe's window would slow it down |
+//! | with one over 128 KiB | the oldest trunk | it keeps the speed of earlier uploads |
+//! | any other | the newest trunk that is not in use | it keeps the speed of earlier pages |
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -14,17 +14,20 @@ use std::time::{Duration, Instant};
 use hyper::http::uri::Authority;
 use parking_lot::Mutex;
 
-use litefs_net::Connector;
-use litefs_net::trunk::{Opened, Trunk};
+use litefs_net::trunk::{Opened, PIPE_WINDOW, Trunk};
+use litefs_net::{Connector, has_bbr};
 
 /// A node with a shorter round trip gets no trunks.
 const NEAR: Duration = Duration::from_millis(3);
-/// Trunks to the primary. Each sends ten packets in its first round trip after a quiet time.
-const PRIMARY_TRUNKS: usize = 8;
-/// Ten packets hold a body of this length and its head.
-pub(super) const WIDE_FROM: u64 = 10 << 10;
-const WIDE_UP_TO: u64 = 1 << 20;
-/// How long it may take to open a trunk, with the padding of a wide one.
+/// Trunks to the primary. A lost packet or a large transfer delays only one of them.
+const PRIMARY_TRUNKS: usize = 4;
+/// The same without BBR. Each sends ten packets in its first round trip after a quiet time.
+const COLD_TRUNKS: usize = 8;
+/// A trunk that has carried so many bytes can send as many in one round trip (`net::congestion`).
+const PADDING_LEN: u64 = 128 << 10;
+/// A pipe moves a body of this length sooner than a new connection does.
+const LONGEST_BODY_LEN: u64 = 8 << 20;
+/// How long it may take to open a trunk, with its padding.
 const OPENING: Duration = Duration::from_secs(30);
 /// The pause after a dial that failed, and after one that showed that a trunk is of no use.
 const REDIAL: Duration = Duration::from_secs(1);
@@ -43,7 +46,6 @@ pub(super) struct Peer {
 #[derive(Default)]
 struct State {
     trunks: Trunks,
-    wide: Trunks,
     /// The last measurement, unless the node is near.
     round_trip: Option<Duration>,
     /// From this moment on the node counts as silent, unless it responds.
@@ -51,11 +53,10 @@ struct State {
     is_probed: bool,
 }
 
-/// Trunks of one kind.
 #[derive(Default)]
 struct Trunks {
-    /// The one that was used longest ago comes first.
-    open: Vec<Trunk>,
+    /// The oldest comes first. Each has the time of its last request.
+    open: Vec<(Trunk, Option<Instant>)>,
     dialling_count: usize,
     dial_at: Option<Instant>,
 }
@@ -63,7 +64,7 @@ struct Trunks {
 impl Trunks {
     /// Returns how many trunks the caller has to dial now. The first one shows whether more pay.
     fn adjust(&mut self, wanted_count: usize) -> usize {
-        self.open.retain(Trunk::is_open);
+        self.open.retain(|(trunk, _)| trunk.is_open());
         self.open.truncate(wanted_count);
         if self.dialling_count > 0 || self.dial_at > Some(Instant::now()) {
             return 0;
@@ -78,18 +79,29 @@ impl Trunks {
     fn add(&mut self, dialled: Result<Trunk, Duration>) {
         self.dialling_count -= 1;
         match dialled {
-            Ok(trunk) => self.open.push(trunk),
+            Ok(trunk) => self.open.push((trunk, None)),
             Err(pause) => self.dial_at = Some(Instant::now() + pause),
         }
     }
 
-    /// Takes the trunks in turn, but for those that carried a large transfer within `recent`.
-    fn next(&mut self, recent: Duration) -> Option<Trunk> {
-        self.open.retain(Trunk::is_open);
-        let load = |trunk: &Trunk| trunk.bulk_at().filter(|at| at.elapsed() < recent);
-        let index = (0..self.open.len()).min_by_key(|index| load(&self.open[*index]))?;
-        self.open[index..].rotate_left(1);
-        self.open.last().cloned()
+    /// Takes the trunk for a body. A request or a large transfer within `recent` counts as use.
+    fn take(&mut self, body_len: u64, recent: Duration) -> Option<Trunk> {
+        self.open.retain(|(trunk, _)| trunk.is_open());
+        let if_recent = |at: Option<Instant>| at.filter(|at| at.elapsed() < recent);
+        let is_upload = has_bbr() && (PADDING_LEN + 1..=LONGEST_BODY_LEN).contains(&body_len);
+        let (trunk, used_at) = match is_upload {
+            true => self.open.first_mut()?,
+            false if body_len > PIPE_WINDOW.into() => return None,
+            false => {
+                let all = self.open.iter_mut().enumerate().rev();
+                let least_used = all.min_by_key(|(index, (trunk, used_at))| {
+                    (if_recent(trunk.bulk_at()), *index == 0, if_recent(*used_at))
+                });
+                least_used?.1
+            }
+        };
+        *used_at = Some(Instant::now());
+        Some(trunk.clone())
     }
 }
 
@@ -105,30 +117,23 @@ impl Peer {
     /// Opens or closes trunks: the primary gets several, and a node that may be the next gets one.
     pub(super) fn keep_warm(self: &Arc<Self>, is_primary: bool) {
         let mut state = self.state.lock();
-        if !is_primary {
-            state.wide.adjust(0);
-        }
-        let wanted_count = if is_primary { PRIMARY_TRUNKS } else { 1 };
+        let wanted_count = match is_primary {
+            true if has_bbr() => PRIMARY_TRUNKS,
+            true => COLD_TRUNKS,
+            false => 1,
+        };
         for _ in 0..state.trunks.adjust(wanted_count) {
-            tokio::spawn(self.clone().dial(is_primary));
+            // Requests may be waiting for the first trunk.
+            let is_padded = has_bbr() && !state.trunks.open.is_empty();
+            tokio::spawn(self.clone().dial(is_primary, is_padded));
         }
     }
 
     /// Chooses the trunk for a request with a body of this length, if it is to go by one.
-    pub(super) fn trunk_for(self: &Arc<Self>, body_len: Option<u64>) -> Option<Trunk> {
+    pub(super) fn trunk_for(&self, body_len: Option<u64>) -> Option<Trunk> {
         let mut state = self.state.lock();
         let recent = 2 * state.round_trip?;
-        match body_len.unwrap_or(0) {
-            len if len <= WIDE_FROM => state.trunks.next(recent),
-            ..=WIDE_UP_TO => {
-                // Only a program that gets such bodies pays for the padding.
-                if !state.trunks.open.is_empty() && state.wide.adjust(1) > 0 {
-                    tokio::spawn(self.clone().dial_wide());
-                }
-                (state.wide.next(recent)).or_else(|| state.trunks.next(recent))
-            }
-            _ => None,
-        }
+        state.trunks.take(body_len.unwrap_or(0), recent)
     }
 
     /// Returns the round trip to a node that is known to be far.
@@ -136,8 +141,8 @@ impl Peer {
         self.state.lock().round_trip
     }
 
-    async fn dial(self: Arc<Self>, is_primary: bool) {
-        let opened = tokio::time::timeout(OPENING, self.open()).await;
+    async fn dial(self: Arc<Self>, is_primary: bool, is_padded: bool) {
+        let opened = tokio::time::timeout(OPENING, self.open(is_padded)).await;
         let mut state = self.state.lock();
         let Ok(Ok(Opened { trunk, round_trip })) = opened else {
             return state.trunks.add(Err(REDIAL));
@@ -152,26 +157,21 @@ impl Peer {
         }
     }
 
-    async fn open(&self) -> std::io::Result<Opened> {
+    async fn open(&self, is_padded: bool) -> std::io::Result<Opened> {
         let stream = self.connector.connect(&self.url()).await?;
         let mut opened = Trunk::open(stream).await?;
         // A busy machine makes one measurement too long.
         if let Some(trunk) = opened.trunk.as_ref().filter(|_| opened.round_trip >= NEAR) {
-            opened.round_trip = opened.round_trip.min(trunk.pad(0).await?);
+            let padding = async {
+                match is_padded {
+                    true => trunk.pad(PADDING_LEN).await.map(drop),
+                    false => Ok(()),
+                }
+            };
+            let (second, ()) = tokio::try_join!(trunk.pad(0), padding)?;
+            opened.round_trip = opened.round_trip.min(second);
         }
         Ok(opened)
-    }
-
-    async fn dial_wide(self: Arc<Self>) {
-        let opening = async { Trunk::open_wide(self.connector.connect(&self.url()).await?).await };
-        let trunk = match tokio::time::timeout(OPENING, opening).await {
-            Ok(Err(error)) => {
-                tracing::debug!(node = %self.authority, %error, "no trunk for long bodies");
-                None
-            }
-            opened => opened.ok().and_then(Result::ok).flatten(),
-        };
-        self.state.lock().wide.add(trunk.ok_or(RECONSIDER));
     }
 
     fn url(&self) -> String {
@@ -205,7 +205,6 @@ impl Peer {
         state.is_probed = false;
         if is_silent {
             state.trunks.open.clear();
-            state.wide.open.clear();
         }
     }
 }

@@ -14,15 +14,17 @@ use std::time::Duration;
 use hyper::Response;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 
-use super::peer::WIDE_FROM;
 use litefs_net::allowance::{Claim, NARROW_LEN, Use};
 use litefs_net::idle::AFTER;
-use litefs_net::trunk::PIPE_WINDOW;
+use litefs_net::trunk::{PIPE_WINDOW, REQUEST_WINDOW};
 
 /// Requests in trunks at a time. Each may have a window of its response unread on this node.
 const MAX_REQUESTS: usize = 64;
-/// Bytes of their long bodies, which may all be unread on the other node.
-const MAX_BODIES_LEN: usize = 4 << 20;
+/// A body up to this length is not counted.
+pub(super) const SHORT_LEN: u64 = 10 << 10;
+/// Bytes of their long bodies, which may all be unread on the other node. Two uploads leave room
+/// for forms.
+const MAX_BODIES_LEN: usize = 5 << 20;
 
 /// The room in the trunks to all nodes.
 pub(super) struct Room {
@@ -96,12 +98,12 @@ impl Room {
         }
     }
 
-    /// Takes room for a request with a body of this length. An unknown length counts as a window.
+    /// Takes room for a request with a body of this length. At most a window of it is unread.
     pub(super) fn take(&self, body_len: Option<u64>) -> Option<Seat> {
         let len = match body_len {
-            Some(..=WIDE_FROM) => 0,
-            Some(len) => u32::try_from(len).ok()?,
-            None => PIPE_WINDOW,
+            Some(..=SHORT_LEN) => 0,
+            Some(len) => u32::try_from(len).ok()?.min(REQUEST_WINDOW),
+            None => REQUEST_WINDOW,
         };
         Some(Seat {
             permits: [
@@ -121,12 +123,13 @@ mod tests {
     fn requests_and_long_bodies_are_bounded_and_give_their_room_back() {
         let room = Room::new(usize::MAX);
         let fill = |len| std::iter::from_fn(|| room.take(len)).collect::<Vec<_>>();
-        let chunked = fill(None);
-        assert_eq!(chunked.len(), 4);
-        assert!(room.take(Some(WIDE_FROM + 1)).is_none());
-        assert_eq!(fill(Some(WIDE_FROM)).len(), MAX_REQUESTS - 4);
-        drop(chunked);
-        assert_eq!(fill(Some(512 << 10)).len(), 8);
+        let (chunked, forms) = (fill(None), fill(Some(512 << 10)));
+        assert_eq!((chunked.len(), forms.len()), (2, 2));
+        assert!(room.take(Some(SHORT_LEN + 1)).is_none());
+        assert_eq!(fill(Some(SHORT_LEN)).len(), MAX_REQUESTS - 4);
+        drop((chunked, forms));
+        assert_eq!(fill(Some(512 << 10)).len(), 10);
+        assert_eq!(fill(Some(6 << 20)).len(), 2);
         assert_eq!(fill(Some(0)).len(), MAX_REQUESTS);
     }
 

@@ -5,11 +5,11 @@
 //! | queue | delays | kept short by |
 //! |---|---|---|
 //! | unsent bytes in the socket | the stream's other databases, and its heartbeats | slices of [`SLICE_TIME`] |
-//! | the link's own buffer | Raft and forwarded requests too | BBR, which paces at the link's rate |
+//! | the link's own buffer | Raft and forwarded requests too | BBR (`net::congestion`) |
 //!
 //! Every setting is only an improvement, so a socket may refuse it.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use socket2::Socket;
 
@@ -19,12 +19,8 @@ use litefs_net::tcp_info;
 const SLICE_TIME: Duration = Duration::from_millis(50);
 const MIN_SLICE_LEN: u32 = 16 << 10;
 const MAX_SLICE_LEN: u32 = 256 << 10;
-/// A transfer is large from this many bytes in a second.
-const LARGE_LEN: usize = 128 << 10;
-const SECOND: Duration = Duration::from_secs(1);
-/// BBR is left this long after a large transfer. Every ten seconds it sends only four packets in a
-/// round trip (`BBR_PROBE_RTT` in net/ipv4/tcp_bbr.c), which would delay small commits.
-const BBR_LINGER: Duration = Duration::from_secs(5);
+/// A transfer is measured again after so many bytes, because its rate grows.
+const MEASURED_LEN: usize = 64 << 10;
 
 /// The way to one replica.
 #[derive(Debug)]
@@ -36,10 +32,8 @@ pub(super) struct Distance {
     pub(super) round_trip: Option<Duration>,
     /// `None` while the replica is near.
     slice_len: Option<u32>,
-    /// When the current second began, and the bytes written in it.
-    second: (Instant, usize),
-    /// The time of the last large transfer, and the congestion control to return to.
-    large: Option<(Instant, Vec<u8>)>,
+    /// The bytes that were written since the last measurement.
+    sent_len: usize,
 }
 
 impl Distance {
@@ -50,8 +44,7 @@ impl Distance {
             far_from,
             round_trip: None,
             slice_len: None,
-            second: (Instant::now(), 0),
-            large: None,
+            sent_len: 0,
         }
     }
 
@@ -66,7 +59,8 @@ impl Distance {
 
     /// Reads the kernel's measurements. Its shortest round trip does not depend on either node's
     /// load, nor on delayed acknowledgements (`tcp_update_rtt_min` in net/ipv4/tcp_input.c).
-    pub(super) fn measure(&mut self, now: Instant) {
+    pub(super) fn measure(&mut self) {
+        self.sent_len = 0;
         let Some((socket, info)) = (self.socket.as_ref()).and_then(|s| Some((s, tcp_info(s)?)))
         else {
             return;
@@ -79,30 +73,14 @@ impl Distance {
         if std::mem::replace(&mut self.slice_len, slice_len) != slice_len {
             let _ = socket.set_tcp_notsent_lowat(slice_len.unwrap_or(MAX_SLICE_LEN));
         }
-        if let Some((_, usual)) = self.large.take_if(|(at, _)| now >= *at + BBR_LINGER) {
-            let _ = socket.set_tcp_congestion(&usual);
-        }
     }
 
     /// Notes bytes that are about to be written.
-    pub(super) fn sending(&mut self, len: usize, now: Instant) {
-        let (Some(socket), true) = (&self.socket, self.is_far()) else {
-            return;
-        };
-        if now >= self.second.0 + SECOND {
-            self.second = (now, 0);
+    pub(super) fn sending(&mut self, len: usize) {
+        self.sent_len += len;
+        if self.is_far() && self.sent_len >= MEASURED_LEN {
+            self.measure();
         }
-        self.second.1 += len;
-        if self.second.1 < LARGE_LEN {
-            return;
-        }
-        let usual = self.large.take().map(|(_, usual)| usual).or_else(|| {
-            let usual = socket.tcp_congestion().ok()?;
-            let _ = socket.set_tcp_congestion(b"bbr");
-            Some(usual)
-        });
-        self.large = usual.map(|usual| (now, usual));
-        self.measure(now);
     }
 }
 
@@ -119,20 +97,6 @@ mod tests {
 
     use super::*;
 
-    fn on_loopback(far_from: Duration) -> (Distance, Socket, TcpListener) {
-        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-        let socket = Socket::from(TcpStream::connect(listener.local_addr().unwrap()).unwrap());
-        socket.set_tcp_congestion(b"reno").unwrap();
-        let mut distance = Distance::new(socket.try_clone().ok(), far_from);
-        distance.measure(Instant::now());
-        (distance, socket, listener)
-    }
-
-    fn congestion(socket: &Socket) -> String {
-        let name = String::from_utf8(socket.tcp_congestion().unwrap()).unwrap();
-        name.trim_end_matches('\0').to_owned()
-    }
-
     #[test]
     fn a_narrow_link_gets_short_slices() {
         assert_eq!(slice_len_at(250_000), MIN_SLICE_LEN);
@@ -141,24 +105,14 @@ mod tests {
     }
 
     #[test]
-    fn the_socket_of_a_near_replica_is_left_alone() {
-        let (mut distance, socket, _listener) = on_loopback(Duration::from_secs(10));
-        distance.sending(10 * LARGE_LEN, Instant::now());
-        assert!(!distance.is_far() && distance.slice_len() == usize::MAX);
-        assert_eq!(congestion(&socket), "reno");
-    }
-
-    #[test]
-    fn only_a_large_transfer_to_a_far_replica_uses_bbr() {
-        let (mut distance, socket, _listener) = on_loopback(Duration::ZERO);
-        let has_bbr = socket.set_tcp_congestion(b"bbr").is_ok();
-        socket.set_tcp_congestion(b"reno").unwrap();
-        let now = Instant::now();
-        distance.sending(LARGE_LEN / 2, now);
-        assert!(distance.is_far() && congestion(&socket) == "reno");
-        distance.sending(LARGE_LEN, now);
-        assert_eq!(congestion(&socket) == "bbr", has_bbr);
-        distance.measure(now + BBR_LINGER);
-        assert_eq!(congestion(&socket), "reno");
+    fn only_a_far_replica_gets_slices() {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        for (far_from, is_far) in [(Duration::ZERO, true), (Duration::from_secs(10), false)] {
+            let tcp = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
+            let mut distance = Distance::new(Some(tcp.into()), far_from);
+            distance.measure();
+            assert_eq!(distance.is_far(), is_far);
+            assert_eq!(distance.slice_len() < usize::MAX, is_far);
+        }
     }
 }

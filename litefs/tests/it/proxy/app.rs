@@ -261,6 +261,7 @@ async fn route(
                 format!("{name} {len} {:08x}", crc.finalize()),
             ))
         }
+        "/page" => Ok(text(StatusCode::OK, "x".repeat(60_000))),
         "/refuse" => Ok(text(StatusCode::PAYLOAD_TOO_LARGE, "too large")),
         "/slow" => {
             state.entered.fetch_add(1, Ordering::AcqRel);

@@ -4,7 +4,10 @@ use super::*;
 use crate::regions::{self, Regions};
 
 const PROXY: u16 = 8080;
-const TRUNKS: usize = 8;
+
+fn trunk_count() -> usize {
+    if litefs_net::has_bbr() { 4 } else { 8 }
+}
 
 /// Starts a fixed primary in iad and a replica in sin, and waits for the trunks.
 fn far_pair(dir: &Path) -> (Regions, Vec<App>) {
@@ -34,9 +37,9 @@ fn far_pair(dir: &Path) -> (Regions, Vec<App>) {
         apps.push(app);
     }
     // The stream is one more connection.
-    wait_for("the trunks", || connection_count(&world) > TRUNKS);
-    // By now the last of them is open, and the first has long been.
-    for _ in 0..3 {
+    wait_for("the trunks", || connection_count(&world) > trunk_count());
+    // A trunk and its padding take nine round trips.
+    for _ in 0..10 {
         world.inside("sin", |_| ask(PROXY, "POST", "/upload", "", "x"));
     }
     (world, apps)
@@ -76,10 +79,10 @@ fn event_streams_and_requests_beyond_the_bound_get_connections_of_their_own() {
     let dir = regions::fixture!();
     let (world, _apps) = far_pair(dir.path());
     let _events = begin_responses(&world, 20, "Accept: text/event-stream\r\n");
-    assert!(connection_count(&world) > TRUNKS + 20);
+    assert!(connection_count(&world) > trunk_count() + 20);
     // A request whose response is late has no seat meanwhile.
     let _others = [64, 20].map(|count| begin_responses(&world, count, ""));
-    assert!(connection_count(&world) > TRUNKS + 40);
+    assert!(connection_count(&world) > trunk_count() + 40);
 }
 
 #[test]
@@ -144,4 +147,35 @@ fn long_bodies_trailers_and_websockets_reach_a_far_primary() {
         tcp.shutdown(std::net::Shutdown::Write).unwrap();
         assert_eq!(std::io::read_to_string(tcp).unwrap(), "echo");
     });
+}
+
+#[test]
+fn pages_and_uploads_have_no_slow_start_after_a_quiet_time() {
+    const ROUND_TRIP: Duration = Duration::from_millis(236);
+    let dir = regions::fixture!();
+    if !litefs_net::has_bbr() {
+        return eprintln!("skipped: the kernel has no BBR");
+    }
+    let (world, _apps) = far_pair(dir.path());
+    // Slow start needs three, four and nine round trips.
+    for (path, len, most) in [
+        ("/page", 1, 2),
+        ("/upload", 100_000, 2),
+        ("/upload", 2_000_000, 5),
+    ] {
+        let is_quick = |_| {
+            // Linux halves an idle window about once in half a second.
+            std::thread::sleep(Duration::from_secs(3));
+            let (body, began) = ("x".repeat(len), std::time::Instant::now());
+            assert_eq!(
+                world
+                    .inside("sin", |_| ask(PROXY, "POST", path, "", &body))
+                    .status,
+                200
+            );
+            began.elapsed() < most * ROUND_TRIP
+        };
+        // A busy machine can only add time.
+        assert!((0..8).any(is_quick), "{path} with {len} bytes");
+    }
 }

@@ -15,14 +15,11 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 use super::pipe::{Fate, Pipe};
 use super::receipt::{Receipt, Receipted};
-use super::{MAX_PIPES, PADDING, PATH, PIPE, PIPE_WINDOW, PROTOCOL, SEND_BUFFER_LEN, TRUNK_WINDOW};
+use super::{ECHO, MAX_PIPES, PATH, PIPE, PIPE_WINDOW, PROTOCOL, SEND_BUFFER_LEN, TRUNK_WINDOW};
 use crate::{Stream, send_once};
 
 /// How long the other node may leave bytes or probes unacknowledged. Probes begin after 15 s.
 const SILENCE: Duration = Duration::from_secs(25);
-/// BBR paces a sender by the best rate that it has seen. After this many bytes, 100 KB leave within
-/// a tenth of a round trip, if the path is that fast.
-const PADDING_LEN: u64 = 1 << 20;
 
 /// A connection to a node that carries pipes. It closes after its last clone and its last pipe.
 #[derive(Clone)]
@@ -98,39 +95,23 @@ impl Trunk {
         Ok(Opened { trunk, round_trip })
     }
 
-    /// Opens a trunk that sends a long body in one round trip, also after a quiet time.
-    ///
-    /// Linux sets the congestion window of an idle connection back to ten packets, except with BBR
-    /// (`tcp_slow_start_after_idle_check`). BBR is wrong for the other trunks: under steady load it
-    /// cuts the window to four packets every ten seconds (`bbr_update_min_rtt`).
-    ///
-    /// # Errors
-    /// The kernel does not give this process BBR, or the connection broke.
-    pub async fn open_wide(stream: Stream) -> io::Result<Option<Trunk>> {
-        stream.socket()?.set_tcp_congestion(b"bbr")?;
-        let trunk = Trunk::open(stream).await?.trunk;
-        if let Some(trunk) = &trunk {
-            trunk.pad(PADDING_LEN).await?;
-        }
-        Ok(trunk)
-    }
-
     /// Opens a connection to the node. This sends nothing.
     #[must_use]
     pub fn pipe(&self) -> (Pipe, Arc<Fate>) {
         Pipe::open(self.sender.clone(), PIPE, self.shared.clone())
     }
 
-    /// Sends bytes that the node discards, and returns how long that took.
+    /// Sends up to a window of bytes to the node and back, and returns how long that took.
     ///
     /// # Errors
     /// The connection broke.
     pub async fn pad(&self, len: u64) -> io::Result<Duration> {
         let began = Instant::now();
-        let (mut pipe, _) = Pipe::open(self.sender.clone(), PADDING, self.shared.clone());
+        let (mut pipe, _) = Pipe::open(self.sender.clone(), ECHO, self.shared.clone());
         tokio::io::copy(&mut tokio::io::repeat(0).take(len), &mut pipe).await?;
         pipe.shutdown().await?;
         tokio::io::copy(&mut pipe, &mut tokio::io::sink()).await?;
+        *self.shared.bulk_at.lock() = None;
         Ok(began.elapsed())
     }
 

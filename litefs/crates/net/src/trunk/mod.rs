@@ -24,9 +24,13 @@ const PROTOCOL: &str = "litefs-trunk/1";
 /// The paths of streams: a connection, and bytes that the server discards.
 const PIPE: &str = "/pipe";
 const PADDING: &str = "/padding";
+/// Padding that the server sends back. Release 0.4 ignores the query.
+const ECHO: &str = "/padding?echo";
 
-/// Bytes of one pipe that may be in transit or unread.
+/// Bytes of a response that may be in transit or unread.
 pub const PIPE_WINDOW: u32 = 1 << 20;
+/// The same for a request. Few are long, and a photo should not need many round trips.
+pub const REQUEST_WINDOW: u32 = 2 << 20;
 /// The largest window of HTTP/2. With a smaller one, readers that stall would stop all pipes.
 /// The end that opens the pipes bounds the memory instead (`proxy::room`).
 const TRUNK_WINDOW: u32 = (1 << 31) - 1;

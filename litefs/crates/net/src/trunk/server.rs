@@ -16,7 +16,9 @@ use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
 use super::pipe::Pipe;
-use super::{MAX_PIPES, PADDING, PATH, PIPE_WINDOW, PROTOCOL, SEND_BUFFER_LEN, TRUNK_WINDOW};
+use super::{
+    ECHO, MAX_PIPES, PADDING, PATH, PROTOCOL, REQUEST_WINDOW, SEND_BUFFER_LEN, TRUNK_WINDOW,
+};
 use crate::Slot;
 
 /// How long the other node may take to begin HTTP/2.
@@ -49,7 +51,7 @@ pub async fn serve<F: Future<Output = ()> + Send + 'static>(
 ) {
     let Ok(upgraded) = upgrade.await else { return };
     let handshake = h2::server::Builder::new()
-        .initial_window_size(PIPE_WINDOW)
+        .initial_window_size(REQUEST_WINDOW)
         .initial_connection_window_size(TRUNK_WINDOW)
         .max_concurrent_streams(MAX_PIPES)
         .max_send_buffer_size(SEND_BUFFER_LEN)
@@ -86,16 +88,21 @@ pub async fn serve<F: Future<Output = ()> + Send + 'static>(
             continue;
         };
         let is_padding = request.uri().path() == PADDING;
+        let is_echo = request.uri().path_and_query().is_some_and(|it| it == ECHO);
         let pipe = Pipe::accepted(request.into_body(), response);
         match is_padding {
-            true => pipes.spawn(discard(slot, pipe)),
+            true => pipes.spawn(take_padding(slot, pipe, is_echo)),
             false => pipes.spawn(serve_pipe(slot, pipe)),
         };
     }
 }
 
-async fn discard(_slot: Slot, mut pipe: Pipe) {
+async fn take_padding(_slot: Slot, pipe: Pipe, is_echo: bool) {
+    let (mut from, mut to) = tokio::io::split(pipe);
     // The other node reports a failure.
-    let _ = tokio::io::copy(&mut pipe, &mut tokio::io::sink()).await;
-    let _ = pipe.shutdown().await;
+    let _ = match is_echo {
+        true => tokio::io::copy(&mut from, &mut to).await,
+        false => tokio::io::copy(&mut from, &mut tokio::io::sink()).await,
+    };
+    let _ = to.shutdown().await;
 }

@@ -68,9 +68,10 @@ async fn echo(pipe: &mut Pipe) -> std::io::Result<u8> {
 #[tokio::test]
 async fn a_pipe_that_is_not_read_holds_up_no_other_and_loses_nothing() {
     let (trunk, _server) = echoing(9, CancellationToken::new()).await;
-    let sent: Vec<u8> = (0..=250).cycle().take(3 * PIPE_WINDOW as usize).collect();
+    let sent: Vec<u8> = (0..=250).cycle().take(4 * PIPE_WINDOW as usize).collect();
     let (mut from, mut to) = tokio::io::split(trunk.pipe().0);
-    let (first, rest) = sent.split_at(2 * PIPE_WINDOW as usize - SEND_BUFFER_LEN * 8);
+    let (first, rest) =
+        sent.split_at((PIPE_WINDOW + REQUEST_WINDOW) as usize - SEND_BUFFER_LEN * 8);
     to.write_all(first).await.unwrap();
     assert_eq!(echo(&mut trunk.pipe().0).await.unwrap(), 7);
     assert!(trunk.bulk_at().is_some());

@@ -188,7 +188,7 @@ impl Writer {
         for (db, _) in source.databases() {
             this.session.changed(&db)?;
         }
-        this.measure(Instant::now());
+        this.measure();
         loop {
             let (is_idle, now) = (this.round()?, Instant::now());
             if let Some(pause) = this.pace.pause(Instant::now()) {
@@ -270,11 +270,11 @@ impl Writer {
                 nak_count: self.session.nak_count(),
             };
             beat.encode(0, &mut self.wire);
-            self.measure(now);
+            self.measure();
         } else if found_nothing && bulk.is_none() && self.wire.remaining() < GATHER_LEN {
             return Ok(false);
         }
-        self.distance.sending(self.wire.remaining(), now);
+        self.distance.sending(self.wire.remaining());
         self.write_out()?;
         if let Some((stream, len)) = bulk
             && let Some(db) = self.session.name(stream)
@@ -284,8 +284,8 @@ impl Writer {
         Ok(is_idle)
     }
 
-    fn measure(&mut self, now: Instant) {
-        self.distance.measure(now);
+    fn measure(&mut self) {
+        self.distance.measure();
         self.registration.measured(self.distance.round_trip);
         if self.packs() {
             self.sender.source.note_far_replica();
