@@ -91,6 +91,7 @@ pub const KEYS: &[&str] = &[
     "proxy.wait-timeout",
     "proxy.redirect",
     "proxy.served-by",
+    "proxy.cache",
     "backup.url",
     "backup.interval",
     "backup.retention",

@@ -69,6 +69,8 @@ pub struct ProxyRouting {
     pub session_cookies: Vec<PathPattern>,
     /// Statuses of a replica's program after which the primary gets the read.
     pub retry_on_primary: Vec<u16>,
+    /// Whether a replica keeps the public responses of a program on the primary only.
+    pub has_cache: bool,
     /// `deploy.check`: the page that shows whether the program serves. Without it, a connection
     /// does.
     pub check: Option<hyper::Uri>,
@@ -198,6 +200,7 @@ impl Proxy {
                 local,
                 session_cookies,
                 retry_on_primary,
+                has_cache: is_primary_only && file.cache.is_some_and(|flag| flag.0),
                 check: None,
             },
             is_primary_only,

@@ -213,6 +213,10 @@ impl ProxyNode for Proxied {
         self.ports.ledger.age()
     }
 
+    fn edition(&self) -> Option<u64> {
+        self.ports.ledger.edition()
+    }
+
     fn readiness(&self) -> Readiness {
         let (ledger, own) = (&self.ports.ledger, self.ports.ledger.own());
         match (own.fault, own.stage) {

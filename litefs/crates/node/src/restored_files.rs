@@ -42,6 +42,8 @@ pub(super) fn restore(
             Ok(undo.is_some())
         })
     });
+    // A restore that fails may have changed some files too.
+    api.ports.ledger.end_edition();
     restored.map_err(|error| {
         let undo = undo.map(|txid| format!(", or undo its first part with `litefs restore --db {name} --txid {txid} --into-cluster`"));
         let remedy = format!("mend that and run the command again{}", undo.unwrap_or_default());
@@ -61,4 +63,5 @@ pub(super) fn await_placing(api: &Api) {
     if !api.ports.store.await_files(PLACING) {
         tracing::warn!("the restored files are not in place yet; see `litefs status`");
     }
+    api.ports.ledger.end_edition();
 }

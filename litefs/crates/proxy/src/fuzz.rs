@@ -4,8 +4,9 @@ use std::net::IpAddr;
 
 use hyper::header::{self, HeaderName, HeaderValue};
 use hyper::http::uri::PathAndQuery;
-use hyper::{HeaderMap, Version};
+use hyper::{HeaderMap, StatusCode, Version};
 
+use super::cache::policy::{Asked, Stored};
 use super::{caching, cors, forwarded, headers};
 use litefs_traces::Context;
 
@@ -13,7 +14,8 @@ use litefs_traces::Context;
 ///
 /// # Panics
 /// If a header of the connection would be passed on, a cookie would not, `Forwarded` would
-/// not end with the client, or `traceparent` would change its meaning.
+/// not end with the client, `traceparent` would change its meaning, or a response to credentials
+/// would be stored.
 #[must_use]
 pub fn check_headers(request: Vec<(HeaderName, HeaderValue)>) -> bool {
     let request = HeaderMap::from_iter(request);
@@ -40,6 +42,8 @@ pub fn check_headers(request: Vec<(HeaderName, HeaderValue)>) -> bool {
     cors::hide_from_program(&mut passed);
     cors::allow(&request, &mut passed);
     let _ = caching::is_shared(&request, &passed, 0);
+    let stored = Asked::new(&passed).and_then(|it| Stored::new(&it, StatusCode::OK, &request));
+    assert!(stored.is_none() || !crate::sessions::has_credentials(&passed));
     headers::fault(Version::HTTP_11, &request, false).is_none()
 }
 

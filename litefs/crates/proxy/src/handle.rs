@@ -210,6 +210,9 @@ impl Proxy {
             Why::Passthrough if self.may_read() => self.pass_through(&mut inbound).await,
             Why::Health => Box::pin(self.check().answer(inbound.path.query())).await,
             _ => match self.read_wishes(&mut inbound).await {
+                Ok(()) if why.place() == Place::Primary && self.config.routing.has_cache => {
+                    Box::pin(self.reuse_or_forward(&mut inbound)).await
+                }
                 Ok(()) if why.place() == Place::Primary => self.forward(&mut inbound).await,
                 Ok(()) if !rules::is_safe(&inbound.method) => {
                     inbound.routed.why = Why::Method;

@@ -19,6 +19,7 @@ mod activity;
 mod answer;
 mod api;
 mod body;
+mod cache;
 mod caching;
 mod confirmed;
 mod cookies;

@@ -11,6 +11,7 @@ use parking_lot::Mutex;
 use serde::de::{DeserializeOwned, IgnoredAny};
 
 use super::body::AttemptBody;
+use super::cache::Cache;
 use super::inbound::Inbound;
 use super::links::{self, CONNECT, Link, SendError};
 use super::peer::Peer;
@@ -30,6 +31,8 @@ pub(super) struct Nodes {
     pool: Link,
     connector: Connector,
     room: Room,
+    /// The primary's public responses.
+    pub(super) cache: Arc<Cache>,
     /// A leaf lock.
     peers: Mutex<HashMap<Authority, Arc<Peer>>>,
 }
@@ -48,6 +51,7 @@ impl Nodes {
             pool: Link::to_nodes(dialer, allowance),
             connector: dialer.within(CONNECT).with_keepalive(),
             room: Room::new(allowance.max_len() / 2),
+            cache: Cache::new(allowance.clone()),
             peers: Mutex::default(),
         })
     }

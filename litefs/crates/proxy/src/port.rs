@@ -93,6 +93,11 @@ pub trait ProxyNode: Send + Sync + 'static {
     fn begin_request(&self, is_write: bool, method: &hyper::Method) -> Option<InFlight>;
     /// Says which requests this node's program gets, because of its release.
     fn service(&self) -> Service;
+    /// Returns the edition of the primary that this node follows now. It changes with the primary,
+    /// with the releases, and with each restore or import.
+    fn edition(&self) -> Option<u64> {
+        None
+    }
     /// Returns how long ago a deploy last began or ended.
     fn deploy_age(&self) -> std::time::Duration;
     /// Says what the release means for this node's health.

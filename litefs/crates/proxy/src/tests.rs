@@ -44,6 +44,7 @@ pub(crate) fn config(target: &str) -> config::Proxy {
         debug: false,
         shows_served_by: false,
         routing: ProxyRouting {
+            has_cache: false,
             check: None,
             passthrough: Vec::new(),
             always_forward: Vec::new(),

@@ -17,6 +17,8 @@ class Counter(BaseHTTPRequestHandler):
         body = str(Counter.count).encode()
         self.send_response(200)
         self.send_header("Content-Length", str(len(body)))
+        if self.path.endswith(".css"):
+            self.send_header("Cache-Control", "public, max-age=600, immutable")
         self.end_headers()
         self.wfile.write(body)
 

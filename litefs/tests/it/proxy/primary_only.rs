@@ -21,7 +21,7 @@ impl Counters {
                 keys: format!(
                     "exec: [{{cmd: python3 {script} {program} {at}/node{i}/mnt/app.db, if-primary: true}}]\n\
                      proxy: {{addr: '127.0.0.1:{proxy}', target: '127.0.0.1:{program}', db: app.db, \
-                     passthrough: ['/static/*']}}"
+                     passthrough: ['/static/*'], cache: true}}"
                 ),
                 lease_keys: ", ttl: 4s".into(),
                 ..Options::default()
@@ -80,6 +80,51 @@ fn a_handoff_loses_neither_a_request_nor_the_memory_of_a_program_that_follows_th
     site.add(other, count + 1);
     site.cluster.nodes[first].stop();
     site.add(other, count + 2);
+}
+
+#[test]
+fn a_replica_keeps_an_asset_until_a_write_to_it_an_import_or_another_primary() {
+    let dir = testkit::fixture!();
+    let site = Counters::start(dir.path());
+    let primary = site.cluster.primary();
+    let others = site.cluster.others(primary);
+    let port = site.proxies[others[0]];
+    let wait_until_kept = |count: &str| {
+        wait_for(&format!("the cache to have {count}"), || {
+            let answer = get(port, "/a.css", "");
+            answer.header("age").is_some() && answer.body == count
+        });
+    };
+    wait_until_kept("0");
+    site.add(primary, 1);
+    assert_eq!(get(port, "/a.css", "Cookie: a=b\r\n").body, "0");
+    for header in ["Authorization: a\r\n", "Litefs-Consistency: strong\r\n"] {
+        assert_eq!(get(port, "/a.css", header).body, "1");
+    }
+    assert_eq!(ask(port, "POST", "/a.css", "", "").body, "2");
+    wait_until_kept("2");
+
+    site.add(primary, 3);
+    let file = dir.path().join("new.db");
+    (rusqlite::Connection::open(&file).unwrap())
+        .execute_batch("CREATE TABLE t(x)")
+        .unwrap();
+    let bytes = std::fs::read(file).unwrap();
+    let head = format!(
+        "POST /import?name=new.db HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\
+         Content-Length: {}\r\n\r\n",
+        bytes.len()
+    );
+    let imported = raw(
+        site.cluster.nodes[primary].port,
+        &[head.as_bytes(), &bytes].concat(),
+    );
+    assert_eq!(imported.unwrap().status, 200);
+    wait_until_kept("3");
+
+    site.add(primary, 4);
+    site.cluster.promote(others[1]);
+    wait_until_kept("4");
 }
 
 #[test]

@@ -567,6 +567,7 @@ impl Sink for StoreSink {
     }
 
     fn connected(&self, primary: &PrimaryInfo) {
+        self.ports.ledger.forget_edition();
         self.has_own.store(false, Ordering::Release);
         self.node.gates().told.lock().clear();
         (self.node.gates().heard.has_offer).store(false, Ordering::Release);
@@ -588,6 +589,7 @@ impl Sink for StoreSink {
     }
 
     fn disconnected(&self) {
+        self.ports.ledger.forget_edition();
         self.ports.is_connected.store(false, Ordering::Release);
     }
 }

@@ -293,6 +293,9 @@ fn front(
         // A marker that stays is tried again at the next start.
         let _ = db.gate().switch_off();
     }
+    if config.proxy.iter().any(|it| it.routing.has_cache) {
+        ports.ledger.name_editions();
+    }
     let node = proxied::Proxied {
         region: config.lease.election.region.clone(),
         // A replayed request seems to come from the primary's own region.

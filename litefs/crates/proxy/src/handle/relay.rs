@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use hyper::body::{Body as _, Incoming};
-use hyper::{Response, StatusCode};
+use hyper::{Method, Response, StatusCode};
 use hyper_util::client::legacy::connect::capture_connection;
 
 use super::Proxy;
@@ -12,10 +12,12 @@ use crate::answer::{Answer, Refusal, Relayed, bad_body, outcome_unknown, say};
 use crate::inbound::{Detour, Inbound};
 use crate::links::SendError;
 use crate::peer::Peer;
-use crate::port::replaced;
+use crate::port::{Primary, replaced};
+use crate::rules::Why;
 use crate::upgrade::LAST_WORDS;
 use crate::{grpc, headers, room, spans, upgrade};
 use litefs_api::early::{self, Holder, Pieces};
+use litefs_config::Consistency;
 use litefs_net::allowance::Use;
 use litefs_net::trunk::PIPE_WINDOW;
 use litefs_traces::Kind;
@@ -29,6 +31,33 @@ const LOOK: Duration = Duration::from_millis(50);
 const TLS_LEN: u32 = 32 << 10;
 
 impl Proxy {
+    /// Responds from the cache if it can, and else has the primary respond.
+    pub(super) async fn reuse_or_forward(&self, inbound: &mut Inbound) -> Answer {
+        let may_reuse = inbound.routed.why == Why::PrimaryOnly
+            && inbound.method == Method::GET
+            && inbound.body.is_empty()
+            && !inbound.is_endless()
+            && matches!(
+                inbound.wish.level,
+                Consistency::Eventual | Consistency::Session
+            )
+            && matches!(self.node.primary(), Primary::At(_));
+        let (cache, edition) = (&self.nodes.cache, self.node.edition().filter(|_| may_reuse));
+        let lookup =
+            edition.and_then(|it| cache.look_up(it, inbound.path.as_str(), &inbound.headers));
+        if let Some(answer) = lookup.as_ref().and_then(|it| it.reuse()) {
+            return answer;
+        }
+        let answer = self.forward(inbound).await;
+        if !inbound.method.is_safe() && !answer.status().is_client_error() {
+            cache.forget(inbound.path.as_str(), &inbound.headers);
+        }
+        match lookup.filter(|_| answer.extensions().get::<Relayed>().is_some()) {
+            Some(lookup) => lookup.keep(answer),
+            None => answer,
+        }
+    }
+
     /// Sends a request to the node that should be the primary, or on a detour. An error is a reason to try again:
     /// its program has not seen the request, or may see it twice.
     ///
