@@ -113,6 +113,9 @@ impl Plan {
         let mut proxy = file["proxy"].as_object().cloned().unwrap_or_default();
         let has_proxy = !args.command.is_empty() || program.exists() && !proxy.is_empty();
         proxy.retain(|key, _| !PLATFORM_KEYS.contains(&key.as_str()));
+        if project.file.is_none() && program.is_primary_only() {
+            proxy.entry("cache").or_insert(true.into());
+        }
         let names = &file["proxy"]["db"];
         let named = (names.as_str().or(names[0].as_str())).filter(|db| !db.contains(['*', '?']));
         let linked = program.links.first().map(|(_, name)| name.as_str());
@@ -695,6 +698,12 @@ mod tests {
             );
             assert_eq!(plan.summary().contains("Any node may write"), forwards);
         }
+    }
+
+    #[test]
+    fn a_program_on_the_primary_only_gets_the_cache() {
+        let config = resolved(&plan(&["--if-primary", "--", "app"], None).unwrap());
+        assert!(config.proxy.unwrap().routing.has_cache);
     }
 
     #[test]

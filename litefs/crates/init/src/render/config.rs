@@ -48,6 +48,9 @@ fn new(cx: &Context<'_>) -> String {
     let durability = app.durability.as_deref().unwrap_or_default();
     let names: Vec<String> = app.databases.names.iter().map(|it| text(it)).collect();
     let mut more = String::new();
+    if app.placement.is_primary_only {
+        more += "  cache: true # each node keeps the program's public assets\n";
+    }
     if let Some(path) = app.placement.always_forward {
         more += &format!(
             "  always-forward: [{}] # WebSockets that write\n",

@@ -137,6 +137,7 @@ fn a_program_with_state_in_memory_runs_on_the_primary_only() {
         );
         let count = dir.read("litefs.yml").matches("if-primary: true").count();
         assert_eq!(count, if wanted == "all" { 0 } else { 2 });
+        assert_eq!(dir.read("litefs.yml").contains("  cache: true"), count > 0);
     }
 }
 
