@@ -120,7 +120,7 @@ else ifeq ($(SUITE),upgrade)
 	other=$${OTHER:-$$(scripts/other-version)} && \
 	$(CHAOS) --other "$$other" run --fault upgrade --durability gated $(JEPSEN)
 else
-	$(CHAOS) $(SUITE:forwarding=gated) $(JEPSEN)
+	$(CHAOS) $(if $(OTHER),--other $(OTHER)) $(SUITE:forwarding=gated) $(JEPSEN)
 endif
 
 # Checks with real programs

@@ -153,8 +153,8 @@ enum Command {
     },
     /// An application as `litefs init` deploys it across regions, compared with one plain machine.
     Init {
-        /// How many runs; 30 have each fault, and 51 have each on both FUSE paths.
-        #[arg(long, default_value_t = 30)]
+        /// How many runs; 39 have each fault, and 83 have each on both FUSE paths.
+        #[arg(long, default_value_t = 39)]
         runs: usize,
         #[command(flatten)]
         jobs: Jobs,

@@ -759,7 +759,7 @@ mod tests {
     fn every_workload_meets_every_fault() {
         let cells = cells();
         // The site has its own runs.
-        for workload in workload::ALL.iter().filter(|it| it.name() != "site") {
+        for workload in workload::ALL.iter().filter(|it| it.stem() != "site") {
             let is_new = workload.name() == "uploads";
             for fault in FAULTS.iter().filter(|it| !(is_new && it.mixes_versions())) {
                 let is_it = |cell: &&Cell| {
@@ -786,7 +786,7 @@ mod tests {
             .chain(GATED_FAR)
             .chain(BACKUPS)
             .chain(UPLOADS)
-            .chain(init::cells().take(30))
+            .chain(init::cells().take(39))
         {
             let mut regions = cell.distance.iter().flat_map(|(names, _)| names.split(' '));
             assert!(regions.all(|name| name.parse::<wan::Region>().is_ok()));
@@ -808,7 +808,7 @@ mod tests {
     #[test]
     fn the_slice_meets_every_workload_that_shares_its_databases() {
         let has_own_runs = |name| ["exclusive", "uploads", "site"].contains(&name);
-        for workload in workload::ALL.iter().filter(|w| !has_own_runs(w.name())) {
+        for workload in workload::ALL.iter().filter(|w| !has_own_runs(w.stem())) {
             let first = SLICE[..11].iter().map(|(names, _)| *names);
             let all = first.chain(SLICE_GATED.map(|cell| cell.workload));
             let names = all.flat_map(|names| names.split('+'));

@@ -37,7 +37,7 @@ pub struct Visit {
     pub rows: BTreeSet<(String, i64)>,
     /// How many requests succeeded.
     pub request_count: usize,
-    /// How many of those a replica's program served.
+    /// How many of those a replica's program or cache served.
     pub replica_count: usize,
 }
 
@@ -57,6 +57,8 @@ pub struct Site {
     pub cluster: Visits,
     /// The same visits on one plain machine.
     pub plain: Visits,
+    /// The server ran on the primary only.
+    pub is_primary_only: bool,
     /// How many writes began on a replica.
     pub replica_write_count: usize,
     /// The releases that were deployed meanwhile.
@@ -113,7 +115,7 @@ pub fn site(evidence: &Evidence) -> Vec<Anomaly> {
     if visits.iter().all(|it| it.replica_count == 0) {
         all.push(anomaly(PROOF, "", "no replica served a request"));
     }
-    if is_healthy && site.replica_write_count == 0 {
+    if is_healthy && !site.is_primary_only && site.replica_write_count == 0 {
         all.push(anomaly(PROOF, "", "no write began on a replica"));
     }
     all
@@ -195,6 +197,7 @@ mod tests {
             change(run.watched.receipts.site.insert(Site {
                 cluster: visits.clone(),
                 plain: visits.clone(),
+                is_primary_only: false,
                 replica_write_count: 1,
                 deploys: Deploys::default(),
             }));

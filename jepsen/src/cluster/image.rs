@@ -39,6 +39,10 @@ pub(super) fn init(settings: &Settings) -> Result<()> {
     let other = (settings.daemon.other.as_ref()).filter(|_| settings.options.begins_with_other);
     let mut command = Command::new(other.unwrap_or(&settings.daemon.litefs));
     command.arg("init").arg(&dir).args(site::INIT_FLAGS);
+    command.arg(match settings.workload.is_primary_only() {
+        true => "--runs-on=primary",
+        false => "--runs-on=all",
+    });
     command.args(["--yes", "--target=fly", "--image=litefs", "--name", APP]);
     os::output(&mut command, &settings.dir.join("init"), READY).context("litefs init")?;
     edit(&dir.join("litefs.yml"), settings)
@@ -53,7 +57,10 @@ fn edit(path: &Path, settings: &Settings) -> Result<()> {
         "fuse:\n",
         "lease:\n",
         "durability: gated",
-        "write-forwarding: sqlite",
+        match settings.workload.is_primary_only() {
+            true => "  cache: true",
+            false => "write-forwarding: sqlite",
+        },
     ]) {
         let has_line = text.contains(&format!("\n{line}"));
         ensure!(has_line, "the litefs.yml of `init` lacks {line:?}");

@@ -52,17 +52,34 @@ const DEPLOYS: [Cell; 5] = [
     cell("site", "deploy-power", Gated).across(NEAR, Clean),
 ];
 
-/// Returns the runs without an end. The first thirty have each run of each list. The losses lie
+/// Runs against the responses that a replica holds or keeps. An upgrade needs `--other`.
+#[rustfmt::skip]
+const RESPONSES: [Cell; 9] = [
+    cell("site", "oneway-to-primary", Gated).across(THREE, Clean),
+    cell("site-on-primary", "power-primary", Gated).across(THREE, Jitter),
+    cell("site", "upgrade", Gated).across(THREE, Clean),
+    cell("site", "oneway-from-primary", Gated).across(THREE, Jitter),
+    cell("site-on-primary", "oneway-to-primary", Gated).across(THREE, Clean),
+    cell("site", "member", Gated).across(THREE, Clean),
+    cell("site", "oneway-to-primary+power-one", Gated).across(THREE, Clean),
+    cell("site-on-primary", "handoff", Gated).across(THREE, Lossy),
+    cell("site", "upgrade", Gated).across(APART, Jitter),
+];
+
+/// Returns the runs without an end. The first 39 have each run of each list. The losses lie
 /// apart, so that few large clusters run at once.
 pub(super) fn cells() -> impl Iterator<Item = Cell> {
     let (mut plain, mut deploys) = (on_both_paths(PLAIN), on_both_paths(DEPLOYS));
+    let mut responses = on_both_paths(RESPONSES);
     let groups = on_both_paths(LOSSES).map(move |loss| {
         [
             plain.next(),
             Some(loss),
+            responses.next(),
             deploys.next(),
             plain.next(),
             plain.next(),
+            responses.next(),
             deploys.next(),
             plain.next(),
         ]

@@ -43,6 +43,12 @@ pub(crate) use large::most_mib;
 /// What is done to a database. Each method has a default that does nothing beside writing a row.
 pub(crate) trait Workload: Sync {
     fn name(&self) -> &'static str;
+
+    /// The start of its databases' names.
+    fn stem(&self) -> &'static str {
+        self.name()
+    }
+
     /// For people.
     fn says(&self) -> &'static str;
     /// Makes what it needs beside the tables that all have.
@@ -119,7 +125,7 @@ impl std::fmt::Debug for dyn Workload {
 }
 
 /// All workloads.
-pub(crate) const ALL: [&dyn Workload; 23] = [
+pub(crate) const ALL: [&dyn Workload; 24] = [
     &set::Set,
     &bank::Bank,
     &register::Register,
@@ -142,7 +148,8 @@ pub(crate) const ALL: [&dyn Workload; 23] = [
     &shop::TENANTS,
     &shop::OPERATOR,
     &shop::UPLOADS,
-    &site::Site,
+    &site::Site::Everywhere,
+    &site::Site::OnPrimary,
 ];
 
 /// Those of a run: all at the same time, each with databases of its own.
@@ -210,7 +217,11 @@ impl Workloads {
 
     /// Returns whether the nodes run the files of `litefs init`.
     pub(crate) fn is_site(&self) -> bool {
-        self.has(&site::Site)
+        self.has(&site::Site::Everywhere) || self.is_primary_only()
+    }
+
+    pub(crate) fn is_primary_only(&self) -> bool {
+        self.has(&site::Site::OnPrimary)
     }
 
     pub(crate) fn is_http(&self) -> bool {
@@ -220,7 +231,7 @@ impl Workloads {
 
 impl Database {
     pub(crate) fn name(&self) -> String {
-        format!("{}-{}.db", self.workload.name(), self.journal)
+        format!("{}-{}.db", self.workload.stem(), self.journal)
     }
 
     /// The file that gets the same rows.

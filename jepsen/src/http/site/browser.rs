@@ -58,6 +58,10 @@ impl<'a> Browser<'a> {
         self.upload(line, &[])
     }
 
+    pub(super) fn ask_with(&mut self, line: &str, header: &str) -> Result<()> {
+        self.request(line, &format!("{header}\r\n"), &[]).map(drop)
+    }
+
     pub(super) fn upload(&mut self, line: &str, body: &[u8]) -> Result<()> {
         self.request(line, "", body).map(drop)
     }
@@ -138,7 +142,12 @@ impl<'a> Browser<'a> {
             .responses
             .push(format!("{line}: {status} {text}"));
         self.visit.request_count += 1;
-        self.visit.replica_count += usize::from(response.header(FROM_REPLICA).is_some());
+        self.visit.replica_count += usize::from(
+            response
+                .header(FROM_REPLICA)
+                .or(response.header("age"))
+                .is_some(),
+        );
         Ok((response, socket))
     }
 

@@ -43,12 +43,11 @@ pub(crate) const PROJECT: [(&str, &str); 2] = [
 ];
 
 /// The facts that `litefs init` would read from the source of a known framework.
-pub(crate) const INIT_FLAGS: [&str; 5] = [
+pub(crate) const INIT_FLAGS: [&str; 4] = [
     "--database=/app/site-wal.db",
     "--database=/app/jobs.db",
     "--database=/app/pictures.db",
     "--files=/app/up",
-    "--runs-on=all",
 ];
 
 /// The processes of the application. They keep their data in the working directory.

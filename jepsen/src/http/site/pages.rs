@@ -84,6 +84,7 @@ impl Pages {
                 Some(id) => self.welcome_back(line, id)?,
                 None => self.view()?,
             },
+            ("GET", "/site.css") => self.style(request)?,
             ("POST", "/notes/") | ("GET", "/confirm/") => self.save(line, id)?,
             ("GET", "/notes/") => look_up(&self.rows, id)?,
 
@@ -136,6 +137,22 @@ impl Pages {
             0 => response,
             id => response.showing(&self.rows, id),
         })
+    }
+
+    /// Names the request that it is made for. It shows a row, so a cache must not outlive that row.
+    fn style(&self, request: &Message) -> Result<Response> {
+        let body = format!(
+            "{:?} for {:?}",
+            request.header("accept-language"),
+            cookie(request, AWAY)
+        );
+        Ok(Response {
+            body,
+            ..self.view()?
+        }
+        .with("Content-Type", "text/css")
+        .with("Cache-Control", "public, max-age=10")
+        .with("Vary", "Accept-Language, Cookie"))
     }
 
     /// Sends its mail first, so that a repetition after a failed write is counted.

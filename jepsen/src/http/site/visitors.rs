@@ -88,7 +88,9 @@ pub(crate) struct Visitors {
 
 impl Visitors {
     pub(crate) fn start(cluster: &Cluster, setup: Setup) -> Visitors {
-        cluster.hub.inside(|| warm_up(&setup));
+        if !cluster.settings.workload.is_primary_only() {
+            cluster.hub.inside(|| warm_up(&setup));
+        }
         // After a failure, `stop` fails.
         let _ = super::claims::open(&outside_dir(&cluster.settings.dir));
         let shared = Arc::<Shared>::default();
@@ -131,6 +133,7 @@ impl Visitors {
         Ok(Site {
             cluster: Visits { all, effects },
             plain,
+            is_primary_only: cluster.settings.workload.is_primary_only(),
             replica_write_count: outside::replica_write_count(&outside_dir(dir))?,
             deploys: Deploys {
                 rollouts: cluster.injected.rollouts.clone(),

@@ -12,7 +12,7 @@ use crate::http::Setup;
 pub(super) type Kind = (&'static str, fn(&mut Browser<'_>, i64) -> Result<()>);
 
 pub(super) const UPLOAD: &str = "upload";
-pub(super) const KINDS: [Kind; 10] = [
+pub(super) const KINDS: [Kind; 11] = [
     ("browse", browse),
     ("note", note),
     ("cart", cart),
@@ -23,6 +23,7 @@ pub(super) const KINDS: [Kind; 10] = [
     ("chat", chat),
     (UPLOAD, upload),
     ("order", order),
+    ("assets", assets),
 ];
 
 /// Makes one visit, which begins at `node`.
@@ -38,6 +39,17 @@ pub(super) fn make(setup: &Setup, (name, steps): Kind, id: i64, node: usize) -> 
 fn browse(browser: &mut Browser<'_>, _: i64) -> Result<()> {
     let mut paths = READING.iter().chain(&SELDOM_WRITING);
     paths.try_for_each(|path| browser.ask(&format!("GET {path}")))
+}
+
+/// A visitor loads a style sheet with its cookie, and then twice as a new visitor.
+fn assets(browser: &mut Browser<'_>, id: i64) -> Result<()> {
+    let language = format!("Accept-Language: {}", if id % 2 == 0 { "de" } else { "en" });
+    browser.cookies.insert(AWAY.to_owned(), id.to_string());
+    for _ in 0..3 {
+        browser.ask_with("GET /site.css", &language)?;
+        browser.cookies.clear();
+    }
+    Ok(())
 }
 
 fn note(browser: &mut Browser<'_>, id: i64) -> Result<()> {
