@@ -28,6 +28,7 @@ from . import (
     small,
     speed,
     training,
+    visitors,
     voters,
 )
 from .processes import Failure
@@ -48,6 +49,7 @@ PARTS = {
     "gated": gated.run,
     "deploys": deploys.run,
     "voters": voters.run,
+    "visitors": visitors.run,
     "backups": backup_rows.run,
     "cost": cost.run,
     "files": files.run,

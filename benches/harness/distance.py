@@ -28,9 +28,9 @@ class Network:
             (a, b): float(self.tell("round-trip", a, b)) / 1000 for a in regions for b in regions
         }
 
-    def tell(self, command: str, *regions: str) -> str:
+    def tell(self, command: str, *regions: str, keys: str = "") -> str:
         numbers = [str(self.regions.index(region)) for region in regions]
-        self.process.write_line(" ".join([command, *numbers]))
+        self.process.write_line(" ".join([command, *numbers, *keys.split()]))
         if (response := self.process.read_line()).startswith("error"):
             raise Failure(f"wan: {response}")
         return response

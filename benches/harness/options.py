@@ -9,7 +9,7 @@ from .programs import TARGET
 
 TABLES = ["speed", "account", "peers", "failover", "start", "growth", "small", "capped", "volume"]
 TABLES += ["hour", "requests", "regions", "gated", "deploys", "backups", "cost", "files", "cpu"]
-TABLES += ["voters"]
+TABLES += ["voters", "visitors"]
 # The rows of `regions`, and the layouts in which each is measured.
 ROWS = {
     "kill": ["three", "six"],
@@ -25,7 +25,8 @@ ROWS = {
 BACKUP_ROWS = ["restore", "writer", "requests"]
 FILE_ROWS = ["reads", "many", "large", "far"]
 CPU_ROWS = ["writes", "sixteenth", "sizes", "proxy", "tenants", "stalled", "sockets"]
-OWN_ROWS = {"backups": BACKUP_ROWS, "files": FILE_ROWS, "cpu": CPU_ROWS}
+LINKS = ["clean", "lossy", "narrow"]
+OWN_ROWS = {"backups": BACKUP_ROWS, "files": FILE_ROWS, "cpu": CPU_ROWS, "visitors": LINKS}
 USAGE = """\
 Prints the tables of docs/reference/benchmarks.md. `make bench` builds and installs what they need.
 
@@ -44,6 +45,7 @@ parts (default: speed):
   regions       failover, round trips and bytes with real distances between the nodes; needs root
   gated         many writers through the proxy, with async, gated and quorum; needs root
   voters        writes, a kill and a cut with the layout of `litefs init`; needs root
+  visitors      how long far visitors wait, also on lossy and narrow links; needs root
   deploys       writes lost or refused while all machines are replaced, across regions; needs root
   backups       restores and requests to S3 beside Litestream, and a writer's rate with a backup
   cost          `litefs cost` beside the bytes and requests that are counted outside; needs root
@@ -69,6 +71,8 @@ rows of backups:
   restore (at most 3 rounds), writer (-n and -s), requests (--seconds, the greatest --databases)
 rows of files:
   {", ".join(FILE_ROWS)}
+rows of visitors:
+  {", ".join(LINKS)}; each request is made ten times in a round
 rows of cpu:
   {", ".join(CPU_ROWS)}"""
 
@@ -100,7 +104,7 @@ class Options:
     counted_seconds: float
     # Of `files`.
     file_mib: int
-    # Of `regions`, `backups`, `files` and `cpu`.
+    # Of `regions`, `backups`, `files`, `visitors` and `cpu`.
     rows: list[str]
     # Of `regions`.
     ttl: str | None
@@ -147,7 +151,7 @@ def parser() -> argparse.ArgumentParser:
     add("--sizes", type=steps, default="10,100,1000,10000", help="growth, capped: MB,...; or 0")
     add("--databases", type=steps, default="1,10,100,1000", help="growth, small: COUNT,...; or 0")
     add("--replicas", type=steps, default="1,2,5,10,20", help="growth: COUNT,...; 0 for none")
-    add("--rows", type=words, metavar="ROW,...", help="regions, backups, files, cpu: see below")
+    add("--rows", type=words, metavar="ROW,...", help="only these; see below")
     add("--file-size", type=int, default=1024, metavar="MIB", help="files: of large, far (1024)")
     add("--restore-size", type=int, default=1024, metavar="MIB", help="backups: of restore (1024)")
     add("--seconds", type=float, default=300, help="backups, cost: how long they count (300)")
@@ -198,7 +202,7 @@ def parse() -> Options:
         replica_counts=args.replicas,
         restore_mib=args.restore_size,
         counted_seconds=args.seconds,
-        rows=args.rows or [*ROWS, *BACKUP_ROWS, *FILE_ROWS, *CPU_ROWS],
+        rows=args.rows or [*ROWS, *BACKUP_ROWS, *FILE_ROWS, *CPU_ROWS, *LINKS],
         file_mib=args.file_size,
         ttl=args.ttl,
         logs=args.logs,

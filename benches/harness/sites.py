@@ -46,6 +46,7 @@ class Program:
     durability: str = "quorum"
     # Further keys of litefs.yml.
     more: Mapping[str, Any] = field(default_factory=dict)
+    is_primary_only: bool = False
 
 
 @dataclass(frozen=True)
@@ -88,6 +89,7 @@ class Site:
         if self.layout.is_near:
             lease |= {"layout": "near", "region": region, "home": self.home}
         values = {"db": self.mount(region) / "app.db", "port": PROGRAM, "node": region}
+        line = shlex.join(str(word).format(**values) for word in self.program.command)
         proxy = {"addr": f":{PROXY}", "target": f"127.0.0.1:{PROGRAM}", "db": "app.db"}
         return {
             "http": {"addr": f":{API}"},
@@ -96,7 +98,7 @@ class Site:
             "durability": self.program.durability,
             "log": {"timestamp": True},
             "proxy": {**proxy, **self.program.proxy},
-            "exec": shlex.join(str(word).format(**values) for word in self.program.command),
+            "exec": [{"cmd": line, "if-primary": True}] if self.program.is_primary_only else line,
             **self.program.more,
         }
 
