@@ -510,7 +510,8 @@ mod tests {
     fn every_workload_does_on_a_plain_disk_what_it_says() {
         let dir = std::env::temp_dir().join(format!("jepsen-workloads-{}", std::process::id()));
         std::fs::create_dir_all(&dir).unwrap();
-        let all = Workloads(ALL.to_vec());
+        let mut all = Workloads(ALL.to_vec());
+        all.0.dedup_by_key(|it| it.stem()); // both sites have the same database
         create(&dir, &all).unwrap();
         for database in all.databases() {
             let mut db = open(&dir, database, Duration::ZERO, true).unwrap();
