@@ -15,9 +15,11 @@
 //!
 //! This crate knows `api` and `net`, but no database. It reaches the node only through `ProxyNode`.
 
+mod activity;
 mod answer;
 mod api;
 mod body;
+mod cache;
 mod caching;
 mod confirmed;
 mod cookies;

@@ -11,10 +11,11 @@ use parking_lot::Mutex;
 use serde::de::{DeserializeOwned, IgnoredAny};
 
 use super::body::AttemptBody;
+use super::cache::Cache;
 use super::inbound::Inbound;
 use super::links::{self, CONNECT, Link, SendError};
-use super::peer::{Peer, WIDE_FROM};
-use super::room::{Room, Seat};
+use super::peer::Peer;
+use super::room::{Room, SHORT_LEN, Seat};
 use litefs_net::allowance::Allowance;
 use litefs_net::trunk::Trunk;
 use litefs_net::{Connector, Dialer};
@@ -30,6 +31,8 @@ pub(super) struct Nodes {
     pool: Link,
     connector: Connector,
     room: Room,
+    /// The primary's public responses.
+    pub(super) cache: Arc<Cache>,
     /// A leaf lock.
     peers: Mutex<HashMap<Authority, Arc<Peer>>>,
 }
@@ -48,6 +51,7 @@ impl Nodes {
             pool: Link::to_nodes(dialer, allowance),
             connector: dialer.within(CONNECT).with_keepalive(),
             room: Room::new(allowance.max_len() / 2),
+            cache: Cache::new(allowance.clone()),
             peers: Mutex::default(),
         })
     }
@@ -78,7 +82,7 @@ impl Nodes {
         let mut seat = self.room.take(body_len).filter(|_| !inbound.is_endless());
         if let Some(seat) = seat
             .as_mut()
-            .filter(|_| body_len.is_some_and(|len| len <= WIDE_FROM))
+            .filter(|_| body_len.is_some_and(|len| len <= SHORT_LEN))
         {
             seat.if_late = peer.round_trip().zip(inbound.claim().cloned());
         }
