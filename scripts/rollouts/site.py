@@ -71,13 +71,17 @@ class Site:
         self.write(self.release)
         run(
             *[str(engine.litefs), "init", "--yes", "--target=compose", "--image=localhost/base"],
-            *["--database=/app/app.db", "--database-env=DB", "--files=media", *flags],
+            *flags,
             cwd=self.project,
         )
         compose = conda("docker-compose", "5") / "docker-compose"
         text = run(compose, f"--file={self.project}/compose.litefs.yml", "config", "--format=json")
         self.services: dict[str, Any] = json.loads(text)["services"]
         self.nodes = [it for it in REGIONS if it in self.services]
+
+    def lengthen_lease(self) -> None:
+        config = self.project / "litefs.yml"
+        config.write_text(config.read_text().replace("\nlease:\n", "\nlease:\n  ttl: 10s\n"))
 
     def write(self, release: Release) -> None:
         for old in [*self.project.glob("**/migrations")]:

@@ -184,3 +184,14 @@ fn the_files_of_init_have_no_finding() {
 fn dev_rehearses_a_good_deploy_and_undoes_a_bad_one() {
     follow("dev_deploy", &["sqlite3", "python3", "curl"]);
 }
+
+#[test]
+fn a_node_names_state_outside_the_mount_until_it_is_linked() {
+    follow("state", &["python3"]);
+}
+
+#[test]
+#[ignore = "nightly"]
+fn dev_without_root_learns_the_state_of_a_program_and_init_takes_it() {
+    follow("dev_state", &["python3", "curl", "setpriv", "fusermount3"]);
+}

@@ -8,6 +8,19 @@ use serde::{Deserialize, Serialize};
 /// The database in which `litefs dev` probes this node. Reports leave it out.
 pub static PROBE_DB: OnceLock<String> = OnceLock::new();
 
+/// `litefs dev` gives its nodes this variable: a FIFO that has the path of each file that a program
+/// is about to write, with a NUL after it. An empty path says that a program is not watched.
+pub const DEV_WRITES: &str = "LITEFS_DEV_WRITES";
+/// It also names the user's own directory, of which the working directory is a copy.
+pub const DEV_PROJECT: &str = "LITEFS_DEV_PROJECT";
+/// Toolchains and their packages below `HOME`. They are no state, and `litefs dev` shares them.
+pub const HOME_TOOLS: &str = ".asdf .bun .bundle .cache/deno .cache/go-build .cache/node \
+    .cache/pypoetry .cache/uv .cargo .conda .config/go .config/mise .deno .dotnet .gem .gitconfig \
+    .gradle .hex .local/bin .local/lib .local/pipx .local/share/gem .local/share/mise \
+    .local/share/pipx .local/share/pnpm .local/share/uv .local/share/virtualenvs .m2 .mix \
+    .nix-profile .npm .npmrc .nuget .nvm .pyenv .rbenv .rustup .rvm .sdkman .tool-versions .volta \
+    .yarn go/pkg";
+
 /// Returns whether a database belongs to `litefs dev`, and not to the user.
 #[must_use]
 pub fn is_probe(name: &str) -> bool {
@@ -20,7 +33,7 @@ pub fn is_probe(name: &str) -> bool {
 pub struct Conduct {
     /// When the node began to watch, in milliseconds since 1970.
     pub since_ms: i64,
-    /// The files that the program has written in its working directory, by their place there.
+    /// The files that the program has written outside the mount, by their place.
     /// Nothing if the node does not know them.
     pub files: Option<BTreeMap<String, Written>>,
     /// A digest of the positions of all databases.
@@ -29,7 +42,10 @@ pub struct Conduct {
     pub pages: Vec<Page>,
 }
 
-/// The files in one place.
+/// The files in one place outside the mount.
+///
+/// A place is relative to the working directory, begins with `~/`, or is absolute. A directory ends
+/// with `/`. With `/*`, it has files of changing names, and cannot move into the mount.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct Written {
@@ -39,6 +55,12 @@ pub struct Written {
     pub last_ms: i64,
     /// The path of the oldest one whose name cannot be a key.
     pub example: Option<String>,
+    /// The path of a SQLite database among them.
+    pub database: Option<String>,
+    /// The node has restarted without these files.
+    pub is_gone: bool,
+    /// An entry of `exec` links the place into the mount, and the program has replaced that link.
+    pub is_linked: bool,
 }
 
 /// The program's last response to one GET.

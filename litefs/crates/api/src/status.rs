@@ -210,6 +210,9 @@ pub struct NodeStatus {
     /// Other paths in its mount that are not replicated, each with the cause and the remedy.
     #[serde(default)]
     pub unreplicated: BTreeMap<String, String>,
+    /// The state that its programs keep outside the mount, by its place, if it watches programs.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub outside: Option<BTreeMap<String, crate::conduct::Written>>,
     /// Its replicated files, if it has the section `files` or needs it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub files: Option<super::files::FilesStatus>,
@@ -511,6 +514,9 @@ pub struct NodeRow {
     /// Other paths in its mount that are not replicated, each with the cause and the remedy.
     #[serde(default)]
     pub unreplicated: BTreeMap<String, String>,
+    /// The state that its programs keep outside the mount, by its place, if it watches programs.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub outside: Option<BTreeMap<String, crate::conduct::Written>>,
     /// Its replicated files, if it has the section `files` or needs it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub files: Option<super::files::FilesStatus>,

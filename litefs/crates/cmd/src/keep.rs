@@ -11,6 +11,7 @@ pub(super) struct Args {
 }
 
 pub(super) fn run(args: &Args) -> anyhow::Result<i32> {
+    crate::dev::calls::follow()?;
     keeper::run(&args.program)?;
     Ok(0)
 }

@@ -107,7 +107,7 @@ enum Command {
     #[command(hide = true)]
     Scribe(scribe::Args),
     #[command(hide = true)]
-    Rebind(dev::rebind::Args),
+    Covered(dev::covered::Args),
 }
 
 /// Which node to ask.
@@ -185,7 +185,7 @@ pub fn main(args: impl IntoIterator<Item = OsString>, node: RunNode) -> i32 {
         Command::Manpages(args) => help::manpages(&args),
         Command::Keep(args) => keep::run(&args),
         Command::Scribe(args) => scribe::run(&args),
-        Command::Rebind(args) => dev::rebind::run(&args),
+        Command::Covered(args) => dev::covered::run(&args),
     };
     exit_code(end)
 }

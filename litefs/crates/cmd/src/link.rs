@@ -1,9 +1,10 @@
-//! `litefs link`: makes a directory of the program lead into the mount.
+//! `litefs link`: makes a directory or a file of the program lead into the mount.
 //!
 //! It runs at each start, and not at an image's build, because a volume hides what the image has at
 //! its path. It removes no file, and replaces none that was changed.
 
 mod given;
+pub(crate) mod patterns;
 
 use std::fs::{self, Permissions};
 use std::io::ErrorKind;
@@ -13,12 +14,12 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context as _, bail, ensure};
 use rustix::mount::{UnmountFlags, mount_bind, unmount};
 
-use litefs_base::files::with_suffix;
+use litefs_base::files::{if_found, is_database, with_suffix};
 
 /// A directory with this file has been copied. A second copy would bring removed files back.
 const COPIED: &str = ".litefs-copied";
 
-/// Make a directory of your program lead into the mount.
+/// Make a directory or a file of your program lead into the mount.
 ///
 /// The mount gets each file once, except databases. A file that is removed stays removed, and an
 /// unchanged one follows a new version in PATH. PATH then becomes a link, and the old
@@ -26,10 +27,14 @@ const COPIED: &str = ".litefs-copied";
 /// covered by a bind mount. Run it in exec, before the program.
 #[derive(Debug, clap::Args)]
 pub(super) struct Args {
-    /// The directory, as the program names it.
+    /// The directory, as the program names it. It may begin with ~/, and a name in it may end
+    /// with *.
     path: PathBuf,
     /// Its place in the mount, which files.paths should cover.
     target: PathBuf,
+    /// PATH is a single file, even if it does not exist yet.
+    #[arg(long)]
+    file: bool,
     /// Only copy, as `litefs dev` does from the user's own directory.
     #[arg(long, hide = true)]
     only_copy: bool,
@@ -37,16 +42,18 @@ pub(super) struct Args {
 
 pub(super) fn run(args: &Args) -> anyhow::Result<i32> {
     let whole = |path: &Path| std::path::absolute(path).map(|it| it.components().collect());
-    let (path, target): (PathBuf, PathBuf) = (whole(&args.path)?, whole(&args.target)?);
-    let done = match args.only_copy {
-        true => fill(&path, &target).map(drop),
-        false => link(&path, &target),
-    };
-    done.with_context(|| format!("link {} to {}", path.display(), target.display()))?;
+    for path in patterns::matches(&patterns::with_home(&args.path)?) {
+        let (path, target): (PathBuf, PathBuf) = (whole(&path)?, whole(&args.target)?);
+        let done = match args.only_copy {
+            true => fill(&path, &target, args.file).map(drop),
+            false => link(&path, &target, args.file),
+        };
+        done.with_context(|| format!("link {} to {}", path.display(), target.display()))?;
+    }
     Ok(0)
 }
 
-fn link(path: &Path, target: &Path) -> anyhow::Result<()> {
+fn link(path: &Path, target: &Path, is_file: bool) -> anyhow::Result<()> {
     ensure!(
         !target.starts_with(path) && !path.starts_with(target),
         "one contains the other; name a directory outside the mount, and one inside"
@@ -59,7 +66,7 @@ fn link(path: &Path, target: &Path) -> anyhow::Result<()> {
     if id(path).is_some() && id(path) == id(target) {
         return Ok(());
     }
-    let is_copied = path.join(COPIED).exists() && target.exists() || fill(path, target)?;
+    let is_copied = path.join(COPIED).exists() && target.exists() || fill(path, target, is_file)?;
     if path.read_link().is_ok_and(|it| it == target) {
         return Ok(());
     }
@@ -71,8 +78,20 @@ fn link(path: &Path, target: &Path) -> anyhow::Result<()> {
     let aside = aside.context("remove the old directories that end in .before-litefs")?;
     #[expect(clippy::disallowed_methods, reason = "the next start repeats it")]
     match fs::rename(path, &aside).map_err(|error| (error.kind(), error)) {
-        Ok(()) => eprintln!("litefs: the old directory stays as {}", aside.display()),
-        Err((ErrorKind::NotFound, _)) => fs::create_dir_all(path.parent().unwrap_or(path))?,
+        Ok(()) => {
+            for end in ["-wal", "-shm", "-journal"]
+                .iter()
+                .filter(|_| is_database(&aside))
+            {
+                if_found(fs::rename(with_suffix(path, end), with_suffix(&aside, end)))?;
+            }
+            eprintln!(
+                "litefs: the old {} stays as {}",
+                path.display(),
+                aside.display()
+            );
+        }
+        Err((ErrorKind::NotFound, _)) => make_parents(path)?,
         // A mount point, or a directory of an image's layer (filesystems/overlayfs.rst, "Renaming
         // directories").
         Err((
@@ -90,16 +109,37 @@ fn link(path: &Path, target: &Path) -> anyhow::Result<()> {
     Ok(symlink(target, path)?)
 }
 
+/// Makes the directories above a path. Each gets the owner of its parent, such as the user's home.
+fn make_parents(path: &Path) -> std::io::Result<()> {
+    let missing = Vec::from_iter(path.ancestors().skip(1).take_while(|it| !it.exists()));
+    missing.into_iter().rev().try_for_each(|dir| {
+        fs::create_dir_all(dir)?;
+        dir.join("..")
+            .metadata()
+            .map(|parent| given::own(&parent, dir))
+    })
+}
+
+/// The program may run as any user, as in the mount's own directory.
+fn make_open_dir(dir: &Path) -> std::io::Result<()> {
+    match dir.exists() {
+        true => Ok(()),
+        false => fs::create_dir_all(dir)
+            .and_then(|()| fs::set_permissions(dir, Permissions::from_mode(0o777))),
+    }
+}
+
 /// Makes the target, and copies the files that it lacks. Returns false if this node cannot write.
-fn fill(from: &Path, target: &Path) -> anyhow::Result<bool> {
+fn fill(from: &Path, target: &Path, is_file: bool) -> anyhow::Result<bool> {
+    let parent = target.parent().unwrap_or(target);
     let copied = match from.metadata() {
-        Ok(dir) if dir.is_dir() => fs::create_dir_all(target.parent().unwrap_or(target))
-            .and_then(|()| given::give(from, target)),
-        Ok(_) => bail!("it is no directory; name the directory that has this file"),
-        Err(_) if target.exists() => Ok(()),
-        // The program may run as any user, as in the mount's own directory.
-        Err(_) => fs::create_dir_all(target)
-            .and_then(|()| fs::set_permissions(target, Permissions::from_mode(0o777))),
+        Ok(it) if it.is_dir() => {
+            fs::create_dir_all(parent).and_then(|()| given::give(from, target))
+        }
+        Ok(it) if it.is_file() => make_open_dir(parent).and_then(|()| given::give(from, target)),
+        Ok(_) => bail!("it is neither a directory nor a file"),
+        Err(_) if is_file => make_open_dir(parent),
+        Err(_) => make_open_dir(target),
     };
     match copied {
         Err(error) if error.kind() == ErrorKind::ReadOnlyFilesystem => {
@@ -141,27 +181,25 @@ mod tests {
         symlink("a/new", at("media/link")).unwrap();
         let db = rusqlite::Connection::open(at("media/site.db")).unwrap();
         (db.execute_batch("PRAGMA journal_mode=wal; CREATE TABLE t(x)")).unwrap();
-        link(&at("media"), &at("mnt/m")).unwrap();
+        link(&at("media"), &at("mnt/m"), false).unwrap();
         assert_eq!(fs::read_dir(at("mnt/m")).unwrap().count(), 3);
         assert_eq!(text("mnt/m/link").unwrap(), "1");
         assert_eq!(text("media/both").unwrap(), "3");
         assert_eq!(text("media.before-litefs/both").unwrap(), "2");
 
         fs::remove_file(at("media/a/new")).unwrap();
-        link(&at("media"), &at("mnt/m")).unwrap();
+        link(&at("media"), &at("mnt/m"), false).unwrap();
         assert_eq!(text("mnt/m/a/new"), None);
     }
 
     #[test]
-    fn a_missing_directory_is_made_and_a_file_or_a_parent_of_the_mount_is_refused() {
+    fn a_missing_directory_is_made_and_a_parent_of_the_mount_is_refused() {
         let dir = tempfile::tempdir().unwrap();
         let at = |path: &str| dir.path().join(path);
-        link(&at("public/uploads"), &at("mnt/public/uploads")).unwrap();
+        link(&at("public/uploads"), &at("mnt/public/uploads"), false).unwrap();
         fs::write(at("public/uploads/cat"), "").unwrap();
         assert!(at("mnt/public/uploads/cat").is_file());
-        fs::write(at("key"), "").unwrap();
-        assert!(link(&at("key"), &at("mnt/key")).is_err() && !at("key").is_symlink());
-        assert!(link(dir.path(), &at("mnt/all")).is_err());
+        assert!(link(dir.path(), &at("mnt/all"), false).is_err());
     }
 
     #[test]
@@ -173,7 +211,7 @@ mod tests {
                 fs::create_dir_all(path.parent().unwrap()).unwrap();
                 fs::write(path, image).unwrap();
             }
-            link(&at(image), &at("mnt/m")).unwrap();
+            link(&at(image), &at("mnt/m"), false).unwrap();
         };
         let names = ["same", "edited", "removed", "gone/a", "new"];
         deploy("one", &names[..4]);
@@ -187,5 +225,19 @@ mod tests {
             assert_eq!(texts, [image, "own", "", "", image]);
             assert!(!at("mnt/m/gone").exists());
         }
+    }
+
+    #[test]
+    fn a_single_file_leads_into_the_mount_before_it_exists_and_outlasts_its_image() {
+        let dir = tempfile::tempdir().unwrap();
+        let at = |path: &str| dir.path().join(path);
+        link(&at("one/key"), &at("mnt/key"), true).unwrap();
+        assert!(!at("one/key").exists());
+        fs::write(at("one/key"), "made").unwrap();
+        fs::write(at("key"), "shipped").unwrap();
+        link(&at("key"), &at("mnt/key"), true).unwrap();
+        assert_eq!(fs::read(at("key")).unwrap(), b"made");
+        link(&at("key.before-litefs"), &at("mnt/other"), true).unwrap();
+        assert_eq!(fs::read(at("mnt/other")).unwrap(), b"shipped");
     }
 }

@@ -7,8 +7,8 @@ use super::{Finding, Severity};
 
 /// One kind of finding.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Check {
-    id: &'static str,
+pub struct Check {
+    pub id: &'static str,
     severity: Severity,
     reason: &'static str,
 }
@@ -169,9 +169,11 @@ checks! {
     FILES_FILL_VOLUME "files-fill-volume" Warning
         "Each node has each replicated file twice. Uploads fail once a voter is down to its \
          reserve, and a node without a vote stays behind.";
-    LOCAL_FILES "files-on-one-node" Warning
+    LOCAL_FILES "files-on-one-node" Danger
         "Each machine has its own files. A visitor of another region does not get them, and a \
          deploy or a failover can lose them.";
+    UNWATCHED "writes-not-watched" Warning
+        "State outside the mount can go unnoticed, until a deploy or a failover loses it.";
     OWN_STORE "store-on-each-node" Warning
         "Such a program is built to run once. Each copy has its own jobs, index or cache, and does \
          not hear of the changes that other nodes make.";

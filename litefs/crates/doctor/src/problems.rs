@@ -122,6 +122,7 @@ pub(crate) fn problems(status: &Status) -> Vec<Found<'_>> {
         found.extend(not_replicated(row));
         found.extend(crate::files::problems(row));
     }
+    found.extend(crate::program::outside(status).map(crate::program::problem));
     found.extend(backup(status));
     found.extend(other_clusters(status));
     found.extend(seats(status));

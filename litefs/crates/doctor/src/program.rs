@@ -1,63 +1,105 @@
 //! Finds the traps in what a program does: on one node, and by comparing the nodes.
 
-use std::path::{Path, PathBuf};
+use std::collections::BTreeMap;
+use std::path::Path;
 
+use super::problems::{Found, rows};
 use super::{Finding, checks};
 use litefs_api::conduct::{Conduct, Page, Written};
 use litefs_api::releases::stands_aside;
-use litefs_api::status::NodeStatus;
+use litefs_api::status::{NodeRow, NodeStatus, Status};
 use litefs_base::illness::Cause;
+use litefs_base::shell::{flag, word};
 
 /// Responses that are further apart may differ because time has passed.
 const COMPARABLE_MS: u64 = 60_000;
 
-/// Where the programs of one node keep their databases.
-#[derive(Debug, Default)]
-pub struct Databases {
-    /// Those outside the mount. A relative path begins in the working directory.
-    pub outside: Vec<PathBuf>,
-    /// The program has served a page, and the mount has no database.
-    pub is_mount_unused: bool,
+/// A place with state outside the mount, its files, and the nodes that have it.
+pub type Outside<'a> = (&'a String, &'a Written, Vec<&'a NodeRow>);
+
+/// Returns those places. Files that each node has written alike are derived, and no state.
+pub fn outside(status: &Status) -> impl Iterator<Item = Outside<'_>> {
+    let nodes = Vec::from_iter(status.nodes.iter().filter_map(|row| row.outside.as_ref()));
+    let mut all = Vec::from_iter(nodes.iter().copied().flatten());
+    all.retain(|(place, own)| {
+        let mut digests = nodes.iter().map(|it| Some(it.get(*place)?.digest));
+        own.database.is_some() || nodes.len() < 2 || digests.any(|it| it != Some(own.digest))
+    });
+    // The text must not depend on the node that was asked.
+    all.sort_by_key(|(_, it)| (it.database.clone(), it.example.clone()));
+    BTreeMap::from_iter(all).into_iter().map(|(place, files)| {
+        let has = |row: &NodeRow| row.outside.iter().any(|it| it.contains_key(place));
+        (place, files, rows(status, has))
+    })
 }
 
-pub fn check_databases(mount: &Path, seen: &Databases) -> Vec<Finding> {
-    let quote = |path: &Path| litefs_base::shell::word(path);
-    let outside = seen.outside.iter().map(|path| {
-        let inside = quote(&mount.join(path.file_name().unwrap_or_default()));
-        let path = quote(path);
-        checks::DATABASE_OUTSIDE.found(
-            format!("the program uses the database {path}, which is outside the mount"),
-            format!(
-                "Let the program open {inside}. Or move the file away, and link its path into the \
-                 mount: `ln -s {inside} {path}`. `litefs import` brings existing data in."
-            ),
-        )
-    });
-    let unused = (seen.is_mount_unused && seen.outside.is_empty()).then(|| {
-        checks::NO_DATABASE.found(
-            "the program serves pages, and has no database in the mount",
-            format!("Let the program open its database in {}.", quote(mount)),
-        )
-    });
-    outside.chain(unused).collect()
+pub fn check_of(files: &Written) -> checks::Check {
+    (files.database.as_ref()).map_or(checks::LOCAL_FILES, |_| checks::DATABASE_OUTSIDE)
+}
+
+/// Says what the program keeps in a place.
+pub fn describe(place: &str, files: &Written) -> String {
+    let what = match (&files.database, &files.example) {
+        (Some(database), _) => format!("uses the database {}", word(database)),
+        _ if !place.ends_with(['/', '*']) => format!("has written {place}"),
+        (_, Some(example)) => format!("has written files in {place}, such as {example},"),
+        _ => format!("has written files in {place}"),
+    };
+    format!("the program {what} outside the mount").replace(char::is_control, " ")
+}
+
+/// Returns whether a link can make a place lead into the mount.
+pub fn is_movable(place: &str, files: &Written) -> bool {
+    !files.is_linked && !place.starts_with("..") && !place.contains(['*', '?', '$'])
+}
+
+pub(crate) fn problem((place, files, nodes): Outside<'_>) -> Found<'_> {
+    let database = files.database.as_ref().filter(|it| !it.starts_with('~'));
+    let flags = match (place.strip_suffix('/'), database) {
+        (Some(dir), Some(db)) => format!("{} {}", flag("files", dir), flag("database", db)),
+        (Some(dir), None) => flag("files", dir),
+        (None, Some(db)) => flag("database", db),
+        (None, None) => flag("file", place),
+    };
+    let how = match is_movable(place, files) {
+        true => format!("Run `litefs init {flags}`"),
+        false => "No link can move that: set the program to a path in the mount".to_owned(),
+    };
+    let data = match files.is_gone {
+        true => "A restart has already lost that data",
+        false => "Save that data first: a new container lacks it",
+    };
+    let advice = format!("{how}, and deploy. {data}. See docs/operate/state.md, also for caches");
+    let found = Found::new("state-outside-mount", describe(place, files), advice);
+    found.on(&nodes).checked_as(check_of(files))
+}
+
+pub fn no_database(mount: &Path) -> Finding {
+    let problem = "the program serves pages, and has no database in the mount";
+    let fix = format!("Let the program open its database in {}.", word(mount));
+    checks::NO_DATABASE.found(problem, fix)
+}
+
+pub fn unwatched(why: &str) -> Finding {
+    let problem = format!("the node misses files that its programs write: {why}");
+    checks::UNWATCHED.found(problem, "See what watching needs in docs/operate/state.md.")
+}
+
+pub fn missed_post(path: &str) -> Finding {
+    let path = crate::usage::pattern(path);
+    regions_differ(format!(
+        "the primary does not know the id in a POST of {path}, which a replica may have in memory"
+    ))
 }
 
 /// Returns the finding of a replica's program that has a store such as LevelDB open in `dir`.
 pub fn own_store(dir: &Path) -> Finding {
-    let dir = litefs_base::shell::word(dir);
+    let dir = word(dir);
     checks::OWN_STORE.found(
         format!("the program runs on a replica, and keeps a queue or an index of its own in {dir}"),
         "Add `if-primary: true` to its entry in exec. If each node may have its own, ignore this \
          check.",
     )
-}
-
-/// Drops the guess from the settings, if the node has seen a database outside the mount.
-pub fn replace_guess(found: &mut Vec<Finding>, seen: Vec<Finding>) {
-    if seen.iter().any(|it| checks::DATABASE_OUTSIDE.is_of(it)) {
-        found.retain(|it| !checks::DATABASE_OUTSIDE.is_of(it));
-    }
-    found.extend(seen);
 }
 
 /// Compares the nodes that have responded, and whose programs are meant to serve.
@@ -71,51 +113,8 @@ pub(super) fn compare(heard: &[&NodeStatus]) -> Vec<Finding> {
     let mut nodes = Vec::from_iter(nodes);
     // The text must not depend on the node that was asked.
     nodes.sort_by_key(|(name, _)| *name);
-    let mut found = differing_files(&nodes);
-    found.extend(differing_pages(&nodes));
+    let mut found = Vec::from_iter(differing_pages(&nodes));
     found.extend(failing_replicas(&heard));
-    found
-}
-
-fn differing_files(nodes: &[(&str, &Conduct)]) -> Vec<Finding> {
-    let differs = |place: &String, own: &Written, other: &Conduct| {
-        other
-            .files
-            .as_ref()
-            .is_some_and(|files| match files.get(place) {
-                Some(theirs) => theirs.digest != own.digest,
-                // A node that started later may have the same from an earlier run.
-                None => other.since_ms < own.last_ms,
-            })
-    };
-    let mut found = Vec::new();
-    for (name, conduct) in nodes {
-        for (place, own) in conduct.files.iter().flatten() {
-            if !nodes.iter().any(|(_, other)| differs(place, own, other)) {
-                continue;
-            }
-            let files = match &own.example {
-                Some(example) if example == place => place.clone(),
-                Some(example) => format!("files in {place}, such as {example}"),
-                None => format!("files in {place}"),
-            };
-            let finding = checks::LOCAL_FILES.found(
-                format!("the program has written {files}, and another node lacks that or differs"),
-                match place.strip_suffix('/').filter(|dir| *dir != ".") {
-                    Some(dir) => format!(
-                        "Run `litefs init --files {}`, which links that directory into the mount \
-                         and replicates it. If the files are only a cache, ignore this check.",
-                        litefs_base::shell::word(Path::new(dir))
-                    ),
-                    None => "Give all nodes the same secret in a variable. Keep other files in a \
-                        directory, and name that with --files of `litefs init`. If they are only a \
-                        cache, ignore this check."
-                        .to_owned(),
-                },
-            );
-            found.push(finding.on(name));
-        }
-    }
     found
 }
 
@@ -157,70 +156,55 @@ fn failing_replicas(heard: &[&NodeStatus]) -> Vec<Finding> {
         return Vec::new();
     }
     let replicas = heard.iter().filter(|node| !node.is_primary && fails(node));
-    let found = replicas.map(|node| fails_on_replicas().on(&node.node.hostname));
+    let forwards = |node: &NodeStatus| node.checkup.iter().any(|it| it.write_forwarding.is_some());
+    let found = replicas.map(|node| fails_on_replicas(forwards(node)).on(&node.node.hostname));
     found.collect()
 }
 
 /// Returns the finding of a program that works on the primary only.
-pub fn fails_on_replicas() -> Finding {
-    checks::FAILS_ON_REPLICAS.found(
-        "the program fails on a replica, and not on the primary",
-        "Read its output. If it writes at its start, add `write-forwarding: sqlite`, and give it a \
-         busy timeout of ten seconds. Otherwise add `if-primary: true` to its entry in exec.",
-    )
+pub fn fails_on_replicas(forwards_writes: bool) -> Finding {
+    let problem = "the program fails on a replica, and not on the primary";
+    let mut fix = "Read its output, or add `if-primary: true` to its entry in exec.".to_owned();
+    if !forwards_writes {
+        fix += " If it writes at its start, add `write-forwarding: sqlite` instead.";
+    }
+    checks::FAILS_ON_REPLICAS.found(problem, fix)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::ids;
+    use crate::verdict::{sample::healthy, verdict};
+    use litefs_api::verdict::State;
 
     #[test]
-    fn a_database_outside_the_mount_is_named_with_a_command_that_survives_a_paste() {
-        let mut seen = Databases {
-            outside: vec!["my data/site.db".into()],
-            is_mount_unused: true,
-        };
-        let found = check_databases(Path::new("/litefs"), &seen);
-        assert_eq!(ids(&found), ["database-outside-mount"]);
-        assert!(
-            found[0]
-                .fix
-                .contains("`ln -s /litefs/site.db 'my data/site.db'`")
-        );
-        seen.outside.clear();
-        let found = check_databases(Path::new("/litefs"), &seen);
-        assert_eq!(ids(&found), ["no-database"]);
-    }
-
-    #[test]
-    fn files_count_only_if_a_node_that_would_know_lacks_them_or_has_others() {
-        let with = |since_ms, digest: Option<u16>| {
-            let written = digest.map(|digest| Written {
-                digest,
-                last_ms: 100,
-                example: None,
-            });
-            Conduct {
-                since_ms,
-                files: Some(
-                    written
-                        .into_iter()
-                        .map(|it| ("media/".into(), it))
-                        .collect(),
-                ),
-                ..Conduct::default()
-            }
-        };
-        for (other, count) in [
-            (with(0, None), 1),
-            (with(0, Some(2)), 2),
-            (with(0, Some(1)), 0),
-            (with(200, None), 0),
-            (Conduct::default(), 0),
+    fn state_outside_the_mount_ends_healthy_unless_each_node_derives_the_same_files() {
+        for (digests, database, fix) in [
+            ([Some(1), None, None], None, "`litefs init --file 'my key'`"),
+            ([Some(1), Some(1), Some(2)], None, "--file 'my key'"),
+            (
+                [Some(1); 3],
+                Some("my key"),
+                "`litefs init --database 'my key'`",
+            ),
+            ([Some(1); 3], None, ""),
         ] {
-            let found = differing_files(&[("a", &with(0, Some(1))), ("b", &other)]);
-            assert_eq!(found.len(), count, "{other:?}");
+            let mut status = healthy();
+            for (row, digest) in status.nodes.iter_mut().zip(digests) {
+                let database = database.map(str::to_owned);
+                let files = digest.map(|digest| Written {
+                    digest,
+                    database,
+                    ..Written::default()
+                });
+                row.outside = Some(BTreeMap::from_iter(files.map(|it| ("my key".into(), it))));
+            }
+            let found = verdict(&status);
+            assert_eq!(found.state == State::Healthy, fix.is_empty());
+            assert!(
+                found.problems.iter().all(|it| it.text.contains(fix)),
+                "{found:?}"
+            );
         }
     }
 

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::{Finding, checks, some_of};
+use litefs_api::conduct::PROBE_DB;
 use litefs_api::pages::is_words;
 use litefs_base::DbName;
 use litefs_config::{Proxy, Resolved};
@@ -33,11 +34,16 @@ pub struct Usage {
 pub fn check(config: &Resolved, usage: &Usage) -> Vec<Finding> {
     let rollback = usage.in_rollback_mode.first().map(|first| {
         let path = config.fuse.dir.join(first.as_str());
+        // Each node of `litefs dev` has its mount elsewhere.
+        let url = PROBE_DB
+            .get()
+            .map(|_| format!(" --url http://{}", config.http.addr));
         checks::ROLLBACK_JOURNAL.found(
             format!("not in WAL mode: {}", names(&usage.in_rollback_mode)),
             format!(
-                "Run `litefs run --promote -- sqlite3 {} 'PRAGMA journal_mode = WAL'`, and set \
+                "Run `litefs run{} --promote -- sqlite3 {} 'PRAGMA journal_mode = WAL'`, and set \
                  that mode in the program.",
+                url.unwrap_or_default(),
                 litefs_base::shell::word(path)
             ),
         )

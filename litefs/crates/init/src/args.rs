@@ -51,7 +51,8 @@ pub struct Args {
     #[arg(long, value_parser = clap::value_parser!(u16).range(1..))]
     #[arg(help_heading = "The program")]
     port: Option<u16>,
-    /// Path or URL by which the program opens a database. May be repeated.
+    /// Path or URL by which the program opens a database. It adds to the others. May be repeated;
+    /// "none" drops the others.
     #[arg(long, value_name = "PATH", help_heading = "The program", value_parser = line)]
     database: Vec<String>,
     /// Variable from which the program takes the path of its first database.
@@ -61,6 +62,9 @@ pub struct Args {
     /// found. May be repeated; "none" drops the others.
     #[arg(long, value_name = "DIR", help_heading = "The program", value_parser = line)]
     files: Vec<String>,
+    /// Single file that the program writes, such as a key. May be repeated.
+    #[arg(long, value_name = "PATH", help_heading = "The program", value_parser = line)]
+    file: Vec<String>,
     /// Command line that migrates the database, or "none".
     #[arg(long, value_name = "CMD", help_heading = "The program", value_parser = command)]
     migrate: Option<String>,
@@ -70,7 +74,7 @@ pub struct Args {
     /// User that runs the program.
     #[arg(long, value_name = "USER[:GROUP]", help_heading = "The program", value_parser = line)]
     user: Option<String>,
-    /// Nodes that run the program.
+    /// Nodes that run the program. With all, reads are local, and the copies share no memory.
     #[arg(long, value_parser = ["all", "primary"], help_heading = "The program")]
     runs_on: Option<String>,
     /// How the program writes on replicas. sqlite serves any program. sqlite-immediate has faster
@@ -138,6 +142,7 @@ impl Args {
             ("database", list(&self.database)),
             ("database-env", self.database_env.clone()),
             ("files", list(&self.files)),
+            ("file", list(&self.file)),
             ("migrate", self.migrate.clone()),
             ("worker", list(&self.worker)),
             ("user", self.user.clone()),

@@ -20,6 +20,7 @@ mod quote;
 mod read;
 mod render;
 mod report;
+mod state;
 #[cfg(test)]
 mod tests;
 
@@ -27,11 +28,13 @@ use std::io::{IsTerminal as _, Write};
 
 pub use args::Args;
 pub use error::Error;
-pub use inspect::uploads::local_files;
+pub use inspect::uploads::{in_release, is_single_file, local_files, mount_name};
 use memory::Memory;
 use plan::Plan;
 use project::Project;
 use report::Outcome;
+use state::SEEN;
+pub use state::{Draft, STATE_PATH, State};
 
 /// What this crate needs from litefs.
 pub trait Product {
@@ -69,9 +72,21 @@ fn converse(
     ask: Option<&dyn Fn() -> bool>,
 ) -> Result<i32, Error> {
     let project = Project::open(&args.dir, product)?;
-    let plan = make_plan(args, &project, product)?;
+    let mut plan = make_plan(args.flags(), &project, product)?;
     // A closed pipe must not stop the command between two files.
     let mut say = |text: &str| drop(out.write_all(text.as_bytes()).and_then(|()| out.flush()));
+    let is_unknown = (plan.reasons.lines.iter()).any(|it| it.reason == inspect::UNKNOWN);
+    let is_asked =
+        is_unknown && !(args.json || args.yes || args.dry_run || plan.reasons.has_gaps());
+    if let Some(ask) = ask.filter(|_| is_asked) {
+        say("Does your program work as several processes that share no memory? [y/N] ");
+        let answer = ask().then(|| ("runs-on", "all".to_owned()));
+        plan = make_plan(
+            args.flags().into_iter().chain(answer).collect(),
+            &project,
+            product,
+        )?;
+    }
     if !args.json {
         say(&report::plan(&plan));
     }
@@ -99,9 +114,14 @@ fn converse(
     Ok(outcome.exit_code())
 }
 
-fn make_plan(args: &Args, project: &Project<'_>, product: &dyn Product) -> Result<Plan, Error> {
+fn make_plan(
+    flags: Vec<(&'static str, String)>,
+    project: &Project<'_>,
+    product: &dyn Product,
+) -> Result<Plan, Error> {
     let mut memory = Memory::parse(project.text(memory::PATH).as_deref())?;
-    memory.take_flags(args.flags());
+    memory.take_flags(flags);
+    memory.seen = State::parse(project.text(STATE_PATH).as_deref())?;
     let mut plan = Plan::default();
     plan.reasons.first_deploy.clone_from(&memory.first_deploy);
     let inputs = read::Inputs::read(project, &memory, &mut plan.reasons)?;
@@ -126,15 +146,12 @@ pub fn image_settings(dockerfile: &str) -> (String, Vec<(String, String)>) {
     (stage.workdir, stage.env)
 }
 
-/// Returns the directories in which a project keeps files, for `litefs dev`. A project that cannot
-/// be read has none.
-pub fn file_dirs(dir: &std::path::Path, product: &dyn Product) -> Vec<String> {
+/// Returns the guesses of a first run, for `litefs dev`.
+pub fn draft(dir: &std::path::Path, product: &dyn Product) -> Result<Draft, Error> {
     let (memory, mut reasons) = (Memory::default(), plan::Reasons::default());
-    let dirs = Project::open(dir, product).and_then(|project| {
-        let inputs = read::Inputs::read(&project, &memory, &mut reasons)?;
-        Ok(inspect::file_dirs(&inputs, &mut reasons))
-    });
-    Vec::from_iter(dirs.into_iter().flatten().map(|(path, _)| path))
+    let project = Project::open(dir, product)?;
+    let inputs = read::Inputs::read(&project, &memory, &mut reasons)?;
+    Ok(inspect::draft(&inputs, &mut reasons))
 }
 
 /// Runs the parsers of this crate on any bytes.
@@ -142,7 +159,7 @@ pub fn file_dirs(dir: &std::path::Path, product: &dyn Product) -> Vec<String> {
 pub fn fuzz(bytes: &[u8]) {
     let text = String::from_utf8_lossy(bytes);
     let _ = read::executable::flaw(bytes);
-    let _ = Memory::parse(Some(&text));
+    let _ = (Memory::parse(Some(&text)), State::parse(Some(&text)));
     let _ = read::dockerfile::Dockerfile::parse("Dockerfile", &text);
     let _ = read::compose::Service::parse("compose.yml", &text);
     if let Ok(fly) = read::fly::FlyToml::parse(&text) {
@@ -154,7 +171,10 @@ pub fn fuzz(bytes: &[u8]) {
     for line in text.lines() {
         let _ = read::source::database(line, "src");
         let _ = read::source::port(line);
-        let _ = read::source::directory(line, "", "src");
+        let _ = (
+            read::source::appended_variable(line),
+            in_release(line, "priv/"),
+        );
         let _ = read::words::of_shell_line(line, &[]);
     }
 }

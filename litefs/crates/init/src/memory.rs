@@ -6,6 +6,7 @@ use serde_json::{Value, json};
 
 use crate::Error;
 use crate::plan::{Fact, Reasons};
+use crate::read::source::Location;
 
 pub(crate) const PATH: &str = ".litefs/init.json";
 
@@ -18,6 +19,8 @@ pub(crate) struct Memory {
     flags: BTreeMap<String, Fact>,
     pub(crate) digests: BTreeMap<String, String>,
     pub(crate) first_deploy: Vec<String>,
+    /// It has a file of its own.
+    pub(crate) seen: crate::State,
 }
 
 impl Memory {
@@ -36,12 +39,28 @@ impl Memory {
             flags: entries("flags").filter_map(flag).collect(),
             digests: entries("files").filter_map(digest).collect(),
             first_deploy: serde_json::from_value(json["first-deploy"].clone()).unwrap_or_default(),
+            seen: crate::State::default(),
         })
     }
 
     /// Adds this run's flags. Each replaces the remembered flag that it contradicts.
     pub(crate) fn take_flags(&mut self, flags: Vec<(&'static str, String)>) {
-        for (flag, value) in flags {
+        let has_variable = flags.iter().any(|it| it.0 == "database-env");
+        for (flag, mut value) in flags {
+            if flag == "database" && !value.lines().any(|it| it == "none") {
+                // The first line belongs to the variable, even if it is empty.
+                let old = self.flag(flag).map(|it| it.value).unwrap_or_default();
+                let is_replaced = has_variable && self.flags.contains_key("database-env");
+                let mut all = Vec::from_iter(old.split('\n').skip(is_replaced.into()));
+                let name = |path: &str| Location::split(path).name().to_owned();
+                for (index, new) in value.lines().enumerate() {
+                    let same = all.iter().position(|it| name(it) == name(new));
+                    let at = same.inspect(|at| _ = all.remove(*at)).unwrap_or(all.len());
+                    all.insert(if has_variable { index.min(at) } else { at }, new);
+                }
+                all.retain(|it| !it.is_empty() || self.flags.contains_key("database-env"));
+                value = all.join("\n");
+            }
             let is_new = self.flags.get(flag).is_none_or(|old| old.value != value);
             let contradicted = match flag {
                 "image" => "binary",

@@ -28,7 +28,7 @@ pub(crate) struct Source {
 
 /// The project's directory. All paths are relative to it.
 pub(crate) struct Project<'a> {
-    dir: PathBuf,
+    pub(crate) dir: PathBuf,
     product: &'a dyn Product,
     failure: RefCell<Option<Error>>,
 }

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 
 use super::conduct::Watcher;
-use litefs_api::conduct::is_probe;
+use litefs_api::conduct::{PROBE_DB, is_probe};
 use litefs_api::findings::Checkup;
 use litefs_api::releases::is_serving;
 use litefs_base::{clock, files};
@@ -44,7 +44,7 @@ pub(super) struct Checker {
     front: Arc<Front>,
     locks: Locks,
     refusals: Arc<Refusals>,
-    watcher: Arc<Watcher>,
+    pub(super) watcher: Arc<Watcher>,
     /// Held during a check. Has the time of a sync, which only thorough checks measure.
     running: Arc<tokio::sync::Mutex<Option<Duration>>>,
     /// The last result, and until when it is fresh. A leaf lock.
@@ -63,7 +63,7 @@ impl Checker {
         let data = data.canonicalize().unwrap_or_else(|_| data.clone());
         let own_dirs = [ports.node.dirs.real_mount.clone(), data];
         let checker = Arc::new(Checker {
-            watcher: Watcher::start(config, own_dirs, &front, &ports.store),
+            watcher: Watcher::start(config, own_dirs, &ports.store),
             config: config.clone(),
             ports,
             front,
@@ -162,11 +162,12 @@ impl Checker {
             copied_len: copied.map(|(_, len)| len).sum(),
         };
         let databases = databases.iter().map(|(db, _)| db);
+        let in_mount = Vec::from_iter(databases.clone().copied());
+        let databases = databases.filter(|db| db.name().is_of_programs());
         let sampled = databases.clone().take(SAMPLED_COUNT);
         let in_rollback_mode = sampled.filter(|db| self.ports.node.is_primary() && has_journal(db));
         let diverged =
             (all.iter()).filter(|db| litefs_store::diverged::count(&db.paths().meta) > 0);
-        let in_mount = Vec::from_iter(databases.clone().copied());
         let seen = self.front.sightings();
         let usage = Usage {
             in_rollback_mode: in_rollback_mode.map(|db| db.name().clone()).collect(),
@@ -189,9 +190,21 @@ impl Checker {
             let pages = litefs_base::page_locks::read();
             findings.extend(doctor::writes::slow_locks(pages, || self.request_time()));
         }
-        let (of_program, conduct) =
-            (self.watcher).check(&in_mount, self.front.pages(), usage.is_program_silent);
-        doctor::program::replace_guess(&mut findings, of_program);
+        let (of_program, conduct) = (self.watcher).check(&in_mount, self.front.pages());
+        // The cluster's problems name that database, so the guess from the settings is needless.
+        for written in conduct.files.iter().flat_map(|it| it.values()) {
+            findings.retain(|it| it.id != doctor::program::check_of(written).id);
+        }
+        findings.extend(of_program);
+        // In production, stale tabs and scanners send such requests too.
+        if PROBE_DB.get().is_some() && self.config.exec.last().is_some_and(|it| !it.if_primary) {
+            findings.extend(
+                self.front
+                    .missed_post()
+                    .as_deref()
+                    .map(doctor::program::missed_post),
+            );
+        }
         let ignored = self.config.log.ignored_checks.clone();
         let exported_ms = self.ports.data_dir.exported_ms();
         let kind = match self.refusals.is_tracing() {

@@ -231,6 +231,7 @@ impl Desk {
             },
             local: self.local_databases(),
             unreplicated: self.ports.store.unreplicated(),
+            outside: self.checker.watcher.outside(),
             files: crate::files::status(self.files.as_deref(), &self.ports.store, &self.data_dir),
             damaged: self.damaged_databases(),
             replaced: (self.ports.store.all().iter())
@@ -644,6 +645,7 @@ fn members_of(
                 replaced: status.replaced.clone(),
                 damaged: status.damaged.clone(),
                 unreplicated: status.unreplicated.clone(),
+                outside: status.outside.clone(),
                 files: status.files.clone(),
                 ill_for_ms: status.ill_for_ms,
                 free_bytes: status.free_bytes,

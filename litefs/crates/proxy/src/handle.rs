@@ -510,7 +510,6 @@ impl Proxy {
     /// Has this node's program answer. Nothing if a write came after this node was primary, or if a
     /// read's epoch is over: another may have been primary when the program looked.
     async fn answer(&self, inbound: &mut Inbound, leased_epoch: Option<u64>) -> Option<Answer> {
-        self.pages.asked.notify_waiters();
         let (class, level) = (inbound.routed.why.class(), inbound.wish.level);
         let before = (class == Class::Read && level == Consistency::Eventual)
             .then(|| self.here(&inbound.wish.token, self.newest().names));

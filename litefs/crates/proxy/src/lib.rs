@@ -167,10 +167,10 @@ impl Front {
         (self.proxy.as_ref()).map_or_else(Vec::new, |it| it.learner.tally.lock().busiest(now_ms))
     }
 
-    /// Returns what wakes its waiters when the program gets a request, if there is a proxy.
+    /// Returns the path of a POST of another node whose id the program did not know.
     #[must_use]
-    pub fn program_is_asked(&self) -> Option<Arc<tokio::sync::Notify>> {
-        self.proxy.as_ref().map(|proxy| proxy.pages.asked.clone())
+    pub fn missed_post(&self) -> Option<String> {
+        self.proxy.as_ref()?.pages.missed_post.get().cloned()
     }
 
     /// Counts the proxy's requests, if there is a proxy.

@@ -58,7 +58,7 @@ stop 0
 
 # Each start migrates once, also with the files of init.
 litefs init --yes --command 'python3 app.py' --port 8000 --database-env DATABASE_PATH \
-  --database app.db --files media --migrate 'sh migrate.sh'
+  --database app.db --files media --runs-on all --migrate 'sh migrate.sh'
 dev
 has d a,c,d
 echo 200 e >release

@@ -54,7 +54,7 @@ says 'write-forwarding sqlite'
 stop 0 || true
 
 printf 'FROM python\nWORKDIR /app\nCOPY . .\nEXPOSE 8000\nCMD ["python3", "/app/app.py"]\n' >Dockerfile
-litefs init --yes --target compose --image litefs --database site.db --migrate 'python3 app.py migrate'
+litefs init --yes --target compose --image litefs --runs-on all --migrate 'python3 app.py migrate'
 before=$(find . -printf '%p %s %T@\n')
 litefs dev --regions fra,ams,lhr <../keys >../out &
 started 0

@@ -5,6 +5,8 @@
 //! DIR/.nodes/fra   its litefs.yml, log and data
 //! DIR/files/fra    its copy of the project
 //! DIR/tmp/fra      its TMPDIR
+//! DIR/home/fra     its HOME
+//! DIR/moved        what the regions had at a path before it became a link
 //! ```
 //! In a new cluster the first region starts alone. Its program can so create its tables before
 //! the copies on replicas start.
@@ -20,16 +22,18 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, bail, ensure};
 use wan::Region;
 
-use super::files::{Copies, Listing, can_copy};
+use super::files::{Copies, Listing, can_copy, copy_in, link_into_mount};
+use super::moves::{self, Moved};
 use super::plan::{self, Plan, Ports, Site};
-use super::program::{LITEFS, MIGRATED, STARTED};
+use super::program::{LITEFS, Link, MIGRATED, STARTED};
 use super::relay::{self, Network, Relay, Uplink};
 use super::release::{Release, Start};
-use super::{Args, say};
+use super::{Args, calls, covered, homes, say};
 use crate::local_cluster::LocalCluster;
 use crate::node_process::{NodeProcess, is_interrupted, wait_until};
 use litefs_api::client::{Client, ClientError, path_with_query};
 use litefs_api::cluster::Overview;
+use litefs_api::conduct::{DEV_PROJECT, DEV_WRITES};
 use litefs_api::deploys::{Report, Stage};
 use litefs_base::illness::Cause;
 use litefs_config::NodeUrl;
@@ -47,6 +51,8 @@ const REQUEST: Duration = Duration::from_secs(20);
 const END: Duration = Duration::from_secs(40);
 /// This file in the nodes' directory says that all regions have the files of the setup.
 const SPREAD: &str = "spread";
+/// This file there has the index of the last primary.
+const LAST_PRIMARY: &str = "last-primary";
 const CALM_POLL: Duration = Duration::from_millis(50);
 
 pub(super) struct Node {
@@ -72,6 +78,7 @@ pub(super) struct Cluster {
     project: PathBuf,
     /// The copies of the project, and when to look for edits again.
     copies: Option<(Copies, Instant)>,
+    moved: Vec<Moved>,
     /// Keeps a second `litefs dev` out of the directory.
     _lock: File,
 }
@@ -106,6 +113,7 @@ impl Cluster {
             release: None,
             project,
             copies: None,
+            moved: Vec::new(),
             _lock: lock,
         };
         cluster.make_copies(args)?;
@@ -132,8 +140,8 @@ impl Cluster {
             );
             return Ok(());
         }
-        let regions = self.nodes.iter();
-        let regions = Vec::from_iter(regions.map(|node| (&*node.name, node.process.mount())));
+        self.set_aside().context("move the regions' files")?;
+        let regions = Vec::from_iter(self.nodes.iter().map(|node| &*node.name));
         let copies = Copies::make(&self.project, &self.dir.join("files"), &regions, links)
             .context("copy this directory for each region (--shared-files needs no copy)")?;
         for path in &copies.shared {
@@ -154,7 +162,96 @@ impl Cluster {
             node.work.clone_from(dir);
         }
         self.copies = Some((copies, Instant::now()));
+        for node in &self.nodes {
+            homes::make(&self.dir.join("home").join(&node.name)).context("make a region's HOME")?;
+        }
+        links.iter().try_for_each(|link| {
+            (self.link(link)).with_context(|| format!("link {} into the mount", link.0.display()))
+        })
+    }
+
+    /// Returns a region's `HOME` or its copy, and the program's path below that.
+    fn locate<'a>(&self, node: &Node, path: &'a Path) -> (PathBuf, &'a Path) {
+        match path.strip_prefix("~") {
+            Ok(rest) => (self.dir.join("home").join(&node.name), rest),
+            Err(_) => (
+                copy_in(&self.project, &self.dir.join("files").join(&node.name)),
+                path,
+            ),
+        }
+    }
+
+    /// Makes room for new links. The mount gets the last primary's files, if that has some.
+    fn set_aside(&mut self) -> io::Result<()> {
+        let last = fs::read_to_string(self.nodes_dir().join(LAST_PRIMARY)).unwrap_or_default();
+        let mut nodes = Vec::from_iter(&self.nodes);
+        nodes.sort_by_key(|node| node.index.to_string() != last);
+        let top = self
+            .dir
+            .join(format!("moved/{}", litefs_base::clock::wall_ms()));
+        self.moved.clear();
+        for link in self.plan.program.outer_links() {
+            for node in &nodes {
+                let ((dir, path), aside) = (
+                    self.locate(node, &link.0),
+                    top.join(&node.name).join(&link.0),
+                );
+                if moves::set_aside(&dir, path, &aside)?
+                    && !self.moved.iter().any(|it| it.0 == link)
+                {
+                    self.moved.push((link.clone(), aside));
+                }
+            }
+        }
         Ok(())
+    }
+
+    fn link(&mut self, link: &Link) -> io::Result<()> {
+        let (mut is_linked, original) = (true, moves::original(&link.0));
+        for node in &self.nodes {
+            let (dir, path) = self.locate(node, &link.0);
+            is_linked &= link_into_mount(&dir, path, &node.process.mount().join(&link.1))?;
+        }
+        if is_linked {
+            return Ok(());
+        }
+        if original.is_dir() && covered::is_possible() {
+            self.plan.program.covered.push(link.clone());
+            let has_run = self.nodes[0].home.join("data").exists();
+            self.moved.extend(has_run.then(|| (link.clone(), original)));
+        } else {
+            say(format_args!(
+                "WARNING: all regions share {} with you. It can lead into their mounts only as a \
+                 directory that exists, and with root or user namespaces.",
+                original.display()
+            ));
+        }
+        Ok(())
+    }
+
+    pub(super) fn note_primary(&self, index: usize) {
+        // Without the file, the first region counts.
+        let _ = fs::write(self.nodes_dir().join(LAST_PRIMARY), index.to_string());
+    }
+
+    /// Starts all nodes again with another plan, and with their data.
+    pub(super) fn restart(&mut self, plan: Plan, args: &Args) -> anyhow::Result<()> {
+        ensure!(self.stop_all(), "a mount is left: see above");
+        (self.plan, self.import) = (plan, None);
+        self.make_copies(args)?;
+        self.link_litefs().context("make a link to litefs")?;
+        self.start()
+    }
+
+    /// Returns whether no mount is left.
+    fn stop_all(&mut self) -> bool {
+        for (index, node) in self.nodes.iter().enumerate() {
+            self.network.set_uplink(index, Uplink::Healthy);
+            node.process.terminate();
+        }
+        let deadline = Instant::now() + END;
+        let unmounted = self.nodes.iter_mut().map(|it| it.process.finish(deadline));
+        !Vec::from_iter(unmounted).contains(&false)
     }
 
     pub(super) fn has_copies(&self) -> bool {
@@ -213,8 +310,9 @@ impl Cluster {
                 .get(1)
                 .is_some_and(|it| !it.home.join("data").exists());
         let kept = Release::kept(self.nodes.iter().map(|it| &*it.home));
-        let may_import =
-            self.import.is_some() || self.plan.setup.iter().any(|it| it.contains("litefs"));
+        let may_import = self.import.is_some()
+            || !self.moved.is_empty()
+            || self.plan.setup.iter().any(|it| it.contains("litefs"));
         let (release, start) = match kept {
             _ if !self.plan.deploys() => (None, Start::SetsUp(&script)),
             // A node refuses imports during a deploy.
@@ -294,13 +392,13 @@ impl Cluster {
         let (url, nodes) = (self.nodes[0].url().to_string(), self.nodes_dir());
         let mut steps = vec!["true".to_owned()];
         let (mount, program) = (self.nodes[0].process.mount(), &self.plan.program);
-        for (path, name) in &program.dirs {
-            let words = [&litefs, &self.project.join(path), &mount.join(name)];
-            let [litefs, from, to] = words.map(|it| plan::quote(&it.to_string_lossy()));
-            steps.push(format!(
-                "{{ [ -e {to} ] || {litefs} link --only-copy {from} {to}; }}"
-            ));
-        }
+        steps.extend(moves::steps(
+            program,
+            &self.moved,
+            &litefs.to_string_lossy(),
+            &url,
+            mount,
+        ));
         for (path, target) in program.inner_links() {
             let path = mount.join(path);
             let [dir, path] = [path.parent().unwrap_or(mount), &path].map(Path::to_string_lossy);
@@ -344,9 +442,16 @@ impl Cluster {
                 Ok(migrated.exists())
             })?;
         }
-        let began = Instant::now();
+        let (began, mut said) = (Instant::now(), None);
         self.wait_for("the program", Duration::MAX, |cluster| {
             cluster.check_first_program()?;
+            let hint = (began.elapsed() > HEAD_START / 3)
+                .then(|| cluster.port_hint())
+                .flatten();
+            if hint != said {
+                hint.iter().for_each(say);
+                said = hint;
+            }
             let is_deployed = cluster.release.is_none()
                 || cluster.nodes[0]
                     .report()
@@ -387,11 +492,18 @@ impl Cluster {
     }
 
     /// Says what to do if no copy of the program listens where its proxy expects it.
-    pub(super) fn port_hint(&self) -> Option<&'static str> {
-        (self.plan.has_proxy() && !self.nodes.iter().any(Node::has_listening_program)).then_some(
-            "WARNING: no copy of the program listens on its port yet, so these addresses do not \
-             work.\nEach copy needs its own port: let it read $PORT, or put {port} into its command.",
-        )
+    pub(super) fn port_hint(&self) -> Option<String> {
+        if !self.plan.has_proxy() || self.nodes.iter().any(Node::has_listening_program) {
+            return None;
+        }
+        let others = fs::read_to_string(self.nodes[0].home.join(calls::OTHER_PORTS));
+        Some(match others.unwrap_or_default().lines().next_back() {
+            None => "The program is still starting: it has not opened a port yet.".to_owned(),
+            Some(port) => format!(
+                "The program has opened port {port}, and not that of its region. If it serves HTTP \
+                 there, run litefs dev with `--program-port {port}`, or let it read $PORT."
+            ),
+        })
     }
 
     /// Waits while the cluster starts. A node that ends meanwhile is an error.
@@ -504,8 +616,20 @@ impl Cluster {
         if self.has_copies() {
             fs::create_dir_all(&tmp).with_context(|| format!("make {}", tmp.display()))?;
             command.current_dir(&node.work);
-            command.env("PWD", &node.work).env("TMPDIR", tmp);
+            command
+                .env("PWD", &node.work)
+                .env("TMPDIR", tmp)
+                .env(DEV_PROJECT, &self.project);
+            homes::enter(&mut command, &self.dir.join("home").join(&node.name));
         }
+        let (fifo, fixed) = (node.home.join("writes"), self.plan.program.fixed_port());
+        if !fifo.exists() {
+            rustix::fs::mkfifoat(rustix::fs::CWD, &fifo, 0o600.into())
+                .with_context(|| format!("make {}", fifo.display()))?;
+        }
+        fs::write(node.home.join(calls::OTHER_PORTS), "")?;
+        let ports = format!("{} {}", fixed.unwrap_or(0), node.ports.program);
+        command.env(DEV_WRITES, fifo).env(calls::PORTS, ports);
         command.args(["--probe-db", super::probes::DB]);
         // Python would hold its output back, because a pipe is no terminal.
         command.env("PYTHONUNBUFFERED", "1");
@@ -554,16 +678,7 @@ impl Cluster {
 impl Drop for Cluster {
     fn drop(&mut self) {
         say("Stopping.");
-        for (index, node) in self.nodes.iter().enumerate() {
-            self.network.set_uplink(index, Uplink::Healthy);
-            node.process.terminate();
-        }
-        let deadline = Instant::now() + END;
-        let unmounted = self
-            .nodes
-            .iter_mut()
-            .map(|node| node.process.finish(deadline));
-        let is_unmounted = !Vec::from_iter(unmounted).contains(&false);
+        let is_unmounted = self.stop_all();
         let dir = self.dir.display();
         if self.is_kept || !is_unmounted {
             return say(format_args!("Stopped. The data stays in {dir}."));

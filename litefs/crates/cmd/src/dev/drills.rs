@@ -11,7 +11,8 @@ use crate::node_process::{is_interrupted, wait_until};
 
 pub(super) const HELP: &str = "
 Keys:  k kill the primary   c cut it off   s slow it down   h hand its role over
-       d deploy this directory   r repair everything   ? show this again   q quit
+       d deploy this directory   r repair everything   m move state into the mount
+       f show the findings   ? show this again   q quit
 A digit first chooses another region: 3 c cuts the third one off, 2 h hands over to the second.
 ";
 
@@ -45,6 +46,7 @@ impl Drills {
         let Some(now) = cluster.primary() else {
             return;
         };
+        cluster.note_primary(now);
         if self
             .primary
             .replace(now)
@@ -107,7 +109,7 @@ impl Drills {
                 .map(Drill::HandOver)
                 .ok_or("A handoff needs a primary, and another candidate that it reaches."),
             'r' => Ok(Drill::Repair),
-            _ => Err("The keys are k, c, s, h, d, r, ? and q."),
+            _ => Err("The keys are k, c, s, h, d, r, m, f, ? and q."),
         }
     }
 

@@ -12,9 +12,9 @@ use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, symlink};
 use std::path::{Component, Path, PathBuf};
-use std::time::{Duration, SystemTime};
+use std::time::SystemTime;
 
-use anyhow::{Context as _, ensure};
+use anyhow::Context as _;
 use serde::{Deserialize, Serialize};
 
 use super::program::Link;
@@ -63,11 +63,11 @@ pub(super) fn can_copy(args: &super::Args, project: &Path) -> bool {
 }
 
 impl Copies {
-    /// Makes or updates a copy below `top` for each region, which is a name and a mount.
+    /// Makes or updates a copy below `top` for each region, without the paths of `links`.
     pub(super) fn make(
         project: &Path,
         top: &Path,
-        regions: &[(&str, &Path)],
+        regions: &[&str],
         links: &[Link],
     ) -> anyhow::Result<Copies> {
         // The copies lose the protection of the directories above the project.
@@ -85,7 +85,7 @@ impl Copies {
             shared: BTreeSet::new(),
             copied: serde_json::from_slice(&before).unwrap_or_default(),
         };
-        for (name, _) in regions {
+        for name in regions {
             let (dir, is_new) = surround(project, top.join(name))?;
             if is_new {
                 copies.copied = Listing::default();
@@ -93,12 +93,6 @@ impl Copies {
             copies.dirs.push(dir);
         }
         copies.update()?;
-        for (dir, (_, mount)) in copies.dirs.iter().zip(regions) {
-            for (path, name) in links {
-                let linked = link_into_mount(dir, path, &mount.join(name));
-                linked.with_context(|| format!("link {} into the mount", path.display()))?;
-            }
-        }
         Ok(copies)
     }
 
@@ -127,8 +121,9 @@ impl Copies {
     /// Gives all copies what the first one has got since it was listed, as a build would.
     pub(super) fn spread(&self, before: &Listing) -> anyhow::Result<()> {
         let now = self.list_first();
-        // The first copy too, so that its files count as deployed.
-        (self.dirs.iter().rev()).try_for_each(|dir| pass_on(&self.dirs[0], before, &now, dir))
+        self.dirs[1..]
+            .iter()
+            .try_for_each(|dir| pass_on(&self.dirs[0], before, &now, dir))
     }
 
     fn list(&self, top: &Path, shared: &mut BTreeSet<PathBuf>) -> Listing {
@@ -238,12 +233,18 @@ fn names(top: &Path, dir: &Path) -> Vec<PathBuf> {
     names
 }
 
+/// Returns the copy below a region's directory.
+pub(super) fn copy_in(project: &Path, dir: &Path) -> PathBuf {
+    let names = Vec::from_iter(project.ancestors().take(2).filter_map(Path::file_name));
+    dir.join(PathBuf::from_iter(names.iter().rev()))
+}
+
 /// Makes the two directories above a copy, with links to the project's neighbours. Returns the
 /// directory of the copy, and whether it is new.
 fn surround(project: &Path, mut dir: PathBuf) -> anyhow::Result<(PathBuf, bool)> {
     let levels = project.ancestors().take(2);
     let levels = Vec::from_iter(levels.filter_map(|it| it.parent().zip(it.file_name())));
-    let whole = (levels.iter().rev()).fold(dir.clone(), |dir, (_, name)| dir.join(name));
+    let whole = copy_in(project, &dir);
     // A run from a neighbour of this project has left links to this one.
     if whole.canonicalize().is_ok_and(|real| real != whole) {
         fs::remove_dir_all(&dir).with_context(|| format!("remove {}", dir.display()))?;
@@ -264,21 +265,21 @@ fn surround(project: &Path, mut dir: PathBuf) -> anyhow::Result<(PathBuf, bool)>
 }
 
 /// Returns whether a change at this path stays in the copy, and follows no link out of it.
-fn is_inside(copy: &Path, path: &Path) -> bool {
+pub(super) fn is_inside(copy: &Path, path: &Path) -> bool {
     let mut above = path.ancestors().skip(1);
     let real = above.find_map(|dir| copy.join(dir).canonicalize().ok());
     real.is_some_and(|dir| dir.starts_with(copy))
 }
 
-fn link_into_mount(copy: &Path, path: &Path, target: &Path) -> anyhow::Result<()> {
-    ensure!(
-        is_inside(copy, path),
-        "all regions share its directory: let the program use a path in $LITEFS_DIR instead"
-    );
+/// Returns false if all regions share the path's directory.
+pub(super) fn link_into_mount(copy: &Path, path: &Path, target: &Path) -> io::Result<bool> {
+    if !is_inside(copy, path) {
+        return Ok(false);
+    }
     let link = copy.join(path);
     fs::create_dir_all(link.parent().unwrap_or(copy))?;
     remove(&link)?;
-    Ok(symlink(target, link)?)
+    symlink(target, link).map(|()| true)
 }
 
 fn remove(path: &Path) -> io::Result<()> {
@@ -291,12 +292,8 @@ fn remove(path: &Path) -> io::Result<()> {
 
 /// Repeats in `copy` what has changed in `from` between two listings.
 fn pass_on(from: &Path, before: &Listing, now: &Listing, copy: &Path) -> anyhow::Result<()> {
-    let is_source = from == copy;
     let gone = before.0.keys().filter(|path| !now.0.contains_key(*path));
-    for path in gone
-        .rev()
-        .filter(|path| !is_source && is_inside(copy, path))
-    {
+    for path in gone.rev().filter(|path| is_inside(copy, path)) {
         // A directory stays if the program has files in it.
         let _ = fs::remove_file(copy.join(path)).or_else(|_| fs::remove_dir(copy.join(path)));
     }
@@ -305,7 +302,7 @@ fn pass_on(from: &Path, before: &Listing, now: &Listing, copy: &Path) -> anyhow:
         let to = copy.join(path);
         let done = match entry {
             Entry::File { modified, .. } => copy_file(&from.join(path), &to, *modified),
-            _ if is_source => Ok(()),
+
             Entry::Dir if to.symlink_metadata().is_ok_and(|it| it.is_dir()) => Ok(()),
             Entry::Dir => remove(&to).and_then(|()| fs::create_dir(&to)),
             Entry::Link(target) => remove(&to).and_then(|()| symlink(copy.join(target), &to)),
@@ -319,13 +316,11 @@ fn pass_on(from: &Path, before: &Listing, now: &Listing, copy: &Path) -> anyhow:
     Ok(())
 }
 
-/// Replaces a file in one step, so that a reloading server never reads half of it. The copy keeps a
-/// time before its birth, which tells the node that the program has not written it.
+/// Replaces a file in one step, so that a reloading server never reads half of it.
 fn copy_file(from: &Path, to: &Path, modified: SystemTime) -> io::Result<()> {
     let new = to.with_file_name(".litefs-dev.tmp");
     fs::copy(from, &new)?;
-    let latest = SystemTime::UNIX_EPOCH + litefs_base::clock::since_1970();
-    File::open(&new)?.set_modified(modified.min(latest - Duration::from_secs(1)))?;
+    File::open(&new)?.set_modified(modified)?;
     if to.symlink_metadata().is_ok_and(|it| it.is_dir()) {
         fs::remove_dir_all(to)?;
     }
@@ -358,12 +353,13 @@ mod tests {
         }
         write(&project.join("node_modules/a/index.js"), "user");
         symlink(project.join("data"), project.join("current")).unwrap();
-        let regions = [("fra", Path::new("/fra")), ("sin", Path::new("/sin"))];
-        let links = [("data/site.db".into(), "site.db".to_owned())];
+        let regions = ["fra", "sin"];
+        let links: [Link; 1] = [("data/site.db".into(), "site.db".to_owned())];
         let make = || Copies::make(&project, &top.join("files"), &regions, &links).unwrap();
         let mut copies = make();
         let [fra, sin] = [0, 1].map(|index| copies.dirs[index].clone());
         let text = |dir: &Path, path: &str| fs::read_to_string(dir.join(path)).ok();
+        assert!(link_into_mount(&sin, &links[0].0, "/sin/site.db".as_ref()).unwrap());
         let target = sin.join("data/site.db").read_link().unwrap();
         assert_eq!(target, Path::new("/sin/site.db"));
         assert!(sin.join("env").is_symlink() && sin.join("node_modules/a").is_symlink());
@@ -399,10 +395,11 @@ mod tests {
         write(&project.join("data/site.db"), "user");
         let large = File::create(project.join("data/film")).unwrap();
         large.set_len(MAX_LEN + 1).unwrap();
-        let regions = [("fra", Path::new("/fra"))];
+        let regions = ["fra"];
         let make = |links: &[Link]| Copies::make(&project, &top.join("files"), &regions, links);
         assert_eq!(make(&[]).unwrap().shared, ["data".into()].into());
-        assert!(make(&[("data/site.db".into(), "site.db".into())]).is_err());
+        let copy = &make(&[]).unwrap().dirs[0];
+        assert!(!link_into_mount(copy, "data/site.db".as_ref(), "/fra/a".as_ref()).unwrap());
         assert!(!project.join("data/site.db").is_symlink());
     }
 }

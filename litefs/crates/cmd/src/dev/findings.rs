@@ -1,20 +1,30 @@
-//! Prints each new finding of `litefs doctor` once, with the flag that applies its fix here.
+//! Keeps the findings of `litefs doctor` in sight until they are mended, each with its fix here.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::sync::mpsc::{self, RecvTimeoutError, Sender};
+use std::collections::BTreeMap;
+use std::sync::mpsc::{self, Receiver};
 use std::time::Duration;
 
+use super::learned;
 use super::plan::quote;
-use super::say;
+use super::program::Program;
 use crate::doctor::{paragraph, show_finding, with_url};
 use litefs_api::client::Client;
-use litefs_api::status::Detail;
-use litefs_config::KEYS;
-use litefs_doctor::Finding;
+use litefs_api::conduct::Written;
+use litefs_api::status::{Detail, NodeRole, Status};
+use litefs_config::{KEYS, NodeUrl};
+use litefs_doctor::{Finding, Severity, program};
 
 const PAUSE: Duration = Duration::from_millis(1500);
-/// One check prints so many different findings. `litefs doctor` has the others.
-const MAX_COUNT_PER_CHECK: usize = 8;
+const FOOTER_LINE_COUNT: usize = 5;
+/// The keys cause these, and not the program.
+const OF_DRILLS: [&str; 4] = [
+    "diverged-transactions",
+    "missing-node",
+    "two-voters",
+    "vital-region",
+];
+/// These warnings forbid a deploy, as dangers do.
+const GRAVE: [&str; 3] = ["no-database", "store-on-each-node", "writes-not-watched"];
 /// The first lines or the line of a key say these already, or they pass by themselves.
 const UNSAID: [&str; 10] = [
     "async-loss",
@@ -29,99 +39,179 @@ const UNSAID: [&str; 10] = [
     "slow-syncs",
 ];
 
-/// Asks the nodes in turn, until the returned sender is dropped.
-pub(super) fn watch(nodes: Vec<Client>) -> Sender<()> {
-    let (sender, stop) = mpsc::channel();
+pub(super) fn ask(node: &Client) -> Option<Status> {
+    crate::block_on(crate::status::ask_for(node, Detail::Checked)).ok()
+}
+
+/// Asks the nodes in turn, until the receiver is dropped.
+pub(super) fn watch(nodes: Vec<Client>) -> Receiver<Option<Status>> {
+    let (sender, receiver) = mpsc::channel();
     std::thread::spawn(move || {
-        let mut said = Said::default();
-        for node in nodes.iter().cycle() {
-            let status = crate::block_on(crate::status::ask_for(node, Detail::Checked));
-            if stop.try_recv() == Err(mpsc::TryRecvError::Disconnected) {
-                return;
-            }
-            let findings = status.ok().and_then(|status| status.findings);
-            let mut findings = findings.unwrap_or_default();
-            for finding in &mut findings {
-                finding.fix = with_url(&finding.fix, nodes[0].url());
-            }
-            said.news(findings).into_iter().for_each(say);
-            if stop.recv_timeout(PAUSE) != Err(RecvTimeoutError::Timeout) {
-                return;
-            }
-        }
+        (nodes.iter().cycle()).try_for_each(|node| {
+            sender
+                .send(ask(node))
+                .ok()
+                .map(|()| std::thread::sleep(PAUSE))
+        })
     });
-    sender
+    receiver
 }
 
-/// The nodes of each finding that was printed, by its check and its text.
 #[derive(Default)]
-struct Said(BTreeMap<String, BTreeMap<String, BTreeSet<String>>>);
+pub(super) struct Findings {
+    /// The open findings, by their check and their subject.
+    open: BTreeMap<(String, String), Finding>,
+    /// The places that a key can move into the mount.
+    pub(super) movable: BTreeMap<String, Written>,
+}
 
-impl Said {
-    fn news(&mut self, mut findings: Vec<Finding>) -> Vec<String> {
-        let knows_cause = (findings.iter()).any(|it| it.id == "program-fails-on-replicas");
-        findings.retain(|it| !(UNSAID.contains(&&*it.id) || knows_cause && it.id == "ill-node"));
-        // The fixes name each node's own mount, which keeps equal findings apart.
-        findings.iter_mut().for_each(put_own_fix);
-        let findings = litefs_doctor::arrange(findings, &[]);
-        findings
-            .into_iter()
-            .filter_map(|it| self.new_text(it))
-            .collect()
+impl Findings {
+    /// Returns the lines about new findings and about mended ones.
+    pub(super) fn update(&mut self, status: &Status, plan: &Program, url: &NodeUrl) -> Vec<String> {
+        let mut all = status.findings.clone().unwrap_or_default();
+        let has = |id| all.iter().any(|it| it.id == id);
+        // A node that does not report may still have its findings.
+        let is_whole = !has("not-checked")
+            && status
+                .nodes
+                .iter()
+                .all(|it| it.role != NodeRole::Unreachable);
+        let knows_cause = has("program-fails-on-replicas");
+        all.retain(|it| !(UNSAID.contains(&&*it.id) || knows_cause && it.id == "ill-node"));
+        self.movable.retain(|_, _| !is_whole);
+        let outside = Vec::from_iter(program::outside(status));
+        let mut now = BTreeMap::new();
+        for mut finding in all {
+            let state =
+                (outside.iter()).find(|it| program::describe(it.0, it.1) == finding.problem);
+            let subject = match (state, &*finding.id) {
+                (Some((place, ..)), _) => (*place).clone(),
+                (_, "rollback-journal" | "regions-differ") => String::new(),
+                // A count that grows is no news.
+                _ => finding.problem.replace(|c: char| c.is_ascii_digit(), ""),
+            };
+            finding.fix = match (state, &*finding.id) {
+                (Some((place, files, _)), _) => self.fix_for(place, files, plan),
+                (_, "database-outside-mount" | "no-database") => {
+                    "Let the program open $DATABASE_PATH, or put {db} into its command.".to_owned()
+                }
+                _ => with_url(&finding.fix, url),
+            };
+            now.insert((finding.id.clone(), subject), finding);
+        }
+        self.replace(now, is_whole)
     }
 
-    fn new_text(&mut self, mut finding: Finding) -> Option<String> {
-        let texts = self.0.entry(finding.id.clone()).or_default();
-        // A count that grows is no news.
-        let key = finding.problem.replace(|c: char| c.is_ascii_digit(), "");
-        let is_known = texts.contains_key(&key);
-        if !is_known && texts.len() >= MAX_COUNT_PER_CHECK {
-            return None;
+    fn replace(&mut self, now: BTreeMap<(String, String), Finding>, is_whole: bool) -> Vec<String> {
+        let new = now.iter().filter(|(key, _)| !self.open.contains_key(key));
+        let mut lines = Vec::from_iter(new.map(|(_, it)| in_full(it)));
+        self.open.retain(|key, it| {
+            // The next commit hides a difference, and does not mend it.
+            let stays = !is_whole || now.contains_key(key) || it.id == "regions-differ";
+            lines.extend((!stays).then(|| format!("No longer found: {}", in_short(it))));
+            stays
+        });
+        self.open.extend(now);
+        lines
+    }
+
+    fn fix_for(&mut self, place: &str, files: &Written, plan: &Program) -> String {
+        let is_planned =
+            (plan.outer_links().iter()).any(|it| std::path::Path::new(place).starts_with(&it.0));
+        if is_planned || !program::is_movable(place, files) {
+            return "A link cannot move that here: the program replaces the link, chooses new names \
+                beside its code, or shares the path with you. Set the program to a directory of its \
+                own in the project, or to a path in $LITEFS_DIR.".to_owned();
         }
-        let nodes = texts.entry(key).or_default();
-        finding.nodes.retain(|node| nodes.insert(node.clone()));
-        if is_known {
-            let (id, nodes) = (&finding.id, finding.nodes.join(", "));
-            return (!nodes.is_empty()).then(|| format!("The finding {id} holds for {nodes} too."));
+        self.movable.insert(place.to_owned(), files.clone());
+        format!(
+            "Press m, or run litefs dev with `{}`. That moves it into the mount, also for `litefs \
+             init`. If each node may have its own, give `{}`.",
+            learned::flag_for(place, files),
+            litefs_base::shell::flag("local", place.trim_end_matches('/'))
+        )
+    }
+
+    /// Forgets what only the last processes of the program have shown.
+    pub(super) fn after_restart(&mut self) {
+        self.open.retain(|(id, _), _| id != "regions-differ");
+    }
+
+    pub(super) fn has_state_outside(&self) -> bool {
+        (self.open.keys())
+            .any(|(id, _)| id == "database-outside-mount" || id == "files-on-one-node")
+    }
+
+    pub(super) fn in_full(&self) -> String {
+        match self.open.is_empty() {
+            true => "No findings.".to_owned(),
+            false => self.open.values().map(in_full).collect(),
         }
-        let flags = finding
-            .fix
-            .split('`')
-            .skip(1)
-            .step_by(2)
-            .filter_map(flag_for);
-        let flags = Vec::from_iter(flags.map(|flag| format!("`{flag}`"))).join(" or ");
-        let here = (!flags.is_empty())
-            .then(|| paragraph("  try    ", &format!("litefs dev with {flags}")));
-        Some(format!(
-            "\n{}{}",
-            show_finding(&finding),
-            here.unwrap_or_default()
-        ))
+    }
+
+    pub(super) fn footer(&self) -> Vec<String> {
+        let all = litefs_doctor::arrange(self.open.values().cloned().collect(), &[]);
+        let more = if self.movable.is_empty() {
+            ""
+        } else {
+            ", and m moves the state into the mount"
+        };
+        let head = format!(
+            "{}: f shows the fixes{more}",
+            litefs_doctor::count_in_words(&all)
+        );
+        let lines = all.iter().take(FOOTER_LINE_COUNT).map(in_short);
+        lines.chain((!all.is_empty()).then_some(head)).collect()
+    }
+
+    /// Says whether the program is ready to deploy. `doubt` is a further reason against it.
+    pub(super) fn conclusion(&self, doubt: Option<String>) -> String {
+        let is_grave = |it: &&Finding| {
+            (it.severity == Severity::Danger || GRAVE.contains(&&*it.id))
+                && !OF_DRILLS.contains(&&*it.id)
+        };
+        let reasons = self
+            .open
+            .values()
+            .filter(is_grave)
+            .map(in_short)
+            .chain(doubt);
+        let reasons = String::from_iter(reasons.map(|it| paragraph("  - ", &it)));
+        let flags = Vec::from_iter(
+            self.movable
+                .iter()
+                .map(|(place, it)| learned::flag_for(place, it)),
+        );
+        let next =
+            (!flags.is_empty()).then(|| format!(" Run it again with `{}`.", flags.join(" ")));
+        match reasons.is_empty() {
+            true => {
+                "The program is ready to deploy, as far as you have used it. Next: `litefs init`."
+                    .to_owned()
+            }
+            false => format!(
+                "Still open:\n{reasons}The program is NOT ready to deploy.{}",
+                next.unwrap_or_default()
+            ),
+        }
     }
 }
 
-/// Replaces a fix that names one region's mount.
-fn put_own_fix(finding: &mut Finding) {
-    const VARIABLE: &str = "open $DATABASE_PATH, or put {db} into its command.";
-    if let Some((_, rest)) = finding.fix.split_once("`litefs init --files ") {
-        let flag = rest.split_once("`, ").map_or(rest, |it| it.0);
-        let here = format!("Run litefs dev with `--files {flag}`. For production: ");
-        finding.fix.insert_str(0, &here);
-    }
-    if !["database-outside-mount", "no-database"].contains(&&*finding.id) {
-        return;
-    }
-    let link = (finding.fix.split_once("`ln -s ")).and_then(|(_, rest)| rest.rsplit_once("`. "));
-    let path = link.and_then(|(words, _)| shlex::split(words)?.pop());
-    finding.fix = match path.filter(|path| !path.starts_with('/')) {
-        Some(path) => format!(
-            "Run litefs dev with `--link {}`. `litefs init` makes that link for production. Or let \
-             the program {VARIABLE}",
-            quote(&path)
-        ),
-        None => format!("Let the program {VARIABLE}"),
-    };
+fn in_short(finding: &Finding) -> String {
+    format!("{} ({})", finding.problem, finding.id)
+}
+
+fn in_full(finding: &Finding) -> String {
+    let flags = finding
+        .fix
+        .split('`')
+        .skip(1)
+        .step_by(2)
+        .filter_map(flag_for);
+    let flags = Vec::from_iter(flags.map(|flag| format!("`{flag}`"))).join(" or ");
+    let here =
+        (!flags.is_empty()).then(|| paragraph("  try    ", &format!("litefs dev with {flags}")));
+    format!("\n{}{}", show_finding(finding), here.unwrap_or_default())
 }
 
 /// Returns the flag that has the effect of a line of litefs.yml, such as `if-primary: true`.
@@ -139,38 +229,25 @@ fn flag_for(line: &str) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use litefs_doctor::program::{Databases, check_databases, fails_on_replicas};
 
     #[test]
-    fn a_finding_of_any_check_is_printed_once_for_each_node_with_its_flags() {
-        let on = |node, count: u32| Finding {
-            id: "of-a-later-release".to_owned(),
-            problem: format!("{count} writes have failed"),
+    fn a_finding_is_printed_once_with_its_flags_and_stays_until_all_nodes_lack_it() {
+        let finding = Finding {
             fix: "Add `always-forward: [\"/a/*\"]` under proxy, or `write-forwarding: x`.".into(),
-            ..fails_on_replicas().on(node)
+            ..program::fails_on_replicas(true)
         };
-        let mut said = Said::default();
-        let text = said.news(vec![on("iad", 1)]).concat();
+        let found = BTreeMap::from([(Default::default(), finding)]);
+        let mut all = Findings::default();
+        let text = all.replace(found.clone(), true).concat();
         assert!(
             text.contains("`--set 'proxy.always-forward=[\"/a/*\"]'`"),
             "{text}"
         );
         assert!(text.contains("`--write-forwarding x`"), "{text}");
-        assert!(said.news(vec![on("iad", 20)]).is_empty());
-        assert!(said.news(vec![on("sin", 2)])[0].ends_with("for sin too."));
-    }
-
-    #[test]
-    fn a_database_outside_the_mounts_is_one_finding_with_the_flag_that_links_it() {
-        let seen = Databases {
-            outside: vec!["my site.db".into()],
-            is_mount_unused: true,
-        };
-        let on = |node: &str| check_databases(node.as_ref(), &seen).remove(0).on(node);
-        let news = Said::default().news(vec![on("fra"), on("sin")]);
-        assert!(
-            news.len() == 1 && news[0].contains("`--link 'my site.db'`"),
-            "{news:?}"
-        );
+        assert!(all.replace(found, true).is_empty());
+        assert!(all.replace(BTreeMap::new(), false).is_empty());
+        assert!(all.footer().len() == 2 && all.conclusion(None).contains("NOT ready"));
+        assert!(all.replace(BTreeMap::new(), true)[0].starts_with("No longer"));
+        assert!(all.footer().is_empty() && all.conclusion(None).contains("is ready"));
     }
 }

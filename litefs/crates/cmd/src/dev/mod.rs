@@ -8,32 +8,39 @@
 //! |---|---|
 //! | `project` | reads litefs.yml, and what `litefs init` has put into the image |
 //! | `plan`, `program` | turn that and the flags into each node's settings and programs |
-//! | `rebind` | gives each region's program its own port |
-//! | `files` | gives each region its own copy of the project |
+//! | `calls` | shows the nodes what a program writes, and gives it its region's port |
+//! | `files`, `homes` | give each region its own copy of the project, and its own `HOME` |
+//! | `learned` | keeps the program's state for `litefs init` |
+//! | `moves`, `covered` | bring that state into the mount; do so for paths that all regions share |
 //! | `cluster` | starts, kills and stops the nodes |
 //! | `relay` | the network between the regions |
 //! | `keys`, `drills` | reads the user's keys, and carries them out |
 //! | `probes`, `outcome` | writes and reads during a drill; says what became of that |
 //! | `release`, `rehearsal` | names the release; deploys the working directory |
-//! | `findings` | prints what the nodes find out about the program |
+//! | `findings`, `screen` | show what the nodes find out about the program |
 //! | `local` | tells other commands of this cluster |
 //!
 //! It needs no privilege beyond FUSE: the nodes are ordinary processes on loopback.
 
+pub(crate) mod calls;
 mod cluster;
+pub(crate) mod covered;
 mod drills;
 mod files;
 mod findings;
+mod homes;
 mod keys;
+mod learned;
+mod moves;
 mod outcome;
 mod plan;
 mod probes;
 mod program;
 mod project;
-pub(crate) mod rebind;
 mod rehearsal;
 mod relay;
 mod release;
+mod screen;
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -46,25 +53,23 @@ use super::node_process::{is_interrupted, stop_on_signals};
 use super::table::table;
 use cluster::{Cluster, Node};
 use drills::Drills;
+use findings::Findings;
 use keys::Keys;
+use litefs_api::status::Status;
 use litefs_base::DbName;
 use plan::Plan;
 use project::Project;
+use screen::say;
 
 /// How often the nodes are looked at while no key is pressed.
 const LOOK: Duration = Duration::from_millis(250);
-
-/// Prints a line. A closed terminal or pipe must not keep the nodes from being stopped.
-fn say(line: impl std::fmt::Display) {
-    use std::io::Write as _;
-    let _ = writeln!(std::io::stdout().lock(), "{line}");
-}
 
 /// Run a cluster across regions on this machine, with a copy of your program in each.
 ///
 /// Each region gets a node, a mount, a proxy and a copy of this directory, with the real delays
 /// between them. It runs what litefs.yml names, or CMD, and says what would go wrong in production.
 /// Keys kill the primary, cut a region off, slow it down, hand the role over, or rehearse a deploy.
+/// One moves the state that the program has written elsewhere into the mount.
 ///
 /// The program finds its port in $PORT and its database in $DATABASE_PATH. $LITEFS_DIR is the mount,
 /// $LITEFS_REGION the region, and $LITEFS_URL the node's API. In CMD, {port}, {db}, {dir}, {region}
@@ -102,6 +107,12 @@ pub(super) struct Args {
     /// Run the program on the primary only, because it keeps documents in memory.
     #[arg(long)]
     if_primary: bool,
+    /// The regions that run the program, whatever litefs.yml or an earlier run says.
+    #[arg(long, value_parser = ["all", "primary"], conflicts_with = "if_primary")]
+    runs_on: Option<String>,
+    /// The port of a program that ignores $PORT. Each region gets its own in its place.
+    #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(1..))]
+    program_port: Option<u16>,
     /// When commits return: async, gated, quorum or bounded:TIME,COUNT. The default is that of
     /// litefs.yml. Without that file, it is gated for a program, and quorum without one.
     #[arg(long, value_name = "LEVEL")]
@@ -113,9 +124,15 @@ pub(super) struct Args {
     /// Make this path, at which the program opens a database, a link into each region's mount.
     #[arg(long, value_name = "PATH")]
     link: Vec<String>,
-    /// Make this directory of uploads lead into each region's mount, and replicate it.
+    /// Make this directory lead into each region's mount, and replicate it.
     #[arg(long, value_name = "DIR", conflicts_with = "shared_files")]
     files: Vec<String>,
+    /// The same for a single file.
+    #[arg(long, value_name = "PATH", conflicts_with = "shared_files")]
+    file: Vec<String>,
+    /// Each node may have its own of this file or directory, as of a cache.
+    #[arg(long, value_name = "PATH")]
+    local: Vec<String>,
     /// Set a key of litefs.yml on all nodes, such as proxy.consistency=strong.
     #[arg(long, value_name = "KEY=VALUE")]
     set: Vec<String>,
@@ -131,6 +148,12 @@ pub(super) struct Args {
     command: Vec<String>,
 }
 
+impl Args {
+    fn is_primary_only(&self) -> Option<bool> {
+        (self.runs_on.as_ref().map(|it| it == "primary")).or(self.if_primary.then_some(true))
+    }
+}
+
 fn parse_region(name: &str) -> Result<Region, String> {
     name.trim().to_ascii_lowercase().parse()
 }
@@ -139,8 +162,11 @@ pub(super) fn run(args: &Args) -> anyhow::Result<i32> {
     let mut project = Project::read(args.config.as_deref())?;
     let here = std::env::current_dir().unwrap_or_default();
     if project.file.is_none() && !args.command.is_empty() && files::can_copy(args, &here) {
-        project.file_dirs = ::init::file_dirs(&here, &crate::init::Litefs);
+        // `litefs init` reports a file that it cannot read.
+        project.draft = ::init::draft(&here, &crate::init::Litefs).unwrap_or_default();
     }
+    project.state = learned::read()?;
+    project.mix = std::fs::read_to_string("mix.exs").ok();
     let plan = Plan::new(args, &project)?;
     if let Some((problem, fix)) = litefs_doctor::host::mount_obstacle() {
         bail!("cannot mount: {problem}. {fix}");
@@ -148,32 +174,120 @@ pub(super) fn run(args: &Args) -> anyhow::Result<i32> {
     stop_on_signals()?;
     say(plan.summary());
     let served = Cluster::prepare(plan, args).and_then(|mut cluster| {
-        cluster.start()?;
-        serve(&mut cluster)
+        cluster
+            .start()
+            .inspect_err(|_| advise_command(&cluster.plan, &project))?;
+        let served = serve(&mut cluster, project, args);
+        screen::keep_in_sight(Vec::new());
+        served
     });
     match served {
-        Err(_) if is_interrupted() => Ok(0),
-        served => served.map(|()| 0),
+        Err(_) if is_interrupted() => {}
+        served => served?.into_iter().for_each(say),
+    }
+    Ok(0)
+}
+
+fn advise_command(plan: &Plan, project: &Project) {
+    let example = match project.mix {
+        Some(_) => "--setup 'mix ecto.migrate' -- mix phx.server",
+        None => "--setup MIGRATION -- SERVER",
+    };
+    if plan.program.is_from_file && !is_interrupted() {
+        say(format_args!(
+            "If only your image has the commands of litefs.yml, name others: `litefs dev {example}`"
+        ));
     }
 }
 
-fn serve(cluster: &mut Cluster) -> anyhow::Result<()> {
+/// Carries the keys out. Returns whether the program is ready to deploy, in words.
+fn serve(
+    cluster: &mut Cluster,
+    mut project: Project,
+    args: &Args,
+) -> anyhow::Result<Option<String>> {
     let keys = Keys::open();
-    let mut drills = Drills::default();
+    let (mut drills, mut findings) = (Drills::default(), Findings::default());
     let dashboard = start_dashboard(cluster)?;
+    remember(cluster);
     greet(cluster, &dashboard, keys.is_terminal());
-    let _findings = findings::watch(cluster.nodes.iter().map(Node::client).collect());
+    let watch =
+        |cluster: &Cluster| findings::watch(cluster.nodes.iter().map(Node::client).collect());
+    let (mut statuses, mut doubt) = (watch(cluster), cluster.port_hint());
     while !is_interrupted() {
+        if let Some(status) = statuses.try_iter().flatten().last() {
+            show(&status, cluster, &mut findings);
+            doubt = doubt.and_then(|_| cluster.port_hint());
+        }
+        if keys.is_terminal() {
+            screen::keep_in_sight(findings.footer());
+        }
         match keys.next(LOOK) {
             Some('q') => break,
             Some('?') => greet(cluster, &dashboard, true),
-            Some(key) => drills.press(key, cluster)?,
+            Some('f') => say(findings.in_full()),
+            Some('m') if !check_now(cluster, &mut findings) || findings.movable.is_empty() => {
+                say("No state was found that can move into the mount.");
+            }
+            Some('m') => {
+                drills.notice_primary(cluster);
+                project.state = cluster.plan.program.state.clone();
+                for (place, files) in std::mem::take(&mut findings.movable) {
+                    say(format_args!(
+                        "Moving {} into the mount.",
+                        litefs_base::shell::word(&place)
+                    ));
+                    learned::add_place(&mut project.state, &place, &files);
+                }
+                cluster.restart(Plan::new(args, &project)?, args)?;
+                remember(cluster);
+                findings.after_restart();
+                (statuses, doubt) = (watch(cluster), cluster.port_hint());
+                greet(cluster, &dashboard, false);
+            }
+            Some(key) => {
+                drills.press(key, cluster)?;
+                if "kch".contains(key) && findings.has_state_outside() {
+                    say(
+                        "Those were test writes. The program's state outside the mount is NOT replicated.",
+                    );
+                }
+            }
             None => drills.notice_primary(cluster),
         }
         cluster.notice_ends()?;
         cluster.pass_edits_on();
     }
-    Ok(())
+    Ok(cluster.plan.has_program().then(|| {
+        let unchecked = (!check_now(cluster, &mut findings))
+            .then(|| "No node has responded to the last check.".to_owned());
+        findings.conclusion(doubt.or(unchecked))
+    }))
+}
+
+/// Returns whether a node has responded.
+fn check_now(cluster: &mut Cluster, findings: &mut Findings) -> bool {
+    let status = cluster
+        .nodes
+        .iter()
+        .find_map(|it| findings::ask(&it.client()));
+    status.inspect(|it| show(it, cluster, findings)).is_some()
+}
+
+fn show(status: &Status, cluster: &mut Cluster, findings: &mut Findings) {
+    let (url, program) = (cluster.nodes[0].url(), &mut cluster.plan.program);
+    findings.update(status, program, &url).iter().for_each(say);
+    if program.note_databases(status.databases.iter().map(|db| &db.name)) {
+        remember(cluster);
+    }
+}
+
+fn remember(cluster: &Cluster) {
+    if let Err(error) = learned::save(&cluster.plan.program.state) {
+        say(format_args!(
+            "WARNING: `litefs init` will not know the program's state: {error:#}"
+        ));
+    }
 }
 
 /// Serves the dashboard of the first node that runs. Returns its address.
@@ -206,7 +320,9 @@ fn greet(cluster: &Cluster, dashboard: &str, has_keys: bool) {
             true => format!("http://localhost:{}", node.ports.proxy),
             false => "-".to_owned(),
         };
-        let database = node.process.mount().join(plan.db.as_str());
+        let own = node.process.mount().join(plan.db.as_str());
+        let linked = plan.program.links.first().filter(|_| !own.exists());
+        let database = linked.map_or(own, |it| node.process.mount().join(&it.1));
         [
             format!("{} {}", index + 1, node.name),
             role,

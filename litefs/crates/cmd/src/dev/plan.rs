@@ -115,9 +115,28 @@ impl Plan {
         proxy.retain(|key, _| !PLATFORM_KEYS.contains(&key.as_str()));
         let names = &file["proxy"]["db"];
         let named = (names.as_str().or(names[0].as_str())).filter(|db| !db.contains(['*', '?']));
-        let linked = program.links.first().map(|(_, name)| name.as_str());
+        // A program that opens $DATABASE_PATH must not find its second database there.
+        let is_named = |path: &Path| {
+            args.import.is_some()
+                || !program
+                    .state
+                    .databases
+                    .iter()
+                    .any(|it| path == Path::new(it))
+        };
+        let linked = program
+            .links
+            .iter()
+            .find(|it| is_named(&it.0))
+            .map(|(_, name)| name.as_str());
+        let mut guessed = project
+            .draft
+            .variables
+            .iter()
+            .filter(|it| it.0 != "DATABASE_PATH");
+        let linked = linked.or_else(|| guessed.next()?.1.split('?').next()?.rsplit('/').next());
         let db = args.db.clone().or_else(|| named.or(linked)?.parse().ok());
-        if !program.is_from_file || args.db.is_some() || !args.link.is_empty() {
+        if !program.is_from_file || args.db.is_some() || program.state != ::init::State::default() {
             // Clients see their own writes in every database, whatever the program calls it.
             proxy.insert("db".to_owned(), json!(["**"]));
         }
@@ -131,7 +150,10 @@ impl Plan {
         };
         let forwarding = (args.write_forwarding.as_deref())
             .or(file["write-forwarding"].as_str())
-            .or(project.file.is_none().then_some("sqlite"));
+            .or(
+                (project.file.is_none() || args.is_primary_only() == Some(false))
+                    .then_some("sqlite"),
+            );
         let passed = PASSED_KEYS.into_iter().filter_map(|key| {
             let value = key.split('.').fold(file, |value, name| &value[name]);
             (!value.is_null()).then(|| Ok((key.to_owned(), value.clone())))
@@ -185,10 +207,9 @@ impl Plan {
         let durability = format!("{}{}", self.durability, note.unwrap_or_default());
         lines.push(("durability", durability));
         lines.push(match &self.write_forwarding {
-            Some(value) if self.forwards_writes() => (
-                "write-forwarding",
-                format!("{value}. Any node may write. Give the program a busy timeout of 10 s."),
-            ),
+            Some(value) if self.forwards_writes() => {
+                ("write-forwarding", format!("{value}. Any node may write."))
+            }
             _ => (
                 "write-forwarding",
                 "off. Only the primary may write.".into(),
@@ -327,11 +348,12 @@ impl Plan {
 
     /// Returns the command of `--setup`.
     pub(super) fn setup_line(&self, site: Site<'_>) -> Option<String> {
-        Some(line([
-            "sh",
-            "-c",
-            &self.fill(site, self.setup.as_ref()?, quote),
-        ]))
+        let words = [
+            "sh".into(),
+            "-c".into(),
+            self.fill(site, self.setup.as_ref()?, quote),
+        ];
+        Some(line(self.program.prefix(site).into_iter().chain(words)))
     }
 
     fn exec(&self, site: Site<'_>, has_release: bool, start: Start<'_>) -> Vec<Value> {
@@ -420,6 +442,14 @@ impl Plan {
         let ignored = IGNORED_CHECKS.into_iter().chain(own_choice).chain(of_sleep);
         let mut ignored = Vec::from_iter(ignored.map(Value::from));
         ignored.extend(self.ignored.iter().cloned());
+        // The node sees the user's directory at a covered path.
+        let covered = self
+            .program
+            .covered
+            .iter()
+            .map(|it| it.0.display().to_string());
+        let local = covered.chain(self.program.state.local.clone());
+        ignored.extend(local.map(|path| Value::from(format!("state:{path}"))));
         let is_candidate = site.index < self.candidate_count;
         let mut config = json!({
             "data": {"dir": site.home.join("data").to_string_lossy()},
@@ -475,13 +505,25 @@ fn files(project: &Project, program: &Program) -> Value {
         paths.push("**".to_owned());
         except.extend(::init::local_files(""));
     }
-    for (_, name) in &program.dirs {
-        let pattern = format!("{name}/**");
+    for (path, name) in &program.dirs {
+        let below = if program.files.contains(path) {
+            ""
+        } else {
+            "/**"
+        };
+        let pattern = format!("{name}{below}");
         if !paths.contains(&pattern) {
             paths.extend(project.file.is_some().then_some(pattern));
             except.extend(::init::local_files(name));
         }
     }
+    // A directory that the program fills with state may have the name of one for queues.
+    except.retain(|it| {
+        !program
+            .dirs
+            .iter()
+            .any(|(_, name)| *it == format!("{name}/**"))
+    });
     match paths.is_empty() {
         true => Value::Null,
         false => json!({"paths": paths, "except": except}),
@@ -670,8 +712,8 @@ mod tests {
         );
         assert!(exec[0].if_candidate && exec[0].migrate);
         assert_eq!(
-            resolved(&fixed).exec[2].argv[1..5],
-            ["rebind", "8000", "14", "--"]
+            [&fixed, &plan].map(|it| it.program.fixed_port()),
+            [Some(8000), None]
         );
         let variables = [("A_MODE", "b"), ("A_URL", "file:/my dir/$HOME/a.db")];
         let variables = variables.map(|(name, value)| (name.to_owned(), value.to_owned()));
@@ -782,7 +824,7 @@ mod tests {
             (&["--write-forwarding", "some"], None, "write-forwarding"),
             (&["--set", "fuse.thread=2"], None, "fuse.threads"),
             (&["--link", "../a.db"], None, "--link"),
-            (&["--files", "/srv/media"], None, "--files"),
+            (&["--files", "/var"], None, "--files"),
             (&["--files", "."], None, "--files"),
             (
                 &["--", "app"],

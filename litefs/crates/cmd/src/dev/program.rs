@@ -4,7 +4,7 @@
 //! |---|---|
 //! | `fuse.dir` | its mount |
 //! | the image's `WORKDIR` | its copy of the project |
-//! | the port of `proxy.target` | its own, in the command or else by `rebind` |
+//! | the port of `proxy.target` | its own, in the command or else by `calls` |
 //! | an entry `litefs link` | a link in its copy |
 //! | the script of `litefs init` | none: the user stays, and its `--migrate` becomes `migrate: true` |
 
@@ -12,9 +12,10 @@ use std::path::{Component, Path, PathBuf};
 
 use serde_json::{Value, json};
 
-use super::Args;
 use super::plan::{Site, is_true, line};
 use super::project::Project;
+use super::{Args, learned};
+use crate::link::patterns;
 use litefs_config::ConfigError;
 
 const INIT_SCRIPT: &str = "/etc/litefs-exec.sh";
@@ -37,9 +38,16 @@ pub(super) struct Program {
     mount: String,
     work_dir: String,
     variables: Vec<(String, String)>,
-    /// The databases, and the directories of files.
+    /// The databases, and the other paths that lead into the mount.
     pub(super) links: Vec<Link>,
     pub(super) dirs: Vec<Link>,
+    /// Those of `dirs` that are single files.
+    pub(super) files: Vec<PathBuf>,
+    /// Those of `dirs` that all regions share, and that `covered` replaces.
+    pub(super) covered: Vec<Link>,
+    /// What `litefs dev` has learned, with this run's flags.
+    pub(super) state: ::init::State,
+    guesses: Vec<String>,
     /// Paths that production links into the mount, and that lie outside the project.
     unlinked: Vec<String>,
 }
@@ -49,29 +57,42 @@ impl Program {
         let (settings, image) = (&project.settings, &project.image);
         let mut of_file = entries_of(&settings["exec"])?;
         // Such an entry could move a directory of the user's own.
-        let is_link = |(words, _): &mut (Vec<String>, _)| matches!(&words[..], [litefs, link, _, _] if litefs.ends_with("litefs") && link == "link");
+        let is_link = |(words, _): &mut (Vec<String>, _)| matches!(&words[..], [litefs, link, .., _, _] if litefs.ends_with("litefs") && link == "link");
         let link_entries = Vec::from_iter(of_file.extract_if(.., is_link));
-        let is_primary_only =
-            (of_file.last()).is_some_and(|(_, keys)| is_true(&keys["if-primary"]));
+        let (state, draft) = (
+            learned::with_flags(project.state.clone(), args)?,
+            &project.draft,
+        );
+        let is_planned = (of_file.last()).is_some_and(|(_, keys)| is_true(&keys["if-primary"]));
+        let is_primary_only = (args.is_primary_only())
+            .unwrap_or(is_planned || state.primary_only || draft.why_once.is_some());
         let is_from_file = args.command.is_empty() && !of_file.is_empty();
         let mut entries = match args.command.is_empty() {
             true => of_file,
             false => vec![(args.command.clone(), json!({}))],
         };
         if let Some((_, keys)) = entries.last_mut() {
-            keys["if-primary"] = (args.if_primary || is_primary_only).into();
+            keys["if-primary"] = is_primary_only.into();
         }
         let target = settings["proxy"]["target"].as_str().unwrap_or_default();
         let mount = settings["fuse"]["dir"].as_str().unwrap_or("/litefs");
+        let port = target.rsplit(':').next().and_then(|port| port.parse().ok());
         let mut program = Program {
             entries,
             is_from_file,
-            port: target.rsplit(':').next().and_then(|port| port.parse().ok()),
+            port: match is_from_file {
+                true => args.program_port.or(port),
+                false => state.port.or(port).or(draft.port),
+            },
             mount: mount.trim_end_matches('/').to_owned(),
             work_dir: image.work_dir.clone(),
             variables: Vec::new(),
             links: Vec::new(),
             dirs: Vec::new(),
+            files: Vec::new(),
+            covered: Vec::new(),
+            state,
+            guesses: Vec::new(),
             unlinked: Vec::new(),
         };
         if project.file.is_none() {
@@ -87,33 +108,112 @@ impl Program {
                 None => program.unlinked.push(path.clone()),
             }
         }
-        for path in &args.link {
-            let link = inside(path, "").and_then(|path| {
-                let name = path.file_name()?.to_str()?.to_owned();
-                Some((path, name))
-            });
-            let remedy = "name a file below this directory, by its relative path";
-            let refuse = || ConfigError::setting("--link", format!("{path} is not fit"), remedy);
-            program.links.push(link.ok_or_else(refuse)?);
-        }
         for (words, _) in &link_entries {
-            let name = Path::new(&words[3]).strip_prefix(&program.mount).ok();
-            match inside(&words[2], &program.work_dir).zip(name) {
-                Some((path, name)) => program.add_dir(path, name),
-                None => program.unlinked.push(words[2].clone()),
+            program.take_link(words);
+        }
+        program.take_state(project);
+        let why = draft.why_once.iter().filter(|_| is_primary_only);
+        (program.guesses).extend(why.map(|why| format!("{why}, so one copy runs; see --runs-on")));
+        Ok(program)
+    }
+
+    /// Takes an entry `litefs link`.
+    fn take_link(&mut self, words: &[String]) {
+        let [.., text, target] = words else { return };
+        let in_home = text.strip_prefix('~').and_then(|it| it.split_once('/'));
+        let text = in_home.map_or(text.clone(), |(_, rest)| format!("~/{rest}"));
+        let name = Path::new(target).strip_prefix(&self.mount).ok();
+        match inside(&text, &self.work_dir).zip(name) {
+            _ if text.contains('*') => {}
+            Some((path, name)) => {
+                self.files
+                    .extend((words[2] == "--file").then(|| path.clone()));
+                self.add_dir(path, name);
+            }
+            None => self.unlinked.push(text),
+        }
+    }
+
+    /// Takes what `litefs dev` has learned, and then the guesses of `litefs init`.
+    fn take_state(&mut self, project: &Project) {
+        let (state, draft) = (self.state.clone(), &project.draft);
+        let guessed = |paths: &[String]| {
+            Vec::from_iter(paths.iter().filter(|it| inside(it, "").is_some()).cloned())
+        };
+        let (databases, directories) = (guessed(&draft.databases), guessed(&draft.directories));
+        for path in state.databases.iter().chain(&databases) {
+            let name = path.rsplit('/').next().unwrap_or_default();
+            if !self.links.iter().any(|it| it.1 == name) {
+                self.links.push((path.into(), name.to_owned()));
             }
         }
-        for path in project.file_dirs.iter().filter_map(|it| inside(it, "")) {
-            program.add_dir(path.clone(), &path);
+        self.files.extend(state.files.iter().map(PathBuf::from));
+        for path in [&state.directories, &state.files, &directories]
+            .into_iter()
+            .flatten()
+        {
+            self.unlinked.retain(|it| it != path);
+            self.add_dir(path.into(), ::init::mount_name(path).as_ref());
         }
-        for text in &args.files {
-            let remedy = "name a directory below this one, by its relative path";
-            let refuse = || ConfigError::setting("--files", format!("{text} is not fit"), remedy);
-            let path = inside(text, "").filter(|it| it != Path::new("") && !it.is_file());
-            let path = path.ok_or_else(refuse)?;
-            program.add_dir(path.clone(), &path);
+        let all = [databases, directories].concat().join(", ");
+        (self.guesses).extend((!all.is_empty()).then(|| format!("the program writes {all}")));
+        let mut variables = draft.variables.clone();
+        variables.retain(|(name, _)| name != "DATABASE_PATH");
+        variables
+            .iter_mut()
+            .for_each(|it| it.1 = moved(&it.1, &[("/litefs", Path::new("{dir}"))]));
+        if let Some(mix) = &project.mix {
+            // The releases of all regions would take one name on this machine.
+            variables.push(("RELEASE_DISTRIBUTION".to_owned(), "none".to_owned()));
+            for (path, name) in self.dirs.clone() {
+                let below = ::init::in_release(mix, &path.to_string_lossy());
+                let built =
+                    below.map(|it| patterns::matches(&Path::new("_build/*/rel/*").join(it)));
+                (self.dirs).extend(built.into_iter().flatten().map(|it| (it, name.clone())));
+            }
         }
-        Ok(program)
+        variables.retain(|(name, _)| std::env::var_os(name).is_none());
+        self.variables.extend(variables);
+    }
+
+    /// Returns the port that the program may ask for in place of its region's.
+    pub(super) fn fixed_port(&self) -> Option<u16> {
+        let mut words = self.entries.last()?.0.clone();
+        if self.is_from_file {
+            put_port(&mut words, self.port?);
+        }
+        self.port
+            .filter(|_| !words.iter().any(|it| it.contains("{port}")))
+    }
+
+    /// Notes which of the linked paths hold these databases of the mount. Returns whether that is news.
+    pub(super) fn note_databases<'a>(&mut self, names: impl Iterator<Item = &'a String>) -> bool {
+        let count = self.state.databases_in_paths.len();
+        for name in names {
+            if let Some((_, top)) = self
+                .dirs
+                .iter()
+                .find(|it| Path::new(name).starts_with(&it.1))
+            {
+                let below = if top == name { "" } else { "/**" };
+                learned::add(&mut self.state.databases_in_paths, &format!("{top}{below}"));
+            }
+        }
+        count != self.state.databases_in_paths.len()
+    }
+
+    /// Returns the words that come before each command of a region.
+    pub(super) fn prefix(&self, site: Site<'_>) -> Vec<String> {
+        let pairs = (self.covered.iter())
+            .flat_map(|(path, name)| [super::moves::original(path), site.mount.join(name)]);
+        let words = [site.nodes.join(LITEFS), "covered".into()]
+            .into_iter()
+            .chain(pairs)
+            .chain(["--".into()]);
+        words
+            .filter(|_| !self.covered.is_empty())
+            .map(|it| it.display().to_string())
+            .collect()
     }
 
     /// Of two directories of which one has the other, the outer one counts.
@@ -205,12 +305,13 @@ impl Program {
                 format!("{} to {name} in the mount", path.display()),
             ));
         }
+        lines.extend(self.guesses.iter().map(|text| ("guesses", text.clone())));
         let names = Vec::from_iter(self.variables.iter().map(|(name, _)| name.as_str()));
         lines.extend((!names.is_empty()).then(|| ("sets", names.join(", "))));
         for path in &self.unlinked {
             let text = format!(
-                "{path} is absolute or outside the project, so it cannot be a link for each region. Let the \
-                 program use a path in $LITEFS_DIR, or a relative one."
+                "{path} is outside the project, so all regions share it with you. Name its \
+                 directory with --files, or let the program use a path in $LITEFS_DIR."
             );
             lines.push(("WARNING", text));
         }
@@ -235,8 +336,13 @@ impl Program {
     }
 
     pub(super) fn variables(&self, site: Site<'_>) -> Vec<(String, String)> {
-        let localise =
-            |(name, value): &(String, String)| (name.clone(), self.localise(site, value));
+        let localise = |(name, value): &(String, String)| {
+            (
+                name.clone(),
+                self.localise(site, value)
+                    .replace("{dir}", &site.mount.to_string_lossy()),
+            )
+        };
         self.variables.iter().map(localise).collect()
     }
 
@@ -254,11 +360,8 @@ impl Program {
             let is_server = self.is_from_file && index + 1 == self.entries.len();
             if let Some(port) = self.port.filter(|_| is_server) {
                 put_port(&mut words, port);
-                if !words.iter().any(|word| word.contains("{port}")) {
-                    let rebind = ["rebind", &port.to_string(), "{port}", "--"].map(String::from);
-                    words.splice(..0, [in_nodes(LITEFS)].into_iter().chain(rebind));
-                }
             }
+            words.splice(..0, self.prefix(site));
             let mut keys = keys.clone();
             keys["cmd"] = line(words.iter().map(|word| fill(word))).into();
             keys

@@ -25,8 +25,11 @@ pub(super) struct Project {
     /// The variables that `exec` uses, and that have no value here.
     pub(super) unset: Vec<String>,
     pub(super) image: Image,
-    /// Without a file: the directories that `litefs init` would put into the mount.
-    pub(super) file_dirs: Vec<String>,
+    /// Without a file: what `litefs init` would guess.
+    pub(super) draft: ::init::Draft,
+    pub(super) state: ::init::State,
+    /// The text of mix.exs.
+    pub(super) mix: Option<String>,
 }
 
 /// What the program finds in production.
@@ -87,7 +90,7 @@ impl Project {
             settings,
             unset,
             image,
-            file_dirs: Vec::new(),
+            ..Project::default()
         })
     }
 }

@@ -21,7 +21,7 @@ use rustix::fs::{CWD, RenameFlags, renameat_with};
 use litefs_base::GIVEN_DIR;
 use litefs_base::files::{if_found, is_database};
 
-/// Gives all below `from` to `target`, whose parent exists.
+/// Gives a file, or all below a directory, to `target`, whose parent exists.
 pub(super) fn give(from: &Path, target: &Path) -> io::Result<()> {
     let above = || target.ancestors().skip(1);
     // Only a mount of litefs has the file `.lag`.
@@ -30,8 +30,13 @@ pub(super) fn give(from: &Path, target: &Path) -> io::Result<()> {
     let notes = mount
         .join(GIVEN_DIR)
         .join(target.strip_prefix(mount).unwrap_or(target));
-    make_dir(&from.metadata()?, target)?;
-    give_below(from, target, &notes)
+    match from.metadata()? {
+        about if about.is_dir() => {
+            make_dir(&about, target).and_then(|()| give_below(from, target, &notes))
+        }
+        _ if is_of_database(from) => Ok(()),
+        about => give_file(from, &about, target, &notes),
+    }
 }
 
 fn give_below(from: &Path, to: &Path, notes: &Path) -> io::Result<()> {
@@ -136,7 +141,7 @@ fn make_dir(about: &Metadata, to: &Path) -> io::Result<()> {
     )
 }
 
-fn own(about: &Metadata, path: &Path) {
+pub(super) fn own(about: &Metadata, path: &Path) {
     // Only root can give a file away.
     let _ = lchown(path, Some(about.uid()), Some(about.gid()));
 }

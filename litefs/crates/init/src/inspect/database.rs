@@ -10,7 +10,7 @@ use crate::quote;
 use crate::read::Inputs;
 use crate::read::source::Mention;
 
-const REMEDY: &str = "give its path with --database PATH, or its variable with --database-env NAME";
+const REMEDY: &str = "`litefs dev` finds it. Or give --database PATH, or --database-env NAME";
 
 /// The program's databases in the mount.
 #[derive(Debug, Default)]
@@ -33,30 +33,75 @@ pub(super) fn find(
         reasons.say("database", name, &format!("{} is yours", own.path));
         return all;
     }
-    let found = mentions::find(inputs, framework, program);
-    if found.is_empty() {
-        reasons.lack(
-            "database",
-            format!("no SQLite database was found: {REMEDY}"),
-        );
-    }
+    let (guesses, seen) = (
+        mentions::guess(inputs, framework, program),
+        &inputs.memory.seen,
+    );
+    let mut found = mentions::known(inputs, &guesses);
     for fact in &found {
-        let twin = |it: &&Fact<Mention>| it.value.location.name() == fact.value.location.name();
-        let first = found.iter().find(twin).unwrap_or(fact);
-        match first.value.location.path == fact.value.location.path {
-            true => place(inputs, fact, &mut all, reasons),
-            false => reasons.lack("database", format!("two are named alike: {REMEDY}")),
+        place(inputs, fact, &mut all, reasons).unwrap_or_else(|it| reasons.lack("database", it));
+    }
+    let is_known = !found.is_empty() || !seen.databases_in_paths.is_empty();
+    let earlier = inputs.earlier();
+    let earlier = earlier["proxy"]["db"].as_sequence().into_iter().flatten();
+    let earlier = Vec::from_iter(earlier.filter_map(|it| it.as_str()));
+    let is_chosen = inputs.list("database").iter().any(|it| it.value == "none");
+    for fact in guesses.into_iter().take(if is_chosen { 0 } else { 8 }) {
+        let (new, name) = (&fact.value, fact.value.location.name());
+        let is_same = |Fact { value: old, .. }: &Fact<Mention>| {
+            old.variable.is_some() && old.variable == new.variable
+                || old.location.name() == name && (is_known || !new.is_certain)
+        };
+        if found.iter().any(is_same) {
+            continue;
         }
+        let is_twin = |it: &Fact<Mention>| it.value.location.path == new.location.path;
+        all.names
+            .retain(|it| it != name || !found.iter().any(is_twin));
+        // A link would hide the data of a project that is deployed without it.
+        let placed = match is_known && !earlier.is_empty() && !earlier.contains(&name) {
+            true => Err(format!("it is {}. {REMEDY}", fact.reason)),
+            false => place(inputs, &fact, &mut all, reasons),
+        };
+        match placed {
+            Err(why) if is_known || !new.is_certain && !all.names.is_empty() => {
+                reasons.warn(format!("{name} gets no link of its own: {why}."));
+            }
+            placed => placed.unwrap_or_else(|why| reasons.lack("database", why)),
+        }
+        found.push(fact);
+    }
+    for pattern in &seen.databases_in_paths {
+        reasons.say("database", format!("{MOUNT}/{pattern}"), crate::SEEN);
+        let step = format!("the databases {pattern} start empty. `litefs import` brings yours.");
+        reasons.warn_of_first_deploy(&step);
+        all.names.push(pattern.clone());
+    }
+    for name in earlier
+        .iter()
+        .filter(|it| !all.names.iter().any(|name| name == *it))
+    {
+        reasons.warn(format!(
+            "This plan drops the database {name}. --database keeps it."
+        ));
+    }
+    if found.is_empty() && !is_known {
+        reasons.lack("database", format!("none was found: {REMEDY}"));
     }
     all
 }
 
-/// Gives a database its place in the mount.
-fn place(inputs: &Inputs<'_>, fact: &Fact<Mention>, all: &mut Databases, reasons: &mut Reasons) {
+/// Gives a database its place in the mount, or says why it can have none.
+fn place(
+    inputs: &Inputs<'_>,
+    fact: &Fact<Mention>,
+    all: &mut Databases,
+    reasons: &mut Reasons,
+) -> Result<(), String> {
     let (Fact { value, reason, .. }, old) = (fact, &fact.value.location);
     let Some(path) = &old.file() else {
         let problem = format!("drivers read the `%` in {} differently", old.path);
-        return reasons.lack("database", format!("{problem}: {REMEDY}"));
+        return Err(format!("{problem}: {REMEDY}"));
     };
     let in_mount = path.strip_prefix(&format!("{MOUNT}/"));
     let name = in_mount
@@ -66,10 +111,10 @@ fn place(inputs: &Inputs<'_>, fact: &Fact<Mention>, all: &mut Databases, reasons
     if !value.is_certain || name.is_empty() {
         let problem = format!("{reason} names {path}, which may not be the whole path");
         let accept = format!("If it is, give `--database {}`", quote::shell(path));
-        return reasons.lack(
-            "database",
-            format!("{problem}. {accept}. Otherwise {REMEDY}"),
-        );
+        return Err(format!("{problem}. {accept}. Otherwise {REMEDY}"));
+    }
+    if all.names.contains(&name) {
+        return Err(format!("two are named alike: {REMEDY}"));
     }
     let new = format!("{MOUNT}/{name}");
     let volume = inputs.fly.as_ref().and_then(|fly| fly.volume());
@@ -92,7 +137,7 @@ fn place(inputs: &Inputs<'_>, fact: &Fact<Mention>, all: &mut Databases, reasons
                 "the image has no shell"
             };
             let problem = format!("{path} cannot become a link, because {why}");
-            return reasons.lack("database", format!("{problem}: {remedy}"));
+            return Err(format!("{problem}: {remedy}"));
         }
         None => {
             all.links.push((new.clone(), path.clone()));
@@ -100,9 +145,6 @@ fn place(inputs: &Inputs<'_>, fact: &Fact<Mention>, all: &mut Databases, reasons
         }
     };
     reasons.say("database", &new, &format!("{reason}; {how}"));
-    if all.names.contains(&name) {
-        return;
-    }
     if in_mount.is_none() {
         let old = quote::shell(if is_on_volume { path } else { "FILE" });
         let word = quote::shell(&name);
@@ -112,4 +154,5 @@ fn place(inputs: &Inputs<'_>, fact: &Fact<Mention>, all: &mut Databases, reasons
         ));
     }
     all.names.push(name);
+    Ok(())
 }

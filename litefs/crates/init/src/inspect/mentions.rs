@@ -21,38 +21,54 @@ fn mention(text: &str, variable: Option<&str>, reason: &str) -> Fact<Mention> {
     Fact::new(mention, reason)
 }
 
-/// Asks the flags, then the deployment's settings, then the framework, and last the source code.
-pub(super) fn find(inputs: &Inputs<'_>, framework: &Framework, program: Option<&Program>) -> Found {
-    let mut found = of_flags(inputs);
-    if found.is_empty() {
-        found = of_variables(inputs);
-        found.extend(of_command(program));
-        // Rails has further databases beside the one that a variable names.
-        let skipped = usize::from(found.iter().any(|it| it.value.variable.is_some()));
-        found.extend(of_rails(inputs).into_iter().skip(skipped));
-    }
+/// Returns the guesses. Only the first source that has a database can be certain: the deployment's
+/// settings, the framework, or the source code.
+pub(super) fn guess(
+    inputs: &Inputs<'_>,
+    framework: &Framework,
+    program: Option<&Program>,
+) -> Found {
+    let mut found = [of_variables(inputs), of_command(program)].concat();
+    // Rails has further databases beside the one that a variable names.
+    let skipped = usize::from(found.iter().any(|it| it.value.variable.is_some()));
+    found.extend(of_rails(inputs).into_iter().skip(skipped));
     if found.is_empty() {
         found = of_framework(inputs, framework);
     }
-    if found.is_empty() {
-        found = of_sources(inputs);
+    let known_count = found.len();
+    found.extend(of_sources(inputs));
+    let lines = inputs.sources.iter().flat_map(|file| file.text.lines());
+    let appended = Vec::from_iter(lines.filter_map(source::appended_variable));
+    for (index, Fact { value, reason, .. }) in found.iter_mut().enumerate() {
+        value.is_certain &= known_count == 0 || index < known_count;
+        value.is_certain &= !value.variable.iter().any(|it| appended.contains(it));
+        reason.insert_str(0, "a guess from ");
     }
+    found.sort_by_key(|it| !it.value.is_certain);
     found
 }
 
-fn of_flags(inputs: &Inputs<'_>) -> Found {
-    let mut variable = inputs.flag("database-env").map(|flag| flag.value);
-    let Some(paths) = inputs.flag("database") else {
-        let of_name = |name: String| {
-            let mut known = of_variables(inputs).into_iter().chain(of_sources(inputs));
-            let known = known.find(|it| it.value.variable.as_ref() == Some(&name));
-            let known = known.filter(|it| it.value.is_certain);
-            known.unwrap_or_else(|| mention("app.db", Some(&name), "--database-env"))
-        };
-        return variable.map(of_name).into_iter().collect();
-    };
-    let of_path = |path| mention(path, variable.take().as_deref(), "--database");
-    paths.value.lines().map(of_path).collect()
+/// Returns the databases of the flags, and those that `litefs dev` has seen.
+pub(super) fn known(inputs: &Inputs<'_>, guesses: &Found) -> Found {
+    let paths = inputs.list("database");
+    let mut paths = paths.iter().map(|it| &it.value).filter(|it| *it != "none");
+    let first = inputs.flag("database-env").map(|Fact { value: name, .. }| {
+        let is_it = |it: &&Fact<Mention>| it.value.variable.as_ref() == Some(&name);
+        let guess = guesses.iter().find(is_it).filter(|it| it.value.is_certain);
+        match (paths.next().filter(|it| !it.is_empty()), guess) {
+            (Some(path), _) => mention(path, Some(&name), "--database"),
+            (None, Some(guess)) => Fact::new(guess.value.clone(), "--database-env"),
+            (None, None) => mention("app.db", Some(&name), "--database-env"),
+        }
+    });
+    let mut found = Vec::from_iter(first);
+    found.extend(paths.map(|path| mention(path, None, "--database")));
+    for path in &inputs.memory.seen.databases {
+        if !(found.iter()).any(|it| path.rsplit('/').next() == Some(it.value.location.name())) {
+            found.push(mention(path, None, crate::SEEN));
+        }
+    }
+    found
 }
 
 /// A variable without a directory may be only a part of the path.
@@ -67,7 +83,7 @@ fn of_variables(inputs: &Inputs<'_>) -> Found {
             found.push(fact);
         }
     }
-    certain_if_any(found)
+    found
 }
 
 fn of_command(program: Option<&Program>) -> Found {
@@ -157,24 +173,11 @@ fn of_sources(inputs: &Inputs<'_>) -> Found {
             }
         }
     }
-    let mut named = certain_if_any(named);
-    if named
-        .iter()
-        .any(|it| it.value.variable.is_some() && it.value.is_certain)
-    {
-        named.retain(|it| it.value.variable.is_some());
-    } else if !usual.is_empty() {
-        return usual;
-    } else if named.len() > 1 {
-        named.truncate(3);
-        named.iter_mut().for_each(|it| it.value.is_certain = false);
+    let is_read = |it: &Fact<Mention>| it.value.is_certain && it.value.variable.is_some();
+    usual.retain(|_| !named.iter().any(is_read));
+    named.splice(..0, usual);
+    if named.iter().filter(|it| it.value.is_certain).count() > 1 {
+        (named.iter_mut()).for_each(|it| it.value.is_certain = is_read(it));
     }
     named
-}
-
-fn certain_if_any(mut found: Found) -> Found {
-    if found.iter().any(|it| it.value.is_certain) {
-        found.retain(|it| it.value.is_certain);
-    }
-    found
 }

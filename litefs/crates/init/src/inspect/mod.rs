@@ -18,7 +18,7 @@ use crate::quote;
 use crate::read::{Inputs, words};
 pub(crate) use database::Databases;
 use framework::Framework;
-pub(crate) use placement::Placement;
+pub(crate) use placement::{Placement, UNKNOWN};
 pub(crate) use ports::Ports;
 pub(crate) use program::Program;
 
@@ -111,9 +111,18 @@ pub(crate) fn app(inputs: &Inputs<'_>, reasons: &mut Reasons) -> Option<App> {
     (!reasons.has_gaps()).then_some(app)
 }
 
-/// Returns the directories of the program's files, and nothing else about it.
-pub(crate) fn file_dirs(inputs: &Inputs<'_>, reasons: &mut Reasons) -> Vec<uploads::Dir> {
-    uploads::find(inputs, &Framework::detect(inputs, reasons), reasons)
+/// Returns the part of the plan that does not depend on the command.
+pub(crate) fn draft(inputs: &Inputs<'_>, reasons: &mut Reasons) -> crate::Draft {
+    let framework = Framework::detect(inputs, reasons);
+    let Databases { env, links, .. } = database::find(inputs, &framework, None, reasons);
+    let dirs = uploads::find(inputs, &framework, reasons).into_iter();
+    crate::Draft {
+        directories: dirs.map(|it| it.path).collect(),
+        databases: links.into_iter().map(|it| it.1).collect(),
+        variables: env,
+        port: ports::port(inputs, &framework, None).map(|it| it.value),
+        why_once: placement::why_once(inputs, &framework),
+    }
 }
 
 /// Returns a key of the project's own litefs.yml, with the program's variables filled in.

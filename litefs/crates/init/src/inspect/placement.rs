@@ -15,7 +15,8 @@ const ONCE: [(&str, &str); 5] = [
     ),
     (
         "keeps rooms in memory",
-        "socket.io python-socketio flask-socketio colyseus @colyseus/core boardgame.io",
+        "socket.io python-socketio flask-socketio colyseus @colyseus/core boardgame.io channels \
+         nicegui",
     ),
     (
         "keeps settings in memory and runs jobs",
@@ -30,11 +31,15 @@ const ONCE: [(&str, &str); 5] = [
         "node-cron node-schedule apscheduler rufus-scheduler oban github.com/robfig/cron/v3",
     ),
 ];
-/// Images of applications that keep caches or queues for themselves.
-const ONCE_IMAGES: [&str; 5] = ["forgejo", "ghost", "gitea", "pocketbase", "synapse"];
+/// These serve each request without the memory of another.
+const SHARE_NOTHING: [&str; 4] = ["Django", "Laravel", "PHP", "Rails"];
+/// The reason of a plan that has no evidence.
+pub(crate) const UNKNOWN: &str = "it may keep state in memory, so one copy runs. For local reads, \
+    try `litefs dev --runs-on all`, and then give --runs-on all";
 /// With one of these, Socket.IO shares its rooms between processes.
 const ADAPTERS: &str = "@socket.io/redis-adapter @socket.io/redis-streams-adapter \
-    @socket.io/postgres-adapter @socket.io/mongo-adapter socket.io-redis";
+    @socket.io/postgres-adapter @socket.io/mongo-adapter socket.io-redis channels-redis \
+    channels_redis";
 /// A framework's WebSockets, whose handlers write.
 const SOCKETS: [(&str, &str); 2] = [("phoenix_live_view", "/live/*"), ("rails", "/cable")];
 
@@ -54,21 +59,34 @@ pub(super) fn find(
     reasons: &mut Reasons,
 ) -> Placement {
     let once = why_once(inputs, framework);
-    if program.is_none() {
+    let Some(program) = program else {
         let own = inputs.config.as_ref();
         if let (Some(why), Some(own)) = (once, own.filter(|it| !it.text.contains("if-primary"))) {
             let remedy = format!("give the program `if-primary: true` in {}", own.path);
             reasons.warn(format!("{why}: {remedy}."));
         }
         return Placement::default();
-    }
-    let fact = inputs.flag("runs-on").unwrap_or_else(|| match once {
-        Some(why) => Fact::new("primary".to_owned(), format!("{why}; see --runs-on")),
-        None => {
-            let reason = "no library was found that keeps state in memory; see --runs-on";
-            Fact::new("all".to_owned(), reason)
+    };
+    let earlier = inputs.earlier();
+    let earlier = earlier["exec"].as_sequence().and_then(|it| it.last());
+    let (is_once, why) = match (earlier.map(|it| it["if-primary"] == true), once) {
+        _ if inputs.memory.seen.primary_only => (true, "`litefs dev --if-primary`".to_owned()),
+        (Some(false), Some(why)) => (false, format!("an earlier run, although {why}")),
+        (_, Some(why)) => (true, why),
+        (Some(is_once), _) => (is_once, "an earlier run".to_owned()),
+        _ if has_processes(inputs, program) => (false, "it has several processes".to_owned()),
+        _ if SHARE_NOTHING.contains(&framework.name) => {
+            (false, format!("usual for {}", framework.name))
         }
-    });
+        _ => (true, String::new()),
+    };
+    let why = if why.is_empty() {
+        UNKNOWN.to_owned()
+    } else {
+        why + "; see --runs-on"
+    };
+    let found = Fact::new(if is_once { "primary" } else { "all" }.to_owned(), why);
+    let fact = inputs.flag("runs-on").unwrap_or(found);
     let is_primary_only = reasons.settle("runs-on", fact) == "primary";
     if is_primary_only {
         return Placement {
@@ -126,9 +144,25 @@ fn warn_of_sessions(inputs: &Inputs<'_>, reasons: &mut Reasons) {
     }
 }
 
-fn why_once(inputs: &Inputs<'_>, framework: &Framework) -> Option<String> {
+fn has_processes(inputs: &Inputs<'_>, program: &Program) -> bool {
+    let line = program.command.join(" ");
+    let is_server = |it| line.contains(it);
+    let words = Vec::from_iter(line.split([' ', '=']));
+    let flag = (words.windows(2)).find(|it| ["-w", "--workers", "--processes"].contains(&it[0]));
+    let count = flag.map(|it| it[1].to_owned());
+    let count = count.or(inputs.variable("WEB_CONCURRENCY").map(|it| it.value));
+    // Other programs mean threads by that word.
+    ["corn", "fastapi", "granian", "puma", "uwsgi"]
+        .into_iter()
+        .any(is_server)
+        && count.and_then(|it| it.parse().ok()) > Some(1_u32)
+}
+
+pub(super) fn why_once(inputs: &Inputs<'_>, framework: &Framework) -> Option<String> {
     let has_adapter = ADAPTERS.split(' ').any(|it| framework.uses(it));
-    let counts = |name: &&str| framework.uses(name) && !(has_adapter && *name == "socket.io");
+    let counts = |name: &&str| {
+        framework.uses(name) && !(has_adapter && ["socket.io", "channels"].contains(name))
+    };
     let of_row = |(what, names): &(&str, &str)| {
         let name = names.split(' ').find(counts)?;
         Some(format!("{name} {what}"))
@@ -142,14 +176,8 @@ fn why_once(inputs: &Inputs<'_>, framework: &Framework) -> Option<String> {
         let file = inputs.sources.iter().find(|it| has_daemon(&it.text))?;
         Some(format!("{} starts jobs beside the program", file.path))
     };
-    let of_image = || {
-        let name = inputs.dockerfile.as_ref()?.image_name();
-        let why = format!("{name} keeps caches or queues for itself");
-        ONCE_IMAGES.contains(&name).then_some(why)
-    };
     ONCE.iter()
         .find_map(of_row)
-        .or_else(of_image)
         .or_else(of_queue)
         .or_else(of_uwsgi)
 }

@@ -62,7 +62,7 @@ pub(super) fn find(
     Some(Ports { program, proxy })
 }
 
-fn port(
+pub(super) fn port(
     inputs: &Inputs<'_>,
     framework: &Framework,
     program: Option<&Program>,
@@ -115,6 +115,7 @@ fn port(
         .or_else(of_variable)
         .or_else(of_expose)
         .or_else(of_service)
+        .or(inputs.memory.seen.port.map(|it| Fact::new(it, crate::SEEN)))
         .or_else(of_source)
         .or(framework.port.map(|port| Fact::new(port, usual)))
 }

@@ -10,44 +10,29 @@ use super::{DATA_DIR, MOUNT, data_dir};
 use crate::plan::{Fact, Reasons};
 use crate::quote;
 use crate::read::Inputs;
-use crate::read::source::{self, Location};
 
 /// Where the memory has the directories of earlier runs.
 const REMEMBERED: &str = "files-in-the-mount";
+const SINGLE: &str = "single-files-in-the-mount";
 /// Names at the top of a directory that each node keeps for itself: they stay open, or are
 /// temporary. Deeper ones may be those of a user's upload.
 const LOCAL_DIRS: [&str; 6] = ["cache", "indexers", "log", "logs", "queues", "tmp"];
 const LOCAL_ENDINGS: [&str; 4] = ["lock", "log", "pid", "sock"];
 /// A directory whose name has one of these holds only uploads, which users may give any name.
-const UPLOAD_WORDS: [&str; 6] = [
-    "upload",
-    "media",
-    "files",
-    "attach",
-    "images",
-    "storage/app",
-];
-/// Settings in source code.
-const SETTINGS: [&str; 5] = [
-    "MEDIA_ROOT",
-    "UPLOAD_FOLDER",
-    "UPLOAD_DIR",
-    "UPLOADS_DIR",
-    "multer({",
-];
+const UPLOAD_WORDS: &str = "upload media files attach images storage/app";
+/// These belong to the machine.
+const SYSTEM_DIRS: &str = "/bin /boot /dev /etc /home /lib /opt /proc /root /run /sbin /sys /tmp \
+    /usr /usr/bin /usr/lib /usr/local /var/cache /var/log /var/run /var/tmp ~";
 /// A path in the project or a dependency, and the directory that it stands for.
-const USUAL: [(&str, &str); 11] = [
+const USUAL: [(&str, &str); 8] = [
     ("uploads", "uploads"),
     ("public/uploads", "public/uploads"),
+    ("priv/static/uploads", "priv/static/uploads"),
     ("static/uploads", "static/uploads"),
-    ("data/files", "data/files"),
-    ("media_store", "media_store"),
-    ("pb_data", "pb_data"),
-    ("content/themes", "content"),
     ("github.com/pocketbase/pocketbase", "pb_data"),
     ("laravel/framework", "storage/app"),
-    ("carrierwave", "public/uploads"),
-    ("shrine", "public/uploads"),
+    ("config/storage.yml", "storage"),
+    ("django", "media"),
 ];
 /// A base image, a part of its tag, and its directories. The first row that fits counts.
 const IMAGES: [(&str, &str, &[&str]); 8] = [
@@ -60,23 +45,47 @@ const IMAGES: [(&str, &str, &[&str]); 8] = [
     ("linkding", "", &["/etc/linkding/data"]),
     ("synapse", "", &["/data/media_store"]),
 ];
-/// Dependencies and calls that handle uploads, wherever they put them.
-const HINTS: [&str; 6] = [
-    "formidable",
-    "image_processing",
-    "multer",
-    "pillow",
-    "wagtail",
-    "move_uploaded_file",
-];
 
-/// A directory of the program, and its path below the mount.
-pub(crate) type Dir = (String, String);
+/// A path of the program, and its path below the mount.
+#[derive(Debug)]
+pub(crate) struct Dir {
+    pub(crate) path: String,
+    pub(crate) name: String,
+    pub(crate) is_file: bool,
+}
+
+/// Returns the path below the mount for one of the program.
+#[must_use]
+pub fn mount_name(path: &str) -> String {
+    (path.strip_prefix("~/")).map_or(path.trim_start_matches('/').into(), |it| {
+        format!("home/{it}")
+    })
+}
+
+/// Returns whether `--files` means a single file by a path that may not exist yet.
+#[must_use]
+pub fn is_single_file(path: &Path) -> bool {
+    let mut endings =
+        "sesskey _key .key secret .pem .json .txt .toml .yml .env .migrate".split(' ');
+    path.is_file() || !path.is_dir() && endings.any(|it| path.to_string_lossy().ends_with(it))
+}
+
+/// Returns the pattern of the place that a project's path has in a release of Elixir.
+#[must_use]
+pub fn in_release(mix_exs: &str, path: &str) -> Option<String> {
+    let app = mix_exs
+        .split_once("app: :")?
+        .1
+        .split([',', ' ', '\n', ']'])
+        .next()?;
+    path.starts_with("priv/")
+        .then(|| format!("lib/{app}-*/{path}"))
+}
 
 /// Returns the patterns of `files.except` for a directory of the mount, or for `""`: the mount.
 #[must_use]
 pub fn local_files(name: &str) -> Vec<String> {
-    if UPLOAD_WORDS.iter().any(|word| name.contains(word)) {
+    if UPLOAD_WORDS.split(' ').any(|word| name.contains(word)) {
         return Vec::new();
     }
     let dirs = LOCAL_DIRS.iter().map(|dir| format!("{dir}/**"));
@@ -86,11 +95,7 @@ pub fn local_files(name: &str) -> Vec<String> {
 }
 
 pub(super) fn find(inputs: &Inputs<'_>, framework: &Framework, reasons: &mut Reasons) -> Vec<Dir> {
-    let lines = |flag| {
-        let Fact { value, reason, .. } = inputs.flag(flag).unwrap_or(Fact::new(String::new(), ""));
-        Vec::from_iter(value.lines().map(|it| Fact::new(it.to_owned(), &reason)))
-    };
-    let mut found = lines("files");
+    let mut found = [inputs.list("file"), inputs.list("files")].concat();
     if inputs.config.is_some() {
         if !found.is_empty() {
             reasons.warn("--files has no effect on your own litefs.yml: add `files` to it.");
@@ -99,66 +104,88 @@ pub(super) fn find(inputs: &Inputs<'_>, framework: &Framework, reasons: &mut Rea
     }
     let is_chosen = found.iter().any(|it| it.value == "none");
     found.retain(|it| it.value != "none");
+    let mut single = [inputs.list("file"), inputs.list(SINGLE)].concat();
+    let is_single = |it: &&Fact| is_single_file(&inputs.project.dir.join(&it.value));
+    single.extend(found.iter().filter(is_single).cloned());
+    let seen = |paths: &[String]| {
+        Vec::from_iter(paths.iter().map(|it| Fact::new(it.clone(), crate::SEEN)))
+    };
+    single.extend(seen(&inputs.memory.seen.files));
     if !is_chosen {
-        found.extend(signs(inputs, framework));
-        found.extend(lines(REMEMBERED));
+        found.extend(seen(&inputs.memory.seen.directories));
+        found.extend(
+            [
+                single.clone(),
+                signs(inputs, framework),
+                inputs.list(REMEMBERED),
+            ]
+            .concat(),
+        );
     }
-    let (mut dirs, mut refused) = (Vec::new(), Vec::new());
-    for fact in found {
-        match place(inputs, &fact.value) {
-            Ok(dir) => dirs.push((dir, fact.reason)),
-            Err(why) => refused.push((fact, why)),
+    found.sort_by_key(|it| whole(inputs, &it.value));
+    let (mut dirs, mut refused) = (Vec::<Dir>::new(), Vec::new());
+    for Fact { value, reason, .. } in found {
+        let has_it = |dir: &Dir| whole(inputs, &value).starts_with(whole(inputs, &dir.path));
+        match place(inputs, &value) {
+            Ok(_) if dirs.iter().any(has_it) => {}
+            Ok((path, name)) => {
+                let how = format!("{reason}; {path} leads there, so uploads are replicated");
+                reasons.say("files", format!("{MOUNT}/{name}"), &how);
+                let is_file = single.iter().any(|it| it.value == value);
+                dirs.push(Dir {
+                    path,
+                    name,
+                    is_file,
+                });
+            }
+            Err(why) => refused.push((value, reason, why)),
         }
     }
-    let dirs = outermost(inputs, dirs);
-    for ((path, name), reason) in &dirs {
-        let how = format!("{reason}; {path} leads there, so uploads are replicated. See --files");
-        reasons.say("files", format!("{MOUNT}/{name}"), &how);
-    }
-    let dirs = Vec::from_iter(dirs.into_iter().map(|(dir, _)| dir));
-    for (Fact { value, reason, .. }, why) in refused {
-        if reason == "--files"
-            || !dirs
-                .iter()
-                .any(|it| whole(inputs, &it.0).starts_with(&value))
-        {
+    for (value, reason, why) in refused {
+        let is_in_it = |dir: &Dir| whole(inputs, &dir.path).starts_with(&value);
+        if reason == "--files" || !dirs.iter().any(is_in_it) {
             reasons.warn(format!(
                 "Files in {value} ({reason}) are not replicated: {why}."
             ));
         }
     }
     if dirs.is_empty() && !is_chosen {
-        let how = "no uploads are replicated. If the program stores any, name their directory with --files";
+        let how = "no uploads are replicated. `litefs dev` finds those that the program stores";
         reasons.say("files", "none", how);
-        warn_of_hints(inputs, framework, reasons);
     }
-    if !dirs.is_empty() || inputs.flag(REMEMBERED).is_some() {
-        let paths = Vec::from_iter(dirs.iter().map(|it| it.0.as_str())).join("\n");
-        (reasons.kept).push((REMEMBERED, Fact::new(paths, "an earlier run")));
+    for (key, is_file) in [(REMEMBERED, false), (SINGLE, true)] {
+        let paths = dirs.iter().filter(|it| it.is_file == is_file);
+        let paths = Vec::from_iter(paths.map(|it| it.path.as_str())).join("\n");
+        if !paths.is_empty() || inputs.flag(key).is_some() {
+            (reasons.kept).push((key, Fact::new(paths, "an earlier run")));
+        }
     }
     dirs
 }
 
 fn whole(inputs: &Inputs<'_>, path: &str) -> std::path::PathBuf {
     let workdir = inputs.dockerfile.as_ref().map(|it| &*it.stage.workdir);
-    Path::new(workdir.unwrap_or_default()).join(path)
+    Path::new(workdir.unwrap_or_default()).join(path.trim_start_matches("./"))
 }
 
 /// Returns a directory with its place in the mount, or why it can have none.
-fn place(inputs: &Inputs<'_>, path: &str) -> Result<Dir, String> {
+fn place(inputs: &Inputs<'_>, path: &str) -> Result<(String, String), String> {
     let parts = Path::new(path).components();
     let path: std::path::PathBuf = parts.filter(|it| *it != Component::CurDir).collect();
     let (text, top) = (path.display().to_string(), whole(inputs, ""));
     let all = whole(inputs, &text);
     let name = [Path::new(MOUNT), &top, Path::new("/")].into_iter();
     let name = (name.filter_map(|it| all.strip_prefix(it).ok())).find(|it| it.is_relative());
-    let name = name.unwrap_or(&all).display().to_string();
+    let name = mount_name(&name.unwrap_or(&all).to_string_lossy());
     let has_own = [&*data_dir(inputs), DATA_DIR, MOUNT].map(|it| Path::new(it).starts_with(&all));
-    if has_own.contains(&true) || top.starts_with(&all) {
+    if has_own.contains(&true)
+        || SYSTEM_DIRS.split(' ').any(|it| it == text)
+        || top.starts_with(&all)
+    {
         let example = quote::shell(&path.join("uploads").to_string_lossy());
         return Err(format!(
-            "it also has the program or litefs's own data. Name the directories in it, as in \
-             `--files {example}`"
+            "it also has the program, or the machine's or litefs's own data. Name the \
+             directories in it, as in `--files {example}`"
         ));
     }
     match name.split('/').any(|it| it == "..") || name.contains(['*', '?', '$', '~']) {
@@ -167,93 +194,25 @@ fn place(inputs: &Inputs<'_>, path: &str) -> Result<Dir, String> {
     }
 }
 
-/// Drops the directories that lie in another one.
-fn outermost(inputs: &Inputs<'_>, mut dirs: Vec<(Dir, String)>) -> Vec<(Dir, String)> {
-    dirs.sort_by_key(|((path, _), _)| whole(inputs, path));
-    dirs.dedup_by(|(later, _), (earlier, _)| {
-        whole(inputs, &later.0).starts_with(whole(inputs, &earlier.0))
-    });
-    dirs
-}
-
-/// Returns each directory that the project names, with the reason.
+/// Guesses directories from the project's volumes and its framework, but none with code.
 fn signs(inputs: &Inputs<'_>, framework: &Framework) -> Vec<Fact> {
     let mut found = Vec::new();
-    let mut add = |dir: &str, reason: &str| found.push(Fact::new(dir.to_owned(), reason));
-    for variable in inputs.variables() {
-        let (kind, end) = variable.name.rsplit_once('_').unwrap_or_default();
-        let is_of_files = ["UPLOAD", "MEDIA", "STORAGE", "ATTACH"].map(|it| kind.contains(it));
-        if ["DIR", "FOLDER", "PATH", "ROOT"].contains(&end)
-            && (is_of_files.contains(&true) || kind.ends_with("DATA") && end == "DIR")
-            && !variable.value.contains(':')
-            && !variable.value.is_empty()
-            && Location::recognise(&variable.value).is_none()
-        {
-            add(
-                &variable.value,
-                &format!("{} in {}", variable.name, variable.file),
-            );
-        }
-    }
-    for file in &inputs.sources {
-        let above = Path::new(&file.path).ancestors().skip(1);
-        let here = above
-            .clone()
-            .next()
-            .and_then(Path::to_str)
-            .unwrap_or_default();
-        let is_top = |dir: &&Path| inputs.project.has(&dir.join("manage.py").to_string_lossy());
-        for (line, line_no) in file.text.lines().zip(1..) {
-            let Some((_, rest)) = SETTINGS.iter().find_map(|it| line.split_once(it)) else {
-                continue;
-            };
-            let top = above.clone().find(is_top).and_then(Path::to_str);
-            let is_set = source::variable(rest).is_some_and(|it| inputs.variable(&it).is_some());
-            let dir = source::directory(rest, top.unwrap_or_default(), here);
-            if let Some(dir) = dir.filter(|_| !is_set && !source::is_comment(line)) {
-                add(&dir, &format!("{}:{line_no}", file.path));
-            }
-        }
-    }
-    let production = inputs.project.text("config/environments/production.rb");
-    let is_local =
-        |line: &str| !source::is_comment(line) && line.contains("storage.service = :local");
-    if production.is_some_and(|text| text.lines().any(is_local)) {
-        let services = inputs
-            .project
-            .text("config/storage.yml")
-            .unwrap_or_default();
-        let mut lines = services.lines().skip_while(|it| !it.starts_with("local:"));
-        let root = lines.find_map(|it| it.trim().strip_prefix("root:"));
-        let bare = root.map(str::trim).filter(|it| it.starts_with('/'));
-        let root = root.and_then(|it| source::directory(&format!("={it}"), "", ""));
-        add(
-            bare.or(root.as_deref()).unwrap_or("storage"),
-            "Active Storage",
-        );
-    }
-    for (sign, dir) in USUAL {
-        if inputs.project.has(&format!("{sign}/")) || sign != dir && framework.uses(sign) {
-            add(dir, &format!("the project has {sign}"));
-        }
-    }
-    found.extend(volumes(inputs));
-    found
-}
-
-fn volumes(inputs: &Inputs<'_>) -> Vec<Fact> {
-    let mut found = Vec::new();
     let mut add = |dir: &str, reason: &str| {
-        let name = dir
-            .trim_end_matches('/')
-            .rsplit('/')
-            .next()
-            .unwrap_or_default();
-        let is_local = LOCAL_DIRS.contains(&name) || ["node_modules", "run"].contains(&name);
-        if !is_local && ![DATA_DIR, MOUNT].contains(&dir) {
-            found.push(Fact::new(dir.to_owned(), reason));
+        let is_local = |it| LOCAL_DIRS.contains(&it) || ["node_modules", "run"].contains(&it);
+        let mut code = inputs
+            .sources
+            .iter()
+            .filter(|it| !it.path.ends_with(".ini"));
+        let has_code = code.any(|it| whole(inputs, &it.path).starts_with(whole(inputs, dir)));
+        if !has_code && !dir.split('/').any(is_local) && ![DATA_DIR, MOUNT].contains(&dir) {
+            found.push(Fact::new(dir.to_owned(), format!("a guess from {reason}")));
         }
     };
+    for (sign, dir) in USUAL {
+        if inputs.project.has(sign) || sign != dir && framework.uses(sign) {
+            add(dir, &format!("the project's {sign}"));
+        }
+    }
     if let Some(file) = &inputs.dockerfile {
         let fits =
             |it: &&(&str, &str, _)| file.image_name() == it.0 && file.stage.base.contains(it.1);
@@ -273,17 +232,4 @@ fn volumes(inputs: &Inputs<'_>) -> Vec<Fact> {
         add(&dir, "the volume in fly.toml");
     }
     found
-}
-
-fn warn_of_hints(inputs: &Inputs<'_>, framework: &Framework, reasons: &mut Reasons) {
-    let is_in_source = |name: &str| inputs.sources.iter().any(|file| file.text.contains(name));
-    let has = |name: &&str| framework.uses(name) || name.contains('_') && is_in_source(name);
-    let hints = Vec::from_iter(HINTS.into_iter().chain(SETTINGS).filter(has));
-    if !hints.is_empty() {
-        reasons.warn(format!(
-            "The program may keep uploads ({}), and their directory was not found. Name it with \
-             --files, or it stays on one node. `litefs dev` names it after an upload.",
-            hints.join(", ")
-        ));
-    }
 }

@@ -31,17 +31,13 @@ pub(super) fn find(inputs: &Inputs<'_>, web: &[String], reasons: &mut Reasons) -
         reasons.say("worker", "none", "--worker");
         return Vec::new();
     }
-    let lines = |fact: Fact| {
-        let line = |line: &str| Fact::new(line.to_owned(), &fact.reason);
-        Vec::from_iter(fact.value.lines().map(line))
-    };
     let mut moved = of_groups(inputs);
-    moved.extend(inputs.flag(MOVED).into_iter().flat_map(lines));
+    moved.extend(inputs.list(MOVED));
     if let Some(first) = moved.first() {
         let all = Vec::from_iter(moved.iter().map(|fact| fact.value.as_str())).join("\n");
         reasons.kept.push((MOVED, Fact::new(all, &first.reason)));
     }
-    let mut found = Vec::from_iter(flag.into_iter().flat_map(lines).chain(moved));
+    let mut found = [inputs.list("worker"), moved].concat();
     if found.is_empty() {
         found = of_procfile(inputs, web, reasons);
     }

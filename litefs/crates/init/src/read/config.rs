@@ -17,7 +17,7 @@ pub(crate) struct OwnConfig {
     pub(crate) path: String,
     pub(crate) text: String,
     /// The keys as they were read. `with_section` does not change them.
-    keys: Value,
+    pub(crate) keys: Value,
 }
 
 impl OwnConfig {

@@ -96,6 +96,20 @@ impl<'a> Inputs<'a> {
         self.memory.flag(flag)
     }
 
+    /// Returns each line of a flag.
+    pub(crate) fn list(&self, flag: &str) -> Vec<Fact> {
+        let Fact { value, reason, .. } = self.flag(flag).unwrap_or(Fact::new(String::new(), ""));
+        Vec::from_iter(value.lines().map(|it| Fact::new(it.to_owned(), &reason)))
+    }
+
+    /// Returns the keys of the litefs.yml that an earlier run has written, or null.
+    pub(crate) fn earlier(&self) -> yaml_serde::Value {
+        let text = self.project.text("litefs.yml").unwrap_or_default();
+        OwnConfig::parse("", &text)
+            .map(|it| it.keys)
+            .unwrap_or_default()
+    }
+
     /// Returns the text of a generated file that the user has edited. This run keeps that file.
     pub(crate) fn edited(&self, path: &str) -> Option<String> {
         let written = self.memory.digests.get(path)?;

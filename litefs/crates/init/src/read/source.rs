@@ -133,6 +133,7 @@ pub(crate) fn database(line: &str, dir: &str) -> Option<Mention> {
     let mut is_certain = match top.or(here) {
         Some(anchor) => {
             let parts = strings.iter().filter(|it| it.0 > anchor && it.0 < at);
+            let parts = parts.filter(|it| Some(it.1) != reader.as_deref());
             let start = if top.is_some() { "" } else { dir };
             let parts = [start].into_iter().chain(parts.map(|it| it.1));
             let parts: Vec<&str> = parts.chain([location.path.as_str()]).collect();
@@ -154,30 +155,12 @@ pub(crate) fn database(line: &str, dir: &str) -> Option<Mention> {
     })
 }
 
-/// Reads the directory that a line gives to a setting. `rest` follows the setting's name. `top` is
-/// the directory of the framework's project, and `here` that of the file.
-pub(crate) fn directory(rest: &str, top: &str, here: &str) -> Option<String> {
-    let rest = rest.trim_start_matches(['"', '\'', ']', ' ']);
-    let value = rest.strip_prefix('=').or(rest.strip_prefix("dest:"))?;
-    let value = value.split(" #").next()?.split(['}', ';']).next()?;
-    let (reader, mut parts) = (variable(value), strings(value));
-    parts.retain(|(_, text)| Some(*text) != reader.as_deref());
-    let before = value[..parts.first()?.0].to_ascii_lowercase();
-    let has = |words: &[&str]| words.iter().any(|it| before.contains(it));
-    let start = match () {
-        () if has(&["base_dir", "rails.root", "cwd()"]) => top,
-        () if has(&["__dirname", "meta.dirname", "root_path"]) => here,
-        () if parts.len() > 1 || has(&["join(", "resolve(", "/", "+"]) => return None,
-        () => "",
-    };
-    let is_anchored = has(&["base_dir", "dirname", "root", "cwd()"]) && reader.is_none();
-    let parts = parts.iter().map(|(_, text)| match is_anchored {
-        true => text.trim_start_matches('/'),
-        false => text,
-    });
-    let path = parts.fold(std::path::PathBuf::from(start), |path, it| path.join(it));
-    let path = path.to_str()?;
-    (!path.is_empty() && !path.contains(['%', '{', '$', '<', ':'])).then(|| path.to_owned())
+/// Returns the variable whose value a line appends to a directory. Node's `path.join` does that even
+/// to an absolute value, and Python's does not.
+pub(crate) fn appended_variable(line: &str) -> Option<String> {
+    let (before, rest) = line.split_once("join(")?;
+    let is_appended = !before.ends_with("os.path.") && !before.ends_with("root.");
+    variable(rest.split_once(',')?.1).filter(|_| is_appended)
 }
 
 /// Returns the first variable that the text reads.

@@ -100,10 +100,12 @@ fn deploy(cx: &Context<'_>) -> String {
 }
 
 fn files(cx: &Context<'_>) -> String {
-    let names = cx.app.file_dirs.iter().map(|(_, name)| name);
+    let all = cx.app.file_dirs.iter();
+    let names = all.clone().filter(|it| !it.is_file).map(|it| &it.name);
     let list =
         |patterns: Vec<String>| Vec::from_iter(patterns.iter().map(|it| text(it))).join(", ");
-    let paths = list(names.clone().map(|name| format!("{name}/**")).collect());
+    let paths = all.map(|it| it.name.clone() + if it.is_file { "" } else { "/**" });
+    let paths = list(paths.collect());
     let except = list(names.flat_map(|name| crate::local_files(name)).collect());
     let mut out = String::new();
     if !paths.is_empty() {
@@ -111,6 +113,11 @@ fn files(cx: &Context<'_>) -> String {
     }
     if !except.is_empty() {
         out += &format!("  # Each node has its own of these.\n  except: [{except}]\n");
+    }
+    let local = cx.inputs.memory.seen.local.iter();
+    let local = list(local.map(|path| format!("state:{path}")).collect());
+    if !local.is_empty() {
+        out += &format!("doctor: {{ignore: [{local}]}} # each node has its own\n");
     }
     out
 }
@@ -248,14 +255,24 @@ fn exec(cx: &Context<'_>) -> String {
         let keys = format!("    name: {name}\n    background: true\n    if-primary: true\n");
         entry(start, &worker.command, &keys)
     }));
-    let links = cx.app.file_dirs.iter().filter_map(|(path, name)| {
-        let target = format!("{}/{name}", cx.app.mount);
-        // A relative path must not look like a flag.
-        let dot = if path.starts_with('-') { "./" } else { "" };
-        let words = [format!("{dot}{path}"), target];
-        (*path != words[1]).then(|| entry("litefs link ", &words, if_starting))
-    });
-    let links = String::from_iter(links);
+    let mix = cx.inputs.project.text("mix.exs").unwrap_or_default();
+    let user = program.user.iter().flat_map(|it| it.split(':')).next();
+    let mut links = String::new();
+    for dir in &cx.app.file_dirs {
+        let path = match dir.path.split_at_checked(1) {
+            // A relative path must not look like a flag.
+            Some(("-", _)) => format!("./{}", dir.path),
+            Some(("~", rest)) => format!("~{}{rest}", user.unwrap_or_default()),
+            _ => dir.path.clone(),
+        };
+        let built = (!cx.inputs.target.has_image()).then_some("_build/*/rel/*/");
+        let release = crate::in_release(&mix, &path).map(|it| built.unwrap_or("").to_owned() + &it);
+        let link = format!("litefs link {}", if dir.is_file { "--file " } else { "" });
+        let target = format!("{}/{}", cx.app.mount, dir.name);
+        for path in [path].into_iter().chain(release).filter(|it| *it != target) {
+            links += &entry(&link, &[path, target.clone()], if_starting);
+        }
+    }
     format!(
         "exec:\n{links}{migration}{workers}{}",
         entry(start, &program.command, if_starting)

@@ -54,6 +54,17 @@ fn edit(cx: &Context<'_>, old: &FlyToml, new: &mut DocumentMut) -> Option<()> {
         set(table(top, "env")?, name, value.as_str());
     }
     for group in old.groups().into_iter().filter(|it| is_worker(cx, old, it)) {
+        let mut files = tables(top.get("files"));
+        let lists = files
+            .iter_mut()
+            .filter_map(|it| it.get_mut("processes")?.as_array_mut());
+        let has = |names: &toml_edit::Array, name| names.iter().any(|it| it.as_str() == Some(name));
+        let moved = lists.filter(|it| has(it, group) && !has(it, old.web_group()));
+        let moved = Vec::from_iter(moved);
+        if !moved.is_empty() {
+            moved.into_iter().for_each(|it| it.push(old.web_group()));
+            top["files"] = list(files);
+        }
         remove_group(top, group);
     }
     if old.volume().is_none() {

@@ -5,6 +5,7 @@ mod parsers;
 mod platforms;
 mod projects;
 mod runs;
+mod state;
 mod uploads;
 
 use std::fs;

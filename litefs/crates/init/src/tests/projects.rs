@@ -123,10 +123,15 @@ fn a_program_with_state_in_memory_runs_on_the_primary_only() {
         (r#""socket.io": "4""#, "", "primary"),
         (
             r#""socket.io": "4", "@socket.io/redis-adapter": "8""#,
-            "",
+            "--command 'gunicorn -w 2'",
             "all",
         ),
-        (r#""socket.io-client": "4""#, "", "all"),
+        (r#""express": "5""#, "", "primary"),
+        (
+            r#""express": "5""#,
+            "--command 'uvicorn --workers=1'",
+            "primary",
+        ),
         (r#""yjs": "13""#, "--runs-on all", "all"),
     ] {
         let package = format!("{{\"dependencies\": {{{dependencies}}}}}");
@@ -176,7 +181,7 @@ fn a_fly_toml_keeps_its_comments_and_what_it_loses_is_remembered() {
     let parts = [
         "/data/litefs",
         "localhost:5000",
-        "up now\"\n    if-candidate: true\n    name: migrate\n    migrate: true",
+        "up now\"\n    if-primary: true\n    name: migrate\n    migrate: true",
         "\"serve all\"",
     ];
     dir.assert_has("litefs.yml", &parts);

@@ -18,7 +18,8 @@ fn nothing_is_written_without_consent() {
         assert_eq!(fs::read_dir(dir.path("")).unwrap().count(), NODE.len());
     }
     let (code, out) = dir.converse("", Some(true)).unwrap();
-    assert_eq!((code, out.matches("[y/N]").count()), (0, 1));
+    assert_eq!((code, out.matches("[y/N]").count()), (0, 2));
+    assert_eq!(dir.init("").value("runs-on"), "all");
     assert!(out.contains("up --wait --no-recreate") && out.contains("Add a region"));
 }
 
@@ -292,7 +293,7 @@ fn a_service_on_loopback_stays_there() {
 #[test]
 fn a_program_on_all_nodes_may_write_there_unless_that_is_refused() {
     let dir = Dir::with(&NODE);
-    dir.init("");
+    dir.init("--runs-on all");
     dir.assert_has("litefs.yml", &["write-forwarding: sqlite "]);
     assert!(dir.init("--write-forwarding off").says("fail on replicas"));
     assert!(!dir.read("litefs.yml").contains("write-forwarding"));
@@ -333,12 +334,10 @@ fn only_a_program_with_both_settings_gets_the_immediate_kind() {
 }
 
 #[test]
-fn sessions_in_the_database_and_uploads_are_named() {
+fn sessions_in_the_database_are_named() {
     let dir = Dir::with(&NODE);
     dir.write(".env.example", "SESSION_DRIVER=database\n");
-    dir.write("site/settings.py", "MEDIA_ROOT = elsewhere()\n");
-    let report = dir.init("");
-    assert!(report.says("every page writes") && report.says("keep uploads (MEDIA_ROOT)"));
+    assert!(dir.init("--runs-on all").says("every page writes"));
 }
 
 #[test]
@@ -363,14 +362,9 @@ fn a_migration_at_the_front_of_the_command_becomes_an_entry_of_its_own() {
 }
 
 #[test]
-fn the_image_of_an_application_that_is_built_to_run_once_runs_on_the_primary() {
-    for (image, runs_on) in [
-        ("docker.gitea.com/gitea:1.25-rootless", "primary"),
-        ("ghost@sha256:00", "primary"),
-        ("ghost/node:22", "all"),
-    ] {
-        let dir = Dir::with(&NODE);
-        dir.replace("Dockerfile", "node:22", image);
-        assert_eq!(dir.init("").value("runs-on"), runs_on, "{image}");
-    }
+fn a_project_keeps_the_nodes_of_its_earlier_run() {
+    let dir = Dir::with(&NODE);
+    dir.init("--runs-on all");
+    dir.replace(".litefs/init.json", "\"runs-on\"", "\"forgotten\"");
+    assert_eq!(dir.init("").value("runs-on"), "all");
 }

@@ -10,46 +10,12 @@ fn with(files: &[(&str, &str)]) -> Dir {
 }
 
 #[test]
-fn a_setting_or_a_usual_directory_names_the_uploads() {
-    const RAILS: (&str, &str) = (
-        "config/environments/production.rb",
-        "config.active_storage.service = :local",
-    );
-    let py = |line| [("site/settings.py", line)];
+fn a_framework_or_a_volume_names_the_uploads() {
     for (files, name) in [
-        (&py("MEDIA_ROOT = BASE_DIR / 'media'")[..], "media"),
-        (
-            &py("MEDIA_ROOT = os.path.join(BASE_DIR, \"a\", \"b/\") # 'c'"),
-            "a/b",
-        ),
-        (
-            &py("MEDIA_ROOT = os.getenv('MEDIA_ROOT', '/srv/m')"),
-            "srv/m",
-        ),
-        (&py("app.config['UPLOAD_FOLDER'] = './up'"), "up"),
-        (&py("MEDIA_ROOT = os.path.join(DATA, 'media')"), ""),
-        (&py("path = os.path.join(MEDIA_ROOT, 'x')"), ""),
-        (&py("# MEDIA_ROOT = 'media'"), ""),
-        (
-            &[
-                ("src/manage.py", ""),
-                ("src/a/b.py", "MEDIA_ROOT = BASE_DIR / 'm'"),
-            ],
-            "src/m",
-        ),
-        (
-            &[("app.js", "const up = multer({ dest: 'pictures/' })")],
-            "pictures",
-        ),
-        (
-            &[("app.js", "const UPLOAD_DIR = path.join(__dirname, 'u');")],
-            "u",
-        ),
-        (&[RAILS], "storage"),
-        (
-            &[RAILS, ("config/storage.yml", "local:\n  root: /data/s\n")],
-            "data/s",
-        ),
+        (&[("requirements.txt", "Django")][..], "media"),
+        (&[("config/storage.yml", "")], "storage"),
+        (&[("uploads/views.py", "")], ""),
+        (&[("app.js", "multer({ dest: '/tmp' })")], ""),
         (&[("composer.json", "\"laravel/framework\"")], "storage/app"),
         (&[("public/uploads/.keep", "")], "public/uploads"),
         (
@@ -75,7 +41,7 @@ fn a_data_directory_is_linked_before_the_program_and_only_its_top_has_local_file
     let dir = with(&[("uploads/.keep", "")]);
     let more = "VOLUME /data /tmp\nENV UPLOAD_DIR=/data/up\nEXPOSE";
     dir.replace("Dockerfile", "EXPOSE", more);
-    dir.init("");
+    dir.init("--runs-on all");
     dir.assert_has(
         "litefs.yml",
         &[
@@ -111,7 +77,9 @@ fn a_directory_with_the_program_or_the_nodes_data_is_not_linked() {
     let report = dir.init("--files /data/uploads");
     assert_eq!(report.value("files"), "/litefs/data/uploads");
     assert!(!report.says("are not replicated"));
-    for path in [".", "/", "/app", "../up", "/var/lib", "/litefs", "'a*'"] {
+    for path in [
+        ".", "/", "/app", "../up", "/var/lib", "/litefs", "/tmp", "/etc/", "~", "'a*'",
+    ] {
         let report = with(&[]).init(&format!("--files {path}"));
         assert!(
             report.value("files") == "none" && report.says("are not replicated"),

@@ -1,43 +1,42 @@
 //! Watches what the programs of `exec` do, for `litefs doctor`. It knows no framework.
 //!
-//! | module | finds | looks |
-//! |---|---|---|
-//! | `open_files` | databases outside the mount, and other stores | at each check, and during some requests |
-//! | `written_files` | files in the working directory | at each check |
-//!
-//! Some programs open their database only for a request, as those in PHP do. So the first requests
-//! are sampled while the mount has no database, and otherwise one in a while. An idle node does
-//! nothing.
+//! | module | job |
+//! |---|---|
+//! | `writes` | hears which files they write |
+//! | `open_files` | adds the files that they never close |
+//! | `places` | tells state from caches and code, and names its place |
+//! | `ledger` | keeps those places |
 
+mod ledger;
 mod open_files;
-mod written_files;
+mod places;
+#[cfg(test)]
+mod tests;
+mod writes;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
-use litefs_api::conduct::{Conduct, Page, digest, is_probe};
-use litefs_base::clock;
+use ledger::{Ledger, Rules};
+use litefs_api::conduct::{Conduct, Page, Written, digest, is_probe};
+use litefs_base::{clock, files};
 use litefs_config::Resolved;
 use litefs_db::Db;
-use litefs_doctor::Finding;
-use litefs_doctor::program::{self, Databases};
-use litefs_proxy::Front;
+use litefs_doctor::{Finding, program};
 use litefs_store::Store;
+use places::Places;
+use writes::Writes;
 
-/// So many samples have a short pause while the mount has no database. They take up to 4 % of a
-/// core, which is most of a small machine.
-const FIRST_REQUESTS: u32 = 30;
-const SHORT_PAUSE: Duration = Duration::from_millis(250);
-/// Each other pause is eight times as long as the one before, up to this.
+/// The places are reviewed so soon after a write.
+const SOON: Duration = Duration::from_secs(1);
+/// The open files are read after pauses that double up to this.
 const LONGEST_PAUSE: Duration = Duration::from_secs(120);
-/// The open files are read for so long after a request has begun.
-const SAMPLING: Duration = Duration::from_millis(60);
-const PROCESSES_FRESH: Duration = Duration::from_secs(2);
-const MAX_DATABASE_COUNT: usize = 10;
+/// The times of files lag behind the clock by up to a tick of the kernel.
+const TICK_MS: i64 = 10;
 /// A program may take so long to notice a commit.
 const SETTLING_MS: i64 = 2000;
 
@@ -46,80 +45,173 @@ pub(super) struct Watcher {
     mount: PathBuf,
     /// The mount and the data directory, without links.
     own_dirs: [PathBuf; 2],
-    /// Nothing if no program runs.
-    work_dir: Option<PathBuf>,
+    store: Weak<Store>,
+    ignored: Vec<String>,
     /// The last entry of `exec` runs on replicas too.
     runs_everywhere: bool,
-    /// The databases that a program had open outside the mount. A leaf lock.
-    outside: Mutex<BTreeSet<PathBuf>>,
+    /// Nothing if no program runs. It is held while files are read, and before `seen`.
+    ledger: Option<Mutex<Ledger>>,
+    /// A leaf lock.
+    seen: Mutex<Seen>,
+}
+
+#[derive(Default)]
+struct Seen {
+    places: BTreeMap<String, Written>,
+    /// Why the node has missed writes.
+    gap: Option<String>,
+}
+
+fn rules(config: &Resolved, runs_everywhere: bool) -> Rules {
+    let mount = config.fuse.dir.to_string_lossy();
+    let values = std::env::vars_os()
+        .map(|it| it.1)
+        .filter(|it| it.to_string_lossy().contains(&*mount));
+    let (values, ignored) = (BTreeSet::from_iter(values), &config.log.ignored_checks);
+    let commands = config.exec.iter().map(|entry| &entry.argv[..]);
+    let words = commands
+        .clone()
+        .flatten()
+        .chain(&values)
+        .map(|it| it.as_encoded_bytes());
+    let linked = commands.filter_map(|words| match words {
+        [_, link, .., path, _] if link == "link" => Some(path.into()),
+        _ => None,
+    });
+    Rules {
+        setup: digest(words.chain(ignored.iter().map(String::as_bytes))),
+        local: (ignored
+            .iter()
+            .filter_map(|it| Some(it.strip_prefix("state:")?.trim_start_matches("./").into())))
+        .collect(),
+        linked: linked.collect(),
+        salt: if runs_everywhere {
+            String::new()
+        } else {
+            config.lease.hostname.clone()
+        },
+    }
+}
+
+/// `litefs link` may have bound the node's mount to further paths.
+fn closed_dirs(own_dirs: &[PathBuf]) -> Vec<PathBuf> {
+    let table = std::fs::read_to_string("/proc/self/mountinfo").unwrap_or_default();
+    let mounts =
+        fuse::parse_mountinfo(&table).filter(|it| ["fuse", "fuse.litefs"].contains(&it.kind));
+    own_dirs
+        .iter()
+        .cloned()
+        .chain(mounts.map(|it| it.at))
+        .collect()
 }
 
 impl Watcher {
     pub(super) fn start(
         config: &Resolved,
         own_dirs: [PathBuf; 2],
-        front: &Front,
         store: &Arc<Store>,
     ) -> Arc<Self> {
+        let (since_ms, work_dir) = (
+            clock::wall_ms(),
+            std::env::current_dir().unwrap_or("/".into()),
+        );
+        let runs_everywhere = config.exec.last().is_some_and(|it| !it.if_primary);
+        let ledger = (!config.exec.is_empty()).then(|| {
+            let mut places = Places::here(&work_dir, since_ms - TICK_MS);
+            places.closed = closed_dirs(&own_dirs);
+            let note = files::read_small(own_dirs[1].join("outside")).unwrap_or_default();
+            let note = serde_json::from_slice(&note).unwrap_or_default();
+            Mutex::new(Ledger::new(places, rules(config, runs_everywhere), note))
+        });
         let watcher = Arc::new(Watcher {
-            since_ms: clock::wall_ms(),
+            since_ms,
             mount: config.fuse.dir.clone(),
             own_dirs,
-            work_dir: (std::env::current_dir().ok()).filter(|_| !config.exec.is_empty()),
-            runs_everywhere: config.exec.last().is_some_and(|it| !it.if_primary),
-            outside: Mutex::default(),
+            store: Arc::downgrade(store),
+            ignored: config.log.ignored_checks.clone(),
+            runs_everywhere,
+            ledger,
+            seen: Mutex::default(),
         });
-        if let Some(asked) = front
-            .program_is_asked()
-            .filter(|_| watcher.work_dir.is_some())
-        {
-            tokio::spawn(
-                watcher
-                    .clone()
-                    .sample_requests(asked, Arc::downgrade(store)),
+        if let Some(ledger) = &watcher.ledger {
+            watcher.review(&mut ledger.lock());
+            let (own, thread) = (
+                watcher.clone(),
+                std::thread::Builder::new().name("writes".into()),
             );
+            let writes = Writes::open(&work_dir, &watcher.own_dirs);
+            if let Err(error) = writes.and_then(|writes| thread.spawn(move || own.listen(writes))) {
+                watcher.seen.lock().gap = Some(format!("fanotify fails: {error}"));
+            }
         }
         watcher
     }
 
-    /// Runs until the runtime ends.
-    async fn sample_requests(self: Arc<Self>, asked: Arc<tokio::sync::Notify>, store: Weak<Store>) {
-        let mut known: Option<(Instant, Vec<u32>)> = None;
-        let mut pause = SHORT_PAUSE;
-        for count in 0.. {
-            asked.notified().await;
-            let watcher = self.clone();
-            let sample = move || {
-                // The search for processes may outlast the request, so the known ones come first.
-                let (at, processes) = known.unwrap_or_else(open_files::processes_now);
-                let began = Instant::now();
-                while began.elapsed() < SAMPLING {
-                    let look = Instant::now();
-                    watcher.look_at(open_files::written(&processes));
-                    std::thread::sleep((look.elapsed() * 4).clamp(SAMPLING / 60, SAMPLING));
-                }
-                match at.elapsed() < PROCESSES_FRESH {
-                    true => (at, processes),
-                    false => open_files::processes_now(),
-                }
-            };
-            known = tokio::task::spawn_blocking(sample).await.ok();
-            let is_programs = |db: &Db| !db.name().is_files() && !is_probe(db.name().as_str());
-            let has_database = |store: Arc<Store>| !store.some_matching(1, is_programs).is_empty();
-            if count >= FIRST_REQUESTS || store.upgrade().is_none_or(has_database) {
-                pause = (pause * 8).min(LONGEST_PAUSE);
+    /// Runs until the process ends.
+    fn listen(&self, mut writes: Writes) {
+        let Some(ledger) = &self.ledger else { return };
+        let (mut pause, mut paths) = (SOON, Vec::new());
+        let mut next_scan = Instant::now() + pause;
+        let mut due = next_scan;
+        loop {
+            if let Err(error) =
+                writes.next(due.saturating_duration_since(Instant::now()), &mut paths)
+            {
+                self.seen.lock().gap = Some(error.to_string());
             }
-            tokio::time::sleep(pause).await;
+            let (now, mut ledger) = (Instant::now(), ledger.lock());
+            let is_busy = now >= due && writes.renamed(&mut paths) || !paths.is_empty();
+            paths
+                .drain(..)
+                .for_each(|path| ledger.hear(&path, clock::wall_ms()));
+            if now >= next_scan {
+                self.scan(&mut ledger);
+                pause = LONGEST_PAUSE.min(pause * 2);
+                next_scan = now + pause;
+            }
+            if now >= due {
+                self.review(&mut ledger);
+                due = next_scan;
+            }
+            if is_busy || !ledger.pending.is_empty() {
+                due = due.min(now + SOON);
+            }
         }
     }
 
-    fn look_at(&self, files: BTreeSet<PathBuf>) {
-        for path in open_files::databases(files, &self.own_dirs) {
-            let mut outside = self.outside.lock();
-            if outside.len() < MAX_DATABASE_COUNT {
-                outside.insert(path);
+    /// Notes and returns the files that programs have open, but not those that they have inherited.
+    fn scan(&self, ledger: &mut Ledger) -> BTreeSet<PathBuf> {
+        let own = open_files::written(&[std::process::id()]);
+        let mut files = open_files::written(&open_files::processes());
+        files.retain(|path| !own.contains(path) && !path.starts_with(&self.own_dirs[1]));
+        files.iter().for_each(|path| ledger.hear(path, 0));
+        files
+    }
+
+    fn review(&self, ledger: &mut Ledger) {
+        let is_programs = |db: &Db| db.name().is_of_programs() && !is_probe(db.name().as_str());
+        let has_database =
+            (self.store.upgrade()).is_none_or(|it| !it.some_matching(1, is_programs).is_empty());
+        ledger.places.closed = closed_dirs(&self.own_dirs);
+        let mut places = ledger.review(clock::wall_ms(), has_database);
+        places.retain(|_, it| !self.ignored.iter().any(|id| id == program::check_of(it).id));
+        let before = std::mem::replace(&mut self.seen.lock().places, places.clone());
+        let outline = |all: &BTreeMap<String, Written>| {
+            Vec::from_iter(all.iter().map(|(key, it)| (key.clone(), it.is_gone)))
+        };
+        if outline(&before) != outline(&places) {
+            let note = serde_json::to_vec(&ledger.note).unwrap_or_default();
+            if let Err(error) = crate::incidents::write(&self.own_dirs[1].join("outside"), &note) {
+                tracing::warn!(%error, "cannot note the state outside the mount for the next start");
             }
         }
+    }
+
+    /// Returns the places with state outside the mount, if a program runs.
+    pub(super) fn outside(&self) -> Option<BTreeMap<String, Written>> {
+        self.ledger
+            .is_some()
+            .then(|| self.seen.lock().places.clone())
     }
 
     /// Returns this node's findings and its record. `databases` are those in the mount. Blocks.
@@ -127,58 +219,28 @@ impl Watcher {
         &self,
         databases: &[&Arc<Db>],
         pages: Vec<Page>,
-        is_starting: bool,
     ) -> (Vec<Finding>, Conduct) {
-        let has_served = !pages.is_empty();
-        let has_none = databases.iter().all(|db| db.name().is_files());
-        let mut conduct = self.of_pages(databases, pages);
-        let Some(work_dir) = &self.work_dir else {
-            return (Vec::new(), conduct);
-        };
-        let mut files = open_files::written(&open_files::processes_now().1);
-        files.retain(|path| !path.starts_with(&self.own_dirs[1]));
-        // On the primary, the store may be that of a worker which runs only there.
-        let is_replica = databases.iter().any(|db| !db.is_writable());
-        let store = open_files::store(&files).filter(|_| is_replica && self.runs_everywhere);
-        let store = store.map(|dir| {
-            let mut tops = [work_dir, &self.own_dirs[0]].into_iter();
-            program::own_store(
-                tops.find_map(|top| dir.strip_prefix(top).ok())
-                    .unwrap_or(dir),
-            )
-        });
-        self.look_at(files);
-        let mut outside = self.outside.lock().clone();
-        // Beside a replicated database, a program may read a table of its own, such as GeoIP.
-        outside.retain(|path| {
-            path.symlink_metadata().is_ok_and(|file| file.is_file())
-                && (has_none || self.was_written(path))
-        });
-        // A directory that has the node's own files is not the program's alone.
-        let is_shared = self.own_dirs.iter().any(|dir| dir.starts_with(work_dir));
-        let walk = (!is_shared).then(|| written_files::walk(work_dir, self.since_ms));
-        if let Some(walk) = walk.flatten() {
-            // Otherwise such a file is more likely an export.
-            outside.extend(walk.databases.into_iter().filter(|_| has_none));
-            // Until it listens, a program may still build what all nodes will have.
-            conduct.files = (!is_starting).then_some(walk.places);
+        let is_unused = !pages.is_empty() && databases.iter().all(|db| db.name().is_files());
+        let mut found = Vec::new();
+        if let Some(mut ledger) = self.ledger.as_ref().map(Mutex::lock) {
+            let files = self.scan(&mut ledger);
+            self.review(&mut ledger);
+            // On the primary, the store may be that of a worker which runs only there.
+            let is_replica = databases.iter().any(|db| !db.is_writable());
+            let store = open_files::store(&files).filter(|_| is_replica && self.runs_everywhere);
+            let short = |dir: &Path| {
+                ledger
+                    .places
+                    .name(dir.strip_prefix(&self.own_dirs[0]).unwrap_or(dir))
+            };
+            found.extend(store.map(|dir| program::own_store(&short(dir))));
+            let seen = self.seen.lock();
+            found.extend(seen.gap.as_deref().map(program::unwatched));
+            if is_unused && seen.places.values().all(|it| it.database.is_none()) {
+                found.push(program::no_database(&self.mount));
+            }
         }
-        let short = |path: &PathBuf| path.strip_prefix(work_dir).unwrap_or(path).to_owned();
-        let seen = Databases {
-            outside: outside.iter().take(MAX_DATABASE_COUNT).map(short).collect(),
-            is_mount_unused: has_none && has_served,
-        };
-        let mut found = program::check_databases(&self.mount, &seen);
-        found.extend(store);
-        (found, conduct)
-    }
-
-    fn was_written(&self, database: &Path) -> bool {
-        let wal = litefs_base::files::with_suffix(database, "-wal");
-        [database, &wal].into_iter().any(|path| {
-            let file = path.metadata().ok().filter(|file| file.len() > 0);
-            file.and_then(|file| clock::ms_of(file.modified().ok()?)) >= Some(self.since_ms)
-        })
+        (found, self.of_pages(databases, pages))
     }
 
     /// Keeps the pages that were served well after the last commit.
@@ -196,7 +258,7 @@ impl Watcher {
         }
         Conduct {
             since_ms: self.since_ms,
-            files: None,
+            files: self.outside(),
             state,
             pages,
         }

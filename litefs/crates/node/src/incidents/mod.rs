@@ -122,9 +122,9 @@ fn load(path: &Path) -> Journal {
 
 #[expect(
     clippy::disallowed_methods,
-    reason = "a crash may leave the older journal, which is whole"
+    reason = "a crash may leave the older file, which is whole"
 )]
-fn write(path: &Path, bytes: &[u8]) -> std::io::Result<()> {
+pub(super) fn write(path: &Path, bytes: &[u8]) -> std::io::Result<()> {
     let tmp = path.with_extension("tmp");
     let written = std::fs::File::create(&tmp)
         .and_then(|mut file| file.write_all(bytes).and_then(|()| file.sync_data()))

@@ -57,6 +57,7 @@ fn node(n: u64, databases: &[(&str, u64, i64)]) -> NodeStatus {
         replaced: Vec::new(),
         damaged: Default::default(),
         unreplicated: BTreeMap::new(),
+        outside: None,
         files: None,
         replicas: Vec::new(),
         rivals: Vec::new(),

@@ -19,8 +19,8 @@ const CHOOSING: [&str; 4] = ["accept", "auth", "key", "token"];
 pub(crate) struct Pages {
     /// The oldest is the first. A leaf lock.
     last: Mutex<Vec<Page>>,
-    /// Tells its waiters that the program gets a request.
-    pub(crate) asked: std::sync::Arc<tokio::sync::Notify>,
+    /// The first path with an id at which a POST of another node was not found.
+    pub(crate) missed_post: std::sync::OnceLock<String>,
     /// A second since 1970, and the count of its responses. A leaf lock.
     counted: Mutex<(i64, usize)>,
 }
@@ -41,6 +41,14 @@ impl Pages {
     }
 
     pub(super) fn note(&self, inbound: &Inbound, status: StatusCode) {
+        let is_id = |it: &str| it.len() >= 12 && it.contains(|c: char| c.is_ascii_digit());
+        if matches!(status.as_u16(), 404 | 410)
+            && inbound.method == Method::POST
+            && inbound.via.entry.is_some()
+            && inbound.path.as_str().split(['/', '?', '&', '=']).any(is_id)
+        {
+            (self.missed_post).get_or_init(|| inbound.path.path().to_owned());
+        }
         let Some(status) = comparable(status).filter(|_| inbound.method == Method::GET) else {
             return;
         };

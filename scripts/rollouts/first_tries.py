@@ -1,0 +1,127 @@
+"""Takes an application from `litefs dev` through `litefs init` to containers, naming no path."""
+
+import json
+import os
+import shutil
+import subprocess
+import time
+from contextlib import suppress
+from pathlib import Path
+
+from applications.browser import Browser
+from applications.cluster import PATIENCE, Cluster, only_loopback
+from harness.distance import Network
+from harness.install import TOP, pip
+from harness.processes import Failure, wait
+
+from .apps import App, Release
+from .site import REGIONS, Engine, Site
+from .strangers import STRANGERS, Stranger
+
+
+def await_page(app: Stranger, browser: Browser) -> None:
+    def responds() -> bool:
+        with suppress(Failure):
+            return bool(browser.get(app.first_path))
+        return False
+
+    wait("a page", responds, 0.5, PATIENCE)
+
+
+def learn(app: Stranger, litefs: Path, project: Path, env: dict[str, str], logs: Path) -> None:
+    """Uses the application, presses the key that moves its state, and reads it all again."""
+    directory = project.parent / "cluster"
+    command = [str(litefs), "dev", "--regions=fra", f"--dir={directory}", "--", "sh", "start"]
+    with (
+        only_loopback(),
+        (logs / "dev.log").open("w") as log,
+        subprocess.Popen(
+            command, cwd=project, env=os.environ | env, stdin=subprocess.PIPE, stdout=log, stderr=log
+        ) as dev,
+    ):
+        try:
+            cluster, browser = Cluster(dev, logs / "dev.log", directory), Browser("alice", 8080)
+            cluster.wait_for_line("Ready.")
+            await_page(app, browser)
+            app.log_in(browser)
+            app.write(browser, "trial")
+            cluster.press("m")
+            cluster.wait_for_line("Ready.", 2)
+            await_page(app, browser)
+            app.read(browser, "trial")
+        finally:
+            dev.terminate()
+    if "The program is ready to deploy" not in cluster.said():
+        raise Failure(f"litefs dev ends with: {cluster.said()[-600:]}")
+
+
+def deploy(app: Stranger, site: Site) -> None:
+    """One login must last through a kill of the primary, and through new roots on all nodes."""
+    browser, names = Browser("alice", 8080), list[str]()
+
+    def visit(name: str) -> None:
+        with site.network.inside([it for it in site.running if it != site.primary()][-1]):
+            await_page(app, browser)
+            if not names:
+                app.log_in(browser)
+            app.write(browser, name)
+            names.append(name)
+            for known in names:
+                app.read(browser, known)
+
+    def has_primary() -> bool:
+        with suppress(Failure):
+            return bool(site.primary())
+        return False
+
+    for release in "one", "two":
+        site.stop(*site.nodes)
+        for node in site.nodes:
+            site.start(node, Release(release))
+        for node in site.nodes:
+            site.await_health(node)
+        visit(release)
+        report = site.engine.podman("exec", site.primary(), "sh", "-c", "litefs doctor --json || :")
+        for finding in json.loads(report)["findings"]:
+            if "state.md" in finding["fix"]:
+                raise Failure(finding["problem"])
+        if release == "one":
+            site.engine.podman("kill", primary := site.primary())
+            site.stop(primary)
+            wait("a new primary", has_primary, 0.5, PATIENCE)
+            visit("killed")
+
+
+def check(name: str, engine: Engine, has_slack: bool) -> str:
+    """Prints and returns the outcome."""
+    app, logs, began = STRANGERS[name], TOP / "target/deploys" / name, time.monotonic()
+    project, outcome, detail = engine.top / name / "shop", "skipped", ""
+    shutil.rmtree(logs, ignore_errors=True)
+    logs.mkdir(parents=True)
+    project.mkdir(parents=True)
+    try:
+        tools = pip(name, *app.packages)
+        (packages,) = tools.parent.glob("lib/*/site-packages")
+        outcome = "failed"
+        env = {"PYTHONPATH": str(packages), "BIN": str(tools), "PYTHONDONTWRITEBYTECODE": ""}
+        app.create(project, tools)
+        (project / "Dockerfile").write_text(
+            f"FROM localhost/base\nWORKDIR /app\nCOPY . .\nENV PYTHONPATH={packages} BIN={tools}\n"
+            "ENV PORT=8000 HOME=/root\nCMD sh start\n"
+        )
+        learn(app, engine.litefs, project, env, logs)
+        network = Network(engine.litefs.with_name("wan"), REGIONS, logs / "wan.log")
+        with network.process:
+            image = App(lambda: f"{tools.parent}:{tools.parent}:ro", lambda _: {"name": "@NAME@"})
+            site = Site(engine, network, image, [f"--regions={','.join(REGIONS)}"], logs)
+            if has_slack:
+                site.lengthen_lease()
+            try:
+                deploy(app, site)
+            finally:
+                site.stop(*site.nodes)
+        outcome = "passed"
+    except (Failure, OSError) as error:
+        detail = f": {error}"
+    print(f"{outcome}: {name}: a first try ({time.monotonic() - began:.0f} s){detail}", flush=True)
+    return outcome
