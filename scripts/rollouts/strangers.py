@@ -165,7 +165,7 @@ MEZZANINE = f"""set -e
 exec {PYTHON} manage.py runserver --noreload $PORT
 """
 STRANGERS = {
-    "fasthtml": Stranger(["python-fasthtml==0.15.16"], {"app.py": FASTHTML}),
+    "fasthtml": Stranger(["python-fasthtml==0.15.16", "fastlite==0.2.7"], {"app.py": FASTHTML}),
     "huey": Stranger(["django==5.2.19", "huey==3.6.0"], {"app.py": HUEY}),
     "nicegui": Stranger(["nicegui==4.2.0"], {"app.py": NICEGUI}),
     "devpi": Devpi(["devpi-server==6.22.0"], {"start": DEVPI}),

@@ -6,7 +6,6 @@ use serde_json::{Value, json};
 
 use crate::Error;
 use crate::plan::{Fact, Reasons};
-use crate::read::source::Location;
 
 pub(crate) const PATH: &str = ".litefs/init.json";
 
@@ -52,7 +51,7 @@ impl Memory {
                 let old = self.flag(flag).map(|it| it.value).unwrap_or_default();
                 let is_replaced = has_variable && self.flags.contains_key("database-env");
                 let mut all = Vec::from_iter(old.split('\n').skip(is_replaced.into()));
-                let name = |path: &str| Location::split(path).name().to_owned();
+                let name = |path: &str| path.rsplit(['/', ':']).next().map(str::to_owned);
                 for (index, new) in value.lines().enumerate() {
                     let same = all.iter().position(|it| name(it) == name(new));
                     let at = same.inspect(|at| _ = all.remove(*at)).unwrap_or(all.len());

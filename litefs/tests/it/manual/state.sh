@@ -45,12 +45,12 @@ echo "of another process" >foreign
 echo >../go
 eventually names_all
 if prints 'cache/|thumbs|app\.log|foreign|tmp/(part|ready)' status; then exit 1; fi
-stop 2
+stop 2 || [ $? = 143 ]
 
 IDLE=1 container second ''
 eventually names_all
 prints 'already lost' status
-stop 2
+stop 2 || [ $? = 143 ]
 
 container third "{cmd: litefs link --file .key $top/litefs/key}, {cmd: litefs link media $top/litefs/media},
   {cmd: litefs link ~/.shop $top/litefs/shop},"

@@ -6,7 +6,7 @@
 //! DIR/files/fra    its copy of the project
 //! DIR/tmp/fra      its TMPDIR
 //! DIR/home/fra     its HOME
-//! DIR/moved        what the regions had at a path before it became a link
+//! DIR/.nodes/moved what the regions had at a path before it became a link
 //! ```
 //! In a new cluster the first region starts alone. Its program can so create its tables before
 //! the copies on replicas start.
@@ -188,7 +188,7 @@ impl Cluster {
         nodes.sort_by_key(|node| node.index.to_string() != last);
         let top = self
             .dir
-            .join(format!("moved/{}", litefs_base::clock::wall_ms()));
+            .join(format!(".nodes/moved/{}", litefs_base::clock::wall_ms()));
         self.moved.clear();
         for link in self.plan.program.outer_links() {
             for node in &nodes {
@@ -231,7 +231,10 @@ impl Cluster {
 
     pub(super) fn note_primary(&self, index: usize) {
         // Without the file, the first region counts.
-        let _ = fs::write(self.nodes_dir().join(LAST_PRIMARY), index.to_string());
+        let (path, text) = (self.nodes_dir().join(LAST_PRIMARY), index.to_string());
+        if fs::read_to_string(&path).unwrap_or_default() != text {
+            let _ = fs::write(path, text);
+        }
     }
 
     /// Starts all nodes again with another plan, and with their data.

@@ -63,6 +63,8 @@ pub(super) struct Findings {
     open: BTreeMap<(String, String), Finding>,
     /// The places that a key can move into the mount.
     pub(super) movable: BTreeMap<String, Written>,
+    /// The program opens `DATABASE_PATH`, which `--link` alone may point at its own database.
+    has_default_database: bool,
 }
 
 impl Findings {
@@ -78,6 +80,7 @@ impl Findings {
                 .all(|it| it.role != NodeRole::Unreachable);
         let knows_cause = has("program-fails-on-replicas");
         all.retain(|it| !(UNSAID.contains(&&*it.id) || knows_cause && it.id == "ill-node"));
+        self.has_default_database = status.databases.iter().any(|it| it.name == "app.db");
         self.movable.retain(|_, _| !is_whole);
         let outside = Vec::from_iter(program::outside(status));
         let mut now = BTreeMap::new();
@@ -127,9 +130,15 @@ impl Findings {
         format!(
             "Press m, or run litefs dev with `{}`. That moves it into the mount, also for `litefs \
              init`. If each node may have its own, give `{}`.",
-            learned::flag_for(place, files),
+            self.flag_for(place, files),
             litefs_base::shell::flag("local", place.trim_end_matches('/'))
         )
+    }
+
+    fn flag_for(&self, place: &str, files: &Written) -> String {
+        let flag = learned::flag_for(place, files);
+        let keeps_name = self.has_default_database && flag.starts_with("--link");
+        flag + if keeps_name { " --db app.db" } else { "" }
     }
 
     /// Forgets what only the last processes of the program have shown.
@@ -180,7 +189,7 @@ impl Findings {
         let flags = Vec::from_iter(
             self.movable
                 .iter()
-                .map(|(place, it)| learned::flag_for(place, it)),
+                .map(|(place, it)| self.flag_for(place, it)),
         );
         let next =
             (!flags.is_empty()).then(|| format!(" Run it again with `{}`.", flags.join(" ")));

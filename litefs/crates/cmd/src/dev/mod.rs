@@ -95,7 +95,7 @@ pub(super) struct Args {
     #[arg(long, value_name = "DIR")]
     dir: Option<PathBuf>,
     /// The name of the program's database. The default is proxy.db of litefs.yml, or app.db.
-    #[arg(long, value_name = "NAME")]
+    #[arg(long, value_name = "NAME", overrides_with = "db")]
     db: Option<DbName>,
     /// Begin with a copy of this database.
     #[arg(long, value_name = "FILE")]
@@ -267,6 +267,8 @@ fn serve(
 
 /// Returns whether a node has responded.
 fn check_now(cluster: &mut Cluster, findings: &mut Findings) -> bool {
+    // A node reports a file once that has lasted for half a second.
+    std::thread::sleep(2 * LOOK);
     let status = cluster
         .nodes
         .iter()

@@ -115,26 +115,7 @@ impl Plan {
         proxy.retain(|key, _| !PLATFORM_KEYS.contains(&key.as_str()));
         let names = &file["proxy"]["db"];
         let named = (names.as_str().or(names[0].as_str())).filter(|db| !db.contains(['*', '?']));
-        // A program that opens $DATABASE_PATH must not find its second database there.
-        let is_named = |path: &Path| {
-            args.import.is_some()
-                || !program
-                    .state
-                    .databases
-                    .iter()
-                    .any(|it| path == Path::new(it))
-        };
-        let linked = program
-            .links
-            .iter()
-            .find(|it| is_named(&it.0))
-            .map(|(_, name)| name.as_str());
-        let mut guessed = project
-            .draft
-            .variables
-            .iter()
-            .filter(|it| it.0 != "DATABASE_PATH");
-        let linked = linked.or_else(|| guessed.next()?.1.split('?').next()?.rsplit('/').next());
+        let linked = linked_database(args, project, &program);
         let db = args.db.clone().or_else(|| named.or(linked)?.parse().ok());
         if !program.is_from_file || args.db.is_some() || program.state != ::init::State::default() {
             // Clients see their own writes in every database, whatever the program calls it.
@@ -493,6 +474,21 @@ impl Plan {
     }
 }
 
+/// Returns the database that `--import` and `DATABASE_PATH` mean, if it has a link or a variable.
+/// A program that opens `DATABASE_PATH` must not find its second database there.
+fn linked_database<'a>(args: &Args, project: &'a Project, program: &'a Program) -> Option<&'a str> {
+    let variables = &project.draft.variables;
+    let reads_it = variables.iter().any(|it| it.0 == "DATABASE_PATH")
+        || args.command.iter().any(|it| it.contains("{db}"));
+    let is_meant =
+        args.import.is_some() || !args.link.is_empty() || !project.image.links.is_empty();
+    let of_variable = || variables.first()?.1.split('?').next()?.rsplit('/').next();
+    let linked = program.links.first().map(|(_, name)| name.as_str());
+    linked
+        .or_else(of_variable)
+        .filter(|_| is_meant && !reads_it)
+}
+
 /// Returns the project's `files`, with the directories that it lacks. Without a litefs.yml, the
 /// whole mount is replicated.
 fn files(project: &Project, program: &Program) -> Value {
@@ -517,12 +513,13 @@ fn files(project: &Project, program: &Program) -> Value {
             except.extend(::init::local_files(name));
         }
     }
-    // A directory that the program fills with state may have the name of one for queues.
-    except.retain(|it| {
+    // A path with state may lie below one that nodes usually keep for themselves.
+    except.retain(|pattern| {
+        let dir = pattern.trim_end_matches("/**");
         !program
             .dirs
             .iter()
-            .any(|(_, name)| *it == format!("{name}/**"))
+            .any(|it| Path::new(&it.1).starts_with(dir))
     });
     match paths.is_empty() {
         true => Value::Null,

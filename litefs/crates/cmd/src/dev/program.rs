@@ -63,9 +63,9 @@ impl Program {
             learned::with_flags(project.state.clone(), args)?,
             &project.draft,
         );
-        let is_planned = (of_file.last()).is_some_and(|(_, keys)| is_true(&keys["if-primary"]));
-        let is_primary_only = (args.is_primary_only())
-            .unwrap_or(is_planned || state.primary_only || draft.why_once.is_some());
+        let is_planned = (of_file.last()).map(|(_, keys)| is_true(&keys["if-primary"]));
+        let is_primary_only = (args.is_primary_only().or(is_planned))
+            .unwrap_or(state.primary_only || draft.why_once.is_some());
         let is_from_file = args.command.is_empty() && !of_file.is_empty();
         let mut entries = match args.command.is_empty() {
             true => of_file,
@@ -138,7 +138,12 @@ impl Program {
     fn take_state(&mut self, project: &Project) {
         let (state, draft) = (self.state.clone(), &project.draft);
         let guessed = |paths: &[String]| {
-            Vec::from_iter(paths.iter().filter(|it| inside(it, "").is_some()).cloned())
+            Vec::from_iter(
+                paths
+                    .iter()
+                    .filter(|it| inside(it, "").is_some() && !state.local.contains(it))
+                    .cloned(),
+            )
         };
         let (databases, directories) = (guessed(&draft.databases), guessed(&draft.directories));
         for path in state.databases.iter().chain(&databases) {
@@ -156,7 +161,10 @@ impl Program {
             self.add_dir(path.into(), ::init::mount_name(path).as_ref());
         }
         let all = [databases, directories].concat().join(", ");
-        (self.guesses).extend((!all.is_empty()).then(|| format!("the program writes {all}")));
+        (self.guesses).extend(
+            (!all.is_empty())
+                .then(|| format!("the program writes {all}; --local PATH leaves one out")),
+        );
         let mut variables = draft.variables.clone();
         variables.retain(|(name, _)| name != "DATABASE_PATH");
         variables

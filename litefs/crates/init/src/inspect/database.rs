@@ -52,7 +52,7 @@ pub(super) fn find(
             old.variable.is_some() && old.variable == new.variable
                 || old.location.name() == name && (is_known || !new.is_certain)
         };
-        if found.iter().any(is_same) {
+        if found.iter().any(is_same) || seen.local.contains(&new.location.path) {
             continue;
         }
         let is_twin = |it: &Fact<Mention>| it.value.location.path == new.location.path;

@@ -231,5 +231,6 @@ fn signs(inputs: &Inputs<'_>, framework: &Framework) -> Vec<Fact> {
     if let Some(dir) = inputs.fly.as_ref().and_then(|fly| fly.volume()) {
         add(&dir, "the volume in fly.toml");
     }
+    found.retain(|it| !inputs.memory.seen.local.contains(&it.value));
     found
 }

@@ -22,7 +22,7 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 
 use ledger::{Ledger, Rules};
-use litefs_api::conduct::{Conduct, Page, Written, digest, is_probe};
+use litefs_api::conduct::{Conduct, DEV_WRITES, Page, Written, digest, is_probe};
 use litefs_base::{clock, files};
 use litefs_config::Resolved;
 use litefs_db::Db;
@@ -93,8 +93,11 @@ fn rules(config: &Resolved, runs_everywhere: bool) -> Rules {
     }
 }
 
-/// `litefs link` may have bound the node's mount to further paths.
+/// `litefs link` may have bound the node's mount to further paths. `litefs dev` has files of its
+/// own beside those of its nodes.
 fn closed_dirs(own_dirs: &[PathBuf]) -> Vec<PathBuf> {
+    let of_dev = std::env::var_os(DEV_WRITES)
+        .and_then(|it| Some(Path::new(&it).ancestors().nth(2)?.to_owned()));
     let table = std::fs::read_to_string("/proc/self/mountinfo").unwrap_or_default();
     let mounts =
         fuse::parse_mountinfo(&table).filter(|it| ["fuse", "fuse.litefs"].contains(&it.kind));
@@ -102,6 +105,7 @@ fn closed_dirs(own_dirs: &[PathBuf]) -> Vec<PathBuf> {
         .iter()
         .cloned()
         .chain(mounts.map(|it| it.at))
+        .chain(of_dev)
         .collect()
 }
 

@@ -14,7 +14,8 @@ const KERNEL_DIRS: [&str; 4] = ["/dev", "/proc", "/run", "/sys"];
 /// Many programs share these directories.
 const SHARED_DIRS: &str = "/etc /home /media /mnt /opt /root /srv /usr /usr/local /usr/share /var \
     /var/lib /var/local /var/opt /var/spool /var/www ~/.config ~/.local ~/.local/share ~/.local/state";
-const CODE_DIRS: &str = "bin config lib node_modules priv site-packages src";
+const CODE_DIRS: &str = "bin config lib priv src";
+const PACKAGE_DIRS: &str = "node_modules site-packages";
 const ASSET_DIRS: &str = "assets public static www wwwroot";
 const BUILD_DIRS: &str = ".git .nuxt .output .svelte-kit _build build dist staticfiles";
 const CODE: &str = "beam cjs class css dll ex exs go jar js jsx map mjs py rb rs so ts tsx";
@@ -140,7 +141,7 @@ impl Places {
         };
         let is_temporary = |it: &Path| is_among(it.file_name(), "tmp .tmp temp .temp");
         let is_derived = |it: &Path| {
-            is_scratch(it) && !is_temporary(it)
+            is_scratch(it) && !is_temporary(it) && it != Path::new("~")
                 || is_among(it.file_name(), ".litefs-copied .erlang.cookie")
         };
         let is_tool = |it: &Path| HOME_TOOLS.split(' ').any(|tool| it.ends_with(tool));
@@ -199,8 +200,11 @@ impl Places {
             };
             match dir.file_name() {
                 name if is_among(name, CODE_DIRS) => false,
+                _ if (dirs[..=*index].iter()).any(|it| is_among(it.file_name(), PACKAGE_DIRS)) => {
+                    false
+                }
                 name if is_among(name, ASSET_DIRS) => *index == 0 && !is_database && !has("php"),
-                _ if is_for_uploads(dir) => !has("py"),
+                _ if is_for_uploads(dir) => !has("ex go py rb"),
                 _ if has(CODE) || has(OTHER_CODE) => false,
                 _ => {
                     shipped.next().is_none() || !dirs[..*index].iter().copied().any(is_for_uploads)

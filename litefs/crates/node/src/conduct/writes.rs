@@ -34,6 +34,7 @@ pub(super) enum Writes {
 
 pub(super) struct Marks {
     events: File,
+    own_dirs: Vec<PathBuf>,
     recent: VecDeque<(Instant, File, PathBuf)>,
     /// Whether a process descends from the node, and when that was read.
     processes: HashMap<u32, (Instant, bool)>,
@@ -71,6 +72,7 @@ impl Writes {
         }
         Ok(Writes::Kernel(Marks {
             events,
+            own_dirs: own_dirs.to_vec(),
             recent: VecDeque::new(),
             processes: HashMap::new(),
             is_alone: std::process::id() == 1 || std::env::var_os("FLY_MACHINE_ID").is_some(),
@@ -172,6 +174,9 @@ impl Marks {
                 continue;
             }
             let (path, exists) = path_of(&file);
+            if self.own_dirs.iter().any(|dir| path.starts_with(dir)) {
+                continue;
+            }
             let is_new = exists && !self.recent.iter().any(|(_, _, known)| *known == path);
             if is_new && file.metadata().is_ok_and(|it| it.is_file()) {
                 self.recent.push_back((Instant::now(), file, path.clone()));
