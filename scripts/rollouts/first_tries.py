@@ -36,7 +36,12 @@ def learn(app: Stranger, litefs: Path, project: Path, env: dict[str, str], logs:
         only_loopback(),
         (logs / "dev.log").open("w") as log,
         subprocess.Popen(
-            command, cwd=project, env=os.environ | env, stdin=subprocess.PIPE, stdout=log, stderr=log
+            command,
+            cwd=project,
+            env=os.environ | env,
+            stdin=subprocess.PIPE,
+            stdout=log,
+            stderr=log,
         ) as dev,
     ):
         try:

@@ -150,7 +150,9 @@ class Mezzanine(Stranger):
         browser.submit("/admin/blog/blogpost/add/", post)
         token = next(it.value or "" for it in browser.cookies if it.name == "csrftoken")
         fields = {"folder": "", "csrfmiddlewaretoken": token}
-        browser.post_form("/admin/media-library/upload_file/", {**fields, "Filedata": picture(name)})
+        browser.post_form(
+            "/admin/media-library/upload_file/", {**fields, "Filedata": picture(name)}
+        )
 
     def paths(self, browser: Browser, name: str) -> tuple[str, str]:
         return f"/blog/{name}/", f"/media/uploads/{name}.png"

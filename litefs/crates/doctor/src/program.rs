@@ -156,6 +156,7 @@ fn failing_replicas(heard: &[&NodeStatus]) -> Vec<Finding> {
         return Vec::new();
     }
     let replicas = heard.iter().filter(|node| !node.is_primary && fails(node));
+    let replicas = replicas.filter(|node| node.programs.last().is_none_or(|it| !it.if_primary));
     let forwards = |node: &NodeStatus| node.checkup.iter().any(|it| it.write_forwarding.is_some());
     let found = replicas.map(|node| fails_on_replicas(forwards(node)).on(&node.node.hostname));
     found.collect()

@@ -245,7 +245,7 @@ mod tests {
             fix: "Add `always-forward: [\"/a/*\"]` under proxy, or `write-forwarding: x`.".into(),
             ..program::fails_on_replicas(true)
         };
-        let found = BTreeMap::from([(Default::default(), finding)]);
+        let found = BTreeMap::from([((String::new(), String::new()), finding)]);
         let mut all = Findings::default();
         let text = all.replace(found.clone(), true).concat();
         assert!(

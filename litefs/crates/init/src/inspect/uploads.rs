@@ -199,10 +199,7 @@ fn signs(inputs: &Inputs<'_>, framework: &Framework) -> Vec<Fact> {
     let mut found = Vec::new();
     let mut add = |dir: &str, reason: &str| {
         let is_local = |it| LOCAL_DIRS.contains(&it) || ["node_modules", "run"].contains(&it);
-        let mut code = inputs
-            .sources
-            .iter()
-            .filter(|it| !it.path.ends_with(".ini"));
+        let mut code = inputs.sources.iter().filter(|it| !it.path.ends_with("ini"));
         let has_code = code.any(|it| whole(inputs, &it.path).starts_with(whole(inputs, dir)));
         if !has_code && !dir.split('/').any(is_local) && ![DATA_DIR, MOUNT].contains(&dir) {
             found.push(Fact::new(dir.to_owned(), format!("a guess from {reason}")));

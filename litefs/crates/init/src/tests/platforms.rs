@@ -145,7 +145,8 @@ fn a_uri_names_the_file_that_sqlite_opens() {
     dir.assert_has("Dockerfile", &["file:/litefs/my%20shop.db?mode=rwc"]);
     dir.assert_has("litefs.yml", &["db: [\"my shop.db\"]"]);
     assert_eq!(
-        dir.init("--database sqlite:a%20b.db").value("database"),
+        dir.init("--database none --database sqlite:a%20b.db")
+            .value("database"),
         "?"
     );
 }
