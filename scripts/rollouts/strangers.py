@@ -41,14 +41,14 @@ db.execute("create table if not exists notes(name, text)")
 def index(): ui.label("up")
 @app.post("/login")
 async def login(): app.storage.user["name"] = "alice"
-@app.post("/notes/{name}")
-async def write(name: str, file: UploadFile, text: str = Form()):
-    (HERE / "pictures" / name).write_bytes(await file.read())
-    db.execute("insert into notes values (?, ?)", (name, text))
 @ui.page("/notes/{name}")
 async def read(name: str):
     rows = db.execute("select text from notes where name = ?", [name]).fetchall()
     ui.label(app.storage.user["name"] + rows[0][0])
+@app.post("/notes/{name}")
+async def write(name: str, file: UploadFile, text: str = Form()):
+    (HERE / "pictures" / name).write_bytes(await file.read())
+    db.execute("insert into notes values (?, ?)", (name, text))
 ui.run(port=int(os.environ["PORT"]), storage_secret="same", reload=False, show=False)
 """
 HUEY = """import os, pathlib, wsgiref.simple_server
