@@ -118,9 +118,9 @@ impl Plan {
         }
         let names = &file["proxy"]["db"];
         let named = (names.as_str().or(names[0].as_str())).filter(|db| !db.contains(['*', '?']));
-        let linked = program.links.first().map(|(_, name)| name.as_str());
+        let linked = linked_database(args, project, &program);
         let db = args.db.clone().or_else(|| named.or(linked)?.parse().ok());
-        if !program.is_from_file || args.db.is_some() || !args.link.is_empty() {
+        if !program.is_from_file || args.db.is_some() || program.state != ::init::State::default() {
             // Clients see their own writes in every database, whatever the program calls it.
             proxy.insert("db".to_owned(), json!(["**"]));
         }
@@ -134,7 +134,10 @@ impl Plan {
         };
         let forwarding = (args.write_forwarding.as_deref())
             .or(file["write-forwarding"].as_str())
-            .or(project.file.is_none().then_some("sqlite"));
+            .or(
+                (project.file.is_none() || args.is_primary_only() == Some(false))
+                    .then_some("sqlite"),
+            );
         let passed = PASSED_KEYS.into_iter().filter_map(|key| {
             let value = key.split('.').fold(file, |value, name| &value[name]);
             (!value.is_null()).then(|| Ok((key.to_owned(), value.clone())))
@@ -188,10 +191,9 @@ impl Plan {
         let durability = format!("{}{}", self.durability, note.unwrap_or_default());
         lines.push(("durability", durability));
         lines.push(match &self.write_forwarding {
-            Some(value) if self.forwards_writes() => (
-                "write-forwarding",
-                format!("{value}. Any node may write. Give the program a busy timeout of 10 s."),
-            ),
+            Some(value) if self.forwards_writes() => {
+                ("write-forwarding", format!("{value}. Any node may write."))
+            }
             _ => (
                 "write-forwarding",
                 "off. Only the primary may write.".into(),
@@ -330,11 +332,12 @@ impl Plan {
 
     /// Returns the command of `--setup`.
     pub(super) fn setup_line(&self, site: Site<'_>) -> Option<String> {
-        Some(line([
-            "sh",
-            "-c",
-            &self.fill(site, self.setup.as_ref()?, quote),
-        ]))
+        let words = [
+            "sh".into(),
+            "-c".into(),
+            self.fill(site, self.setup.as_ref()?, quote),
+        ];
+        Some(line(self.program.prefix(site).into_iter().chain(words)))
     }
 
     fn exec(&self, site: Site<'_>, has_release: bool, start: Start<'_>) -> Vec<Value> {
@@ -423,6 +426,14 @@ impl Plan {
         let ignored = IGNORED_CHECKS.into_iter().chain(own_choice).chain(of_sleep);
         let mut ignored = Vec::from_iter(ignored.map(Value::from));
         ignored.extend(self.ignored.iter().cloned());
+        // The node sees the user's directory at a covered path.
+        let covered = self
+            .program
+            .covered
+            .iter()
+            .map(|it| it.0.display().to_string());
+        let local = covered.chain(self.program.state.local.clone());
+        ignored.extend(local.map(|path| Value::from(format!("state:{path}"))));
         let is_candidate = site.index < self.candidate_count;
         let mut config = json!({
             "data": {"dir": site.home.join("data").to_string_lossy()},
@@ -466,6 +477,21 @@ impl Plan {
     }
 }
 
+/// Returns the database that `--import` and `DATABASE_PATH` mean, if it has a link or a variable.
+/// A program that opens `DATABASE_PATH` must not find its second database there.
+fn linked_database<'a>(args: &Args, project: &'a Project, program: &'a Program) -> Option<&'a str> {
+    let variables = &project.draft.variables;
+    let reads_it = variables.iter().any(|it| it.0 == "DATABASE_PATH")
+        || args.command.iter().any(|it| it.contains("{db}"));
+    let is_meant =
+        args.import.is_some() || !args.link.is_empty() || !project.image.links.is_empty();
+    let of_variable = || variables.first()?.1.split('?').next()?.rsplit('/').next();
+    let linked = program.links.first().map(|(_, name)| name.as_str());
+    linked
+        .or_else(of_variable)
+        .filter(|_| is_meant && !reads_it)
+}
+
 /// Returns the project's `files`, with the directories that it lacks. Without a litefs.yml, the
 /// whole mount is replicated.
 fn files(project: &Project, program: &Program) -> Value {
@@ -478,13 +504,26 @@ fn files(project: &Project, program: &Program) -> Value {
         paths.push("**".to_owned());
         except.extend(::init::local_files(""));
     }
-    for (_, name) in &program.dirs {
-        let pattern = format!("{name}/**");
+    for (path, name) in &program.dirs {
+        let below = if program.files.contains(path) {
+            ""
+        } else {
+            "/**"
+        };
+        let pattern = format!("{name}{below}");
         if !paths.contains(&pattern) {
             paths.extend(project.file.is_some().then_some(pattern));
             except.extend(::init::local_files(name));
         }
     }
+    // A path with state may lie below one that nodes usually keep for themselves.
+    except.retain(|pattern| {
+        let dir = pattern.trim_end_matches("/**");
+        !program
+            .dirs
+            .iter()
+            .any(|it| Path::new(&it.1).starts_with(dir))
+    });
     match paths.is_empty() {
         true => Value::Null,
         false => json!({"paths": paths, "except": except}),
@@ -673,8 +712,8 @@ mod tests {
         );
         assert!(exec[0].if_candidate && exec[0].migrate);
         assert_eq!(
-            resolved(&fixed).exec[2].argv[1..5],
-            ["rebind", "8000", "14", "--"]
+            [&fixed, &plan].map(|it| it.program.fixed_port()),
+            [Some(8000), None]
         );
         let variables = [("A_MODE", "b"), ("A_URL", "file:/my dir/$HOME/a.db")];
         let variables = variables.map(|(name, value)| (name.to_owned(), value.to_owned()));
@@ -791,7 +830,7 @@ mod tests {
             (&["--write-forwarding", "some"], None, "write-forwarding"),
             (&["--set", "fuse.thread=2"], None, "fuse.threads"),
             (&["--link", "../a.db"], None, "--link"),
-            (&["--files", "/srv/media"], None, "--files"),
+            (&["--files", "/var"], None, "--files"),
             (&["--files", "."], None, "--files"),
             (
                 &["--", "app"],
