@@ -58,6 +58,7 @@ fn edit(path: &Path, settings: &Settings) -> Result<()> {
         "lease:\n",
         "durability: gated",
         match settings.workload.is_primary_only() {
+            true if settings.options.begins_with_other => "    if-primary: true",
             true => "  cache: true",
             false => "write-forwarding: sqlite",
         },

@@ -19,6 +19,9 @@ pub(super) const REFUSED: HeaderName = HeaderName::from_static("litefs-refused")
 pub(super) const DETOUR: HeaderName = HeaderName::from_static("litefs-detour");
 /// Marks the response to a read that was likely to write, if the primary committed meanwhile.
 pub(super) const COMMITTED: HeaderName = HeaderName::from_static("litefs-committed");
+/// The program ends this body by closing its connection, so a cache cannot tell whether it is whole
+/// (RFC 9112, 6.3).
+pub(super) const UNFRAMED: HeaderName = HeaderName::from_static("litefs-unframed");
 /// The version of the primary's table of pages, in the response to a read that is not local.
 pub(super) const PAGES: HeaderName = HeaderName::from_static("litefs-pages");
 /// The region in which a forwarded request has entered the cluster.

@@ -255,10 +255,14 @@ async fn keep_trunks(nodes: Weak<Nodes>, node: Arc<dyn ProxyNode>) {
             Primary::At(url) => Some(url),
             Primary::Here | Primary::Unknown => None,
         };
-        match nodes.upgrade() {
-            Some(nodes) => nodes.keep_warm(primary.as_deref(), &node.voter_urls()),
-            None => return,
+        let Some(nodes) = nodes.upgrade() else {
+            return;
+        };
+        nodes.keep_warm(primary.as_deref(), &node.voter_urls());
+        if node.primary() == Primary::Here {
+            nodes.cache.clear();
         }
+        drop(nodes);
         let _ =
             tokio::time::timeout_at(litefs_base::clock::next_second().deadline(), changed).await;
     }

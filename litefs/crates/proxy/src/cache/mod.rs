@@ -54,6 +54,8 @@ struct State {
     /// The URL that was used longest ago comes first.
     urls: LinkedHashMap<Url, Vec<Arc<Entry>>>,
     len: usize,
+    /// Counts the writes, by a hash of their URL. A response from before one is not stored.
+    write_counts: [u64; 32],
 }
 
 struct Entry {
@@ -69,6 +71,7 @@ pub(super) struct Lookup {
     cache: Arc<Cache>,
     edition: u64,
     url: Url,
+    write_count: u64,
     asked: Asked,
 }
 
@@ -78,6 +81,11 @@ fn url(path: &str, request: &HeaderMap) -> Url {
 }
 
 impl State {
+    fn write_count(&mut self, path: &str) -> &mut u64 {
+        let hash = litefs_api::conduct::digest([path.as_bytes()]) as usize;
+        &mut self.write_counts[hash % self.write_counts.len()]
+    }
+
     /// Changes the responses of a URL, and makes it the one that was used last.
     fn change(&mut self, url: &Url, change: impl FnOnce(&mut Vec<Arc<Entry>>)) {
         let len = |all: &[Arc<Entry>]| all.iter().map(|it| it.claim.len_of(USE)).sum::<usize>();
@@ -118,13 +126,21 @@ impl Cache {
             cache: self.clone(),
             edition,
             url: url(path, request),
+            write_count: *state.write_count(path),
             asked,
         })
     }
 
     /// Removes the responses for a URL that a request may have changed (RFC 9111, 4.4).
     pub(super) fn forget(&self, path: &str, request: &HeaderMap) {
-        self.state.lock().change(&url(path, request), Vec::clear);
+        let mut state = self.state.lock();
+        *state.write_count(path) += 1;
+        state.change(&url(path, request), Vec::clear);
+    }
+
+    /// Frees the memory. A primary has no use for its cache.
+    pub(super) fn clear(&self) {
+        *self.state.lock() = State::default();
     }
 }
 
@@ -179,7 +195,7 @@ impl Lookup {
             }
         });
         let mut state = self.cache.state.lock();
-        if state.edition != self.edition {
+        if state.edition != self.edition || *state.write_count(&self.url.1) != self.write_count {
             return; // INV-PROXY-10
         }
         entry.claim.set_waiting(Some(tokio::time::Instant::now()));

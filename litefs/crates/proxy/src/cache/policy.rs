@@ -10,8 +10,7 @@ use hyper::header::{self, HeaderMap, HeaderName, HeaderValue};
 use hyper::{Request, Response, StatusCode};
 use tokio::time::Instant;
 
-use crate::forwarded::{self, X_FORWARDED_FOR};
-use crate::{cookies, headers};
+use crate::{cookies, forwarded, headers};
 
 /// Nothing is fresh by guess.
 const OPTIONS: CacheOptions = CacheOptions {
@@ -21,15 +20,20 @@ const OPTIONS: CacheOptions = CacheOptions {
     ignore_cargo_cult: false,
 };
 /// A header with one of these in its name is a credential, such as `X-Api-Key` or `Remote-User`.
-const CREDENTIALS: [&str; 10] = [
+const CREDENTIALS: [&str; 15] = [
     "auth",
     "cert",
+    "credential",
     "email",
+    "identity",
     "jwt",
     "key",
+    "passw",
+    "principal",
     "secret",
     "session",
     "signature",
+    "tenant",
     "token",
     "user",
 ];
@@ -84,7 +88,9 @@ impl Asked {
         *request.headers_mut() = normalised(&seen)?;
         let named = (request.headers().iter())
             .filter(|(name, _)| {
-                name.as_str().starts_with("x-forwarded-") && **name != X_FORWARDED_FOR
+                let is_of_proxy = |prefix| name.as_str().starts_with(prefix);
+                ["x-forwarded-", "x-original-"].into_iter().any(is_of_proxy)
+                    && !name.as_str().ends_with("-for")
             })
             .map(|(name, value)| (name.to_string(), value.as_bytes().to_vec()));
         let said = (forwarded::read(headers)?.into_iter().flatten())

@@ -95,6 +95,8 @@ fn a_client_with_a_cookie_or_a_token_gets_assets_but_no_pages() {
         ("cookie: __txid_1=a", ["old", "new"]),
         ("litefs-position: a", ["old", "new"]),
         ("authorization: a", ["new", "new"]),
+        ("x-ms-client-principal: a", ["new", "new"]),
+        ("x-original-host: a", ["new", "new"]),
         ("cache-control: no-cache", ["new", "new"]),
         ("range: bytes=0-1", ["new", "new"]),
         ("if-match: \"a\"", ["new", "new"]),
@@ -140,6 +142,16 @@ fn a_new_edition_empties_the_cache_and_refuses_responses_that_were_on_their_way(
     assert!(!has(&cache, 2, "/early"));
     text(late.keep(response(ASSET, AnswerBody::ours("old"))));
     assert!(!has(&cache, 2, "/late"));
+}
+
+#[test]
+fn a_response_that_a_write_has_overtaken_is_not_stored() {
+    let cache = cache();
+    let slow = cache.look_up(1, "/a", &HeaderMap::new()).unwrap();
+    cache.forget("/a", &HeaderMap::new());
+    text(slow.keep(response(ASSET, AnswerBody::ours("old"))));
+    assert_eq!(get(&cache, "/a", "", ASSET, "new"), "new");
+    assert!(has(&cache, 1, "/a"));
 }
 
 #[tokio::test]

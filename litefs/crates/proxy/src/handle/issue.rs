@@ -49,7 +49,16 @@ impl Proxy {
         if is_socket {
             inbound.kept.counted = self.count_entry(inbound, &run);
         }
+        let is_unframed = is_streamed
+            && !answer
+                .headers()
+                .contains_key(hyper::header::TRANSFER_ENCODING);
         let mut answer = upgrade::pass(inbound, answer);
+        if is_shared && is_unframed && inbound.routed.is_forwarded && self.config.is_primary_only {
+            answer
+                .headers_mut()
+                .insert(crate::headers::UNFRAMED, 1.into());
+        }
         let held = HeldAnswer::mark(&mut answer).await;
         if !is_shared {
             // Before the wait: a later position would make the client's next read wait longer.

@@ -48,11 +48,12 @@ impl Proxy {
         if let Some(answer) = lookup.as_ref().and_then(|it| it.reuse()) {
             return answer;
         }
-        let answer = self.forward(inbound).await;
+        let mut answer = self.forward(inbound).await;
+        let is_framed = answer.headers_mut().remove(headers::UNFRAMED).is_none();
         if !inbound.method.is_safe() && !answer.status().is_client_error() {
             cache.forget(inbound.path.as_str(), &inbound.headers);
         }
-        match lookup.filter(|_| answer.extensions().get::<Relayed>().is_some()) {
+        match lookup.filter(|_| is_framed && answer.extensions().get::<Relayed>().is_some()) {
             Some(lookup) => lookup.keep(answer),
             None => answer,
         }
