@@ -37,6 +37,10 @@ pub fn slow_queries(why: &str) -> Finding {
 pub(super) fn failed(config: &Resolved, db: Option<&DbName>, program: Option<&str>) -> Finding {
     let program = program.unwrap_or("a program");
     let db = db.map_or("its database", DbName::as_str);
+    let or = match config.exec.last().is_some_and(|it| !it.if_primary) {
+        true => " If you cannot change it, add `if-primary: true` to its entry in exec.",
+        false => "",
+    };
     match config.write_forwarding {
         WriteForwarding::Off => checks::FAILED_WRITE.found(
             format!("{program} could not write {db} on a replica"),
@@ -49,7 +53,10 @@ pub(super) fn failed(config: &Resolved, db: Option<&DbName>, program: Option<&st
         ),
         WriteForwarding::Blocking => checks::FAILED_WRITE.found(
             format!("{program} gave up a write of {db}, while another node had the database"),
-            "Give the program a busy timeout, and begin its transactions with BEGIN IMMEDIATE.",
+            format!(
+                "Give the program a busy timeout, and begin its transactions with BEGIN \
+                 IMMEDIATE.{or}"
+            ),
         ),
         WriteForwarding::Immediate => checks::FAILED_WRITE.found(
             format!("{program} gave up a write of {db}, while another node had the database"),

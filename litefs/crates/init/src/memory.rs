@@ -53,7 +53,8 @@ impl Memory {
                 let mut all = Vec::from_iter(old.split('\n').skip(is_replaced.into()));
                 let name = |path: &str| path.rsplit(['/', ':']).next().map(str::to_owned);
                 for (index, new) in value.lines().enumerate() {
-                    let same = all.iter().position(|it| name(it) == name(new));
+                    let is_same = |it: &&str| *it == new || has_variable && name(it) == name(new);
+                    let same = all.iter().position(is_same);
                     let at = same.inspect(|at| _ = all.remove(*at)).unwrap_or(all.len());
                     all.insert(if has_variable { index.min(at) } else { at }, new);
                 }

@@ -22,7 +22,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, bail, ensure};
 use wan::Region;
 
-use super::files::{Copies, Listing, can_copy, copy_in, link_into_mount};
+use super::files::{Copies, Listing, can_copy, copy_in, is_inside, link_into_mount};
 use super::moves::{self, Moved};
 use super::plan::{self, Plan, Ports, Site};
 use super::program::{LITEFS, Link, MIGRATED, STARTED};
@@ -206,7 +206,15 @@ impl Cluster {
         Ok(())
     }
 
-    fn link(&mut self, link: &Link) -> io::Result<()> {
+    /// Returns false for an existing path that `link` would refuse.
+    pub(super) fn can_link(&self, path: &Path) -> bool {
+        let (dir, below) = self.locate(&self.nodes[0], path);
+        !self.has_copies()
+            || is_inside(&dir, below)
+            || moves::original(path).is_dir() && covered::is_possible()
+    }
+
+    fn link(&mut self, link: &Link) -> anyhow::Result<()> {
         let (mut is_linked, original) = (true, moves::original(&link.0));
         for node in &self.nodes {
             let (dir, path) = self.locate(node, &link.0);
@@ -220,6 +228,14 @@ impl Cluster {
             let has_run = self.nodes[0].home.join("data").exists();
             self.moved.extend(has_run.then(|| (link.clone(), original)));
         } else {
+            ensure!(
+                !original.exists(),
+                "all regions would write your own {}. Only a whole directory can be linked there \
+                 (--files DIR), with root or user namespaces. Or let the program use $LITEFS_DIR. \
+                 Remove this path from the flags and from {}; --local PATH drops a guess",
+                original.display(),
+                ::init::STATE_PATH
+            );
             say(format_args!(
                 "WARNING: all regions share {} with you. It can lead into their mounts only as a \
                  directory that exists, and with root or user namespaces.",
@@ -237,8 +253,19 @@ impl Cluster {
         }
     }
 
-    /// Starts all nodes again with another plan, and with their data.
+    /// Starts all nodes again with another plan, and with their data. A failure keeps that data.
     pub(super) fn restart(&mut self, plan: Plan, args: &Args) -> anyhow::Result<()> {
+        let restarted = self.stop_and_start(plan, args);
+        self.is_kept |= restarted.is_err();
+        restarted.with_context(|| {
+            let places = self.moved.iter().map(|(link, aside)| {
+                format!(" ({} is kept as {})", link.0.display(), aside.display())
+            });
+            format!("restart the regions{}", String::from_iter(places))
+        })
+    }
+
+    fn stop_and_start(&mut self, plan: Plan, args: &Args) -> anyhow::Result<()> {
         ensure!(self.stop_all(), "a mount is left: see above");
         (self.plan, self.import) = (plan, None);
         self.make_copies(args)?;

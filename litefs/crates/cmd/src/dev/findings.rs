@@ -4,14 +4,14 @@ use std::collections::BTreeMap;
 use std::sync::mpsc::{self, Receiver};
 use std::time::Duration;
 
+use super::cluster::Cluster;
 use super::learned;
 use super::plan::quote;
-use super::program::Program;
 use crate::doctor::{paragraph, show_finding, with_url};
 use litefs_api::client::Client;
 use litefs_api::conduct::Written;
 use litefs_api::status::{Detail, NodeRole, Status};
-use litefs_config::{KEYS, NodeUrl};
+use litefs_config::KEYS;
 use litefs_doctor::{Finding, Severity, program};
 
 const PAUSE: Duration = Duration::from_millis(1500);
@@ -69,7 +69,7 @@ pub(super) struct Findings {
 
 impl Findings {
     /// Returns the lines about new findings and about mended ones.
-    pub(super) fn update(&mut self, status: &Status, plan: &Program, url: &NodeUrl) -> Vec<String> {
+    pub(super) fn update(&mut self, status: &Status, cluster: &Cluster) -> Vec<String> {
         let mut all = status.findings.clone().unwrap_or_default();
         let has = |id| all.iter().any(|it| it.id == id);
         // A node that does not report may still have its findings.
@@ -94,11 +94,11 @@ impl Findings {
                 _ => finding.problem.replace(|c: char| c.is_ascii_digit(), ""),
             };
             finding.fix = match (state, &*finding.id) {
-                (Some((place, files, _)), _) => self.fix_for(place, files, plan),
+                (Some((place, files, _)), _) => self.fix_for(place, files, status, cluster),
                 (_, "database-outside-mount" | "no-database") => {
                     "Let the program open $DATABASE_PATH, or put {db} into its command.".to_owned()
                 }
-                _ => with_url(&finding.fix, url),
+                _ => with_url(&finding.fix, &cluster.nodes[0].url()),
             };
             now.insert((finding.id.clone(), subject), finding);
         }
@@ -118,14 +118,31 @@ impl Findings {
         lines
     }
 
-    fn fix_for(&mut self, place: &str, files: &Written, plan: &Program) -> String {
-        let is_planned =
-            (plan.outer_links().iter()).any(|it| std::path::Path::new(place).starts_with(&it.0));
-        if is_planned || !program::is_movable(place, files) {
+    fn fix_for(
+        &mut self,
+        place: &str,
+        files: &Written,
+        status: &Status,
+        cluster: &Cluster,
+    ) -> String {
+        let (plan, path) = (&cluster.plan.program, std::path::Path::new(place));
+        let is_planned = plan.outer_links().iter().any(|it| path.starts_with(&it.0));
+        let is_twin = plan.has_twin(path, |name| {
+            status.databases.iter().any(|it| it.name == name)
+        });
+        if is_twin && !place.contains('/') {
+            return "Another database has that name in the mount. Rename one of them.".to_owned();
+        }
+        if is_planned || !cluster.can_link(path) || !program::is_movable(place, files) {
             return "A link cannot move that here: the program replaces the link, chooses new names \
                 beside its code, or shares the path with you. Set the program to a directory of its \
                 own in the project, or to a path in $LITEFS_DIR.".to_owned();
         }
+        // A twin moves as a file, which keeps its whole path in the mount.
+        let files = &Written {
+            database: files.database.clone().filter(|_| !is_twin),
+            ..files.clone()
+        };
         self.movable.insert(place.to_owned(), files.clone());
         format!(
             "Press m, or run litefs dev with `{}`. That moves it into the mount, also for `litefs \

@@ -239,7 +239,8 @@ fn serve(
                     ));
                     learned::add_place(&mut project.state, &place, &files);
                 }
-                cluster.restart(Plan::new(args, &project)?, args)?;
+                let plan = Plan::new(args, &project).inspect_err(|_| cluster.is_kept = true)?;
+                cluster.restart(plan, args)?;
                 remember(cluster);
                 findings.after_restart();
                 (statuses, doubt) = (watch(cluster), cluster.port_hint());
@@ -277,8 +278,8 @@ fn check_now(cluster: &mut Cluster, findings: &mut Findings) -> bool {
 }
 
 fn show(status: &Status, cluster: &mut Cluster, findings: &mut Findings) {
-    let (url, program) = (cluster.nodes[0].url(), &mut cluster.plan.program);
-    findings.update(status, program, &url).iter().for_each(say);
+    findings.update(status, cluster).iter().for_each(say);
+    let program = &mut cluster.plan.program;
     if program.note_databases(status.databases.iter().map(|db| &db.name)) {
         remember(cluster);
     }

@@ -238,6 +238,14 @@ impl Program {
         self.dirs.iter().find_map(below)
     }
 
+    /// Returns whether the link of another database has the last name of `path`. A guess gives
+    /// way, unless the program uses it.
+    pub(super) fn has_twin(&self, path: &Path, is_used: impl Fn(&str) -> bool) -> bool {
+        self.links.iter().any(|(other, name)| {
+            other != path && path.ends_with(name) && (!self.mount.is_empty() || is_used(name))
+        })
+    }
+
     /// Returns the links that each copy of the project gets.
     pub(super) fn outer_links(&self) -> Vec<Link> {
         let links = self

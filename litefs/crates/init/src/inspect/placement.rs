@@ -69,8 +69,8 @@ pub(super) fn find(
     };
     let earlier = inputs.earlier();
     let earlier = earlier["exec"].as_sequence().and_then(|it| it.last());
-    let (is_once, why) = match (earlier.map(|it| it["if-primary"] == true), once) {
-        _ if inputs.memory.seen.primary_only => (true, "`litefs dev --if-primary`".to_owned()),
+    let tried = (inputs.memory.seen.primary_only).then(|| "`litefs dev` had --if-primary".into());
+    let (is_once, why) = match (earlier.map(|it| it["if-primary"] == true), tried.or(once)) {
         (Some(false), Some(why)) => (false, format!("an earlier run, although {why}")),
         (_, Some(why)) => (true, why),
         (Some(is_once), _) => (is_once, "an earlier run".to_owned()),

@@ -93,3 +93,10 @@ fn a_worker_of_fly_takes_its_files_to_the_nodes() {
     dir.init("");
     dir.assert_has("fly.toml", &["'/key'\nprocesses = [\"web\"]"]);
 }
+
+#[test]
+fn a_database_does_not_replace_another_of_the_same_name() {
+    let dir = Dir::with(&[PLAIN]);
+    dir.init("--database main/data.db");
+    assert!(dir.init("--database jobs/data.db").says("named alike"));
+}

@@ -18,6 +18,7 @@ use litefs_base::files::{is_database, open_regular, with_suffix};
 const SETTLING_MS: i64 = 500;
 const DAY_MS: i64 = 24 * 3600 * 1000;
 pub(super) const MAX_PENDING_COUNT: usize = 256;
+/// Databases have room for as many again.
 pub(super) const MAX_PLACE_COUNT: usize = 32;
 /// A place keeps its oldest and its newest files. The digest has the head of each.
 const SAMPLE_COUNT: usize = 8;
@@ -55,10 +56,15 @@ pub(super) struct Ledger {
     rules: Rules,
     pub(super) pending: VecDeque<(i64, PathBuf)>,
     pub(super) note: Note,
+    /// A place has found no room.
+    pub(super) has_overflowed: bool,
 }
 
 impl Ledger {
-    pub(super) fn new(places: Places, rules: Rules, mut note: Note) -> Ledger {
+    pub(super) fn new(places: Places, mut rules: Rules, mut note: Note) -> Ledger {
+        for rule in rules.local.iter_mut().chain(&mut rules.linked) {
+            *rule = places.name_of_rule(rule);
+        }
         let is_same = std::mem::replace(&mut note.setup, rules.setup) == rules.setup;
         note.places.retain(
             |_,
@@ -78,6 +84,8 @@ impl Ledger {
                 let is_gone = !samples
                     .iter()
                     .any(|it| places.resolve(it.as_ref()).is_some_and(|it| it.exists()));
+                // No program misses such a file, as that of a headless browser's profile.
+                samples.retain(|it| !(is_gone && places.is_of_one_run(it.as_ref())));
                 if is_gone && !summary.is_gone {
                     (summary.is_gone, summary.last_ms) = (true, places.since_ms);
                 }
@@ -89,6 +97,7 @@ impl Ledger {
             rules,
             pending: VecDeque::new(),
             note,
+            has_overflowed: false,
         }
     }
 
@@ -135,7 +144,9 @@ impl Ledger {
         }
         let all = &mut self.note.places;
         let known = all.keys().find(|it| name.starts_with(it)).cloned();
-        let new = || (all.len() < MAX_PLACE_COUNT).then(|| self.places.of(&path, is_database));
+        let has_room = all.len() < MAX_PLACE_COUNT * (1 + usize::from(is_database));
+        self.has_overflowed |= known.is_none() && !has_room;
+        let new = || has_room.then(|| self.places.of(&path, is_database));
         let key = known.or_else(new)?;
         let place = all.entry(key).or_default();
         place.is_written |= is_written;

@@ -198,6 +198,9 @@ impl Watcher {
             (self.store.upgrade()).is_none_or(|it| !it.some_matching(1, is_programs).is_empty());
         ledger.places.closed = closed_dirs(&self.own_dirs);
         let mut places = ledger.review(clock::wall_ms(), has_database);
+        if std::mem::take(&mut ledger.has_overflowed) {
+            self.seen.lock().gap = Some("they write in too many places".to_owned());
+        }
         places.retain(|_, it| !self.ignored.iter().any(|id| id == program::check_of(it).id));
         let before = std::mem::replace(&mut self.seen.lock().places, places.clone());
         let outline = |all: &BTreeMap<String, Written>| {

@@ -14,6 +14,9 @@ const KERNEL_DIRS: [&str; 4] = ["/dev", "/proc", "/run", "/sys"];
 /// Many programs share these directories.
 const SHARED_DIRS: &str = "/etc /home /media /mnt /opt /root /srv /usr /usr/local /usr/share /var \
     /var/lib /var/local /var/opt /var/spool /var/www ~/.config ~/.local ~/.local/share ~/.local/state";
+/// Entrypoints and web servers write below these at each start.
+const SERVER_DIRS: &str = "/etc/apache2 /etc/nginx /etc/ssl /var/lib/nginx";
+const CACHE_WORDS: &str = "cacache cache cachedir caches pycache";
 const CODE_DIRS: &str = "bin config lib priv src";
 const PACKAGE_DIRS: &str = "node_modules site-packages";
 const ASSET_DIRS: &str = "assets public static www wwwroot";
@@ -52,6 +55,24 @@ fn is_among(word: Option<&std::ffi::OsStr>, words: &str) -> bool {
 pub(super) fn is_plain(name: &str) -> bool {
     let is_allowed = |c: char| c.is_alphanumeric() || "-_. ".contains(c);
     name.len() <= 32 && name.chars().all(is_allowed) && name.matches(char::is_numeric).count() <= 2
+}
+
+/// Works as `is_scratch`, but `cache` counts only as a whole word.
+fn is_disposable(path: &Path) -> bool {
+    let name = path.file_name().unwrap_or_default().to_string_lossy();
+    let mut words = name.split(|c: char| !c.is_alphabetic());
+    words.any(|it| is_among(Some(it.as_ref()), CACHE_WORDS))
+        || is_scratch(Path::new(&name.to_ascii_lowercase().replace("cache", "_")))
+}
+
+fn home_of(user: &str) -> Option<PathBuf> {
+    let users = fs::read_to_string("/etc/passwd").ok()?;
+    users
+        .lines()
+        .find_map(|line| match Vec::from_iter(line.split(':'))[..] {
+            [name, _, id, _, _, home, ..] if name == user || id == user => Some(home.into()),
+            _ => None,
+        })
 }
 
 fn is_for_uploads(dir: &Path) -> bool {
@@ -132,6 +153,44 @@ impl Places {
         parts[release.map_or(0, |at| at + 2)..].iter().collect()
     }
 
+    /// Returns that name for a path of litefs.yml. `~USER` means the same as for `litefs link`.
+    pub(super) fn name_of_rule(&self, rule: &Path) -> PathBuf {
+        let in_home = || {
+            let (user, rest) = rule.to_str()?.strip_prefix('~')?.split_once('/')?;
+            let own = self.roots.iter().find(|it| it.1 == "~");
+            let own = own.map_or(Path::new("/"), |it| it.0.as_path());
+            match user.is_empty() || !Path::new("/root").starts_with(own) {
+                true => Some(own.join(rest)),
+                false => Some(home_of(user)?.join(rest)),
+            }
+        };
+        // The working directory is no root if it is `/`.
+        let work_dir = self.roots.first().filter(|it| it.1.is_empty());
+        let work_dir = work_dir.map_or(Path::new("/"), |it| it.0.as_path());
+        let name = self.name(&in_home().unwrap_or_else(|| work_dir.join(rule)));
+        // An empty name would match each path.
+        if name.as_os_str().is_empty() {
+            rule.to_owned()
+        } else {
+            name
+        }
+    }
+
+    /// Returns whether a path is in a temporary directory whose name looks random.
+    pub(super) fn is_of_one_run(&self, path: &Path) -> bool {
+        let is_random = |dir: &Path| {
+            let name = dir.file_name().unwrap_or_default().to_string_lossy();
+            !is_plain(&name) || name.len() > 6 && name.chars().rev().take(6).any(char::is_uppercase)
+        };
+        path.ancestors().skip(1).any(|dir| {
+            self.temporary
+                .iter()
+                .any(|it| dir.parent() == Some(it.as_path()))
+                && !self.has_root(dir)
+                && is_random(dir)
+        })
+    }
+
     pub(super) fn kind(&self, path: &Path) -> Kind {
         let name = self.name(path);
         // The directories above a root say nothing about a file.
@@ -141,7 +200,7 @@ impl Places {
         };
         let is_temporary = |it: &Path| is_among(it.file_name(), "tmp .tmp temp .temp");
         let is_derived = |it: &Path| {
-            is_scratch(it) && !is_temporary(it) && it != Path::new("~")
+            is_disposable(it) && !is_temporary(it) && it != Path::new("~")
                 || is_among(it.file_name(), ".litefs-copied .erlang.cookie")
         };
         let is_tool = |it: &Path| HOME_TOOLS.split(' ').any(|tool| it.ends_with(tool));
@@ -160,7 +219,10 @@ impl Places {
         };
         let is_built = own().any(|it| is_among(it.file_name(), BUILD_DIRS))
             && !own().any(|it| it.ends_with("uploads"));
-        match is_built || own().any(is_temporary) || self.temporary.iter().any(is_in) {
+        let is_systems = name.parent() == Some(Path::new("/etc"))
+            || SERVER_DIRS.split(' ').any(|it| name.starts_with(it));
+        match is_built || is_systems || own().any(is_temporary) || self.temporary.iter().any(is_in)
+        {
             true => Kind::Temporary,
             false => Kind::State,
         }

@@ -56,6 +56,7 @@ fn a_place_is_the_outermost_directory_without_code_or_other_programs() {
     }
     let places = machine.places(i64::MAX);
     for (path, place) in [
+        ("app/geocaches.db", "geocaches.db"),
         ("app/.sesskey", ".sesskey"),
         ("app/media/2027/01/cat.png", "media/"),
         ("app/shop/secret", "shop/secret"),
@@ -91,6 +92,8 @@ fn a_place_is_the_outermost_directory_without_code_or_other_programs() {
         "home/.cache/a",
         "/tmp/a/b",
         "/var/log/a",
+        "/etc/passwd",
+        "/etc/nginx/conf.d/default.conf",
     ] {
         assert_ne!(places.kind(&machine.0.join(path)), Kind::State, "{path}");
     }
@@ -152,4 +155,30 @@ fn a_flood_of_files_is_bounded_and_hides_no_state() {
     assert_eq!(names(&mut ledger), ["key"]);
     (0..99).for_each(|no| ledger.hear(&machine.write(&format!("app/d{no}/a")), 0));
     assert_eq!(names(&mut ledger).len(), MAX_PLACE_COUNT);
+    assert!(ledger.has_overflowed);
+    let path = machine.0.join("app/late.db");
+    let db = rusqlite::Connection::open(&path).unwrap();
+    db.execute_batch("CREATE TABLE t(x)").unwrap();
+    ledger.hear(&path, 0);
+    assert_eq!(names(&mut ledger).len(), MAX_PLACE_COUNT + 1);
+}
+
+#[test]
+fn a_rule_has_the_name_of_its_files() {
+    let machine = Machine::new();
+    for (rule, name) in [
+        (machine.0.join("app/key"), "key"),
+        ("./key".into(), "key"),
+        ("~node/.key".into(), "~/.key"),
+        ("/srv/key".into(), "/srv/key"),
+    ] {
+        assert_eq!(machine.places(0).name_of_rule(&rule), Path::new(name));
+    }
+}
+
+#[test]
+fn only_a_random_directory_belongs_to_one_run() {
+    let places = Machine::new().places(0);
+    assert!(places.is_of_one_run(Path::new("/tmp/.org.chromium.aBcDeF/Default/History")));
+    assert!(!places.is_of_one_run(Path::new("/tmp/shop/data.db")));
 }
