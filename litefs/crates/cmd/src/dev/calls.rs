@@ -1,4 +1,4 @@
-//! Follows some system calls of a region's program, from its keeper (adr/0025).
+//! Follows some system calls of a region's program, from its keeper (adr/0026).
 //!
 //! A seccomp filter hands them to a thread (seccomp_unotify(2)). That needs no privilege.
 //!

@@ -1,4 +1,4 @@
-//! Hears which files the node's programs write (adr/0025).
+//! Hears which files the node's programs write (adr/0026).
 //!
 //! The kernel reports each close of a file that was open for writing (fanotify(7)), and no program
 //! waits for that. A mark on a mount works on overlayfs too, but needs root, and reports no rename.
