@@ -21,9 +21,13 @@ const MODES: [&str; 5] = [
 /// A read looks at the queue of inotify, and at no file.
 const READS_OF_A_READ: u64 = 2;
 
-/// Sums a field over files of /proc.
-fn sum(paths: impl IntoIterator<Item = std::path::PathBuf>, field: &str) -> u64 {
-    let texts = (paths.into_iter()).filter_map(|path| fs::read_to_string(path).ok());
+/// Sums a field of a file in /proc over the daemon's threads. The thread `writes` is left out,
+/// because it hears of each file that any other test closes.
+fn sum(node: &Node, file: &str, field: &str) -> u64 {
+    let tasks = fs::read_dir(format!("/proc/{}/task", node.pid())).unwrap();
+    let texts = (tasks.flatten().map(|task| task.path()))
+        .filter(|task| fs::read(task.join("comm")).is_ok_and(|name| name != b"writes\n"))
+        .filter_map(|task| fs::read_to_string(task.join(file)).ok());
     let value = |text: String| {
         let line = text.lines().find_map(|line| line.strip_prefix(field))?;
         line.trim().parse::<u64>().ok()
@@ -33,18 +37,16 @@ fn sum(paths: impl IntoIterator<Item = std::path::PathBuf>, field: &str) -> u64 
 
 /// Counts the daemon's calls of `read` and its relatives. Sockets use `recv`.
 fn read_count(node: &Node) -> u64 {
-    sum([format!("/proc/{}/io", node.pid()).into()], "syscr:")
+    sum(node, "io", "syscr:")
 }
 
 fn write_count(node: &Node) -> u64 {
-    sum([format!("/proc/{}/io", node.pid()).into()], "syscw:")
+    sum(node, "io", "syscw:")
 }
 
 /// Counts how often the daemon's threads have gone to sleep.
 fn sleep_count(node: &Node) -> u64 {
-    let tasks = fs::read_dir(format!("/proc/{}/task", node.pid())).unwrap();
-    let paths = tasks.flatten().map(|task| task.path().join("status"));
-    sum(paths, "voluntary_ctxt_switches:")
+    sum(node, "status", "voluntary_ctxt_switches:")
 }
 
 /// Waits until a response reads no file, so that all databases are quiet.
@@ -52,7 +54,7 @@ fn wait_until_quiet(node: &Node, respond: impl Fn()) {
     wait_for("a response that reads no file", || {
         let before = read_count(node);
         respond();
-        read_count(node) - before <= READS_OF_A_READ
+        (before..=before + READS_OF_A_READ).contains(&read_count(node))
     });
 }
 
