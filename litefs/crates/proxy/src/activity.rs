@@ -19,7 +19,7 @@ pub(super) struct Limits {
     pub(super) answer: Option<Duration>,
 }
 
-/// What a connection is at.
+/// The current activity of a connection.
 #[derive(Debug)]
 pub(super) struct Activity {
     state: Mutex<State>,
