@@ -199,7 +199,8 @@ fn written_path(call: &libc::seccomp_notif) -> Option<Vec<u8>> {
     Some([&dir.into_os_string().into_vec()[..], b"/", path].concat())
 }
 
-/// Returns the `errno` of the bind, or 0. Returns nothing if the kernel is to run the call as it is.
+/// Returns the `errno` of the bind, or 0. Returns nothing if the kernel is to run the call as it
+/// is.
 fn bind_instead(call: &libc::seccomp_notif, region: &Region) -> Option<i32> {
     let [fd, pointer, len, ..] = call.data.args;
     // `sockaddr_in` and `sockaddr_in6` both begin with the family and the port.

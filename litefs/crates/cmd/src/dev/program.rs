@@ -194,7 +194,8 @@ impl Program {
             .filter(|_| !words.iter().any(|it| it.contains("{port}")))
     }
 
-    /// Notes which of the linked paths hold these databases of the mount. Returns whether that is news.
+    /// Notes which of the linked paths hold these databases of the mount. Returns whether that is
+    /// news.
     pub(super) fn note_databases<'a>(&mut self, names: impl Iterator<Item = &'a String>) -> bool {
         let count = self.state.databases_in_paths.len();
         for name in names {

@@ -155,8 +155,8 @@ pub(crate) fn database(line: &str, dir: &str) -> Option<Mention> {
     })
 }
 
-/// Returns the variable whose value a line appends to a directory. Node's `path.join` does that even
-/// to an absolute value, and Python's does not.
+/// Returns the variable whose value a line appends to a directory. Node's `path.join` does that
+/// even to an absolute value, and Python's does not.
 pub(crate) fn appended_variable(line: &str) -> Option<String> {
     let (before, rest) = line.split_once("join(")?;
     let is_appended = !before.ends_with("os.path.") && !before.ends_with("root.");

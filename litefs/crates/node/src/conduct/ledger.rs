@@ -1,7 +1,8 @@
 //! Keeps the places outside the mount in which programs have written state, also across restarts.
 //!
-//! A place stays until its files are removed or lead into the mount. If they are missing at a start,
-//! a new container has lost them. The place then stays for a day, or until the setup changes.
+//! A place stays until its files are removed or lead into the mount. If they are missing at a
+//! start, a new container has lost them. The place then stays for a day, or until the setup
+//! changes.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io::Read as _;
@@ -162,8 +163,8 @@ impl Ledger {
         Some(())
     }
 
-    /// Looks at the files again, and returns the places. Beside a replicated database, a program may
-    /// read one of its own, such as GeoIP.
+    /// Looks at the files again, and returns the places. Beside a replicated database, a program
+    /// may read one of its own, such as GeoIP.
     pub(super) fn review(&mut self, now_ms: i64, has_database: bool) -> BTreeMap<String, Written> {
         while (self.pending.front()).is_some_and(|(at_ms, _)| (now_ms - at_ms).abs() >= SETTLING_MS)
         {

@@ -42,7 +42,8 @@ pub(super) struct Places {
     /// Directories with their names. The working directory is the first.
     pub(super) roots: Vec<(PathBuf, &'static str)>,
     pub(super) temporary: Vec<PathBuf>,
-    /// The node's directories, and all FUSE mounts. A request to its own mount could block the node.
+    /// The node's directories, and all FUSE mounts. A request to its own mount could block the
+    /// node.
     pub(super) closed: Vec<PathBuf>,
     pub(super) since_ms: i64,
 }

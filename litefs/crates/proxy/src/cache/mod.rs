@@ -1,7 +1,8 @@
 //! Keeps the public responses of a program that runs on the primary only (`proxy.cache`).
 //!
-//! A response is copied into memory on its way to its client, so the gate has released it. It counts
-//! as a stalled client of the allowance, and so gives way to all others. `policy` has the rules.
+//! A response is copied into memory on its way to its client, so the gate has released it. It
+//! counts as a stalled client of the allowance, and so gives way to all others. `policy` has the
+//! rules.
 //!
 //! Invariants:
 //! - INV-PROXY-9: no client gets a response that was made for another's credentials, host or
