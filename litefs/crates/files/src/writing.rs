@@ -124,10 +124,8 @@ impl<'a> Writer<'a> {
             if !files.node.keeps_writers() {
                 return Err(Error::ReadOnly);
             }
-            // No loan will come, and the call holds a directory.
-            if self.author == Author::Program
-                && files.store.loans.get().is_some_and(|it| it.is_barred())
-            {
+            // No loan will come, and the call holds a directory or keeps its program from ending.
+            if files.store.loans.get().is_some_and(|it| it.is_barred()) {
                 return Err(Error::Outdated);
             }
             if let Some(db) = files.store.files_db() {
