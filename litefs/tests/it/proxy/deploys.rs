@@ -345,6 +345,38 @@ fn one_machine_undoes_a_migration_that_a_kill_has_interrupted() {
 }
 
 #[test]
+fn a_migration_is_undone_although_a_power_cut_has_cost_the_tables_of_epochs() {
+    let dir = testkit::fixture!();
+    let mut site = Site::start(dir.path(), 3, USUAL, "v1");
+    site.replace(2, "renames-stalls");
+    site.until_at("stalls");
+    // The next majority then includes the node that has the migration's commits.
+    (1..3).for_each(|i| site.cluster.nodes[i].kill());
+    let mut find = std::process::Command::new("find");
+    find.arg(site.cluster.nodes[2].dir.join("data"));
+    find.args(["-name", "epochs", "-print", "-delete"]);
+    assert!(!find.output().unwrap().stdout.is_empty());
+    site.spawn(2, "v1");
+    site.until_healthy(2);
+    assert_eq!(site.post(2), "v1 2");
+    site.until_files(0, false);
+}
+
+#[test]
+fn a_close_on_an_outdated_node_does_not_wait_for_a_loan() {
+    let dir = testkit::fixture!();
+    let mut site = Site::start(dir.path(), 3, USUAL, "v1");
+    site.until_files(1, false);
+    let mut file = std::fs::File::create(site.cluster.nodes[1].path("media/report")).unwrap();
+    site.replace(2, "renames");
+    site.until_healthy(2);
+    site.until_files(1, true);
+    let stored = std::io::Write::write_all(&mut file, b"text").and_then(|()| file.sync_all());
+    // A call that has waited in vain ends with EIO.
+    assert_eq!(stored.unwrap_err().raw_os_error(), Some(libc::EROFS));
+}
+
+#[test]
 fn the_old_release_goes_on_when_the_migrating_node_dies() {
     let dir = testkit::fixture!();
     let mut site = Site::start(dir.path(), 3, USUAL, "v1");

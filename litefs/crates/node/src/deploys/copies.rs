@@ -212,11 +212,18 @@ impl Copies {
                 _ if name.is_placed() && (!index.has_changed_files || before.is_none()) => {
                     return None;
                 }
-                Some(db) => Vec::from_iter(
-                    data::epochs_after(&db, Txid(before.map_or(0, |it| it.txid)))
-                        .iter()
-                        .map(|it| it.0),
-                ),
+                Some(db) => {
+                    // A power cut can cost the table of epochs (INV-LOST-6). The log still knows
+                    // that of its last commit, and no earlier commit has a later one.
+                    let last = db.log().end().map(|it| it.epoch);
+                    let unknown = last.filter(|it| index.epochs.contains(it)).unwrap_or(0);
+                    let epochs = data::epochs_after(&db, Txid(before.map_or(0, |it| it.txid)));
+                    Vec::from_iter(
+                        epochs
+                            .iter()
+                            .map(|it| if it.0 == 0 { unknown } else { it.0 }),
+                    )
+                }
                 None => vec![store.ended(&name).map_or(0, |it| it.epoch)],
             };
             if before.is_none() {
@@ -243,8 +250,8 @@ impl Copies {
     /// have been the primary.
     pub(super) fn undo(&self, epoch: u64, is_only_voter: bool) -> anyhow::Result<()> {
         let (mut index, store) = (self.index(), &self.api.ports.store);
-        index.epochs.insert(epoch);
         let changed = self.changed(&index);
+        index.epochs.insert(epoch);
         for (name, epochs) in &changed {
             // INV-DEPLOY-4. Each primary does the upkeep of the files.
             let is_own = is_only_voter
