@@ -30,6 +30,7 @@ from . import (
     training,
     visitors,
     voters,
+    watching,
 )
 from .processes import Failure
 
@@ -50,6 +51,7 @@ PARTS = {
     "deploys": deploys.run,
     "voters": voters.run,
     "visitors": visitors.run,
+    "watching": watching.run,
     "backups": backup_rows.run,
     "cost": cost.run,
     "files": files.run,
