@@ -6,6 +6,7 @@ use std::io;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use http_body_util::{BodyExt as _, Full, Limited};
 use hyper::body::{Body, Incoming};
 use hyper::client::conn::http1;
@@ -41,7 +42,17 @@ impl Pool {
     ///
     /// # Errors
     /// No whole answer came within `patience`. The node may have done the request.
-    pub async fn ask(
+    pub fn ask(
+        &self,
+        head: request::Builder,
+        body: Bytes,
+        patience: Duration,
+    ) -> BoxFuture<'_, io::Result<Response<Bytes>>> {
+        // The crate that awaits an `async fn` compiles it, and so all of hyper's client.
+        Box::pin(self.exchange(head, body, patience))
+    }
+
+    async fn exchange(
         &self,
         head: request::Builder,
         body: Bytes,
