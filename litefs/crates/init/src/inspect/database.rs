@@ -114,12 +114,13 @@ fn place(
         return Err(format!("{problem}. {accept}. Otherwise {REMEDY}"));
     }
     if all.names.contains(&name) {
-        return Err(format!("two are named alike: {REMEDY}"));
+        return Err(format!(
+            "{path} and another are named alike: name its directory with --files instead"
+        ));
     }
     let new = format!("{MOUNT}/{name}");
     let volume = inputs.fly.as_ref().and_then(|fly| fly.volume());
-    let workdir = inputs.dockerfile.as_ref().map(|it| &it.stage.workdir);
-    let whole = std::path::Path::new(workdir.map_or("", String::as_str)).join(path);
+    let whole = super::uploads::whole(inputs, path);
     let is_on_volume = volume.is_some_and(|volume| whole.starts_with(volume));
     let how = match &value.variable {
         Some(variable) => {

@@ -1,7 +1,10 @@
 //! Finds the places where the project names its databases.
 
+use std::path::Path;
+
 use super::Program;
 use super::framework::Framework;
+use super::uploads::whole;
 use crate::plan::Fact;
 use crate::read::Inputs;
 use crate::read::source::{self, Location, Mention};
@@ -64,7 +67,15 @@ pub(super) fn known(inputs: &Inputs<'_>, guesses: &Found) -> Found {
     let mut found = Vec::from_iter(first);
     found.extend(paths.map(|path| mention(path, None, "--database")));
     for path in &inputs.memory.seen.databases {
-        if !(found.iter()).any(|it| path.rsplit('/').next() == Some(it.value.location.name())) {
+        let is_it = |Fact { value: it, .. }: &Fact<Mention>| match it.variable {
+            Some(_) => Path::new(path).ends_with(it.location.name()),
+            // Without an image, the working directory is not known.
+            None if inputs.dockerfile.is_none() && it.location.path.starts_with('/') => {
+                Path::new(&it.location.path).ends_with(path)
+            }
+            None => whole(inputs, path) == whole(inputs, &it.location.path),
+        };
+        if !found.iter().any(is_it) {
             found.push(mention(path, None, crate::SEEN));
         }
     }

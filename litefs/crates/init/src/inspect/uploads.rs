@@ -163,7 +163,7 @@ pub(super) fn find(inputs: &Inputs<'_>, framework: &Framework, reasons: &mut Rea
     dirs
 }
 
-fn whole(inputs: &Inputs<'_>, path: &str) -> std::path::PathBuf {
+pub(super) fn whole(inputs: &Inputs<'_>, path: &str) -> std::path::PathBuf {
     let workdir = inputs.dockerfile.as_ref().map(|it| &*it.stage.workdir);
     Path::new(workdir.unwrap_or_default()).join(path.trim_start_matches("./"))
 }

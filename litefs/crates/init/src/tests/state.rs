@@ -100,3 +100,14 @@ fn a_database_does_not_replace_another_of_the_same_name() {
     dir.init("--database main/data.db");
     assert!(dir.init("--database jobs/data.db").says("named alike"));
 }
+
+#[test]
+fn a_flag_hides_no_other_database_of_the_same_name() {
+    let files = [PLAIN, (STATE_PATH, r#"{"databases": ["data.db"]}"#)];
+    let plan = |flags| Dir::with(&files).init(flags);
+    assert_eq!(
+        plan("--database ./data.db").value("database"),
+        "/litefs/data.db"
+    );
+    assert!(plan("--database jobs/data.db").says("named alike"));
+}
