@@ -213,6 +213,9 @@ pub struct NodeStatus {
     /// The state that its programs keep outside the mount, by its place, if it watches programs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub outside: Option<BTreeMap<String, crate::conduct::Written>>,
+    /// It has missed writes of its programs, so `outside` may lack places.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub misses_writes: bool,
     /// Its replicated files, if it has the section `files` or needs it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub files: Option<super::files::FilesStatus>,
@@ -517,6 +520,9 @@ pub struct NodeRow {
     /// The state that its programs keep outside the mount, by its place, if it watches programs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub outside: Option<BTreeMap<String, crate::conduct::Written>>,
+    /// It has missed writes of its programs, so `outside` may lack places.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub misses_writes: bool,
     /// Its replicated files, if it has the section `files` or needs it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub files: Option<super::files::FilesStatus>,

@@ -567,6 +567,12 @@ fn notes(status: &Status) -> Vec<Found<'_>> {
         "Stop them, or run `litefs drain --undo` there",
         rows(status, |row| row.is_draining),
     );
+    note(
+        "writes-not-watched",
+        "state outside the mount can go unnoticed on",
+        "Run `litefs doctor` for the cause",
+        rows(status, |row| row.misses_writes),
+    );
     // Only a node that has responded has a protection.
     let is_untold = |it: &NodeRow| it.protection.is_some() && it.diverged.is_none();
     note(

@@ -170,7 +170,6 @@ impl Desk {
         let mut databases = (self.ports.store).matching(|db| is_whole || is_picked(db.name()));
         databases.retain(|db| !litefs_api::conduct::is_probe(db.name().as_str()));
         let names = (!is_whole).then(|| databases.iter().map(|db| db.name().clone()).collect());
-        let databases = databases.iter().map(|db| (db.name(), db.published()));
         let state = view.as_ref().map(|v| &v.state);
         let failing_for = self.front.requests().and_then(|it| it.failing_for);
         let peers = |of: fn(&consensus::View) -> Vec<Peer>| view.as_ref().map(of);
@@ -217,14 +216,7 @@ impl Desk {
             voters: peers(|v| peers_of(&v.voters)).unwrap_or_default(),
             learners: peers(|v| peers_of(&v.learners)).unwrap_or_default(),
             is_changing: view.as_ref().is_some_and(|v| v.voter_sets.len() > 1),
-            databases: databases
-                .filter(|(_, at)| at.pos.txid.0 > 0)
-                .map(|(name, at)| DbStanding {
-                    name: name.to_string(),
-                    pos: at.pos.to_string(),
-                    committed_ms: at.timestamp_ms,
-                })
-                .collect(),
+            databases: databases.iter().filter_map(|db| standing(db)).collect(),
             unheld: match is_primary {
                 true => self.ports.unheld(),
                 false => Vec::new(),
@@ -232,6 +224,7 @@ impl Desk {
             local: self.local_databases(),
             unreplicated: self.ports.store.unreplicated(),
             outside: self.checker.watcher.outside(),
+            misses_writes: self.checker.watcher.misses_writes(),
             files: crate::files::status(self.files.as_deref(), &self.ports.store, &self.data_dir),
             damaged: self.damaged_databases(),
             replaced: (self.ports.store.all().iter())
@@ -260,6 +253,16 @@ impl Desk {
             pages: self.own_pages(detail),
         }
     }
+}
+
+/// Returns where a database stands, if it has a commit.
+fn standing(db: &litefs_db::Db) -> Option<DbStanding> {
+    let at = db.published();
+    (at.pos.txid.0 > 0).then(|| DbStanding {
+        name: db.name().to_string(),
+        pos: at.pos.to_string(),
+        committed_ms: at.timestamp_ms,
+    })
 }
 
 impl StatusApi for Desk {
@@ -646,6 +649,7 @@ fn members_of(
                 damaged: status.damaged.clone(),
                 unreplicated: status.unreplicated.clone(),
                 outside: status.outside.clone(),
+                misses_writes: status.misses_writes,
                 files: status.files.clone(),
                 ill_for_ms: status.ill_for_ms,
                 free_bytes: status.free_bytes,

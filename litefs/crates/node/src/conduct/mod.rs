@@ -221,6 +221,12 @@ impl Watcher {
             .then(|| self.seen.lock().places.clone())
     }
 
+    /// Returns whether the node has missed writes, unless the user accepts that.
+    pub(super) fn misses_writes(&self) -> bool {
+        let finding = self.seen.lock().gap.as_deref().map(program::unwatched);
+        finding.is_some_and(|it| !self.ignored.contains(&it.id))
+    }
+
     /// Returns this node's findings and its record. `databases` are those in the mount. Blocks.
     pub(super) fn check(
         &self,

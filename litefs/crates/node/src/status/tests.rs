@@ -58,6 +58,7 @@ fn node(n: u64, databases: &[(&str, u64, i64)]) -> NodeStatus {
         damaged: Default::default(),
         unreplicated: BTreeMap::new(),
         outside: None,
+        misses_writes: false,
         files: None,
         replicas: Vec::new(),
         rivals: Vec::new(),
