@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use super::problems::{Found, lag_ms, name, problems};
+use super::problems::{Found, lag_ms, name, problems, rows};
 use super::{Finding, checks, some_of};
 use litefs_api::status::{NodeRole, NodeRow, NodeStatus, Status};
 
@@ -90,19 +90,16 @@ fn unused_durability(of_file: Option<&str>) -> Option<Finding> {
 
 /// Finds what the distance between the voters costs, with either durability.
 fn distance(status: &Status, primary: &NodeStatus) -> [Option<Finding>; 2] {
-    let holders = status
-        .nodes
-        .iter()
-        .filter(|row| row.votes && !row.is_witness);
+    let holders = rows(status, |row| row.votes && !row.is_witness);
     let trip = |row: &NodeRow| {
         let mut replicas = primary.replicas.iter().filter(|seen| seen.is_connected);
         replicas.find(|seen| seen.id == row.node.id)?.round_trip_ms
     };
-    let mut trips: Vec<u64> = holders.clone().filter_map(trip).collect();
+    let mut trips: Vec<u64> = holders.iter().copied().filter_map(trip).collect();
     trips.sort_unstable();
     let near = "Run three candidates near each other, with `lease.layout: near`.";
     // The primary is one of its majority.
-    let to_majority = (holders.count() / 2)
+    let to_majority = (holders.len() / 2)
         .checked_sub(1)
         .and_then(|i| trips.get(i));
     let quorum = to_majority
@@ -145,11 +142,7 @@ fn distance(status: &Status, primary: &NodeStatus) -> [Option<Finding>; 2] {
 
 fn mixed_versions(status: &Status) -> Option<Finding> {
     let mut nodes: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
-    for row in status
-        .nodes
-        .iter()
-        .filter(|row| row.role != NodeRole::Stranger)
-    {
+    for row in rows(status, |row| row.role != NodeRole::Stranger) {
         if let Some(version) = &row.version {
             nodes.entry(version).or_default().push(name(row));
         }

@@ -12,38 +12,31 @@ pub(crate) fn problems(row: &NodeRow) -> Vec<Found<'_>> {
         return Vec::new();
     };
     let (node, mut found) = (label(&row.node), Vec::new());
-    let mut add = |kind, check, what: String, advice: &str| {
-        found.push(Found::new(kind, what, advice).on(&[row]).checked_as(check));
-    };
     if let Some(why) = &files.refusal {
         let what = format!("the section `files` is not in force on {node}");
-        add("not-replicated", checks::NOT_REPLICATED, what, why);
+        found.push(Found::of(checks::NOT_REPLICATED, what, why));
     }
     if let Some(why) = files.unstored.values().next() {
         let what = format!(
             "no other node gets these files of {node}: {}",
             some_of(files.unstored.keys())
         );
-        add("not-replicated", checks::NOT_REPLICATED, what, why);
+        found.push(Found::of(checks::NOT_REPLICATED, what, why));
     }
     if let Some(why) = files.unplaced.values().next() {
         let what = format!(
             "{node} cannot place these files: {}",
             some_of(files.unplaced.keys())
         );
-        add(
-            "missing-files",
-            checks::MISSING_FILES,
-            what,
-            &format!("{why}; it tries again by itself"),
-        );
+        let advice = format!("{why}; it tries again by itself");
+        found.push(Found::of(checks::MISSING_FILES, what, advice));
     }
     if files.has_kept {
         let what = format!("{node} keeps files that differed from the cluster's");
         let advice = "Run `litefs lost list` on that node, copy what you need into the mount, and then discard the entries. Such files are left by a failover, two nodes that wrote one file at once, or switching `files` on. An interrupted upload may be incomplete";
-        add("diverged", checks::DIVERGED, what, advice);
+        found.push(Found::new("diverged", what, advice).checked_as(checks::DIVERGED));
     }
-    found
+    found.into_iter().map(|it| it.on(&[row])).collect()
 }
 
 /// Warns once the files cannot grow by a half.

@@ -11,10 +11,10 @@ use rustix::fs::{Mode, OFlags};
 use rustix::process::{Resource, geteuid, getrlimit};
 use rustix::thread::{CapabilitySet, capabilities};
 
-use super::machine::{FileSystem, Machine, NoPassthrough, SLOW_SYNC};
+use super::machine::{FileSystem, Machine, NoPassthrough, SLOW_SYNC, secret_file};
 use super::settings::Surroundings;
 use super::{Finding, checks};
-use litefs_config::{Env, Passthrough, Resolved, SecretSource};
+use litefs_config::{Env, Passthrough, Resolved};
 use litefs_security::encryption::Keys;
 use litefs_security::{Secrets, Tokens, read_text};
 
@@ -30,10 +30,7 @@ pub fn measure(config: &Resolved, has_passthrough: Option<bool>) -> Machine {
     let has_passthrough = has_passthrough.unwrap_or_else(|| {
         config.fuse.passthrough == Passthrough::Auto && fuse::probe_passthrough(dir).is_ok()
     });
-    let secret_mode = match config.security.as_ref().map(|security| &security.secret) {
-        Some(SecretSource::File(path)) => path.metadata().ok().map(|file| file.mode()),
-        _ => None,
-    };
+    let secret = secret_file(config).and_then(|path| path.metadata().ok());
     Machine {
         mount_obstacle: mount_obstacle(),
         no_passthrough: (!has_passthrough).then(|| why_no_passthrough(config, file_system)),
@@ -42,7 +39,7 @@ pub fn measure(config: &Resolved, has_passthrough: Option<bool>) -> Machine {
         free_len: litefs_base::files::free_len(dir),
         memory_len: litefs_base::memory::budget::limit(),
         file_limit: getrlimit(Resource::Nofile).maximum,
-        secret_mode,
+        secret_mode: secret.map(|file| file.mode()),
     }
 }
 
@@ -51,14 +48,10 @@ pub fn measure(config: &Resolved, has_passthrough: Option<bool>) -> Machine {
 pub fn unusable_files(config: &Resolved) -> Vec<Finding> {
     type Parse = fn(&str) -> Result<(), String>;
     let security = config.security.as_ref();
-    let secret = security.and_then(|security| match &security.secret {
-        SecretSource::File(path) => Some(path),
-        SecretSource::Variable(_) => None,
-    });
     let tokens = security.and_then(|security| security.tokens_file.as_ref());
     let keys = config.data.encryption_key_file.as_ref();
     let files: [(&str, _, Parse); 3] = [
-        ("security.secret-file", secret, |text| {
+        ("security.secret-file", secret_file(config), |text| {
             Secrets::parse(text).map(drop).map_err(|it| it.to_string())
         }),
         ("security.tokens-file", tokens, |text| {

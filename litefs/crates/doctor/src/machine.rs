@@ -1,5 +1,6 @@
 //! Finds the traps of a machine: its kernel, its disk and its limits.
 
+use std::path::PathBuf;
 use std::time::Duration;
 
 use indicatif::HumanBytes;
@@ -170,10 +171,15 @@ fn few_files(machine: &Machine, load: Load) -> Option<Finding> {
     ))
 }
 
+pub(super) fn secret_file(config: &Resolved) -> Option<&PathBuf> {
+    match &config.security.as_ref()?.secret {
+        SecretSource::File(path) => Some(path),
+        SecretSource::Variable(_) => None,
+    }
+}
+
 fn readable_secret(config: &Resolved, machine: &Machine) -> Option<Finding> {
-    let SecretSource::File(path) = &config.security.as_ref()?.secret else {
-        return None;
-    };
+    let path = secret_file(config)?;
     (machine.secret_mode? & libc::S_IROTH != 0).then(|| {
         let problem = format!("everybody can read {}", path.display());
         let path = litefs_base::shell::word(path);

@@ -54,6 +54,11 @@ impl<'a> Found<'a> {
         }
     }
 
+    /// Returns such a problem whose kind is the id of its check.
+    pub(crate) fn of(check: Check, what: impl Into<String>, advice: impl Into<String>) -> Self {
+        Self::new(check.id, what, advice).checked_as(check)
+    }
+
     pub(crate) fn on(mut self, rows: &[&'a NodeRow]) -> Self {
         self.rows = rows.to_vec();
         self
@@ -263,12 +268,9 @@ fn silent_voters(status: &Status) -> Vec<Found<'_>> {
 
 /// Finds the silent nodes without a vote. A former voter is one once a standby has taken its vote.
 fn missing(status: &Status) -> impl Iterator<Item = Found<'_>> {
-    let primary = rows(status, |row| {
-        row.role == NodeRole::Primary && !row.node.url.is_empty()
-    });
-    let url = primary
-        .first()
-        .map(|row| format!(" --url {}", row.node.url));
+    let primary = rows(status, |row| row.role == NodeRole::Primary);
+    let primary = primary.iter().find(|row| !row.node.url.is_empty());
+    let url = primary.map(|row| format!(" --url {}", row.node.url));
     status.missing.iter().filter_map(move |node| {
         let known = rows(status, |row| row.node.id == node.id);
         if (known.iter()).any(|row| row.votes || row.role != NodeRole::Unreachable) {
@@ -284,12 +286,8 @@ fn missing(status: &Status) -> impl Iterator<Item = Found<'_>> {
             node.incident,
             url.as_deref().unwrap_or_default()
         );
-        let found = Found::new("missing-node", what, advice).on(&known);
-        Some(
-            found
-                .checked_as(checks::MISSING_NODE)
-                .since(Some(node.since_ms)),
-        )
+        let found = Found::of(checks::MISSING_NODE, what, advice).on(&known);
+        Some(found.since(Some(node.since_ms)))
     })
 }
 
@@ -299,9 +297,8 @@ fn held_output<'a>(status: &Status, row: &'a NodeRow) -> Option<Found<'a>> {
         return None;
     }
     let what = format!("{} cannot respond: {held}", label(&row.node));
-    let mut found = Found::new("held-output", what, held.cause.remedy()).on(&[row]);
+    let mut found = Found::of(checks::HELD_OUTPUT, what, held.cause.remedy()).on(&[row]);
     found.databases.clone_from(&held.databases);
-    let found = found.checked_as(checks::HELD_OUTPUT);
     let found = found.down_if(row.role == NodeRole::Primary);
     Some(found.since(before(status, Some(held.for_ms))))
 }
@@ -311,9 +308,8 @@ fn blocking_loans<'a>(status: &'a Status, row: &'a NodeRow) -> impl Iterator<Ite
     row.blocking_loans.iter().map(|loan| {
         let advice = "end its transaction or its halt lock, or stop that process";
         let borrower = rows(status, |it| loan.holder.node.as_deref() == Some(name(it)));
-        let mut found = Found::new("blocking-loan", loan.to_string(), advice).on(&borrower);
+        let mut found = Found::of(checks::BLOCKING_LOAN, loan.to_string(), advice).on(&borrower);
         found.databases.push(loan.database.clone());
-        let found = found.checked_as(checks::BLOCKING_LOAN);
         found.since(before(status, Some(loan.for_ms)))
     })
 }
@@ -325,8 +321,7 @@ fn no_pages<'a>(status: &Status, row: &'a NodeRow) -> Option<Found<'a>> {
     let for_ms = releases::failing_for_ms(status, row).filter(|_| !is_explained)?;
     let what = format!("{} serves no page: all requests fail or hang", name(row));
     let advice = "see the program's output, and check that it listens at proxy.target";
-    let found = Found::new("no-pages", what, advice).on(&[row]);
-    let found = found.checked_as(checks::NO_PAGES);
+    let found = Found::of(checks::NO_PAGES, what, advice).on(&[row]);
     Some(found.since(before(status, Some(for_ms))))
 }
 
@@ -359,10 +354,10 @@ fn illness<'a>(status: &Status, row: &'a NodeRow) -> Option<Found<'a>> {
         return None;
     }
     let what = format!("{} is ill: {}", label(&row.node), illness.why);
-    let found = Found::new("ill-node", what, illness.cause.remedy()).on(&[row]);
+    let found = Found::of(checks::ILL_NODE, what, illness.cause.remedy()).on(&[row]);
     let found = found.down_if(row.role == NodeRole::Primary && illness.cause.is_of_disk());
     let since_ms = before(status, row.ill_for_ms);
-    Some(found.checked_as(checks::ILL_NODE).since(since_ms))
+    Some(found.since(since_ms))
 }
 
 fn failing_workers(row: &NodeRow) -> impl Iterator<Item = Found<'_>> {
@@ -374,8 +369,7 @@ fn failing_workers(row: &NodeRow) -> impl Iterator<Item = Found<'_>> {
             name(row)
         );
         let advice = "fix the program, whose output is on the node's page in the dashboard";
-        let found = Found::new("failing-worker", what, advice).on(&[row]);
-        Some(found.checked_as(checks::FAILING_WORKER))
+        Some(Found::of(checks::FAILING_WORKER, what, advice).on(&[row]))
     })
 }
 
@@ -395,12 +389,12 @@ fn waiting_entry<'a>(status: &Status, row: &'a NodeRow) -> Option<Found<'a>> {
         name(row),
         running.name
     );
-    let mut found = Found::new("entry-never-starts", what, NEVER_ENDS).on(&[row]);
+    let mut found = Found::of(checks::WAITING_ENTRY, what, NEVER_ENDS).on(&[row]);
     if ran < STEADY {
         found.state = State::Healthy;
     }
     let found = found.since(before(status, Some(running.for_ms)));
-    (ran >= LONG_SETUP).then(|| found.checked_as(checks::WAITING_ENTRY))
+    (ran >= LONG_SETUP).then_some(found)
 }
 
 fn damaged(row: &NodeRow) -> impl Iterator<Item = Found<'_>> {
@@ -409,9 +403,9 @@ fn damaged(row: &NodeRow) -> impl Iterator<Item = Found<'_>> {
         let what =
             format!("{db} has {count} damaged page(s) on {node}, and no good copy has come yet");
         let advice = "start the other nodes, or see docs/operate/damaged-disks.md";
-        let mut found = Found::new("damaged-pages", what, advice).on(&[row]);
+        let mut found = Found::of(checks::DAMAGED_PAGES, what, advice).on(&[row]);
         found.databases.push(db.clone());
-        found.checked_as(checks::DAMAGED_PAGES)
+        found
     })
 }
 
@@ -439,8 +433,7 @@ fn not_replicated(row: &NodeRow) -> impl Iterator<Item = Found<'_>> {
     by_advice.into_iter().map(move |(advice, paths)| {
         let (node, paths) = (name(row), some_of(paths));
         let what = format!("no other node gets these files of {node}: {paths}");
-        let found = Found::new("not-replicated", what, advice).on(&[row]);
-        found.checked_as(checks::NOT_REPLICATED)
+        Found::of(checks::NOT_REPLICATED, what, advice).on(&[row])
     })
 }
 
@@ -524,7 +517,7 @@ fn short_lease(status: &Status) -> Option<Found<'_>> {
         "lease.ttl is {ttl}ms, and the round trips and stalls between the voters need {needed}ms"
     );
     let advice = "remove lease.ttl, so that the lease follows them, or raise it";
-    let found = Found::new("short-lease", what, advice).checked_as(checks::SHORT_LEASE);
+    let found = Found::of(checks::SHORT_LEASE, what, advice);
     Some(found.on(&rows(status, |row| too_short(row).is_some())))
 }
 

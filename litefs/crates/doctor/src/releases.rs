@@ -134,12 +134,8 @@ fn unfinished_deploy<'a>(all: &Releases, primary: &NodeRow) -> Option<Found<'a>>
         "no release fits the data: release {} has changed it on {}, and has not served ({})",
         record.release, record.node, record.why
     );
-    let found = Found::new(
-        "unfinished-deploy",
-        what,
-        format!("Run {}", go_back_or_on(primary)),
-    );
-    let found = found.checked_as(checks::UNFINISHED_DEPLOY);
+    let advice = format!("Run {}", go_back_or_on(primary));
+    let found = Found::of(checks::UNFINISHED_DEPLOY, what, advice);
     Some(found.down_if(true).since(Some(record.began_ms)))
 }
 
@@ -204,8 +200,8 @@ fn no_program_serves<'a>(status: &'a Status, primary: &NodeRow) -> Option<Found<
     );
     let advice =
         "Unless it still boots, read the program's output, and deploy a fix or the release before";
-    let found = Found::new("site-down", what, advice).on(&servers);
-    Some(found.checked_as(checks::SITE_DOWN).down_if(true))
+    let found = Found::of(checks::SITE_DOWN, what, advice).on(&servers);
+    Some(found.down_if(true))
 }
 
 fn stand_in<'a>(all: &Releases, primary: &'a NodeRow) -> Option<Found<'a>> {
@@ -271,12 +267,8 @@ fn failed_releases<'a>(status: &'a Status, all: &Releases) -> Vec<Found<'a>> {
             record.why
         );
         let advice = format!("Deploy a fix{back}{}", or_deploy("try it once more", &rows));
-        let found = Found::new("failed-release", what, advice).on(&rows);
-        Some(
-            found
-                .checked_as(checks::FAILED_RELEASE)
-                .since(Some(record.ended_ms)),
-        )
+        let found = Found::of(checks::FAILED_RELEASE, what, advice).on(&rows);
+        Some(found.since(Some(record.ended_ms)))
     });
     found.collect()
 }

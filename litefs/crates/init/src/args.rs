@@ -2,8 +2,6 @@
 
 use std::path::PathBuf;
 
-use clap::ValueEnum as _;
-
 const EXAMPLES: &str = "\
 Examples:
   litefs init
@@ -117,10 +115,6 @@ impl Target {
             Self::Kubernetes => "kubernetes",
             Self::Systemd => "systemd",
         }
-    }
-
-    pub(crate) fn named(name: &str) -> Option<Self> {
-        Self::from_str(name, false).ok()
     }
 
     pub(crate) fn has_image(self) -> bool {

@@ -52,10 +52,10 @@ pub(crate) struct Output {
 }
 
 impl Output {
-    pub(crate) fn text(path: &str, content: String, reason: &str) -> Self {
+    pub(crate) fn new(path: &str, content: impl Into<Vec<u8>>, reason: &str) -> Self {
         Self {
             path: path.to_owned(),
-            content: content.into_bytes(),
+            content: content.into(),
             share: Share::Text,
             reason: reason.to_owned(),
         }
@@ -126,7 +126,7 @@ pub(crate) fn compare(project: &Project<'_>, all: Vec<Output>, mut memory: Memor
         Some(found) if found == text => Action::Unchanged,
         Some(_) => Action::Update,
     };
-    let output = Output::text(
+    let output = Output::new(
         memory::PATH,
         text,
         "the flags of this run, for the next one",
@@ -227,7 +227,7 @@ mod tests {
 
     #[test]
     fn an_executable_that_another_clone_has_upgraded_is_replaced() {
-        let output = Output::text("litefs", "new".to_owned(), "").with_share(Share::Executable);
+        let output = Output::new("litefs", "new".to_owned(), "").with_share(Share::Executable);
         let action = decide(&output, Some(b"old"), Some(&output.digest()));
         assert_eq!(action, Action::Update);
     }

@@ -72,7 +72,7 @@ fn converse(
     ask: Option<&dyn Fn() -> bool>,
 ) -> Result<i32, Error> {
     let project = Project::open(&args.dir, product)?;
-    let mut plan = make_plan(args.flags(), &project, product)?;
+    let mut plan = make_plan(args.flags(), &project)?;
     // A closed pipe must not stop the command between two files.
     let mut say = |text: &str| drop(out.write_all(text.as_bytes()).and_then(|()| out.flush()));
     let is_unknown = (plan.reasons.lines.iter()).any(|it| it.reason == inspect::UNKNOWN);
@@ -81,11 +81,7 @@ fn converse(
     if let Some(ask) = ask.filter(|_| is_asked) {
         say("Does your program work as several processes that share no memory? [y/N] ");
         let answer = ask().then(|| ("runs-on", "all".to_owned()));
-        plan = make_plan(
-            args.flags().into_iter().chain(answer).collect(),
-            &project,
-            product,
-        )?;
+        plan = make_plan(args.flags().into_iter().chain(answer).collect(), &project)?;
     }
     if !args.json {
         say(&report::plan(&plan));
@@ -114,11 +110,7 @@ fn converse(
     Ok(outcome.exit_code())
 }
 
-fn make_plan(
-    flags: Vec<(&'static str, String)>,
-    project: &Project<'_>,
-    product: &dyn Product,
-) -> Result<Plan, Error> {
+fn make_plan(flags: Vec<(&'static str, String)>, project: &Project<'_>) -> Result<Plan, Error> {
     let mut memory = Memory::parse(project.text(memory::PATH).as_deref())?;
     memory.take_flags(flags);
     memory.seen = State::parse(project.text(STATE_PATH).as_deref())?;
@@ -126,7 +118,7 @@ fn make_plan(
     plan.reasons.first_deploy.clone_from(&memory.first_deploy);
     let inputs = read::Inputs::read(project, &memory, &mut plan.reasons)?;
     if let Some(app) = inspect::app(&inputs, &mut plan.reasons) {
-        let (outputs, commands) = render::all(&inputs, &app, product, &mut plan.reasons)?;
+        let (outputs, commands) = render::all(&inputs, &app, &mut plan.reasons)?;
         plan.commands = commands;
         let config = inputs.config.map_or("litefs.yml".into(), |own| own.path);
         memory.keep(&plan.reasons);

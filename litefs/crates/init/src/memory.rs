@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use serde_json::{Value, json};
+use serde::{Deserialize, Serialize};
 
 use crate::Error;
 use crate::plan::{Fact, Reasons};
@@ -13,33 +13,22 @@ pub(crate) const PATH: &str = ".litefs/init.json";
 pub(crate) const NO_DIGEST: &str = "none";
 
 /// The content of [`PATH`].
-#[derive(Debug, Default)]
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default, rename_all = "kebab-case")]
 pub(crate) struct Memory {
-    flags: BTreeMap<String, Fact>,
+    #[serde(rename = "files")]
     pub(crate) digests: BTreeMap<String, String>,
     pub(crate) first_deploy: Vec<String>,
+    flags: BTreeMap<String, Fact>,
     /// It has a file of its own.
+    #[serde(skip)]
     pub(crate) seen: crate::State,
 }
 
 impl Memory {
     pub(crate) fn parse(text: Option<&str>) -> Result<Self, Error> {
         let remedy = "restore the file, or remove it and give the flags again";
-        let json: Value = serde_json::from_str(text.unwrap_or("{}"))
-            .map_err(|error| Error::file(PATH, error, remedy))?;
-        let entries = |key: &str| json[key].as_object().into_iter().flatten();
-        let flag = |(flag, fact): (&String, &Value)| {
-            let value = fact["value"].as_str()?.to_owned();
-            Some((flag.clone(), Fact::new(value, fact["reason"].as_str()?)))
-        };
-        let digest =
-            |(path, digest): (&String, &Value)| Some((path.clone(), digest.as_str()?.to_owned()));
-        Ok(Self {
-            flags: entries("flags").filter_map(flag).collect(),
-            digests: entries("files").filter_map(digest).collect(),
-            first_deploy: serde_json::from_value(json["first-deploy"].clone()).unwrap_or_default(),
-            seen: crate::State::default(),
-        })
+        serde_json::from_str(text.unwrap_or("{}")).map_err(|error| Error::file(PATH, error, remedy))
     }
 
     /// Adds this run's flags. Each replaces the remembered flag that it contradicts.
@@ -85,13 +74,7 @@ impl Memory {
     }
 
     pub(crate) fn to_text(&self) -> String {
-        let entry = |(flag, fact): (&String, &Fact)| {
-            let fact = json!({"reason": fact.reason, "value": fact.value});
-            (flag.clone(), fact)
-        };
-        let flags: serde_json::Map<_, _> = self.flags.iter().map(entry).collect();
-        let all = json!({"files": self.digests, "first-deploy": self.first_deploy, "flags": flags});
-        format!("{all:#}\n")
+        format!("{:#}\n", serde_json::json!(self))
     }
 }
 

@@ -1,13 +1,16 @@
 //! The plan that the user sees: facts with their reasons, warnings, files and commands.
 
+use serde::{Deserialize, Serialize};
+
 use crate::changes::Change;
 
 /// A value, and where it comes from.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Fact<T = String> {
-    pub(crate) value: T,
     pub(crate) reason: String,
+    pub(crate) value: T,
     /// The value comes from a setting that this run replaces, so later runs must remember it.
+    #[serde(skip)]
     pub(crate) is_moved: bool,
 }
 
@@ -26,18 +29,10 @@ impl<T> Fact<T> {
             ..Self::new(value, reason)
         }
     }
-
-    pub(crate) fn and_then<U>(self, convert: impl FnOnce(T) -> Option<U>) -> Option<Fact<U>> {
-        Some(Fact {
-            value: convert(self.value)?,
-            reason: self.reason,
-            is_moved: self.is_moved,
-        })
-    }
 }
 
 /// One line of the plan. A line without a value is a gap, and its reason names the remedy.
-#[derive(Debug)]
+#[derive(Debug, Serialize)]
 pub(crate) struct Line {
     pub(crate) topic: &'static str,
     pub(crate) value: Option<String>,
@@ -103,7 +98,7 @@ impl Reasons {
 }
 
 /// What the user types next, in the project's directory.
-#[derive(Debug, Default)]
+#[derive(Debug, Default, Serialize)]
 pub(crate) struct Commands {
     pub(crate) deploy: String,
     pub(crate) doctor: String,

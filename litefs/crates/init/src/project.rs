@@ -29,7 +29,7 @@ pub(crate) struct Source {
 /// The project's directory. All paths are relative to it.
 pub(crate) struct Project<'a> {
     pub(crate) dir: PathBuf,
-    product: &'a dyn Product,
+    pub(crate) product: &'a dyn Product,
     failure: RefCell<Option<Error>>,
 }
 

@@ -5,7 +5,7 @@ use std::path::Path;
 use serde_json::json;
 
 use crate::changes::{Action, BACKUPS, Change};
-use crate::plan::{Line, Plan};
+use crate::plan::Plan;
 use crate::quote;
 
 /// A longer value has its reason on the next line.
@@ -132,20 +132,16 @@ pub(crate) fn ending(plan: &Plan, outcome: Outcome, dir: &Path) -> String {
 }
 
 pub(crate) fn json(plan: &Plan, outcome: Outcome) -> String {
-    let line = |it: &Line| json!({"topic": it.topic, "value": it.value, "reason": it.reason});
     let file = |change: &Change| {
         let (action, reason) = action_and_reason(change);
         json!({"path": change.output.path, "action": action, "reason": reason})
     };
-    let next = &plan.commands;
-    let commands =
-        json!({"deploy": next.deploy, "doctor": next.doctor, "add_region": next.add_region});
     let all = json!({
         "outcome": outcome.name_and_sentence().0,
-        "plan": plan.reasons.lines.iter().map(line).collect::<Vec<_>>(),
+        "plan": plan.reasons.lines,
         "files": plan.changes.iter().map(file).collect::<Vec<_>>(),
         "warnings": plan.reasons.all_warnings(),
-        "commands": (outcome != Outcome::Incomplete).then_some(commands),
+        "commands": (outcome != Outcome::Incomplete).then_some(&plan.commands),
     });
     format!("{all:#}\n")
 }

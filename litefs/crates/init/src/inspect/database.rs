@@ -3,7 +3,6 @@
 //! A variable that holds the path gets a new value. A fixed path becomes a symbolic link into the
 //! mount: SQLite follows it, and keeps the WAL and the journal beside the link's target.
 
-use super::framework::Framework;
 use super::{MOUNT, Program, mentions, own_value};
 use crate::plan::{Fact, Reasons};
 use crate::quote;
@@ -23,7 +22,6 @@ pub(crate) struct Databases {
 
 pub(super) fn find(
     inputs: &Inputs<'_>,
-    framework: &Framework,
     program: Option<&Program>,
     reasons: &mut Reasons,
 ) -> Databases {
@@ -33,10 +31,7 @@ pub(super) fn find(
         reasons.say("database", name, &format!("{} is yours", own.path));
         return all;
     }
-    let (guesses, seen) = (
-        mentions::guess(inputs, framework, program),
-        &inputs.memory.seen,
-    );
+    let (guesses, seen) = (mentions::guess(inputs, program), &inputs.memory.seen);
     let mut found = mentions::known(inputs, &guesses);
     for fact in &found {
         place(inputs, fact, &mut all, reasons).unwrap_or_else(|it| reasons.lack("database", it));

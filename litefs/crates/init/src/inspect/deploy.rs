@@ -1,7 +1,6 @@
 //! Finds the keys of the section `deploy`.
 
 use super::Program;
-use super::framework::Framework;
 use crate::args::Target;
 use crate::plan::{Fact, Reasons};
 use crate::read::{Inputs, compose, source, words};
@@ -28,16 +27,12 @@ pub(crate) struct Deploy {
 
 pub(super) fn find(
     inputs: &Inputs<'_>,
-    framework: &Framework,
     program: &Program,
     port: u16,
     reasons: &mut Reasons,
 ) -> Deploy {
     let is_plain = |c: char| c.is_ascii_alphanumeric() || "/:.-_~?=&%+,".contains(c);
-    let mut checks = own_checks(inputs, port)
-        .into_iter()
-        .chain([usual_check(inputs, framework)])
-        .flatten();
+    let mut checks = checks(inputs, port).into_iter().flatten();
     let check = checks.find(|it| it.value.chars().all(is_plain));
     let check = check.unwrap_or_else(|| Fact::new("/".to_owned(), "no health check was found"));
     let reason = format!(
@@ -47,7 +42,9 @@ pub(super) fn find(
     reasons.say("check", &check.value, &reason);
     let has_sources = match &inputs.dockerfile {
         Some(file) => !file.stage.workdir.trim_matches('/').is_empty(),
-        None => !framework.name.is_empty() || program.command.iter().any(|it| is_own_code(it)),
+        None => {
+            !inputs.framework.name.is_empty() || program.command.iter().any(|it| is_own_code(it))
+        }
     };
     if !has_sources && !inputs.target.has_image() {
         reasons.warn(
@@ -76,7 +73,8 @@ fn is_own_code(word: &str) -> bool {
                 .any(|it| word.ends_with(it))
 }
 
-fn own_checks(inputs: &Inputs<'_>, port: u16) -> [Option<Fact>; 3] {
+/// Returns the project's own health checks, and then that of its framework.
+fn checks(inputs: &Inputs<'_>, port: u16) -> [Option<Fact>; 4] {
     let of_fly = inputs.fly.as_ref().and_then(|fly| {
         let (path, headers) = fly.own_check(port)?;
         Some(Fact::new(page(&path, &headers), "the check in fly.toml"))
@@ -89,7 +87,7 @@ fn own_checks(inputs: &Inputs<'_>, port: u16) -> [Option<Fact>; 3] {
         let page = page_of_command(&file.stage.health_check, port)?;
         Some(Fact::new(page, format!("HEALTHCHECK in {}", file.path)))
     });
-    [of_fly, of_service, of_image]
+    [of_fly, of_service, of_image, usual_check(inputs)]
 }
 
 /// Returns the page of the program that a command such as curl requests.
@@ -128,7 +126,7 @@ fn page(path: &str, headers: &[(String, String)]) -> String {
     }
 }
 
-fn usual_check(inputs: &Inputs<'_>, framework: &Framework) -> Option<Fact> {
+fn usual_check(inputs: &Inputs<'_>) -> Option<Fact> {
     // Returns the first string on the line that has `sign`.
     let route = |path: &str, sign: &str| {
         let text = inputs.project.text(path)?;
@@ -137,7 +135,7 @@ fn usual_check(inputs: &Inputs<'_>, framework: &Framework) -> Option<Fact> {
             .find(|it| it.contains(sign) && !source::is_comment(it))?;
         Some(Fact::new(page(line.split(['"', '\'']).nth(1)?, &[]), path))
     };
-    match framework.name {
+    match inputs.framework.name {
         "Rails" => route("config/routes.rb", "rails/health#show"),
         "Laravel" => route("bootstrap/app.php", "  health:"),
         // Django responds to any other host with 400, before it reaches the program's code.
@@ -160,11 +158,10 @@ fn usual_check(inputs: &Inputs<'_>, framework: &Framework) -> Option<Fact> {
 
 /// Returns the time from SIGTERM to SIGKILL, if the user has chosen one.
 fn stop_seconds(inputs: &Inputs<'_>) -> Option<u64> {
-    let edited = |path: &str, key: &str| {
-        let text = inputs.edited(path)?;
-        let values = text
-            .lines()
-            .filter_map(|line| line.trim().strip_prefix(key)?.split('#').next());
+    let edited = |paths: &[&str], key: &str| {
+        let texts = Vec::from_iter(paths.iter().filter_map(|path| inputs.edited(path)));
+        let lines = texts.iter().flat_map(|text| text.lines());
+        let values = lines.filter_map(|line| line.trim().strip_prefix(key)?.split('#').next());
         values.filter_map(words::seconds).min()
     };
     match inputs.target {
@@ -175,20 +172,13 @@ fn stop_seconds(inputs: &Inputs<'_>) -> Option<u64> {
                 .then_some(seconds)
         }
         Target::Compose => {
-            edited(COMPOSE_FILE, "stop_grace_period:").or(Some(grace_of_service(inputs)))
+            edited(&[COMPOSE_FILE], "stop_grace_period:").or(Some(grace_of_service(inputs)))
         }
         Target::Kubernetes => {
-            let periods = [MANIFESTS, CHART_OBJECTS]
-                .map(|path| edited(path, "terminationGracePeriodSeconds:"));
-            Some(
-                periods
-                    .into_iter()
-                    .flatten()
-                    .min()?
-                    .saturating_sub(DRAIN_SECONDS),
-            )
+            let key = "terminationGracePeriodSeconds:";
+            Some(edited(&[MANIFESTS, CHART_OBJECTS], key)?.saturating_sub(DRAIN_SECONDS))
         }
-        Target::Systemd => edited(DROP_IN, "TimeoutStopSec="),
+        Target::Systemd => edited(&[DROP_IN], "TimeoutStopSec="),
     }
 }
 

@@ -3,15 +3,14 @@
 //! `sqlite-immediate` fails the writes of a program without a busy timeout and `BEGIN IMMEDIATE`.
 //! So only a framework's settings count, which hold for all of its transactions.
 
-use super::framework::Framework;
 use crate::plan::Fact;
 use crate::read::Inputs;
 
 /// A shorter busy timeout may end before a loan has come.
 const LEAST_SECONDS: u32 = 5;
 
-pub(super) fn choose(inputs: &Inputs<'_>, framework: &Framework) -> Fact {
-    let has_settings = match framework.name {
+pub(super) fn choose(inputs: &Inputs<'_>) -> Fact {
+    let has_settings = match inputs.framework.name {
         "Django" => is_django_immediate(inputs),
         "Rails" => is_rails_immediate(inputs),
         _ => false,

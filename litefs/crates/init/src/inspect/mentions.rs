@@ -3,7 +3,6 @@
 use std::path::Path;
 
 use super::Program;
-use super::framework::Framework;
 use super::uploads::whole;
 use crate::plan::Fact;
 use crate::read::Inputs;
@@ -26,17 +25,13 @@ fn mention(text: &str, variable: Option<&str>, reason: &str) -> Fact<Mention> {
 
 /// Returns the guesses. Only the first source that has a database can be certain: the deployment's
 /// settings, the framework, or the source code.
-pub(super) fn guess(
-    inputs: &Inputs<'_>,
-    framework: &Framework,
-    program: Option<&Program>,
-) -> Found {
+pub(super) fn guess(inputs: &Inputs<'_>, program: Option<&Program>) -> Found {
     let mut found = [of_variables(inputs), of_command(program)].concat();
     // Rails has further databases beside the one that a variable names.
     let skipped = usize::from(found.iter().any(|it| it.value.variable.is_some()));
     found.extend(of_rails(inputs).into_iter().skip(skipped));
     if found.is_empty() {
-        found = of_framework(inputs, framework);
+        found = of_framework(inputs);
     }
     let known_count = found.len();
     found.extend(of_sources(inputs));
@@ -137,7 +132,7 @@ fn of_rails(inputs: &Inputs<'_>) -> Found {
     section.filter_map(of_line).collect()
 }
 
-fn of_framework(inputs: &Inputs<'_>, framework: &Framework) -> Found {
+fn of_framework(inputs: &Inputs<'_>) -> Found {
     const SCHEMA: &str = "prisma/schema.prisma";
     let schema = inputs.project.text(SCHEMA).unwrap_or_default();
     let example = inputs.project.text(".env.example").unwrap_or_default();
@@ -153,7 +148,8 @@ fn of_framework(inputs: &Inputs<'_>, framework: &Framework) -> Found {
         let of_variable = variable.map(|it| mention("file:app.db", Some(&it), SCHEMA));
         of_variable.or_else(|| url.and_then(of_url))
     } else {
-        let is_laravel = framework.name == "Laravel" && example.contains("DB_CONNECTION=sqlite");
+        let is_laravel =
+            inputs.framework.name == "Laravel" && example.contains("DB_CONNECTION=sqlite");
         let path = "database/database.sqlite";
         is_laravel.then(|| mention(path, Some("DB_DATABASE"), "sqlite in .env.example"))
     };

@@ -4,7 +4,6 @@ mod database;
 pub(crate) mod deploy;
 pub(crate) mod durability;
 mod forwarding;
-mod framework;
 mod mentions;
 mod placement;
 mod ports;
@@ -17,7 +16,6 @@ use crate::plan::{Fact, Reasons};
 use crate::quote;
 use crate::read::{Inputs, words};
 pub(crate) use database::Databases;
-use framework::Framework;
 pub(crate) use placement::{Placement, UNKNOWN};
 pub(crate) use ports::Ports;
 pub(crate) use program::Program;
@@ -53,16 +51,16 @@ pub(crate) fn app(inputs: &Inputs<'_>, reasons: &mut Reasons) -> Option<App> {
     let name = reasons.settle("name", name(inputs));
     let regions = regions(inputs, reasons);
     check_image(inputs, reasons);
-    let framework = Framework::detect(inputs, reasons);
+    inputs.framework.show(reasons);
     let program = match &inputs.config {
         Some(own) => {
             program::keep_own(inputs, own, reasons);
             None
         }
-        None => program::find(inputs, &framework, reasons),
+        None => program::find(inputs, reasons),
     };
-    let ports = ports::find(inputs, &framework, program.as_ref(), reasons);
-    let databases = database::find(inputs, &framework, program.as_ref(), reasons);
+    let ports = ports::find(inputs, program.as_ref(), reasons);
+    let databases = database::find(inputs, program.as_ref(), reasons);
     let imports = reasons
         .first_deploy
         .iter()
@@ -70,8 +68,8 @@ pub(crate) fn app(inputs: &Inputs<'_>, reasons: &mut Reasons) -> Option<App> {
     if imports && program.as_ref().is_some_and(|it| it.migration.is_some()) {
         reasons.warn_of_first_deploy("after an import, run `litefs deploy` to migrate that data.");
     }
-    let file_dirs = uploads::find(inputs, &framework, reasons);
-    let placement = placement::find(inputs, &framework, program.as_ref(), reasons);
+    let file_dirs = uploads::find(inputs, reasons);
+    let placement = placement::find(inputs, program.as_ref(), reasons);
     let durability = durability::choose(inputs, &regions, reasons);
     if inputs
         .config
@@ -83,17 +81,11 @@ pub(crate) fn app(inputs: &Inputs<'_>, reasons: &mut Reasons) -> Option<App> {
         reasons.say("voters", "three near nodes", price);
     }
     let mut env = databases.env.clone();
+    let mut deploy = None;
     if let (Some(program), Some(ports)) = (&program, ports) {
-        env.extend(program::variables(
-            inputs,
-            &framework,
-            program,
-            ports.program,
-            reasons,
-        ));
+        env.extend(program::variables(inputs, program, ports.program, reasons));
+        deploy = Some(deploy::find(inputs, program, ports.program, reasons));
     }
-    let deploy = (program.as_ref().zip(ports))
-        .map(|(program, ports)| deploy::find(inputs, &framework, program, ports.program, reasons));
     let app = App {
         name,
         regions,
@@ -113,15 +105,14 @@ pub(crate) fn app(inputs: &Inputs<'_>, reasons: &mut Reasons) -> Option<App> {
 
 /// Returns the part of the plan that does not depend on the command.
 pub(crate) fn draft(inputs: &Inputs<'_>, reasons: &mut Reasons) -> crate::Draft {
-    let framework = Framework::detect(inputs, reasons);
-    let Databases { env, links, .. } = database::find(inputs, &framework, None, reasons);
-    let dirs = uploads::find(inputs, &framework, reasons).into_iter();
+    let Databases { env, links, .. } = database::find(inputs, None, reasons);
+    let dirs = uploads::find(inputs, reasons).into_iter();
     crate::Draft {
         directories: dirs.map(|it| it.path).collect(),
         databases: links.into_iter().map(|it| it.1).collect(),
         variables: env,
-        port: ports::port(inputs, &framework, None).map(|it| it.value),
-        why_once: placement::why_once(inputs, &framework),
+        port: ports::port(inputs, None).map(|it| it.value),
+        why_once: placement::why_once(inputs),
     }
 }
 

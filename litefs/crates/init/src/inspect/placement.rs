@@ -1,7 +1,6 @@
 //! Decides on which nodes the program runs, and which of its requests and writes need the primary.
 
 use super::Program;
-use super::framework::Framework;
 use crate::plan::{Fact, Reasons};
 use crate::read::Inputs;
 
@@ -54,11 +53,10 @@ pub(crate) struct Placement {
 
 pub(super) fn find(
     inputs: &Inputs<'_>,
-    framework: &Framework,
     program: Option<&Program>,
     reasons: &mut Reasons,
 ) -> Placement {
-    let once = why_once(inputs, framework);
+    let once = why_once(inputs);
     let Some(program) = program else {
         let own = inputs.config.as_ref();
         if let (Some(why), Some(own)) = (once, own.filter(|it| !it.text.contains("if-primary"))) {
@@ -75,8 +73,8 @@ pub(super) fn find(
         (_, Some(why)) => (true, why),
         (Some(is_once), _) => (is_once, "an earlier run".to_owned()),
         _ if has_processes(inputs, program) => (false, "it has several processes".to_owned()),
-        _ if SHARE_NOTHING.contains(&framework.name) => {
-            (false, format!("usual for {}", framework.name))
+        _ if SHARE_NOTHING.contains(&inputs.framework.name) => {
+            (false, format!("usual for {}", inputs.framework.name))
         }
         _ => (true, String::new()),
     };
@@ -96,16 +94,16 @@ pub(super) fn find(
     }
     let always_forward = SOCKETS
         .iter()
-        .find(|it| framework.uses(it.0))
+        .find(|it| inputs.framework.uses(it.0))
         .map(|it| it.1);
     if let Some(path) = always_forward {
         let reason = format!(
             "WebSockets of {} write, so the primary serves them",
-            framework.name
+            inputs.framework.name
         );
         reasons.say("forward", path, &reason);
     }
-    let usual = || super::forwarding::choose(inputs, framework);
+    let usual = || super::forwarding::choose(inputs);
     let Fact { value, reason, .. } = inputs.flag("write-forwarding").unwrap_or_else(usual);
     let write_forwarding = Some(value).filter(|kind| kind != "off");
     match write_forwarding {
@@ -116,7 +114,7 @@ pub(super) fn find(
         ),
     }
     warn_of_sessions(inputs, reasons);
-    if framework.uses("solid_cache") {
+    if inputs.framework.uses("solid_cache") {
         reasons.warn("Solid Cache writes during reads. Give each node a cache of its own instead.");
     }
     Placement {
@@ -158,10 +156,10 @@ fn has_processes(inputs: &Inputs<'_>, program: &Program) -> bool {
         && count.and_then(|it| it.parse().ok()) > Some(1_u32)
 }
 
-pub(super) fn why_once(inputs: &Inputs<'_>, framework: &Framework) -> Option<String> {
-    let has_adapter = ADAPTERS.split(' ').any(|it| framework.uses(it));
+pub(super) fn why_once(inputs: &Inputs<'_>) -> Option<String> {
+    let has_adapter = ADAPTERS.split(' ').any(|it| inputs.framework.uses(it));
     let counts = |name: &&str| {
-        framework.uses(name) && !(has_adapter && ["socket.io", "channels"].contains(name))
+        inputs.framework.uses(name) && !(has_adapter && ["socket.io", "channels"].contains(name))
     };
     let of_row = |(what, names): &(&str, &str)| {
         let name = names.split(' ').find(counts)?;

@@ -1,9 +1,8 @@
 //! Finds the program's port, and a free one for the proxy.
 
-use super::framework::Framework;
 use super::{Program, own_value};
 use crate::plan::{Fact, Reasons};
-use crate::read::{Inputs, source};
+use crate::read::{Inputs, source, words};
 
 /// Where requests arrive.
 #[derive(Debug, Clone, Copy)]
@@ -21,24 +20,17 @@ impl Ports {
 
 pub(super) fn find(
     inputs: &Inputs<'_>,
-    framework: &Framework,
     program: Option<&Program>,
     reasons: &mut Reasons,
 ) -> Option<Ports> {
-    let own = |key| {
-        own_value(inputs, "proxy", key)?
-            .rsplit(':')
-            .next()?
-            .parse()
-            .ok()
-    };
+    let own = |key| words::port(&own_value(inputs, "proxy", key)?);
     if let (Some(program), Some(proxy), Some(own)) = (own("target"), own("addr"), &inputs.config) {
         reasons.say("port", program, &format!("proxy.target in {}", own.path));
         reasons.say("proxy", proxy, &format!("proxy.addr in {}", own.path));
         let proxy = Some(proxy);
         return Some(Ports { program, proxy });
     }
-    let Some(fact) = port(inputs, framework, program) else {
+    let Some(fact) = port(inputs, program) else {
         reasons.lack(
             "port",
             "say where the program serves HTTP, with --port PORT",
@@ -62,11 +54,7 @@ pub(super) fn find(
     Some(Ports { program, proxy })
 }
 
-pub(super) fn port(
-    inputs: &Inputs<'_>,
-    framework: &Framework,
-    program: Option<&Program>,
-) -> Option<Fact<u16>> {
+pub(super) fn port(inputs: &Inputs<'_>, program: Option<&Program>) -> Option<Fact<u16>> {
     let of_fly = || {
         Some(Fact::moved(
             inputs.fly.as_ref()?.port()?,
@@ -76,7 +64,7 @@ pub(super) fn port(
     let of_command = || {
         let mut line = program?.command.join(" ");
         if line.ends_with(" start") {
-            line = framework.script("start").map_or(line, str::to_owned);
+            line = inputs.framework.script("start").map_or(line, str::to_owned);
         }
         Some(Fact::new(port_of_command(&line)?, "the command"))
     };
@@ -91,7 +79,8 @@ pub(super) fn port(
     };
     let of_variable = || {
         let port = inputs.variable("PORT")?;
-        Fact::new(port.value, format!("PORT in {}", port.file)).and_then(|it| it.parse().ok())
+        let reason = format!("PORT in {}", port.file);
+        Some(Fact::new(port.value.parse().ok()?, reason))
     };
     let of_service = || {
         let service = inputs.service.as_ref()?;
@@ -107,9 +96,12 @@ pub(super) fn port(
             Some(Fact::new(port, format!("{}:{line_no}", file.path)))
         })
     };
-    let usual = format!("assumed, as usual for {}; see --port", framework.name);
+    let usual = format!(
+        "assumed, as usual for {}; see --port",
+        inputs.framework.name
+    );
     let flag = inputs.flag("port");
-    flag.and_then(|flag| flag.and_then(|port| port.parse().ok()))
+    flag.and_then(|flag| Some(Fact::new(flag.value.parse().ok()?, flag.reason)))
         .or_else(of_fly)
         .or_else(of_command)
         .or_else(of_variable)
@@ -117,7 +109,7 @@ pub(super) fn port(
         .or_else(of_service)
         .or(inputs.memory.seen.port.map(|it| Fact::new(it, crate::SEEN)))
         .or_else(of_source)
-        .or(framework.port.map(|port| Fact::new(port, usual)))
+        .or(inputs.framework.port.map(|port| Fact::new(port, usual)))
 }
 
 /// Finds `--port 3000`, `-p 3000`, `--bind=0.0.0.0:3000` and the like.

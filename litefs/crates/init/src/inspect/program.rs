@@ -1,6 +1,5 @@
 //! Finds the program's command, its migration and its user.
 
-use super::framework::Framework;
 use super::workers::{self, Worker};
 use crate::plan::{Fact, Reasons};
 use crate::quote;
@@ -40,18 +39,13 @@ pub(super) fn keep_own(inputs: &Inputs<'_>, own: &OwnConfig, reasons: &mut Reaso
     }
 }
 
-pub(super) fn find(
-    inputs: &Inputs<'_>,
-    framework: &Framework,
-    reasons: &mut Reasons,
-) -> Option<Program> {
-    let Some(command) = command(inputs, framework) else {
+pub(super) fn find(inputs: &Inputs<'_>, reasons: &mut Reasons) -> Option<Program> {
+    let Some(command) = command(inputs) else {
         reasons.lack("command", "say what starts the program, with --command CMD");
         return None;
     };
-    let keeps_migration = inputs
-        .flag("migrate")
-        .is_some_and(|flag| flag.value == "none");
+    let flag = inputs.flag("migrate");
+    let keeps_migration = flag.as_ref().is_some_and(|flag| flag.value == "none");
     let (leading, command) = match split_migration(&command).filter(|_| !keeps_migration) {
         Some((migration, rest)) => (Some(migration), rest),
         None => (None, command),
@@ -71,11 +65,11 @@ pub(super) fn find(
     }
     let release = inputs.fly.as_ref();
     let release = release.and_then(|fly| fly.string(&["deploy", "release_command"]));
-    let migration = (inputs.flag("migrate"))
+    let migration = flag
         .or(leading)
         .or(release.map(|line| Fact::moved(line, "release_command in fly.toml")))
         .or_else(|| procfile(inputs, "release"))
-        .or_else(|| framework.migration(inputs))
+        .or_else(|| inputs.framework.migration(inputs.project))
         .unwrap_or_else(|| Fact::new("none".to_owned(), "none was found; see --migrate"));
     let migration = Some(reasons.settle("migrate", migration)).filter(|line| line != "none");
     Some(Program {
@@ -105,8 +99,8 @@ fn split_migration(command: &Fact) -> Option<(Fact, Fact)> {
 }
 
 /// Returns a line for a shell.
-fn command(inputs: &Inputs<'_>, framework: &Framework) -> Option<Fact> {
-    let of_files = || procfile(inputs, "web").or_else(|| framework.command());
+fn command(inputs: &Inputs<'_>) -> Option<Fact> {
+    let of_files = || procfile(inputs, "web").or_else(|| inputs.framework.command());
     let of_image = || {
         let file = inputs.dockerfile.as_ref()?;
         let (entrypoint, cmd) = inputs.fly.as_ref().map(|it| it.start()).unwrap_or_default();
@@ -159,7 +153,6 @@ fn reads_port(inputs: &Inputs<'_>, program: &Program) -> bool {
 /// Returns the variables that the program needs and the project does not set.
 pub(super) fn variables(
     inputs: &Inputs<'_>,
-    framework: &Framework,
     program: &Program,
     port: u16,
     reasons: &mut Reasons,
@@ -182,13 +175,13 @@ pub(super) fn variables(
     let all = [
         (reads_port, "PORT", port.as_str(), "the program reads it"),
         (
-            framework.name == "Rails",
+            inputs.framework.name == "Rails",
             "RAILS_ENV",
             "production",
             "its databases are those above",
         ),
         (
-            framework.uses("next"),
+            inputs.framework.uses("next"),
             "HOSTNAME",
             "0.0.0.0",
             "Next.js listens there, also for the proxy",

@@ -5,7 +5,6 @@
 
 use std::path::{Component, Path};
 
-use super::framework::Framework;
 use super::{DATA_DIR, MOUNT, data_dir};
 use crate::plan::{Fact, Reasons};
 use crate::quote;
@@ -94,7 +93,7 @@ pub fn local_files(name: &str) -> Vec<String> {
     all.map(below).collect()
 }
 
-pub(super) fn find(inputs: &Inputs<'_>, framework: &Framework, reasons: &mut Reasons) -> Vec<Dir> {
+pub(super) fn find(inputs: &Inputs<'_>, reasons: &mut Reasons) -> Vec<Dir> {
     let mut found = [inputs.list("file"), inputs.list("files")].concat();
     if inputs.config.is_some() {
         if !found.is_empty() {
@@ -113,14 +112,9 @@ pub(super) fn find(inputs: &Inputs<'_>, framework: &Framework, reasons: &mut Rea
     single.extend(seen(&inputs.memory.seen.files));
     if !is_chosen {
         found.extend(seen(&inputs.memory.seen.directories));
-        found.extend(
-            [
-                single.clone(),
-                signs(inputs, framework),
-                inputs.list(REMEMBERED),
-            ]
-            .concat(),
-        );
+        found.extend(single.clone());
+        found.extend(signs(inputs));
+        found.extend(inputs.list(REMEMBERED));
     }
     found.sort_by_key(|it| whole(inputs, &it.value));
     let (mut dirs, mut refused) = (Vec::<Dir>::new(), Vec::new());
@@ -129,9 +123,10 @@ pub(super) fn find(inputs: &Inputs<'_>, framework: &Framework, reasons: &mut Rea
         match place(inputs, &value) {
             Ok(_) if dirs.iter().any(has_it) => {}
             Ok((path, name)) => {
-                let how = format!("{reason}; {path} leads there, so uploads are replicated");
-                reasons.say("files", format!("{MOUNT}/{name}"), &how);
                 let is_file = single.iter().any(|it| it.value == value);
+                let what = if is_file { "it is" } else { "uploads are" };
+                let how = format!("{reason}; {path} leads there, so {what} replicated");
+                reasons.say("files", format!("{MOUNT}/{name}"), &how);
                 dirs.push(Dir {
                     path,
                     name,
@@ -195,7 +190,7 @@ fn place(inputs: &Inputs<'_>, path: &str) -> Result<(String, String), String> {
 }
 
 /// Guesses directories from the project's volumes and its framework, but none with code.
-fn signs(inputs: &Inputs<'_>, framework: &Framework) -> Vec<Fact> {
+fn signs(inputs: &Inputs<'_>) -> Vec<Fact> {
     let mut found = Vec::new();
     let mut add = |dir: &str, reason: &str| {
         let is_local = |it| LOCAL_DIRS.contains(&it) || ["node_modules", "run"].contains(&it);
@@ -206,7 +201,7 @@ fn signs(inputs: &Inputs<'_>, framework: &Framework) -> Vec<Fact> {
         }
     };
     for (sign, dir) in USUAL {
-        if inputs.project.has(sign) || sign != dir && framework.uses(sign) {
+        if inputs.project.has(sign) || sign != dir && inputs.framework.uses(sign) {
             add(dir, &format!("the project's {sign}"));
         }
     }

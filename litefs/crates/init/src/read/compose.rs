@@ -74,13 +74,7 @@ impl Service {
     /// Returns the container's side of the first published port.
     pub(crate) fn port(&self) -> Option<u16> {
         let first = &self.keys["ports"][0];
-        let ports = text(first).or_else(|| text(&first["target"]))?;
-        ports
-            .rsplit(':')
-            .next()?
-            .trim_end_matches("/tcp")
-            .parse()
-            .ok()
+        words::port(&text(first).or_else(|| text(&first["target"]))?)
     }
 
     /// Returns the address of the host to which the first published port is confined.

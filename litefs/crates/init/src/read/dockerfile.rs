@@ -195,20 +195,14 @@ impl Stage {
 /// Says which limit a Dockerfile is past. Each stage and each `$` copies variables.
 pub(crate) fn excess(text: &str) -> Option<&'static str> {
     let all = instructions(text, '\\');
-    let is_stage = |line: &&String| {
-        line.get(..5)
-            .is_some_and(|it| it.eq_ignore_ascii_case("FROM "))
-    };
-    let dollar_count = |line: &String| match line.get(..4) {
-        Some(keyword) if keyword.eq_ignore_ascii_case("RUN ") => 0,
-        _ => line.matches('$').count(),
-    };
+    let all = Vec::from_iter(all.iter().map(|line| line.to_ascii_uppercase()));
+    let stages = all.iter().filter(|line| line.starts_with("FROM "));
+    let expanded = all.iter().filter(|line| !line.starts_with("RUN "));
+    let dollars = expanded.flat_map(|line| line.matches('$'));
     match () {
-        () if all.iter().filter(is_stage).count() > 300 => Some("it has more than 300 stages"),
+        () if stages.count() > 300 => Some("it has more than 300 stages"),
         () if all.len() > 2000 => Some("it has more than 2000 instructions"),
-        () if all.iter().map(dollar_count).sum::<usize>() > 2000 => {
-            Some("it uses variables more than 2000 times")
-        }
+        () if dollars.count() > 2000 => Some("it uses variables more than 2000 times"),
         () => None,
     }
 }

@@ -98,14 +98,15 @@ impl FlyToml {
         self.0.to_string().contains(HEALTH_PATH)
     }
 
+    /// Returns the keys of a section with their values.
+    fn entries(&self, section: &'static str) -> impl Iterator<Item = (&str, &Item)> {
+        let table = self.0.get(section).and_then(Item::as_table_like);
+        table.into_iter().flat_map(|it| it.iter())
+    }
+
     pub(crate) fn env(&self) -> Vec<(String, String)> {
-        let table = self.0.get("env").and_then(Item::as_table_like);
         let entry = |(name, value): (&str, &Item)| Some((name.to_owned(), text(value)?));
-        table
-            .iter()
-            .flat_map(|it| it.iter())
-            .filter_map(entry)
-            .collect()
+        self.entries("env").filter_map(entry).collect()
     }
 
     /// Returns the directory at which the nodes' volume is mounted.
@@ -141,12 +142,7 @@ impl FlyToml {
     }
 
     pub(crate) fn groups(&self) -> Vec<&str> {
-        let table = self.0.get("processes").and_then(Item::as_table_like);
-        table
-            .iter()
-            .flat_map(|it| it.iter())
-            .map(|it| it.0)
-            .collect()
+        self.entries("processes").map(|it| it.0).collect()
     }
 
     /// Returns the process group that takes HTTP requests.
@@ -161,7 +157,7 @@ impl FlyToml {
         if let Some(exec) = self.words(&["experimental", "exec"]) {
             return (Some(exec), Some(Vec::new()));
         }
-        let group = self.words(&["processes", self.web_group()]);
+        let group = self.command_of(self.web_group());
         let cmd = group.or(self.words(&["experimental", "cmd"]));
         let is_own = |cmd: &Vec<String>| !cmd[0].ends_with("litefs");
         let entrypoint = self.words(&["experimental", "entrypoint"]);
@@ -171,13 +167,9 @@ impl FlyToml {
     /// Reads a command line or a list of words. The result is never empty.
     fn words(&self, keys: &[&str]) -> Option<Vec<String>> {
         let item = self.item(keys)?;
-        let words: Vec<String> = match item.as_array() {
-            Some(list) => list
-                .iter()
-                .flat_map(|it| it.as_str())
-                .map(Into::into)
-                .collect(),
-            None => shlex::split(item.as_str()?)?,
+        let words: Vec<String> = match item.as_str() {
+            Some(line) => shlex::split(line)?,
+            None => names(Some(item)).into_iter().map(Into::into).collect(),
         };
         (!words.is_empty()).then_some(words)
     }

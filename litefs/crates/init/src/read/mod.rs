@@ -5,8 +5,11 @@ pub(crate) mod config;
 pub(crate) mod dockerfile;
 pub(crate) mod executable;
 pub(crate) mod fly;
+mod framework;
 pub(crate) mod source;
 pub(crate) mod words;
+
+use clap::ValueEnum as _;
 
 use crate::Error;
 use crate::args::Target;
@@ -17,6 +20,7 @@ use compose::Service;
 use config::OwnConfig;
 use dockerfile::Dockerfile;
 use fly::FlyToml;
+use framework::Framework;
 
 const DOCKERFILES: [&str; 7] = [
     "Dockerfile",
@@ -55,6 +59,7 @@ pub(crate) struct Inputs<'a> {
     /// Only for Compose.
     pub(crate) service: Option<Service>,
     pub(crate) config: Option<OwnConfig>,
+    pub(crate) framework: Framework,
     pub(crate) sources: Vec<Source>,
 }
 
@@ -75,6 +80,7 @@ impl<'a> Inputs<'a> {
             fly: None,
             service: None,
             config: None,
+            framework: Framework::default(),
             sources: project.sources(),
         };
         if let (Target::Fly, Some(text)) = (target, project.text("fly.toml")) {
@@ -89,6 +95,7 @@ impl<'a> Inputs<'a> {
             inputs.dockerfile = inputs.read_dockerfile()?;
         }
         inputs.config = inputs.read_config()?;
+        inputs.framework = Framework::detect(project);
         Ok(inputs)
     }
 
@@ -148,12 +155,6 @@ impl<'a> Inputs<'a> {
         self.dockerfile.as_ref().is_none_or(Dockerfile::has_shell)
     }
 
-    /// Tells whether the image already starts litefs with the project's own litefs.yml.
-    pub(crate) fn starts_litefs(&self) -> bool {
-        let has_litefs = |file: &Dockerfile| file.has_litefs;
-        self.config.is_some() && self.dockerfile.as_ref().is_some_and(has_litefs)
-    }
-
     fn read_dockerfile(&self) -> Result<Option<Dockerfile>, Error> {
         // flyctl joins the path to the project's directory, also if it begins with a slash.
         let of_fly = || self.fly.as_ref()?.string(&["build", "dockerfile"]);
@@ -208,16 +209,15 @@ fn target(project: &Project<'_>, memory: &Memory) -> Fact<Target> {
         let reason = format!("the project has {}; see --target", project.first(paths)?);
         Some(Fact::new(target, reason))
     };
-    let flag = memory.flag("target");
-    flag.and_then(|flag| flag.and_then(|name| Target::named(&name)))
+    let named = |flag: Fact| {
+        let target = Target::from_str(&flag.value, false).ok()?;
+        Some(Fact::new(target, flag.reason))
+    };
+    let (flag, dockerfile) = (memory.flag("target"), memory.flag("dockerfile"));
+    flag.and_then(named)
         .or_else(|| by_file(Target::Fly, &["fly.toml"]))
         .or_else(|| by_file(Target::Compose, &COMPOSE_FILES))
         .or_else(|| by_file(Target::Compose, &DOCKERFILES))
-        .or_else(|| {
-            Some(Fact::new(
-                Target::Compose,
-                memory.flag("dockerfile")?.reason,
-            ))
-        })
+        .or(dockerfile.map(|flag| Fact::new(Target::Compose, flag.reason)))
         .unwrap_or_else(|| Fact::new(Target::Systemd, "no Dockerfile was found; see --target"))
 }

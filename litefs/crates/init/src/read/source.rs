@@ -121,15 +121,10 @@ pub(crate) fn database(line: &str, dir: &str) -> Option<Mention> {
     let before = &line[..at];
     let lower = before.to_ascii_lowercase();
     let reader = variable(before);
-    let is_joined = ["join(", "resolve(", " / ", "+", "expand("]
-        .iter()
-        .any(|it| lower.contains(it));
-    let top = ["base_dir", "rails.root", "cwd()"]
-        .iter()
-        .find_map(|it| lower.find(it));
-    let here = ["__dirname", "meta.dirname"]
-        .iter()
-        .find_map(|it| lower.find(it));
+    let find = |words: &[&str]| words.iter().find_map(|it| lower.find(it));
+    let is_joined = find(&["join(", "resolve(", " / ", "+", "expand("]).is_some();
+    let top = find(&["base_dir", "rails.root", "cwd()"]);
+    let here = find(&["__dirname", "meta.dirname"]);
     let mut is_certain = match top.or(here) {
         Some(anchor) => {
             let parts = strings.iter().filter(|it| it.0 > anchor && it.0 < at);
@@ -144,7 +139,7 @@ pub(crate) fn database(line: &str, dir: &str) -> Option<Mention> {
         None if is_joined => false,
         None => {
             let is_whole = location.path.contains('/') || !location.scheme.is_empty();
-            reader.is_some() || is_whole || OPENERS.iter().any(|it| lower.contains(it))
+            reader.is_some() || is_whole || find(&OPENERS).is_some()
         }
     };
     is_certain &= !location.is_pattern() && !reader.as_ref().is_some_and(|it| it.contains("DIR"));

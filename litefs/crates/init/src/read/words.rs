@@ -83,6 +83,12 @@ fn variable<'t>(text: &'t str, env: &Env) -> (String, &'t str) {
     }
 }
 
+/// Reads the port at the end of `3000`, `HOST:3000` or `80:3000/tcp`.
+pub(crate) fn port(address: &str) -> Option<u16> {
+    let last = address.rsplit(':').next()?;
+    last.trim_end_matches("/tcp").parse().ok()
+}
+
 /// Reads a duration of Go or systemd, such as `90`, `1m30s` or `5min`, in whole seconds.
 pub(crate) fn seconds(text: &str) -> Option<u64> {
     let text = text

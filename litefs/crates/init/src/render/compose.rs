@@ -12,8 +12,8 @@ use crate::read::compose::scalar;
 const FIRST_HOST_PORT: usize = 8080;
 
 pub(super) fn deployment(cx: &Context<'_>, reasons: &mut Reasons) -> Deployment {
-    let app = cx.app;
-    let host = cx.inputs.service.as_ref().and_then(|it| it.host_address());
+    let (app, service) = (cx.app, cx.inputs.service.as_ref());
+    let host = service.and_then(|it| it.host_address());
     let host = host.map(|address| address + ":").unwrap_or_default();
     let (mut services, mut volumes) = (String::new(), String::new());
     for (node, host_port) in app.regions.iter().zip(FIRST_HOST_PORT..) {
@@ -34,7 +34,15 @@ pub(super) fn deployment(cx: &Context<'_>, reasons: &mut Reasons) -> Deployment 
         }
         volumes += &format!("  {}: {{}}\n", yaml(node));
     }
-    let (args, env_file) = inherited(cx);
+    let keys = service.map_or(&Value::Null, |it| &it.keys);
+    let args = match &keys["build"]["args"] {
+        Value::Null => String::new(),
+        args => format!("  args: {}\n", flow(args)),
+    };
+    let env_file = match &keys["env_file"] {
+        Value::Null => "[{path: .env.production, required: false}]".to_owned(),
+        files => flow(files),
+    };
     let test = format!("CMD {}", cx.health_command("1s"));
     let test = Vec::from_iter(test.split(' ').map(yaml)).join(", ");
     let values = [
@@ -52,7 +60,7 @@ pub(super) fn deployment(cx: &Context<'_>, reasons: &mut Reasons) -> Deployment 
         ("secret", SECRET),
     ];
     let text = quote::fill(include_str!("../../templates/compose.yml"), &values);
-    if let Some(service) = &cx.inputs.service {
+    if let Some(service) = service {
         let (path, name) = (&service.path, &service.name);
         reasons.warn(format!(
             "The image now starts litefs, so run {PATH} in place of `{name}` in {path}. It has \
@@ -67,16 +75,15 @@ pub(super) fn deployment(cx: &Context<'_>, reasons: &mut Reasons) -> Deployment 
     }
     let last_port = FIRST_HOST_PORT + app.regions.len().saturating_sub(1);
     let reason = format!("a service for each node, on ports {FIRST_HOST_PORT} to {last_port}");
-    (vec![Output::text(PATH, text, &reason)], commands(cx))
+    (vec![Output::new(PATH, text, &reason)], commands(cx))
 }
 
 fn commands(cx: &Context<'_>) -> Commands {
     let (compose, nodes) = (format!("docker compose -f {PATH}"), &cx.app.regions);
     let first = quote::shell(nodes.first().map_or("", String::as_str));
-    let (nodes, health) = (
-        quote::shell_line(nodes),
-        cx.health_command(ROLLOUT_PATIENCE),
-    );
+    let more = quote::shell(&format!("{},NEW", nodes.join(",")));
+    let nodes = quote::shell_line(nodes);
+    let health = cx.health_command(ROLLOUT_PATIENCE);
     Commands {
         // A plain `up` replaces all containers at once. The nodes of a new cluster start together.
         deploy: format!(
@@ -85,8 +92,7 @@ fn commands(cx: &Context<'_>) -> Commands {
         ),
         doctor: format!("{compose} exec {first} litefs doctor"),
         add_region: format!(
-            "{} && {compose} up --wait --no-recreate",
-            cx.init_with_region()
+            "litefs init --yes --regions {more} && {compose} up --wait --no-recreate"
         ),
     }
 }
@@ -104,26 +110,6 @@ fn environment(cx: &Context<'_>) -> String {
         " {}".to_owned()
     } else {
         lines
-    }
-}
-
-/// Returns the line for the build arguments, and the files of variables.
-fn inherited(cx: &Context<'_>) -> (String, String) {
-    let keys = cx
-        .inputs
-        .service
-        .as_ref()
-        .map_or(&Value::Null, |it| &it.keys);
-    let args = match &keys["build"]["args"] {
-        Value::Null => String::new(),
-        args => format!("  args: {}\n", flow(args)),
-    };
-    match &keys["env_file"] {
-        Value::Null => (
-            args,
-            "[{path: .env.production, required: false}]".to_owned(),
-        ),
-        files => (args, flow(files)),
     }
 }
 

@@ -1,12 +1,12 @@
 //! Writes litefs.yml, or adds to the project's own one what this version needs.
 
 use super::{Context, INSTALLED_SCRIPT};
+use crate::Error;
 use crate::args::Target;
 use crate::changes::{Output, Share};
 use crate::plan::Reasons;
 use crate::quote::{self, yaml_unexpanded as text};
 use crate::read::config::{HEADER, OwnConfig};
-use crate::{Error, Product};
 
 /// Variables that the platforms set, with values for the check of the file.
 const PLATFORM_ENV: [(&str, &str); 7] = [
@@ -25,20 +25,17 @@ pub(super) const MOVE_FROM_LITEFS: &str = "nodes of LiteFS 0.5 cannot talk to ne
     then the others. Three nodes should be candidates. See \"Migrating from LiteFS 0.5\" in the \
     manual.";
 
-pub(super) fn file(
-    cx: &Context<'_>,
-    product: &dyn Product,
-    reasons: &mut Reasons,
-) -> Result<Output, Error> {
+pub(super) fn file(cx: &Context<'_>, reasons: &mut Reasons) -> Result<Output, Error> {
     let output = match &cx.inputs.config {
         Some(own) => adapted(cx, own, reasons),
-        None => Output::text("litefs.yml", new(cx), "the same on all nodes"),
+        None => Output::new("litefs.yml", new(cx), "the same on all nodes"),
     };
     let variables = cx.inputs.variables();
     let of_program = variables.iter().map(|it| (&*it.name, &*it.value));
     let env: Vec<_> = of_program.chain(PLATFORM_ENV).collect();
     let remedy = "correct the file or the flag that this names, and run the command again";
-    let checked = product.check_config(&String::from_utf8_lossy(&output.content), &env);
+    let content = String::from_utf8_lossy(&output.content);
+    let checked = cx.inputs.project.product.check_config(&content, &env);
     checked.map_err(|problem| Error::file(&output.path, problem, remedy))?;
     Ok(output)
 }
@@ -179,7 +176,7 @@ fn adapted(cx: &Context<'_>, own: &OwnConfig, reasons: &mut Reasons) -> Output {
         ));
     }
     let reason = "its other sections stay as they are";
-    Output::text(&own.path, new.text, reason).with_share(Share::Additions)
+    Output::new(&own.path, new.text, reason).with_share(Share::Additions)
 }
 
 fn security(target: Target) -> &'static str {

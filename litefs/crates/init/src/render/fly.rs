@@ -23,7 +23,7 @@ pub(super) fn deployment(cx: &Context<'_>, reasons: &mut Reasons) -> Result<Depl
     let (region, dockerfile) = (app.regions.first(), cx.dockerfile_path());
     let settings = (&app.name, region, dockerfile, app.ports.public(), &app.env);
     let reason = "volume, port, health check, time to stop, no autostop";
-    let output = Output::text("fly.toml", new.to_string(), reason);
+    let output = Output::new("fly.toml", new.to_string(), reason);
     let moves_group = old.groups().iter().any(|group| is_worker(cx, &old, group));
     let output = output.with_share(
         match moves_group || cx.inputs.fly.is_some() && old.volume().is_none() {

@@ -7,7 +7,7 @@ pub(super) fn files(cx: &Context<'_>) -> Vec<Output> {
     let project = cx.inputs.project;
     let file = |path: &str, lines: &[String], reason| {
         let text = with_lines(&project.text(path).unwrap_or_default(), lines);
-        Output::text(path, text, reason).with_share(Share::Additions)
+        Output::new(path, text, reason).with_share(Share::Additions)
     };
     let for_git = [BINARY, BACKUPS, SECRET].map(|path| format!("/{path}"));
     let mut all = vec![file(".gitignore", &for_git, "keeps the secret out of git")];

@@ -13,7 +13,7 @@ use crate::changes::{Output, Share};
 use crate::plan::Reasons;
 use crate::read::dockerfile::{BEGIN, Dockerfile, END};
 use crate::read::executable;
-use crate::{Error, Product, quote};
+use crate::{Error, quote};
 
 const INSTALLED: &str = "/usr/local/bin/litefs";
 pub(super) const START: [&str; 4] = [INSTALLED, "mount", "-config", "/etc/litefs.yml"];
@@ -21,14 +21,13 @@ pub(super) const START: [&str; 4] = [INSTALLED, "mount", "-config", "/etc/litefs
 pub(super) fn files(
     cx: &Context<'_>,
     file: &Dockerfile,
-    product: &dyn Product,
     reasons: &mut Reasons,
 ) -> Result<Vec<Output>, Error> {
     let mut outputs = Vec::new();
     let source = match cx.inputs.flag("image") {
         Some(image) => format!("--from={} {INSTALLED}", reasons.settle("image", image)),
         None => {
-            outputs.push(binary(cx, product, reasons)?);
+            outputs.push(binary(cx, reasons)?);
             BINARY.to_owned()
         }
     };
@@ -70,15 +69,15 @@ pub(super) fn files(
     }
     let text = format!("{before}{wanted}{after}");
     let found = file.block.clone();
-    let output = Output::text(&file.path, text, "a block at its end installs litefs");
+    let output = Output::new(&file.path, text, "a block at its end installs litefs");
     outputs.push(output.with_share(Share::Block { wanted, found }));
     Ok(outputs)
 }
 
 /// Tells whether the image's own start stays. A bare `litefs mount` gets the form of a list.
 pub(super) fn keeps_start(cx: &Context<'_>) -> bool {
-    let is_bare = |file: &Dockerfile| file.command(None) == ["litefs", "mount"];
-    cx.inputs.starts_litefs() && !cx.inputs.dockerfile.as_ref().is_some_and(is_bare)
+    let has_own = |file: &Dockerfile| file.has_litefs && file.command(None) != ["litefs", "mount"];
+    cx.inputs.config.is_some() && cx.inputs.dockerfile.as_ref().is_some_and(has_own)
 }
 
 fn start(cx: &Context<'_>) -> String {
@@ -110,12 +109,13 @@ fn start(cx: &Context<'_>) -> String {
     lines.join("\n")
 }
 
-fn binary(cx: &Context<'_>, product: &dyn Product, reasons: &mut Reasons) -> Result<Output, Error> {
+fn binary(cx: &Context<'_>, reasons: &mut Reasons) -> Result<Output, Error> {
+    let version = cx.inputs.project.product.version();
     let (path, reason) = match cx.inputs.flag("binary") {
         Some(flag) => (flag.value.into(), "the file of --binary".to_owned()),
         None => (
             std::env::current_exe().map_err(Error::io("read", "this executable"))?,
-            format!("this executable, {}; see --image", product.version()),
+            format!("this executable, {version}; see --image"),
         ),
     };
     let remedy = "name a static litefs with --binary";
@@ -127,10 +127,5 @@ fn binary(cx: &Context<'_>, product: &dyn Product, reasons: &mut Reasons) -> Res
             path.display()
         ));
     }
-    Ok(Output {
-        path: BINARY.to_owned(),
-        content,
-        share: Share::Executable,
-        reason,
-    })
+    Ok(Output::new(BINARY, content, &reason).with_share(Share::Executable))
 }

@@ -12,6 +12,8 @@ use crate::read::fly::HEALTH_PATH;
 
 const CHART: &str = "deploy/litefs-chart";
 const OBJECTS: &str = include_str!("../../templates/kubernetes.yml");
+const ABOUT_CHART: &str = include_str!("../../templates/Chart.yaml");
+const VALUES: &str = include_str!("../../templates/values.yaml");
 
 /// The template's names that a chart takes from its values.
 const FROM_VALUES: [(&str, &str); 6] = [
@@ -64,35 +66,15 @@ pub(super) fn deployment(cx: &Context<'_>, reasons: &mut Reasons) -> Deployment 
         ("env", &env_lines),
         ("env_list", &env.join(", ")),
     ];
-    let file = |path: &str, template, values: &[(&str, &str)], reason| {
-        Output::text(
-            path,
-            quote::fill(template, &[&fixed, values].concat()),
-            reason,
-        )
-    };
-    let of_chart = |path, template, values: &[(&str, &str)]| {
-        let reason = "the same as a Helm chart";
-        file(&format!("{CHART}/{path}"), template, values, reason)
-    };
+    let fill = |text, values: &[(&str, &str)]| quote::fill(text, &[&fixed, values].concat());
+    let reason = "the same as a Helm chart";
+    let of_chart = |path, text: String| Output::new(&format!("{CHART}/{path}"), text, reason);
+    let objects = "a StatefulSet, its Services and its disruption budget";
     let files = vec![
-        file(
-            MANIFESTS,
-            OBJECTS,
-            &values,
-            "a StatefulSet, its Services and its disruption budget",
-        ),
-        of_chart(
-            "Chart.yaml",
-            include_str!("../../templates/Chart.yaml"),
-            &[],
-        ),
-        of_chart(
-            "values.yaml",
-            include_str!("../../templates/values.yaml"),
-            &values,
-        ),
-        of_chart("templates/litefs.yaml", OBJECTS, &FROM_VALUES),
+        Output::new(MANIFESTS, fill(OBJECTS, &values), objects),
+        of_chart("Chart.yaml", fill(ABOUT_CHART, &[])),
+        of_chart("values.yaml", fill(VALUES, &values)),
+        of_chart("templates/litefs.yaml", fill(OBJECTS, &FROM_VALUES)),
     ];
     (files, commands(cx, &image, is_pushed))
 }

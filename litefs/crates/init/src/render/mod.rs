@@ -15,7 +15,7 @@ use crate::inspect::App;
 use crate::plan::{Commands, Reasons};
 use crate::read::Inputs;
 use crate::read::config::HEADER;
-use crate::{Error, Product, quote};
+use crate::{Error, quote};
 
 const SECRET: &str = "litefs.secret";
 const BINARY: &str = ".litefs/litefs";
@@ -42,20 +42,19 @@ type Deployment = (Vec<Output>, Commands);
 pub(crate) fn all(
     inputs: &Inputs<'_>,
     app: &App,
-    product: &dyn Product,
     reasons: &mut Reasons,
 ) -> Result<Deployment, Error> {
     let cx = Context { inputs, app };
     let mut outputs = ignore::files(&cx);
-    outputs.extend(secret(&cx, product, reasons)?);
-    outputs.push(config::file(&cx, product, reasons)?);
+    outputs.extend(secret(&cx, reasons)?);
+    outputs.push(config::file(&cx, reasons)?);
     outputs.extend(cx.script());
     if cx.migrates_by_script() {
         reasons.warn(format!("litefs.yml still has `{INSTALLED_SCRIPT} --migrate`, so each start takes the primary's \
              role and migrates. Take `migrate: true` and the section `deploy` from litefs.yml.new."));
     }
     if let Some(dockerfile) = &inputs.dockerfile {
-        outputs.extend(image::files(&cx, dockerfile, product, reasons)?);
+        outputs.extend(image::files(&cx, dockerfile, reasons)?);
     }
     let (files, commands) = match inputs.target {
         Target::Fly => fly::deployment(&cx, reasons)?,
@@ -68,12 +67,8 @@ pub(crate) fn all(
 }
 
 /// A project may have a secret elsewhere, as a clone does. A new one would split a cluster that runs.
-fn secret(
-    cx: &Context<'_>,
-    product: &dyn Product,
-    reasons: &mut Reasons,
-) -> Result<Option<Output>, Error> {
-    let inputs = cx.inputs;
+fn secret(cx: &Context<'_>, reasons: &mut Reasons) -> Result<Option<Output>, Error> {
+    let (inputs, product) = (cx.inputs, cx.inputs.project.product);
     let has_had_one = inputs.memory.digests.contains_key(SECRET)
         || inputs
             .config
@@ -89,7 +84,7 @@ fn secret(
     }
     let secret = product.new_secret().map_err(Error::io("write", SECRET))?;
     let reason = "the same on all nodes: keep a copy";
-    let output = Output::text(SECRET, format!("{}\n", secret.trim_end()), reason);
+    let output = Output::new(SECRET, format!("{}\n", secret.trim_end()), reason);
     Ok(Some(output.with_share(Share::Secret)))
 }
 
@@ -106,12 +101,8 @@ impl Context<'_> {
 
     /// Returns whether the user's edits keep this text in litefs.yml.
     fn config_keeps(&self, text: &str) -> bool {
-        let edited = self
-            .app
-            .program
-            .as_ref()
-            .and_then(|_| self.inputs.edited("litefs.yml"));
-        edited.is_some_and(|it| it.contains(text))
+        let edited = || self.inputs.edited("litefs.yml");
+        self.app.program.is_some() && edited().is_some_and(|it| it.contains(text))
     }
 
     fn migrates_by_script(&self) -> bool {
@@ -130,7 +121,7 @@ impl Context<'_> {
         let values = [("user", &*user), ("migrate", migrate)];
         let text = quote::fill(include_str!("../../templates/exec.sh"), &values);
         let is_needed = program.user.is_some() || self.config_keeps(INSTALLED_SCRIPT);
-        is_needed.then(|| Output::text(SCRIPT, text, "sets the program's user"))
+        is_needed.then(|| Output::new(SCRIPT, text, "sets the program's user"))
     }
 
     /// Returns the command that succeeds if its node is ready within `wait`.
@@ -139,11 +130,5 @@ impl Context<'_> {
             Some(port) => format!("litefs health --port {port} --wait {wait}"),
             None => format!("litefs run --wait {wait} -- litefs version"),
         }
-    }
-
-    /// Returns the command that runs init again with one more region.
-    fn init_with_region(&self) -> String {
-        let regions = quote::shell(&format!("{},NEW", self.app.regions.join(",")));
-        format!("litefs init --yes --regions {regions}")
     }
 }

@@ -39,12 +39,12 @@ pub(super) fn deployment(cx: &Context<'_>, reasons: &mut Reasons) -> Deployment 
     ];
     let install = quote::fill(include_str!("../../templates/install.sh"), &values);
     let files = vec![
-        Output::text(
+        Output::new(
             DROP_IN,
             drop_in,
             "the program's variables, for litefs.service",
         ),
-        Output::text(
+        Output::new(
             INSTALL,
             install,
             "installs these files, and starts the node",

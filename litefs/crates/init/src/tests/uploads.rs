@@ -87,3 +87,10 @@ fn a_directory_with_the_program_or_the_nodes_data_is_not_linked() {
         );
     }
 }
+
+#[test]
+fn the_plan_does_not_call_a_single_file_uploads() {
+    let report = with(&[]).init("--file .migrate --files media");
+    assert!(report.says(".migrate leads there, so it is replicated"));
+    assert!(report.says("media leads there, so uploads are replicated"));
+}

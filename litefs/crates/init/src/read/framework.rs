@@ -4,8 +4,9 @@ use std::collections::BTreeSet;
 
 use serde_json::Value;
 
+use super::source;
 use crate::plan::{Fact, Reasons};
-use crate::read::{Inputs, source};
+use crate::project::Project;
 
 /// Files that list dependencies, with their language. package.json is read as JSON, and is last:
 /// projects of all languages have one for their assets.
@@ -37,9 +38,11 @@ const FRAMEWORKS: [(&str, &str, Option<u16>); 10] = [
 
 /// The framework, or the language if there is none.
 #[derive(Debug, Default)]
-pub(super) struct Framework {
-    pub(super) name: &'static str,
-    pub(super) port: Option<u16>,
+pub(crate) struct Framework {
+    pub(crate) name: &'static str,
+    pub(crate) port: Option<u16>,
+    /// The manifests that the project has.
+    files: Vec<&'static str>,
     /// The words of the manifests, in lowercase.
     dependencies: BTreeSet<String>,
     /// package.json, if Node runs the program.
@@ -47,24 +50,22 @@ pub(super) struct Framework {
 }
 
 impl Framework {
-    pub(super) fn detect(inputs: &Inputs<'_>, reasons: &mut Reasons) -> Self {
+    pub(crate) fn detect(project: &Project<'_>) -> Self {
         let (mut found, mut files) = (Self::default(), Vec::new());
         for (path, language) in MANIFESTS {
-            let Some(text) = inputs.project.text(path) else {
+            let Some(text) = project.text(path) else {
                 continue;
             };
             let is_used = |line: &&str| !source::is_comment(line) && !line.ends_with("// indirect");
             let is_gap = |c: char| !c.is_alphanumeric() && !"-_./@".contains(c);
             let words = text.lines().filter(is_used).flat_map(|it| it.split(is_gap));
             found.dependencies.extend(words.map(str::to_lowercase));
-            found.name = if files.is_empty() {
-                language
-            } else {
-                found.name
-            };
+            if files.is_empty() {
+                found.name = language;
+            }
             files.push(path);
         }
-        if let (true, Some(text)) = (files.is_empty(), inputs.project.text("package.json")) {
+        if let (true, Some(text)) = (files.is_empty(), project.text("package.json")) {
             found.package = serde_json::from_str(&text).unwrap_or_default();
             let listed = found.package["dependencies"].as_object().into_iter();
             found.dependencies = listed.flat_map(|it| it.keys().cloned()).collect();
@@ -73,19 +74,22 @@ impl Framework {
         if let Some((_, name, port)) = FRAMEWORKS.into_iter().find(|it| found.uses(it.0)) {
             (found.name, found.port) = (name, port);
         }
-        match files.is_empty() {
-            true => reasons.say("framework", "none", "no list of dependencies was found"),
-            false => reasons.say("framework", found.name, &files.join(", ")),
-        }
-        found
+        Self { files, ..found }
     }
 
-    pub(super) fn uses(&self, dependency: &str) -> bool {
+    pub(crate) fn show(&self, reasons: &mut Reasons) {
+        match self.files.is_empty() {
+            true => reasons.say("framework", "none", "no list of dependencies was found"),
+            false => reasons.say("framework", self.name, &self.files.join(", ")),
+        }
+    }
+
+    pub(crate) fn uses(&self, dependency: &str) -> bool {
         self.dependencies.contains(dependency)
     }
 
     /// Returns the framework's usual command line.
-    pub(super) fn command(&self) -> Option<Fact> {
+    pub(crate) fn command(&self) -> Option<Fact> {
         let line = match self.name {
             "Rails" => "bin/rails server -e production",
             _ if self.script("start").is_some() => "npm start",
@@ -94,8 +98,8 @@ impl Framework {
         Some(self.usual(line))
     }
 
-    pub(super) fn migration(&self, inputs: &Inputs<'_>) -> Option<Fact> {
-        let has = |path| inputs.project.has(path);
+    pub(crate) fn migration(&self, project: &Project<'_>) -> Option<Fact> {
+        let has = |path| project.has(path);
         let by_file = |path, line: &str| has(path).then(|| Fact::new(line.to_owned(), path));
         let by_script = |name| {
             let reason = format!("the script {name} in package.json");
@@ -114,7 +118,7 @@ impl Framework {
         }
     }
 
-    pub(super) fn script(&self, name: &str) -> Option<&str> {
+    pub(crate) fn script(&self, name: &str) -> Option<&str> {
         self.package["scripts"][name].as_str()
     }
 
