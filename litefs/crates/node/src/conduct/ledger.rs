@@ -140,7 +140,7 @@ impl Ledger {
                 let file = path.metadata().ok().filter(|file| file.len() > 0);
                 file.and_then(|file| ms_of(file.modified().ok()?)) >= Some(self.places.since_ms)
             });
-        } else if kind == Kind::Temporary || !is_written {
+        } else if kind != Kind::State || !is_written {
             return None;
         }
         let all = &mut self.note.places;

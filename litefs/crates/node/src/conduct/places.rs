@@ -13,7 +13,8 @@ use litefs_store::is_scratch;
 const KERNEL_DIRS: [&str; 4] = ["/dev", "/proc", "/run", "/sys"];
 /// Many programs share these directories.
 const SHARED_DIRS: &str = "/etc /home /media /mnt /opt /root /srv /usr /usr/local /usr/share /var \
-    /var/lib /var/local /var/opt /var/spool /var/www ~/.config ~/.local ~/.local/share ~/.local/state";
+    /var/lib /var/local /var/log /var/opt /var/spool /var/www ~/.config ~/.local ~/.local/share \
+    ~/.local/state";
 /// Entrypoints and web servers write below these at each start.
 const SERVER_DIRS: &str = "/etc/apache2 /etc/nginx /etc/ssl /var/lib/nginx";
 const CACHE_WORDS: &str = "cacache cache cachedir caches pycache";
@@ -34,6 +35,8 @@ pub(super) enum Kind {
     State,
     /// Only a database counts there.
     Temporary,
+    /// Only a database counts there, but its directory can move.
+    Logs,
     /// A cache, a log or code.
     Derived,
 }
@@ -200,8 +203,9 @@ impl Places {
                 .filter(|it| !(it.is_absolute() && self.has_root(it)))
         };
         let is_temporary = |it: &Path| is_among(it.file_name(), "tmp .tmp temp .temp");
+        let has_logs = |it: &Path| is_among(it.file_name(), "log logs");
         let is_derived = |it: &Path| {
-            is_disposable(it) && !is_temporary(it) && it != Path::new("~")
+            is_disposable(it) && !is_temporary(it) && !has_logs(it) && it != Path::new("~")
                 || is_among(it.file_name(), ".litefs-copied .erlang.cookie")
         };
         let is_tool = |it: &Path| HOME_TOOLS.split(' ').any(|tool| it.ends_with(tool));
@@ -225,6 +229,7 @@ impl Places {
         match is_built || is_systems || own().any(is_temporary) || self.temporary.iter().any(is_in)
         {
             true => Kind::Temporary,
+            false if own().any(has_logs) => Kind::Logs,
             false => Kind::State,
         }
     }

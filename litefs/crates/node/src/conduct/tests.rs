@@ -112,6 +112,20 @@ fn a_journal_names_its_database_also_in_a_temporary_directory() {
 }
 
 #[test]
+fn among_logs_only_a_database_is_state() {
+    let machine = Machine::new();
+    let mut ledger = machine.ledger(Rules::default(), None);
+    let text = machine.write("app/logs/today.txt");
+    ledger.hear(&text, 0);
+    assert!(names(&mut ledger).is_empty());
+    let path = text.with_file_name("alice.sqlite3");
+    let db = rusqlite::Connection::open(&path).unwrap();
+    db.execute_batch("CREATE TABLE messages(x)").unwrap();
+    ledger.hear(&path, 0);
+    assert_eq!(names(&mut ledger), ["logs/"]);
+}
+
+#[test]
 fn a_place_outlasts_a_restart_and_a_new_container_and_leaves_once_it_is_mended() {
     let machine = Machine::new();
     let mut first = machine.ledger(Rules::default(), None);
