@@ -9,10 +9,10 @@ cat >own/project/app.py <<'PY'
 import http.server, os, pathlib, sqlite3
 home, data = pathlib.Path.home() / ".local/share/shop", pathlib.Path(os.environ["DATA"])
 home.mkdir(parents=True, exist_ok=True)
-all = [sqlite3.connect(it, isolation_level=None) for it in (home / "main", "jobs", os.environ["DATABASE_PATH"])]
-if not os.path.exists(".version"):
+all = [sqlite3.connect(it, isolation_level=None) for it in (home / "main", open("settings").read(), os.environ["DATABASE_PATH"])]
+if not os.path.exists(os.environ["VERSION"]):
     for db in all: db.executescript("pragma journal_mode = wal; create table t(x)")
-    pathlib.Path(".version").write_text("1")
+    pathlib.Path(os.environ["VERSION"]).write_text("1")
 class App(http.server.BaseHTTPRequestHandler):
     def do_GET(self):
         counts = [len(db.execute("select * from t").fetchall()) for db in all]
@@ -23,10 +23,11 @@ class App(http.server.BaseHTTPRequestHandler):
         self.do_GET()
 http.server.HTTPServer(("127.0.0.1", 7000), App).serve_forever()
 PY
+printf %s "$PWD/own/project/jobs" >own/project/settings
 chmod 755 .
 chown -R 65534 own
 own=$PWD/own
-as_user=(setpriv --reuid=65534 --regid=65534 --clear-groups env PATH="$own/bin:/usr/bin:/bin" HOME="$own/home" DATA="$own/data")
+as_user=(setpriv --reuid=65534 --regid=65534 --clear-groups env PATH="$own/bin:/usr/bin:/bin" HOME="$own/home" DATA="$own/data" VERSION="$own/project/.version")
 cd own/project || exit
 says() { eventually grep -E -- "$1" ../out; }
 mkfifo ../keys
@@ -47,6 +48,8 @@ echo q >&3
 ended 0
 says '^The program is ready to deploy'
 [ "$(ls -A ../home)$(ls ../data)" = a ]
+[ ! -e jobs ]
+[ ! -e .version ]
 
 litefs init --yes --command 'python3 app.py'
 for part in 'link --file .version' "link '~/.local/share/shop'" "link $own/data" localhost:7000 '"jobs", "app.db", "home/.local/share/shop/**"'; do

@@ -639,6 +639,7 @@ impl Cluster {
             .map(|(name, _, value)| (name, value));
         let mut command = NodeProcess::command(&config)?;
         command
+            .envs(self.plan.program.inherited(site))
             .envs(variables)
             .envs(self.plan.program.variables(site))
             .stdout(input.try_clone()?)

@@ -17,13 +17,15 @@ use std::time::SystemTime;
 use anyhow::Context as _;
 use serde::{Deserialize, Serialize};
 
-use super::program::Link;
+use super::program::{Link, moved};
 
 /// A top directory with more names or bytes is shared. So are all after `TOTAL` times as much.
 const MAX_NAME_COUNT: usize = 20_000;
 const MAX_LEN: u64 = 256 << 20;
 const TOTAL: usize = 3;
 const MAX_NEIGHBOUR_COUNT: usize = 1000;
+/// A longer file is not searched for the path of the project.
+const MAX_SETTINGS_LEN: u64 = 256 << 10;
 /// A directory with one of these holds installed packages or build products.
 const SIGNS_OF_PACKAGES: [&str; 3] = ["pyvenv.cfg", "conda-meta", "CACHEDIR.TAG"];
 
@@ -301,8 +303,7 @@ fn pass_on(from: &Path, before: &Listing, now: &Listing, copy: &Path) -> anyhow:
     for (path, entry) in changed.filter(|(path, _)| is_inside(copy, path)) {
         let to = copy.join(path);
         let done = match entry {
-            Entry::File { modified, .. } => copy_file(&from.join(path), &to, *modified),
-
+            Entry::File { modified, .. } => copy_file(from, copy, path, *modified),
             Entry::Dir if to.symlink_metadata().is_ok_and(|it| it.is_dir()) => Ok(()),
             Entry::Dir => remove(&to).and_then(|()| fs::create_dir(&to)),
             Entry::Link(target) => remove(&to).and_then(|()| symlink(copy.join(target), &to)),
@@ -317,9 +318,26 @@ fn pass_on(from: &Path, before: &Listing, now: &Listing, copy: &Path) -> anyhow:
 }
 
 /// Replaces a file in one step, so that a reloading server never reads half of it.
-fn copy_file(from: &Path, to: &Path, modified: SystemTime) -> io::Result<()> {
-    let new = to.with_file_name(".litefs-dev.tmp");
-    fs::copy(from, &new)?;
+/// A text that names the project names the copy instead, as in a setting with an absolute path.
+fn copy_file(project: &Path, copy: &Path, path: &Path, modified: SystemTime) -> io::Result<()> {
+    let (from, to, name) = (
+        project.join(path),
+        &copy.join(path),
+        project.to_string_lossy(),
+    );
+    let (new, about) = (to.with_file_name(".litefs-dev.tmp"), from.metadata()?);
+    // A path such as /app may as well be a part of a URL.
+    let is_searched = about.len() <= MAX_SETTINGS_LEN && project.iter().count() > 2;
+    let text = is_searched.then(|| fs::read_to_string(&from).ok());
+    if let Some(text) = text
+        .flatten()
+        .filter(|it| it.contains(&*name) && !it.contains('\0'))
+    {
+        fs::write(&new, moved(&text, &[(&name, copy)]))?;
+        fs::set_permissions(&new, about.permissions())?;
+    } else {
+        fs::copy(from, &new)?;
+    }
     File::open(&new)?.set_modified(modified)?;
     if to.symlink_metadata().is_ok_and(|it| it.is_dir()) {
         fs::remove_dir_all(to)?;

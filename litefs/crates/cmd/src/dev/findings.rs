@@ -23,6 +23,7 @@ const OF_DRILLS: [&str; 4] = [
     "two-voters",
     "vital-region",
 ];
+const OF_STATE: [&str; 2] = ["database-outside-mount", "files-on-one-node"];
 /// These warnings forbid a deploy, as dangers do.
 const GRAVE: [&str; 3] = ["no-database", "store-on-each-node", "writes-not-watched"];
 /// The first lines or the line of a key say these already, or they pass by themselves.
@@ -106,7 +107,12 @@ impl Findings {
     }
 
     fn replace(&mut self, now: BTreeMap<(String, String), Finding>, is_whole: bool) -> Vec<String> {
-        let new = now.iter().filter(|(key, _)| !self.open.contains_key(key));
+        // A move that has not helped changes the fix.
+        let new = now.iter().filter(|(key, it)| {
+            self.open
+                .get(key)
+                .is_none_or(|old| OF_STATE.contains(&&*it.id) && old.fix != it.fix)
+        });
         let mut lines = Vec::from_iter(new.map(|(_, it)| in_full(it)));
         self.open.retain(|key, it| {
             // The next commit hides a difference, and does not mend it.
@@ -164,8 +170,7 @@ impl Findings {
     }
 
     pub(super) fn has_state_outside(&self) -> bool {
-        (self.open.keys())
-            .any(|(id, _)| id == "database-outside-mount" || id == "files-on-one-node")
+        (self.open.keys()).any(|(id, _)| OF_STATE.contains(&id.as_str()))
     }
 
     pub(super) fn in_full(&self) -> String {

@@ -215,9 +215,14 @@ fn serve(
         |cluster: &Cluster| findings::watch(cluster.nodes.iter().map(Node::client).collect());
     let (mut statuses, mut doubt) = (watch(cluster), cluster.port_hint());
     while !is_interrupted() {
-        if let Some(status) = statuses.try_iter().flatten().last() {
+        if let Some(mut status) = statuses.try_iter().flatten().last() {
+            if let Some(said) = doubt.take() {
+                // The hint says better why no page is served yet.
+                (status.findings.iter_mut()).for_each(|all| all.retain(|it| it.id != "site-down"));
+                doubt = cluster.port_hint();
+                doubt.iter().filter(|it| **it != said).for_each(say);
+            }
             show(&status, cluster, &mut findings);
-            doubt = doubt.and_then(|_| cluster.port_hint());
         }
         if keys.is_terminal() {
             screen::keep_in_sight(findings.footer());

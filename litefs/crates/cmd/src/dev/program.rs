@@ -352,6 +352,16 @@ impl Program {
         moved(text, &dirs)
     }
 
+    /// Returns those of the user's variables that name the project, as a region gets them.
+    pub(super) fn inherited(&self, site: Site<'_>) -> Vec<(std::ffi::OsString, String)> {
+        let project = site.project.to_string_lossy();
+        let localised = std::env::vars_os().filter_map(|(name, value)| {
+            let value = value.to_str().filter(|it| it.contains(&*project))?;
+            Some((name, self.localise(site, value)))
+        });
+        localised.collect()
+    }
+
     pub(super) fn variables(&self, site: Site<'_>) -> Vec<(String, String)> {
         let localise = |(name, value): &(String, String)| {
             (
@@ -421,7 +431,7 @@ fn inside(path: &str, work_dir: &str) -> Option<PathBuf> {
 }
 
 /// Replaces directories at the beginning of the absolute paths in a text, also in URLs of files.
-fn moved(text: &str, dirs: &[(&str, &Path)]) -> String {
+pub(super) fn moved(text: &str, dirs: &[(&str, &Path)]) -> String {
     let is_of_name = |c: char| c.is_alphanumeric() || "-_.}".contains(c);
     let (mut out, mut at) = (String::new(), 0);
     while let Some(next) = text[at..].chars().next() {

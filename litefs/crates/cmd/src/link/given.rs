@@ -178,7 +178,7 @@ fn is_of_database(path: &Path) -> bool {
     let name = path.to_str().unwrap_or_default();
     let mut mains = ["-wal", "-shm", "-journal"].into_iter();
     if is_database(path) {
-        eprintln!("litefs: the database {name} is not copied; `litefs import` brings it in");
+        eprintln!("litefs: the database {name} is left to `litefs import`");
         return true;
     }
     mains.any(|end| {
