@@ -6,11 +6,13 @@ import subprocess
 import sys
 import tempfile
 import time
+from collections import deque
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import ExitStack, contextmanager
+from contextlib import contextmanager
 from pathlib import Path
 
 PATIENCE = 300  # seconds
+recent_ports = deque[int](maxlen=1000)
 
 
 class Failure(Exception):
@@ -34,9 +36,14 @@ def seconds(work: Callable[[], object]) -> float:
 
 
 def free_ports(count: int) -> list[int]:
-    with ExitStack() as stack:
-        servers = [socket.create_server(("127.0.0.1", 0)) for _ in range(count)]
-        return [stack.enter_context(server).getsockname()[1] for server in servers]
+    """Repeats no recent port, because its server may not listen yet."""
+    ports: list[int] = []
+    while len(ports) < count:
+        with socket.create_server(("127.0.0.1", 0)) as server:
+            if (port := server.getsockname()[1]) not in recent_ports:
+                recent_ports.append(port)
+                ports.append(port)
+    return ports
 
 
 def disk() -> str:
