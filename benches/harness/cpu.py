@@ -25,8 +25,8 @@ from .processes import Failure, Process, cpu_seconds, free_ports, scratch, wait
 from .programs import HYPER_FLOOR, compiled, need, output
 from .report import number
 
-# What `litefs init` chooses.
-CHOSEN: Settings = {"durability": "gated", "write-forwarding": "sqlite"}
+# What `litefs init` chooses. `sqlite` would mean another kind of forwarding to 0.4.
+CHOSEN: Settings = {"durability": "gated", "write-forwarding": "sqlite-blocking"}
 PACES = [10, 100]
 CROWDS = [1, 8, 64]
 # The first requests of a node also show it what its program has open.
