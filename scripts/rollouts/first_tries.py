@@ -11,12 +11,12 @@ from pathlib import Path
 from applications.browser import Browser
 from applications.cluster import PATIENCE, Cluster, only_loopback
 from harness.distance import Network
-from harness.install import TOP, pip
+from harness.install import TOP, pip, run
 from harness.processes import Failure, wait
 
 from .apps import App, Release
 from .site import REGIONS, Engine, Site
-from .strangers import STRANGERS, Stranger
+from .strangers import PYTHON, STRANGERS, Stranger
 
 
 def await_page(app: Stranger, browser: Browser) -> None:
@@ -109,6 +109,8 @@ def check(name: str, engine: Engine, has_slack: bool) -> str:
         (packages,) = tools.parent.glob("lib/*/site-packages")
         outcome = "failed"
         env = {"PYTHONPATH": str(packages), "BIN": str(tools), "PYTHONDONTWRITEBYTECODE": ""}
+        # Python's startup hooks may change new packages once. That is no write of the application.
+        run(PYTHON, "-c", "", env=env)
         app.create(project, tools)
         (project / "Dockerfile").write_text(
             f"FROM localhost/base\nWORKDIR /app\nCOPY . .\nENV PYTHONPATH={packages} BIN={tools}\n"
