@@ -57,6 +57,13 @@ pub(super) fn find(inputs: &Inputs<'_>, reasons: &mut Reasons) -> Option<Program
             "the image starts litefs: name its litefs.yml with --config",
         );
     }
+    for word in ["{port}", "{db}", "{dir}"] {
+        if command.iter().any(|it| it.replace("${", "").contains(word)) {
+            reasons.warn(format!(
+                "Only `litefs dev` fills in {word}: put its value into --command."
+            ));
+        }
+    }
     if command[0] == "php-fpm" {
         reasons.lack(
             "command",

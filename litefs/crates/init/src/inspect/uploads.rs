@@ -125,7 +125,10 @@ pub(super) fn find(inputs: &Inputs<'_>, reasons: &mut Reasons) -> Vec<Dir> {
             Ok((path, name)) => {
                 let is_file = single.iter().any(|it| it.value == value);
                 let what = if is_file { "it is" } else { "uploads are" };
-                let how = format!("{reason}; {path} leads there, so {what} replicated");
+                let mut how = format!("{reason}; {path} leads there, so {what} replicated");
+                if !is_file && !local_files(&name).is_empty() {
+                    how += ". By a guess, `files.except` leaves out logs, locks and caches there";
+                }
                 reasons.say("files", format!("{MOUNT}/{name}"), &how);
                 dirs.push(Dir {
                     path,

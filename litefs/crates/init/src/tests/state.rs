@@ -111,3 +111,10 @@ fn a_flag_hides_no_other_database_of_the_same_name() {
     );
     assert!(plan("--database jobs/data.db").says("named alike"));
 }
+
+#[test]
+fn a_placeholder_of_dev_gets_a_warning() {
+    let warns = |flags| Dir::with(&[PLAIN]).init(flags).says("fills in {port}");
+    assert!(warns("--database a.db --command 'app :{port}'"));
+    assert!(!warns("--database a.db --command 'app :${port}'"));
+}
