@@ -806,7 +806,9 @@ fn choose_ports(first: u16, count: usize) -> anyhow::Result<(Vec<Ports>, Vec<Rel
     let mut choose = || {
         let (api, _) = take(crate::DEFAULT_PORT)?;
         let (relay, listener) = take(FIRST_RELAY_PORT)?;
-        let (proxy, program) = (take(first)?.0, take(FIRST_PROGRAM_PORT)?.0);
+        // An idle program of another cluster leaves its port free, but its relay does not.
+        let beside_relay = relay.saturating_add(FIRST_PROGRAM_PORT - FIRST_RELAY_PORT);
+        let (proxy, program) = (take(first)?.0, take(beside_relay)?.0);
         anyhow::Ok((
             Ports {
                 api,

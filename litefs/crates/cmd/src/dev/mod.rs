@@ -17,7 +17,7 @@
 //! | `keys`, `drills` | reads the user's keys, and carries them out |
 //! | `probes`, `outcome` | writes and reads during a drill; says what became of that |
 //! | `release`, `rehearsal` | names the release; deploys the working directory |
-//! | `findings`, `screen` | show what the nodes find out about the program |
+//! | `findings`, `left_out`, `screen` | show what the nodes find out about the program |
 //! | `local` | tells other commands of this cluster |
 //!
 //! It needs no privilege beyond FUSE: the nodes are ordinary processes on loopback.
@@ -31,6 +31,7 @@ mod findings;
 mod homes;
 mod keys;
 mod learned;
+mod left_out;
 mod moves;
 mod outcome;
 mod plan;
@@ -267,7 +268,14 @@ fn serve(
     Ok(cluster.plan.has_program().then(|| {
         let unchecked = (!check_now(cluster, &mut findings))
             .then(|| "No node has responded to the last check.".to_owned());
-        findings.conclusion(doubt.or(unchecked))
+        if cluster.nodes.len() > 1 && !cluster.plan.program.is_primary_only() {
+            say(
+                "A copy ran in each region, and litefs cannot see what each keeps in memory. \
+                If a saved setting was old after k, deploy with `--runs-on primary`.",
+            );
+        }
+        left_out::warning(cluster).into_iter().for_each(say);
+        findings.conclusion(doubt.and_then(|_| cluster.port_hint()).or(unchecked))
     }))
 }
 

@@ -45,7 +45,7 @@ pub(super) struct Plan {
     /// The line of `--setup`.
     pub(super) setup: Option<String>,
     /// The section `files`.
-    files: Value,
+    pub(super) files: Value,
     /// Each candidate takes the role at its start.
     promotes: bool,
     /// `lease.layout`.

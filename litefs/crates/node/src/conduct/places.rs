@@ -14,7 +14,7 @@ const KERNEL_DIRS: [&str; 4] = ["/dev", "/proc", "/run", "/sys"];
 /// Many programs share these directories.
 const SHARED_DIRS: &str = "/etc /home /media /mnt /opt /root /srv /usr /usr/local /usr/share /var \
     /var/lib /var/local /var/log /var/opt /var/spool /var/www ~/.config ~/.local ~/.local/share \
-    ~/.local/state";
+    ~/.local/state /var/lib/php";
 /// Entrypoints and web servers write below these at each start.
 const SERVER_DIRS: &str = "/etc/apache2 /etc/nginx /etc/ssl /var/lib/nginx";
 const CACHE_WORDS: &str = "cacache cache cachedir caches pycache";

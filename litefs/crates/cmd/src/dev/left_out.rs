@@ -1,0 +1,64 @@
+//! Names the files that `files.except` keeps on their node. Its usual patterns are guesses, and a
+//! visitor's upload can have such a name.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+
+use serde_json::Value;
+
+use super::cluster::Cluster;
+use litefs_base::files::is_database;
+
+/// Returns a warning if a region has such files.
+pub(super) fn warning(cluster: &Cluster) -> Option<String> {
+    let patterns = cluster.plan.files["except"].as_array()?.iter();
+    let mut found = BTreeSet::new();
+    for pattern in patterns.filter_map(Value::as_str) {
+        let mut mounts = cluster.nodes.iter().map(|it| it.process.mount());
+        found.extend(mounts.find_map(|mount| example(mount, pattern)));
+    }
+    let names = Vec::from_iter(found).join(", ");
+    (!names.is_empty()).then(|| {
+        format!(
+            "WARNING: these look like logs, locks or caches, and are NOT replicated: {names}. If they \
+             are data, remove their patterns from `files.except` in the litefs.yml of `litefs init`."
+        )
+    })
+}
+
+/// Returns a path that fits `DIR/**` or `DIR/*.ENDING`. Other patterns are the user's own.
+fn example(mount: &Path, pattern: &str) -> Option<String> {
+    let (dir, ending) = pattern.split_once('*')?;
+    let mut entries = mount.join(dir).read_dir().ok()?.map_while(Result::ok);
+    entries.find_map(|entry| {
+        let name = entry.file_name().display().to_string();
+        // No pattern keeps a database, or its `-wal`, from being replicated.
+        let mains = [&*name, name.rsplit_once('-').map_or(&*name, |it| it.0)];
+        let is_of_database = || {
+            mains
+                .iter()
+                .any(|it| is_database(&mount.join(dir).join(it)))
+        };
+        ((ending == "*" || name.ends_with(ending)) && !is_of_database())
+            .then(|| format!("{dir}{name}").replace(char::is_control, " "))
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_files_that_a_guess_leaves_out_are_named() {
+        let mount = tempfile::tempdir().unwrap();
+        for dir in ["share/tmp", "share/cache"] {
+            std::fs::create_dir_all(mount.path().join(dir)).unwrap();
+        }
+        for file in ["share/cat.png", "share/dive.log", "share/tmp/draft"] {
+            std::fs::write(mount.path().join(file), "").unwrap();
+        }
+        let patterns = ::init::local_files("share");
+        let found = patterns.iter().filter_map(|it| example(mount.path(), it));
+        assert_eq!(Vec::from_iter(found), ["share/tmp/draft", "share/dive.log"]);
+    }
+}
