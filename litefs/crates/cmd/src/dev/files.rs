@@ -187,8 +187,10 @@ impl Tree<'_> {
                     modified,
                 }
             }
-            // A socket, a pipe, or the directory of a local cluster.
-            (kind, _) if !kind.is_dir() || has(".nodes/regions") => return true,
+            // A socket or a pipe.
+            (kind, _) if !kind.is_dir() => Entry::Link(whole),
+            // The directory of a local cluster.
+            _ if has(".nodes/regions") => return true,
             _ if path.ends_with(".git")
                 || path.ends_with(".litefs")
                 || path.parent().is_some_and(|it| it.ends_with("node_modules"))
@@ -333,7 +335,11 @@ fn copy_file(project: &Path, copy: &Path, path: &Path, modified: SystemTime) -> 
         .flatten()
         .filter(|it| it.contains(&*name) && !it.contains('\0'))
     {
-        fs::write(&new, moved(&text, &[(&name, copy)]))?;
+        // The directory of the cluster may be in the project, and is in no copy.
+        let cluster = copy.ancestors().nth(4).filter(|it| it.starts_with(project));
+        let mut dirs = Vec::from_iter(cluster.and_then(|it| Some((it.to_str()?, it))));
+        dirs.push((&name, copy));
+        fs::write(&new, moved(&text, &dirs))?;
         fs::set_permissions(&new, about.permissions())?;
     } else {
         fs::copy(from, &new)?;

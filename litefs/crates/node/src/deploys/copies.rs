@@ -213,16 +213,8 @@ impl Copies {
                     return None;
                 }
                 Some(db) => {
-                    // A power cut can cost the table of epochs (INV-LOST-6). The log still knows
-                    // that of its last commit, and no earlier commit has a later one.
-                    let last = db.log().end().map(|it| it.epoch);
-                    let unknown = last.filter(|it| index.epochs.contains(it)).unwrap_or(0);
                     let epochs = data::epochs_after(&db, Txid(before.map_or(0, |it| it.txid)));
-                    Vec::from_iter(
-                        epochs
-                            .iter()
-                            .map(|it| if it.0 == 0 { unknown } else { it.0 }),
-                    )
+                    Vec::from_iter(epochs.iter().map(|it| it.0))
                 }
                 None => vec![store.ended(&name).map_or(0, |it| it.epoch)],
             };
@@ -233,6 +225,14 @@ impl Copies {
                     .take_while(|it| Some(*it) < index.epochs.first())
                     .count();
                 epochs.drain(..older.min(epochs.len().saturating_sub(1)));
+            }
+            // A power cut can cost the table of epochs (INV-LOST-6). The log still knows that of
+            // its last commit, and no earlier commit has a later one.
+            let last = store.get(name.as_str()).and_then(|db| db.log().end());
+            if let Some(last) = last.filter(|it| index.epochs.contains(&it.epoch)) {
+                for unknown in epochs.iter_mut().filter(|it| **it == 0) {
+                    *unknown = last.epoch;
+                }
             }
             (!epochs.is_empty()).then_some((name, epochs))
         });
