@@ -5,6 +5,7 @@ The words of a release's name say what it does.
 
 import contextlib
 import http.server
+import os
 import sqlite3
 import sys
 import threading
@@ -30,6 +31,10 @@ def stop_at(word: str) -> None:
 
 
 def migrate() -> None:
+    # A kill reaches one generation of processes after the other.
+    for _ in range(20 if "reads" in release else 0):
+        if os.fork():
+            os._exit(os.wait()[1] != 0)
     db, photo = connect(), mount / "media/photo"
     if not db.execute("pragma table_info(notes)").fetchall():
         mode = "delete" if "journal" in release else "wal"

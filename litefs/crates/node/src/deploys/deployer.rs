@@ -516,6 +516,10 @@ impl<'a> Deployer<'a> {
 
     /// The role may arrive before or after the reply.
     async fn take_role(&self, will_migrate: bool) -> anyhow::Result<()> {
+        if let Some(trial) = self.trial.clone() {
+            spawn_blocking(move || trial.await_kill()).await?;
+        }
+
         let asking = async {
             self.site.ask(Wish::Role(will_migrate)).await?;
             sleep(CLAIM).await;

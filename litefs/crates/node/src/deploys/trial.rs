@@ -245,6 +245,17 @@ impl Trial {
         self.shut(&mut self.state.lock());
     }
 
+    /// Waits until programs that were killed are gone. Blocks.
+    ///
+    /// INV-DEPLOY-1: a kill takes time. While the kernel has the locks, only the role of a replica
+    /// keeps such a program from writing.
+    pub(super) fn await_kill(&self) {
+        let is_shut = self.state.lock().door == Door::Shut;
+        if is_shut {
+            self.supervisor.halt(Duration::ZERO);
+        }
+    }
+
     /// Stops watching. The programs are halted, or their release is current.
     pub(super) fn end(&self) {
         *self.site.api.ports.store.doorman.write() = None;
