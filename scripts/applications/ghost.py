@@ -16,7 +16,7 @@ API = "/ghost/api/admin"
 
 class Ghost(Application):
     language, version = "JavaScript", "6.65.0"
-    lines = ("--if-primary",)  # it keeps its settings and routes in memory
+    lines = ("--if-primary", "--files content")  # it keeps its settings and routes in memory
     fails_while_starting = True
 
     def install(self) -> None:

@@ -1,6 +1,7 @@
 """Matrix Synapse by its API. It does not federate."""
 
 import json
+import time
 from pathlib import Path
 from urllib.parse import quote
 
@@ -58,6 +59,20 @@ class Synapse(Application):
         browser.headers["Authorization"] = f"Bearer {token}"
         room = browser.post_json(f"{API}/createRoom", {}).json()["room_id"]
         browser.place = f"{API}/rooms/{quote(room)}"
+
+    def show_trap(self, far: Browser, near: Browser) -> None:
+        """Logs out. Replicas keep the token in memory."""
+        near.headers["Authorization"] = far.headers["Authorization"]
+
+        def visit(count: int) -> None:
+            for _ in range(count):
+                time.sleep(0.5)
+                for browser in (far, near):
+                    browser.exchange("GET", f"{API}/account/whoami", None, "")
+
+        visit(60)  # The page becomes local once the jobs of the first start stop committing.
+        far.post_json(f"{API}/logout", {})
+        visit(24)
 
     def write(self, browser: Browser, name: str) -> Item:
         message = {"msgtype": "m.text", "body": text_of(name)}

@@ -20,12 +20,16 @@ class Trac(Application):
     def create(self, project: Path) -> None:
         database = f"sqlite:{project / FIRST_DATABASE}"
         run(self.bin / "trac-admin", project / "trac", "initenv", "Notes", database)
+        # A start that edited trac.ini would make all of `trac` state.
+        inherit = r"s|^\[inherit\]|&\nfile = ../../tmp/database.ini|; /^database = /d"
+        run("sed", "-i", inherit, project / "trac/conf/trac.ini")
         hashed = base64.b64encode(hashlib.sha1(PASSWORD.encode()).digest()).decode()
         (project / "htpasswd").write_text("".join(f"{it}:{{SHA}}{hashed}\n" for it in USERS))
         write_start(
             project,
             f"""
-            sed -i "s|^database = .*|database = sqlite:$DATABASE_PATH|" trac/conf/trac.ini
+            mkdir -p tmp
+            (echo "[trac]"; echo "database = sqlite:$DATABASE_PATH") >tmp/database.ini
             exec {self.bin}/tracd -s -b 127.0.0.1 -p $PORT --basic-auth '*,htpasswd,' trac
             """,
         )
