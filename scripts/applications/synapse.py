@@ -70,7 +70,7 @@ class Synapse(Application):
                 for browser in (far, near):
                     browser.exchange("GET", f"{API}/account/whoami", None, "")
 
-        visit(60)  # The page becomes local once the jobs of the first start stop committing.
+        visit(60)  # Until the page is local, the primary serves it.
         far.post_json(f"{API}/logout", {})
         visit(24)
 
