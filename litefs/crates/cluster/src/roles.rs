@@ -134,11 +134,25 @@ impl Roles {
         (self.left_at.lock()).is_none_or(|at| at.elapsed() > Duration::from_secs(30))
     }
 
+    /// Ends the programs of a deploy that could write too early on a primary. Blocks.
+    ///
+    /// # Errors
+    /// They are not gone in time.
+    pub fn clear_way(&self) -> anyhow::Result<()> {
+        let doorman = self.store.doorman.read().clone();
+        anyhow::ensure!(
+            doorman.is_none_or(|it| it.prepare_for_role()),
+            "a program of the new release was killed, and has not ended yet"
+        );
+        Ok(())
+    }
+
     /// Syncs all databases, and records that this node begins an epoch as its primary. Blocks.
     ///
     /// # Errors
-    /// The disk fails.
+    /// The disk fails, or a program of a deploy does not end.
     pub(super) fn begin_promotion(&self, epoch: u64) -> anyhow::Result<Promotion<'_>> {
+        self.clear_way()?;
         let _changing = self.changing.lock();
         let node = &self.node;
         // These three wait for the disk independently. All must finish before `begin_session`.

@@ -75,6 +75,15 @@ impl Supervisor {
         }
     }
 
+    /// Waits at most `patience` after a [`kill`](Self::kill). Returns whether no process is left.
+    #[must_use]
+    pub fn await_kill(&self, patience: Duration) -> bool {
+        let mut current = self.shared.current.lock();
+        let is_halting = |it: &mut Current| it.run.phase == Phase::Halting;
+        (self.shared.news).wait_while_for(&mut current, is_halting, patience);
+        !is_halting(&mut current)
+    }
+
     /// Ends all programs: TERM, and KILL after `grace`. Blocks until their processes are gone.
     pub fn halt(&self, grace: Duration) {
         let mut current = self.shared.current.lock();

@@ -28,6 +28,9 @@ pub enum Error {
     /// A migration came after this node's release.
     #[error("this node's release is older than the data: deploy the current one here")]
     Outdated,
+    /// A migration has made the change, and its node has lost the primary's role since.
+    #[error("the deploy was interrupted, so its changes are taken back")]
+    Interrupted,
     /// No primary has taken the change in time.
     #[error("no primary has taken the change; see `litefs status`")]
     NoPrimary,

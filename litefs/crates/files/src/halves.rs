@@ -22,6 +22,7 @@ use crate::entry::{Entry, Needs};
 use crate::error::{Error, Result};
 use crate::state::Unstored;
 use crate::table::Cursor;
+use crate::writing::{PATIENCE, POLL};
 use litefs_base::clock::wall_ms;
 use litefs_base::complaint::is_news;
 
@@ -192,6 +193,34 @@ impl Files {
             "a change of the primary has lost it: wait until this node has stored it again",
         );
         Ok(true)
+    }
+
+    /// Puts the table's files in the place of the changes since `began` that it lacks. Their
+    /// programs have ended, and no row follows. The changed files are kept in `lost-files`. Blocks.
+    pub fn take_back_unstored(&self, began: Instant) {
+        let until = Instant::now() + PATIENCE;
+        let wait_while = |is_so: &dyn Fn() -> bool| {
+            while is_so() && Instant::now() < until {
+                std::thread::sleep(POLL);
+            }
+        };
+        let mut state = self.state.lock();
+        state.own.halves.recent.retain(|it| it.at < began);
+        let left = state.faults.unstored.iter().filter(|(path, it)| {
+            it.since >= began && (it.has_failed || state.own.halves.again.contains_key(*path))
+        });
+        let paths = Vec::from_iter(left.map(|(path, _)| path.clone()));
+        drop(state);
+        for path in &paths {
+            // The kernel releases a file after its program has ended.
+            wait_while(&|| self.is_being_written(path));
+            self.state.lock().faults.unstored.remove(path);
+            self.follow_table_at(path);
+        }
+        wait_while(&|| {
+            let work = &self.state.lock().work;
+            !paths.is_empty() && (work.is_checking || !work.to_check.is_empty())
+        });
     }
 
     /// Returns whether the primary of an epoch may lack a file that a program here has just closed.

@@ -82,8 +82,9 @@ pub(crate) struct Work {
     pub(crate) has_chores: bool,
     /// The comparison of all files that is owed.
     pub(crate) check: Check,
-    /// The trees that are to be compared.
+    /// The trees that are to be compared, and whether the placer is at one of them.
     pub(crate) to_check: BTreeSet<PathBuf>,
+    pub(crate) is_checking: bool,
     /// Files that become databases on this primary, and that the table may still have.
     pub(crate) handed_over: BTreeSet<PathBuf>,
     /// Names that have changed, and that the kernel may still know as they were.

@@ -16,7 +16,7 @@ pub(crate) const PATIENCE: Duration = Duration::from_secs(10);
 const CLOSE_PATIENCE: Duration = Duration::from_secs(60);
 /// How often a commit is made again that no primary or majority has confirmed.
 const DOUBT_COUNT: u32 = 3;
-const POLL: Duration = Duration::from_millis(2);
+pub(crate) const POLL: Duration = Duration::from_millis(2);
 
 /// On whose behalf a node writes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -127,6 +127,10 @@ impl<'a> Writer<'a> {
             // No loan will come, and the call holds a directory or keeps its program from ending.
             if files.store.loans.get().is_some_and(|it| it.is_barred()) {
                 return Err(Error::Outdated);
+            }
+            let doorman = files.store.doorman.read().clone();
+            if doorman.is_some_and(|it| it.is_interrupted()) {
+                return Err(Error::Interrupted);
             }
             if let Some(db) = files.store.files_db() {
                 let (coming, _loan) = (files.desk.announce(), self.obtain(&db));

@@ -21,6 +21,16 @@ pub trait Doorman: Send + Sync {
     fn minds(&self, wish: Wish) -> bool;
     /// Returns whether the program may go on. It may block for seconds.
     fn admit(&self, wish: Wish) -> bool;
+    /// Ends the programs that only the role of a replica keeps from writing. Returns whether they
+    /// are gone, so that this node may become the primary. It may block for seconds.
+    fn prepare_for_role(&self) -> bool {
+        true
+    }
+    /// Returns whether the programs have lost the role under which they had the data to themselves.
+    /// No primary may take their changes.
+    fn is_interrupted(&self) -> bool {
+        false
+    }
 }
 
 impl std::fmt::Debug for dyn Doorman {

@@ -273,6 +273,19 @@ fn a_migration_loses_no_row_with_traced_locks() {
     loses_no_row_that_came_after_its_read(dir.path(), "write-forwarding: sqlite-immediate", "v1");
 }
 
+#[test]
+fn a_migration_with_traced_locks_does_not_write_when_the_role_comes_unasked() {
+    let dir = testkit::fixture!();
+    let mut site = Site::start(dir.path(), 3, "write-forwarding: sqlite-immediate", "v1");
+    site.replace(2, "renames-reads-lurks");
+    site.until_at("reads");
+    assert_eq!(site.post(1), "v1 2");
+    site.go();
+    site.cluster.promote(2);
+    site.until_healthy(2);
+    assert_eq!(site.post(0), "renames-reads-lurks 3");
+}
+
 /// Deploys each release on the last node, and a good one after them.
 fn are_undone(mut site: Site, first: &str, releases: &[&str]) {
     let last = site.cluster.nodes.len() - 1;
@@ -391,4 +404,22 @@ fn the_old_release_goes_on_when_the_migrating_node_dies() {
     site.until_healthy(2);
     assert_eq!(site.post(1), "renames-stalls 3");
     site.until_files(1, true);
+}
+
+#[test]
+fn a_file_that_a_migration_closes_after_the_loss_of_its_role_is_taken_back() {
+    let dir = testkit::fixture!();
+    let mut site = Site::start(dir.path(), 3, USUAL, "v1");
+    site.replace(2, "renames-converts");
+    site.until_at("converts");
+    assert_eq!(site.get(0, "/").body, "v1 1");
+    crate::election::pause(&site.cluster.nodes[2]);
+    assert_eq!(site.post(0), "v1 2");
+    std::fs::remove_file(dir.path().join("converts")).unwrap();
+    crate::election::signal(&site.cluster.nodes[2], libc::SIGCONT);
+    site.until_at("converts");
+    site.until_files(0, false);
+    site.go();
+    site.until_healthy(2);
+    (0..3).for_each(|i| site.until_files(i, true));
 }

@@ -46,9 +46,14 @@ def migrate() -> None:
     if "renames" in release:
         rows = db.execute("select body from notes").fetchall()
         stop_at("reads")
+        while "lurks" in release and (mount / ".primary").exists():
+            time.sleep(0.001)
         db.executescript("drop table notes; create table notes(text)")
         db.executemany("insert into notes values(?)", rows)
-        photo.write_text(f"converted {photo.read_text()}")
+        text = photo.read_text()
+        with photo.open("w") as file:
+            print("converted", text, end="", file=file, flush=True)
+            stop_at("converts")
         connect("new.db").execute("create table t(x)")
         (mount / "old.db").unlink()
         stop_at("stalls")

@@ -302,7 +302,12 @@ impl Follower<'_> {
             (state.work.check, state.work.has_chores) = (Check::None, true);
             files.upkeep.notify_one();
         }
-        while let Some(root) = { files.state.lock().work.to_check.pop_first() } {
+        let next = || {
+            let work = &mut files.state.lock().work;
+            work.is_checking = !work.to_check.is_empty();
+            work.to_check.pop_first()
+        };
+        while let Some(root) = next() {
             (self.check_tree(&root, Check::Bytes))
                 .inspect_err(|_| _ = files.state.lock().work.to_check.insert(root.clone()))?;
             // The kernel believes that the program's change has failed.

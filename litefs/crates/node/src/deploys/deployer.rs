@@ -506,8 +506,14 @@ impl<'a> Deployer<'a> {
         // Only the current release may finish its requests, and write at its end.
         let is_current =
             self.site.ledger().fitness() >= Fitness::Booting && !self.site.ledger().is_exposed();
-        spawn_blocking(move || supervisor.halt(RUNNING_REQUESTS * u32::from(is_current))).await?;
-        trial.inspect(|it| it.end());
+        let halting = spawn_blocking(move || {
+            supervisor.halt(RUNNING_REQUESTS * u32::from(is_current));
+            if let Some(trial) = trial {
+                trial.take_back_files();
+                trial.end();
+            }
+        });
+        halting.await?;
         self.run = None;
         let boots = self.config.proxy.iter().any(|it| !it.is_primary_only);
         self.site.ledger().change_own(|own| own.is_booting = boots);
@@ -516,10 +522,9 @@ impl<'a> Deployer<'a> {
 
     /// The role may arrive before or after the reply.
     async fn take_role(&self, will_migrate: bool) -> anyhow::Result<()> {
-        if let Some(trial) = self.trial.clone() {
-            spawn_blocking(move || trial.await_kill()).await?;
-        }
-
+        // The takeover does this too, but writes wait for it there.
+        let roles = self.site.roles.clone();
+        spawn_blocking(move || roles.clear_way()).await??;
         let asking = async {
             self.site.ask(Wish::Role(will_migrate)).await?;
             sleep(CLAIM).await;

@@ -39,6 +39,8 @@ enum Door {
 
 struct State {
     door: Door,
+    /// The turn as the primary in which the door has opened.
+    turn: Option<u64>,
     /// The index of the entry that runs.
     entry_index: usize,
     /// That entry has read nothing older than this.
@@ -96,6 +98,7 @@ impl Trial {
             began: Instant::now(),
             state: Mutex::new(State {
                 door: if is_alone { Door::Open } else { Door::Guarded },
+                turn: is_alone.then(|| site.roles.turn()),
                 entry_index: 0,
                 seen: Positions::new(),
                 has_read: true,
@@ -234,7 +237,7 @@ impl Trial {
         let mut state = self.state.lock();
         let may_go_on = state.door != Door::Shut && state.seen == self.positions();
         if may_go_on {
-            state.door = Door::Open;
+            (state.door, state.turn) = (Door::Open, Some(self.site.roles.turn()));
             self.door_moved.notify_all();
         }
         may_go_on
@@ -245,14 +248,13 @@ impl Trial {
         self.shut(&mut self.state.lock());
     }
 
-    /// Waits until programs that were killed are gone. Blocks.
+    /// Takes back the changes of files that the halted programs have left unstored. Blocks.
     ///
-    /// INV-DEPLOY-1: a kill takes time. While the kernel has the locks, only the role of a replica
-    /// keeps such a program from writing.
-    pub(super) fn await_kill(&self) {
-        let is_shut = self.state.lock().door == Door::Shut;
-        if is_shut {
-            self.supervisor.halt(Duration::ZERO);
+    /// INV-DEPLOY-3: they would be stored after the undo, and a further try would build on them.
+    pub(super) fn take_back_files(&self) {
+        let was_alone = self.state.lock().turn.is_some();
+        if let Some(files) = self.site.api.files.as_ref().filter(|_| was_alone) {
+            files.take_back_unstored(self.began);
         }
     }
 
@@ -338,6 +340,25 @@ impl Doorman for Trial {
             tracing::error!("refused a change of a file, which could not be undone: {error:#}")
         };
         wish != Wish::File || self.copies.add_files().inspect_err(complain).is_ok()
+    }
+
+    /// INV-DEPLOY-1: while the kernel has the locks, the mount cannot refuse a write on a primary.
+    /// An election can bring the role at any moment, and a kill takes time.
+    fn prepare_for_role(&self) -> bool {
+        self.look_at_trace();
+        let mut state = self.state.lock();
+        let is_starting = self.rules.is_strict && state.verdict == Progress::Starting;
+        if self.site.traced.is_some() && state.door == Door::Guarded && is_starting {
+            self.shut(&mut state);
+        }
+        let is_shut = state.door == Door::Shut;
+        drop(state);
+        !is_shut || self.supervisor.await_kill(ROLE_PATIENCE)
+    }
+
+    fn is_interrupted(&self) -> bool {
+        let (turn, site) = (self.state.lock().turn, &self.site);
+        turn.is_some_and(|it| it != site.roles.turn() || !site.api.ports.node.is_primary())
     }
 }
 
