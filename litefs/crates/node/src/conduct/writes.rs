@@ -133,6 +133,19 @@ fn mark(events: &File, mount: &Path) -> io::Result<()> {
     }
 }
 
+/// Asks for no further closes of a file. A program may close its database at each request.
+///
+/// An evictable mark pins no inode (fanotify_mark(2)). Kernels before 5.19 refuse it, and go on.
+fn ignore(events: &File, file: &File) {
+    let how = libc::FAN_MARK_ADD
+        | libc::FAN_MARK_IGNORED_MASK
+        | libc::FAN_MARK_IGNORED_SURV_MODIFY
+        | libc::FAN_MARK_EVICTABLE;
+    let (events, file) = (events.as_raw_fd(), file.as_raw_fd());
+    // SAFETY: without a path, the call marks the file of the descriptor.
+    unsafe { libc::fanotify_mark(events, how, libc::FAN_CLOSE_WRITE, file, std::ptr::null()) };
+}
+
 /// Returns the last name of a file, and whether it still has that name (proc_pid_fd(5)).
 fn path_of(file: &File) -> (PathBuf, bool) {
     let path = fs::read_link(format!("/proc/self/fd/{}", file.as_raw_fd())).unwrap_or_default();
@@ -168,13 +181,17 @@ impl Marks {
             }
             // SAFETY: the kernel has opened it for this event alone.
             let file = unsafe { File::from_raw_fd(event.fd) };
-            if !self.is_program(event.pid.cast_unsigned())
-                || event.mask & libc::FAN_CLOSE_WRITE == 0
-            {
+            let pid = event.pid.cast_unsigned();
+            let (is_program, is_node) = (self.is_program(pid), pid == std::process::id());
+            if !(is_program || is_node) || event.mask & libc::FAN_CLOSE_WRITE == 0 {
                 continue;
             }
             let (path, exists) = path_of(&file);
-            if self.own_dirs.iter().any(|dir| path.starts_with(dir)) {
+            let is_own = self.own_dirs.iter().any(|dir| path.starts_with(dir));
+            if is_own {
+                ignore(&self.events, &file);
+            }
+            if is_own || is_node {
                 continue;
             }
             let is_new = exists && !self.recent.iter().any(|(_, _, known)| *known == path);
