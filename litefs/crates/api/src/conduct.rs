@@ -40,6 +40,8 @@ pub struct Conduct {
     pub state: u32,
     /// The GETs that the program has served in that state.
     pub pages: Vec<Page>,
+    /// The GETs that it has served again and again with one status, whatever the state.
+    pub steady: Vec<Page>,
 }
 
 /// The files in one place outside the mount.
@@ -63,6 +65,9 @@ pub struct Written {
     pub is_linked: bool,
 }
 
+/// In a longer pause between two GETs, the status may have changed and changed back.
+pub const STEADY_GAP_MS: i64 = 4000;
+
 /// The program's last response to one GET.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
@@ -77,6 +82,9 @@ pub struct Page {
     pub at_ms: i64,
     /// When this status replaced another one on this node. 0 if it never has.
     pub changed_ms: i64,
+    /// For how long before that it has had this status, without a lag and without a pause of
+    /// [`STEADY_GAP_MS`].
+    pub steady_ms: i64,
 }
 
 /// Returns the 32-bit FNV-1a hash of some parts. All releases must agree on it.

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use super::problems::{Found, rows};
 use super::{Finding, checks};
-use litefs_api::conduct::{Conduct, Page, Written};
+use litefs_api::conduct::{Conduct, Page, STEADY_GAP_MS, Written};
 use litefs_api::releases::stands_aside;
 use litefs_api::status::{NodeRow, NodeStatus, Status};
 use litefs_base::illness::Cause;
@@ -127,18 +127,32 @@ fn differing_pages(nodes: &[(&str, &Conduct)]) -> Option<Finding> {
             && lasts
             && a.at_ms.abs_diff(b.at_ms) < COMPARABLE_MS
     };
-    let pairs = (nodes.iter().enumerate())
+    // Jobs may commit all the time, as those of Synapse do. A difference then counts if it lasts.
+    let stay_apart = |a: &Page, b: &Page| {
+        let began_ms = |it: &Page| it.at_ms.saturating_sub(it.steady_ms);
+        let both_ms = (a.at_ms.min(b.at_ms)).saturating_sub(began_ms(a).max(began_ms(b)));
+        differ(a, b) && both_ms > 2 * STEADY_GAP_MS
+    };
+    let mut pairs = (nodes.iter().enumerate())
         .flat_map(|(index, a)| nodes[index + 1..].iter().map(move |b| (a, b)));
-    let mut equal = pairs.filter(|((_, a), (_, b))| a.state == b.state);
-    let problem = equal.find_map(|((name, own), (other_name, other))| {
-        let (a, b) = (own.pages.iter())
-            .find_map(|a| Some((a, other.pages.iter().find(|b| differ(a, b))?)))?;
+    let problem = pairs.find_map(|((name, own), (other_name, other))| {
+        let (a, b) = pair(&own.pages, &other.pages, differ)
+            .filter(|_| own.state == other.state)
+            .or_else(|| pair(&own.steady, &other.steady, stay_apart))?;
         Some(format!(
             "a GET of {} got {} on {name} and {} on {other_name}, although their databases are equal",
             a.path, a.status, b.status
         ))
     })?;
     Some(regions_differ(problem))
+}
+
+fn pair<'a>(
+    own: &'a [Page],
+    other: &'a [Page],
+    fits: impl Fn(&Page, &Page) -> bool,
+) -> Option<(&'a Page, &'a Page)> {
+    (own.iter()).find_map(|a| Some((a, other.iter().find(|b| fits(a, b))?)))
 }
 
 pub(super) fn regions_differ(problem: String) -> Finding {
@@ -218,7 +232,7 @@ mod tests {
                 path: "/".into(),
                 status,
                 at_ms,
-                changed_ms: 0,
+                ..Page::default()
             }],
             ..Conduct::default()
         };
@@ -237,6 +251,29 @@ mod tests {
         for (at_ms, is_found) in [(0, false), (6000, true)] {
             let found = differing_pages(&[("a", &with((1, 7, 302, at_ms))), ("b", &changed)]);
             assert_eq!(found.is_some(), is_found);
+        }
+    }
+
+    #[test]
+    fn beside_commits_a_difference_counts_once_both_nodes_have_kept_it() {
+        let with = |status: u16, at_ms, steady_ms| Conduct {
+            state: status.into(),
+            steady: vec![Page {
+                status,
+                at_ms,
+                steady_ms,
+                ..Page::default()
+            }],
+            ..Conduct::default()
+        };
+        for (status, at_ms, steady_ms, is_found) in [
+            (401, 30_000, 9000, true),
+            (200, 30_000, 9000, false),
+            (401, 30_000, 3000, false),
+            (401, 38_000, 9000, false),
+        ] {
+            let (a, b) = (with(200, 30_000, 30_000), with(status, at_ms, steady_ms));
+            assert_eq!(differing_pages(&[("a", &a), ("b", &b)]).is_some(), is_found);
         }
     }
 }

@@ -546,7 +546,8 @@ impl Proxy {
                 _ => return Some(outcome_unknown("the program", "the primary has changed")),
             }
         }
-        self.pages.note(inbound, answer.status());
+        self.pages
+            .note(inbound, answer.status(), self.node.lag_ms());
         let content = answer.headers().get(CONTENT_TYPE);
         run.is_bound = self.begins_session(inbound, answer.headers())
             || self.me.forwards_writes

@@ -256,7 +256,7 @@ impl Watcher {
         (found, self.of_pages(databases, pages))
     }
 
-    /// Keeps the pages that were served well after the last commit.
+    /// Keeps the pages that were served well after the last commit, and the steady ones.
     fn of_pages(&self, databases: &[&Arc<Db>], mut pages: Vec<Page>) -> Conduct {
         let (mut state, mut changed_ms) = (0_u32, 0);
         for db in databases {
@@ -265,15 +265,17 @@ impl Watcher {
             state = state.wrapping_add(digest([position.as_bytes()]));
             changed_ms = at.timestamp_ms.max(changed_ms);
         }
-        pages.retain(|page| page.at_ms >= changed_ms.saturating_add(SETTLING_MS));
         for page in &mut pages {
             page.path = litefs_doctor::usage::pattern(&page.path);
         }
+        let steady = Vec::from_iter(pages.iter().filter(|it| it.steady_ms > 0).cloned());
+        pages.retain(|page| page.at_ms >= changed_ms.saturating_add(SETTLING_MS));
         Conduct {
             since_ms: self.since_ms,
             files: self.outside(),
             state,
             pages,
+            steady,
         }
     }
 }

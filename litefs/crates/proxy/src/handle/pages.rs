@@ -7,7 +7,7 @@ use parking_lot::Mutex;
 
 use crate::inbound::Inbound;
 use crate::sessions::programs_cookies;
-use litefs_api::conduct::{Page, digest};
+use litefs_api::conduct::{Page, STEADY_GAP_MS, digest};
 
 const MAX_PAGE_COUNT: usize = 64;
 /// Further responses would only take the place of those of the same second.
@@ -40,7 +40,7 @@ impl Pages {
         *count
     }
 
-    pub(super) fn note(&self, inbound: &Inbound, status: StatusCode) {
+    pub(super) fn note(&self, inbound: &Inbound, status: StatusCode, lag_ms: Option<i64>) {
         let is_id = |it: &str| it.len() >= 12 && it.contains(|c: char| c.is_ascii_digit());
         if matches!(status.as_u16(), 404 | 410)
             && inbound.method == Method::POST
@@ -64,7 +64,9 @@ impl Pages {
         let request = identity(inbound.path.as_str(), &inbound.headers);
         let mut last = self.last.lock();
         let former = last.iter().position(|page| page.request == request);
-        let changed_ms = match former.map(|index| last.remove(index)) {
+        let former = former.map(|index| last.remove(index));
+        let steady_ms = (former.as_ref()).map_or(0, |it| steady_ms(it, status, at_ms, lag_ms));
+        let changed_ms = match former {
             Some(former) if former.status != status => at_ms,
             Some(former) => former.changed_ms,
             None => 0,
@@ -78,7 +80,18 @@ impl Pages {
             status,
             at_ms,
             changed_ms,
+            steady_ms,
         });
+    }
+}
+
+/// Returns [`Page::steady_ms`] for the response after `former`.
+fn steady_ms(former: &Page, status: u16, at_ms: i64, lag_ms: Option<i64>) -> i64 {
+    let pause_ms = at_ms - former.at_ms;
+    let is_near = lag_ms.is_some_and(|lag_ms| (0..STEADY_GAP_MS).contains(&(pause_ms + lag_ms)));
+    match is_near && former.status == status {
+        true => former.steady_ms + pause_ms,
+        false => 0,
     }
 }
 
@@ -122,6 +135,24 @@ mod tests {
         assert_ne!(plain, of("/?page=2", &[("host", "a")]));
         for other in ["cookie", "authorization", "x-api-key"] {
             assert_ne!(plain, of("/", &[("host", "a"), (other, "id=1")]));
+        }
+    }
+
+    #[test]
+    fn a_status_is_steady_until_a_change_a_pause_or_a_lag() {
+        let former = Page {
+            status: 200,
+            steady_ms: 7000,
+            ..Page::default()
+        };
+        for (status, at_ms, lag_ms, wanted) in [
+            (200, 500, Some(0), 7500),
+            (401, 500, Some(0), 0),
+            (200, 5000, Some(0), 0),
+            (200, 500, Some(5000), 0),
+            (200, 500, None, 0),
+        ] {
+            assert_eq!(steady_ms(&former, status, at_ms, lag_ms), wanted);
         }
     }
 }
