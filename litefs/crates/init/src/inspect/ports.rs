@@ -100,6 +100,7 @@ pub(super) fn port(inputs: &Inputs<'_>, program: Option<&Program>) -> Option<Fac
         "assumed, as usual for {}; see --port",
         inputs.framework.name
     );
+    let any = program.filter(|it| it.names_port());
     let flag = inputs.flag("port");
     flag.and_then(|flag| Some(Fact::new(flag.value.parse().ok()?, flag.reason)))
         .or_else(of_fly)
@@ -110,6 +111,7 @@ pub(super) fn port(inputs: &Inputs<'_>, program: Option<&Program>) -> Option<Fac
         .or(inputs.memory.seen.port.map(|it| Fact::new(it, crate::SEEN)))
         .or_else(of_source)
         .or(inputs.framework.port.map(|port| Fact::new(port, usual)))
+        .or(any.map(|_| Fact::new(8000, "the command takes any from $PORT")))
 }
 
 /// Finds `--port 3000`, `-p 3000`, `--bind=0.0.0.0:3000` and the like.

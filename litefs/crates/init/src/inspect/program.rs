@@ -19,6 +19,12 @@ pub(crate) struct Program {
     pub(crate) user: Option<String>,
 }
 
+impl Program {
+    pub(super) fn names_port(&self) -> bool {
+        (self.command.iter()).any(|word| word.contains("$PORT") || word.contains("${PORT"))
+    }
+}
+
 /// Leaves the start of the program to the project's own files.
 pub(super) fn keep_own(inputs: &Inputs<'_>, own: &OwnConfig, reasons: &mut Reasons) {
     let path = &own.path;
@@ -148,13 +154,12 @@ fn procfile(inputs: &Inputs<'_>, process: &str) -> Option<Fact> {
 
 /// Returns whether the command or the source code reads the variable `PORT`.
 fn reads_port(inputs: &Inputs<'_>, program: &Program) -> bool {
-    let names_it = |word: &String| word.contains("$PORT") || word.contains("${PORT");
     let reads_it = |line: &str| {
         let mut names = line.split([',', ' ']).filter_map(source::variable);
         line.contains("PORT") && !source::is_comment(line) && names.any(|name| name == "PORT")
     };
     let mut lines = inputs.sources.iter().flat_map(|file| file.text.lines());
-    program.command.iter().any(names_it) || lines.any(reads_it)
+    program.names_port() || lines.any(reads_it)
 }
 
 /// Returns the variables that the program needs and the project does not set.
