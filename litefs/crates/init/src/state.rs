@@ -20,6 +20,8 @@ pub struct State {
     pub files: Vec<String>,
     /// Patterns for the names of the databases among those directories and files.
     pub databases_in_paths: Vec<String>,
+    /// The patterns of logs, locks and caches that the program has used in those directories.
+    pub left_out: Vec<String>,
     /// Paths of which each node may have its own.
     pub local: Vec<String>,
     /// The port of a program that ignores `PORT`.

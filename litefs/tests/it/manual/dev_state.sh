@@ -9,6 +9,7 @@ cat >own/project/app.py <<'PY'
 import http.server, os, pathlib, sqlite3
 home, data = pathlib.Path.home() / ".local/share/shop", pathlib.Path(os.environ["DATA"])
 home.mkdir(parents=True, exist_ok=True)
+(home / "server.pid").write_text("1")
 all = [sqlite3.connect(it, isolation_level=None) for it in (home / "main", open("settings").read(), os.environ["DATABASE_PATH"])]
 if not os.path.exists(os.environ["VERSION"]):
     for db in all: db.executescript("pragma journal_mode = wal; create table t(x)")
@@ -36,6 +37,7 @@ exec 3<>../keys
 "${as_user[@]}" litefs dev --dir ../cluster --regions fra,ams,lhr --if-primary --program-port 7000 -- python3 app.py <../keys > >(tee ../out) &
 started 0
 says '^Ready'
+says '^Files such as settings name this directory'
 curl -sf -X POST http://localhost:8082/a
 for flag in '--file .version' '--link jobs' "--files '~/.local/share/shop'" "--files $own/data"; do says "$flag"; done
 echo m >&3
@@ -55,3 +57,4 @@ litefs init --yes --command 'python3 app.py'
 for part in 'link --file .version' "link '~/.local/share/shop'" "link $own/data" localhost:7000 '"jobs", "app.db", "home/.local/share/shop/**"'; do
   grep -F "$part" litefs.yml
 done
+grep -F 'except: ["home/.local/share/shop/*.pid"]' litefs.yml

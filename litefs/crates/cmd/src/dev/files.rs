@@ -106,8 +106,16 @@ impl Copies {
         if now.0 == self.copied.0 {
             return Ok(());
         }
+        let mut edited = Vec::new();
         for dir in &self.dirs {
-            pass_on(&self.project, &self.copied, &now, dir)?;
+            edited = pass_on(&self.project, &self.copied, &now, dir)?;
+        }
+        if let Some(example) = edited.first() {
+            super::say(format_args!(
+                "Files such as {} name this directory by its absolute path. Their copies name each \
+                 region's own instead. Production needs that path, or a relative one.",
+                litefs_base::shell::word(example)
+            ));
         }
         self.copied = now;
         // Without it, the next run copies everything again.
@@ -125,7 +133,7 @@ impl Copies {
         let now = self.list_first();
         self.dirs[1..]
             .iter()
-            .try_for_each(|dir| pass_on(&self.dirs[0], before, &now, dir))
+            .try_for_each(|dir| pass_on(&self.dirs[0], before, &now, dir).map(drop))
     }
 
     fn list(&self, top: &Path, shared: &mut BTreeSet<PathBuf>) -> Listing {
@@ -294,8 +302,14 @@ fn remove(path: &Path) -> io::Result<()> {
     }
 }
 
-/// Repeats in `copy` what has changed in `from` between two listings.
-fn pass_on(from: &Path, before: &Listing, now: &Listing, copy: &Path) -> anyhow::Result<()> {
+/// Repeats in `copy` what has changed in `from` between two listings. Returns the edited texts.
+fn pass_on(
+    from: &Path,
+    before: &Listing,
+    now: &Listing,
+    copy: &Path,
+) -> anyhow::Result<Vec<PathBuf>> {
+    let mut edited = Vec::new();
     let gone = before.0.keys().filter(|path| !now.0.contains_key(*path));
     for path in gone.rev().filter(|path| is_inside(copy, path)) {
         // A directory stays if the program has files in it.
@@ -305,7 +319,8 @@ fn pass_on(from: &Path, before: &Listing, now: &Listing, copy: &Path) -> anyhow:
     for (path, entry) in changed.filter(|(path, _)| is_inside(copy, path)) {
         let to = copy.join(path);
         let done = match entry {
-            Entry::File { modified, .. } => copy_file(from, copy, path, *modified),
+            Entry::File { modified, .. } => copy_file(from, copy, path, *modified)
+                .map(|is_edited| edited.extend(is_edited.then(|| path.clone()))),
             Entry::Dir if to.symlink_metadata().is_ok_and(|it| it.is_dir()) => Ok(()),
             Entry::Dir => remove(&to).and_then(|()| fs::create_dir(&to)),
             Entry::Link(target) => remove(&to).and_then(|()| symlink(copy.join(target), &to)),
@@ -316,12 +331,13 @@ fn pass_on(from: &Path, before: &Listing, now: &Listing, copy: &Path) -> anyhow:
             _ => done.with_context(|| format!("write {}", to.display()))?,
         }
     }
-    Ok(())
+    Ok(edited)
 }
 
 /// Replaces a file in one step, so that a reloading server never reads half of it.
 /// A text that names the project names the copy instead, as in a setting with an absolute path.
-fn copy_file(project: &Path, copy: &Path, path: &Path, modified: SystemTime) -> io::Result<()> {
+/// Returns whether it was such a text.
+fn copy_file(project: &Path, copy: &Path, path: &Path, modified: SystemTime) -> io::Result<bool> {
     let (from, to, name) = (
         project.join(path),
         &copy.join(path),
@@ -331,15 +347,15 @@ fn copy_file(project: &Path, copy: &Path, path: &Path, modified: SystemTime) -> 
     // A path such as /app may as well be a part of a URL.
     let is_searched = about.len() <= MAX_SETTINGS_LEN && project.iter().count() > 2;
     let text = is_searched.then(|| fs::read_to_string(&from).ok());
-    if let Some(text) = text
+    let text = text
         .flatten()
-        .filter(|it| it.contains(&*name) && !it.contains('\0'))
-    {
+        .filter(|it| it.contains(&*name) && !it.contains('\0'));
+    if let Some(text) = &text {
         // The directory of the cluster may be in the project, and is in no copy.
         let cluster = copy.ancestors().nth(4).filter(|it| it.starts_with(project));
         let mut dirs = Vec::from_iter(cluster.and_then(|it| Some((it.to_str()?, it))));
         dirs.push((&name, copy));
-        fs::write(&new, moved(&text, &dirs))?;
+        fs::write(&new, moved(text, &dirs))?;
         fs::set_permissions(&new, about.permissions())?;
     } else {
         fs::copy(from, &new)?;
@@ -349,7 +365,7 @@ fn copy_file(project: &Path, copy: &Path, path: &Path, modified: SystemTime) -> 
         fs::remove_dir_all(to)?;
     }
     #[expect(clippy::disallowed_methods, reason = "a copy need not survive a crash")]
-    fs::rename(new, to)
+    fs::rename(new, to).map(|()| text.is_some())
 }
 
 #[cfg(test)]

@@ -1,5 +1,5 @@
 //! Names the files that `files.except` keeps on their node. Its usual patterns are guesses, and a
-//! visitor's upload can have such a name.
+//! visitor's upload can have such a name. So `litefs init` gets only those that the program uses.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -8,6 +8,31 @@ use serde_json::Value;
 
 use super::cluster::Cluster;
 use litefs_base::files::is_database;
+
+/// Adds the patterns that the program has begun to use to its state. Returns whether it has.
+pub(super) fn note(cluster: &mut Cluster) -> bool {
+    let program = &mut cluster.plan.program;
+    let (state, mut is_new) = (&mut program.state, false);
+    for (path, name) in &program.dirs {
+        let Some(dir) = state.directories.iter().find(|it| path == Path::new(it)) else {
+            continue;
+        };
+        for pattern in ::init::local_files(name) {
+            let own = pattern.replacen(name, dir, 1);
+            let mut mounts = cluster.nodes.iter().map(|it| it.process.mount());
+            // A directory for temporary files is mostly empty.
+            let is_used = |mount: &Path| match pattern.strip_suffix("/**") {
+                Some(dir) => mount.join(dir).is_dir(),
+                None => example(mount, &pattern).is_some(),
+            };
+            if !state.left_out.contains(&own) && mounts.any(is_used) {
+                state.left_out.push(own);
+                is_new = true;
+            }
+        }
+    }
+    is_new
+}
 
 /// Returns a warning if a region has such files.
 pub(super) fn warning(cluster: &Cluster) -> Option<String> {

@@ -293,7 +293,8 @@ fn check_now(cluster: &mut Cluster, findings: &mut Findings) -> bool {
 fn show(status: &Status, cluster: &mut Cluster, findings: &mut Findings) {
     findings.update(status, cluster).iter().for_each(say);
     let program = &mut cluster.plan.program;
-    if program.note_databases(status.databases.iter().map(|db| &db.name)) {
+    let has_databases = program.note_databases(status.databases.iter().map(|db| &db.name));
+    if left_out::note(cluster) || has_databases {
         remember(cluster);
     }
 }

@@ -51,6 +51,8 @@ pub(crate) struct Dir {
     pub(crate) path: String,
     pub(crate) name: String,
     pub(crate) is_file: bool,
+    /// Its patterns for `files.except`.
+    pub(crate) except: Vec<String>,
 }
 
 /// Returns the path below the mount for one of the program.
@@ -126,7 +128,11 @@ pub(super) fn find(inputs: &Inputs<'_>, reasons: &mut Reasons) -> Vec<Dir> {
                 let is_file = single.iter().any(|it| it.value == value);
                 let what = if is_file { "it is" } else { "uploads are" };
                 let mut how = format!("{reason}; {path} leads there, so {what} replicated");
-                if !is_file && !local_files(&name).is_empty() {
+                let (mut except, used) = (local_files(&name), &inputs.memory.seen.left_out);
+                // A name that the program does not use by itself can only be a visitor's.
+                let is_used = |it: &str| used.contains(&it.replacen(&name, &value, 1));
+                except.retain(|it| !is_file && (reason != crate::SEEN || is_used(it)));
+                if !except.is_empty() {
                     how += ". By a guess, `files.except` leaves out logs, locks and caches there";
                 }
                 reasons.say("files", format!("{MOUNT}/{name}"), &how);
@@ -134,6 +140,7 @@ pub(super) fn find(inputs: &Inputs<'_>, reasons: &mut Reasons) -> Vec<Dir> {
                     path,
                     name,
                     is_file,
+                    except,
                 });
             }
             Err(why) => refused.push((value, reason, why)),

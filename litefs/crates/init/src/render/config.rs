@@ -101,12 +101,12 @@ fn deploy(cx: &Context<'_>) -> String {
 
 fn files(cx: &Context<'_>) -> String {
     let all = cx.app.file_dirs.iter();
-    let names = all.clone().filter(|it| !it.is_file).map(|it| &it.name);
+    let except = all.clone().flat_map(|it| it.except.clone());
     let list =
         |patterns: Vec<String>| Vec::from_iter(patterns.iter().map(|it| text(it))).join(", ");
     let paths = all.map(|it| it.name.clone() + if it.is_file { "" } else { "/**" });
     let paths = list(paths.collect());
-    let except = list(names.flat_map(|name| crate::local_files(name)).collect());
+    let except = list(except.collect());
     let mut out = String::new();
     if !paths.is_empty() {
         out += &format!("files: # all nodes and the backup get these\n  paths: [{paths}]\n");

@@ -32,6 +32,23 @@ fn what_dev_has_seen_needs_no_flag() {
 }
 
 #[test]
+fn a_directory_that_dev_has_seen_lacks_only_the_logs_that_its_program_writes() {
+    let seen = r#"{"directories": ["share", "~/.shop"], "databases": ["a.db"],
+        "left-out": ["~/.shop/logs/**"]}"#;
+    let dir = Dir::with(&[PLAIN, (STATE_PATH, seen)]);
+    dir.init("");
+    dir.assert_has("litefs.yml", &[r#"except: ["home/.shop/logs/**"]"#]);
+    assert_eq!(dir.init("").0["outcome"], "up-to-date");
+}
+
+#[test]
+fn a_command_that_takes_its_port_from_the_variable_needs_no_flag() {
+    let dir = Dir::with(&[("Dockerfile", "FROM debian\nCMD app --listen $PORT\n")]);
+    assert_eq!(dir.init("--database a.db").value("port"), "8000");
+    dir.assert_has("Dockerfile", &["PORT=8000"]);
+}
+
+#[test]
 fn databases_add_up_until_the_user_drops_them() {
     let dir = Dir::with(&[PLAIN, ("app.py", "sqlite3.connect('shop.db')")]);
     assert!(dir.init("").says("a guess from app.py:1"));
