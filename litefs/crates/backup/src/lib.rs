@@ -18,7 +18,6 @@ mod claim;
 mod download;
 mod error;
 mod layout;
-mod location;
 mod mutants;
 mod pages;
 mod records;
@@ -37,10 +36,10 @@ pub use claim::{Identity, Private};
 pub use download::Pace;
 pub use error::Error;
 pub use layout::{State, is_backup_folder, is_backup_key};
-pub use location::Location;
 pub use pages::Pages;
 pub use restore::{PartialFile, Restored};
 pub use target::{Moment, Target, parse_txid, show_time};
+pub use values::location::Location;
 
 /// Gives bytes to each parser of this crate, for litefs/fuzz. Returns whether one accepts them.
 #[doc(hidden)]

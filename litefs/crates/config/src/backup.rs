@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use backup::Location;
+use values::location::Location;
 
 use super::proxy::database_filter;
 use super::{ConfigError, DatabaseFilter, file};

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use consensus::Durability;
+use values::Durability;
 
 use super::duration::GoDuration;
 

@@ -1,8 +1,7 @@
 //! What a node tells about its machine and its counters, in `GET /v1/status?detail=usage`.
 
-use std::net::IpAddr;
-
 use serde::{Deserialize, Serialize};
+pub use values::Traffic;
 
 /// The machine and the counters of one node.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -30,22 +29,6 @@ pub struct Usage {
     pub traffic: Vec<Traffic>,
     /// Its backup, if that goes to a bucket.
     pub backup: Option<BackupUsage>,
-}
-
-/// The bytes of all accepted connections between two addresses, with TLS, TCP and IP.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase")]
-pub struct Traffic {
-    /// The node's address.
-    pub local: IpAddr,
-    /// The address of the other end.
-    pub remote: IpAddr,
-    /// From the node.
-    pub sent_bytes: u64,
-    /// To the node.
-    pub received_bytes: u64,
-    /// The shortest round trip. It is `u32::MAX` until the kernel has measured one.
-    pub round_trip_micros: u32,
 }
 
 /// The settings of a backup, and this node's requests to its bucket.

@@ -41,6 +41,7 @@ mod room;
 mod routes_tests;
 mod security;
 mod status;
+mod traces;
 mod upkeep;
 mod upload;
 mod usage;
@@ -53,7 +54,6 @@ use anyhow::Context;
 
 use litefs_config::Resolved;
 use litefs_exec::Signals;
-use litefs_traces::Exporter;
 use phases::{Claimed, Joined, Listeners, Mounted, Opened, Serving};
 
 /// Runs a node until it is told to stop or its program ends; returns the exit code.
@@ -133,18 +133,6 @@ async fn run_claimed(
     stopped.and(code)
 }
 
-fn start_traces(config: &Resolved, joined: &Joined) -> anyhow::Result<Option<Exporter>> {
-    let node = &joined.roles.ports.node;
-    let id = litefs_api::cluster::show_id(node.node_id);
-    let resource = [
-        ("service.instance.id", &*id),
-        ("host.name", &node.hostname),
-        ("cloud.region", &config.lease.election.region),
-    ];
-    let start = |otlp| litefs_traces::start(otlp, &resource).context("start traces");
-    config.log.otlp.as_ref().map(start).transpose()
-}
-
 async fn run_joined(
     config: &Resolved,
     signals: &mut Signals,
@@ -152,7 +140,7 @@ async fn run_joined(
     joined: &mut Joined,
     listeners: Listeners,
 ) -> anyhow::Result<i32> {
-    let exporter = start_traces(config, joined)?;
+    let exporter = traces::start(config, joined)?;
     let serving = Serving::start(config, joined, listeners);
     let running = async {
         joined.run(config)?;

@@ -7,9 +7,10 @@
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use backup::store::Web;
-use hyper::Request;
+use futures_util::future::BoxFuture;
+use hyper::body::Bytes;
 use hyper::header::CONTENT_TYPE;
+use hyper::{Request, StatusCode};
 use serde_json::{Value as Json, json};
 use tokio::sync::mpsc::Receiver;
 use tokio::task::JoinHandle;
@@ -33,6 +34,12 @@ const LAST_BATCHES: Duration = Duration::from_secs(1);
 /// `STATUS_CODE_ERROR` of trace.proto.
 const ERROR: u8 = 2;
 
+/// The client by which spans reach the collector, over HTTP or HTTPS.
+pub trait Transport: Send + Sync {
+    /// Returns the status of the response, or why none came.
+    fn send(&self, request: Request<Bytes>) -> BoxFuture<'_, Result<StatusCode, String>>;
+}
+
 /// The task that sends.
 pub struct Exporter {
     stop: CancellationToken,
@@ -45,7 +52,8 @@ impl Exporter {
         queued: Receiver<Box<Record>>,
         config: &Otlp,
         resource: &[(&str, &str)],
-    ) -> anyhow::Result<Exporter> {
+        transport: Box<dyn Transport>,
+    ) -> Exporter {
         let service = [
             ("service.name", &*config.service_name),
             ("service.version", version::text()),
@@ -53,13 +61,13 @@ impl Exporter {
         let known = (service.iter().chain(resource)).filter(|(_, text)| !text.is_empty());
         let attributes = known.map(|(key, text)| attribute(key, &Value::Text((*text).to_owned())));
         let collector = Collector {
-            web: Web::new()?,
+            transport,
             config: config.clone(),
             resource: json!({ "attributes": Json::from_iter(attributes) }),
         };
         let stop = CancellationToken::new();
         let task = tokio::spawn(run(tracer, queued, collector, stop.clone()));
-        Ok(Exporter { stop, task })
+        Exporter { stop, task }
     }
 
     /// Sends the last spans, if the collector takes them in a moment.
@@ -108,7 +116,7 @@ async fn run(
 }
 
 struct Collector {
-    web: Web,
+    transport: Box<dyn Transport>,
     config: Otlp,
     resource: Json,
 }
@@ -120,7 +128,7 @@ impl Collector {
             head = head.header(name, value);
         }
         let request = head.body(body.into()).map_err(|error| error.to_string())?;
-        match tokio::time::timeout(PATIENCE, self.web.send(request)).await {
+        match tokio::time::timeout(PATIENCE, self.transport.send(request)).await {
             Ok(Ok(status)) if status.is_success() => Ok(()),
             Ok(Ok(status)) => Err(format!("the collector responds with {status}")),
             Ok(Err(error)) => Err(error),

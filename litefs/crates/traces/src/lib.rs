@@ -24,7 +24,7 @@ use hyper::HeaderMap;
 use tokio::sync::mpsc;
 
 pub use context::Context;
-pub use export::Exporter;
+pub use export::{Exporter, Transport};
 pub use span::{Kind, Span};
 pub use waits::{Wait, Writer, add_current};
 
@@ -63,9 +63,10 @@ impl Tracer {
 }
 
 /// Switches traces on for this process. `resource` has the attributes that describe the node.
-pub fn start(config: &Otlp, resource: &[(&str, &str)]) -> anyhow::Result<Exporter> {
+pub fn start(config: &Otlp, resource: &[(&str, &str)], transport: Box<dyn Transport>) -> Exporter {
     let (tracer, queued) = Tracer::new(config.sampled_per_million);
-    Exporter::start(TRACER.get_or_init(|| tracer), queued, config, resource)
+    let tracer = TRACER.get_or_init(|| tracer);
+    Exporter::start(tracer, queued, config, resource, transport)
 }
 
 pub fn is_on() -> bool {

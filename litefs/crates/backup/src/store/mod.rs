@@ -18,7 +18,7 @@ pub use encrypted::with_keys;
 pub use web::Web;
 
 use crate::Error;
-use crate::location::{Location, Place};
+use values::location::{Location, Place};
 
 /// The most entries that one listing returns. S3 returns as many for one request.
 pub const PAGE_COUNT: usize = 1000;
@@ -30,7 +30,7 @@ pub const PAGE_COUNT: usize = 1000;
 /// # Errors
 /// The environment lacks a setting, or has a wrong one.
 pub fn open(location: &Location, was_used: bool) -> Result<Arc<dyn Store>, Error> {
-    Ok(match &location.place {
+    Ok(match location.place() {
         Place::Directory(root) => Arc::new(directory::Directory::new(root, was_used)),
         Place::Bucket(bucket) => Arc::new(cloud::Cloud::open(bucket)?),
     })

@@ -13,34 +13,53 @@ const FORMS: &str =
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Location {
     text: String,
-    pub(crate) place: Place,
+    place: Place,
 }
 
+/// What the URL names.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Place {
+pub enum Place {
+    /// An absolute path on this machine.
     Directory(PathBuf),
+    /// An object store.
     Bucket(Bucket),
 }
 
+/// The API of a bucket's server.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Service {
+pub enum Service {
+    /// Amazon S3, or a compatible store.
     S3,
+    /// Google Cloud Storage.
     Google,
+    /// Azure Blob Storage.
     Azure,
 }
 
+/// A path in a bucket.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Bucket {
-    pub(crate) service: Service,
-    pub(crate) name: String,
+pub struct Bucket {
+    /// What the URL's scheme stands for.
+    pub service: Service,
+    /// The bucket, or Azure's container.
+    pub name: String,
     /// Without a slash at either end.
-    pub(crate) path: String,
-    pub(crate) account: Option<String>,
-    pub(crate) endpoint: Option<String>,
-    pub(crate) region: Option<String>,
+    pub path: String,
+    /// Azure's storage account.
+    pub account: Option<String>,
+    /// The server's URL, as [`endpoint`] returns it.
+    pub endpoint: Option<String>,
+    /// S3's region.
+    pub region: Option<String>,
 }
 
 impl Location {
+    /// Returns what the URL names.
+    #[must_use]
+    pub fn place(&self) -> &Place {
+        &self.place
+    }
+
     /// Returns the directory of a `file://` URL.
     #[must_use]
     pub fn directory(&self) -> Option<&Path> {
@@ -142,12 +161,15 @@ impl Bucket {
 }
 
 /// Checks the address of a server. One without a scheme means HTTPS.
-pub(crate) fn endpoint(text: &str) -> Result<String, String> {
+///
+/// # Errors
+/// The text is no HTTP or HTTPS URL with a host, or it has credentials.
+pub fn endpoint(text: &str) -> Result<String, String> {
     let text = match text.contains("://") {
         true => text.trim_end_matches('/').to_owned(),
         false => format!("https://{}", text.trim_end_matches('/')),
     };
-    let is_sound = text.parse::<hyper::Uri>().is_ok_and(|uri| {
+    let is_sound = text.parse::<http::Uri>().is_ok_and(|uri| {
         matches!(uri.scheme_str(), Some("http" | "https"))
             && uri.host().is_some_and(|host| !host.is_empty())
     });
