@@ -151,7 +151,7 @@ impl Client {
     /// As [`Self::get`].
     pub async fn post<B>(&self, path: &str, body: B) -> Result<Response<Incoming>, ClientError>
     where
-        B: Body<Data: Send, Error: Into<Box<dyn Error + Send + Sync>> + Send> + Send + 'static,
+        B: Body<Data = Bytes, Error: Into<Box<dyn Error + Send + Sync>> + Send> + Send + 'static,
     {
         let request = self.request(Method::POST, path, body)?;
         self.send_when_asked(request).await
@@ -168,7 +168,7 @@ impl Client {
         body: B,
     ) -> Result<Response<Incoming>, ClientError>
     where
-        B: Body<Data: Send, Error: Into<Box<dyn Error + Send + Sync>> + Send> + Send + 'static,
+        B: Body<Data = Bytes, Error: Into<Box<dyn Error + Send + Sync>> + Send> + Send + 'static,
     {
         let mut request = self.request(Method::POST, path, body)?;
         let mark = HeaderValue::from_static("1");
@@ -181,7 +181,7 @@ impl Client {
         request: Request<B>,
     ) -> Result<Response<Incoming>, ClientError>
     where
-        B: Body<Data: Send, Error: Into<Box<dyn Error + Send + Sync>> + Send> + Send + 'static,
+        B: Body<Data = Bytes, Error: Into<Box<dyn Error + Send + Sync>> + Send> + Send + 'static,
     {
         let asked = Arc::new(Notify::new());
         let mut request = request.map(|body| {
@@ -288,7 +288,7 @@ impl Client {
 
     async fn send<B>(&self, mut request: Request<B>) -> Result<Response<Incoming>, ClientError>
     where
-        B: Body<Data: Send, Error: Into<Box<dyn Error + Send + Sync>>> + Send + 'static,
+        B: Body<Data = Bytes, Error: Into<Box<dyn Error + Send + Sync>>> + Send + 'static,
     {
         let (method, path) = (request.method().clone(), request.uri().to_string());
         let broken = |error| self.exchange::<hyper::Error>(method.clone(), &path, error);

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
+use http_body_util::combinators::UnsyncBoxBody;
 use http_body_util::{BodyExt as _, Full, Limited};
 use hyper::body::{Body, Incoming};
 use hyper::client::conn::http1;
@@ -85,14 +86,28 @@ pub fn pool_builder() -> legacy::Builder {
 ///
 /// # Errors
 /// The exchange broke off. The other end may have done the request.
-pub async fn send_once<B>(stream: Stream, request: Request<B>) -> hyper::Result<Response<Incoming>>
+pub fn send_once<B>(
+    stream: Stream,
+    request: Request<B>,
+) -> BoxFuture<'static, hyper::Result<Response<Incoming>>>
 where
-    B: Body<Data: Send, Error: Into<Box<dyn Error + Send + Sync>>> + Send + 'static,
+    B: Body<Data = Bytes, Error: Into<Box<dyn Error + Send + Sync>>> + Send + 'static,
 {
-    let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
-    // The task ends with an upgrade, with the body of the answer, or when that body is dropped.
-    tokio::spawn(connection.with_upgrades());
-    sender.send_request(request).await
+    let request = request.map(|body| UnsyncBoxBody::new(body.map_err(io::Error::other)));
+    send_boxed(stream, request)
+}
+
+/// Takes one type of body and boxes its future, so that only this crate compiles the connection.
+fn send_boxed(
+    stream: Stream,
+    request: Request<UnsyncBoxBody<Bytes, io::Error>>,
+) -> BoxFuture<'static, hyper::Result<Response<Incoming>>> {
+    Box::pin(async move {
+        let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
+        // The task ends with an upgrade, with the body of the answer, or when that body is dropped.
+        tokio::spawn(connection.with_upgrades());
+        sender.send_request(request).await
+    })
 }
 
 /// Reads the whole body of a response.
