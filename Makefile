@@ -10,7 +10,7 @@ make jepsen SUITE=name  a suite of chaos runs: $(SUITES)
 make e2e PART=name      a check with real programs:
                         $(PARTS)
 make bench [BENCH=...]  the tables of docs/reference/benchmarks.md, or some: BENCH='peers -n 1'
-                        BENCH='all --write' PROFILE=release writes the figures into that page
+                        BENCH='all --write' PROFILE=shipped writes the figures into that page
 make fuzz               every parser under libFuzzer, for FUZZ_SECONDS
 make audit              licences, sources and advisories of dependencies; needs the network
 make dist [TRAINED=1]   the binary, a deb, an rpm and a container image in target/dist;
@@ -18,7 +18,7 @@ make dist [TRAINED=1]   the binary, a deb, an rpm and a container image in targe
 make tools              Litestream, and the packages of the example applications
 
 Each installs what it needs. Debian packages need root; other users are told what to install.
-jepsen, e2e and bench use a quick optimised build. PROFILE=release takes the one that ships.
+jepsen, e2e and bench optimise as cargo install does. PROFILE=shipped optimises as make dist does.
 docs/internals/testing.md says what each target runs.
 endef
 
@@ -26,7 +26,7 @@ SHELL := /bin/bash
 PACKAGES := sqlite3 libsqlite3-dev fuse3 gcc python3-venv
 PROFILE := measure
 BIN = target/$(PROFILE)
-SHIPPED := target/$(shell uname -m)-unknown-linux-gnu/release/litefs
+SHIPPED := target/$(shell uname -m)-unknown-linux-gnu/shipped/litefs
 BUILD = cargo build --profile $(PROFILE)
 export PATH := $(PATH):$(abspath target/tools/nextest/bin)
 SUITES := matrix init regions gated forwarding uploads backups upgrade incidents platform small
@@ -138,7 +138,7 @@ e2e-applications: setup
 e2e-arm64: PACKAGES += gcc-aarch64-linux-gnu libc6-dev-arm64-cross qemu-user-static binutils buildah rpm iproute2 nftables
 e2e-arm64: setup $(NEXTEST)
 	scripts/dist --arch aarch64 --out target/dist-arm64
-	@scripts/check-arm64 target/aarch64-unknown-linux-gnu/release/litefs
+	@scripts/check-arm64 target/aarch64-unknown-linux-gnu/shipped/litefs
 
 e2e-backup: PACKAGES += iproute2 e2fsprogs libfaketime xfsprogs
 e2e-backup: setup $(LITESTREAM) $(STORES)
@@ -187,7 +187,7 @@ e2e-openapi e2e-traces: setup $(MONITORING)
 
 BENCH := all --floor
 HAS_PEERS = $(filter all peers,$(BENCH))
-IS_SHIPPED = $(filter release,$(PROFILE))
+IS_SHIPPED = $(filter shipped,$(PROFILE))
 bench: PACKAGES += nginx-light wrk linux-perf iproute2 e2fsprogs $(if $(HAS_PEERS),libdqlite-dev pkg-config)
 bench: TRAINED := 1
 bench: PACKAGES += $(if $(IS_SHIPPED),binutils buildah rpm)

@@ -27,7 +27,7 @@ jobs:
       - run: scripts/dist --trained
         env:
           LITEFS_MAINTAINER: ${{ vars.LITEFS_MAINTAINER }}
-      - run: LITEFS_BIN="target/$(uname -m)-unknown-linux-gnu/release/litefs" scripts/check-dist quick
+      - run: LITEFS_BIN="target/$(uname -m)-unknown-linux-gnu/shipped/litefs" scripts/check-dist quick
       - uses: actions/upload-artifact@v4
         with:
           name: ${{ matrix.runner }}
