@@ -122,8 +122,8 @@ fn binary(cx: &Context<'_>, reasons: &mut Reasons) -> Result<Output, Error> {
     let content = fs::read(&path).map_err(|it| Error::file(&path.to_string_lossy(), it, remedy))?;
     if let Some(flaw) = executable::flaw(&content) {
         reasons.warn(format!(
-            "{} {flaw}, so it may not start in your image. `make dist` builds a static litefs. \
-             Name that with --binary, or an image with --image.",
+            "{} {flaw}, so it may not start in your image. docs/start/install.md has the \
+             command for a static litefs. Name that with --binary, or an image with --image.",
             path.display()
         ));
     }
