@@ -293,7 +293,7 @@ impl Pair {
         tokio::spawn(async move {
             while let Ok((tcp, _)) = listener.accept().await {
                 let conn = Conn::from_tcp(tcp, Bytes::new());
-                let _ = Arc::clone(&sender).serve(conn).await;
+                let _ = Arc::clone(&sender).serve(conn, &mut None).await;
             }
         });
         let (applied_in, applied) = mpsc::channel();

@@ -51,7 +51,7 @@ pub(super) fn accept(
 /// Serves a replica until its stream ends.
 pub(super) async fn serve(sender: Arc<Sender>, conn: Conn) {
     let mut replica = None;
-    if let Err(e) = sender.serve_and_name(conn, &mut replica).await {
+    if let Err(e) = sender.serve(conn, &mut replica).await {
         let error = litefs_base::chain(&e);
         // A replica that is refused asks again every second.
         if replica.is_some() || is_news("admit a replica", &error) {

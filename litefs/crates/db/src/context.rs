@@ -38,9 +38,7 @@ pub trait CommitWait: Send + Sync {
     /// doubt.
     fn wait(&self, db: &dyn LoggedDb, pos: Pos) -> bool;
     /// Returns whether the cluster's settings make a database gated. Does not block.
-    fn is_gated(&self, _db: &DbName) -> bool {
-        false
-    }
+    fn is_gated(&self, db: &DbName) -> bool;
 
     /// Returns whether the cluster's settings make any database gated. Does not block.
     fn has_gated(&self) -> bool;

@@ -10,7 +10,7 @@ use super::header::{HEADER_LEN, be_u64};
 use super::index::{INDEX_LEN_LEN, IndexReader};
 use super::page::{END_MARKER, PAGE_HEADER_LEN, Page, PageData};
 use super::trailer::{TRAILER_COVERED_LEN, TRAILER_LEN};
-use super::{Header, IndexEntry, LtxError, PageIndex, PageSize, Pgno, Pos, Trailer};
+use super::{Header, IndexEntry, LtxError, PageIndex, PageSize, Pgno, Trailer};
 
 /// Reads a file of version 3.
 #[derive(Debug)]
@@ -45,19 +45,6 @@ pub struct Summary {
     pub trailer: Trailer,
     /// How many pages it has.
     pub page_count: u32,
-}
-
-impl Summary {
-    /// Returns the position of a database after the range; `None` where no checksum is kept.
-    #[must_use]
-    pub fn post_apply_pos(&self) -> Option<Pos> {
-        let post_apply_checksum = self.trailer.post_apply_checksum?;
-        let txid = self.header.max_txid;
-        Some(Pos {
-            txid,
-            post_apply_checksum,
-        })
-    }
 }
 
 /// Reads a whole file and checks all of it.

@@ -115,8 +115,8 @@ mod golden {
         let (bytes, header, pages, post_apply) = by_hand();
         let (summary, decoded) = decode(&bytes).unwrap();
         assert_eq!((summary.header.clone(), decoded), (header, pages));
-        let pos = summary.post_apply_pos().unwrap();
-        assert_eq!((pos.txid, pos.post_apply_checksum), (Txid(3), post_apply));
+        assert_eq!(summary.header.max_txid, Txid(3));
+        assert_eq!(summary.trailer.post_apply_checksum, Some(post_apply));
     }
 
     /// The LZ4 blocks are the encoder's choice: should a newer lz4_flex choose others, and only

@@ -145,16 +145,12 @@ impl Sender {
         self.closing.cancel();
     }
 
-    /// Serves one replica until either side ends it.
+    /// Serves one replica until either side ends it. Sets `name` to its host name once it is
+    /// admitted.
     ///
     /// # Errors
     /// Says why it ended; a clean end by the replica is no error.
-    pub async fn serve(self: Arc<Self>, conn: Conn) -> Result<(), SendError> {
-        self.serve_and_name(conn, &mut None).await
-    }
-
-    /// Serves a replica, and sets `name` to its host name once it is admitted.
-    pub async fn serve_and_name(
+    pub async fn serve(
         self: Arc<Self>,
         conn: Conn,
         name: &mut Option<String>,

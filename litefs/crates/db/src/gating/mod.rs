@@ -145,12 +145,6 @@ impl Gates {
         self.writable_count.load(Ordering::SeqCst) > 0
     }
 
-    /// Returns whether programs see a captured commit that is not confirmed.
-    #[must_use]
-    pub fn is_any_ahead(&self) -> bool {
-        !self.ahead.lock().is_empty()
-    }
-
     /// Takes a mark. The caller has captured the commits of all writable databases.
     #[must_use]
     pub fn mark(&self) -> Mark {
