@@ -1,5 +1,7 @@
 //! The bytes around everything Raft keeps on disk; see docs/internals/formats/raft.md.
 
+use bytes::Buf as _;
+
 /// Length of a file header.
 pub(crate) const HEADER_LEN: usize = 16;
 /// Length of a record before its body.
@@ -155,9 +157,7 @@ fn crc(kind: u32, body: &[u8]) -> u32 {
 }
 
 fn u32_at(bytes: &[u8], at: usize) -> u32 {
-    let mut n = [0; 4];
-    n.copy_from_slice(&bytes[at..at + 4]);
-    u32::from_be_bytes(n)
+    (&bytes[at..]).get_u32()
 }
 
 #[cfg(test)]

@@ -5,6 +5,12 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use tokio::time::Instant;
 
+/// Returns the whole milliseconds of a duration, or `u64::MAX` if they do not fit.
+#[must_use]
+pub fn millis(time: Duration) -> u64 {
+    u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
+}
+
 /// Returns milliseconds since 1970 of a file's time; nothing before 1970.
 #[must_use]
 pub fn ms_of(time: SystemTime) -> Option<i64> {

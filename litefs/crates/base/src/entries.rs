@@ -92,7 +92,7 @@ impl Entries {
     pub fn list(&self) -> Vec<EntryStatus> {
         let now = Instant::now();
         let status = |entry: &mut Entry| EntryStatus {
-            for_ms: u64::try_from((now - entry.since).as_millis()).unwrap_or(u64::MAX),
+            for_ms: crate::clock::millis(now - entry.since),
             failure: (entry.failures.illness(now).map(|illness| illness.why))
                 .filter(|_| entry.status.phase != Phase::Waiting),
             ..entry.status.clone()

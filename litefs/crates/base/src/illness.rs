@@ -307,7 +307,7 @@ impl Condition {
     #[must_use]
     pub fn held_output(&self) -> Option<HeldOutput> {
         let (held, since) = self.state.lock().held.clone()?;
-        let for_ms = u64::try_from(since.elapsed().as_millis()).unwrap_or(u64::MAX);
+        let for_ms = crate::clock::millis(since.elapsed());
         Some(HeldOutput { for_ms, ..held })
     }
 

@@ -82,7 +82,7 @@ impl Identity {
     pub(super) fn process(&self) -> Process {
         Process {
             instance: show_id(self.instance),
-            uptime_ms: u64::try_from(self.uptime().as_millis()).unwrap_or(u64::MAX),
+            uptime_ms: litefs_base::clock::millis(self.uptime()),
             is_settled: self.election.is_settled(),
             is_ready: *self.ports.ready.borrow(),
             is_leaving: self.election.is_leaving(),

@@ -12,6 +12,7 @@ use super::election::{Election, peer};
 use super::voters::{Voters, names};
 use litefs_api::status::{LeaseLength, NodeRole, NodeRow, Status};
 use litefs_api::verdict::Problem;
+use litefs_base::clock::millis;
 use litefs_base::complaint::Complaint;
 use litefs_doctor::verdict::verdict;
 
@@ -87,10 +88,9 @@ fn status(election: &Election, voters: &Voters, view: &View, missing: Option<&Mi
             it.contains_key(&id)
         })
     };
-    let ms = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
     let lease = LeaseLength {
-        ms: ms(election.cluster.timing().lease),
-        needed_ms: election.cluster.needed_ttl().map(ms),
+        ms: millis(election.cluster.timing().lease),
+        needed_ms: election.cluster.needed_ttl().map(millis),
     };
     let voting = view.voters.iter().map(|(id, member)| NodeRow {
         node: peer(*id, member),

@@ -27,4 +27,4 @@ pub use fact::{Ending, Fact, LostEntry, Promise, Topic, What};
 pub use journal::{Journal, Pending};
 pub use record::{Incident, Kind, Line, Lost};
 pub use silences::Silence;
-pub use words::{plain, show_duration, show_time};
+pub use words::{count_of, plain, show_duration, show_time};

@@ -28,7 +28,9 @@ pub fn show_duration(ms: i64) -> String {
     }
 }
 
-pub(crate) fn count_of(count: u64, noun: &str) -> String {
+/// Returns a count with its noun: `1 node`, `2 nodes`.
+#[must_use]
+pub fn count_of(count: u64, noun: &str) -> String {
     format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
 }
 

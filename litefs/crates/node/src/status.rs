@@ -21,6 +21,7 @@ use litefs_api::status::{
     ReplicaSeen, Silence, Status, StatusApi, two_clusters,
 };
 use litefs_api::summary::{Choice, Pick};
+use litefs_base::clock::millis;
 use litefs_base::illness::Condition;
 use litefs_base::{DbName, clock};
 use litefs_cluster::dns::Resolver;
@@ -465,10 +466,6 @@ impl Desk {
         let trip = trip.map(|trip| (status.node.id.clone(), trip));
         ((url, Ok(status)), trip)
     }
-}
-
-fn millis(time: Duration) -> u64 {
-    u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
 }
 
 fn seen(replicas: Vec<ReplicaStatus>, condition: &Condition, now: Instant) -> Vec<ReplicaSeen> {

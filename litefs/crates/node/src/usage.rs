@@ -1,11 +1,11 @@
 //! Collects this node's counters for `litefs cost`, when they are asked for.
 
 use std::sync::atomic::Ordering::Relaxed;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use cost::usage::{BackupUsage, Usage};
 
-use litefs_base::clock;
+use litefs_base::clock::{self, millis};
 use litefs_base::memory::budget;
 use litefs_cluster::ports::Ports;
 use litefs_db::Db;
@@ -70,8 +70,4 @@ fn of_backup(destination: &Destination) -> Option<BackupUsage> {
         sent_bytes: traffic.sent_len,
         received_bytes: traffic.received_len,
     })
-}
-
-fn millis(time: Duration) -> u64 {
-    u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
 }

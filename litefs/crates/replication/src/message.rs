@@ -342,6 +342,14 @@ impl Message {
         out.put(self.kind(), flags, stream, &head, body);
     }
 
+    /// Returns the error for a message that the protocol does not allow at this point.
+    pub(crate) fn out_of_place(&self, why: &str) -> FrameError {
+        FrameError::Unexpected {
+            kind: self.kind(),
+            why: why.to_owned(),
+        }
+    }
+
     /// Returns the kind of frame that carries the message.
     #[must_use]
     pub fn kind(&self) -> Kind {

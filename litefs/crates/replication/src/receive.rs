@@ -23,7 +23,7 @@ use tokio::time::Instant;
 use self::inbound::Inbound;
 use super::answers::Answers;
 use super::conn::{Conn, write_all};
-use super::frame::{FrameError, FrameReader, WireBuf};
+use super::frame::{FrameReader, WireBuf};
 use super::lane::{After, Lane};
 use super::link::{ConnShared, Link};
 use super::message::{ENTRIES_PER_FRAME, Hello, Message, Takes, Welcome};
@@ -191,7 +191,7 @@ impl Receiver {
         let welcome = match read_message(&mut reader).await?.1 {
             Message::Welcome(welcome) => welcome,
             Message::Refuse { why } => return Err(ReceiveError::Refused(why)),
-            other => return Err(out_of_place(&other, "Welcome is missing").into()),
+            other => return Err(other.out_of_place("Welcome is missing").into()),
         };
         let primary = self.check(welcome).await?;
         self.complaint.lock().end();
@@ -422,13 +422,6 @@ async fn read_message<R: tokio::io::AsyncRead + Unpin>(
     match reader.next().await? {
         Some(frame) => Ok((frame.stream, Message::decode(frame)?)),
         None => Err(ReceiveError::Eof),
-    }
-}
-
-fn out_of_place(message: &Message, why: &str) -> FrameError {
-    FrameError::Unexpected {
-        kind: message.kind(),
-        why: why.to_owned(),
     }
 }
 

@@ -217,14 +217,14 @@ impl Sender {
         while positions.len() < hello.position_count as usize {
             match next(reader).await? {
                 Message::Positions(more) if !more.is_empty() => positions.extend(more),
-                other => return Err(out_of_place(&other, "positions are missing").into()),
+                other => return Err(other.out_of_place("positions are missing").into()),
             }
         }
         let mut filter = Vec::new();
         while filter.len() < hello.filter_count as usize {
             match next(reader).await? {
                 Message::Filter(more) if !more.is_empty() => filter.extend(more),
-                other => return Err(out_of_place(&other, "filter entries are missing").into()),
+                other => return Err(other.out_of_place("filter entries are missing").into()),
             }
         }
         if positions.len() > MAX_STREAMS || filter.len() > MAX_STREAMS {
@@ -307,13 +307,6 @@ async fn next<R: tokio::io::AsyncRead + Unpin>(
     }
 }
 
-fn out_of_place(message: &Message, why: &str) -> FrameError {
-    FrameError::Unexpected {
-        kind: message.kind(),
-        why: why.to_owned(),
-    }
-}
-
 /// Wake a writing thread that has sent everything. It needs most acknowledgements only for its next
 /// records, and each wake-up costs more than a small commit.
 #[derive(Default)]
@@ -352,7 +345,7 @@ impl<R: tokio::io::AsyncRead + Unpin> Inbound<R> {
                     self.registration.stalled(&db, why.clone());
                 }
                 Message::Nak { .. } | Message::Offer { .. } | Message::Checksums(_) => {}
-                other => return Err(out_of_place(other, "not from a replica").into()),
+                other => return Err(other.out_of_place("not from a replica").into()),
             }
             let bell = match &message {
                 Message::Ack {

@@ -382,7 +382,7 @@ impl DataDir {
     /// Returns when the node got its id, in milliseconds since 1970.
     pub fn created_ms(&self) -> Option<i64> {
         let time = self.root.join("node-id").metadata().ok()?.modified().ok()?;
-        i64::try_from(time.duration_since(std::time::UNIX_EPOCH).ok()?.as_millis()).ok()
+        litefs_base::clock::ms_of(time)
     }
 
     /// Returns the note of a witness. It is read each time, because an operator may remove it.

@@ -207,7 +207,7 @@ impl Lender {
             id: id.to_owned(),
             pos: db.pos().to_string(),
             epoch,
-            ttl_ms: u64::try_from(LOAN_TTL.as_millis()).unwrap_or(u64::MAX),
+            ttl_ms: litefs_base::clock::millis(LOAN_TTL),
             is_wanted: self.state.lock().is_wanted(db.name()),
             waited_ms: 0,
         }

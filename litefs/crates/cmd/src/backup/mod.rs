@@ -11,6 +11,7 @@ mod when;
 use std::time::Duration;
 
 use backup::{Catalog, Error, Pace, Target, show_time};
+use incident::count_of;
 use indicatif::HumanDuration;
 use serde_json::json;
 
@@ -112,15 +113,11 @@ fn ask<T: serde::de::DeserializeOwned>(
     )
 }
 
-fn count_of_databases(count: usize) -> String {
-    format!("{count} database{}", if count == 1 { "" } else { "s" })
-}
-
 fn report(done: &BackedUp, what: &str, output: Output) -> i32 {
     let good = Vec::from_iter(done.databases.iter().filter(|db| db.error.is_none()));
     let text = match good[..] {
         [db] => format!("{what} {} at {}", db.name, db.pos.as_deref().unwrap_or("-")),
-        _ => format!("{what} {}", count_of_databases(good.len())),
+        _ => format!("{what} {}", count_of(good.len() as u64, "database")),
     };
     output.done(text, &json!(done));
     for (name, error) in done

@@ -5,6 +5,7 @@
 
 use std::time::Duration;
 
+use incident::count_of;
 use indicatif::HumanDuration;
 
 use super::databases::show_databases;
@@ -59,10 +60,7 @@ fn show_time(ms: i64) -> String {
 }
 
 fn headline(status: &Status, warning_count: usize) -> String {
-    let problems = match warning_count {
-        1 => "1 problem".to_owned(),
-        count => format!("{count} problems"),
-    };
+    let problems = count_of(warning_count as u64, "problem");
     let verdict = match status.verdict.as_ref().map(|verdict| verdict.state) {
         Some(State::Healthy) => "healthy".to_owned(),
         Some(State::Degraded) => format!("degraded: {problems}"),

@@ -6,9 +6,9 @@ use std::time::Instant;
 
 use parking_lot::Mutex;
 
-use super::{Desk, millis};
+use super::Desk;
 use litefs_api::summary::Reading;
-use litefs_base::clock;
+use litefs_base::clock::{self, millis};
 
 /// The seconds between two readings. dashboard/charts.js has the same number.
 const STEP_SECONDS: usize = 5;

@@ -7,7 +7,7 @@ use bytes::BytesMut;
 use ltx::Pos;
 use parking_lot::Mutex;
 
-use super::{ReceiveError, Receiver, out_of_place, read_message};
+use super::{ReceiveError, Receiver, read_message};
 use crate::frame::FrameReader;
 use crate::lane::{Item, Lane, What};
 use crate::link::{ConnShared, Link};
@@ -278,7 +278,7 @@ impl Inbound {
                 permissions,
             } => (0, What::Permissions(sender_epoch, permissions)),
             Message::Unknown => (0, What::Unknown),
-            other => return Err(out_of_place(&other, "not from a primary").into()),
+            other => return Err(other.out_of_place("not from a primary").into()),
         };
         self.push(stream, generation, cost, what)
     }

@@ -17,7 +17,7 @@ use tokio::runtime::Handle;
 use tokio::sync::{mpsc, watch};
 
 use self::resting::{Errands, Lent};
-use super::{Bells, Greeting, SendError, Sender, out_of_place};
+use super::{Bells, Greeting, SendError, Sender};
 use crate::conn::write_all;
 use crate::distance::Distance;
 use crate::frame::{FrameError, WireBuf};
@@ -383,7 +383,7 @@ impl Writer {
                 .session
                 .offer(stream, generation, checksum_count, resume),
             Message::Checksums(sums) => self.session.checksums(stream, &sums),
-            other => Err(out_of_place(&other, "not from a replica")),
+            other => Err(other.out_of_place("not from a replica")),
         }
     }
 

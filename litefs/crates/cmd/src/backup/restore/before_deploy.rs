@@ -6,7 +6,7 @@ use std::io::{IsTerminal as _, stdin};
 
 use anyhow::{Context as _, ensure};
 use backup::{Plan, Target, show_time};
-use incident::plain;
+use incident::{count_of, plain};
 use ltx::Pos;
 use serde_json::json;
 
@@ -152,11 +152,8 @@ impl Effect {
             FILES_DB => "the replicated files".to_owned(),
             db => plain(db),
         };
-        let count: u64 = self.discarded.values().sum();
-        let plural = if count == 1 { "" } else { "s" };
-        let mut out = format!(
-            "going back discards {count} later commit{plural}, and any that come meanwhile\n"
-        );
+        let commits = count_of(self.discarded.values().sum(), "later commit");
+        let mut out = format!("going back discards {commits}, and any that come meanwhile\n");
         out.extend(
             self.discarded
                 .iter()
