@@ -9,7 +9,7 @@ use tokio::sync::watch;
 
 use litefs_api::conduct::PROBE_DB;
 use litefs_api::deploys::Stage;
-use litefs_base::illness::{HeldOutput, Illness};
+use litefs_base::illness::Condition;
 use litefs_base::{Changes, DatabaseFilter, DbName, chain};
 use litefs_cluster::election::Election;
 use litefs_cluster::gating::early;
@@ -19,7 +19,8 @@ use litefs_db::{Db, Published};
 use litefs_net::allowance::Allowance;
 use litefs_proxy::token::Standing;
 use litefs_proxy::{
-    Identity, InFlight, Primary, ProxyNode, Readiness, Service, Turn, Waiting, WriteAttempts,
+    ClusterPort, DatabasePort, GatePort, HealthPort, Identity, InFlight, Primary, Readiness,
+    RequestPort, Service, Turn, Waiting, WriteAttempts,
 };
 use litefs_write_forwarding::{Borrower, Refusals};
 
@@ -55,7 +56,7 @@ impl Proxied {
     }
 }
 
-impl ProxyNode for Proxied {
+impl ClusterPort for Proxied {
     fn identity(&self) -> Identity {
         Identity {
             id: self.ports.node.node_id,
@@ -66,45 +67,17 @@ impl ProxyNode for Proxied {
         }
     }
 
+    fn cluster_id(&self) -> Option<String> {
+        self.ports.cluster_id()
+    }
+
     fn url_of(&self, id: u64) -> Option<String> {
         let view = self.election.as_ref()?.cluster.view();
         Some(view.member(id)?.url.clone())
     }
 
-    fn commit_count(&self) -> u64 {
-        // `litefs dev` writes its probe all the time.
-        let probe = PROBE_DB.get().and_then(|name| self.ports.store.get(name));
-        let of_probe = probe.map_or(0, |db| db.activity().commit_count.load(Ordering::Acquire));
-        (self.ports.node.role.commit_count.load(Ordering::Acquire)).saturating_sub(of_probe)
-    }
-
-    fn file_commit_count(&self) -> u64 {
-        let files = self.ports.store.files_db();
-        files.map_or(0, |db| db.activity().commit_count.load(Ordering::Acquire))
-    }
-
-    fn write_attempts(&self) -> WriteAttempts {
-        self.refusals.latest()
-    }
-
-    fn take_turn(&self, method: &hyper::Method, target: &str) -> BoxFuture<'_, Turn> {
-        let prepared = self.borrower.prepare(method, target);
-        // The message of a WebSocket waits here. A request waits before it comes so far.
-        let is_message = method == hyper::Method::CONNECT;
-        Box::pin(async move {
-            while is_message && self.programs.is_paused() {
-                tokio::time::sleep(10 * POLL).await;
-            }
-            Box::new(prepared.await) as Turn
-        })
-    }
-
-    fn count_entry(&self, region: &str, is_write: bool) -> Option<Arc<()>> {
-        self.home.as_ref()?.count(region, is_write)
-    }
-
-    fn cluster_id(&self) -> Option<String> {
-        self.ports.cluster_id()
+    fn voter_urls(&self) -> Vec<String> {
+        self.election.iter().flat_map(|e| e.voter_urls()).collect()
     }
 
     fn primary(&self) -> Primary {
@@ -133,10 +106,6 @@ impl ProxyNode for Proxied {
 
     fn primary_hostname(&self) -> Option<String> {
         self.ports.lag.primary_hostname()
-    }
-
-    fn voter_urls(&self) -> Vec<String> {
-        self.election.iter().flat_map(|e| e.voter_urls()).collect()
     }
 
     fn is_taking_over(&self) -> bool {
@@ -187,10 +156,6 @@ impl ProxyNode for Proxied {
         has_lease.then_some(epoch)
     }
 
-    fn confirm_epoch(&self) -> BoxFuture<'_, Option<u64>> {
-        Box::pin(async { self.election.as_ref()?.cluster.confirm().await.ok() })
-    }
-
     fn confirm_lease(&self) -> BoxFuture<'_, bool> {
         Box::pin(async move {
             let Some(election) = &self.election else {
@@ -206,21 +171,65 @@ impl ProxyNode for Proxied {
         })
     }
 
+    fn confirm_epoch(&self) -> BoxFuture<'_, Option<u64>> {
+        Box::pin(async { self.election.as_ref()?.cluster.confirm().await.ok() })
+    }
+}
+
+impl RequestPort for Proxied {
+    fn allowance(&self) -> Arc<Allowance> {
+        self.allowance.clone()
+    }
+
     fn begin_request(&self, is_write: bool, method: &hyper::Method) -> Option<InFlight> {
         let write = self.programs.begin_request(is_write, !method.is_safe());
         write.or_else(|| self.ports.ledger.begin_read())
     }
 
+    fn take_turn(&self, method: &hyper::Method, target: &str) -> BoxFuture<'_, Turn> {
+        let prepared = self.borrower.prepare(method, target);
+        // The message of a WebSocket waits here. A request waits before it comes so far.
+        let is_message = method == hyper::Method::CONNECT;
+        Box::pin(async move {
+            while is_message && self.programs.is_paused() {
+                tokio::time::sleep(10 * POLL).await;
+            }
+            Box::new(prepared.await) as Turn
+        })
+    }
+
+    fn count_entry(&self, region: &str, is_write: bool) -> Option<Arc<()>> {
+        self.home.as_ref()?.count(region, is_write)
+    }
+
+    fn commit_count(&self) -> u64 {
+        // `litefs dev` writes its probe all the time.
+        let probe = PROBE_DB.get().and_then(|name| self.ports.store.get(name));
+        let of_probe = probe.map_or(0, |db| db.activity().commit_count.load(Ordering::Acquire));
+        (self.ports.node.role.commit_count.load(Ordering::Acquire)).saturating_sub(of_probe)
+    }
+
+    fn file_commit_count(&self) -> u64 {
+        let files = self.ports.store.files_db();
+        files.map_or(0, |db| db.activity().commit_count.load(Ordering::Acquire))
+    }
+
+    fn write_attempts(&self) -> WriteAttempts {
+        self.refusals.latest()
+    }
+}
+
+impl HealthPort for Proxied {
     fn service(&self) -> Service {
         self.ports.ledger.service()
     }
 
-    fn deploy_age(&self) -> Duration {
-        self.ports.ledger.age()
-    }
-
     fn edition(&self) -> Option<u64> {
         self.ports.ledger.edition()
+    }
+
+    fn deploy_age(&self) -> Duration {
+        self.ports.ledger.age()
     }
 
     fn readiness(&self) -> Readiness {
@@ -245,22 +254,12 @@ impl ProxyNode for Proxied {
         self.election.as_ref().is_some_and(|e| e.awaits_vote())
     }
 
-    fn illness(&self) -> Option<Illness> {
-        self.ports.condition().acute_illness()
+    fn condition(&self) -> &Condition {
+        self.ports.condition()
     }
+}
 
-    fn has_unproven_program(&self) -> bool {
-        self.ports.condition().has_unproven_program()
-    }
-
-    fn held_output(&self) -> Option<HeldOutput> {
-        self.ports.condition().held_output()
-    }
-
-    fn is_draining(&self) -> bool {
-        self.ports.condition().is_draining()
-    }
-
+impl DatabasePort for Proxied {
     fn databases(&self) -> Vec<DbName> {
         let all = self.ports.store.all();
         all.iter().map(|db| db.name().clone()).collect()
@@ -347,6 +346,16 @@ impl ProxyNode for Proxied {
         db.is_last_seen()
     }
 
+    fn changes(&self) -> Changes {
+        self.ports.node.hub.subscribe()
+    }
+
+    fn arrivals(&self) -> Changes {
+        self.ports.node.hooks.in_use.arrivals.subscribe()
+    }
+}
+
+impl GatePort for Proxied {
     fn is_gating(&self) -> bool {
         self.ports.node.gates().is_any_on()
     }
@@ -389,17 +398,5 @@ impl ProxyNode for Proxied {
     fn snapshot_time(&self) -> Duration {
         // Without a lease there is no majority to wait for.
         (self.leased_epoch()).map_or(Duration::ZERO, |_| self.marks.snapshot_time())
-    }
-
-    fn allowance(&self) -> Arc<Allowance> {
-        self.allowance.clone()
-    }
-
-    fn changes(&self) -> Changes {
-        self.ports.node.hub.subscribe()
-    }
-
-    fn arrivals(&self) -> Changes {
-        self.ports.node.hooks.in_use.arrivals.subscribe()
     }
 }

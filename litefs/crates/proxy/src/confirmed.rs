@@ -8,7 +8,7 @@ use axum::response::{IntoResponse as _, Response};
 use futures_util::FutureExt as _;
 use serde::{Deserialize, Serialize};
 
-use super::port::ProxyNode;
+use super::port::GatePort;
 use litefs_api::NodeError;
 use litefs_api::client::path_with_queries;
 
@@ -35,7 +35,7 @@ pub fn confirmed_path(history: Option<u64>, timeout: Duration) -> String {
 /// Takes a mark and waits for it (INV-GATE-3). Without `history`, only a loss during the call
 /// counts.
 pub(super) async fn wait(
-    node: &dyn ProxyNode,
+    node: &dyn GatePort,
     history: Option<u64>,
     timeout: Duration,
 ) -> Result<Response, NodeError> {

@@ -9,9 +9,12 @@ use ltx::{Checksum, Pos, Txid};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
-use super::port::{Identity, InFlight, Primary, ProxyNode, Turn, Waiting, WriteAttempts};
+use super::port::{
+    ClusterPort, DatabasePort, GatePort, HealthPort, Identity, InFlight, Primary, RequestPort,
+    Turn, Waiting, WriteAttempts,
+};
 use super::token::Standing;
-use litefs_base::illness::{HeldOutput, Illness};
+use litefs_base::illness::Condition;
 use litefs_base::{ChangeHub, Changes, DatabaseFilter, DbName};
 use litefs_net::allowance::Allowance;
 
@@ -21,6 +24,7 @@ pub(super) const ALLOWED_LEN: usize = 4 << 20;
 pub(super) struct FakeNode {
     dbs: Mutex<BTreeMap<DbName, Standing>>,
     hub: ChangeHub,
+    condition: Condition,
     allowance: Arc<Allowance>,
     primary: watch::Sender<Primary>,
     hides_last: AtomicBool,
@@ -39,6 +43,7 @@ impl FakeNode {
             is_confirming: watch::Sender::new(true),
             dbs: Mutex::default(),
             hub: ChangeHub::new(),
+            condition: Condition::default(),
             allowance: Arc::new(Allowance::new(ALLOWED_LEN, ALLOWED_LEN)),
             primary: watch::Sender::new(Primary::Unknown),
             hides_last: AtomicBool::new(false),
@@ -88,7 +93,7 @@ impl FakeNode {
     }
 }
 
-impl ProxyNode for FakeNode {
+impl ClusterPort for FakeNode {
     fn identity(&self) -> Identity {
         Identity {
             hostname: "fake".to_owned(),
@@ -97,16 +102,16 @@ impl ProxyNode for FakeNode {
         }
     }
 
+    fn cluster_id(&self) -> Option<String> {
+        Some("LFSC0".to_owned())
+    }
+
     fn url_of(&self, _: u64) -> Option<String> {
         None
     }
 
-    fn commit_count(&self) -> u64 {
-        0
-    }
-
-    fn cluster_id(&self) -> Option<String> {
-        Some("LFSC0".to_owned())
+    fn voter_urls(&self) -> Vec<String> {
+        Vec::new()
     }
 
     fn primary(&self) -> Primary {
@@ -115,6 +120,10 @@ impl ProxyNode for FakeNode {
 
     fn primary_hostname(&self) -> Option<String> {
         None
+    }
+
+    fn is_taking_over(&self) -> bool {
+        false
     }
 
     fn primary_changed(&self) -> Waiting {
@@ -128,10 +137,72 @@ impl ProxyNode for FakeNode {
         (self.primary() == Primary::Here).then_some(1)
     }
 
+    fn confirm_lease(&self) -> BoxFuture<'_, bool> {
+        Box::pin(async { true })
+    }
+
+    fn confirm_epoch(&self) -> BoxFuture<'_, Option<u64>> {
+        Box::pin(async { None })
+    }
+}
+
+impl RequestPort for FakeNode {
+    fn allowance(&self) -> Arc<Allowance> {
+        self.allowance.clone()
+    }
+
+    fn begin_request(&self, _is_write: bool, _: &hyper::Method) -> Option<InFlight> {
+        None
+    }
+
+    fn take_turn(&self, _method: &hyper::Method, _target: &str) -> BoxFuture<'_, Turn> {
+        Box::pin(async { Box::new(()) as Turn })
+    }
+
+    fn count_entry(&self, _: &str, _: bool) -> Option<Arc<()>> {
+        None
+    }
+
+    fn commit_count(&self) -> u64 {
+        0
+    }
+
+    fn write_attempts(&self) -> WriteAttempts {
+        WriteAttempts::default()
+    }
+}
+
+impl HealthPort for FakeNode {
+    fn service(&self) -> crate::Service {
+        crate::Service::All
+    }
+
+    fn deploy_age(&self) -> std::time::Duration {
+        std::time::Duration::MAX
+    }
+
+    fn readiness(&self) -> crate::Readiness {
+        crate::Readiness::Own
+    }
+
     fn lag_ms(&self) -> Option<i64> {
         Some(0)
     }
 
+    fn has_caught_up(&self) -> bool {
+        true
+    }
+
+    fn awaits_vote(&self) -> bool {
+        false
+    }
+
+    fn condition(&self) -> &Condition {
+        &self.condition
+    }
+}
+
+impl DatabasePort for FakeNode {
     fn databases(&self) -> Vec<DbName> {
         let dbs = self.dbs.lock();
         self.look_count.fetch_add(dbs.len(), Ordering::Relaxed);
@@ -155,16 +226,20 @@ impl ProxyNode for FakeNode {
         self.dbs.lock().get(db).copied()
     }
 
-    fn may_come(&self, _: &DbName) -> bool {
+    fn newest_visible(&self, db: &DbName) -> Option<Standing> {
+        self.standing(db)
+    }
+
+    fn has_files(&self) -> bool {
+        false
+    }
+
+    fn shows_files(&self, _txid: ltx::Txid) -> bool {
         true
     }
 
-    fn mark(&self) -> Option<super::Marking> {
-        let is_held = !*self.is_confirming.borrow();
-        let mut is_confirming = is_held.then(|| self.is_confirming.subscribe())?;
-        let confirming: super::Confirming =
-            Box::pin(async move { is_confirming.wait_for(|it| *it).await.is_ok() });
-        Some(Box::pin(std::future::ready(confirming)))
+    fn may_come(&self, _: &DbName) -> bool {
+        true
     }
 
     fn is_captured(&self, _: &DbName) -> bool {
@@ -182,10 +257,6 @@ impl ProxyNode for FakeNode {
         !self.hides_last.load(Ordering::Acquire)
     }
 
-    fn allowance(&self) -> Arc<Allowance> {
-        self.allowance.clone()
-    }
-
     fn changes(&self) -> Changes {
         self.hub.subscribe()
     }
@@ -193,89 +264,23 @@ impl ProxyNode for FakeNode {
     fn arrivals(&self) -> Changes {
         ChangeHub::new().subscribe()
     }
+}
 
-    fn write_attempts(&self) -> WriteAttempts {
-        WriteAttempts::default()
-    }
-
-    fn take_turn(&self, _method: &hyper::Method, _target: &str) -> BoxFuture<'_, Turn> {
-        Box::pin(async { Box::new(()) as Turn })
-    }
-
-    fn voter_urls(&self) -> Vec<String> {
-        Vec::new()
-    }
-
-    fn is_taking_over(&self) -> bool {
-        false
-    }
-
-    fn confirm_lease(&self) -> BoxFuture<'_, bool> {
-        Box::pin(async { true })
-    }
-
-    fn confirm_epoch(&self) -> BoxFuture<'_, Option<u64>> {
-        Box::pin(async { None })
-    }
-
-    fn service(&self) -> crate::Service {
-        crate::Service::All
-    }
-
-    fn deploy_age(&self) -> std::time::Duration {
-        std::time::Duration::MAX
-    }
-
-    fn readiness(&self) -> crate::Readiness {
-        crate::Readiness::Own
-    }
-
-    fn begin_request(&self, _is_write: bool, _: &hyper::Method) -> Option<InFlight> {
-        None
-    }
-
-    fn has_caught_up(&self) -> bool {
-        true
-    }
-
-    fn awaits_vote(&self) -> bool {
-        false
-    }
-
-    fn illness(&self) -> Option<Illness> {
-        None
-    }
-
-    fn has_unproven_program(&self) -> bool {
-        false
-    }
-
-    fn held_output(&self) -> Option<HeldOutput> {
-        None
-    }
-
-    fn is_draining(&self) -> bool {
-        false
-    }
-
-    fn newest_visible(&self, db: &DbName) -> Option<Standing> {
-        self.standing(db)
-    }
-
-    fn has_files(&self) -> bool {
-        false
-    }
-
-    fn shows_files(&self, _txid: ltx::Txid) -> bool {
-        true
-    }
-
+impl GatePort for FakeNode {
     fn is_gating(&self) -> bool {
         false
     }
 
     fn is_gated(&self, _db: &DbName) -> bool {
         false
+    }
+
+    fn mark(&self) -> Option<super::Marking> {
+        let is_held = !*self.is_confirming.borrow();
+        let mut is_confirming = is_held.then(|| self.is_confirming.subscribe())?;
+        let confirming: super::Confirming =
+            Box::pin(async move { is_confirming.wait_for(|it| *it).await.is_ok() });
+        Some(Box::pin(std::future::ready(confirming)))
     }
 
     fn history(&self) -> u64 {
@@ -296,9 +301,5 @@ impl ProxyNode for FakeNode {
 
     fn snapshot_time(&self) -> std::time::Duration {
         std::time::Duration::ZERO
-    }
-
-    fn count_entry(&self, _: &str, _: bool) -> Option<Arc<()>> {
-        None
     }
 }

@@ -233,7 +233,7 @@ impl Proxy {
             );
         }
         let is_upgrade = answer.status() == StatusCode::SWITCHING_PROTOCOLS;
-        if !inbound.via.is_http2 && !is_upgrade && self.node.is_draining() {
+        if !inbound.via.is_http2 && !is_upgrade && self.node.condition().is_draining() {
             // A balancer of connections can send the client elsewhere only with a new connection.
             answer = as_last(answer);
         }
@@ -269,7 +269,7 @@ impl Proxy {
         let is_for_home = inbound.via.detour == Some(Detour::Home) && self.is_home(&inbound);
         let commit_count = self.node.commit_count();
         // The sessions of a draining node move to the primary, as they would after its stop.
-        let answer = if is_for_home && !self.node.is_draining() {
+        let answer = if is_for_home && !self.node.condition().is_draining() {
             match self.make_current(inbound.started, &inbound.wish).await {
                 Current::Yes if self.may_read() => self.answer(&mut inbound, None).await,
                 _ => None,

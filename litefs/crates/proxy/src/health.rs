@@ -137,7 +137,7 @@ impl Check<'_> {
 
     async fn fault(&self) -> Option<(State, String)> {
         let (config, node) = (self.config, self.node);
-        if node.is_draining() {
+        if node.condition().is_draining() {
             return Some((State::Draining, "this node is about to stop".to_owned()));
         }
         let readiness = node.readiness();
@@ -145,7 +145,7 @@ impl Check<'_> {
             && (!config.is_primary_only || node.primary() == Primary::Here);
         // A replica does not run the program of `if-primary`, and forwards well without it.
         let counts = |illness: &Illness| should_listen || illness.cause.is_of_disk();
-        if let Some(illness) = node.illness().filter(counts) {
+        if let Some(illness) = node.condition().acute_illness().filter(counts) {
             return Some((State::Ill, illness.why));
         }
         let without_program = match self.can_forward {
@@ -166,7 +166,7 @@ impl Check<'_> {
             // A deploy must not stop the old voters before the new ones can take their place.
             return Some((without_program, "this node has no vote yet".to_owned()));
         }
-        if let Some(held) = node.held_output().filter(|_| should_listen) {
+        if let Some(held) = node.condition().held_output().filter(|_| should_listen) {
             // Every visitor can read this, so it names no database.
             let why = format!("{}: {}", held.why(), held.cause.remedy());
             return Some((State::Held, why));
@@ -195,8 +195,8 @@ impl Check<'_> {
             return fault.clone();
         }
         // Gunicorn listens before it loads the program, also after a crash.
-        let is_proven =
-            self.health.is_proven.load(Ordering::Relaxed) && !self.node.has_unproven_program();
+        let is_proven = self.health.is_proven.load(Ordering::Relaxed)
+            && !self.node.condition().has_unproven_program();
         let asking = async {
             match is_proven || self.node.service() != Service::All {
                 true => self.connect().await.map(|_| 200),

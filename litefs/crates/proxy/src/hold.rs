@@ -24,7 +24,7 @@ use tokio::time::{Instant, timeout_at};
 
 use super::body::{BodyError, Polled};
 use super::links::MAX_HEAD_LEN;
-use super::port::ProxyNode;
+use super::port::GatePort;
 use super::window::Window;
 use litefs_api::early::{self, Encoder, Leaving, MarkText, Taking};
 use litefs_base::timeouts::COMMIT_PATIENCE;
@@ -44,7 +44,7 @@ const LOOK: std::time::Duration = std::time::Duration::from_millis(500);
 /// Holds the output of one request. It lies among the extensions of the program's response.
 #[derive(Clone)]
 pub(super) struct Hold {
-    pub(super) node: Arc<dyn ProxyNode>,
+    pub(super) node: Arc<dyn GatePort>,
     /// The history number from before the program got the request.
     pub(super) history: u64,
     /// A time before the program got the request.
@@ -300,6 +300,7 @@ mod tests {
 
     use super::*;
     use crate::fake::FakeNode;
+    use crate::port::RequestPort as _;
 
     #[tokio::test]
     async fn a_long_frame_waits_without_a_copy_and_pays_for_its_whole_buffer() {

@@ -13,7 +13,7 @@
 //! waits for those positions, or goes to the primary. `/v1/wait` offers the same wait to clients
 //! that do not speak HTTP to the program. See docs/develop/proxy.md.
 //!
-//! This crate knows `api` and `net`, but no database. It reaches the node only through `ProxyNode`.
+//! This crate knows `api` and `net`, but no database. It reaches the node only through `port`.
 
 mod activity;
 mod answer;
@@ -87,8 +87,8 @@ pub use api::{Waited, check_pos, routes, wait_path};
 pub use confirmed::{Confirmed, confirmed_path};
 pub use handle::Sightings;
 pub use port::{
-    Confirming, Identity, InFlight, Marking, Primary, ProxyNode, Readiness, Service, Turn, Waiting,
-    WriteAttempts,
+    ClusterPort, Confirming, DatabasePort, GatePort, HealthPort, Identity, InFlight, Marking,
+    Primary, ProxyNode, Readiness, RequestPort, Service, Turn, Waiting, WriteAttempts,
 };
 pub use requests::Requests;
 
@@ -248,7 +248,7 @@ impl Forwarded for Front {
 }
 
 /// Keeps trunks to the primary and to every voter, so that no request waits for a dial.
-async fn keep_trunks(nodes: Weak<Nodes>, node: Arc<dyn ProxyNode>) {
+async fn keep_trunks(nodes: Weak<Nodes>, node: Arc<dyn ClusterPort>) {
     loop {
         let changed = node.primary_changed();
         let primary = match node.primary() {
@@ -270,7 +270,7 @@ async fn keep_trunks(nodes: Weak<Nodes>, node: Arc<dyn ProxyNode>) {
 
 /// Asks the primary now and then where it is: a connection is there when a write comes, and what
 /// `bounded` goes by. It also keeps the table of pages current.
-async fn keep_warm(proxy: Weak<Proxy>, node: Arc<dyn ProxyNode>) {
+async fn keep_warm(proxy: Weak<Proxy>, node: Arc<dyn ClusterPort>) {
     loop {
         let changed = node.primary_changed();
         let began = tokio::time::Instant::now();

@@ -1,11 +1,11 @@
-//! The interface that the proxy needs from its node.
+//! The ports through which the proxy reaches its node. No call blocks unless it says so.
 
 use futures_util::future::BoxFuture;
 
 use super::token::Standing;
 pub use litefs_api::deploys::Service;
 use litefs_api::early;
-use litefs_base::illness::{HeldOutput, Illness};
+use litefs_base::illness::Condition;
 pub use litefs_base::output::{Confirming, InFlight, Marking, WriteAttempts};
 use litefs_base::{Changes, DatabaseFilter, DbName};
 
@@ -52,34 +52,25 @@ pub type Turn = Box<dyn Send + Sync>;
 /// What somebody waits for.
 pub type Waiting = BoxFuture<'static, ()>;
 
-/// The node. No call blocks unless it says so.
-pub trait ProxyNode: Send + Sync + 'static {
+/// All ports of a node. A part of the proxy that needs only one takes that one.
+pub trait ProxyNode: ClusterPort + RequestPort + HealthPort + DatabasePort + GatePort {}
+
+impl<T: ClusterPort + RequestPort + HealthPort + DatabasePort + GatePort> ProxyNode for T {}
+
+/// Tells who the members are, and which of them takes writes.
+pub trait ClusterPort: Send + Sync + 'static {
     /// Says who this node is.
     fn identity(&self) -> Identity;
-    /// The address of a member of the cluster.
-    fn url_of(&self, id: u64) -> Option<String>;
-    /// Counts the captured commits of programs on this node.
-    fn commit_count(&self) -> u64;
-    /// Counts those of them that are changes of replicated files.
-    fn file_commit_count(&self) -> u64 {
-        0
-    }
-    /// Returns the attempts up to this moment.
-    fn write_attempts(&self) -> WriteAttempts;
-    /// On the primary: waits a few seconds at most until lent databases are back. `target` is the
-    /// request's path with its query.
-    fn take_turn(&self, method: &hyper::Method, target: &str) -> BoxFuture<'_, Turn>;
-    /// On the primary: counts a request by the region of its entry. It counts again each minute,
-    /// for as long as the result lives.
-    fn count_entry(&self, region: &str, is_write: bool) -> Option<std::sync::Arc<()>>;
     /// Identity of the cluster, once it is known.
     fn cluster_id(&self) -> Option<String>;
+    /// The address of a member of the cluster.
+    fn url_of(&self, id: u64) -> Option<String>;
+    /// Addresses of the other nodes that may become the primary.
+    fn voter_urls(&self) -> Vec<String>;
     /// Where writes go.
     fn primary(&self) -> Primary;
     /// Host name of the primary, if it is another node and known.
     fn primary_hostname(&self) -> Option<String>;
-    /// Addresses of the other nodes that may become the primary.
-    fn voter_urls(&self) -> Vec<String>;
     /// Whether this node was elected, and does not take writes yet.
     fn is_taking_over(&self) -> bool;
     /// Ends when another node may have become primary, since the call.
@@ -92,9 +83,33 @@ pub trait ProxyNode: Send + Sync + 'static {
     fn confirm_lease(&self) -> BoxFuture<'_, bool>;
     /// Returns this primary's epoch, if a majority confirms after the call that none is newer.
     fn confirm_epoch(&self) -> BoxFuture<'_, Option<u64>>;
+}
+
+/// Admits requests to the program, and counts the program's writes.
+pub trait RequestPort: Send + Sync + 'static {
+    /// Returns the memory of the node's clients.
+    fn allowance(&self) -> std::sync::Arc<litefs_net::allowance::Allowance>;
     /// Announces a request to the program, if the node waits for it before a handoff or a stop.
-    /// Call it before [`primary`](ProxyNode::primary).
+    /// Call it before [`primary`](ClusterPort::primary).
     fn begin_request(&self, is_write: bool, method: &hyper::Method) -> Option<InFlight>;
+    /// On the primary: waits a few seconds at most until lent databases are back. `target` is the
+    /// request's path with its query.
+    fn take_turn(&self, method: &hyper::Method, target: &str) -> BoxFuture<'_, Turn>;
+    /// On the primary: counts a request by the region of its entry. It counts again each minute,
+    /// for as long as the result lives.
+    fn count_entry(&self, region: &str, is_write: bool) -> Option<std::sync::Arc<()>>;
+    /// Counts the captured commits of programs on this node.
+    fn commit_count(&self) -> u64;
+    /// Counts those of them that are changes of replicated files.
+    fn file_commit_count(&self) -> u64 {
+        0
+    }
+    /// Returns the attempts up to this moment.
+    fn write_attempts(&self) -> WriteAttempts;
+}
+
+/// Tells whether this node and its release can serve clients.
+pub trait HealthPort: Send + Sync + 'static {
     /// Says which requests this node's program gets, because of its release.
     fn service(&self) -> Service;
     /// Returns the edition of the primary that this node follows now. It changes with the primary,
@@ -112,25 +127,23 @@ pub trait ProxyNode: Send + Sync + 'static {
     fn has_caught_up(&self) -> bool;
     /// Returns whether this node is a candidate that the primary has yet to make a member.
     fn awaits_vote(&self) -> bool;
-    /// Why this node is too ill to serve clients, if it is.
-    fn illness(&self) -> Option<Illness>;
-    /// Returns whether this node's program has failed, and may be about to fail again.
-    fn has_unproven_program(&self) -> bool;
-    /// Returns why this node holds the output of its programs, if it has done so for too long.
-    fn held_output(&self) -> Option<HeldOutput>;
-    /// Returns whether this node drains before a stop.
-    fn is_draining(&self) -> bool;
+    /// Returns this node's illness, its held output, and whether it drains.
+    fn condition(&self) -> &Condition;
+}
+
+/// Tells the positions of this node's databases.
+pub trait DatabasePort: Send + Sync + 'static {
     /// Databases that there are.
     fn databases(&self) -> Vec<DbName>;
     /// Returns one of the program's databases that a filter takes.
     fn any_database(&self, filter: &DatabaseFilter) -> Option<DbName>;
-    /// Returns the databases for which [`is_captured`](ProxyNode::is_captured) or
-    /// [`is_seen`](ProxyNode::is_seen) may be false. Idle databases cost nothing.
+    /// Returns the databases for which [`is_captured`](Self::is_captured) or
+    /// [`is_seen`](Self::is_seen) may be false. Idle databases cost nothing.
     fn in_use(&self) -> Vec<DbName>;
     /// Where a database is; nothing if it is not there.
     fn standing(&self, db: &DbName) -> Option<Standing>;
     /// The newest position that a program here can have seen. It is ahead of
-    /// [`standing`](ProxyNode::standing) while a replica applies a transaction.
+    /// [`standing`](Self::standing) while a replica applies a transaction.
     fn newest_visible(&self, db: &DbName) -> Option<Standing>;
     /// Whether this node replicates ordinary files. Their database is in each token then.
     fn has_files(&self) -> bool;
@@ -146,6 +159,14 @@ pub trait ProxyNode: Send + Sync + 'static {
     /// for other nodes first, which may show it already; and if it is cut off from them, until it
     /// is back.
     fn is_seen(&self, db: &DbName) -> bool;
+    /// Tells of databases that move.
+    fn changes(&self) -> Changes;
+    /// Tells of databases whose [`newest_visible`](Self::newest_visible) moves before that.
+    fn arrivals(&self) -> Changes;
+}
+
+/// Tells when the output of programs may leave, with `durability: gated`.
+pub trait GatePort: Send + Sync + 'static {
     /// Returns whether any database is gated.
     fn is_gating(&self) -> bool;
     /// Returns whether a database is gated. A mark captures its commits.
@@ -173,16 +194,10 @@ pub trait ProxyNode: Send + Sync + 'static {
     /// Returns how much longer than usual a mark may take now, because a snapshot may be on its
     /// way.
     fn snapshot_time(&self) -> std::time::Duration;
-    /// Returns the memory of the node's clients.
-    fn allowance(&self) -> std::sync::Arc<litefs_net::allowance::Allowance>;
-    /// Tells of databases that move.
-    fn changes(&self) -> Changes;
-    /// Tells of databases whose [`newest_visible`](ProxyNode::newest_visible) moves before that.
-    fn arrivals(&self) -> Changes;
 }
 
 /// Ends once the primary is another node than the one at `url`.
-pub(super) async fn replaced(node: &dyn ProxyNode, url: &str) {
+pub(super) async fn replaced(node: &dyn ClusterPort, url: &str) {
     loop {
         let changed = node.primary_changed();
         match node.primary() {

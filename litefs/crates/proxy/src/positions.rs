@@ -263,6 +263,7 @@ async fn pass_on(positions: Arc<Positions>, mut changes: litefs_base::Changes) {
 mod tests {
     use super::super::fake::FakeNode;
     use super::*;
+    use crate::port::DatabasePort as _;
 
     fn seen(txid: u64) -> Token {
         let at = FakeNode::standing_at(txid, 1);

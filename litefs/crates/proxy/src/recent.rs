@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use parking_lot::{MappedMutexGuard, Mutex, MutexGuard};
 
-use super::port::ProxyNode;
+use super::port::DatabasePort;
 use super::token::{MAX_ISSUED_COUNT, Seen, Token};
 use litefs_base::{Changes, DatabaseFilter, DbName};
 
@@ -24,7 +24,7 @@ pub(super) fn since_ms() -> i64 {
 
 /// The databases that a filter takes.
 pub(super) struct Recent {
-    node: Arc<dyn ProxyNode>,
+    node: Arc<dyn DatabasePort>,
     filter: DatabaseFilter,
     /// `None` until its first use. Order: after `Confirm::proof`, before the locks of the databases.
     index: Mutex<Option<Index>>,
@@ -76,7 +76,7 @@ impl Index {
 }
 
 impl Recent {
-    pub(super) fn new(node: Arc<dyn ProxyNode>, filter: DatabaseFilter) -> Recent {
+    pub(super) fn new(node: Arc<dyn DatabasePort>, filter: DatabaseFilter) -> Recent {
         Recent {
             node,
             filter,

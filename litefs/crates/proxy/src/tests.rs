@@ -15,7 +15,7 @@ use tokio_util::sync::CancellationToken;
 use super::fake::FakeNode;
 use super::handle::Proxy;
 use super::nodes::Nodes;
-use super::port::{Primary, ProxyNode as _};
+use super::port::{Primary, RequestPort as _};
 use super::positions::Positions;
 use super::server;
 use super::token::Token;

@@ -123,7 +123,10 @@ impl Proxy {
     /// A program that has crashed is starting too. Servers such as Gunicorn listen before they load
     /// the program, so a request would wait there for the next crash.
     pub(super) async fn answer_while_starting(&self, inbound: &mut Inbound) -> Option<Answer> {
-        if self.node.has_unproven_program() && self.check().can_forward && !self.is_home(inbound) {
+        if self.node.condition().has_unproven_program()
+            && self.check().can_forward
+            && !self.is_home(inbound)
+        {
             let answer = match self.config.redirect {
                 Redirect::FlyReplay => self.replay(),
                 _ => self.detour(inbound).await,
@@ -156,7 +159,7 @@ impl Proxy {
             lag.is_some_and(|(max, ms)| u128::from(ms.unsigned_abs()) > max.as_millis());
         let is_stale = !self.node.has_caught_up()
             || is_behind && inbound.wish.level != Consistency::Eventual
-            || self.node.illness().is_some_and(|i| i.cause.is_of_disk());
+            || (self.node.condition().acute_illness()).is_some_and(|i| i.cause.is_of_disk());
         match is_stale && !self.is_home(inbound) {
             true => self.detour(inbound).await,
             false => None,
