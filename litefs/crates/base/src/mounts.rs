@@ -6,6 +6,11 @@ use std::path::Path;
 use fuse::parse_mountinfo;
 use serde::{Deserialize, Serialize};
 
+use crate::ProcessStat;
+
+/// Set from the start of `do_exit` (include/linux/sched.h).
+const PF_EXITING: u64 = 4;
+
 /// A mount as the kernel names it in `/proc`, while the machine runs.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MountRecord {
@@ -22,14 +27,6 @@ pub struct MountRecord {
     /// what they hold.
     #[serde(default)]
     pub is_cut_off: bool,
-}
-
-/// The state of the process that served a mount.
-struct DaemonStat {
-    is_litefs: bool,
-    is_exiting: bool,
-    /// Some thread has not ended yet.
-    has_threads: bool,
 }
 
 impl MountRecord {
@@ -61,30 +58,18 @@ impl MountRecord {
     /// Returns whether its daemon is known, and has ended or is ending.
     #[must_use]
     pub fn is_daemon_dead(&self) -> bool {
-        self.daemon != 0 && self.daemon_stat().is_none_or(|stat| stat.is_exiting)
-    }
-
-    fn daemon_stat(&self) -> Option<DaemonStat> {
-        /// Set from the start of `do_exit` (include/linux/sched.h).
-        const PF_EXITING: u64 = 4;
-        let stat = fs::read_to_string(format!("/proc/{}/stat", self.daemon)).ok()?;
-        // From field 3 of proc_pid_stat(5) on.
-        let fields: Vec<&str> = stat.rsplit_once(") ")?.1.split(' ').collect();
-        let number = |no: usize| fields.get(no - 3)?.parse::<u64>().ok();
-        Some(DaemonStat {
-            is_litefs: stat.contains(" (litefs) "),
-            is_exiting: number(9)? & PF_EXITING != 0,
-            has_threads: fields.first() != Some(&"Z") || number(20)? > 1,
-        })
+        self.daemon != 0 && ProcessStat::of(self.daemon).is_none_or(|it| it.flags & PF_EXITING != 0)
     }
 
     /// Aborts the connection of a daemon that was killed and cannot end, since a thread of it waits
     /// for itself.
     pub fn abort_if_dead(&self) {
         // Once all its threads are gone, so is the connection, and its number may be a stranger's.
-        let is_stuck = |stat: DaemonStat| stat.is_litefs && stat.is_exiting && stat.has_threads;
+        let is_stuck = |it: ProcessStat| {
+            it.is_litefs && it.flags & PF_EXITING != 0 && (it.state != 'Z' || it.thread_count > 1)
+        };
         if let Some(connection) = self.connection()
-            && self.daemon_stat().is_some_and(is_stuck)
+            && ProcessStat::of(self.daemon).is_some_and(is_stuck)
         {
             tracing::warn!(
                 daemon = self.daemon,

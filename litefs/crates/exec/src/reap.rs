@@ -3,6 +3,7 @@
 //! Children of our own have a thread that waits for them, which takes well under a second. So a
 //! zombie that two looks in a row find belongs to nobody, and is reaped.
 
+use litefs_base::ProcessStat;
 use rustix::process::{Pid, WaitId, WaitIdOptions};
 use std::collections::HashSet;
 use std::time::Duration;
@@ -55,21 +56,11 @@ fn our_processes(is_wanted: impl Fn(bool) -> bool) -> HashSet<Pid> {
         return HashSet::new();
     };
     let pid = |entry: std::fs::DirEntry| entry.file_name().to_str()?.parse().ok();
+    let is_ours = |it: ProcessStat| it.parent == std::process::id() && is_wanted(it.state == 'Z');
     entries
         .flatten()
         .filter_map(pid)
-        .filter(|&pid| is_our_zombie(pid).is_some_and(&is_wanted))
+        .filter(|pid: &i32| ProcessStat::of(pid).is_some_and(is_ours))
         .filter_map(Pid::from_raw)
         .collect()
-}
-
-/// Reads state and parent, the two fields after the name in `/proc/PID/stat`. Returns nothing if
-/// the process is not our child.
-fn is_our_zombie(pid: i32) -> Option<bool> {
-    let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
-    // The name stands in parentheses and may contain any character.
-    let mut fields = stat.rsplit_once(')')?.1.split_whitespace();
-    let is_zombie = fields.next()? == "Z";
-    let parent = Pid::from_raw(fields.next()?.parse().ok()?);
-    (parent == Some(rustix::process::getpid())).then_some(is_zombie)
 }

@@ -1,35 +1,21 @@
 //! Asks /proc about the threads and processes that want to write (proc_pid_stat(5)).
 
-/// The fields after a process's name, counted from 0.
-const STATE: usize = 0;
-const PARENT: usize = 1;
-const USER_TIME: usize = 11;
-const SYSTEM_TIME: usize = 12;
+use litefs_base::ProcessStat;
+
 /// A longer chain of parents is not followed.
 const MAX_DEPTH: usize = 32;
-
-/// The name may contain any byte, so the fields begin after its last parenthesis.
-fn fields(path: &str) -> Option<Vec<String>> {
-    let stat = std::fs::read(path).ok()?;
-    let rest = std::str::from_utf8(stat.rsplit(|byte| *byte == b')').next()?).ok()?;
-    let fields = rest.split_whitespace().take(SYSTEM_TIME + 1);
-    Some(Vec::from_iter(fields.map(str::to_owned))).filter(|it| it.len() > SYSTEM_TIME)
-}
 
 /// Returns a thread's processor time in clock ticks, if it is ready to run, waits for a disk, or is
 /// stopped. Returns nothing if it sleeps, has ended, or is in another PID namespace.
 pub(crate) fn time_if_awake(pid: u32, thread: u32) -> Option<u64> {
-    let fields = fields(&format!("/proc/{pid}/task/{thread}/stat"))?;
-    let time = |index: usize| fields[index].parse::<u64>().ok();
-    let is_awake = ["R", "D", "T", "t"].contains(&fields[STATE].as_str());
-    Some(time(USER_TIME)? + time(SYSTEM_TIME)?).filter(|_| is_awake)
+    let stat = ProcessStat::of(format_args!("{pid}/task/{thread}"))?;
+    "RDTt".contains(stat.state).then_some(stat.tick_count)
 }
 
 /// Returns whether a process is known not to descend from this one.
 pub(crate) fn is_outsider(mut pid: u32) -> bool {
     for _ in 0..MAX_DEPTH {
-        let parent = fields(&format!("/proc/{pid}/stat")).and_then(|it| it[PARENT].parse().ok());
-        match parent {
+        match ProcessStat::of(pid).map(|it| it.parent) {
             Some(0) => return true,
             Some(parent) if parent != std::process::id() => pid = parent,
             _ => break,

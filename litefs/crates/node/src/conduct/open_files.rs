@@ -30,11 +30,8 @@ pub(super) fn processes() -> Vec<u32> {
     found
 }
 
-/// The parent is the second field after the name, which may contain any byte (proc_pid_stat(5)).
 pub(super) fn parent_of(pid: u32) -> Option<u32> {
-    let stat = fs::read(format!("/proc/{pid}/stat")).ok()?;
-    let fields = std::str::from_utf8(stat.rsplit(|byte| *byte == b')').next()?).ok()?;
-    fields.split_whitespace().nth(1)?.parse().ok()
+    litefs_base::ProcessStat::of(pid).map(|it| it.parent)
 }
 
 /// Returns the files that these processes have open for writing.
