@@ -5,6 +5,7 @@
 //! says so.
 
 use std::collections::BTreeMap;
+use std::ops::{Deref, DerefMut};
 use std::sync::Arc;
 
 use axum::Json;
@@ -131,39 +132,8 @@ pub struct NodeStatus {
     pub protection: Protection,
     /// Whether it takes writes.
     pub is_primary: bool,
-    /// Whether it may be elected.
-    pub candidate: bool,
-    /// Whether it votes without storing databases.
-    #[serde(default)]
-    pub is_witness: bool,
-    /// Its lease, if it takes part in elections.
-    #[serde(default)]
-    pub lease_length: Option<LeaseLength>,
-    /// Why it is ill, if it is.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub illness: Option<Illness>,
-    /// The entries of its `exec`, once they may start. Release 0ef0da9 does not tell.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub programs: Vec<EntryStatus>,
-    /// Its release, if it takes part in deploys.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub release: Option<NodeRelease>,
-    /// Why it cannot respond, if it holds the output of its programs.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub held_output: Option<HeldOutput>,
-    /// For how long all requests to its proxy have failed, in milliseconds.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub failing_for_ms: Option<u64>,
-    /// The databases that it has lent, and for which writers have waited too long.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub blocking_loans: Vec<BlockingLoan>,
-    /// Whether it drains before a stop.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub is_draining: bool,
     /// Newest epoch it knows of.
     pub epoch: u64,
-    /// How old its state is at most, in milliseconds; unknown before it has had all of a primary's.
-    pub lag_ms: Option<u64>,
     /// When commits return, as the cluster agreed.
     pub durability: Option<String>,
     /// The same for single databases that have their own setting.
@@ -197,28 +167,6 @@ pub struct NodeStatus {
     /// them open open them again.
     #[serde(default)]
     pub unheld: Vec<String>,
-    /// Databases that were copied to it while another was the primary, and that no other node has.
-    #[serde(default)]
-    pub local: Vec<String>,
-    /// Names of databases that a file has there which is not replicated: SQLite cannot read it, or
-    /// it is a part of a database.
-    #[serde(default)]
-    pub replaced: Vec<String>,
-    /// Databases with pages that are damaged on its disk and not healed yet, and how many.
-    #[serde(default)]
-    pub damaged: BTreeMap<String, usize>,
-    /// Other paths in its mount that are not replicated, each with the cause and the remedy.
-    #[serde(default)]
-    pub unreplicated: BTreeMap<String, String>,
-    /// The state that its programs keep outside the mount, by its place, if it watches programs.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub outside: Option<BTreeMap<String, crate::conduct::Written>>,
-    /// It has missed writes of its programs, so `outside` may lack places.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub misses_writes: bool,
-    /// Its replicated files, if it has the section `files` or needs it.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub files: Option<super::files::FilesStatus>,
     /// Who follows it, or did a moment ago.
     #[serde(default)]
     pub replicas: Vec<ReplicaSeen>,
@@ -237,15 +185,6 @@ pub struct NodeStatus {
     /// Of the primary: its backup.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backup: Option<BackupStatus>,
-    /// For how long it has been ill, in milliseconds.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub ill_for_ms: Option<u64>,
-    /// The free space on the disk of its `data.dir`.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub free_bytes: Option<u64>,
-    /// The diverged transactions that it keeps, if it tells. Release 0d54981 does not.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub diverged: Option<Vec<DbDiverged>>,
     /// How long ago it last heard a primary or was one, in milliseconds. The primary tells how long
     /// ago it heard its predecessor.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -253,21 +192,15 @@ pub struct NodeStatus {
     /// Of the primary: how long ago each member last responded in this epoch, by id.
     #[serde(default)]
     pub members_heard_ms_ago: BTreeMap<String, u64>,
-    /// With `detail=usage`: its machine and its counters. Release 0d54981 does not tell.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub usage: Option<Usage>,
     /// How many databases it has, if `databases` lacks some.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub database_count: Option<usize>,
-    /// With `detail=history`: its counters of the last minutes, oldest first.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub readings: Vec<Reading>,
-    /// With `detail=summary`: what it has counted.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub counters: Option<Counters>,
     /// With `detail=summary`: the pages that its program has served most.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub pages: Vec<crate::pages::BusyPage>,
+    /// The fields that its row repeats.
+    #[serde(flatten)]
+    pub facts: NodeFacts,
 }
 
 /// The diverged transactions of one database that a node keeps.
@@ -442,44 +375,21 @@ impl Status {
     }
 }
 
-/// A node.
+/// The fields that [`NodeStatus`] and [`NodeRow`] share. Both have them as their own, in JSON and
+/// through `Deref`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct NodeRow {
-    /// Its identity, address and settings; what is not known is empty.
-    #[serde(flatten)]
-    pub node: Peer,
-    /// Its description.
-    pub role: NodeRole,
-    /// Whether it votes, also while it cannot be reached.
-    pub votes: bool,
-    /// Whether it is a member without a vote, which gets one when it is needed.
-    #[serde(default)]
-    pub stands_by: bool,
+pub struct NodeFacts {
     /// Whether it votes without storing databases.
     #[serde(default)]
     pub is_witness: bool,
     /// Whether it says that it may be elected.
     #[serde(default)]
     pub candidate: bool,
-    /// Its lease, if it takes part in elections and was asked.
+    /// Its lease, if it takes part in elections.
     #[serde(default)]
     pub lease_length: Option<LeaseLength>,
-    /// The round trip from the node that was asked, in milliseconds.
-    #[serde(default)]
-    pub round_trip_ms: Option<u64>,
-    /// The same from the primary, for a node that only the primary knows. A summary has it for all.
-    #[serde(default)]
-    pub primary_round_trip_ms: Option<u64>,
-    /// Of its program.
-    pub version: Option<String>,
-    /// How it guards its port, if it was asked.
-    #[serde(default)]
-    pub protection: Option<Protection>,
-    /// The kind of write forwarding that it uses, if it has told its findings.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub write_forwarding: Option<String>,
-    /// How old its state is at most, in milliseconds.
+    /// How old its state is at most, in milliseconds; unknown before it has had all of a primary's.
     pub lag_ms: Option<u64>,
     /// Why it is ill, if it is.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -502,8 +412,6 @@ pub struct NodeRow {
     /// Whether it drains before a stop.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_draining: bool,
-    /// Why it is unreachable or a stranger.
-    pub error: Option<String>,
     /// Databases that were copied to it while another was the primary, and that no other node has.
     #[serde(default)]
     pub local: Vec<String>,
@@ -535,18 +443,75 @@ pub struct NodeRow {
     /// The diverged transactions that it keeps, if it tells. Release 0d54981 does not.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub diverged: Option<Vec<DbDiverged>>,
-    /// With `detail=usage`: its machine and its counters, if it tells.
+    /// With `detail=usage`: its machine and its counters. Release 0d54981 does not tell.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub usage: Option<Usage>,
-    /// Of an unreachable node: how long ago the primary last heard it, in milliseconds.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub heard_ms_ago: Option<u64>,
     /// With `detail=history`: its counters of the last minutes, oldest first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub readings: Vec<Reading>,
     /// With `detail=summary`: what it has counted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub counters: Option<Counters>,
+}
+
+impl Deref for NodeStatus {
+    type Target = NodeFacts;
+
+    fn deref(&self) -> &NodeFacts {
+        &self.facts
+    }
+}
+
+impl Deref for NodeRow {
+    type Target = NodeFacts;
+
+    fn deref(&self) -> &NodeFacts {
+        &self.facts
+    }
+}
+
+impl DerefMut for NodeRow {
+    fn deref_mut(&mut self) -> &mut NodeFacts {
+        &mut self.facts
+    }
+}
+
+/// A node.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct NodeRow {
+    /// Its identity, address and settings; what is not known is empty.
+    #[serde(flatten)]
+    pub node: Peer,
+    /// Its description.
+    pub role: NodeRole,
+    /// Whether it votes, also while it cannot be reached.
+    pub votes: bool,
+    /// Whether it is a member without a vote, which gets one when it is needed.
+    #[serde(default)]
+    pub stands_by: bool,
+    /// The round trip from the node that was asked, in milliseconds.
+    #[serde(default)]
+    pub round_trip_ms: Option<u64>,
+    /// The same from the primary, for a node that only the primary knows. A summary has it for all.
+    #[serde(default)]
+    pub primary_round_trip_ms: Option<u64>,
+    /// Of its program.
+    pub version: Option<String>,
+    /// How it guards its port, if it was asked.
+    #[serde(default)]
+    pub protection: Option<Protection>,
+    /// The kind of write forwarding that it uses, if it has told its findings.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub write_forwarding: Option<String>,
+    /// Why it is unreachable or a stranger.
+    pub error: Option<String>,
+    /// Of an unreachable node: how long ago the primary last heard it, in milliseconds.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub heard_ms_ago: Option<u64>,
+    /// The fields that it has told. They are empty if it was not heard.
+    #[serde(flatten)]
+    pub facts: NodeFacts,
 }
 
 /// A database on all nodes.

@@ -10,7 +10,7 @@ use consensus::{NodeId, View};
 
 use super::election::{Election, peer};
 use super::voters::{Voters, names};
-use litefs_api::status::{LeaseLength, NodeRole, NodeRow, Status};
+use litefs_api::status::{LeaseLength, NodeFacts, NodeRole, NodeRow, Status};
 use litefs_api::verdict::Problem;
 use litefs_base::clock::millis;
 use litefs_base::complaint::Complaint;
@@ -100,7 +100,10 @@ fn status(election: &Election, voters: &Voters, view: &View, missing: Option<&Mi
         },
         votes: true,
         error: missing.and_then(|it| it.get(id).cloned()),
-        lease_length: Some(lease),
+        facts: NodeFacts {
+            lease_length: Some(lease),
+            ..NodeFacts::default()
+        },
         ..NodeRow::default()
     });
     let asking = voters
@@ -110,7 +113,10 @@ fn status(election: &Election, voters: &Voters, view: &View, missing: Option<&Mi
         .map(|node| NodeRow {
             node,
             role: NodeRole::Follower,
-            candidate: true,
+            facts: NodeFacts {
+                candidate: true,
+                ..NodeFacts::default()
+            },
             ..NodeRow::default()
         });
     Status {

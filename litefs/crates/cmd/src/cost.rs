@@ -244,7 +244,7 @@ fn seen(status: Status, earlier: &[NodeRow]) -> Vec<Seen> {
                 () => Role::Follower,
             },
             region: row.node.region,
-            usage: row.usage.map(|now| match before {
+            usage: row.facts.usage.map(|now| match before {
                 Some(before) => now.since(before),
                 None => now,
             }),

@@ -17,8 +17,8 @@ use super::checkup::Checker;
 use super::diverged_index::DivergedIndex;
 use litefs_api::cluster::{Answering, Peer, show_id};
 use litefs_api::status::{
-    DbCopy, DbRow, DbStanding, Detail, LeaseLength, LeaseType, NodeRole, NodeRow, NodeStatus,
-    ReplicaSeen, Silence, Status, StatusApi, two_clusters,
+    DbCopy, DbRow, DbStanding, Detail, LeaseLength, LeaseType, NodeFacts, NodeRole, NodeRow,
+    NodeStatus, ReplicaSeen, Silence, Status, StatusApi, two_clusters,
 };
 use litefs_api::summary::{Choice, Pick};
 use litefs_base::clock::millis;
@@ -160,19 +160,62 @@ impl Desk {
             .collect()
     }
 
+    fn own_facts(&self, detail: Detail, is_primary: bool) -> NodeFacts {
+        let lag = self.ports.lag.known_ms(is_primary);
+        let failing_for = self.front.requests().and_then(|it| it.failing_for);
+        NodeFacts {
+            is_witness: self.election.as_ref().is_some_and(|e| e.is_witness()),
+            candidate: self.is_candidate,
+            lease_length: self.election.as_ref().map(|election| LeaseLength {
+                ms: millis(election.cluster.timing().lease),
+                needed_ms: election.cluster.needed_ttl().map(millis),
+            }),
+            lag_ms: lag.map(i64::unsigned_abs),
+            illness: self.ports.condition().illness(),
+            programs: self.ports.condition().entries.list(),
+            release: self.own_release(),
+            held_output: self.ports.condition().held_output(),
+            failing_for_ms: failing_for.map(millis),
+            blocking_loans: (self.ports.store.loans.get())
+                .map_or_else(Vec::new, |it| it.blocking()),
+            is_draining: self.ports.condition().is_draining()
+                || self.election.iter().any(|e| e.is_leaving()),
+            local: self.local_databases(),
+            replaced: (self.ports.store.all().iter())
+                .filter(|db| db.primary().is_replaced_by_other())
+                .map(|db| db.name().to_string())
+                .collect(),
+            damaged: self.damaged_databases(),
+            unreplicated: self.ports.store.unreplicated(),
+            outside: self.checker.watcher.outside(),
+            misses_writes: self.checker.watcher.misses_writes(),
+            files: crate::files::status(self.files.as_deref(), &self.ports.store, &self.data_dir),
+            ill_for_ms: self.ports.condition().ill_for().map(millis),
+            free_bytes: self.ports.condition().free_len(),
+            diverged: (detail.has_databases())
+                .then(|| self.diverged.summary())
+                .flatten(),
+            usage: (detail == Detail::Usage).then(|| self.start.usage(&self.ports)),
+            readings: match detail {
+                Detail::History => self.readings.list(),
+                _ => Vec::new(),
+            },
+            counters: (detail == Detail::Summary).then(|| self.counters()),
+        }
+    }
+
     /// Does not block.
     fn own_status(&self, detail: Detail, pick: Option<&Pick>) -> NodeStatus {
         let node = &self.ports.node;
         let is_primary = node.is_known_as_primary();
         let view = self.election.as_ref().map(|e| e.cluster.view());
-        let lag = self.ports.lag.known_ms(is_primary);
+        let facts = self.own_facts(detail, is_primary);
         let is_whole = detail.has_databases() && pick.is_none();
         let is_picked = |name: &DbName| pick.is_some_and(|pick| pick.has(name.as_str()));
         let mut databases = (self.ports.store).matching(|db| is_whole || is_picked(db.name()));
         databases.retain(|db| !litefs_api::conduct::is_probe(db.name().as_str()));
         let names = (!is_whole).then(|| databases.iter().map(|db| db.name().clone()).collect());
         let state = view.as_ref().map(|v| &v.state);
-        let failing_for = self.front.requests().and_then(|it| it.failing_for);
         let peers = |of: fn(&consensus::View) -> Vec<Peer>| view.as_ref().map(of);
         NodeStatus {
             lease: match self.election {
@@ -184,24 +227,8 @@ impl Desk {
             version: litefs_base::version::text().to_owned(),
             protection: litefs_api::status::Protection::of(&self.ports.dialer),
             is_primary,
-            candidate: self.is_candidate,
-            is_witness: self.election.as_ref().is_some_and(|e| e.is_witness()),
-            lease_length: self.election.as_ref().map(|election| LeaseLength {
-                ms: millis(election.cluster.timing().lease),
-                needed_ms: election.cluster.needed_ttl().map(millis),
-            }),
             epoch: self.known_epoch(view.as_ref().map(|view| view.epoch), is_primary),
-            illness: self.ports.condition().illness(),
-            programs: self.ports.condition().entries.list(),
-            release: self.own_release(),
             releases: self.releases_if(is_primary && detail.has_databases()),
-            held_output: self.ports.condition().held_output(),
-            failing_for_ms: failing_for.map(millis),
-            blocking_loans: (self.ports.store.loans.get())
-                .map_or_else(Vec::new, |it| it.blocking()),
-            is_draining: self.ports.condition().is_draining()
-                || self.election.iter().any(|e| e.is_leaving()),
-            lag_ms: lag.map(i64::unsigned_abs),
             durability: state.map(|s| show_durability(s.durability)),
             database_durability: state
                 .iter()
@@ -222,36 +249,16 @@ impl Desk {
                 true => self.ports.unheld(),
                 false => Vec::new(),
             },
-            local: self.local_databases(),
-            unreplicated: self.ports.store.unreplicated(),
-            outside: self.checker.watcher.outside(),
-            misses_writes: self.checker.watcher.misses_writes(),
-            files: crate::files::status(self.files.as_deref(), &self.ports.store, &self.data_dir),
-            damaged: self.damaged_databases(),
-            replaced: (self.ports.store.all().iter())
-                .filter(|db| db.primary().is_replaced_by_other())
-                .map(|db| db.name().to_string())
-                .collect(),
             replicas: self.replicas_seen(names),
             rivals: self.election.iter().flat_map(|e| e.rivals()).collect(),
             missing: self.missing(is_primary),
-            readings: match detail {
-                Detail::History => self.readings.list(),
-                _ => Vec::new(),
-            },
             checkup: None,
-            usage: (detail == Detail::Usage).then(|| self.start.usage(&self.ports)),
             backup: self.backups.status(),
-            ill_for_ms: self.ports.condition().ill_for().map(millis),
-            free_bytes: self.ports.condition().free_len(),
-            diverged: (detail.has_databases())
-                .then(|| self.diverged.summary())
-                .flatten(),
             primary_heard_ms_ago: self.ports.lag.heard_ms_ago(is_primary),
             members_heard_ms_ago: self.members_heard_ms_ago(),
             database_count: pick.map(|_| self.ports.store.matching(|db| db.pos().txid.0 > 0).len()),
-            counters: (detail == Detail::Summary).then(|| self.counters()),
             pages: self.own_pages(detail),
+            facts,
         }
     }
 }
@@ -623,38 +630,15 @@ fn members_of(
                 role,
                 votes: is_voter,
                 stands_by: newest.learners.iter().any(|l| l.id == status.node.id),
-                is_witness: status.is_witness,
-                candidate: status.candidate,
-                lease_length: status.lease_length,
                 round_trip_ms: None,
                 primary_round_trip_ms: None,
                 version: Some(status.version.clone()),
                 protection: Some(status.protection),
                 write_forwarding: (status.checkup.as_ref())
                     .and_then(|it| it.write_forwarding.clone()),
-                lag_ms: status.lag_ms,
-                illness: status.illness.clone(),
-                programs: status.programs.clone(),
-                release: status.release.clone(),
-                held_output: status.held_output.clone(),
-                failing_for_ms: status.failing_for_ms,
-                blocking_loans: status.blocking_loans.clone(),
-                is_draining: status.is_draining,
                 error: None,
-                local: status.local.clone(),
-                replaced: status.replaced.clone(),
-                damaged: status.damaged.clone(),
-                unreplicated: status.unreplicated.clone(),
-                outside: status.outside.clone(),
-                misses_writes: status.misses_writes,
-                files: status.files.clone(),
-                ill_for_ms: status.ill_for_ms,
-                free_bytes: status.free_bytes,
-                usage: status.usage.clone(),
-                diverged: status.diverged.clone(),
                 heard_ms_ago: None,
-                readings: status.readings.clone(),
-                counters: status.counters,
+                facts: status.facts.clone(),
             },
             databases: by_name(&status.databases),
         };
@@ -706,7 +690,7 @@ fn unlisted(replica: &ReplicaSeen, lister: &NodeStatus) -> Found {
         hostname: replica.hostname.clone(),
         ..Peer::default()
     };
-    let row = match replica.is_connected {
+    let mut row = match replica.is_connected {
         true => NodeRow {
             primary_round_trip_ms: replica.round_trip_ms,
             ..bare_row(node, NodeRole::Follower)
@@ -717,11 +701,7 @@ fn unlisted(replica: &ReplicaSeen, lister: &NodeStatus) -> Found {
             ..bare_row(node, NodeRole::Unreachable)
         },
     };
-    let row = NodeRow {
-        illness: replica.illness.clone(),
-        is_draining: replica.is_draining,
-        ..row
-    };
+    (row.illness, row.is_draining) = (replica.illness.clone(), replica.is_draining);
     let databases = by_name(&replica.databases);
     Found { row, databases }
 }

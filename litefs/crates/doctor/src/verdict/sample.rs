@@ -3,7 +3,7 @@
 use litefs_api::cluster::Peer;
 use litefs_api::deploys::{Open, Outcome, Record, Releases, Stage};
 use litefs_api::releases::NodeRelease;
-use litefs_api::status::{DbCopy, DbDiverged, DbRow, NodeRole, NodeRow, Status};
+use litefs_api::status::{DbCopy, DbDiverged, DbRow, NodeFacts, NodeRole, NodeRow, Status};
 
 /// 1970-01-01T01:00:00Z.
 pub const NOW_MS: i64 = 3_600_000;
@@ -18,7 +18,10 @@ pub(crate) fn row(no: u64, role: NodeRole) -> NodeRow {
         },
         role,
         votes: role != NodeRole::Follower,
-        candidate: true,
+        facts: NodeFacts {
+            candidate: true,
+            ..NodeFacts::default()
+        },
         version: Some("1".to_owned()),
         ..NodeRow::default()
     }

@@ -27,21 +27,9 @@ fn node(n: u64, databases: &[(&str, u64, i64)]) -> NodeStatus {
         protection: litefs_api::status::Protection::Tls,
         version: "1".to_owned(),
         is_primary: false,
-        candidate: true,
-        is_witness: false,
-        lease_length: None,
         epoch: 4,
-        lag_ms: Some(7),
-        illness: None,
-        programs: Vec::new(),
-        release: None,
         releases: None,
         missing: Vec::new(),
-        readings: Vec::new(),
-        held_output: None,
-        failing_for_ms: None,
-        blocking_loans: Vec::new(),
-        is_draining: false,
         is_async_chosen: false,
         durability: Some("quorum".to_owned()),
         history: None,
@@ -53,36 +41,26 @@ fn node(n: u64, databases: &[(&str, u64, i64)]) -> NodeStatus {
         is_changing: false,
         databases: databases.iter().map(standing).collect(),
         unheld: Vec::new(),
-        local: Vec::new(),
-        replaced: Vec::new(),
-        damaged: Default::default(),
-        unreplicated: BTreeMap::new(),
-        outside: None,
-        misses_writes: false,
-        files: None,
         replicas: Vec::new(),
         rivals: Vec::new(),
         checkup: None,
-        usage: None,
         backup: None,
-        ill_for_ms: None,
-        free_bytes: None,
-        diverged: None,
         primary_heard_ms_ago: None,
         members_heard_ms_ago: BTreeMap::new(),
         database_count: None,
-        counters: None,
         pages: Vec::new(),
+        facts: NodeFacts {
+            candidate: true,
+            lag_ms: Some(7),
+            ..NodeFacts::default()
+        },
     }
 }
 
 fn primary(n: u64, databases: &[(&str, u64, i64)]) -> NodeStatus {
-    NodeStatus {
-        is_primary: true,
-        epoch: 5,
-        lag_ms: Some(0),
-        ..node(n, databases)
-    }
+    let mut status = node(n, databases);
+    (status.is_primary, status.epoch, status.facts.lag_ms) = (true, 5, Some(0));
+    status
 }
 
 fn roles(status: &Status) -> Vec<(&str, &str)> {
@@ -290,13 +268,26 @@ fn a_web_program_is_told_of_gated_only_while_no_durability_was_chosen() {
             ..Checkup::default()
         });
         change(&mut own);
-        let third = NodeStatus {
-            is_witness,
-            ..node(3, &[])
-        };
+        let mut third = node(3, &[]);
+        third.facts.is_witness = is_witness;
         let others = [node(2, &[]), third].map(|it| (it.node.url.clone(), Ok(it)));
         let findings = put_together(own, others.into()).findings.unwrap();
         let ids = Vec::from_iter(findings.iter().map(|it| it.id.as_str()));
         assert_eq!(ids.join(" "), expected, "case {index}");
     }
+}
+
+#[test]
+fn the_shared_fields_stand_at_the_top_of_a_status_and_of_its_row() {
+    let own = node(1, &[]);
+    let row = put_together(own.clone(), Vec::new())
+        .nodes
+        .into_iter()
+        .find(|it| it.node == own.node)
+        .unwrap();
+    let (of_own, of_row) = (serde_json::json!(own), serde_json::json!(row));
+    assert_eq!(of_own["lagMs"], 7);
+    assert_eq!(of_row["lagMs"], 7);
+    assert_eq!(serde_json::from_value::<NodeStatus>(of_own).unwrap(), own);
+    assert_eq!(serde_json::from_value::<NodeRow>(of_row).unwrap(), row);
 }
