@@ -23,6 +23,7 @@ use std::time::Duration;
 
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
+use mutation::mutated;
 use openraft::async_runtime::watch::WatchReceiver as _;
 use openraft::errors::{Fatal, RaftError};
 use openraft::raft::VoteResponse;
@@ -33,7 +34,6 @@ use rand::RngExt as _;
 
 use crate::cluster::Cluster;
 use crate::member::{NOBODY, NodeId};
-use crate::mutation::mutated;
 use crate::promise::Made;
 use crate::raft::{LogId, RaftInstant, TypeConfig, Vote};
 use crate::wire::{Answer, Rpc, VoteRequest};

@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
+use mutation::mutated;
 use openraft::async_runtime::watch::WatchReceiver as _;
 use openraft::errors::{ChangeMembershipError, ClientWriteError, Fatal, RaftError};
 use openraft::raft::AppendEntriesRequest;
@@ -23,7 +24,6 @@ use crate::distance::Distances;
 use crate::error::Error;
 use crate::lease::{Lease, Leases};
 use crate::member::{Member, NodeId};
-use crate::mutation::mutated;
 use crate::network::{Members, Network};
 use crate::presence::Noticed;
 use crate::promise::Promise;

@@ -18,6 +18,7 @@ use std::time::Duration;
 use futures_util::StreamExt;
 use futures_util::future::Either;
 use futures_util::stream::FuturesUnordered;
+use mutation::mutated;
 use openraft::async_runtime::watch::WatchReceiver as _;
 use openraft::raft::AppendEntriesRequest;
 use openraft::type_config::TypeConfigExt;
@@ -25,7 +26,6 @@ use tokio::sync::mpsc;
 
 use crate::cluster::Cluster;
 use crate::member::NodeId;
-use crate::mutation::mutated;
 use crate::raft::{RaftInstant, TypeConfig, Vote};
 use crate::timing::{DEFAULT_LEASE, Timing};
 use crate::wire::{Answer, AppendResponse, Rpc};

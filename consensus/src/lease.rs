@@ -15,13 +15,13 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
+use mutation::mutated;
 use openraft::ServerState;
 use openraft::type_config::TypeConfigExt;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use crate::member::NodeId;
-use crate::mutation::mutated;
 use crate::pause::Pauses;
 use crate::raft::{Metrics, RaftInstant, TypeConfig, term_of};
 use crate::runtime;

@@ -36,7 +36,6 @@ mod host_clock;
 mod lease;
 mod member;
 mod membership;
-mod mutation;
 mod network;
 mod pause;
 mod presence;
@@ -68,3 +67,6 @@ pub use transport::{BoxFuture, Transport};
 pub use view::View;
 #[doc(hidden)]
 pub use wire::reencode;
+
+#[cfg(test)]
+use sim::mutants::Mutant;

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use mutation::mutated;
 use openraft::async_runtime::watch::WatchReceiver as _;
 use openraft::errors::{ClientWriteError, RaftError};
 use openraft::type_config::TypeConfigExt;
@@ -13,7 +14,6 @@ use crate::cluster::{Cluster, POLL, refused, stopped};
 use crate::error::Error;
 use crate::lease::Grant;
 use crate::member::{Member, NodeId};
-use crate::mutation::mutated;
 use crate::raft::TypeConfig;
 use crate::timing::millis;
 use crate::view::View;

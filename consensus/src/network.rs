@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use mutation::mutated;
 use openraft::OptionalSend;
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{RPCOption, RaftNetworkFactory, v2::RaftNetworkV2};
@@ -24,7 +25,6 @@ use tokio::sync::watch;
 use crate::distance::Distances;
 use crate::lease::{Grant, Leases};
 use crate::member::{Member, NodeId};
-use crate::mutation::mutated;
 use crate::promise::Promise;
 use crate::raft::{RaftInstant, Snapshot, SnapshotData, TypeConfig, Vote};
 use crate::storage::{Identity, LogStore};

@@ -15,10 +15,10 @@
 
 use std::time::Duration;
 
+use mutation::mutated;
 use openraft::type_config::TypeConfigExt;
 use parking_lot::Mutex;
 
-use crate::mutation::mutated;
 use crate::raft::{RaftInstant, TypeConfig};
 use crate::runtime;
 use crate::timing::{MAX_LEASE, Timing};

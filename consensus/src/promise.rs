@@ -14,11 +14,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use mutation::mutated;
 use openraft::type_config::TypeConfigExt;
 use parking_lot::Mutex;
 
 use crate::member::NodeId;
-use crate::mutation::mutated;
 use crate::raft::{RaftInstant, TypeConfig, Vote};
 use crate::repetition::Order;
 use crate::storage::Dir;

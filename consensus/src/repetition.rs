@@ -12,12 +12,12 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
+use mutation::mutated;
 use openraft::async_runtime::watch::WatchReceiver as _;
 use openraft::type_config::TypeConfigExt;
 use tokio::sync::{Mutex, MutexGuard};
 
 use crate::cluster::Cluster;
-use crate::mutation::mutated;
 use crate::raft::{RaftInstant, TypeConfig, Vote};
 use crate::wire::{Answer, AppendResponse, Reply, Request, Rpc};
 

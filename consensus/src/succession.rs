@@ -20,6 +20,7 @@
 use std::cmp::Reverse;
 use std::time::Duration;
 
+use mutation::mutated;
 use openraft::ServerState;
 use openraft::async_runtime::watch::WatchReceiver as _;
 use openraft::errors::Fatal;
@@ -28,7 +29,6 @@ use openraft::type_config::TypeConfigExt;
 use crate::campaign::random_below;
 use crate::cluster::Cluster;
 use crate::member::{Member, NodeId};
-use crate::mutation::mutated;
 use crate::promise::Made;
 use crate::raft::{RaftInstant, TypeConfig};
 use crate::view::View;

@@ -1,6 +1,6 @@
 //! Rules of litefs that are switched off on purpose: the suite must notice each, or it proves nothing.
 //!
-//! The rules are in `litefs/crates/base/src/mutants.rs`. A build without the feature `mutants`
+//! The crate `mutation` switches them off. A build without the feature `mutants`
 //! keeps them all, so nothing is noticed there.
 
 use std::time::{Duration, Instant};
@@ -12,6 +12,7 @@ use crate::run::Plan;
 
 /// A rule, and under what its absence shows.
 struct Mutant {
+    /// The value of `LITEFS_MUTANTS`.
     name: &'static str,
     says: &'static str,
     workload: &'static str,
@@ -36,7 +37,7 @@ const ALL: [Mutant; 4] = [
         node_count: 5,
     },
     Mutant {
-        name: "EpochIgnored",
+        name: "LowerEpochTaken,LeaseIgnored",
         says: "an old primary goes on, and is listened to",
         workload: "register+append",
         fault: "pause-primary",

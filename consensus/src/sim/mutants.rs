@@ -1,10 +1,6 @@
 //! Faults put in on purpose, to see that the invariants notice them.
 
-use std::cell::Cell;
-
-/// A rule that is not kept.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Mutant {
+mutation::mutants! {
     /// The vote is not synced (INV-RAFT-1). Not found by chance: see `plots::restart`.
     VoteNotSynced,
     /// Appends to the log are not synced (INV-RAFT-1).
@@ -53,17 +49,4 @@ pub(crate) enum Mutant {
     NeverSilent,
     /// A voter repeats its response to a heartbeat after it has given a vote (INV-LEASE-6).
     RepeatsAfterVote,
-}
-
-thread_local! {
-    static MUTANT: Cell<Option<Mutant>> = const { Cell::new(None) };
-}
-
-/// Puts a fault into all nodes of this thread.
-pub(crate) fn set(mutant: Option<Mutant>) {
-    MUTANT.set(mutant);
-}
-
-pub(crate) fn is_on(mutant: Mutant) -> bool {
-    MUTANT.get() == Some(mutant)
 }

@@ -7,12 +7,12 @@ use std::ops::Range;
 use testkit::seeds;
 
 use super::chaos::{self, Failure, Report};
-use super::mutants::{self, Mutant};
+use super::mutants::Mutant;
 
 /// Runs seeds until one fails. A panic counts as a failure, because a mutant may cause one.
 fn run_seeds(chosen: Range<u64>, mutant: Option<Mutant>) -> Result<Vec<Report>, Failure> {
     seeds::run(chosen, |seed| {
-        mutants::set(mutant);
+        mutation::set(mutant.as_slice());
         std::panic::catch_unwind(|| chaos::run(seed)).unwrap_or_else(|_| {
             let (what, story) = ("panic, see above".to_owned(), String::new());
             Err(Failure { seed, what, story })

@@ -9,10 +9,10 @@
 
 use std::collections::BTreeMap;
 
+use mutation::mutated;
 use serde::Serialize;
 
 use super::frame::{self, Fault, HEADER_LEN};
-use crate::mutation::mutated;
 use crate::raft::{Entry, LogId, Vote};
 
 pub(crate) const MAGIC: &[u8; 8] = b"litefsrl";

@@ -17,6 +17,7 @@ use std::io;
 use std::ops::RangeBounds;
 use std::sync::Arc;
 
+use mutation::mutated;
 use openraft::storage::{IOFlushed, LogState, RaftLogStorage};
 use openraft::type_config::TypeConfigExt;
 use openraft::{EntryPayload, Membership, OptionalSend, RaftLogReader};
@@ -26,7 +27,6 @@ use tokio::sync::oneshot;
 use super::Dir;
 use super::log::{Change, LogImage};
 use crate::member::{Member, NodeId};
-use crate::mutation::mutated;
 use crate::raft::{Entry, LogId, TypeConfig, Vote};
 
 /// The log and vote of one node; clones read, the one that openraft was given also writes.

@@ -17,7 +17,7 @@ mod transfer;
 use std::future::Future;
 use std::time::Duration;
 
-use super::mutants::{self, Mutant};
+use super::mutants::Mutant;
 use super::world::{self, World};
 
 /// Plays a plot in a cluster of the first n nodes, which node 1 leads.
@@ -35,9 +35,9 @@ pub(super) fn with_cluster<T, F: Future<Output = T>>(
 
 /// Does something with a rule switched off.
 pub(super) fn with_mutant<T>(mutant: Mutant, work: impl FnOnce() -> T) -> T {
-    mutants::set(Some(mutant));
+    mutation::set(&[mutant]);
     let result = work();
-    mutants::set(None);
+    mutation::clear();
     result
 }
 

@@ -13,9 +13,9 @@
 use std::collections::BTreeMap;
 
 use ltx::Txid;
+use mutation::mutated;
 use serde::{Deserialize, Serialize};
 
-use crate::mutants::mutated;
 use crate::stints::Stints;
 use crate::store::{Files, Store};
 use crate::{Error, State, show_time};

@@ -18,6 +18,7 @@ mod claim;
 mod download;
 mod error;
 mod layout;
+#[cfg(test)]
 mod mutants;
 mod pages;
 mod records;
@@ -40,6 +41,9 @@ pub use pages::Pages;
 pub use restore::{PartialFile, Restored};
 pub use target::{Moment, Target, parse_txid, show_time};
 pub use values::location::Location;
+
+#[cfg(test)]
+use mutants::Mutant;
 
 /// Gives bytes to each parser of this crate, for litefs/fuzz. Returns whether one accepts them.
 #[doc(hidden)]

@@ -1,33 +1,6 @@
 //! Lets a test switch a rule off, to check that the simulation notices.
 
-/// Says whether a test has put this fault in; `false` in every other build.
-#[cfg(test)]
-macro_rules! mutated {
-    ($fault:ident) => {
-        $crate::mutants::ON.get() == Some($crate::mutants::Mutant::$fault)
-    };
-}
-
-/// Says whether a test has put this fault in; `false` in every other build.
-#[cfg(not(test))]
-macro_rules! mutated {
-    ($fault:ident) => {
-        false
-    };
-}
-
-pub(crate) use mutated;
-
-#[cfg(test)]
-thread_local! {
-    /// The simulation runs all writers on its own thread, so other tests are not affected.
-    pub(crate) static ON: std::cell::Cell<Option<Mutant>> = const { std::cell::Cell::new(None) };
-}
-
-/// A fault in the shipped code.
-#[cfg(test)]
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Mutant {
+mutation::mutants! {
     /// A new line does not say that it has diverged.
     DivergenceUnmarked,
     /// A state that is older than the backup's end takes the time of that end.

@@ -18,7 +18,6 @@ pub mod illness;
 pub mod lag;
 pub mod memory;
 pub mod mounts;
-pub mod mutants;
 pub mod observations;
 pub mod output;
 pub mod page_locks;

@@ -36,3 +36,9 @@ pub mod tasks;
 mod voters;
 mod warnings;
 mod witness;
+
+#[cfg(test)]
+mutation::mutants! {
+    /// A replica applies rows without waiting for the files before them (INV-FILES-2).
+    RowsOvertake,
+}

@@ -10,8 +10,8 @@
 use std::collections::{BTreeSet, HashMap};
 
 use ltx::{Pos, Txid};
+use mutation::mutated;
 
-use crate::mutation::mutated;
 use litefs_base::DbName;
 
 /// The acknowledgements of one epoch.

@@ -11,8 +11,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use ltx::{Pos, Txid};
-
-use crate::mutation::mutated;
+use mutation::mutated;
 
 /// The tracked commits of one database in one epoch, oldest first. Times count from a fixed moment.
 #[derive(Debug, Default)]

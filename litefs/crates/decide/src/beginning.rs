@@ -19,8 +19,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use ltx::{Checksum, Pos};
-
-use crate::mutation::mutated;
+use mutation::mutated;
 
 /// How long a new cluster of two voters waits for its third. Two keep every commit, too.
 const THIRD_VOTER: Duration = Duration::from_secs(10);

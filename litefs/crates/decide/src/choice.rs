@@ -25,9 +25,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use ltx::{Pos, Txid};
+use mutation::mutated;
 
 use crate::epoch_table::Descent;
-use crate::mutation::mutated;
 use litefs_base::DbName;
 
 /// Where a database is on a node.

@@ -10,9 +10,9 @@
 use std::collections::VecDeque;
 
 use ltx::{Pos, Txid};
+use mutation::mutated;
 
 use crate::epoch_table::Descent;
-use crate::mutation::mutated;
 
 /// The most positions that are kept. A majority that is further behind confirms nothing.
 const MAX_ENDS: usize = 1 << 14;
@@ -235,7 +235,7 @@ mod tests {
     use ltx::Checksum;
 
     use super::*;
-    use crate::sim::mutants::{self, Mutant};
+    use crate::sim::mutants::Mutant;
 
     /// A position of the history `line`.
     fn pos(line: u64, txid: u64) -> Pos {
@@ -395,9 +395,9 @@ mod tests {
             (Mutant::ReplacementUnnoticed, replaces),
             (Mutant::NumberSurvivesSnapshot, replaces),
         ] {
-            mutants::set(&[mutant]);
+            mutation::set(&[mutant]);
             assert!(std::panic::catch_unwind(test).is_err(), "{mutant:?}");
         }
-        mutants::set(&[]);
+        mutation::clear();
     }
 }

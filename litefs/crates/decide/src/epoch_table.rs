@@ -9,8 +9,7 @@
 //! Format of the file and of the frame: docs/internals/formats/epochs.md.
 
 use ltx::Txid;
-
-use crate::mutation::mutated;
+use mutation::mutated;
 
 /// The most entries of a table. The epochs of older commits are forgotten.
 pub const MAX_STARTS: usize = 32;

@@ -1,12 +1,11 @@
 //! Decides what a node may accept, start and continue in each epoch.
 
-use crate::mutation::mutated;
-use litefs_base::mutants::{self, Mutant};
+use mutation::mutated;
 
 /// Returns whether something a primary of epoch `sent` sent may be taken where `seen` is the
 /// highest epoch known.
 pub fn may_take(sent: u64, seen: u64) -> bool {
-    sent >= seen || mutated!(LowerEpochTaken) || mutants::is_on(Mutant::EpochIgnored)
+    sent >= seen || mutated!(LowerEpochTaken)
 }
 
 /// Returns whether a node may accept an epoch. It may not once it has reported its accepted epoch
@@ -48,7 +47,7 @@ pub fn may_commit(epoch: u64, primary: Option<u64>) -> bool {
 
 /// Returns whether a primary's epoch is over (INV-ELECT-2).
 pub fn is_over(epoch: u64, lease: Option<u64>, seen: u64) -> bool {
-    let is_ignored = mutated!(LeaseIgnored) || mutants::is_on(Mutant::EpochIgnored);
+    let is_ignored = mutated!(LeaseIgnored);
     (lease != Some(epoch) || seen > epoch) && !is_ignored
 }
 

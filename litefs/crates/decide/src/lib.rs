@@ -25,7 +25,6 @@ pub mod home;
 pub mod lineage;
 pub mod loans;
 pub mod members;
-mod mutation;
 pub mod offers;
 pub mod placement;
 pub mod seats;
@@ -35,3 +34,6 @@ pub mod successor;
 pub mod takeover;
 pub mod timing;
 pub mod witness;
+
+#[cfg(test)]
+use sim::mutants::Mutant;

@@ -3,9 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use ltx::{Checksum, Pos};
+use mutation::mutated;
 
 use super::choice::Report;
-use crate::mutation::mutated;
 use litefs_base::DbName;
 
 /// Returns whether these nodes are a majority of each set. There are two sets while voters change.

@@ -20,7 +20,8 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 pub use self::near::core_regions;
-use crate::mutation::mutated;
+use mutation::mutated;
+
 use crate::placement::Preference;
 
 /// With fewer voters, the cluster survives no failure.

@@ -19,14 +19,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use ltx::{Pos, Txid};
+use mutation::mutated;
 
 use super::choice::{Report, Round, Wanted};
 use super::members::is_quorum;
 use super::timing::{FENCE_PATIENCE, RETRY, RETRY_BEHIND, STRAGGLERS, TAKEOVER_PATIENCE};
 use super::witness::{Floor, TooFarBehind};
-use crate::mutation::mutated;
 use litefs_base::DbName;
-use litefs_base::mutants::{self, Mutant};
 
 /// The positions that the winner fetches from one node.
 pub type Positions = BTreeMap<DbName, Pos>;
@@ -110,12 +109,10 @@ impl Won {
     }
 
     fn is_fenced(&self, round: &Round) -> bool {
-        is_quorum(&self.voter_sets, round.granted()) || skips_fence() || mutated!(MinorityFenced)
+        is_quorum(&self.voter_sets, round.granted())
+            || mutated!(FenceSkipped)
+            || mutated!(MinorityFenced)
     }
-}
-
-fn skips_fence() -> bool {
-    mutated!(FenceSkipped) || mutants::is_on(Mutant::FenceSkipped)
 }
 
 /// A node's attempts to take over, one at a time. Times count from any fixed moment.
@@ -249,7 +246,7 @@ impl Takeover {
         // A fetch that breaks off may leave a database whole, and behind.
         self.opened = None;
         let mut pending = self.won.voters();
-        pending.retain(|node| *node != self.won.node && !skips_fence());
+        pending.retain(|node| *node != self.won.node && !mutated!(FenceSkipped));
         let patience = FENCE_PATIENCE;
         let fence = |&node| Action::Fence { node, patience };
         let actions: Vec<Action> = pending.iter().map(fence).collect();

@@ -302,3 +302,9 @@ async fn share_pages(proxy: &Proxy) -> Option<()> {
     proxy.learner.adopt(verdicts, &report);
     Some(())
 }
+
+#[cfg(test)]
+mutation::mutants! {
+    /// The proxy does not wait until this node has what its client saw.
+    PositionIgnored,
+}

@@ -346,3 +346,9 @@ impl Log {
             .map_err(|e| Error::io(step, path, e))
     }
 }
+
+#[cfg(test)]
+mutation::mutants! {
+    /// A sync of the log does nothing (INV-QUORUM-1, INV-QUORUM-2).
+    SyncSkipped,
+}

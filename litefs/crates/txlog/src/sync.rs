@@ -7,6 +7,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use ltx::Txid;
+use mutation::mutated;
 
 use super::append::Writer;
 use super::segment::Segment;
@@ -72,7 +73,7 @@ impl Log {
                 _ => return Ok(state.durable_txid),
             }
         };
-        if !is_sync_skipped() {
+        if !mutated!(SyncSkipped) {
             let file = match file {
                 Some(file) => file,
                 None => Arc::new(self.open_segment(first)?),
@@ -173,14 +174,4 @@ impl Log {
         segment.file = Some(Arc::new(file));
         Ok(())
     }
-}
-
-/// Returns whether the mutant (a deliberate bug) `SyncSkipped` is enabled. This mutant breaks
-/// INV-QUORUM-1 and INV-QUORUM-2, and the chaos suite must detect the violation.
-fn is_sync_skipped() -> bool {
-    static IS_ON: std::sync::LazyLock<bool> = std::sync::LazyLock::new(|| {
-        let names = std::env::var("LITEFS_MUTANTS").unwrap_or_default();
-        names.split(',').any(|name| name == "SyncSkipped")
-    });
-    cfg!(feature = "mutants") && *IS_ON
 }

@@ -14,12 +14,12 @@
 use std::collections::HashSet;
 
 use ltx::{Pos, Txid};
+use mutation::mutated;
 
 use super::{Catalog, Change, History, Located, Spot, if_readable, last_where};
 use crate::Error;
 use crate::claim::{self, Listed, Rejoined};
 use crate::layout::{Break, Label, Number, State};
-use crate::mutants::mutated;
 
 const NEVER: Txid = Txid(u64::MAX);
 /// A new line looks for its states in so many lines before it.

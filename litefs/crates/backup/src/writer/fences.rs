@@ -5,10 +5,11 @@
 //! INV-BACKUP-8: retention does not free the numbers of a database's last fences, because a deposed
 //! primary may still try them. A fence may have pages, which must expire, so a stub replaces it.
 
+use mutation::mutated;
+
 use super::term::Term;
 use crate::catalog::if_readable;
 use crate::layout::{File, Folder, STUB};
-use crate::mutants::mutated;
 use crate::{Catalog, Error};
 
 /// A database keeps so many stubs. Each start of a primary adds at most one.

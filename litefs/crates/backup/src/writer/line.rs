@@ -13,6 +13,7 @@
 use std::time::Duration;
 
 use ltx::{LtxError, Pos, Txid};
+use mutation::mutated;
 use txlog::Record;
 
 use super::agenda::Kind;
@@ -25,7 +26,6 @@ use super::term::{SMALL_LEN, Term};
 use super::threads;
 use crate::claim::Lost;
 use crate::layout::{Break, File, Folder, Label, Number, SNAPSHOTS, TOP_LEVEL};
-use crate::mutants::mutated;
 use crate::{Catalog, Error, State, records};
 
 /// So many files of one level are merged into one of the next.

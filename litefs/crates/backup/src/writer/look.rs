@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use ltx::{HEADER_LEN, Pos, Txid};
+use mutation::mutated;
 
 use super::agenda::Kind;
 use super::board::{Board, Standing, pause_after};
@@ -19,7 +20,6 @@ use super::term::Term;
 use super::threads;
 use crate::claim::{Claim, Lost};
 use crate::layout::{File, Folder, Label, Number};
-use crate::mutants::mutated;
 use crate::{Catalog, Error, Plan, Target};
 
 /// A periodic look takes so many databases, or more if they would not all have a turn each day.

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ltx::Txid;
+use mutation::mutated;
 
 use super::board::Standing;
 use super::clock::Clock;
@@ -16,7 +17,6 @@ use super::dating::Dating;
 use super::term::Term;
 use super::threads;
 use crate::claim::{self, Applicant, Claim, Identity, Listed, Lost, Private, Rejoined};
-use crate::mutants::mutated;
 use crate::stints::Past;
 use crate::{Error, Lineage};
 

@@ -6,10 +6,10 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use bytes::Bytes;
 use ltx::{PageSize, Pgno, Pos};
+use mutation::mutated;
 use parking_lot::Mutex;
 
 use super::{Epochs, Ports};
-use litefs_base::mutants::{self, Mutant};
 use litefs_base::observations::span_ms;
 use litefs_base::{DatabaseFilter, DbName, Permissions, chain};
 use litefs_db::log::Error as LogError;
@@ -219,7 +219,7 @@ impl Sink for StoreSink {
     }
 
     fn has_files(&self, sender_epoch: u64, pos: Pos, has_arrived: bool) -> Result<bool, SinkError> {
-        if mutants::is_on(Mutant::RowsOvertake) {
+        if mutated!(RowsOvertake) {
             return Ok(true);
         }
         let epoch = self.epochs.check(sender_epoch)?;

@@ -10,11 +10,11 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use ltx::Pos;
+use mutation::mutated;
 use serde::{Deserialize, Serialize};
 
 use super::requests::{Requests, Ticket};
 use super::turns::Turns;
-use crate::mutation::mutated;
 use litefs_base::DbName;
 use litefs_base::timeouts::LOAN_TTL;
 

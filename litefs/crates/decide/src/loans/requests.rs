@@ -16,7 +16,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
-use crate::mutation::mutated;
+use mutation::mutated;
+
 use crate::timing::FORWARD_PATIENCE;
 
 /// A request that runs for so long counts as a long poll, and so do the others of its page.

@@ -14,8 +14,9 @@ use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use mutation::mutated;
+
 use super::{ENOUGH, Fitness, Machine, Node, Seat, region_count};
-use crate::mutation::mutated;
 use crate::placement::LEAST_GAIN;
 
 /// One command makes its machines in any order, within a minute. In a young cluster a second

@@ -12,11 +12,9 @@
 //! two of them. The crate `gate-model` covers the rules of the others, and the tests of
 //! `decide::confirmation` notice those in that module. Those from `AnyLoanCommits` on need loans.
 
-use std::cell::Cell;
+pub(crate) use mutation::is_on;
 
-/// A rule that is not kept.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Mutant {
+mutation::mutants! {
     /// A node takes what an older epoch sends.
     LowerEpochTaken,
     /// The votes are given without a look at the regions.
@@ -158,91 +156,4 @@ pub(crate) enum Mutant {
     RequestsNeverHeld,
     /// A loan waits for each new long poll.
     YoungPollsAwaited,
-}
-
-/// All of them, to be named from outside.
-pub(crate) const ALL: [Mutant; 70] = [
-    Mutant::LowerEpochTaken,
-    Mutant::RegionsIgnored,
-    Mutant::AgeIgnored,
-    Mutant::FirstReport,
-    Mutant::TxidOnly,
-    Mutant::CopyKeepsEpoch,
-    Mutant::CompactedKeepsEpoch,
-    Mutant::OldEpochAcks,
-    Mutant::UnacceptedCounts,
-    Mutant::AckByTxid,
-    Mutant::LeaseIgnored,
-    Mutant::AcceptedLate,
-    Mutant::CommitAfterFence,
-    Mutant::ReopenedAfterFence,
-    Mutant::WaitsForever,
-    Mutant::ToldToTheOld,
-    Mutant::ToldOnce,
-    Mutant::CopyNotAcked,
-    Mutant::RestartNotAcked,
-    Mutant::GivenUpForNothing,
-    Mutant::BacklogBeginsEmpty,
-    Mutant::BoundIgnored,
-    Mutant::NoBarrier,
-    Mutant::FenceSkipped,
-    Mutant::MinorityFenced,
-    Mutant::OpensBeforeFetch,
-    Mutant::AckBeforeSync,
-    Mutant::OwnLogNotSynced,
-    Mutant::AcceptedForgotten,
-    Mutant::BranchDropped,
-    Mutant::EmptyDiskKeepsId,
-    Mutant::HolderStays,
-    Mutant::LateCommitsUntold,
-    Mutant::ResumesAnyEpoch,
-    Mutant::HintEndsPromise,
-    Mutant::EarlyReportsKept,
-    Mutant::DrainSkipped,
-    Mutant::RestartForgetsLength,
-    Mutant::RestoredVoterCounts,
-    Mutant::IllPrimaryStays,
-    Mutant::UndrainedAsDrained,
-    Mutant::PrimaryNotNeeded,
-    Mutant::RecoveredInSeenEpoch,
-    Mutant::BelievesByTxid,
-    Mutant::BelievesAcrossEpochs,
-    Mutant::MarksWhileFrozen,
-    Mutant::ReplacementUnnoticed,
-    Mutant::NumberSurvivesSnapshot,
-    Mutant::MarkWithoutCapture,
-    Mutant::OfferBeforeSync,
-    Mutant::OfferTakenUnsynced,
-    Mutant::OfferTakenAfterFence,
-    Mutant::OfferOutlivesStream,
-    Mutant::KnownByPosition,
-    Mutant::UnknownDescentCounts,
-    Mutant::BelievesByPosition,
-    Mutant::OpensAlone,
-    Mutant::RowsOvertake,
-    Mutant::FilesFetchedWithRows,
-    Mutant::LaterFilesWin,
-    Mutant::CopiedFilesWin,
-    Mutant::TakesUnreported,
-    Mutant::AnyLoanCommits,
-    Mutant::LoanCountsFromResponse,
-    Mutant::LoanOutlivesEpoch,
-    Mutant::WantedLoanStays,
-    Mutant::LaterRequestsIgnored,
-    Mutant::RequestBeginsInLoan,
-    Mutant::RequestsNeverHeld,
-    Mutant::YoungPollsAwaited,
-];
-
-thread_local! {
-    static MUTANTS: Cell<u128> = const { Cell::new(0) };
-}
-
-/// Puts faults into all nodes of this thread, in place of those before.
-pub(crate) fn set(mutants: &[Mutant]) {
-    MUTANTS.set(mutants.iter().fold(0, |all, m| all | 1 << *m as u64));
-}
-
-pub(crate) fn is_on(mutant: Mutant) -> bool {
-    MUTANTS.get() & 1 << mutant as u64 != 0
 }

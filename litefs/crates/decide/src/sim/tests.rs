@@ -2,6 +2,7 @@
 //!
 //! `testkit::seeds` says which seeds run, and how to replay one.
 
+use mutation::{Listed, set};
 use testkit::seeds::{self, variable};
 
 use super::chaos::offers::{Drill, loses_a_response};
@@ -11,7 +12,7 @@ use super::files::FIRST_FILES_SEED;
 use super::gates::{FIRST_COUNTER_SEED, FIRST_GATED_SEED};
 use super::loans::FIRST_LOAN_SEED;
 use super::members::{FIRST_PLATFORM_SEED, FIRST_VOLUME_SEED};
-use super::mutants::{ALL, Mutant, set};
+use super::mutants::Mutant;
 use super::offers::FIRST_OFFER_SEED;
 use super::raft::Durability;
 use super::regions::FIRST_REGION_SEED;
@@ -163,7 +164,7 @@ fn broken_rules_of_offers_are_found() {
         let found = (0..40).find(|seed| loses_a_response(*seed, drill) == Some(true));
         let seed = found.unwrap_or_else(|| panic!("{mutant:?} is not found"));
         println!("{mutant:?}, seed {seed}");
-        set(&[]);
+        mutation::clear();
         let kept = Vec::from_iter((0..seed + 4).filter_map(|seed| loses_a_response(seed, drill)));
         assert!(
             !kept.is_empty() && !kept.contains(&true),
@@ -287,7 +288,7 @@ fn commits_that_are_known_by_their_position_are_found() {
 fn a_new_cluster_survives_its_first_node_unless_that_confirms_alone() {
     for durability in [Durability::Quorum, Durability::Gated] {
         let run = |seed| chaos::birth::lose_the_first_node(seed, durability);
-        set(&[]);
+        mutation::clear();
         assert_eq!((0..20).try_for_each(run), Ok(()), "{durability:?}");
         set(&[Mutant::OpensAlone]);
         assert!((0..20).try_for_each(run).is_err(), "{durability:?}");
@@ -399,7 +400,7 @@ fn found(mutants: &[Mutant], first: u64, within: u64) {
 #[ignore = "a tool"]
 fn tool_searches_for_mutants() {
     let names = std::env::var("LITEFS_SIM_MUTANTS").expect("LITEFS_SIM_MUTANTS names mutants");
-    let named = |name: &str| ALL.into_iter().find(|m| format!("{m:?}") == name);
+    let named = |name: &str| Mutant::ALL.iter().copied().find(|m| m.name() == name);
     let all: Vec<Mutant> = names
         .split(',')
         .map(|name| named(name).expect("the name of a fault"))

@@ -7,8 +7,8 @@ use crate::inbound::Wish;
 use crate::port::Primary;
 use crate::token::Token;
 use litefs_base::DbName;
-use litefs_base::mutants::{self, Mutant};
 use litefs_config::Consistency;
+use mutation::mutated;
 
 /// A read that has waited so long has the primary asked whether it waits in vain.
 const DOUBT: Duration = Duration::from_millis(100);
@@ -46,7 +46,7 @@ impl Proxy {
         let wait = async {
             match level {
                 Consistency::Eventual => Current::Yes,
-                _ if mutants::is_on(Mutant::PositionIgnored) => Current::Yes,
+                _ if mutated!(PositionIgnored) => Current::Yes,
                 Consistency::Session => self.reach_session(started, token).await,
                 Consistency::Bounded(_) | Consistency::Strong
                     if self.node.primary() == Primary::Here =>

@@ -9,7 +9,7 @@ use super::machine::Machine;
 use super::story::{Story, now_ms};
 use super::world::World;
 use crate::layout::STUB;
-use crate::mutants::{self, Mutant};
+use crate::mutants::Mutant;
 use crate::store::Files;
 use crate::writer::stepped;
 
@@ -103,10 +103,10 @@ fn a_deposed_primary_uploads_only_with_a_mutant() {
     let failure = |seed| super::run_steps(seed, World::pause_primary).1;
     assert_eq!(seeds.map(failure), [None, None, None]);
     for mutant in [Mutant::SuccessorAdopted, Mutant::FenceExpires] {
-        mutants::ON.set(Some(mutant));
+        mutation::set(&[mutant]);
         let breaks_rule = |seed: &u64| failure(*seed).is_some_and(|text| text.contains("rule 4"));
         let seed = seeds.into_iter().find(breaks_rule);
-        mutants::ON.set(None);
+        mutation::clear();
         println!("{mutant:?}: seed {seed:?}");
         assert!(seed.is_some(), "no seed notices {mutant:?}");
     }

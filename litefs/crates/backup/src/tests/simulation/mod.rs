@@ -18,7 +18,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use testkit::seeds::{self, variable};
 
-use crate::mutants::{self, Mutant};
+use crate::mutants::Mutant;
 use crate::writer::stepped;
 use story::{EVENTS, Story};
 use world::World;
@@ -116,10 +116,10 @@ fn a_seed_replays() {
 
 /// Asserts that some seed fails a check of `rule` with the mutant, and passes without it.
 fn assert_noticed(mutant: Mutant, rule: &str) {
-    mutants::ON.set(Some(mutant));
+    mutation::set(&[mutant]);
     let breaks_rule = |seed: &u64| run(*seed).1.is_some_and(|text| text.contains(rule));
     let seed = (0..SEARCHED_COUNT).find(breaks_rule);
-    mutants::ON.set(None);
+    mutation::clear();
     let seed = seed.unwrap_or_else(|| panic!("no seed notices {mutant:?}"));
     println!("{mutant:?}: seed {seed}");
     assert_eq!(run(seed).1, None);
@@ -169,9 +169,9 @@ fn a_mutant_that_moves_the_ownership_by_accident_is_noticed() {
 fn uploads_that_a_lagging_store_has_mixed_are_uploaded_again() {
     let failure = |seed| run_steps(seed, World::repeat_commits_in_other_region).1;
     let mut lagging = (2..SEARCHED_COUNT).step_by(3);
-    mutants::ON.set(Some(Mutant::SeamUnchecked));
+    mutation::set(&[Mutant::SeamUnchecked]);
     let seed = lagging.find(|seed| failure(*seed).is_some_and(|text| text.contains("rule 2")));
-    mutants::ON.set(None);
+    mutation::clear();
     println!("SeamUnchecked: seed {seed:?}");
     assert_eq!(failure(seed.expect("no seed notices the mutant")), None);
 }
