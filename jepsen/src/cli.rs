@@ -361,7 +361,7 @@ fn go(cli: Cli) -> anyhow::Result<bool> {
         } => {
             let base = plan(&cli, common)?;
             if let Some(why) = prepare(&base)? {
-                println!("skipped: {why}");
+                println!("skipped: {why}\n0 passed, 0 failed, 1 skipped");
                 return Ok(true);
             }
             return mutants::run(

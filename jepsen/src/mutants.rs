@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 use anyhow::Result;
 
 use crate::checker::{Anomaly, PROOF};
+use crate::durability::Durability;
 use crate::run::Plan;
 
 /// A rule, and under what its absence shows.
@@ -17,15 +18,17 @@ struct Mutant {
     says: &'static str,
     workload: &'static str,
     fault: &'static str,
+    durability: Durability,
     node_count: usize,
 }
 
-const ALL: [Mutant; 4] = [
+const ALL: [Mutant; 5] = [
     Mutant {
         name: "SyncSkipped",
         says: "acknowledged before the sync",
         workload: "set+bank",
         fault: "power-disk-primary",
+        durability: Durability::Quorum,
         node_count: 3,
     },
     Mutant {
@@ -34,6 +37,7 @@ const ALL: [Mutant; 4] = [
         // Two of five nodes may lack a commit, and either of them may win.
         workload: "set",
         fault: "partition-primary",
+        durability: Durability::Quorum,
         node_count: 5,
     },
     Mutant {
@@ -41,6 +45,7 @@ const ALL: [Mutant; 4] = [
         says: "an old primary goes on, and is listened to",
         workload: "register+append",
         fault: "pause-primary",
+        durability: Durability::Quorum,
         node_count: 3,
     },
     Mutant {
@@ -48,6 +53,15 @@ const ALL: [Mutant; 4] = [
         says: "the proxy waits for no position",
         workload: "http",
         fault: "none",
+        durability: Durability::Quorum,
+        node_count: 3,
+    },
+    Mutant {
+        name: "RowsOvertake",
+        says: "a replica shows rows before their files",
+        workload: "uploads",
+        fault: "none",
+        durability: Durability::Gated,
         node_count: 3,
     },
 ];
@@ -57,15 +71,16 @@ pub(crate) fn run(base: &Plan, budget: Duration, only: Option<&str>) -> Result<b
     let is_meant = |m: &&Mutant| only.is_none_or(|only| m.name.contains(only));
     let mutants: Vec<&Mutant> = ALL.iter().filter(is_meant).collect();
     anyhow::ensure!(!mutants.is_empty(), "no mutant's name contains {only:?}");
-    let mut is_all = true;
+    let mut missed = Vec::new();
     println!(
         "| rule that is switched off | workload, fault | noticed after | by |\n|---|---|---|---|"
     );
-    for mutant in mutants {
+    for mutant in &mutants {
         let begin = Instant::now();
         let mut plan = Plan {
             workload: mutant.workload.parse().map_err(anyhow::Error::msg)?,
             fault: mutant.fault.into(),
+            durability: mutant.durability,
             nodes: base.nodes.max(mutant.node_count),
             ..base.clone()
         };
@@ -75,6 +90,9 @@ pub(crate) fn run(base: &Plan, budget: Duration, only: Option<&str>) -> Result<b
             // One that does not come to its end proves nothing.
             let anomalies = plan.run().map(|outcomes| outcomes.anomalies);
             crate::interrupt::check()?;
+            if let Err(error) = &anomalies {
+                eprintln!("{} did not come to its end: {error:#}", plan.replay());
+            }
             // That writes stop, or that nodes take too long, would show little: a promise must be broken.
             let is_proof = |a: &Anomaly| !["alive", "node", "same", PROOF].contains(&a.guarantee);
             noticed = anomalies.unwrap_or_default().into_iter().find(is_proof);
@@ -84,17 +102,22 @@ pub(crate) fn run(base: &Plan, budget: Duration, only: Option<&str>) -> Result<b
             "| `{}`: {} | {}, {}",
             mutant.name, mutant.says, mutant.workload, mutant.fault
         );
-        let secs = begin.elapsed().as_secs();
+        let (secs, run_count) = (begin.elapsed().as_secs(), plan.seed - base.seed);
         match noticed {
             Some(anomaly) => println!(
-                "{head} | {secs} s | {}: {} |",
+                "{head} | {secs} s, in run {run_count} | {}: {} |",
                 anomaly.guarantee, anomaly.text
             ),
             None => {
                 println!("{head} | not within {secs} s | is it built with `--features mutants`? |");
-                is_all = false;
+                missed.push(mutant.name);
             }
         }
     }
-    Ok(is_all)
+    for name in &missed {
+        println!("not noticed: {name}, from seed {}", base.seed);
+    }
+    let noticed_count = mutants.len() - missed.len();
+    println!("{noticed_count} passed, {} failed, 0 skipped", missed.len());
+    Ok(missed.is_empty())
 }
