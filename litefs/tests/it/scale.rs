@@ -153,16 +153,14 @@ fn idle_nodes_use_next_to_no_processor_time() {
     }
     for node in [&primary, &replica] {
         // What was begun ends; then two seconds of a hundred are many.
-        let mut best = Duration::MAX;
-        for _ in 0..3 {
+        let mut used = Duration::ZERO;
+        let is_idle = testkit::best_of(3, "the CPU time of an idle node", || {
             let before = cpu(node);
             std::thread::sleep(SPAN);
-            best = best.min(cpu(node) - before);
-            if best <= SPAN / 50 {
-                break;
-            }
-        }
-        assert!(best <= SPAN / 50, "{best:?} of {SPAN:?}");
+            used = cpu(node) - before;
+            used <= SPAN / 50
+        });
+        assert!(is_idle, "{used:?} of {SPAN:?}");
     }
     drop(open);
 }

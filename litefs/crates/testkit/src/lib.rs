@@ -6,6 +6,7 @@
 //! | variable | effect |
 //! |---|---|
 //! | `LITEFS_TEST_SKIPS` | a file that gets the line `test<TAB>reason` for each skip |
+//! | `LITEFS_TEST_REPEATS` | the same for each test that has taken the best of several tries |
 //! | `LITEFS_TEST_MUST_MOUNT` | if set, a test that cannot mount fails; `.ci/run` sets it |
 
 pub mod seeds;
@@ -48,7 +49,27 @@ macro_rules! skip {
 /// Records that the running test is skipped, wholly or in part.
 pub fn note_skip(reason: &str) {
     eprintln!("skipped: {reason}");
-    let Some(path) = std::env::var_os("LITEFS_TEST_SKIPS") else {
+    append("LITEFS_TEST_SKIPS", reason);
+}
+
+/// Records that the running test has taken the best of several tries. `scripts/test` lists it.
+pub fn note_repeat(what: &str) {
+    eprintln!("repeated: {what}");
+    append("LITEFS_TEST_REPEATS", what);
+}
+
+/// Returns whether one of `count` tries passes, and records it if that is not the first.
+#[must_use]
+pub fn best_of(count: u32, what: &str, mut passes: impl FnMut() -> bool) -> bool {
+    let passed = (1..=count).find(|_| passes());
+    if let Some(try_no @ 2..) = passed {
+        note_repeat(&format!("{what}: passed in try {try_no} of {count}"));
+    }
+    passed.is_some()
+}
+
+fn append(variable: &str, reason: &str) {
+    let Some(path) = std::env::var_os(variable) else {
         return;
     };
     // The harness names each thread after its test. One write keeps the lines of tests apart.
@@ -56,7 +77,7 @@ pub fn note_skip(reason: &str) {
     let line = format!("{}\t{reason}\n", thread.name().unwrap_or("a test"));
     let file = File::options().create(true).append(true).open(path);
     file.and_then(|mut file| file.write_all(line.as_bytes()))
-        .expect("append to $LITEFS_TEST_SKIPS");
+        .unwrap_or_else(|error| panic!("append to ${variable}: {error}"));
 }
 
 /// Returns true, and records the skip, if this process cannot mount.

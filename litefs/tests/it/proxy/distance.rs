@@ -154,7 +154,7 @@ fn pages_and_uploads_have_no_slow_start_after_a_quiet_time() {
     const ROUND_TRIP: Duration = Duration::from_millis(236);
     let dir = regions::fixture!();
     if !litefs_net::has_bbr() {
-        return eprintln!("skipped: the kernel has no BBR");
+        testkit::skip!("the kernel has no BBR");
     }
     let (world, _apps) = far_pair(dir.path());
     // Slow start needs three, four and nine round trips.
@@ -163,7 +163,7 @@ fn pages_and_uploads_have_no_slow_start_after_a_quiet_time() {
         ("/upload", 100_000, 2),
         ("/upload", 2_000_000, 5),
     ] {
-        let is_quick = |_| {
+        let is_quick = || {
             // Linux halves an idle window about once in half a second.
             std::thread::sleep(Duration::from_secs(3));
             let (body, began) = ("x".repeat(len), std::time::Instant::now());
@@ -176,6 +176,7 @@ fn pages_and_uploads_have_no_slow_start_after_a_quiet_time() {
             began.elapsed() < most * ROUND_TRIP
         };
         // A busy machine can only add time.
-        assert!((0..8).any(is_quick), "{path} with {len} bytes");
+        let what = format!("{path} with {len} bytes");
+        assert!(testkit::best_of(8, &what, is_quick), "{what}");
     }
 }

@@ -182,11 +182,12 @@ fn a_store_that_cannot_be_looked_at_is_a_problem_without_a_commit() {
 fn a_look_at_a_small_idle_database_takes_eight_requests() {
     let (_dir, store, _node, backup) = backed_up(settings(1));
     // The writer's own first look may fall into one of the tries.
-    eventually("a look alone", || {
+    let takes_eight = || {
         store.requests.lock().clear();
         flush(&backup);
         store.requests.lock().len() == 8
-    });
+    };
+    assert!(testkit::best_of(20, "a look alone", takes_eight));
 }
 
 #[test]

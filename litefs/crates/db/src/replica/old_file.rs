@@ -227,6 +227,7 @@ mod tests {
         rustix::fs::fcntl_lock(&file, rustix::fs::FlockOperation::LockShared).unwrap();
         // The list is read in pieces, and may skip a line while other processes unlock.
         let pid = std::process::id().to_string();
-        assert!((0..10).any(|_| holders(&locks(), m.dev(), m.ino()).contains(&*pid)));
+        let is_listed = || holders(&locks(), m.dev(), m.ino()).contains(&*pid);
+        assert!(testkit::best_of(10, "/proc/locks", is_listed));
     }
 }

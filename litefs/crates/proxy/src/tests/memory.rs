@@ -34,7 +34,8 @@ fn site_with_first(first: impl Fn(TcpStream) + Send + Sync + 'static) -> Site {
 /// Asks until the node has room. A machine under load may take longer than one request waits.
 fn assert_is_served(site: &Site) {
     let request = "POST / HTTP/1.1\r\nContent-Length: 0";
-    assert!((0..4).any(|_| site.ask(request).starts_with("HTTP/1.1 200 ")));
+    let is_served = || site.ask(request).starts_with("HTTP/1.1 200 ");
+    assert!(testkit::best_of(4, "the next request", is_served));
 }
 
 #[test]
