@@ -3,7 +3,8 @@
 Callgrind counts them in the debug build of litefs/examples/hot_paths.rs. The counts do not depend
 on the machine's speed or load. They do depend on the compiler and its flags, the C library, and the
 code that the library and the checksum crates choose for a processor. So they are compared only if
-those are the baseline's, and the check is skipped otherwise.
+those are the baseline's, and the check is skipped otherwise. A baseline of another compiler than
+the pinned one would be skipped on each machine, so it fails.
 """
 
 import json
@@ -12,6 +13,7 @@ import platform
 import re
 import shutil
 import subprocess
+import tomllib
 from pathlib import Path
 
 from . import report
@@ -43,12 +45,15 @@ def run(update: bool) -> int:
     baseline = json.loads(BASELINE.read_text())
     if counts.keys() != baseline["counts"].keys():
         raise Failure("the baseline has other paths; run: scripts/bench instructions --update")
+    pinned = tomllib.loads((BENCHES.parent / "rust-toolchain.toml").read_text())["toolchain"]
+    if baseline["fingerprint"]["rustc"] != pinned["channel"]:
+        raise Failure("the baseline is of another Rust; run: scripts/bench instructions --update")
     slower = compare(counts, baseline["counts"])
     print()
     if fingerprint != baseline["fingerprint"]:
         for key, value in fingerprint.items():
             if value != (known := baseline["fingerprint"].get(key)):
-                print(f"skipped: {key}: {value} here, {known} in the baseline")
+                print(f"skipped: no count was checked: {key} is {value}, the baseline has {known}")
         print(f"0 passed, 0 failed, {len(counts)} skipped")
         return 0
     for path in slower:
