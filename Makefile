@@ -60,7 +60,7 @@ test nightly: setup
 	@$(MAKE) -s -j3 tools $(NEXTEST) $(LINTERS) $(WEB_LINTERS) $(PLAYWRIGHT) $(STORES)
 	@scripts/test $(if $(filter nightly,$@),--nightly)
 
-test nightly lint: PACKAGES += shellcheck $(if $(shell command -v npm),,npm)
+test nightly lint: PACKAGES += shellcheck libdqlite-dev $(if $(shell command -v npm),,npm)
 lint: $(LINTERS) $(WEB_LINTERS)
 	@scripts/lint
 
