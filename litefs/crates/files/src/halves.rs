@@ -74,6 +74,15 @@ fn is_recent(at: Instant) -> bool {
     at.elapsed() <= ROW_GAP
 }
 
+/// Returns whether the condition came true in time.
+fn wait_for(is_so: impl Fn() -> bool) -> bool {
+    let until = Instant::now() + PATIENCE;
+    while !is_so() && Instant::now() < until {
+        std::thread::sleep(POLL);
+    }
+    is_so()
+}
+
 /// Returns whether a removal may be the second step after a lost `DELETE`.
 ///
 /// If a node finds the loss before it starts its programs, they have not taken the first step. Some
@@ -198,29 +207,31 @@ impl Files {
     /// Puts the table's files in the place of the changes since `began` that it lacks. Their
     /// programs have ended, and no row follows. The changed files are kept in `lost-files`. Blocks.
     pub fn take_back_unstored(&self, began: Instant) {
-        let until = Instant::now() + PATIENCE;
-        let wait_while = |is_so: &dyn Fn() -> bool| {
-            while is_so() && Instant::now() < until {
-                std::thread::sleep(POLL);
-            }
-        };
         let mut state = self.state.lock();
         state.own.halves.recent.retain(|it| it.at < began);
-        let left = state.faults.unstored.iter().filter(|(path, it)| {
-            it.since >= began && (it.has_failed || state.own.halves.again.contains_key(*path))
-        });
+        // A node that joins also has files from before to store.
+        let left = (state.faults.unstored.iter())
+            .filter(|(_, it)| it.since >= began && (it.has_failed || !state.is_joining));
         let paths = Vec::from_iter(left.map(|(path, _)| path.clone()));
         drop(state);
+        // The kernel releases a file after its program has ended, and that may store it too.
+        let backing = |path: &Path| self.kernel()?.file(path)?.backing();
+        let is_released = wait_for(|| paths.iter().all(|it| backing(it).is_none()));
         for path in &paths {
-            // The kernel releases a file after its program has ended.
-            wait_while(&|| self.is_being_written(path));
             self.state.lock().faults.unstored.remove(path);
             self.follow_table_at(path);
         }
-        wait_while(&|| {
+        let is_placed = wait_for(|| {
             let work = &self.state.lock().work;
-            !paths.is_empty() && (work.is_checking || !work.to_check.is_empty())
+            paths.is_empty()
+                || !work.is_checking && work.to_check.is_empty() && work.owed.is_empty()
         });
+        if !(is_released && is_placed) {
+            tracing::error!(
+                ?paths,
+                "these files may still be as a failed migration left them: run `litefs verify` here"
+            );
+        }
     }
 
     /// Returns whether the primary of an epoch may lack a file that a program here has just closed.

@@ -85,6 +85,8 @@ pub(crate) struct Work {
     /// The trees that are to be compared, and whether the placer is at one of them.
     pub(crate) to_check: BTreeSet<PathBuf>,
     pub(crate) is_checking: bool,
+    /// The comparisons that were put off, because their paths were busy.
+    pub(crate) owed: BTreeMap<PathBuf, Check>,
     /// Files that become databases on this primary, and that the table may still have.
     pub(crate) handed_over: BTreeSet<PathBuf>,
     /// Names that have changed, and that the kernel may still know as they were.

@@ -80,7 +80,14 @@ impl<'a> Placer<'a> {
     pub(super) fn place(&mut self, path: &Path, check: Check) -> Result<()> {
         let (usual, was_doubted) = (self.keeps_copies, self.doubted.remove(path));
         self.keeps_copies |= was_doubted;
+        let owed = self.files.state.lock().work.owed.get(path).copied();
+        let check = check.max(owed.unwrap_or_default());
         let placed = self.place_once(path, check);
+        if check != Check::None && self.busy.contains(path) {
+            (self.files.state.lock().work.owed).insert(path.to_owned(), check);
+        } else if owed.is_some() && placed.is_ok() {
+            self.files.state.lock().work.owed.remove(path);
+        }
         if self.keeps_copies && (placed.is_err() || self.busy.contains(path)) {
             self.doubted.insert(path.to_owned());
         }

@@ -263,7 +263,7 @@ impl Trial {
         *self.site.api.ports.store.doorman.write() = None;
         let mut state = self.state.lock();
         state.judge.iter().for_each(tokio::task::AbortHandle::abort);
-        state.door = Door::Open;
+        (state.door, state.turn) = (Door::Open, None);
         self.door_moved.notify_all();
     }
 
@@ -348,7 +348,9 @@ impl Doorman for Trial {
         self.look_at_trace();
         let mut state = self.state.lock();
         let is_starting = self.rules.is_strict && state.verdict == Progress::Starting;
-        if self.site.traced.is_some() && state.door == Door::Guarded && is_starting {
+        let is_unguarded = self.site.traced.is_some() && state.door == Door::Guarded && is_starting;
+        // The undo refuses commits of a later turn.
+        if is_unguarded || state.turn.is_some() {
             self.shut(&mut state);
         }
         let is_shut = state.door == Door::Shut;
