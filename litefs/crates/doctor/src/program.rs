@@ -12,7 +12,7 @@ use litefs_base::illness::Cause;
 use litefs_base::shell::{flag, word};
 
 /// Responses that are further apart may differ because time has passed.
-const COMPARABLE_MS: u64 = 60_000;
+pub const COMPARABLE_MS: u64 = 60_000;
 
 /// A place with state outside the mount, its files, and the nodes that have it.
 pub type Outside<'a> = (&'a String, &'a Written, Vec<&'a NodeRow>);

@@ -11,13 +11,21 @@ use litefs_base::files::is_database;
 
 /// Adds the patterns that the program has begun to use to its state. Returns whether it has.
 pub(super) fn note(cluster: &mut Cluster) -> bool {
-    let program = &mut cluster.plan.program;
+    let (program, except) = (&mut cluster.plan.program, &cluster.plan.files["except"]);
+    // What litefs.yml replicates stays replicated.
+    let is_in_force = |it: &String| {
+        except
+            .as_array()
+            .into_iter()
+            .flatten()
+            .any(|other| other == it)
+    };
     let (state, mut is_new) = (&mut program.state, false);
     for (path, name) in &program.dirs {
         let Some(dir) = state.directories.iter().find(|it| path == Path::new(it)) else {
             continue;
         };
-        for pattern in ::init::local_files(name) {
+        for pattern in ::init::local_files(name).into_iter().filter(is_in_force) {
             let own = pattern.replacen(name, dir, 1);
             let mut mounts = cluster.nodes.iter().map(|it| it.process.mount());
             // A directory for temporary files is mostly empty.

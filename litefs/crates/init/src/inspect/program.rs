@@ -21,7 +21,9 @@ pub(crate) struct Program {
 
 impl Program {
     pub(super) fn names_port(&self) -> bool {
-        (self.command.iter()).any(|word| word.contains("$PORT") || word.contains("${PORT"))
+        let line = self.command.join(" ").replace("${", "$");
+        let is_of_name = |c: char| c.is_alphanumeric() || c == '_';
+        (line.split("$PORT").skip(1)).any(|rest| !rest.starts_with(is_of_name))
     }
 }
 

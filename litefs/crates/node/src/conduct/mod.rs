@@ -49,6 +49,7 @@ pub(super) struct Watcher {
     ignored: Vec<String>,
     /// The last entry of `exec` runs on replicas too.
     runs_everywhere: bool,
+    has_all_databases: bool,
     /// Nothing if no program runs. It is held while files are read, and before `seen`.
     ledger: Option<Mutex<Ledger>>,
     /// A leaf lock.
@@ -134,6 +135,7 @@ impl Watcher {
             store: Arc::downgrade(store),
             ignored: config.log.ignored_checks.clone(),
             runs_everywhere,
+            has_all_databases: config.lease.databases.takes_all(),
             ledger,
             seen: Mutex::default(),
         });
@@ -268,7 +270,9 @@ impl Watcher {
         for page in &mut pages {
             page.path = litefs_doctor::usage::pattern(&page.path);
         }
-        let steady = Vec::from_iter(pages.iter().filter(|it| it.steady_ms > 0).cloned());
+        let is_fresh = |it: &Page| clock::wall_ms().abs_diff(it.at_ms) < program::COMPARABLE_MS;
+        let mut steady = pages.clone();
+        steady.retain(|it| self.has_all_databases && it.steady_ms > 0 && is_fresh(it));
         pages.retain(|page| page.at_ms >= changed_ms.saturating_add(SETTLING_MS));
         Conduct {
             since_ms: self.since_ms,
