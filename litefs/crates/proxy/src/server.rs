@@ -35,8 +35,6 @@ const CONNECTION_LEN: usize = 16 << 10;
 const HTTP2_LEN: usize = 32 << 10;
 const WIDE_WINDOW: u32 = 1 << 20;
 const NARROW_WINDOW: u32 = 64 << 10;
-/// Unsent bytes that the kernel may hold. It would take megabytes for a client that stalls.
-const NOTSENT_LOWAT: u32 = 32 << 10;
 /// Longest request line and headers.
 const MAX_HEAD_LEN: usize = 64 << 10;
 const MAX_HEADERS: usize = 200;
@@ -120,7 +118,6 @@ fn tune(tcp: &TcpStream) {
         .with_interval(ASKED_EVERY)
         .with_retries(ASKED_TIMES);
     let _ = socket2::SockRef::from(tcp).set_tcp_keepalive(&keepalive);
-    let _ = socket2::SockRef::from(tcp).set_tcp_notsent_lowat(NOTSENT_LOWAT);
 }
 
 async fn connection(

@@ -14,7 +14,7 @@ use std::io::{self, IoSlice};
 use std::os::fd::{AsFd as _, AsRawFd as _};
 use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use socket2::SockRef;
@@ -23,7 +23,7 @@ use tokio::net::TcpStream;
 
 use super::activity::Activity;
 use litefs_net::Slot;
-use litefs_net::allowance::{Part, ReadLimit};
+use litefs_net::allowance::{Part, ReadLimit, SendQueue};
 
 /// How long a connection that ends waits for its client, and how many bytes it reads meanwhile.
 pub(super) const LINGER: Duration = Duration::from_secs(10);
@@ -40,12 +40,14 @@ pub(super) struct Socket {
     resets: bool,
     slot: Arc<(Slot, Part)>,
     limit: ReadLimit,
+    queue: SendQueue,
 }
 
 impl Socket {
     pub(super) fn new(tcp: TcpStream, activity: Arc<Activity>, slot: (Slot, Part)) -> Socket {
         Socket {
             limit: ReadLimit::new(activity.claim.clone()),
+            queue: SendQueue::of(&tcp),
             tcp,
             activity,
             has_ended: false,
@@ -62,9 +64,14 @@ impl Socket {
         Ok(())
     }
 
-    fn for_writing(&mut self) -> io::Result<Pin<&mut TcpStream>> {
+    fn write_with(
+        &mut self,
+        write: impl FnOnce(Pin<&mut TcpStream>) -> Poll<io::Result<usize>>,
+    ) -> Poll<io::Result<usize>> {
         self.set_resets(self.activity.is_delimited_by_close())?;
-        Ok(Pin::new(&mut self.tcp))
+        let len = ready!(write(Pin::new(&mut self.tcp)))?;
+        self.queue.count(&self.tcp, &self.activity.claim, len);
+        Poll::Ready(Ok(len))
     }
 }
 
@@ -141,7 +148,7 @@ impl AsyncWrite for Socket {
         cx: &mut Context<'_>,
         buf: &[u8],
     ) -> Poll<io::Result<usize>> {
-        self.for_writing()?.poll_write(cx, buf)
+        self.write_with(|tcp| tcp.poll_write(cx, buf))
     }
 
     fn poll_write_vectored(
@@ -149,7 +156,7 @@ impl AsyncWrite for Socket {
         cx: &mut Context<'_>,
         bufs: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        self.for_writing()?.poll_write_vectored(cx, bufs)
+        self.write_with(|tcp| tcp.poll_write_vectored(cx, bufs))
     }
 
     fn is_write_vectored(&self) -> bool {

@@ -10,6 +10,7 @@
 mod kernel_buffer;
 mod progress;
 mod reads;
+mod send_queue;
 #[cfg(test)]
 mod tests;
 
@@ -27,6 +28,7 @@ use tokio::time::Instant;
 
 pub use progress::{Progress, Reporting};
 pub use reads::{Limited, LimitedConnector, NARROW_LEN, ReadLimit};
+pub use send_queue::SendQueue;
 
 /// A client that has neither sent nor taken its next bytes for so long has stalled.
 pub const STALL: Duration = Duration::from_secs(2);

@@ -160,3 +160,25 @@ async fn a_stream_waits_while_others_get_room_and_is_refused_soon_otherwise() {
     );
     assert!(taken.iter().all(Option::is_some));
 }
+
+#[tokio::test(start_paused = true)]
+async fn the_queue_for_a_client_is_long_only_while_it_is_fast_and_there_is_room() {
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let tcp = tokio::net::TcpStream::connect(listener.local_addr().unwrap());
+    let tcp = tcp.await.unwrap();
+    for (kib, long_kib) in [(1 << 20, 2048), (1 << 10, 32)] {
+        let (all, mut queue) = (allowance(kib), SendQueue::of(&tcp));
+        for (ms, mib, want_kib) in [
+            (1, 6, 32),
+            (1, 2, long_kib),
+            (200, 8, long_kib),
+            (300, 1, 32),
+            (900, 8, 32),
+        ] {
+            tokio::time::advance(Duration::from_millis(ms)).await;
+            queue.count(&tcp, &all.claim(), mib << 20);
+            let len = socket2::SockRef::from(&tcp).tcp_notsent_lowat().unwrap();
+            assert_eq!((len >> 10, all.used_len() > 0), (want_kib, want_kib > 32));
+        }
+    }
+}
