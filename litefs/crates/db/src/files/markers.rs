@@ -22,7 +22,8 @@ pub(crate) enum Marker {
     HidesLast,
     /// Another file took the database's place, or the file may not be whole yet.
     Replaced,
-    /// A snapshot is being installed. Holds its position and, of a delta, its pages (INV-COPY-1).
+    /// A snapshot is being installed. Holds its position and, of a delta, its pages
+    /// (INV-INSTALL-1).
     Installing,
     /// The diverged transactions are saved. Holds the position that replaces them.
     DivergedSaved,

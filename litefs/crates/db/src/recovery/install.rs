@@ -1,4 +1,4 @@
-//! Finishes the installation of a snapshot that a crash has interrupted (INV-COPY-1).
+//! Finishes the installation of a snapshot that a crash has interrupted (INV-INSTALL-1).
 
 use std::fs::File;
 use std::os::unix::fs::FileExt;

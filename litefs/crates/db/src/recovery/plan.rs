@@ -42,7 +42,7 @@ pub(super) struct Found {
 pub(super) enum Step {
     /// Leaves out the TXIDs that lost records may have had.
     SkipTxids,
-    /// Finishes an interrupted snapshot, before any page is read (INV-COPY-1).
+    /// Finishes an interrupted snapshot, before any page is read (INV-INSTALL-1).
     FinishSnapshot,
     /// Removes unfinished entries of diverged transactions.
     CleanDiverged {

@@ -1,7 +1,7 @@
 //! Installs a snapshot. Once the log is reset to its position, the installation must finish.
 //!
-//! INV-COPY-1: the snapshot is durable, and a marker holds its position, from before the log drops
-//! the old state until the files have the snapshot.
+//! INV-INSTALL-1: the snapshot is durable, and a marker holds its position, from before the log
+//! drops the old state until the files have the snapshot.
 //!
 //! The sender may be gone, and half a snapshot over the old state is not a valid state. So recovery
 //! finishes an interrupted installation. After a full disk, a node also finishes it before it
