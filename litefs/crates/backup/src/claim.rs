@@ -60,6 +60,9 @@ pub(crate) struct Listed {
     pub(crate) line: u32,
     /// The TXID that was last restored as a check.
     pub(crate) verified: u64,
+    /// Whether it must be verified, because a primary has ended before the check of its seam.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_doubted: bool,
     /// The id of the key with which `line` was begun. Empty without encryption.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub(crate) key: String,
@@ -169,6 +172,9 @@ pub(crate) struct Claim {
     pub(crate) verified_ms: Option<i64>,
     pub(crate) faults: BTreeMap<String, String>,
     pub(crate) databases: BTreeMap<String, Listed>,
+    /// Whether the writer has yet to check its first uploads (`writer::seam`).
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) has_seams: bool,
     /// The generation with which the claim was last taken from a copy or another cluster.
     /// Without `stints`, the diverged uploads of earlier writers count as that one's.
     #[serde(default)]

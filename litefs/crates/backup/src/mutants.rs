@@ -21,6 +21,8 @@ mutation::mutants! {
     LagIgnored,
     /// That look reads only the last header, so it misses uploads of two primaries that are mixed.
     SeamUnchecked,
+    /// No primary verifies the uploads of one that has ended before that look.
+    SeamForgotten,
     /// A cluster that was recovered elsewhere counts as the original when it starts.
     OldMachineIsOriginal,
     /// A node that `cluster recover` has shut out may take the claim.

@@ -340,7 +340,7 @@ pub(super) fn is_fault(error: &Error) -> bool {
 /// Makes a fault a problem, until a restore of the database succeeds.
 pub(super) fn note_fault(claim: &mut Claim, name: &str, error: &Error) {
     if let Some(listed) = claim.databases.get_mut(name) {
-        listed.verified = 0;
+        (listed.verified, listed.is_doubted) = (0, false);
         claim.faults.insert(name.to_owned(), error.to_string());
     }
 }
@@ -367,7 +367,7 @@ fn describe(
         let is_begun = term.board.lock().tracks.get(&*name)?.head.is_some();
         Some((name, private, is_begun))
     }));
-    let mut unproven = Vec::new();
+    let (mut unproven, mut doubted) = (Vec::new(), Vec::new());
     term.amend(writer, |claim| {
         claim.settings = term.node.settings();
         for (name, (private, end), is_begun) in found {
@@ -378,14 +378,24 @@ fn describe(
         }
         (faults.iter()).for_each(|(name, error)| note_fault(claim, name, error));
         unproven.extend(claim.faults.keys().cloned());
+        let listed = claim.databases.iter().filter(|(_, it)| it.is_doubted);
+        doubted.extend(listed.map(|(name, _)| name.clone()));
+        let board = term.board.lock();
+        claim.has_seams &=
+            board.looks.again_at.is_some() || board.tracks.values().any(|it| it.seam.is_some());
     })?;
+    let verify = |names: Vec<String>, due| {
+        for name in names {
+            if !faults.contains_key(&*name) && is_uploaded(term, &name) {
+                term.figures.lock().agenda.add(Kind::Verify, &name, due);
+                term.chores.notify_all();
+            }
+        }
+    };
     // A fault stays a problem for so long that an alert shows it.
-    let due = threads::now() + term.settings.look_interval;
-    unproven.retain(|name| !faults.contains_key(&**name) && is_uploaded(term, name));
-    for name in unproven {
-        term.figures.lock().agenda.add(Kind::Verify, &name, due);
-        term.chores.notify_all();
-    }
+    verify(unproven, threads::now() + term.settings.look_interval);
+    let lag_end = term.board.lock().looks.again_at;
+    verify(doubted, lag_end.unwrap_or_else(|| threads::now() + LAG));
     Ok(())
 }
 

@@ -14,6 +14,7 @@ use mutation::mutated;
 use super::board::Standing;
 use super::clock::Clock;
 use super::dating::Dating;
+use super::seam;
 use super::term::Term;
 use super::threads;
 use crate::claim::{self, Applicant, Claim, Identity, Listed, Lost, Private, Rejoined};
@@ -171,10 +172,15 @@ impl Term {
             return Err(Error::Superseded);
         }
         owner.adopts_files = is_forced || owner.generation > 0 && (has_lost || owner.adopts_files);
+        let has_moved = former.url != applicant.me.url;
+        if former != applicant.me {
+            seam::inherit(&mut claim);
+        }
+        claim.has_seams |= has_moved;
         self.write(&mut owner, claim, generation + 1)?;
         owner.writer = owner.generation;
         owner.permits.clear();
-        self.seed(&owner, former.url != applicant.me.url);
+        self.seed(&owner, has_moved);
         Ok(())
     }
 

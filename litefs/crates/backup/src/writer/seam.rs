@@ -2,11 +2,16 @@
 //!
 //! Such a store lets two primaries create the same upload, which INV-BACKUP-1 rules out elsewhere.
 //! A line then has files of both that do not fit together, although its last header looks right.
+//!
+//! Only that primary knows which upload it has continued. If it ends before its check, a successor
+//! verifies all pages instead.
 
 use std::time::{Duration, Instant};
 
 use ltx::{Pos, Txid};
+use mutation::mutated;
 
+use crate::claim::Claim;
 use crate::layout::{File, Label, Number, SNAPSHOTS};
 use crate::{Catalog, Error};
 
@@ -69,6 +74,17 @@ impl Seam {
             }
         }
         fits.then_some(()).ok_or_else(mixed)
+    }
+}
+
+/// Marks the databases in which the claim's former writer may have left an unchecked seam.
+pub(super) fn inherit(claim: &mut Claim) {
+    if !claim.has_seams || mutated!(SeamForgotten) {
+        return;
+    }
+    for listed in claim.databases.values_mut() {
+        let end: Option<Pos> = listed.settled.as_ref().and_then(|it| it.parse().ok());
+        listed.is_doubted |= end.is_none_or(|end| end.txid.0 != listed.verified);
     }
 }
 

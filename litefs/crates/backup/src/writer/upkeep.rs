@@ -420,7 +420,7 @@ pub(super) fn verify(
         for (name, result) in names.iter().zip(&results) {
             match (result, claim.databases.get_mut(name)) {
                 (Ok(state), Some(listed)) => {
-                    listed.verified = state.pos.txid.0;
+                    (listed.verified, listed.is_doubted) = (state.pos.txid.0, false);
                     claim.faults.remove(name);
                 }
                 (Err(error), _) if is_fault(error) => note_fault(claim, name, error),

@@ -43,8 +43,6 @@ pub(super) struct Ledger {
     pub(super) restored_inputs: RefCell<HashSet<Inputs>>,
     /// Whether the store has lost or mixed up files since the world was last at rest.
     pub(super) is_harmed: bool,
-    /// The last move between regions came while the one before still lagged.
-    pub(super) has_crossed_twice: bool,
     /// The databases of which the store has lost files, or has had two versions of a file. What the
     /// backup says about their earlier states may be wrong.
     pub(super) scarred_ms: HashMap<String, i64>,

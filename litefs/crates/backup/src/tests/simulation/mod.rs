@@ -165,15 +165,43 @@ fn a_mutant_that_moves_the_ownership_by_accident_is_noticed() {
 }
 
 /// The files are seldom mixed so that the last header looks right, so these lives do nothing else.
-#[test]
-fn uploads_that_a_lagging_store_has_mixed_are_uploaded_again() {
-    let failure = |seed| run_steps(seed, World::repeat_commits_in_other_region).1;
+fn assert_mixed_files_are_mended(step: fn(&mut World), mutant: Mutant) {
+    let failure = |seed| run_steps(seed, step).1;
     let mut lagging = (2..SEARCHED_COUNT).step_by(3);
-    mutation::set(&[Mutant::SeamUnchecked]);
+    mutation::set(&[mutant]);
     let seed = lagging.find(|seed| failure(*seed).is_some_and(|text| text.contains("rule 2")));
     mutation::clear();
-    println!("SeamUnchecked: seed {seed:?}");
+    println!("{mutant:?}: seed {seed:?}");
     assert_eq!(failure(seed.expect("no seed notices the mutant")), None);
+}
+
+#[test]
+fn uploads_that_a_lagging_store_has_mixed_are_uploaded_again() {
+    assert_mixed_files_are_mended(World::repeat_commits_in_other_region, Mutant::SeamUnchecked);
+}
+
+#[test]
+fn a_successor_mends_the_seam_of_a_primary_that_has_ended_before_its_check() {
+    assert_mixed_files_are_mended(World::leave_seam_unchecked, Mutant::SeamForgotten);
+}
+
+#[test]
+fn only_the_successor_of_a_short_term_downloads_the_backup() {
+    for (term_ms, verifies) in [(1000, true), (15_000, false)] {
+        stepped::begin();
+        let mut world = World::new(0, Story::default());
+        for ms in [60_000, term_ms, 60_000] {
+            let mut volume = world.owner.volume();
+            volume.identity.node = format!("node {}", world.new_number());
+            world.succeed_in_region(volume);
+            world.commit("a");
+            world.flush(false).unwrap();
+            world.pass(ms);
+        }
+        let (_, claim) = crate::claim::read(&world.files).unwrap().unwrap();
+        assert_eq!(claim.verified_ms.is_some(), verifies, "after {term_ms} ms");
+        assert!(!claim.has_seams && !claim.databases["a"].is_doubted);
+    }
 }
 
 #[test]

@@ -62,9 +62,7 @@ impl World {
 
     pub(super) fn succeed_in_region(&mut self, volume: Volume) {
         let lag_ms = self.bucket.lock().lag_ms;
-        let leaves_seam = self.ledger.has_crossed_twice && now_ms() < self.lags_until_ms;
         if lag_ms > 0 && volume.region != self.owner.region {
-            self.ledger.has_crossed_twice = now_ms() < self.lags_until_ms;
             // The successor may write over files that it cannot see yet.
             let since_ms = now_ms() - lag_ms;
             let recent = self
@@ -84,12 +82,6 @@ impl World {
         }
         let weather = *self.owner.client.weather.lock();
         self.owner = self.start(volume, false);
-        if leaves_seam {
-            // The last primary may have continued a file that was then replaced, and has ended
-            // before its check. Only a check of all pages finds that.
-            self.pass(10_000);
-            drop(self.owner.backup.verify(None, after(60_000)));
-        }
         if self.one_in(2) {
             *self.owner.client.weather.lock() = weather;
         }
@@ -162,6 +154,28 @@ impl World {
         self.succeed_in_region(volume);
         self.pass(3500);
         self.owner.change("a", |content| *content = repeated);
+        self.rest_and_check();
+    }
+
+    /// Moves the role to the other region and back. The third primary continues the first one's
+    /// upload, which the second one's then replaces. It ends before its check.
+    pub(super) fn leave_seam_unchecked(&mut self) {
+        self.rest_and_check();
+        self.commit("a");
+        self.pass(10_000);
+        let mut behind = self.owner.volume();
+        behind.region = 1 - behind.region;
+        self.commit("a");
+        self.flush(false).unwrap();
+        for mut volume in [behind, self.owner.volume()] {
+            volume.identity.epoch = self.owner.identity.epoch;
+            volume.identity.node = format!("node {}", self.new_number());
+            self.succeed_in_region(volume);
+            self.commit("a");
+            // The lag may fail it, which the checks at rest cover.
+            drop(self.flush(false));
+        }
+        self.succeed_in_region(self.owner.volume());
         self.rest_and_check();
     }
 
