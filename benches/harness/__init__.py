@@ -8,6 +8,8 @@
 | `options` | the command line |
 | `directories`, `systems` | the contenders of `speed` and `requests`; those of `peers` |
 | `nodes` | starts litefs nodes and clusters, also for scripts/ |
+| `dev`, `checks` | for scripts/: drives `litefs dev`; runs and counts checks |
+| `commands` | runs a command to its end |
 | `distance`, `sites`, `outages` | for `regions`: the network, nodes on it, and their faults |
 | `sqlbench` | runs one workload of benches/sqlbench.c |
 | `processes`, `programs` | starts and ends processes; finds and compiles programs |

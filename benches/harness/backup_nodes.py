@@ -1,7 +1,6 @@
 """What the rows of `backups` share: the stores, questions to a node, and a sampler."""
 
 import re
-import subprocess
 import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
@@ -9,8 +8,9 @@ from pathlib import Path
 
 from backups import stores
 
+from .commands import output
 from .nodes import HTTP, Node
-from .processes import PATIENCE, Failure
+from .processes import PATIENCE
 
 
 def urls(top: Path, s3: stores.S3) -> dict[str, str]:
@@ -20,10 +20,7 @@ def urls(top: Path, s3: stores.S3) -> dict[str, str]:
 
 def command(node: Node, verb: str) -> None:
     """Runs `litefs backup VERB`, which must succeed."""
-    words = [str(node.litefs), "backup", verb, "--url", node.url]
-    done = subprocess.run(words, capture_output=True, text=True)
-    if done.returncode:
-        raise Failure(f"litefs backup {verb}: {(done.stdout + done.stderr).strip()}")
+    output(node.attempt("backup", verb))
 
 
 def metrics(node: Node) -> dict[str, float]:

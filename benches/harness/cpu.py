@@ -3,7 +3,6 @@
 import http.client
 import re
 import shlex
-import socket
 import sqlite3
 import time
 from collections import defaultdict
@@ -17,11 +16,11 @@ from pathlib import Path
 from statistics import median
 
 from . import directories, report
-from .gated import PRIMARY, SCHEMA, WRITE, Clients, Scene, command, together
+from .gated import PRIMARY, SCHEMA, WRITE, Clients, Site, busy_app, command, together
 from .machines import Machine
-from .nodes import Cluster, Node, Settings
+from .nodes import Settings
 from .options import Options
-from .processes import Failure, Process, cpu_seconds, free_ports, scratch, wait
+from .processes import Failure, Process, cpu_seconds, free_ports, listens, scratch, wait
 from .programs import HYPER_FLOOR, compiled, need, output
 from .report import number
 
@@ -40,45 +39,6 @@ http {{ access_log off; upstream app {{ server 127.0.0.1:{target}; keepalive 64;
     proxy_pass http://app; proxy_http_version 1.1; proxy_set_header Connection ""; }} }} }}"""
 
 
-class Site(Cluster):
-    """Each node has a proxy, and runs the program. The primary comes first in `in_order`."""
-
-    def __init__(
-        self, litefs: Path, top: Path, settings: Settings, machine: Machine | None, db: str
-    ) -> None:
-        super().__init__(litefs, top, 3, settings, machine=machine)
-        self.db = db
-        self.ports: dict[Node, list[int]] = defaultdict(lambda: free_ports(2))
-
-    def _start(self, node: Node) -> None:
-        port, target = self.ports[node]
-        proxy = {"addr": f"127.0.0.1:{port}", "target": f"127.0.0.1:{target}", "db": self.db}
-        program = shlex.join(command(node.mount / "app.db", target))
-        node.configure(self.nodes, self.settings, {"proxy": proxy, "exec": program})
-        node.start()
-
-    @property
-    def in_order(self) -> list[Node]:
-        return sorted(self.nodes, key=lambda node: node is not self.primary)
-
-    @property
-    def lost_role_count(self) -> int:
-        return sum(node.process.logged().count("no longer the primary") for node in self.nodes)
-
-    def port(self, index: int) -> int:
-        return self.ports[self.in_order[index]][0]
-
-    def catch_up(self) -> None:
-        for node in self.nodes:
-            node.catch_up(self.primary, "app.db")
-
-    def scene(self, seconds: float) -> Scene:
-        def connect(index: int) -> socket.socket:
-            return socket.create_connection(("127.0.0.1", self.port(index)))
-
-        return Scene(seconds, False, self.primary.process.child.pid, connect, self.catch_up)
-
-
 @contextmanager
 def site_of(
     litefs: Path,
@@ -90,10 +50,9 @@ def site_of(
     with scratch() as top:
         output(litefs, "secret", "new", top / "secret")
         tls = {"security": {"secret-file": str(top / "secret")}} if has_tls else {}
-        with Site(litefs, top, {**settings, **tls}, machine, db) as site:
-            with closing(sqlite3.connect(site.primary.mount / "app.db", timeout=30)) as first:
-                first.executescript(SCHEMA)
-            site.catch_up()
+        own = partial(busy_app, db=db)
+        with Site(litefs, top, 3, {**settings, **tls}, machine=machine, own=own) as site:
+            site.create_tables()
             yield site
 
 
@@ -112,12 +71,12 @@ class Payers:
 def with_litefs(litefs: Path, has_tls: bool) -> Iterator[Payers]:
     with site_of(litefs, has_tls) as site:
         primary, replica = (node.process.child.pid for node in site.in_order[:2])
-        program = shlex.join(command(site.primary.mount / "app.db", site.ports[site.primary][1]))
+        program = shlex.join(command(site.primary.mount / "app.db", site.primary.program_port))
         # Afterwards both programs run, and have the database open.
         for index in (PRIMARY, 1):
             ask_at_pace(connect(site.port(index)), "GET", 1, 0)
             # The proxy sends a first read to the primary.
-            ask_at_pace(connect(site.ports[site.in_order[index]][1]), "GET", 1, 0)
+            ask_at_pace(connect(site.in_order[index].program_port), "GET", 1, 0)
         pids = [primary, replica, int(output("pgrep", "-fx", program))]
         yield Payers(connect(site.port(PRIMARY)), pids)
 
@@ -144,11 +103,6 @@ def with_floor(of_primary: Path) -> Iterator[Payers]:
         primary = start("primary", port, top / "data", target, *others)
         pids = [it.child.pid for it in (primary, replicas[0], program)]
         yield Payers(connect(port), [*pids, mount.daemon_pid])
-
-
-def listens(port: int) -> bool:
-    with socket.socket() as probe:
-        return probe.connect_ex(("127.0.0.1", port)) == 0
 
 
 def connect(port: int) -> http.client.HTTPConnection:
@@ -245,7 +199,7 @@ def reads(options: Options) -> None:
             sites["litefs"],
             dict(zip(["nginx", "hyper alone"], free_ports(2), strict=True)),
         )
-        target = site.ports[site.in_order[1]][1]
+        target = site.in_order[1].program_port
         config = site.top / "nginx.conf"
         config.write_text(NGINX.format(top=site.top, target=target, port=ports["nginx"]))
         stack.enter_context(Process(["nginx", "-c", config], site.top / "nginx.log"))

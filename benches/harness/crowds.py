@@ -11,8 +11,8 @@ from statistics import median
 
 from . import report
 from .capped import MEMORY_MB, ROWS, anonymous_mb, peak_mb
-from .cpu import WARM_COUNT, WARM_SECONDS, Site, ask_at_pace, connect, shares, site_of
-from .gated import LARGE, PRIMARY, READ, WRITE, Clients, together
+from .cpu import WARM_COUNT, WARM_SECONDS, ask_at_pace, connect, shares, site_of
+from .gated import LARGE, PRIMARY, READ, WRITE, Clients, Site, together
 from .machines import Machine
 from .options import Options
 from .processes import wait

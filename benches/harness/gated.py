@@ -2,7 +2,6 @@
 
 import math
 import selectors
-import shlex
 import socket
 import sqlite3
 import time
@@ -10,13 +9,12 @@ from collections import defaultdict
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing, contextmanager
 from dataclasses import dataclass, field
-from pathlib import Path
 from statistics import median
 
 from . import report
-from .nodes import Cluster, Node
+from .nodes import Cluster, Node, Settings
 from .options import Options
-from .processes import Failure, free_ports, scratch
+from .processes import Failure, scratch
 from .programs import compiled
 from .sites import PROXY, Layout, Program, running
 from .systems import SYSTEMS, Load
@@ -56,40 +54,44 @@ def across_regions(options: Options, level: str) -> Iterator[Scene]:
         yield Scene(options.seconds, True, site.nodes[site.home].child.pid, connect, site.catch_up)
 
 
-class ProxiedCluster(Cluster):
-    def __init__(self, litefs: Path, top: Path, level: str) -> None:
-        super().__init__(litefs, top, 3, {"durability": level})
-        ports = free_ports(6)
-        self.proxy_ports, self.program_ports = ports[:3], ports[3:]
+def busy_app(node: Node, db: str = "app.db") -> Settings:
+    return node.proxied(*command(node.mount / "app.db", node.program_port), db=db)
 
-    def _start(self, node: Node) -> None:
-        index = self.nodes.index(node)
-        port, target = self.proxy_ports[index], self.program_ports[index]
-        proxy = {"addr": f"127.0.0.1:{port}", "target": f"127.0.0.1:{target}", "db": "app.db"}
-        program = shlex.join(command(node.mount / "app.db", target))
-        node.configure(self.nodes, self.settings, {"proxy": proxy, "exec": program})
-        node.start()
+
+class Site(Cluster):
+    """A cluster whose nodes each have a proxy. An index counts in `in_order`."""
+
+    def create_tables(self) -> None:
+        with closing(sqlite3.connect(self.primary.mount / "app.db", timeout=30)) as db:
+            db.executescript(SCHEMA)
+        self.catch_up()
+
+    @property
+    def lost_role_count(self) -> int:
+        return sum(node.process.logged().count("no longer the primary") for node in self.nodes)
+
+    def port(self, index: int) -> int:
+        return self.in_order[index].proxy_port
+
+    def catch_up(self, db: str = "app.db") -> None:
+        """Also fails if a node has ended."""
+        for node in self.nodes:
+            node.catch_up(self.primary, db)
+
+    def scene(self, seconds: float) -> Scene:
+        def connect(index: int) -> socket.socket:
+            return socket.create_connection(("127.0.0.1", self.port(index)))
+
+        return Scene(seconds, False, self.primary.process.child.pid, connect, self.catch_up)
 
 
 @contextmanager
 def on_one_machine(options: Options, level: str) -> Iterator[Scene]:
     """The nodes talk over loopback without TLS, as those of hiqlite do."""
-    with scratch() as top, ProxiedCluster(options.litefs, top, level) as cluster:
-        primary = cluster.primary
-        nodes = sorted(cluster.nodes, key=lambda node: node is not primary)
-        with closing(sqlite3.connect(primary.mount / "app.db", timeout=10)) as db:
-            db.executescript(SCHEMA)
-
-        def connect(index: int) -> socket.socket:
-            port = cluster.proxy_ports[cluster.nodes.index(nodes[index])]
-            return socket.create_connection(("127.0.0.1", port))
-
-        def catch_up() -> None:
-            for node in nodes:
-                node.catch_up(primary, "app.db")
-
-        catch_up()
-        yield Scene(options.seconds, False, primary.process.child.pid, connect, catch_up)
+    settings = {"durability": level}
+    with scratch() as top, Site(options.litefs, top, 3, settings, own=busy_app) as site:
+        site.create_tables()
+        yield site.scene(options.seconds)
 
 
 @dataclass

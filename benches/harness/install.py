@@ -2,11 +2,11 @@
 
 import os
 import shutil
-import subprocess
 import sys
 from collections.abc import Callable, Mapping
 from pathlib import Path
 
+from . import commands
 from .processes import Failure
 
 TOP = Path(__file__).resolve().parents[2]
@@ -14,21 +14,10 @@ TOOLS = (TOP / "target/tools/applications").resolve()
 
 
 def run(*argv: str | Path, cwd: Path | None = None, env: Mapping[str, str] | None = None) -> str:
-    """Runs a command with more variables in its environment, and returns its output."""
+    """Runs a tool that may be missing, or may build for long. Returns its output."""
     if not shutil.which(argv[0]):
         raise Failure(f"{argv[0]} is not installed")
-    done = subprocess.run(
-        argv,
-        cwd=cwd,
-        env={**os.environ, **(env or {})},
-        stdin=subprocess.DEVNULL,
-        capture_output=True,
-        text=True,
-    )
-    if done.returncode:
-        said = (done.stdout + done.stderr).strip()[-800:]
-        raise Failure(f"{' '.join(map(str, argv))} ended with {done.returncode}: {said}")
-    return done.stdout
+    return commands.run(*argv, cwd=cwd, env=env, timeout=None)
 
 
 def debian(*packages: str) -> None:

@@ -2,10 +2,13 @@
 
 import os
 import subprocess
+from collections.abc import Iterator
+from contextlib import contextmanager
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 
+from .commands import run
 from .processes import Failure, is_mounted, wait
 
 GROUPS = Path("/sys/fs/cgroup")
@@ -83,3 +86,14 @@ def group_of(home: Path, controller: str = "memory") -> Path:
 
 def groups_of(home: Path) -> set[Path]:
     return {group for group in (group_of(home), group_of(home, "cpu")) if group.exists()}
+
+
+@contextmanager
+def mounted(path: Path, *source: object) -> Iterator[Path]:
+    """Mounts a file system. `source` is the arguments of `mount` before the path."""
+    path.mkdir(parents=True, exist_ok=True)
+    run("mount", *source, path)
+    try:
+        yield path
+    finally:
+        run("umount", "--lazy", path)

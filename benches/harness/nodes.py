@@ -1,18 +1,24 @@
 """Starts litefs nodes on this machine, for the benchmarks and for the scripts in scripts/.
 
-A `Cluster` is enough for nodes that are all alike. Otherwise make each `Node`, configure it, and
-start it.
+with Cluster(litefs, directory, 3, {"durability": "quorum"}) as cluster:
+    cluster.primary.cli("status")
 """
 
 import json
+import re
+import shlex
+import signal
 import subprocess
 import urllib.request
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
+from functools import cached_property
 from pathlib import Path
+from string import ascii_lowercase
 from typing import Any, Self
 
+from .commands import Done, attempt, output
 from .machines import Machine
-from .processes import PATIENCE, Process, free_ports, stop, unmount, wait
+from .processes import PATIENCE, Failure, Process, free_port, stop, unmount, wait
 from .programs import need
 
 Settings = Mapping[str, Any]
@@ -36,11 +42,24 @@ class Node:
     ) -> None:
         self.litefs, self.home, self.env, self.machine = litefs.absolute(), home, env, machine
         self.name, self.mount, self.log = home.name, home / "mnt", home / "log"
-        self.port = port or free_ports(1)[0]
+        self.port = port or free_port()
         self.url = f"http://127.0.0.1:{self.port}"
         self.mount.mkdir(parents=True)
-        if machine:
-            machine.make(home)
+        self.data, self.is_paused = home / "data", False
+
+    @cached_property
+    def proxy_port(self) -> int:
+        return free_port()
+
+    @cached_property
+    def program_port(self) -> int:
+        return free_port()
+
+    def proxied(self, *program: object, **keys: object) -> Settings:
+        """Returns the settings of a proxy, and of a program that listens at `program_port`."""
+        proxy = {"addr": f"127.0.0.1:{self.proxy_port}", "target": f"127.0.0.1:{self.program_port}"}
+        line = {"exec": shlex.join(map(str, program))} if program else {}
+        return {"proxy": {**proxy, "db": "app.db", **keys}, **line}
 
     def configure(self, voters: Sequence["Node"], *settings: Settings) -> None:
         """Writes litefs.yml for a cluster that elects among `voters`."""
@@ -56,7 +75,7 @@ class Node:
     def _write(self, *settings: Settings) -> None:
         """Merges the settings section by section. Later keys replace earlier ones."""
         config: dict[str, Any] = {
-            "data": {"dir": str(self.home / "data")},
+            "data": {"dir": str(self.data)},
             "fuse": {"dir": str(self.mount)},
             "http": {"addr": f"127.0.0.1:{self.port}"},
         }
@@ -65,6 +84,8 @@ class Node:
         (self.home / "litefs.yml").write_text(json.dumps(config))  # JSON is YAML
 
     def start(self) -> None:
+        if self.machine and not hasattr(self, "process"):
+            self.machine.make(self.home)
         command = [self.litefs, "mount", "--config", self.home / "litefs.yml"]
         before = self.machine.command(self.home) if self.machine else []
         self.process = Process([*before, *command], self.log, self.env, self.home)
@@ -80,6 +101,20 @@ class Node:
                 return json.load(answer)
         except OSError:
             return {}
+
+    def attempt(self, *words: object) -> Done:
+        return attempt(self.litefs, *words, "--url", self.url)
+
+    def cli(self, *words: object) -> Any:
+        """Runs a command of litefs at this node, and returns its JSON."""
+        return json.loads(output(self.attempt(*words, "--json")))
+
+    def metric(self, name: str) -> float:
+        with HTTP.open(f"{self.url}/metrics", timeout=90) as response:
+            found = re.search(rf"^{re.escape(name)} (\S+)$", response.read().decode(), re.M)
+        if not found:
+            raise Failure(f"{self.name} has no metric {name}")
+        return float(found[1])
 
     def is_ready(self) -> bool:
         self.process.check_is_running()
@@ -108,6 +143,20 @@ class Node:
         with self.process.child as child:
             child.kill()
 
+    def pause(self) -> None:
+        self.is_paused = True
+        self.process.child.send_signal(signal.SIGSTOP)
+
+    def resume(self) -> None:
+        self.process.child.send_signal(signal.SIGCONT)
+        self.is_paused = False
+
+    def crash(self) -> None:
+        """Kills the node, and clears its mount point. Its data stays."""
+        self.kill()
+        self.is_paused = False
+        self.stop()
+
     def stop(self, patience: float = PATIENCE) -> None:
         """Ends the node if it runs, and clears its mount point. Its data stays."""
         if self.is_running():
@@ -121,11 +170,16 @@ class Node:
         self.stop()
         if self.machine:
             self.machine.remove(self.home)
-        subprocess.run(["rm", "-rf", "--one-file-system", self.home / "data"])
+        attempt("rm", "-rf", "--one-file-system", self.data)
 
 
 class Cluster:
-    """A context manager. `settings` are added to each litefs.yml, `env` to each environment."""
+    """A context manager that runs the voters a, b, c and so on, or with none a static primary.
+
+    Each litefs.yml gets `settings`, and then what `own` returns for its node.
+    """
+
+    primary: Node  # as last found
 
     def __init__(
         self,
@@ -135,48 +189,100 @@ class Cluster:
         settings: Settings | None = None,
         env: Mapping[str, str] | None = None,
         machine: Machine | None = None,
+        own: Callable[[Node], Settings] = lambda _: {},
+        patience: float = PATIENCE,
     ) -> None:
-        self.machine = machine
-        self.litefs, self.top, self.settings, self.env = litefs, top, settings or {}, env
-        self.voter_count = voter_count
-        self.nodes: list[Node] = []
+        self.litefs, self.top, self.settings, self.env = need(litefs), top, settings or {}, env
+        self.machine, self.own, self.patience = machine, own, patience
+        self.nodes = [self._node(name) for name in ascii_lowercase[: voter_count or 1]]
+        self.voters = self.nodes[:voter_count]
+        for node in self.nodes:
+            self._configure(node)
 
     def __enter__(self) -> Self:
-        """Returns once all nodes vote and one is the primary."""
         try:
-            for port in free_ports(self.voter_count):
-                self._add(port)
             for node in self.nodes:
-                self._start(node)
-            wait("a primary", self.is_formed, 0.02)
+                node.start()
+            self.wait_until_ready()
         except BaseException:
             self.__exit__()
             raise
         return self
 
     def __exit__(self, *_: object) -> None:
-        stop([node.process for node in self.nodes if node.is_running()])
+        for node in self.running():
+            node.resume()
+        stop([node.process for node in self.running()], self.patience)
         for node in self.nodes:
             node.remove()
 
-    def is_formed(self) -> bool:
-        for node in self.nodes:
-            state = node.ask("/v1/cluster") if node.is_primary() else {}
-            if len(state.get("voters", [])) == len(self.nodes) and not state["isChanging"]:
-                self.primary = node
-                return all(node.is_ready() for node in self.nodes)
-        return False
+    def _node(self, name: str) -> Node:
+        return Node(self.litefs, self.top / name, env=self.env, machine=self.machine)
 
-    def add_replica(self) -> Node:
+    def _configure(self, node: Node, *more: Settings) -> None:
+        if self.voters:
+            node.configure(self.voters, self.settings, self.own(node), *more)
+        else:
+            node.configure_static(self.nodes[0], self.settings, self.own(node), *more)
+
+    def add_replica(self, *settings: Settings) -> Node:
         """Starts a node that does not vote, and does not wait for it."""
-        self._start(node := self._add(None))
+        self.nodes.append(node := self._node(f"replica{len(self.nodes)}"))
+        self._configure(node, *settings)
+        node.start()
         return node
 
-    def _add(self, port: int | None) -> Node:
-        home = self.top / f"node{len(self.nodes)}"
-        self.nodes.append(Node(need(self.litefs), home, port, self.env, self.machine))
-        return self.nodes[-1]
+    def crash(self) -> None:
+        """Kills all nodes at once."""
+        running = self.running()
+        for step in (Node.pause, Node.crash):
+            for node in running:
+                step(node)
 
-    def _start(self, node: Node) -> None:
-        node.configure(self.nodes[: self.voter_count], self.settings)
-        node.start()
+    def running(self) -> list[Node]:
+        return [node for node in self.nodes if node.is_running()]
+
+    def awake(self) -> list[Node]:
+        return [node for node in self.running() if not node.is_paused]
+
+    def wait(self, what: str, is_so: Callable[[], object]) -> None:
+        wait(what, is_so, 0.02, self.patience)
+
+    def is_formed(self) -> bool:
+        """Returns whether all nodes are ready, one is the primary, and all voters vote."""
+        if not (all(node.is_ready() for node in self.nodes) and self._look_for_primary()):
+            return False
+        if not self.voters:
+            return True
+        state = self.primary.ask("/v1/cluster")
+        return len(state.get("voters", [])) == len(self.voters) and not state["isChanging"]
+
+    def wait_until_ready(self) -> None:
+        self.wait("a primary, and all nodes to be ready and to vote", self.is_formed)
+
+    def _look_for_primary(self) -> bool:
+        if found := next(filter(Node.is_primary, self.awake()), None):
+            self.primary = found
+        return found is not None
+
+    def find_primary(self) -> Node:
+        """Waits until a node that is not paused is the primary."""
+        self.wait("a primary", self._look_for_primary)
+        return self.primary
+
+    def replicas(self) -> list[Node]:
+        primary = self.find_primary()
+        return [node for node in self.awake() if node is not primary]
+
+    @property
+    def in_order(self) -> list[Node]:
+        """All nodes, with `primary` first."""
+        return sorted(self.nodes, key=lambda node: node is not self.primary)
+
+    def catch_up(self, db: str) -> None:
+        """Waits until all nodes that are awake have one position, or all lack the database."""
+
+        def are_equal() -> bool:
+            return len({node.position(db) for node in self.awake()}) == 1
+
+        self.wait(f"all nodes to have the same {db}", are_equal)

@@ -1,22 +1,24 @@
 """Starts processes and scratch directories, waits for them, and leaves none behind."""
 
+import itertools
 import os
+import random
 import socket
 import subprocess
 import sys
 import tempfile
 import time
-from collections import deque
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 
 PATIENCE = 300  # seconds
-recent_ports = deque[int](maxlen=1000)
+# Below the kernel's range for outgoing connections, so that a killed node gets its ports back.
+PORTS = itertools.cycle(random.sample(range(10_000, 20_000), 10_000))
 
 
 class Failure(Exception):
-    """A measurement cannot be taken. The text says why."""
+    """A check has failed, or a measurement cannot be taken. The text says why."""
 
 
 def wait(
@@ -35,15 +37,21 @@ def seconds(work: Callable[[], object]) -> float:
     return time.perf_counter() - start
 
 
-def free_ports(count: int) -> list[int]:
+def free_port() -> int:
     """Repeats no recent port, because its server may not listen yet."""
-    ports: list[int] = []
-    while len(ports) < count:
-        with socket.create_server(("127.0.0.1", 0)) as server:
-            if (port := server.getsockname()[1]) not in recent_ports:
-                recent_ports.append(port)
-                ports.append(port)
-    return ports
+    for port in itertools.islice(PORTS, 10_000):
+        with suppress(OSError), socket.create_server(("127.0.0.1", port)):
+            return port
+    raise Failure("no port of 127.0.0.1 is free")
+
+
+def free_ports(count: int) -> list[int]:
+    return [free_port() for _ in range(count)]
+
+
+def listens(port: int) -> bool:
+    with socket.socket() as probe:
+        return probe.connect_ex(("127.0.0.1", port)) == 0
 
 
 def disk() -> str:

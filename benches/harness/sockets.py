@@ -10,10 +10,10 @@ from statistics import median
 
 from . import report
 from .capped import MEMORY_MB, anonymous_mb, peak_mb
-from .cpu import CHOSEN, Site, connect
+from .cpu import CHOSEN, connect
 from .crowds import allow_many_files
-from .gated import PRIMARY
-from .nodes import Node
+from .gated import PRIMARY, Site
+from .nodes import Node, Settings
 from .options import Options
 from .processes import Failure, scratch
 from .programs import output
@@ -40,21 +40,15 @@ class Tabs(Site):
     def __init__(self, litefs: Path, top: Path, program: socket.socket) -> None:
         output(litefs, "secret", "new", top / "secret")
         settings = {**CHOSEN, "security": {"secret-file": str(top / "secret")}}
-        super().__init__(litefs, top, settings, None, "app.db")
         self.program = program
+        super().__init__(litefs, top, 3, settings, own=self._own)
         self.requests: queue.Queue[socket.socket] = queue.Queue()
         threading.Thread(target=self._serve, daemon=True).start()
 
-    def _start(self, node: Node) -> None:
-        proxy = {
-            "addr": f"127.0.0.1:{self.ports[node][0]}",
-            "target": f"127.0.0.1:{self.program.getsockname()[1]}",
-            "db": self.db,
-            "always-forward": ["/*"],
-        }
+    def _own(self, node: Node) -> Settings:
+        keys = {"target": f"127.0.0.1:{self.program.getsockname()[1]}", "always-forward": ["/*"]}
         memory = f"{MEMORY_MB // 4}MiB" if node is self.nodes[0] else "1GiB"
-        node.configure(self.nodes, self.settings, {"proxy": proxy, "memory": memory})
-        node.start()
+        return {**node.proxied(**keys), "memory": memory}
 
     def _serve(self) -> None:
         while self.program.fileno() >= 0:

@@ -11,8 +11,8 @@ from contextlib import closing
 from pathlib import Path
 
 from .backup_nodes import command as backup
-from .cpu import CHOSEN, Site, ask_at_pace, connect, site_of
-from .gated import LARGE, PRIMARY, READ, REPLICA, WRITE, Clients, together
+from .cpu import CHOSEN, ask_at_pace, connect, site_of
+from .gated import LARGE, PRIMARY, READ, REPLICA, WRITE, Clients, Site, together
 from .nodes import WITHOUT_PASSTHROUGH, Settings
 from .options import Options
 from .processes import Failure, scratch

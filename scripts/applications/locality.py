@@ -16,11 +16,12 @@ from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
+from harness.dev import Dev
 from harness.processes import Failure, wait
 
 from .application import FIRST_DATABASE, Application, Item, write_start
 from .browser import Browser
-from .cluster import FAR, PATIENCE, REGIONS, Cluster, Setup, only_loopback, running
+from .cluster import FAR, PATIENCE, REGIONS, Setup, only_loopback, running
 from .redmine import DATABASE, Redmine
 from .visit import Visit, responds
 from .wagtail import Wagtail
@@ -104,7 +105,7 @@ SITES: dict[str, tuple[type[Application], Callable[[sqlite3.Connection, int], st
 }
 
 
-def connect(cluster: Cluster) -> contextlib.closing[sqlite3.Connection]:
+def connect(cluster: Dev) -> contextlib.closing[sqlite3.Connection]:
     primary = next(name for name, region in cluster.regions().items() if region.is_primary)
     if primary == FAR:
         raise Failure(f"{FAR} has become the primary")
@@ -113,7 +114,7 @@ def connect(cluster: Cluster) -> contextlib.closing[sqlite3.Connection]:
 
 
 @contextlib.contextmanager
-def writes(cluster: Cluster) -> Iterator[None]:
+def writes(cluster: Dev) -> Iterator[None]:
     def work(db: sqlite3.Connection) -> None:
         due = time.monotonic()
         while not done.wait((due := due + dice.expovariate(WRITES_PER_SECOND)) - time.monotonic()):
@@ -129,7 +130,7 @@ def writes(cluster: Cluster) -> Iterator[None]:
         worker.result()
 
 
-def local_share(cluster: Cluster, browser: Browser, paths: list[str], count: int) -> float:
+def local_share(cluster: Dev, browser: Browser, paths: list[str], count: int) -> float:
     def is_local(no: int) -> bool | None:
         path = random.choice(paths)
         if no % 5:

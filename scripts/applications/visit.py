@@ -15,11 +15,12 @@ import time
 from collections.abc import Callable, Iterator
 from typing import NamedTuple
 
-from harness.processes import Failure, wait
+from harness.dev import Dev
+from harness.processes import Failure, listens, wait
 
 from .application import USERS, Application, Item, picture
 from .browser import Browser, File, Request
-from .cluster import FAR, PATIENCE, REGIONS, Cluster, listens, primary_of
+from .cluster import FAR, PATIENCE, REGIONS, primary_of
 
 FAILOVER = 120  # seconds, after which the failover counts as failed
 
@@ -60,7 +61,7 @@ def responds(port: int, path: str) -> bool:
 
 class Visit:
     def __init__(
-        self, application: Application, cluster: Cluster, is_over: Callable[[], bool] = bool
+        self, application: Application, cluster: Dev, is_over: Callable[[], bool] = bool
     ) -> None:
         """Once `is_over`, the visit waits for no program."""
         self.application, self.cluster, self.is_over = application, cluster, is_over

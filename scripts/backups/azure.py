@@ -8,14 +8,14 @@ import json
 import shutil
 import urllib.request
 
+from harness.checks import Skip, expect
+from harness.commands import run
 from harness.install import TOOLS, npm
 from harness.nodes import HTTP
-from harness.processes import Failure, Process
-from replicas.cluster import free_port
+from harness.processes import Failure, Process, free_port
 
 from .databases import Database, file_digest
-from .nodes import run
-from .scene import DB, Scene, Skip, expect, slow
+from .scene import DB, Scene, slow
 from .stores import AZURE_KEY, BUCKET, LITESTREAM
 
 ACCOUNT = "litefs"
@@ -63,7 +63,7 @@ def a_backup_in_azure_is_restored_by_litefs_and_litestream(scene: Scene) -> None
         states.append(db.insert())
         node.cli("backup", "now")
     node.crash()
-    node = scene.start(scene.cluster(backup={"restore": "if-empty"})).primary()
+    node = scene.start(scene.cluster(backup={"restore": "if-empty"})).find_primary()
     states.append(Database(node, DB).insert())
     node.cli("backup", "now")
     node.cli("backup", "verify")

@@ -5,10 +5,14 @@ import shlex
 import shutil
 from typing import Any
 
+from harness.checks import Skip, expect, until
+from harness.commands import attempt, run
+from harness.machines import mounted
+from harness.nodes import Cluster
+
 from .databases import Database, State, timestamp, writing
-from .nodes import Cluster, attempt, mounted, run, until
 from .relay import Fault
-from .scene import DB, Scene, Skip, expect, expect_refusal, quick, slow
+from .scene import DB, Scene, expect_refusal, quick, slow
 
 
 def expect_rows(cluster: Cluster, name: str, rows: list[tuple[int, bytes]]) -> None:
@@ -21,7 +25,7 @@ def expect_rows(cluster: Cluster, name: str, rows: list[tuple[int, bytes]]) -> N
 
 def restore_and_undo(scene: Scene, mode: str, **settings: Any) -> None:
     cluster = scene.start(scene.cluster(3, **settings))
-    db, replica = Database(cluster.primary(), DB).create(mode=mode), cluster.replicas()[0]
+    db, replica = Database(cluster.find_primary(), DB).create(mode=mode), cluster.replicas()[0]
     past, past_rows = db.insert(50), db.rows()
     db.execute("delete from t where id > 5")
     present_rows = db.rows()
@@ -59,7 +63,7 @@ def a_restore_into_a_cluster_with_a_secret_and_quorum_can_be_undone(scene: Scene
 def expect_branch(cluster: Cluster, name: str, state: State, source: str, *at: str) -> None:
     done = cluster.replicas()[0].cli("branch", DB, name, *at)
     expect((done["txid"], done["source"]) == (state.txid, source), f"{name}: {done}, not {state}")
-    branch = Database(cluster.primary(), name)
+    branch = Database(cluster.find_primary(), name)
     expect(branch.state().digest == state.digest, f"{name} has other pages than {state}")
     expect_rows(cluster, name, branch.rows())
 
@@ -71,7 +75,7 @@ def branch_from_everywhere(scene: Scene, **settings: Any) -> None:
     db.insert(20)
     node.stop()
     cluster = scene.start(scene.cluster(3, {"restore": "if-empty"}, **settings))
-    db = Database(cluster.primary(), DB)
+    db = Database(cluster.find_primary(), DB)
     recent, present = db.insert(20), db.insert(20)
     expect_branch(cluster, "present.db", present, "log")
     with writing(db) as states:
@@ -108,7 +112,7 @@ def a_branch_shares_blocks_on_xfs(scene: Scene) -> str:
     run("mkfs.xfs", "-q", "-m", "reflink=1", image)
     cluster = scene.cluster()
     data = scene.enter_context(mounted(cluster.nodes[0].data, "-o", "loop", image))
-    db = Database(scene.start(cluster).primary(), DB).create()
+    db = Database(scene.start(cluster).find_primary(), DB).create()
     db.grow(100)
     past = db.insert()
     present = db.insert()
@@ -140,7 +144,7 @@ def a_private_database_stays_private_in_a_restore_a_branch_and_a_staging_copy(sc
     node.cli("branch", DB, "past.db", "--at", txid)
     node.cli("restore", "--db", DB, "--txid", txid, "--into-cluster")
     node.cli("backup", "now")
-    staging = scene.start(scene.cluster(backup={"url": ""})).primary()
+    staging = scene.start(scene.cluster(backup={"url": ""})).find_primary()
     Database(staging, DB).create()
     staging.cli("restore", "--all", "--from", scene.url, "--into-cluster")
     for path in [it.mount / name for it in [node, staging] for name in [DB, "past.db"]]:
@@ -181,7 +185,7 @@ def a_damaged_page_does_not_block_a_restore(scene: Scene) -> None:
     old, db = scene.single()
     db.execute("insert into t(x) values ('good-good')")
     old.stop()
-    node = scene.start(scene.cluster(backup={"restore": "if-empty"})).primary()
+    node = scene.start(scene.cluster(backup={"restore": "if-empty"})).find_primary()
     until("the backup", lambda: not node.attempt("backup", "now").returncode)
     node.stop()
     found = (file := node.data / "files" / DB).stat()

@@ -13,7 +13,8 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from .nodes import PATIENCE, Node, until
+from harness.checks import PATIENCE, until
+from harness.nodes import Node
 
 ROWS = "with recursive c(i) as (select 1 union all select i + 1 from c where i < {})"
 

@@ -4,10 +4,14 @@ import time
 from pathlib import Path
 from typing import Any
 
+from harness.checks import expect, until
+from harness.commands import attempt, output, run
+from harness.nodes import Cluster, Node
+
 from .databases import Database, writing
-from .nodes import Cluster, Node, attempt, output, run, until
+from .nodes import problem_of
 from .relay import Fault
-from .scene import DB, Scene, expect, expect_refusal, quick
+from .scene import DB, Scene, expect_refusal, quick
 
 IF_EMPTY = {"restore": "if-empty", "interval": "1s"}
 # The interval, and the time of one upload on a busy machine.
@@ -21,9 +25,9 @@ def filling_count(*nodes: Node) -> int:
 
 def lose_and_refill(scene: Scene, **settings: Any) -> tuple[Cluster, str]:
     lost = scene.start(scene.cluster(3, IF_EMPTY, **settings))
-    (lost.primary().mount / "tenants").mkdir()
-    idle = Database(lost.primary(), "tenants/idle.db").create(512, "delete").insert()
-    db = Database(lost.primary(), DB).create()
+    (lost.find_primary().mount / "tenants").mkdir()
+    idle = Database(lost.find_primary(), "tenants/idle.db").create(512, "delete").insert()
+    db = Database(lost.find_primary(), DB).create()
     with writing(db, f"insert into t(x) values ('{SECRET_ROW}')") as states:
         # The loss comes shortly before an upload.
         until("a few uploads", lambda: states[-1].time - states[0].time > 3.7)
@@ -32,7 +36,7 @@ def lose_and_refill(scene: Scene, **settings: Any) -> tuple[Cluster, str]:
     cluster = scene.start(scene.cluster(3, IF_EMPTY, **settings))
     for name in [DB, "tenants/idle.db"]:
         cluster.catch_up(name)
-    found = Database(cluster.primary(), DB).state()
+    found = Database(cluster.find_primary(), DB).state()
     expect(found.key() in [state.key() for state in states], f"the cluster never was at {found}")
     lost_seconds = max([lost_at - state.time for state in states if state.txid > found.txid] + [0])
     figures = f"the last {lost_seconds:.1f} s were lost"
@@ -46,7 +50,7 @@ def lose_and_refill(scene: Scene, **settings: Any) -> tuple[Cluster, str]:
 @quick
 def a_lost_cluster_is_back_from_its_backup_once(scene: Scene) -> str:
     cluster, figures = lose_and_refill(scene)
-    db = Database(cluster.primary(), DB)
+    db = Database(cluster.find_primary(), DB)
     db.insert()
     scene.expect_backed_up(db)
     expect(db.node.metric("litefs_backup_snapshots_total") == 0, "the backup has begun again")
@@ -65,7 +69,7 @@ def a_lost_cluster_is_back_from_its_backup_once(scene: Scene) -> str:
     cluster.crash()
     for node in cluster.nodes:
         node.start()
-    found = Database(cluster.primary(), DB).state()
+    found = Database(cluster.find_primary(), DB).state()
     expect(found.key() == state.key(), f"a restart has changed {state} to {found}")
     expect(filling_count(*cluster.nodes) == 1, "a restart has filled the cluster again")
     return figures
@@ -80,7 +84,7 @@ def new_key(scene: Scene, name: str) -> Path:
 def a_lost_cluster_is_back_from_an_encrypted_backup(scene: Scene) -> str:
     key = new_key(scene, "key")
     cluster, figures = lose_and_refill(scene, data={"encryption-key-file": str(key)})
-    db = Database(cluster.primary(), DB)
+    db = Database(cluster.find_primary(), DB)
     state = db.insert()
     db.node.cli("backup", "now")
     for name in scene.store.keys(f"{scene.path}/"):
@@ -116,15 +120,15 @@ def a_recovery_brings_back_the_settings_and_keeps_the_backup_through_a_handoff(
     scene: Scene,
 ) -> None:
     lost = scene.start(scene.cluster(3, IF_EMPTY))
-    db = Database(lost.primary(), DB).create()
+    db = Database(lost.find_primary(), DB).create()
     db.node.cli("cluster", "durability", "gated")
     db.node.cli("backup", "now")
     lost.crash()
     scene.relay.fail(Fault.OUTAGE, "PUT")  # the first primary cannot take the backup
     cluster = scene.start(scene.cluster(3, IF_EMPTY))
-    expect(cluster.primary().cli("status")["durability"] == "gated", "the durability is lost")
+    expect(cluster.find_primary().cli("status")["durability"] == "gated", "the durability is lost")
     successor = cluster.replicas()[0]
-    cluster.primary().cli("handoff", "--to", successor.name)
+    cluster.find_primary().cli("handoff", "--to", successor.name)
     until("the handoff", successor.is_primary)
     scene.relay.heal()
     until("an upload", lambda: not successor.attempt("backup", "now").returncode, 30)
@@ -143,7 +147,7 @@ def the_status_says_why_a_recovery_fails(scene: Scene) -> None:
 @quick
 def a_recovery_without_a_majority_names_the_newer_state_of_the_backup(scene: Scene) -> None:
     cluster = scene.start(scene.cluster(3))
-    db, survivor = Database(cluster.primary(), DB).create(), cluster.replicas()[0]
+    db, survivor = Database(cluster.find_primary(), DB).create(), cluster.replicas()[0]
     cluster.catch_up(DB)
     survivor.crash()
     db.insert()
@@ -154,31 +158,31 @@ def a_recovery_without_a_majority_names_the_newer_state_of_the_backup(scene: Sce
     until("the survivor", lambda: "no primary" in survivor.attempt("backup", "status").stderr)
     said = output(survivor.attempt("cluster", "recover", "--yes"))
     command = next(line for line in said.splitlines() if "litefs restore" in line)
-    until("the problem", lambda: "behind its backup" in (survivor.problem() or ""))
+    until("the problem", lambda: "behind its backup" in (problem_of(survivor) or ""))
     survivor.cli(*command.split()[1:])
     expect(Database(survivor, DB).rows() == rows, "the printed command gives other rows")
-    expect(survivor.problem() is None, f"the problem stays: {survivor.problem()}")
+    expect(problem_of(survivor) is None, f"the problem stays: {problem_of(survivor)}")
 
 
 @quick
 def an_old_machine_is_not_recovered_beside_the_cluster_that_has_replaced_it(scene: Scene) -> None:
     lost = scene.start(scene.cluster(3, IF_EMPTY))
-    old = Database(lost.primary(), DB).create().node
+    old = Database(lost.find_primary(), DB).create().node
     old.cli("backup", "now")
     lost.crash()
-    scene.start(scene.cluster(1, IF_EMPTY)).primary().cli("backup", "now")
+    scene.start(scene.cluster(1, IF_EMPTY)).find_primary().cli("backup", "now")
     old.start()
     until("the old machine", lambda: "no primary" in old.attempt("backup", "status").stderr)
     expect_refusal(old.attempt("cluster", "recover", "--yes"), "second primary", "--force")
     expect(not old.is_primary(), "the refused recovery has made a primary")
     expect(not old.attempt("cluster", "recover", "--yes", "--force").returncode, "--force fails")
-    until("the refusal", lambda: "belongs to cluster" in (old.problem() or ""))
+    until("the refusal", lambda: "belongs to cluster" in (problem_of(old) or ""))
 
 
 @quick
 def a_node_that_a_recovery_has_shut_out_is_not_recovered_too(scene: Scene) -> None:
     cluster = scene.start(scene.cluster(3))
-    old, survivor = Database(cluster.primary(), DB).create().node, cluster.replicas()[0]
+    old, survivor = Database(cluster.find_primary(), DB).create().node, cluster.replicas()[0]
     cluster.catch_up(DB)
     cluster.crash()
     survivor.start()
@@ -197,7 +201,7 @@ def a_primary_that_stood_still_during_a_recovery_does_not_get_the_backup_back(sc
     old.cli("backup", "now")
     old.pause()
     paused_at = time.monotonic()
-    new = scene.start(scene.cluster(1, IF_EMPTY)).primary()
+    new = scene.start(scene.cluster(1, IF_EMPTY)).find_primary()
     state = Database(new, DB).insert()
     new.cli("backup", "now")
     new.crash()

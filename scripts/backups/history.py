@@ -5,9 +5,11 @@ import math
 import re
 from collections import Counter, defaultdict
 
+from harness.checks import expect
+from harness.commands import Done, output
+
 from .databases import State, file_digest, timestamp
-from .nodes import Done, output
-from .scene import Scene, expect
+from .scene import Scene
 
 NEAREST = re.compile(r"Choose TXID (\w{16}) or (\w{16})")
 OTHER_REFUSALS = ("begins later, with TXID", "history that the cluster has left")

@@ -7,13 +7,14 @@ import time
 from contextlib import closing
 from pathlib import Path
 
+from harness.checks import expect, until
+from harness.commands import output
 from harness.processes import Process
 
 from . import stores
 from .databases import Database, file_digest, timestamp, writing
-from .nodes import output, until
 from .relay import Fault, Relay
-from .scene import DB, Scene, expect, expect_refusal, quick
+from .scene import DB, Scene, expect_refusal, quick
 
 
 def start_restore(scene: Scene, url: str) -> Process:

@@ -2,16 +2,20 @@
 
 import subprocess
 
+from harness.checks import expect, until
+from harness.commands import run
+from harness.nodes import Node
+
 from .databases import Database, timestamp
-from .nodes import Node, run, until
+from .nodes import problem_of
 from .relay import Fault
-from .scene import DB, Scene, expect, expect_refusal, quick
+from .scene import DB, Scene, expect_refusal, quick
 
 
 def release_after_failover(scene: Scene, is_diverged: bool, writes_first: bool) -> None:
     """An upload of the old primary arrives after the new primary has taken the backup over."""
     cluster, relay = scene.start(scene.cluster(3)), scene.relay
-    old, replicas = cluster.primary(), cluster.replicas()
+    old, replicas = cluster.find_primary(), cluster.replicas()
     db = Database(old, DB).create()
     states = [db.insert()]
     old.cli("backup", "now")
@@ -29,7 +33,7 @@ def release_after_failover(scene: Scene, is_diverged: bool, writes_first: bool) 
     for node in replicas if is_diverged else []:
         node.stop()
         node.start()
-    db = Database(cluster.primary(), DB)
+    db = Database(cluster.find_primary(), DB)
     if writes_first:
         states.append(db.insert())
     scene.expect_backed_up(db)
@@ -58,7 +62,7 @@ def a_late_upload_of_a_diverged_commit_spoils_nothing(scene: Scene) -> None:
 
 def expect_copy_is_refused(scene: Scene, production: Database, staging: Node) -> None:
     Database(staging, DB).insert(2)
-    until("the refusal", staging.problem)
+    until("the refusal", lambda: problem_of(staging))
     expect_refusal(staging.attempt("backup", "now"), "belongs to cluster", "--take-over")
     expect(scene.restore() == production.state().key(), "the copy has changed the backup")
     production.insert()
@@ -71,15 +75,15 @@ def a_copied_data_directory_is_refused_beside_production(scene: Scene) -> None:
     node, db = scene.single()
     staging = scene.cluster()
     run("cp", "-a", node.data, staging.nodes[0].data)
-    expect_copy_is_refused(scene, db, scene.start(staging).primary())
+    expect_copy_is_refused(scene, db, scene.start(staging).find_primary())
 
 
 @quick
 def a_cluster_that_was_filled_beside_production_is_refused(scene: Scene) -> None:
     backup = {"restore": "if-empty"}
-    db = Database(scene.start(scene.cluster(3, backup)).primary(), DB).create()
+    db = Database(scene.start(scene.cluster(3, backup)).find_primary(), DB).create()
     scene.expect_backed_up(db)
-    expect_copy_is_refused(scene, db, scene.start(scene.cluster(3, backup)).primary())
+    expect_copy_is_refused(scene, db, scene.start(scene.cluster(3, backup)).find_primary())
 
 
 @quick
@@ -87,13 +91,13 @@ def take_over_moves_the_backup_to_another_cluster(scene: Scene) -> None:
     old, old_db = scene.single()
     past = old_db.insert()
     old.cli("backup", "now")
-    new = scene.start(scene.cluster()).primary()
+    new = scene.start(scene.cluster()).find_primary()
     db = Database(new, DB).create(1024)
     expect_refusal(new.attempt("backup", "now"), "belongs to cluster", "--take-over")
     new.cli("backup", "now", "--take-over")
     old_db.insert()
     expect(scene.restore() == db.state().key(), "the backup is not that of the new cluster")
-    until("the old cluster to notice", old.problem)
+    until("the old cluster to notice", lambda: problem_of(old))
     expect_refusal(old.attempt("backup", "now"), "belongs to cluster")
     db.insert()
     scene.expect_backed_up(db)
@@ -104,7 +108,7 @@ def take_over_moves_the_backup_to_another_cluster(scene: Scene) -> None:
 @quick
 def with_quorum_a_commit_without_a_majority_is_not_uploaded(scene: Scene) -> None:
     cluster = scene.start(scene.cluster(3, {"interval": "10ms"}, durability="quorum"))
-    old, replicas = cluster.primary(), cluster.replicas()
+    old, replicas = cluster.find_primary(), cluster.replicas()
     db = Database(old, DB).create()
     confirmed = db.insert()
     scene.expect_backed_up(db)
@@ -122,6 +126,6 @@ def with_quorum_a_commit_without_a_majority_is_not_uploaded(scene: Scene) -> Non
     for node in replicas:
         node.stop()
         node.start()
-    db = Database(cluster.primary(), DB)
+    db = Database(cluster.find_primary(), DB)
     db.insert()
     scene.expect_backed_up(db)

@@ -7,23 +7,19 @@ cannot share a process.
 import itertools
 import multiprocessing
 import multiprocessing.connection
-import os
 import shutil
 import signal
 import sys
-import time
-import traceback
-from collections import Counter
 from pathlib import Path
 from typing import Any
 
+from harness.checks import Outcomes, Skip, exit_on_sigterm
+from harness.commands import run
 from harness.install import TOP
-from harness.processes import Failure, scratch
-from replicas.cluster import PORTS
+from harness.processes import PORTS, Failure, scratch
 
 from . import stores
-from .nodes import attempt, run
-from .scene import Check, Options, Scene, Skip
+from .scene import Check, Options, Scene
 
 OUTCOMES = {0: "passed", 77: "skipped"}
 LOGS = TOP / "target/check-backup"
@@ -31,24 +27,10 @@ PORTS_PER_CHECK = 100
 LONGEST_SECONDS = 900  # beyond the time of a soak
 
 
-def is_confined() -> bool:
-    return os.environ.get("CHECK_BACKUP_PID") == str(os.getpid())
-
-
-def confine() -> None:
-    """Starts the script again with its own mounts and network, where the machine allows that."""
-    unshare = ["unshare", "--mount", "--net"]
-    if is_confined():
-        run("ip", "link", "set", "lo", "up")
-    elif attempt(*unshare, "ip", "link", "set", "lo", "up").returncode == 0:
-        os.environ["CHECK_BACKUP_PID"] = str(os.getpid())
-        os.execvp("unshare", [*unshare, sys.executable, *sys.argv])
-
-
 def run_all(checks: list[Check], options: Options, job_count: int) -> int:
-    signal.signal(signal.SIGTERM, lambda *_: sys.exit(143))
+    exit_on_sigterm()
     print(f"check-backup: --seed {options.seed} --seconds {options.seconds}", flush=True)
-    outcomes: Counter[str] = Counter()
+    outcomes = Outcomes()
     waiting, running = list(checks), dict[Any, Any]()
     with scratch() as top, stores.s3(top / "s3") as store:
         try:
@@ -69,8 +51,7 @@ def run_all(checks: list[Check], options: Options, job_count: int) -> int:
                 job.terminate()
             for job in running.values():
                 job.join()
-    print(", ".join(f"{outcomes[name]} {name}" for name in ["passed", "failed", "skipped"]))
-    return int(outcomes["failed"] > 0)
+    return outcomes.finish()
 
 
 def run_one(check: Check, options: Options, store: stores.S3, top: Path) -> None:
@@ -80,22 +61,18 @@ def run_one(check: Check, options: Options, store: stores.S3, top: Path) -> None
     signal.signal(signal.SIGINT, signal.SIG_IGN)  # the parent ends its jobs
     signal.signal(signal.SIGALRM, give_up)
     signal.alarm(LONGEST_SECONDS + 3 * options.seconds)
-    name, start = check.body.__name__, time.monotonic()
+    name, outcomes = check.body.__name__, Outcomes()
     top.mkdir()
-    try:
-        with Scene(options, store, top) as scene:
-            code, detail = 0, check.body(scene)
-    except Skip as reason:
-        code, detail = 77, str(reason)
-    except Exception as error:
-        frames = traceback.extract_tb(error.__traceback__)
-        places = [f"{Path(f.filename).name}:{f.lineno}" for f in frames[1:5]]
-        lines = [f"{type(error).__name__}: {error}", f"at {' '.join(places)}", keep_logs(top, name)]
-        code, detail = 1, "\n".join(["", *lines]).replace("\n", "\n    ")
+    with outcomes.check(name) as figures:
+        try:
+            with Scene(options, store, top) as scene:
+                figures.append(check.body(scene) or "")
+        except Exception as error:
+            if not isinstance(error, Skip):
+                error.add_note(keep_logs(top, name))
+            raise
     run("rm", "-rf", "--one-file-system", top)
-    words = f"{OUTCOMES.get(code, 'failed')}: {name.replace('_', ' ')}"
-    print(f"{words} ({time.monotonic() - start:.0f} s) {detail or ''}".rstrip(), flush=True)
-    sys.exit(code)
+    sys.exit(next((code for code, outcome in OUTCOMES.items() if outcomes[outcome]), 1))
 
 
 def keep_logs(top: Path, name: str) -> str:

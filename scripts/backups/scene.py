@@ -8,18 +8,16 @@ from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from harness.processes import Failure
+from harness.checks import Skip, expect
+from harness.commands import Done, attempt, output, run
+from harness.nodes import Cluster, Node
 
 from . import stores
 from .databases import Database, file_digest
-from .nodes import Cluster, Done, Node, attempt, output, run
+from .nodes import cluster_of
 from .relay import Relay
 
 DB = "app.db"
-
-
-class Skip(Exception):
-    """This machine lacks something that the check needs."""
 
 
 class Options(NamedTuple):
@@ -51,11 +49,6 @@ def quick(body: Body) -> Body:
 def slow(body: Body) -> Body:
     CHECKS[body.__module__].append(Check(body, False))
     return body
-
-
-def expect(is_so: object, otherwise: str) -> None:
-    if not is_so:
-        raise Failure(otherwise)
 
 
 def expect_refusal(done: Done, *words: str) -> None:
@@ -97,7 +90,7 @@ class Scene(contextlib.ExitStack):
         settings["backup"] = {"url": self.url, "interval": "200ms", **(backup or {})}
         self.cluster_count += 1
         top = self.top / f"cluster{self.cluster_count}"
-        return Cluster(self.litefs, top, settings, voter_count, env)
+        return cluster_of(self.litefs, top, voter_count, settings, env=env)
 
     def start(self, cluster: Cluster) -> Cluster:
         """The end of the check kills the nodes, which is faster than to stop them."""
@@ -106,7 +99,7 @@ class Scene(contextlib.ExitStack):
 
     def single(self, **settings: Any) -> tuple[Node, Database]:
         """Starts one node, and makes a database that the backup has."""
-        node = self.start(self.cluster(**settings)).primary()
+        node = self.start(self.cluster(**settings)).find_primary()
         db = Database(node, DB).create()
         node.cli("backup", "now")
         return node, db

@@ -13,13 +13,16 @@ import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
+from harness.checks import expect, until
+from harness.commands import attempt, run
+from harness.machines import mounted
 from harness.processes import Failure
 
 from .databases import Database, insertion
 from .history import History
-from .nodes import FAKETIME, attempt, mounted, run, until
+from .nodes import FAKETIME, fake_clock, set_clock
 from .relay import Fault
-from .scene import DB, Scene, expect, quick, slow
+from .scene import DB, Scene, quick, slow
 
 NAMES = [DB, "tenants/b.db"]
 MODES = ["wal", "delete", "truncate", "persist"]
@@ -59,8 +62,8 @@ class Soak:
         for node in self.cluster.nodes:
             scene.enter_context(mounted(node.data, *TMPFS))
             if FAKETIME:
-                node.fake_clock()
-        self.primary = scene.start(self.cluster).primary()
+                fake_clock(node)
+        self.primary = scene.start(self.cluster).find_primary()
         self.modes = dict.fromkeys(NAMES, "wal")
         self.is_disk_full = False
         self.journal = scene.enter_context((scene.top / "soak.log").open("w", buffering=1))
@@ -78,7 +81,7 @@ class Soak:
             self.disturb([self.clock_jump, self.handoff, self.clock_jump], end)
             if not self.directory:  # S3 refuses the signatures of a wrong clock
                 for node in self.cluster.nodes:
-                    node.set_clock(0)
+                    set_clock(node, 0)
         for name in NAMES:
             self.create(name)
             self.commit(name, insertion(1, 100))
@@ -140,7 +143,7 @@ class Soak:
         self.follow_primary()
 
     def follow_primary(self) -> None:
-        old, self.primary = self.primary, self.cluster.primary()
+        old, self.primary = self.primary, self.cluster.find_primary()
         if self.primary is not old:
             self.history.upsets.append(time.time())
         self.observe()
@@ -273,10 +276,10 @@ class Soak:
     @contextlib.contextmanager
     def clock_jump(self) -> Iterator[None]:
         self.history.first_clock_jump = min(self.history.first_clock_jump, time.time())
-        self.primary.set_clock(self.random.choice([-400 * 86400, -3600, 3600, 400 * 86400]))
+        set_clock(self.primary, self.random.choice([-400 * 86400, -3600, 3600, 400 * 86400]))
         yield
         if self.random.random() < 0.5:
-            self.primary.set_clock(0)
+            set_clock(self.primary, 0)
 
 
 @quick
@@ -302,7 +305,7 @@ def a_soak_on_a_directory_restores_recorded_states(scene: Scene) -> str:
 @slow
 def a_database_is_exact_below_at_and_above_the_lock_page(scene: Scene) -> None:
     """The lock page is number 16385, and SQLite never ends a file with it."""
-    node = scene.start(scene.cluster()).primary()
+    node = scene.start(scene.cluster()).find_primary()
     db, states = Database(node, DB).create(65536, "delete"), []
     db.execute("insert into t(x) values (zeroblob(535000000)), (zeroblob(535000000))")
     while (page_count := db.query("pragma page_count")) < 16386:

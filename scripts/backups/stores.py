@@ -20,8 +20,7 @@ from collections.abc import Iterator, Sequence
 from pathlib import Path
 
 from harness.install import TOP, pip
-from harness.processes import Failure, Process, wait
-from replicas.cluster import free_port
+from harness.processes import Failure, Process, free_port, wait
 
 BUCKET, KEY, SECRET, REGION = "backups", "check-backup", "check-backup-secret", "us-east-1"
 LITESTREAM = TOP / "target/tools/bin/litestream"

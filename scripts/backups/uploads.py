@@ -34,13 +34,15 @@ import threading
 import time
 from typing import Any
 
-from harness.nodes import HTTP
+from harness.checks import Skip, expect, until
+from harness.commands import attempt
+from harness.nodes import HTTP, Node
 
 from . import stores
 from .databases import Database, insertion, writing
-from .nodes import Node, attempt, until
+from .nodes import problem_of
 from .relay import Fault
-from .scene import DB, Scene, Skip, expect, expect_refusal, quick, slow
+from .scene import DB, Scene, expect_refusal, quick, slow
 
 RESTARTS, SNAPSHOTS = "litefs_backup_restarts_total", "litefs_backup_snapshots_total"
 
@@ -157,7 +159,7 @@ def verify_finds_a_missing_or_damaged_file_and_a_snapshot_heals_it(scene: Scene)
         expect_refusal(node.attempt("backup", "verify"), DB)
         scene.expect_backed_up(db)
         node.cli("backup", "verify")
-        expect(node.problem() is None, f"the problem stays: {node.problem()}")
+        expect(problem_of(node) is None, f"the problem stays: {problem_of(node)}")
 
 
 @quick
@@ -218,7 +220,7 @@ def a_snapshot_under_constant_writes_is_exact(scene: Scene) -> None:
 @quick
 def growing_and_shrinking_databases_are_exact(scene: Scene) -> None:
     """SQLite does not write a page that one transaction adds and frees again."""
-    node = scene.start(scene.cluster()).primary()
+    node = scene.start(scene.cluster()).find_primary()
     for mode in ["wal", "delete"]:
         db = Database(node, f"{mode}.db")
         db.execute("pragma auto_vacuum = incremental")
@@ -266,9 +268,9 @@ def unknown_keys_are_refused(scene: Scene) -> None:
 
 def expect_problem(scene: Scene, words: str, **settings: Any) -> None:
     """The node must serve its programs, and name the problem."""
-    node = scene.start(scene.cluster(**settings)).primary()
+    node = scene.start(scene.cluster(**settings)).find_primary()
     Database(node, DB).create()
-    until("a problem", node.problem)
+    until("a problem", lambda: problem_of(node))
     expect_refusal(node.attempt("backup", "status"), words)
     expect_refusal(node.attempt("backup", "now"), words)
     until("the problem in the log", lambda: words in node.process.logged())
@@ -306,7 +308,7 @@ def a_missing_bucket_is_named(scene: Scene) -> None:
 def the_states_of_an_outage_outlive_a_restart_and_a_handoff(scene: Scene) -> None:
     data = {"retention": "1s", "segment-size": "64KiB", "retention-monitor-interval": "100ms"}
     cluster = scene.start(scene.cluster(3, data=data))
-    db, successor = Database(cluster.primary(), DB).create(), cluster.replicas()[0]
+    db, successor = Database(cluster.find_primary(), DB).create(), cluster.replicas()[0]
     db.node.cli("backup", "now")
     scene.relay.fail(Fault.OUTAGE)
     states = []

@@ -8,8 +8,8 @@ import urllib.request
 from collections.abc import Callable
 
 from backups.databases import Database, writing
-from backups.nodes import Node, until
-from harness.nodes import HTTP
+from harness.checks import until
+from harness.nodes import HTTP, Node
 from playwright.sync_api import Page, expect
 
 from . import output
@@ -32,7 +32,7 @@ def open_node(page: Page, node: Node) -> None:
 
 
 def hand_over(scene: Scene, page: Page) -> None:
-    former, successor = scene.cluster.primary(), scene.cluster.replicas()[-1]
+    former, successor = scene.cluster.find_primary(), scene.cluster.replicas()[-1]
     posts: list[str] = []
     page.on("request", lambda sent: posts.append(sent.url) if sent.method == "POST" else None)
     button, dialog = page.get_by_role("button", name="Hand over…"), page.get_by_role("dialog")
@@ -47,15 +47,15 @@ def hand_over(scene: Scene, page: Page) -> None:
     expect(dialog).to_contain_text(f"The role went to {successor.name}.")
     page.keyboard.press("Escape")
     expect(part(page, "Primary").locator(".value")).to_have_text(successor.name)
-    assert scene.cluster.primary() is successor and len(posts) == 1, posts
+    assert scene.cluster.find_primary() is successor and len(posts) == 1, posts
 
 
 def back_up(scene: Scene, page: Page) -> None:
-    Database(scene.cluster.primary(), DB).insert()
+    Database(scene.cluster.find_primary(), DB).insert()
     page.get_by_role("button", name="Back up now…").click()
     page.get_by_role("dialog").get_by_role("button", name="Back up now").click()
     expect(page.get_by_role("dialog")).to_contain_text("has every commit of 1 database")
-    assert scene.cluster.primary().cli("backup", "status")["waitingCount"] == 0
+    assert scene.cluster.find_primary().cli("backup", "status")["waitingCount"] == 0
 
 
 def a_healthy_cluster_looks_as_in_the_status(scene: Scene) -> None:
@@ -64,7 +64,7 @@ def a_healthy_cluster_looks_as_in_the_status(scene: Scene) -> None:
 
 
 def the_charts_follow_the_commits(scene: Scene) -> None:
-    with writing(Database(scene.cluster.primary(), DB)):
+    with writing(Database(scene.cluster.find_primary(), DB)):
         page = scene.open(scene.cluster.replicas()[0].url)
         for name in ("Commits", "Replication"):
             expect(part(page, name).locator(".value")).to_have_text(re.compile(r"^[1-9].*/s$"))
@@ -80,7 +80,8 @@ def the_first_screen_shows_the_requests_from_before_it_opened(scene: Scene) -> N
         return [reading["counters"]["requestCount"] for reading in own["readings"]]
 
     until("a reading", counted)
-    assert code_of(f"http://{scene.proxies[2]}/", **{"Litefs-Position": "?"}) == 400
+    proxy = f"http://127.0.0.1:{scene.cluster.nodes[2].proxy_port}/"
+    assert code_of(proxy, **{"Litefs-Position": "?"}) == 400
     until("a reading with the request", lambda: counted()[-1] == 1)
     page = scene.open(scene.cluster.nodes[0].url)
     expect(part(page, "Requests").locator(".axis")).to_contain_text("peak 0.2/s")
@@ -91,7 +92,7 @@ def the_first_screen_shows_the_requests_from_before_it_opened(scene: Scene) -> N
 
 
 def a_command_keeps_the_backticks_and_blanks_of_its_names(scene: Scene) -> None:
-    page = scene.open(scene.cluster.primary().url)
+    page = scene.open(scene.cluster.find_primary().url)
     codes = """async text => {
         const { h, prose } = await import("./dashboard/dom.js");
         const shown = document.body.appendChild(h("p", {}, prose(text)));
@@ -119,7 +120,7 @@ def another_nodes_log_output_and_health_show_as_text(scene: Scene) -> None:
 
 def the_keyboard_a_small_screen_and_the_dark_theme_work(scene: Scene) -> None:
     size = {"width": 360, "height": 700}
-    page = scene.open(scene.cluster.primary().url, viewport=size, color_scheme="dark")
+    page = scene.open(scene.cluster.find_primary().url, viewport=size, color_scheme="dark")
     expect(part(page, "Verdict")).to_be_visible()
     for key, name in zip(
         "234561",
@@ -149,7 +150,7 @@ class BlankPage(http.server.BaseHTTPRequestHandler):
 
 
 def another_site_can_link_to_it_and_do_nothing_else(scene: Scene) -> None:
-    node = scene.cluster.primary()
+    node = scene.cluster.find_primary()
     with http.server.ThreadingHTTPServer(("127.0.0.1", 0), BlankPage) as server:
         threading.Thread(target=server.serve_forever, daemon=True).start()
         page = scene.open(f"http://127.0.0.1:{server.server_port}/")
@@ -166,7 +167,7 @@ def another_site_can_link_to_it_and_do_nothing_else(scene: Scene) -> None:
     expect(part(page, "Primary").locator(".value")).to_have_text(node.name)
     assert page.goto(f"http://{REBOUND}:{node.port}/").status == 403
     assert page.evaluate("() => fetch('/handoff', {method: 'POST'}).then(it => it.status)") == 403
-    assert scene.cluster.primary() is node
+    assert scene.cluster.find_primary() is node
 
 
 def a_handoff_and_a_backup_need_a_confirmation(scene: Scene) -> None:
@@ -178,7 +179,7 @@ def a_handoff_and_a_backup_need_a_confirmation(scene: Scene) -> None:
 def a_node_without_incidents_gets_a_sentence(scene: Scene) -> None:
     page = scene.open("about:blank")
     page.route("**/v1/incidents*", lambda route: route.fulfill(status=404))
-    page.goto(scene.cluster.primary().url)
+    page.goto(scene.cluster.find_primary().url)
     expect(part(page, "Incidents")).to_contain_text("records no incidents")
 
 
@@ -195,7 +196,7 @@ def an_incident_shows_its_story_and_can_be_copied(scene: Scene) -> None:
     page = scene.open("about:blank", permissions=["clipboard-read", "clipboard-write"])
     page.route(re.compile(r"/v1/incidents\?"), lambda route: route.fulfill(json=listed))
     page.route(re.compile(r"failover-7\?format=markdown"), lambda route: route.fulfill(body="# 7"))
-    page.goto(scene.cluster.primary().url)
+    page.goto(scene.cluster.find_primary().url)
     page.get_by_role("link", name=f"b took over from {MARKUP}").click()
     expect(page.locator(".title")).to_contain_text("writes stopped 1.5 s")
     assert rows(page) == [[DB, "up to 3", "05 to 07", "a", "3fa9"]]
@@ -207,10 +208,10 @@ def an_incident_shows_its_story_and_can_be_copied(scene: Scene) -> None:
 
 
 def an_ill_cluster_looks_as_in_the_status(scene: Scene) -> None:
-    primary, (asked, other) = scene.cluster.primary(), scene.cluster.replicas()
+    primary, (asked, other) = scene.cluster.find_primary(), scene.cluster.replicas()
     page = scene.open(asked.url)
     primary.crash()
-    scene.cluster.primary()
+    scene.cluster.find_primary()
     expect_equal(page, asked, "degraded")
     other.crash()
     expect_equal(page, asked, "down")
@@ -220,7 +221,7 @@ def an_ill_cluster_looks_as_in_the_status(scene: Scene) -> None:
 
 
 def without_credentials_a_browser_sees_the_status_only(scene: Scene) -> None:
-    node = scene.cluster.primary()
+    node = scene.cluster.find_primary()
     page = scene.open(node.url)
     page.get_by_role("button", name="Hand over…").click()
     expect(page.get_by_role("dialog")).to_contain_text("needs the role admin")
@@ -251,7 +252,7 @@ def an_admin_token_hands_over_and_the_nodes_user_backs_up(scene: Scene) -> None:
 
 
 def the_relay_serves_only_the_page_and_only_with_its_key(scene: Scene) -> None:
-    node = scene.cluster.primary()
+    node = scene.cluster.find_primary()
     address = scene.relay(node)
     site = address.rsplit("/", 2)[0]
     assert code_of(address.rstrip("/")) == code_of(f"{address}v1/status") == 200

@@ -9,8 +9,8 @@ import subprocess
 from collections.abc import Iterator
 from typing import IO
 
-from backups.nodes import PATIENCE, Node, until
-from harness.nodes import HTTP
+from harness.checks import PATIENCE, until
+from harness.nodes import HTTP, Node
 
 from .scene import Scene
 

@@ -8,8 +8,9 @@ import json
 from pathlib import Path
 
 from backups.databases import Database
-from backups.nodes import Cluster, Node, until
-from harness.nodes import HTTP
+from backups.nodes import cluster_of
+from harness.checks import until
+from harness.nodes import HTTP, Cluster
 from harness.processes import scratch
 from playwright.sync_api import Browser, expect
 
@@ -25,7 +26,7 @@ def read(url: str) -> bytes:
 
 
 def fill(cluster: Cluster, db_count: int) -> None:
-    primary = cluster.primary()
+    primary = cluster.find_primary()
     for index in range(db_count):
         Database(primary, f"tenant-{index}.db").create(512, "delete")
 
@@ -39,7 +40,7 @@ def fill(cluster: Cluster, db_count: int) -> None:
 def measure(scene: Scene, node_count: int, db_count: int) -> None:
     node = scene.cluster.replicas()[0]
     summary_url, whole_url = f"{node.url}/v1/status?detail=summary", f"{node.url}/v1/status"
-    processes = node.process, scene.cluster.primary().process
+    processes = node.process, scene.cluster.find_primary().process
     for name, url, count in (("summary", summary_url, 10), ("whole status", whole_url, 2)):
         before = [process.cpu_seconds() for process in processes]
         byte_count = max(len(read(url)) for _ in range(count))
@@ -79,13 +80,10 @@ def run(litefs: Path, browser: Browser, node_count: int, db_count: int) -> None:
     """Three nodes vote, and the others follow."""
     with contextlib.ExitStack() as stack:
         top = stack.enter_context(scratch())
-        cluster = stack.enter_context(Cluster(litefs, top, {}, voter_count=3))
-        voters = list(cluster.nodes)
+        cluster = stack.enter_context(cluster_of(litefs, top, 3, {}))
         for index in range(3, node_count):
-            cluster.nodes.append(node := Node(litefs, top / f"follower-{index}"))
-            node.configure(voters, {"lease": {"region": REGIONS[index % len(REGIONS)]}})
-            node.start()
-        until("all nodes", lambda: all(node.is_ready() for node in cluster.nodes))
+            cluster.add_replica({"lease": {"region": REGIONS[index % len(REGIONS)]}})
+        cluster.wait_until_ready()
         fill(cluster, db_count)
         scene = Scene(cluster, browser, top, stack)
         measure(scene, node_count, db_count)

@@ -9,10 +9,12 @@ from pathlib import Path
 from typing import Any
 
 from backups.databases import Database
-from backups.nodes import PATIENCE, Cluster, Node, output, run, until
+from backups.nodes import cluster_of
+from harness.checks import PATIENCE, until
+from harness.commands import output, run
+from harness.nodes import Cluster, Node, Settings
 from harness.processes import Failure, Process, scratch
 from playwright.sync_api import Browser, Page, expect, sync_playwright
-from replicas.cluster import free_port
 
 CHROMIUM = shutil.which("chromium") or shutil.which("chromium-browser")
 REBOUND = "rebound.example"  # a site's name that leads to the nodes
@@ -33,7 +35,6 @@ class Scene:
     browser: Browser
     top: Path
     stack: contextlib.ExitStack
-    proxies: list[str] = field(default_factory=list)  # their addresses, in the order of the nodes
     errors: list[str] = field(default_factory=list)  # of scripts, and of the pages' policy
 
     def open(self, address: str, **options: Any) -> Page:
@@ -89,22 +90,19 @@ def scene(litefs: Path, browser: Browser, has_secret: bool) -> Iterator[Scene]:
         settings: dict[str, Any] = {
             "durability": "quorum",
             "backup": {"url": f"file://{top}/backup"},
-            "exec": f"sh {top}/program",
         }
         if has_secret:
             settings["security"] = make_secret(litefs, top)
-        cluster = Cluster(litefs, top, settings, voter_count=3)
-        proxies = []
-        for node, region in zip(cluster.nodes, ("fra", "fra", "iad"), strict=True):
-            ports = {name: f"127.0.0.1:{free_port()}" for name in ("addr", "target")}
-            proxies.append(ports["addr"])
-            own = {"lease": {"ttl": "2s", "region": region}, "proxy": {**ports, "db": "*"}}
-            node.configure(cluster.nodes, settings, own)
-        stack.enter_context(cluster)
-        Database(cluster.primary(), DB).create()
+
+        def own(node: Node) -> Settings:
+            lease = {"region": "iad" if node.name == "c" else "fra"}
+            return {**node.proxied("sh", top / "program", db="*"), "lease": lease}
+
+        cluster = stack.enter_context(cluster_of(litefs, top, 3, settings, own=own))
+        Database(cluster.find_primary(), DB).create()
         cluster.catch_up(DB)
-        cluster.primary().cli("backup", "now")
-        yield Scene(cluster, browser, top, stack, proxies)
+        cluster.find_primary().cli("backup", "now")
+        yield Scene(cluster, browser, top, stack)
 
 
 def part(page: Page, name: str) -> Any:

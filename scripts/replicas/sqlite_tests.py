@@ -12,7 +12,7 @@ from pathlib import Path
 from harness.install import TOP, run
 from harness.processes import Failure
 
-from .cluster import Cluster, Setup
+from .cluster import Setup
 from .tally import Tally
 
 # Tests of queries, and of changes that an open reader must notice: schema, size, moved pages.
@@ -55,12 +55,13 @@ def answers(home: Path, name: str, mode: str, writer: Path, reader: Path) -> dic
 
 def check(setup: Setup, top: Path, names: list[str], tally: Tally) -> None:
     home = Path(run(TOP / "scripts/sqlite-source").strip())
-    with Cluster(setup, top).running() as cluster:
+    with setup.cluster(top) as cluster:
         for mode in ("delete", "wal"):
             plain: dict[str, str] = {}
             mount: dict[str, str] = {}
             for name in names:
-                primary, replica, _ = cluster.by_role()
+                cluster.wait_until_ready()
+                primary, replica, _ = cluster.in_order
                 below = f"{name}-{mode}"
                 try:
                     plain |= answers(home, name, mode, top / below, top / below)

@@ -9,7 +9,8 @@ from contextlib import suppress
 from pathlib import Path
 
 from applications.browser import Browser
-from applications.cluster import PATIENCE, Cluster, only_loopback
+from applications.cluster import PATIENCE, only_loopback
+from harness.dev import Dev
 from harness.distance import Network
 from harness.install import TOP, pip, run
 from harness.processes import Failure, wait
@@ -45,7 +46,7 @@ def learn(app: Stranger, litefs: Path, project: Path, env: dict[str, str], logs:
         ) as dev,
     ):
         try:
-            cluster, browser = Cluster(dev, logs / "dev.log", directory), Browser("alice", 8080)
+            cluster, browser = Dev(dev, logs / "dev.log", directory), Browser("alice", 8080)
             cluster.wait_for_line("Ready.")
             await_page(app, browser)
             app.log_in(browser)

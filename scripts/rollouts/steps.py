@@ -5,11 +5,12 @@ import time
 from collections.abc import Sequence
 from contextlib import closing
 
+from harness.checks import expect
 from harness.processes import Failure, wait
 
 from .apps import SLOW_SECONDS, Release
 from .site import Site
-from .visitors import Visit, Visitors, expect
+from .visitors import Visit, Visitors
 
 WRITE_SECONDS = 2
 RECOVERY_SECONDS = 5

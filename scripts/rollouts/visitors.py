@@ -9,7 +9,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from typing import NamedTuple
 
-from harness.processes import Failure
+from harness.checks import expect
 
 from .site import REGIONS, Site
 
@@ -23,11 +23,6 @@ class Visit(NamedTuple):
     seconds: float
     status: int
     text: str
-
-
-def expect(holds: object, otherwise: object) -> None:
-    if not holds:
-        raise Failure(otherwise)
 
 
 class Visitors:

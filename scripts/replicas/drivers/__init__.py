@@ -10,9 +10,11 @@ import sqlite3
 from pathlib import Path
 from typing import NamedTuple
 
+from harness.commands import output
+from harness.nodes import Cluster
 from harness.processes import Failure
 
-from ..cluster import Cluster, Setup
+from ..cluster import Setup
 from ..tally import Tally
 from .catalog import DRIVERS, NOT_INSTALLED
 from .client import Client
@@ -44,14 +46,17 @@ class Plain:
 
 class Replicated:
     def __init__(self, cluster: Cluster, name: str) -> None:
-        self.cluster, self.name, self.nodes = cluster, name, cluster.by_role()
+        cluster.wait_until_ready()
+        self.cluster, self.name, self.nodes = cluster, name, cluster.in_order
         self.paths = [node.mount / name for node in self.nodes]
 
     def make_primary(self, index: int) -> None:
-        if not self.nodes[index].is_primary():
-            self.cluster.handoff(self.nodes[index])
+        if not (node := self.nodes[index]).is_primary():
+            output(node.attempt("handoff", "--to", node.name))
+            self.cluster.wait(f"node {node.name} to be the primary", node.is_primary)
 
     def catch_up(self) -> None:
+        self.cluster.wait(self.name, lambda: all(it.position(self.name) for it in self.nodes))
         self.cluster.catch_up(self.name)
 
 
@@ -138,7 +143,7 @@ def check(setup: Setup, top: Path, names: list[str], tally: Tally) -> None:
             tally.skip(name, error)
             continue
         try:
-            with Cluster(setup, top / name).running() as cluster, contextlib.ExitStack() as stack:
+            with setup.cluster(top / name) as cluster, contextlib.ExitStack() as stack:
                 clients = [stack.enter_context(Client(command)) for _ in range(4)]
                 compare(name, clients, cluster, top, tally)
         except (Failure, OSError, sqlite3.Error) as error:
