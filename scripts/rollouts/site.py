@@ -25,6 +25,7 @@ COMMON = [
     *[f"--volume=/usr/{it}:/usr/{it}:ro" for it in SYSTEM],
 ]
 REGIONS = ("iad", "fra", "sin")
+PATHS = ["--database=/app/app.db", "--database-env=DB", "--files=media"]
 
 
 class Engine:
@@ -67,6 +68,7 @@ class Site:
         self.images: dict[Release, str] = {}
         self.running: dict[str, subprocess.Popen[bytes]] = {}
         self.balanced: set[str] = set()  # the nodes that get visitors
+        self.caps: list[str] = []  # flags of `podman run`
         self.release = Release("v1")  # the last one that has served
         self.write(self.release)
         run(
@@ -77,7 +79,7 @@ class Site:
         compose = conda("docker-compose", "5") / "docker-compose"
         text = run(compose, f"--file={self.project}/compose.litefs.yml", "config", "--format=json")
         self.services: dict[str, Any] = json.loads(text)["services"]
-        self.nodes = [it for it in REGIONS if it in self.services]
+        self.nodes = [it for it in network.regions if it in self.services]
 
     def lengthen_lease(self) -> None:
         config = self.project / "litefs.yml"
@@ -104,6 +106,7 @@ class Site:
         volume.mkdir(0o700, exist_ok=True)
         command = [
             *[*self.engine.command, "run", f"--name={node}", "--pull=never", *COMMON],
+            *self.caps,
             f"--network=ns:{self.network.namespaces[node]}",
             *[f"--add-host={host}:{address}" for host, address in self.network.addresses.items()],
             *[f"--env={key}={value}" for key, value in service["environment"].items()],

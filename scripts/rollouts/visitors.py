@@ -1,5 +1,6 @@
 """Visitors who read and write in each region, and the audit of what they were told."""
 
+import itertools
 import json
 import os
 import threading
@@ -11,7 +12,7 @@ from typing import NamedTuple
 
 from harness.checks import expect
 
-from .site import REGIONS, Site
+from .site import Site
 
 PAUSE = 0.4  # seconds between two visitors, who each read and write once
 
@@ -27,7 +28,8 @@ class Visit(NamedTuple):
 
 class Visitors:
     def __init__(self, site: Site) -> None:
-        self.site, self.words = site, list[str]()
+        self.site, self.words, self.pause = site, list[str](), PAUSE
+        self.lone_rows: list[str] = []
 
     def visit(self, region: str, writes: bool) -> Visit:
         """A balancer chooses the nearest healthy node."""
@@ -46,9 +48,9 @@ class Visitors:
         with ThreadPoolExecutor(400) as pool:
 
             def send() -> list[Visit]:
-                sent, count = [], 0
-                while not is_over.wait(PAUSE):
-                    region, count = REGIONS[count % len(REGIONS)], count + 1
+                sent, regions = [], itertools.cycle(self.site.network.regions)
+                while not is_over.wait(self.pause):
+                    region = next(regions)
                     sent += [pool.submit(self.visit, region, writes) for writes in (False, True)]
                 return [it.result() for it in sent]
 
@@ -59,6 +61,18 @@ class Visitors:
                 is_over.set()
                 visits += sender.result()
 
+    def settle(self, doubtful: set[str]) -> None:
+        """Finds out what remains of writes that failed in a fault. Audits then expect just that.
+
+        A crash between the row and the upload leaves only the row, as on one machine.
+        """
+        status, text = self.site.request(self.site.primary(), "/all")
+        expect(status == 200, f"the primary responds with {status}: {text}")
+        rows, uploads = json.loads(text)
+        for word in doubtful.intersection(rows):
+            is_whole = word + self.site.release.mark in uploads
+            (self.words if is_whole else self.lone_rows).append(word)
+
     def audit(self) -> None:
         """Each healthy node gives the current release, and exactly the confirmed writes."""
         site, release = self.site, self.site.release
@@ -67,9 +81,9 @@ class Visitors:
             expect((visit.status, visit.text) == (200, release.name), visit)
             status, text = site.request(node, "/all")
             expect(status == 200, f"{node} responds with {status}: {text}")
-            kinds = ("rows", ""), ("uploads", release.mark)
-            for (kind, mark), found in zip(kinds, json.loads(text), strict=True):
-                wanted = sorted(word + mark for word in self.words)
+            kinds = ("rows", "", self.lone_rows), ("uploads", release.mark, list[str]())
+            for (kind, mark, more), found in zip(kinds, json.loads(text), strict=True):
+                wanted = sorted(word + mark for word in self.words + more)
                 odd = sorted({*wanted} ^ {*found})[:6]
                 counts = f"{len(found)} {kind} for {len(wanted)} writes"
                 expect(sorted(found) == wanted, f"{node} has {counts}; these differ: {odd}")
