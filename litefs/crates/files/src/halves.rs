@@ -22,7 +22,6 @@ use crate::entry::{Entry, Needs};
 use crate::error::{Error, Result};
 use crate::state::Unstored;
 use crate::table::Cursor;
-use crate::writing::{PATIENCE, POLL};
 use litefs_base::clock::wall_ms;
 use litefs_base::complaint::is_news;
 
@@ -65,6 +64,11 @@ impl Halves {
         self.recent.retain(|it| it.path != path);
     }
 
+    /// The same for all files since a moment.
+    pub(crate) fn forget_since(&mut self, began: Instant) {
+        self.recent.retain(|it| it.at < began);
+    }
+
     pub(crate) fn note_lost_rows(&mut self) {
         self.rows_lost_at = Some((Instant::now(), wall_ms()));
     }
@@ -72,15 +76,6 @@ impl Halves {
 
 fn is_recent(at: Instant) -> bool {
     at.elapsed() <= ROW_GAP
-}
-
-/// Returns whether the condition came true in time.
-fn wait_for(is_so: impl Fn() -> bool) -> bool {
-    let until = Instant::now() + PATIENCE;
-    while !is_so() && Instant::now() < until {
-        std::thread::sleep(POLL);
-    }
-    is_so()
 }
 
 /// Returns whether a removal may be the second step after a lost `DELETE`.
@@ -202,36 +197,6 @@ impl Files {
             "a change of the primary has lost it: wait until this node has stored it again",
         );
         Ok(true)
-    }
-
-    /// Puts the table's files in the place of the changes since `began` that it lacks. Their
-    /// programs have ended, and no row follows. The changed files are kept in `lost-files`. Blocks.
-    pub fn take_back_unstored(&self, began: Instant) {
-        let mut state = self.state.lock();
-        state.own.halves.recent.retain(|it| it.at < began);
-        // A node that joins also has files from before to store.
-        let left = (state.faults.unstored.iter())
-            .filter(|(_, it)| it.since >= began && (it.has_failed || !state.is_joining));
-        let paths = Vec::from_iter(left.map(|(path, _)| path.clone()));
-        drop(state);
-        // The kernel releases a file after its program has ended, and that may store it too.
-        let backing = |path: &Path| self.kernel()?.file(path)?.backing();
-        let is_released = wait_for(|| paths.iter().all(|it| backing(it).is_none()));
-        for path in &paths {
-            self.state.lock().faults.unstored.remove(path);
-            self.follow_table_at(path);
-        }
-        let is_placed = wait_for(|| {
-            let work = &self.state.lock().work;
-            paths.is_empty()
-                || !work.is_checking && work.to_check.is_empty() && work.owed.is_empty()
-        });
-        if !(is_released && is_placed) {
-            tracing::error!(
-                ?paths,
-                "these files may still be as a failed migration left them: run `litefs verify` here"
-            );
-        }
     }
 
     /// Returns whether the primary of an epoch may lack a file that a program here has just closed.

@@ -16,6 +16,7 @@
 //! | `room` | refuses files that would fill a volume |
 //! | `place`, `staging` | make the real files follow the table |
 //! | `halves` | mends what a failover does between a file and its row |
+//! | `abandoned` | takes back what a failed migration has left unstored |
 //! | `upkeep` | begins the table, retries changes, and frees space |
 //! | `table`, `entry`, `sql`, `scribe`, `local` | the two tables, and the ways to them |
 //! | `tree`, `claims`, `kept` | the real files |
@@ -42,6 +43,7 @@
 //!
 //! This crate knows `db` and `store`, but no connection.
 
+mod abandoned;
 mod batch;
 mod claims;
 mod entry;
@@ -87,6 +89,7 @@ pub use self::past::Past;
 pub use self::scribe::run_scribe;
 use self::{claims::Claims, error::Result, local::Local, scribe::Scribe, sql::Session, tree::Tree};
 use crate::state::{Check, State};
+pub use abandoned::take_back_unstored;
 use litefs_base::room::Room;
 use litefs_base::{DatabaseFilter, DbName, FILES_DB, FilePatterns};
 use litefs_db::{NodeContext, PlacedFiles, Trust};

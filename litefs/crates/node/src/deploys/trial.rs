@@ -254,7 +254,7 @@ impl Trial {
     pub(super) fn take_back_files(&self) {
         let was_alone = self.state.lock().turn.is_some();
         if let Some(files) = self.site.api.files.as_ref().filter(|_| was_alone) {
-            files.take_back_unstored(self.began);
+            litefs_files::take_back_unstored(files, self.began);
         }
     }
 
