@@ -82,7 +82,7 @@ pub struct Refusals {
 struct State {
     attempts: Attempts,
     latest: WriteAttempts,
-    /// When any program last asked for a write lock that the mount serves.
+    /// When any program last began to ask for a write lock that the mount serves.
     asked_at: Option<Instant>,
     failed: Option<(Instant, FailedWrite)>,
 }
@@ -149,7 +149,7 @@ impl Refusals {
         let is_writer = served_holders(borrower, db, readers).contains(&pid);
         let before = foreign_count(db);
         let mut state = self.state.lock();
-        if db.name().is_of_programs() {
+        if db.name().is_of_programs() && !state.attempts.is_overtaken(thread, db.name()) {
             state.asked_at = Some(Instant::now());
         }
         // SQLite counts only its own sleeps, so a wait at each try would multiply the busy timeout.

@@ -232,6 +232,33 @@ fn a_failed_read_is_repeated_unless_the_commit_beside_it_may_be_its_own() {
 }
 
 #[test]
+fn a_failed_read_is_repeated_behind_a_transaction_that_had_to_begin_again() {
+    let dir = testkit::fixture!();
+    let site = Site::start(dir.path(), 2, USUAL, "v1");
+    site.until_files(1, false);
+    let other = site.cluster.nodes[0].open("app.db");
+    other
+        .execute_batch("begin; insert into notes values('x')")
+        .unwrap();
+    let read = |path| std::fs::read_to_string(path).unwrap_or_default();
+    std::thread::scope(|scope| {
+        let first = scope.spawn(|| site.get(1, "/local/commit").status);
+        // The locks before the write lock do not wait.
+        let mut count = 0;
+        wait_for("the write lock", || {
+            let call = read(format!("/proc/{}/syscall", read(dir.path().join("thread"))).into());
+            count += u32::from(call.starts_with(&format!("{} ", libc::SYS_fcntl)));
+            count > 10
+        });
+        let second = scope.spawn(|| site.get(1, "/local/rollback").body);
+        site.until_at("rollback");
+        other.execute_batch("commit").unwrap();
+        assert_eq!(first.join().unwrap(), 500);
+        assert_eq!(second.join().unwrap(), "v1 3");
+    });
+}
+
+#[test]
 fn a_release_without_a_migration_boots_beside_the_old_one_and_rolls_back() {
     let dir = testkit::fixture!();
     let mut site = Site::start(dir.path(), 3, USUAL, "v1");

@@ -68,6 +68,8 @@ def write_on_replica(end: str) -> None:
     (top / end).touch()
     with turn, contextlib.closing(connect()) as db:
         (mount / "media" / end).write_text("thumbnail")
+        db.execute("select * from notes").fetchall()
+        (top / "thread").write_text(str(threading.get_native_id()))
         db.executescript("begin; insert into notes values('x')")
         stop_at("holds")
         db.execute(end)

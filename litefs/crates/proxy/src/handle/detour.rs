@@ -133,6 +133,7 @@ impl Proxy {
         run: &mut Run,
     ) -> Option<Answer> {
         let status = first.status();
+        let failures = status.is_server_error().then(|| run.note_failure());
         let mut answered = Answered {
             status,
             begins_session: self.begins_session(inbound, first.headers()),
@@ -147,7 +148,7 @@ impl Proxy {
             return None;
         }
         answered.has_committed = self.has_committed_since(run.start.count).await
-            && !(status.is_server_error() && run.has_asked_in_vain());
+            && !failures.is_some_and(|it| run.has_asked_in_vain(it));
         let after =
             Some(rules::after(&answered, &self.config)).filter(|it| *it != After::Deliver)?;
         // Its write may have met a deploy or a handoff. The next primary will do better.

@@ -29,6 +29,9 @@ use litefs_base::clock::wall_ms;
 /// A response that takes so long to begin counts as a long poll. It gains nothing from a replica.
 const LONG_POLL: Duration = Duration::from_secs(5);
 
+/// When the program has responded with a server error, the newest first.
+pub(crate) type Failures = [Option<Instant>; 2];
+
 /// Its locks are leaf locks.
 pub(crate) struct Learner {
     node: Arc<dyn ProxyNode>,
@@ -40,6 +43,7 @@ pub(crate) struct Learner {
     /// The last read on this replica that met no write, and its end.
     last: Mutex<Option<(Shapes, Instant)>>,
     first_head_at: OnceLock<Instant>,
+    failed_at: Mutex<Failures>,
     pub(crate) sharing: sharing::Sharing,
 }
 
@@ -81,6 +85,7 @@ impl Learner {
             tally: Mutex::default(),
             last: Mutex::default(),
             first_head_at: OnceLock::new(),
+            failed_at: Mutex::default(),
             sharing: sharing::Sharing::default(),
         })
     }
@@ -168,20 +173,26 @@ impl Run {
         self.learner.node.write_attempts().began_at > Some(self.start.at)
     }
 
+    /// Notes a server error, and returns the times of the two before it.
+    pub(crate) fn note_failure(&self) -> Failures {
+        let mut failed_at = self.learner.failed_at.lock();
+        let newest = [Some(Instant::now()), failed_at[0]];
+        std::mem::replace(&mut failed_at, newest)
+    }
+
     /// Returns whether a write to a database has come to nothing, though files may have changed.
-    pub(crate) fn has_asked_in_vain(&self) -> bool {
+    pub(crate) fn has_asked_in_vain(&self, [last, former]: Failures) -> bool {
         let (node, start) = (&self.learner.node, self.start);
         let count = (node.commit_count() + self.file_count)
             .abs_diff(start.count + node.file_commit_count());
-        // A program with one thread has let this request wait for that transaction.
-        let is_older = |(began, ended)| began < start.at && start.at < ended;
-        self.has_asked_to_write()
-            && count
-                <= node
-                    .write_attempts()
-                    .last_commit
-                    .is_some_and(is_older)
-                    .into()
+        let attempts = node.write_attempts();
+        // A program with one thread has let this request wait for that transaction. But if the
+        // request that began it has failed first, this one may have got its lock.
+        let is_older = |(began, ended)| {
+            let is_unbroken = last < Some(began) || last > Some(ended) && former < Some(began);
+            began < start.at && start.at < ended && Some(ended) < attempts.began_at && is_unbroken
+        };
+        self.has_asked_to_write() && count <= attempts.last_commit.is_some_and(is_older).into()
     }
 
     fn end_on_replica(&self, shapes: Shapes) {
