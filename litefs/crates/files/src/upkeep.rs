@@ -303,9 +303,9 @@ impl Upkeep<'_> {
     /// Asks the voters for their volumes, and passes the responses on.
     fn survey(&mut self) -> Result<()> {
         let files = self.files;
+        // A deploy would take this commit for a program's.
         let is_due = files.node.takes_writes()
-// A deploy would take this commit for a program's.
-&& files.store.doorman.read().is_none()
+            && files.store.doorman.read().is_none()
             && !files.state.lock().is_starting
             && files.patterns().is_some();
         let Some(txid) = files

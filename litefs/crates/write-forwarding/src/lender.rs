@@ -163,9 +163,11 @@ impl Lender {
             is_proxied: self.is_proxied(name),
         };
         // A database with a commit in doubt is not writable.
-        let can_lend = !self.roles.stops_lending.load(Ordering::Acquire) && db.is_writable()
-&& self.roles.ports.ledger.service() == Service::All // INV-DEPLOY-1
-&& !self.roles.programs.is_paused();
+        // INV-DEPLOY-1: a deploy has the data to itself.
+        let can_lend = !self.roles.stops_lending.load(Ordering::Acquire)
+            && db.is_writable()
+            && self.roles.ports.ledger.service() == Service::All
+            && !self.roles.programs.is_paused();
         let is_free = || can_lend && self.locks.lend(name);
         let answer = self.state.lock().ask(ask, Instant::now(), is_free);
         let is_lent = match answer {
@@ -257,6 +259,11 @@ impl LoansApi for Lender {
             let waited_ms = u64::try_from(begin.elapsed().as_millis()).unwrap_or(0);
             match self.try_lend(&db, id) {
                 Ok(Some(loan)) => return Ok(Loan { waited_ms, ..loan }),
+                // A lock that waits also stops the readers of its process (`unixShmLock` in
+                // os_unix.c), and those must end before the migration reaches their node.
+                Ok(None) if self.roles.ports.ledger.releases().open.is_some() => {
+                    break NodeError::NotReady("a deploy is under way".to_owned());
+                }
                 Ok(None) if begin.elapsed() < LEND_PATIENCE => std::thread::sleep(POLL),
                 Ok(None) if db.is_writable() || self.is_lent(name) => {
                     break NodeError::InUse(name.clone());

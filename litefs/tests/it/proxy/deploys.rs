@@ -128,6 +128,10 @@ fn a_migration_runs_once_while_reads_go_on_and_writes_wait() {
     let mut site = Site::start(dir.path(), 3, USUAL, "v1");
     site.replace(2, "renames-stalls");
     site.until_at("stalls");
+    let loan = site.cluster.nodes[2]
+        .ask("POST", "/halt?name=app.db&id=1")
+        .unwrap();
+    assert!(loan.contains("a deploy is under way"), "{loan}");
     std::thread::scope(|scope| {
         let write = scope.spawn(|| site.post(1));
         assert_eq!(site.get(0, "/").body, "v1 1");
