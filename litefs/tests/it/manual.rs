@@ -195,3 +195,8 @@ fn a_node_names_state_outside_the_mount_until_it_is_linked() {
 fn dev_without_root_learns_the_state_of_a_program_and_init_takes_it() {
     follow("dev_state", &["python3", "curl", "setpriv", "fusermount3"]);
 }
+
+#[test]
+fn dev_finishes_a_move_that_was_interrupted() {
+    follow("dev_interrupted_move", &["python3", "curl"]);
+}

@@ -189,7 +189,7 @@ impl Cluster {
         let top = self
             .dir
             .join(format!(".nodes/moved/{}", litefs_base::clock::wall_ms()));
-        self.moved.clear();
+        self.moved = moves::unfinished(&self.dir)?;
         for link in self.plan.program.outer_links() {
             for node in &nodes {
                 let ((dir, path), aside) = (
@@ -200,6 +200,7 @@ impl Cluster {
                     && !self.moved.iter().any(|it| it.0 == link)
                 {
                     self.moved.push((link.clone(), aside));
+                    moves::note_unfinished(&self.dir, &self.moved)?;
                 }
             }
         }
@@ -331,6 +332,13 @@ impl Cluster {
         let (all, is_new) = (self.peers(), !self.nodes[0].home.join("data").exists());
         let done = self.dir.join(".nodes/setup-status");
         fs::write(&done, "").with_context(|| format!("write {}", done.display()))?;
+        if !moves::unfinished(&self.dir)?.is_empty() {
+            // The links exist, so no node would report these paths again.
+            super::remember(self);
+            say(
+                "The program starts once its data is in the mount. Thousands of files take minutes.",
+            );
+        }
         let script = self.setup_script(&done)?;
         let before = self.before_setup();
         // A first run that has failed leaves only the first node's data.
@@ -371,6 +379,7 @@ impl Cluster {
                 }
             }
         })?;
+        moves::note_unfinished(&self.dir, &[]).context("note the end of the moves")?;
         self.after_setup(before)?;
         fs::write(self.nodes_dir().join(SPREAD), "").context("end the setup")?;
         let began = Instant::now();

@@ -11,6 +11,18 @@ use litefs_base::files::{if_found, is_database, with_suffix};
 /// A new link, and where its former content is now.
 pub(super) type Moved = (Link, PathBuf);
 
+/// Lists the moves until the mount has their data, so that the next run can finish them.
+const UNFINISHED: &str = ".nodes/unfinished-moves.json";
+
+pub(super) fn unfinished(dir: &Path) -> io::Result<Vec<Moved>> {
+    let text = if_found(fs::read(dir.join(UNFINISHED)))?;
+    text.map_or(Ok(Vec::new()), |it| Ok(serde_json::from_slice(&it)?))
+}
+
+pub(super) fn note_unfinished(dir: &Path, moved: &[Moved]) -> io::Result<()> {
+    fs::write(dir.join(UNFINISHED), serde_json::to_vec(moved)?)
+}
+
 /// Moves a region's own file or directory to `aside`. Returns whether it had one.
 pub(super) fn set_aside(top: &Path, path: &Path, aside: &Path) -> io::Result<bool> {
     let from = top.join(path);
