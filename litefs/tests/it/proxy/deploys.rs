@@ -459,3 +459,26 @@ fn a_file_that_a_migration_closes_after_the_loss_of_its_role_is_taken_back() {
     site.until_healthy(2);
     (0..3).for_each(|i| site.until_files(i, true));
 }
+
+#[test]
+fn an_undo_ends_with_the_role() {
+    let dir = testkit::fixture!();
+    let mut site = Site::start(dir.path(), 3, USUAL, "v1");
+    site.replace(2, "renames-stalls-fails");
+    site.until_at("stalls");
+    let node = &site.cluster.nodes[2];
+    let shell = node.open("app.db");
+    shell.execute_batch("begin immediate").unwrap();
+    assert_eq!(site.get(0, "/").body, "v1 1");
+    site.go();
+    wait_for("the undo of the files", || {
+        std::fs::read_to_string(node.path("media/photo")).is_ok_and(|it| it == "photo")
+    });
+    crate::election::pause(node);
+    assert_eq!(site.post(0), "v1 2");
+    crate::election::signal(node, libc::SIGCONT);
+    wait_for("the end of the role", || !node.is_primary());
+    drop(shell);
+    site.until_stage(2, "failed");
+    site.until_files(2, false);
+}

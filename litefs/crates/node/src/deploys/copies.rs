@@ -279,6 +279,11 @@ impl Copies {
         // INV-FILES-2: the files come before their rows.
         let (files, others): (Vec<_>, Vec<_>) = changed.into_keys().partition(DbName::is_placed);
         for name in files.iter().chain(&others) {
+            // Each write would wait in vain, while the next primary waits for this node.
+            ensure!(
+                self.api.ports.node.is_primary(),
+                "this node has lost the role"
+            );
             let written = self.write_back(name, index.databases.get(name.as_str()));
             written.with_context(|| format!("{name} cannot be written"))?;
         }
@@ -306,10 +311,17 @@ impl Copies {
             self.api.write_over(name, &from, &header, &mut || Ok(()))?;
         }
         ensure!(
-            name.is_of_programs() || self.api.ports.store.await_files(PLACING),
+            name.is_of_programs() || self.await_files(),
             "the files are not in place"
         );
         Ok(())
+    }
+
+    /// Returns whether the files came into place while this node was the primary.
+    fn await_files(&self) -> bool {
+        let (ports, seconds) = (&self.api.ports, 0..PLACING.as_secs());
+        (seconds.take_while(|_| ports.node.is_primary()))
+            .any(|_| ports.store.await_files(Duration::from_secs(1)))
     }
 
     /// Removes the copies. A new current release also ends the need for what was undone before it.

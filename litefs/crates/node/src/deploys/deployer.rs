@@ -434,6 +434,11 @@ impl<'a> Deployer<'a> {
                 let again =
                     move || (1..UNDO_COUNT).fold(undo(), |last, _| last.or_else(|_| undo()));
                 let undone = spawn_blocking(again).await?;
+                // That is no refusal: the next turn undoes it.
+                ensure!(
+                    site.api.ports.node.is_primary(),
+                    "this node has lost the role"
+                );
                 self.share().await?;
                 self.turn.done = Done::Undone(undone.map_err(|error| format!("{error:#}")));
             }
