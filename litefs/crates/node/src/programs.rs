@@ -167,6 +167,14 @@ async fn run_programs(
     serving.deploys.before_stop().await;
     let _rest = roles.programs.finish_jobs().await;
     serving.hand_over_first(config, joined).await;
+    if let Some(deploy) = &config.lease.election.deploy
+        && !roles.ports.node.is_primary()
+    {
+        // A small primary needs a while for the writes that a migration has held. The proxy logs
+        // those that it cuts off later.
+        let until = began + deploy.stop_timeout / 2;
+        let _ = tokio::time::timeout_at(until.into(), serving.front.outlast_writes()).await;
+    }
     roles.programs.before_stop().await;
     // `shutdown` sends TERM. A second one makes many programs quit without saving.
     if signal != rustix::process::Signal::TERM && !supervisor.signal(signal) {

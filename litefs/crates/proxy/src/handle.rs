@@ -101,6 +101,8 @@ pub(super) struct Proxy {
     health: Health,
     pub(super) requests: requests::Counter,
     pub(super) pages: pages::Pages,
+    /// A write holds a receiver of this channel until the primary has responded. A leaf lock.
+    pub(super) writes: parking_lot::Mutex<tokio::sync::watch::Sender<()>>,
     have_programs_started: AtomicBool,
     /// Whether this node's program has answered a request since the node's start.
     has_program_answered: AtomicBool,
@@ -165,6 +167,7 @@ impl Proxy {
             health: Health::default(),
             requests: requests::Counter::default(),
             pages: pages::Pages::default(),
+            writes: parking_lot::Mutex::default(),
             have_programs_started: AtomicBool::new(false),
             has_program_answered: AtomicBool::new(false),
             learner,
@@ -461,6 +464,7 @@ impl Proxy {
 
     /// Has the primary answer, whoever that is.
     async fn forward(&self, inbound: &mut Inbound) -> Answer {
+        let _write = (!inbound.method.is_safe()).then(|| self.writes.lock().subscribe());
         let is_behind = inbound.routed.why.place() != Place::Primary;
         let mut deadline = Instant::now() + self.config.timeouts.primary_redirect;
         loop {

@@ -188,6 +188,14 @@ impl Front {
         }
     }
 
+    /// Waits for the responses to the writes that the proxy has now.
+    pub async fn outlast_writes(&self) {
+        if let Some(proxy) = &self.proxy {
+            let writes = std::mem::take(&mut *proxy.writes.lock());
+            writes.closed().await;
+        }
+    }
+
     /// Asks the program for the page of `deploy.check`, and returns its status if it answers. A
     /// connection counts as 200 without such a page.
     pub async fn probe(&self) -> Option<u16> {

@@ -482,3 +482,14 @@ fn an_undo_ends_with_the_role() {
     site.until_stage(2, "failed");
     site.until_files(2, false);
 }
+
+#[test]
+fn a_replica_that_stops_waits_for_the_slow_write_that_it_has_forwarded() {
+    let dir = testkit::fixture!();
+    let mut site = Site::start(dir.path(), 3, USUAL, "v1");
+    let port = site.ports[4];
+    let write = std::thread::spawn(move || ask(port, "POST", "/slow", "", "").body);
+    site.until_at("runs");
+    site.cluster.nodes[1].stop();
+    assert_eq!(write.join().unwrap(), "v1 2");
+}
