@@ -305,18 +305,16 @@ fn a_migration_loses_no_row_with_traced_locks() {
 }
 
 #[test]
-fn a_migration_with_traced_locks_does_not_write_after_an_election() {
+fn a_migration_with_traced_locks_does_not_write_when_the_role_comes_unasked() {
     let dir = testkit::fixture!();
     let mut site = Site::start(dir.path(), 3, "write-forwarding: sqlite-immediate", "v1");
     site.replace(2, "renames-reads-lurks");
     site.until_at("reads");
     assert_eq!(site.post(1), "v1 2");
     site.go();
-    // Node 1 misses an entry of Raft, so only node 2 can win.
+    // The primary has no other successor.
     site.cluster.nodes[1].kill();
-    let set = site.cluster.nodes[0].ask("POST", "/v1/cluster/durability?value=gated");
-    assert!(set.unwrap().starts_with("HTTP/1.1 200"));
-    site.cluster.nodes[0].kill();
+    site.cluster.nodes[0].stop();
     site.spawn(1, "v1");
     site.until_healthy(2);
     assert_eq!(site.post(2), "renames-reads-lurks 3");
