@@ -46,6 +46,8 @@ const FIRST_PROGRAM_PORT: u16 = 20402;
 const HEAD_START: Duration = Duration::from_secs(15);
 /// The same, if other entries of `exec` run before it.
 const LONG_HEAD_START: Duration = Duration::from_secs(60);
+/// A new primary has compared its patterns of files by then (`PAUSE` in `files::upkeep`).
+const FIRST_UPKEEP: Duration = Duration::from_secs(3);
 const FORMING: Duration = Duration::from_secs(120);
 const REQUEST: Duration = Duration::from_secs(20);
 const END: Duration = Duration::from_secs(40);
@@ -390,6 +392,12 @@ impl Cluster {
         self.start_stopped()?;
         self.until_formed()?;
         self.wait_for_other_programs(patience)?;
+        // A kill would lose uploads until then. A finding names an obstacle that lasts.
+        let until = Instant::now() + HEAD_START;
+        self.wait_for("the files", Duration::MAX, |cluster| {
+            let is_pending = || super::findings::are_files_pending(&cluster.nodes[0].client());
+            Ok(is_new || Instant::now() > until || began.elapsed() > FIRST_UPKEEP && !is_pending())
+        })?;
         let path = path_with_query("/v1/cluster/durability", "value", &self.plan.durability);
         let set =
             self.nodes[0].ask(async |client| client.post_json::<serde_json::Value>(&path).await);

@@ -44,6 +44,15 @@ pub(super) fn ask(node: &Client) -> Option<Status> {
     crate::block_on(crate::status::ask_for(node, Detail::Checked)).ok()
 }
 
+/// Returns whether the nodes have yet to agree on new patterns of files, or to store those files.
+pub(super) fn are_files_pending(node: &Client) -> bool {
+    let status = crate::block_on(crate::status::ask_for(node, Detail::Summary));
+    status.ok().is_none_or(|status| {
+        let mut all = status.nodes.iter().filter_map(|it| it.files.as_ref());
+        all.any(|it| it.refusal.is_some() || it.is_joining)
+    })
+}
+
 /// Asks the nodes in turn, until the receiver is dropped.
 pub(super) fn watch(nodes: Vec<Client>) -> Receiver<Option<Status>> {
     let (sender, receiver) = mpsc::channel();
