@@ -480,7 +480,7 @@ impl DerefMut for NodeRow {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct NodeRow {
-    /// Its identity, address and settings; what is not known is empty.
+    /// Its identity, address and settings. Unknown fields are empty.
     #[serde(flatten)]
     pub node: Peer,
     /// Its description.

@@ -16,7 +16,7 @@ pub struct Location {
     place: Place,
 }
 
-/// What the URL names.
+/// The directory or the bucket that a URL names.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Place {
     /// An absolute path on this machine.
@@ -39,7 +39,7 @@ pub enum Service {
 /// A path in a bucket.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Bucket {
-    /// What the URL's scheme stands for.
+    /// The service that the URL's scheme names.
     pub service: Service,
     /// The bucket, or Azure's container.
     pub name: String,
