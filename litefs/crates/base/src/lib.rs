@@ -9,7 +9,6 @@ pub mod cpu_quota;
 pub mod db_filter;
 mod db_name;
 pub mod entries;
-pub mod errands;
 mod error_text;
 mod file_patterns;
 pub mod files;

@@ -38,16 +38,6 @@ impl Parker {
             thread::park_timeout(until.checked_duration_since(Instant::now())?);
         }
     }
-
-    /// Like [`wait`](Self::wait), but any wake-up of this thread ends it.
-    pub(crate) fn wait_once(&self, until: Instant, future: impl Future<Output = ()>) {
-        let (mut future, mut context) = (pin!(future), Context::from_waker(&self.0));
-        if future.as_mut().poll(&mut context).is_pending() {
-            thread::park_timeout(until.saturating_duration_since(Instant::now()));
-            // Otherwise a `Notify` would keep its permit, and end the next wait too.
-            let _ = future.poll(&mut context);
-        }
-    }
 }
 
 #[cfg(test)]

@@ -6,8 +6,7 @@
 //! (`session`), do one turn, write.
 //!
 //! The task tells waiting commits of an ack. The thread needs acks only for its windows and for
-//! `Decided`, so it is not woken for them right after it has sent everything. It also sleeps
-//! through small gated commits (`writer::resting`).
+//! `Decided`, so it is not woken for them right after it has sent everything.
 
 mod writer;
 
@@ -28,7 +27,6 @@ use super::frame::{FrameError, FrameReader, Kind, WireBuf};
 use super::message::{Hello, MAX_STREAMS, Message};
 use super::replicas::{Registration, Replicas};
 use super::session::{Limits, OutOfStreams};
-use litefs_base::errands::{self, Needs};
 use litefs_base::{DatabaseFilter, DbName};
 
 /// Messages from a replica that wait for the writing thread; when full, the reader leaves bytes in
@@ -337,8 +335,7 @@ impl<R: tokio::io::AsyncRead + Unpin> Inbound<R> {
                 Message::Alive => continue,
                 Message::Ack { applied, .. } => {
                     let db = self.name(stream, message.kind())?;
-                    let note = || self.registration.acked(self.epoch, &db, *applied);
-                    errands::run_after(Needs::Memory, note, || true);
+                    self.registration.acked(self.epoch, &db, *applied);
                 }
                 Message::Stalled { why } => {
                     let db = self.name(stream, message.kind())?;

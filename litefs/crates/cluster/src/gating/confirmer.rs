@@ -17,7 +17,6 @@ use crate::ports::Ports;
 use crate::quorum::Quorum;
 use litefs_api::NodeError;
 use litefs_base::complaint::is_news;
-use litefs_base::errands::{self, Needs};
 use litefs_base::{Changes, DbName, chain, parallel};
 use litefs_db::{CommitWait, Db, DbError, NodeContext};
 use litefs_decide::epochs;
@@ -170,7 +169,7 @@ impl Confirmer {
             {
                 tracing::error!(db = %db.name(), error, "this node does not count for commits, will try again");
             }
-            errands::run_after(Needs::Memory, || self.quorum.confirm_and_offer(db), || true);
+            self.quorum.confirm_and_offer(db);
             // A gate that is on its way off needs another look.
             error.is_none() && self.quorum.is_gated(db.name())
         });

@@ -214,8 +214,7 @@ impl Marks {
 
 /// Returns whether all commits that programs could see at `asked` are captured.
 fn capture(db: &Db, asked: Instant) -> bool {
-    let captured = Watcher::and_send(db, || db.primary().capture_visible(asked));
-    captured.unwrap_or_else(|error| {
+    db.primary().capture_visible(asked).unwrap_or_else(|error| {
         let error = chain(&error);
         if is_news(format_args!("mark {}", db.name()), &error) {
             tracing::error!(db = %db.name(), error, "cannot capture, so responses are held");

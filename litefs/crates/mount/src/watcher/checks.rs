@@ -11,7 +11,6 @@ use super::pace::{Pace, WAL_POLL, WAL_POLL_MAX};
 use super::{BUSY_WAIT, FILE_SETTLE, Look, Watcher, may_become_database};
 use litefs_base::chain;
 use litefs_base::complaint::is_news;
-use litefs_base::errands::{self, Needs};
 use litefs_base::files::is_database;
 use litefs_db::{COARSE_TICK, Db, DbError, Scanned};
 use litefs_store::Store;
@@ -26,8 +25,6 @@ const UNPUBLISHED_WAIT: Duration = Duration::from_micros(200);
 /// After a check that found nothing, a WAL rests this many times as long as the check computed.
 /// Without a wal-index each check reads all frames of the open transaction.
 const REST_FACTOR: u32 = 8;
-/// A larger capture is left to the threads of the streams, so that no other waits for its packing.
-const SMALL_LEN: u64 = 16 << 10;
 
 impl Watcher {
     pub(super) fn look_at_wal(&self, store: &Store, main: &Path) {
@@ -93,15 +90,8 @@ impl Watcher {
 
     /// Captures the WAL. Returns the bytes logged since the last check, including those of hooks.
     fn capture_new(&self, db: &Db, look: &Look) -> Result<u64, DbError> {
-        Watcher::and_send(db, || db.primary().capture_wal())?;
+        db.primary().capture_wal()?;
         Ok(self.grown(db, look))
-    }
-
-    /// Runs a capture. If it was small, this thread sends it to the replicas whose streams rest.
-    pub fn and_send<T>(db: &Db, capture: impl FnOnce() -> T) -> T {
-        let before = db.history().captured_bytes();
-        let is_small = || db.history().captured_bytes().saturating_sub(before) <= SMALL_LEN;
-        errands::run_after(Needs::Disk, capture, is_small)
     }
 
     /// Returns how many bytes the log has grown by since this was last asked.

@@ -4,7 +4,6 @@ mod confirming;
 mod epochs;
 mod ordering;
 mod packing;
-mod resting;
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -12,11 +11,10 @@ use std::time::{Duration, Instant};
 
 use bytes::Buf;
 use ltx::{PageSize, Pgno, Pos};
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::sync::{mpsc, watch};
 
-use self::resting::{Errands, Lent};
 use super::{Bells, Greeting, SendError, Sender};
 use crate::conn::write_all;
 use crate::distance::Distance;
@@ -42,6 +40,14 @@ const GATHER_LEN: usize = 16 << 10;
 /// comes sooner, and wakes the thread anyway.
 const INBOX_DELAY: Duration = Duration::from_millis(2);
 
+/// The messages of the replica that end a wait.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Heard {
+    All,
+    Bells,
+    None,
+}
+
 /// The state that lasts from one round to the next.
 struct Rounds {
     beat_at: Instant,
@@ -49,8 +55,6 @@ struct Rounds {
     /// beat found work left.
     owes_mark: bool,
     has_sent: bool,
-    /// A turn that an errand has left to the thread.
-    turn: Option<Turn>,
 }
 
 /// The writing half.
@@ -84,7 +88,6 @@ pub(super) struct Writer {
     pace: Pace,
     runtime: Handle,
     rounds: Rounds,
-    lent: Lent,
 }
 
 impl Writer {
@@ -132,9 +135,7 @@ impl Writer {
                 beat_at: Instant::now() + sender.config.heartbeat,
                 owes_mark: true,
                 has_sent: false,
-                turn: None,
             },
-            lent: Lent::No,
             sender,
         })
     }
@@ -158,10 +159,8 @@ impl Writer {
         })
     }
 
-    fn run(self) -> Result<(), SendError> {
-        let shared = Arc::new(Mutex::new(self));
-        let (errands, mut this) = (Errands::of(&shared), shared.lock());
-        let result = Writer::serve(&mut this, &errands);
+    fn run(mut self) -> Result<(), SendError> {
+        let result = self.serve();
         if let Err(e) = &result {
             let why = match e {
                 SendError::Closed(why) => why.clone(),
@@ -169,46 +168,47 @@ impl Writer {
                 SendError::OutOfStreams(e) => e.to_string(),
                 _ => return result,
             };
-            Message::Bye { why }.encode(0, &mut this.wire);
-            let _ = this.write_out();
+            Message::Bye { why }.encode(0, &mut self.wire);
+            let _ = self.write_out();
         }
         result
     }
 
-    fn serve(this: &mut MutexGuard<'_, Writer>, errands: &Errands) -> Result<(), SendError> {
+    fn serve(&mut self) -> Result<(), SendError> {
         let parker = Parker::of_this_thread();
-        let source = Arc::clone(&this.sender.source);
+        let source = Arc::clone(&self.sender.source);
         let welcome = Message::Welcome(Welcome {
             cluster_id: source.cluster_id(),
             node_id: source.node_id(),
-            hostname: this.sender.config.hostname.clone(),
-            epoch: this.epoch,
+            hostname: self.sender.config.hostname.clone(),
+            epoch: self.epoch,
         });
-        welcome.encode(0, &mut this.wire);
+        welcome.encode(0, &mut self.wire);
         for (db, _) in source.databases() {
-            this.session.changed(&db)?;
+            self.session.changed(&db)?;
         }
-        this.measure();
+        self.measure();
         loop {
-            let (is_idle, now) = (this.round()?, Instant::now());
-            if let Some(pause) = this.pace.pause(Instant::now()) {
+            let (is_idle, now) = (self.round()?, Instant::now());
+            if let Some(pause) = self.pace.pause(Instant::now()) {
                 std::thread::sleep(pause);
             }
             let is_there = if is_idle {
-                let beat_at = this.rounds.beat_at;
-                let until = beat_at.min(this.session.deadline().unwrap_or(beat_at));
-                let has_sent = std::mem::take(&mut this.rounds.has_sent);
-                if this.is_done() {
-                    errands.rest(this, &parker, until)?;
-                    this.rounds.has_sent = false;
-                    !this.inbox.is_closed()
-                } else if has_sent && this.session.is_caught_up() {
-                    this.wait_after_sending(&parker, now)?
+                let beat_at = self.rounds.beat_at;
+                let until = beat_at.min(self.session.deadline().unwrap_or(beat_at));
+                let has_sent = std::mem::take(&mut self.rounds.has_sent);
+                if self.is_done() {
+                    let woken = parker.wait(until, self.wait(Heard::Bells));
+                    woken.unwrap_or(Ok(true))? && !self.inbox.is_closed()
+                } else if has_sent && self.session.is_caught_up() {
+                    self.wait_after_sending(&parker, now)?
                 } else {
-                    parker.wait(until, this.wait(true)).unwrap_or(Ok(true))?
+                    parker
+                        .wait(until, self.wait(Heard::All))
+                        .unwrap_or(Ok(true))?
                 }
             } else {
-                !(this.inbox.is_closed() && this.inbox.is_empty())
+                !(self.inbox.is_closed() && self.inbox.is_empty())
             };
             if !is_there {
                 return Ok(());
@@ -228,14 +228,9 @@ impl Writer {
         for db in self.changes.take() {
             self.session.changed(&db)?;
         }
-        // The session expects the result of a turn before any answer.
-        if self.rounds.turn.is_none() {
-            self.take_inbox()?;
-        }
+        self.take_inbox()?;
         // After the clock is read: a heartbeat vouches for that time.
-        if !self.may_send()? {
-            return Ok(false);
-        }
+        self.check_epoch()?;
         let confirmed = self.confirmations.as_mut().map(Changes::take);
         self.send_confirmations(&confirmed.unwrap_or_default())?;
         let now = Instant::now();
@@ -243,11 +238,7 @@ impl Writer {
             self.session.decide_soon(now);
         }
         self.session.adapt(self.distance.slice_len(), self.packs());
-        let turn = (self.rounds.turn.take()).or_else(|| self.session.next_turn(now));
-        if self.is_lent() && !matches!(turn, None | Some(Turn::Send | Turn::Fetch { .. })) {
-            (self.rounds.turn, self.lent) = (turn, Lent::Back(None));
-            return Ok(false);
-        }
+        let turn = self.session.next_turn(now);
         let mut is_idle = turn.is_none();
         let mut found_nothing = false;
         if let Some(turn) = turn {
@@ -305,7 +296,7 @@ impl Writer {
 
     /// Like [`wait`](Writer::wait), but leaves the inbox alone for [`INBOX_DELAY`].
     fn wait_after_sending(&mut self, parker: &Parker, now: Instant) -> Result<bool, SendError> {
-        if let Some(woken) = parker.wait(now + INBOX_DELAY, self.wait(false)) {
+        if let Some(woken) = parker.wait(now + INBOX_DELAY, self.wait(Heard::None)) {
             return woken;
         }
         self.take_inbox()?;
@@ -315,7 +306,9 @@ impl Writer {
     }
 
     /// Waits for something to do; false when the replica has gone.
-    async fn wait(&mut self, hears_inbox: bool) -> Result<bool, SendError> {
+    async fn wait(&mut self, heard: Heard) -> Result<bool, SendError> {
+        let (hears_inbox, hears_bells) = (heard == Heard::All, heard == Heard::Bells);
+        let bells = Arc::clone(&self.bells);
         tokio::select! {
             biased;
             names = self.changes.recv() => {
@@ -334,6 +327,8 @@ impl Writer {
             Ok(()) = self.acks.changed(), if hears_inbox && self.session.has_undecided() => {
                 self.session.decide_soon(Instant::now());
             }
+            () = bells.urgent.notified(), if hears_bells => {}
+            () = bells.hiding.notified(), if hears_bells && !self.session.is_all_gated() => {}
             () = self.registration.ended.cancelled() => return Err(closed(self.registration.why_ended())),
             () = self.sender.closing.cancelled() => {}
         }
@@ -547,9 +542,6 @@ impl Writer {
     }
 
     pub(super) fn write_out(&mut self) -> Result<(), SendError> {
-        if !matches!(self.lent, Lent::No) {
-            return self.try_write_out();
-        }
         let stall = self.sender.config.write_stall;
         let written = write_all(&mut self.write, &mut self.wire, stall);
         self.runtime.block_on(written).map_err(SendError::Write)
