@@ -467,6 +467,17 @@ impl Cluster {
                     let next = rpc.from_leader().leader_id.term.saturating_add(1);
                     inner.handed_epoch.store(next, Ordering::Relaxed);
                 }
+                // After a restart openraft knows of no flushed log until a heartbeat, and waits for
+                // one (`ensure_log_flushed_for_transfer_leader`). But the leader sends no more.
+                if is_successor && inner.log.is_on_disk(rpc.last_log_id()) {
+                    let heartbeat = AppendEntriesRequest {
+                        vote: *rpc.from_leader(),
+                        prev_log_id: rpc.last_log_id().copied(),
+                        entries: Vec::new(),
+                        leader_commit: None,
+                    };
+                    self.append(heartbeat).await.map_err(|e| stopped(&e))?;
+                }
                 let answer = inner.raft.handle_transfer_leader(rpc).await;
                 Answer::Transfer(answer.map_err(|e| stopped(&e))?)
             }

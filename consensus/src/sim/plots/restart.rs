@@ -263,3 +263,19 @@ fn a_leader_that_restarts_stands_only_after_a_pre_vote() {
     assert!(!stands_after_restart());
     assert!(with_mutant(Mutant::LeaderRestored, stands_after_restart));
 }
+
+#[test]
+fn a_voter_takes_the_lead_before_its_first_heartbeat_after_a_restart() {
+    for seed in 0..10 {
+        with_cluster(3, seed, |mut world| async move {
+            world.sleep(ms(1000)).await;
+            world.kill(3);
+            world.start(3).await.unwrap();
+            world.call(1, |c| async move { c.transfer(3).await });
+            assert!(
+                world.until(ms(200), |w| w.lease(3).is_some()).await,
+                "seed {seed}"
+            );
+        });
+    }
+}
