@@ -25,6 +25,8 @@ const GRACE_WITHOUT_ROLE: Duration = Duration::from_secs(1);
 /// A program without `if-primary` gets requests again if it takes longer than this to end.
 const ENDING: Duration = Duration::from_secs(1);
 
+/// How long a handoff waits for local pages. All writes wait meanwhile.
+const RUNNING_PAGES: Duration = Duration::from_millis(500);
 /// The part of the platform's time for a stop that the handoff and the web server get.
 const AFTER_JOBS: Duration = Duration::from_secs(15);
 
@@ -45,6 +47,8 @@ pub struct PrimaryPrograms {
     paused_until: parking_lot::Mutex<Option<Instant>>,
     /// Each writing request has a receiver of the channel that was here at its start. A leaf lock.
     writes: parking_lot::Mutex<watch::Sender<()>>,
+    /// The same for the primary's local pages.
+    pages: parking_lot::Mutex<watch::Sender<()>>,
     /// Announces the end of a pause, and that the program is about to end.
     pub news: watch::Sender<()>,
 }
@@ -76,6 +80,7 @@ impl PrimaryPrograms {
             job_grace: HANDOFF_GRACE.max(stop_timeout.saturating_sub(AFTER_JOBS)),
             paused_until: <_>::default(),
             writes: <_>::default(),
+            pages: <_>::default(),
             news: <_>::default(),
         })
     }
@@ -132,8 +137,8 @@ impl PrimaryPrograms {
     /// Returns how much longer a handoff may take because of the programs.
     pub(crate) fn handoff_delay(&self) -> Duration {
         match self.has_entries {
-            true => RUNNING_REQUESTS + HANDOFF_GRACE,
-            false => RUNNING_REQUESTS,
+            true => RUNNING_REQUESTS + RUNNING_PAGES + HANDOFF_GRACE,
+            false => RUNNING_REQUESTS + RUNNING_PAGES,
         }
     }
 
@@ -142,6 +147,10 @@ impl PrimaryPrograms {
         self.holds_requests.send_replace(true);
         // A stream of events never ends by itself.
         let _ = tokio::time::timeout(RUNNING_REQUESTS, self.holds_requests.closed()).await;
+        // Local pages go on, and the proxy repeats one whose seldom write is refused. It cannot do
+        // that for a page that ran beside a commit, which may have been the page's own.
+        let pages = std::mem::take(&mut *self.pages.lock());
+        let _ = tokio::time::timeout(RUNNING_PAGES, pages.closed()).await;
     }
 
     /// Most servers wait for their WebSockets before they end. The proxy closes those when it hears
@@ -206,6 +215,11 @@ impl PrimaryPrograms {
         let write = has_write_method.then(|| self.writes.lock().subscribe());
         (self.is_primary_only || is_write)
             .then(|| Arc::new((self.holds_requests.subscribe(), write)) as InFlight)
+    }
+
+    /// Counts a local page on the primary, and keeps `read` as long.
+    pub fn begin_page(&self, read: Option<InFlight>) -> InFlight {
+        Arc::new((self.pages.lock().subscribe(), read))
     }
 
     async fn end(&self, grace: Duration) {

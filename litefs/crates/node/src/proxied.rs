@@ -183,7 +183,10 @@ impl RequestPort for Proxied {
 
     fn begin_request(&self, is_write: bool, method: &hyper::Method) -> Option<InFlight> {
         let write = self.programs.begin_request(is_write, !method.is_safe());
-        write.or_else(|| self.ports.ledger.begin_read())
+        write.or_else(|| match self.ports.ledger.begin_read() {
+            read if self.ports.node.is_primary() => Some(self.programs.begin_page(read)),
+            read => read,
+        })
     }
 
     fn take_turn(&self, method: &hyper::Method, target: &str) -> BoxFuture<'_, Turn> {

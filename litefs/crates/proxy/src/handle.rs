@@ -524,11 +524,12 @@ impl Proxy {
             true => Reason::Primary,
             false => Reason::Current,
         };
+        let primary = self.node.primary();
         // A transaction that reads first would not wait for a lent database. Even a local page may
         // write, and the primary has nowhere to repeat it.
         if self.me.forwards_writes
             && !matches!(inbound.routed.why, Why::ListedLocal | Why::Options)
-            && self.node.primary() == Primary::Here
+            && primary == Primary::Here
         {
             inbound.kept.databases = None;
             let turn = self.node.take_turn(&inbound.method, inbound.path.as_str());
@@ -557,18 +558,18 @@ impl Proxy {
             || self.me.forwards_writes
                 && content.is_some_and(|it| it.as_bytes().starts_with(b"text/event-stream"));
         let is_replicas = reason == Reason::Current && self.node.leased_epoch().is_none();
-        // A handoff does not wait for a local page, and may have refused its seldom write.
-        let met_handoff = answer.status().is_server_error()
-            && run.began_on_primary()
-            && inbound.is_safe()
-            && self.node.primary() != Primary::Here;
+        // Local pages go on during a handoff, which may have refused a seldom write.
+        let met_handoff =
+            answer.status().is_server_error() && inbound.is_safe() && self.has_role_moved(&primary);
         if met_handoff || is_replicas && answer.status().is_server_error() {
             // Its repetition may wait for a handoff or a deploy, which must not wait for it.
             answer.extensions_mut().remove::<super::InFlight>();
             inbound.kept.databases = None;
         }
         if (is_replicas || met_handoff)
-            && let Some(second) = self.second_answer(inbound, &answer, &mut run).await
+            && let Some(second) = self
+                .second_answer(inbound, &answer, &mut run, met_handoff)
+                .await
         {
             return Some(second);
         }

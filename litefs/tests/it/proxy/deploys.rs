@@ -263,6 +263,27 @@ fn a_failed_read_is_repeated_behind_a_transaction_that_had_to_begin_again() {
 }
 
 #[test]
+fn a_handoff_fails_no_local_page_that_writes() {
+    let dir = testkit::fixture!();
+    let site = Site::start(dir.path(), 2, USUAL, "v1");
+    for from in [0, 1].repeat(6) {
+        let (node, port) = (&site.cluster.nodes[from], site.ports[3 + from]);
+        std::thread::scope(|scope| {
+            for (method, path) in [("GET", "/local/visit"), ("POST", "/visit")] {
+                scope.spawn(move || {
+                    while !node.path(".primary").exists() {
+                        let answer = ask(port, method, path, "", "");
+                        assert_eq!(answer.status, 204, "{method}: {}", answer.body);
+                    }
+                });
+            }
+            assert_eq!(ask(port, "POST", "/visit", "", "").status, 204);
+            site.cluster.promote(1 - from);
+        });
+    }
+}
+
+#[test]
 fn a_release_without_a_migration_boots_beside_the_old_one_and_rolls_back() {
     let dir = testkit::fixture!();
     let mut site = Site::start(dir.path(), 3, USUAL, "v1");

@@ -75,8 +75,23 @@ def write_on_replica(end: str) -> None:
         db.execute(end)
 
 
+def count_visit() -> int:
+    """Reads and then writes, one request at a time. Returns the status."""
+    with turn, contextlib.closing(connect()) as db:
+        time.sleep(0.01)
+        try:
+            db.executescript("begin; select * from notes; insert into notes values('x'); commit")
+        except sqlite3.OperationalError:
+            return 500
+    return 204
+
+
 class Page(http.server.BaseHTTPRequestHandler):
     def do_GET(self) -> None:
+        if self.path.endswith("/visit"):
+            self.send_response(count_visit())
+            self.end_headers()
+            return
         if self.path.startswith("/local/") and (mount / ".primary").exists():
             write_on_replica(self.path.removeprefix("/local/"))
             self.send_error(500)

@@ -12,7 +12,7 @@ use crate::answer::{Answer, body_lost};
 use crate::headers::{COMMITTED, PAGES};
 use crate::inbound::{Detour, Inbound};
 use crate::learning::{Outcome, Run, outcome_of};
-use crate::port::{Primary, Service};
+use crate::port::{Primary, ProxyNode, Service};
 use crate::rules::{self, After, Answered, Class, Why};
 use crate::sessions;
 use crate::token::Token;
@@ -22,10 +22,16 @@ use litefs_config::Redirect;
 const SECOND_ANSWER: Duration = Duration::from_secs(10);
 pub(super) const NO_PROGRAM: &str = "its program does not listen";
 
+/// The time without a primary counts as lag. So only a handoff is waited for.
+fn has_recent_primary(node: &dyn ProxyNode) -> bool {
+    (node.lag_ms()).is_some_and(|ms| Duration::from_millis(ms.unsigned_abs()) < TAKEOVER)
+}
+
 impl Proxy {
-    /// The time without a primary counts as lag. So only a handoff is waited for.
-    fn has_recent_primary(&self) -> bool {
-        (self.node.lag_ms()).is_some_and(|ms| Duration::from_millis(ms.unsigned_abs()) < TAKEOVER)
+    /// Returns whether the role has changed hands since `before`, or was on its way then.
+    pub(super) fn has_role_moved(&self, before: &Primary) -> bool {
+        *before != self.node.primary()
+            || *before == Primary::Unknown && has_recent_primary(&*self.node)
     }
 
     fn sets_session(&self, answer: &HeaderMap) -> bool {
@@ -67,7 +73,7 @@ impl Proxy {
         let deadline = inbound.started + 2 * TAKEOVER;
         while inbound.body.is_whole() {
             let changed = self.node.primary_changed();
-            let is_recent = inbound.may_write() && self.has_recent_primary();
+            let is_recent = inbound.may_write() && has_recent_primary(&*self.node);
             let answer = match self.node.primary() {
                 Primary::Here => self.answer_as_primary(inbound, deadline).await,
                 Primary::Unknown => None,
@@ -131,6 +137,7 @@ impl Proxy {
         inbound: &mut Inbound,
         first: &Response<Incoming>,
         run: &mut Run,
+        met_handoff: bool,
     ) -> Option<Answer> {
         let status = first.status();
         let failures = status.is_server_error().then(|| run.note_failure());
@@ -155,11 +162,11 @@ impl Proxy {
         let may_wait = status.is_server_error()
             && !inbound.via.had_detour
             && (self.node.service() != Service::All
-                || run.began_on_primary() && inbound.body.is_whole()
+                || met_handoff && inbound.body.is_whole()
                 || self.node.deploy_age() < inbound.started.elapsed()
                 || self.me.forwards_writes
                     && run.has_asked_to_write()
-                    && self.has_recent_primary());
+                    && has_recent_primary(&*self.node));
         let had = self.here(&Token::default(), self.newest().names);
         let second = tokio::time::timeout(SECOND_ANSWER, self.detour(inbound));
         let mut second = match second.await.ok()? {

@@ -164,10 +164,6 @@ impl Run {
         }
     }
 
-    pub(crate) fn began_on_primary(&self) -> bool {
-        self.on_primary.is_some()
-    }
-
     /// Returns whether the program has asked for a write lock on this replica since the start.
     pub(crate) fn has_asked_to_write(&self) -> bool {
         self.learner.node.write_attempts().began_at > Some(self.start.at)
