@@ -134,7 +134,7 @@ pub struct Status {
     pub count: u64,
     /// The bytes of all files.
     pub len: u64,
-    /// Whether the node still stores files that it had before the section.
+    /// Whether the node has yet to store files that it had before its section was in force.
     pub is_joining: bool,
     /// Some paths that only this node has, each with the cause.
     pub unstored: Vec<(PathBuf, String)>,
@@ -334,10 +334,15 @@ impl Files {
     #[must_use]
     pub fn status(&self) -> Status {
         let (count, len) = self.local.totals().unwrap_or_default();
+        let (section, state) = (self.section(), self.state.lock());
+        let awaits_section = self.node.is_primary()
+            && state.faults.refusal.is_none()
+            && state.patterns.as_deref().map(state::section_text) != Some(section);
         Status {
             count,
             len,
-            ..self.state.lock().status()
+            is_joining: state.is_joining || awaits_section,
+            ..state.status()
         }
     }
 

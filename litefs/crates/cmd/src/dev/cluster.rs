@@ -46,8 +46,6 @@ const FIRST_PROGRAM_PORT: u16 = 20402;
 const HEAD_START: Duration = Duration::from_secs(15);
 /// The same, if other entries of `exec` run before it.
 const LONG_HEAD_START: Duration = Duration::from_secs(60);
-/// A new primary has compared its patterns of files by then (`PAUSE` in `files::upkeep`).
-const FIRST_UPKEEP: Duration = Duration::from_secs(3);
 const FORMING: Duration = Duration::from_secs(120);
 const REQUEST: Duration = Duration::from_secs(20);
 const END: Duration = Duration::from_secs(40);
@@ -396,7 +394,7 @@ impl Cluster {
         let until = Instant::now() + HEAD_START;
         self.wait_for("the files", Duration::MAX, |cluster| {
             let is_pending = || super::findings::are_files_pending(&cluster.nodes[0].client());
-            Ok(is_new || Instant::now() > until || began.elapsed() > FIRST_UPKEEP && !is_pending())
+            Ok(is_new || Instant::now() > until || !is_pending())
         })?;
         let path = path_with_query("/v1/cluster/durability", "value", &self.plan.durability);
         let set =

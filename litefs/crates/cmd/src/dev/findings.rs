@@ -82,8 +82,9 @@ impl Findings {
     pub(super) fn update(&mut self, status: &Status, cluster: &Cluster) -> Vec<String> {
         let mut all = status.findings.clone().unwrap_or_default();
         let has = |id| all.iter().any(|it| it.id == id);
-        // A node that does not report may still have its findings.
+        // A node that does not report may still have its findings, and only a primary has some.
         let is_whole = !has("not-checked")
+            && status.nodes.iter().any(|it| it.role == NodeRole::Primary)
             && status
                 .nodes
                 .iter()

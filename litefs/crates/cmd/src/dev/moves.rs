@@ -20,7 +20,10 @@ pub(super) fn unfinished(dir: &Path) -> io::Result<Vec<Moved>> {
 }
 
 pub(super) fn note_unfinished(dir: &Path, moved: &[Moved]) -> io::Result<()> {
-    fs::write(dir.join(UNFINISHED), serde_json::to_vec(moved)?)
+    let new = with_suffix(&dir.join(UNFINISHED), ".new");
+    fs::write(&new, serde_json::to_vec(moved)?)?;
+    #[expect(clippy::disallowed_methods, reason = "it must only survive a kill")]
+    fs::rename(new, dir.join(UNFINISHED))
 }
 
 /// Moves a region's own file or directory to `aside`. Returns whether it had one.
