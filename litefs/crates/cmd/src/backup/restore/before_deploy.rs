@@ -117,8 +117,9 @@ fn next_step(releases: &Releases, taken_back: &str) -> String {
         None => "the code from before".to_owned(),
     };
     format!(
-        "Now roll the code back: deploy {wanted} on all nodes that lack it.\nIf you undo the \
-         restore instead, then run `litefs deploy` on a node of release {taken_back}."
+        "Now roll the code back: deploy {wanted} on all nodes that lack it. Pages may fail until \
+         then.\nIf you undo the restore instead, then run `litefs deploy` on a node of release \
+         {taken_back}."
     )
 }
 
