@@ -10,7 +10,7 @@ permissions:
 jobs:
   nightly:
     runs-on: ubuntu-24.04
-    timeout-minutes: 180
+    timeout-minutes: 300
     # The tests install Debian's packages, mount, and make network namespaces and loop devices.
     container:
       image: rust:1-bookworm
@@ -19,6 +19,9 @@ jobs:
       - uses: actions/checkout@v4
         with:
           persist-credentials: false
+          fetch-depth: 0 # upgrades start from an earlier commit
+      - uses: mamba-org/setup-micromamba@v2
+      - run: git config --global --add safe.directory "$PWD"
       - run: chmod 1777 /tmp && rustup toolchain install && make nightly
         env:
           LITEFS_TEST_MUST_MOUNT: 1
