@@ -26,13 +26,14 @@ COMMON = [
 ]
 REGIONS = ("iad", "fra", "sin")
 PATHS = ["--database=/app/app.db", "--database-env=DB", "--files=media"]
+LONG_LEASE = "\nlease:\n  ttl: 10s\n"
 
 
 class Engine:
     """A Podman with a store of its own, and with the image `localhost/base`."""
 
     def __init__(self, top: Path, litefs: Path) -> None:
-        self.top, self.litefs = top, litefs
+        self.top = top
         self.command = [
             *["podman", f"--root={top}/store", f"--runroot={top}/run", f"--tmpdir={top}/tmp"],
             *["--storage-driver=overlay", "--runtime=runc", "--cgroup-manager=cgroupfs"],
@@ -44,9 +45,14 @@ class Engine:
         for name in SYSTEM:
             (root / name).symlink_to(f"usr/{name}")
         (root / "etc/passwd").write_text("root:x:0:0::/:/bin/sh\n")
-        run("strip", "-o", root / "usr/local/bin/litefs", litefs)
         (root.parent / "Dockerfile").write_text("FROM scratch\nCOPY root /\n")
-        self.build("localhost/base", root.parent)
+        self.install(litefs)
+
+    def install(self, litefs: Path) -> None:
+        """Later images and later runs of `init` use this litefs."""
+        self.litefs = litefs
+        run("strip", "-o", self.top / "base/root/usr/local/bin/litefs", litefs)
+        self.build("localhost/base", self.top / "base")
 
     def podman(self, *arguments: str | Path) -> str:
         return run(*self.command, *arguments).strip()
@@ -71,19 +77,22 @@ class Site:
         self.caps: list[str] = []  # flags of `podman run`
         self.release = Release("v1")  # the last one that has served
         self.write(self.release)
-        run(
-            *[str(engine.litefs), "init", "--yes", "--target=compose", "--image=localhost/base"],
-            *flags,
-            cwd=self.project,
-        )
+        self.init("--target=compose", "--image=localhost/base", *flags)
+
+    def init(self, *flags: str) -> None:
+        run(self.engine.litefs, "init", "--yes", *flags, cwd=self.project)
         compose = conda("docker-compose", "5") / "docker-compose"
         text = run(compose, f"--file={self.project}/compose.litefs.yml", "config", "--format=json")
         self.services: dict[str, Any] = json.loads(text)["services"]
-        self.nodes = [it for it in network.regions if it in self.services]
+        self.nodes = [it for it in self.network.regions if it in self.services]
 
     def lengthen_lease(self) -> None:
         config = self.project / "litefs.yml"
-        config.write_text(config.read_text().replace("\nlease:\n", "\nlease:\n  ttl: 10s\n"))
+        config.write_text(config.read_text().replace("\nlease:\n", LONG_LEASE))
+
+    def restore_lease(self) -> None:
+        config = self.project / "litefs.yml"
+        config.write_text(config.read_text().replace(LONG_LEASE, "\nlease:\n"))
 
     def write(self, release: Release) -> None:
         for old in [*self.project.glob("**/migrations")]:
@@ -136,8 +145,9 @@ class Site:
         while not self.request(node, "/litefs/health")[0]:
             with suppress(subprocess.TimeoutExpired):
                 raise Failure(f"the container of {node} ended with {process.wait(0.1)}")
-        _, *check, _ = self.services[node]["healthcheck"]["test"]
-        self.engine.podman("exec", node, *check, "150s")
+        _, *check = self.services[node]["healthcheck"]["test"]
+        check[check.index("--wait") + 1] = "150s"
+        self.engine.podman("exec", node, *check)
         self.balanced.add(node)
 
     def connect(self, node: str, port: int = 8080) -> http.client.HTTPConnection:
