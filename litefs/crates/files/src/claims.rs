@@ -25,6 +25,10 @@ fn includes((outer, is_tree): &Scope, (inner, _): &Scope) -> bool {
     outer == inner || *is_tree && inner.starts_with(outer)
 }
 
+fn overlap(a: &Scope, b: &Scope) -> bool {
+    includes(a, b) || includes(b, a)
+}
+
 impl Claims {
     /// Waits for one path.
     pub(crate) fn one(&self, path: &Path) -> Claim<'_> {
@@ -45,24 +49,31 @@ impl Claims {
             }
             self.freed.wait(&mut held);
         }
-        held.push(scope.clone());
-        let scopes = vec![scope];
-        Some(Claim {
-            claims: self,
-            scopes,
-        })
+        Some(self.add(&mut held, vec![scope]))
+    }
+
+    /// Claims a path and all below it, unless a thread works there.
+    pub(crate) fn try_tree(&self, path: &Path) -> Option<Claim<'_>> {
+        let (scope, mut held) = ((path.to_owned(), true), self.held.lock());
+        let is_free = !held.iter().any(|it| overlap(it, &scope));
+        is_free.then(|| self.add(&mut held, vec![scope]))
+    }
+
+    /// Returns whether a thread waits for any claim. It looks again, and goes on waiting.
+    pub(crate) fn has_waiters(&self) -> bool {
+        self.freed.notify_one()
     }
 
     fn wait(&self, scopes: Vec<Scope>) -> Claim<'_> {
-        let is_in_the_way = |other: &Scope| {
-            scopes
-                .iter()
-                .any(|it| includes(it, other) || includes(other, it))
-        };
+        let is_in_the_way = |other: &Scope| scopes.iter().any(|it| overlap(it, other));
         let mut held = self.held.lock();
         while held.iter().any(is_in_the_way) {
             self.freed.wait(&mut held);
         }
+        self.add(&mut held, scopes)
+    }
+
+    fn add(&self, held: &mut Vec<Scope>, scopes: Vec<Scope>) -> Claim<'_> {
         held.extend(scopes.iter().cloned());
         Claim {
             claims: self,

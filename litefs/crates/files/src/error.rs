@@ -82,6 +82,9 @@ pub enum Error {
     /// The table has moved on during the work, or a database has arrived. The work must begin again.
     #[error("the table of files has changed meanwhile")]
     Changed,
+    /// A change has not begun, and another thread waits for a claim. The caller releases its own.
+    #[error("the change has made way for another")]
+    InTheWay,
     /// The table has something that litefs has not written.
     #[error("the table of files is damaged: {0}")]
     Damaged(&'static str),

@@ -100,15 +100,19 @@ impl<'a> Call<'a> {
         };
         let mut until = None;
         loop {
-            match call.attempt()? {
-                Step::Done(_) => return Ok(()),
-                Step::Behind(paths) => files.catch_up(&paths)?,
-                Step::Repeat => {
+            match call.attempt() {
+                Ok(Step::Done(_)) => return Ok(()),
+                Ok(Step::Behind(paths)) => {
+                    files.catch_up(&paths)?;
+                    call.is_kernel_behind = true;
+                }
+                Ok(Step::Repeat) => {
                     files.state.lock().own.retries.expect(thread, second, false);
                     return Err(Errno::STALE.into());
                 }
+                Err(Error::InTheWay) => writer.await_table()?,
+                Err(error) => return Err(error),
             }
-            call.is_kernel_behind = true;
             if *until.get_or_insert(Instant::now() + PATIENCE) < Instant::now() {
                 return Err(Error::Changed);
             }
@@ -132,7 +136,15 @@ impl<'a> Call<'a> {
             return Ok(Step::Repeat);
         }
         let (plan, is_new) = (self.plan()?, self.brings_new_file()?);
-        let notes = match writer.commit(Scope::Names, |table| self.decide(table, &plan)) {
+        // The placer may wait for this claim, and the next primary's takeover for the placer.
+        let has_acted = std::cell::Cell::new(self.has_acted);
+        let is_in_the_way = || !has_acted.get() && files.claims.has_waiters();
+        let decide = |table: &mut Session<'_>| {
+            let step = self.decide(table, &plan);
+            has_acted.set(self.has_acted);
+            step
+        };
+        let notes = match writer.commit_unless(&is_in_the_way, Scope::Names, decide) {
             Ok((Step::Done(notes), txid)) => {
                 if is_new && matches!(notes.last(), Some(Note::Put(..) | Note::Rename(..))) {
                     files.note_stored(self.second, txid);

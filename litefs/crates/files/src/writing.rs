@@ -80,6 +80,16 @@ impl<'a> Writer<'a> {
     pub(crate) fn commit<T>(
         self,
         scope: Scope,
+        work: impl FnMut(&mut Session<'_>) -> Result<T>,
+    ) -> Result<(T, Txid)> {
+        self.commit_unless(&|| false, scope, work)
+    }
+
+    /// The same, but it does not go on waiting for the table once it is in another thread's way.
+    pub(crate) fn commit_unless<T>(
+        self,
+        is_in_the_way: &dyn Fn() -> bool,
+        scope: Scope,
         mut work: impl FnMut(&mut Session<'_>) -> Result<T>,
     ) -> Result<(T, Txid)> {
         let (mut done, mut noted) = (None, None);
@@ -93,7 +103,9 @@ impl<'a> Writer<'a> {
             (done, noted) = (Some(work(table)?), table.noted);
             Ok(())
         };
-        let txid = self.with_table(|db, coming| self.files.join(db, scope, coming, &mut once))?;
+        let txid = self.with_table(is_in_the_way, |db, coming| {
+            self.files.join(db, scope, coming, &mut once)
+        })?;
         Ok((done.ok_or(Error::Changed)?, txid))
     }
 
@@ -104,13 +116,22 @@ impl<'a> Writer<'a> {
     ) -> Result<T> {
         // A borrower's commit returns once the primary shows it.
         if !self.files.node.is_primary() {
-            self.with_table(|_, _| Ok(()))?;
+            self.await_table()?;
         }
         self.files.read(read)
     }
 
+    /// Returns once this node may write the table.
+    pub(crate) fn await_table(self) -> Result<()> {
+        self.with_table(&|| false, |_, _| Ok(()))
+    }
+
     /// Calls `attempt` while this node may write the table, until it has a result.
-    fn with_table<T>(self, mut attempt: impl FnMut(&Db, Coming<'_>) -> Result<T>) -> Result<T> {
+    fn with_table<T>(
+        self,
+        is_in_the_way: &dyn Fn() -> bool,
+        mut attempt: impl FnMut(&Db, Coming<'_>) -> Result<T>,
+    ) -> Result<T> {
         let (files, began) = (self.files, Instant::now());
         let patience = match self.author {
             Author::Close => CLOSE_PATIENCE,
@@ -155,6 +176,9 @@ impl<'a> Writer<'a> {
             }
             if Instant::now() > until {
                 return Err(Error::NoPrimary);
+            }
+            if is_in_the_way() {
+                return Err(Error::InTheWay);
             }
             std::thread::sleep(POLL * 5);
         }

@@ -45,6 +45,53 @@ fn files_survive_a_kill_of_the_primary_and_no_node_shows_an_unfinished_one() {
     assert!(succeeds(old, &["lost", "list"]).contains("up/part"));
 }
 
+/// Returns its process id.
+fn signal_scribe(node: &Node, signal: i32) -> String {
+    let tasks = fs::read_dir(format!("/proc/{}/task", node.pid())).unwrap();
+    let children = tasks.flat_map(|task| fs::read_to_string(task.unwrap().path().join("children")));
+    let children = children.collect::<String>();
+    let is_scribe = |pid: &&str| {
+        fs::read(format!("/proc/{pid}/cmdline")).is_ok_and(|it| it.starts_with(b"scribe\0"))
+    };
+    let pid = children.split_whitespace().find(is_scribe).unwrap();
+    // SAFETY: the process is a child of the node that this test has started.
+    unsafe { libc::kill(pid.parse().unwrap(), signal) };
+    pid.to_owned()
+}
+
+#[test]
+fn a_rename_that_waits_for_a_primary_does_not_hold_the_placer_up() {
+    let dir = testkit::fixture!();
+    let (mut primary, replica) = pair(dir.path(), &options("write-forwarding: sqlite"));
+    write(&primary, "up/a", "old");
+    assert_same_files(&primary, &replica);
+    // The placer reads the table through the scribe.
+    signal_scribe(&replica, libc::SIGSTOP);
+    write(&primary, "up/a", "new");
+    write(&primary, "key.pem", "key");
+    wait_for("the commits", || replica.pos(DB) == primary.pos(DB));
+    primary.kill();
+    let (tell, told) = std::sync::mpsc::channel();
+    std::thread::scope(|scope| {
+        let call = scope.spawn(|| {
+            tell.send(fs::canonicalize("/proc/thread-self/syscall").unwrap())
+                .unwrap();
+            fs::rename(replica.path("up/a"), replica.path("up/b"))
+        });
+        let (syscall, mut count) = (told.recv().unwrap(), 0);
+        wait_for("the rename to wait", || {
+            count += u32::from(fs::read_to_string(&syscall).unwrap() != "running\n");
+            count > 10
+        });
+        signal_scribe(&replica, libc::SIGCONT);
+        wait_for("the later file", || replica.path("key.pem").exists());
+        primary.launch();
+        call.join().unwrap().unwrap();
+    });
+    assert_eq!(fs::read(replica.path("up/b")).unwrap(), b"new");
+    assert_same_files(&primary, &replica);
+}
+
 #[test]
 fn a_primary_reports_after_a_power_cut_that_rows_may_lack_files() {
     let dir = testkit::fixture!();
@@ -198,16 +245,7 @@ fn a_node_goes_on_after_its_scribe_was_killed() {
     let dir = testkit::fixture!();
     let (primary, replica) = pair(dir.path(), &options(""));
     for node in [&primary, &replica] {
-        let tasks = fs::read_dir(format!("/proc/{}/task", node.pid())).unwrap();
-        let children =
-            tasks.flat_map(|task| fs::read_to_string(task.unwrap().path().join("children")));
-        let children = children.collect::<String>();
-        let is_scribe = |pid: &&str| {
-            fs::read(format!("/proc/{pid}/cmdline")).is_ok_and(|it| it.starts_with(b"scribe\0"))
-        };
-        let pid = children.split_whitespace().find(is_scribe).unwrap();
-        // SAFETY: the process is a child of the node that this test has started.
-        unsafe { libc::kill(pid.parse().unwrap(), libc::SIGKILL) };
+        let pid = signal_scribe(node, libc::SIGKILL);
         wait_for("its end", || fs::metadata(format!("/proc/{pid}")).is_err());
     }
     write(&primary, "up/a", "a");

@@ -21,7 +21,10 @@ impl Placer<'_> {
         let Some(spot) = files.tree.spot(root)? else {
             return Ok(());
         };
-        let _claim = files.claims.trees([root, root]);
+        // A close below it may wait for a primary, whose takeover waits for the placer.
+        let Some(_claim) = files.claims.try_tree(root) else {
+            return Ok(());
+        };
         let Some(top) = files
             .read(|table| table.live(root))?
             .filter(|it| it.attributes.is_dir())
