@@ -7,18 +7,20 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use crate::entry::{Entry, Named};
+use crate::entry::{Entry, Named, PIECE_LEN};
 use crate::error::{Error, Result};
 use crate::sql::Session;
 use crate::table::Below;
-use crate::upload::Part;
+use crate::upload::{Part, Upload};
 use crate::writing::{Author, Scope, Writer};
 use crate::{Files, Past};
 use litefs_db::PlacedFiles as _;
 
-/// The names that one commit removes.
-const REMOVED_COUNT: usize = 200;
-/// How long the next file waits for the last to be placed, so that the free space is known.
+/// The names that one commit removes or brings back.
+const NAME_COUNT: usize = 200;
+/// Files share a commit up to so many bytes. None of them needs a commit for its pieces then.
+const SHARED_LEN: u64 = 2 * PIECE_LEN as u64;
+/// How long the next files wait for the last to be placed, so that the free space is known.
 const PLACING: Duration = Duration::from_secs(600);
 
 /// A name that differs.
@@ -71,7 +73,7 @@ impl Files {
             now.is_some() && (now != then || is_tight && !it.keeps_contents())
         };
         let mut removed = Vec::from_iter(steps.iter_mut().rev().filter(goes_first));
-        for some in removed.chunks_mut(REMOVED_COUNT) {
+        for some in removed.chunks_mut(NAME_COUNT) {
             writer.commit(Scope::Names, |table| {
                 some.iter().try_for_each(|it| remove(table, it))
             })?;
@@ -81,11 +83,20 @@ impl Files {
         self.upkeep.notify_one();
         // In the order of the backup's pages.
         steps.sort_by_key(|it| it.then.as_ref().map(Entry::age));
-        for step in &steps {
+        let mut left = steps
+            .iter()
+            .filter_map(|it| Some((it, it.then.as_ref()?)))
+            .peekable();
+        while let Some(first) = left.next() {
             writer.may_write().then_some(()).ok_or(Error::NoPrimary)?;
-            if let Some(then) = &step.then {
-                writer.bring_back(past, step, then)?;
+            let (mut some, mut len) = (vec![first], first.1.stored_len());
+            while some.len() < NAME_COUNT
+                && let Some(next) = left.next_if(|it| len + it.1.stored_len() <= SHARED_LEN)
+            {
+                len += next.1.stored_len();
+                some.push(next);
             }
+            writer.bring_back(past, &some)?;
         }
         Ok(())
     }
@@ -152,7 +163,7 @@ impl Files {
         let text = format!(
             "SELECT (SELECT coalesce(sum(len), 0) FROM names WHERE removed_ms IS NOT NULL)
              + (SELECT count(*) * {} FROM garbage)",
-            crate::entry::PIECE_LEN
+            PIECE_LEN
         );
         let count = |text: &str| {
             self.read(|table| table.int(text, []))
@@ -196,8 +207,13 @@ fn remove(table: &mut Session<'_>, step: &Step) -> Result<()> {
     Ok(())
 }
 
-impl Writer<'_> {
-    fn bring_back(self, past: &mut Session<'_>, step: &Step, then: &Entry) -> Result<()> {
+impl<'a> Writer<'a> {
+    fn upload_past(
+        self,
+        past: &mut Session<'_>,
+        step: &Step,
+        then: &Entry,
+    ) -> Result<(Entry, Upload<'a>)> {
         let (mut entry, upload) = self.upload(then.attributes, 0, &mut |index| {
             let (piece, known) = (
                 then.pieces[index],
@@ -216,15 +232,25 @@ impl Writer<'_> {
             )
         })?;
         entry.target.clone_from(&then.target);
+        Ok((entry, upload))
+    }
+
+    fn bring_back(self, past: &mut Session<'_>, steps: &[(&Step, &Entry)]) -> Result<()> {
+        let uploads = steps
+            .iter()
+            .map(|(step, then)| self.upload_past(past, step, then));
+        let uploads = uploads.collect::<Result<Vec<_>>>()?;
         let (_, txid) = self.commit(Scope::Names, |table| {
-            let (old, parent) = (
-                table.get(&step.path)?,
-                step.path.parent().unwrap_or(&step.path),
-            );
-            let has_parent = parent.file_name().is_none()
-                || table.live(parent)?.is_some_and(|it| it.attributes.is_dir());
-            if has_parent && old.clone().and_then(Named::live) == step.now {
-                upload.name(table, &step.path, old.as_ref(), entry.clone())?;
+            for ((step, _), (entry, upload)) in steps.iter().zip(&uploads) {
+                let (old, parent) = (
+                    table.get(&step.path)?,
+                    step.path.parent().unwrap_or(&step.path),
+                );
+                let has_parent = parent.file_name().is_none()
+                    || table.live(parent)?.is_some_and(|it| it.attributes.is_dir());
+                if has_parent && old.clone().and_then(Named::live) == step.now {
+                    upload.name(table, &step.path, old.as_ref(), entry.clone())?;
+                }
             }
             Ok(())
         })?;
