@@ -1,6 +1,7 @@
 //! Keeps two threads from working on one path: a program's change, and a change from another node.
 
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use parking_lot::{Condvar, Mutex};
 
@@ -12,6 +13,8 @@ type Scope = (PathBuf, bool);
 pub(crate) struct Claims {
     held: Mutex<Vec<Scope>>,
     freed: Condvar,
+    /// The names that wait to be placed. Order: after `held`.
+    awaited: Mutex<Vec<Scope>>,
 }
 
 /// The right to work on some paths, until it is dropped.
@@ -47,21 +50,22 @@ impl Claims {
             if held.contains(&scope) {
                 return None;
             }
+            self.awaited.lock().push(scope.clone());
             self.freed.wait(&mut held);
+            let mut awaited = self.awaited.lock();
+            if let Some(index) = awaited.iter().position(|it| *it == scope) {
+                awaited.swap_remove(index);
+            }
         }
         Some(self.add(&mut held, vec![scope]))
     }
 
-    /// Claims a path and all below it, unless a thread works there.
-    pub(crate) fn try_tree(&self, path: &Path) -> Option<Claim<'_>> {
+    /// Waits at most so long for a path and all below it.
+    pub(crate) fn try_tree(&self, path: &Path, patience: Duration) -> Option<Claim<'_>> {
         let (scope, mut held) = ((path.to_owned(), true), self.held.lock());
-        let is_free = !held.iter().any(|it| overlap(it, &scope));
-        is_free.then(|| self.add(&mut held, vec![scope]))
-    }
-
-    /// Returns whether a thread waits for any claim. It looks again, and goes on waiting.
-    pub(crate) fn has_waiters(&self) -> bool {
-        self.freed.notify_one()
+        let is_taken = |held: &mut Vec<Scope>| held.iter().any(|it| overlap(it, &scope));
+        self.freed.wait_while_for(&mut held, is_taken, patience);
+        (!is_taken(&mut held)).then(|| self.add(&mut held, vec![scope]))
     }
 
     fn wait(&self, scopes: Vec<Scope>) -> Claim<'_> {
@@ -79,6 +83,15 @@ impl Claims {
             claims: self,
             scopes,
         }
+    }
+}
+
+impl Claim<'_> {
+    /// Returns whether it keeps a name from being placed.
+    pub(crate) fn is_awaited(&self) -> bool {
+        let is_ours = |name: &Scope| self.scopes.iter().any(|it| includes(it, name));
+        let awaited = self.claims.awaited.lock();
+        awaited.iter().any(is_ours)
     }
 }
 

@@ -82,7 +82,7 @@ pub enum Error {
     /// The table has moved on during the work, or a database has arrived. The work must begin again.
     #[error("the table of files has changed meanwhile")]
     Changed,
-    /// A change has not begun, and another thread waits for a claim. The caller releases its own.
+    /// A change has not begun, and the placer waits for its claim. The caller releases that.
     #[error("the change has made way for another")]
     InTheWay,
     /// The table has something that litefs has not written.

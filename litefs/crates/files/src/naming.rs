@@ -23,7 +23,7 @@ use crate::record::Reading;
 use crate::sql::Session;
 use crate::state::Stale;
 use crate::upload::Upload;
-use crate::writing::{PATIENCE, Scope, Writer};
+use crate::writing::{CLOSE_PATIENCE, PATIENCE, Scope, Writer};
 use litefs_base::clock::wall_ms;
 
 /// How the table gets a change.
@@ -110,7 +110,11 @@ impl<'a> Call<'a> {
                     files.state.lock().own.retries.expect(thread, second, false);
                     return Err(Errno::STALE.into());
                 }
-                Err(Error::InTheWay) => writer.await_table()?,
+                Err(Error::InTheWay) if writer.began.elapsed() < CLOSE_PATIENCE => {
+                    writer.await_table()?;
+                    until = None;
+                    continue;
+                }
                 Err(error) => return Err(error),
             }
             if *until.get_or_insert(Instant::now() + PATIENCE) < Instant::now() {
@@ -121,7 +125,7 @@ impl<'a> Call<'a> {
 
     fn attempt(&mut self) -> Result<Step> {
         let (writer, files, paths) = (self.writer, self.writer.files, [self.first, self.second]);
-        let _claim = match self.change {
+        let claim = match self.change {
             Change::Remove(path) | Change::Attributes(path, _) | Change::Resize(path) => {
                 files.claims.one(path)
             }
@@ -138,7 +142,7 @@ impl<'a> Call<'a> {
         let (plan, is_new) = (self.plan()?, self.brings_new_file()?);
         // The placer may wait for this claim, and the next primary's takeover for the placer.
         let has_acted = std::cell::Cell::new(self.has_acted);
-        let is_in_the_way = || !has_acted.get() && files.claims.has_waiters();
+        let is_in_the_way = || !has_acted.get() && claim.is_awaited();
         let decide = |table: &mut Session<'_>| {
             let step = self.decide(table, &plan);
             has_acted.set(self.has_acted);

@@ -13,7 +13,7 @@ use litefs_db::{Db, DbError};
 /// How long a change waits while the table stands still. Its program cannot be interrupted.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(10);
 /// A close outlasts several failovers. Its program may ignore an error, and then commit the row.
-const CLOSE_PATIENCE: Duration = Duration::from_secs(60);
+pub(crate) const CLOSE_PATIENCE: Duration = Duration::from_secs(60);
 /// How often a commit is made again that no primary or majority has confirmed.
 const DOUBT_COUNT: u32 = 3;
 pub(crate) const POLL: Duration = Duration::from_millis(2);

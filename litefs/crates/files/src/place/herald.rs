@@ -14,7 +14,7 @@ use crate::Files;
 use crate::state::State;
 
 /// How long the placer waits for a directory. Listings and `stat` may be out of date afterwards.
-const PATIENCE: Duration = Duration::from_millis(500);
+pub(super) const PATIENCE: Duration = Duration::from_millis(500);
 
 pub(crate) fn run(files: &Files) {
     let is_idle = |it: &mut State| it.work.untold.is_empty() && !it.is_stopping;

@@ -30,8 +30,8 @@ fn has_recent_primary(node: &dyn ProxyNode) -> bool {
 impl Proxy {
     /// Returns whether the role has changed hands since `before`, or was on its way then.
     pub(super) fn has_role_moved(&self, before: &Primary) -> bool {
-        *before != self.node.primary()
-            || *before == Primary::Unknown && has_recent_primary(&*self.node)
+        (*before != self.node.primary() || *before == Primary::Unknown)
+            && (*before == Primary::Here || has_recent_primary(&*self.node))
     }
 
     fn sets_session(&self, answer: &HeaderMap) -> bool {
