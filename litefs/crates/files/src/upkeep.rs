@@ -245,6 +245,8 @@ impl Upkeep<'_> {
                     it.why = error.to_string();
                     it.lacks_primary = matches!(error, Error::NoPrimary);
                 }
+                // A later change has been left meanwhile.
+                (None, Some(it)) if it.since != before.since => {}
                 _ => drop(state.faults.unstored.remove(&path)),
             }
             if is_undone {
