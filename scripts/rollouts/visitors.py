@@ -30,6 +30,7 @@ class Visitors:
     def __init__(self, site: Site) -> None:
         self.site, self.words, self.pause = site, list[str](), PAUSE
         self.lone_rows: list[str] = []
+        self.lost_rows: set[str] = set()
 
     def visit(self, region: str, writes: bool) -> Visit:
         """A balancer chooses the nearest healthy node."""
@@ -64,11 +65,13 @@ class Visitors:
     def settle(self, doubtful: set[str]) -> None:
         """Finds out what remains of writes that failed in a fault. Audits then expect just that.
 
-        A crash between the row and the upload leaves only the row, as on one machine.
+        A crash between the row and the upload leaves only the row, as on one machine. A primary
+        that has lost both stores the upload again, whenever it is back (docs/develop/files.md).
         """
         status, text = self.site.request(self.site.primary(), "/all")
         expect(status == 200, f"the primary responds with {status}: {text}")
         rows, uploads = json.loads(text)
+        self.lost_rows |= doubtful.difference(rows)
         for word in doubtful.intersection(rows):
             is_whole = word + self.site.release.mark in uploads
             (self.words if is_whole else self.lone_rows).append(word)
@@ -81,8 +84,12 @@ class Visitors:
             expect((visit.status, visit.text) == (200, release.name), visit)
             status, text = site.request(node, "/all")
             expect(status == 200, f"{node} responds with {status}: {text}")
-            kinds = ("rows", "", self.lone_rows), ("uploads", release.mark, list[str]())
-            for (kind, mark, more), found in zip(kinds, json.loads(text), strict=True):
+            rows, uploads = json.loads(text)
+            lone_uploads = [it for it in self.lost_rows if it + release.mark in uploads]
+            for kind, found, mark, more in (
+                ("rows", rows, "", self.lone_rows),
+                ("uploads", uploads, release.mark, lone_uploads),
+            ):
                 wanted = sorted(word + mark for word in self.words + more)
                 odd = sorted({*wanted} ^ {*found})[:6]
                 counts = f"{len(found)} {kind} for {len(wanted)} writes"
