@@ -56,7 +56,8 @@ fn nodes_reach_a_primary_that_clients_keep_busy() {
     let dir = tempfile::tempdir().unwrap();
     let primary = Site::primary(dir.path(), "");
     let cluster = cluster_of(&primary.node);
-    let request = format!("GET /events HTTP/1.1\r\nHost: a\r\nLitefs-Forward: {cluster}\r\n\r\n");
+    // The event stream of a GET does not count.
+    let request = format!("POST /events HTTP/1.1\r\nHost: a\r\nLitefs-Forward: {cluster}\r\n\r\n");
     let mut statuses = std::collections::BTreeMap::new();
     let mut clients = Vec::new();
     for _ in 0..MOST + 10 {
