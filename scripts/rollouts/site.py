@@ -8,6 +8,7 @@ import json
 import re
 import shutil
 import subprocess
+import time
 from collections.abc import Sequence
 from contextlib import closing, suppress
 from pathlib import Path
@@ -169,10 +170,14 @@ class Site:
             return 0, repr(error)
 
     def primary(self) -> str:
-        for node in self.running:
-            status, text = self.request(node, "/info", port=20202)
-            if status == 200 and json.loads(text)["isPrimary"]:
-                return node
+        """Waits a moment, because no node has the role during a handoff."""
+        until = time.monotonic() + 2
+        while time.monotonic() < until:
+            for node in self.running:
+                status, text = self.request(node, "/info", port=20202)
+                if status == 200 and json.loads(text)["isPrimary"]:
+                    return node
+            time.sleep(0.05)
         raise Failure("no node is the primary")
 
     def migrated(self) -> list[str]:
