@@ -124,6 +124,8 @@ impl Watcher {
         let ledger = (!config.exec.is_empty()).then(|| {
             let mut places = Places::here(&work_dir, since_ms - TICK_MS);
             places.closed = closed_dirs(&own_dirs);
+            places.backup = (config.data.backup.as_ref())
+                .and_then(|it| places.resolve(it.location.as_ref().ok()?.directory()?));
             let note = files::read_small(own_dirs[1].join("outside")).unwrap_or_default();
             let note = serde_json::from_slice(&note).unwrap_or_default();
             Mutex::new(Ledger::new(places, rules(config, runs_everywhere), note))

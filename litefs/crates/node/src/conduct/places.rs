@@ -48,6 +48,9 @@ pub(super) struct Places {
     /// The node's directories, and all FUSE mounts. A request to its own mount could block the
     /// node.
     pub(super) closed: Vec<PathBuf>,
+    /// The directory of a `file://` backup. A new keeper inherits the files that the node is writing
+    /// there, and its `exec` can make their last close (close(2)).
+    pub(super) backup: Option<PathBuf>,
     pub(super) since_ms: i64,
 }
 
@@ -84,6 +87,11 @@ fn is_for_uploads(dir: &Path) -> bool {
     UPLOAD_WORDS.iter().any(|word| name.contains(word))
 }
 
+/// A backup's directory may hold other things too. Its scratch space is in formats/backup.md.
+fn is_of_backup(key: &str) -> bool {
+    backup::is_backup_key(key) || key.starts_with(".litefs/") || key.ends_with(".staged")
+}
+
 impl Places {
     pub(super) fn here(work_dir: &Path, since_ms: i64) -> Places {
         let mut roots = vec![(work_dir.to_owned(), "")];
@@ -104,13 +112,16 @@ impl Places {
             roots,
             temporary,
             closed: Vec::new(),
+            backup: None,
             since_ms,
         }
     }
 
     pub(super) fn is_closed(&self, path: &Path) -> bool {
         let is_kernels = KERNEL_DIRS.iter().any(|dir| path.starts_with(dir));
+        let key = (self.backup.as_ref()).and_then(|dir| path.strip_prefix(dir).ok()?.to_str());
         self.closed.iter().any(|dir| path.starts_with(dir))
+            || key.is_some_and(is_of_backup)
             || is_kernels && !self.has_root(path) && self.root(path).is_none()
     }
 

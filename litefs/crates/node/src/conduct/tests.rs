@@ -28,6 +28,7 @@ impl Machine {
             roots: vec![(self.0.join("app"), ""), (self.0.join("home"), "~")],
             temporary: vec!["/tmp".into()],
             closed: vec![self.0.join("mount")],
+            backup: Some(self.0.join("app/disk")),
             since_ms,
         }
     }
@@ -109,6 +110,22 @@ fn a_journal_names_its_database_also_in_a_temporary_directory() {
     ledger.hear(&part, 0);
     ledger.hear(&part.with_file_name("data.db-journal"), 0);
     assert_eq!(names(&mut ledger), [".tmp/data.db"]);
+}
+
+#[test]
+fn the_files_of_a_backup_are_no_state_but_others_beside_them_are() {
+    let machine = Machine::new();
+    let mut ledger = machine.ledger(Rules::default(), None);
+    for key in [
+        ".litefs/unfinished/7",
+        "a.db/ltx/0/0000000100000002-0000000100000002.ltx",
+        "a.db/litefs/0000000100000001-0000002a.staged",
+    ] {
+        ledger.hear(&machine.write(&format!("app/disk/{key}")), 0);
+    }
+    assert!(names(&mut ledger).is_empty());
+    ledger.hear(&machine.write("app/disk/cat.png"), 0);
+    assert_eq!(names(&mut ledger), ["disk/"]);
 }
 
 #[test]
