@@ -506,7 +506,7 @@ impl Files {
     fn note_unstored(&self, paths: &[&Path], unstored: &Unstored) {
         let mut state = self.state.lock();
         for path in paths {
-            (state.faults.unstored).insert(path.to_path_buf(), unstored.clone());
+            state.note_unstored(path, unstored.clone());
         }
         state.work.has_chores = true;
         self.upkeep.notify_one();

@@ -157,19 +157,8 @@ impl<'a> Call<'a> {
             }
             Err(error) if error.lacks_room() && self.goes_on_without_room() => {
                 self.act_once()?;
-                let mut state = files.state.lock();
-                state.follow_rename(self.first, self.second);
-                // The record of a failed close must stay: no other close will store that file.
-                let has_failed = |path: &Path| {
-                    state
-                        .faults
-                        .unstored
-                        .get(path)
-                        .is_some_and(|it| it.has_failed)
-                };
-                let new = Vec::from_iter(paths.into_iter().filter(|it| !has_failed(it)));
-                drop(state);
-                files.leave_to_upkeep(&new, &error.to_string());
+                files.state.lock().follow_rename(self.first, self.second);
+                files.leave_to_upkeep(&paths, &error.to_string());
                 return Ok(Step::Done(Vec::new()));
             }
             other if self.has_acted => {

@@ -242,6 +242,14 @@ impl State {
         !self.faults.unstored.is_empty() && named.any(|it| self.faults.unstored.contains_key(it))
     }
 
+    /// A failure stays one: the upkeep leaves other open files to their close, which is over here.
+    pub(crate) fn note_unstored(&mut self, path: &Path, mut new: Unstored) {
+        if let Some(old) = self.faults.unstored.get(path).filter(|_| !new.has_failed) {
+            (new.has_failed, new.lacks_primary) = (old.has_failed, old.lacks_primary);
+        }
+        self.faults.unstored.insert(path.to_owned(), new);
+    }
+
     /// Has the unstored files at and below a path stored under their new names too.
     pub(crate) fn follow_rename(&mut self, from: &Path, to: &Path) {
         let moved = |(path, it): (&PathBuf, &Unstored)| {
@@ -318,5 +326,24 @@ mod tests {
         assert_eq!(state.placed, Txid::ZERO);
         state.note_placed(Txid(7), state.generation);
         assert_eq!(state.placed, Txid(7));
+    }
+
+    #[test]
+    fn a_later_change_keeps_the_failure_of_a_close() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut state = State::load(&Local::open(dir.path()).unwrap(), Trust::CleanEnd).unwrap();
+        let [from, to] = ["part", "cat"].map(Path::new);
+        state.note_unstored(
+            from,
+            Unstored {
+                has_failed: true,
+                ..Unstored::new("closed")
+            },
+        );
+        state.follow_rename(from, to);
+        let later = Unstored::new("renamed");
+        state.note_unstored(to, later.clone());
+        let kept = &state.faults.unstored[to];
+        assert_eq!((kept.has_failed, kept.since), (true, later.since));
     }
 }
