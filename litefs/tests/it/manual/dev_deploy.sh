@@ -43,6 +43,8 @@ echo 500 b >release
 echo d >&3
 says '^The deploy stopped at fra: .*500\. Its changes are undone.* 0 of [0-9]+ reads'
 has a a
+echo r >&3
+says '^Repaired the cluster, but fra runs code that is not deployed'
 
 echo 200 c >release
 echo d >&3
@@ -52,7 +54,7 @@ has c a,c
 # A region that restarts gets the edit, and does not migrate.
 echo 200 d >release
 echo 3 k r >&3
-says '^Repaired'
+says '^Repaired everything'
 has d a,c
 stop 0
 

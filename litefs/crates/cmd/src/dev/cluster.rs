@@ -618,17 +618,19 @@ impl Cluster {
         self.nodes[index].process.finish(Instant::now() + END);
     }
 
-    /// Stops the nodes that a failed rehearsal has left with another release.
-    pub(super) fn stop_other_releases(&mut self) {
-        let current = self.release.as_ref().map(|it| it.id.clone());
+    /// Stops the nodes that a failed rehearsal has left with another release, and names them.
+    pub(super) fn stop_other_releases(&mut self) -> Vec<String> {
+        let (current, mut names) = (self.release.as_ref().map(|it| it.id.clone()), Vec::new());
         for index in 0..self.nodes.len() {
             if self.nodes[index]
                 .report()
                 .is_some_and(|it| it.release != current)
             {
                 self.stop_node(index);
+                names.push(self.nodes[index].name.clone());
             }
         }
+        names
     }
 
     fn launch(

@@ -247,10 +247,15 @@ fn cause(drill: Drill, cluster: &mut Cluster, names: &[String]) -> anyhow::Resul
         }
         Drill::Repair => {
             (0..names.len()).for_each(|index| cluster.network.set_uplink(index, Uplink::Healthy));
-            cluster.stop_other_releases();
+            let undeployed = cluster.stop_other_releases().join(", ");
             cluster.start_stopped()?;
             cluster.until_formed()?;
-            "Repaired everything".to_owned()
+            match undeployed.is_empty() {
+                true => "Repaired everything".to_owned(),
+                false => format!(
+                    "Repaired the cluster, but {undeployed} runs code that is not deployed: press d"
+                ),
+            }
         }
     })
 }
