@@ -42,7 +42,7 @@ LINTERS := target/tools/lint/installed
 WEB_LINTERS := target/tools/web/installed
 PLAYWRIGHT := target/tools/browser/installed
 
-.PHONY: help demo test nightly lint check it sim jepsen e2e bench fuzz audit dist tools setup $(PARTS:%=e2e-%)
+.PHONY: help demo test test-build nightly lint check it sim jepsen e2e bench fuzz audit dist tools setup $(PARTS:%=e2e-%)
 
 help:
 	@:$(info $(HELP))
@@ -57,8 +57,12 @@ demo: setup $(APPS)/python
 test nightly it: PACKAGES += curl iproute2
 test nightly: PACKAGES += valgrind
 test nightly: setup
-	@$(MAKE) -s -j3 tools $(NEXTEST) $(LINTERS) $(WEB_LINTERS) $(PLAYWRIGHT) $(STORES)
+	@$(MAKE) -s -j4 test-build tools $(NEXTEST) $(LINTERS) $(WEB_LINTERS) $(PLAYWRIGHT) $(STORES)
 	@scripts/test $(if $(filter nightly,$@),--nightly)
+
+# The tools arrive meanwhile. Cargo must not share make's jobs, and scripts/test reports a failure.
+test-build:
+	@MAKEFLAGS= MFLAGS= scripts/test --build || true
 
 test nightly lint: PACKAGES += shellcheck libdqlite-dev $(if $(shell command -v npm),,npm)
 lint: $(LINTERS) $(WEB_LINTERS)
