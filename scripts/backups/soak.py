@@ -224,7 +224,14 @@ class Soak:
     @contextlib.contextmanager
     def handoff(self) -> Iterator[None]:
         successor = self.random.choice(self.cluster.replicas())
-        self.primary.cli("handoff", "--to", successor.name)
+
+        def is_accepted() -> bool:
+            """A node stays ill until it looks at its disk again."""
+            done = self.primary.attempt("handoff", "--to", successor.name)
+            expect(not done.returncode or "is full (no space left)" in done.stderr, done.stderr)
+            return not done.returncode
+
+        until("the successor to see its free room", is_accepted)
         until("the handoff", successor.is_primary)
         self.follow_primary()
         yield
