@@ -524,7 +524,7 @@ impl Cluster {
     }
 
     /// Until its program listens, a replica leaves its requests to the primary, and shows no trap.
-    fn wait_for_other_programs(&mut self, patience: Duration) -> anyhow::Result<()> {
+    pub(super) fn wait_for_other_programs(&mut self, patience: Duration) -> anyhow::Result<()> {
         if !self.plan.has_proxy() || self.plan.program.is_primary_only() {
             return Ok(());
         }

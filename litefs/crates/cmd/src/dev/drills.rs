@@ -250,6 +250,8 @@ fn cause(drill: Drill, cluster: &mut Cluster, names: &[String]) -> anyhow::Resul
             let undeployed = cluster.stop_other_releases().join(", ");
             cluster.start_stopped()?;
             cluster.until_formed()?;
+            // A node whose program still starts would give the role back after the next key.
+            cluster.wait_for_other_programs(AFTER)?;
             match undeployed.is_empty() {
                 true => "Repaired everything".to_owned(),
                 false => format!(
