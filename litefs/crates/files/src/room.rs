@@ -51,6 +51,15 @@ fn fit(room: &Room, len: u64, written_len: u64, floor: u64) -> Fit {
     }
 }
 
+/// Measures the volume as the next checkpoint leaves it: new pages are at first only in the WAL.
+fn after_checkpoint(files: &Files) -> Option<Room> {
+    let file = (files.store.files_db()).and_then(|db| db.paths().main.metadata().ok());
+    let owed_len = file.map_or(0, |it| files.table_len().saturating_sub(it.len()));
+    let mut room = Room::of(&files.settings.data_dir)?;
+    room.free_bytes = room.free_bytes.saturating_sub(owed_len);
+    Some(room)
+}
+
 impl Files {
     fn table_len(&self) -> u64 {
         let at = self.store.files_db().map(|db| db.published());
@@ -63,7 +72,7 @@ impl Files {
             // The last segment stays.
             log_bytes: log_len.saturating_sub(self.node.log_options.segment_bytes),
             table_bytes: self.table_len(),
-            ..Room::of(&self.settings.data_dir)?
+            ..after_checkpoint(self)?
         })
     }
 
@@ -118,7 +127,7 @@ impl Files {
 
     /// Fails before the placer takes the room that the removal of a file needs.
     pub(crate) fn admit_piece(&self) -> Result<()> {
-        match Room::of(&self.settings.data_dir).is_some_and(|it| it.free_bytes < it.floor() / 4) {
+        match after_checkpoint(self).is_some_and(|it| it.free_bytes < it.floor() / 4) {
             true => Err(rustix::io::Errno::NOSPC.into()),
             false => Ok(()),
         }
@@ -132,8 +141,9 @@ impl Files {
             let least = room.floor() / if growth > NAMES_LEN { 2 } else { 8 };
             // Something else has filled such a disk. The record is tried again, as for any
             // database.
-            let is_full = room.free_bytes < NAMES_LEN;
-            !is_full && (room.left() < least + 2 * growth || room.free_bytes < least / 2 + growth)
+            let is_full =
+                || Room::of(&self.settings.data_dir).is_some_and(|it| it.free_bytes < NAMES_LEN);
+            (room.left() < least + 2 * growth || room.free_bytes < least / 2 + growth) && !is_full()
         };
         let short = (growth > 0)
             .then(|| self.own_room())

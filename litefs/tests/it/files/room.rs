@@ -105,6 +105,37 @@ fn a_follower_that_is_too_small_says_so_and_recovers() {
     assert!(!has_kept_any(&follower));
 }
 
+/// The sizes end the room at different lengths of the WAL.
+#[test]
+#[ignore = "nightly"]
+fn a_follower_that_is_too_small_keeps_room_for_its_checkpoint() {
+    let dir = testkit::fixture!();
+    let primary = Node::primary_with(dir.path(), options(""));
+    let sizes = [
+        c"size=22m",
+        c"size=24m",
+        c"size=26m",
+        c"size=28m",
+        c"size=30m",
+        c"size=32m",
+    ];
+    let followers = sizes.map(|size| {
+        let name = &size.to_str().unwrap()[5..];
+        let disk = SmallDisk::mount(&dir.path().join(format!("disk{name}")), size);
+        (
+            Node::replica_with(dir.path(), name, &primary, on(&disk, "")),
+            disk,
+        )
+    });
+    (0..20).for_each(|no| upload(&primary, no, 1_000_000).unwrap());
+    for (follower, _) in &followers {
+        wait_for("its word", || {
+            litefs(follower, &["status"]).1.contains("too small")
+        });
+        assert!(!follower.log().contains("cannot checkpoint"));
+    }
+}
+
 #[test]
 fn a_full_volume_takes_a_restore_of_other_files_and_its_undoing() {
     let dir = testkit::fixture!();
