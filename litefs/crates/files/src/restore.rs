@@ -182,10 +182,9 @@ impl Files {
     }
 
     fn keep_replaced(&self, steps: &[Step]) -> Result<()> {
-        self.store
-            .await_files(PLACING)
-            .then_some(())
-            .ok_or(Error::Changed)?;
+        if let Some(db) = self.store.files_db() {
+            Writer::new(self, Author::Restore).until_placed(db.pos().txid)?;
+        }
         for step in steps.iter().filter(|it| !it.keeps_contents()) {
             if step.now.as_ref().is_some_and(|it| it.attributes.len > 0)
                 && !self.is_database(&step.path)
@@ -254,9 +253,17 @@ impl<'a> Writer<'a> {
             }
             Ok(())
         })?;
-        self.files
-            .wait_for(txid, PLACING)
-            .then_some(())
-            .ok_or(Error::Changed)
+        self.until_placed(txid)
+    }
+
+    /// The wait ends with the role: a failover may lose that commit, and then nobody places it.
+    fn until_placed(self, txid: ltx::Txid) -> Result<()> {
+        for _ in 0..PLACING.as_secs() {
+            if self.files.wait_for(txid, Duration::from_secs(1)) {
+                return Ok(());
+            }
+            self.may_write().then_some(()).ok_or(Error::NoPrimary)?;
+        }
+        Err(Error::Changed)
     }
 }
