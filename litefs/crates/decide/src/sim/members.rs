@@ -57,6 +57,10 @@ impl World {
         }
         if process.change.is_some() {
             self.go_on_with_change(id);
+            // As `Quorum::expect_voters`: commits may have waited only for the coming voters.
+            if self.nodes[&id].process.change.is_none() {
+                self.confirm_all(id);
+            }
             return;
         }
         let (epoch, node) = (process.epoch, &self.nodes[&id]);

@@ -114,6 +114,13 @@ fn while_a_platform_restores_volumes_the_invariants_hold() {
 }
 
 #[test]
+fn the_end_of_a_change_of_voters_confirms_what_has_waited_for_it() {
+    if let Err(failure) = run_seeds(FIRST_GATED_SEED + 479_161, 1, &[]) {
+        panic!("{}", explain(&failure));
+    }
+}
+
+#[test]
 fn with_gated_no_released_commit_is_lost() {
     let counts = invariants_hold(FIRST_GATED_SEED, 8, 100);
     for reached in [
