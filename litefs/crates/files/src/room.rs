@@ -52,8 +52,10 @@ fn fit(room: &Room, len: u64, written_len: u64, floor: u64) -> Fit {
 }
 
 /// Measures the volume as the next checkpoint leaves it: new pages are at first only in the WAL.
+/// The primary admits each byte itself, and its floor holds that WAL.
 fn after_checkpoint(files: &Files) -> Option<Room> {
-    let file = (files.store.files_db()).and_then(|db| db.paths().main.metadata().ok());
+    let db = files.store.files_db().filter(|_| !files.node.is_primary());
+    let file = db.and_then(|db| db.paths().main.metadata().ok());
     let owed_len = file.map_or(0, |it| files.table_len().saturating_sub(it.len()));
     let mut room = Room::of(&files.settings.data_dir)?;
     room.free_bytes = room.free_bytes.saturating_sub(owed_len);
