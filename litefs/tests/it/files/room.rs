@@ -146,8 +146,13 @@ fn a_full_volume_takes_a_restore_of_other_files_and_its_undoing() {
         let _ = fs::remove_dir_all(node.path("up"));
         wait_for("room", || upload(&node, first, 3_000_000).is_ok());
         fill(&node, first + 1);
-        let txid = node.pos(DB).unwrap()[..16].to_owned();
-        succeeds(&node, &["backup", "now"]);
+        // The upkeep commits too, and the log of a full volume gives way before the backup has it.
+        let mut txid = String::new();
+        wait_for("a backup of that very state", || {
+            txid = node.pos(DB).unwrap()[..16].to_owned();
+            succeeds(&node, &["backup", "now"]);
+            node.pos(DB).unwrap().starts_with(&txid)
+        });
         (txid, listing(&node.path("up"), None))
     });
     let one = disk.0.join("one");
