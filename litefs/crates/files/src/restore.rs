@@ -5,7 +5,6 @@
 //! stays.
 
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
 use crate::entry::{Entry, Named, PIECE_LEN};
 use crate::error::{Error, Result};
@@ -20,8 +19,6 @@ use litefs_db::PlacedFiles as _;
 const NAME_COUNT: usize = 200;
 /// Files share a commit up to so many bytes. None of them needs a commit for its pieces then.
 const SHARED_LEN: u64 = 2 * PIECE_LEN as u64;
-/// How long the next files wait for the last to be placed, so that the free space is known.
-const PLACING: Duration = Duration::from_secs(600);
 
 /// A name that differs.
 struct Step {
@@ -182,9 +179,7 @@ impl Files {
     }
 
     fn keep_replaced(&self, steps: &[Step]) -> Result<()> {
-        if let Some(db) = self.store.files_db() {
-            Writer::new(self, Author::Restore).until_placed(db.pos().txid)?;
-        }
+        Writer::new(self, Author::Restore).until_placed(None)?;
         for step in steps.iter().filter(|it| !it.keeps_contents()) {
             if step.now.as_ref().is_some_and(|it| it.attributes.len > 0)
                 && !self.is_database(&step.path)
@@ -253,17 +248,15 @@ impl<'a> Writer<'a> {
             }
             Ok(())
         })?;
-        self.until_placed(txid)
+        // The next files need to know the free space.
+        self.until_placed(Some(txid))
     }
 
-    /// The wait ends with the role: a failover may lose that commit, and then nobody places it.
-    fn until_placed(self, txid: ltx::Txid) -> Result<()> {
-        for _ in 0..PLACING.as_secs() {
-            if self.files.wait_for(txid, Duration::from_secs(1)) {
-                return Ok(());
-            }
-            self.may_write().then_some(()).ok_or(Error::NoPrimary)?;
+    fn until_placed(self, txid: Option<ltx::Txid>) -> Result<()> {
+        match self.files.store.await_own_files(txid) {
+            true => Ok(()),
+            false if self.may_write() => Err(Error::Changed),
+            false => Err(Error::NoPrimary),
         }
-        Err(Error::Changed)
     }
 }

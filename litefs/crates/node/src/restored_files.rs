@@ -1,7 +1,5 @@
 //! Restores the replicated files into the cluster. Only the names that differ are written.
 
-use std::time::Duration;
-
 use ltx::{Pos, Txid};
 
 use super::api::Api;
@@ -9,9 +7,6 @@ use super::replacement::undo_point;
 use litefs_api::NodeError;
 use litefs_base::DbName;
 use litefs_files::{Error, Files, Past};
-
-/// How long a restore waits for its files to be written.
-const PLACING: Duration = Duration::from_secs(600);
 
 /// Calls its argument with the state to restore.
 type Source<'a> =
@@ -60,7 +55,7 @@ pub(super) fn restore(
 
 /// The rows of that moment are restored next (INV-FILES-2).
 pub(super) fn await_placing(api: &Api) {
-    if !api.ports.store.await_files(PLACING) {
+    if !api.ports.store.await_own_files(None) {
         tracing::warn!("the restored files are not in place yet; see `litefs status`");
     }
     api.ports.ledger.end_edition();

@@ -3,9 +3,10 @@
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use ltx::Pos;
+use ltx::{Pos, Txid};
 use sqlite_format::journal::JOURNAL_MAGIC;
 use sqlite_format::wal::{WAL_HEADER_LEN, WalHeader};
 
@@ -15,6 +16,8 @@ use litefs_db::{Db, DbError};
 
 /// The companions that can have a part of a database's contents.
 const COMPANIONS: [&str; 2] = ["-wal", "-journal"];
+/// How long a restore or an undo waits for its files to be written.
+const PLACING: Duration = Duration::from_secs(600);
 
 /// Returns the database that a path would be such a companion of.
 pub(super) fn main_of(path: &Path) -> Option<&Path> {
@@ -86,5 +89,20 @@ impl Store {
     pub fn await_files(&self, patience: Duration) -> bool {
         let both = self.node.placed_files().zip(self.files_db());
         both.is_none_or(|(files, db)| files.wait_for(db.pos().txid, patience))
+    }
+
+    /// Waits until programs see the files of a commit that this primary has made, or else of its
+    /// last one. Returns whether they do. The wait ends with the epoch: a failover may lose that
+    /// commit, and then nobody places it.
+    #[must_use]
+    pub fn await_own_files(&self, txid: Option<Txid>) -> bool {
+        let Some((files, db)) = self.node.placed_files().zip(self.files_db()) else {
+            return true;
+        };
+        let epoch = || self.node.role.epoch.load(Ordering::Acquire);
+        let (first, txid) = (epoch(), txid.unwrap_or(db.pos().txid));
+        (0..PLACING.as_secs())
+            .take_while(|_| self.node.is_primary() && epoch() == first)
+            .any(|_| files.wait_for(txid, Duration::from_secs(1)))
     }
 }

@@ -5,7 +5,6 @@ use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use ltx::Txid;
@@ -28,8 +27,6 @@ const UNDONE: &str = "undone";
 const ROOM_FACTOR: u64 = 3;
 /// Databases of more bytes are first copied while the old release still writes.
 const QUICK_LEN: u64 = 32 << 20;
-/// How long an undo waits for its files to be written.
-const PLACING: Duration = Duration::from_secs(600);
 
 /// A database before the deploy.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -311,17 +308,10 @@ impl Copies {
             self.api.write_over(name, &from, &header, &mut || Ok(()))?;
         }
         ensure!(
-            name.is_of_programs() || self.await_files(),
+            name.is_of_programs() || self.api.ports.store.await_own_files(None),
             "the files are not in place"
         );
         Ok(())
-    }
-
-    /// Returns whether the files came into place while this node was the primary.
-    fn await_files(&self) -> bool {
-        let (ports, seconds) = (&self.api.ports, 0..PLACING.as_secs());
-        (seconds.take_while(|_| ports.node.is_primary()))
-            .any(|_| ports.store.await_files(Duration::from_secs(1)))
     }
 
     /// Removes the copies. A new current release also ends the need for what was undone before it.
