@@ -44,7 +44,7 @@ echo d >&3
 says '^The deploy stopped at fra: .*500\. Its changes are undone.* 0 of [0-9]+ reads'
 has a a
 echo r >&3
-says '^Repaired the cluster, but fra runs code that is not deployed'
+says '^Repaired the cluster, but the code in fra may not be the deployed one'
 
 echo 200 c >release
 echo d >&3

@@ -255,7 +255,7 @@ fn cause(drill: Drill, cluster: &mut Cluster, names: &[String]) -> anyhow::Resul
             match undeployed.is_empty() {
                 true => "Repaired everything".to_owned(),
                 false => format!(
-                    "Repaired the cluster, but {undeployed} runs code that is not deployed: press d"
+                    "Repaired the cluster, but the code in {undeployed} may not be the deployed one: press d"
                 ),
             }
         }
