@@ -1,5 +1,7 @@
 //! Restores the replicated files into the cluster. Only the names that differ are written.
 
+use std::time::Duration;
+
 use ltx::{Pos, Txid};
 
 use super::api::Api;
@@ -7,6 +9,9 @@ use super::replacement::undo_point;
 use litefs_api::NodeError;
 use litefs_base::DbName;
 use litefs_files::{Error, Files, Past};
+
+/// How long a restore waits for its files to be written.
+const PLACING: Duration = Duration::from_secs(600);
 
 /// Calls its argument with the state to restore.
 type Source<'a> =
@@ -53,9 +58,10 @@ pub(super) fn restore(
     Ok((at.pos, undo))
 }
 
-/// The rows of that moment are restored next (INV-FILES-2).
+/// The rows of that moment are restored next (INV-FILES-2). The commit is confirmed, so the wait
+/// outlasts the role: an edition that ended early could keep an old file in caches.
 pub(super) fn await_placing(api: &Api) {
-    if !api.ports.store.await_own_files(None) {
+    if !api.ports.store.await_files(PLACING) {
         tracing::warn!("the restored files are not in place yet; see `litefs status`");
     }
     api.ports.ledger.end_edition();
