@@ -110,7 +110,7 @@ def confine(*emptied: str, keeps_network: bool = False) -> None:
     if not is_confined():
         os.environ["CHECK_CONFINED_PID"] = str(os.getpid())
         flags = ["--mount"] if keeps_network else ["--mount", "--net"]
-        os.execvp("unshare", ["unshare", *flags, sys.executable, *sys.argv])
+        os.execvp("unshare", ["unshare", *flags, sys.executable, *sys.orig_argv[1:]])
     if not keeps_network:
         run("ip", "link", "set", "lo", "up")
     for folder in emptied:

@@ -8,6 +8,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import NamedTuple
 
+from harness.checks import confine
 from harness.dev import Dev, Region, running_dev
 from harness.distance import CLONE_NEWNET, LIBC, enter
 from harness.install import once, run
@@ -39,6 +40,16 @@ def only_loopback() -> Iterator[None]:
             yield
         finally:
             enter(home.fileno())
+
+
+def allow_user_mounts() -> None:
+    """Gives this script its own /dev/fuse, with the mode that udev would set, for `AS_NOBODY`."""
+    confine(keeps_network=True)
+    with scratch() as folder:
+        run("mount", "-t", "tmpfs", "-o", "dev", "tmpfs", folder)
+        run("mknod", "-m", "666", folder / "fuse", "c", "10", "229")
+        run("mount", "--bind", folder / "fuse", "/dev/fuse")
+        run("umount", folder)
 
 
 def primary_of(regions: dict[str, Region]) -> Region:
