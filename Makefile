@@ -1,7 +1,7 @@
 define HELP
 make demo               a shared board in six regions on this machine
-make test               what CI runs: a slice of every kind of test
-make nightly            the long form of each, with new seeds
+make test               what CI runs: a slice of most kinds of test
+make nightly            the long form of every kind, with new seeds
 make lint               the formatter, the linters and the type checkers
 make check [C=crate]    the linters and the tests that need no mount; or only the tests of a crate
 make it T=name          the integration tests whose name contains that
