@@ -406,6 +406,20 @@ fn a_snapshot_without_commits_meanwhile_is_done_at_once() {
 }
 
 #[test]
+fn the_end_of_a_refused_snapshot_does_not_close_the_next_one() {
+    let mut s = session(&["a"]);
+    s.nak(1, 1, pos(0)).unwrap();
+    for generation in [2, 3] {
+        s.nak(1, generation, pos(0)).unwrap();
+        s.offer(1, generation, None, None).unwrap();
+        let turn = s.next_turn(Instant::now());
+        assert!(matches!(turn, Some(Turn::OpenSnapshot { .. })));
+        s.snapshot_opened(1, pos(5), 512, 2, Pgno::ONE, false);
+        assert!(s.take_closed_snapshots().is_empty());
+    }
+}
+
+#[test]
 fn a_snapshot_whose_records_are_lost_is_asked_for_again() {
     for lost in [
         Fetch::UpToDate,

@@ -81,6 +81,8 @@ impl SendSession {
         next: Pgno,
         is_delta: bool,
     ) {
+        // Its reader replaces that of a snapshot which a nak has ended, and must stay open.
+        self.closed_snapshots.retain(|it| *it != stream);
         let sender_epoch = self.epoch;
         let db = self.at(stream);
         db.phase = Phase::Sending { start };
