@@ -13,7 +13,8 @@ use rand::{RngExt, SeedableRng};
 use rustix::fs::{CWD, RenameFlags, renameat_with};
 
 use super::{assert_same_files, bytes, has_kept_any, listing, options};
-use crate::harness::{Node, Options};
+use crate::election::pause;
+use crate::harness::{Node, Options, wait_for};
 
 const NAMES: [&[u8]; 5] = [b"a", b"a.b", b"b c", b"caf\xe9", b"x-journal"];
 const PIECE: usize = 256 << 10;
@@ -144,6 +145,28 @@ fn a_write_changes_the_time_of_a_file_that_is_named_like_a_journal() {
     drop(file);
     assert_ne!(path.metadata().unwrap().mtime(), 0);
     assert_same_files(&primary, &replica);
+}
+
+#[test]
+fn a_directory_that_returns_while_a_replica_empties_it_has_all_its_files() {
+    let dir = testkit::fixture!();
+    let (primary, replica) = super::pair(dir.path(), &options(""));
+    (100..400).for_each(|no| super::write(&primary, &format!("up/a/{no}"), "inner"));
+    assert_same_files(&primary, &replica);
+    let [a, b] = ["up/a", "up/b"].map(|it| primary.path(it));
+    pause(&replica);
+    fs::rename(&a, &b).unwrap();
+    fs::write(&a, "outer").unwrap();
+    replica.resume();
+    // The mount shows the removals only once all are done.
+    let first = replica.data().join("files/up/a/100");
+    wait_for("the first removal", || !first.exists());
+    pause(&replica);
+    fs::remove_file(&a).unwrap();
+    fs::rename(&b, &a).unwrap();
+    replica.resume();
+    assert_same_files(&primary, &replica);
+    assert!(!has_kept_any(&replica), "{}", replica.log());
 }
 
 #[test]

@@ -379,6 +379,10 @@ impl<'a> Placer<'a> {
                 Err(error) if error.errno() == libc::ENOTEMPTY => {}
                 removed => return removed.map(|()| false),
             }
+            // The table may have got the directory back while its files were placed.
+            if self.wanted(path)?.as_ref() != job.wanted {
+                return Err(Error::Changed);
+            }
             // It has caches of this node, or databases.
             if job.wanted.is_none() {
                 return Ok(false);
@@ -412,6 +416,10 @@ impl<'a> Placer<'a> {
             }
         }
         let kept = touch(files, path, || Ok(files.keeper.lock().place_for(path)?))?;
+        if real.is_dir() {
+            // Its files go with it, and must be placed again if the directory returns.
+            files.local.write(|table| table.delete_below(path))?;
+        }
         // A second name keeps the file where readers find it, until the new one is there.
         let is_linked =
             is_replaced && !real.is_dir() && touch(files, path, || spot.link(&kept)).is_ok();
