@@ -151,12 +151,13 @@ impl Files {
             .then(|| self.own_room())
             .flatten()
             .filter(is_short);
+        let pos = self.store.files_db().map(|db| db.pos());
         let mut state = self.state.lock();
         let refused_count = std::mem::take(&mut state.faults.refused_count);
         if short.is_some() {
             state.faults.refused_count = refused_count.saturating_add(1);
         } else if refused_count > RECORD_TRY_COUNT {
-            (state.work.wanted_len, state.work.is_due) = (Some(len + len / 4), true);
+            (state.work.wanted_room, state.work.is_due) = (Some((len + len / 4, pos)), true);
             self.place.notify_one();
         }
         state.faults.too_small = short.map(|room| {

@@ -95,8 +95,8 @@ pub(crate) struct Work {
     pub(crate) untold: VecDeque<(PathBuf, Instant)>,
     /// The last change that the placer has followed.
     pub(crate) followed: Cursor,
-    /// The free bytes that a snapshot of the table may need, after the volume was too small.
-    pub(crate) wanted_len: Option<u64>,
+    /// The room that a snapshot of the table needs, and the position that it replaces.
+    pub(crate) wanted_room: Option<(u64, Option<Pos>)>,
     /// The setting [`ROOMS`].
     pub(crate) rooms: (u64, crate::Rooms),
 }

@@ -34,7 +34,10 @@ impl Follower<'_> {
     /// table has their bytes, so the next round places those again that are still wanted.
     pub(super) fn give_way(&mut self) -> Result<()> {
         let files = self.files;
-        let Some(len) = files.state.lock().work.wanted_len.take() else {
+        let pos = || files.store.files_db().map(|db| db.pos());
+        let wanted = files.state.lock().work.wanted_room.take();
+        // A small snapshot may be in place already.
+        let Some((len, before)) = wanted.filter(|(_, before)| *before == pos()) else {
             return Ok(());
         };
         let room = || Room::of(&files.settings.data_dir);
@@ -52,11 +55,7 @@ impl Follower<'_> {
         tracing::warn!(
             "the volume needs room to catch up, so some files are missing here until it has"
         );
-        let (pos, mut all) = (
-            || files.store.files_db().map(|db| db.pos()),
-            Below::new(Path::new("")),
-        );
-        let before = pos();
+        let mut all = Below::new(Path::new(""));
         files.state.lock().placed = ltx::Txid::ZERO;
         files.demand_check(Check::Stamps)?;
         files.state.lock().faults.failure = Some("its volume needs their room to catch up".into());
