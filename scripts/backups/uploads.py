@@ -304,24 +304,41 @@ def a_missing_bucket_is_named(scene: Scene) -> None:
     expect_problem(scene, "no-such-bucket")
 
 
-@quick
-def the_states_of_an_outage_outlive_a_restart_and_a_handoff(scene: Scene) -> None:
-    data = {"retention": "1s", "segment-size": "64KiB", "retention-monitor-interval": "100ms"}
+def hand_over_in_an_outage(scene: Scene, retention: str, resets_log: bool) -> None:
+    """The successor's log is reset before the outage, or else the successor restarts in it."""
+    data = {"retention": retention, "segment-size": "64KiB", "retention-monitor-interval": "100ms"}
     cluster = scene.start(scene.cluster(3, data=data))
-    db, successor = Database(cluster.find_primary(), DB).create(), cluster.replicas()[0]
+    db, successor = Database(cluster.find_primary(), DB), cluster.replicas()[0]
+    db.create(mode="delete" if resets_log else "wal")
+    if resets_log:
+        cluster.catch_up(DB)
+        db.execute("pragma page_size = 1024; vacuum")
+        cluster.catch_up(DB)
     db.node.cli("backup", "now")
     scene.relay.fail(Fault.OUTAGE)
     states = []
-    for _ in range(6):
-        states.append(db.insert(20, 4000))
+    for _ in range(12):
+        states.append(db.insert(10, 4000))
         cluster.catch_up(DB)
-    successor.crash()
-    successor.start()
-    cluster.wait_until_ready()
-    time.sleep(3)  # longer than the retention
+    if not resets_log:
+        successor.crash()
+        successor.start()
+        cluster.wait_until_ready()
+    time.sleep(3)  # an unheld log is compacted, or expires
     db.node.cli("handoff", "--to", successor.name)
     until("the handoff", successor.is_primary)
     scene.relay.heal()
     until("the backup to catch up", lambda: not successor.attempt("backup", "now").returncode)
     for state in states:
         expect(scene.restore("--txid", state.txid) == state.key(), f"{state} is not restored")
+
+
+@quick
+def the_states_of_an_outage_outlive_a_restart_and_a_handoff(scene: Scene) -> None:
+    hand_over_in_an_outage(scene, "1s", resets_log=False)
+
+
+@quick
+def the_states_of_an_outage_after_a_snapshot_outlive_a_handoff(scene: Scene) -> None:
+    """With this retention, the successor does not hear that the backup has the snapshot."""
+    hand_over_in_an_outage(scene, "10m", resets_log=True)

@@ -166,11 +166,11 @@ impl History {
         from.cloned().collect()
     }
 
-    /// Returns the backup's TXID, if the log has records that it lacks and can use.
+    /// Returns the TXID after which the log has records that the backup may lack.
     fn backup_lacks_after(&self) -> Option<Txid> {
-        let txid = Txid(self.backup_at.load(Ordering::Acquire));
-        let is_behind =
-            txid.0 != u64::MAX && (self.log.base()..self.log.end_pos().txid).contains(&txid);
+        // A replica learns of uploads late, so the backup may have passed a reset of its log.
+        let txid = Txid(self.backup_at.load(Ordering::Acquire)).max(self.log.base());
+        let is_behind = txid < self.log.end_pos().txid;
         let max_len = self.files.node.log_options.retention_bytes;
         (is_behind && self.log.len_after(txid) <= max_len).then_some(txid)
     }
