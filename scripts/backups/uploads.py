@@ -304,8 +304,10 @@ def a_missing_bucket_is_named(scene: Scene) -> None:
     expect_problem(scene, "no-such-bucket")
 
 
-def hand_over_in_an_outage(scene: Scene, retention: str, resets_log: bool) -> None:
-    """The successor's log is reset before the outage, or else the successor restarts in it."""
+def hand_over_in_an_outage(scene: Scene, retention: str, reset_count: int) -> None:
+    """The successor's log is reset before the outage, and then again after the handoff. Without a
+    reset, the successor restarts in the outage."""
+    resets_log = reset_count > 0
     data = {"retention": retention, "segment-size": "64KiB", "retention-monitor-interval": "100ms"}
     cluster = scene.start(scene.cluster(3, data=data))
     db, successor = Database(cluster.find_primary(), DB), cluster.replicas()[0]
@@ -327,6 +329,8 @@ def hand_over_in_an_outage(scene: Scene, retention: str, resets_log: bool) -> No
     time.sleep(3)  # an unheld log is compacted, or expires
     db.node.cli("handoff", "--to", successor.name)
     until("the handoff", successor.is_primary)
+    if reset_count > 1:
+        Database(successor, DB).execute("pragma page_size = 2048; vacuum")
     scene.relay.heal()
     until("the backup to catch up", lambda: not successor.attempt("backup", "now").returncode)
     for state in states:
@@ -335,10 +339,15 @@ def hand_over_in_an_outage(scene: Scene, retention: str, resets_log: bool) -> No
 
 @quick
 def the_states_of_an_outage_outlive_a_restart_and_a_handoff(scene: Scene) -> None:
-    hand_over_in_an_outage(scene, "1s", resets_log=False)
+    hand_over_in_an_outage(scene, "1s", reset_count=0)
 
 
 @quick
 def the_states_of_an_outage_after_a_snapshot_outlive_a_handoff(scene: Scene) -> None:
     """With this retention, the successor does not hear that the backup has the snapshot."""
-    hand_over_in_an_outage(scene, "10m", resets_log=True)
+    hand_over_in_an_outage(scene, "10m", reset_count=1)
+
+
+@quick
+def the_states_of_an_outage_between_two_snapshots_outlive_a_handoff(scene: Scene) -> None:
+    hand_over_in_an_outage(scene, "10m", reset_count=2)

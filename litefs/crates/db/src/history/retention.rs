@@ -92,12 +92,13 @@ impl LogReaders {
     }
 }
 
-/// What the backup needs to know of the log before its last reset.
+/// What the backup needs to know of the log before its resets.
 #[derive(Debug, Default)]
 pub(super) struct Spared {
+    /// Each reset leaves a gap between them.
     records: Vec<Record>,
-    /// The TXID at which the log ended, and the time of the reset.
-    reset: Option<(Txid, i64)>,
+    /// For each reset, the TXID at which the log ended, and the time.
+    resets: Vec<(Txid, i64)>,
 }
 
 impl History {
@@ -131,45 +132,61 @@ impl History {
     /// Keeps the records that the backup lacks in memory, before a large transaction resets the
     /// log. That transaction may be the very mistake that somebody wants to undo.
     pub(crate) fn spare_for_backup(&self, reset_ms: i64) {
-        let mut txid = Txid(self.backup_at.load(Ordering::Acquire));
-        if !(self.log.base()..=self.log.end_pos().txid).contains(&txid) {
+        let (mut txid, end) = (self.backup_may_be_at(), self.log.end_pos().txid);
+        if txid > end {
             return;
         }
-        let (mut spared, mut room) = (Vec::new(), self.files.node.memory.for_transaction() / 2);
+        // The backup may also be before an earlier reset. Its records then come first.
+        let (hold, base) = (self.backup_at.load(Ordering::Acquire), self.log.base());
+        let earlier_len: usize = {
+            let mut spared = self.spared.lock();
+            (spared.records).retain(|record| record.meta.max_txid <= base);
+            (spared.resets).retain(|(before, _)| (hold..base.0).contains(&before.0));
+            spared.records.iter().map(|record| record.ltx.len()).sum()
+        };
+        let mut room = (self.files.node.memory.for_transaction() / 2).saturating_sub(earlier_len);
+        let mut later = Vec::new();
         while room > 0
             && let Ok(ReadAfter::Records(records)) = self.log.read_after(txid, room)
         {
             for record in records {
                 (txid, room) = (record.meta.max_txid, room.saturating_sub(record.ltx.len()));
-                spared.push(record);
+                later.push(record);
             }
         }
-        *self.spared.lock() = Spared {
-            records: spared,
-            reset: Some((self.log.end_pos().txid, reset_ms)),
-        };
+        let mut spared = self.spared.lock();
+        spared.records.append(&mut later);
+        spared.resets.push((end, reset_ms));
     }
 
     /// Returns when the transaction after `txid` was committed, if that one has reset the log.
     pub fn reset_after(&self, txid: Txid) -> Option<i64> {
-        let (before, ms) = self.spared.lock().reset?;
-        (before == txid).then_some(ms)
+        let spared = self.spared.lock();
+        let reset = spared.resets.iter().find(|(before, _)| *before == txid);
+        reset.map(|(_, ms)| *ms)
     }
 
-    /// Returns the spared records after a transaction.
-    pub fn spared_after(&self, txid: Txid) -> Vec<Record> {
-        let spared = self.spared.lock();
-        let from = spared
-            .records
-            .iter()
-            .skip_while(|record| record.meta.min_txid != txid.next());
-        from.cloned().collect()
+    /// Returns the spared records after a transaction, up to the next reset.
+    pub fn spared_after(&self, mut txid: Txid) -> Vec<Record> {
+        let mut following = Vec::new();
+        for record in &self.spared.lock().records {
+            if record.meta.min_txid == txid.next() {
+                txid = record.meta.max_txid;
+                following.push(record.clone());
+            }
+        }
+        following
+    }
+
+    /// Returns the oldest TXID of this log at which the backup may be. A replica learns of uploads
+    /// late, so the backup may have passed a reset of its log.
+    fn backup_may_be_at(&self) -> Txid {
+        Txid(self.backup_at.load(Ordering::Acquire)).max(self.log.base())
     }
 
     /// Returns the TXID after which the log has records that the backup may lack.
     fn backup_lacks_after(&self) -> Option<Txid> {
-        // A replica learns of uploads late, so the backup may have passed a reset of its log.
-        let txid = Txid(self.backup_at.load(Ordering::Acquire)).max(self.log.base());
+        let txid = self.backup_may_be_at();
         let is_behind = txid < self.log.end_pos().txid;
         let max_len = self.files.node.log_options.retention_bytes;
         (is_behind && self.log.len_after(txid) <= max_len).then_some(txid)

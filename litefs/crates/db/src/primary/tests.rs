@@ -338,3 +338,33 @@ fn comparisons_around_the_removal_of_a_wal_do_not_hide_the_undo() {
     assert_eq!(db.damaged_count(), 0);
     assert_ne!(db.pos().post_apply_checksum, before.post_apply_checksum);
 }
+
+/// A node that was a replica does not know on which side of the first reset the backup is.
+#[test]
+fn the_backup_gets_its_records_on_each_side_of_an_earlier_reset() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut writer = Writer::new(dir.path(), PLAIN);
+    writer.db.history().hold_all_for_backup();
+    let stretches = [2, 3].map(|pgno| {
+        let start = writer.db.pos().txid;
+        for value in [2, 4] {
+            let pages = made(&[(pgno, value)]);
+            writer.frames(&mut writer.begin(), &pages, true).unwrap();
+        }
+        let (end, primary) = (writer.db.pos().txid, writer.db.primary());
+        let inner = &mut *primary.lock_if_writable().unwrap();
+        let (sums, size) = (inner.checksums.clone(), inner.page_size.unwrap());
+        let (count, cursor) = (inner.page_count, inner.cursor);
+        (primary.restart_at(inner, 1, sums, size, count, cursor)).unwrap();
+        (start, end)
+    });
+    let history = writer.db.history();
+    for (start, end) in stretches {
+        let records = history.spared_after(start);
+        let txids = Vec::from_iter(records.iter().map(|it| it.meta.max_txid));
+        assert_eq!(txids, [start.next(), end]);
+        assert!(history.reset_after(end).is_some());
+    }
+    history.hold_for_backup(Some(writer.db.pos().txid));
+    assert!(!history.has_records_for_backup());
+}
