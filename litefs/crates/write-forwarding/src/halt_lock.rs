@@ -15,7 +15,6 @@
 use std::collections::{HashMap, HashSet};
 use std::fs::{File, OpenOptions};
 use std::os::fd::AsFd;
-use std::os::unix::fs::MetadataExt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
@@ -25,9 +24,9 @@ use sqlite_format::locks::{HALT, LockKind, OfdLocks};
 
 use super::Borrower;
 use super::borrower::InUse;
-use litefs_base::DbName;
 use litefs_base::files::with_suffix;
 use litefs_base::timeouts::HALT_LOCK_PATIENCE;
+use litefs_base::{DbName, ListedLock};
 use litefs_db::Db;
 use litefs_decide::loans::borrowing::Purpose;
 
@@ -365,34 +364,6 @@ impl HaltLock {
         let Ok(meta) = self.file.metadata() else {
             return false;
         };
-        let file = format!(
-            " {:02x}:{:02x}:{} ",
-            libc::major(meta.dev()),
-            libc::minor(meta.dev()),
-            meta.ino()
-        );
-        std::fs::read_to_string("/proc/locks").is_ok_and(|locks| has_waiter(&locks, &file))
-    }
-}
-
-/// Looks for a lock that is waited for, among the lines of `/proc/locks`: `1: -> OFDLCK ADVISORY
-/// WRITE -1 00:2f:7 72 72`.
-fn has_waiter(locks: &str, file: &str) -> bool {
-    let mut waiting = locks.lines().filter(|line| line.contains("->"));
-    waiting.any(|line| line.contains(file))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn waiters_are_distinguished_from_holders_in_proc_locks() {
-        let held = "1: OFDLCK ADVISORY  WRITE -1 00:2f:7 72 72\n2: POSIX  ADVISORY  READ 5 08:01:7 0 EOF\n";
-        assert!(!has_waiter(held, " 00:2f:7 "));
-        let waited = format!("{held}1: -> OFDLCK ADVISORY  WRITE -1 00:2f:7 72 72\n");
-        assert!(has_waiter(&waited, " 00:2f:7 "));
-        assert!(!has_waiter(&waited, " 00:2f:77 "));
-        assert!(!has_waiter(&waited, " 08:01:7 "));
+        (ListedLock::all().iter()).any(|lock| lock.is_waiting && lock.is_on(&meta))
     }
 }

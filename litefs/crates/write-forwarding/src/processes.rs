@@ -1,6 +1,6 @@
 //! Asks /proc about the threads and processes that want to write (proc_pid_stat(5)).
 
-use litefs_base::ProcessStat;
+use litefs_base::{ListedLock, ProcessStat};
 
 /// A longer chain of parents is not followed.
 const MAX_DEPTH: usize = 32;
@@ -37,17 +37,12 @@ pub(crate) fn name(pid: u32) -> Option<String> {
 }
 
 /// Returns the process and the inode of each POSIX write lock that begins at a byte, on one FUSE
-/// connection. proc_locks(5) has the format: `1: POSIX ADVISORY WRITE 812 00:2f:7 120 120`.
+/// connection.
 pub(crate) fn lock_holders(connection: u32, byte: u64) -> Vec<(u32, u64)> {
-    let locks = std::fs::read_to_string("/proc/locks").unwrap_or_default();
-    let device = format!("00:{connection:02x}:");
-    let holder = |line| match Vec::from_iter(str::split_whitespace(line))[..] {
-        [_, "POSIX", _, "WRITE", pid, file, start, _] if start.parse() == Ok(byte) => {
-            Some((pid.parse().ok()?, file.strip_prefix(&device)?.parse().ok()?))
-        }
-        _ => None,
-    };
-    locks.lines().filter_map(holder).collect()
+    let dev = libc::makedev(0, connection);
+    let locks = ListedLock::all().into_iter();
+    let at_byte = locks.filter(|lock| lock.is_write && (lock.dev, lock.start) == (dev, byte));
+    Vec::from_iter(at_byte.filter_map(|lock| Some((lock.holder()?, lock.ino))))
 }
 
 #[cfg(test)]

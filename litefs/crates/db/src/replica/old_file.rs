@@ -14,11 +14,11 @@
 use std::collections::BTreeSet;
 use std::fs::File;
 use std::os::fd::AsFd;
-use std::os::unix::fs::MetadataExt;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
+use litefs_base::ListedLock;
 use sqlite_format::locks::{OfdLocks, db, shm};
 
 use super::wal_writer::lock;
@@ -103,23 +103,17 @@ pub(super) fn stop_checkpoints(files: &DbFiles) -> Result<File, DbError> {
 }
 
 fn has_reader_without_wal(main: &File, index: &File) -> bool {
-    let locks = std::fs::read_to_string("/proc/locks").unwrap_or_default();
-    let holders = |file: &File| {
-        file.metadata()
-            .map(|m| holders(&locks, m.dev(), m.ino()))
-            .unwrap_or_default()
-    };
-    !holders(main).is_subset(&holders(index))
+    let locks = ListedLock::all();
+    !holders(&locks, main).is_subset(&holders(&locks, index))
 }
 
-/// Returns the processes that hold a POSIX lock on a file. proc_locks(5) has the format.
-fn holders(locks: &str, dev: u64, ino: u64) -> BTreeSet<&str> {
-    let file = format!("{:02x}:{:02x}:{ino}", libc::major(dev), libc::minor(dev));
-    let holder = |line| match str::split_whitespace(line).collect::<Vec<_>>()[..] {
-        [_, "POSIX", _, _, pid, of, ..] if of == file => Some(pid),
-        _ => None,
+/// Returns the processes that hold a POSIX lock on a file.
+fn holders(locks: &[ListedLock], file: &File) -> BTreeSet<u32> {
+    let Ok(meta) = file.metadata() else {
+        return BTreeSet::new();
     };
-    locks.lines().filter_map(holder).collect()
+    let on_file = locks.iter().filter(|lock| lock.is_on(&meta));
+    on_file.filter_map(ListedLock::holder).collect()
 }
 
 impl Replica<'_> {
@@ -220,14 +214,11 @@ mod tests {
     #[test]
     fn the_kernel_names_the_holder_of_a_posix_lock_and_not_of_ours() {
         let file = tempfile::tempfile().unwrap();
-        let m = file.metadata().unwrap();
-        let locks = || std::fs::read_to_string("/proc/locks").unwrap();
         assert!(OfdLocks::new(file.as_fd()).try_read(db::SHARED).unwrap());
-        assert!(holders(&locks(), m.dev(), m.ino()).is_empty());
+        assert!(holders(&ListedLock::all(), &file).is_empty());
         rustix::fs::fcntl_lock(&file, rustix::fs::FlockOperation::LockShared).unwrap();
         // The list is read in pieces, and may skip a line while other processes unlock.
-        let pid = std::process::id().to_string();
-        let is_listed = || holders(&locks(), m.dev(), m.ino()).contains(&*pid);
+        let is_listed = || holders(&ListedLock::all(), &file).contains(&std::process::id());
         assert!(testkit::best_of(10, "/proc/locks", is_listed));
     }
 }
