@@ -3,9 +3,9 @@
 
 use std::rc::Rc;
 
-use super::Mutant;
 use super::programs::{IDS, Program};
 use super::world::World;
+use super::{Mutant, is_on};
 use crate::deploys::history::{Baseline, Open, Outcome, Releases, Standing};
 use crate::deploys::plan::{Arrival, Moment, Plan};
 use crate::deploys::steps::{Done, Facts, Fitness, Flags, Mode, Progress, Run, Step, next};
@@ -183,13 +183,13 @@ impl World {
             .arrival
             .as_ref()
             .filter(|it| it.release == IDS[node.release])?;
-        let ordered = match self.is(Mutant::EachNodeMigrates) {
+        let ordered = match is_on(Mutant::EachNodeMigrates) {
             true => Some(arrival.since.revision),
             false => own.ordered,
         };
         let plan = match arrival.plan(releases, ordered) {
             Plan::Forward
-                if self.is(Mutant::WakingRollsBack)
+                if is_on(Mutant::WakingRollsBack)
                     && own.run().is_none_or(|it| it.mode != Mode::Plain) =>
             {
                 Plan::RollBack
@@ -220,7 +220,7 @@ impl World {
         };
         let step = match next(&facts) {
             Step::Propose(_)
-                if self.is(Mutant::UndoBeforeVerdict) && own.done == Done::Inspected(true) =>
+                if is_on(Mutant::UndoBeforeVerdict) && own.done == Done::Inspected(true) =>
             {
                 Step::Undo
             }
@@ -256,7 +256,7 @@ impl World {
             Step::Prepare(no) => self.nodes[me].deployer.done = self.prepare(me, *no),
             Step::Share => {
                 self.share(me)
-                    .or(self.is(Mutant::ShareSkipped).then_some(()))?;
+                    .or(is_on(Mutant::ShareSkipped).then_some(()))?;
                 self.nodes[me].deployer.done =
                     Done::Shared(self.has_commits(me, releases.open.as_ref()?));
             }
@@ -266,7 +266,7 @@ impl World {
                 let is_sure = has_commits
                     || self.raft.epoch == open.baseline.epoch
                     || self.is_confirmed(0)
-                    || self.is(Mutant::AcceptanceSkipped);
+                    || is_on(Mutant::AcceptanceSkipped);
                 self.nodes[me].deployer.done = is_sure.then_some(Done::Inspected(has_commits))?;
             }
             Step::Undo => {
@@ -357,7 +357,7 @@ impl World {
         if self
             .epochs_after(me, copies.head)
             .any(|it| !copies.epochs.contains(&it))
-            && !self.is(Mutant::UndoNeverRefuses)
+            && !is_on(Mutant::UndoNeverRefuses)
         {
             return Some(Err("another primary has written".to_owned()));
         }
@@ -374,7 +374,7 @@ impl World {
             .iter_mut()
             .zip(before.schema)
             .find(|(now, then)| **now > *then);
-        let Some((part_count, _)) = changed.filter(|_| !self.is(Mutant::UndoSkipped)) else {
+        let Some((part_count, _)) = changed.filter(|_| !is_on(Mutant::UndoSkipped)) else {
             return Some(Ok(()));
         };
         *part_count -= 1;

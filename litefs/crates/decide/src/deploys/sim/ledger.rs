@@ -2,10 +2,10 @@
 
 use std::rc::Rc;
 
-use super::Mutant;
 use super::deployer::Stage;
 use super::programs::IDS;
 use super::world::World;
+use super::{Mutant, is_on};
 use crate::deploys::exposure::Exposure;
 use crate::deploys::history::{Releases, Standing};
 use crate::deploys::steps::{Fitness, Progress, Service, service};
@@ -33,12 +33,12 @@ pub(super) struct Ledger {
 }
 
 impl Ledger {
-    pub(super) fn open(saved: &Saved, mutant: Option<Mutant>) -> Ledger {
+    pub(super) fn open(saved: &Saved) -> Ledger {
         Ledger {
             releases: saved.releases.clone(),
             exposure: Exposure::at_start(
                 &saved.releases,
-                saved.is_exposed && mutant != Some(Mutant::ExposureForgotten),
+                saved.is_exposed && !is_on(Mutant::ExposureForgotten),
             ),
             withheld: None,
             notice_no: saved.releases.revision,
@@ -89,7 +89,7 @@ impl World {
         let ledger = &self.nodes[me].ledger;
         match self.primary() == Some(me) {
             true => ledger.releases.open.is_some(),
-            false => ledger.exposure.is_exposed() && !self.is(Mutant::ExposureIgnored),
+            false => ledger.exposure.is_exposed() && !is_on(Mutant::ExposureIgnored),
         }
     }
 
@@ -100,7 +100,7 @@ impl World {
             (Standing::Former, Stage::StandingIn) => is_primary,
             _ => false,
         };
-        if is_primary && self.is(Mutant::OpenDeployIgnored) {
+        if is_primary && is_on(Mutant::OpenDeployIgnored) {
             return service(false, is_wanted, false);
         }
         service(

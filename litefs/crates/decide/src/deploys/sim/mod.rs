@@ -18,15 +18,15 @@ mod programs;
 mod stories;
 mod world;
 
+use mutation::is_on;
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 
 use stories::{STORIES, Story};
 use world::{FAULTS, Strike, World};
 
-/// A rule that a test switches off.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Mutant {
+// The rules of these models that a test switches off.
+mutation::mutants! {
     /// Each node deploys a release that is new to it.
     EachNodeMigrates,
     /// Requests run during an open deploy.
@@ -50,8 +50,8 @@ enum Mutant {
 }
 
 /// Runs a story once for each of its steps, nodes and faults. Returns the number of runs.
-fn sweep(story: &'static Story, seed: u64, mutant: Option<Mutant>) -> Result<usize, String> {
-    let mut calm = World::new(story, seed, mutant);
+fn sweep(story: &'static Story, seed: u64) -> Result<usize, String> {
+    let mut calm = World::new(story, seed);
     calm.clone().finish()?;
     let mut run_count = 1;
     while let Some(step_no) = calm.next_step() {
@@ -72,11 +72,8 @@ fn sweep(story: &'static Story, seed: u64, mutant: Option<Mutant>) -> Result<usi
 }
 
 /// Runs a story with several faults, which lie a few steps apart.
-fn storm(story: &'static Story, seed: u64, mutant: Option<Mutant>) -> Result<(), String> {
-    let (mut world, mut rng) = (
-        World::new(story, seed, mutant),
-        SmallRng::seed_from_u64(!seed),
-    );
+fn storm(story: &'static Story, seed: u64) -> Result<(), String> {
+    let (mut world, mut rng) = (World::new(story, seed), SmallRng::seed_from_u64(!seed));
     let mut step_no = rng.random_range(0..40);
     for _ in 0..rng.random_range(2..8) {
         step_no += rng.random_range(0..8);
@@ -96,7 +93,7 @@ fn each_kind_of_deploy_survives_each_fault_of_each_node_at_each_step() {
     let mut run_count = 0;
     for seed in testkit::seeds::choose(1, 12) {
         for (story, index) in STORIES.iter().zip(0..) {
-            run_count += sweep(story, seed + index, None).unwrap_or_else(|it| panic!("{it}"));
+            run_count += sweep(story, seed + index).unwrap_or_else(|it| panic!("{it}"));
         }
     }
     println!("{run_count} runs");
@@ -106,14 +103,15 @@ fn each_kind_of_deploy_survives_each_fault_of_each_node_at_each_step() {
 fn each_kind_of_deploy_survives_several_faults_in_a_row() {
     for seed in testkit::seeds::choose(200, 5000) {
         for story in STORIES {
-            storm(story, seed, None).unwrap_or_else(|it| panic!("{it}"));
+            storm(story, seed).unwrap_or_else(|it| panic!("{it}"));
         }
     }
 }
 
 fn assert_noticed(mutant: Mutant, story: &str, words: &str) {
     let story = STORIES.iter().find(|it| it.name == story).unwrap();
-    let mut failures = (0..20_000).filter_map(|seed| storm(story, seed, Some(mutant)).err());
+    mutation::set(&[mutant]);
+    let mut failures = (0..20_000).filter_map(|seed| storm(story, seed).err());
     let failure = failures.next().unwrap_or_default();
     assert!(
         failure.contains(words),

@@ -2,8 +2,8 @@
 
 use rand::RngExt;
 
-use super::Mutant;
 use super::world::World;
+use super::{Mutant, is_on};
 use crate::deploys::plan::Plan;
 use crate::deploys::steps::{Mode, Progress, Run, Service};
 
@@ -91,7 +91,7 @@ impl World {
     pub(super) fn allow(&mut self, me: usize, mode: Mode, plan: Plan) {
         let (data, goes_on) = (
             self.data(me),
-            mode == Mode::Plain || self.is(Mutant::StaleReadKept),
+            mode == Mode::Plain || is_on(Mutant::StaleReadKept),
         );
         let program = self.nodes[me].deployer.program.as_mut().unwrap();
         match goes_on || program.read == Some(data) {
@@ -162,7 +162,7 @@ impl World {
         }
         let answers = matches!(code, Code::Plain | Code::Migrates);
         self.visitors.has_answered[release] |= answers;
-        run.progress = match answers || self.is(Mutant::AnswerNotAwaited) {
+        run.progress = match answers || is_on(Mutant::AnswerNotAwaited) {
             true => Progress::Answers,
             false => Progress::Failed("the server fails".to_owned()),
         };

@@ -5,7 +5,6 @@ use std::fmt::{Arguments, Write as _};
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 
-use super::Mutant;
 use super::cluster::{Raft, Stream};
 use super::deployer::{Copies, Deployer};
 use super::ledger::{Ledger, Saved};
@@ -83,7 +82,6 @@ type Part = fn(&mut World, usize);
 pub(super) struct World {
     pub(super) story: &'static Story,
     seed: u64,
-    mutant: Option<Mutant>,
     pub(super) rng: SmallRng,
     pub(super) tick: u64,
     /// Each action takes one millisecond.
@@ -105,13 +103,12 @@ pub(super) struct World {
 }
 
 impl World {
-    pub(super) fn new(story: &'static Story, seed: u64, mutant: Option<Mutant>) -> World {
+    pub(super) fn new(story: &'static Story, seed: u64) -> World {
         let mut node = Node::default();
         (node.is_wanted, node.volume.is_voter) = (true, true);
         World {
             story,
             seed,
-            mutant,
             rng: SmallRng::seed_from_u64(seed),
             tick: 0,
             now_ms: 0,
@@ -145,7 +142,7 @@ impl World {
                 story.name
             )),
             (Some(_), None) => {
-                let mut again = World::new(story, seed, self.mutant);
+                let mut again = World::new(story, seed);
                 (again.strikes, again.trace) = (strikes, Some(String::new()));
                 Err(again.finish().expect_err("a seed decides everything"))
             }
@@ -185,7 +182,7 @@ impl World {
         for (me, node) in self.nodes.iter_mut().enumerate() {
             if node.is_wanted && !node.is_up && node.down_until <= self.tick {
                 node.is_up = true;
-                node.ledger = Ledger::open(&node.volume.ledger, self.mutant);
+                node.ledger = Ledger::open(&node.volume.ledger);
                 node.deployer.started_ms = self.now_ms;
             }
             let parts: [Part; 3] = [World::run_stream, World::run_deployer, World::run_program];
@@ -215,10 +212,6 @@ impl World {
     pub(super) fn are_linked(&self, a: usize, b: usize) -> bool {
         let is_there = |node: &Node| node.is_up && (a == b || node.cut_until <= self.tick);
         is_there(&self.nodes[a]) && is_there(&self.nodes[b])
-    }
-
-    pub(super) fn is(&self, mutant: Mutant) -> bool {
-        self.mutant == Some(mutant)
     }
 
     pub(super) fn check(&mut self, holds: bool, otherwise: &'static str) {
