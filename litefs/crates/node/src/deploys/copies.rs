@@ -16,6 +16,7 @@ use super::data;
 use crate::api::{Api, open_alone};
 use crate::backups::private;
 use crate::replacement::keep_private;
+use litefs_api::NodeError;
 use litefs_base::DbName;
 use litefs_base::files::{free_len, if_found, with_suffix};
 use litefs_db::{Db, copy_state};
@@ -246,6 +247,7 @@ impl Copies {
     /// Writes the copies back, as commits of an epoch. `is_only_voter` says that no other node can
     /// have been the primary.
     pub(super) fn undo(&self, epoch: u64, is_only_voter: bool) -> anyhow::Result<()> {
+        self.check_epoch(epoch)?;
         let (mut index, store) = (self.index(), &self.api.ports.store);
         let changed = self.changed(&index);
         index.epochs.insert(epoch);
@@ -277,18 +279,23 @@ impl Copies {
         let (files, others): (Vec<_>, Vec<_>) = changed.into_keys().partition(DbName::is_placed);
         for name in files.iter().chain(&others) {
             // Each write would wait in vain, while the next primary waits for this node.
-            ensure!(
-                self.api.ports.node.is_primary(),
-                "this node has lost the role"
-            );
-            let written = self.write_back(name, index.databases.get(name.as_str()));
+            self.check_epoch(epoch)?;
+            let written = self.write_back(name, index.databases.get(name.as_str()), epoch);
             written.with_context(|| format!("{name} cannot be written"))?;
         }
         tracing::warn!(kept = %undone.display(), "the migration is undone; the databases as it left them are kept");
         Ok(())
     }
 
-    fn write_back(&self, name: &DbName, before: Option<&Before>) -> anyhow::Result<()> {
+    /// A commit of a later epoch would look like another primary's, and end all further tries.
+    fn check_epoch(&self, epoch: u64) -> Result<(), NodeError> {
+        match self.api.ports.primary_epoch() == Some(epoch) {
+            true => Ok(()),
+            false => Err(NodeError::NotPrimary { primary: None }),
+        }
+    }
+
+    fn write_back(&self, name: &DbName, before: Option<&Before>, epoch: u64) -> anyhow::Result<()> {
         let Some(before) = before else {
             let main = self.api.mount.join(name.as_str());
             for suffix in ["", "-wal", "-shm", "-journal"] {
@@ -305,7 +312,8 @@ impl Copies {
             files.restore(&mut litefs_files::Past::new(from), &mut || Ok(true))?;
         } else {
             keep_private(&self.api, name, before.private)?;
-            self.api.write_over(name, &from, &header, &mut || Ok(()))?;
+            // The wait for the write lock can outlast a re-election.
+            (self.api).write_over(name, &from, &header, &mut || self.check_epoch(epoch))?;
         }
         ensure!(
             name.is_of_programs() || self.api.ports.store.await_own_files(None),

@@ -430,12 +430,7 @@ impl<'a> Deployer<'a> {
             Step::Undo => {
                 let view = site.elected()?.election.cluster.view();
                 let (epoch, is_only_voter) = (site.api.writing_epoch()?, view.voters.len() == 1);
-                let ports = site.api.ports.clone();
-                let undo = move || {
-                    // A commit of a later epoch would look like another primary's.
-                    ensure!(ports.primary_epoch() == Some(epoch), "the epoch has ended");
-                    copies.undo(epoch, is_only_voter)
-                };
+                let undo = move || copies.undo(epoch, is_only_voter);
                 let again =
                     move || (1..UNDO_COUNT).fold(undo(), |last, _| last.or_else(|_| undo()));
                 let undone = spawn_blocking(again).await?;
