@@ -54,14 +54,15 @@ pub(super) fn restore(
     let at = db.published();
     let len = u64::from(at.page_count) * u64::from(at.page_size);
     api.until_confirmed(&db, epoch, len, || Some(at.pos.txid))?;
-    await_placing(api);
+    await_placing(api, at.pos.txid);
     Ok((at.pos, undo))
 }
 
 /// The rows of that moment are restored next (INV-FILES-2). The commit is confirmed, so the wait
 /// outlasts the role: an edition that ended early could keep an old file in caches.
-pub(super) fn await_placing(api: &Api) {
-    if !api.ports.store.await_files(PLACING) {
+pub(super) fn await_placing(api: &Api, confirmed: Txid) {
+    let files = api.ports.node.placed_files();
+    if files.is_some_and(|files| !files.wait_for(confirmed, PLACING)) {
         tracing::warn!("the restored files are not in place yet; see `litefs status`");
     }
     api.ports.ledger.end_edition();

@@ -364,7 +364,7 @@ impl BackupApi for Restores {
         keep_private(&self.api, name, copy.private)?;
         let pos = (self.api).replace(name, &from, &header, epoch, &mut save_present)?;
         if name.is_placed() {
-            restored_files::await_placing(&self.api);
+            restored_files::await_placing(&self.api, pos.txid);
         }
         if is_new || wanted.history.is_some() {
             self.accept(name, wanted.history);
