@@ -241,3 +241,26 @@ def a_lost_upload_fails_the_commands_that_read_the_backup_without_a_node(scene: 
     for command in ["verify", "list"]:
         done = attempt(scene.litefs, "backup", command, "--from", scene.url)
         expect_refusal(done, "files are missing")
+
+
+@quick
+def the_list_says_that_another_history_lacks_its_last_states(scene: Scene) -> None:
+    directory = scene.use_directory()
+    node, db = scene.single()
+    states, uploads = [], []
+    for _ in range(3):
+        states.append(db.insert())
+        node.cli("backup", "now")
+        uploads.append(max(directory.glob(f"**/{DB}/ltx/0/*")))
+    node.stop()
+    stranger = scene.start(scene.cluster()).find_primary()
+    Database(stranger, DB).create(512)
+    stranger.cli("backup", "now", "--take-over")
+    expect(not stranger.attempt("backup", "list").stderr, "a whole history counts as cut")
+    uploads[1].unlink()
+    (history,) = stranger.cli("backup", "list")["databases"][0]["histories"]
+    expect(history["isCut"], f"the history counts as whole: {history}")
+    options = ("--history", history["history"], "--txid", history["newest"]["txid"])
+    said = stranger.attempt("backup", "list").stderr
+    expect(" ".join(map(str, options)) in said, f"the list says: {said}")
+    expect(scene.restore(*options) == states[0].key(), "those options restore another state")

@@ -31,7 +31,8 @@ mod tests;
 pub mod writer;
 
 pub use catalog::{
-    Catalog, Change, Contents, History, Lineage, Listing, Member, Plan, check_is_empty, private,
+    Catalog, Change, Contents, History, HistoryEnd, Lineage, Listing, Member, Plan, check_is_empty,
+    private,
 };
 pub use claim::{Identity, Private};
 pub use download::Pace;

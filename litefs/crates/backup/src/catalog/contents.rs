@@ -2,7 +2,7 @@
 
 use ltx::{Checksum, Pos, Txid};
 
-use super::{Catalog, History, Plan};
+use super::{Catalog, History, HistoryEnd, Plan};
 use crate::claim::{self, Listed, Private, WasPrivate};
 use crate::layout::{Folder, SNAPSHOTS, State};
 use crate::store::{Files, Store};
@@ -120,8 +120,8 @@ pub struct Listing {
     pub oldest: State,
     /// The state that a recovery gives. `None` if the database is not the cluster's.
     pub current: Option<State>,
-    /// The other histories, each with its last state, oldest first.
-    pub histories: Vec<(History, State)>,
+    /// The other histories, oldest first.
+    pub histories: Vec<HistoryEnd>,
 }
 
 impl Member {
@@ -142,7 +142,11 @@ impl Member {
         let mut histories = catalog.histories()?;
         if let Some(number) = catalog.newest_history().filter(|_| self.is_dropped()) {
             let first_txid = Txid(1);
-            histories.push((History { number, first_txid }, newest));
+            histories.push(HistoryEnd {
+                history: History { number, first_txid },
+                last: newest,
+                is_cut: false,
+            });
         }
         let current = (!self.is_dropped()).then_some(newest);
         Ok(Listing {

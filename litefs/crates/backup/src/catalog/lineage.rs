@@ -16,7 +16,7 @@ use std::collections::HashSet;
 use ltx::{Pos, Txid};
 use mutation::mutated;
 
-use super::{Catalog, Change, History, Located, Spot, if_readable, last_where};
+use super::{Catalog, Change, History, HistoryEnd, Located, Spot, if_readable, last_where};
 use crate::Error;
 use crate::claim::{self, Listed, Rejoined};
 use crate::layout::{Break, Label, Number, State};
@@ -198,19 +198,24 @@ impl Catalog<'_> {
     ///
     /// # Errors
     /// The store fails.
-    pub fn histories(&self) -> Result<Vec<(History, State)>, Error> {
+    pub fn histories(&self) -> Result<Vec<HistoryEnd>, Error> {
         let mut found = Vec::new();
         for link in self.lineage(0)?.0.iter().filter(|it| it.left_at != NEVER) {
             let index = self
                 .snapshots
                 .partition_point(|it| it.max.line() <= link.line)
                 - 1;
-            let last = match if_readable(self.label_at(self.end_after(index)?.0))? {
-                None => if_readable(self.label(&self.snapshots[index]))?,
-                last => last,
+            let (end, has_gap) = self.end_after(index)?;
+            let (last, is_cut) = match if_readable(self.label_at(end))? {
+                None => (if_readable(self.label(&self.snapshots[index]))?, true),
+                last => (last, has_gap),
             };
             let last = last.filter(|last| link.lacked_from <= last.state.pos.txid);
-            found.extend(last.map(|last| (link.history(), last.state)));
+            found.extend(last.map(|last| HistoryEnd {
+                history: link.history(),
+                last: last.state,
+                is_cut,
+            }));
         }
         Ok(found)
     }

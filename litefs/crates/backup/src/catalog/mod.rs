@@ -92,6 +92,18 @@ pub struct History {
     pub first_txid: Txid,
 }
 
+/// The last state of a history that can be restored.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct HistoryEnd {
+    /// The history.
+    pub history: History,
+    /// Its state.
+    pub last: State,
+    /// Whether the history had later states. Retention has begun to delete their files, or the
+    /// store has lost them. Only its TXID restores `last` then.
+    pub is_cut: bool,
+}
+
 /// One step in the history of a database.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Change {
@@ -605,8 +617,9 @@ impl<'a> Catalog<'a> {
             ),
             None => {
                 let others = self.histories()?;
-                let other = others.iter().rfind(|(_, last)| last.pos.txid >= txid);
-                let hint = other.map_or_else(String::new, |(History { number, .. }, _)| {
+                let other = others.iter().rfind(|end| end.last.pos.txid >= txid);
+                let hint = other.map_or_else(String::new, |end| {
+                    let number = end.history.number;
                     format!(
                         ". TXID {txid} is of a history that the cluster has left: `--history \
                          {number}` restores from that one"

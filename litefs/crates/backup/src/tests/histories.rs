@@ -5,7 +5,7 @@ use std::sync::Arc;
 use ltx::Txid;
 
 use super::model::*;
-use crate::{Catalog, Contents, Error, Private, Target};
+use crate::{Catalog, Contents, Error, HistoryEnd, Private, Target};
 
 #[test]
 fn a_start_on_an_old_volume_buries_no_state_and_is_a_problem_until_an_operator_decides() {
@@ -21,7 +21,12 @@ fn a_start_on_an_old_volume_buries_no_state_and_is_a_problem_until_an_operator_d
         assert_newest(&*store, &old, "a");
 
         let histories = Catalog::open(&*store, "a").unwrap().histories().unwrap();
-        let (history, last) = histories[0];
+        let HistoryEnd {
+            history,
+            last,
+            is_cut,
+        } = histories[0];
+        assert!(!is_cut);
         assert_eq!((history.first_txid, last), (Txid(2), paid[2]));
         let named = Catalog::of_history(&*store, "a", Some(history.number)).unwrap();
         for state in paid {
@@ -97,7 +102,7 @@ fn a_restore_by_time_gives_a_state_of_a_copy_only_if_its_history_is_named() {
             .plan(then)
             .is_err_and(|e| e.to_string().contains("another cluster"))
     );
-    let number = catalog.histories().unwrap()[0].0.number;
+    let number = catalog.histories().unwrap()[0].history.number;
     let named = Catalog::of_history(&*store, "a", Some(number)).unwrap();
     assert_eq!(named.plan(then).unwrap().state, foreign);
 }

@@ -92,7 +92,7 @@ fn a_snapshot_of_a_deposed_primary_that_arrives_late_is_a_history_of_its_own() {
         catalog.plan(Target::Txid(common.pos.txid)).unwrap().state,
         common
     );
-    assert_eq!(catalog.histories().unwrap()[0].1, lost);
+    assert_eq!(catalog.histories().unwrap()[0].last, lost);
 }
 
 #[test]

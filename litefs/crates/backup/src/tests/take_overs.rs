@@ -103,7 +103,7 @@ fn a_database_of_the_other_cluster_is_listed_as_a_history_and_not_as_current() {
             .map(|state| state.pos);
         assert_eq!((listed, recovered), (current, current));
     }
-    let (history, last) = members[1].listing(&*store).unwrap().histories[0];
+    let crate::HistoryEnd { history, last, .. } = members[1].listing(&*store).unwrap().histories[0];
     let named = Catalog::of_history(&*store, "b", Some(history.number)).unwrap();
     assert_eq!(
         (last, named.plan(Target::Newest).unwrap().state),
@@ -209,7 +209,7 @@ fn of_two_lost_histories_the_newer_is_named_until_it_is_decided() {
     });
     let backup = backups.nth(2).unwrap();
     let histories = Catalog::open(&*store, "a").unwrap().histories().unwrap();
-    let [older, newer] = [0, 1].map(|index| histories[index].0.number);
+    let [older, newer] = [0, 1].map(|index| histories[index].history.number);
     backup.accept(Some("a"), Some(older), soon()).unwrap();
     assert!(has_problem(&backup, &format!("--history {newer} ")));
     backup.accept(Some("a"), Some(newer), soon()).unwrap();

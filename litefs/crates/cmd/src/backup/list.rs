@@ -175,16 +175,28 @@ fn databases(
         else {
             continue;
         };
-        let others = Vec::from_iter(histories.iter().map(|(history, last)| {
-            let (first, last) = (history.first_txid.to_string(), when::json(last));
-            json!({"history": history.number, "firstTxid": first, "newest": last})
+        for end in histories.iter().filter(|end| end.is_cut) {
+            let (number, txid) = (end.history.number, end.last.pos.txid);
+            eprintln!(
+                "litefs: {name}: the later states of history {number} have expired or are lost; \
+                 `--history {number} --txid {txid}` restores its last whole one"
+            );
+        }
+        let others = Vec::from_iter(histories.iter().map(|end| {
+            let (first, last) = (end.history.first_txid.to_string(), when::json(&end.last));
+            json!({
+                "history": end.history.number, "firstTxid": first, "newest": last,
+                "isCut": end.is_cut,
+            })
         }));
-        let newest = current.or(histories.last().map(|(_, last)| *last));
+        let newest = current.or(histories.last().map(|end| end.last));
         listed.push(json!({
             "name": name, "oldest": when::json(&oldest), "newest": newest.as_ref().map(when::json),
             "isCurrent": current.is_some(), "histories": others,
         }));
-        let others = histories.iter().map(|(it, last)| (*last, Some(it.number)));
+        let others = histories
+            .iter()
+            .map(|end| (end.last, Some(end.history.number)));
         for (last, history) in current.map(|it| (it, None)).into_iter().chain(others) {
             let [from, to] = [oldest, last].map(|state| show_time(state.time_ms));
             let txid = last.pos.txid.to_string();

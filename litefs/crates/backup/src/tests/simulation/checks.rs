@@ -13,7 +13,7 @@ use super::machine::LOOK_INTERVAL_MS;
 use super::story::{Event, now_ms};
 use super::world::{NAMES, World};
 use crate::layout::{File, Folder, Number};
-use crate::{Catalog, Contents, Error, Pace, Plan, Target};
+use crate::{Catalog, Contents, Error, HistoryEnd, Pace, Plan, Target};
 
 /// The checks at rest take so many of the last reports, and a random choice of the others.
 const SAMPLE_COUNT: usize = 4;
@@ -61,7 +61,7 @@ impl World {
             let listed = Catalog::open(files, name).unwrap().histories().unwrap();
             let numbers = [None]
                 .into_iter()
-                .chain(listed.iter().map(|(it, _)| Some(it.number)));
+                .chain(listed.iter().map(|it| Some(it.history.number)));
             let histories =
                 Vec::from_iter(numbers.map(|it| Catalog::of_history(files, name, it).unwrap()));
             for (index, report) in self.ledger.reports.iter().enumerate() {
@@ -283,8 +283,21 @@ impl World {
                 "rule 1: the list has {change:?}"
             );
         }
-        for (history, last) in catalog.histories().unwrap() {
-            let found = self.plan(name, Some(history.number), Target::Newest);
+        for HistoryEnd {
+            history,
+            last,
+            is_cut,
+        } in catalog.histories().unwrap()
+        {
+            // The store has lost nothing, so only retention can have cut it.
+            let has_expired = last.time_ms < self.kept_from_ms();
+            assert!(!is_cut || has_expired, "rule 1: {history:?} is cut");
+            let target = if is_cut {
+                Target::Txid(last.pos.txid)
+            } else {
+                Target::Newest
+            };
+            let found = self.plan(name, Some(history.number), target);
             assert_eq!(
                 found.map(|it| it.state),
                 Ok(last),

@@ -95,6 +95,7 @@ fn rare_lives_keep_the_rules() {
         (8_000_552, "the same, below the former primary's new line"),
         (8_000_849, "a second failover before the seam is checked"),
         (9_001_180, "a copy of a history that the cluster has left"),
+        (26_445_387, "a history whose deletion a failover has ended"),
     ] {
         assert_eq!(run(seed).1, None, "{life}");
     }
