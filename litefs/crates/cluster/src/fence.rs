@@ -26,7 +26,7 @@ pub(crate) fn fence_here(roles: &Roles, epoch: u64) -> anyhow::Result<Report> {
                 ports.store.sync_logs()?;
             }
             Step::RecordEpoch => ports.observe_epoch(epoch)?,
-            Step::Demote(patience) => _ = roles.note_old_writers(&roles.demote(turn, patience)),
+            Step::Demote(patience) => _ = roles.demote(turn, patience),
             Step::EndBorrowing(patience) => {
                 if let Some(loans) = roles.loans.get() {
                     loans.end_borrowing(patience);

@@ -21,8 +21,7 @@ use litefs_decide::timing::GUARD_GRACE;
 use litefs_decide::{doubts, epochs};
 use litefs_store::Store;
 
-/// A replica sleeps longer after so many looks without a lease and without writers. The thread that
-/// ends a turn notes its writers a moment after the turn.
+/// A replica sleeps longer after so many looks without a lease and without writers.
 const CALM_AFTER: u32 = 10;
 /// How often such a replica looks. It is no whole second, because the reads of the host's clock must
 /// fall on all parts of a second (`consensus::pause`).
@@ -78,7 +77,7 @@ impl LeaseGuard {
                 let lease = self.cluster.lease().map(|lease| lease.epoch);
                 epochs::is_over(epoch, lease, self.ports.newest_epoch())
             };
-            let has_old_writers = self.roles.has_old_writers.load(Ordering::Acquire);
+            let has_old_writers = self.roles.has_old_writers();
             if epochs::must_step_down(self.ports.primary_epoch(), is_over, has_old_writers) {
                 let view = self.cluster.view();
                 if node.is_primary()
@@ -99,7 +98,6 @@ impl LeaseGuard {
                 }
                 let left = self.roles.demote(turn, GUARD_GRACE);
                 self.roles.holders.look(&left);
-                let had_left = self.roles.note_old_writers(&left);
                 // An ill disk keeps databases too, and has its own line in the log.
                 let is_written = !left.is_empty() && !self.ports.condition().has_ill_disk();
                 if is_written && reported_turn.replace(turn) != Some(turn) {
@@ -110,9 +108,9 @@ impl LeaseGuard {
                          commits will be kept as diverged transactions"
                     );
                 }
-                if epochs::must_reconnect(had_left, !left.is_empty()) {
-                    self.target.send_modify(|_| {});
-                }
+            }
+            if self.roles.must_reconnect.swap(false, Ordering::AcqRel) {
+                self.target.send_modify(|_| {});
             }
             if node.is_primary() && node.role.has_doubts.load(Ordering::Acquire) {
                 self.settle_doubts();

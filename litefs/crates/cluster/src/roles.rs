@@ -6,7 +6,7 @@
 //! INV-ROLE-8: a thread that ends a turn names that turn, and leaves a newer turn running. The node
 //! may have been elected again between the decision and the action.
 
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
@@ -72,8 +72,10 @@ pub struct Roles {
     /// Held while the role changes, or a database is reopened, lent or borrowed. Order: after
     /// `doubtful`, before `Epochs::seen`.
     pub changing: Mutex<()>,
-    /// Whether programs are still in write transactions of a turn that has ended.
-    pub(super) has_old_writers: AtomicBool,
+    /// In how many databases programs are still in write transactions of a turn that has ended.
+    old_writer_count: AtomicUsize,
+    /// Whether one of those may have committed since the stream began. The lease guard takes it.
+    pub(super) must_reconnect: AtomicBool,
     /// When a failure to leave the role was last logged. The lease guard tries ten times a second.
     complained_at: Mutex<Option<Instant>>,
     /// When it last stopped being the primary. A leaf lock.
@@ -116,7 +118,8 @@ impl Roles {
 
             doubtful: Mutex::default(),
             changing: Mutex::default(),
-            has_old_writers: AtomicBool::new(false),
+            old_writer_count: AtomicUsize::new(0),
+            must_reconnect: AtomicBool::new(false),
             complained_at: Mutex::default(),
             left_at: Mutex::default(),
             turns: AtomicU64::new(0),
@@ -447,8 +450,8 @@ impl Roles {
     }
 
     /// Ends a turn as the primary: takes the right to write from all programs. Those in a write
-    /// transaction have `patience` to end it. Returns the databases that are still written: try
-    /// those again. Blocks.
+    /// transaction have `patience` to end it. Returns the databases that are still written, which
+    /// the lease guard tries again. Blocks.
     ///
     /// If the node has begun another turn since, nothing happens (INV-ROLE-8). The open databases
     /// belong to that turn.
@@ -515,12 +518,16 @@ impl Roles {
                 "cannot note that this node is a replica"
             );
         }
+        let count_before = self.old_writer_count.swap(left.len(), Ordering::AcqRel);
+        if epochs::must_reconnect(count_before, left.len()) {
+            self.must_reconnect.store(true, Ordering::Release);
+        }
         left
     }
 
-    /// Notes the databases that `demote` has left. Returns whether any were left before.
-    pub(crate) fn note_old_writers(&self, left: &[Arc<Db>]) -> bool {
-        (self.has_old_writers).swap(!left.is_empty(), Ordering::AcqRel)
+    /// Returns whether programs are still in write transactions of a turn that has ended.
+    pub(super) fn has_old_writers(&self) -> bool {
+        self.old_writer_count.load(Ordering::Acquire) > 0
     }
 
     /// Returns whether a change of the role is under way. Nothing of another primary may be applied
@@ -532,9 +539,7 @@ impl Roles {
 
     /// Returns whether this node is a replica, and nothing is left of a turn as the primary.
     pub(super) fn is_plain_replica(&self) -> bool {
-        !self.node.is_primary()
-            && !self.is_changing()
-            && !self.has_old_writers.load(Ordering::Acquire)
+        !self.node.is_primary() && !self.is_changing() && !self.has_old_writers()
     }
 
     /// From now on a transaction is in the log before it is in the files: should this node die, the

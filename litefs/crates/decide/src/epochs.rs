@@ -61,8 +61,9 @@ pub fn must_step_down(
     primary.map_or(has_old_writers, is_over)
 }
 
-/// Returns whether a former primary must connect to the new one again. Its last writers may have
+/// Returns whether a former primary must connect to the new one again, given how many databases
+/// had old writers before and after a try to revoke writes. A writer that has ended may have
 /// committed since the stream began, and only a new stream reports the node's positions.
-pub fn must_reconnect(had_old_writers: bool, has_old_writers: bool) -> bool {
-    had_old_writers && !has_old_writers && !mutated!(LateCommitsUntold)
+pub fn must_reconnect(count_before: usize, count: usize) -> bool {
+    count < count_before && !mutated!(LateCommitsUntold)
 }

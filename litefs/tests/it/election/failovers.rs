@@ -122,6 +122,38 @@ fn diverged_transactions_of_a_paused_primary_are_kept() {
     cluster.nodes[primary].stop();
 }
 
+#[test]
+fn a_former_primary_gives_up_a_late_commit_while_another_transaction_stays_open() {
+    let dir = testkit::fixture!();
+    let cluster = Cluster::start(dir.path(), 3, &Options::default());
+    let primary = cluster.primary();
+    let old = &cluster.nodes[primary];
+    let names = ["late.db", "open.db", "other.db"];
+    let [late, open, other] = names.map(|name| create(old, name, "wal"));
+    for name in names {
+        cluster.wait_until_level(name);
+    }
+    for db in [&late, &open] {
+        db.execute_batch("BEGIN IMMEDIATE; INSERT INTO t(v) VALUES(1)")
+            .unwrap();
+    }
+    old.suspend();
+    let others = cluster.others(primary);
+    let mut next = None;
+    wait_for("another primary", || {
+        next = others.iter().find(|i| cluster.nodes[**i].is_primary());
+        next.is_some()
+    });
+    let new = cluster.nodes[*next.unwrap()].open("other.db");
+    new.execute("INSERT INTO t(v) VALUES(2)", []).unwrap();
+    old.resume();
+    wait_for("the former primary to follow", || count(&other) == 1);
+    late.execute_batch("COMMIT").unwrap();
+    wait_for("the late commit to be undone", || count(&late) == 0);
+    assert!(old.meta("late.db").join("lost").exists(), "{}", old.log());
+    assert!(!open.is_autocommit());
+}
+
 /// Returns how often a node opened writes in each epoch.
 fn turns(node: &Node) -> std::collections::BTreeMap<String, usize> {
     let mut turns = std::collections::BTreeMap::new();

@@ -115,11 +115,7 @@ impl Handoff {
         if self.election.lease().is_none() {
             // The lease guard may be waiting for the disk, and so may this thread.
             let roles = self.roles.clone();
-            tokio::task::spawn_blocking(move || {
-                if !roles.demote(turn, GUARD_GRACE).is_empty() {
-                    roles.has_old_writers.store(true, Ordering::Release);
-                }
-            });
+            tokio::task::spawn_blocking(move || roles.demote(turn, GUARD_GRACE));
             self.ports.change_role(|role| role.is_primary = false);
         }
         left

@@ -140,8 +140,7 @@ impl Handoff {
             return Err(error);
         }
         let roles = self.roles.clone();
-        let left = tokio::task::spawn_blocking(move || roles.demote(turn, HANDOFF_PATIENCE));
-        self.roles.note_old_writers(&left.await?);
+        tokio::task::spawn_blocking(move || roles.demote(turn, HANDOFF_PATIENCE)).await?;
         tracing::info!(
             to = member.hostname,
             elapsed_ms = began.elapsed().as_millis(),
@@ -209,8 +208,7 @@ impl Handoff {
             self.roles.watcher.take_in(&self.store);
         } else if self.election.is_primary_in(epoch) {
             // If the lease comes back, a new takeover opens all databases.
-            let left = self.roles.demote(turn, Duration::ZERO);
-            self.roles.note_old_writers(&left);
+            self.roles.demote(turn, Duration::ZERO);
         }
     }
 

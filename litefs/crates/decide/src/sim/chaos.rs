@@ -160,18 +160,24 @@ pub(crate) fn failover(seed: u64, sync_time: Us) -> Us {
 }
 
 /// Has a program commit on an old primary after that node has caught up with the new one. No other
-/// program writes. Says whether all nodes are equal in the end.
-pub(crate) fn heals_after_a_late_commit(seed: u64) -> bool {
+/// program commits, but one may keep its transaction in another database. Says whether all nodes
+/// are equal in the end.
+pub(crate) fn heals_after_a_late_commit(seed: u64, has_other_writer: bool) -> bool {
     let mut chaos = start(seed, false, false);
     let (old, db) = (chaos.wait_for_primary(), chaos.dbs[0].clone());
+    let other = chaos.dbs[1].clone();
     chaos.pass(300 * MS);
     let world = &mut chaos.world;
     world.run_until(world.now + 2_000 * MS);
     world.write(old, &db, 5_000 * MS);
+    if has_other_writer {
+        world.write(old, &other, 60_000 * MS);
+    }
     world.set_paused(old, true, false);
     world.run_until(world.now + 3_000 * MS);
     world.set_paused(old, false, false);
-    world.run_until(world.now + 4_000 * MS);
+    // A simulated node connects only between two tries to revoke writes, which is seldom.
+    world.run_until(world.now + if has_other_writer { 20_000 } else { 4_000 } * MS);
     world.check_healed();
     world.failure.is_none()
 }

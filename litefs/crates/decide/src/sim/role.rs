@@ -67,7 +67,8 @@ impl World {
     }
 
     pub(crate) fn demote_step(&mut self, id: Id, no: u64) {
-        let is_left = self.revoke_all(id);
+        let left_count = self.revoke_all(id);
+        let is_left = left_count > 0;
         let Some(demotion) = self.nodes[&id].process.demotions.get(&no) else {
             return;
         };
@@ -77,8 +78,8 @@ impl World {
         }
         let process = self.process(id);
         let then = process.demotions.remove(&no).map(|d| d.then);
-        let had_left = std::mem::replace(&mut process.has_old_writers, is_left);
-        if epochs::must_reconnect(had_left, is_left) {
+        let count_before = std::mem::replace(&mut process.old_writer_count, left_count);
+        if epochs::must_reconnect(count_before, left_count) {
             self.unfollow(id);
         }
         if is_left {
@@ -89,14 +90,10 @@ impl World {
         }
     }
 
-    /// Revokes writes to each database without a writer. Returns whether one is left.
-    fn revoke_all(&mut self, id: Id) -> bool {
+    /// Revokes writes to each database without a writer. Returns how many are left.
+    fn revoke_all(&mut self, id: Id) -> usize {
         let names: Vec<DbName> = self.nodes[&id].disk.dbs.keys().cloned().collect();
-        let mut is_left = false;
-        for db in names {
-            is_left |= !self.revoke_db(id, &db);
-        }
-        is_left
+        names.iter().filter(|db| !self.revoke_db(id, db)).count()
     }
 
     fn revoke_db(&mut self, id: Id, db: &DbName) -> bool {
@@ -139,7 +136,11 @@ impl World {
         }
         let is_over =
             |epoch| epochs::is_over(epoch, self.raft_lease(id), self.nodes[&id].disk.seen);
-        if epochs::must_step_down(self.primary_epoch(id), is_over, process.has_old_writers) {
+        if epochs::must_step_down(
+            self.primary_epoch(id),
+            is_over,
+            process.old_writer_count > 0,
+        ) {
             self.demote(id, us(GUARD_GRACE), Then::Nothing);
         } else if process.is_primary && process.commits.has_doubts {
             self.settle_doubts(id);
@@ -263,7 +264,7 @@ impl World {
             return;
         }
         self.recall_loans(id);
-        if self.revoke_all(id) {
+        if self.revoke_all(id) > 0 {
             if self.now > handoff.revoke_until {
                 self.take_back(id, epoch);
             }

@@ -366,11 +366,14 @@ fn with_syncs_of_200_ms_another_node_opens_writes_within_3_s() {
 
 #[test]
 fn an_old_primary_catches_up_after_a_commit_that_outlived_its_role() {
-    assert!((0..5).all(chaos::heals_after_a_late_commit));
+    let heals = |has_other| (0..5).all(|seed| chaos::heals_after_a_late_commit(seed, has_other));
+    assert!(heals(false) && heals(true));
     // Here the next primary has used the same TXID by then.
     assert!(run_seeds(152_653_961, 1, &[]).is_ok());
+    // Here another database still has its writer.
+    assert!(run_seeds(26_445_475, 1, &[]).is_ok());
     set(&[Mutant::LateCommitsUntold]);
-    assert!(!(0..5).all(chaos::heals_after_a_late_commit));
+    assert!(!heals(false) && !heals(true));
 }
 
 #[test]

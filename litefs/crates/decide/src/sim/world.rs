@@ -48,7 +48,7 @@ pub(crate) struct Process {
     pub(crate) is_primary: bool,
     pub(crate) epoch: u64,
     pub(crate) given_up: u64,
-    pub(crate) has_old_writers: bool,
+    pub(crate) old_writer_count: usize,
     pub(crate) commits: Commits,
     pub(crate) takeover: Takeover,
     pub(crate) attempts: Attempts,

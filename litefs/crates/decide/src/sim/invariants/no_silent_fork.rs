@@ -76,8 +76,10 @@ fn compare(epoch: u64, one: &Node, other: &Node) -> Result<(), String> {
             continue;
         };
         // A program of a former primary may still end its transaction. That node compares the
-        // histories again once it has revoked the writes (`epochs::must_reconnect`).
-        let is_open = |node: &Node, copy: &Copy| copy.is_primary && !node.process.is_primary;
+        // histories again at the end of the try that revokes the writes (`epochs::must_reconnect`).
+        let is_open = |node: &Node, copy: &Copy| {
+            !node.process.is_primary && (copy.is_primary || !node.process.demotions.is_empty())
+        };
         if is_open(one, copy) || is_open(other, theirs) {
             continue;
         }

@@ -38,7 +38,7 @@ impl Invariant for OnePrimary {
             {
                 return Err(format!("{other} and {id} have writes open"));
             }
-            let is_settled = process.demotions.is_empty() && !process.has_old_writers;
+            let is_settled = process.demotions.is_empty() && process.old_writer_count == 0;
             if !process.is_primary
                 && is_settled
                 && let Some((db, _)) = node.disk.dbs.iter().find(|(_, copy)| copy.is_primary)
