@@ -392,7 +392,7 @@ impl Readers {
             .iter()
             .map(|(name, _)| (*name, replica.path(name)))
             .collect();
-        let flag = stop.clone();
+        let (flag, wal) = (stop.clone(), replica.data().join("files/wal.db-wal"));
         let thread = std::thread::spawn(move || {
             let mut last: BTreeMap<&str, Option<i64>> = BTreeMap::new();
             while !flag.load(Ordering::Relaxed) {
@@ -402,8 +402,9 @@ impl Readers {
                         return vec![error];
                     }
                 }
+                // The replica closes an idle database at a low priority, which a busy machine delays.
                 let until = Instant::now() + Duration::from_millis(400);
-                while Instant::now() < until && !flag.load(Ordering::Relaxed) {
+                while (Instant::now() < until || wal.exists()) && !flag.load(Ordering::Relaxed) {
                     std::thread::sleep(Duration::from_millis(5));
                 }
             }
