@@ -310,6 +310,9 @@ def hand_over_in_an_outage(scene: Scene, retention: str, reset_count: int) -> No
     resets_log = reset_count > 0
     data = {"retention": retention, "segment-size": "64KiB", "retention-monitor-interval": "100ms"}
     cluster = scene.start(scene.cluster(3, data=data))
+    # The next database then arrives while the replicas wait to ask about this one's upload.
+    Database(cluster.find_primary(), "earlier.db").create()
+    cluster.catch_up("earlier.db")
     db, successor = Database(cluster.find_primary(), DB), cluster.replicas()[0]
     db.create(mode="delete" if resets_log else "wal")
     if resets_log:

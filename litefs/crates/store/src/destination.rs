@@ -43,6 +43,7 @@ pub struct Destination {
     data_dir: DataDir,
     /// Whether the file [`SEEN`] names this backup.
     is_seen: AtomicBool,
+    is_candidate: bool,
     /// Why the last filling has failed. A leaf lock.
     filling_failure: Mutex<Option<String>>,
 }
@@ -73,6 +74,7 @@ impl Destination {
             store: store.map(|store| backup::store::with_keys(store, key, keys.all())),
             data_dir: data_dir.clone(),
             is_seen: is_seen.into(),
+            is_candidate: false,
             filling_failure: Mutex::default(),
         }
     }
@@ -107,14 +109,19 @@ impl Destination {
         }
     }
 
-    /// Makes this the backup of a node that starts. One that may become the primary keeps its logs,
-    /// until it has learnt which records the backup lacks.
-    pub fn attach(self, store: &Store, is_candidate: bool) {
-        if is_candidate && self.store.is_ok() {
-            let taken = store.all().into_iter().filter(|db| self.takes(db.name()));
-            taken.for_each(|db| db.history().hold_all_for_backup());
-        }
+    /// Makes this the backup of a node that starts.
+    pub fn attach(mut self, store: &Store, is_candidate: bool) {
+        self.is_candidate = is_candidate;
+        store.all().iter().for_each(|db| self.hold(db));
         store.backup.get_or_init(|| Arc::new(self));
+    }
+
+    /// A node that may become the primary keeps a log from its opening on, until it has learnt
+    /// which records the backup lacks.
+    pub(crate) fn hold(&self, db: &litefs_db::Db) {
+        if self.is_candidate && self.store.is_ok() && self.takes(db.name()) {
+            db.history().hold_all_for_backup();
+        }
     }
 
     fn marker(&self) -> Option<String> {

@@ -455,6 +455,10 @@ impl Store {
     /// Lists a database, and tells the subscribers before any thread can find it. `Db::open` has
     /// published its position too early for them.
     fn add(&self, db: Arc<Db>) {
+        // On the primary, the backup's writer holds the log, unless the backup is refused.
+        if let Some(backup) = self.backup.get().filter(|_| !self.node.is_primary()) {
+            backup.hold(&db);
+        }
         let mut dbs = self.dbs.write();
         self.node.hub.publish(db.name());
         dbs.insert(db.name().clone(), db);

@@ -184,12 +184,18 @@ impl History {
         Txid(self.backup_at.load(Ordering::Acquire)).max(self.log.base())
     }
 
+    /// Returns the TXID after which the log keeps its records for the backup, also future ones.
+    fn held_after(&self) -> Option<Txid> {
+        let (txid, max_len) = (
+            self.backup_may_be_at(),
+            self.files.node.log_options.retention_bytes,
+        );
+        (self.log.len_after(txid) <= max_len).then_some(txid)
+    }
+
     /// Returns the TXID after which the log has records that the backup may lack.
     fn backup_lacks_after(&self) -> Option<Txid> {
-        let txid = self.backup_may_be_at();
-        let is_behind = txid < self.log.end_pos().txid;
-        let max_len = self.files.node.log_options.retention_bytes;
-        (is_behind && self.log.len_after(txid) <= max_len).then_some(txid)
+        (self.held_after()).filter(|txid| *txid < self.log.end_pos().txid)
     }
 
     /// Returns whether the backup can still use records of the log, or spared ones.
@@ -198,10 +204,10 @@ impl History {
     }
 
     /// Returns the last TXID that may be compacted. The backup wants each position, and its
-    /// snapshot needs the one at which it ends.
+    /// snapshot needs the one at which it ends. Commits may come before the compaction begins.
     pub(crate) fn compactable_upto(&self) -> Txid {
         let snapshot = (self.log_readers.slowest()).filter(|_| self.is_held_for_backup());
-        let wanted = self.backup_lacks_after().into_iter().chain(snapshot);
+        let wanted = self.held_after().into_iter().chain(snapshot);
         wanted.min().unwrap_or(Txid(u64::MAX))
     }
 

@@ -368,3 +368,12 @@ fn the_backup_gets_its_records_on_each_side_of_an_earlier_reset() {
     history.hold_for_backup(Some(writer.db.pos().txid));
     assert!(!history.has_records_for_backup());
 }
+
+#[test]
+fn a_compaction_that_begins_late_joins_no_commits_that_the_backup_lacks() {
+    let dir = tempfile::tempdir().unwrap();
+    let db = Writer::new(dir.path(), PLAIN).db;
+    assert_eq!(db.history().compactable_upto().0, u64::MAX);
+    db.history().hold_for_backup(Some(db.pos().txid));
+    assert_eq!(db.history().compactable_upto(), db.pos().txid);
+}
