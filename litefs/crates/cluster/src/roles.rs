@@ -72,7 +72,8 @@ pub struct Roles {
     /// Held while the role changes, or a database is reopened, lent or borrowed. Order: after
     /// `doubtful`, before `Epochs::seen`.
     pub changing: Mutex<()>,
-    /// In how many databases programs are still in write transactions of a turn that has ended.
+    /// Is above 0 while programs are still in write transactions of a turn that has ended, and falls
+    /// with each one that ends.
     old_writer_count: AtomicUsize,
     /// Whether one of those may have committed since the stream began. The lease guard takes it.
     pub(super) must_reconnect: AtomicBool,
@@ -518,8 +519,11 @@ impl Roles {
                 "cannot note that this node is a replica"
             );
         }
-        let count_before = self.old_writer_count.swap(left.len(), Ordering::AcqRel);
-        if epochs::must_reconnect(count_before, left.len()) {
+        // New loans come and go, so they only keep the count above 0.
+        let own_count = left.iter().filter(|db| !db.is_borrowed()).count();
+        let count = own_count + usize::from(!left.is_empty());
+        let count_before = self.old_writer_count.swap(count, Ordering::AcqRel);
+        if epochs::must_reconnect(count_before, count) {
             self.must_reconnect.store(true, Ordering::Release);
         }
         left
