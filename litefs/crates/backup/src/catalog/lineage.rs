@@ -206,9 +206,12 @@ impl Catalog<'_> {
                 .partition_point(|it| it.max.line() <= link.line)
                 - 1;
             let (end, has_gap) = self.end_after(index)?;
-            let (last, is_cut) = match if_readable(self.label_at(end))? {
-                None => (if_readable(self.label(&self.snapshots[index]))?, true),
-                last => (last, has_gap),
+            let (last, is_cut) = match self.label_at(end) {
+                Err(error) if error.is_unreadable() => {
+                    let snapshot = if_readable(self.label(&self.snapshots[index]))?;
+                    (snapshot, has_gap || error.is_damage())
+                }
+                last => (Some(last?), has_gap),
             };
             let last = last.filter(|last| link.lacked_from <= last.state.pos.txid);
             found.extend(last.map(|last| HistoryEnd {

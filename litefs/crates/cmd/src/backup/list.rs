@@ -178,8 +178,8 @@ fn databases(
         for end in histories.iter().filter(|end| end.is_cut) {
             let (number, txid) = (end.history.number, end.last.pos.txid);
             eprintln!(
-                "litefs: {name}: the later states of history {number} have expired or are lost; \
-                 `--history {number} --txid {txid}` restores its last whole one"
+                "litefs: {name}: history {number} lacks later files, which have expired or are lost; \
+                 `--history {number} --txid {txid}` restores the listed state"
             );
         }
         let others = Vec::from_iter(histories.iter().map(|end| {
