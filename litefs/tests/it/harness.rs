@@ -216,9 +216,12 @@ impl Node {
 
     /// Starts the process.
     pub(crate) fn spawn(&mut self) {
-        // A restarted primary keeps its port, so that replicas find it; a first start asks the kernel.
+        // A restarted node keeps its port, which no other socket may get meanwhile.
+        if self.port == 0 {
+            self.port = free_ports(1)[0];
+        }
         let (candidate, url) = match self.primary {
-            None => (true, format!("http://127.0.0.1:{}", self.port.max(1))),
+            None => (true, format!("http://127.0.0.1:{}", self.port)),
             Some(port) => (false, format!("http://127.0.0.1:{port}")),
         };
         let config = format!(
@@ -347,12 +350,29 @@ impl Node {
     /// Returns once no thread of the daemon runs. After `SIGSTOP` alone, the other threads go on
     /// until the one that takes the signal has had its turn, and may still acknowledge a commit.
     pub(crate) fn suspend(&self) {
-        // SAFETY: the child is ours and not yet waited for. Zeros are a valid `siginfo_t`, and
-        // `WNOWAIT` leaves the child as it is.
+        wait_for("all threads of the daemon to stop", || {
+            // SAFETY: the child is ours and not yet waited for.
+            unsafe { libc::kill(self.pid().cast_signed(), libc::SIGSTOP) };
+            let until = Instant::now() + Duration::from_millis(200);
+            while Instant::now() < until {
+                if self.has_stopped() {
+                    return true;
+                }
+                std::thread::sleep(Duration::from_micros(200));
+            }
+            // A thread that waits for the daemon's own mount stops only once it has its response
+            // (`request_wait_answer` in the kernel's fs/fuse/dev.c).
+            self.resume();
+            false
+        });
+    }
+
+    fn has_stopped(&self) -> bool {
+        let how = libc::WSTOPPED | libc::WEXITED | libc::WNOWAIT | libc::WNOHANG;
+        // SAFETY: zeros are a valid `siginfo_t`, and `WNOWAIT` leaves the child as it is.
         unsafe {
-            libc::kill(self.pid().cast_signed(), libc::SIGSTOP);
-            let (mut info, how) = (std::mem::zeroed(), libc::WSTOPPED | libc::WEXITED);
-            libc::waitid(libc::P_PID, self.pid(), &raw mut info, how | libc::WNOWAIT);
+            let mut info: libc::siginfo_t = std::mem::zeroed();
+            libc::waitid(libc::P_PID, self.pid(), &raw mut info, how) != 0 || info.si_pid() != 0
         }
     }
 
