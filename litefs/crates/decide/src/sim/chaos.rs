@@ -2,7 +2,7 @@
 //! heal.
 
 pub(crate) mod birth;
-mod drills;
+pub(crate) mod drills;
 mod gated;
 mod loans;
 pub(crate) mod offers;

@@ -377,6 +377,16 @@ fn an_old_primary_catches_up_after_a_commit_that_outlived_its_role() {
 }
 
 #[test]
+fn a_commit_after_the_fence_is_found() {
+    let failures = || Vec::from_iter((0..10).filter_map(chaos::drills::commit_after_the_fence));
+    assert_eq!(failures(), [""; 0]);
+    set(&[Mutant::CommitAfterFence]);
+    let found = failures();
+    let is_lost = |what: &String| what.contains("acknowledged by a quorum");
+    assert!(found.iter().any(is_lost), "{found:?}");
+}
+
+#[test]
 fn a_seed_replays() {
     if let Some(seed) = variable("LITEFS_SIM_SEED") {
         match chaos::run(seed, true) {
@@ -479,7 +489,6 @@ mutant_is_found! {
     a_compacted_range_that_keeps_its_epoch_is_found: CompactedKeepsEpoch within 300,
     voters_changed_without_a_barrier_are_found: NoBarrier within 500 from 280,
     a_position_in_another_history_that_counts_is_found: AckByTxid within 500,
-    a_commit_after_the_fence_is_found: CommitAfterFence within 2000 from 1100,
     a_forgotten_acceptance_is_found: AcceptedForgotten within 300,
     a_database_reopened_after_the_fence_is_found: ReopenedAfterFence within 300,
     a_copy_that_is_not_acknowledged_is_found: CopyNotAcked within 1000,

@@ -134,3 +134,30 @@ impl Chaos {
         }
     }
 }
+
+/// Has a program commit on a primary that has answered its fence. The other replicas have not heard
+/// of the new epoch, and a late sender gives them the commit. Returns the rule that breaks.
+pub(crate) fn commit_after_the_fence(seed: u64) -> Option<String> {
+    let mut chaos = super::start(seed, false, false);
+    let (old, db) = (chaos.wait_for_primary(), chaos.dbs[0].clone());
+    let world = &mut chaos.world;
+    world.raft_set(old, &db, Durability::Quorum);
+    world.write(old, &db, MS);
+    world.run_until(world.now + 2_000 * MS);
+    let mut unaware = world.ids();
+    unaware.retain(|id| *id != old);
+    let winner = unaware.pop()?;
+    let (epoch, commit_at) = (world.primary_epoch(old)?, world.now + FAILOVER);
+    world.write(old, &db, FAILOVER);
+    let delays = &mut world.node(old).delays;
+    delays.stalled.insert(Thread::Sender, commit_at + 10 * MS);
+    // The commit looks at its lease only after its own sync.
+    delays.slow_disk = 300 * MS;
+    for id in unaware {
+        let late = [Thread::Roles, Thread::Loop].map(|it| (it, commit_at + FAILOVER));
+        world.node(id).delays.stalled.extend(late);
+    }
+    world.give_up(old, epoch, winner, true);
+    world.run_until(commit_at + 2 * FAILOVER);
+    world.failure.take()
+}
