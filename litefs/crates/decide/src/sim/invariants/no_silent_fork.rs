@@ -2,18 +2,22 @@
 //! node keeps its own diverged transactions.
 
 use std::cmp::Ordering;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
+use litefs_base::DbName;
 use ltx::Txid;
 
 use super::Invariant;
 use crate::sim::client::News;
-use crate::sim::store::Copy;
 use crate::sim::world::{Id, Node, World};
 
 #[derive(Default)]
 pub(super) struct NoSilentFork {
     committed_by: BTreeMap<u64, Id>,
+    /// The databases in which a program of a former primary may still end its transaction. That node
+    /// compares the histories again at the end of the try that revokes the write
+    /// (`epochs::must_reconnect`).
+    written_late: BTreeMap<Id, BTreeSet<DbName>>,
 }
 
 /// Returns of which epoch's history a node has all.
@@ -54,14 +58,16 @@ impl Invariant for NoSilentFork {
         }
         let up = || world.nodes.values().filter(|node| node.is_up);
         // A step changes the logs of one node only.
-        for one in up().filter(|node| world.may_have_changed(node.id)) {
+        let changed = || up().filter(|node| world.may_have_changed(node.id));
+        changed().for_each(|node| self.note_late_writers(node));
+        for one in changed() {
             let Some(epoch) = history_of(one) else {
                 continue;
             };
             for other in up().filter(|node| history_of(node) == Some(epoch)) {
                 match one.id.cmp(&other.id) {
-                    Ordering::Less => compare(epoch, one, other)?,
-                    Ordering::Greater => compare(epoch, other, one)?,
+                    Ordering::Less => self.compare(epoch, one, other)?,
+                    Ordering::Greater => self.compare(epoch, other, one)?,
                     Ordering::Equal => {}
                 }
             }
@@ -70,27 +76,36 @@ impl Invariant for NoSilentFork {
     }
 }
 
-fn compare(epoch: u64, one: &Node, other: &Node) -> Result<(), String> {
-    for (db, copy) in &one.disk.dbs {
-        let Some(theirs) = other.disk.dbs.get(db) else {
-            continue;
-        };
-        // A program of a former primary may still end its transaction. That node compares the
-        // histories again at the end of the try that revokes the writes (`epochs::must_reconnect`).
-        let is_open = |node: &Node, copy: &Copy| {
-            !node.process.is_primary && (copy.is_primary || !node.process.demotions.is_empty())
-        };
-        if is_open(one, copy) || is_open(other, theirs) {
-            continue;
+impl NoSilentFork {
+    fn note_late_writers(&mut self, node: &Node) {
+        let late = self.written_late.entry(node.id).or_default();
+        if node.process.demotions.is_empty() {
+            late.clear();
         }
-        let txid = Txid(copy.log.len().min(theirs.log.len()) as u64);
-        let (a, b) = (copy.pos_at(txid), theirs.pos_at(txid));
-        if a != b || copy.id_at(txid) != theirs.id_at(txid) && !copy.is_dropped() {
-            return Err(format!(
-                "{db} of {} and {} in {epoch}: {a} is not {b}",
-                one.id, other.id
-            ));
+        if !node.process.is_primary {
+            let open = node.disk.dbs.iter().filter(|(_, copy)| copy.is_primary);
+            late.extend(open.map(|(db, _)| db.clone()));
         }
     }
-    Ok(())
+
+    fn compare(&self, epoch: u64, one: &Node, other: &Node) -> Result<(), String> {
+        for (db, copy) in &one.disk.dbs {
+            let Some(theirs) = other.disk.dbs.get(db) else {
+                continue;
+            };
+            let is_late = |id| self.written_late.get(id).is_some_and(|it| it.contains(db));
+            if is_late(&one.id) || is_late(&other.id) {
+                continue;
+            }
+            let txid = Txid(copy.log.len().min(theirs.log.len()) as u64);
+            let (a, b) = (copy.pos_at(txid), theirs.pos_at(txid));
+            if a != b || copy.id_at(txid) != theirs.id_at(txid) && !copy.is_dropped() {
+                return Err(format!(
+                    "{db} of {} and {} in {epoch}: {a} is not {b}",
+                    one.id, other.id
+                ));
+            }
+        }
+        Ok(())
+    }
 }
