@@ -1,6 +1,8 @@
 """A backup has one writer. Old primaries and copies of the cluster spoil nothing."""
 
+import secrets
 import subprocess
+from typing import Any
 
 from harness.checks import expect, until
 from harness.commands import run
@@ -84,6 +86,39 @@ def a_cluster_that_was_filled_beside_production_is_refused(scene: Scene) -> None
     db = Database(scene.start(scene.cluster(3, backup)).find_primary(), DB).create()
     scene.expect_backed_up(db)
     expect_copy_is_refused(scene, db, scene.start(scene.cluster(3, backup)).find_primary())
+
+
+@quick
+def the_clusters_of_two_jurisdictions_share_nothing(scene: Scene) -> None:
+    """Follows the recipe in docs/operate/regions.md, and gives one node the wrong peers.
+
+    That node breaks the handshake off. `every_route_refuses_every_stranger` tests the other side.
+    """
+    keys: dict[str, Any] = {
+        "backup": {"url": "${BACKUP_URL}"},
+        "security": {"secret-env": "LITEFS_SECRET"},
+    }
+    urls = [scene.url, f"file://{scene.top}/us"]
+    envs = [{"BACKUP_URL": url, "LITEFS_SECRET": secrets.token_hex(32)} for url in urls]
+    eu, us = (scene.start(scene.cluster(3, env=env, **keys)) for env in envs)
+    dbs = [
+        Database(it.find_primary(), name).create() for it, name in [(eu, "eu.db"), (us, "us.db")]
+    ]
+    stray = scene.cluster(env=envs[1], **keys)
+    (node,) = stray.nodes
+    node.configure(eu.voters, stray.settings, {"lease": {"hostname": "stray", "candidate": True}})
+    scene.callback(stray.crash)
+    node.start()
+    until("the refusal", lambda: "has another secret" in node.process.logged())
+    for db, url in zip(dbs, urls, strict=True):
+        state = db.insert()
+        db.node.cli("backup", "now")
+        expect(scene.restore(db=db.name, url=url) == state.key(), f"{url} lacks {state}")
+    for db, url, others in zip(dbs, urls[::-1], [us.nodes, eu.nodes], strict=True):
+        expect_refusal(scene.try_restore(db=db.name, url=url), db.name)
+        found = [path for it in [*others, node] for path in it.data.rglob(f"{db.name}*")]
+        expect(not found, f"{db.name} has crossed the border: {found}")
+    expect(any(eu.primary.data.rglob("eu.db*")), "the search cannot find a database")
 
 
 @quick
