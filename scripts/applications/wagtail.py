@@ -16,12 +16,14 @@ from .application import (
 )
 from .browser import Browser, File
 
-# The template reads this file last.
+# The template reads this file last. On a shared core, the time of Django's default password hash
+# varies by several round trips, which would hide those of a login.
 LOCAL_SETTINGS = """
 import os
 from .base import DATABASES
 
 DATABASES["default"]["NAME"] = os.environ["DATABASE_PATH"]
+PASSWORD_HASHERS = ["django.contrib.auth.hashers.MD5PasswordHasher"]  # for this test only
 WAGTAIL_ENABLE_UPDATE_CHECK = False
 WAGTAIL_GRAVATAR_PROVIDER_URL = None
 """
