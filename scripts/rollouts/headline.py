@@ -103,7 +103,7 @@ def measure(site: Site, seed: str) -> None:
         visits, _ = state.roll(site.release.then(f"v{2 + len(migrations)}", *migrations))
         report.row(f"the slowest write in {name}", show(slowest_write(visits)), "")
         state.visitors.audit()
-    report.row("the memory of litefs on a node, without file caches", f"{memory:.0f} MB", "")
+    report.row("the memory of the daemon on a node, without file caches", f"{memory:.0f} MB", "")
 
 
 def check(engine: Engine, seed: str) -> Outcomes:
