@@ -1,5 +1,6 @@
 //! Implements the node's side of the HTTP API.
 
+use std::cell::Cell;
 use std::fs::{File, OpenOptions};
 use std::io::Read;
 use std::os::unix::fs::FileExt;
@@ -251,11 +252,15 @@ impl Api {
 
 /// Waits for a lock with short looks: programs that write without a pause leave it free for
 /// microseconds only, which SQLite's own timeout, with its growing sleeps, seldom meets. Gives up
-/// after [`BUSY_TIMEOUT`] or a little more.
+/// after [`BUSY_TIMEOUT`] by the clock, because a look through FUSE takes longer than the pause.
+/// SQLite counts the looks at each lock from 0 (sqlite.org/c3ref/busy_handler.html).
 fn wait_for_writer(looks: i32) -> bool {
-    const PAUSE: Duration = Duration::from_micros(200);
-    std::thread::sleep(PAUSE);
-    PAUSE.saturating_mul(looks.unsigned_abs()) < BUSY_TIMEOUT
+    thread_local!(static BEGAN: Cell<Instant> = Cell::new(Instant::now()));
+    if looks == 0 {
+        BEGAN.set(Instant::now());
+    }
+    std::thread::sleep(Duration::from_micros(200));
+    BEGAN.get().elapsed() < BUSY_TIMEOUT
 }
 
 const MAX_PART_LEN: usize = 255 - "-journal".len();
@@ -322,11 +327,11 @@ pub(super) fn open_alone(
 
 /// Copies so many pages, or with -1 all that are left.
 fn step(backup: &Backup<'_, '_>, page_count: i32) -> rusqlite::Result<()> {
-    let deadline = std::time::Instant::now() + BUSY_TIMEOUT;
+    let deadline = Instant::now() + BUSY_TIMEOUT;
     loop {
         match backup.step(page_count)? {
             StepResult::Done | StepResult::More => return Ok(()),
-            _ if std::time::Instant::now() > deadline => {
+            _ if Instant::now() > deadline => {
                 return Err(rusqlite::Error::SqliteFailure(
                     rusqlite::ffi::Error::new(rusqlite::ffi::SQLITE_BUSY),
                     Some("database is locked".into()),
@@ -547,4 +552,20 @@ pub(super) fn tx_events(events: broadcast::Sender<Event>) -> OnPosition {
             timestamp_ms: at.timestamp_ms,
         });
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_wait_for_a_writer_ends_on_time_although_each_look_is_slow() {
+        let began = Instant::now();
+        for looks in (0..).take_while(|looks| wait_for_writer(*looks)) {
+            assert!(looks <= 100, "it waits on after {:?}", began.elapsed());
+            std::thread::sleep(BUSY_TIMEOUT / 100);
+        }
+        assert!(began.elapsed() >= BUSY_TIMEOUT);
+        assert!(wait_for_writer(0), "the next lock gets its own time");
+    }
 }
