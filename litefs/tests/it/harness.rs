@@ -546,7 +546,11 @@ pub(crate) fn assert_same(primary: &Node, replica: &Node, name: &str) {
 
 /// Writes out a database: what SQLite's check says, then every row.
 pub(crate) fn dump(node: &Node, name: &str) -> String {
-    let db = node.open(name);
+    dump_of(&node.open(name))
+}
+
+/// Does the same for an open database.
+pub(crate) fn dump_of(db: &Connection) -> String {
     let mut text: String = db
         .query_row("PRAGMA integrity_check", [], |r| r.get(0))
         .unwrap();

@@ -5,6 +5,7 @@
 mod addresses;
 mod apps;
 mod backups;
+mod bad_frames;
 mod changes;
 mod cli_cluster;
 mod clients;
@@ -79,6 +80,7 @@ mod verdicts;
 mod volumes;
 mod voters;
 mod witness;
+mod write_orders;
 mod writeback;
 
 use std::path::PathBuf;

@@ -58,6 +58,38 @@ pub enum DbError {
         /// In which file.
         path: PathBuf,
     },
+    /// A committed frame of the WAL fails SQLite's checksum (INV-DB-8).
+    #[error("frame {frame_no} of {}: {}", path.display(), BAD_FRAME_ADVICE)]
+    BadFrame {
+        /// The first such frame.
+        frame_no: u32,
+        /// The WAL.
+        path: PathBuf,
+    },
+    /// A program has written a whole commit, and it fails SQLite's checksum.
+    #[error(
+        "a commit fails SQLite's checksum at frame {frame_no} of {}; if that happens again, check \
+         the disk, and any VFS of the program that changes or reorders its writes",
+        path.display()
+    )]
+    BadCommit {
+        /// The first bad frame.
+        frame_no: u32,
+        /// The WAL.
+        path: PathBuf,
+    },
+    /// A write would change a frame that readers see.
+    #[error(
+        "a program tried to change frame {frame_no} of {}, which is committed; SQLite never does \
+         that, so check which program writes this file",
+        path.display()
+    )]
+    ChangesCommit {
+        /// The first such frame.
+        frame_no: u32,
+        /// The WAL.
+        path: PathBuf,
+    },
     /// The name of a database leads to a link, a pipe or a device.
     #[error("{} is a link or not a regular file, and a database needs its name: move it away; for a second disk, use a bind mount in place of a link", path.display())]
     SpecialFile {
@@ -178,6 +210,11 @@ pub enum DbError {
         why: String,
     },
 }
+
+/// The cause and the remedy, for every place that names a [`BadFrame`](DbError::BadFrame).
+pub(crate) const BAD_FRAME_ADVICE: &str = "a commit in its WAL fails SQLite's checksum, so that \
+    commit and all later ones stay on this node; restart the node to go on without them, run \
+    `litefs verify`, and check the disk; `litefs lost list` names a copy of the WAL";
 
 /// Why a database is [`Locked`](DbError::Locked).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]

@@ -56,6 +56,7 @@
 
 mod activity;
 mod adopted;
+mod bad_frame;
 mod confirmed;
 mod context;
 pub mod damage;

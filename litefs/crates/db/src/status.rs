@@ -12,11 +12,13 @@ use ltx::{PageSize, Pos};
 use parking_lot::Mutex;
 
 use super::activity::Activity;
+use super::bad_frame::BadFrame;
+use super::error::BAD_FRAME_ADVICE;
 use super::gate::Gate;
 use super::log::Log;
 use super::range::{Applied, with_wrong_checksum};
 use super::tap::Tap;
-use super::uncaptured::Uncaptured;
+use super::uncaptured::{UNCAPTURED_ADVICE, Uncaptured};
 use super::{CommitWait, Content, DbFiles, Published, Stamp};
 use litefs_base::clock;
 
@@ -45,6 +47,7 @@ pub struct Status {
     pub(super) gate: Arc<Gate>,
     pub(super) last_scan: Mutex<Option<LastScan>>,
     pub(super) uncaptured: Uncaptured,
+    pub(super) bad_frame: BadFrame,
     /// The queue of the feed of changes, while there is one.
     tap: Mutex<Weak<Tap>>,
     /// When the database was opened, in milliseconds since 1970.
@@ -90,6 +93,7 @@ impl Status {
             gate: Gate::new(files),
             last_scan: Mutex::default(),
             uncaptured: Uncaptured::default(),
+            bad_frame: BadFrame::default(),
             files: files.clone(),
             is_writable: is_writable.into(),
             loan: Loan::None.encode().into(),
@@ -110,6 +114,7 @@ impl Status {
     /// Announces a change of the role. The caller holds the lock of the database.
     pub(super) fn set_writable(&self, is_writable: bool) {
         self.uncaptured.clear();
+        self.bad_frame.clear();
         let count = &self.files.node.gates().writable_count;
         match (
             self.is_writable.swap(is_writable, Ordering::AcqRel),
@@ -265,6 +270,19 @@ impl Status {
     #[must_use]
     pub fn has_uncaptured_writes(&self) -> bool {
         self.is_writable() && self.uncaptured.is_named()
+    }
+
+    /// Returns whether a committed frame of the WAL fails its checksum (INV-DB-8).
+    #[must_use]
+    pub fn has_bad_frame(&self) -> bool {
+        self.bad_frame.is_found()
+    }
+
+    /// Returns the cause and the remedy, if the database has commits that litefs cannot capture.
+    #[must_use]
+    pub fn why_uncaptured(&self) -> Option<&'static str> {
+        let bad_frame = self.has_bad_frame().then_some(BAD_FRAME_ADVICE);
+        bad_frame.or_else(|| self.has_uncaptured_writes().then_some(UNCAPTURED_ADVICE))
     }
 
     /// Returns how soon the upkeep has to look after this database.

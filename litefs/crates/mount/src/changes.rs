@@ -11,7 +11,7 @@ use super::names::Role;
 use super::{BY_SQLITE, LiteVolume, refuse, replacing, report};
 use crate::watcher::may_become_database;
 use litefs_base::chain;
-use litefs_db::Db;
+use litefs_db::{Db, DbError};
 
 /// Length to which SQLite cuts a wal-index that it is the first to open.
 const FRESH_SHM_LEN: u64 = 3;
@@ -68,9 +68,14 @@ impl LiteVolume {
             }
             Op::Fsync { path, .. } => {
                 if let Role::Wal(main) = Role::of(path) {
-                    match self.owner(&main).filter(|db| db.is_borrowed()) {
-                        Some(db) => self.before_wal_sync(&db)?,
-                        None => {
+                    match self.owner(&main) {
+                        Some(db) if db.is_borrowed() => self.before_wal_sync(&db)?,
+                        // SQLite syncs the WAL before a checkpoint copies it into the file.
+                        Some(db) if db.status().has_bad_frame() => {
+                            let captured = db.primary().capture_wal();
+                            captured.map_err(|e| refuse(&db, "sync the wal", &e))?;
+                        }
+                        _ => {
                             self.capture_before_checkpoint(&main);
                             self.watcher.wal_sync_begins(&main);
                         }
@@ -79,12 +84,14 @@ impl LiteVolume {
             }
             Op::Write {
                 path,
-                offset: 0,
+                file,
+                offset,
                 data,
-                ..
-            } if data.len() >= journal::JOURNAL_HEADER_LEN => {
-                if journal::is_zeroed_header(&data[..journal::JOURNAL_HEADER_LEN])
-                    && let Some(db) = self.owner_by(path, "-journal")
+            } => {
+                if let Some(db) = self.owner_by(path, "-journal")
+                    && (journal::is_ended_by(*file, *offset, data)).map_err(|e| {
+                        refuse(&db, "follow a journal", &DbError::io("read", path)(e))
+                    })?
                 {
                     self.commit_journal(&db)?;
                 }
@@ -100,7 +107,6 @@ impl LiteVolume {
                     return Err(Errno::EPERM);
                 }
             }
-            _ => {}
         }
         Ok(Flow::Proceed)
     }

@@ -45,6 +45,7 @@ impl LiteVolume {
         };
         db.primary().attach_index();
         if !db.commits_wait() {
+            db.programs().note_wal_write(offset + data.len() as u64);
             return Ok(());
         }
         let held = db

@@ -131,13 +131,37 @@ pub fn is_hot_header(bytes: &[u8]) -> bool {
     bytes.first().is_some_and(|first| *first != 0)
 }
 
-/// Tells whether a write at offset 0 of a journal is PERSIST's commit: 28 zeroes, no more and no
-/// less.
+/// Tells whether these are the first bytes of a journal after PERSIST's commit: 28 zeroes, no more
+/// and no less.
 ///
 /// The header of a transaction that begins is zeroes in its magic and count only, and longer.
 #[must_use]
 pub fn is_zeroed_header(bytes: &[u8]) -> bool {
     bytes.len() == JOURNAL_HEADER_LEN && bytes.iter().all(|b| *b == 0)
+}
+
+/// Tells whether a write that is about to happen ends the transaction of a journal, by zeroing its
+/// header.
+///
+/// SQLite zeroes the header in one write (`zeroJournalHdr` in pager.c). If it comes in pieces, the
+/// first piece that changes a valid header counts, because the journal cannot be read after it.
+/// # Errors
+/// If reading fails.
+pub fn is_ended_by(file: &(impl ReadAt + ?Sized), offset: u64, data: &[u8]) -> io::Result<bool> {
+    let begin = usize::try_from(offset).unwrap_or(usize::MAX);
+    let len = JOURNAL_HEADER_LEN.saturating_sub(begin).min(data.len());
+    if len == 0 || data[..len].iter().any(|byte| *byte != 0) {
+        return Ok(false);
+    }
+    if len == JOURNAL_HEADER_LEN {
+        return Ok(true);
+    }
+    let mut head = [0; JOURNAL_HEADER_LEN];
+    match file.read_exact_at(&mut head, 0) {
+        Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => return Ok(false),
+        read => read?,
+    }
+    Ok(JournalHeader::parse(&head).is_ok() && head[begin..begin + len] != data[..len])
 }
 
 /// The header of a segment.

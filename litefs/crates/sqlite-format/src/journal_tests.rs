@@ -107,6 +107,28 @@ fn an_unsynced_segment_is_read_leniently_only() {
     );
 }
 
+proptest! {
+    #[test]
+    fn a_header_that_is_zeroed_in_pieces_ends_its_transaction_while_it_is_whole(
+        cuts in proptest::collection::btree_set(1..JOURNAL_HEADER_LEN, 0..4),
+        turn in 0..4_usize,
+    ) {
+        let whole = segment(1, 7, &[3]);
+        let ends = Vec::from_iter([0].into_iter().chain(cuts).chain([JOURNAL_HEADER_LEN]));
+        let mut pieces = Vec::from_iter(ends.windows(2).map(|ends| ends[0]..ends[1]));
+        let turn = turn % pieces.len();
+        pieces.rotate_left(turn);
+        let ends_it = |file: &[u8], piece: &std::ops::Range<usize>| {
+            is_ended_by(file, piece.start as u64, &vec![0; piece.len()]).unwrap()
+        };
+        let changes = |piece: &&std::ops::Range<usize>| whole[(*piece).clone()].iter().any(|b| *b != 0);
+        prop_assert_eq!(pieces.iter().find(|piece| ends_it(&whole, piece)), pieces.iter().find(changes));
+        // The pieces of the next transaction's header end nothing.
+        let zeroed = [0; 512];
+        prop_assert!(pieces.len() == 1 || !pieces.iter().any(|piece| ends_it(&zeroed, piece)));
+    }
+}
+
 #[test]
 fn hot_zeroed_and_torn_headers() {
     let bytes = segment(1, 7, &[3]);

@@ -16,7 +16,7 @@ use sqlite_format::header::DB_HEADER_LEN;
 use super::Store;
 use litefs_base::files::is_database;
 use litefs_base::{DbName, clock};
-use litefs_db::{Db, UNCAPTURED_ADVICE};
+use litefs_db::Db;
 
 /// The most names that a walk reads in all, below one top directory, and behind one link.
 const NAMES_PER_WALK: u32 = 10_000;
@@ -100,8 +100,10 @@ impl Store {
     /// Returns the paths that are not replicated, each with its cause and the remedy.
     #[must_use]
     pub fn unreplicated(&self) -> BTreeMap<String, String> {
-        let uncaptured = self.uncaptured().into_iter();
-        let uncaptured = uncaptured.map(|db| (db.name().to_string(), UNCAPTURED_ADVICE.to_owned()));
+        let why = |db: &Db| db.status().why_uncaptured();
+        let uncaptured = self.matching(|db| why(db).is_some()).into_iter();
+        let uncaptured =
+            uncaptured.filter_map(|db| Some((db.name().to_string(), why(&db)?.into())));
         let found = self.unreplicated.lock();
         found
             .iter()

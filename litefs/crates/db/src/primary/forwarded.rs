@@ -26,7 +26,8 @@ use ltx::{Checksum, Pgno, Pos};
 use sqlite_format::wal::{WAL_FRAME_HEADER_LEN, frame_offset};
 
 use super::full_scan::MAX_RANGE_LEN;
-use super::wal::{Scan, start_in};
+use super::scan::Scan;
+use super::wal::start_in;
 use super::writable::LastCommit;
 use crate::files::view::read_wal_header;
 use crate::log::{RecordMeta, WalCursor};

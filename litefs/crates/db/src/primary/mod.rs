@@ -14,6 +14,8 @@
 //! | `wal_round`, `wal_removal` | the last capture before a WAL is reset or removed |
 //! | `replaced`, `stand_in` | other files that take the database's name |
 //! | `pending` | a COMMIT that waits for other nodes; the wait itself is in `cluster::quorum` |
+//! | `completion` | the write that completes such a COMMIT in a WAL |
+//! | `frames`, `scan` | read and check the frames of a WAL |
 //! | `oversized` | the same for a transaction that is too large for memory |
 //! | `inspected` | spares the watcher its checks of a WAL whose commits wait |
 //! | `forwarded` | a borrower's COMMIT, which waits for the primary |
@@ -21,7 +23,9 @@
 //! | `sqlite_model`, `tests` | a model of SQLite's writes, and the tests that use it |
 
 mod commit;
+mod completion;
 pub(super) mod forwarded;
+mod frames;
 pub(super) mod full_scan;
 mod inspected;
 mod journal;
@@ -29,6 +33,7 @@ mod oversized;
 mod page_buffer;
 pub(super) mod pending;
 mod replaced;
+mod scan;
 #[cfg(test)]
 mod sqlite_model;
 pub(super) mod stand_in;

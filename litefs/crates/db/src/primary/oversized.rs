@@ -19,14 +19,17 @@ use sqlite_format::wal::{
     WAL_FRAME_HEADER_LEN as FRAME_HEADER_LEN, WAL_HEADER_LEN, WalHeader, frame_offset, page_offset,
 };
 
+use super::completion::Completed;
+use super::frames::Frames;
 use super::full_scan::MAX_RANGE_LEN;
 use super::page_buffer::PageBuffer;
-use super::pending::within;
-use super::wal::{Commit, READ_LEN, Scan, Step};
+use super::pending::refuse_if_signed;
+use super::scan::{Commit, Scan};
+use super::wal::{READ_LEN, Step};
 use crate::log::WalCursor;
 use crate::{DbError, PageChecksums, Primary, Writable, steps};
 use litefs_base::disk::crash_point;
-use litefs_base::files::{read_full, read_padded};
+use litefs_base::files::read_padded;
 
 /// Where a frame's header has its salts.
 const SALTS_OFFSET: u64 = 8;
@@ -46,36 +49,6 @@ pub(crate) struct OversizedUndo {
     cursor: Option<WalCursor>,
 }
 
-/// The frames of a WAL, overlaid by a write that a program is about to make.
-pub(super) struct Frames<'a> {
-    pub(super) wal: &'a File,
-    /// The offset and the bytes of that write.
-    pub(super) coming: (u64, &'a [u8]),
-}
-
-impl Frames<'_> {
-    /// Reads the WAL as it will be after the write.
-    pub(super) fn read(&self, buf: &mut [u8], at: u64) -> std::io::Result<usize> {
-        let (offset, data) = self.coming;
-        let buf_end = at + buf.len() as u64;
-        let begin = offset.max(at);
-        let end = (offset + data.len() as u64).min(buf_end);
-        // The file is not read where the write covers the end of the buffer.
-        let wanted = match begin < end && end == buf_end {
-            true => within(begin - at),
-            false => buf.len(),
-        };
-        let there = read_full(self.wal, &mut buf[..wanted], at)?;
-        buf[there..].fill(0);
-        if begin >= end {
-            return Ok(there);
-        }
-        let (into, until) = (within(begin - at), within(end - at));
-        buf[into..until].copy_from_slice(&data[within(begin - offset)..within(end - offset)]);
-        Ok(there.max(until))
-    }
-}
-
 impl Primary<'_> {
     /// Captures a transaction that is too large to be held in memory.
     pub(super) fn read_oversized(
@@ -84,12 +57,12 @@ impl Primary<'_> {
         wal: &File,
         mut scan: Scan<'_>,
     ) -> Result<Step, DbError> {
-        let coming = (0, &[][..]);
-        let frames = Frames { wal, coming };
+        let frames = Frames::in_file(wal);
         self.scan_oversized(&frames, &mut scan, None)?;
         match scan.commit {
             Some(commit) => self.commit_oversized(inner, &frames, &scan, &commit),
-            None => Ok(Step::Done), // under way, or rolled back
+            // The transaction is under way, or was rolled back.
+            None => (scan.check(self.status, self.files, wal)).map(|()| Step::Done),
         }
     }
 
@@ -179,15 +152,13 @@ impl Primary<'_> {
     }
 
     /// Like [`log_pending_commit`](Self::log_pending_commit), but scans the frames in pieces
-    /// because the commit is too large for memory. Writing `data` at `offset` completes the commit
-    /// frame, whose number is `last`.
+    /// because the commit is too large for memory.
     pub(super) fn log_oversized_commit(
         &self,
         inner: &mut Writable,
-        wal: &File,
+        frames: &Frames<'_>,
         mut scan: Scan<'_>,
-        last: u32,
-        (offset, data): (u64, &[u8]),
+        Completed { first, last, .. }: Completed,
     ) -> Result<Option<Pos>, DbError> {
         if self.status.is_borrowed() {
             return Err(self.files.not_forwardable("is too large"));
@@ -195,11 +166,9 @@ impl Primary<'_> {
         if !self.node.is_primary() {
             return Err(DbError::WritesRevoked);
         }
-        let coming = (offset, data);
-        let frames = Frames { wal, coming };
-        self.scan_oversized(&frames, &mut scan, Some(last))?;
+        self.scan_oversized(frames, &mut scan, Some(last))?;
         let Some(commit) = scan.commit.filter(|c| c.cursor.frame_no == last) else {
-            return Ok(None); // SQLite rewrites the checksums after this
+            return refuse_if_signed(self, &scan);
         };
         if scan.ends_unsigned {
             return Err(DbError::TooLarge {
@@ -210,7 +179,7 @@ impl Primary<'_> {
         let page_size = scan.header.page_size;
         let undo = OversizedUndo {
             end: inner.pos,
-            commit_frame: frame_offset(page_size, last),
+            commit_frame: frame_offset(page_size, first),
             salts: [commit.cursor.salt1, commit.cursor.salt2],
             before: inner.pos,
             checksums: inner.checksums.clone(),
@@ -221,12 +190,14 @@ impl Primary<'_> {
         let before = inner.pos;
         // The log is about to drop acknowledged commits, so the files must have them durably.
         self.files.sync()?;
-        self.commit_oversized(inner, &frames, &scan, &commit)?;
+        self.commit_oversized(inner, frames, &scan, &commit)?;
+        self.programs.wal_writes.lock().end_transaction();
         crash_point(steps::role::LARGE_LOGGED);
         self.expect_to_be_shown(inner, commit.cursor, before);
         let end = inner.pos;
         inner.oversized = Some(OversizedUndo { end, ..undo });
         // Write and sync the frame now. The log could not restore this commit after a power cut.
+        let (offset, data) = frames.coming;
         let written = (OpenOptions::new().write(true).open(&self.paths.wal))
             .and_then(|wal| {
                 self.node

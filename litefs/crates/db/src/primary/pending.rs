@@ -4,11 +4,7 @@
 //! the write that completes a commit frame ─▶ logged, sent ─┬─▶ quorum: written to the WAL, reply
 //!                                                          └─▶ not in time: EIO, in doubt
 //! ```
-//! A frame counts once its header and page are there and the running checksum fits. SQLite
-//! (`walFrames`) writes a header, then its page. If it changed pages of the transaction in place,
-//! it rewrites the headers at the end, that of the commit last. Up to 3.50.1 it leaves a commit
-//! without checksums after a savepoint was rolled back. Such a commit counts if no frame before it
-//! has to be rewritten.
+//! `completion` finds that write, whatever the order and the size of the writes.
 //!
 //! INV-HELD-1: a commit in doubt is in the log and not in the files. Nothing is captured meanwhile.
 //! When writes are revoked, `write_access::in_doubt` turns it into a hidden commit. The
@@ -19,10 +15,12 @@
 //! can fail on a full disk. Its program can also end before the wal-index shows the commit. The
 //! next program would then overwrite it, or remove the WAL.
 //!
-//! INV-HELD-3: a commit becomes pending once, at the write that completes it, whatever the file had
-//! there before. An earlier round of the WAL may have left the same page at the same place. So a
-//! header completes a frame only where SQLite rewrites headers. Otherwise litefs spoils the old
-//! page, and the write of the new page completes the frame.
+//! INV-HELD-3: a commit becomes pending at the write that completes it, whatever the file had there
+//! before. An earlier round may have left a page that passes the checksum, which is weak. litefs
+//! spoils that page, so that the program's own page completes the frame. It spoils no byte that a
+//! program has written in this round (INV-HELD-4). So a page of a rolled-back transaction can
+//! complete a commit. If the program's page then differs from it, that page is a further step of
+//! the commit, and waits too.
 
 use std::fs::{File, Metadata};
 use std::os::unix::fs::{FileExt, MetadataExt};
@@ -30,25 +28,23 @@ use std::path::Path;
 use std::sync::atomic::Ordering;
 
 use ltx::Pos;
-use sqlite_format::wal::{
-    WAL_FRAME_HEADER_LEN as FRAME_HEADER_LEN, WAL_HEADER_LEN, WalChecksum, WalFrameHeader,
-    WalHeader, frame_offset,
-};
+use sqlite_format::wal::{WAL_FRAME_HEADER_LEN as FRAME_HEADER_LEN, frame_offset};
 use sqlite_format::wal_index::WalIndexHeader;
 
+use super::completion::{Completed, WalWrite};
+use super::frames::Frames;
 use super::full_scan::MAX_RANGE_LEN;
 use super::inspected::Inspected;
-use super::oversized::Frames;
-use super::wal::{Scan, start_in};
+use super::scan::Scan;
+use super::wal::start_in;
 use super::writable::LastCommit;
-use crate::files::view::{is_unsigned, read_wal_header};
 use crate::history::merged::Merged;
 use crate::log::{ReadAfter, WalCursor};
 use crate::programs::live_index::LiveHeader;
 use crate::range::{LtxRange, RANGE_LEN};
 use crate::{Busy, DbError, Marker, Primary, Writable, steps};
 use litefs_base::disk::Disk;
-use litefs_base::files::read_full;
+use litefs_base::files::current_len;
 
 /// Returns whether `path` still names an open file.
 pub fn is_same_file(file: &File, path: &Path) -> bool {
@@ -74,93 +70,142 @@ impl Primary<'_> {
     /// primary instead of logging it.
     ///
     /// # Errors
-    /// The disk or the log fails, writes are revoked, or a commit is in doubt. The write must then
-    /// fail.
+    /// The disk or the log fails, writes are revoked, a commit is in doubt, the commit fails its
+    /// checksum, or the write changes a commit that readers see. The write must then fail.
     pub fn log_pending_commit(
         &self,
         wal: &File,
         offset: u64,
         data: &[u8],
     ) -> Result<Option<Pos>, DbError> {
-        // The database may have been removed while it was open. No other program reads this WAL
-        // then.
-        let is_gone = || !is_same_file(wal, &self.paths.wal);
+        self.programs.note_wal_write(offset + data.len() as u64);
         let Some(mut inner) = self.state.lock().into_role() else {
             return Err(DbError::WritesRevoked);
         };
         self.check_not_in_doubt(&inner)?;
-
-        if self.overwrites_pending(&inner, wal, offset, data)? && !is_gone() {
-            self.doubt_pending(&mut inner);
-            tracing::warn!(
-                db = %self.name,
-                "a program ended while its commit waited for others: the commit is in doubt, and the next transaction gets an I/O error"
-            );
-            self.check_not_in_doubt(&inner)?;
-        }
         inner.inspected.note_write();
-        let Some(frame) = self.completed_by(wal, offset, data)? else {
-            return Ok(None);
-        };
-        if is_gone() {
-            return Ok(None);
-        }
-        if litefs_base::files::current_len(&self.paths.main) == 0 {
-            // SQLite never writes a WAL before its database, so a program is copying the files in.
-            return Ok(None);
-        }
-        self.begin_round(&mut inner, wal, &frame.header)?;
-        let before = inner.pos;
-        let mut start = start_in(&frame.header, inner.cursor);
-        if frame.no <= start.frame_no {
-            return Ok(None); // an old frame, written again
-        }
-        let page_size = frame.header.page_size;
-        let frame_len = FRAME_HEADER_LEN + page_size.len();
-        if let Some(page) = frame.comes_next {
-            spoil(&*self.node.disk, wal, page).map_err(DbError::io("write", &self.paths.wal))?;
-            return Ok(None);
-        }
+        let io = || DbError::io("read", &self.paths.wal);
         let coming = (offset, data);
-        let frames_there = Frames { wal, coming };
-        if (start.checksum1, start.checksum2) == UNSIGNED {
-            let sum = self.checksum_of_start(&frames_there, &frame.header, start.frame_no)?;
-            (start.checksum1, start.checksum2) = (sum.0, sum.1);
+        let frames = Frames { wal, coming };
+        let new_header = frames.new_header_bytes().map_err(io())?;
+        if new_header.is_some() && self.programs.trusts_index() {
+            // The WAL is being reset. If a pending commit had been shown, the checkpoint would have
+            // settled it.
+            self.refuse_if_pending(&mut inner, wal)?;
         }
-        let len = (frame.no - start.frame_no) as usize * frame_len;
-        let mut scan = Scan::new(&frame.header, start, None);
-        scan.ends_unsigned = frame.is_unsigned;
-        if len > self.max_range_len(frame.is_unsigned) {
-            return self.log_oversized_commit(&mut inner, wal, scan, frame.no, (offset, data));
-        }
-        let frames = self.scan_pending(&frames_there, &mut scan, frame.no, len)?;
-        let Some(mut commit) = scan.commit.filter(|c| c.cursor.frame_no == frame.no) else {
-            return Ok(None); // SQLite rewrites the checksums after this
+        let write = WalWrite::of(&frames).map_err(io())?;
+        let Some(write) = write.filter(|_| !data.is_empty()) else {
+            return Ok(None);
         };
-        if self.status.is_borrowed() && commit.tx_count > 1 {
+        let Some(completed) = self.completed_by(&mut inner, &write)? else {
+            return Ok(None);
+        };
+        // The database may have been removed while it was open. No other program reads this WAL
+        // then. SQLite never writes a WAL before its database, so beside an empty one a program is
+        // copying the files in.
+        if !is_same_file(wal, &self.paths.wal) || current_len(&self.paths.main) == 0 {
+            return Ok(None);
+        }
+        if let Some(bytes) = new_header {
+            // While the commit waits, a capture or a start must not find the round before it.
+            let step = steps::role::PENDING_WRITE;
+            (self.node.disk.write_all_at(step, wal, bytes, offset))
+                .map_err(DbError::io("write", &self.paths.wal))?;
+        }
+        self.begin_round(&mut inner, wal, &write.header)?;
+        self.log_completed(&mut inner, &write, completed)
+    }
+
+    /// Returns the commit that a write completes.
+    fn completed_by(
+        &self,
+        inner: &mut Writable,
+        write: &WalWrite<'_>,
+    ) -> Result<Option<Completed>, DbError> {
+        let io = || DbError::io("read", &self.paths.wal);
+        let (wal, start) = (write.frames.wal, start_in(&write.header, inner.cursor));
+        let shown = || match self.programs.live_header() {
+            LiveHeader::Valid(index) if index.salts == write.header.salts => Some(index),
+            _ => None,
+        };
+        // After a checkpoint, frames of the next round may come before its header.
+        let may_be_reset = inner.wal.round_end == inner.cursor && !self.programs.trusts_index();
+        if !may_be_reset
+            && let Some(frame_no) = write.first_changed(start.frame_no).map_err(io())?
+            && is_same_file(wal, &self.paths.wal)
+        {
+            if shown().is_some_and(|index| index.mx_frame >= frame_no) {
+                let path = self.paths.wal.clone();
+                return Err(DbError::ChangesCommit { frame_no, path });
+            }
+            if (inner.pending().is_some() || !self.programs.is_index_open())
+                && let Some(again) = write.same_commit(frame_no, start).map_err(io())?
+            {
+                return Ok(Some(again));
+            }
+            self.refuse_if_pending(inner, wal)?;
+        }
+        let shown_sum = || {
+            let index = shown().filter(|index| index.mx_frame == start.frame_no);
+            index.map(|index| index.frame_checksum)
+        };
+        let mut writes = self.programs.wal_writes.lock();
+        let effect = write.effect(&mut writes, start, shown_sum).map_err(io())?;
+        drop(writes);
+        if let Some(frame_no) = effect.bad_frame {
+            return Err(refuse_commit(self, frame_no));
+        }
+        if let Some(at) = effect.leftover {
+            spoil(&*self.node.disk, wal, at).map_err(DbError::io("write", &self.paths.wal))?;
+        }
+        Ok(effect.completed)
+    }
+
+    /// Logs or encodes the frames of a completed commit. Returns the position before it.
+    fn log_completed(
+        &self,
+        inner: &mut Writable,
+        write: &WalWrite<'_>,
+        completed: Completed,
+    ) -> Result<Option<Pos>, DbError> {
+        let (before, Completed { start, last, .. }) = (inner.pos, completed);
+        let is_further_step = start.frame_no < start_in(&write.header, inner.cursor).frame_no;
+        let len =
+            (last - start.frame_no) as usize * (FRAME_HEADER_LEN + write.header.page_size.len());
+        let mut scan = Scan::new(&write.header, start, None);
+        scan.ends_unsigned = completed.is_unsigned;
+        scan.is_written = true;
+        if len > self.max_range_len(completed.is_unsigned) {
+            return self.log_oversized_commit(inner, write.frames, scan, completed);
+        }
+        let frames = self.scan_pending(write.frames, &mut scan, last, len)?;
+        let Some(mut commit) = scan.commit.filter(|c| c.cursor.frame_no == last) else {
+            return refuse_if_signed(self, &scan);
+        };
+        if self.status.is_borrowed() && commit.tx_count > completed.commit_count {
             // The earlier commits were served by the kernel, and have taken place already.
             let captured = inner.cursor;
-            self.capture_wal_locked(&mut inner)?;
-            if inner.cursor == captured {
+            self.capture_wal_locked(inner)?;
+            let Some(start) = inner.cursor.filter(|cursor| Some(*cursor) != captured) else {
                 return Err(self
                     .files
                     .not_forwardable("follows one that is not captured"));
-            }
-            drop(inner);
-            return self.log_pending_commit(wal, offset, data);
+            };
+            return self.log_completed(inner, write, Completed { start, ..completed });
         }
         commit.is_forwarded = self.status.is_borrowed();
         match frames {
-            Some(all) => self.commit_frames(&mut inner, &all, &scan, &commit),
-            None => self.commit_oversized(&mut inner, &frames_there, &scan, &commit),
+            Some(all) => self.commit_frames(inner, &all, &scan, &commit),
+            None => self.commit_oversized(inner, write.frames, &scan, &commit),
         }?;
+        self.programs.wal_writes.lock().end_transaction();
         if !commit.is_forwarded {
-            if commit.tx_count == 1 && commit.frame_count > 1 {
-                // Further steps of a commit only repeat its commit frame (`walFrames`). So this is
-                // a new transaction, which began after the last one was shown.
+            if commit.tx_count == 1 && commit.frame_count > 1 && !is_further_step {
+                // Padding only repeats a commit frame (`walFrames`). So this is a new transaction,
+                // which began after the last one was shown.
                 inner.settle_pending();
             }
-            self.expect_to_be_shown(&mut inner, commit.cursor, before);
+            self.expect_to_be_shown(inner, commit.cursor, before);
         }
         Ok(Some(before))
     }
@@ -213,35 +258,17 @@ impl Primary<'_> {
         }
     }
 
-    /// Returns whether a write overwrites a pending commit that was never shown. The writer holds
-    /// SQLite's write lock.
-    fn overwrites_pending(
-        &self,
-        inner: &Writable,
-        wal: &File,
-        offset: u64,
-        data: &[u8],
-    ) -> Result<bool, DbError> {
-        let (Some(pending), Some(page_size)) = (inner.pending(), inner.page_size) else {
-            return Ok(false);
-        };
-        if offset < WAL_HEADER_LEN as u64 {
-            // The WAL is being reset. If the commit had been shown, the checkpoint would have
-            // settled it.
-            return Ok(self.programs.trusts_index());
+    /// Refuses a write that destroys a pending commit, if there is one. The writer holds SQLite's
+    /// write lock, so that commit was never shown.
+    fn refuse_if_pending(&self, inner: &mut Writable, wal: &File) -> Result<(), DbError> {
+        if inner.pending().is_some() && is_same_file(wal, &self.paths.wal) {
+            self.doubt_pending(inner);
+            tracing::warn!(
+                db = %self.name,
+                "a program ended while its commit waited for others: the commit is in doubt, and the next transaction gets an I/O error"
+            );
         }
-        if offset >= frame_offset(page_size, pending.frame_no + 1) {
-            return Ok(false);
-        }
-        let io = || DbError::io("read", &self.paths.wal);
-        let header = read_wal_header(wal).map_err(io())?;
-        if header.is_none_or(|h| (h.salts.0, h.salts.1) != pending.salts) {
-            return Ok(false);
-        }
-        let mut there = vec![0; data.len()];
-        read_full(wal, &mut there, offset).map_err(io())?;
-        // The commit's own program may still rewrite the headers. Another program writes pages too.
-        Ok(data != there && !is_same_but_for_checksum(&there, data))
+        self.check_not_in_doubt(inner)
     }
 
     /// Leaves the pending commit in doubt, if there is one. No program will show it any more.
@@ -253,112 +280,6 @@ impl Primary<'_> {
             self.take_back(inner);
             self.node.role.has_doubts.store(true, Ordering::Release);
         }
-    }
-
-    /// Returns the commit frame that a write completes, judged by that frame alone.
-    fn completed_by(
-        &self,
-        wal: &File,
-        offset: u64,
-        data: &[u8],
-    ) -> Result<Option<Completed>, DbError> {
-        let io = || DbError::io("read", &self.paths.wal);
-        if offset < WAL_HEADER_LEN as u64 {
-            return Ok(None);
-        }
-        let Some(header) = read_wal_header(wal).map_err(io())? else {
-            return Ok(None);
-        };
-        let frame_len = (FRAME_HEADER_LEN + header.page_size.len()) as u64;
-        // A write may span frames; the last one it touches is the one that can be completed.
-        let end = offset + data.len() as u64;
-        let no = (end - 1 - WAL_HEADER_LEN as u64) / frame_len + 1;
-        let Ok(no) = u32::try_from(no) else {
-            return Ok(None);
-        };
-        let at = frame_offset(header.page_size, no);
-        let coming = (offset, data);
-        let frames = Frames { wal, coming };
-        // Most writes end here, so the page is read only for a commit frame.
-        let mut head = [0; FRAME_HEADER_LEN];
-        frames.read(&mut head, at).map_err(io())?;
-        let Some(head) = WalFrameHeader::decode(&head) else {
-            return Ok(None);
-        };
-        let is_unsigned = is_unsigned(&head);
-        if head.commit == 0 || !is_unsigned && head.salts != header.salts {
-            return Ok(None);
-        }
-        let mut frame = vec![0; within(frame_len)];
-        if frames.read(&mut frame, at).map_err(io())? < frame.len() {
-            return Ok(None); // its page comes next
-        }
-        let reaches_end = end == at + frame_len;
-        let mut completed = Completed {
-            no,
-            header,
-            is_unsigned,
-            comes_next: None,
-        };
-        if is_unsigned {
-            return Ok(reaches_end.then_some(completed));
-        }
-        let Some(before) = self.checksum_before(&frames, &header, no)? else {
-            return Ok(reaches_end.then_some(completed)); // by its place alone
-        };
-        let sum: WalChecksum = before
-            .update(header.order, &frame[..8])
-            .update(header.order, &frame[FRAME_HEADER_LEN..]);
-        if sum != head.checksum {
-            return Ok(None);
-        }
-        if offset == at && data.len() == FRAME_HEADER_LEN {
-            let mut there = [0; FRAME_HEADER_LEN];
-            read_full(wal, &mut there, at).map_err(io())?;
-            // The page is written next, unless SQLite is rewriting headers.
-            completed.comes_next = (!is_signed_by(&there, data)).then_some(end);
-        }
-        Ok(Some(completed))
-    }
-
-    /// Returns the running checksum before a frame. Returns `None` if the previous frame has none:
-    /// only programs know it then.
-    pub(super) fn checksum_before(
-        &self,
-        frames: &Frames<'_>,
-        wal: &WalHeader,
-        frame_no: u32,
-    ) -> Result<Option<WalChecksum>, DbError> {
-        if frame_no == 1 {
-            return Ok(Some(wal.checksum()));
-        }
-        let mut before = [0; FRAME_HEADER_LEN];
-        let at = frame_offset(wal.page_size, frame_no - 1);
-        (frames.read(&mut before, at)).map_err(DbError::io("read", &self.paths.wal))?;
-        let head = WalFrameHeader::decode(&before).filter(|head| !is_unsigned(head));
-        Ok(head.map(|head| head.checksum))
-    }
-
-    /// Returns the running checksum after a commit that had none when it was captured.
-    fn checksum_of_start(
-        &self,
-        frames: &Frames<'_>,
-        wal: &WalHeader,
-        frame_no: u32,
-    ) -> Result<WalChecksum, DbError> {
-        if let Some(sum) = self.checksum_before(frames, wal, frame_no + 1)? {
-            return Ok(sum);
-        }
-        // The next frame's checksum was computed from it, so compute backwards.
-        let mut frame = vec![0; FRAME_HEADER_LEN + wal.page_size.len()];
-        let at = frame_offset(wal.page_size, frame_no + 1);
-        (frames.read(&mut frame, at)).map_err(DbError::io("read", &self.paths.wal))?;
-        let head = frame.first_chunk().and_then(WalFrameHeader::decode);
-        Ok(head.map_or_else(WalChecksum::default, |head| {
-            head.checksum
-                .before(wal.order, &frame[FRAME_HEADER_LEN..])
-                .before(wal.order, &frame[..8])
-        }))
     }
 
     /// Leaves a logged commit in doubt, because its quorum was late or its write failed. `before`
@@ -448,48 +369,35 @@ impl Primary<'_> {
     }
 }
 
-/// A distance within a buffer.
-pub(super) fn within(distance: u64) -> usize {
-    usize::try_from(distance).unwrap_or(usize::MAX)
+/// Returns the error for a commit with a bad frame. Its program rolls it back.
+fn refuse_commit(primary: &Primary<'_>, frame_no: u32) -> DbError {
+    primary.programs.wal_writes.lock().end_transaction();
+    let path = primary.paths.wal.clone();
+    DbError::BadCommit { frame_no, path }
 }
 
-/// Returns whether a write repeats a frame header, apart from its salts and checksum.
-fn is_same_but_for_checksum(there: &[u8], data: &[u8]) -> bool {
-    let head = |bytes: &[u8]| bytes.first_chunk().and_then(WalFrameHeader::decode);
-    data.len() == FRAME_HEADER_LEN
-        && (head(there).zip(head(data)))
-            .is_some_and(|(old, new)| (old.pgno, old.commit) == (new.pgno, new.commit))
-}
-
-/// Returns whether a write adds the checksum to a frame that had none.
-fn is_signed_by(there: &[u8], data: &[u8]) -> bool {
-    let old = there.first_chunk().and_then(WalFrameHeader::decode);
-    old.is_some_and(|old| is_unsigned(&old)) && is_same_but_for_checksum(there, data)
+/// Handles a completed commit whose scan has ended early. If its commit frame has no checksum,
+/// SQLite rewrites the checksums next. Otherwise a frame has changed since it was checked.
+pub(super) fn refuse_if_signed(
+    primary: &Primary<'_>,
+    scan: &Scan<'_>,
+) -> Result<Option<Pos>, DbError> {
+    match scan.ends_unsigned {
+        true => Ok(None),
+        false => Err(refuse_commit(primary, scan.next_frame_no())),
+    }
 }
 
 /// Changes a byte of a page that an earlier round of the WAL left behind, and that is about to be
-/// written.
+/// written. The checksum notices any change of a single byte.
 fn spoil(disk: &dyn Disk, wal: &File, at: u64) -> std::io::Result<()> {
     let mut byte = [0];
     wal.read_exact_at(&mut byte, at)?;
     disk.write_all_at(steps::role::PENDING_WRITE, wal, &[!byte[0]], at)
 }
 
-/// A commit frame that is whole.
-struct Completed {
-    no: u32,
-    header: WalHeader,
-    /// It has no checksum, and may get one yet.
-    is_unsigned: bool,
-    /// The frame is valid only because an earlier round left the same page there. The program
-    /// writes the page next, at this offset.
-    comes_next: Option<u64>,
-}
-
 /// A salt that is further ahead than this belongs to a new WAL, which has random salts.
 const MAX_RESETS: u32 = 1 << 12;
-/// The checksum of a frame that has none.
-pub(super) const UNSIGNED: (u32, u32) = (0, 0);
 
 /// A commit that is captured, and that its program may not have shown by the wal-index yet.
 #[derive(Debug, Clone, Copy)]

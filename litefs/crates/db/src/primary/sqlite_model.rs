@@ -1,5 +1,5 @@
-//! A model of SQLite for tests. It makes the writes of `wal.c` (3.54.1) in order, and calls the
-//! hooks of the mount.
+//! A model of SQLite for tests. It makes the writes of `wal.c` (3.54.1), in that or another order,
+//! and calls the hooks of the mount.
 //!
 //! The model decides nothing about litefs. It knows which pages the database has, and counts how
 //! often a commit became pending.
@@ -25,6 +25,21 @@ pub(crate) const PAGE_LEN: usize = 512;
 /// The constant size of the database.
 pub(crate) const PAGE_COUNT: u32 = 6;
 
+/// How the writes of one call of `walFrames` reach the file.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Habit {
+    /// Up to SQLite 3.54.
+    HeaderFirst,
+    /// From SQLite 3.55 on.
+    PageFirst,
+    /// Adjacent writes become one.
+    Joined,
+    /// Each write is cut in two, and the pieces come in any order.
+    Shuffled,
+    /// As `cksumvfs` of 3.40: the header comes first, and the page gets a checksum of its own.
+    SumsPagesLate,
+}
+
 /// How a writer and its surroundings differ.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Kind {
@@ -37,6 +52,7 @@ pub(crate) struct Kind {
     pub(crate) forgets_checksums: bool,
     /// The daemon looks at the WAL after each write, as its watcher may.
     pub(crate) is_watched: bool,
+    pub(crate) habit: Habit,
 }
 
 /// A database in WAL mode, as all its programs see it.
@@ -60,6 +76,10 @@ pub(crate) struct Writer {
     /// The checksum of each state that readers saw, and which of them is captured.
     states: Vec<Checksum>,
     captured: usize,
+    /// The bytes that programs have written in this round of the WAL, by offset.
+    written: Vec<Option<u8>>,
+    /// How often a page replaced one that the checksum cannot tell from it.
+    pub(crate) twin_count: usize,
 }
 
 /// A write transaction.
@@ -152,13 +172,15 @@ impl Writer {
             held_count: 0,
             states: vec![sums_of(&pages).total()],
             captured: 0,
+            written: Vec::new(),
+            twin_count: 0,
             pages,
         }
     }
 
     fn random(&mut self) -> u32 {
-        self.random = (self.random + 1).wrapping_mul(0x9e37_79b1);
-        self.random
+        self.random = (self.random.wrapping_add(1)).wrapping_mul(0x9e37_79b1);
+        self.random ^ self.random >> 16
     }
 
     fn publish(&mut self, header: WalIndexHeader) {
@@ -169,8 +191,41 @@ impl Writer {
         }
     }
 
+    /// Makes writes that do not overlap, in the way of the habit.
+    fn write_all(&mut self, mut writes: Vec<(u64, Vec<u8>)>) -> Result<(), DbError> {
+        type Write = (u64, Vec<u8>);
+        let are_adjacent = |a: &Write, b: &Write| a.0 + a.1.len() as u64 == b.0;
+        match self.kind.habit {
+            Habit::HeaderFirst => {}
+            Habit::SumsPagesLate => (writes.iter_mut())
+                .filter(|write| write.1.len() == PAGE_LEN)
+                .for_each(|write| sqlite_format::page_sum::put(&mut write.1)),
+            Habit::PageFirst => writes
+                .chunk_by_mut(|a, b| a.1.len() == WAL_FRAME_HEADER_LEN && are_adjacent(a, b))
+                .for_each(<[_]>::reverse),
+            Habit::Joined => {
+                let bytes = |run: &[Write]| run.iter().flat_map(|write| write.1.clone()).collect();
+                let runs = writes.chunk_by(are_adjacent);
+                writes = runs.map(|run| (run[0].0, bytes(run))).collect();
+            }
+            Habit::Shuffled => {
+                for (offset, mut first) in std::mem::take(&mut writes) {
+                    let second = first.split_off(1 + self.random() as usize % (first.len() - 1));
+                    writes.extend([(offset + first.len() as u64, second), (offset, first)]);
+                }
+                writes.sort_by_cached_key(|_| self.random());
+            }
+        }
+        (writes.iter()).try_for_each(|(offset, data)| self.write(*offset, data))
+    }
+
     /// Writes to the WAL, through the mount.
     fn write(&mut self, offset: u64, data: &[u8]) -> Result<(), DbError> {
+        let mut there = vec![0; data.len()];
+        if data.len() == PAGE_LEN && self.wal.read_exact_at(&mut there, offset).is_ok() {
+            let sum = |page| WalChecksum::default().update(ByteOrder::NATIVE, page);
+            self.twin_count += usize::from(there != data && sum(&there) == sum(data));
+        }
         let held = match self.kind.is_held {
             true => self
                 .db
@@ -183,6 +238,7 @@ impl Writer {
             self.db.primary().hold_until_written(before);
         }
         self.wal.write_all_at(data, offset).unwrap();
+        self.assert_as_written(usize::try_from(offset).unwrap(), data);
         if self.kind.is_held {
             self.db.primary().was_written();
         }
@@ -190,6 +246,20 @@ impl Writer {
             self.db.primary().capture_wal()?;
         }
         Ok(())
+    }
+
+    /// Notes a write, and requires that litefs has changed no byte of this round (INV-HELD-4).
+    fn assert_as_written(&mut self, offset: usize, data: &[u8]) {
+        let len = self.written.len().max(offset + data.len());
+        self.written.resize(len, None);
+        for (written, byte) in self.written[offset..].iter_mut().zip(data) {
+            *written = Some(*byte);
+        }
+        let mut file = vec![0; len];
+        self.wal.read_exact_at(&mut file, 0).unwrap();
+        let mut pairs = self.written.iter().zip(file);
+        let changed = pairs.position(|(written, byte)| written.is_some_and(|ours| ours != byte));
+        assert_eq!(changed, None, "litefs has changed a program's byte");
     }
 
     /// `sqlite3WalBeginWriteTransaction`.
@@ -220,6 +290,7 @@ impl Writer {
             self.is_backfilled = false;
             txn.header = restarted;
         }
+        let mut writes = Vec::new();
         let wal = match self.wal_header {
             Some(wal) if txn.header.mx_frame > 0 => wal,
             _ => {
@@ -232,7 +303,10 @@ impl Writer {
                     checkpoint_seq: self.restart_count,
                     salts: txn.header.salts,
                 };
-                self.write(0, &header.encode())?;
+                if self.wal_header != Some(header) {
+                    self.written.clear();
+                }
+                writes.push((0, header.encode().to_vec()));
                 txn.header.frame_checksum = header.checksum();
                 self.wal_header = Some(header);
                 header
@@ -254,17 +328,18 @@ impl Writer {
                     from => from.min(frame),
                 };
                 let at = frame_offset(wal.page_size, frame) + WAL_FRAME_HEADER_LEN as u64;
-                self.write(at, page)?;
+                writes.push((at, page.clone()));
                 continue;
             }
             mx_frame += 1;
             let commit = if is_last && is_commit { PAGE_COUNT } else { 0 };
             let head = self.frame_header(txn, &wal, *pgno, commit, page);
             let at = frame_offset(wal.page_size, mx_frame);
-            self.write(at, &head)?;
-            self.write(at + WAL_FRAME_HEADER_LEN as u64, page)?;
+            writes.push((at, head.to_vec()));
+            writes.push((at + WAL_FRAME_HEADER_LEN as u64, page.clone()));
             txn.frames.push(*pgno);
         }
+        self.write_all(writes)?;
         if is_commit && txn.resum_from > 0 {
             self.rewrite_checksums(txn, &wal, mx_frame)?;
         }
@@ -324,7 +399,7 @@ impl Writer {
             let word = |at: usize| u32::from_be_bytes(frame[at..at + 4].try_into().unwrap());
             let page = &frame[WAL_FRAME_HEADER_LEN..];
             let head = self.frame_header(txn, wal, word(0), word(4), page);
-            self.write(at, &head)?;
+            self.write_all(vec![(at, head.to_vec())])?;
         }
         Ok(())
     }
@@ -402,6 +477,7 @@ impl Writer {
         self.wal.write_all_at(&header.encode(), 0).unwrap();
         self.db.primary().capture_for_good()?;
         self.wal.set_len(WAL_HEADER_LEN as u64).unwrap();
+        self.written.clear();
         self.db.primary().wal_replaced();
         self.wal_header = Some(header);
         self.shown = WalIndexHeader {
@@ -411,6 +487,14 @@ impl Writer {
             ..self.shown
         };
         Ok(())
+    }
+
+    /// Changes a byte of a frame behind the back of litefs.
+    pub(crate) fn damage(&mut self, frame_no: u32, in_frame: usize) {
+        let page_size = self.wal_header.unwrap().page_size;
+        let at = usize::try_from(frame_offset(page_size, frame_no)).unwrap() + in_frame;
+        let byte = !self.written[at].take().unwrap();
+        self.wal.write_all_at(&[byte], at as u64).unwrap();
     }
 
     /// Requires that litefs has captured a state that readers saw, and none older than before.

@@ -6,8 +6,8 @@ use std::fs;
 use proptest::prelude::*;
 use sqlite_format::wal::{ByteOrder, WalChecksum};
 
-use super::sqlite_model::{Kind, PAGE_COUNT, Writer, page};
-use crate::{Db, NodeContext, Trust};
+use super::sqlite_model::{Habit, Kind, PAGE_COUNT, PAGE_LEN, Writer, page};
+use crate::{Db, DbError, NodeContext, Trust};
 
 /// What a program does in a transaction before it ends.
 #[derive(Debug, Clone)]
@@ -49,6 +49,10 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
     proptest::collection::vec(step, 1..30)
 }
 
+fn other_habits() -> impl Strategy<Value = Habit> {
+    proptest::sample::select(&[Habit::PageFirst, Habit::Joined, Habit::Shuffled][..])
+}
+
 fn made(pages: &[(u32, u8)]) -> Vec<(u32, Vec<u8>)> {
     pages
         .iter()
@@ -58,13 +62,14 @@ fn made(pages: &[(u32, u8)]) -> Vec<(u32, Vec<u8>)> {
 
 fn run(kind: Kind, steps: &[Step]) {
     // Between a header and its page, a look at frames alone could take one of two such pages for
-    // the other.
-    let made = |pages: &[(u32, u8)]| match kind.is_held {
+    // the other. So could any look between the pieces of a page.
+    let made = |pages: &[(u32, u8)]| match kind.is_held && kind.habit != Habit::Shuffled {
         true => made(pages),
         false => made(&pages.iter().map(|(p, v)| (*p, v & 2)).collect::<Vec<_>>()),
     };
     let dir = tempfile::tempdir().unwrap();
     let mut writer = Writer::new(dir.path(), kind);
+    let mut has_undone = false;
     for step in steps {
         let (acts, last) = match step {
             Step::Commit(acts, last) => (acts, Some(last)),
@@ -86,13 +91,30 @@ fn run(kind: Kind, steps: &[Step]) {
             }
         }
         assert_eq!(writer.held_count, held, "held before it was committed");
+        has_undone |= last.is_none() || acts.iter().any(|act| matches!(act, Act::RollBackTo));
+        let twin_count = writer.twin_count;
         if let Some(last) = last {
             again.extend(made(last));
             let last: Vec<_> = again.into_iter().collect();
-            writer.frames(&mut txn, &last, true).unwrap();
+            match writer.frames(&mut txn, &last, true) {
+                // A last frame that comes first can follow the frames of a rollback without a gap.
+                Err(DbError::BadCommit { .. }) if has_undone && kind.habit == Habit::Shuffled => {
+                    assert_eq!((writer.held_count, writer.db.pos()), (held, before));
+                    continue;
+                }
+                written => written.unwrap(),
+            }
             if kind.is_held {
-                assert_eq!(writer.held_count, held + 1, "held once");
-                assert_eq!(writer.db.pos().txid.0, before.txid.0 + 1);
+                // A page of a rolled-back transaction may stand in until the right one is written.
+                let may_stand_in = kind.habit == Habit::HeaderFirst
+                    && has_undone
+                    && writer.twin_count > twin_count;
+                let count = writer.held_count - held;
+                assert!(
+                    count == 1 || count == 2 && may_stand_in,
+                    "held {count} times"
+                );
+                assert_eq!(writer.db.pos().txid.0, before.txid.0 + count as u64);
             }
         }
         match kind.is_held {
@@ -112,7 +134,55 @@ proptest! {
         forgets_checksums: bool,
         is_watched: bool,
     ) {
-        run(Kind { shares_index, is_held: true, forgets_checksums, is_watched }, &steps);
+        run(Kind { shares_index, forgets_checksums, is_watched, ..PLAIN }, &steps);
+    }
+
+    #[test]
+    fn a_commit_is_held_once_in_any_order_of_writes(
+        steps in steps(),
+        shares_index: bool,
+        is_watched: bool,
+        habit in other_habits(),
+    ) {
+        run(Kind { shares_index, is_watched, habit, ..PLAIN }, &steps);
+    }
+
+    #[test]
+    fn only_states_that_readers_saw_are_captured_in_any_order_of_writes(
+        steps in steps(),
+        shares_index: bool,
+        is_watched: bool,
+        habit in other_habits(),
+    ) {
+        run(Kind { shares_index, is_watched, habit, is_held: false, ..PLAIN }, &steps);
+    }
+
+    /// With many commits, the capture reads only the last version of each page.
+    #[test]
+    fn no_page_of_a_damaged_frame_is_captured(
+        commits in proptest::collection::vec(pages(), 1..20),
+        frame: prop::sample::Index,
+        in_frame in 0..24 + PAGE_LEN,
+    ) {
+        let dir = tempfile::tempdir().unwrap();
+        let mut writer = Writer::new(dir.path(), Kind { is_held: false, ..PLAIN });
+        writer.frames(&mut writer.begin(), &made(&[(2, 2)]), true).unwrap();
+        writer.db.primary().capture_wal().unwrap();
+        for pages in &commits {
+            writer.frames(&mut writer.begin(), &made(pages), true).unwrap();
+        }
+        let damaged = 2 + u32::try_from(frame.index(commits.concat().len())).unwrap();
+        writer.damage(damaged, in_frame);
+        match writer.db.primary().capture_wal() {
+            Ok(()) => writer.assert_captured(), // a later frame has that page
+            Err(DbError::BadFrame { frame_no, .. }) => {
+                prop_assert_eq!(frame_no, damaged);
+                prop_assert!(writer.db.status().why_uncaptured().is_some());
+                prop_assert!(writer.db.primary().capture_at_checkpoint().is_err());
+                writer.assert_not_older();
+            }
+            Err(error) => panic!("{error}"),
+        }
     }
 
     #[test]
@@ -122,7 +192,7 @@ proptest! {
         forgets_checksums: bool,
         is_watched: bool,
     ) {
-        run(Kind { shares_index, is_held: false, forgets_checksums, is_watched }, &steps);
+        run(Kind { shares_index, is_held: false, forgets_checksums, is_watched, ..PLAIN }, &steps);
     }
 
     #[test]
@@ -155,6 +225,7 @@ const PLAIN: Kind = Kind {
     is_held: true,
     forgets_checksums: false,
     is_watched: false,
+    habit: Habit::HeaderFirst,
 };
 
 #[test]
@@ -174,6 +245,55 @@ fn a_page_that_the_checksum_cannot_tell_from_an_older_one_is_captured_as_it_is()
     assert_eq!(sum(0), sum(1));
     let steps = (0..8).flat_map(|i| [Step::Commit(Vec::new(), vec![(2, i % 2)]), CHECKPOINT]);
     run(PLAIN, &steps.collect::<Vec<_>>());
+}
+
+#[test]
+fn a_pending_commit_with_a_damaged_frame_is_refused() {
+    for habit in [Habit::HeaderFirst, Habit::PageFirst, Habit::Joined] {
+        let dir = tempfile::tempdir().unwrap();
+        let mut writer = Writer::new(dir.path(), Kind { habit, ..PLAIN });
+        for _ in 0..2 {
+            let mut txn = writer.begin();
+            writer.frames(&mut txn, &made(&[(2, 2)]), false).unwrap();
+            writer.damage(1, 100);
+            let refused = writer.frames(&mut txn, &made(&[(3, 2)]), true);
+            assert!(matches!(
+                refused,
+                Err(DbError::BadCommit { frame_no: 1, .. })
+            ));
+        }
+        writer
+            .frames(&mut writer.begin(), &made(&[(4, 2)]), true)
+            .unwrap();
+        assert_eq!(writer.held_count, 1);
+        writer.assert_captured();
+    }
+}
+
+#[test]
+fn pages_that_get_a_checksum_after_that_of_their_frame_are_captured() {
+    for is_held in [true, false] {
+        let dir = tempfile::tempdir().unwrap();
+        let habit = Habit::SumsPagesLate;
+        let mut writer = Writer::new(
+            dir.path(),
+            Kind {
+                habit,
+                is_held,
+                ..PLAIN
+            },
+        );
+        for value in [2, 0, 2] {
+            let pages = made(&[(2, value), (3, value)]);
+            writer.frames(&mut writer.begin(), &pages, true).unwrap();
+        }
+        writer.db.primary().capture_wal().unwrap();
+        assert_eq!(writer.held_count, if is_held { 3 } else { 0 });
+        for pgno in [2, 3] {
+            sqlite_format::page_sum::put(writer.pages.get_mut(&pgno).unwrap());
+        }
+        writer.assert_captured();
+    }
 }
 
 #[test]

@@ -21,9 +21,9 @@ use sqlite_format::wal::{
 use sqlite_format::wal_index::{self, WalIndexHeader};
 
 use super::commit::{KEEP_BUFFER, Range};
-use super::oversized::Frames;
+use super::frames::{Frames, UNSIGNED};
 use super::page_buffer::{PageBuffer, PageData, PageList};
-use super::pending::UNSIGNED;
+use super::scan::{Commit, Scan, is_intact};
 use crate::error::open_if_found;
 use crate::files::view::{is_unsigned, read_wal_header};
 use crate::log::WalCursor;
@@ -110,6 +110,7 @@ impl Primary<'_> {
     pub fn wal_replaced(&self) {
         if let Some(mut inner) = self.lock_if_writable() {
             inner.forget_wal();
+            self.status.bad_frame.clear();
         }
     }
 
@@ -131,7 +132,8 @@ impl Primary<'_> {
             let at = frame_offset(page_size, cursor.frame_no + 1);
             let salts = WalSalts(cursor.salt1, cursor.salt2);
             Ok(read_full(wal, &mut head, at)? == head.len()
-                && WalFrameHeader::decode(&head).is_some_and(|h| h.salts == salts)
+                && WalFrameHeader::decode(&head)
+                    .is_some_and(|h| h.salts == salts || is_unsigned(&h))
                 || read_wal_header(wal)?.is_some_and(|h| h.salts != salts))
         };
         let found = self.with_wal(inner, |inner, wal| Ok(look(inner, wal).unwrap_or(true)));
@@ -301,13 +303,10 @@ impl Primary<'_> {
             Extent::Frames | Extent::NextCommit => None,
         };
         let Some(index) = last else {
-            if (start.checksum1, start.checksum2) == UNSIGNED {
+            if WalChecksum(start.checksum1, start.checksum2) == UNSIGNED {
                 // The frame was captured before its program wrote its checksum.
-                let coming = (0, &[][..]);
-                let frames = Frames { wal, coming };
-                if let Some(sum) = self.checksum_before(&frames, &header, start.frame_no + 1)? {
-                    (start.checksum1, start.checksum2) = (sum.0, sum.1);
-                }
+                start = with_stored_sum(wal, &header, start)
+                    .map_err(DbError::io("read", &self.paths.wal))?;
             }
             let mut scan = Scan::new(&header, start, None);
             scan.ends_at_commit = matches!(extent, Extent::NextCommit);
@@ -315,13 +314,14 @@ impl Primary<'_> {
         };
         inner.settle_pending();
         if index.mx_frame == start.frame_no {
+            self.status.bad_frame.clear();
             if inner.cursor.is_none() {
                 inner.cursor = Some(start);
             }
             inner.wal.index_change = Some((start, index.change));
             return Ok(Step::Done);
         }
-        if let Some(step) = self.read_latest(inner, wal, start, &index)? {
+        if let Some(step) = self.read_latest(inner, wal, &header, start, &index)? {
             return Ok(step);
         }
         let step = self.read_range(inner, wal, &header, start, Some(index.mx_frame))?;
@@ -333,12 +333,13 @@ impl Primary<'_> {
     }
 
     /// Captures a burst of transactions, and reads only the last version of each page. The
-    /// wal-index maps frames to pages. Returns `None` if this saves little, or if the wal-index
-    /// does not match.
+    /// wal-index maps frames to pages. Returns `None` if this saves little, if the wal-index
+    /// does not match, or if a frame is bad.
     fn read_latest(
         &self,
         inner: &mut Writable,
         wal: &File,
+        header: &WalHeader,
         start: WalCursor,
         index: &WalIndexHeader,
     ) -> Result<Option<Step>, DbError> {
@@ -350,6 +351,9 @@ impl Primary<'_> {
         let tx_count = index.change.wrapping_sub(change);
         if known != start || frame_count < FEW_FRAMES || tx_count == 0 || tx_count > frame_count {
             return Ok(None);
+        }
+        if self.status.tap().is_some() {
+            return Ok(None); // the feed of changes reads all frames, so all must be checked
         }
         let (first, last) = (start.frame_no + 1, index.mx_frame);
         let shm = self.programs.live_index();
@@ -370,12 +374,9 @@ impl Primary<'_> {
         frames.resize(latest.len() * frame_len, 0);
         let mut commit = None;
         for ((pgno, frame_no), frame) in latest.iter().zip(frames.chunks_exact_mut(frame_len)) {
-            let n = read_full(wal, frame, frame_offset(page_size, *frame_no))
+            let head = read_intact(wal, header, *frame_no, frame)
                 .map_err(DbError::io("read", &self.paths.wal))?;
-            let head = frame.first_chunk().and_then(WalFrameHeader::decode);
-            let Some(head) =
-                head.filter(|h| n == frame_len && h.pgno == *pgno && h.salts == index.salts)
-            else {
+            let Some(head) = head.filter(|h| h.pgno == *pgno && h.salts == index.salts) else {
                 inner.frames = frames;
                 return Ok(None);
             };
@@ -423,7 +424,12 @@ impl Primary<'_> {
         start: WalCursor,
         last: Option<u32>,
     ) -> Result<Step, DbError> {
-        self.read_scanned(inner, wal, Scan::new(header, start, last))
+        let Some(last) = last else {
+            return self.read_scanned(inner, wal, Scan::new(header, start, None));
+        };
+        let start = with_stored_sum(wal, header, start);
+        let start = start.map_err(DbError::io("read", &self.paths.wal))?;
+        self.read_scanned(inner, wal, Scan::new(header, start, Some(last)))
     }
 
     fn read_scanned(
@@ -465,6 +471,9 @@ impl Primary<'_> {
             if let Some(last) = last {
                 at_end |= frames.len() / frame_len >= (last - start.frame_no) as usize;
             }
+        }
+        if scan.commit.is_none() {
+            scan.check(self.status, self.files, wal)?;
         }
         let result = match scan.commit {
             None if last.is_some() => Err(DbError::Corrupt {
@@ -635,6 +644,33 @@ impl Primary<'_> {
     }
 }
 
+/// Returns a place in the WAL with the running checksum that the file has there.
+fn with_stored_sum(wal: &File, header: &WalHeader, at: WalCursor) -> std::io::Result<WalCursor> {
+    let sum = Frames::in_file(wal).checksum_after(header, at.frame_no)?;
+    let WalChecksum(checksum1, checksum2) = sum.unwrap_or(UNSIGNED);
+    Ok(WalCursor {
+        checksum1,
+        checksum2,
+        ..at
+    })
+}
+
+/// Reads a committed frame into `frame`. Returns its header, if it is whole and passes its checksum.
+fn read_intact(
+    wal: &File,
+    header: &WalHeader,
+    frame_no: u32,
+    frame: &mut [u8],
+) -> std::io::Result<Option<WalFrameHeader>> {
+    let before = Frames::in_file(wal).checksum_after(header, frame_no - 1)?;
+    let len = read_full(wal, frame, frame_offset(header.page_size, frame_no))?;
+    let head = frame.first_chunk().and_then(WalFrameHeader::decode);
+    Ok(head.filter(|head| {
+        let (before, page) = (before.unwrap_or(UNSIGNED), &frame[FRAME_HEADER_LEN..]);
+        len == frame.len() && is_intact(header, before, head, page)
+    }))
+}
+
 /// Returns how far the WAL is committed, if it has a commit.
 fn committed_extent(live: LiveHeader, header: &WalHeader) -> Option<Extent> {
     match live {
@@ -668,97 +704,4 @@ enum Extent {
     Frames,
     /// As `Frames`, but only up to the next commit.
     NextCommit,
-}
-
-/// A commit found among frames.
-#[derive(Debug, Clone, Copy)]
-pub(super) struct Commit {
-    /// Frames from the start of the range, including the commit frame.
-    pub(super) frame_count: usize,
-    /// Commits from the start of the range, including this one.
-    pub(super) tx_count: u64,
-    pub(super) page_count: u32,
-    pub(super) cursor: WalCursor,
-    /// The database is borrowed, so the primary must accept this commit first (see
-    /// `primary::forwarded`).
-    pub(super) is_forwarded: bool,
-}
-
-/// Walks frames, keeping the page number of each and the last commit.
-pub(super) struct Scan<'a> {
-    pub(super) header: &'a WalHeader,
-    pub(super) start: WalCursor,
-    /// `None`: the frames' own checksums say where the WAL ends.
-    pub(super) last: Option<u32>,
-    /// Frames without checksums count too, after those that have them.
-    pub(super) ends_unsigned: bool,
-    /// The walk ends with the first commit.
-    ends_at_commit: bool,
-    running: WalChecksum,
-    pub(super) pgnos: Vec<Pgno>,
-    tx_count: u64,
-    pub(super) commit: Option<Commit>,
-}
-
-impl<'a> Scan<'a> {
-    pub(super) fn new(header: &'a WalHeader, start: WalCursor, last: Option<u32>) -> Scan<'a> {
-        let running = WalChecksum(start.checksum1, start.checksum2);
-        Scan {
-            header,
-            start,
-            last,
-            ends_unsigned: false,
-            ends_at_commit: false,
-            running,
-            pgnos: Vec::new(),
-            tx_count: 0,
-            commit: None,
-        }
-    }
-
-    /// Scans the next frames. Returns `false` at the first invalid one, and at the walk's end.
-    pub(super) fn take(&mut self, frames: &[u8]) -> bool {
-        for frame in frames.chunks_exact(FRAME_HEADER_LEN + self.header.page_size.len()) {
-            let Some(head) = frame.first_chunk().and_then(WalFrameHeader::decode) else {
-                return false;
-            };
-            // The wal-index covers the frame, or its program is about to add it there.
-            let is_covered = self.last.is_some() || self.ends_unsigned && is_unsigned(&head);
-            if head.salts != self.header.salts && !(is_covered && is_unsigned(&head)) {
-                return false;
-            }
-            if !is_covered {
-                let order = self.header.order;
-                self.running = self
-                    .running
-                    .update(order, &frame[..8])
-                    .update(order, &frame[FRAME_HEADER_LEN..]);
-                if self.running != head.checksum {
-                    return false;
-                }
-            }
-            self.pgnos.push(head.pgno);
-            if head.commit > 0 {
-                self.tx_count += 1;
-                let frame_no =
-                    self.start.frame_no + u32::try_from(self.pgnos.len()).unwrap_or(u32::MAX);
-                self.commit = Some(Commit {
-                    frame_count: self.pgnos.len(),
-                    tx_count: self.tx_count,
-                    page_count: head.commit,
-                    cursor: WalCursor {
-                        frame_no,
-                        checksum1: head.checksum.0,
-                        checksum2: head.checksum.1,
-                        ..self.start
-                    },
-                    is_forwarded: false,
-                });
-                if self.ends_at_commit {
-                    return false;
-                }
-            }
-        }
-        true
-    }
 }

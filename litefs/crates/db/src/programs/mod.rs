@@ -7,11 +7,13 @@
 //! | `journal_writers` | counts those that may write the journal |
 //! | `removed_wal` | notices those that write a WAL without a name |
 //! | `syncs` | remembers what their syncs have shown of their transactions |
+//! | `wal_writes` | remembers where they have written in the WAL |
 
 pub(super) mod journal_writers;
 pub(super) mod live_index;
 pub(super) mod removed_wal;
 pub(super) mod syncs;
+pub(super) mod wal_writes;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
@@ -21,6 +23,7 @@ use parking_lot::Mutex;
 use self::journal_writers::JournalWriters;
 use self::removed_wal::Removed;
 use self::syncs::Syncs;
+use self::wal_writes::WalWrites;
 use crate::{DbFiles, Marker, Status};
 
 /// The programs that use one database.
@@ -50,6 +53,8 @@ pub struct Programs {
     journal_writers: Mutex<JournalWriters>,
     /// The WAL whose name was removed last.
     pub(super) removed: Mutex<Option<Removed>>,
+    /// Lock order: after the database's lock. The WAL and the wal-index are read under it.
+    pub(super) wal_writes: Mutex<WalWrites>,
 }
 
 impl Programs {
@@ -68,6 +73,7 @@ impl Programs {
             syncs: Mutex::default(),
             journal_writers: Mutex::default(),
             removed: Mutex::default(),
+            wal_writes: Mutex::default(),
         }
     }
 
@@ -81,6 +87,11 @@ impl Programs {
         let _ = self
             .wal_users
             .fetch_update(Ordering::AcqRel, Ordering::Acquire, |n| n.checked_sub(1));
+    }
+
+    /// Notes a write to the WAL that ends at `end`, before litefs serves it (INV-HELD-4).
+    pub fn note_wal_write(&self, end: u64) {
+        self.wal_writes.lock().note(end);
     }
 
     pub(super) fn is_wal_open(&self) -> bool {

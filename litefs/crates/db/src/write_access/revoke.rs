@@ -167,11 +167,8 @@ impl WriteAccess<'_> {
         }
         self.files.write_back()?;
         crash_point(steps::role::FENCE_LOCKED);
-        let is_good = match &files.shm {
-            Some(shm) => ReplicaWal::index_is_good(shm, self.paths) && !self.is_index_stale(shm)?,
-            None => false,
-        };
-        if !is_good {
+        let is_good = files.shm.as_ref().map(|shm| self.is_index_good(shm));
+        if is_good.transpose()? != Some(true) {
             // No reader uses this wal-index. A new reader must rebuild it first, and needs these
             // locks.
             for range in shm::READ.into_iter().chain([shm::RECOVER]) {
@@ -212,6 +209,18 @@ impl WriteAccess<'_> {
         wal.finish_adoption(self.paths, page_size, page_count)?;
         self.serve_through(&mut locked, wal, doubtful)?;
         Ok(Try::Revoked)
+    }
+
+    /// Returns whether readers can go on with a wal-index. litefs holds SQLite's write lock.
+    fn is_index_good(&self, index: &File) -> Result<bool, DbError> {
+        if !ReplicaWal::index_is_good(index, self.paths) || self.is_index_stale(index)? {
+            return Ok(false);
+        }
+        // The capture also completes the copy of a WAL that has a bad frame (INV-DB-8).
+        match (self.status.has_bad_frame()).then(|| self.primary.capture_wal()) {
+            Some(Err(DbError::BadFrame { .. })) => Ok(false),
+            captured => captured.transpose().map(|_| true),
+        }
     }
 
     /// Returns whether a dead program left a wal-index that lacks commits of the WAL. The next
@@ -331,6 +340,11 @@ impl WriteAccess<'_> {
             let inner = locked.writable()?;
             let doubtful = self.primary.doubtful(inner)?;
             let captures = doubtful.is_none();
+            if with_wal && self.status.has_bad_frame() {
+                // A response may wait for a commit that is dropped here.
+                self.status.gate.give_up_if(|_| true);
+                tracing::warn!(db = %self.name, "the WAL ends before its bad frame now: the commits from there on are only in the copy that `litefs lost list` names");
+            }
             if with_wal && captures {
                 self.primary.capture_wal_by_frames(inner)?;
             }

@@ -44,8 +44,9 @@ impl Backups {
 
     /// Returns the problem of the first database of the backup that is named as not captured.
     pub(super) fn uncaptured_problem(&self) -> Option<String> {
-        let all = self.ports.store.uncaptured();
+        let why = |db: &Db| db.status().why_uncaptured();
+        let all = self.ports.store.matching(|db| why(db).is_some());
         let first = all.iter().find(|db| self.takes(db))?;
-        Some(lacks(first, UNCAPTURED_ADVICE))
+        Some(lacks(first, why(first)?))
     }
 }

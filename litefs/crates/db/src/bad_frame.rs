@@ -1,0 +1,83 @@
+//! A frame that the wal-index shows as committed, and that fails SQLite's checksum.
+//!
+//! SQLite checks frames only when it rebuilds the wal-index, and then drops the bad frame and all
+//! after it (`walIndexRecover` in wal.c). Until then its readers take the frame as it is.
+//!
+//! INV-DB-8: a page is captured from a WAL only if its frame passes that checksum. Nothing after a
+//! bad frame is captured either. The database is named as a problem, and its checkpoints fail. When
+//! writes are revoked or the node restarts, the WAL ends before the bad frame, as for SQLite. The
+//! dropped commits stay in a copy of the WAL in `quarantine`.
+
+use std::fs::File;
+use std::path::PathBuf;
+
+use parking_lot::Mutex;
+
+use crate::{DbError, DbFiles, steps};
+use litefs_base::disk::OpenMode;
+use litefs_base::files::read_full;
+
+const PIECE_LEN: usize = 1 << 20;
+
+/// Whether the WAL of one database has a bad frame. A leaf lock.
+#[derive(Debug, Default)]
+pub(crate) struct BadFrame(Mutex<Option<WalCopy>>);
+
+/// The copy of a WAL in `quarantine`.
+#[derive(Debug, Clone, Default)]
+struct WalCopy {
+    path: Option<PathBuf>,
+    len: u64,
+}
+
+impl BadFrame {
+    pub(crate) fn is_found(&self) -> bool {
+        self.0.lock().is_some()
+    }
+
+    /// Notes that all committed frames are captured, or that the WAL is gone.
+    pub(crate) fn clear(&self) {
+        *self.0.lock() = None;
+    }
+
+    /// Notes a bad frame, and copies the commits that the copy lacks. They end at `committed_end`.
+    /// Returns the error for the capture. The caller holds the lock of the database.
+    pub(crate) fn note(
+        &self,
+        files: &DbFiles,
+        wal: &File,
+        frame_no: u32,
+        committed_end: u64,
+    ) -> DbError {
+        let mut copy = self.0.lock().get_or_insert_default().clone();
+        let copied = copy.extend(files, wal, committed_end);
+        *self.0.lock() = Some(copy);
+        let path = files.paths.wal.clone();
+        copied.err().unwrap_or(DbError::BadFrame { frame_no, path })
+    }
+}
+
+impl WalCopy {
+    fn extend(&mut self, files: &DbFiles, wal: &File, end: u64) -> Result<(), DbError> {
+        if self.len >= end {
+            return Ok(());
+        }
+        let (path, mode) = match &self.path {
+            Some(path) => (path.clone(), OpenMode::Write),
+            None => (files.aside("damaged-wal")?, OpenMode::Truncate),
+        };
+        let io = || DbError::io("copy the damaged WAL to", &path);
+        let (disk, step) = (&files.node.disk, steps::FILES_QUARANTINE);
+        let file = disk.open(step, &path, mode).map_err(io())?;
+        self.path = Some(path.clone());
+        let mut piece = vec![0; PIECE_LEN];
+        for at in (self.len..end).step_by(PIECE_LEN) {
+            let len = read_full(wal, &mut piece, at).map_err(io())?;
+            (disk.write_all_at(step, &file, &piece[..len], at)).map_err(io())?;
+        }
+        disk.sync_all(step, &file).map_err(io())?;
+        (disk.sync_dir(step, path.parent().unwrap_or(&path))).map_err(io())?;
+        self.len = end;
+        Ok(())
+    }
+}
