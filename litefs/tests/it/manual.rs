@@ -109,6 +109,11 @@ fn the_commands_for_migrations_and_jobs_work() {
 }
 
 #[test]
+fn verify_names_inverted_pages_and_the_manual_brings_their_rows_back() {
+    follow("inverted-pages", &["sqlite3", "python3"]);
+}
+
+#[test]
 fn the_commands_for_diverged_transactions_bring_a_row_back() {
     follow("diverged", &["sqlite3"]);
 }

@@ -34,6 +34,9 @@ pub struct VerifiedDb {
     pub healed_count: u64,
     /// Pages that are still damaged.
     pub damaged_count: u64,
+    /// Pages whose first byte is inverted on all nodes, as by litefs 0.5.0 beside SQLite 3.55.
+    #[serde(default)]
+    pub inverted_count: u64,
     /// Why some pages were not checked.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub error: Option<String>,

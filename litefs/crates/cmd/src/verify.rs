@@ -81,6 +81,12 @@ fn problem(db: &VerifiedDb) -> Option<String> {
             "{name} stays damaged: no other node has sent a good copy of its pages, or a program \
              keeps it locked; start a node that has the database, or import a backup"
         )),
+        _ if db.inverted_count > 0 => Some(format!(
+            "{name} has {} page(s) that begin with a byte that SQLite never writes; litefs 0.2.0 \
+             to 0.5.0 did that beside SQLite 3.55, on all nodes and in the backup; to get the data \
+             back, see \"After SQLite 3.55\" in docs/operate/damaged-disks.md",
+            db.inverted_count
+        )),
         Some(error) => Some(format!("{name} was not checked completely: {error}")),
         None => None,
     }

@@ -4,9 +4,11 @@
 //! | module | job |
 //! |---|---|
 //! | `check` | compares pages with their checksums |
+//! | `inverted` | finds the pages that earlier versions have damaged |
 //! | `mend` | finds good copies on this node, and writes them into the file |
 
 mod check;
+mod inverted;
 mod mend;
 
 use parking_lot::RwLock;

@@ -119,6 +119,7 @@ impl VerifyApi for Verifier {
             page_count: db.published().page_count,
             healed_count: healed(db) - check.0,
             damaged_count: db.damaged_count() as u64,
+            inverted_count: check.1.clone().unwrap_or(0),
             error: check.1.err(),
         });
         let broken = broken.into_iter().map(|(name, why)| VerifiedDb {
@@ -126,6 +127,7 @@ impl VerifyApi for Verifier {
             page_count: 0,
             healed_count: 0,
             damaged_count: 0,
+            inverted_count: 0,
             error: Some(why),
         });
         let mut databases: Vec<VerifiedDb> = open.chain(broken).collect();
@@ -162,8 +164,9 @@ fn check_piece(db: &Db, piece_index: u32, patience: Duration) -> Result<Checked,
     }
 }
 
-/// Checks all pages of a database. An error says why some were left out.
-fn check_all(db: &Db) -> Result<(), String> {
+/// Checks all pages of a database, and returns how many are inverted. An error says why some were
+/// left out.
+fn check_all(db: &Db) -> Result<u64, String> {
     let mut patience = BUSY_PATIENCE;
     for piece_index in 0..piece_count(db) {
         if check_piece(db, piece_index, patience).map_err(|e| chain(&e))? == Checked::Busy {
@@ -172,6 +175,8 @@ fn check_all(db: &Db) -> Result<(), String> {
     }
     match patience.is_zero() {
         true => Err("a program keeps it locked, or its pages are arriving: try again".to_owned()),
-        false => Ok(()),
+        // A page that the disk has damaged may begin with any byte.
+        false if db.damaged_count() > 0 => Ok(0),
+        false => db.repair().count_inverted_pages().map_err(|e| chain(&e)),
     }
 }
