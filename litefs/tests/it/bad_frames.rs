@@ -1,4 +1,4 @@
-//! No page leaves a node if its frame fails SQLite's checksum (INV-DB-8).
+//! No page leaves a node if its frame fails SQLite's checksum (INV-DB-9).
 
 use std::fs::{self, OpenOptions};
 use std::os::unix::fs::FileExt;
@@ -65,7 +65,7 @@ fn a_damaged_frame_stays_on_its_node_and_a_restart_goes_on_without_it() {
     insert(&db, "afterwards").unwrap();
     assert!(db.execute_batch("PRAGMA wal_checkpoint").is_err());
     assert_eq!(primary.pos("a.db"), before);
-    assert!(succeeds(&primary, &["lost", "list"]).contains("damaged-wal"));
+    assert!(succeeds(&primary, &["lost", "list", "--json"]).contains("a damaged WAL"));
     drop(db);
     primary.stop();
     primary.launch();

@@ -3,17 +3,17 @@
 //! SQLite checks frames only when it rebuilds the wal-index, and then drops the bad frame and all
 //! after it (`walIndexRecover` in wal.c). Until then its readers take the frame as it is.
 //!
-//! INV-DB-8: a page is captured from a WAL only if its frame passes that checksum. Nothing after a
+//! INV-DB-9: a page is captured from a WAL only if its frame passes that checksum. Nothing after a
 //! bad frame is captured either. The database is named as a problem, and its checkpoints fail. When
-//! writes are revoked or the node restarts, the WAL ends before the bad frame, as for SQLite. The
-//! dropped commits stay in a copy of the WAL in `quarantine`.
+//! writes are revoked, or no program uses the wal-index any more, the WAL ends before the bad frame.
+//! The dropped commits stay in a copy of the WAL in `quarantine`.
 
 use std::fs::File;
 use std::path::PathBuf;
 
 use parking_lot::Mutex;
 
-use crate::{DbError, DbFiles, steps};
+use crate::{DbError, DbFiles, Gate, steps};
 use litefs_base::disk::OpenMode;
 use litefs_base::files::read_full;
 
@@ -35,9 +35,18 @@ impl BadFrame {
         self.0.lock().is_some()
     }
 
-    /// Notes that all committed frames are captured, or that the WAL is gone.
-    pub(crate) fn clear(&self) {
-        *self.0.lock() = None;
+    /// Notes that the WAL goes on without the bad frame, if there was one. The caller holds the lock
+    /// of the database.
+    pub(crate) fn end(&self, files: &DbFiles, gate: &Gate) {
+        if self.0.lock().take().is_some() {
+            // A response may wait for a commit that is dropped.
+            gate.give_up_if(|_| true);
+            tracing::warn!(
+                db = %files.name,
+                "the database goes on from before the bad frame of its WAL: the commits from there on \
+                 are only in the copy that `litefs lost list` names; run `litefs verify`"
+            );
+        }
     }
 
     /// Notes a bad frame, and copies the commits that the copy lacks. They end at `committed_end`.

@@ -58,7 +58,7 @@ pub enum DbError {
         /// In which file.
         path: PathBuf,
     },
-    /// A committed frame of the WAL fails SQLite's checksum (INV-DB-8).
+    /// A committed frame of the WAL fails SQLite's checksum (INV-DB-9).
     #[error("frame {frame_no} of {}: {}", path.display(), BAD_FRAME_ADVICE)]
     BadFrame {
         /// The first such frame.

@@ -114,7 +114,7 @@ impl Status {
     /// Announces a change of the role. The caller holds the lock of the database.
     pub(super) fn set_writable(&self, is_writable: bool) {
         self.uncaptured.clear();
-        self.bad_frame.clear();
+        self.end_bad_frame();
         let count = &self.files.node.gates().writable_count;
         match (
             self.is_writable.swap(is_writable, Ordering::AcqRel),
@@ -272,10 +272,15 @@ impl Status {
         self.is_writable() && self.uncaptured.is_named()
     }
 
-    /// Returns whether a committed frame of the WAL fails its checksum (INV-DB-8).
+    /// Returns whether a committed frame of the WAL fails its checksum (INV-DB-9).
     #[must_use]
     pub fn has_bad_frame(&self) -> bool {
         self.bad_frame.is_found()
+    }
+
+    /// Notes that the WAL goes on without its bad frame, if it had one.
+    pub(super) fn end_bad_frame(&self) {
+        self.bad_frame.end(&self.files, &self.gate);
     }
 
     /// Returns the cause and the remedy, if the database has commits that litefs cannot capture.

@@ -310,7 +310,8 @@ fn strays(meta: &Path, name: &str) -> Vec<Kept> {
     if !rest.is_empty() {
         let mut kept = stray(name, dir, rest, None);
         kept.entry.note = Some(
-            "files of a damaged log, or local files that had the name of a replicated database"
+            "files of a damaged log, a damaged WAL with the commits that it dropped, or local \
+             files that had the name of a replicated database"
                 .into(),
         );
         all.push(kept);

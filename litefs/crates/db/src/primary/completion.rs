@@ -130,7 +130,10 @@ impl<'a> WalWrite<'a> {
         } else if is_in_order && has_page_sum(&self.frame(last)?[FRAME_HEADER_LEN..]) {
             complete(&mut effect, last, false);
         } else if order.filled_end == Some(self.end_of(last)) {
-            effect.bad_frame = Some(writes.valid_to + 1);
+            // An earlier commit without checksums may be waiting for its capture.
+            let stop = writes.valid_to + 1;
+            let head = self.frames.head(&self.header, stop)?;
+            effect.bad_frame = head.is_none_or(|head| !is_unsigned(&head)).then_some(stop);
         }
         Ok(effect)
     }

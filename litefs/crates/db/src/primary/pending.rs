@@ -83,6 +83,10 @@ impl Primary<'_> {
             return Err(DbError::WritesRevoked);
         };
         self.check_not_in_doubt(&inner)?;
+        if self.status.has_bad_frame() {
+            // No commit behind that frame can reach other nodes.
+            self.capture_wal_locked(&mut inner)?;
+        }
         inner.inspected.note_write();
         let io = || DbError::io("read", &self.paths.wal);
         let coming = (offset, data);

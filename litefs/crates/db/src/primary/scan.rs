@@ -1,4 +1,4 @@
-//! Walks the frames of a WAL, checks each one, and finds the last commit among them (INV-DB-8).
+//! Walks the frames of a WAL, checks each one, and finds the last commit among them (INV-DB-9).
 
 use std::fs::File;
 

@@ -247,6 +247,58 @@ fn a_page_that_the_checksum_cannot_tell_from_an_older_one_is_captured_as_it_is()
     run(PLAIN, &steps.collect::<Vec<_>>());
 }
 
+/// SQLite takes new salts in the middle of this transaction.
+#[test]
+fn a_first_commit_without_checksums_waits_after_a_savepoint_at_its_start() {
+    let kind = Kind {
+        forgets_checksums: true,
+        ..PLAIN
+    };
+    let dir = tempfile::tempdir().unwrap();
+    let mut writer = Writer::new(dir.path(), kind);
+    let mut txn = writer.begin();
+    writer.savepoint(&mut txn);
+    for pages in [&[(2, 2), (3, 2), (4, 2)][..], &[(4, 0)]] {
+        writer.frames(&mut txn, &made(pages), false).unwrap();
+    }
+    // The pager has no need to write those pages again: their frames are gone.
+    writer.undo(&mut txn);
+    writer.frames(&mut txn, &made(&[(2, 2)]), true).unwrap();
+    writer
+        .frames(&mut writer.begin(), &made(&[(3, 2)]), true)
+        .unwrap();
+    assert_eq!(writer.held_count, 2);
+    writer.assert_captured();
+}
+
+#[test]
+fn no_commit_that_would_wait_follows_a_bad_frame() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut writer = Writer::new(dir.path(), PLAIN);
+    writer
+        .frames(&mut writer.begin(), &made(&[(2, 2)]), true)
+        .unwrap();
+    // After a rollback, litefs cannot tell the last write of a damaged commit.
+    writer
+        .frames(&mut writer.begin(), &made(&[(3, 2)]), false)
+        .unwrap();
+    let mut txn = writer.begin();
+    writer.frames(&mut txn, &made(&[(3, 2)]), false).unwrap();
+    writer.damage(2, 100);
+    writer.frames(&mut txn, &made(&[(4, 2)]), true).unwrap();
+    assert!(writer.db.primary().capture_wal().is_err());
+    let refused = writer.frames(&mut writer.begin(), &made(&[(5, 2)]), true);
+    assert!(matches!(
+        refused,
+        Err(DbError::BadFrame { frame_no: 2, .. })
+    ));
+    // The next program rebuilds the wal-index, and finds the first commit only.
+    writer.db.programs().index_closed();
+    writer.db.primary().capture_wal().unwrap();
+    assert!(!writer.db.status().has_bad_frame());
+    writer.assert_not_older();
+}
+
 #[test]
 fn a_pending_commit_with_a_damaged_frame_is_refused() {
     for habit in [Habit::HeaderFirst, Habit::PageFirst, Habit::Joined] {

@@ -110,7 +110,7 @@ impl Primary<'_> {
     pub fn wal_replaced(&self) {
         if let Some(mut inner) = self.lock_if_writable() {
             inner.forget_wal();
-            self.status.bad_frame.clear();
+            self.status.end_bad_frame();
         }
     }
 
@@ -303,6 +303,7 @@ impl Primary<'_> {
             Extent::Frames | Extent::NextCommit => None,
         };
         let Some(index) = last else {
+            self.status.end_bad_frame();
             if WalChecksum(start.checksum1, start.checksum2) == UNSIGNED {
                 // The frame was captured before its program wrote its checksum.
                 start = with_stored_sum(wal, &header, start)
@@ -314,7 +315,7 @@ impl Primary<'_> {
         };
         inner.settle_pending();
         if index.mx_frame == start.frame_no {
-            self.status.bad_frame.clear();
+            self.status.end_bad_frame();
             if inner.cursor.is_none() {
                 inner.cursor = Some(start);
             }

@@ -80,6 +80,9 @@ impl WalWrites {
                 salts: Some(header.salts),
                 round_end: self.open_end,
                 open_end: self.open_end,
+                // The first transaction of a WAL takes new salts whenever it begins again at frame
+                // 1, also after a savepoint (`walFrames` in wal.c).
+                has_overwritten: self.has_overwritten,
                 ..WalWrites::default()
             };
         }

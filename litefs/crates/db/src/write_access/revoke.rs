@@ -216,7 +216,7 @@ impl WriteAccess<'_> {
         if !ReplicaWal::index_is_good(index, self.paths) || self.is_index_stale(index)? {
             return Ok(false);
         }
-        // The capture also completes the copy of a WAL that has a bad frame (INV-DB-8).
+        // The capture also completes the copy of a WAL that has a bad frame (INV-DB-9).
         match (self.status.has_bad_frame()).then(|| self.primary.capture_wal()) {
             Some(Err(DbError::BadFrame { .. })) => Ok(false),
             captured => captured.transpose().map(|_| true),
@@ -340,11 +340,6 @@ impl WriteAccess<'_> {
             let inner = locked.writable()?;
             let doubtful = self.primary.doubtful(inner)?;
             let captures = doubtful.is_none();
-            if with_wal && self.status.has_bad_frame() {
-                // A response may wait for a commit that is dropped here.
-                self.status.gate.give_up_if(|_| true);
-                tracing::warn!(db = %self.name, "the WAL ends before its bad frame now: the commits from there on are only in the copy that `litefs lost list` names");
-            }
             if with_wal && captures {
                 self.primary.capture_wal_by_frames(inner)?;
             }
