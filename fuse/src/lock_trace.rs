@@ -50,7 +50,7 @@ impl LockTracing {
     pub fn probe() -> io::Result<Arc<LockTracing>> {
         let format = Format::of_this_kernel()?;
         let file = File::from(memfd_create("lock", MemfdFlags::CLOEXEC)?);
-        let again = File::create(format!("/proc/self/fd/{}", file.as_raw_fd()))?;
+        let again = File::create(format!("/proc/thread-self/fd/{}", file.as_raw_fd()))?;
         let meta = file.metadata()?;
         let device = major(meta.dev()) << MINOR_BITS | minor(meta.dev());
         let mut rings = Ring::on_all_processors(format.id, &filter(device, 1))?;

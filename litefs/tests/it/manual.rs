@@ -180,8 +180,8 @@ fn files_are_restored_as_the_manual_says() {
 }
 
 #[test]
-fn the_files_of_init_have_no_finding() {
-    follow("init", &[]);
+fn the_files_of_init_have_no_finding_and_their_node_watches_as_process_1() {
+    follow("init", &["python3"]);
 }
 
 #[test]
@@ -191,8 +191,13 @@ fn dev_rehearses_a_good_deploy_and_undoes_a_bad_one() {
 }
 
 #[test]
-fn a_node_names_state_outside_the_mount_until_it_is_linked() {
+fn as_process_1_a_node_names_state_outside_the_mount_until_it_is_linked() {
     follow("state", &["python3"]);
+}
+
+#[test]
+fn among_other_processes_a_node_names_state_outside_the_mount_until_it_is_linked() {
+    follow("state_on_host", &["python3"]);
 }
 
 #[test]

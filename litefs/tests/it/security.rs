@@ -224,7 +224,7 @@ fn other_users_of_the_machine_see_the_status_and_no_database() {
     works(&mut on(&node, "export -name a.db copy.db"));
     // By its descriptor: other users may have no way to the build directory.
     let as_nobody = |line: &str| {
-        let mut command = Command::new("/proc/self/fd/0");
+        let mut command = Command::new("/proc/thread-self/fd/0");
         command.stdin(fs::File::open(env!("CARGO_BIN_EXE_litefs")).unwrap());
         command
             .args(on(&node, line).get_args())

@@ -431,6 +431,9 @@ pub struct NodeFacts {
     /// It has missed writes of its programs, so `outside` may lack places.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub misses_writes: bool,
+    /// One of them was reported to it, and it could not read which file that was.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_unreadable_write: bool,
     /// Its replicated files, if it has the section `files` or needs it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub files: Option<super::files::FilesStatus>,

@@ -125,6 +125,7 @@ pub(crate) fn problems(status: &Status) -> Vec<Found<'_>> {
         found.extend(damaged(row));
         found.extend(lagging(status, row));
         found.extend(not_replicated(row));
+        found.extend(unreadable_write(row));
         found.extend(crate::files::problems(row));
     }
     found.extend(crate::program::outside(status).map(crate::program::problem));
@@ -437,6 +438,16 @@ fn not_replicated(row: &NodeRow) -> impl Iterator<Item = Found<'_>> {
     })
 }
 
+/// The node's own finding has the cause, so this one has no check.
+fn unreadable_write(row: &NodeRow) -> Option<Found<'_>> {
+    let what = format!(
+        "{} cannot tell which file was written outside the mount",
+        name(row)
+    );
+    let advice = "Run `litefs doctor` for the cause";
+    (row.has_unreadable_write).then(|| Found::new("writes-not-watched", what, advice).on(&[row]))
+}
+
 fn backup(status: &Status) -> Option<Found<'_>> {
     let backup = status.backup.as_ref()?;
     let why = backup.health.problem.as_ref()?.trim_end_matches('.');
@@ -564,7 +575,7 @@ fn notes(status: &Status) -> Vec<Found<'_>> {
         "writes-not-watched",
         "state outside the mount can go unnoticed on",
         "Run `litefs doctor` for the cause",
-        rows(status, |row| row.misses_writes),
+        rows(status, |row| row.misses_writes && !row.has_unreadable_write),
     );
     // Only a node that has responded has a protection.
     let is_untold = |it: &NodeRow| it.protection.is_some() && it.diverged.is_none();

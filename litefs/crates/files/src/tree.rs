@@ -234,7 +234,7 @@ fn with_rights<T>(
     held: &OwnedFd,
     act: impl Fn() -> rustix::io::Result<T>,
 ) -> rustix::io::Result<T> {
-    let path = format!("/proc/self/fd/{}", held.as_raw_fd());
+    let path = format!("/proc/thread-self/fd/{}", held.as_raw_fd());
     let mode = Mode::from_raw_mode(fs::fstat(held)?.st_mode);
     fs::chmod(&path, mode | Mode::RWXU)?;
     let done = act();

@@ -189,6 +189,7 @@ impl Desk {
             unreplicated: self.ports.store.unreplicated(),
             outside: self.checker.watcher.outside(),
             misses_writes: self.checker.watcher.misses_writes(),
+            has_unreadable_write: self.checker.watcher.has_unreadable_write(),
             files: crate::files::status(self.files.as_deref(), &self.ports.store, &self.data_dir),
             ill_for_ms: self.ports.condition().ill_for().map(millis),
             free_bytes: self.ports.condition().free_len(),

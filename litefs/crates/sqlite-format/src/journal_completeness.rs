@@ -55,7 +55,7 @@ fn note_path(path: &Path) {
 
 fn note_fd(fd: c_int) {
     if RECORDER.with_borrow(Option::is_some)
-        && let Ok(path) = std::fs::read_link(format!("/proc/self/fd/{fd}"))
+        && let Ok(path) = std::fs::read_link(format!("/proc/thread-self/fd/{fd}"))
     {
         note_path(&path);
     }

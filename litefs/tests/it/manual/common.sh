@@ -1,7 +1,7 @@
 # shellcheck shell=bash
 # Shared by the scripts beside this one, which follow the manual as a reader would (../manual.rs).
 # Node 2 is the reader's machine: it has the default port, and its mount stands in for /litefs.
-declare -A node_pid
+declare -A node_pid is_contained
 
 # text PAGE WORDS: prints the code block of a page that contains WORDS, with this test's paths.
 text() {
@@ -59,12 +59,24 @@ launch() {
   litefs mount -config "$2" &
   started "$1"
 }
+# launch_contained N CONFIG: litefs is process 1, as in a container. Its mount is below `root_of N`.
+launch_contained() {
+  unshare --pid --fork --mount-proc --kill-child litefs mount -config "$2" &
+  started "$1"
+  is_contained[$1]=1
+}
 # started N: makes the last background job node N.
-started() { node_pid[$1]=$!; }
+started() { node_pid[$1]=$!; is_contained[$1]=; }
+# daemon_of N: prints the process id of litefs.
+daemon_of() {
+  local pid=${node_pid[$1]}
+  if [ "${is_contained[$1]-}" ]; then xargs <"/proc/$pid/task/$pid/children"; else echo "$pid"; fi
+}
+root_of() { echo "/proc/$(daemon_of "$1")/root"; }
 # ended N: waits for node N, which must succeed.
 ended() { wait "${node_pid[$1]}" && unset "node_pid[$1]"; }
 kill_node() { kill -KILL "${node_pid[$1]}"; ended "$1" || unset "node_pid[$1]"; }
-stop() { kill "${node_pid[$1]}"; wait "${node_pid[$1]}"; unset "node_pid[$1]"; }
+stop() { kill "$(daemon_of "$1")"; wait "${node_pid[$1]}"; unset "node_pid[$1]"; }
 # A node that is killed with its guard leaves its mount point immutable, so stop them in order.
 stop_all() { local n; set +x; for n in "${!node_pid[@]}"; do stop "$n" || true; done; }
 trap stop_all EXIT

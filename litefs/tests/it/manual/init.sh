@@ -11,3 +11,15 @@ done
 prints 'doctor' litefs completions bash
 litefs manpages pages
 grep -F 'litefs cluster add' pages/litefs-cluster-add.1
+
+# The litefs.yml for Compose, with litefs as process 1 and this test's paths. `node` is a stand-in.
+mkdir bin app
+printf '%s\n' '#!/bin/sh' 'mkdir uploads; echo x >uploads/a.png; exec python3 -m http.server 3000' >bin/node
+chmod +x bin/node
+sed -E "s#\"/(var/lib/)?litefs\"#\"$PWD/\\1litefs\"#; s#/run/secrets/litefs#$PWD/compose/litefs.secret#
+  s#//([$][{]LITEFS_NODE[}]|node1):#//127.0.0.1:#; /node[23]/d" compose/litefs.yml >node.yml
+PATH=$PWD/bin:$PATH
+cd app || exit
+LITEFS_NODE=node1 LITEFS_RELEASE=v1 launch_contained 2 ../node.yml
+status() { litefs status || true; }
+eventually prints '[-]-files uploads' status

@@ -15,6 +15,11 @@ if not os.environ.get("IDLE"):
     open("tmp/ready", "w").close()
     open("../go").read()
     os.system("mv tmp/part media/cat")
+if os.environ.get("DEEP"):  # the kernel gives no path of more than 4096 bytes
+    for _ in range(20):
+        os.mkdir("d" * 250)
+        os.chdir("d" * 250)
+    pathlib.Path("a").write_text("x")
 signal.pause()
 PY
 mkfifo go
@@ -33,7 +38,7 @@ doctor: {ignore: ["state:thumbs"]}
 exec: [$2 {cmd: "$python app.py"}]
 YML
   cd app || exit
-  HOME=$top/home launch 2 ../node.yml
+  HOME=$top/home ${launcher:-launch_contained} 2 ../node.yml
 }
 python=$(python3 -c 'import sys; print(sys.executable)')
 status() { litefs status | tr -s ' \n' ' ' || true; }
@@ -55,7 +60,13 @@ stop 2 || [ $? = 143 ]
 container third "{cmd: litefs link --file .key $top/litefs/key}, {cmd: litefs link media $top/litefs/media},
   {cmd: litefs link ~/.shop $top/litefs/shop},"
 echo >../go
-eventually test -s ../litefs/media/cat
+mount=$(root_of 2)$top/litefs
+eventually test -s "$mount/media/cat"
 litefs doctor || true
 prints 'verdict healthy.*shop/main' status
-grep x ../litefs/key
+grep x "$mount/key"
+stop 2 || [ $? = 143 ]
+
+IDLE=1 DEEP=1 container fourth ''
+eventually prints 'degraded.*cannot tell which file' status
+{ litefs doctor || true; } | tr -s ' \n' ' ' | grep 'File name too long'

@@ -59,6 +59,7 @@ fn each_fault_gives_its_state_and_its_problems_with_the_worst_first() {
     let cases: &[(Change, State, &str, &str)] = &[
         (|_| {}, Healthy, "", ""),
         (|it| it.nodes[1].misses_writes = true, Healthy, "writes-not-watched", "can go unnoticed on n2"),
+        (|it| (it.nodes[1].misses_writes, it.nodes[1].has_unreadable_write) = (true, true), Degraded, "writes-not-watched", "n2 cannot tell which file"),
         (|s| silence(s, 2, None), Degraded, "silent-voters", "n3; writes stop if one more fails"),
         (|s| silence(s, 0, None), Down, "no-primary silent-voters", "an election takes"),
         (|s| (0..2).for_each(|i| silence(s, i, None)), Down, "no-majority", "reaches 1 of the 3"),

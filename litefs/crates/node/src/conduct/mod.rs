@@ -29,7 +29,7 @@ use litefs_db::Db;
 use litefs_doctor::{Finding, program};
 use litefs_store::Store;
 use places::Places;
-use writes::Writes;
+use writes::{Gap, Writes};
 
 /// The places are reviewed so soon after a write.
 const SOON: Duration = Duration::from_secs(1);
@@ -60,7 +60,13 @@ pub(super) struct Watcher {
 struct Seen {
     places: BTreeMap<String, Written>,
     /// Why the node has missed writes.
-    gap: Option<String>,
+    gap: Option<Gap>,
+}
+
+impl Seen {
+    fn finding(&self) -> Option<Finding> {
+        self.gap.as_ref().map(|gap| program::unwatched(&gap.why))
+    }
 }
 
 fn rules(config: &Resolved, runs_everywhere: bool) -> Rules {
@@ -149,10 +155,18 @@ impl Watcher {
             );
             let writes = Writes::open(&work_dir, &watcher.own_dirs);
             if let Err(error) = writes.and_then(|writes| thread.spawn(move || own.listen(writes))) {
-                watcher.seen.lock().gap = Some(format!("fanotify fails: {error}"));
+                watcher.note_gap(Gap::limit(format!("fanotify fails: {error}")));
             }
         }
         watcher
+    }
+
+    /// Keeps the newest gap, unless an earlier one is worse.
+    fn note_gap(&self, gap: Gap) {
+        let known = &mut self.seen.lock().gap;
+        if known.as_ref().is_none_or(|known| !known.is_unreadable) {
+            *known = Some(gap);
+        }
     }
 
     /// Runs until the process ends.
@@ -162,13 +176,17 @@ impl Watcher {
         let mut next_scan = Instant::now() + pause;
         let mut due = next_scan;
         loop {
-            if let Err(error) =
-                writes.next(due.saturating_duration_since(Instant::now()), &mut paths)
-            {
-                self.seen.lock().gap = Some(error.to_string());
+            let patience = due.saturating_duration_since(Instant::now());
+            if let Err(gap) = writes.next(patience, &mut paths) {
+                self.note_gap(gap);
             }
             let (now, mut ledger) = (Instant::now(), ledger.lock());
-            let is_busy = now >= due && writes.renamed(&mut paths) || !paths.is_empty();
+            if now >= due
+                && let Err(gap) = writes.renamed(&mut paths)
+            {
+                self.note_gap(gap);
+            }
+            let is_busy = now >= due && writes.has_recent() || !paths.is_empty();
             paths
                 .drain(..)
                 .for_each(|path| ledger.hear(&path, clock::wall_ms()));
@@ -189,7 +207,7 @@ impl Watcher {
 
     /// Notes and returns the files that programs have open, but not those that they have inherited.
     fn scan(&self, ledger: &mut Ledger) -> BTreeSet<PathBuf> {
-        let own = open_files::written(&[std::process::id()]);
+        let own = open_files::written(&["thread-self"]);
         let mut files = open_files::written(&open_files::processes());
         files.retain(|path| !own.contains(path) && !path.starts_with(&self.own_dirs[1]));
         files.iter().for_each(|path| ledger.hear(path, 0));
@@ -203,7 +221,7 @@ impl Watcher {
         ledger.places.closed = closed_dirs(&self.own_dirs);
         let mut places = ledger.review(clock::wall_ms(), has_database);
         if std::mem::take(&mut ledger.has_overflowed) {
-            self.seen.lock().gap = Some("they write in too many places".to_owned());
+            self.note_gap(Gap::limit("they write in too many places"));
         }
         places.retain(|_, it| !self.ignored.iter().any(|id| id == program::check_of(it).id));
         let before = std::mem::replace(&mut self.seen.lock().places, places.clone());
@@ -227,8 +245,13 @@ impl Watcher {
 
     /// Returns whether the node has missed writes, unless the user accepts that.
     pub(super) fn misses_writes(&self) -> bool {
-        let finding = self.seen.lock().gap.as_deref().map(program::unwatched);
+        let finding = self.seen.lock().finding();
         finding.is_some_and(|it| !self.ignored.contains(&it.id))
+    }
+
+    /// Returns whether one of those is a write whose report could not be read.
+    pub(super) fn has_unreadable_write(&self) -> bool {
+        self.misses_writes() && (self.seen.lock().gap.as_ref()).is_some_and(|gap| gap.is_unreadable)
     }
 
     /// Returns this node's findings and its record. `databases` are those in the mount. Blocks.
@@ -252,7 +275,7 @@ impl Watcher {
             };
             found.extend(store.map(|dir| program::own_store(&short(dir))));
             let seen = self.seen.lock();
-            found.extend(seen.gap.as_deref().map(program::unwatched));
+            found.extend(seen.finding());
             if is_unused && seen.places.values().all(|it| it.database.is_none()) {
                 found.push(program::no_database(&self.mount));
             }

@@ -34,8 +34,8 @@ pub(super) fn parent_of(pid: u32) -> Option<u32> {
     litefs_base::ProcessStat::of(pid).map(|it| it.parent)
 }
 
-/// Returns the files that these processes have open for writing.
-pub(super) fn written(processes: &[u32]) -> BTreeSet<PathBuf> {
+/// Returns the files that these processes have open for writing. Each is a name in `/proc`.
+pub(super) fn written(processes: &[impl std::fmt::Display]) -> BTreeSet<PathBuf> {
     let is_on_disk = |path: &Path| {
         let is_kernels = ["/dev", "/proc", "/sys"].map(|dir| path.starts_with(dir));
         path.is_absolute() && !is_kernels.contains(&true)
@@ -72,7 +72,7 @@ mod tests {
             fs::File::open(top.join("geo")),
             fs::File::create(top.join("site")),
         ];
-        let mut found = written(&[std::process::id()]);
+        let mut found = written(&["thread-self"]);
         found.retain(|path| path.starts_with(&top));
         assert_eq!(found, [top.join("site")].into());
     }

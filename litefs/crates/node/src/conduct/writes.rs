@@ -21,11 +21,38 @@ use litefs_api::conduct::DEV_WRITES;
 
 /// Other file systems are temporary, the kernel's own, or shared between machines.
 const DISKS: &str = "bcachefs btrfs ext2 ext3 ext4 f2fs overlay xfs zfs";
-/// Each event and each recent file takes a descriptor.
+/// Each recent file takes a descriptor.
 const MAX_OPEN_COUNT: usize = 16;
+const EVENTS_PER_TURN: usize = 16;
 const MAX_PROCESS_COUNT: usize = 1024;
 /// A file's renames are followed for so long, and a process id keeps its meaning.
 const RECENT: Duration = Duration::from_secs(10);
+
+type Event = libc::fanotify_event_metadata;
+
+/// The reason why a node has missed writes.
+#[derive(Debug)]
+pub(super) struct Gap {
+    pub(super) why: String,
+    /// A file was written, and its name is lost. Other gaps are limits of the machine or of litefs.
+    pub(super) is_unreadable: bool,
+}
+
+impl Gap {
+    pub(super) fn limit(why: impl Into<String>) -> Gap {
+        Gap {
+            why: why.into(),
+            is_unreadable: false,
+        }
+    }
+
+    fn unreadable(error: io::Error) -> Gap {
+        Gap {
+            why: format!("the report of a write cannot be read: {error}"),
+            is_unreadable: true,
+        }
+    }
+}
 
 pub(super) enum Writes {
     Kernel(Marks),
@@ -48,6 +75,10 @@ impl Writes {
             // A reader that may also write neither waits for a writer nor sees an end (fifo(7)).
             let fifo = File::options().read(true).write(true).open(fifo)?;
             return Ok(Writes::Keepers(BufReader::new(fifo)));
+        }
+        // Events carry the ids of this PID namespace, and `/proc` must know them.
+        if fs::read_link("/proc/self")? != Path::new(&std::process::id().to_string()) {
+            return Err(io::Error::other("/proc is that of another PID namespace"));
         }
         let flags = libc::O_RDONLY | libc::O_NONBLOCK | libc::O_CLOEXEC | libc::O_LARGEFILE;
         // SAFETY: the call takes numbers, and nothing else knows the new descriptor.
@@ -80,7 +111,7 @@ impl Writes {
     }
 
     /// Waits a while for written paths, and adds them. An error means that some were missed.
-    pub(super) fn next(&mut self, patience: Duration, paths: &mut Vec<PathBuf>) -> io::Result<()> {
+    pub(super) fn next(&mut self, patience: Duration, paths: &mut Vec<PathBuf>) -> Result<(), Gap> {
         let is_ready = |file: &File| {
             let timeout = patience.try_into().ok();
             poll(&mut [PollFd::new(file, PollFlags::IN)], timeout.as_ref()) == Ok(1)
@@ -89,10 +120,10 @@ impl Writes {
             Writes::Kernel(marks) if is_ready(&marks.events) => marks.read(paths),
             Writes::Keepers(fifo) if !fifo.buffer().is_empty() || is_ready(fifo.get_ref()) => {
                 let mut path = Vec::new();
-                fifo.read_until(0, &mut path)?;
+                fifo.read_until(0, &mut path).map_err(Gap::unreadable)?;
                 path.pop();
                 if path.is_empty() {
-                    return Err(io::Error::other("seccomp does not show a program's calls"));
+                    return Err(Gap::limit("seccomp does not show a program's calls"));
                 }
                 paths.push(OsStr::from_bytes(&path).into());
                 Ok(())
@@ -101,20 +132,28 @@ impl Writes {
         }
     }
 
-    /// Adds the new names of recent files. Returns whether some are still followed.
-    pub(super) fn renamed(&mut self, paths: &mut Vec<PathBuf>) -> bool {
+    /// Returns whether the renames of some files are still followed.
+    pub(super) fn has_recent(&self) -> bool {
+        matches!(self, Writes::Kernel(marks) if !marks.recent.is_empty())
+    }
+
+    /// Adds the new names of recent files. An error means that some were missed.
+    pub(super) fn renamed(&mut self, paths: &mut Vec<PathBuf>) -> Result<(), Gap> {
         let Writes::Kernel(Marks { recent, .. }) = self else {
-            return false;
+            return Ok(());
         };
+        let mut result = Ok(());
         recent.retain_mut(|(at, file, known)| {
-            let (path, exists) = path_of(file);
+            let Ok((path, exists)) = path_of(file).map_err(|gap| result = Err(gap)) else {
+                return false;
+            };
             if exists && path != *known {
                 known.clone_from(&path);
                 paths.push(path);
             }
             exists && at.elapsed() < RECENT
         });
-        !recent.is_empty()
+        result
     }
 }
 
@@ -147,63 +186,76 @@ fn ignore(events: &File, file: &File) {
 }
 
 /// Returns the last name of a file, and whether it still has that name (proc_pid_fd(5)).
-fn path_of(file: &File) -> (PathBuf, bool) {
-    let path = fs::read_link(format!("/proc/self/fd/{}", file.as_raw_fd())).unwrap_or_default();
-    match path.as_os_str().as_bytes().strip_suffix(b" (deleted)") {
+fn path_of(file: &File) -> Result<(PathBuf, bool), Gap> {
+    let link = format!("/proc/thread-self/fd/{}", file.as_raw_fd());
+    let path = fs::read_link(link).map_err(Gap::unreadable)?;
+    let name = path.as_os_str().as_bytes().strip_suffix(b" (deleted)");
+    Ok(match name {
         Some(name) => (OsStr::from_bytes(name).into(), false),
         None => (path, true),
+    })
+}
+
+/// Takes one event. A longer read would hide the error of each later event (fanotify(7), BUGS).
+fn read_event(events: &File) -> io::Result<Event> {
+    // SAFETY: an event is plain data. Without `FAN_REPORT_*` flags, each has this length.
+    unsafe {
+        let mut event: Event = std::mem::zeroed();
+        let start = (&raw mut event).cast();
+        match libc::read(events.as_raw_fd(), start, size_of::<Event>()) {
+            -1 => Err(io::Error::last_os_error()),
+            _ => Ok(event),
+        }
     }
 }
 
 impl Marks {
-    fn read(&mut self, paths: &mut Vec<PathBuf>) -> io::Result<()> {
-        type Event = libc::fanotify_event_metadata;
-        // SAFETY: events are plain data. Without `FAN_REPORT_*` flags, they all have this length.
-        let (events, len) = unsafe {
-            let mut events: [Event; MAX_OPEN_COUNT] = std::mem::zeroed();
-            let (room, start) = (size_of_val(&events), events.as_mut_ptr().cast());
-            let len = libc::read(self.events.as_raw_fd(), start, room);
-            (events, len)
-        };
-        let Ok(len) = usize::try_from(len) else {
-            // Other errors are about a file that the kernel cannot open, such as a device.
-            let error = io::Error::last_os_error();
-            let is_short = matches!(error.raw_os_error(), Some(libc::EMFILE | libc::ENFILE));
-            return if is_short { Err(error) } else { Ok(()) };
-        };
-        let mut result = Ok(());
-        for event in &events[..len / size_of::<Event>()] {
-            if event.fd < 0 {
-                result = Err(io::Error::other(
-                    "the kernel's queue of writes has overflowed",
-                ));
-                continue;
-            }
-            // SAFETY: the kernel has opened it for this event alone.
-            let file = unsafe { File::from_raw_fd(event.fd) };
-            let pid = event.pid.cast_unsigned();
-            let (is_program, is_node) = (self.is_program(pid), pid == std::process::id());
-            if !(is_program || is_node) || event.mask & libc::FAN_CLOSE_WRITE == 0 {
-                continue;
-            }
-            let (path, exists) = path_of(&file);
-            let is_own = self.own_dirs.iter().any(|dir| path.starts_with(dir));
-            if is_own {
-                ignore(&self.events, &file);
-            }
-            if is_own || is_node {
-                continue;
-            }
-            let is_new = exists && !self.recent.iter().any(|(_, _, known)| *known == path);
-            if is_new && file.metadata().is_ok_and(|it| it.is_file()) {
-                self.recent.push_back((Instant::now(), file, path.clone()));
-            }
-            paths.push(path);
-            if self.recent.len() > MAX_OPEN_COUNT {
-                paths.extend(self.recent.pop_front().map(|(_, file, _)| path_of(&file).0));
+    /// Reads some events. There must be at least one.
+    fn read(&mut self, paths: &mut Vec<PathBuf>) -> Result<(), Gap> {
+        for index in 0..EVENTS_PER_TURN {
+            match read_event(&self.events) {
+                Ok(event) => self.take(&event, paths)?,
+                // The kernel drops an event whose file it cannot open.
+                Err(error) => match error.raw_os_error() {
+                    Some(libc::EAGAIN) if index > 0 => break,
+                    Some(libc::ENXIO | libc::ENODEV) => {} // a device holds no state
+                    _ => return Err(Gap::unreadable(error)),
+                },
             }
         }
-        result
+        Ok(())
+    }
+
+    fn take(&mut self, event: &Event, paths: &mut Vec<PathBuf>) -> Result<(), Gap> {
+        if event.fd < 0 {
+            return Err(Gap::limit("the kernel's queue of writes has overflowed"));
+        }
+        // SAFETY: the kernel has opened it for this event alone.
+        let file = unsafe { File::from_raw_fd(event.fd) };
+        let pid = event.pid.cast_unsigned();
+        let (is_program, is_node) = (self.is_program(pid), pid == std::process::id());
+        if !(is_program || is_node) || event.mask & libc::FAN_CLOSE_WRITE == 0 {
+            return Ok(());
+        }
+        let (path, exists) = path_of(&file)?;
+        let is_own = self.own_dirs.iter().any(|dir| path.starts_with(dir));
+        if is_own {
+            ignore(&self.events, &file);
+        }
+        if is_own || is_node {
+            return Ok(());
+        }
+        let is_new = exists && !self.recent.iter().any(|(_, _, known)| *known == path);
+        if is_new && file.metadata().is_ok_and(|it| it.is_file()) {
+            self.recent.push_back((Instant::now(), file, path.clone()));
+        }
+        paths.push(path);
+        if self.recent.len() > MAX_OPEN_COUNT
+            && let Some((_, oldest, _)) = self.recent.pop_front()
+        {
+            paths.push(path_of(&oldest)?.0);
+        }
+        Ok(())
     }
 
     fn is_program(&mut self, pid: u32) -> bool {
