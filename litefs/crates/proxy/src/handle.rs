@@ -250,8 +250,11 @@ impl Proxy {
             Ok(inbound) => inbound,
             Err(answer) => return as_last(*answer),
         };
-        if self.node.cluster_id().is_none_or(|ours| ours != cluster) {
-            return Refusal::OtherCluster.answer();
+        match self.node.cluster_id() {
+            Some(ours) if ours == cluster => {}
+            Some(_) => return Refusal::OtherCluster.answer(),
+            // A node with an empty disk may have the address of the former primary.
+            None => return Refusal::NotPrimary.answer(),
         }
         if !inbound.take_memory(&self.allowance()).await {
             return no_memory();

@@ -2,6 +2,20 @@
 
 use super::*;
 
+/// That refusal makes the sender wait for the next primary.
+#[test]
+fn a_node_with_an_empty_disk_says_that_it_is_not_the_primary() {
+    let dir = testkit::fixture!();
+    let (app, ports) = (App::start(dir.path().join("node0/mnt"), "a"), free_ports(4));
+    let mut node = Node::elector(dir.path(), 0, &ports[..3], options(&app, ports[3], ""));
+    node.spawn();
+    wait_for_proxy(ports[3]);
+    wait_for_proxy(node.port);
+    let forwarded = "Litefs-Forward: LFSC0000000000000000\r\n";
+    let answer = ask(node.port, "POST", "/add", forwarded, "x");
+    assert_eq!(answer.header("litefs-refused"), Some("not-primary"));
+}
+
 #[test]
 fn a_write_that_is_cut_off_is_not_done_twice() {
     let dir = testkit::fixture!();
