@@ -262,29 +262,54 @@ fn a_program_that_takes_its_only_node_down_and_a_failing_backup_are_recorded() {
     incident(&node, "backup", true);
 }
 
-#[test]
-#[ignore = "nightly"]
-fn a_lost_region_degrades_the_cluster_after_its_vote_has_moved_and_until_it_is_dismissed() {
-    let dir = testkit::fixture!();
+fn status(node: &Node) -> Value {
+    let response = node.ask("GET", "/v1/status").unwrap();
+    serde_json::from_str(response.split_once("\r\n\r\n").unwrap().1).unwrap()
+}
+
+/// Starts three voters and a standby.
+fn four_regions(dir: &std::path::Path, options: &Options) -> Cluster {
     let ports = free_ports(4);
     let node = |i: usize| {
-        let mut options = calm("");
+        let mut options = options.clone();
         options.lease_keys += &format!(", region: r{i}");
-        Node::elector(dir.path(), i, &ports, options)
+        Node::elector(dir, i, &ports, options)
     };
     let mut nodes = Vec::from_iter((0..4).map(node));
     nodes.iter_mut().for_each(Node::spawn);
     nodes.iter_mut().for_each(Node::wait_until_ready);
-    let mut cluster = Cluster { nodes };
-    let status = |node: &Node| -> Value {
-        let response = node.ask("GET", "/v1/status").unwrap();
-        serde_json::from_str(response.split_once("\r\n\r\n").unwrap().1).unwrap()
-    };
     wait_for("three voters and a standby", || {
-        let now = status(&cluster.nodes[0]);
+        let now = status(&nodes[0]);
         let stands_by = |row: &Value| row["standsBy"] == true;
         now["failureTolerance"] == 1 && now["nodes"].as_array().unwrap().iter().any(stands_by)
     });
+    Cluster { nodes }
+}
+
+/// With the default lease, the vote moves before the silence is long enough for an incident.
+#[test]
+fn a_former_primary_is_missed_although_a_standby_has_taken_its_vote_at_once() {
+    let dir = testkit::fixture!();
+    let cluster = four_regions(dir.path(), &Options::default());
+    let lost = cluster.primary();
+    let asked = &cluster.nodes[cluster.others(lost)[0]];
+    wait_for("its facts to spread", || {
+        let journal = std::fs::read_to_string(asked.data().join("incidents"));
+        journal.is_ok_and(|it| it.contains(&format!("\"name\":\"node{lost}\"")))
+    });
+    pause(&cluster.nodes[lost]);
+    let open = std::panic::catch_unwind(|| incident(asked, "silent-node", false));
+    cluster.nodes[lost].resume();
+    let open = open.unwrap();
+    assert_eq!(open["title"], format!("node{lost} does not respond"));
+    assert_eq!(incident(asked, "silent-node", true)["nodes"], open["nodes"]);
+}
+
+#[test]
+#[ignore = "nightly"]
+fn a_lost_region_degrades_the_cluster_after_its_vote_has_moved_and_until_it_is_dismissed() {
+    let dir = testkit::fixture!();
+    let mut cluster = four_regions(dir.path(), &calm(""));
     let lost = cluster.primary();
     let asked = cluster.others(lost)[0];
     cluster.nodes[lost].kill();

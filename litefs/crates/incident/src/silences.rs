@@ -155,7 +155,11 @@ pub(crate) fn drafts<'a>(
             .map(|outage| outage.began_ms)
             .or(first.quiet_since());
         let began_ms = began_ms.unwrap_or(first.time_ms);
-        (span.silent().is_some() || outage.is_none()).then(|| draft(facts, span, began_ms))
+        let is_told = outage.is_some_and(|outage| {
+            let ends = span.end.zip(outage.end);
+            ends.is_none_or(|(own, of_outage)| own.time_ms <= of_outage.time_ms + LATE_MS)
+        });
+        (span.silent().is_some() || !is_told).then(|| draft(facts, span, began_ms))
     };
     spans.iter().filter_map(own).collect()
 }

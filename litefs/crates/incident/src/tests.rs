@@ -360,6 +360,21 @@ fn a_node_that_is_cut_off_is_no_outage_once_the_primary_has_been_heard() {
 }
 
 #[test]
+fn a_cut_that_outlasts_its_failover_is_an_incident_even_if_no_primary_noted_it() {
+    let until = |second| {
+        story(vec![
+            first(),
+            (101, "b", opened(2, Some("a"), false, 1300)),
+            (102, "a", cut(2000, Some("b, c"))),
+            (second, "a", followed(2, "b", Some(2000))),
+        ])
+    };
+    assert_eq!(kinds(&until(104)), [(Kind::Failover, true)]);
+    let silence = only(&until(128), Kind::SilentNode);
+    assert_eq!(silence.title, "a was cut off from the primary");
+}
+
+#[test]
 fn a_restart_that_nobody_saw_gives_only_a_bound() {
     let mut facts = vec![
         first(),

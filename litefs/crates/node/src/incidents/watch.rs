@@ -42,6 +42,8 @@ struct Watch {
     /// Looks are counted instead of seconds, because a node that was paused has seen nothing.
     leading_count: u64,
     lonely_count: u64,
+    /// The host names of recent members, and when each was last seen in the membership.
+    members: BTreeMap<u64, (String, Instant)>,
 }
 
 /// Another node, as the primary sees it.
@@ -61,6 +63,7 @@ pub(super) async fn run(recorder: Arc<Recorder>, replicas: Arc<Replicas>, backup
         started_at: Instant::now(),
         leading_count: 0,
         lonely_count: 0,
+        members: BTreeMap::new(),
     };
     loop {
         clock::next_second().await;
@@ -110,6 +113,7 @@ impl Watch {
             let (quiet_ms, missing) = (ports.quiet_ms(), None);
             self.note(0, What::Cut { quiet_ms, missing });
         }
+        self.remember_members();
         self.begin_disk_trouble();
         begin_program_trouble(&self.recorder);
         let pending = self.recorder.state.lock().pending.clone();
@@ -117,6 +121,19 @@ impl Watch {
         if is_primary {
             self.look_at_others(&pending);
         }
+    }
+
+    /// A silent voter may be dropped sooner than it is missed. A new primary has never heard the
+    /// former one, and would then not know of it at all.
+    fn remember_members(&mut self) {
+        let Some(election) = &self.recorder.election else {
+            return;
+        };
+        let (view, now) = (election.cluster.view(), Instant::now());
+        for (id, member) in view.voters.iter().chain(&view.learners) {
+            self.members.insert(*id, (member.hostname.clone(), now));
+        }
+        (self.members).retain(|id, (_, at)| now - *at < LEFT && !view.state.is_shut_out(*id));
     }
 
     fn note(&self, ago_ms: u32, what: What) {
@@ -199,8 +216,11 @@ impl Watch {
 
     fn others(&self) -> BTreeMap<String, Other> {
         let mut others = BTreeMap::new();
-        for (id, name, heard_at) in self.replicas.heard() {
-            let (votes, is_member, silence) = (false, false, Some(heard_at.elapsed()));
+        let remembered = (self.members.iter()).map(|(id, (name, _))| (*id, name.clone(), None));
+        let heard = self.replicas.heard().into_iter();
+        let heard = heard.map(|(id, name, at)| (id, name, Some(at.elapsed())));
+        for (id, name, silence) in remembered.chain(heard) {
+            let (votes, is_member) = (false, false);
             others.insert(
                 show_id(id),
                 Other {
