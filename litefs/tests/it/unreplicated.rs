@@ -68,6 +68,24 @@ fn the_log_and_the_status_name_unreplicated_data_until_it_is_mended() {
 }
 
 #[test]
+fn the_log_of_turso_is_named_while_it_has_bytes() {
+    let dir = testkit::fixture!();
+    let node = Node::primary(dir.path(), "");
+    for name in ["a.db", "b.sqlite"] {
+        create(&node.path(name)).unwrap();
+    }
+    let logs = ["a.db-log", "b.db-log", "b.sqlite-log"];
+    for name in logs.iter().chain(&["access-log"]) {
+        fs::write(node.path(name), "2LML").unwrap();
+    }
+    wait_until_named(&node, &logs);
+    for name in logs {
+        fs::write(node.path(name), "").unwrap();
+    }
+    wait_until_named(&node, &[]);
+}
+
+#[test]
 fn the_status_does_not_list_a_removed_database() {
     let dir = testkit::fixture!();
     let primary = Node::primary(dir.path(), "");

@@ -40,6 +40,7 @@ pub(super) enum Cause {
     Name,
     HardLink,
     LinkOut,
+    EngineLog,
     OrdinaryFiles,
 }
 
@@ -54,6 +55,10 @@ impl Cause {
             Cause::LinkOut => {
                 "the link leads to a database outside the mount; move the database into the \
                  mount, and link to it from outside"
+            }
+            Cause::EngineLog => {
+                "Turso keeps commits in this file in its MVCC mode, and a failover loses them; \
+                 use `PRAGMA journal_mode=wal`"
             }
             Cause::OrdinaryFiles => {
                 "the directory has files that are not databases, and other nodes lack them \
@@ -241,7 +246,10 @@ impl Walk<'_> {
             } else if kind.is_file() && !self.is_replicated(&path) {
                 match self.store.why_unfit(&path) {
                     Some(cause) => drop(self.found.insert(path, cause)),
-                    None if self.store.accounted.get().is_some_and(|it| it.0(&path)) => {}
+                    None if self.is_engine_log(&path, &entry) => {
+                        self.found.insert(path, Cause::EngineLog);
+                    }
+                    None if self.is_accounted(&path) => {}
                     None if file_count >= MANY_FILES || is_database(&entry.path()) => {}
                     None if is_upload(self.store, &path, &entry) => file_count += MANY_FILES,
                     None => file_count += 1,
@@ -249,6 +257,22 @@ impl Walk<'_> {
             }
         }
         file_count
+    }
+
+    fn is_accounted(&self, path: &Path) -> bool {
+        self.store.accounted.get().is_some_and(|it| it.0(path))
+    }
+
+    /// Returns whether a file may have commits that its database lacks.
+    ///
+    /// Turso 0.8 replaces the database's extension with `db-log`, and empties the file at a
+    /// checkpoint. `files.paths` does not help: it sends a file at its close, apart from the pages.
+    fn is_engine_log(&self, path: &Path, entry: &fs::DirEntry) -> bool {
+        let Some(main) = path.to_str().and_then(|name| name.strip_suffix("-log")) else {
+            return false;
+        };
+        (main.ends_with(".db") || self.store.get(main).is_some() && !self.is_accounted(path))
+            && entry.metadata().is_ok_and(|file| file.len() > 0)
     }
 
     fn is_replicated(&self, path: &Path) -> bool {
