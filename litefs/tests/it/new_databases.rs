@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use rusqlite::{Connection, ErrorCode};
 
 use crate::election::{StopOnDrop, create};
-use crate::harness::{Cluster, Node, Options, wait_for};
+use crate::harness::{Cluster, Node, Options, PATIENCE, assert_same, free_ports, wait_for};
 
 const TABLE: &str = "CREATE TABLE IF NOT EXISTS t(id INTEGER PRIMARY KEY, v)";
 
@@ -42,6 +42,159 @@ fn a_program_on_a_replica_waits_to_make_a_database_and_finds_what_the_primary_ma
             .query_row("SELECT count(*) FROM t", [], |r| r.get(0))
             .unwrap();
         assert_eq!(rows, 2, "{mode}");
+    }
+}
+
+fn table_count(db: &Connection) -> rusqlite::Result<i64> {
+    db.query_row("SELECT count(*) FROM sqlite_schema", [], |row| row.get(0))
+}
+
+/// Returns a cluster of two, and the indexes of its primary and its replica.
+fn pair(dir: &std::path::Path, keys: &str, fuse_keys: &str) -> (Cluster, usize, usize) {
+    let options = Options {
+        keys: keys.into(),
+        fuse_keys: fuse_keys.into(),
+        lease_keys: ", ttl: 3s".into(),
+        ..Options::default()
+    };
+    let cluster = Cluster::start(dir, 2, &options);
+    let primary = cluster.primary();
+    (cluster, primary, 1 - primary)
+}
+
+/// Readers of empty databases are idle, or in a transaction, when the first pages arrive.
+fn assert_readers_follow_from_empty(keys: &str, fuse_keys: &str) {
+    let dir = testkit::fixture!();
+    let (cluster, primary, other) = pair(dir.path(), keys, fuse_keys);
+    let cases = [
+        ("wal", false),
+        ("wal", true),
+        ("delete", false),
+        ("delete", true),
+    ];
+    let readers = cases.map(|(mode, is_long)| {
+        let name = format!("{mode}-{is_long}.db");
+        // The primary has an empty file, or none.
+        if is_long {
+            assert_eq!(table_count(&cluster.nodes[primary].open(&name)), Ok(0));
+        }
+        (cluster.nodes[other].open(&name), name, mode, is_long)
+    });
+    for (reader, name, mode, is_long) in &readers {
+        if *is_long {
+            reader.execute_batch("BEGIN").unwrap();
+        }
+        assert_eq!(table_count(reader), Ok(0), "{name}");
+        reader.busy_timeout(Duration::from_millis(20)).unwrap();
+        assert!(is_busy(reader.execute_batch(TABLE)), "{name}");
+        reader.busy_timeout(PATIENCE).unwrap();
+
+        let made = create(&cluster.nodes[primary], name, mode);
+        made.execute("INSERT INTO t(v) VALUES(1)", []).unwrap();
+        cluster.assert_same(name);
+        if *is_long {
+            assert_eq!(table_count(reader), Ok(0), "{name}");
+            reader.execute_batch("COMMIT").unwrap();
+        }
+        assert_eq!(table_count(reader), Ok(1), "{name}");
+    }
+    cluster.promote(other);
+    for (reader, name, ..) in &readers {
+        reader.execute("INSERT INTO t(v) VALUES(2)", []).unwrap();
+        cluster.assert_same(name);
+    }
+}
+
+#[test]
+fn an_empty_database_reads_as_empty_on_a_replica_until_its_pages_arrive() {
+    assert_readers_follow_from_empty("", "");
+}
+
+#[test]
+fn an_empty_database_reads_as_empty_on_the_writeback_cache() {
+    assert_readers_follow_from_empty("", ", passthrough: off");
+}
+
+#[test]
+fn an_empty_database_reads_as_empty_with_write_forwarding_and_a_quorum() {
+    assert_readers_follow_from_empty("write-forwarding: sqlite\ndurability: quorum", "");
+}
+
+#[test]
+fn an_empty_database_stays_readable_through_handoffs_and_no_old_reader_overwrites_it() {
+    let dir = testkit::fixture!();
+    let (cluster, primary, other) = pair(dir.path(), "", "");
+    let [here, there] = [primary, other].map(|node| cluster.nodes[node].open("a.db"));
+    for next in [other, primary] {
+        cluster.promote(next);
+        assert_eq!((table_count(&here), table_count(&there)), (Ok(0), Ok(0)));
+    }
+    there.execute_batch("BEGIN").unwrap();
+    assert_eq!(table_count(&there), Ok(0));
+    here.execute_batch(TABLE).unwrap();
+    cluster.wait_until_level("a.db");
+    cluster.promote(other);
+    assert!(is_busy(there.execute_batch("CREATE TABLE stale(v)")));
+    there.execute_batch("ROLLBACK").unwrap();
+    there.execute("INSERT INTO t(v) VALUES(1)", []).unwrap();
+    cluster.assert_same("a.db");
+}
+
+#[test]
+fn a_replica_that_avoids_a_wal_waits_for_the_reader_of_an_empty_database() {
+    let dir = testkit::fixture!();
+    let (cluster, primary, other) = pair(dir.path(), "", ", replica-wal: avoid");
+    let there = cluster.nodes[other].open("a.db");
+    there.execute_batch("BEGIN").unwrap();
+    assert_eq!(table_count(&there), Ok(0));
+    drop(create(&cluster.nodes[primary], "a.db", "delete"));
+    wait_for("a try", || {
+        cluster.nodes[other].log().contains("cannot apply")
+    });
+    there.execute_batch("COMMIT").unwrap();
+    cluster.assert_same("a.db");
+    assert_eq!(table_count(&there), Ok(1));
+    assert!(!cluster.nodes[other].path("a.db-wal").exists());
+}
+
+#[test]
+fn a_reader_of_an_empty_database_sees_its_first_pages_on_a_replica_that_never_writes() {
+    let dir = testkit::fixture!();
+    let primary = Node::primary(dir.path(), "");
+    for (node, fuse_keys) in [("auto", ""), ("off", ", passthrough: off")] {
+        let replica = Node::replica(dir.path(), node, &primary, fuse_keys);
+        for mode in ["wal", "delete"] {
+            let name = format!("{node}-{mode}.db");
+            let reader = replica.open(&name);
+            assert_eq!(table_count(&reader), Ok(0));
+            let _made = create(&primary, &name, mode);
+            assert_same(&primary, &replica, &name);
+            assert_eq!(table_count(&reader), Ok(1), "{name}");
+            reader.busy_timeout(Duration::from_millis(20)).unwrap();
+            assert!(reader.execute_batch("CREATE TABLE u(v)").is_err(), "{name}");
+        }
+    }
+}
+
+#[test]
+fn a_replica_that_lacks_the_pages_of_its_primary_shows_no_empty_schema() {
+    let dir = testkit::fixture!();
+    let primary = Node::primary(dir.path(), "");
+    drop(create(&primary, "a.db", "wal"));
+    let options = |lease_keys: &str| Options {
+        keys: "write-forwarding: sqlite\nskip-sync: true".into(),
+        lease_keys: lease_keys.into(),
+        ..Options::default()
+    };
+    let filtered = Node::replica_with(dir.path(), "f", &primary, options(", databases: [b.db]"));
+    let mut cut_off = Node::replica_of_port(dir.path(), "c", free_ports(1)[0], options(""));
+    cut_off.launch();
+    let waiting = [&filtered, &cut_off].map(|node| node.open("a.db"));
+    // This database is opened later, so the others have had their time.
+    assert_eq!(table_count(&filtered.open("b.db")), Ok(0));
+    for db in waiting {
+        db.busy_timeout(Duration::from_millis(200)).unwrap();
+        assert!(is_busy(table_count(&db).map(drop)));
     }
 }
 

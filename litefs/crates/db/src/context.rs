@@ -206,6 +206,8 @@ pub struct Hooks {
     pub gates: super::gating::Gates,
     /// The databases that are in use.
     pub in_use: super::in_use::InUse,
+    /// What is known of the databases without pages.
+    pub emptiness: super::emptiness::Emptiness,
     /// Takes observations for the records of incidents.
     pub observations: litefs_base::observations::Observations,
 }

@@ -34,6 +34,7 @@
 //! | `context` | the state that a node's databases share |
 //! | `gating` | the marks for which the output of programs waits |
 //! | `in_use` | the databases that marks and tokens have to look at |
+//! | `emptiness` | the evidence that a database has no pages on the primary either |
 //! | `page_checksums`, `log` | the checksum of each page; the crate `txlog` |
 //! | `error`, `steps` | errors, and labels of disk writes |
 //!
@@ -63,6 +64,7 @@ pub mod damage;
 mod database;
 pub mod diverged;
 mod drop;
+pub mod emptiness;
 mod error;
 pub mod files;
 mod gate;

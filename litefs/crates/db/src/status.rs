@@ -211,6 +211,9 @@ impl Status {
         // Until the hub has told of the position, only this sign shows it (`proxy::moves`).
         self.note_in_use();
         let before = std::mem::replace(&mut *self.published.lock(), now);
+        if before.page_count == 0 && now.page_count > 0 {
+            self.files.node.hooks.emptiness.filled(&self.files.name);
+        }
         if !self.is_twin_at(now.pos) {
             self.gate.shows(now.pos);
         }

@@ -271,6 +271,7 @@ fn look_after(db: &Db, noted: &mut Noted, round: Round) {
     db.status().wake();
     db.programs().tell_of_removed_wal();
     db.replica().release_old_file();
+    db.upkeep().show_empty();
     if let Err(error) = db.replica().check_for_foreign_writes() {
         tracing::error!(db = %db.name(), error = chain(&error), "cannot compare a file that a program wrote");
     }

@@ -3,6 +3,7 @@
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Instant;
 
 use bytes::Bytes;
 use ltx::{PageSize, Pgno, Pos};
@@ -308,6 +309,10 @@ impl Sink for StoreSink {
         let _epoch = self.epochs.check(upstream.epoch)?;
         (self.upstreams.lock()).insert(name.clone(), upstream.clone());
         let db = self.store.get(name.as_str());
+        // The stream asks this as soon as it names a database.
+        if db.as_ref().is_none_or(|db| db.published().page_count == 0) {
+            self.node.hooks.emptiness.named(name, Instant::now());
+        }
         let Some(db) = db.filter(|_| !self.node.is_primary()) else {
             return Ok(false);
         };
@@ -548,6 +553,7 @@ impl Sink for StoreSink {
             self.observe_catching_up(primary);
         }
         self.ports.lag.heard(primary_ms, caught_up);
+        (self.node.hooks.emptiness).heard(primary_ms, caught_up, Instant::now());
         if caught_up {
             self.ports.ledger.caught_up(primary_ms);
             self.end_gates(|_| true);
@@ -569,6 +575,7 @@ impl Sink for StoreSink {
     fn connected(&self, primary: &PrimaryInfo) {
         self.ports.ledger.forget_edition();
         self.has_own.store(false, Ordering::Release);
+        self.node.hooks.emptiness.connected(self.filter());
         self.node.gates().told.lock().clear();
         (self.node.gates().heard.has_offer).store(false, Ordering::Release);
         self.ungated.lock().clear();

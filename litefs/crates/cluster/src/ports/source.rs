@@ -10,6 +10,7 @@ use ltx::{Pgno, Pos};
 use parking_lot::Mutex;
 
 use super::Ports;
+use litefs_base::files::is_empty_file;
 use litefs_base::{Changes, DbName, Permissions, chain};
 use litefs_db::log::ReadAfter;
 use litefs_db::packed::Packing;
@@ -165,9 +166,11 @@ impl Source for StoreSource {
     }
 
     fn databases(&self) -> Vec<(DbName, Pos)> {
+        // The name of an empty file shortens the wait of its readers on replicas (INV-ROLE-4).
+        let exists = |db: &&Arc<Db>| db.logged_pos().txid.0 > 0 || is_empty_file(&db.paths().main);
         let all = self.store.all();
-        let all = all.iter().map(|db| (db.name().clone(), db.logged_pos()));
-        all.filter(|(_, pos)| pos.txid.0 > 0).collect()
+        let all = all.iter().filter(exists);
+        all.map(|db| (db.name().clone(), db.logged_pos())).collect()
     }
 
     fn changes(&self) -> Changes {

@@ -143,11 +143,8 @@ impl ReplicaFile {
         locks_out: bool,
         mut change: impl FnMut() -> T,
     ) -> Result<Option<T>, DbError> {
-        let DbFiles { node, paths, .. } = &self.files;
-        let invalidator = node.invalidator();
-        let journal = with_suffix(&paths.relative, "-journal");
-        let Some(barrier) = invalidator.and_then(|inv| inv.barrier(&journal, &paths.relative))
-        else {
+        let paths = &self.files.paths;
+        let Some(barrier) = self.barrier() else {
             return Ok(None);
         };
         let locks = OfdLocks::new(self.locked.as_fd());
@@ -169,6 +166,13 @@ impl ReplicaFile {
         let done = wait();
         let unlocked = locks.unlock(db::PENDING);
         unlocked.and(done).map_err(DbError::io("lock", &paths.main))
+    }
+
+    /// Puts up an open barrier at the journal's name. Returns `None` without a mount.
+    pub(super) fn barrier(&self) -> Option<fuse::Barrier> {
+        let DbFiles { node, paths, .. } = &self.files;
+        let journal = with_suffix(&paths.relative, "-journal");
+        node.invalidator()?.barrier(&journal, &paths.relative)
     }
 
     fn is_unread(&self) -> io::Result<bool> {

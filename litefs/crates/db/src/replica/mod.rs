@@ -16,7 +16,7 @@
 //! | `file_writer` | writes the file between two read transactions, in a rollback mode |
 //! | `rollback_mode` | chooses between the file and a WAL |
 //! | `old_file` | protects transactions that began before there was a WAL |
-//! | `empty_file` | readers that wait for the first pages |
+//! | `empty_file` | readers of a database without pages |
 //! | `foreign_writes`, `seal` | notice programs that write without POSIX locks |
 //! | `read_only` | the state of this role |
 

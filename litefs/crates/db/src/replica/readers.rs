@@ -25,7 +25,7 @@ pub(crate) enum Readers {
     /// No program has it open. Pages go straight into the file, and opens wait meanwhile.
     #[default]
     None,
-    /// Programs wait at an empty file for the first pages (INV-ROLE-4).
+    /// Programs wait at an empty file for the first pages, or read it as it is (INV-ROLE-4).
     EmptyFile(File),
     /// Programs read the file of a database in a rollback mode.
     File(Box<ReplicaFile>),

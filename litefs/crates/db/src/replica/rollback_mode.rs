@@ -90,7 +90,7 @@ impl Replica<'_> {
     }
 
     /// Returns whether litefs takes SQLite's locks as a writer does, and waits for long readers.
-    fn locks_readers_out(&self) -> bool {
+    pub(super) fn locks_readers_out(&self) -> bool {
         self.node.mount.replica_wal == WalPolicy::Avoid
             || self.reader_state.handles.lock().has_bound_reader
     }

@@ -376,7 +376,10 @@ impl IncomingSnapshot {
         litefs_base::disk::crash_point(steps::COPY_LOGGED);
         if bypasses_wal {
             self.bypass_wal(&mut inner, page_count, target)?;
-        } else if !is_whole || inner.page_count == 0 && db.replica().serving() == Serving::EmptyFile
+        } else if !is_whole
+            || inner.page_count == 0
+                && (db.replica().serving() == Serving::EmptyFile
+                    || db.files.handle_count("") > 0 && db.files.is_empty_file())
         {
             // If programs have the empty file open, the pages go into that file.
             db.replica()

@@ -17,6 +17,7 @@ use ltx::Txid;
 
 use crate::history::retention::Cause;
 use crate::log::{self, Log};
+use crate::replica::readers::Serving;
 use crate::status::Attention;
 use crate::{
     Damage, DbError, DbFiles, DbPaths, History, Inner, NodeContext, Primary, ReadOnly, Replica,
@@ -223,6 +224,17 @@ impl Upkeep<'_> {
             && !self.log.is_broken();
         if is_done {
             self.status.set_attention(Attention::Asleep);
+        }
+    }
+
+    /// Lets programs read an empty file, if the primary has no pages either (INV-ROLE-4).
+    pub fn show_empty(&self) {
+        if self.replica.serving() == Serving::EmptyFile
+            && (self.node.hooks.emptiness).is_confirmed(self.name, std::time::Instant::now())
+            && let Some(inner) = self.state.try_lock()
+            && let Some(inner) = inner.as_read_only()
+        {
+            inner.readers.admit_to_empty(self.log);
         }
     }
 

@@ -476,6 +476,10 @@ impl WriteAccess<'_> {
         // Another thread may have been faster, and holds the locks then.
         if self.status.is_writable() {
             let readers = reserved.map_or(Readers::None, Readers::EmptyFile);
+            // The primary needs no heartbeat to know that the database is empty.
+            if (self.node.hooks.emptiness).await_pages(self.name, Instant::now()) {
+                readers.admit_to_empty(self.log);
+            }
             self.become_read_only(&mut inner, readers, None);
         }
         Ok(Some(Try::Revoked))
