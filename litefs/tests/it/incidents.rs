@@ -10,7 +10,7 @@ use serde_json::Value;
 use crate::cli_cluster::{fails, succeeds};
 use crate::election::{create, pause};
 use crate::harness::{Cluster, Node, Options, free_ports, wait_for};
-use crate::lost::insert;
+use crate::lost::{commit_alone, insert, long_lease};
 use crate::power::Image;
 
 fn incidents(node: &Node) -> Vec<Value> {
@@ -75,19 +75,14 @@ pub(crate) fn webhook() -> (String, Arc<Mutex<Vec<Value>>>) {
 #[ignore = "nightly"]
 fn a_failover_tells_every_node_for_how_long_writes_stopped_and_which_commits_were_lost() {
     let dir = testkit::fixture!();
-    let mut cluster = Cluster::start(dir.path(), 3, &calm(""));
+    let mut cluster = Cluster::start(dir.path(), 3, &long_lease());
     let former = cluster.primary();
     let db = create(&cluster.nodes[former], "a.db", "wal");
     insert(&db, "everywhere");
     cluster.wait_until_level("a.db");
 
     let others = cluster.others(former);
-    others.iter().for_each(|other| cluster.nodes[*other].kill());
-    for _ in 0..7 {
-        if db.execute("INSERT INTO t(v) VALUES('lost')", []).is_err() {
-            testkit::skip!("the lease ended before a commit");
-        }
-    }
+    commit_alone(&mut cluster, former, &db, 7);
     cluster.nodes[former].kill();
     drop(db);
     others

@@ -5,7 +5,7 @@ use std::io::{BufRead, BufReader, Write};
 use std::net::TcpStream;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use rusqlite::Connection;
 use serde_json::Value;
@@ -66,6 +66,33 @@ pub(crate) fn insert(db: &Connection, value: &str) {
     db.execute("INSERT INTO t(v) VALUES(?1)", [value]).unwrap();
 }
 
+/// Returns the options of nodes whose primary must commit after the others have died. Its lease
+/// outlasts the stalls of a busy machine, so a refused commit is a fault of litefs.
+pub(crate) fn long_lease() -> Options {
+    Options {
+        lease_keys: ", ttl: 5s".into(),
+        ..Options::default()
+    }
+}
+
+/// Kills all other nodes, and commits `count` rows that only the primary has. The nodes must have a
+/// [`long_lease`].
+pub(crate) fn commit_alone(cluster: &mut Cluster, primary: usize, db: &Connection, count: usize) {
+    // The lease must not be spent on a slow disk, or on a wait for the lock.
+    db.execute_batch("PRAGMA synchronous=off; BEGIN IMMEDIATE")
+        .unwrap();
+    let began = Instant::now();
+    for other in cluster.others(primary) {
+        cluster.nodes[other].kill();
+    }
+    for index in 0..count {
+        let commit = if index == 0 { "COMMIT" } else { "" };
+        let done = db.execute_batch(&format!("INSERT INTO t(v) VALUES('{index}'); {commit}"));
+        let elapsed = began.elapsed();
+        assert!(done.is_ok(), "the lease ended within {elapsed:?}: {done:?}");
+    }
+}
+
 /// Requires that what `show` lists adds up to what the entry says, without a gap up to its end.
 fn check_records(node: &Node, entry: &Value, lost_count: u64) -> Vec<Value> {
     let detail = json(node, &["show", id(entry)]);
@@ -88,18 +115,19 @@ fn check_records(node: &Node, entry: &Value, lost_count: u64) -> Vec<Value> {
 /// The others die under a writer, then it does; they elect one of their own.
 fn killed_primary(mode: &str) {
     let dir = tempfile::tempdir().unwrap();
-    let mut cluster = Cluster::start(dir.path(), 3, &Options::default());
+    let mut cluster = Cluster::start(dir.path(), 3, &long_lease());
     let primary = cluster.primary();
     let db = create(&cluster.nodes[primary], "a.db", mode);
     insert(&db, "both");
     cluster.wait_until_level("a.db");
     let others = cluster.others(primary);
-    for other in &others {
-        cluster.nodes[*other].kill();
-    }
-    // As long as it holds the lease.
+    let txid = |node: &Node| u64::from_str_radix(&node.pos("a.db").unwrap()[..16], 16).unwrap();
+    let shared_txid = txid(&cluster.nodes[primary]);
+    commit_alone(&mut cluster, primary, &db, 1);
+    // More follow, as long as it holds the lease.
+    db.pragma_update(None, "synchronous", "full").unwrap();
     db.busy_timeout(Duration::ZERO).unwrap();
-    let mut acknowledged = BTreeSet::new();
+    let mut acknowledged = BTreeSet::from(["0".to_owned()]);
     while db
         .execute(
             "INSERT INTO t(v) VALUES(?1)",
@@ -109,6 +137,11 @@ fn killed_primary(mode: &str) {
     {
         acknowledged.insert(acknowledged.len().to_string());
     }
+    // The last commit may have outlasted the lease. A kill before its capture would keep it in an
+    // entry of its own, with the reason `not-in-log`.
+    wait_for("the log to have each commit", || {
+        txid(&cluster.nodes[primary]) == shared_txid + acknowledged.len() as u64
+    });
     cluster.nodes[primary].kill();
     drop(db);
     for other in &others {
@@ -123,9 +156,6 @@ fn killed_primary(mode: &str) {
     cluster.assert_same("a.db");
     let survived = values(&cluster.nodes[primary].open("a.db"));
     let gone: BTreeSet<String> = acknowledged.difference(&survived).cloned().collect();
-    if acknowledged.is_empty() {
-        testkit::skip!("the lease ended before a commit");
-    }
     assert_eq!(gone, acknowledged, "{mode}: the others had none of it");
     let node = &cluster.nodes[primary];
     let all = list(node);

@@ -4,8 +4,8 @@ use serde_json::Value;
 
 use crate::cli_cluster::succeeds;
 use crate::election::create;
-use crate::harness::{Cluster, Node, Options, wait_for};
-use crate::lost::{id, insert, list};
+use crate::harness::{Cluster, Node, wait_for};
+use crate::lost::{commit_alone, id, insert, list, long_lease};
 
 /// Returns the report of a node, and its problem of this kind.
 fn report(node: &Node, kind: &str) -> (Value, Option<Value>) {
@@ -24,7 +24,7 @@ fn wait_until_healthy(node: &Node) {
 #[test]
 fn the_verdict_names_lost_commits_until_they_are_discarded_and_then_a_dead_voter() {
     let dir = testkit::fixture!();
-    let mut cluster = Cluster::start(dir.path(), 3, &Options::default());
+    let mut cluster = Cluster::start(dir.path(), 3, &long_lease());
     let former = cluster.primary();
     let db = create(&cluster.nodes[former], "a.db", "wal");
     insert(&db, "everywhere");
@@ -33,12 +33,7 @@ fn the_verdict_names_lost_commits_until_they_are_discarded_and_then_a_dead_voter
     let began_ms = report(&cluster.nodes[former], "").0["timeMs"].as_i64();
 
     let others = cluster.others(former);
-    for other in &others {
-        cluster.nodes[*other].kill();
-    }
-    if db.execute("INSERT INTO t(v) VALUES('lost')", []).is_err() {
-        testkit::skip!("the lease ended before a commit");
-    }
+    commit_alone(&mut cluster, former, &db, 1);
     cluster.nodes[former].kill();
     drop(db);
     for other in &others {
