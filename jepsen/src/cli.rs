@@ -14,7 +14,9 @@ use crate::durability::Durability;
 use crate::options::{Asked, Backup};
 use crate::run::{self, Plan};
 use crate::workload::{self, Workloads};
-use crate::{client, http, interrupt, ledger, matrix, mutants, nemesis, os, replaced, store};
+use crate::{
+    client, http, interrupt, ledger, matrix, mutants, nemesis, os, replaced, sqlite, store,
+};
 
 /// Breaks clusters of litefs nodes, and checks what clients saw.
 #[derive(Debug, Parser)]
@@ -156,6 +158,20 @@ enum Command {
         /// How many runs; 39 have each fault, and 83 have each on both FUSE paths.
         #[arg(long, default_value_t = 39)]
         runs: usize,
+        /// Only those whose "WORKLOAD FAULT DURABILITY" contains this.
+        #[arg(long)]
+        only: Option<String>,
+        #[command(flatten)]
+        jobs: Jobs,
+        #[command(flatten)]
+        common: Common,
+    },
+    /// Commits that wait for another node: half with write forwarding, and half with `quorum`.
+    /// `scripts/link-suite` gives the programs another release of SQLite.
+    Sqlite {
+        /// How many runs; 30 are each once.
+        #[arg(long, default_value_t = 30)]
+        runs: usize,
         #[command(flatten)]
         jobs: Jobs,
         #[command(flatten)]
@@ -238,6 +254,8 @@ enum Command {
     Faults,
     /// Lists the workloads.
     Workloads,
+    /// Prints the release of SQLite that the programs use.
+    SqliteVersion,
     /// Sums up a file that --record wrote, as a table in Markdown.
     Summary {
         #[arg(default_value = "target/jepsen-runs.tsv")]
@@ -277,7 +295,11 @@ pub fn main() -> ExitCode {
 }
 
 fn go(cli: Cli) -> anyhow::Result<bool> {
+    if let Command::Client(_) | Command::Program(_) | Command::Site(_) = cli.command {
+        sqlite::announce();
+    }
     match &cli.command {
+        Command::SqliteVersion => println!("{}", rusqlite::version()),
         Command::Client(args) => client::run(args),
         Command::Spin => nemesis::busy::spin(),
         Command::Program(args) => http::run(args)?,
@@ -331,7 +353,10 @@ fn go(cli: Cli) -> anyhow::Result<bool> {
         Command::Everyday { runs, jobs, common }
         | Command::Regions { runs, jobs, common }
         | Command::Gated { runs, jobs, common }
-        | Command::Init { runs, jobs, common }
+        | Command::Init {
+            runs, jobs, common, ..
+        }
+        | Command::Sqlite { runs, jobs, common }
         | Command::Slice { runs, jobs, common }
         | Command::Uploads { runs, jobs, common }
         | Command::Backups { runs, jobs, common }
@@ -342,17 +367,7 @@ fn go(cli: Cli) -> anyhow::Result<bool> {
                 println!("skipped: {why}\n0 passed, 0 failed, 1 skipped");
                 return Ok(true);
             }
-            return match cli.command {
-                Command::Init { .. } => matrix::init(&base, *runs, jobs.jobs),
-                Command::Slice { .. } => matrix::slice(&base, *runs, jobs.jobs),
-                Command::Regions { .. } => matrix::regions(&base, *runs, jobs.jobs),
-                Command::Gated { .. } => matrix::gated(&base, *runs, jobs.jobs),
-                Command::Uploads { .. } => matrix::uploads(&base, *runs, jobs.jobs),
-                Command::Backups { .. } => matrix::backups(base, *runs, jobs.jobs),
-                Command::Platform { .. } => matrix::platform(&base, *runs, jobs.jobs),
-                Command::Small { .. } => matrix::small(&base, *runs, jobs.jobs),
-                _ => matrix::everyday(&base, *runs, jobs.jobs),
-            };
+            return run_list(&cli.command, base, *runs, jobs.jobs);
         }
         Command::Mutants {
             budget,
@@ -372,6 +387,22 @@ fn go(cli: Cli) -> anyhow::Result<bool> {
         }
     }
     Ok(true)
+}
+
+/// Executes the first runs of the list that the command names. Returns whether all was well.
+fn run_list(command: &Command, base: Plan, runs: usize, jobs: u8) -> anyhow::Result<bool> {
+    match command {
+        Command::Init { only, .. } => matrix::init(&base, runs, only.as_deref(), jobs),
+        Command::Sqlite { .. } => matrix::sqlite(&base, runs, jobs),
+        Command::Slice { .. } => matrix::slice(&base, runs, jobs),
+        Command::Regions { .. } => matrix::regions(&base, runs, jobs),
+        Command::Gated { .. } => matrix::gated(&base, runs, jobs),
+        Command::Uploads { .. } => matrix::uploads(&base, runs, jobs),
+        Command::Backups { .. } => matrix::backups(base, runs, jobs),
+        Command::Platform { .. } => matrix::platform(&base, runs, jobs),
+        Command::Small { .. } => matrix::small(&base, runs, jobs),
+        _ => matrix::everyday(&base, runs, jobs),
+    }
 }
 
 fn print_contents(prefix: &str, dir: &Path) -> anyhow::Result<()> {

@@ -40,6 +40,7 @@ pub mod replaced;
 mod report;
 mod roles;
 mod run;
+mod sqlite;
 mod store;
 mod syncs;
 mod workload;

@@ -1,6 +1,7 @@
 //! Every workload under every fault, and a table.
 
 mod init;
+mod sqlite;
 
 use std::fmt;
 use std::sync::{Mutex, PoisonError};
@@ -381,6 +382,8 @@ struct Cell {
     is_small: bool,
     /// The FUSE path, unless the command line names one.
     passthrough: Option<Passthrough>,
+    /// Whether programs write on replicas, unless the command line says so.
+    forwarding: Option<bool>,
 }
 
 const fn cell(workload: &'static str, fault: &'static str, durability: Durability) -> Cell {
@@ -391,6 +394,7 @@ const fn cell(workload: &'static str, fault: &'static str, durability: Durabilit
         distance: None,
         is_small: false,
         passthrough: None,
+        forwarding: None,
     }
 }
 
@@ -441,6 +445,10 @@ impl Cell {
         }
     }
 
+    fn is_chosen(&self, only: Option<&str>) -> bool {
+        only.is_none_or(|only| self.to_string().contains(only))
+    }
+
     /// Its plan, with a seed of its own, and as many nodes as its faults need.
     fn plan(&self, base: &Plan, number: u64) -> Result<Plan> {
         let mut plan = Plan {
@@ -458,6 +466,7 @@ impl Cell {
         if let Some(way) = self.passthrough {
             plan.asked.passthrough.get_or_insert(way == Passthrough::On);
         }
+        plan.asked.forwarding = plan.asked.forwarding.or(self.forwarding);
         if self.is_small {
             plan.asked.is_small = true;
             plan.asked.forwarding.get_or_insert(false);
@@ -637,8 +646,7 @@ pub(crate) fn incidents(mut base: Plan, only: Option<&str>, jobs: u8) -> Result<
 }
 
 fn run_chosen(base: &Plan, cells: Vec<Cell>, only: Option<&str>, jobs: u8) -> Result<bool> {
-    let is_meant =
-        |(_, cell): &(u64, Cell)| only.is_none_or(|only| cell.to_string().contains(only));
+    let is_meant = |(_, cell): &(u64, Cell)| cell.is_chosen(only);
     let cells: Vec<(u64, Cell)> = (0..).zip(cells).filter(is_meant).collect();
     anyhow::ensure!(!cells.is_empty(), "no cell contains {only:?}");
     println!(
@@ -672,13 +680,21 @@ pub(crate) fn gated(base: &Plan, runs: usize, jobs: u8) -> Result<bool> {
 
 /// Runs so many with the files of `litefs init`, and repeats a run as the slice does. Returns
 /// whether all was well.
-pub(crate) fn init(base: &Plan, runs: usize, jobs: u8) -> Result<bool> {
-    run_all(
-        base,
-        (0..).zip(init::cells().take(runs)).collect(),
-        jobs,
-        true,
-    )
+pub(crate) fn init(base: &Plan, runs: usize, only: Option<&str>, jobs: u8) -> Result<bool> {
+    let mut each = init::cells().take(init::ROUND_LEN);
+    anyhow::ensure!(
+        each.any(|cell| cell.is_chosen(only)),
+        "no cell contains {only:?}"
+    );
+    let cells = init::cells().filter(|cell| cell.is_chosen(only)).take(runs);
+    run_all(base, (0..).zip(cells).collect(), jobs, true)
+}
+
+/// Runs so many whose commits wait for another node, and repeats a run as the slice does. Returns
+/// whether all was well.
+pub(crate) fn sqlite(base: &Plan, runs: usize, jobs: u8) -> Result<bool> {
+    let cells = sqlite::cells().cycle().take(runs);
+    run_all(base, (0..).zip(cells).collect(), jobs, true)
 }
 
 /// Runs so many with replicated files, and repeats a run as the slice does. Returns whether all was
@@ -786,7 +802,8 @@ mod tests {
             .chain(GATED_FAR)
             .chain(BACKUPS)
             .chain(UPLOADS)
-            .chain(init::cells().take(39))
+            .chain(init::cells().take(init::ROUND_LEN))
+            .chain(sqlite::cells())
         {
             let mut regions = cell.distance.iter().flat_map(|(names, _)| names.split(' '));
             assert!(regions.all(|name| name.parse::<wan::Region>().is_ok()));

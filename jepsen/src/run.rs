@@ -81,7 +81,7 @@ pub(crate) struct Outcomes {
     pub(crate) anomalies: Vec<Anomaly>,
     /// The resources that small machines used.
     pub(crate) small: Option<Small>,
-    /// A line each for the backup, the recorded incidents, and the rows that the proxy showed.
+    /// A line each for SQLite, the backup, the incidents, and the rows that the proxy showed.
     pub(crate) proofs: Vec<String>,
     /// Where the logs are, if they were kept.
     pub(crate) kept: Option<PathBuf>,
@@ -185,10 +185,12 @@ impl Plan {
         let other = self.daemon.other.as_ref().filter(|_| self.mixes_versions());
         let other = other.map(|path| format!(" --other {}", path.display()));
         let tolerance = (self.asked.gap_tolerance_ms).map(|ms| format!(" --gap-tolerance-ms {ms}"));
+        // The executable decides the release of SQLite.
+        let suite = std::env::args().next().unwrap_or_default();
         let ttl = self.daemon.lease_ttl.as_ref();
         let ttl = ttl.map(|ttl| format!(" --lease-ttl {ttl}"));
         format!(
-            "litefs-jepsen --litefs {} run --workload {} --fault {} --durability {} --seconds {} --seed {} --nodes {} --pace-ms {}{}{}{}{}{}",
+            "{suite} --litefs {} run --workload {} --fault {} --durability {} --seconds {} --seed {} --nodes {} --pace-ms {}{}{}{}{}{}",
             self.daemon.litefs.display(),
             self.workload,
             self.fault,
@@ -284,7 +286,8 @@ impl Plan {
         fs::write(dir.join("anomalies"), lines.concat())?;
         let receipts = &evidence.watched.receipts;
         fs::write(dir.join("receipts.json"), serde_json::to_vec(receipts)?)?;
-        let report = self.report(&cluster, &evidence, &anomalies)?;
+        let sqlite = crate::sqlite::used(&cluster)?;
+        let report = self.report(&cluster, &evidence, &anomalies, &sqlite)?;
         if self.keep || !anomalies.is_empty() {
             cluster.existing().for_each(Node::keep_data);
         }
@@ -304,7 +307,8 @@ impl Plan {
             levels: checker::tally(&evidence.operations),
             keys: checker::unknown(&evidence),
             anomalies,
-            proofs: (evidence.backup.iter().map(|it| format!("backup: {it}")))
+            proofs: std::iter::once(format!("programs: SQLite {sqlite}"))
+                .chain(evidence.backup.iter().map(|it| format!("backup: {it}")))
                 .chain(
                     evidence
                         .incidents
@@ -600,6 +604,7 @@ impl Plan {
         cluster: &Cluster,
         evidence: &Evidence,
         anomalies: &[Anomaly],
+        sqlite: &str,
     ) -> Result<PathBuf> {
         let title = format!(
             "{}, {}, {}, seed {}",
@@ -612,6 +617,7 @@ impl Plan {
             .unwrap_or_default();
         let report = Report {
             replay: self.replay(),
+            sqlite,
             evidence,
             anomalies,
             diary: &cluster.diary,

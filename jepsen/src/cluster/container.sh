@@ -20,8 +20,10 @@ mount --bind "$6" usr/local/bin/app
 echo 'multi on' >etc/host.conf
 echo 'hosts: files' >etc/nsswitch.conf
 echo 'root:x:0:0::/:/bin/sh' >etc/passwd
+# APP may have a SQLite of its own (scripts/link-suite).
+sqlite=$(ldd "$6" | sed -n 's|.* => \(/.*\)/libsqlite3\.so .*|\1|p')
 shift 6
-for dir; do
+for dir in "$@" ${sqlite:+"$sqlite"}; do
   mkdir -p "$dir" ".$dir"
   mount --bind "$dir" ".$dir"
 done

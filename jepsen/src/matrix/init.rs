@@ -66,8 +66,10 @@ const RESPONSES: [Cell; 9] = [
     cell("site", "upgrade", Gated).across(APART, Jitter),
 ];
 
-/// Returns the runs without an end. The first 39 have each run of each list. The losses lie
-/// apart, so that few large clusters run at once.
+/// So many of the first runs have each run of each list.
+pub(super) const ROUND_LEN: usize = 39;
+
+/// Returns the runs without an end. The losses lie apart, so that few large clusters run at once.
 pub(super) fn cells() -> impl Iterator<Item = Cell> {
     let (mut plain, mut deploys) = (on_both_paths(PLAIN), on_both_paths(DEPLOYS));
     let mut responses = on_both_paths(RESPONSES);

@@ -14,6 +14,8 @@ pub(crate) struct Report<'a> {
     pub(crate) title: String,
     /// The command that does this again.
     pub(crate) replay: String,
+    /// The releases of SQLite that the programs used.
+    pub(crate) sqlite: &'a str,
     pub(crate) evidence: &'a Evidence,
     pub(crate) anomalies: &'a [Anomaly],
     /// What was done, and when.
@@ -61,9 +63,11 @@ impl Report<'_> {
         };
         let mut page = format!(
             "<!doctype html><html lang=en><meta charset=utf-8><title>{title}</title><style>{STYLE}</style>\
-             <h1>{title}</h1><p>{verdict}. {ok} operations succeeded, {fail} failed, of {info} nobody knows.</p><pre>{replay}</pre>",
+             <h1>{title}</h1><p>{verdict}. {ok} operations succeeded, {fail} failed, of {info} nobody knows. \
+             The programs used SQLite {sqlite}.</p><pre>{replay}</pre>",
             title = escape(&self.title),
             replay = escape(&self.replay),
+            sqlite = escape(self.sqlite),
         );
         page += &self.levels();
         page += "<h2>Operations, roles and faults</h2>";
@@ -185,6 +189,7 @@ mod tests {
             history: vec![operation.clone()],
         };
         let report = Report {
+            sqlite: "3.55.0",
             title: "set, kill-one".into(),
             replay: "litefs-jepsen run --seed 9".into(),
             evidence: &evidence(vec![operation], vec![]),
@@ -199,6 +204,7 @@ mod tests {
         let page = report.page();
         for part in [
             "--seed 9",
+            "SQLite 3.55.0",
             "1 anomalies",
             "a&lt;b.db",
             "Write(7)",

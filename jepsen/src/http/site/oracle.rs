@@ -45,8 +45,9 @@ pub(super) fn repeat(visits: &[Visit], dir: &Path, setup: &Setup) -> Result<Visi
         command
     };
     os::run(&mut process(&["migrate"]))?;
-    let _worker = Running(process(&["work"]).spawn()?);
-    let _server = Running(process(&["serve", &PROXY_PORT.to_string()]).spawn()?);
+    let log = fs::File::create(dir.join("log"))?;
+    let _worker = Running(process(&["work"]).stderr(log.try_clone()?).spawn()?);
+    let _server = Running((process(&["serve", &PROXY_PORT.to_string()]).stderr(log)).spawn()?);
     let setup = Setup {
         addresses: Arc::new(Mutex::new(vec!["127.0.0.1".to_owned()])),
         node_count: 1,
