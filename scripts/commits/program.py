@@ -8,6 +8,7 @@ Each database must exist, with the `SCHEMA`. The statements give the same rows i
 import importlib
 import json
 import sys
+import time
 import zlib
 from contextlib import closing, suppress
 from typing import Any, NamedTuple
@@ -78,6 +79,16 @@ def connect(driver: Any, uri: str) -> Any:
     return driver.Connection(uri, flags=driver.SQLITE_OPEN_READWRITE | driver.SQLITE_OPEN_URI)
 
 
+def execute(db: Any, statement: str) -> None:
+    """Repeats a busy checkpoint. On a replica it stays busy until the node borrows again."""
+    deadline = time.monotonic() + 60
+    while (rows := list(db.execute(statement))) and "checkpoint" in statement and rows[0][0]:
+        if time.monotonic() > deadline:
+            sys.exit(f"{statement} stays busy")
+        db.execute("BEGIN IMMEDIATE")
+        db.execute("COMMIT")
+
+
 def write(driver: Any, mode: Mode, path: str) -> dict[str, Any]:
     with closing(connect(driver, f"file:{path}?psow={mode.psow}")) as db:
         pragmas = ["busy_timeout=60000", "cache_size=5", f"synchronous={mode.synchronous}"]
@@ -89,7 +100,7 @@ def write(driver: Any, mode: Mode, path: str) -> dict[str, Any]:
         states, salts = [], set()
         for statement in STATEMENTS:
             try:
-                list(db.execute(statement))
+                execute(db, statement)
                 # A query would empty the cache, and so change the transaction's writes.
                 if not db.in_transaction:
                     states.append(content(db))
