@@ -12,7 +12,7 @@ use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::time::SystemTime;
+use std::time::{Instant, SystemTime};
 
 use fuser::BackingId;
 use parking_lot::{Condvar, Mutex, RwLock};
@@ -40,6 +40,9 @@ pub(crate) struct Node {
     pub(crate) is_cut_off: AtomicBool,
     /// The daemon has taken a name of the file, and no program has.
     pub(crate) is_outdated: AtomicBool,
+    /// When a program last opened the file for reading. An open holds this lock until it has its
+    /// handle, if the volume watches files. Order: before `open`.
+    pub(crate) admission: Mutex<Option<Instant>>,
     pub(crate) open: Mutex<OpenState>,
     pub(crate) cached: Cached,
 }
@@ -68,6 +71,8 @@ pub(crate) struct OpenState {
     pub(crate) own_count: u32,
     /// The watched handles that no program has closed yet, each with the process that opened it.
     pub(crate) writers: Vec<(u64, u32)>,
+    /// All handles of programs, if the volume watches files.
+    pub(crate) openers: Vec<crate::Opener>,
     pub(crate) serve: Option<Serve>,
     pub(crate) file: Option<Arc<File>>,
     pub(crate) file_writable: bool,
@@ -327,8 +332,11 @@ impl Inodes {
 
     /// Returns whether a program is writing any watched file.
     pub(crate) fn has_writers(&self) -> bool {
-        let all = Vec::from_iter(self.tables.read().by_ino.values().cloned());
-        all.iter().any(|node| !node.open.lock().writers.is_empty())
+        (self.all().iter()).any(|node| !node.open.lock().writers.is_empty())
+    }
+
+    pub(crate) fn all(&self) -> Vec<Arc<Node>> {
+        self.tables.read().by_ino.values().cloned().collect()
     }
 
     pub(crate) fn find_backing(&self, key: BackingKey) -> Option<Arc<Node>> {
@@ -373,6 +381,7 @@ impl Tables {
             is_virtual: key.is_none(),
             is_cut_off: AtomicBool::new(false),
             is_outdated: AtomicBool::new(false),
+            admission: Mutex::default(),
             open: Mutex::default(),
             cached: Cached::default(),
         });

@@ -32,6 +32,7 @@ mod lock_trace;
 mod mirror;
 mod mount;
 mod notify;
+mod openers;
 mod openings;
 mod passthrough;
 mod scheduling;
@@ -52,6 +53,7 @@ pub use mount::{
     parse_mountinfo,
 };
 pub use notify::{Invalidator, KnownFile};
+pub use openers::Opener;
 pub use passthrough::probe as probe_passthrough;
 pub use volume::{
     Caller, Change, Fields, Finish, Flow, LockHolder, LockKind, LockRange, LockRequest, Op,

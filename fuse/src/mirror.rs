@@ -68,6 +68,7 @@ pub(crate) struct Shared<V: Volume> {
     locks: Arc<Mutex<Locks>>,
     handles_made: AtomicU64,
     openings: Arc<crate::openings::Openings>,
+    repeats: crate::openers::Repeats,
 }
 
 /// Session threads that never wait for other nodes. With the cache they never wait for the volume.
@@ -119,6 +120,7 @@ impl<V: Volume> MirrorFs<V> {
                 locks: Arc::default(),
                 handles_made: AtomicU64::new(0),
                 openings: Arc::default(),
+                repeats: crate::openers::Repeats::default(),
             }),
         })
     }

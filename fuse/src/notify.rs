@@ -97,7 +97,7 @@ pub struct Invalidator {
 /// A file that the kernel knows, even after a rename or a removal.
 #[derive(Debug, Clone)]
 pub struct KnownFile {
-    node: Arc<Node>,
+    pub(crate) node: Arc<Node>,
     inodes: Arc<Inodes>,
 }
 
@@ -229,6 +229,13 @@ impl Invalidator {
         // That keeps the directory's cached listing if the name was never looked up
         // (`fuse_reverse_inval_entry` in fs/fuse/dir.c).
         self.kernel.forget_pages(parent, 0, 0);
+    }
+
+    /// Forgets the listing of the directory that has a path. This does not wait for the directory.
+    pub fn listing(&self, path: &Path) {
+        if let Some(parent) = path.parent().and_then(|parent| self.find(parent)) {
+            self.kernel.forget_pages(parent, 0, 0);
+        }
     }
 
     /// Forgets the attributes of a file.
@@ -431,17 +438,29 @@ impl Invalidator {
     /// Learns that the daemon has taken a name from a file that was as `st` says. The file must
     /// still exist, so that no other has its inode number.
     pub fn took_name(&self, st: &Stat, path: &Path) {
-        if let Some(node) = self.inodes.find_backing(attr::key(st)) {
+        let node = self.inodes.find_backing(attr::key(st));
+        if let Some(node) = &node {
             node.is_outdated.store(true, Ordering::Release);
         }
         name_is_gone(&self.inodes, self.cache.as_deref(), &self.root, st, path);
+        // The kernel may still know the name. Its next question then leads to a lookup.
+        match node {
+            Some(node) if st.st_mode & libc::S_IFMT == libc::S_IFLNK => {
+                self.kernel.forget_pages(node.ino, 0, 0);
+            }
+            Some(node) => self.kernel.forget_attributes(node.ino),
+            None => {}
+        }
     }
 
     /// Runs `patch`, which changes a backing file in place, unless the file is open. Programs see
     /// that as a replacement, so [`name`](Self::name) must follow. `patch` must not use the mount.
     pub fn patching<T>(&self, path: &Path, patch: impl FnOnce() -> T) -> Option<T> {
-        self.inodes
-            .patch(attr::key(&stat_at(&self.root, path).ok()?), patch)
+        let key = attr::key(&stat_at(&self.root, path).ok()?);
+        let node = self.inodes.find_backing(key);
+        let done = self.inodes.patch(key, patch);
+        node.inspect(|node| self.kernel.forget_attributes(node.ino));
+        done
     }
 
     /// Learns that the file behind a path is about to be removed or replaced other than through the

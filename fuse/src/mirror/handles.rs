@@ -6,6 +6,7 @@ use std::os::fd::AsRawFd;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Instant;
 
 use fuser::{BackingId, Errno, FileAttr, FileHandle, FopenFlags, ReplyCreate, ReplyOpen};
 
@@ -13,6 +14,7 @@ use super::Shared;
 use super::sys::{Res, fstat};
 use crate::attr;
 use crate::inode::{Node, OpenState};
+use crate::openers::Opener;
 use crate::volume::{Caller, Change, Op, OpenAnswer, OpenRequest, Serve, Volume};
 
 /// How a handle is served. Its number carries this.
@@ -62,8 +64,13 @@ impl<V: Volume> Shared<V> {
             Err(e) => return reply.error(e),
         };
         let add = || self.add_handle(node, answer, request, |f| reply.open_backing(f));
-        let added = match request.writable && self.watches_files {
-            true => self.open_to_write(node, request, add),
+        let admit = || self.admit(node, request, add);
+        let added = match self.watches_files {
+            // The volume brings the file up to date first.
+            true if request.writable => {
+                self.changing(&Change::Open(request, 0), request.caller, admit)
+            }
+            true => admit(),
             false => add(),
         };
         let opened = match added {
@@ -83,19 +90,28 @@ impl<V: Volume> Shared<V> {
         }
     }
 
-    /// Lets the volume bring a file up to date first. Writes must not go to a replaced version.
-    fn open_to_write(
+    /// Has the kernel look a name up again whose file the volume has replaced. Writes must never go
+    /// to a replaced version. A reader gets one only if its repeated open reaches one too.
+    fn admit(
         &self,
         node: &Node,
         request: &OpenRequest<'_>,
         add: impl FnOnce() -> Res<Opened>,
     ) -> Res<Opened> {
-        self.changing(&Change::Open(request, 0), request.caller, || {
-            match node.is_outdated.load(Ordering::Acquire) && node.live_path().is_none() {
-                true => Err(Errno::ESTALE),
-                false => add(),
-            }
-        })
+        let mut read_at = node.admission.lock();
+        let is_replaced = node.is_outdated.load(Ordering::Acquire) && node.live_path().is_none();
+        let is_stale = match request.writable {
+            true => is_replaced,
+            false => (self.repeats).send_back(request.caller.pid, request.path, is_replaced),
+        };
+        if is_stale {
+            return Err(Errno::ESTALE);
+        }
+        let opened = add()?;
+        if !is_write_only(request.flags) {
+            *read_at = Some(Instant::now());
+        }
+        Ok(opened)
     }
 
     /// Opens a file for the cache itself.
@@ -262,6 +278,12 @@ impl<V: Volume> Shared<V> {
             handle.0 |= WATCHED | (APPENDS * u64::from(request.flags & libc::O_APPEND != 0));
             state.writers.push((handle.0, process));
         }
+        state.openers.extend(self.watches_files.then(|| Opener {
+            handle: handle.0,
+            thread: request.caller.pid,
+            at: Instant::now(),
+            is_writer: is_watched,
+        }));
         let needs_flush = is_watched || self.user_space_locks;
         flags.set(
             FopenFlags::FOPEN_NOFLUSH,
@@ -291,6 +313,7 @@ impl<V: Volume> Shared<V> {
         less(&mut state.leased_count, kind == Kind::Leased);
         less(&mut state.write_only_count, is_write_only(flags));
         state.writers.retain(|(it, _)| *it != handle.0);
+        state.openers.retain(|it| it.handle != handle.0);
         let was_counted = kind != Kind::Own && is_following_writer(flags);
         less(&mut state.following_writer_count, was_counted);
         if state.handle_count > 0 {

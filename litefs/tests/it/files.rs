@@ -6,6 +6,7 @@ mod costs;
 mod databases;
 mod faults;
 mod halves;
+mod locks;
 mod modes;
 mod one_directory;
 mod order;

@@ -25,6 +25,9 @@ pub struct FilesStatus {
     pub unplaced: BTreeMap<String, String>,
     /// Whether it has moved files aside.
     pub has_kept: bool,
+    /// The ids of the replicas that have told it the same. A follower cannot be asked.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub kept_on: Vec<String>,
     /// Its volume, unless that has no limit.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub room: Option<litefs_base::room::Room>,

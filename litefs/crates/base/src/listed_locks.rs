@@ -31,6 +31,21 @@ impl ListedLock {
         text.lines().filter_map(ListedLock::parse).collect()
     }
 
+    /// Returns the locks that a process holds through its descriptors (proc_pid_fdinfo(5)).
+    ///
+    /// In a PID namespace, [`all`](Self::all) lacks a lock once the process that took it has ended
+    /// (`locks_show` in fs/locks.c). flock(1) leaves such a lock to its shell.
+    #[must_use]
+    pub fn of_process(pid: u32) -> Vec<ListedLock> {
+        let all = std::fs::read_dir(format!("/proc/{pid}/fdinfo"));
+        let texts = (all.into_iter().flatten().flatten())
+            .filter_map(|info| std::fs::read_to_string(info.path()).ok());
+        let parse = |line: &str| ListedLock::parse(line.strip_prefix("lock:")?);
+        texts
+            .flat_map(|text| Vec::from_iter(text.lines().filter_map(parse)))
+            .collect()
+    }
+
     /// Returns whether the lock is on a file.
     #[must_use]
     pub fn is_on(&self, file: &Metadata) -> bool {

@@ -5,11 +5,13 @@ use indicatif::HumanBytes;
 use crate::checks;
 use crate::problems::Found;
 use crate::some_of;
-use litefs_api::status::{NodeRow, label};
+use litefs_api::status::{NodeRow, Status, label};
 
-pub(crate) fn problems(row: &NodeRow) -> Vec<Found<'_>> {
+pub(crate) fn problems<'a>(status: &Status, row: &'a NodeRow) -> Vec<Found<'a>> {
     let Some(files) = &row.files else {
-        return Vec::new();
+        let mut others = status.nodes.iter().filter_map(|it| it.files.as_ref());
+        let has_told = others.any(|it| it.kept_on.contains(&row.node.id));
+        return Vec::from_iter(has_told.then(|| kept(row).on(&[row])));
     };
     let (node, mut found) = (label(&row.node), Vec::new());
     if let Some(why) = &files.refusal {
@@ -32,11 +34,18 @@ pub(crate) fn problems(row: &NodeRow) -> Vec<Found<'_>> {
         found.push(Found::of(checks::MISSING_FILES, what, advice));
     }
     if files.has_kept {
-        let what = format!("{node} keeps files that differed from the cluster's");
-        let advice = "Run `litefs lost list` on that node, copy what you need into the mount, and then discard the entries. Such files are left by a failover, two nodes that wrote one file at once, or switching `files` on. An interrupted upload may be incomplete";
-        found.push(Found::new("diverged", what, advice).checked_as(checks::DIVERGED));
+        found.push(kept(row));
     }
     found.into_iter().map(|it| it.on(&[row])).collect()
+}
+
+fn kept(row: &NodeRow) -> Found<'_> {
+    let what = format!(
+        "{} keeps files that differed from the cluster's",
+        label(&row.node)
+    );
+    let advice = "Run `litefs lost list` on that node, copy what you need into the mount, and then discard the entries. Such files are left by a failover, two nodes that wrote one file at once or under a lock, or switching `files` on. An interrupted upload may be incomplete";
+    Found::new("diverged", what, advice).checked_as(checks::DIVERGED)
 }
 
 /// Warns once the files cannot grow by a half.

@@ -126,7 +126,7 @@ pub(crate) fn problems(status: &Status) -> Vec<Found<'_>> {
         found.extend(lagging(status, row));
         found.extend(not_replicated(row));
         found.extend(unreadable_write(row));
-        found.extend(crate::files::problems(row));
+        found.extend(crate::files::problems(status, row));
     }
     found.extend(crate::program::outside(status).map(crate::program::problem));
     found.extend(backup(status));

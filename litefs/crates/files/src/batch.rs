@@ -152,6 +152,7 @@ impl Files {
             if batch.count == 0 {
                 table.queue("BEGIN IMMEDIATE", []);
                 self.look_for_loss(&mut table, batch.epoch)?;
+                look_for_others(self, &mut table, db)?;
             }
             work(&mut table)?;
             table.queue("SAVEPOINT next", []);
@@ -210,4 +211,16 @@ impl Files {
         state.own.nameless = (batch.own.is_none() && is_alone).then_some((first, after));
         Ok(after.txid)
     }
+}
+
+/// Notes how far the placer must come to show the changes of other nodes (`earlier`).
+fn look_for_others(files: &Files, table: &mut Session<'_>, db: &Db) -> Result<()> {
+    if table.has_tables()? {
+        let last = table.last_change()?;
+        let (txid, mut state) = (db.pos().txid, files.state.lock());
+        if last != state.own.change {
+            state.work.earlier.foreign = txid;
+        }
+    }
+    Ok(())
 }

@@ -82,6 +82,15 @@ pub enum Error {
     /// The table has moved on during the work, or a database has arrived. The work must begin again.
     #[error("the table of files has changed meanwhile")]
     Changed,
+    /// The placer has not reached the changes that came before a call.
+    #[error("this node has not placed the earlier changes of other nodes; see `litefs status`")]
+    Behind,
+    /// A new version of a file has to wait (INV-FILES-12).
+    #[error(
+        "another node has written a file that a program here has locked: the new version waits \
+         until no program here has the file open"
+    )]
+    Locked,
     /// A change has not begun, and the placer waits for its claim. The caller releases that.
     #[error("the change has made way for another")]
     InTheWay,

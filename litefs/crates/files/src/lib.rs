@@ -11,6 +11,8 @@
 //! |---|---|
 //! | `hooks` | what the mount asks: refusals, closes, changes of names |
 //! | `opening`, `naming`, `newest`, `retries` | let the table decide an open, or a change of names |
+//! | `earlier` | holds such a call until this node shows all earlier changes |
+//! | `locks` | keeps the inode of a locked file, and finds updates that are lost under a lock |
 //! | `record`, `upload`, `writing`, `batch` | write a program's change into the table |
 //! | `overlap` | settles a file that two nodes have written at once |
 //! | `room` | refuses files that would fill a volume |
@@ -40,12 +42,16 @@
 //! - INV-FILES-9: a close replaces contents that its node has not seen only after it has copied them.
 //! - INV-FILES-10: a program's file is stored only if each voter keeps the floor of its volume, as
 //!   far as its last response shows.
+//! - INV-FILES-11: a call that takes, moves or removes a name returns only once this node shows
+//!   all changes before it. Otherwise it fails, or the log says so.
+//! - INV-FILES-12: another node's version does not replace a file that a program here has locked.
 //!
 //! This crate knows `db` and `store`, but no connection.
 
 mod abandoned;
 mod batch;
 mod claims;
+mod earlier;
 mod entry;
 mod error;
 mod extract;
@@ -53,6 +59,7 @@ mod halves;
 mod hooks;
 pub mod kept;
 mod local;
+mod locks;
 mod naming;
 mod newest;
 mod opening;
@@ -140,6 +147,8 @@ pub struct Status {
     pub unstored: Vec<(PathBuf, String)>,
     /// Some paths that this node lacks, each with the cause. The empty path stands for all.
     pub unplaced: Vec<(PathBuf, String)>,
+    /// The nodes that have noted in the table that they keep files in `lost-files`.
+    pub kept_on: Vec<u64>,
 }
 
 /// The result of [`Files::verify`].
@@ -334,6 +343,7 @@ impl Files {
     #[must_use]
     pub fn status(&self) -> Status {
         let (count, len) = self.local.totals().unwrap_or_default();
+        let locked = locks::Locks(self).faults();
         let (section, state) = (self.section(), self.state.lock());
         let awaits_section = self.node.is_primary()
             && state.faults.refusal.is_none()
@@ -342,7 +352,7 @@ impl Files {
             count,
             len,
             is_joining: state.is_joining || awaits_section,
-            ..state.status()
+            ..state.status(locked)
         }
     }
 

@@ -17,6 +17,7 @@ use crate::entry::{Attributes, Entry, Needs};
 use crate::error::{Error, Result};
 use crate::halves::ROW_GAP;
 use crate::local::Note;
+use crate::locks::Locks;
 use crate::newest::Need;
 use crate::opening::Act;
 use crate::record::Reading;
@@ -25,6 +26,7 @@ use crate::state::Stale;
 use crate::upload::Upload;
 use crate::writing::{CLOSE_PATIENCE, PATIENCE, Scope, Writer};
 use litefs_base::clock::wall_ms;
+use litefs_base::complaint::is_news;
 
 /// How the table gets a change.
 enum Plan<'a> {
@@ -56,6 +58,7 @@ pub(crate) struct Call<'a> {
     /// The same path twice, if the call has one.
     first: &'a Path,
     second: &'a Path,
+    thread: u32,
     act: Act<'a>,
     has_acted: bool,
     may_repeat: bool,
@@ -93,6 +96,7 @@ impl<'a> Call<'a> {
             change,
             first,
             second,
+            thread,
             act,
             has_acted: false,
             may_repeat,
@@ -101,7 +105,7 @@ impl<'a> Call<'a> {
         let mut until = None;
         loop {
             match call.attempt() {
-                Ok(Step::Done(_)) => return Ok(()),
+                Ok(Step::Done(_)) => return call.end(),
                 Ok(Step::Behind(paths)) => {
                     files.catch_up(&paths)?;
                     call.is_kernel_behind = true;
@@ -123,6 +127,24 @@ impl<'a> Call<'a> {
         }
     }
 
+    /// Waits for the earlier changes (INV-FILES-11). Only a new name can be taken back.
+    fn end(&self) -> Result<()> {
+        let is_new = match self.change {
+            Change::Attributes(..) | Change::Resize(_) => return Ok(()),
+            change => matches!(change, Change::Make(_) | Change::Link(..)),
+        };
+        // A removal may be what frees the room for a placer that fails.
+        let on_failure = if is_new { PATIENCE } else { Duration::ZERO };
+        match self.writer.await_earlier(on_failure) {
+            Err(error) if is_new && self.writer.unmake(self.second).is_ok() => return Err(error),
+            Err(error) if is_news("show earlier changes", &error.to_string()) => {
+                tracing::warn!(file = %self.second.display(), "a program may read old files after this change: {error}");
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+
     fn attempt(&mut self) -> Result<Step> {
         let (writer, files, paths) = (self.writer, self.writer.files, [self.first, self.second]);
         let claim = match self.change {
@@ -138,6 +160,9 @@ impl<'a> Call<'a> {
         drop(state);
         if self.is_kernel_behind && self.may_repeat {
             return Ok(Step::Repeat);
+        }
+        if matches!(self.change, Change::Rename(..)) {
+            Locks(files).keep_unread(self.second, self.thread)?;
         }
         let (plan, is_new) = (self.plan()?, self.brings_new_file()?);
         // The placer may wait for this claim, and the next primary's takeover for the placer.

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use crate::Files;
 use crate::entry::{Entry, Named};
 use crate::error::Result;
+use crate::locks::Locks;
 use crate::sql::Session;
 use litefs_db::PlacedFiles as _;
 
@@ -72,7 +73,8 @@ impl Files {
         Ok(is_replicated
             && !is_newer
             && !self.is_database(path)
-            && !self.is_unfinished(path, had.as_ref())?)
+            && !self.is_unfinished(path, had.as_ref())?
+            && !(new == old && Locks(self).is_kept(path)))
     }
 
     /// Like [`behind`](Self::behind), for a name that a call takes. If another node has reserved

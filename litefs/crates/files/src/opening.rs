@@ -16,6 +16,7 @@ use rustix::io::Errno;
 use crate::Files;
 use crate::entry::Attributes;
 use crate::error::{Error, Result};
+use crate::locks::Locks;
 use crate::newest::Need;
 use crate::writing::{PATIENCE, Scope, Writer};
 
@@ -37,6 +38,7 @@ impl Writer<'_> {
         }
         if is_exclusive {
             self.reserve(request, mode)?;
+            (self.await_earlier(PATIENCE)).inspect_err(|_| self.release(path))?;
         } else if !is_pinned && !creates_with(libc::O_TRUNC) {
             self.update(path)?;
         }
@@ -47,7 +49,9 @@ impl Writer<'_> {
             // The kernel has to check the rights to that file, and to truncate it.
             () if request.create && real.is_some() && !is_retry => Err(Errno::STALE.into()),
             () if !is_exclusive && files.tree.linked(path).is_some() => Err(Error::Linked),
-            () => files.note_writer(request, real).and_then(|()| act()),
+            () => (files.note_writer(request, real))
+                .and_then(|()| Locks(files).note_open(request))
+                .and_then(|()| act()),
         };
         match &opened {
             Err(error) if error.errno() == libc::ESTALE && !is_retry => {

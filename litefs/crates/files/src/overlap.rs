@@ -26,8 +26,14 @@ pub(crate) enum Verdict {
     Lose,
 }
 
-/// Judges the version `ours`, which began from `had`, against the table's.
-pub(crate) fn judge(had: Option<&Entry>, ours: &Entry, theirs: Option<&Entry>) -> Verdict {
+/// Judges the version `ours`, which began from `had`, against the table's. Two updates that
+/// give the same bytes are still two, as with a counter: `is_update` says whether ours may be one.
+pub(crate) fn judge(
+    had: Option<&Entry>,
+    ours: &Entry,
+    theirs: Option<&Entry>,
+    is_update: impl FnOnce() -> bool,
+) -> Verdict {
     let (own, is_unwritten) = (
         ours.attributes,
         had.is_some_and(|it| it.has_contents_of(ours)),
@@ -63,10 +69,8 @@ pub(crate) fn judge(had: Option<&Entry>, ours: &Entry, theirs: Option<&Entry>) -
                 ..merged
             },
             keeps: !is_empty(theirs)
-                && !had
-                    .into_iter()
-                    .chain([ours])
-                    .any(|it| it.has_contents_of(theirs)),
+                && !had.is_some_and(|it| it.has_contents_of(theirs))
+                && (!ours.has_contents_of(theirs) || is_update()),
         },
     }
 }
@@ -83,11 +87,13 @@ pub(crate) struct Outdated {
 
 impl Files {
     /// Returns the place in `lost-files` for a version of `len` bytes, and names it in the log.
-    fn place_for_loser(&self, path: &Path, len: u64) -> Result<PathBuf> {
+    pub(crate) fn place_for_loser(&self, path: &Path, len: u64) -> Result<PathBuf> {
         if !crate::kept::has_room(&self.settings.data_dir, len) {
             return Err(Error::CannotKeep);
         }
         let kept = self.keeper.lock().place_for(path)?;
+        self.state.lock().work.has_chores = true;
+        self.upkeep.notify_one();
         tracing::warn!(file = %path.display(), kept = %kept.display(), "two nodes have changed a file at once, and one version is put aside; see `litefs lost list`");
         Ok(kept)
     }
@@ -238,6 +244,13 @@ mod tests {
             len: 0,
             ..attributes
         });
+        let same = file(3, 0o600, 2);
+        assert_eq!(
+            judge(Some(&had), &written, Some(&same), || true),
+            replace(true)
+        );
+        let judge = |had, ours, theirs| judge(had, ours, theirs, || false);
+        assert_eq!(judge(Some(&had), &written, Some(&same)), replace(false));
         assert_eq!(
             judge(Some(&had), &touched, Some(&newer)),
             Verdict::Amend(attributes)

@@ -9,6 +9,7 @@ use crate::MAX_FILE_COUNT;
 use crate::entry::{Attributes, Entry, Named, Needs};
 use crate::error::{Error, Result};
 use crate::local::Note;
+use crate::locks::Locks;
 use crate::overlap::{Verdict, judge};
 use crate::sql::Session;
 use crate::state::OWN;
@@ -145,7 +146,8 @@ impl Writer<'_> {
     ) -> Result<Vec<Note>> {
         let old = table.get(path)?;
         let live = old.clone().and_then(Named::live);
-        let (attributes, loser) = match judge(had, entry, live.as_ref()) {
+        let is_update = || self.author == Author::Close && Locks(self.files).is_update(path);
+        let (attributes, loser) = match judge(had, entry, live.as_ref(), is_update) {
             _ if self.author == Author::Upkeep && live.as_ref() != had => return Ok(Vec::new()),
             Verdict::GiveWay => return Ok(Vec::new()),
             Verdict::Lose => return Err(Error::Displaced),

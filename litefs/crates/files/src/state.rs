@@ -25,6 +25,8 @@ pub(crate) const JOINING: &str = "joining";
 pub(crate) const SHARING: &str = "sharing";
 /// In the hidden database: the volumes of the voters.
 pub(crate) const ROOMS: &str = "rooms";
+/// In the hidden database, before a node's id: that node has files in `lost-files`.
+pub(crate) const KEPT: &str = "kept ";
 pub(crate) const OWN: [&str; 2] = ["own", "own token"];
 
 /// `status` names so many paths of each kind.
@@ -93,8 +95,7 @@ pub(crate) struct Work {
     pub(crate) unshown: Vec<(PathBuf, Stale)>,
     /// The same, once the placer has given them to the herald. Each has the time of that.
     pub(crate) untold: VecDeque<(PathBuf, Instant)>,
-    /// The last change that the placer has followed.
-    pub(crate) followed: Cursor,
+    pub(crate) earlier: crate::earlier::Earlier,
     /// The room that a snapshot of the table needs, and the position that it replaces.
     pub(crate) wanted_room: Option<(u64, Option<Pos>)>,
     /// The setting [`ROOMS`].
@@ -113,6 +114,8 @@ pub(crate) struct Faults {
     pub(crate) too_small: Option<String>,
     /// How often in a row it has refused that.
     pub(crate) refused_count: u32,
+    /// The nodes that have the setting [`KEPT`].
+    pub(crate) kept_on: BTreeSet<u64>,
 }
 
 /// What this node has written into the table.
@@ -136,6 +139,7 @@ pub(crate) struct Own {
     pub(crate) created: BTreeSet<PathBuf>,
     pub(crate) retries: crate::retries::Retries,
     pub(crate) outdated: Vec<crate::overlap::Outdated>,
+    pub(crate) locks: crate::locks::Notes,
 }
 
 impl Own {
@@ -264,7 +268,8 @@ impl State {
         }
     }
 
-    pub(crate) fn status(&self) -> Status {
+    /// `locked`: the files that are not in place because of a lock.
+    pub(crate) fn status(&self, locked: Vec<(PathBuf, String)>) -> Status {
         let unstored = (self.faults.unstored.iter())
             .filter(|(path, it)| !self.own.halves.is_on_its_way(path, it))
             .map(|(path, it)| (path.clone(), it.why.clone()));
@@ -279,10 +284,12 @@ impl State {
             is_on: self.patterns.is_some(),
             refusal: self.faults.refusal.clone(),
             is_joining: self.is_joining,
+            kept_on: self.faults.kept_on.iter().copied().collect(),
             unstored: unstored.take(MAX_NAMED_COUNT).collect(),
             unplaced: all
                 .into_iter()
                 .chain(unplaced)
+                .chain(locked)
                 .take(MAX_NAMED_COUNT)
                 .collect(),
             ..Status::default()

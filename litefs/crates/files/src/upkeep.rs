@@ -82,6 +82,7 @@ pub(crate) fn run(files: &Files, agreement: &Agreement) {
             upkeep.revive(is_new),
             upkeep.store_rest(),
             upkeep.remove_handed_over(),
+            upkeep.tell_of_kept(),
             upkeep.survey(),
             if takes_writes {
                 upkeep.free_space()
@@ -331,6 +332,28 @@ impl Upkeep<'_> {
         self.is_short = rooms.values().any(|it| it.left() < 2 * it.reserve());
         self.clean_at.take_if(|_| self.is_short);
         self.writer.publish_rooms(rooms)
+    }
+
+    /// Notes in the table whether this node keeps files, because no node can ask a follower.
+    fn tell_of_kept(&self) -> Result<()> {
+        let (files, node) = (self.files, &self.files.node);
+        let state = files.state.lock();
+        let is_told = state.faults.kept_on.contains(&node.node_id);
+        let is_on = !state.is_starting && state.patterns.is_some();
+        drop(state);
+        let is_due = !node.is_primary() && crate::kept::has_any(&files.settings.data_dir);
+        let may_write = node.takes_writes() || node.role.forwards_writes;
+        // A deploy would take this commit for a program's.
+        if is_due == is_told || !is_on || !may_write || files.store.doorman.read().is_some() {
+            return Ok(());
+        }
+        let key = format!("{}{}", crate::state::KEPT, node.node_id);
+        let text = match is_due {
+            true => "REPLACE INTO settings VALUES (?, NULL)",
+            false => "DELETE FROM settings WHERE key = ?",
+        };
+        let tell = |table: &mut crate::sql::Session<'_>| table.rows(text, [key.as_str().into()]);
+        self.writer.commit(Scope::Pieces, tell).map(drop)
     }
 
     /// Removes the files from the table that have become databases (INV-FILES-5).

@@ -141,6 +141,7 @@ pub(crate) fn status(files: Option<&Files>, store: &Store, data_dir: &Path) -> O
         unstored: named(own.unstored),
         unplaced: named(own.unplaced),
         room: files.and_then(litefs_db::PlacedFiles::room),
+        kept_on: (own.kept_on.into_iter().map(litefs_api::cluster::show_id)).collect(),
         has_kept,
     })
 }

@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 use crate::Files;
 use crate::state::State;
 
-/// How long the placer waits for a directory. Listings and `stat` may be out of date afterwards.
+/// How long the placer waits for a directory. `stat` of an open file may be out of date afterwards.
 pub(super) const PATIENCE: Duration = Duration::from_millis(500);
 
 pub(crate) fn run(files: &Files) {
@@ -34,13 +34,16 @@ pub(crate) fn run(files: &Files) {
     }
 }
 
-/// Returns once the kernel has forgotten a name, or the herald is held up.
+/// Returns once the kernel has forgotten a name, or the herald is held up. A call that waits for
+/// the placer may hold the directory.
 pub(super) fn tell(files: &Files, path: &Path) {
     let mut state = files.state.lock();
     let untold = &mut state.work.untold;
     untold.push_back((path.to_owned(), Instant::now()));
     let until = untold[0].1 + PATIENCE;
     files.herald.notify_all();
-    let is_busy = |it: &mut State| !it.work.untold.is_empty() && !it.is_stopping;
+    let is_busy = |it: &mut State| {
+        !it.work.untold.is_empty() && !it.is_stopping && it.work.earlier.call_count == 0
+    };
     files.herald.wait_while_until(&mut state, is_busy, until);
 }

@@ -21,7 +21,7 @@ use self::one::Placer;
 use crate::entry::Named;
 use crate::error::{Error, Result};
 use crate::sql::Value;
-use crate::state::{CHECK, Check, ID, JOINING, OWN, ROOMS, SECTION, section_in};
+use crate::state::{CHECK, Check, ID, JOINING, KEPT, OWN, ROOMS, SECTION, section_in};
 use crate::table::{Below, Cursor};
 use crate::{Files, Verified};
 use litefs_base::complaint::is_news;
@@ -84,6 +84,7 @@ pub(crate) fn run(files: &Files) {
         pause = next;
         files.state.lock().faults.failure.clone_from(&failure);
         if let Some(error) = failure {
+            files.progress.notify_all();
             if is_news("place files", &error) {
                 tracing::error!(
                     error,
@@ -110,7 +111,7 @@ impl Follower<'_> {
         if uploads.is_some() {
             let placed = (self.follow().and_then(|()| self.check()))
                 .and_then(|()| self.catch_up_on_rest(is_first));
-            files.state.lock().work.followed = self.cursor;
+            files.state.lock().work.earlier.followed = self.cursor;
             self.placer.show_all();
             if placed.as_ref().is_err_and(Error::lacks_room)
                 && self.swept_at.replace(txid) != Some(txid)
@@ -125,6 +126,8 @@ impl Follower<'_> {
         let mut state = files.state.lock();
         let is_news = state.placed != txid || std::mem::take(&mut self.placer.has_changed);
         state.note_placed(txid, generation);
+        state.work.earlier.busy.clone_from(&self.placer.busy);
+        state.work.earlier.removals = state.waiting.clone();
         if uploads.is_some() && std::mem::take(&mut state.is_starting) {
             state.work.has_chores = true;
             files.upkeep.notify_one();
@@ -167,6 +170,14 @@ impl Follower<'_> {
         }
         files.state.lock().work.rooms =
             serde_json::from_slice(setting(ROOMS).bytes()).unwrap_or_default();
+        let keeper = |key: &Value| {
+            str::from_utf8(key.bytes())
+                .ok()?
+                .strip_prefix(KEPT)?
+                .parse()
+                .ok()
+        };
+        files.state.lock().faults.kept_on = rows.iter().filter_map(|row| keeper(&row[0])).collect();
         let own = files.state.lock().own.uploads.clone();
         let others = rows
             .iter()

@@ -2,10 +2,12 @@
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
+use std::time::Instant;
 
 use crate::Files;
 use crate::entry::{Attributes, Entry, Named};
 use crate::error::{Error, Result};
+use crate::locks::Locks;
 use crate::sql::Value;
 use crate::staging::Arriving;
 use crate::state::{Check, SECTION, Stale};
@@ -111,7 +113,11 @@ impl<'a> Placer<'a> {
                 Check::None
             }),
         );
+        let placed = self.put_off_if_locked(path, placed);
         let stale = *placed.as_ref().unwrap_or(&Stale::Name);
+        if let Some(kernel) = files.kernel().filter(|_| stale == Stale::Name) {
+            kernel.listing(path);
+        }
         (files.state.lock().work.unshown)
             .extend((stale != Stale::Nothing).then(|| (path.to_owned(), stale)));
         drop(claim);
@@ -140,6 +146,21 @@ impl<'a> Placer<'a> {
             Err(error) => return Err(error),
         }
         Ok(())
+    }
+
+    /// Has a file tried again whose new version waits for a lock (INV-FILES-12).
+    fn put_off_if_locked(&mut self, path: &Path, placed: Result<Stale>) -> Result<Stale> {
+        let put_off = &mut self.files.state.lock().own.locks.put_off;
+        if !matches!(placed, Err(Error::Locked)) {
+            put_off.remove(path);
+            return placed;
+        }
+        // Only the placer's own thread comes back to the file.
+        if !self.is_in_request {
+            put_off.entry(path.to_owned()).or_insert(Instant::now());
+        }
+        self.busy.insert(path.to_owned());
+        Ok(Stale::Nothing)
     }
 
     /// Tells the kernel of the changed names. Only the placer's thread does so.
@@ -311,6 +332,12 @@ impl<'a> Placer<'a> {
             touch(files, path, || spot.set(&wanted.attributes))?;
             return Ok(Stale::Attributes);
         }
+        let is_file = |it: &Attributes| it.kind().is_file();
+        if real.as_ref().is_some_and(is_file)
+            && job.wanted.is_some_and(|it| is_file(&it.attributes))
+        {
+            Locks(files).make_way(path)?;
+        }
         files.note_rewrite(path);
         let mut partial = None;
         if let (Some(real), Some(had), Some(wanted), Check::None) =
@@ -336,7 +363,8 @@ impl<'a> Placer<'a> {
             });
         };
         match staged {
-            Some(staged) if is_left => self.replacing(path, || spot.take(staged.path()))?,
+            Some(staged) if is_left => Locks(files)
+                .unless_opened(path, || self.replacing(path, || spot.take(staged.path())))?,
             Some(staged) => touch(files, path, || spot.take(staged.path()))?,
             None => touch(files, path, || spot.make_dir())?,
         }

@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 use super::one::Placer;
 use crate::Files;
 use crate::error::{Error, Result};
+use crate::locks::Locks;
 use crate::state::{Check, Stale, section_text};
 
 /// How long a request tries a name on which another thread works.
@@ -22,15 +23,16 @@ impl Files {
             return Ok(());
         };
         let mut placer = Placer::new(self, section_text(&patterns).as_str().into());
-        (placer.is_in_request, placer.anchor) = (true, self.state.lock().work.followed);
+        (placer.is_in_request, placer.anchor) = (true, self.state.lock().work.earlier.followed);
         placer.keeps_copies = !placer.has_same_history()? || self.state.lock().own.has_parted;
         let until = Instant::now() + PATIENCE;
+        let stays = |path| self.is_being_written(path) || Locks(self).is_kept(path);
         let placed = paths.iter().try_for_each(|path| {
             loop {
                 drop(self.claims.one(path));
                 match placer.place(path, Check::None) {
                     Err(Error::Changed) => {}
-                    Ok(()) if placer.busy.contains(path) && !self.is_being_written(path) => {}
+                    Ok(()) if placer.busy.contains(path) && !stays(path) => {}
                     placed => return placed,
                 }
                 (Instant::now() < until)

@@ -63,6 +63,7 @@ impl Placer<'_> {
         })?;
         if let Some(kernel) = files.kernel() {
             old.iter().for_each(|(path, st)| kernel.took_name(st, path));
+            kernel.listing(root);
         }
         files.show_later(root, Stale::Name);
         files.local.write(|table| {
