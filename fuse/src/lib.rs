@@ -36,7 +36,6 @@ mod openers;
 mod openings;
 mod passthrough;
 mod scheduling;
-mod signals;
 mod volume;
 
 pub use bare_dir::BareDir;

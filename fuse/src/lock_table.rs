@@ -99,10 +99,6 @@ impl<W> LockTable<W> {
             .collect()
     }
 
-    pub(crate) fn waiters(&self) -> impl Iterator<Item = &W> {
-        self.waiting.iter().map(|waiting| &waiting.waiter)
-    }
-
     /// Returns the holders and waiters of all locks that overlap a range.
     pub(crate) fn holders(&self, file: u64, range: LockRange) -> Vec<LockHolder> {
         let held = self.held.get(&file).into_iter().flatten();

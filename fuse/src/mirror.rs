@@ -75,9 +75,10 @@ pub(crate) struct Shared<V: Volume> {
 pub(crate) const KEPT_THREADS: usize = 2;
 
 fn caller(req: &Request) -> Caller {
+    // Only an idmapped mount lacks the ids, and this one never asks for that.
     Caller {
-        uid: req.uid(),
-        gid: req.gid(),
+        uid: req.uid().unwrap_or(u32::MAX),
+        gid: req.gid().unwrap_or(u32::MAX),
         pid: req.pid(),
     }
 }

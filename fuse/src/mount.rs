@@ -140,23 +140,24 @@ impl Mounted {
         let Some(session) = self.session.take() else {
             return Ok(true);
         };
+        // Its drop would detach the mount, and wait for the last user and for the session's threads.
+        std::mem::forget(session);
         if let Some(cache) = &self.invalidator.cache {
             cache.close();
         }
         self.invalidator.kernel.disconnect();
-        let leave = |session: BackgroundSession| {
+        let leave = || {
             tracing::warn!(
                 mount = %self.mount_point.display(),
                 "programs have databases open: the mount stays, and answers with errors, until the next start replaces it; \
                  `umount -l` removes it for good"
             );
-            std::mem::forget(session); // it would detach it
             Ok(false)
         };
         match umount(&self.mount_point, UnmountFlags::empty()) {
             Ok(()) => {}
             Err(e) if e.raw_os_error() == Some(libc::EBUSY) && !may_detach => {
-                return leave(session);
+                return leave();
             }
             Err(e) if e.raw_os_error() == Some(libc::EBUSY) => {
                 tracing::warn!(mount = %self.mount_point.display(), "mount is in use, detaching it");
@@ -167,7 +168,7 @@ impl Mounted {
             Err(e) if e.raw_os_error() == Some(libc::EPERM) => {
                 if let Err(error) = fusermount("-u", &self.mount_point) {
                     if !may_detach {
-                        return leave(session);
+                        return leave();
                     }
                     tracing::warn!(mount = %self.mount_point.display(), %error, "mount is in use, detaching it");
                     // Its users keep the session alive; the process ends it.
@@ -177,7 +178,6 @@ impl Mounted {
             Err(e) if e.raw_os_error() == Some(libc::EINVAL) => {} // another process unmounted it
             Err(e) => return Err(e),
         }
-        drop(session);
         Ok(true)
     }
 }

@@ -170,11 +170,15 @@ fn timespec(t: Option<TimeOrNow>) -> libc::timespec {
                 i64::try_from(d.as_secs()).unwrap_or(i64::MAX),
                 i64::from(d.subsec_nanos()),
             ),
-            // For a time before 1970, fuser counts both parts backwards.
-            Err(e) => (
-                -i64::try_from(e.duration().as_secs()).unwrap_or(i64::MAX),
-                i64::from(e.duration().subsec_nanos()),
-            ),
+            // Before 1970 the nanoseconds still count forwards (timespec(3type)).
+            Err(e) => {
+                let (back, nanos) = (e.duration().as_secs(), e.duration().subsec_nanos());
+                let seconds = -i64::try_from(back).unwrap_or(i64::MAX);
+                match nanos {
+                    0 => (seconds, 0),
+                    _ => (seconds - 1, 1_000_000_000 - i64::from(nanos)),
+                }
+            }
         },
     };
     libc::timespec { tv_sec, tv_nsec }

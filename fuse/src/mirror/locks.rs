@@ -14,41 +14,38 @@
 //! know by the handle. RELEASE comes in the background: for a moment after `close` the lock is
 //! still there. A program avoids that by unlocking first.
 //!
-//! A waiting program holds no thread of ours. While programs wait, one thread checks them for
-//! signals.
+//! A waiting program holds no thread of ours. Only the kernel's INTERRUPT ends its wait early. The
+//! kernel sends that once the waiting thread has a signal (`request_wait_answer` in fs/fuse/dev.c).
+//! No other cause may give `EINTR`: `fuse_setlk` in fs/fuse/file.c turns it into `ERESTARTSYS`,
+//! which reaches a thread without a signal as errno 512.
 
 use std::sync::Arc;
-use std::time::Duration;
 
-use fuser::{Errno, FileHandle, INodeNo, LockOwner, ReplyEmpty, ReplyLock, Request};
-use parking_lot::MutexGuard;
+use fuser::{Errno, FileHandle, INodeNo, LockOwner, ReplyEmpty, ReplyLock, Request, RequestId};
 
 use super::{Shared, caller};
 use crate::inode::Node;
 use crate::lock_table::{Lock, LockTable};
-use crate::signals::is_interrupted;
 use crate::volume::{LockKind, LockRange, LockRequest, Volume};
-
-/// How long a signal may wait for a program that waits for a lock.
-const LOOK_FOR_SIGNALS: Duration = Duration::from_millis(10);
 
 /// The locks of a mount. No reply is sent, and the volume is not called, under its mutex.
 #[derive(Debug, Default)]
 pub(crate) struct Locks {
     pub(crate) table: LockTable<Waiter>,
-    /// Whether a thread checks the waiters for signals.
-    is_watched: bool,
+    /// The requests that the volume has yet to allow. They may become waiters.
+    arriving: Vec<RequestId>,
 }
 
 /// A program that waits for a lock.
 #[derive(Debug)]
 pub(crate) struct Waiter {
     reply: ReplyEmpty,
-    thread: u32,
+    id: RequestId,
 }
 
 /// A lock request through one handle.
 pub(super) struct Asked {
+    id: RequestId,
     pub(super) handle: FileHandle,
     pub(super) request: LockRequest,
 }
@@ -76,7 +73,11 @@ impl Asked {
             is_blocking: false,
             caller: caller(req),
         };
-        Some(Asked { handle, request })
+        Some(Asked {
+            id: req.unique(),
+            handle,
+            request,
+        })
     }
 
     pub(super) fn blocking(mut self, is_blocking: bool) -> Asked {
@@ -122,15 +123,17 @@ impl<V: Volume> Shared<V> {
         if node.is_virtual || !node.with_path(|path| volume.lock_may_wait(path, &asked.request)) {
             return self.take_lock(node.ino, &asked, reply);
         }
-        self.do_waiting(
-            move |s| match s.volume.before_lock(&node.path(), &asked.request) {
+        self.locks.lock().arriving.push(asked.id);
+        self.do_waiting(move |s| {
+            match s.volume.before_lock(&node.path(), &asked.request) {
                 Ok(()) => s.take_lock(node.ino, &asked, reply),
                 Err(e) => reply.error(e),
-            },
-        );
+            }
+            s.locks.lock().arriving.retain(|id| *id != asked.id);
+        });
     }
 
-    fn take_lock(self: &Arc<Self>, ino: u64, asked: &Asked, reply: ReplyEmpty) {
+    fn take_lock(&self, ino: u64, asked: &Asked, reply: ReplyEmpty) {
         let lock = asked.lock();
         let mut locks = self.locks.lock();
         if let Some(granted) = locks.table.try_lock(ino, lock) {
@@ -139,9 +142,9 @@ impl<V: Volume> Shared<V> {
             return reply.ok();
         }
         let (reply, errno) = if asked.request.is_blocking {
-            let thread = asked.request.caller.pid;
-            match locks.table.wait(ino, lock, Waiter { reply, thread }) {
-                Ok(()) => return self.watch(locks),
+            let id = asked.id;
+            match locks.table.wait(ino, lock, Waiter { reply, id }) {
+                Ok(()) => return,
                 Err(waiter) => (waiter.reply, Errno::EDEADLK),
             }
         } else {
@@ -163,37 +166,30 @@ impl<V: Volume> Shared<V> {
         answer(granted);
     }
 
-    /// Makes sure that a signal can interrupt the waiters.
-    fn watch(self: &Arc<Self>, mut locks: MutexGuard<'_, Locks>) {
-        if std::mem::replace(&mut locks.is_watched, true) {
-            return;
+    /// Ends a request that waits for a lock. All other requests have a bound, and go on.
+    ///
+    /// fuser calls this again once the request's handler has returned, and after `EAGAIN`.
+    pub(super) fn interrupt(&self, id: RequestId) -> Result<(), Errno> {
+        let mut locks = self.locks.lock();
+        let gone = locks.table.give_up(|waiter| waiter.id == id);
+        if gone.is_empty() && locks.arriving.contains(&id) {
+            return Err(Errno::EAGAIN);
         }
         drop(locks);
-        let shared = self.clone();
-        std::thread::spawn(move || {
-            while let Some(threads) = shared.waiting_threads() {
-                for thread in threads.into_iter().filter(|thread| is_interrupted(*thread)) {
-                    shared.interrupt(|waiter| waiter.thread == thread);
-                }
-                std::thread::sleep(LOOK_FOR_SIGNALS);
-            }
-        });
+        refuse(gone, Errno::EINTR);
+        Ok(())
     }
 
-    /// Returns the threads that wait for locks. If there are none, the check for signals ends.
-    fn waiting_threads(&self) -> Option<Vec<u32>> {
-        let mut locks = self.locks.lock();
-        let threads: Vec<u32> = locks.table.waiters().map(|waiter| waiter.thread).collect();
-        locks.is_watched = !threads.is_empty();
-        locks.is_watched.then_some(threads)
+    /// Ends all waits, at the end of the mount.
+    pub(super) fn end_lock_waits(&self) {
+        let gone = self.locks.lock().table.give_up(|_| true);
+        refuse(gone, Errno::ENOTCONN);
     }
+}
 
-    /// Ends the waits of the chosen requests, without a lock.
-    pub(super) fn interrupt(&self, is_meant: impl Fn(&Waiter) -> bool) {
-        let gone = self.locks.lock().table.give_up(is_meant);
-        for waiter in gone {
-            waiter.reply.error(Errno::EINTR);
-        }
+fn refuse(gone: Vec<Waiter>, errno: Errno) {
+    for waiter in gone {
+        waiter.reply.error(errno);
     }
 }
 

@@ -8,9 +8,10 @@ use std::time::SystemTime;
 
 use fuser::{
     AccessFlags, BsdFileFlags, CopyFileRangeFlags, Errno, FileAttr, FileHandle, Filesystem,
-    Generation, INodeNo, InitFlags, KernelConfig, LockOwner, OpenFlags, RenameFlags, ReplyAttr,
-    ReplyCreate, ReplyData, ReplyDirectory, ReplyEmpty, ReplyEntry, ReplyLock, ReplyLseek,
-    ReplyOpen, ReplyStatfs, ReplyWrite, ReplyXattr, Request, TimeOrNow, WriteFlags,
+    Generation, INodeNo, InitFlags, KernelConfig, LockOwner, OpenFlags, Owner, RenameFlags,
+    ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory, ReplyEmpty, ReplyEntry, ReplyLock,
+    ReplyLseek, ReplyOpen, ReplyStatfs, ReplyWrite, ReplyXattr, Request, RequestId, TimeOrNow,
+    WriteFlags,
 };
 
 use super::attributes::Change;
@@ -86,8 +87,12 @@ impl<V: Volume> Filesystem for MirrorFs<V> {
         Ok(())
     }
 
-    fn destroy(&mut self) {
-        self.shared.interrupt(|_| true);
+    fn destroy(&self) {
+        self.shared.end_lock_waits();
+    }
+
+    fn interrupt(&self, _req: &Request, request: RequestId) -> Res<()> {
+        self.shared.interrupt(request)
     }
 
     fn lookup(&self, _req: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
@@ -149,6 +154,7 @@ impl<V: Volume> Filesystem for MirrorFs<V> {
         _chgtime: Option<SystemTime>,
         _bkuptime: Option<SystemTime>,
         _flags: Option<BsdFileFlags>,
+        _kill_suid_gid: bool,
         reply: ReplyAttr,
     ) {
         let change = Change {
@@ -204,6 +210,7 @@ impl<V: Volume> Filesystem for MirrorFs<V> {
         mode: u32,
         _umask: u32,
         rdev: u32,
+        _owner: Owner,
         reply: ReplyEntry,
     ) {
         let (name, caller) = (name.to_owned(), caller(req));
@@ -226,6 +233,7 @@ impl<V: Volume> Filesystem for MirrorFs<V> {
         name: &OsStr,
         mode: u32,
         _umask: u32,
+        _owner: Owner,
         reply: ReplyEntry,
     ) {
         let (name, caller) = (name.to_owned(), caller(req));
@@ -272,6 +280,7 @@ impl<V: Volume> Filesystem for MirrorFs<V> {
         parent: INodeNo,
         link_name: &OsStr,
         target: &Path,
+        _owner: Owner,
         reply: ReplyEntry,
     ) {
         let (name, target, caller) = (link_name.to_owned(), target.to_owned(), caller(req));
@@ -293,6 +302,7 @@ impl<V: Volume> Filesystem for MirrorFs<V> {
         newparent: INodeNo,
         newname: &OsStr,
         flags: RenameFlags,
+        _owner: Option<Owner>,
         reply: ReplyEmpty,
     ) {
         let (name, newname, caller) = (name.to_owned(), newname.to_owned(), caller(req));
@@ -333,7 +343,14 @@ impl<V: Volume> Filesystem for MirrorFs<V> {
         });
     }
 
-    fn open(&self, req: &Request, ino: INodeNo, flags: OpenFlags, reply: ReplyOpen) {
+    fn open(
+        &self,
+        req: &Request,
+        ino: INodeNo,
+        flags: OpenFlags,
+        _kill_suid_gid: bool,
+        reply: ReplyOpen,
+    ) {
         let node = match self.shared.node(ino) {
             Ok(node) => node,
             Err(e) => return reply.error(e),
@@ -670,6 +687,8 @@ impl<V: Volume> Filesystem for MirrorFs<V> {
         mode: u32,
         _umask: u32,
         flags: i32,
+        _kill_suid_gid: bool,
+        _owner: Owner,
         reply: ReplyCreate,
     ) {
         let (name, caller) = (name.to_owned(), caller(req));

@@ -4,6 +4,7 @@ use std::ffi::OsString;
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, Write};
 use std::os::fd::AsRawFd;
+use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStdout, Command, Stdio};
 use std::sync::Arc;
@@ -141,7 +142,21 @@ pub(crate) struct Program {
 impl Program {
     /// Runs `test` with `LOCKS_TEST` set to `what`.
     pub(crate) fn start(test: &str, what: &str) -> Program {
-        let mut child = Command::new(std::env::current_exe().unwrap())
+        // SAFETY: zeroes are an empty set.
+        Program::start_blocking(test, what, unsafe { std::mem::zeroed() })
+    }
+
+    /// The same, with some signals blocked in all its threads.
+    pub(crate) fn start_blocking(test: &str, what: &str, signals: libc::sigset_t) -> Program {
+        let mut command = Command::new(std::env::current_exe().unwrap());
+        // SAFETY: `sigprocmask` is async-signal-safe, and the closure owns the set.
+        unsafe {
+            command.pre_exec(move || {
+                libc::sigprocmask(libc::SIG_BLOCK, &raw const signals, std::ptr::null_mut());
+                Ok(())
+            })
+        };
+        let mut child = command
             .args(["--exact", test, "--nocapture"])
             .env("LOCKS_TEST", what)
             .stdin(Stdio::piped())

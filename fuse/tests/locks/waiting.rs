@@ -1,6 +1,7 @@
 //! Who waits for a lock gets it when its holder goes, however he goes, and can be interrupted.
 
 use std::fs::File;
+use std::os::unix::thread::JoinHandleExt;
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, channel};
 
@@ -83,7 +84,7 @@ fn a_program_that_waits_for_a_lock_can_be_killed() {
     let mount = TestMount::start(testkit::fixture!(), Arc::new(Plain));
     let file = open(&mount.path("file"));
     fcntl(&file, libc::F_OFD_SETLK, libc::F_WRLCK, BYTE).unwrap();
-    // Twice: after the first signal the kernel no longer tells of them.
+    // Twice: the kernel stops telling of signals if the daemon refuses the first.
     for _ in 0..2 {
         let mut waiter = program(&mount, libc::F_SETLKW);
         waiter.hear("started");
@@ -96,15 +97,86 @@ fn a_program_that_waits_for_a_lock_can_be_killed() {
 
 extern "C" fn ignore(_signal: i32) {}
 
+/// Installs a handler. Without `SA_RESTART`, a call that it interrupts ends.
+fn handle(signal: i32, flags: i32) {
+    // SAFETY: the handler does nothing.
+    unsafe {
+        let mut action: libc::sigaction = std::mem::zeroed();
+        (action.sa_sigaction, action.sa_flags) = (ignore as *const () as usize, flags);
+        libc::sigaction(signal, &raw const action, std::ptr::null_mut());
+    }
+}
+
+/// Returns `SIGUSR1` as a set.
+fn first_user_signal() -> libc::sigset_t {
+    // SAFETY: zeroes are an empty set.
+    unsafe {
+        let mut set = std::mem::zeroed();
+        libc::sigaddset(&raw mut set, libc::SIGUSR1);
+        set
+    }
+}
+
+/// A program whose only thread that takes `SIGUSR1` is not its first, and waits for a lock.
+#[test]
+fn child_waits_on_a_second_thread() {
+    let Some(told) = Program::told() else { return };
+    handle(libc::SIGUSR1, 0);
+    let wait = move || {
+        // SAFETY: the set lives through the call.
+        unsafe {
+            libc::pthread_sigmask(
+                libc::SIG_UNBLOCK,
+                &first_user_signal(),
+                std::ptr::null_mut(),
+            )
+        };
+        fcntl(&open(told[0].as_ref()), libc::F_SETLKW, libc::F_WRLCK, BYTE)
+    };
+    let error = std::thread::spawn(wait).join().unwrap().unwrap_err();
+    assert_eq!(error.raw_os_error(), Some(libc::EINTR), "{error}");
+}
+
+#[test]
+fn a_signal_to_the_process_ends_the_wait_of_the_thread_that_gets_it() {
+    let mount = TestMount::start(testkit::fixture!(), Arc::new(Plain));
+    let holder = open(&mount.path("file"));
+    fcntl(&holder, libc::F_OFD_SETLK, libc::F_WRLCK, BYTE).unwrap();
+    let (test, path) = (
+        "waiting::child_waits_on_a_second_thread",
+        mount.path("file"),
+    );
+    let waiter = Program::start_blocking(test, path.to_str().unwrap(), first_user_signal());
+    wait_for("a waiter", || is_waited_for(&mount));
+    // SAFETY: the child has not been reaped.
+    unsafe { libc::kill(waiter.child.id().cast_signed(), libc::SIGUSR1) };
+    wait_for("the end of the wait", || !is_waited_for(&mount));
+    waiter.succeed();
+}
+
+#[test]
+fn a_wait_goes_on_through_signals_that_restart_it() {
+    let mount = TestMount::start(testkit::fixture!(), Arc::new(Plain));
+    handle(libc::SIGURG, libc::SA_RESTART);
+    let (holder, file) = (open(&mount.path("file")), open(&mount.path("file")));
+    fcntl(&holder, libc::F_OFD_SETLK, libc::F_WRLCK, BYTE).unwrap();
+    let waiter = std::thread::spawn(move || fcntl(&file, libc::F_OFD_SETLKW, libc::F_WRLCK, BYTE));
+    for _ in 0..200 {
+        wait_for("a waiter", || is_waited_for(&mount));
+        // SAFETY: the thread has not been joined, and the signal has a handler.
+        unsafe {
+            libc::pthread_kill(waiter.as_pthread_t(), libc::SIGURG);
+            libc::kill(libc::getpid(), libc::SIGURG);
+        }
+    }
+    drop(holder);
+    waiter.join().unwrap().unwrap();
+}
+
 #[test]
 fn a_signal_ends_the_wait() {
     let mount = TestMount::start(testkit::fixture!(), Arc::new(Plain));
-    // SAFETY: the handler does nothing; without SA_RESTART a call that it interrupts ends.
-    unsafe {
-        let mut action: libc::sigaction = std::mem::zeroed();
-        action.sa_sigaction = ignore as *const () as usize;
-        libc::sigaction(libc::SIGUSR2, &raw const action, std::ptr::null_mut());
-    }
+    handle(libc::SIGUSR2, 0);
     let holder = open(&mount.path("file"));
     fcntl(&holder, libc::F_OFD_SETLK, libc::F_WRLCK, BYTE).unwrap();
     let file = open(&mount.path("file"));
