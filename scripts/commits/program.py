@@ -13,6 +13,7 @@ import zlib
 from contextlib import closing, suppress
 from typing import Any, NamedTuple
 
+BUSY_MS = 60_000
 SCHEMA = "CREATE TABLE t(id INTEGER PRIMARY KEY, tag, body); CREATE INDEX tags ON t(tag)"
 
 
@@ -81,17 +82,28 @@ def connect(driver: Any, uri: str) -> Any:
 
 def execute(db: Any, statement: str) -> None:
     """Repeats a busy checkpoint. On a replica it stays busy until the node borrows again."""
+    if "checkpoint" not in statement:
+        list(db.execute(statement))
+        return
     deadline = time.monotonic() + 60
-    while (rows := list(db.execute(statement))) and "checkpoint" in statement and rows[0][0]:
+    while is_busy(db, statement):
         if time.monotonic() > deadline:
             sys.exit(f"{statement} stays busy")
         db.execute("BEGIN IMMEDIATE")
         db.execute("COMMIT")
 
 
+def is_busy(db: Any, checkpoint: str) -> bool:
+    """Tries a checkpoint. It waits only briefly, because the loan may end meanwhile."""
+    list(db.execute("PRAGMA busy_timeout=200"))
+    [(busy, _, _)] = db.execute(checkpoint)
+    list(db.execute(f"PRAGMA busy_timeout={BUSY_MS}"))
+    return bool(busy)
+
+
 def write(driver: Any, mode: Mode, path: str) -> dict[str, Any]:
     with closing(connect(driver, f"file:{path}?psow={mode.psow}")) as db:
-        pragmas = ["busy_timeout=60000", "cache_size=5", f"synchronous={mode.synchronous}"]
+        pragmas = [f"busy_timeout={BUSY_MS}", "cache_size=5", f"synchronous={mode.synchronous}"]
         # The other two modes are those of the file.
         if mode.journal not in ("wal", "delete"):
             pragmas.append(f"journal_mode={mode.journal}")
