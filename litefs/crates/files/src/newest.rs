@@ -70,11 +70,12 @@ impl Files {
         let is_newer = state.is_unstored(path) || state.revived.contains_key(path);
         drop(state);
         let is_replicated = self.covers(path) || new.into_iter().chain(old).any(|it| it.is_dir());
-        Ok(is_replicated
-            && !is_newer
-            && !self.is_database(path)
-            && !self.is_unfinished(path, had.as_ref())?
-            && !(new == old && Locks(self).is_kept(path)))
+        if !is_replicated || is_newer || self.is_database(path) {
+            return Ok(false);
+        }
+        let stays =
+            self.is_unfinished(path, had.as_ref())? || new == old && Locks(self).is_kept(path);
+        Ok(!stays)
     }
 
     /// Like [`behind`](Self::behind), for a name that a call takes. If another node has reserved
