@@ -64,6 +64,16 @@ impl BadFrame {
         let path = files.paths.wal.clone();
         copied.err().unwrap_or(DbError::BadFrame { frame_no, path })
     }
+
+    /// Copies the rest of a WAL with a bad frame, whose programs have ended.
+    pub(crate) fn copy_rest(&self, files: &DbFiles, wal: &File) -> Result<(), DbError> {
+        let Some(mut copy) = self.0.lock().clone() else {
+            return Ok(());
+        };
+        let file = wal.metadata();
+        let file = file.map_err(DbError::io("look at", &files.paths.wal))?;
+        copy.extend(files, wal, file.len())
+    }
 }
 
 impl WalCopy {

@@ -88,7 +88,7 @@ pub enum Error {
     /// A new version of a file has to wait (INV-FILES-12).
     #[error(
         "another node has written a file that a program here has locked: the new version waits \
-         until no program here has the file open"
+         until that program closes the file"
     )]
     Locked,
     /// A change has not begun, and the placer waits for its claim. The caller releases that.

@@ -271,8 +271,8 @@ impl Files {
             });
             let is_last = how != Finish::Synced && file.writer_count() <= usize::from(!is_released);
             if is_last {
-                self.note_rewrite(&path);
                 self.state.lock().own.locks.updated.remove(&path);
+                self.note_rewrite(&path);
             }
             let is_new = (is_last || synced.is_ok()) && self.state.lock().own.created.remove(&path);
             // A refusal must not delete the only copy of what the file had before this open.

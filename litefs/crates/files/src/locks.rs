@@ -23,6 +23,8 @@ use litefs_base::ListedLock;
 
 /// A program that has opened a file for writing gets so long to lock it.
 const LOCKING_TIME: Duration = Duration::from_secs(1);
+/// A write counts as built on a read for so long. A server may hold some lock all its life.
+const UPDATE_TIME: Duration = Duration::from_secs(60);
 /// `status` names a file whose new version has waited for so long.
 const SILENT_TIME: Duration = Duration::from_secs(10);
 /// A list of [`Notes`] with so many paths is emptied.
@@ -52,12 +54,18 @@ impl Locks<'_> {
         self.0.kernel()?.file(path)
     }
 
-    /// Returns whether a file has to keep its inode, as far as that is known without a search.
+    /// Returns whether a file has to keep its inode. A lock is looked for only where one was found.
     pub(crate) fn is_kept(self, path: &Path) -> bool {
-        let openers = self.file(path).map(|it| it.openers()).unwrap_or_default();
-        let may_lock = |it: &Opener| it.is_writer && it.at.elapsed() < LOCKING_TIME;
-        openers.iter().any(may_lock)
-            || !openers.is_empty() && self.0.state.lock().own.locks.locked.contains(path)
+        let Some(file) = self.file(path) else {
+            return false;
+        };
+        let is_known = self.0.state.lock().own.locks.locked.contains(path);
+        // A mere reader, such as `tail -f`, must not keep a file old.
+        let may_lock = |opener: &Opener| match is_known {
+            true => opener.is_writer || opener.at.elapsed() < LOCKING_TIME,
+            false => opener.is_writer && opener.at.elapsed() < LOCKING_TIME,
+        };
+        file.openers().iter().any(may_lock) || is_known && self.is_any_locked(&[file])
     }
 
     /// Prepares for another node's version of a file.
@@ -101,8 +109,14 @@ impl Locks<'_> {
     ) -> Result<()> {
         let is_known = self.0.state.lock().own.locks.locked.contains(path);
         match self.file(path).filter(|_| is_known) {
-            Some(file) => file.unless_open(replace).ok_or(Error::Locked)?,
-            None => replace(),
+            Some(file) if file.openers().is_empty() => {
+                file.unless_open(replace).ok_or(Error::Locked)?
+            }
+            // A file that has its second name in `lost-files` cannot stay: it would be read-only.
+            Some(_) if self.is_kept(path) && self.0.tree.linked(path).is_none() => {
+                Err(Error::Locked)
+            }
+            _ => replace(),
         }
     }
 
@@ -123,6 +137,15 @@ impl Locks<'_> {
         Ok(())
     }
 
+    /// Notes that a file is truncated or replaced. Without a lock, that begins a copy, as `O_TRUNC`
+    /// does.
+    pub(crate) fn note_rewrite(self, path: &Path) {
+        let is_noted = self.0.state.lock().own.locks.updated.contains(path);
+        if is_noted && !self.is_any_locked(&self.open_files()) {
+            self.0.state.lock().own.locks.updated.remove(path);
+        }
+    }
+
     /// Returns whether a file that is being closed may have been computed from its last version.
     pub(crate) fn is_update(self, path: &Path) -> bool {
         let is_noted = self.0.state.lock().own.locks.updated.contains(path);
@@ -133,7 +156,8 @@ impl Locks<'_> {
     /// version under a lock. The caller has claimed the path.
     pub(crate) fn keep_unread(self, path: &Path, thread: u32) -> Result<()> {
         let files = self.0;
-        let Some(read_at) = files.state.lock().own.locks.unread.get(path).copied() else {
+        let read_at = files.state.lock().own.locks.unread.get(path).copied();
+        let Some(read_at) = read_at.filter(|at| at.elapsed() < UPDATE_TIME) else {
             return Ok(());
         };
         let real = (files.tree.look(path)?).filter(|it| it.kind().is_file() && it.len > 0);

@@ -162,6 +162,7 @@ impl Files {
 
     /// Learns that any byte of the files at and below a path may change. Does not block.
     pub fn note_rewrite(&self, path: &Path) {
+        Locks(self).note_rewrite(path);
         self.state
             .lock()
             .own

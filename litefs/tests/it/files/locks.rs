@@ -144,6 +144,23 @@ fn a_lock_excludes_through_a_handoff() {
 }
 
 #[test]
+fn a_reader_without_a_lock_does_not_keep_a_file_old_that_was_locked_before() {
+    let dir = testkit::fixture!();
+    let (primary, replica) = pair(dir.path(), &options(""));
+    write(&primary, "up/log", "old");
+    follow(&primary, &replica);
+    let [_reader, holder] = [(); 2].map(|()| File::open(replica.path("up/log")).unwrap());
+    holder.try_lock().unwrap();
+    write(&primary, "up/log", "newer");
+    follow(&primary, &replica);
+    assert_eq!(replica.path("up/log").metadata().unwrap().len(), 3);
+    drop(holder);
+    wait_for("the new version", || {
+        replica.path("up/log").metadata().unwrap().len() == 5
+    });
+}
+
+#[test]
 fn a_lock_on_a_replaced_version_is_a_named_problem() {
     let dir = testkit::fixture!();
     let (primary, replica) = pair(dir.path(), &options(""));
@@ -175,7 +192,10 @@ fn two_updates_that_give_the_same_bytes_are_a_named_problem() {
         for mut file in nodes.each_ref().map(|it| to_append(it, names[1])) {
             file.write_all(b"1").and(close(file)).unwrap();
         }
-        for mut file in (nodes.each_ref()).map(|it| File::create(it.path(names[2])).unwrap()) {
+        // Go's `os.Create` opens so.
+        let mut how = File::options();
+        how.read(true).write(true).truncate(true);
+        for mut file in (nodes.each_ref()).map(|it| how.open(it.path(names[2])).unwrap()) {
             file.write_all(b"1").and(close(file)).unwrap();
         }
         assert_eq!(kept(replica, names[0]), [b"1"]);

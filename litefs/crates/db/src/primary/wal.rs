@@ -303,6 +303,7 @@ impl Primary<'_> {
             Extent::Frames | Extent::NextCommit => None,
         };
         let Some(index) = last else {
+            self.status.bad_frame.copy_rest(self.files, wal)?;
             self.status.end_bad_frame();
             if WalChecksum(start.checksum1, start.checksum2) == UNSIGNED {
                 // The frame was captured before its program wrote its checksum.
