@@ -2,7 +2,7 @@
 //!
 //! Real SQLite runs random transactions through a VFS that reorders, splits and joins its writes.
 //! Each seed also runs in a plain directory, and all nodes must have the same rows. A commit
-//! that fails must leave no trace, because the program tries it again.
+//! that fails must leave no trace.
 //! `LITEFS_SIM_FIRST=n LITEFS_SIM_SEEDS=1` repeats a seed.
 
 mod vfs;
@@ -51,12 +51,15 @@ impl Program {
 
     /// A last frame that comes first can follow the frames of a rollback without a gap. That looks
     /// like a damaged commit, which must fail cleanly and with a line in the log.
-    fn may_be_refused(&self, node: &Node) -> bool {
-        let is_said = |line: &str| {
+    fn count_refusals(&self, node: &Node) -> usize {
+        let is_said = |line: &&str| {
             line.contains("a commit fails SQLite's checksum")
                 && line.contains(&format!("/{}.db-wal", self.seed))
         };
-        matches!(self.habit, Habit::Reversed | Habit::Shuffled) && node.log().lines().any(is_said)
+        match self.habit {
+            Habit::Reversed | Habit::Shuffled => node.log().lines().filter(is_said).count(),
+            _ => 0,
+        }
     }
 
     fn create(&self, path: &Path) {
@@ -139,14 +142,16 @@ fn all_nodes_equal_a_plain_directory(durability: &str, passthrough: &str, first_
         let db = program.open(&cluster.nodes[writer].path(&name));
         let plain = Connection::open(&plain_path).unwrap();
         plain.pragma_update(None, "synchronous", "off").unwrap();
+        let mut refused_count = 0;
         for _ in 0..24 {
             let sql = program.transaction(random);
-            plain.execute_batch(&sql).unwrap();
-            let mut done = db.execute_batch(&sql);
-            if done.is_err() && program.may_be_refused(&cluster.nodes[writer]) {
-                done = db.execute_batch(&sql);
+            match db.execute_batch(&sql) {
+                Ok(()) => plain.execute_batch(&sql).unwrap(),
+                Err(_) if program.count_refusals(&cluster.nodes[writer]) > refused_count => {
+                    refused_count += 1;
+                }
+                Err(error) => panic!("{program:?}: {sql}: {error}"),
             }
-            done.unwrap_or_else(|error| panic!("{program:?}: {sql}: {error}"));
         }
         drop(db);
         cluster.wait_until_level(&name);
