@@ -140,7 +140,7 @@ impl Mounted {
         let Some(session) = self.session.take() else {
             return Ok(true);
         };
-        // Its drop would detach the mount, and wait for the last user and for the session's threads.
+        // Its drop would detach the mount, and wait for its last user and the session's threads.
         std::mem::forget(session);
         if let Some(cache) = &self.invalidator.cache {
             cache.close();

@@ -5,7 +5,7 @@
 //!
 //! INV-DB-9: a page is captured from a WAL only if its frame passes that checksum. Nothing after a
 //! bad frame is captured either. The database is named as a problem, and its checkpoints fail. When
-//! writes are revoked, or no program uses the wal-index any more, the WAL ends before the bad frame.
+//! writes are revoked, or no program uses the wal-index, the WAL ends before the bad frame.
 //! The dropped commits stay in a copy of the WAL in `quarantine`.
 
 use std::fs::File;
@@ -35,8 +35,8 @@ impl BadFrame {
         self.0.lock().is_some()
     }
 
-    /// Notes that the WAL goes on without the bad frame, if there was one. The caller holds the lock
-    /// of the database.
+    /// Notes that the WAL goes on without the bad frame, if there was one. The caller holds the
+    /// lock of the database.
     pub(crate) fn end(&self, files: &DbFiles, gate: &Gate) {
         if self.0.lock().take().is_some() {
             // A response may wait for a commit that is dropped.

@@ -206,7 +206,7 @@ pub struct Hooks {
     pub gates: super::gating::Gates,
     /// The databases that are in use.
     pub in_use: super::in_use::InUse,
-    /// What is known of the databases without pages.
+    /// The evidence that databases without pages have none on the primary either.
     pub emptiness: super::emptiness::Emptiness,
     /// Takes observations for the records of incidents.
     pub observations: litefs_base::observations::Observations,

@@ -18,7 +18,7 @@ const AFTER_NAMING: Duration = Duration::from_millis(500);
 /// Heartbeats come each second.
 const FRESH: Duration = Duration::from_millis(1500);
 
-/// What a node knows of its databases without pages. A leaf lock.
+/// A node's evidence about its databases without pages. A leaf lock.
 #[derive(Debug, Default)]
 pub struct Emptiness(Mutex<Known>);
 

@@ -7,7 +7,7 @@
 //!
 //! | a program here | while another node |
 //! |---|---|
-//! | changes a file that it can read, appends to it, or writes it under a lock | stores the same bytes |
+//! | changes a file that it can read, appends, or writes under a lock | stores the same bytes |
 //! | reads a file under a lock, and later overwrites it | stores a version in between |
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -30,7 +30,7 @@ const SILENT_TIME: Duration = Duration::from_secs(10);
 /// A list of [`Notes`] with so many paths is emptied.
 const MAX_NOTED_COUNT: usize = 4096;
 
-/// What a node has learned of locks, and of the calls under them.
+/// A node's notes on file locks, and on the calls under them.
 #[derive(Debug, Default)]
 pub(crate) struct Notes {
     /// Files that were found locked. Each later open may be followed by a lock.
@@ -39,7 +39,7 @@ pub(crate) struct Notes {
     pub(crate) put_off: BTreeMap<PathBuf, Instant>,
     /// Open files whose next version may build on the last.
     pub(crate) updated: BTreeSet<PathBuf>,
-    /// Files that another node has changed since a program here read them, with the time of that read.
+    /// Files that another node has changed since a program here read them, and when it did.
     unread: BTreeMap<PathBuf, Instant>,
     /// Files that were open, and not locked, when another node's version took their names.
     replaced: Vec<(PathBuf, KnownFile)>,
@@ -126,7 +126,8 @@ impl Locks<'_> {
         if flags & (libc::O_ACCMODE | libc::O_APPEND) == libc::O_WRONLY {
             return self.keep_unread(path, request.caller.pid);
         }
-        // The kernel shows these two flags only for a new file (`fuse_send_open` in fs/fuse/file.c).
+        // The kernel shows these two flags only for a new file (`fuse_send_open` in
+        // fs/fuse/file.c).
         if request.writable && flags & (libc::O_TRUNC | libc::O_EXCL) == 0 {
             let updated = &mut self.0.state.lock().own.locks.updated;
             if updated.len() >= MAX_NOTED_COUNT {

@@ -20,7 +20,7 @@ pub(crate) const NAME: &str = "write-orders";
 const FRAME_HEADER_LEN: usize = 24;
 const JOURNAL_HEADER_LEN: usize = 28;
 
-/// What becomes of the collected writes.
+/// The order and the pieces in which the VFS makes the collected writes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Habit {
     /// A frame's page comes before its header, as from SQLite 3.55 on.

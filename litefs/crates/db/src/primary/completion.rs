@@ -56,7 +56,7 @@ pub(super) struct Completed {
     pub(super) is_unsigned: bool,
 }
 
-/// What a write does to the open transaction.
+/// The effect of a write on the open transaction.
 #[derive(Debug, Default)]
 pub(super) struct Effect {
     pub(super) completed: Option<Completed>,

@@ -31,7 +31,8 @@ pub(super) struct Commit {
 pub(super) struct Scan<'a> {
     pub(super) header: &'a WalHeader,
     pub(super) start: WalCursor,
-    /// The last frame that is known to be committed. `None`: the frames' own checksums say where the WAL ends.
+    /// The last frame that is known to be committed. `None`: the frames' own checksums say where
+    /// the WAL ends.
     pub(super) last: Option<u32>,
     /// Frames without checksums count too, after those that have them.
     pub(super) ends_unsigned: bool,

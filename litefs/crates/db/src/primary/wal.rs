@@ -657,7 +657,7 @@ fn with_stored_sum(wal: &File, header: &WalHeader, at: WalCursor) -> std::io::Re
     })
 }
 
-/// Reads a committed frame into `frame`. Returns its header, if it is whole and passes its checksum.
+/// Reads a committed frame into `frame`. Returns its header, if the frame is whole and intact.
 fn read_intact(
     wal: &File,
     header: &WalHeader,
