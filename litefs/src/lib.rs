@@ -1,8 +1,8 @@
 //! `litefs`: SQLite databases in a FUSE directory, replicated page by page to every node.
 //!
-//! This package has the program, and the tests that start nodes. The code is in `crates/`:
-//! docs/internals/architecture.md shows which crate may know which. This library names the parts
-//! that those tests, the examples and the fuzz targets use.
+//! This package has the program, and the tests that start nodes. The code is in the folders beside
+//! `src`, one for each layer (docs/internals/architecture.md). This library names the parts that
+//! those tests, the benchmarks and the fuzz targets use.
 
 pub use litefs_api as api;
 pub use litefs_base as base;

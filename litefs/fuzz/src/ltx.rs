@@ -63,10 +63,10 @@ pub(crate) fn history(count: u8) -> Vec<Vec<u8>> {
 
 fn seeds() -> Vec<Vec<u8>> {
     let framed = include_bytes!(
-        "../../crates/ltx/testdata/litestream-0.5.5/0000000000000003-0000000000000003.ltx"
+        "../../formats/ltx/testdata/litestream-0.5.5/0000000000000003-0000000000000003.ltx"
     );
     let blocks = include_bytes!(
-        "../../crates/ltx/testdata/litestream-0.5.17/0000000000000001-0000000000000001.ltx"
+        "../../formats/ltx/testdata/litestream-0.5.17/0000000000000001-0000000000000001.ltx"
     );
     [history(2), vec![framed.to_vec(), blocks.to_vec()]].concat()
 }

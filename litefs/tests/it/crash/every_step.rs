@@ -652,7 +652,16 @@ fn a_replica_killed_at_every_step_becomes_the_same_and_shows_no_state_that_never
 
 #[test]
 fn every_crash_point_is_in_the_list_of_steps() {
-    let mut files = vec![Path::new(env!("CARGO_MANIFEST_DIR")).join("crates")];
+    let mut files = [
+        "formats",
+        "common",
+        "storage",
+        "replication",
+        "platform",
+        "app",
+    ]
+    .map(|layer| Path::new(env!("CARGO_MANIFEST_DIR")).join(layer))
+    .to_vec();
     while let Some(path) = files.pop() {
         if path.is_dir() {
             files.extend(
@@ -664,7 +673,7 @@ fn every_crash_point_is_in_the_list_of_steps() {
         }
         let is_test = path.components().any(|part| part.as_os_str() == "tests");
         let is_code = path.extension().is_some_and(|it| it == "rs");
-        if is_test || !is_code || path.ancestors().any(|it| it.ends_with("crates/disk")) {
+        if is_test || !is_code || path.ancestors().any(|it| it.ends_with("formats/disk")) {
             continue;
         }
         let text = fs::read_to_string(&path).unwrap();

@@ -386,122 +386,122 @@ fn every_make_target_and_script_in_the_manual_exists() {
 const LIMITS: &[(&str, &str, &str)] = &[
     (
         "200 unauthorized connections a second",
-        "net/rate.rs",
+        "common/net/src/rate.rs",
         "FAILURES_PER_SECOND: u32 = 200;",
     ),
     (
         "128 KiB of headers",
-        "api/connection.rs",
+        "replication/api/src/connection.rs",
         "MAX_HEAD_LEN: usize = 128 << 10;",
     ),
     (
         "headers may total 32 KiB",
-        "api/connection.rs",
+        "replication/api/src/connection.rs",
         "MAX_CLIENT_HEAD_LEN: usize = 32 << 10;",
     ),
     (
         "pauses for 60 s",
-        "base/timeouts.rs",
+        "common/base/src/timeouts.rs",
         "BODY_STALL: Duration = Duration::from_secs(60);",
     ),
     (
         "1000 bytes a second",
-        "api/limits/body.rs",
+        "replication/api/src/limits/body.rs",
         "TIME_PER_BYTE: Duration = Duration::from_millis(1);",
     ),
     (
         "256 MiB for all bodies",
-        "api/limits.rs",
+        "replication/api/src/limits.rs",
         "MAX_BUFFERED_LEN: usize = 256 << 20;",
     ),
     (
         "3072 unauthorized connections",
-        "api/server.rs",
+        "replication/api/src/server.rs",
         "MAX_UNPROVED: usize = 3072;",
     ),
     (
         "1024 bytes at most",
-        "base/db_name.rs",
+        "common/base/src/db_name.rs",
         "MAX_DB_NAME_LEN: usize = 1024;",
     ),
     (
         "247 in each part",
-        "node/api.rs",
+        "app/node/src/api.rs",
         r#"MAX_PART_LEN: usize = 255 - "-journal".len();"#,
     ),
     (
         "65,535 databases",
-        "replication/message.rs",
+        "replication/replication/src/message.rs",
         "MAX_STREAMS: usize = u16::MAX as usize;",
     ),
     (
         "67,108,864 pages",
-        "replication/message.rs",
+        "replication/replication/src/message.rs",
         "MAX_CHECKSUMS: u32 = 1 << 26;",
     ),
     (
         "*large* above 64 MiB",
-        "db/primary/full_scan.rs",
+        "storage/db/src/primary/full_scan.rs",
         "MAX_RANGE_LEN: usize = 64 << 20;",
     ),
     (
         "one more for each 10 MB",
-        "base/timeouts.rs",
+        "common/base/src/timeouts.rs",
         "Duration::from_micros(len / 10)",
     ),
     (
         "waits five seconds for a majority",
-        "base/timeouts.rs",
+        "common/base/src/timeouts.rs",
         "COMMIT_PATIENCE: Duration = Duration::from_secs(5);",
     ),
     (
         "a handoff waits five seconds",
-        "base/timeouts.rs",
+        "common/base/src/timeouts.rs",
         "DRAIN: Duration = Duration::from_secs(5);",
     ),
     (
         "10 minutes and 1 GiB",
-        "config/resolved.rs",
+        "common/config/src/resolved.rs",
         "DEFAULT_RETENTION: Duration = Duration::from_secs(10 * 60);",
     ),
     (
         "10 minutes and 1 GiB",
-        "config/resolved.rs",
+        "common/config/src/resolved.rs",
         "DEFAULT_RETENTION_SIZE_BYTES: u64 = 1 << 30;",
     ),
     (
         "the total fits in 256 MiB",
-        "db/diverged/mod.rs",
+        "storage/db/src/diverged/mod.rs",
         "KEPT_BYTES: u64 = 256 << 20;",
     ),
     (
         "64 KiB and 200 lines",
-        "proxy/server.rs",
+        "replication/proxy/src/server.rs",
         "MAX_HEADERS: usize = 200;",
     ),
     (
         "32,768 clients",
-        "proxy/server.rs",
+        "replication/proxy/src/server.rs",
         "MAX_CONNECTIONS: usize = 32_768;",
     ),
     (
         "4096 forwarded requests",
-        "api/server.rs",
+        "replication/api/src/server.rs",
         "MAX_FORWARDING: usize = 4096;",
     ),
     (
         "3500 bytes and 40 databases",
-        "proxy/token.rs",
+        "replication/proxy/src/token.rs",
         "MAX_LEN: usize = 3500;",
     ),
     (
         "3500 bytes and 40 databases",
-        "proxy/token.rs",
+        "replication/proxy/src/token.rs",
         "MAX_DATABASES: usize = 40;",
     ),
     (
         "takes a database back 3 seconds",
-        "base/timeouts.rs",
+        "common/base/src/timeouts.rs",
         "LOAN_TTL: Duration = Duration::from_secs(3);",
     ),
 ];
@@ -515,7 +515,7 @@ fn the_limits_in_the_manual_are_those_of_the_code() {
             limits.contains(said),
             "neither limits.md nor http-api.md says {said:?}"
         );
-        let source = read(&format!("litefs/crates/{}", file.replacen('/', "/src/", 1)));
+        let source = read(&format!("litefs/{file}"));
         assert!(
             source.contains(code),
             "{file} has no `{code}`: correct {said:?} in docs/reference, and this table"
@@ -526,9 +526,19 @@ fn the_limits_in_the_manual_are_those_of_the_code() {
 /// All source code, with texts that go over several lines joined.
 fn source() -> String {
     let mut source = String::new();
-    let mut dirs = ["litefs/src", "litefs/crates", "consensus/src", "fuse/src"]
-        .map(|dir| top().join(dir))
-        .to_vec();
+    let mut dirs = [
+        "litefs/src",
+        "litefs/formats",
+        "litefs/common",
+        "litefs/storage",
+        "litefs/replication",
+        "litefs/platform",
+        "litefs/app",
+        "consensus/src",
+        "fuse/src",
+    ]
+    .map(|dir| top().join(dir))
+    .to_vec();
     while let Some(dir) = dirs.pop() {
         for entry in fs::read_dir(dir).unwrap() {
             let path = entry.unwrap().path();
