@@ -1,6 +1,6 @@
 """Compares the instruction counts of the hot paths with benches/instructions.json.
 
-Callgrind counts them in the debug build of litefs/examples/hot_paths.rs. The counts do not depend
+Callgrind counts them in the debug build of benches/rust/hot_paths.rs. The counts do not depend
 on the machine's speed or load. They do depend on the compiler and its flags, the C library, and the
 code that the library and the checksum crates choose for a processor. So they are compared only if
 those are the baseline's, and the check is skipped otherwise. A baseline of another compiler than
