@@ -181,7 +181,7 @@ e2e-deploy: dist
 
 nightly e2e-rollouts: PACKAGES += podman runc netavark binutils iproute2
 e2e-rollouts: setup
-	$(BUILD) -p litefs -p wan
+	$(BUILD) -p litefs -p litefs-wan
 	@scripts/check-deploys $(BIN)/litefs
 
 nightly e2e-kernels: PACKAGES += qemu-system-x86 e2fsprogs xz-utils zstd
@@ -206,7 +206,7 @@ bench: PACKAGES += nginx-light wrk linux-perf iproute2 e2fsprogs $(if $(HAS_PEER
 bench: TRAINED := 1
 bench: PACKAGES += $(if $(IS_SHIPPED),binutils buildah rpm)
 bench: setup $(LITESTREAM) $(APPS)/python $(if $(IS_SHIPPED),dist)
-	$(BUILD) -p wan $(if $(IS_SHIPPED),,-p litefs)
+	$(BUILD) -p litefs-wan $(if $(IS_SHIPPED),,-p litefs)
 	$(if $(IS_SHIPPED),ln -f $(BIN)/wan $(dir $(SHIPPED)))
 	$(if $(HAS_PEERS),cargo build --release --locked --manifest-path benches/hiqlite/Cargo.toml --target-dir target/hiqlite)
 	cargo build --release --locked --manifest-path benches/hyper-floor/Cargo.toml --target-dir target/hyper-floor

@@ -230,7 +230,7 @@ def wan_program(options: Options) -> Path:
     for place in places:
         if (place / "wan").exists():
             return place / "wan"
-    raise Failure("the program wan is missing; run: cargo build --profile measure -p wan")
+    raise Failure("the program wan is missing; run: cargo build --profile measure -p litefs-wan")
 
 
 @contextmanager

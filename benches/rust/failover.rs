@@ -1,6 +1,6 @@
 //! Three nodes in one process, on real disks and a real clock: how long until another leads.
 //!
-//! `cargo run --release -p consensus --example failover -- [rounds]`. In each round the leader falls silent, as if its
+//! `cargo run --release -p litefs-consensus --example failover -- [rounds]`. In each round the leader falls silent, as if its
 //! machine were gone, and comes back later; then the new leader hands over, and both times are noted.
 //! Prints the distributions, from the last act of the old leader to a valid lease of the new one.
 
@@ -10,7 +10,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use consensus::{BoxFuture, Cluster, Member, NodeId, Options, Transport};
+use litefs_consensus::{BoxFuture, Cluster, Member, NodeId, Options, Transport};
 
 /// Calls from one node to another are function calls, unless one of them is silent.
 #[derive(Clone, Default)]

@@ -15,7 +15,7 @@ use litefs::base::disk::RealDisk;
 use litefs::db::log::{Log, LogOptions, ReadAfter, Record, ltx_meta};
 use litefs::db::range::{LtxRange, RangeMeta, Wants};
 use litefs::db::{Db, NodeContext, Trust};
-use ltx::Txid;
+use litefs_ltx::Txid;
 use rusqlite::Connection;
 
 const NAME: &str = "a.db";

@@ -8,7 +8,7 @@ use std::time::Instant;
 use litefs::base::disk::{Disk, OpenMode, RealDisk};
 use litefs::db::log::{Log, LogOptions, RecordMeta, ltx_meta};
 use litefs::db::page_checksums::PageChecksums;
-use ltx::{Checksum, PageSize, Pos, Txid};
+use litefs_ltx::{Checksum, PageSize, Pos, Txid};
 
 const APPENDS: u32 = 200_000;
 const LTX_LEN: usize = 300;

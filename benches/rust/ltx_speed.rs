@@ -9,7 +9,7 @@ use std::hint::black_box;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
-use ltx::{
+use litefs_ltx::{
     Checksum, Decoder, Encoder, Header, HeaderFlags, PageSize, Pgno, Txid, compact, page_checksum,
     verify,
 };

@@ -16,7 +16,7 @@ use litefs::replication::receive::{Dial, DialError, Dialing, ReceiveConfig, Rece
 use litefs::replication::replicas::{AckListener, Replicas};
 use litefs::replication::send::{SendConfig, Sender};
 use litefs::replication::*;
-use ltx::{Checksum, Pgno, Pos, Txid};
+use litefs_ltx::{Checksum, Pgno, Pos, Txid};
 use tokio::net::{TcpListener, TcpStream};
 
 const PAGE_LEN: usize = 4096;

@@ -3,9 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
+pub use litefs_values::Durability;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
-pub use values::Durability;
 
 use crate::member::{Member, NodeId};
 

@@ -15,7 +15,7 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use mutation::mutated;
+use litefs_mutation::mutated;
 use openraft::ServerState;
 use openraft::type_config::TypeConfigExt;
 use parking_lot::Mutex;

@@ -15,7 +15,7 @@
 
 use std::time::Duration;
 
-use mutation::mutated;
+use litefs_mutation::mutated;
 use openraft::type_config::TypeConfigExt;
 use parking_lot::Mutex;
 

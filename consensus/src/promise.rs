@@ -14,7 +14,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use mutation::mutated;
+use litefs_mutation::mutated;
 use openraft::type_config::TypeConfigExt;
 use parking_lot::Mutex;
 

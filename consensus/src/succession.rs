@@ -20,7 +20,7 @@
 use std::cmp::Reverse;
 use std::time::Duration;
 
-use mutation::mutated;
+use litefs_mutation::mutated;
 use openraft::ServerState;
 use openraft::async_runtime::watch::WatchReceiver as _;
 use openraft::errors::Fatal;

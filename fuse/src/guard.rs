@@ -371,7 +371,7 @@ mod tests {
 
     #[test]
     fn an_aborted_connection_answers_not_connected() {
-        let dir = testkit::fixture!();
+        let dir = litefs_testkit::fixture!();
         let (mounted, connection) = mount(dir.path());
         abort_connection(connection).unwrap();
         let error = std::fs::read(dir.path().join("m/g")).unwrap_err();
@@ -383,7 +383,7 @@ mod tests {
     /// The guard of a killed daemon may come late, after the next one has mounted.
     #[test]
     fn a_number_that_is_used_again_is_another_connection() {
-        let dir = testkit::fixture!();
+        let dir = litefs_testkit::fixture!();
         let is_met = (0..100).any(|_| {
             let (old, number) = mount(dir.path());
             let mut abort = abort_file(number).unwrap();

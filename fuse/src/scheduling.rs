@@ -59,7 +59,7 @@ mod tests {
     fn only_the_started_threads_get_the_short_slice() {
         let before = own_attributes().unwrap();
         if before.sched_runtime == 0 || before.sched_policy != 0 {
-            testkit::skip!("this thread has no time slice that it could choose");
+            litefs_testkit::skip!("this thread has no time slice that it could choose");
         }
         let started = with_short_slice(|| Ok(std::thread::spawn(own_attributes))).unwrap();
         let started = started.join().unwrap().unwrap();

@@ -6,7 +6,7 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use fuse::{
+use litefs_fuse::{
     Caller, Current, CurrentMetadata, Errno, Flow, MountOptions, Op, OpenAnswer, OpenRequest,
     Serve, VirtualFile, Volume,
 };
@@ -49,7 +49,7 @@ impl Volume for Lengths {
 
 #[test]
 fn a_hook_sees_a_file_as_empty_once_it_is_emptied() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let [backing, mount_point] = ["backing", "mnt"].map(|name| dir.path().join(name));
     for path in [&backing, &mount_point] {
         std::fs::create_dir(path).unwrap();
@@ -66,7 +66,7 @@ fn a_hook_sees_a_file_as_empty_once_it_is_emptied() {
         threads: 4,
         user_space_locks: false,
     };
-    let mounted = fuse::mount(volume.clone(), &options).unwrap();
+    let mounted = litefs_fuse::mount(volume.clone(), &options).unwrap();
 
     let file = File::create_new(mount_point.join("a")).unwrap();
     let contents = ["old bytes", "new"].map(|text| {

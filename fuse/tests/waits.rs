@@ -10,7 +10,7 @@ use std::sync::mpsc;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use fuse::{
+use litefs_fuse::{
     Caller, Errno, Flow, Invalidator, MountOptions, Mounted, Op, OpenAnswer, OpenRequest, Serve,
     VirtualFile, Volume,
 };
@@ -109,7 +109,7 @@ impl Volume for Holding {
 
 /// Mounts `backing` at `mnt`, both new in a directory; `None` where that cannot be done.
 fn mount(dir: &Path, volume: &Arc<Holding>) -> Option<Mounted> {
-    if testkit::cannot_mount() {
+    if litefs_testkit::cannot_mount() {
         return None;
     }
     let (backing, mount_point) = (dir.join("backing"), dir.join("mnt"));
@@ -123,7 +123,7 @@ fn mount(dir: &Path, volume: &Arc<Holding>) -> Option<Mounted> {
         threads: 4,
         user_space_locks: false,
     };
-    Some(fuse::mount(volume.clone(), &options).expect("a mount"))
+    Some(litefs_fuse::mount(volume.clone(), &options).expect("a mount"))
 }
 
 #[test]

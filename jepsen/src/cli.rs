@@ -66,7 +66,7 @@ struct Common {
     backup: Option<Backup>,
     /// Puts the nodes into these regions, as iad,fra,sin, with real round trips between them.
     #[arg(long, value_delimiter = ',')]
-    regions: Vec<wan::Region>,
+    regions: Vec<litefs_wan::Region>,
     /// The quality of the links between regions. By default the seed decides.
     #[arg(long)]
     links: Option<Links>,

@@ -5,7 +5,7 @@ use std::fmt;
 use std::time::Duration;
 
 use clap::ValueEnum;
-use wan::{Link, Narrow, Network, Region};
+use litefs_wan::{Link, Narrow, Network, Region};
 
 use crate::dice::Dice;
 

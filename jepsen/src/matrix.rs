@@ -806,7 +806,7 @@ mod tests {
             .chain(sqlite::cells())
         {
             let mut regions = cell.distance.iter().flat_map(|(names, _)| names.split(' '));
-            assert!(regions.all(|name| name.parse::<wan::Region>().is_ok()));
+            assert!(regions.all(|name| name.parse::<litefs_wan::Region>().is_ok()));
             assert!(
                 cell.workload.parse::<workload::Workloads>().is_ok(),
                 "{cell}"

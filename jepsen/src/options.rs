@@ -1,7 +1,7 @@
 //! Keys of litefs.yml and kinds of links that a run draws from its seed, so that every workload and
 //! every fault meets each value.
 
-use wan::Region;
+use litefs_wan::Region;
 
 use crate::dice::Dice;
 use crate::distance::{Distance, Links};

@@ -23,7 +23,7 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail};
-use wan::Namespace;
+use litefs_wan::Namespace;
 
 /// Says why clusters cannot be run here, if so.
 pub(crate) fn cannot_run() -> Option<String> {

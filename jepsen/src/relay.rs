@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, mpsc};
 use std::time::{Duration, Instant};
 
-use wan::Namespace;
+use litefs_wan::Namespace;
 
 /// Chunks that wait on a link: 16 KiB each.
 const WAITING: usize = 1024;

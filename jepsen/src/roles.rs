@@ -4,8 +4,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use litefs_wan::Namespace;
 use serde::Deserialize;
-use wan::Namespace;
 
 use crate::checker::Claim;
 use crate::history::{Micros, now};

@@ -150,7 +150,7 @@ impl Plan {
         {
             return Some(why);
         }
-        if !self.asked.regions.is_empty() && wan::cannot_run().is_some() {
+        if !self.asked.regions.is_empty() && litefs_wan::cannot_run().is_some() {
             return Some("regions need /dev/net/tun, and CUBIC in the kernel".into());
         }
         if self.workload.is_site() && !self.suits_site() {

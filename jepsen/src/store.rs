@@ -11,7 +11,7 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
-use wan::Namespace;
+use litefs_wan::Namespace;
 
 use crate::dice::Dice;
 use crate::history::now;

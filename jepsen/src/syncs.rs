@@ -260,7 +260,7 @@ mod tests {
         if let Err(error) = &child
             && error.raw_os_error() == Some(libc::EACCES)
         {
-            testkit::note_skip("a seccomp filter needs CAP_SYS_ADMIN");
+            litefs_testkit::note_skip("a seccomp filter needs CAP_SYS_ADMIN");
             return None;
         }
         let mut child = child.unwrap();

@@ -1,6 +1,6 @@
 //! Faults put in on purpose, to see that the invariants notice them.
 
-mutation::mutants! {
+litefs_mutation::mutants! {
     /// The vote is not synced (INV-RAFT-1). Not found by chance: see `plots::restart`.
     VoteNotSynced,
     /// Appends to the log are not synced (INV-RAFT-1).

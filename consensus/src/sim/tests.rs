@@ -1,10 +1,10 @@
 //! Many seeds, one seed again, and the same with faults put in on purpose.
 //!
-//! `testkit::seeds` says which seeds run, and how to replay one.
+//! `litefs_testkit::seeds` says which seeds run, and how to replay one.
 
 use std::ops::Range;
 
-use testkit::seeds;
+use litefs_testkit::seeds;
 
 use super::chaos::{self, Failure, Report};
 use super::mutants::Mutant;
@@ -12,7 +12,7 @@ use super::mutants::Mutant;
 /// Runs seeds until one fails. A panic counts as a failure, because a mutant may cause one.
 fn run_seeds(chosen: Range<u64>, mutant: Option<Mutant>) -> Result<Vec<Report>, Failure> {
     seeds::run(chosen, |seed| {
-        mutation::set(mutant.as_slice());
+        litefs_mutation::set(mutant.as_slice());
         std::panic::catch_unwind(|| chaos::run(seed)).unwrap_or_else(|_| {
             let (what, story) = ("panic, see above".to_owned(), String::new());
             Err(Failure { seed, what, story })
@@ -24,7 +24,7 @@ fn explain(failure: &Failure) -> String {
     let Failure { seed, what, story } = failure;
     format!(
         "{story}\nseed {seed}: {what}\n\
-         replay: LITEFS_SIM_SEED={seed} cargo test -p consensus replays -- --nocapture"
+         replay: LITEFS_SIM_SEED={seed} cargo test -p litefs-consensus replays -- --nocapture"
     )
 }
 

@@ -9,7 +9,7 @@
 
 use std::collections::BTreeMap;
 
-use mutation::mutated;
+use litefs_mutation::mutated;
 use serde::Serialize;
 
 use super::frame::{self, Fault, HEADER_LEN};

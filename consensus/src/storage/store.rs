@@ -17,7 +17,7 @@ use std::io;
 use std::ops::RangeBounds;
 use std::sync::Arc;
 
-use mutation::mutated;
+use litefs_mutation::mutated;
 use openraft::storage::{IOFlushed, LogState, RaftLogStorage};
 use openraft::type_config::TypeConfigExt;
 use openraft::{EntryPayload, Membership, OptionalSend, RaftLogReader};

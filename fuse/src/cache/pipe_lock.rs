@@ -94,14 +94,14 @@ mod tests {
 
     /// A sleep for another reason can pass for the lock, so each case has several tries.
     fn is_ever_free(call: impl Fn(&UnixDatagram, &OwnedFd) + Sync) -> bool {
-        testkit::best_of(20, "a free lock", || !is_held_by(&call).unwrap())
+        litefs_testkit::best_of(20, "a free lock", || !is_held_by(&call).unwrap())
     }
 
     #[test]
     fn this_kernel_keeps_the_lock_while_splice_waits() {
         let splice = |from: &_, to: &_| _ = crate::cache::holder::splice(from, to, 1);
         let is_held = || is_held_by(splice).unwrap();
-        assert!(testkit::best_of(20, "a held lock", is_held));
+        assert!(litefs_testkit::best_of(20, "a held lock", is_held));
     }
 
     #[test]

@@ -6,7 +6,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::mpsc::channel;
 
-use fuse::{
+use litefs_fuse::{
     Caller, Errno, Flow, LockKind, LockRange, LockRequest, Op, OpenAnswer, OpenRequest,
     VirtualFile, Volume,
 };
@@ -127,7 +127,7 @@ fn a_volume_lends_its_own_lock() {
     };
 
     let volume = Hooked::new(lend);
-    let mount = TestMount::start(testkit::fixture!(), volume.clone());
+    let mount = TestMount::start(litefs_testkit::fixture!(), volume.clone());
     let own = open(&mount.path("file"));
     volume.state.lock().own = Some(Arc::new(own));
     volume.lock_own(libc::F_WRLCK);
@@ -163,7 +163,7 @@ fn others_are_served_while_many_wait_for_a_lock() {
         Ok(())
     };
     let volume = Hooked::new(wait);
-    let mount = TestMount::start(testkit::fixture!(), volume.clone());
+    let mount = TestMount::start(litefs_testkit::fixture!(), volume.clone());
     let programs: Vec<_> = (0..WAITING)
         .map(|_| {
             let file = open(&mount.path("file"));
@@ -198,7 +198,7 @@ fn a_lock_that_is_refused_or_taken_is_not_granted() {
         false => Err(Errno::EROFS),
     };
     let volume = Hooked::new(answer);
-    let mount = TestMount::start(testkit::fixture!(), volume.clone());
+    let mount = TestMount::start(litefs_testkit::fixture!(), volume.clone());
     let (a, b) = (open(&mount.path("file")), open(&mount.path("file")));
     let lock = |file, kind| {
         fcntl(file, libc::F_OFD_SETLK, kind, WRITE).map_err(|e| e.raw_os_error().unwrap())

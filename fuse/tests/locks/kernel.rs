@@ -117,7 +117,7 @@ fn any_step() -> impl Strategy<Value = Step> {
 
 #[test]
 fn answers_are_those_of_the_kernel() {
-    let mount = TestMount::start(testkit::fixture!(), Arc::new(Plain));
+    let mount = TestMount::start(litefs_testkit::fixture!(), Arc::new(Plain));
     let config = Config {
         cases: 100,
         failure_persistence: None,

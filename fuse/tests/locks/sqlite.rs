@@ -58,7 +58,7 @@ fn child_uses_sqlite() {
 }
 
 fn share(journal_mode: &str) {
-    let mount = TestMount::start(testkit::fixture!(), Arc::new(Plain));
+    let mount = TestMount::start(litefs_testkit::fixture!(), Arc::new(Plain));
     let path = mount.path("db");
     let db = connect(&path);
     db.pragma_update(None, "journal_mode", journal_mode)

@@ -10,7 +10,7 @@ use std::process::{Child, ChildStdout, Command, Stdio};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use fuse::{
+use litefs_fuse::{
     Caller, Errno, Flow, LockHolder, LockRange, MountOptions, Mounted, Op, OpenAnswer, OpenRequest,
     Serve, VirtualFile, Volume,
 };
@@ -69,7 +69,7 @@ impl TestMount {
             user_space_locks: true,
         };
         TestMount {
-            mounted: Some(fuse::mount(volume, &options).unwrap()),
+            mounted: Some(litefs_fuse::mount(volume, &options).unwrap()),
             dir,
         }
     }
@@ -83,7 +83,7 @@ impl TestMount {
         self.dir.path().join(name)
     }
 
-    pub(crate) fn invalidator(&self) -> fuse::Invalidator {
+    pub(crate) fn invalidator(&self) -> litefs_fuse::Invalidator {
         self.mounted.as_ref().unwrap().invalidator()
     }
 

@@ -47,7 +47,7 @@ fn is_waited_for(mount: &TestMount) -> bool {
 
 #[test]
 fn a_killed_process_leaves_no_lock() {
-    let mount = TestMount::start(testkit::fixture!(), Arc::new(Plain));
+    let mount = TestMount::start(litefs_testkit::fixture!(), Arc::new(Plain));
     for command in [libc::F_SETLK, libc::F_OFD_SETLK] {
         let mut holder = program(&mount, command);
         holder.hear("locked");
@@ -64,7 +64,7 @@ fn a_killed_process_leaves_no_lock() {
 
 #[test]
 fn processes_wait_for_each_other() {
-    let mount = TestMount::start(testkit::fixture!(), Arc::new(Plain));
+    let mount = TestMount::start(litefs_testkit::fixture!(), Arc::new(Plain));
     for command in [libc::F_SETLKW, libc::F_OFD_SETLKW] {
         let mut first = program(&mount, command);
         first.hear("locked");
@@ -81,7 +81,7 @@ fn processes_wait_for_each_other() {
 
 #[test]
 fn a_program_that_waits_for_a_lock_can_be_killed() {
-    let mount = TestMount::start(testkit::fixture!(), Arc::new(Plain));
+    let mount = TestMount::start(litefs_testkit::fixture!(), Arc::new(Plain));
     let file = open(&mount.path("file"));
     fcntl(&file, libc::F_OFD_SETLK, libc::F_WRLCK, BYTE).unwrap();
     // Twice: the kernel stops telling of signals if the daemon refuses the first.
@@ -139,7 +139,7 @@ fn child_waits_on_a_second_thread() {
 
 #[test]
 fn a_signal_to_the_process_ends_the_wait_of_the_thread_that_gets_it() {
-    let mount = TestMount::start(testkit::fixture!(), Arc::new(Plain));
+    let mount = TestMount::start(litefs_testkit::fixture!(), Arc::new(Plain));
     let holder = open(&mount.path("file"));
     fcntl(&holder, libc::F_OFD_SETLK, libc::F_WRLCK, BYTE).unwrap();
     let (test, path) = (
@@ -156,7 +156,7 @@ fn a_signal_to_the_process_ends_the_wait_of_the_thread_that_gets_it() {
 
 #[test]
 fn a_wait_goes_on_through_signals_that_restart_it() {
-    let mount = TestMount::start(testkit::fixture!(), Arc::new(Plain));
+    let mount = TestMount::start(litefs_testkit::fixture!(), Arc::new(Plain));
     handle(libc::SIGURG, libc::SA_RESTART);
     let (holder, file) = (open(&mount.path("file")), open(&mount.path("file")));
     fcntl(&holder, libc::F_OFD_SETLK, libc::F_WRLCK, BYTE).unwrap();
@@ -175,7 +175,7 @@ fn a_wait_goes_on_through_signals_that_restart_it() {
 
 #[test]
 fn a_signal_ends_the_wait() {
-    let mount = TestMount::start(testkit::fixture!(), Arc::new(Plain));
+    let mount = TestMount::start(litefs_testkit::fixture!(), Arc::new(Plain));
     handle(libc::SIGUSR2, 0);
     let holder = open(&mount.path("file"));
     fcntl(&holder, libc::F_OFD_SETLK, libc::F_WRLCK, BYTE).unwrap();
@@ -196,7 +196,7 @@ fn a_signal_ends_the_wait() {
 
 #[test]
 fn a_wait_without_end_is_refused() {
-    let mount = TestMount::start(testkit::fixture!(), Arc::new(Plain));
+    let mount = TestMount::start(litefs_testkit::fixture!(), Arc::new(Plain));
     let (a, b) = (open(&mount.path("file")), open(&mount.path("file")));
     let exclusive = |file: &File, command, byte| fcntl(file, command, libc::F_WRLCK, (byte, 1));
     exclusive(&a, libc::F_OFD_SETLK, 0).unwrap();

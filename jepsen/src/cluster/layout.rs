@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result};
-use wan::Region;
+use litefs_wan::Region;
 
 use super::{Cluster, Node, READY, Settings};
 use crate::http::site::Release;

@@ -13,7 +13,7 @@ use std::fs;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use anyhow::{Context as _, Result};
-use wan::Namespace;
+use litefs_wan::Namespace;
 
 use super::{Cluster, Node, Peers, address};
 use crate::history::now;

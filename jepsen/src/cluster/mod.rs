@@ -18,7 +18,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result};
-use wan::{Link, Namespace, Network};
+use litefs_wan::{Link, Namespace, Network};
 
 use self::faults::{Injected, Replacements};
 use self::machines::Machines;
@@ -77,7 +77,7 @@ pub(crate) struct Cluster {
 }
 
 pub(crate) fn address(index: usize) -> String {
-    wan::address(index).to_string()
+    litefs_wan::address(index).to_string()
 }
 
 /// Makes a bridge, and a network for each node on it. The kernel alone carries their packets.
@@ -123,7 +123,8 @@ impl Cluster {
             }
         };
         let store_dir = settings.dir.join("store");
-        let start_store = || Store::start(&hub, wan::address(host_count), &store_dir).map(Arc::new);
+        let start_store =
+            || Store::start(&hub, litefs_wan::address(host_count), &store_dir).map(Arc::new);
         let store = settings.options.has_s3.then(start_store).transpose()?;
         settings.daemon.store = store.as_deref().map(Store::address);
         if settings.workload.is_site() {

@@ -9,8 +9,8 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
+use litefs_wan::Namespace;
 use serde::Deserialize;
-use wan::Namespace;
 
 use super::container::{self, Container};
 use super::{END, Labels, PORT, Settings, Trouble, address};

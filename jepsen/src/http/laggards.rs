@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use wan::Namespace;
+use litefs_wan::Namespace;
 
 use super::sessions::Setup;
 

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use wan::Namespace;
+use litefs_wan::Namespace;
 
 use super::PROXY_PORT;
 use super::wire::Message;

@@ -2,7 +2,7 @@
 
 use std::io::Write;
 
-use ltx::{Decoder, StreamReader};
+use litefs_ltx::{Decoder, StreamReader};
 
 use crate::{MIB, Target};
 
@@ -18,22 +18,22 @@ fn streamed(input: &[u8]) -> std::io::Result<Vec<u8>> {
     let mut reader = StreamReader::new(input)?;
     let (mut page, mut sums) = (vec![0; reader.header().page_size.len()], Vec::new());
     while let Some(pgno) = reader.next_page(&mut page)? {
-        sums.extend(ltx::page_checksum(pgno, &page).get().to_be_bytes());
+        sums.extend(litefs_ltx::page_checksum(pgno, &page).get().to_be_bytes());
     }
     reader.finish().map(|()| sums)
 }
 
 fn check(input: &[u8]) -> Option<()> {
     let streamed = streamed(input);
-    if let (Ok(streamed), Ok(_)) = (&streamed, ltx::verify(input)) {
+    if let (Ok(streamed), Ok(_)) = (&streamed, litefs_ltx::verify(input)) {
         let mut decoder = Decoder::new(input).unwrap();
         let (mut page, mut sums) = (vec![0; decoder.header().page_size.len()], Vec::new());
         while let Some(pgno) = decoder.next_page(&mut page).unwrap() {
-            sums.extend(ltx::page_checksum(pgno, &page).get().to_be_bytes());
+            sums.extend(litefs_ltx::page_checksum(pgno, &page).get().to_be_bytes());
         }
         assert_eq!(*streamed, sums);
     }
-    (backup::parse_anything(input) || streamed.is_ok()).then_some(())
+    (litefs_backup::parse_anything(input) || streamed.is_ok()).then_some(())
 }
 
 fn seeds() -> Vec<Vec<u8>> {

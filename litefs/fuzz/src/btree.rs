@@ -1,6 +1,6 @@
 //! B-tree pages, from which the feed of changes derives rows.
 
-use rows::{Changes, Commit, Page, Pages, TableChange, Tracker};
+use litefs_rows::{Changes, Commit, Page, Pages, TableChange, Tracker};
 
 use crate::{MIB, Target, put};
 

@@ -4,7 +4,7 @@ use std::io::{Cursor, Write};
 
 use crc_fast::{CrcAlgorithm, Digest};
 use litefs::store::read_ltx_v1;
-use ltx::{
+use litefs_ltx::{
     Checksum, Decoder, Encoder, HEADER_LEN, Header, HeaderFlags, LtxError, PageSize, Pgno, Txid,
     page_checksum,
 };
@@ -74,7 +74,7 @@ fn seeds() -> Vec<Vec<u8>> {
 fn repaired(input: &[u8]) -> Option<Vec<u8>> {
     let mut file = input.to_vec();
     loop {
-        let (from_end, sum) = match ltx::verify(&file) {
+        let (from_end, sum) = match litefs_ltx::verify(&file) {
             Err(LtxError::FileChecksum { computed, .. }) => (8, computed),
             Err(LtxError::DatabaseChecksum { computed, .. }) => (16, computed),
             result => return result.ok().map(|_| file),
@@ -86,7 +86,7 @@ fn repaired(input: &[u8]) -> Option<Vec<u8>> {
 fn page_sums(file: &[u8]) -> Vec<Checksum> {
     let decoder = Decoder::new(file).unwrap();
     let mut page = vec![0; decoder.header().page_size.len()];
-    let sum = |entry: &ltx::IndexEntry| {
+    let sum = |entry: &litefs_ltx::IndexEntry| {
         decoder.page_at(*entry, &mut page).unwrap();
         page_checksum(entry.pgno, &page)
     };
@@ -110,14 +110,17 @@ fn check(input: &[u8]) -> Option<()> {
     let again = encoder
         .finish(decoder.trailer().post_apply_checksum)
         .unwrap();
-    assert_eq!(&ltx::verify(&again).unwrap().header, decoder.header());
+    assert_eq!(
+        &litefs_ltx::verify(&again).unwrap().header,
+        decoder.header()
+    );
     let sums = page_sums(&file);
     assert_eq!(page_sums(&again), sums);
-    assert_eq!(page_sums(&ltx::compact(&[&file]).unwrap()), sums);
+    assert_eq!(page_sums(&litefs_ltx::compact(&[&file]).unwrap()), sums);
     let others = history(2);
     for pair in [[&others[0][..], &file], [&file, &others[1]]] {
-        if let Ok(merged) = ltx::compact(&pair) {
-            ltx::verify(&merged).unwrap();
+        if let Ok(merged) = litefs_ltx::compact(&pair) {
+            litefs_ltx::verify(&merged).unwrap();
         }
     }
     Some(())

@@ -1,13 +1,13 @@
 //! SQLite's files. A program can write any bytes into them.
 
-use ltx::{PageSize, Pgno};
-use sqlite_format::header::{self, DB_MAGIC, DbHeader};
-use sqlite_format::journal::{self, JOURNAL_MAGIC};
-use sqlite_format::wal::{
+use litefs_ltx::{PageSize, Pgno};
+use litefs_sqlite_format::header::{self, DB_MAGIC, DbHeader};
+use litefs_sqlite_format::journal::{self, JOURNAL_MAGIC};
+use litefs_sqlite_format::wal::{
     self, ByteOrder, WAL_FRAME_HEADER_LEN, WAL_HEADER_LEN, WalChecksum, WalFrameHeader, WalHeader,
     WalReader, WalSalts,
 };
-use sqlite_format::wal_index::{self, BLOCK_LEN, WalIndex, WalIndexHeader};
+use litefs_sqlite_format::wal_index::{self, BLOCK_LEN, WalIndex, WalIndexHeader};
 
 use crate::{MIB, Target, be32, put, tempdir};
 
@@ -131,7 +131,7 @@ fn check_database(input: &[u8]) -> Option<()> {
             .all(|leaf| (2..=page_count).contains(&leaf.get()))
     );
     if let Some(page) = input.get(..header.page_size.len()) {
-        let _ = sqlite_format::page_sum::are_kept(page);
+        let _ = litefs_sqlite_format::page_sum::are_kept(page);
     }
     Some(())
 }

@@ -39,7 +39,7 @@ pub const HEADERS: Target = Target {
 /// The files of a project, as `litefs init` reads them.
 pub const PROJECT: Target = Target {
     check: |input| {
-        init::fuzz(input);
+        litefs_init::fuzz(input);
         Some(())
     },
     seeds: || {
@@ -54,11 +54,11 @@ pub const PROJECT: Target = Target {
 /// The price file of `litefs cost`. An accepted one has a default machine and a default store.
 pub const PRICES: Target = Target {
     check: |input| {
-        let prices = cost::Prices::parse(str::from_utf8(input).ok()?).ok()?;
-        cost::Choices::default().check(&prices).unwrap();
+        let prices = litefs_cost::Prices::parse(str::from_utf8(input).ok()?).ok()?;
+        litefs_cost::Choices::default().check(&prices).unwrap();
         Some(())
     },
-    seeds: || vec![cost::BUILT_IN_PRICES.into()],
+    seeds: || vec![litefs_cost::BUILT_IN_PRICES.into()],
     fixed_bytes: 32 * MIB,
 };
 

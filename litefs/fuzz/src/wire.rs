@@ -8,7 +8,7 @@ use litefs::db::range::RangeMeta;
 use litefs::decide::epoch_table::EpochTable;
 use litefs::replication::frame::{self, FrameError, WireBuf, decode_frame};
 use litefs::replication::message::{Message, PagePacker};
-use ltx::{Checksum, Pgno, Txid};
+use litefs_ltx::{Checksum, Pgno, Txid};
 
 use crate::{MIB, Target, put};
 
@@ -150,7 +150,7 @@ fn check_packed(input: &[u8]) -> Option<()> {
         pgno.get().is_multiple_of(2)
     };
     let file = unpack(&meta, input, &mut read_old, &mut |_, _| {}).ok()?;
-    ltx::verify(&file).unwrap();
+    litefs_ltx::verify(&file).unwrap();
     let packed = pack(&meta, &file, &mut read_old).unwrap();
     let again = unpack(&meta, &packed, &mut read_old, &mut |_, _| {}).unwrap();
     assert_eq!(again, file);
@@ -158,8 +158,8 @@ fn check_packed(input: &[u8]) -> Option<()> {
 }
 
 fn check_raft(input: &[u8]) -> Option<()> {
-    let once = consensus::reencode(input)?;
-    let twice = consensus::reencode(&once).unwrap();
+    let once = litefs_consensus::reencode(input)?;
+    let twice = litefs_consensus::reencode(&once).unwrap();
     // serde_json may round the last digit of a fraction. No command has one.
     let is_fraction = |pair: &[u8]| pair[0].is_ascii_digit() && b".e".contains(&pair[1]);
     assert!(once == twice || once.windows(2).any(is_fraction));

@@ -20,7 +20,7 @@ fn listed(at: &Node, of: usize) -> String {
 #[test]
 #[ignore = "nightly"]
 fn all_nodes_can_move_at_once() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let mut cluster = Cluster::start(dir.path(), 3, &Options::default());
     write(&cluster.nodes[cluster.primary()], 3);
     cluster.wait_until_level("a.db");
@@ -51,7 +51,7 @@ fn all_nodes_can_move_at_once() {
 
 #[test]
 fn a_primary_that_has_moved_is_followed_where_it_is() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let mut cluster = Cluster::start(dir.path(), 1, &Options::default());
     write(&cluster.nodes[0], 3);
     cluster.nodes[0].stop();
@@ -75,7 +75,7 @@ fn a_primary_that_has_moved_is_followed_where_it_is() {
 #[test]
 #[ignore = "nightly"]
 fn a_node_with_a_wrong_address_keeps_no_other_from_voting() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let mut cluster = Cluster::start(dir.path(), 1, &Options::default());
     let ports = free_ports(5);
     let first = cluster.nodes[0].port;
@@ -100,7 +100,7 @@ fn a_node_with_a_wrong_address_keeps_no_other_from_voting() {
 
 #[test]
 fn a_node_without_peers_that_has_moved_is_found_by_the_peers_of_another() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let mut cluster = Cluster::start(dir.path(), 2, &Options::default());
     let ports = [free_ports(1)[0], cluster.nodes[1].port];
     for node in &mut cluster.nodes {

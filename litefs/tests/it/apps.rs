@@ -40,7 +40,7 @@ fn a_chat_in_six_regions_loses_nothing_and_shows_no_error_when_its_primary_is_ki
     let dir = regions::fixture!();
     let python = Path::new(env!("CARGO_TARGET_TMPDIR")).join("../tools/apps/python/bin/python");
     if !python.exists() {
-        testkit::skip!("no target/tools/apps/python: see what `make tools` says");
+        litefs_testkit::skip!("no target/tools/apps/python: see what `make tools` says");
     }
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
     let chat = root.join("examples/apps/chat");
@@ -105,11 +105,11 @@ fn a_json_api_in_node_survives_its_primary() {
 }
 
 fn survives(app: &App) {
-    testkit::require_mount!();
+    litefs_testkit::require_mount!();
     let tools = Path::new(env!("CARGO_TARGET_TMPDIR")).join("../tools/apps");
     for needed in ["python", "node"] {
         if !tools.join(needed).exists() {
-            testkit::skip!("no target/tools/apps/{needed}: see what `make tools` says");
+            litefs_testkit::skip!("no target/tools/apps/{needed}: see what `make tools` says");
         }
     }
     let dir = tempfile::tempdir().unwrap();

@@ -53,7 +53,7 @@ fn mode(node: &Node, name: &str) -> u32 {
 
 #[test]
 fn a_new_cluster_begins_with_all_of_its_backup_or_not_at_all() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let store = dir.path().join("store");
     let options = options(&store, ", restore: if-empty");
     let mut old = Node::primary_with(&dir.path().join("old"), options.clone());
@@ -112,7 +112,7 @@ fn a_new_cluster_begins_with_all_of_its_backup_or_not_at_all() {
 
 #[test]
 fn the_state_just_before_a_delete_that_is_too_large_for_the_log_is_restored() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let node = Node::primary_with(
         dir.path(),
         options(&dir.path().join("store"), ", interval: 1h"),
@@ -133,7 +133,7 @@ fn the_state_just_before_a_delete_that_is_too_large_for_the_log_is_restored() {
     wait_for("the clock", || {
         litefs::base::clock::wall_ms() > committed_ms + 1
     });
-    let before = backup::show_time(committed_ms + 1);
+    let before = litefs_backup::show_time(committed_ms + 1);
     db.execute_batch("DELETE FROM t WHERE 1; PRAGMA user_version=1")
         .unwrap();
 
@@ -151,7 +151,7 @@ fn the_state_just_before_a_delete_that_is_too_large_for_the_log_is_restored() {
 
 #[test]
 fn a_branch_of_a_private_database_is_private_and_needs_no_backup_where_the_log_reaches() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let node = Node::primary(dir.path(), "");
     let replica = Node::replica(dir.path(), "replica", &node, "");
     let db = node.open("a.db");
@@ -175,7 +175,7 @@ fn a_branch_of_a_private_database_is_private_and_needs_no_backup_where_the_log_r
 
 #[test]
 fn a_node_serves_no_other_files_of_the_backups_directory() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let store = dir.path().join("store");
     fs::create_dir_all(store.join("other")).unwrap();
     fs::write(store.join("other/secret"), "hunter2").unwrap();

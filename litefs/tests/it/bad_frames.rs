@@ -55,7 +55,7 @@ fn write_first_row(node: &Node) -> Connection {
 
 #[test]
 fn a_damaged_frame_stays_on_its_node_and_a_restart_goes_on_without_it() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let mut primary = Node::primary(dir.path(), "");
     let replica = Node::replica(dir.path(), "replica", &primary, "");
     let db = write_first_row(&primary);
@@ -78,7 +78,7 @@ fn a_damaged_frame_stays_on_its_node_and_a_restart_goes_on_without_it() {
 
 #[test]
 fn a_primary_with_a_damaged_frame_can_give_its_role_away() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let options = patient(Options {
         keys: "durability: gated\n".into(),
         ..Options::default()
@@ -99,7 +99,7 @@ fn a_primary_with_a_damaged_frame_can_give_its_role_away() {
 
 #[test]
 fn a_write_into_a_committed_frame_is_refused() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let options = patient(Options {
         keys: "durability: quorum\n".into(),
         ..Options::default()
@@ -117,7 +117,7 @@ fn a_write_into_a_committed_frame_is_refused() {
 
 #[test]
 fn a_damaged_commit_that_would_wait_for_other_nodes_fails() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let options = patient(Options {
         keys: "durability: quorum\nwrite-forwarding: sqlite\n".into(),
         ..Options::default()
@@ -125,7 +125,7 @@ fn a_damaged_commit_that_would_wait_for_other_nodes_fails() {
     let cluster = Cluster::start(dir.path(), 3, &options);
     let primary = cluster.primary();
     if !cluster.nodes[primary].has_passthrough() {
-        testkit::skip!("the kernel has no passthrough");
+        litefs_testkit::skip!("the kernel has no passthrough");
     }
     drop(write_first_row(&cluster.nodes[primary]));
     for index in [primary, cluster.others(primary)[0]] {

@@ -105,7 +105,7 @@ fn pair(dir: &std::path::Path, mode: &str) -> (Node, Node, Connection) {
 #[test]
 fn the_primary_and_a_replica_name_rows_that_a_query_finds() {
     for mode in ["wal", "delete", "truncate", "persist"] {
-        let dir = testkit::fixture!();
+        let dir = litefs_testkit::fixture!();
         let (primary, replica, db) = pair(dir.path(), mode);
         let mut listeners =
             [&primary, &replica].map(|node| (Listener::new(node, ""), node.open(DB)));
@@ -144,7 +144,7 @@ fn the_primary_and_a_replica_name_rows_that_a_query_finds() {
 #[test]
 fn a_copy_that_follows_the_feed_ends_equal_to_the_database() {
     for mode in ["wal", "delete", "memory", "off"] {
-        let dir = testkit::fixture!();
+        let dir = litefs_testkit::fixture!();
         let (primary, replica, db) = pair(dir.path(), mode);
         db.execute_batch("PRAGMA synchronous = OFF; PRAGMA wal_autocheckpoint = 100")
             .unwrap();
@@ -190,7 +190,7 @@ fn a_copy_that_follows_the_feed_ends_equal_to_the_database() {
 
 #[test]
 fn a_row_that_comes_and_goes_between_two_captures_is_named_on_the_primary() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let primary = Node::primary(dir.path(), "");
     let db = create(&primary, DB, "wal");
     db.execute_batch("PRAGMA synchronous = OFF").unwrap();
@@ -210,7 +210,7 @@ fn a_row_that_comes_and_goes_between_two_captures_is_named_on_the_primary() {
 
 #[test]
 fn a_listener_resumes_on_another_node_and_hears_only_of_its_tables() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let (primary, replica, db) = pair(dir.path(), "wal");
     let (mut first, mut other) = (Listener::new(&primary, ""), Listener::new(&replica, ""));
     let mut step = |sql| {
@@ -235,7 +235,7 @@ fn a_listener_resumes_on_another_node_and_hears_only_of_its_tables() {
 
 #[test]
 fn a_transaction_beyond_the_memory_of_the_feed_is_not_missed() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let (primary, replica, db) = pair(dir.path(), "wal");
     let listeners = [&primary, &replica].map(|node| Listener::new(node, ""));
     db.execute_batch("INSERT INTO t VALUES (1, zeroblob(40 << 20))")
@@ -251,7 +251,7 @@ fn a_transaction_beyond_the_memory_of_the_feed_is_not_missed() {
 
 #[test]
 fn with_gated_a_commit_is_announced_only_once_it_is_confirmed() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let options = Options {
         keys: "durability: gated\n".into(),
         lease_keys: ", ttl: 4s".into(),
@@ -280,7 +280,7 @@ fn with_gated_a_commit_is_announced_only_once_it_is_confirmed() {
 #[ignore = "nightly"]
 fn with_quorum_a_commit_is_announced_only_once_it_is_confirmed() {
     for mode in ["wal", "delete"] {
-        let dir = testkit::fixture!();
+        let dir = litefs_testkit::fixture!();
         let options = Options {
             keys: "durability: quorum\n".into(),
             ..Options::default()
@@ -311,7 +311,7 @@ fn with_quorum_a_commit_is_announced_only_once_it_is_confirmed() {
 
 #[test]
 fn a_feed_goes_on_through_a_handoff_and_a_failover() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let options = Options {
         keys: "durability: quorum\n".into(),
         ..Options::default()
@@ -344,7 +344,7 @@ fn a_feed_goes_on_through_a_handoff_and_a_failover() {
 
 #[test]
 fn the_command_prints_rows_until_the_node_stops() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let (_primary, mut replica, db) = pair(dir.path(), "wal");
     let url = format!("http://127.0.0.1:{}", replica.port);
     let command = |db| {

@@ -72,7 +72,7 @@ pub(crate) fn write(node: &Node, rows: usize) {
 
 #[test]
 fn status_shows_all_nodes_and_those_that_do_not_answer() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let options = Options {
         lease_keys: ", region: ams".into(),
         ..Options::default()
@@ -117,7 +117,7 @@ fn status_shows_all_nodes_and_those_that_do_not_answer() {
 
 #[test]
 fn status_works_with_a_fixed_primary() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let primary = Node::primary(dir.path(), "");
     let replica = Node::replica(dir.path(), "replica", &primary, "");
     write(&primary, 2);
@@ -145,7 +145,7 @@ fn status_works_with_a_fixed_primary() {
 
 #[test]
 fn a_handoff_can_be_requested_on_any_node() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let cluster = Cluster::start(dir.path(), 3, &Options::default());
     let primary = cluster.primary();
     write(&cluster.nodes[primary], 1);
@@ -179,7 +179,7 @@ fn a_handoff_can_be_requested_on_any_node() {
 
 #[test]
 fn durability_is_set_by_any_node() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let cluster = Cluster::start(dir.path(), 3, &Options::default());
     let primary = cluster.primary();
     write(&cluster.nodes[primary], 1);
@@ -202,7 +202,7 @@ fn durability_is_set_by_any_node() {
 #[test]
 #[ignore = "nightly"]
 fn the_primary_moves_to_the_preferred_region_and_returns_to_it() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let mut cluster = Cluster::start(dir.path(), 3, &Options::default());
     let error = fails(&cluster.nodes[0], &["cluster", "prefer", "ams"]);
     assert!(error.contains("set lease.region"), "{error}");
@@ -239,7 +239,7 @@ fn the_primary_moves_to_the_preferred_region_and_returns_to_it() {
 #[test]
 #[ignore = "nightly"]
 fn a_removed_node_follows_without_a_vote_until_it_is_added() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let mut cluster = Cluster::start(dir.path(), 3, &Options::default());
     let primary = cluster.primary();
     write(&cluster.nodes[primary], 1);
@@ -287,7 +287,7 @@ fn a_removed_node_follows_without_a_vote_until_it_is_added() {
 
 #[test]
 fn a_removal_that_leaves_no_majority_is_refused() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let mut cluster = Cluster::start(dir.path(), 3, &Options::default());
     let primary = cluster.primary();
     let [dead, alive] = cluster.others(primary)[..] else {
@@ -318,7 +318,7 @@ fn a_removal_that_leaves_no_majority_is_refused() {
 #[test]
 #[ignore = "nightly"]
 fn a_node_is_added_unless_it_belongs_to_another_cluster() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let ports = free_ports(4);
     let start = |i: usize, peers: &[u16]| {
         let url = |port: &u16| format!("\"http://127.0.0.1:{port}\"");
@@ -377,7 +377,7 @@ fn metric(text: &str, name: &str) -> Option<f64> {
 
 #[test]
 fn metrics_and_events_tell_of_elections_and_quorums() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let options = Options {
         keys: "durability: quorum\n".into(),
         ..Options::default()
@@ -495,7 +495,7 @@ fn is_mounted_below(dir: &std::path::Path) -> bool {
 #[test]
 #[ignore = "nightly"]
 fn bench_failover_measures_and_leaves_nothing() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let words = ["--kills", "1", "--handoffs", "2", "--durability", "quorum"];
     let Output {
         status,
@@ -525,7 +525,7 @@ fn bench_failover_measures_and_leaves_nothing() {
 
 #[test]
 fn bench_start_gets_only_good_responses_from_empty_nodes_and_leaves_nothing() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let mut command = Command::new(env!("CARGO_BIN_EXE_litefs"));
     command.args(["bench", "start", "--starts", "2", "--mib", "2", "--dir"]);
     let output = command.arg(dir.path()).output().unwrap();
@@ -545,7 +545,7 @@ fn processes_of(text: &str) -> usize {
 
 #[test]
 fn bench_failover_that_is_interrupted_or_killed_ends_its_nodes() {
-    testkit::require_mount!();
+    litefs_testkit::require_mount!();
     for signal in [libc::SIGINT, libc::SIGKILL] {
         let dir = tempfile::tempdir().unwrap();
         let place = dir.path().display().to_string();
@@ -580,7 +580,7 @@ fn database_file(dir: &std::path::Path) -> String {
 
 #[test]
 fn import_works_on_every_node() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let source = database_file(dir.path());
     let text = dir.path().join("text");
     std::fs::write(&text, "x".repeat(300_000)).unwrap();
@@ -603,7 +603,7 @@ fn import_works_on_every_node() {
 #[test]
 #[ignore = "nightly"]
 fn a_large_file_replaces_a_database_whose_commits_wait() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let large = dir.path().join("large.db");
     let db = Connection::open(&large).unwrap();
     db.execute_batch(
@@ -634,7 +634,7 @@ fn a_large_file_replaces_a_database_whose_commits_wait() {
 
 #[test]
 fn settings_that_name_something_unknown_get_a_warning() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let cluster = Cluster::start(dir.path(), 1, &Options::default());
     let node = &cluster.nodes[0];
     write(node, 1);
@@ -652,7 +652,7 @@ fn settings_that_name_something_unknown_get_a_warning() {
 
 #[test]
 fn a_node_with_a_longer_lease_than_the_others_can_be_the_primary() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let ports = free_ports(3);
     let start = |i: usize| {
         let lease_keys = [", ttl: 3s", "", ""][i].to_owned();

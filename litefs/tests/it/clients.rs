@@ -245,7 +245,7 @@ fn shell_python_and_rust_write_and_read_at_once_without_passthrough() {
 }
 
 fn together(fuse_keys: &str) {
-    testkit::require_mount!();
+    litefs_testkit::require_mount!();
     let programs = Programs::find();
     let dir = tempfile::tempdir().unwrap();
     let primary = Node::primary(dir.path(), fuse_keys);
@@ -292,7 +292,7 @@ fn together(fuse_keys: &str) {
 #[test]
 #[ignore = "nightly"]
 fn a_client_that_dies_in_a_transaction_leaves_nothing() {
-    testkit::require_mount!();
+    litefs_testkit::require_mount!();
     let Some(python) = Programs::find().python else {
         return;
     };
@@ -334,7 +334,7 @@ fn a_client_that_dies_in_a_transaction_leaves_nothing() {
 #[test]
 #[ignore = "nightly"]
 fn the_position_read_after_a_commit_is_that_of_the_commit() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let primary = Node::primary(dir.path(), "");
     for mode in ["wal", "delete", "truncate", "persist"] {
         let name = format!("{mode}.db");
@@ -367,7 +367,7 @@ fn a_database_can_be_recreated_beside_the_files_of_a_killed_program_without_pass
 
 /// The WAL-index of the former database is as long as a fresh one, and the kernel may have kept its pages.
 fn made_again(fuse_keys: &str) {
-    testkit::require_mount!();
+    litefs_testkit::require_mount!();
     let Some(sqlite3) = find_program("sqlite3", "SQLITE3") else {
         return;
     };

@@ -22,11 +22,11 @@ fn create(node: &Node, name: &str) {
 
 #[test]
 fn a_node_drops_the_capabilities_that_it_does_not_need_and_its_programs_keep_them() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let ours = set(&fs::read_to_string("/proc/self/status").unwrap(), "CapEff:");
     let kept: u64 = KEPT.iter().map(|no| 1 << no).sum();
     if ours & kept != kept {
-        testkit::skip!("needs the capabilities of root");
+        litefs_testkit::skip!("needs the capabilities of root");
     }
     let plain = Node::primary(dir.path(), "");
     let options = Options {
@@ -51,7 +51,7 @@ fn a_node_drops_the_capabilities_that_it_does_not_need_and_its_programs_keep_the
 
 #[test]
 fn other_users_cannot_enter_a_new_data_directory() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let node = Node::primary(dir.path(), "");
     for name in ["", "dbs", "tmp"] {
         assert_eq!(
@@ -64,7 +64,7 @@ fn other_users_cannot_enter_a_new_data_directory() {
 
 #[test]
 fn a_replica_follows_no_link_out_of_its_data_directory() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let outside = dir.path().join("outside");
     fs::create_dir(&outside).unwrap();
     fs::write(outside.join("a.db"), "not ours").unwrap();
@@ -90,7 +90,7 @@ fn a_replica_follows_no_link_out_of_its_data_directory() {
 
 #[test]
 fn no_link_or_pipe_can_take_the_name_of_a_wal_or_journal() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let primary = Node::primary(dir.path(), "");
     let replica = Node::replica(dir.path(), "replica", &primary, "");
     create(&primary, "a.db");
@@ -117,7 +117,7 @@ fn no_link_or_pipe_can_take_the_name_of_a_wal_or_journal() {
 
 #[test]
 fn an_import_follows_no_link_out_of_the_mount() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let node = Node::primary(dir.path(), "");
     symlink(dir.path(), node.path("out")).unwrap();
     symlink(dir.path().join("a.db"), node.path("link.db")).unwrap();
@@ -136,7 +136,7 @@ fn an_import_follows_no_link_out_of_the_mount() {
 
 #[test]
 fn programs_cannot_read_an_old_copy_behind_a_link_and_the_replica_keeps_its_log() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let primary = Node::primary(dir.path(), "");
     let mut replica = Node::replica(dir.path(), "replica", &primary, "");
     create(&primary, "big/a.db");
@@ -158,7 +158,7 @@ fn programs_cannot_read_an_old_copy_behind_a_link_and_the_replica_keeps_its_log(
 
 #[test]
 fn a_web_page_can_neither_replace_nor_read_a_database() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let node = Node::primary(dir.path(), "");
     create(&node, "a.db");
     for (route, headers, status) in [

@@ -9,7 +9,7 @@ use crate::recovery::{TABLE, insert, make_other, rows};
 /// Replicas keep their copy if the primary cannot read its own, and the primary gets it back.
 #[test]
 fn a_database_whose_header_is_damaged_is_not_dropped_elsewhere() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let options = Options {
         data_keys: ", retention: 100ms, retention-size: 64KiB, segment-size: 64KiB, retention-monitor-interval: 20ms".into(),
         ..Options::default()
@@ -47,7 +47,7 @@ fn a_database_whose_header_is_damaged_is_not_dropped_elsewhere() {
 /// jepsen, `large+schema+vacuum`, `disk-damaged`, seed 16001.
 #[test]
 fn a_replica_without_power_and_log_shows_no_half_written_file() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let mut primary = Node::primary(dir.path(), "");
     let mut replica = Node::replica(dir.path(), "replica", &primary, "");
     make_other(&primary.path("a.db"), 3);
@@ -87,7 +87,7 @@ fn a_replica_without_power_and_log_shows_no_half_written_file() {
 /// Calls `damage` with the bytes of a replica's file. The log begins after a snapshot, and cannot
 /// restore them. The replica starts three times while the primary is away.
 fn assert_damage_is_not_shown(damage: impl FnOnce(&mut [u8])) {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let short_log = Options {
         data_keys: ", segment-size: 64KiB".into(),
         ..Options::default()

@@ -133,7 +133,7 @@ fn pair(dir: &Path, mode: &str) -> (Node, Node) {
 }
 
 fn damage_at_a_start_is_healed(mode: &str) {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let (mut primary, replica) = pair(dir.path(), mode);
     for (how, rot) in [
         (End::PowerCut, Rot::Flip),
@@ -172,7 +172,7 @@ fn a_primary_in_a_rollback_mode_that_starts_with_a_damaged_page_gets_it_from_its
 
 #[test]
 fn a_running_primary_makes_no_commit_of_a_flipped_bit_in_the_schema() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let (primary, replica) = pair(dir.path(), "delete");
     let (pos, whole) = (primary.pos(DB), fs::read(file(&primary)).unwrap());
     let at = PAGE_LEN - 1;
@@ -190,7 +190,7 @@ fn a_running_primary_makes_no_commit_of_a_flipped_bit_in_the_schema() {
 #[ignore = "nightly"]
 fn a_journal_that_programs_keep_does_not_make_a_commit_of_damage_after_a_power_cut() {
     for mode in ["truncate", "persist"] {
-        let dir = testkit::fixture!();
+        let dir = litefs_testkit::fixture!();
         let (mut primary, replica) = pair(dir.path(), "delete");
         let db = primary.open(DB);
         text(&db, &format!("PRAGMA journal_mode={mode}"));
@@ -211,7 +211,7 @@ fn a_journal_that_programs_keep_does_not_make_a_commit_of_damage_after_a_power_c
 #[test]
 fn a_commit_without_the_counter_outlasts_a_log_that_has_lost_it() {
     for mode in ["truncate", "persist"] {
-        let dir = testkit::fixture!();
+        let dir = litefs_testkit::fixture!();
         let mut primary = Node::primary(dir.path(), "");
         make(&primary, mode);
         let db = primary.open(DB);
@@ -251,7 +251,7 @@ fn a_commit_without_the_counter_outlasts_a_log_that_has_lost_it() {
 #[test]
 #[ignore = "nightly"]
 fn nodes_that_all_lose_power_heal_each_other() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let mut cluster = Cluster::start(dir.path(), 3, &Options::default());
     let first = cluster.primary();
     make(&cluster.nodes[first], "wal");
@@ -278,7 +278,7 @@ fn nodes_that_all_lose_power_heal_each_other() {
 /// A time that has changed looks like the work of a program, and SQLite could have made the flip.
 #[test]
 fn replicas_keep_their_copy_where_nobody_can_tell_damage_from_a_commit() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let (mut primary, replica) = pair(dir.path(), "wal");
     primary.stop();
     write(&primary, Rot::Zero);
@@ -299,7 +299,7 @@ fn replicas_keep_their_copy_where_nobody_can_tell_damage_from_a_commit() {
 #[ignore = "nightly"]
 fn commits_that_the_log_lacks_stay_beside_a_damaged_page() {
     for mode in ["wal", "delete"] {
-        let dir = testkit::fixture!();
+        let dir = litefs_testkit::fixture!();
         let (mut primary, replica) = pair(dir.path(), mode);
         end(&mut primary, End::PowerCut);
         insert(&Connection::open(file(&primary)).unwrap()).unwrap();
@@ -313,7 +313,7 @@ fn commits_that_the_log_lacks_stay_beside_a_damaged_page() {
 
 #[test]
 fn a_single_node_heals_a_page_from_its_log_beside_a_commit_that_the_log_lacks() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let mut primary = Node::primary(dir.path(), "");
     make(&primary, "delete");
     let rewrite = format!("UPDATE account SET v = 0; UPDATE account SET v = '{BALANCE}'");
@@ -328,7 +328,7 @@ fn a_single_node_heals_a_page_from_its_log_beside_a_commit_that_the_log_lacks() 
 
 #[test]
 fn a_single_node_goes_on_with_a_damaged_page_and_gives_it_to_no_new_replica() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let mut primary = Node::primary(dir.path(), "");
     make(&primary, "delete");
     let backup = dir.path().join("backup.db");
@@ -357,7 +357,7 @@ fn a_single_node_goes_on_with_a_damaged_page_and_gives_it_to_no_new_replica() {
 }
 
 fn verify_heals_running_nodes(mode: &str) {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let (primary, mut replica) = pair(dir.path(), mode);
     // A snapshot finds the damage, and waits for the repair.
     damage(&primary, Rot::Flip);
@@ -395,7 +395,7 @@ fn verify_heals_a_running_primary_and_replica_in_a_rollback_mode() {
 
 #[test]
 fn the_background_check_heals_a_page_without_a_command() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let (mut primary, replica) = pair(dir.path(), "wal");
     // After a clean stop no page is read, and the WAL keeps the watcher from reading them.
     let db = primary.open(DB);
@@ -415,7 +415,7 @@ fn the_background_check_heals_a_page_without_a_command() {
 
 #[test]
 fn a_check_takes_no_commit_for_damage() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let primary = Node::primary(dir.path(), "");
     let replica = Node::replica(dir.path(), "replica", &primary, "");
     let modes = ["wal", "delete", "persist", "memory"];

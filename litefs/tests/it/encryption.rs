@@ -50,7 +50,7 @@ fn readable(node: &Node) -> Vec<PathBuf> {
 
 #[test]
 fn a_replica_catches_up_from_the_encrypted_log_of_a_killed_primary() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let mut primary = Node::primary_with(dir.path(), with_keys(dir.path(), &[OLD]));
     let mut replica =
         Node::replica_with(dir.path(), "replica", &primary, with_keys(dir.path(), &[]));
@@ -86,7 +86,7 @@ fn a_replica_catches_up_from_the_encrypted_log_of_a_killed_primary() {
 
 #[test]
 fn diverged_transactions_stay_usable_through_every_change_of_the_key() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let dir = dir.path();
     let sql = format!("INSERT INTO t(v) VALUES('{MARKER}'), (hex(zeroblob(50000)))");
     let mut pair = Former::start(dir, with_keys(dir, &[OLD]), "wal", &sql);
@@ -108,7 +108,7 @@ fn diverged_transactions_stay_usable_through_every_change_of_the_key() {
             &["export", id(&entry), "--ltx", "-o", out.to_str().unwrap()],
         );
         assert!(output.status.success(), "{output:?}");
-        ltx::verify(&files(&out).pop_first().unwrap().1).unwrap();
+        litefs_ltx::verify(&files(&out).pop_first().unwrap().1).unwrap();
         node.stop();
 
         let is_on = lines.first().is_some_and(|line| *line != "none");
@@ -141,7 +141,7 @@ fn diverged_transactions_stay_usable_through_every_change_of_the_key() {
 
 #[test]
 fn a_missing_or_wrong_key_refuses_the_start_and_changes_nothing() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let mut node = Node::primary_with(dir.path(), with_keys(dir.path(), &[OLD]));
     insert(&create(&node, "a.db", "delete"), MARKER);
     let pos = node.pos("a.db");

@@ -36,7 +36,7 @@ fn commit_and_die(cluster: &Cluster, primary: usize, name: &str) {
 
 #[test]
 fn the_commits_of_an_exclusive_program_outlast_the_rollback_of_its_last_transaction() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let options = Options {
         lease_keys: ", ttl: 4s".into(),
         ..Options::default()
@@ -104,7 +104,7 @@ fn wait_until_named(node: &Node, name: &str, is_named: bool) {
 
 #[test]
 fn the_commits_of_an_idle_exclusive_program_are_captured_and_its_open_transaction_is_not() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     for (i, keys) in BOTH_PATHS.into_iter().enumerate() {
         let sub = dir.path().join(i.to_string());
         let primary = Node::primary(&sub, keys);
@@ -136,7 +136,7 @@ fn the_commits_of_an_idle_exclusive_program_are_captured_and_its_open_transactio
 
 #[test]
 fn an_exclusive_program_that_never_pauses_or_begins_at_once_again_is_replicated() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let primary = Node::primary(dir.path(), "");
     let replica = Node::replica(dir.path(), "replica", &primary, "");
     for mode in ["memory", "delete"] {
@@ -154,7 +154,7 @@ fn an_exclusive_program_that_never_pauses_or_begins_at_once_again_is_replicated(
 
 #[test]
 fn commits_that_cannot_be_captured_are_named_and_never_count_as_backed_up() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let options = Options {
         keys: format!("backup: {{url: \"file://{}/store\"}}", dir.path().display()),
         ..Options::default()
@@ -183,7 +183,7 @@ fn commits_that_cannot_be_captured_are_named_and_never_count_as_backed_up() {
 
 #[test]
 fn the_next_start_takes_no_uncaptured_commit_of_an_exclusive_program_for_damage() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let mut primary = Node::primary(dir.path(), "");
     let replica = Node::replica(dir.path(), "replica", &primary, "");
     for (name, signal) in [("killed", libc::SIGKILL), ("stopped", libc::SIGTERM)] {
@@ -203,7 +203,7 @@ fn the_next_start_takes_no_uncaptured_commit_of_an_exclusive_program_for_damage(
 
 #[test]
 fn damage_beside_an_exclusive_program_with_a_journal_is_no_commit() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let primary = Node::primary(dir.path(), "");
     let replica = Node::replica(dir.path(), "replica", &primary, "");
     let kernel = rustix::system::uname();
@@ -214,7 +214,7 @@ fn damage_beside_an_exclusive_program_with_a_journal_is_no_commit() {
             .map_while(|n| n.parse::<u32>().ok()),
     );
     if primary.has_passthrough() && version[..] < [6, 13][..] {
-        testkit::skip!("the times of files are too coarse to follow each transaction");
+        litefs_testkit::skip!("the times of files are too coarse to follow each transaction");
     }
     for mode in ["delete", "persist", "truncate"] {
         let db = open_exclusively(&primary, mode, mode, "FULL");

@@ -109,7 +109,7 @@ fn start_behind_gates(dir: &Path) -> (Cluster, Vec<Relay>) {
 #[test]
 #[ignore = "nightly"]
 fn voters_tell_a_killed_primary_from_a_stopped_one() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let mut cluster = Cluster::start(dir.path(), 3, &options("quorum"));
     drop(create(&cluster, "a.db"));
     let stopped = cluster.primary();
@@ -136,7 +136,7 @@ fn voters_tell_a_killed_primary_from_a_stopped_one() {
 
 #[test]
 fn closed_connections_do_not_depose_a_live_primary() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let (cluster, gates) = start_behind_gates(dir.path());
     let db = create(&cluster, "a.db");
     let primary = cluster.primary();
@@ -158,7 +158,7 @@ fn closed_connections_do_not_depose_a_live_primary() {
 
 #[test]
 fn a_lease_that_comes_back_in_its_epoch_causes_no_takeover_and_ends_no_stream() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let cluster = Cluster::start(dir.path(), 3, &options("quorum"));
     // On a busy machine the voters may be continued so late that they elect another.
     for round in 0..5 {

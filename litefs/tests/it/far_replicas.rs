@@ -4,8 +4,8 @@ use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use litefs_wan::{Link, Narrow};
 use rusqlite::Connection;
-use wan::{Link, Narrow};
 
 use crate::election::{StopOnDrop, count, create};
 use crate::harness::{Node, Options, assert_same, wait_for};
@@ -22,7 +22,7 @@ fn with_fixed_primary(dir: &Path, names: &[&str], keys: &str) -> Regions {
             node.dir.join("mnt").display(),
             dir.join("secret").display(),
             index == 0,
-            wan::address(0),
+            litefs_wan::address(0),
         ));
         node.spawn();
     }

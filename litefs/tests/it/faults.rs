@@ -95,7 +95,7 @@ pub(crate) fn oldest_in_log(meta: &Path) -> u64 {
 #[test]
 #[ignore = "nightly"]
 fn a_replica_behind_the_log_gets_a_delta_snapshot_beside_its_readers() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let options = Options {
         data_keys: LITTLE_LOG.into(),
         ..Options::default()
@@ -258,7 +258,7 @@ fn pass(mut from: TcpStream, mut into: TcpStream, fate: Fate) {
 
 #[test]
 fn a_replica_follows_the_databases_that_its_patterns_name() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let primary = Node::primary(dir.path(), "");
     let options = Options {
         lease_keys: ", databases: [app.db, \"tenants/*.db\", \"**/x?.db\"]".into(),

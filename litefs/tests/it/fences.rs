@@ -44,7 +44,7 @@ fn kept_rows(node: &Node, name: &str) -> Vec<String> {
 #[test]
 #[ignore = "nightly"]
 fn a_program_in_exclusive_mode_cannot_commit_for_long_where_the_role_is_lost() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     if !is_on_ext4(dir.path()) {
         return;
     }
@@ -115,7 +115,7 @@ fn a_program_in_exclusive_mode_cannot_commit_for_long_where_the_role_is_lost() {
 #[test]
 #[ignore = "nightly"]
 fn a_program_in_exclusive_mode_can_write_again_after_a_commit_without_a_quorum() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     if !is_on_ext4(dir.path()) {
         return;
     }
@@ -161,7 +161,7 @@ fn a_program_in_exclusive_mode_can_write_again_after_a_commit_without_a_quorum()
 #[test]
 #[ignore = "nightly"]
 fn a_handoff_waits_for_a_transaction_without_posix_locks() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let cluster = Cluster::start(dir.path(), 3, &Options::default());
     let old = cluster.primary();
     let next = cluster.others(old)[0];
@@ -193,7 +193,7 @@ fn a_handoff_waits_for_a_transaction_without_posix_locks() {
 #[test]
 #[ignore = "nightly"]
 fn commits_into_a_removed_wal_reach_the_next_primary() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     if !is_on_ext4(dir.path()) {
         return;
     }
@@ -228,7 +228,7 @@ fn commits_into_a_removed_wal_reach_the_next_primary() {
 fn a_program_that_does_not_see_the_mount_cannot_write_below_it() {
     use rustix::fs::{Mode, OFlags};
     use rustix::mount::OpenTreeFlags;
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     if !is_on_ext4(dir.path()) {
         return;
     }
@@ -247,7 +247,7 @@ fn a_program_that_does_not_see_the_mount_cannot_write_below_it() {
     let mount_point = node.dir.join("mnt");
     for signal in [libc::SIGTERM, libc::SIGKILL] {
         node.signal(signal);
-        fuse::clean_stale_mount(&mount_point).unwrap();
+        litefs_fuse::clean_stale_mount(&mount_point).unwrap();
         wait_for("the directory to be given back", || {
             std::fs::remove_dir(&mount_point).is_ok()
         });

@@ -26,7 +26,7 @@ fn begins(nodes: &[&Node]) -> usize {
 #[test]
 #[ignore = "nightly"]
 fn a_node_that_is_not_named_by_its_peer_joins_that_one_whichever_starts_first() {
-    testkit::require_mount!();
+    litefs_testkit::require_mount!();
     // Which of them would begin was a matter of their random ids.
     for round in 0..4 {
         let dir = tempfile::tempdir().unwrap();
@@ -51,7 +51,7 @@ fn a_node_that_is_not_named_by_its_peer_joins_that_one_whichever_starts_first() 
 
 #[test]
 fn nodes_that_name_each_other_in_a_ring_are_one_cluster() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let ports = free_ports(3);
     let mut nodes: Vec<Node> = (0..3)
         .map(|i| {
@@ -70,7 +70,7 @@ fn nodes_that_name_each_other_in_a_ring_are_one_cluster() {
 
 #[test]
 fn a_node_whose_peers_are_of_two_clusters_says_so_and_joins_neither() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let ports = free_ports(3);
     let mut clusters = [0, 1].map(|i| node(dir.path(), &format!("n{i}"), ports[i], &[]));
     clusters.iter_mut().for_each(Node::spawn);
@@ -85,7 +85,7 @@ fn a_node_whose_peers_are_of_two_clusters_says_so_and_joins_neither() {
 
 #[test]
 fn a_start_that_fails_after_the_mount_unmounts_and_ends_its_session() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let mut node = node(dir.path(), "alone", free_ports(1)[0], &[]);
     node.launch();
     node.open("a.db")

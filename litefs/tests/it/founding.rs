@@ -25,7 +25,7 @@ fn first_writer(cluster: &Cluster) -> usize {
 
 #[test]
 fn the_first_confirmed_commit_survives_the_node_that_began_the_cluster() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     for durability in ["quorum", "gated"] {
         let mut cluster = spawn(&dir.path().join(durability), 3, durability);
         let first = first_writer(&cluster);
@@ -45,7 +45,7 @@ fn the_first_confirmed_commit_survives_the_node_that_began_the_cluster() {
 
 #[test]
 fn a_first_node_whose_peer_is_gone_says_so_and_goes_on_without_peers() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let mut cluster = spawn(dir.path(), 1, "quorum");
     let node = &mut cluster.nodes[0];
     node.wait_until_ready();

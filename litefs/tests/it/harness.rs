@@ -6,12 +6,12 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-use ltx::{Checksum, PageSize, Pgno, page_checksum};
+use litefs_ltx::{Checksum, PageSize, Pgno, page_checksum};
 use rusqlite::Connection;
 use rusqlite::types::ValueRef;
 use socket2::{Domain, Socket, Type};
 
-pub(crate) use testkit::cannot_mount;
+pub(crate) use litefs_testkit::cannot_mount;
 
 pub(crate) const PATIENCE: Duration = Duration::from_secs(30);
 
@@ -400,7 +400,7 @@ impl Drop for Node {
     fn drop(&mut self) {
         self.stop();
         self.thaw();
-        let _ = fuse::clean_stale_mount(&self.dir.join("mnt"));
+        let _ = litefs_fuse::clean_stale_mount(&self.dir.join("mnt"));
         if std::thread::panicking() {
             eprintln!("--- log of {}\n{}", self.dir.display(), self.log());
         }

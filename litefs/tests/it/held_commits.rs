@@ -45,7 +45,7 @@ fn a_writer_killed_during_a_pending_commit_harms_no_other_commit() {
     let Some(shell) = crate::find_program("sqlite3", "SQLITE3") else {
         return;
     };
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let (mut cluster, primary) = start(dir.path());
     let other = create(&cluster.nodes[primary], "a.db", "wal");
     insert(&other, "first").unwrap();
@@ -83,7 +83,7 @@ fn a_writer_killed_during_a_pending_commit_harms_no_other_commit() {
 
 #[test]
 fn a_checkpoint_while_a_commit_is_in_doubt_leaves_the_database_to_be_written() {
-    testkit::require_mount!();
+    litefs_testkit::require_mount!();
     for is_closed in [false, true] {
         let dir = tempfile::tempdir().unwrap();
         let (mut cluster, primary) = start(dir.path());
@@ -115,7 +115,7 @@ fn a_checkpoint_while_a_commit_is_in_doubt_leaves_the_database_to_be_written() {
 /// With `locking_mode=EXCLUSIVE`, and for the first commit of PERSIST, SQLite makes a journal and ends it by a write.
 #[test]
 fn a_new_journal_that_ends_by_a_write_waits_for_a_majority() {
-    testkit::require_mount!();
+    litefs_testkit::require_mount!();
     for pragma in ["locking_mode=exclusive", "journal_mode=persist"] {
         let dir = tempfile::tempdir().unwrap();
         let (mut cluster, primary) = start(dir.path());
@@ -140,7 +140,7 @@ fn a_commit_after_a_savepoint_that_was_rolled_back_waits_for_a_majority() {
     let Some(shell) = crate::find_program("sqlite3", "SQLITE3") else {
         return;
     };
-    testkit::require_mount!();
+    litefs_testkit::require_mount!();
     let double = "INSERT INTO t(v) SELECT randomblob(900) FROM t;";
     let transaction = format!(
         "BEGIN; {double} SAVEPOINT s; {} ROLLBACK TO s; {double}",
@@ -182,7 +182,7 @@ fn a_commit_after_a_savepoint_that_was_rolled_back_waits_for_a_majority() {
 /// In a plain directory it writes to a file that nobody else has.
 #[test]
 fn a_connection_to_a_removed_database_writes_nothing_into_its_successor() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let (cluster, primary) = start(dir.path());
     let node = &cluster.nodes[primary];
     let old = create(node, "a.db", "wal");

@@ -51,7 +51,7 @@ fn start_again(node: &mut Node) {
 #[test]
 #[ignore = "nightly"]
 fn a_replica_that_is_alone_with_its_primary_shows_no_commit() {
-    testkit::require_mount!();
+    litefs_testkit::require_mount!();
     for mode in ["wal", "delete"] {
         let dir = tempfile::tempdir().unwrap();
         let mut cluster = Cluster::start(dir.path(), 5, &quorum());
@@ -113,7 +113,7 @@ fn a_replica_that_is_alone_with_its_primary_shows_no_commit() {
 /// Nothing follows it that would say that it took place.
 #[test]
 fn the_last_commit_becomes_visible_without_a_further_write() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let cluster = Cluster::start(dir.path(), 3, &quorum());
     let primary = cluster.primary();
     let db = create(&cluster.nodes[primary], "a.db", "wal");
@@ -141,7 +141,7 @@ fn the_last_commit_becomes_visible_without_a_further_write() {
 #[test]
 #[ignore = "nightly"]
 fn the_first_commit_of_a_database_can_be_in_doubt() {
-    testkit::require_mount!();
+    litefs_testkit::require_mount!();
     for mode in ["delete", "wal"] {
         let dir = tempfile::tempdir().unwrap();
         let cluster = Cluster::start(dir.path(), 3, &quorum());
@@ -175,7 +175,7 @@ fn the_first_commit_of_a_database_can_be_in_doubt() {
 #[test]
 #[ignore = "nightly"]
 fn a_node_shows_no_older_state_after_a_power_cut_while_it_waits_for_its_peers() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let mut cluster = Cluster::start(dir.path(), 3, &quorum());
     let primary = cluster.primary();
     let db = create(&cluster.nodes[primary], "a.db", "wal");

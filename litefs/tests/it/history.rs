@@ -42,7 +42,7 @@ fn count(node: &Node) -> i64 {
 
 #[test]
 fn a_lone_primary_resets_its_log_and_keeps_every_commit() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let mut primary = primary(dir.path(), "");
     let mut commits = 0;
     for _ in 0..3 {
@@ -71,7 +71,7 @@ fn a_lone_primary_resets_its_log_and_keeps_every_commit() {
 
 #[test]
 fn history_is_kept_for_a_disconnected_replica() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let mut primary = primary(dir.path(), "");
     let mut replica = Node::replica(dir.path(), "replica", &primary, "");
     let db = create(&primary);
@@ -94,7 +94,7 @@ fn history_is_kept_for_a_disconnected_replica() {
 
 #[test]
 fn history_is_kept_without_replicas_where_that_is_asked_for() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let primary = primary(dir.path(), ", retain-without-replicas: true");
     burst(&create(&primary));
     assert_eq!(first_in_log(&primary.meta("a.db")), 1);

@@ -63,7 +63,7 @@ fn is_synced_at_once(dir: &Path) -> bool {
 
 #[test]
 fn a_start_after_a_kill_syncs_the_volume_and_no_idle_database() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let mut cluster = Cluster::start(dir.path(), 1, &steady());
     let node = &mut cluster.nodes[0];
     fill(node, MANY);
@@ -106,7 +106,7 @@ fn a_start_after_a_kill_syncs_the_volume_and_no_idle_database() {
 #[ignore = "nightly"]
 fn a_former_primary_syncs_no_idle_database_when_the_role_returns() {
     const COUNT: usize = 40;
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let mut cluster = Cluster::start(dir.path(), 3, &steady());
     cluster.nodes[0].stop();
     let steps = trace(&mut cluster.nodes[0]);
@@ -147,7 +147,7 @@ fn hand_over_untouched(cluster: &Cluster) {
 
 fn untouched_databases_follow(options: &Options) {
     const COUNT: usize = 12;
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let cluster = Cluster::start(dir.path(), 3, options);
     cluster.promote(0);
     fill(&cluster.nodes[0], COUNT);
@@ -210,7 +210,7 @@ fn sleep_count(node: &Node, names: &[&str]) -> u64 {
 /// A slow machine only lowers the count.
 #[test]
 fn an_idle_replica_hardly_wakes_its_lease_guard_and_its_watcher() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let cluster = Cluster::start(dir.path(), 3, &steady());
     let replica = &cluster.nodes[cluster.others(cluster.primary())[0]];
     let look = || (Instant::now(), sleep_count(replica, &["lease", "watch"]));
@@ -241,7 +241,7 @@ fn metrics_as(node: &Node, query: &str, accept: &str) -> String {
 #[test]
 fn metrics_list_the_databases_written_last_and_all_for_a_collector_or_on_request() {
     const PROMETHEUS: &str = "application/openmetrics-text;version=1.0.0,text/plain;version=0.0.4";
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let primary = Node::primary(dir.path(), "");
     fill(&primary, MANY);
     let before = primary.pos("0.db");

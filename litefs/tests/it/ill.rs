@@ -69,7 +69,7 @@ fn status(node: &Node) -> String {
 #[test]
 #[ignore = "nightly"]
 fn a_primary_with_a_full_disk_gives_its_role_away_and_gets_it_only_once_it_has_room() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let Some(image) = Image::new(dir.path(), "disk", 32) else {
         return;
     };
@@ -99,7 +99,7 @@ fn a_primary_with_a_full_disk_gives_its_role_away_and_gets_it_only_once_it_has_r
 
 #[test]
 fn a_handoff_needs_no_free_space() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let Some(image) = Image::new(dir.path(), "disk", 32) else {
         return;
     };
@@ -113,7 +113,7 @@ fn a_handoff_needs_no_free_space() {
 
 #[test]
 fn a_primary_whose_disk_fails_gives_its_role_away() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let Some(image) = Image::new(dir.path(), "disk", 32) else {
         return;
     };
@@ -146,7 +146,7 @@ impl Drop for Frozen {
 #[test]
 #[ignore = "nightly"]
 fn a_primary_whose_disk_hangs_gives_its_role_away_and_follows_afterwards() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let Some(image) = Image::new(dir.path(), "disk", 32) else {
         return;
     };
@@ -160,7 +160,7 @@ fn a_primary_whose_disk_hangs_gives_its_role_away_and_follows_afterwards() {
 
 #[test]
 fn a_fixed_primary_says_that_it_or_its_replica_is_out_of_inodes() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let Some(image) = Image::new(dir.path(), "disk", 8) else {
         return;
     };
@@ -184,7 +184,7 @@ fn a_fixed_primary_says_that_it_or_its_replica_is_out_of_inodes() {
 #[test]
 #[ignore = "nightly"]
 fn a_node_whose_migration_keeps_failing_gives_back_the_role_that_it_took() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let mut cluster = three(dir.path(), Options::default());
     let node = &mut cluster.nodes[0];
     node.stop();
@@ -206,7 +206,7 @@ fn a_node_whose_migration_keeps_failing_gives_back_the_role_that_it_took() {
 #[test]
 #[ignore = "nightly"]
 fn the_role_comes_to_rest_when_no_node_is_well() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let options = Options {
         keys: "exec: [{cmd: 'false', if-primary: true}]\n".into(),
         lease_keys: ", ttl: 4s".into(),
@@ -224,7 +224,7 @@ fn the_role_comes_to_rest_when_no_node_is_well() {
 
 #[test]
 fn a_primary_that_lost_its_majority_counts_its_lag_from_then() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let mut cluster = Cluster::start(dir.path(), 3, &Options::default());
     let primary = cluster.primary();
     for other in cluster.others(primary) {

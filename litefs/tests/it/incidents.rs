@@ -74,7 +74,7 @@ pub(crate) fn webhook() -> (String, Arc<Mutex<Vec<Value>>>) {
 #[test]
 #[ignore = "nightly"]
 fn a_failover_tells_every_node_for_how_long_writes_stopped_and_which_commits_were_lost() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let mut cluster = Cluster::start(dir.path(), 3, &long_lease());
     let former = cluster.primary();
     let db = create(&cluster.nodes[former], "a.db", "wal");
@@ -136,7 +136,7 @@ fn a_failover_tells_every_node_for_how_long_writes_stopped_and_which_commits_wer
 #[ignore = "nightly"]
 fn the_gap_of_a_failover_is_the_one_that_a_writer_saw_and_a_lost_majority_lasts_until_a_voter_is_back()
  {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let mut cluster = Cluster::start(dir.path(), 3, &calm(""));
     let first = cluster.primary();
     let db = create(&cluster.nodes[first], "a.db", "wal");
@@ -174,7 +174,7 @@ fn the_gap_of_a_failover_is_the_one_that_a_writer_saw_and_a_lost_majority_lasts_
 #[test]
 #[ignore = "nightly"]
 fn a_deploy_leaves_no_incident_and_a_silent_voter_calls_the_webhook_twice() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let (keys, bodies) = webhook();
     let mut cluster = Cluster::start(dir.path(), 3, &calm(&keys));
     // A primary that stops right after another voter has restarted may leave a real gap.
@@ -211,7 +211,7 @@ fn a_deploy_leaves_no_incident_and_a_silent_voter_calls_the_webhook_twice() {
 #[test]
 #[ignore = "nightly"]
 fn a_replica_of_a_fixed_primary_reports_its_full_disk_there() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let Some(image) = Image::new(dir.path(), "disk", 32) else {
         return;
     };
@@ -234,7 +234,7 @@ fn a_replica_of_a_fixed_primary_reports_its_full_disk_there() {
 
 #[test]
 fn a_program_that_takes_its_only_node_down_and_a_failing_backup_are_recorded() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let mut node = Node::primary(dir.path(), "");
     node.stop();
     node.options.keys = "exec: sh -c 'exit 3'\n".into();
@@ -284,7 +284,7 @@ fn four_regions(dir: &std::path::Path, options: &Options) -> Cluster {
 /// With the default lease, the vote moves before the silence is long enough for an incident.
 #[test]
 fn a_former_primary_is_missed_although_a_standby_has_taken_its_vote_at_once() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let cluster = four_regions(dir.path(), &Options::default());
     let lost = cluster.primary();
     let asked = &cluster.nodes[cluster.others(lost)[0]];
@@ -303,7 +303,7 @@ fn a_former_primary_is_missed_although_a_standby_has_taken_its_vote_at_once() {
 #[test]
 #[ignore = "nightly"]
 fn a_lost_region_degrades_the_cluster_after_its_vote_has_moved_and_until_it_is_dismissed() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let mut cluster = four_regions(dir.path(), &calm(""));
     let lost = cluster.primary();
     let asked = cluster.others(lost)[0];
@@ -330,7 +330,7 @@ fn a_lost_region_degrades_the_cluster_after_its_vote_has_moved_and_until_it_is_d
 #[test]
 #[ignore = "nightly"]
 fn a_node_that_leads_again_does_not_date_a_silence_from_its_own_handoff() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let (ports, follower) = (free_ports(4), 3);
     let node = |i: usize| {
         let mut options = Options::default();

@@ -53,7 +53,7 @@ fn create(node: &Node, name: &str) -> Connection {
 
 #[test]
 fn a_commit_that_the_wal_index_never_showed_reaches_no_replica() {
-    testkit::require_mount!();
+    litefs_testkit::require_mount!();
     for keys in BOTH_PATHS {
         let dir = tempfile::tempdir().unwrap();
         let primary = Node::primary(dir.path(), keys);
@@ -71,7 +71,7 @@ fn a_commit_that_the_wal_index_never_showed_reaches_no_replica() {
 #[test]
 #[ignore = "nightly"]
 fn a_killed_writers_commit_that_a_majority_has_stays_whatever_comes_next() {
-    testkit::require_mount!();
+    litefs_testkit::require_mount!();
     for keys in BOTH_PATHS {
         let dir = tempfile::tempdir().unwrap();
         let options = Options {
@@ -110,7 +110,7 @@ fn a_killed_writers_commit_that_a_majority_has_stays_whatever_comes_next() {
 /// The next program would build a new wal-index, and find the commit.
 #[test]
 fn a_handoff_ignores_the_wal_index_of_a_killed_writer_that_was_alone() {
-    testkit::require_mount!();
+    litefs_testkit::require_mount!();
     for keys in BOTH_PATHS {
         let dir = tempfile::tempdir().unwrap();
         let options = Options {

@@ -13,7 +13,7 @@ use crate::writeback::{NORMAL, create, insert, rows};
 
 #[test]
 fn a_kill_under_load_loses_no_commit_that_returned() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let mut primary = Node::primary(dir.path(), OFF);
     let replica = Node::replica(dir.path(), "replica", &primary, OFF);
     let ways = [
@@ -99,7 +99,7 @@ fn kernel_resends() -> bool {
 /// The daemon is stopped first. A kill in the middle of a writeback is an exception of the manual.
 #[test]
 fn a_kill_while_the_cache_is_evicted_loses_no_commit_that_returned() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     assert_kill_loses_nothing(Node::primary(dir.path(), OFF), |primary| {
         let wal = File::open(primary.path("a.db-wal")).unwrap();
         if kernel_resends() {
@@ -118,7 +118,7 @@ fn a_kill_while_the_cache_is_evicted_loses_no_commit_that_returned() {
 #[test]
 fn a_write_through_a_mapping_reaches_the_data_directory_without_a_sync() {
     use rustix::mm::{MapFlags, ProtFlags, mmap, munmap};
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let primary = Node::primary(dir.path(), OFF);
     let wait_for_bytes = |name: &str, bytes: &[u8]| {
         let backing = primary.data().join("files").join(name);
@@ -156,14 +156,14 @@ fn kill_as_a_unit(node: &mut Node) {
 
 #[test]
 fn a_kill_of_the_guard_once_the_daemon_has_ended_loses_no_commit_that_returned() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     assert_kill_loses_nothing(Node::primary(dir.path(), OFF), kill_as_a_unit);
 }
 
 /// The daemon waits for its guard even if it has nothing to write back, and however large a file is.
 #[test]
 fn a_daemon_that_is_killed_with_clean_files_ends_after_the_last_write_is_saved() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let mut primary = Node::primary(dir.path(), OFF);
     let (path, backing) = (primary.path("large"), primary.data().join("files/large"));
     File::create(&path).unwrap().set_len(1 << 30).unwrap();
@@ -194,9 +194,9 @@ fn a_daemon_that_is_killed_with_clean_files_ends_after_the_last_write_is_saved()
 /// `docker kill` does this.
 #[test]
 fn a_kill_of_the_first_process_of_a_container_loses_no_commit_that_returned() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     if crate::find_program("unshare", "").is_none() {
-        testkit::skip!("unshare is not installed");
+        litefs_testkit::skip!("unshare is not installed");
     }
     let options = Options {
         fuse_keys: OFF.into(),
@@ -222,7 +222,7 @@ fn a_kill_of_the_first_process_of_a_container_loses_no_commit_that_returned() {
 
 #[test]
 fn a_kill_loses_no_write_to_an_ordinary_file_that_is_open() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let mut primary = Node::primary(dir.path(), OFF);
     let mut file = File::create(primary.path("notes.txt")).unwrap();
     file.write_all(b"before").unwrap();
@@ -257,7 +257,7 @@ fn child_of(node: &Node, name: &str) -> i32 {
 /// A kill of a control group ends all its processes at once.
 #[test]
 fn a_kill_of_the_guard_too_hangs_nothing_and_loses_no_commit_that_was_captured() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let mut primary = Node::primary(dir.path(), OFF);
     let replica = Node::replica(dir.path(), "replica", &primary, OFF);
     let off = "PRAGMA journal_mode=wal; PRAGMA synchronous=OFF; PRAGMA wal_autocheckpoint=20";
@@ -278,7 +278,7 @@ fn a_kill_of_the_guard_too_hangs_nothing_and_loses_no_commit_that_was_captured()
     let mut killed = primary.child.take().unwrap();
     killed.kill().unwrap();
     wait_for("the daemon to end", || {
-        fuse::end_dead_connections();
+        litefs_fuse::end_dead_connections();
         killed.try_wait().unwrap().is_some()
     });
     drop(dbs);
@@ -295,7 +295,7 @@ fn a_kill_of_the_guard_too_hangs_nothing_and_loses_no_commit_that_was_captured()
 
 #[test]
 fn a_kill_by_name_or_group_spares_the_guard() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let primary = Node::primary(dir.path(), OFF);
     wait_for("the guard to have a name and a group of its own", || {
         let guard = guard_of(&primary);

@@ -43,7 +43,7 @@ fn larges(db: &Connection) -> i64 {
 #[test]
 #[ignore = "nightly"]
 fn a_large_commit_that_returned_outlives_its_primary() {
-    testkit::require_mount!();
+    litefs_testkit::require_mount!();
     // In the last one, SQLite writes a page in the WAL again, and then the checksums of all that follow.
     let again = format!("BEGIN; {LARGE}; UPDATE t SET v='again' WHERE id=1; COMMIT");
     for sql in [LARGE, "VACUUM", &again] {
@@ -78,7 +78,7 @@ fn a_writer_killed_during_a_large_pending_commit_leaves_the_database_writable() 
     let Some(shell) = crate::find_program("sqlite3", "SQLITE3") else {
         return;
     };
-    testkit::require_mount!();
+    litefs_testkit::require_mount!();
     for is_watched in [true, false] {
         let dir = tempfile::tempdir().unwrap();
         let (mut cluster, primary, db) = start(dir.path(), "wal", None);
@@ -117,7 +117,7 @@ fn a_writer_killed_during_a_large_pending_commit_leaves_the_database_writable() 
 #[test]
 #[ignore = "nightly"]
 fn a_large_commit_stays_atomic_when_its_daemon_dies() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     if !is_on_ext4(dir.path()) {
         return;
     }
@@ -140,7 +140,7 @@ fn a_large_commit_stays_atomic_when_its_daemon_dies() {
 #[test]
 #[ignore = "nightly"]
 fn a_node_killed_during_a_large_journal_commit_keeps_earlier_commits() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     if !is_on_ext4(dir.path()) {
         return;
     }
@@ -168,7 +168,7 @@ fn bytes_read(pid: u32) -> u64 {
 #[test]
 fn a_transaction_under_an_exclusive_lock_is_not_read_again_at_each_write() {
     const LEN: u64 = 20_000_000;
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let (cluster, primary, db) = start(dir.path(), "wal", None);
     drop(db);
     let node = &cluster.nodes[primary];
@@ -199,7 +199,7 @@ fn ticks_computed(pid: u32) -> u64 {
 /// Commits do not wait here, so only the watcher can find the commit.
 #[test]
 fn a_long_transaction_under_an_exclusive_lock_does_not_keep_the_daemon_busy() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let primary = Node::primary(dir.path(), "");
     let replica = Node::replica(dir.path(), "replica", &primary, "");
     let db = primary.open("a.db");
@@ -227,7 +227,7 @@ fn a_long_transaction_under_an_exclusive_lock_does_not_keep_the_daemon_busy() {
 #[test]
 #[ignore = "nightly"]
 fn a_large_commit_under_an_exclusive_lock_is_kept() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let (cluster, primary, _) = start(dir.path(), "wal", None);
     let node = &cluster.nodes[primary];
     let db = node.open("b.db");
@@ -252,7 +252,7 @@ fn a_large_commit_under_an_exclusive_lock_is_kept() {
 /// The log lets go of what came before, which no program has synced.
 #[test]
 fn a_power_cut_at_a_large_commit_takes_nothing_that_was_acknowledged() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let Some(image) = Image::new(dir.path(), "disk", 512) else {
         return;
     };
@@ -274,7 +274,7 @@ fn a_power_cut_at_a_large_commit_takes_nothing_that_was_acknowledged() {
     drop(db);
     image.cut();
     node.kill();
-    fuse::clean_stale_mount(&node.dir.join("mnt")).unwrap();
+    litefs_fuse::clean_stale_mount(&node.dir.join("mnt")).unwrap();
     image.come_back();
     node.options.env.clear();
     node.launch();

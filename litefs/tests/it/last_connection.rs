@@ -4,7 +4,7 @@ use crate::harness::{Node, Options};
 
 #[test]
 fn many_short_connections_leave_no_wal_and_no_lock_behind() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let node = Node::primary_with(dir.path(), Options::default());
     let run = |sql| node.open("app.db").execute_batch(sql).unwrap();
     run("PRAGMA journal_mode=wal; CREATE TABLE t(v)");

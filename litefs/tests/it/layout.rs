@@ -70,7 +70,7 @@ fn goes_on_without(cluster: &mut Cluster, killed: &[usize]) {
 
 #[test]
 fn a_region_with_the_majority_is_named_and_loses_it_once_a_third_has_a_candidate() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let mut cluster = site(dir.path(), ["iad", "iad", "fra"], "");
     let said = |cluster: &Cluster, command| litefs(&cluster.nodes[2], &[command]).1;
     wait_for("status and doctor to name iad", || {
@@ -87,7 +87,7 @@ fn a_region_with_the_majority_is_named_and_loses_it_once_a_third_has_a_candidate
 
 #[test]
 fn the_machines_that_were_added_may_be_killed_together() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let mut cluster = site(dir.path(), REGIONS, NEAR);
     for region in REGIONS {
         add_node(&mut cluster, dir.path(), machine(region, NEAR, "blue"));
@@ -103,7 +103,7 @@ fn the_machines_that_were_added_may_be_killed_together() {
 
 #[test]
 fn the_machines_of_the_former_release_may_be_killed_together() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let mut cluster = site(dir.path(), REGIONS, NEAR);
     for region in REGIONS {
         add_node(&mut cluster, dir.path(), machine(region, NEAR, "green"));
@@ -114,7 +114,7 @@ fn the_machines_of_the_former_release_may_be_killed_together() {
 
 #[test]
 fn voters_that_all_stop_at_once_pass_their_votes_to_the_standbys() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let mut cluster = site(dir.path(), REGIONS, NEAR);
     for region in REGIONS {
         add_node(&mut cluster, dir.path(), machine(region, NEAR, "blue"));

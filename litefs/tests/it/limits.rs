@@ -49,7 +49,7 @@ fn fill(node: &Node, len: usize) {
 
 #[test]
 fn requests_without_end_are_refused_in_bounded_memory() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let node = Node::primary(dir.path(), "");
     let chunk = format!("10000\r\n{}\r\n", "x".repeat(0x10000));
     for (path, want) in [("/tx", 413), ("/promote", 413), ("/import?name=b.db", 400)] {
@@ -80,7 +80,7 @@ fn requests_without_end_are_refused_in_bounded_memory() {
 
 #[test]
 fn a_replica_passes_only_a_post_on_to_the_primary() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let cluster = Cluster::start(dir.path(), 3, &Options::default());
     let replica = &cluster.nodes[cluster.others(cluster.primary())[0]];
     for (method, path, want) in [
@@ -94,7 +94,7 @@ fn a_replica_passes_only_a_post_on_to_the_primary() {
 
 #[test]
 fn replication_goes_on_beside_thousands_of_clients_that_read_nothing() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     litefs::exec::raise_file_limit();
     let node = Node::primary(dir.path(), "");
     fill(&node, 4 << 20);

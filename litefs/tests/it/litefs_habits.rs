@@ -29,7 +29,7 @@ fn pair(dir: &Path) -> (Node, Node) {
 
 #[test]
 fn info_promote_and_metrics_answer_as_in_litefs() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let (primary, replica) = pair(dir.path());
     for (node, status, commits) in [(&primary, 200, 1), (&replica, 409, 0)] {
         let info = node.ask("GET", "/info").unwrap();
@@ -66,7 +66,7 @@ fn info_promote_and_metrics_answer_as_in_litefs() {
 
 #[test]
 fn events_have_one_line_for_each_position_and_no_other() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let primary = Node::primary(dir.path(), "");
     let mut tcp = std::net::TcpStream::connect(("127.0.0.1", primary.port)).unwrap();
     tcp.set_read_timeout(Some(PATIENCE)).unwrap();
@@ -92,7 +92,7 @@ fn events_have_one_line_for_each_position_and_no_other() {
 
 #[test]
 fn an_export_is_the_database_byte_by_byte_on_every_node() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let (primary, replica) = pair(dir.path());
     let file = dir.path().join("export");
     for mode in ["wal", "delete"] {
@@ -117,7 +117,7 @@ fn an_export_is_the_database_byte_by_byte_on_every_node() {
 
 #[test]
 fn a_pos_file_that_was_copied_in_does_not_hide_the_position() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let node = Node::primary(dir.path(), "");
     for name in ["a.db-pos", "temporary"] {
         fs::write(node.path(name), "0000000000000063/8000000000000001\n").unwrap();
@@ -134,7 +134,7 @@ fn a_pos_file_that_was_copied_in_does_not_hide_the_position() {
 
 #[test]
 fn a_command_in_one_word_is_split_unless_it_names_a_file() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let mut node = Node::primary(dir.path(), "");
     node.stop();
     let program = dir.path().join("my program");
@@ -148,7 +148,7 @@ fn a_command_in_one_word_is_split_unless_it_names_a_file() {
 
 #[test]
 fn the_halt_lock_of_run_needs_no_api() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let Some(sqlite) = find_program("sqlite3", "SQLITE3") else {
         return;
     };
@@ -170,7 +170,7 @@ fn the_halt_lock_of_run_needs_no_api() {
 #[test]
 #[ignore = "nightly"]
 fn with_promote_each_node_is_the_primary_throughout_its_migration() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     if find_program("sqlite3", "SQLITE3").is_none() {
         return;
     }
@@ -203,7 +203,7 @@ fn with_promote_each_node_is_the_primary_throughout_its_migration() {
 
 #[test]
 fn with_allow_other_any_user_writes_every_database_also_after_a_failover() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let Some(sqlite) = find_program("sqlite3", "SQLITE3") else {
         return;
     };

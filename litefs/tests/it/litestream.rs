@@ -10,7 +10,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use ltx::{
+use litefs_ltx::{
     Checksum, Decoder, Encoder, FileName, Header, HeaderFlags, PageSize, Pgno, Txid, compact,
     compact_untracked, page_checksum, verify,
 };
@@ -40,7 +40,7 @@ impl Litestream {
             .map_while(|n| n.parse().ok())
             .collect();
         if numbers[..] < OLDEST[..] {
-            testkit::note_skip(&format!(
+            litefs_testkit::note_skip(&format!(
                 "litestream {} is older than {OLDEST:?}",
                 version.trim()
             ));

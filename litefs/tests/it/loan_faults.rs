@@ -77,7 +77,7 @@ fn behind_a_link(dir: &Path) -> (Node, Node, Link) {
 /// A renewal that comes late does not begin another loan: the borrower would go on from where it was.
 #[test]
 fn a_late_renewal_does_not_revive_a_loan() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let (primary, replica, link) = behind_a_link(dir.path());
     let lock = HaltLock::take(&replica, "a.db");
     let db = replica.open("a.db");
@@ -103,7 +103,7 @@ fn a_late_renewal_does_not_revive_a_loan() {
 #[test]
 fn the_same_change_on_two_nodes_is_two_transactions() {
     const STEP: &str = "UPDATE t SET v=v+1";
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let (primary, replica, link) = behind_a_link(dir.path());
     let _lock = HaltLock::take(&replica, "a.db");
     let db = replica.open("a.db");
@@ -125,7 +125,7 @@ fn the_same_change_on_two_nodes_is_two_transactions() {
 /// Its second half is larger than what can be sent.
 #[test]
 fn a_failed_transaction_of_several_databases_leaves_nothing() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let primary = Node::primary(dir.path(), "");
     drop(create(&primary, "a.db", "delete"));
     drop(create(&primary, "b.db", "delete"));
@@ -156,7 +156,7 @@ fn a_failed_transaction_of_several_databases_leaves_nothing() {
 /// The primary has it, and streams it back; a majority has not.
 #[test]
 fn a_commit_without_a_majority_fails_on_a_borrower_too() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let options = patient(Options {
         keys: "durability: quorum\n".into(),
         ..Options::default()
@@ -187,7 +187,7 @@ fn a_commit_without_a_majority_fails_on_a_borrower_too() {
 /// With `synchronous=NORMAL` a connection from before the lock commits at once, and the primary hears of it afterwards.
 #[test]
 fn a_program_whose_commits_cannot_be_forwarded_is_stopped() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let cluster = Cluster::start(dir.path(), 3, &patient(Options::default()));
     let primary = cluster.primary();
     drop(create(&cluster.nodes[primary], "a.db", "wal"));
@@ -211,7 +211,7 @@ fn a_program_whose_commits_cannot_be_forwarded_is_stopped() {
 #[test]
 #[ignore = "nightly"]
 fn forwarded_commits_survive_a_power_cut_of_a_fixed_primary() {
-    testkit::require_mount!();
+    litefs_testkit::require_mount!();
     for (mode, reads) in [("wal", true), ("wal", false), ("delete", false)] {
         let dir = tempfile::tempdir().unwrap();
         let Some(image) = Image::new(dir.path(), "disk", 128) else {
@@ -242,7 +242,7 @@ fn forwarded_commits_survive_a_power_cut_of_a_fixed_primary() {
         image.cut();
         primary.kill();
         drop(reader);
-        fuse::clean_stale_mount(&primary.dir.join("mnt")).unwrap();
+        litefs_fuse::clean_stale_mount(&primary.dir.join("mnt")).unwrap();
         image.come_back();
         primary.launch();
         let on_primary = primary.open("a.db");

@@ -38,7 +38,7 @@ fn assert_is_named<T>(primary: &Node, holder: T) {
 #[test]
 fn an_open_transaction_that_blocks_the_primary_is_named_with_node_and_process() {
     for kind in KINDS {
-        let dir = testkit::fixture!();
+        let dir = litefs_testkit::fixture!();
         let (primary, replica) = pair(dir.path(), kind);
         let db = replica.open("a.db");
         db.execute_batch("BEGIN IMMEDIATE").unwrap();
@@ -48,14 +48,14 @@ fn an_open_transaction_that_blocks_the_primary_is_named_with_node_and_process() 
 
 #[test]
 fn a_halt_lock_that_blocks_the_primary_is_named_with_node_and_process() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let (primary, replica) = pair(dir.path(), "sqlite");
     assert_is_named(&primary, HaltLock::take(&replica, "a.db"));
 }
 
 #[test]
 fn a_failed_write_is_named_although_another_thread_commits() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     require_tracing!();
     let (primary, replica) = pair(dir.path(), "sqlite-immediate");
     let (hasty, patient, blocker) = (
@@ -77,7 +77,7 @@ fn a_failed_write_is_named_although_another_thread_commits() {
 
 #[test]
 fn a_transaction_that_has_read_and_waits_through_another_nodes_commit_is_named() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let (primary, replica) = pair(dir.path(), "sqlite");
     for (loser, winner) in [(&primary, &replica), (&replica, &primary)] {
         let (late, first) = (loser.open("a.db"), winner.open("a.db"));
@@ -99,7 +99,7 @@ fn a_transaction_that_has_read_and_waits_through_another_nodes_commit_is_named()
 #[test]
 fn writers_that_wait_for_their_turns_are_not_named() {
     for kind in KINDS {
-        let dir = testkit::fixture!();
+        let dir = litefs_testkit::fixture!();
         let (primary, replica) = pair(dir.path(), kind);
         let writers = [&primary, &primary, &replica, &replica].map(|node| {
             let db = node.open("a.db");

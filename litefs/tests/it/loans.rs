@@ -159,7 +159,7 @@ impl Drop for Program {
 
 #[test]
 fn a_program_with_the_halt_lock_writes_on_a_replica() {
-    testkit::require_mount!();
+    litefs_testkit::require_mount!();
     for (lease, mode) in [
         ("static", "wal"),
         ("static", "delete"),
@@ -197,7 +197,7 @@ fn a_program_with_the_halt_lock_writes_on_a_replica() {
 
 #[test]
 fn litefs_run_takes_the_halt_lock_for_a_program() {
-    testkit::require_mount!();
+    litefs_testkit::require_mount!();
     let Nodes { _dir, nodes } = Nodes::start("static", "wal");
     let insert = "import sqlite3, sys; db = sqlite3.connect(sys.argv[1]); db.execute('INSERT INTO t(v) VALUES(1)'); db.commit()";
     // On the primary too.
@@ -232,7 +232,7 @@ fn run_with_lock(node: &Node, script: &str) -> Command {
 
 #[test]
 fn the_halt_lock_ends_with_the_program_whatever_that_leaves_running() {
-    testkit::require_mount!();
+    litefs_testkit::require_mount!();
     let Nodes { _dir, nodes } = Nodes::start("static", "wal");
     let on_primary = nodes[0].open("a.db");
     for (node, code) in [(&nodes[1], 7), (&nodes[0], 0)] {
@@ -253,7 +253,7 @@ fn the_halt_lock_ends_with_the_program_whatever_that_leaves_running() {
 
 #[test]
 fn signals_reach_the_program_that_has_the_halt_lock() {
-    testkit::require_mount!();
+    litefs_testkit::require_mount!();
     let Nodes { _dir, nodes } = Nodes::start("static", "wal");
     let script = "trap 'exit 9' TERM; echo ready; while :; do sleep 0.02; done";
     let ran = run_with_lock(&nodes[1], script);
@@ -271,7 +271,7 @@ fn signals_reach_the_program_that_has_the_halt_lock() {
 
 #[test]
 fn the_primary_writes_again_once_the_holder_is_killed() {
-    testkit::require_mount!();
+    litefs_testkit::require_mount!();
     let Nodes { _dir, mut nodes } = Nodes::start("static", "wal");
     let on_primary = nodes[0].open("a.db");
     let mut program = Program::python(&nodes[1], "wal");
@@ -301,7 +301,7 @@ fn the_primary_writes_again_once_the_holder_is_killed() {
 
 #[test]
 fn a_loan_lasts_as_long_as_its_program() {
-    testkit::require_mount!();
+    litefs_testkit::require_mount!();
     let Nodes { _dir, nodes } = Nodes::start("raft", "wal");
     let mut program = Program::python(&nodes[1], "wal");
     let began = Instant::now();
@@ -317,7 +317,7 @@ fn a_loan_lasts_as_long_as_its_program() {
 /// Each reads a number and writes the next, under the lock, as only one at a time may.
 #[test]
 fn nodes_that_want_the_lock_at_the_same_time_take_turns() {
-    testkit::require_mount!();
+    litefs_testkit::require_mount!();
     let Nodes { _dir, nodes } = Nodes::start("raft", "wal");
     insert(&nodes[0].open("a.db"), "0").unwrap();
     assert_same(&nodes[0], &nodes[1], "a.db");
@@ -348,7 +348,7 @@ fn nodes_that_want_the_lock_at_the_same_time_take_turns() {
 #[test]
 #[ignore = "nightly"]
 fn a_program_waits_for_the_halt_lock_as_long_as_another_holds_it() {
-    testkit::require_mount!();
+    litefs_testkit::require_mount!();
     let Nodes { _dir, nodes } = Nodes::start("static", "wal");
     create(&nodes[0], "b.db", "wal");
     assert_same(&nodes[0], &nodes[2], "b.db");
@@ -369,7 +369,7 @@ fn a_program_waits_for_the_halt_lock_as_long_as_another_holds_it() {
 
 #[test]
 fn commits_of_a_borrower_survive_a_failover() {
-    testkit::require_mount!();
+    litefs_testkit::require_mount!();
     for mode in ["wal", "delete"] {
         let Nodes { _dir, mut nodes } = Nodes::start("raft", mode);
         let lock = HaltLock::take(&nodes[1], "a.db");
@@ -398,7 +398,7 @@ fn commits_of_a_borrower_survive_a_failover() {
 /// A fixed primary that dies has in its log what the borrower committed, and perhaps not in its files.
 #[test]
 fn forwarded_commits_survive_a_kill_of_a_fixed_primary() {
-    testkit::require_mount!();
+    litefs_testkit::require_mount!();
     for mode in ["wal", "delete"] {
         let Nodes { _dir, mut nodes } = Nodes::start("static", mode);
         let reader = nodes[0].open("a.db");
@@ -449,21 +449,21 @@ fn count_everywhere(lease: &str, mode: &str, kind: &str) {
 
 #[test]
 fn with_write_forwarding_any_program_writes_on_any_node() {
-    testkit::require_mount!();
+    litefs_testkit::require_mount!();
     count_everywhere("static", "wal", "sqlite-blocking");
     count_everywhere("static", "delete", "sqlite-immediate");
 }
 
 #[test]
 fn write_forwarding_works_with_an_elected_primary() {
-    testkit::require_mount!();
+    litefs_testkit::require_mount!();
     count_everywhere("raft", "wal", "sqlite-immediate");
 }
 
 /// The kernel serves what such a connection writes; SQLite syncs the WAL at each commit, which we see.
 #[test]
 fn a_connection_from_before_the_lock_commits_on_the_primary_too() {
-    testkit::require_mount!();
+    litefs_testkit::require_mount!();
     let Nodes { _dir, nodes } = Nodes::start("raft", "wal");
     let db = nodes[1].open("a.db");
     db.pragma_update(None, "synchronous", "full").unwrap();
@@ -483,7 +483,7 @@ fn a_connection_from_before_the_lock_commits_on_the_primary_too() {
 #[test]
 fn a_commit_that_the_lender_never_got_is_kept_although_it_made_an_equal_one() {
     const STEP: &str = "INSERT INTO t(v) VALUES('same')";
-    testkit::require_mount!();
+    litefs_testkit::require_mount!();
     let Nodes { _dir, nodes } = Nodes::start("raft", "wal");
     let (db, on_primary) = (nodes[1].open("a.db"), nodes[0].open("a.db"));
     db.pragma_update(None, "synchronous", "off").unwrap();
@@ -511,7 +511,7 @@ fn a_commit_that_the_lender_never_got_is_kept_although_it_made_an_equal_one() {
 /// The first asks for the loan and then sends its transaction; those that follow at once only send theirs.
 #[test]
 fn a_burst_of_forwarded_transactions_costs_a_round_trip_each_and_one_more() {
-    testkit::require_mount!();
+    litefs_testkit::require_mount!();
     const DELAY: Duration = Duration::from_millis(150);
     const ROUND_TRIP: Duration = Duration::from_millis(300);
     let dir = tempfile::tempdir().unwrap();
@@ -540,7 +540,7 @@ fn a_burst_of_forwarded_transactions_costs_a_round_trip_each_and_one_more() {
         // This waits until the database is back.
         (primary.open("a.db").execute_batch("BEGIN IMMEDIATE")).unwrap();
     }
-    testkit::note_repeat(&format!(
+    litefs_testkit::note_repeat(&format!(
         "the quickest first and later write of {bursts:.0?}"
     ));
     assert!(bursts[0][0] >= ROUND_TRIP * 2, "{bursts:?}");
@@ -553,7 +553,7 @@ fn a_burst_of_forwarded_transactions_costs_a_round_trip_each_and_one_more() {
 /// A handoff waits for transactions on other nodes, as for those on the primary.
 #[test]
 fn a_handoff_fails_no_forwarded_transaction() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let options = patient(Options {
         keys: "write-forwarding: sqlite\n".into(),
         ..Options::default()
@@ -590,7 +590,7 @@ fn a_handoff_fails_no_forwarded_transaction() {
 
 #[test]
 fn a_forwarded_transaction_may_last_longer_than_a_loan() {
-    testkit::require_mount!();
+    litefs_testkit::require_mount!();
     let Nodes { _dir, nodes } = Nodes::with("static", "wal", "write-forwarding: sqlite\n");
     let db = nodes[1].open("a.db");
     let before = count(&db);
@@ -607,7 +607,7 @@ fn a_forwarded_transaction_may_last_longer_than_a_loan() {
 /// SQLite does not call the busy handler for such a transaction, so its one try must succeed.
 #[test]
 fn a_transaction_that_read_first_can_write_on_the_primary_right_after_a_loan() {
-    testkit::require_mount!();
+    litefs_testkit::require_mount!();
     for mode in ["wal", "delete"] {
         let Nodes { _dir, nodes } =
             Nodes::with("static", mode, "write-forwarding: sqlite-blocking\n");

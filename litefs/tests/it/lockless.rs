@@ -33,7 +33,7 @@ fn create(cluster: &Cluster, name: &str, mode: &str, sync: &str) -> Connection {
 
 #[test]
 fn a_commit_without_locks_or_journal_after_a_handoff_fails_or_is_kept_and_undone() {
-    testkit::require_mount!();
+    litefs_testkit::require_mount!();
     for keys in BOTH_PATHS {
         let dir = tempfile::tempdir().unwrap();
         let cluster = start(dir.path(), keys);
@@ -68,7 +68,7 @@ fn a_commit_without_locks_or_journal_after_a_handoff_fails_or_is_kept_and_undone
 
 #[test]
 fn a_handoff_under_a_busy_writer_without_locks_keeps_exactly_its_acknowledged_rows() {
-    testkit::require_mount!();
+    litefs_testkit::require_mount!();
     for keys in BOTH_PATHS {
         let dir = tempfile::tempdir().unwrap();
         let cluster = start(dir.path(), keys);

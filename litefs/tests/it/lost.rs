@@ -178,19 +178,19 @@ fn killed_primary(mode: &str) {
 
 #[test]
 fn commits_of_a_killed_primary_are_listed_one_by_one_and_exported() {
-    testkit::require_mount!();
+    litefs_testkit::require_mount!();
     killed_primary("wal");
 }
 
 #[test]
 fn diverged_transactions_in_a_rollback_mode_are_listed_and_exported() {
-    testkit::require_mount!();
+    litefs_testkit::require_mount!();
     killed_primary("delete");
 }
 
 #[test]
 fn commits_of_a_paused_primary_are_listed_exported_told_and_discarded() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let cluster = Cluster::start(dir.path(), 3, &Options::default());
     let primary = cluster.primary();
     let node = &cluster.nodes[primary];
@@ -279,7 +279,7 @@ fn commits_of_a_paused_primary_are_listed_exported_told_and_discarded() {
     let mut count = 0;
     for file in std::fs::read_dir(&ltx).unwrap() {
         let bytes = std::fs::read(file.unwrap().path()).unwrap();
-        let header = ltx::verify(&bytes).unwrap().header;
+        let header = litefs_ltx::verify(&bytes).unwrap().header;
         count += header.max_txid.0 - header.min_txid.0 + 1;
     }
     assert_eq!(count, 7);
@@ -382,7 +382,7 @@ impl Former {
 
 #[test]
 fn diverged_transactions_survive_a_kill_at_each_step_of_saving_them() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let mut pair = Former::start(dir.path(), Options::default(), "wal", "");
     let steps: Vec<&str> = litefs::steps()
         .into_iter()
@@ -424,7 +424,7 @@ fn diverged_transactions_survive_a_kill_at_each_step_of_saving_them() {
 
 #[test]
 fn diverged_transactions_survive_a_power_cut() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let Some(image) = Image::new(dir.path(), "disk", 128) else {
         return;
     };
@@ -452,7 +452,7 @@ fn diverged_transactions_survive_a_power_cut() {
 
 #[test]
 fn a_diverged_node_fetches_only_the_pages_that_differ() {
-    testkit::require_mount!();
+    litefs_testkit::require_mount!();
     for mode in ["wal", "delete"] {
         let dir = tempfile::tempdir().unwrap();
         let more = "CREATE TABLE big(v); INSERT INTO big VALUES(zeroblob(20000000))";
@@ -474,7 +474,7 @@ fn a_diverged_node_fetches_only_the_pages_that_differ() {
 /// The winner's one range covers the numbers of the transactions that lost, and all pages that they changed.
 #[test]
 fn a_range_across_the_point_of_divergence_hides_no_diverged_transaction() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let mut pair = Former::start(dir.path(), Options::default(), "wal", "");
     let wrote = {
         let db = pair.primary.open("a.db");
@@ -506,7 +506,7 @@ fn a_range_across_the_point_of_divergence_hides_no_diverged_transaction() {
 /// A replica follows another primary, and has commits of the former one that nobody else has any more.
 #[test]
 fn a_replica_keeps_commits_of_a_primary_that_is_gone() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let mut gone = Node::primary(dir.path(), "");
     let mut next = Node::replica(dir.path(), "next", &gone, "");
     let mut third = Node::replica(dir.path(), "third", &gone, "");

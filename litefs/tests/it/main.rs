@@ -98,7 +98,7 @@ fn find_program(name: &str, variable: &str) -> Option<PathBuf> {
     );
     let found = found.into_iter().find(|path| path.is_file());
     if found.is_none() {
-        testkit::note_skip(&format!(
+        litefs_testkit::note_skip(&format!(
             "no {name} in ${variable}, $PATH or target/tools/bin"
         ));
     }

@@ -38,7 +38,7 @@ fn isolated(shell: &str, script: &str, dir: &Path, programs: &[PathBuf]) -> Comm
 fn run(shell: &str, script: &str, dir: &Path, needs: &[&str]) -> Option<String> {
     let probe = isolated(shell, "", dir, &[]).output();
     if !probe.is_ok_and(|done| done.status.success()) {
-        testkit::note_skip("needs unshare and ip");
+        litefs_testkit::note_skip("needs unshare and ip");
         return None;
     }
     let find = |name: &&str| find_program(name, &name.to_uppercase());
@@ -52,7 +52,7 @@ fn run(shell: &str, script: &str, dir: &Path, needs: &[&str]) -> Option<String> 
 
 /// Runs `manual/NAME.sh`, with a trace that shows which command failed.
 fn follow(name: &str, needs: &[&str]) {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let scripts = "\"$TOP\"/litefs/tests/it/manual";
     let script = format!("set -xo pipefail; . {scripts}/common.sh; . {scripts}/{name}.sh");
     run("bash", &script, dir.path(), needs);
@@ -66,7 +66,7 @@ fn assert_empty(dir: &Path) {
 #[test]
 #[ignore = "nightly"]
 fn the_quick_start_works_as_it_stands_in_the_manual() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let page = fs::read_to_string(top().join("docs/start/quick-start.md")).unwrap();
     let blocks = page.split("```sh\n").skip(1);
     let script: String = blocks
@@ -81,9 +81,9 @@ fn the_quick_start_works_as_it_stands_in_the_manual() {
 #[test]
 #[ignore = "nightly"]
 fn the_demo_survives_the_death_of_its_primary_and_leaves_nothing() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     if !top().join("target/tools/apps/python/bin/python").exists() {
-        testkit::skip!("no target/tools/apps/python: see what `make tools` says");
+        litefs_testkit::skip!("no target/tools/apps/python: see what `make tools` says");
     }
     let script = r#"LITEFS=$(command -v litefs) TMPDIR=$PWD "$TOP/scripts/demo""#;
     if let Some(output) = run("sh", script, dir.path(), &["sqlite3", "python3"]) {

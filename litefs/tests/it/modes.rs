@@ -17,9 +17,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
 
+use litefs_sqlite_format::page_sum;
 use rusqlite::fallible_iterator::FallibleIterator;
 use rusqlite::{Connection, OpenFlags};
-use sqlite_format::page_sum;
 
 use crate::harness::{Node, assert_same, assert_same_pages, wait_for};
 

@@ -21,7 +21,7 @@ fn rows(node: &Node, name: &str) -> i64 {
 #[test]
 #[ignore = "nightly"]
 fn a_database_named_like_a_position_or_lock_file_reaches_all_nodes() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let mut cluster = Cluster::start(dir.path(), 2, &Options::default());
     let primary = cluster.primary();
     let other = cluster.others(primary)[0];
@@ -66,7 +66,7 @@ fn a_database_named_like_a_position_or_lock_file_reaches_all_nodes() {
 
 #[test]
 fn a_name_that_shows_a_position_cannot_be_taken_and_the_log_says_why() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let primary = Node::primary(dir.path(), "");
     let replica = Node::replica(dir.path(), "replica", &primary, "");
     make(&primary, "shop");
@@ -115,7 +115,7 @@ fn chattr(flag: &str, file: &Path) -> bool {
 
 #[test]
 fn a_database_that_cannot_be_opened_does_not_block_a_handoff() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let cluster = Cluster::start(dir.path(), 2, &Options::default());
     let primary = cluster.primary();
     let other = cluster.others(primary)[0];
@@ -125,7 +125,7 @@ fn a_database_that_cannot_be_opened_does_not_block_a_handoff() {
     }
     let file = cluster.nodes[primary].data().join("files/frozen.db");
     if !chattr("+i", &file) {
-        testkit::skip!("the file system has no immutable files");
+        litefs_testkit::skip!("the file system has no immutable files");
     }
     let frozen = Frozen(file);
     cluster.promote(other);

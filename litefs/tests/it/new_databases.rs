@@ -18,7 +18,7 @@ fn is_busy(result: rusqlite::Result<()>) -> bool {
 #[test]
 #[ignore = "nightly"]
 fn a_program_on_a_replica_waits_to_make_a_database_and_finds_what_the_primary_made() {
-    testkit::require_mount!();
+    litefs_testkit::require_mount!();
     for mode in ["wal", "delete"] {
         let dir = tempfile::tempdir().unwrap();
         let cluster = Cluster::start(dir.path(), 2, &Options::default());
@@ -64,7 +64,7 @@ fn pair(dir: &std::path::Path, keys: &str, fuse_keys: &str) -> (Cluster, usize, 
 
 /// Readers of empty databases are idle, or in a transaction, when the first pages arrive.
 fn assert_readers_follow_from_empty(keys: &str, fuse_keys: &str) {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let (cluster, primary, other) = pair(dir.path(), keys, fuse_keys);
     let cases = [
         ("wal", false),
@@ -122,7 +122,7 @@ fn an_empty_database_reads_as_empty_with_write_forwarding_and_a_quorum() {
 
 #[test]
 fn an_empty_database_stays_readable_through_handoffs_and_no_old_reader_overwrites_it() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let (cluster, primary, other) = pair(dir.path(), "", "");
     let [here, there] = [primary, other].map(|node| cluster.nodes[node].open("a.db"));
     for next in [other, primary] {
@@ -142,7 +142,7 @@ fn an_empty_database_stays_readable_through_handoffs_and_no_old_reader_overwrite
 
 #[test]
 fn a_replica_that_avoids_a_wal_waits_for_the_reader_of_an_empty_database() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let (cluster, primary, other) = pair(dir.path(), "", ", replica-wal: avoid");
     let there = cluster.nodes[other].open("a.db");
     there.execute_batch("BEGIN").unwrap();
@@ -159,7 +159,7 @@ fn a_replica_that_avoids_a_wal_waits_for_the_reader_of_an_empty_database() {
 
 #[test]
 fn a_reader_of_an_empty_database_sees_its_first_pages_on_a_replica_that_never_writes() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let primary = Node::primary(dir.path(), "");
     for (node, fuse_keys) in [("auto", ""), ("off", ", passthrough: off")] {
         let replica = Node::replica(dir.path(), node, &primary, fuse_keys);
@@ -178,7 +178,7 @@ fn a_reader_of_an_empty_database_sees_its_first_pages_on_a_replica_that_never_wr
 
 #[test]
 fn a_replica_that_lacks_the_pages_of_its_primary_shows_no_empty_schema() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let primary = Node::primary(dir.path(), "");
     drop(create(&primary, "a.db", "wal"));
     let options = |lease_keys: &str| Options {
@@ -202,7 +202,7 @@ fn a_replica_that_lacks_the_pages_of_its_primary_shows_no_empty_schema() {
 #[test]
 #[ignore = "nightly"]
 fn databases_are_made_throughout_handoffs() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let cluster = Cluster::start(dir.path(), 3, &Options::default());
     let (stop, ended) = (AtomicBool::new(false), AtomicUsize::new(0));
     let made: Vec<AtomicUsize> = (0..3).map(|_| AtomicUsize::new(0)).collect();
@@ -279,7 +279,7 @@ fn status(node: &Node) -> String {
 /// that somebody made here.
 #[test]
 fn a_database_that_a_program_waits_for_is_not_reported_as_local() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let cluster = Cluster::start(dir.path(), 2, &Options::default());
     let primary = cluster.primary();
     let other = &cluster.nodes[cluster.others(primary)[0]];
@@ -316,7 +316,7 @@ fn a_database_that_a_program_waits_for_is_not_reported_as_local() {
 #[test]
 #[ignore = "nightly"]
 fn a_snapshot_is_written_into_the_file_that_programs_have_open() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let cluster = Cluster::start(dir.path(), 2, &Options::default());
     let primary = cluster.primary();
     let other = cluster.others(primary)[0];
@@ -348,7 +348,7 @@ fn a_snapshot_is_written_into_the_file_that_programs_have_open() {
 #[test]
 #[ignore = "nightly"]
 fn a_node_that_dies_while_it_fills_an_open_file_has_all_of_it_later() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let mut cluster = Cluster::start(dir.path(), 3, &Options::default());
     let source = file_with_rows(dir.path(), 3000);
     let steps = ["apply:logged", "apply.file:write", "apply:written"];
@@ -381,7 +381,7 @@ fn a_node_that_dies_while_it_fills_an_open_file_has_all_of_it_later() {
 /// A database that was copied to a replica is named until its node is the primary, and the cluster's from then on.
 #[test]
 fn a_database_copied_to_a_replica_is_named_and_taken_in_later() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let mut cluster = Cluster::start(dir.path(), 2, &Options::default());
     let primary = cluster.primary();
     let other = cluster.others(primary)[0];
@@ -416,7 +416,7 @@ fn a_database_copied_to_a_replica_is_named_and_taken_in_later() {
 #[test]
 #[ignore = "nightly"]
 fn a_handoff_loses_no_database_that_was_copied_into_the_mount() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let cluster = Cluster::start(dir.path(), 2, &Options::default());
     let source = file_with_rows(dir.path(), 200);
     let (stop, copied) = (AtomicBool::new(false), AtomicUsize::new(0));
@@ -467,7 +467,7 @@ fn a_handoff_loses_no_database_that_was_copied_into_the_mount() {
 
 #[test]
 fn a_new_database_has_its_log_before_sqlite_locks_it_and_its_opens_are_spaced_out() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let node = Node::primary(dir.path(), "");
     let _first = node.open("a.db");
     assert!(node.meta("a.db").join("log").is_dir());

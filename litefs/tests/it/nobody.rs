@@ -56,9 +56,9 @@ fn sh(node: &Node, script: &str) -> String {
 
 #[test]
 fn a_node_without_root_forwards_writes_in_the_slow_way_and_says_so() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     if let Some(missing) = TOOLS.iter().find(|t| find_program(t, "").is_none()) {
-        testkit::skip!("{missing} is not installed");
+        litefs_testkit::skip!("{missing} is not installed");
     }
     fs::set_permissions(dir.path(), fs::Permissions::from_mode(0o755)).unwrap();
     fs::copy(env!("CARGO_BIN_EXE_litefs"), dir.path().join("litefs")).unwrap();
@@ -78,9 +78,9 @@ fn a_node_without_root_forwards_writes_in_the_slow_way_and_says_so() {
 
 #[test]
 fn nodes_without_root_replicate_and_survive_their_daemon() {
-    testkit::require_mount!();
+    litefs_testkit::require_mount!();
     if let Some(missing) = TOOLS.iter().find(|t| find_program(t, "").is_none()) {
-        testkit::skip!("{missing} is not installed");
+        litefs_testkit::skip!("{missing} is not installed");
     }
     let dir = tempfile::tempdir().unwrap();
     fs::set_permissions(dir.path(), fs::Permissions::from_mode(0o755)).unwrap();
@@ -136,9 +136,9 @@ fn nodes_without_root_replicate_and_survive_their_daemon() {
 /// What came by replication is theirs too once their node is the primary.
 #[test]
 fn a_start_that_cannot_use_the_device_names_the_device() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     if let Some(missing) = TOOLS.iter().find(|t| find_program(t, "").is_none()) {
-        testkit::skip!("{missing} is not installed");
+        litefs_testkit::skip!("{missing} is not installed");
     }
     fs::set_permissions(dir.path(), fs::Permissions::from_mode(0o755)).unwrap();
     fs::copy(env!("CARGO_BIN_EXE_litefs"), dir.path().join("litefs")).unwrap();
@@ -163,9 +163,9 @@ fn a_start_that_cannot_use_the_device_names_the_device() {
 
 #[test]
 fn programs_of_another_user_than_the_daemon_write_on_every_node() {
-    testkit::require_mount!();
+    litefs_testkit::require_mount!();
     if let Some(missing) = TOOLS.iter().find(|t| find_program(t, "").is_none()) {
-        testkit::skip!("{missing} is not installed");
+        litefs_testkit::skip!("{missing} is not installed");
     }
     let dir = tempfile::tempdir().unwrap();
     fs::set_permissions(dir.path(), fs::Permissions::from_mode(0o755)).unwrap();

@@ -40,7 +40,7 @@ fn exercise(primary: &Node, replica: &Node, mode: &str) {
 #[test]
 #[ignore = "nightly"]
 fn every_journal_mode_reaches_a_replica() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let primary = Node::primary(dir.path(), "");
     let replica = Node::replica(dir.path(), "replica", &primary, "");
     for mode in ["wal", "delete", "truncate", "persist"] {
@@ -50,7 +50,7 @@ fn every_journal_mode_reaches_a_replica() {
 
 #[test]
 fn every_journal_mode_reaches_a_replica_without_passthrough() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let primary = Node::primary(dir.path(), ", passthrough: \"off\"");
     let replica = Node::replica(dir.path(), "replica", &primary, ", passthrough: \"off\"");
     for mode in ["wal", "delete"] {
@@ -60,7 +60,7 @@ fn every_journal_mode_reaches_a_replica_without_passthrough() {
 
 #[test]
 fn a_killed_primary_and_a_killed_replica_come_back_with_everything() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let mut primary = Node::primary(dir.path(), "");
     let mut replica = Node::replica(dir.path(), "replica", &primary, "");
     for mode in ["wal", "delete"] {
@@ -101,7 +101,7 @@ fn a_killed_primary_and_a_killed_replica_come_back_with_everything() {
 
 #[test]
 fn a_reader_on_a_replica_keeps_its_snapshot_and_cannot_write() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let primary = Node::primary(dir.path(), "");
     let replica = Node::replica(dir.path(), "replica", &primary, "");
     let writer = primary.open("a.db");
@@ -137,7 +137,7 @@ fn a_reader_on_a_replica_keeps_its_snapshot_and_cannot_write() {
 
 #[test]
 fn dropped_renamed_copied_and_resized_databases_follow() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let primary = Node::primary(dir.path(), "");
     let replica = Node::replica(dir.path(), "replica", &primary, "");
     let db = primary.open("a.db");
@@ -166,7 +166,7 @@ fn dropped_renamed_copied_and_resized_databases_follow() {
 #[test]
 #[ignore = "nightly"]
 fn a_transaction_larger_than_a_range_reaches_a_replica() {
-    testkit::require_mount!();
+    litefs_testkit::require_mount!();
     for mode in ["wal", "delete"] {
         let dir = tempfile::tempdir().unwrap();
         let primary = Node::primary(dir.path(), "");
@@ -193,7 +193,7 @@ fn a_transaction_larger_than_a_range_reaches_a_replica() {
 
 #[test]
 fn a_new_replica_does_not_wait_for_a_transaction_under_way() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let primary = Node::primary(dir.path(), "");
     let db = primary.open("a.db");
     db.execute_batch(
@@ -223,7 +223,7 @@ fn a_new_replica_does_not_wait_for_a_transaction_under_way() {
 #[test]
 #[ignore = "nightly"]
 fn a_database_made_again_with_another_page_size_is_compacted() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let primary = Node::primary_with(
         dir.path(),
         Options {
@@ -276,7 +276,7 @@ fn walk(dir: &std::path::Path) -> Vec<std::path::PathBuf> {
 
 #[test]
 fn a_replica_that_cannot_take_a_database_asks_ever_less_often() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let primary = Node::primary(dir.path(), "");
     let replica = Node::replica(dir.path(), "replica", &primary, "");
     std::os::unix::fs::symlink("nowhere", replica.data().join("files/x.db")).unwrap();
@@ -297,7 +297,7 @@ fn a_replica_that_cannot_take_a_database_asks_ever_less_often() {
 
 #[test]
 fn directories_that_came_with_databases_go_with_the_last_one() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let primary = Node::primary(dir.path(), "");
     let replica = Node::replica(dir.path(), "replica", &primary, "");
     fs::create_dir(replica.path("own")).unwrap();
@@ -337,7 +337,7 @@ fn directories_that_came_with_databases_go_with_the_last_one() {
 
 #[test]
 fn fuse_debug_logs_the_requests_of_the_mount() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let node = Node::primary(dir.path(), ", debug: true");
     assert!(!node.path("wanted.txt").exists());
     let log = node.log();

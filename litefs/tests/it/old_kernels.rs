@@ -29,7 +29,7 @@ fn a_mapped_checkpoint_takes_no_replica_back() {
     let Some(shell) = crate::find_program("sqlite3", "SQLITE3") else {
         return;
     };
-    testkit::require_mount!();
+    litefs_testkit::require_mount!();
     const ROWS: i64 = 2000;
     let dir = tempfile::tempdir().unwrap();
     let primary = Node::primary(dir.path(), OFF);
@@ -82,7 +82,7 @@ fn a_mapped_checkpoint_takes_no_replica_back() {
 /// The wal-index that shows it is in memory that the kernel writes back up to half a minute later.
 #[test]
 fn a_commit_that_waited_is_seen_at_once() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let options = Options {
         fuse_keys: OFF.into(),
         keys: "durability: quorum\n".into(),
@@ -111,7 +111,7 @@ fn a_commit_that_waited_is_seen_at_once() {
 /// The daemon has the wal-index open in its own mount, and closing it writes pages back.
 #[test]
 fn a_daemon_with_files_open_in_its_own_mount_ends_at_a_signal() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let mut primary = Node::primary(dir.path(), OFF);
     let mut replica = Node::replica(dir.path(), "replica", &primary, OFF);
     drop(create(&primary, "a.db", "wal"));

@@ -35,9 +35,9 @@ fn shell(node: &Node, user: u32, script: &str) -> Output {
 
 #[test]
 fn a_private_database_belongs_to_its_user_alone_on_every_node() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     if find_program("sqlite3", "").is_none() || !rustix::process::geteuid().is_root() {
-        testkit::skip!("needs root and sqlite3");
+        litefs_testkit::skip!("needs root and sqlite3");
     }
     chmod(dir.path(), 0o755);
     let options = Options {
@@ -75,7 +75,7 @@ fn a_private_database_belongs_to_its_user_alone_on_every_node() {
 
 #[test]
 fn a_chmod_reaches_replicas_and_their_open_companions() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let primary = Node::primary(dir.path(), "");
     let mut replica = Node::replica(dir.path(), "replica", &primary, "");
     let setup = "PRAGMA journal_mode=wal; CREATE TABLE t(v)";
@@ -100,7 +100,7 @@ fn a_chmod_reaches_replicas_and_their_open_companions() {
 
 #[test]
 fn a_private_database_restricts_the_empty_file_that_awaits_it() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let cluster = Cluster::start(dir.path(), 2, &Options::default());
     let primary = cluster.primary();
     let replica = &cluster.nodes[cluster.others(primary)[0]];
@@ -112,7 +112,7 @@ fn a_private_database_restricts_the_empty_file_that_awaits_it() {
 
 #[test]
 fn a_private_database_stays_private_when_a_crash_interrupts_its_snapshot() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let options = Options {
         data_keys: LITTLE_LOG.into(),
         ..Options::default()
@@ -146,7 +146,7 @@ fn a_private_database_stays_private_when_a_crash_interrupts_its_snapshot() {
 
 #[test]
 fn access_control_lists_are_refused_and_copies_keep_their_modes() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let node = Node::primary(dir.path(), "");
     let copy = "mkdir -m 750 ../d; echo text >../d/f; chmod 640 ../d/f
                 cp -a ../d d; cp -a d e; cp -p d/f g; cp -a e ../back; mv ../d m
@@ -187,7 +187,7 @@ fn access_control_lists_are_refused_and_copies_keep_their_modes() {
 
 #[test]
 fn a_copy_that_an_operator_made_private_stays_so() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let primary = Node::primary(dir.path(), "");
     let mut replica = Node::replica(dir.path(), "replica", &primary, "");
     let db = primary.open("a.db");
@@ -203,7 +203,7 @@ fn a_copy_that_an_operator_made_private_stays_so() {
 
 #[test]
 fn the_export_of_a_private_database_is_private() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let node = Node::primary(dir.path(), "");
     create_private(&node, "a.db");
     let usual = dir.path().join("usual");

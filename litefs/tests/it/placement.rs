@@ -45,7 +45,7 @@ fn wait_until_begun(migration: &mut Child) {
 
 #[test]
 fn run_promote_keeps_the_role_until_its_program_ends_and_the_next_one_waits() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let cluster = Cluster::start(dir.path(), 3, &patient());
     let [a, b] = cluster.others(cluster.primary())[..] else {
         unreachable!()
@@ -76,7 +76,7 @@ fn run_promote_keeps_the_role_until_its_program_ends_and_the_next_one_waits() {
 #[test]
 #[ignore = "nightly"]
 fn a_node_without_a_vote_remembers_the_voters_when_its_only_peer_is_gone() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let mut cluster = Cluster::start(dir.path(), 3, &Options::default());
     let (first, port) = (cluster.primary(), free_ports(1)[0]);
     let mut follower = Node::elector(dir.path(), 3, &[port; 4], Options::default());
@@ -125,7 +125,7 @@ fn the_role_leaves_a_far_voter_for_one_that_is_near_a_majority() {
 #[test]
 #[ignore = "nightly"]
 fn the_role_moves_to_a_preferred_node_only_while_no_database_is_lent() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let mut cluster = Cluster::start(dir.path(), 3, &patient());
     let primary = cluster.primary();
     let [preferred, borrower] = cluster.others(primary)[..] else {

@@ -39,7 +39,7 @@ impl Image {
             .arg(&file)
             .output();
         if !made.is_ok_and(|o| o.status.success()) {
-            testkit::note_skip("no mkfs.ext4");
+            litefs_testkit::note_skip("no mkfs.ext4");
             return None;
         }
         let attached = Command::new("losetup")
@@ -49,7 +49,7 @@ impl Image {
         let device = match attached {
             Ok(o) if o.status.success() => String::from_utf8(o.stdout).unwrap().trim().to_owned(),
             _ => {
-                testkit::note_skip("no losetup, or no loop device is free");
+                litefs_testkit::note_skip("no losetup, or no loop device is free");
                 return None;
             }
         };
@@ -398,7 +398,7 @@ fn write_back(image: &Image, dice: &mut Dice) {
 }
 
 fn come_back(image: &Image, node: &mut Node) {
-    fuse::clean_stale_mount(&node.dir.join("mnt")).unwrap();
+    litefs_fuse::clean_stale_mount(&node.dir.join("mnt")).unwrap();
     image.come_back();
     node.launch();
     let log = node.log();

@@ -16,7 +16,7 @@ fn exec(command: &str) -> Options {
 
 #[test]
 fn children_of_a_program_end_with_the_node_however_it_stops() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let worker = dir.path().join("worker");
     // A server whose worker has a session and a user of its own, and keeps its port.
     let port = free_ports(1)[0];
@@ -44,7 +44,7 @@ fn children_of_a_program_end_with_the_node_however_it_stops() {
 
 #[test]
 fn a_program_has_the_limit_of_open_files_that_litefs_was_started_with() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let at = dir.path().display();
     let config = format!(
         "data: {{dir: {at}/data}}\nfuse: {{dir: {at}/mnt}}\nhttp: {{addr: \"127.0.0.1:0\"}}\nlease: {{type: static, candidate: true}}\n"
@@ -67,7 +67,7 @@ fn a_program_has_the_limit_of_open_files_that_litefs_was_started_with() {
 #[test]
 #[ignore = "nightly"]
 fn a_program_that_fails_does_not_take_its_nodes_vote() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let may_run = dir.path().join("may-run");
     let command = format!(
         "sh -c 'test -e {} || exit 7; sleep 1000'",
@@ -94,7 +94,7 @@ fn a_program_that_fails_does_not_take_its_nodes_vote() {
 
 #[test]
 fn a_node_that_elects_itself_alone_ends_with_its_program_and_its_code() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let mut node = Node::elector(dir.path(), 0, &free_ports(1), exec("sh -c 'exit 5'"));
     node.spawn();
     let code = node.child.take().unwrap().wait().unwrap().code();

@@ -57,7 +57,7 @@ pub(crate) fn make_other(path: &Path, rows: u32) {
 
 /// A replica dies while it applies, and becomes the primary.
 fn replica_dies_and_becomes_primary(step: &str, power_is_cut: bool) {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let armed = dir.path().join("armed");
     let mut primary = Node::primary(dir.path(), "");
     let mut replica = Node::replica_with(dir.path(), "replica", &primary, dies_at(step, &armed));
@@ -105,7 +105,7 @@ fn replica_dies_and_becomes_primary(step: &str, power_is_cut: bool) {
 
 #[test]
 fn exclusive_commit_survives_kill_of_daemon() {
-    testkit::require_mount!();
+    litefs_testkit::require_mount!();
     for mode in ["delete", "persist", "truncate"] {
         let dir = tempfile::tempdir().unwrap();
         let armed = dir.path().join("armed");
@@ -148,7 +148,7 @@ fn exclusive_commit_survives_kill_of_daemon() {
 /// A replica whose disk lost the end of the file, and the log with it.
 #[test]
 fn a_database_of_a_replica_that_cannot_be_opened_comes_from_the_primary() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let primary = Node::primary(dir.path(), "");
     let mut replica = Node::replica(dir.path(), "replica", &primary, "");
     let db = primary.open("a.db");
@@ -157,7 +157,7 @@ fn a_database_of_a_replica_that_cannot_be_opened_comes_from_the_primary() {
         .unwrap();
     assert_same(&primary, &replica, "a.db");
     replica.kill();
-    fuse::clean_stale_mount(&replica.dir.join("mnt")).unwrap();
+    litefs_fuse::clean_stale_mount(&replica.dir.join("mnt")).unwrap();
     let file = replica.data().join("files/a.db");
     let file = fs::OpenOptions::new().write(true).open(file).unwrap();
     let len = file.metadata().unwrap().len();
@@ -181,7 +181,7 @@ fn a_database_of_a_replica_that_cannot_be_opened_comes_from_the_primary() {
 /// An older copy of a database in a rollback mode takes its place, and the daemon is killed.
 #[test]
 fn a_rollback_database_renamed_over_another_survives_a_kill() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let armed = dir.path().join("armed");
     let mut primary = Node::primary_with(dir.path(), dies_at("capture.scan:commit", &armed));
     let db = primary.open("a.db");
@@ -222,7 +222,7 @@ fn a_replica_that_loses_power_while_it_applies_pages_recovers_as_primary() {
 
 #[test]
 fn an_exclusive_wal_beside_a_stale_index_is_captured() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let primary = Node::primary(dir.path(), "");
     let replica = Node::replica(dir.path(), "replica", &primary, "");
     let path = primary.path("a.db");
@@ -257,7 +257,7 @@ fn an_exclusive_wal_beside_a_stale_index_is_captured() {
 
 #[test]
 fn an_exclusive_wal_beside_a_stale_index_survives_a_kill() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let mut primary = Node::primary(dir.path(), "");
     let replica = Node::replica(dir.path(), "replica", &primary, "");
     let path = primary.path("a.db");
@@ -299,7 +299,7 @@ fn an_exclusive_wal_beside_a_stale_index_survives_a_kill() {
 /// The journal of a transaction over several databases is hot.
 #[test]
 fn a_hot_journal_with_a_super_journal_is_recovered() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let armed = dir.path().join("armed");
     let options = dies_at("capture.journal:commit", &armed);
     let mut primary = Node::primary_with(dir.path(), options);
@@ -371,7 +371,7 @@ fn a_transaction_of_several_databases_stays_in_all_once_a_log_has_it() {
         // A commit waits for its quorum here.
         ("capture.super_journal:logged", 1),
     ] {
-        let dir = testkit::fixture!();
+        let dir = litefs_testkit::fixture!();
         let armed = dir.path().join("armed");
         let mut primary = Node::primary_with(dir.path(), dies_at(step, &armed));
         let replica = Node::replica(dir.path(), "replica", &primary, "");
@@ -404,7 +404,7 @@ fn a_transaction_of_several_databases_stays_in_all_once_a_log_has_it() {
 /// One log has its part, and the other cannot restore its own.
 #[test]
 fn a_transaction_of_several_databases_is_undone_in_all_if_a_log_lacks_its_part() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let armed = dir.path().join("armed");
     let dies = dies_at("capture.super_journal:logged", &armed);
     let mut primary = Node::primary_with(dir.path(), dies);
@@ -429,7 +429,7 @@ fn a_transaction_of_several_databases_is_undone_in_all_if_a_log_lacks_its_part()
 /// A program leaves such files after a commit in doubt, and so does a start that dies.
 #[test]
 fn a_logged_commit_stays_although_its_journal_was_played_back_and_removed() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let armed = dir.path().join("armed");
     let mut primary = Node::primary_with(dir.path(), dies_at("capture.journal:done", &armed));
     let db = primary.open("a.db");
@@ -448,7 +448,7 @@ fn a_logged_commit_stays_although_its_journal_was_played_back_and_removed() {
 /// A database and its WAL were put in place after a clean end, and the start dies.
 #[test]
 fn a_database_and_wal_replaced_while_stopped_survive_a_crash_at_the_start() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let mut primary = Node::primary(dir.path(), "");
     let replica = Node::replica(dir.path(), "replica", &primary, "");
     let db = primary.open("a.db");
@@ -486,7 +486,7 @@ fn a_database_and_wal_replaced_while_stopped_survive_a_crash_at_the_start() {
 /// A database that was put in place after a clean end, and a start that dies.
 #[test]
 fn a_database_replaced_while_stopped_survives_a_crash_at_the_start() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let mut primary = Node::primary(dir.path(), "");
     let replica = Node::replica(dir.path(), "replica", &primary, "");
     let db = primary.open("a.db");
@@ -511,7 +511,7 @@ fn a_database_replaced_while_stopped_survives_a_crash_at_the_start() {
 /// A database is renamed over another, and the daemon is killed.
 #[test]
 fn a_database_renamed_over_another_survives_a_kill() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let armed = dir.path().join("armed");
     let mut primary = Node::primary_with(dir.path(), dies_at("capture.scan:commit", &armed));
     let replica = Node::replica(dir.path(), "replica", &primary, "");
@@ -536,7 +536,7 @@ fn a_database_renamed_over_another_survives_a_kill() {
 
 #[test]
 fn databases_in_exchanged_directories_are_not_taken_for_damaged() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let primary = Node::primary(dir.path(), "");
     let replica = Node::replica(dir.path(), "replica", &primary, "");
     // Both files have the same first page.
@@ -558,7 +558,7 @@ fn databases_in_exchanged_directories_are_not_taken_for_damaged() {
 /// A former primary has transactions of its own of a database that the new one dropped.
 #[test]
 fn own_transactions_of_a_dropped_database_are_kept() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let mut old = Node::primary(dir.path(), "");
     let mut new = Node::replica(dir.path(), "replica", &old, "");
     let db = old.open("a.db");
@@ -599,7 +599,7 @@ fn own_transactions_of_a_dropped_database_are_kept() {
 /// A former primary has transactions that it did not capture any more.
 #[test]
 fn own_transactions_not_captured_are_kept() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let armed = dir.path().join("armed");
     let mut old = Node::primary_with(dir.path(), dies_at("capture.wal:commit", &armed));
     let mut new = Node::replica(dir.path(), "replica", &old, "");
@@ -633,7 +633,7 @@ fn own_transactions_not_captured_are_kept() {
 /// A former primary has a database of its own that the new one makes later.
 #[test]
 fn own_database_is_kept_when_the_new_primary_makes_it_as_well() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let mut old = Node::primary(dir.path(), "");
     let mut new = Node::replica(dir.path(), "replica", &old, "");
     let db = old.open("a.db");
@@ -679,7 +679,7 @@ fn own_database_is_kept_when_the_new_primary_makes_it_as_well() {
 /// Databases swap their names, and one is written without a trace.
 #[test]
 fn database_that_took_anothers_name_is_watched() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let primary = Node::primary(dir.path(), "");
     let replica = Node::replica(dir.path(), "replica", &primary, "");
     for name in ["app.db", "new.db"] {
@@ -707,7 +707,7 @@ fn database_that_took_anothers_name_is_watched() {
 /// As `rsync` brings back a backup after its program was killed: the database, then the WAL beside it.
 #[test]
 fn capture_continues_in_a_wal_that_is_renamed_into_place() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let primary = Node::primary(dir.path(), "");
     let replica = Node::replica(dir.path(), "replica", &primary, "");
     let killed = "import sqlite3, os, sys; db = sqlite3.connect(sys.argv[1]); db.execute('PRAGMA journal_mode=wal'); \

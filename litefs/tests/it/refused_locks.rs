@@ -13,8 +13,8 @@ use crate::loans::{count, insert};
 /// Skips the test where the kernel or the rights do not allow it.
 macro_rules! require_tracing {
     () => {
-        if let Err(why) = fuse::LockTracing::probe() {
-            testkit::skip!("locks cannot be traced: {why}");
+        if let Err(why) = litefs_fuse::LockTracing::probe() {
+            litefs_testkit::skip!("locks cannot be traced: {why}");
         }
     };
 }
@@ -47,7 +47,7 @@ pub(crate) fn impatient(node: &Node) -> Connection {
 
 #[test]
 fn queries_need_no_daemon_and_a_writer_gets_the_database() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     require_tracing!();
     let (primary, replica) = pair(dir.path(), "sqlite-immediate");
     let db = replica.open("a.db");
@@ -63,7 +63,7 @@ fn queries_need_no_daemon_and_a_writer_gets_the_database() {
 
 #[test]
 fn a_program_that_gives_up_at_once_causes_no_loan_and_is_named() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     require_tracing!();
     let (primary, replica) = pair(dir.path(), "sqlite-immediate");
     let refused = insert(&impatient(&replica), "row").unwrap_err();
@@ -75,7 +75,7 @@ fn a_program_that_gives_up_at_once_causes_no_loan_and_is_named() {
 
 #[test]
 fn a_program_with_a_loop_of_its_own_writes() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let (primary, replica) = pair(dir.path(), "sqlite-immediate");
     wait_for("a write", || {
         // The pause is longer than an idle loan, and is what is tested.
@@ -87,7 +87,7 @@ fn a_program_with_a_loop_of_its_own_writes() {
 
 #[test]
 fn a_loan_that_waits_for_a_slow_loop_gives_way_to_the_primary() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     require_tracing!();
     let (primary, replica) = pair(dir.path(), "sqlite-immediate");
     let (slow, writer) = (impatient(&replica), primary.open("a.db"));
@@ -112,7 +112,7 @@ fn a_loan_that_waits_for_a_slow_loop_gives_way_to_the_primary() {
 
 #[test]
 fn the_blocking_kind_serves_a_program_without_a_busy_timeout() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let (primary, replica) = pair(dir.path(), "sqlite");
     insert(&impatient(&replica), "row").unwrap();
     assert_eq!(count(&primary.open("a.db")), 1);
@@ -123,7 +123,7 @@ fn the_blocking_kind_serves_a_program_without_a_busy_timeout() {
 /// Such a reader sometimes finds the header of the wal-index half written, and asks for WRITE.
 #[test]
 fn a_busy_reader_is_not_taken_for_a_writer() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     require_tracing!();
     let (primary, replica) = pair(dir.path(), "sqlite-immediate");
     let (reader, writer) = (replica.open("a.db"), primary.open("a.db"));
@@ -139,7 +139,7 @@ fn a_busy_reader_is_not_taken_for_a_writer() {
 
 #[test]
 fn a_start_script_can_let_writes_fail_for_a_while() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let (primary, mut replica) = pair(dir.path(), "sqlite-immediate");
     std::fs::write(replica.path(".no-write-forwarding"), "").unwrap();
     let db = replica.open("a.db");
@@ -156,7 +156,7 @@ fn a_start_script_can_let_writes_fail_for_a_while() {
 
 #[test]
 fn a_program_that_never_pauses_lets_other_nodes_write() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let (primary, replica) = pair(dir.path(), "sqlite-immediate");
     for (busy, other) in [(&replica, &primary), (&primary, &replica)] {
         let (is_over, db) = (AtomicBool::new(false), busy.open("a.db"));

@@ -14,7 +14,7 @@ use std::fs;
 use std::path::Path;
 use std::process::{Command, Output};
 
-use wan::Network;
+use litefs_wan::Network;
 
 use crate::harness::{Node, Options, wait_for};
 
@@ -23,9 +23,9 @@ const PORT: u16 = 20202;
 /// Returns a temporary directory, or skips the test without mounts, namespaces or TUN.
 macro_rules! fixture {
     () => {{
-        let dir = testkit::fixture!();
-        if let Some(reason) = wan::cannot_run() {
-            testkit::skip!("{reason}");
+        let dir = litefs_testkit::fixture!();
+        if let Some(reason) = litefs_wan::cannot_run() {
+            litefs_testkit::skip!("{reason}");
         }
         dir
     }};
@@ -57,7 +57,7 @@ impl Regions {
         let network = Network::across(&places, 1).unwrap();
         let secret = dir.join("secret");
         fs::write(&secret, "the-same-secret-on-every-node-of-this-test").unwrap();
-        let url = |host| format!("'http://{}:{PORT}'", wan::address(host));
+        let url = |host| format!("'http://{}:{PORT}'", litefs_wan::address(host));
         let peers = (0..names.len()).map(url).collect::<Vec<_>>().join(", ");
         let node = |(host, name): (usize, &&str)| {
             let mut node = Node::elector(dir, host, &vec![PORT; names.len()], options.clone());
@@ -155,7 +155,7 @@ impl Drop for Regions {
         for node in &mut self.nodes {
             node.kill();
             let mount = node.dir.join("mnt");
-            let _ = fuse::clean_stale_mount(&mount);
+            let _ = litefs_fuse::clean_stale_mount(&mount);
             // A node that was killed leaves its mount point immutable.
             let _ = Command::new("chattr").arg("-i").arg(mount).output();
         }

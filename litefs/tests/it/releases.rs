@@ -112,7 +112,7 @@ fn backup(dir: &Path) -> String {
 
 #[test]
 fn a_migration_is_shown_without_alarm_and_its_failure_with_a_remedy_that_works() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let (keys, posted) = crate::incidents::webhook();
     let mut cluster = start(dir.path(), 3, &keys);
     let [hold, fail] = ["hold", "fail"].map(|name| dir.path().join(name));
@@ -188,7 +188,7 @@ fn a_migration_is_shown_without_alarm_and_its_failure_with_a_remedy_that_works()
 
 #[test]
 fn a_restore_before_the_deploy_counts_what_it_discards_and_names_what_stays() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let keys = backup(dir.path());
     let node = &mut start(dir.path(), 1, &keys).nodes[0];
     node.open("a.db")
@@ -252,7 +252,7 @@ fn a_restore_before_the_deploy_counts_what_it_discards_and_names_what_stays() {
 #[test]
 #[ignore = "nightly"]
 fn a_deploy_whose_node_is_gone_is_down_until_the_printed_restore_has_run() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let keys = backup(dir.path());
     let mut cluster = start(dir.path(), 3, &keys);
     // With `quorum` the replicas get the commits of a migration at once.
@@ -276,7 +276,7 @@ fn a_deploy_whose_node_is_gone_is_down_until_the_printed_restore_has_run() {
 
 #[test]
 fn a_site_that_answers_only_500_is_down_and_a_node_without_a_release_id_is_found() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let node = &mut start(dir.path(), 1, "").nodes[0];
     let lacks_id = |node: &Node| litefs(node, &["doctor"]).1.contains("no-release-id");
     assert!(!lacks_id(node));

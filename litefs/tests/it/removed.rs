@@ -44,7 +44,7 @@ fn wait_until_forgotten(node: &Node) {
 
 #[test]
 fn a_recreated_database_continues_after_the_position_of_the_removed_one() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let mut primary = Node::primary_with(dir.path(), brief());
     let mut replica = Node::replica_with(dir.path(), "replica", &primary, brief());
     make(&primary, "stays.db");
@@ -80,7 +80,7 @@ fn a_recreated_database_continues_after_the_position_of_the_removed_one() {
 
 #[test]
 fn a_replica_that_was_away_for_longer_than_history_is_kept_loses_what_was_removed() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let mut primary = Node::primary_with(dir.path(), brief());
     let mut replica = Node::replica_with(dir.path(), "replica", &primary, brief());
     for name in ["stays.db", "gone.db", "again.db"] {
@@ -108,7 +108,7 @@ fn a_replica_that_was_away_for_longer_than_history_is_kept_loses_what_was_remove
 #[test]
 #[ignore = "nightly"]
 fn a_new_node_leads_after_databases_were_removed() {
-    testkit::require_mount!();
+    litefs_testkit::require_mount!();
     for options in [Options::default(), brief()] {
         let dir = tempfile::tempdir().unwrap();
         let mut cluster = Cluster::start(dir.path(), 3, &options);
@@ -138,7 +138,7 @@ fn a_new_node_leads_after_databases_were_removed() {
 
 #[test]
 fn a_node_killed_while_it_forgets_a_database_knows_where_it_ended() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let mut node = Node::primary_with(dir.path(), brief());
     let steps = litefs::steps().into_iter();
     let steps = steps.filter(|step| step.starts_with("store.removed:") && !step.ends_with(":load"));

@@ -16,7 +16,7 @@ const PATHS: [&str; 2] = ["", ", passthrough: \"off\""];
 #[test]
 fn a_copy_of_a_quiet_database_file_on_a_replica_has_all_commits() {
     for (keys, mode) in PATHS.into_iter().zip(["delete", "wal"]) {
-        let dir = testkit::fixture!();
+        let dir = litefs_testkit::fixture!();
         let primary = Node::primary(dir.path(), keys);
         let replica = Node::replica(dir.path(), "replica", &primary, keys);
         let writer = create(&primary, "a.db", mode);
@@ -43,7 +43,7 @@ fn a_copy_of_a_quiet_database_file_on_a_replica_has_all_commits() {
 
 #[test]
 fn a_listing_on_a_replica_follows_the_databases() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let primary = Node::primary(dir.path(), "");
     let replica = Node::replica(dir.path(), "replica", &primary, "");
     let listed = || fs::read_dir(replica.path("")).unwrap().count();
@@ -62,10 +62,10 @@ fn a_user_who_may_only_read_sees_each_commit_on_a_replica() {
         return;
     };
     if !rustix::process::geteuid().is_root() {
-        testkit::skip!("needs root");
+        litefs_testkit::skip!("needs root");
     }
     for keys in PATHS {
-        let dir = testkit::fixture!();
+        let dir = litefs_testkit::fixture!();
         fs::set_permissions(dir.path(), fs::Permissions::from_mode(0o755)).unwrap();
         let primary = Node::primary(dir.path(), "");
         let keys = format!("{keys}, allow-other: true");
@@ -96,7 +96,7 @@ fn a_user_who_may_only_read_sees_each_commit_on_a_replica() {
 #[ignore = "nightly"]
 fn removing_the_wal_on_a_replica_succeeds_and_changes_nothing() {
     for keys in PATHS {
-        let dir = testkit::fixture!();
+        let dir = litefs_testkit::fixture!();
         let options = Options {
             fuse_keys: keys.into(),
             ..Options::default()

@@ -64,7 +64,7 @@ fn kept_rows(replica: &Node) -> Vec<i64> {
 
 #[test]
 fn a_replica_that_is_merely_far_behind_keeps_no_copy() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let (mut primary, mut replica) = pair(dir.path(), SHORT_LOG);
     replica.stop();
     outrun(&primary);
@@ -81,7 +81,7 @@ fn a_replica_that_is_merely_far_behind_keeps_no_copy() {
 
 #[test]
 fn a_replica_keeps_its_commits_when_a_restored_primary_has_outrun_them() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let (mut primary, mut replica) = pair(dir.path(), SHORT_LOG);
     restore(&mut primary, &mut replica);
     outrun(&primary);
@@ -92,7 +92,7 @@ fn a_replica_keeps_its_commits_when_a_restored_primary_has_outrun_them() {
 
 #[test]
 fn a_replica_keeps_its_commits_when_a_compacted_range_of_a_restored_primary_covers_them() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let keys = ", segment-size: 64KiB, retention-monitor-interval: 20ms";
     let (mut primary, mut replica) = pair(dir.path(), keys);
     restore(&mut primary, &mut replica);
@@ -106,7 +106,7 @@ fn a_replica_keeps_its_commits_when_a_compacted_range_of_a_restored_primary_cove
 
 #[test]
 fn a_replica_that_has_seen_a_later_epoch_says_how_it_can_follow() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let (mut primary, mut replica) = pair(dir.path(), "");
     restore(&mut primary, &mut replica);
     let epoch = replica.data().join("epoch");

@@ -138,7 +138,7 @@ impl Drop for StopOnDrop<'_> {
 #[test]
 #[ignore = "nightly"]
 fn pools_go_on_across_handoffs_without_an_error() {
-    testkit::require_mount!();
+    litefs_testkit::require_mount!();
     for mode in ["wal", "delete"] {
         let dir = tempfile::tempdir().unwrap();
         let cluster = Cluster::start(dir.path(), 3, &Options::default());
@@ -191,7 +191,7 @@ fn pools_go_on_across_handoffs_without_an_error() {
 /// node that had opened these a moment before served its readers by files that nobody could open any more.
 #[test]
 fn programs_that_come_and_go_find_the_database_across_handoffs() {
-    testkit::require_mount!();
+    litefs_testkit::require_mount!();
     for mode in ["wal", "delete"] {
         let dir = tempfile::tempdir().unwrap();
         let cluster = Cluster::start(dir.path(), 3, &Options::default());
@@ -285,7 +285,7 @@ impl SqlAlchemy {
             command.status().is_ok_and(|status| status.success())
         };
         let Some(python) = [tools, "python3".into()].into_iter().find(has) else {
-            testkit::note_skip("no Python with sqlalchemy in target/tools/venv or $PATH");
+            litefs_testkit::note_skip("no Python with sqlalchemy in target/tools/venv or $PATH");
             return None;
         };
         let mut child = Command::new(python)
@@ -315,7 +315,7 @@ impl Drop for SqlAlchemy {
 #[test]
 #[ignore = "nightly"]
 fn a_pool_replaces_its_connections_after_the_daemon_is_killed() {
-    testkit::require_mount!();
+    litefs_testkit::require_mount!();
     for mode in ["wal", "delete"] {
         let dir = tempfile::tempdir().unwrap();
         let mut cluster = Cluster::start(dir.path(), 3, &quorum());
@@ -458,7 +458,7 @@ fn dies_in_a_handoff(step: &str, is_primary: bool, mode: &str) {
 #[test]
 #[ignore = "nightly"]
 fn a_handoff_survives_the_death_of_either_side() {
-    testkit::require_mount!();
+    litefs_testkit::require_mount!();
     for mode in ["wal", "delete"] {
         dies_in_a_handoff("role.fence:locked", true, mode);
         dies_in_a_handoff("role.fence:captured", true, mode);
@@ -514,7 +514,7 @@ fn pass_on(mut from: std::net::TcpStream, mut to: std::net::TcpStream, delay: Du
 #[test]
 #[ignore = "nightly"]
 fn voters_far_away_from_each_other_name_the_ttl_that_they_need_and_elect_without_one() {
-    testkit::require_mount!();
+    litefs_testkit::require_mount!();
     const DELAY: Duration = Duration::from_millis(80);
     let dir = tempfile::tempdir().unwrap();
     let ports = crate::harness::free_ports(6);

@@ -81,7 +81,7 @@ fn file_bytes(node: &Node) -> Vec<u8> {
 #[test]
 fn every_rollback_mode_and_vfs_reads_each_commit_from_the_file() {
     for keys in BOTH_PATHS {
-        let dir = testkit::fixture!();
+        let dir = litefs_testkit::fixture!();
         let pair = Pair::start(dir.path(), keys);
         let open = |vfs| {
             Connection::open_with_flags_and_vfs(
@@ -114,7 +114,7 @@ fn every_rollback_mode_and_vfs_reads_each_commit_from_the_file() {
 #[ignore = "nightly"]
 fn readers_without_a_busy_timeout_see_whole_commits_and_no_error() {
     for keys in BOTH_PATHS {
-        let dir = testkit::fixture!();
+        let dir = litefs_testkit::fixture!();
         let pair = Pair::start(dir.path(), keys);
         let is_done = AtomicBool::new(false);
         std::thread::scope(|scope| {
@@ -143,7 +143,7 @@ fn readers_without_a_busy_timeout_see_whole_commits_and_no_error() {
 #[ignore = "nightly"]
 fn a_long_reader_keeps_its_state_while_others_see_new_commits() {
     for keys in BOTH_PATHS {
-        let dir = testkit::fixture!();
+        let dir = litefs_testkit::fixture!();
         let pair = Pair::start(dir.path(), keys);
         let (long, other) = (begin_reading(&pair.replica), pair.replica.open("a.db"));
         // More frames than start a checkpoint.
@@ -168,7 +168,7 @@ fn a_long_reader_keeps_its_state_while_others_see_new_commits() {
 
 #[test]
 fn a_long_reader_keeps_its_state_through_checkpoints_of_a_new_primary() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let cluster = Cluster::start(dir.path(), 3, &Options::default());
     let (old, new) = (cluster.primary(), cluster.others(cluster.primary())[0]);
     let writer = create(&cluster.nodes[old], "a.db", "delete");
@@ -194,7 +194,7 @@ fn a_long_reader_keeps_its_state_through_checkpoints_of_a_new_primary() {
 #[ignore = "nightly"]
 fn removing_the_companions_on_a_new_primary_undoes_no_commit() {
     for keys in BOTH_PATHS {
-        let dir = testkit::fixture!();
+        let dir = litefs_testkit::fixture!();
         let options = Options {
             fuse_keys: format!("{keys}, replica-wal: always"),
             ..Options::default()
@@ -220,7 +220,7 @@ fn removing_the_companions_on_a_new_primary_undoes_no_commit() {
 
 #[test]
 fn with_replica_wal_avoid_replication_waits_for_a_long_reader() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let pair = Pair::start(dir.path(), ", replica-wal: avoid");
     let long = begin_reading(&pair.replica);
     pair.writer.execute_batch(GROW).unwrap();
@@ -237,7 +237,7 @@ fn with_replica_wal_avoid_replication_waits_for_a_long_reader() {
 
 #[test]
 fn with_replica_wal_always_the_first_open_makes_a_wal() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let pair = Pair::start(dir.path(), ", replica-wal: always");
     let db = pair.replica.open("a.db");
     assert!(pair.has_wal());
@@ -253,12 +253,12 @@ fn a_reader_that_has_the_file_as_a_mount_of_its_own_sees_each_commit_whole() {
         }
     }
     for keys in BOTH_PATHS {
-        let dir = testkit::fixture!();
+        let dir = litefs_testkit::fixture!();
         let pair = Pair::start(dir.path(), keys);
         let bound = Bound(dir.path().join("bound.db"));
         fs::write(&bound.0, "").unwrap();
         if rustix::mount::mount_bind(pair.replica.path("a.db"), &bound.0).is_err() {
-            testkit::skip!("needs bind mounts");
+            litefs_testkit::skip!("needs bind mounts");
         }
         let is_done = AtomicBool::new(false);
         let open = || {
@@ -293,7 +293,7 @@ fn a_reader_that_has_the_file_as_a_mount_of_its_own_sees_each_commit_whole() {
 #[test]
 fn an_open_connection_sees_commits_that_leave_the_change_counter_alone() {
     for change in ["PRAGMA locking_mode=EXCLUSIVE", "PRAGMA journal_mode=WAL"] {
-        let dir = testkit::fixture!();
+        let dir = litefs_testkit::fixture!();
         let pair = Pair::start(dir.path(), "");
         let reader = pair.replica.open("a.db");
         pair.writer.execute_batch(change).unwrap();
@@ -308,7 +308,7 @@ fn an_open_connection_sees_commits_that_leave_the_change_counter_alone() {
 #[ignore = "nightly"]
 fn a_new_primary_keeps_the_journal_mode_and_page_size_that_programs_set() {
     for keys in BOTH_PATHS {
-        let dir = testkit::fixture!();
+        let dir = litefs_testkit::fixture!();
         let options = Options {
             fuse_keys: keys.into(),
             ..Options::default()
@@ -338,7 +338,7 @@ fn a_new_primary_keeps_the_journal_mode_and_page_size_that_programs_set() {
 #[ignore = "nightly"]
 fn an_idle_connection_finds_the_wal_whatever_other_connections_do_on_a_new_primary() {
     for (keys, checkpoint) in BOTH_PATHS.into_iter().zip(["TRUNCATE", "PASSIVE"]) {
-        let dir = testkit::fixture!();
+        let dir = litefs_testkit::fixture!();
         let options = Options {
             fuse_keys: keys.into(),
             ..Options::default()
@@ -373,7 +373,7 @@ fn an_idle_connection_finds_the_wal_whatever_other_connections_do_on_a_new_prima
 #[test]
 fn a_connection_to_a_removed_database_does_not_read_the_wal_of_the_next_one() {
     for keys in BOTH_PATHS {
-        let dir = testkit::fixture!();
+        let dir = litefs_testkit::fixture!();
         let pair = Pair::start(dir.path(), keys);
         let old = pair.replica.open("a.db");
         assert_eq!(count(&old), 100);

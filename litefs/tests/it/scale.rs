@@ -59,7 +59,7 @@ fn cpu(node: &Node) -> Duration {
 #[ignore = "nightly"]
 fn one_node_serves_hundreds_of_databases() {
     const COUNT: usize = 200;
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let mut primary = Node::primary(dir.path(), "");
     let mut replica = Node::replica(dir.path(), "replica", &primary, "");
     let names: Vec<String> = (0..COUNT).map(|n| format!("d{n}.db")).collect();
@@ -141,7 +141,7 @@ fn one_node_serves_hundreds_of_databases() {
 fn idle_nodes_use_next_to_no_processor_time() {
     const COUNT: usize = 50;
     const SPAN: Duration = Duration::from_secs(5);
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let primary = Node::primary(dir.path(), "");
     let replica = Node::replica(dir.path(), "replica", &primary, "");
     let names: Vec<String> = (0..COUNT).map(|n| format!("d{n}.db")).collect();
@@ -154,7 +154,7 @@ fn idle_nodes_use_next_to_no_processor_time() {
     for node in [&primary, &replica] {
         // What was begun ends; then two seconds of a hundred are many.
         let mut used = Duration::ZERO;
-        let is_idle = testkit::best_of(3, "the CPU time of an idle node", || {
+        let is_idle = litefs_testkit::best_of(3, "the CPU time of an idle node", || {
             let before = cpu(node);
             std::thread::sleep(SPAN);
             used = cpu(node) - before;
@@ -167,7 +167,7 @@ fn idle_nodes_use_next_to_no_processor_time() {
 
 #[test]
 fn a_large_database_comes_to_a_new_replica_beside_a_writer_and_starts_at_once() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let mut primary = Node::primary(dir.path(), "");
     let db = create(&primary, "large.db");
     for _ in 0..8 {
@@ -232,7 +232,7 @@ fn a_large_database_comes_to_a_new_replica_beside_a_writer_and_starts_at_once() 
 #[test]
 #[ignore = "nightly"]
 fn a_large_change_comes_to_a_replica_in_use_without_taking_memory() {
-    testkit::require_mount!();
+    litefs_testkit::require_mount!();
     const MIB: i64 = 300;
     let dir = tempfile::tempdir().unwrap();
     let primary = Node::primary(dir.path(), "");

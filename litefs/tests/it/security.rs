@@ -66,7 +66,7 @@ fn replicates(primary: &Node, replica: &Node) {
 
 #[test]
 fn tls_is_switched_on_node_by_node_and_an_open_port_is_reported_until_then() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     works(&mut litefs(dir.path(), "secret new secret"));
     let primary = Node::primary(dir.path(), "");
     let replica = Node::replica(dir.path(), "replica", &primary, "");
@@ -97,7 +97,7 @@ fn tls_is_switched_on_node_by_node_and_an_open_port_is_reported_until_then() {
 
 #[test]
 fn the_secret_is_changed_while_a_replica_follows_and_borrows() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let mut options = with_secret(dir.path(), "");
     let file = dir.path().join("secret");
     assert_eq!(file.metadata().unwrap().mode() & 0o777, 0o600);
@@ -138,7 +138,7 @@ fn the_secret_is_changed_while_a_replica_follows_and_borrows() {
 #[test]
 #[ignore = "nightly"]
 fn a_removed_node_gets_no_data_until_it_is_added_again() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let mut options = with_secret(dir.path(), "");
     options.lease_keys = ", ttl: 3s".into();
     let cluster = Cluster::start(dir.path(), 3, &options);
@@ -167,7 +167,7 @@ fn a_removed_node_gets_no_data_until_it_is_added_again() {
 
 #[test]
 fn commands_with_a_token_have_its_role_until_its_line_is_deleted() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let dir = dir.path();
     let options = with_secret(dir, ", tokens-file: tokens");
     let reader = works(&mut litefs(dir, "token new backup read tokens"));
@@ -218,7 +218,7 @@ fn commands_with_a_token_have_its_role_until_its_line_is_deleted() {
 
 #[test]
 fn other_users_of_the_machine_see_the_status_and_no_database() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let node = Node::primary_with(dir.path(), with_secret(dir.path(), ""));
     write(&node);
     works(&mut on(&node, "export -name a.db copy.db"));
@@ -274,7 +274,7 @@ fn a_node_whose_secret_is_missing_or_weak_does_not_start() {
 
 #[test]
 fn a_node_with_a_new_secret_names_the_cause_and_does_not_recover_beside_its_peers() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let mut cluster = Cluster::start(dir.path(), 3, &with_secret(dir.path(), ""));
     works(&mut litefs(dir.path(), "secret new secret2"));
     let no = (cluster.primary() + 1) % 3;

@@ -5,7 +5,7 @@ use std::process::Command;
 /// With one database after the other, three syncs for each take 14 seconds.
 #[test]
 fn a_failover_on_slow_disks_syncs_its_databases_at_the_same_time() {
-    testkit::require_mount!();
+    litefs_testkit::require_mount!();
     let script = concat!(env!("CARGO_MANIFEST_DIR"), "/../benches/slow-failover");
     let mut bench = Command::new(script);
     bench

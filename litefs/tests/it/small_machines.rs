@@ -71,7 +71,7 @@ fn a_transaction_within_the_budget_is_in_memory_twice_at_most() {
         ("wal", quorum()),
         ("delete", Options::default()),
     ] {
-        let dir = testkit::fixture!();
+        let dir = litefs_testkit::fixture!();
         options.lease_keys += ", ttl: 10s";
         options.keys += "memory: 256MiB\n";
         let cluster = Cluster::start(dir.path(), 2, &options);
@@ -110,7 +110,7 @@ fn a_transaction_beyond_the_budget_goes_from_disk_to_disk() {
         ("wal", quorum()),
         ("delete", quorum()),
     ] {
-        let dir = testkit::fixture!();
+        let dir = litefs_testkit::fixture!();
         let mut options = with_least_memory(options);
         options.lease_keys += ", ttl: 10s";
         let cluster = Cluster::start(dir.path(), 3, &options);
@@ -129,7 +129,7 @@ fn a_transaction_beyond_the_budget_goes_from_disk_to_disk() {
 #[test]
 #[ignore = "nightly"]
 fn busy_databases_give_their_caches_back_when_memory_is_short() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let primary = Node::primary_with(dir.path(), with_least_memory(Options::default()));
     let dbs = Vec::from_iter((0..40).map(|no| create(&primary, &format!("{no}.db"), "wal")));
     let write_all = |len| dbs.iter().for_each(|db| write(db, 1, 1, len));
@@ -143,7 +143,7 @@ fn busy_databases_give_their_caches_back_when_memory_is_short() {
 #[test]
 #[ignore = "nightly"]
 fn a_replica_catches_up_in_twenty_databases_within_its_budget() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let options = Options {
         keys: "memory: 64MiB\n".into(),
         ..Options::default()
@@ -165,7 +165,7 @@ fn a_replica_catches_up_in_twenty_databases_within_its_budget() {
 #[test]
 #[ignore = "nightly"]
 fn quiet_databases_give_their_memory_back() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let primary = Node::primary(dir.path(), "");
     let replica = Node::replica(dir.path(), "replica", &primary, "");
     for no in 0..40 {
@@ -183,7 +183,7 @@ fn quiet_databases_give_their_memory_back() {
 #[test]
 #[ignore = "nightly"]
 fn the_log_gives_way_before_a_commit_fails_on_a_small_volume() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let images = ["p", "r"].map(|name| Image::new(dir.path(), name, 100));
     let [Some(first), Some(second)] = &images else {
         return;
@@ -205,7 +205,7 @@ fn the_log_gives_way_before_a_commit_fails_on_a_small_volume() {
 #[test]
 fn the_last_segment_of_a_quiet_database_expires_and_a_replica_that_was_away_keeps_no_copy() {
     for mode in ["wal", "delete"] {
-        let dir = testkit::fixture!();
+        let dir = litefs_testkit::fixture!();
         let options = Options {
             data_keys: ", retention: 200ms, retention-monitor-interval: 50ms".into(),
             ..Options::default()
@@ -237,7 +237,7 @@ fn the_last_segment_of_a_quiet_database_expires_and_a_replica_that_was_away_keep
 
 #[test]
 fn the_log_of_a_database_with_a_trickle_of_commits_expires() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let options = Options {
         data_keys: ", retention: 500ms".into(),
         ..Options::default()
@@ -260,7 +260,7 @@ fn the_log_of_a_database_with_a_trickle_of_commits_expires() {
 
 #[test]
 fn a_replica_truncates_the_wal_of_a_large_transaction_under_an_open_connection() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let primary = Node::primary(dir.path(), "");
     let replica = Node::replica(dir.path(), "replica", &primary, "");
     let db = create(&primary, "a.db", "wal");
@@ -282,7 +282,7 @@ fn a_replica_truncates_the_wal_of_a_large_transaction_under_an_open_connection()
 #[test]
 #[ignore = "nightly"]
 fn a_replica_without_room_for_a_wal_follows_under_an_open_connection() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let Some(image) = Image::new(dir.path(), "volume", 60) else {
         return;
     };
@@ -333,7 +333,7 @@ fn a_replica_without_room_for_a_wal_follows_under_an_open_connection() {
 
 #[test]
 fn a_former_primary_on_a_half_full_volume_keeps_its_diverged_row_and_follows() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let Some(image) = Image::new(dir.path(), "volume", 60) else {
         return;
     };
@@ -368,7 +368,7 @@ fn a_former_primary_on_a_half_full_volume_keeps_its_diverged_row_and_follows() {
 
 #[test]
 fn a_snapshot_that_met_a_full_disk_is_whole_once_there_is_room() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let Some(image) = Image::new(dir.path(), "volume", 60) else {
         return;
     };
@@ -388,7 +388,7 @@ fn a_snapshot_that_met_a_full_disk_is_whole_once_there_is_room() {
 #[test]
 #[ignore = "nightly"]
 fn a_handoff_opens_no_idle_database() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let cluster = Cluster::start(dir.path(), 3, &Options::default());
     let old = &cluster.nodes[cluster.primary()];
     for no in 0..30 {

@@ -66,7 +66,7 @@ fn rename(node: &Node, from: &str, to: &str) {
 #[test]
 #[ignore = "nightly"]
 fn a_database_that_is_copied_in_pieces_reaches_replicas_when_it_is_whole() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let primary = Node::primary(dir.path(), "");
     let replica = Node::replica(dir.path(), "replica", &primary, "");
     let (old, new) = (made(dir.path(), "old"), made(dir.path(), "new"));
@@ -101,7 +101,7 @@ fn a_database_that_is_copied_in_pieces_reaches_replicas_when_it_is_whole() {
 #[test]
 #[ignore = "nightly"]
 fn a_copy_that_is_broken_off_is_not_replicated_and_the_file_is_named() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let mut primary = Node::primary(dir.path(), "");
     let replica = Node::replica(dir.path(), "replica", &primary, "");
     let (old, new) = (made(dir.path(), "old"), made(dir.path(), "new"));
@@ -130,7 +130,7 @@ fn a_copy_that_is_broken_off_is_not_replicated_and_the_file_is_named() {
 #[test]
 #[ignore = "nightly"]
 fn a_file_that_sqlite_cannot_read_takes_the_place_of_a_database_and_stays() {
-    testkit::require_mount!();
+    litefs_testkit::require_mount!();
     let foreign: Vec<u8> = (0..100_000)
         .map(|i: u32| i.to_le_bytes()[1] ^ 0x5a)
         .collect();
@@ -171,7 +171,7 @@ fn a_file_that_sqlite_cannot_read_takes_the_place_of_a_database_and_stays() {
 
 #[test]
 fn a_restart_at_once_leaves_the_file_that_took_the_place_of_a_database() {
-    testkit::require_mount!();
+    litefs_testkit::require_mount!();
     let foreign = vec![7; 50_000];
     for is_killed in [false, true] {
         let dir = tempfile::tempdir().unwrap();
@@ -193,7 +193,7 @@ fn a_restart_at_once_leaves_the_file_that_took_the_place_of_a_database() {
 #[test]
 #[ignore = "nightly"]
 fn a_change_of_the_primary_writes_over_no_file_that_took_the_place_of_a_database() {
-    testkit::require_mount!();
+    litefs_testkit::require_mount!();
     let foreign = vec![7; 50_000];
     let dir = tempfile::tempdir().unwrap();
     let mut cluster = Cluster::start(dir.path(), 3, &Options::default());
@@ -226,7 +226,7 @@ fn a_change_of_the_primary_writes_over_no_file_that_took_the_place_of_a_database
 #[test]
 #[ignore = "nightly"]
 fn a_handoff_waits_for_a_copy_under_way_and_a_failover_leaves_no_part_of_it() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let mut cluster = Cluster::start(dir.path(), 3, &Options::default());
     let old = cluster.primary();
     let (first, second) = (made(dir.path(), "old"), made(dir.path(), "new"));
@@ -251,7 +251,7 @@ fn a_handoff_waits_for_a_copy_under_way_and_a_failover_leaves_no_part_of_it() {
 
 #[test]
 fn connections_on_replicas_read_what_an_emptied_database_is_filled_with() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let primary = Node::primary(dir.path(), "");
     let replica = Node::replica(dir.path(), "replica", &primary, "");
     fs::write(primary.path("a.db"), made(dir.path(), "old")).unwrap();
@@ -285,7 +285,7 @@ fn connections_on_replicas_read_what_an_emptied_database_is_filled_with() {
 /// A writer is killed, and the next start removes its WAL, as many start scripts do.
 #[test]
 fn transactions_that_go_with_a_removed_wal_are_kept() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let primary = Node::primary(dir.path(), "");
     let replica = Node::replica(dir.path(), "replica", &primary, "");
     let killed = "import sqlite3, os, sys; db = sqlite3.connect(sys.argv[1], isolation_level=None); \
@@ -320,7 +320,7 @@ fn transactions_that_go_with_a_removed_wal_are_kept() {
 #[test]
 #[ignore = "nightly"]
 fn a_primary_that_stops_right_after_a_database_was_encrypted_hands_its_role_over() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let options = Options {
         lease_keys: ", ttl: 2s".into(),
         ..Options::default()

@@ -17,7 +17,7 @@ fn metric(node: &Node, series: &str) -> Option<u64> {
 #[test]
 #[ignore = "nightly"]
 fn the_log_of_a_failover_is_short_and_a_lost_majority_is_explained() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let mut cluster = Cluster::start(dir.path(), 3, &Options::default());
     let lens: Vec<usize> = cluster.nodes.iter().map(|node| node.log().len()).collect();
     let first = cluster.primary();
@@ -48,7 +48,7 @@ fn the_log_of_a_failover_is_short_and_a_lost_majority_is_explained() {
 
 #[test]
 fn a_silent_voter_is_named_in_the_log_and_keeps_its_series() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let cluster = Cluster::start(dir.path(), 3, &Options::default());
     let index = cluster.others(cluster.primary())[0];
     let (primary, voter) = (&cluster.nodes[cluster.primary()], &cluster.nodes[index]);

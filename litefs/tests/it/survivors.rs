@@ -28,14 +28,14 @@ fn create(node: &Node, name: &str, journal_mode: &str) -> Connection {
 pub(crate) fn is_on_ext4(dir: &std::path::Path) -> bool {
     let is_so = rustix::fs::statfs(dir).is_ok_and(|s| s.f_type == 0xef53);
     if !is_so {
-        testkit::note_skip(&format!("{} is not on ext4", dir.display()));
+        litefs_testkit::note_skip(&format!("{} is not on ext4", dir.display()));
     }
     is_so
 }
 
 #[test]
 fn commits_without_a_daemon_are_kept_and_the_next_daemon_cuts_the_writer_off() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     if !is_on_ext4(dir.path()) {
         return;
     }
@@ -103,7 +103,7 @@ fn wait_for_guard(node: &Node) {
 
 #[test]
 fn no_program_commits_after_the_end_of_the_daemon_and_the_next_one_starts() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     if !is_on_ext4(dir.path()) {
         return;
     }
@@ -116,7 +116,7 @@ fn no_program_commits_after_the_end_of_the_daemon_and_the_next_one_starts() {
     ];
     let mut node = Node::primary(dir.path(), "");
     if !node.has_passthrough() {
-        testkit::skip!("no passthrough, so leases end the writes");
+        litefs_testkit::skip!("no passthrough, so leases end the writes");
     }
     for signal in [libc::SIGKILL, libc::SIGTERM] {
         let all = programs.map(|(name, mode, sql)| {
@@ -151,7 +151,7 @@ fn no_program_commits_after_the_end_of_the_daemon_and_the_next_one_starts() {
 
 #[test]
 fn a_busy_writer_is_stopped_after_a_kill_and_keeps_its_commits() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     if !is_on_ext4(dir.path()) {
         return;
     }
@@ -170,7 +170,7 @@ fn a_busy_writer_is_stopped_after_a_kill_and_keeps_its_commits() {
 
 #[test]
 fn a_transaction_under_way_when_the_daemon_dies_is_rolled_back() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     if !is_on_ext4(dir.path()) {
         return;
     }
@@ -202,7 +202,7 @@ fn a_transaction_under_way_when_the_daemon_dies_is_rolled_back() {
 /// never remove it: no commit on that node any more. (litefs-jepsen, kill-all, seed 1.)
 #[test]
 fn a_leftover_journal_does_not_lock_out_a_program_that_outlived_the_daemon() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     if !is_on_ext4(dir.path()) {
         return;
     }
@@ -221,7 +221,7 @@ fn a_leftover_journal_does_not_lock_out_a_program_that_outlived_the_daemon() {
 
 #[test]
 fn a_reader_that_outlives_the_daemon_of_a_replica_keeps_a_whole_snapshot() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let primary = Node::primary(dir.path(), "");
     let mut replica = Node::replica(dir.path(), "replica", &primary, "");
     let writer = create(&primary, "a.db", "wal");
@@ -248,10 +248,10 @@ fn a_reader_that_outlives_the_daemon_of_a_replica_keeps_a_whole_snapshot() {
 
 #[test]
 fn where_files_cannot_be_fenced_the_node_waits_for_the_program() {
-    testkit::require_mount!();
+    litefs_testkit::require_mount!();
     let shm = std::path::Path::new("/dev/shm");
     if !rustix::fs::statfs(shm).is_ok_and(|s| s.f_type == 0x0102_1994) {
-        testkit::skip!("/dev/shm is not a tmpfs");
+        litefs_testkit::skip!("/dev/shm is not a tmpfs");
     }
     let dir = tempfile::tempdir().unwrap();
     let data = tempfile::tempdir_in(shm).unwrap();
@@ -262,7 +262,7 @@ fn where_files_cannot_be_fenced_the_node_waits_for_the_program() {
     let mut primary = Node::primary_with(dir.path(), options);
     let old = create(&primary, "a.db", "wal");
     if !primary.log().contains("passthrough=true") {
-        testkit::skip!("no passthrough, so nothing is open without the daemon");
+        litefs_testkit::skip!("no passthrough, so nothing is open without the daemon");
     }
     primary.kill();
     let more = insert(&old).unwrap_or(0);
@@ -281,7 +281,7 @@ fn where_files_cannot_be_fenced_the_node_waits_for_the_program() {
 #[test]
 #[ignore = "nightly"]
 fn programs_never_find_the_bare_directory_while_a_daemon_is_replaced() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let mut primary = Node::primary(dir.path(), "");
     let path = primary.path("a.db");
     let stop = std::sync::atomic::AtomicBool::new(false);
@@ -341,7 +341,7 @@ fn programs_never_find_the_bare_directory_while_a_daemon_is_replaced() {
 
 #[test]
 fn a_stopping_replica_does_not_write_past_the_wal_of_its_readers() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let primary = Node::primary(dir.path(), "");
     let mut replica = Node::replica(dir.path(), "replica", &primary, "");
     let db = create(&primary, "a.db", "wal");
@@ -393,7 +393,7 @@ fn is_told_to_open_again(error: &rusqlite::Error) -> bool {
 
 #[test]
 fn after_a_restart_no_connection_is_told_that_a_healthy_database_is_damaged() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     if !is_on_ext4(dir.path()) {
         return;
     }
@@ -446,7 +446,7 @@ fn after_a_restart_no_connection_is_told_that_a_healthy_database_is_damaged() {
 #[test]
 #[ignore = "nightly"]
 fn a_program_that_outlived_the_daemon_reads_no_older_state() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     if !is_on_ext4(dir.path()) {
         return;
     }
@@ -491,7 +491,7 @@ fn a_program_that_outlived_the_daemon_reads_no_older_state() {
 /// On a busy machine a guard may learn of its daemon's death after the next one has started.
 #[test]
 fn a_guard_that_comes_late_does_not_end_the_next_mount() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let mut node = Node::primary(dir.path(), "");
     drop(create(&node, "a.db", "wal"));
     let pid = node.pid();

@@ -100,7 +100,7 @@ fn script(t: &mut Transcript, dir: &Path, what: &str, text: &str) {
 
 #[test]
 fn a_pipe_in_the_mount_stops_nothing() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let mut primary = Node::primary(dir.path(), "");
     let replica = Node::replica(dir.path(), "replica", &primary, "");
     let mut t = Transcript(String::new());

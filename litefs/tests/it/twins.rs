@@ -84,7 +84,7 @@ fn let_the_former_primary_take_over(cluster: &mut Cluster, old: usize, next: usi
 
 /// `afterwards` runs on the next primary before the former one returns.
 fn fail_over_to_a_twin(durability: &str, mode: &str, afterwards: &str) {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let (mut cluster, old, next) = make_twins(dir.path(), durability, mode);
     let db = cluster.nodes[next].open(DB);
     db.execute_batch(afterwards).unwrap();
@@ -126,7 +126,7 @@ fn so_does_one_that_takes_over_before_it_has_followed() {
         ("gated", "wal", 1),
         ("quorum", "delete", 0),
     ] {
-        let dir = testkit::fixture!();
+        let dir = litefs_testkit::fixture!();
         let (mut cluster, old, next) = make_twins(dir.path(), durability, mode);
         let before = count(&cluster.nodes[next], "t").unwrap();
         for _ in 0..later_rows {
@@ -155,7 +155,7 @@ fn so_does_one_that_takes_over_before_it_has_followed() {
 #[test]
 #[ignore = "nightly"]
 fn a_winner_gives_up_its_hidden_commit_if_the_last_epoch_began_without_it() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let (mut cluster, old, next, _) = lose_a_commit(dir.path(), "quorum", "wal");
     // A commit with a majority shows that the third node has accepted the epoch.
     let other = cluster.nodes[next].open("b.db");

@@ -28,7 +28,7 @@ fn wait_until_named(node: &Node, paths: &[&str]) {
 
 #[test]
 fn the_log_and_the_status_name_unreplicated_data_until_it_is_mended() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let primary = Node::primary(dir.path(), "");
     let replica = Node::replica(dir.path(), "replica", &primary, "");
     let latin = primary.path("").join(OsStr::from_bytes(b"caf\xe9.db"));
@@ -69,7 +69,7 @@ fn the_log_and_the_status_name_unreplicated_data_until_it_is_mended() {
 
 #[test]
 fn the_log_of_turso_is_named_while_it_has_bytes() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let node = Node::primary(dir.path(), "");
     for name in ["a.db", "b.sqlite"] {
         create(&node.path(name)).unwrap();
@@ -87,7 +87,7 @@ fn the_log_of_turso_is_named_while_it_has_bytes() {
 
 #[test]
 fn the_status_does_not_list_a_removed_database() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let primary = Node::primary(dir.path(), "");
     let replica = Node::replica(dir.path(), "replica", &primary, "");
     for name in ["kept.db", "gone.db"] {
@@ -106,7 +106,7 @@ fn the_status_does_not_list_a_removed_database() {
 
 #[test]
 fn a_file_with_two_names_becomes_a_database_only_when_one_is_left() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let cluster = Cluster::start(dir.path(), 1, &Options::default());
     let source = dir.path().join("source.db");
     create(&source).unwrap();

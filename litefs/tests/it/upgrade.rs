@@ -156,7 +156,7 @@ fn check_elected(dir: &Path, olds: &[Old]) {
 
 #[test]
 fn one_static_node_takes_over_the_data_of_litefs_once() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let (mut nodes, before) = start_static(dir.path(), &[Old::Primary]);
     nodes[0].kill();
     nodes[0].launch();
@@ -170,7 +170,7 @@ fn one_static_node_takes_over_the_data_of_litefs_once() {
 
 #[test]
 fn a_replica_of_litefs_that_had_caught_up_needs_no_snapshot() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let (mut nodes, before) = start_static(dir.path(), &[Old::Primary, Old::Replica]);
     assert!(
         !nodes[1].log().contains("difference="),
@@ -182,7 +182,7 @@ fn a_replica_of_litefs_that_had_caught_up_needs_no_snapshot() {
 
 #[test]
 fn static_replicas_of_litefs_get_the_copies_of_their_primary() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let (mut nodes, before) = start_static(dir.path(), &[Old::Primary, Old::Behind, Old::Torn]);
     assert!(nodes[1].log().contains("difference="), "{}", nodes[1].log());
     check(&mut nodes, 0, &before);
@@ -190,7 +190,7 @@ fn static_replicas_of_litefs_get_the_copies_of_their_primary() {
 
 #[test]
 fn a_replica_of_litefs_keeps_the_commits_that_its_new_primary_lacks() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let (nodes, _) = start_static(dir.path(), &[Old::Behind, Old::Replica]);
     assert_same(&nodes[0], &nodes[1], "cart.db");
     assert!(succeeds(&nodes[1], &["lost", "list"]).contains("cart.db"));
@@ -198,27 +198,27 @@ fn a_replica_of_litefs_keeps_the_commits_that_its_new_primary_lacks() {
 
 #[test]
 fn one_elected_node_takes_over_the_data_of_litefs() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     check_elected(dir.path(), &[Old::Torn]);
 }
 
 #[test]
 #[ignore = "nightly"]
 fn two_elected_nodes_take_over_the_data_of_litefs() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     check_elected(dir.path(), &[Old::Replica, Old::Primary]);
 }
 
 #[test]
 #[ignore = "nightly"]
 fn the_former_primary_of_litefs_wins_over_a_stale_and_an_empty_node() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     check_elected(dir.path(), &[Old::Behind, Old::Nothing, Old::Primary]);
 }
 
 #[test]
 fn an_empty_candidate_begins_no_cluster_beside_a_node_with_data_of_litefs() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let ports = free_ports(2);
     let mut empty = Node::elector(dir.path(), 0, &ports, Options::default());
     let options = Options {

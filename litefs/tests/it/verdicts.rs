@@ -23,7 +23,7 @@ fn wait_until_healthy(node: &Node) {
 
 #[test]
 fn the_verdict_names_lost_commits_until_they_are_discarded_and_then_a_dead_voter() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let mut cluster = Cluster::start(dir.path(), 3, &long_lease());
     let former = cluster.primary();
     let db = create(&cluster.nodes[former], "a.db", "wal");

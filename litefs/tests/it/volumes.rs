@@ -54,7 +54,7 @@ fn run_until_it_ends(node: &mut Node) -> String {
 #[test]
 #[ignore = "nightly"]
 fn a_copy_that_has_met_its_original_never_takes_its_place_and_joins_as_a_new_node() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let mut cluster = three(dir.path());
     let ports = ports(&cluster);
     cluster.nodes[2].stop();
@@ -79,7 +79,7 @@ fn a_copy_that_has_met_its_original_never_takes_its_place_and_joins_as_a_new_nod
 #[test]
 #[ignore = "nightly"]
 fn a_staging_copy_leaves_production_alone_while_its_original_is_away_and_becomes_a_cluster() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let mut cluster = three(dir.path());
     cluster.nodes[2].stop();
     let mut staging = copy_of(&cluster.nodes[2], dir.path(), 3);
@@ -109,7 +109,7 @@ fn a_staging_copy_leaves_production_alone_while_its_original_is_away_and_becomes
 
 #[test]
 fn a_copy_with_the_address_of_its_original_stops() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let mut cluster = Cluster::start(dir.path(), 1, &quorum());
     cluster.nodes[0].stop();
     let mut copy = copy_of(&cluster.nodes[0], dir.path(), 1);
@@ -121,7 +121,7 @@ fn a_copy_with_the_address_of_its_original_stops() {
 
 #[test]
 fn a_node_that_returns_after_its_copy_has_moved_into_its_place_stops() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let mut cluster = three(dir.path());
     let ports = ports(&cluster);
     cluster.nodes[2].stop();
@@ -136,7 +136,7 @@ fn a_node_that_returns_after_its_copy_has_moved_into_its_place_stops() {
 #[test]
 #[ignore = "nightly"]
 fn a_restored_voter_is_noticed_and_votes_again_once_it_has_caught_up() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     // Only the primary that knew the voter notices, so a busy machine must not cause an election.
     let mut options = quorum();
     options.lease_keys = ", ttl: 3s".into();
@@ -174,7 +174,7 @@ fn a_restored_voter_is_noticed_and_votes_again_once_it_has_caught_up() {
 #[test]
 #[ignore = "nightly"]
 fn nodes_that_have_lost_their_raft_files_go_on_with_the_newest_data() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let mut cluster = three(dir.path());
     let raft = |node: &Node| node.data().join("raft");
     let node = &mut cluster.nodes[0];
@@ -212,7 +212,7 @@ fn nodes_that_have_lost_their_raft_files_go_on_with_the_newest_data() {
 #[test]
 #[ignore = "nightly"]
 fn a_first_node_with_a_new_disk_and_no_peers_joins_its_cluster() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let mut cluster = three(dir.path());
     let node = &mut cluster.nodes[0];
     node.stop();
@@ -231,7 +231,7 @@ fn a_first_node_with_a_new_disk_and_no_peers_joins_its_cluster() {
 
 #[test]
 fn an_empty_cluster_beside_one_with_data_advises_to_keep_the_data() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let ports = free_ports(2);
     let mut nodes = [0, 1].map(|i| Node::elector(dir.path(), i, &[ports[i]; 2], quorum()));
     for node in &mut nodes {

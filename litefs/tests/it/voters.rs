@@ -72,7 +72,7 @@ fn rows(cluster: &Cluster) -> i64 {
 #[test]
 #[ignore = "nightly"]
 fn three_new_machines_go_on_when_the_three_old_ones_stop_or_are_killed_at_once() {
-    testkit::require_mount!();
+    litefs_testkit::require_mount!();
     for signal in [libc::SIGTERM, libc::SIGKILL] {
         let dir = tempfile::tempdir().unwrap();
         let mut cluster = Cluster::start(dir.path(), 3, &quorum());
@@ -115,7 +115,7 @@ fn old_machines_wait_for_the_new_ones_also_after_their_primary_has_handed_over()
 }
 
 fn old_machines_stop_early(is_primary_first: bool) {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let mut cluster = Cluster::start(dir.path(), 3, &quorum());
     write(&cluster.nodes[cluster.primary()], 5);
     let ports = cluster.nodes.iter().map(|node| node.port);
@@ -149,7 +149,7 @@ fn old_machines_stop_early(is_primary_first: bool) {
 #[test]
 #[ignore = "nightly"]
 fn a_silent_voter_loses_its_vote_to_a_new_node_and_returns_unless_it_is_removed() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let mut cluster = Cluster::start(dir.path(), 3, &quorum());
     let primary = cluster.primary();
     let [dead, other] = cluster.others(primary)[..] else {
@@ -187,7 +187,7 @@ fn a_silent_voter_loses_its_vote_to_a_new_node_and_returns_unless_it_is_removed(
 
 #[test]
 fn a_standby_can_be_promoted() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let mut cluster = Cluster::start(dir.path(), 3, &quorum());
     write(&cluster.nodes[cluster.primary()], 1);
     add_node(&mut cluster, dir.path(), quorum());
@@ -206,7 +206,7 @@ fn a_standby_can_be_promoted() {
 
 #[test]
 fn a_voter_that_is_no_candidate_any_more_loses_its_vote_and_follows() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let mut cluster = Cluster::start(dir.path(), 3, &Options::default());
     let ports: Vec<u16> = cluster.nodes.iter().map(|node| node.port).collect();
     let node = &mut cluster.nodes[2];
@@ -224,7 +224,7 @@ fn a_voter_that_is_no_candidate_any_more_loses_its_vote_and_follows() {
 #[test]
 #[ignore = "nightly"]
 fn the_survivors_recover_with_their_newest_commit_and_the_lost_voters_stay_out() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let mut cluster = Cluster::start(dir.path(), 3, &quorum());
     let refusal = fails(&cluster.nodes[0], &["cluster", "recover", "--yes"]);
     assert!(refusal.contains("needs no recovery"), "{refusal}");

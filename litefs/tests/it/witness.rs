@@ -71,7 +71,7 @@ fn with_only_a_stale_node(dir: &Path) -> Cluster {
 #[test]
 #[ignore = "nightly"]
 fn with_a_witness_writes_go_on_without_any_one_node() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let mut cluster = start(dir.path(), "async");
     for dead in [0, 1, WITNESS] {
         cluster.nodes[dead].kill();
@@ -95,7 +95,7 @@ fn with_a_witness_writes_go_on_without_any_one_node() {
 
 #[test]
 fn an_elected_witness_passes_the_lead_on() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let mut cluster = start(dir.path(), "async");
     // Node 1 misses an entry of Raft's log, so only the witness can win.
     cluster.nodes[1].stop();
@@ -110,7 +110,7 @@ fn an_elected_witness_passes_the_lead_on() {
 #[test]
 #[ignore = "nightly"]
 fn a_witness_makes_a_stale_node_wait_for_the_former_primary() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let mut cluster = with_only_a_stale_node(dir.path());
     cluster.nodes[0].launch();
     assert_eq!(rows(&cluster.nodes[cluster.primary()]), 1);
@@ -119,7 +119,7 @@ fn a_witness_makes_a_stale_node_wait_for_the_former_primary() {
 #[test]
 #[ignore = "nightly"]
 fn a_stale_node_takes_over_once_the_note_of_the_witness_is_removed() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let cluster = with_only_a_stale_node(dir.path());
     fs::remove_file(cluster.nodes[WITNESS].data().join("witnessed")).unwrap();
     assert_eq!(rows(&cluster.nodes[cluster.primary()]), 0);
@@ -128,7 +128,7 @@ fn a_stale_node_takes_over_once_the_note_of_the_witness_is_removed() {
 #[test]
 #[ignore = "nightly"]
 fn a_witness_is_no_copy_for_a_quorum_commit() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let mut cluster = start(dir.path(), "quorum");
     write(&cluster.nodes[0], INSERT);
     // The primary loses its disk. The acknowledged row is on the other node.
@@ -147,7 +147,7 @@ fn a_witness_is_no_copy_for_a_quorum_commit() {
 #[test]
 #[ignore = "nightly"]
 fn beside_a_witness_a_dead_node_is_replaced_at_another_address() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let mut cluster = start(dir.path(), "async");
     let ports = cluster.nodes.iter().map(|node| node.port);
     let ports: Vec<u16> = ports.chain(free_ports(1)).collect();
@@ -168,7 +168,7 @@ fn beside_a_witness_a_dead_node_is_replaced_at_another_address() {
 #[test]
 #[ignore = "nightly"]
 fn a_third_full_node_takes_the_vote_of_the_witness() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let mut cluster = start(dir.path(), "quorum");
     let ports = cluster.nodes.iter().map(|node| node.port);
     let ports: Vec<u16> = ports.chain(free_ports(1)).collect();
@@ -186,7 +186,7 @@ fn a_third_full_node_takes_the_vote_of_the_witness() {
 #[test]
 #[ignore = "nightly"]
 fn two_voters_are_warned_of_and_neither_can_become_a_witness() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let mut cluster = Cluster::start(dir.path(), 2, &Options::default());
     let ports: Vec<u16> = cluster.nodes.iter().map(|node| node.port).collect();
     let node = &mut cluster.nodes[0];

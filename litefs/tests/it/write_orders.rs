@@ -124,14 +124,14 @@ impl Program {
 }
 
 fn all_nodes_equal_a_plain_directory(durability: &str, passthrough: &str, first_seed: u64) {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let options = patient(Options {
         fuse_keys: format!(", passthrough: \"{passthrough}\""),
         keys: format!("durability: {durability}\nwrite-forwarding: sqlite\n"),
         ..Options::default()
     });
     let cluster = Cluster::start(dir.path(), 3, &options);
-    for seed in testkit::seeds::choose(14, 280) {
+    for seed in litefs_testkit::seeds::choose(14, 280) {
         let random = &mut StdRng::seed_from_u64(first_seed + seed);
         let (program, name) = (Program::of(seed, random), format!("{seed}.db"));
         let (primary, plain_path) = (cluster.primary(), dir.path().join(&name));

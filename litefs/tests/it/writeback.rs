@@ -40,7 +40,7 @@ fn sleep_count() -> u64 {
 #[test]
 fn a_commit_on_an_elected_primary_does_not_wait_for_the_daemon() {
     const COMMIT_COUNT: u64 = 2000;
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let options = Options {
         fuse_keys: OFF.into(),
         ..Options::default()
@@ -96,7 +96,7 @@ fn primary_on(disk: &SmallDisk, dir: &Path) -> Node {
 
 #[test]
 fn a_full_disk_fails_the_commit_and_not_a_later_writeback() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let disk = SmallDisk::mount(&dir.path().join("disk"), c"size=16m");
     let mut primary = primary_on(&disk, dir.path());
     let db = create(&primary, "a.db", NORMAL);
@@ -122,7 +122,7 @@ fn a_full_disk_fails_the_commit_and_not_a_later_writeback() {
 /// Another program fills the disk between a write and its writeback.
 #[test]
 fn pages_that_the_disk_refuses_are_kept_until_it_takes_them() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let disk = SmallDisk::mount(&dir.path().join("disk"), c"size=1g");
     let primary = primary_on(&disk, dir.path());
     let bytes: Vec<u8> = (0..=250).cycle().take(256 << 10).collect();
@@ -164,7 +164,7 @@ fn evict(file: &File) {
 /// A capture then needs a session thread, while hooks wait for that capture.
 #[test]
 fn checkpoints_of_many_databases_go_on_while_the_cache_is_evicted() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let primary = Node::primary(dir.path(), &format!("{OFF}, threads: 2"));
     let replica = Node::replica(dir.path(), "replica", &primary, OFF);
     let names: Vec<String> = (0..6).map(|i| format!("{i}.db")).collect();
@@ -193,7 +193,7 @@ fn checkpoints_of_many_databases_go_on_while_the_cache_is_evicted() {
 /// The kernel ignores the length and the time that the daemon reports.
 #[test]
 fn a_replica_shows_the_length_and_time_of_files_that_it_wrote() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let primary = Node::primary(dir.path(), OFF);
     let replica = Node::replica(dir.path(), "replica", &primary, OFF);
     let db = create(&primary, "a.db", "PRAGMA auto_vacuum=FULL");
@@ -219,7 +219,7 @@ fn a_replica_shows_the_length_and_time_of_files_that_it_wrote() {
 
 #[test]
 fn a_handle_that_outlives_the_role_reads_to_the_end_and_cannot_write() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let options = Options {
         fuse_keys: OFF.into(),
         ..Options::default()
@@ -242,7 +242,7 @@ fn a_handle_that_outlives_the_role_reads_to_the_end_and_cannot_write() {
 
 #[test]
 fn a_write_without_sqlite_right_after_a_commit_is_captured() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let primary = Node::primary(dir.path(), OFF);
     let replica = Node::replica(dir.path(), "replica", &primary, OFF);
     let db = create(&primary, "a.db", "PRAGMA synchronous=OFF");
@@ -262,7 +262,7 @@ fn a_write_without_sqlite_right_after_a_commit_is_captured() {
 /// File times in the cache are as coarse as the kernel's tick.
 #[test]
 fn a_commit_without_a_journal_right_after_one_with_a_journal_is_captured() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let primary = Node::primary(dir.path(), OFF);
     let replica = Node::replica(dir.path(), "replica", &primary, OFF);
     let db = create(&primary, "a.db", "PRAGMA synchronous=OFF");

@@ -22,7 +22,7 @@ use litefs::base::disk::RealDisk;
 use litefs::db::log::{Log, LogOptions, ReadAfter, Record, ltx_meta};
 use litefs::db::range::{LtxRange, RangeMeta, Wants};
 use litefs::db::{Db, NodeContext, Trust};
-use ltx::{Decoder, Pgno, Pos, Txid};
+use litefs_ltx::{Decoder, Pgno, Pos, Txid};
 
 /// Bytes of the log that are read at a time.
 const CHUNK_LEN: usize = 8 << 20;

@@ -35,9 +35,9 @@ pub(super) fn with_cluster<T, F: Future<Output = T>>(
 
 /// Does something with a rule switched off.
 pub(super) fn with_mutant<T>(mutant: Mutant, work: impl FnOnce() -> T) -> T {
-    mutation::set(&[mutant]);
+    litefs_mutation::set(&[mutant]);
     let result = work();
-    mutation::clear();
+    litefs_mutation::clear();
     result
 }
 

@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
-use wan::Namespace;
+use litefs_wan::Namespace;
 
 use super::visits::{self, KINDS};
 use super::{OUTSIDE, outside, outside_dir};

@@ -4,7 +4,7 @@
 //! move in `nemesis::run` checks that.
 
 use anyhow::{Context as _, Result};
-use wan::Region;
+use litefs_wan::Region;
 
 use super::machines::{hosts_of, start_extras};
 use super::{await_writes, pause, platform};

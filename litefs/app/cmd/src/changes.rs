@@ -27,7 +27,7 @@ pub(super) struct Args {
     tables: Option<String>,
     /// Resume after this position.
     #[arg(long, value_name = "POS", value_parser = position)]
-    since: Option<ltx::Pos>,
+    since: Option<litefs_ltx::Pos>,
     /// Print each event as one line of JSON.
     #[arg(long)]
     json: bool,
@@ -48,7 +48,7 @@ struct Row {
     op: String,
 }
 
-fn position(text: &str) -> Result<ltx::Pos, &'static str> {
+fn position(text: &str) -> Result<litefs_ltx::Pos, &'static str> {
     let remedy = "give the position of the last event, such as 000000000000002a/8f3c61b2a07d94e5";
     text.trim().parse().map_err(|_| remedy)
 }

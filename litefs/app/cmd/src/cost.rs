@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
-use cost::{Backup, Choices, Description, Durability, Prices, Report, Role, Seen, Work};
+use litefs_cost::{Backup, Choices, Description, Durability, Prices, Report, Role, Seen, Work};
 
 use super::NodeArgs;
 use super::output::Output;
@@ -101,17 +101,17 @@ fn parse_rate(text: &str) -> Result<f64, String> {
 
 fn parse_durability(text: &str) -> Result<Durability, String> {
     match config::parse_durability(text) {
-        Ok(consensus::Durability::Async) => Ok(Durability::Async),
-        Ok(consensus::Durability::Bounded { .. }) => Ok(Durability::Bounded),
-        Ok(consensus::Durability::Gated) => Ok(Durability::Gated),
-        Ok(consensus::Durability::Quorum) => Ok(Durability::Quorum),
+        Ok(litefs_consensus::Durability::Async) => Ok(Durability::Async),
+        Ok(litefs_consensus::Durability::Bounded { .. }) => Ok(Durability::Bounded),
+        Ok(litefs_consensus::Durability::Gated) => Ok(Durability::Gated),
+        Ok(litefs_consensus::Durability::Quorum) => Ok(Durability::Quorum),
         Err(_) => Err("write async, bounded, gated or quorum".to_owned()),
     }
 }
 
 pub(super) fn run(args: &Args) -> anyhow::Result<i32> {
     if args.print_prices {
-        return Ok(Output::default().done(cost::BUILT_IN_PRICES.trim_end(), &().into()));
+        return Ok(Output::default().done(litefs_cost::BUILT_IN_PRICES.trim_end(), &().into()));
     }
     // Wrong flags are refused before a window begins.
     let (prices, choices) = match checked(args) {
@@ -136,7 +136,7 @@ pub(super) fn run(args: &Args) -> anyhow::Result<i32> {
     }
     let report = match described.candidates.is_empty() {
         true => super::block_on(measure(args, &choices, &prices))?,
-        false => cost::described(&described, &choices, &prices)?,
+        false => litefs_cost::described(&described, &choices, &prices)?,
     };
     Ok(args.output.done(&report, &serde_json::to_value(&report)?))
 }
@@ -144,7 +144,7 @@ pub(super) fn run(args: &Args) -> anyhow::Result<i32> {
 fn checked(args: &Args) -> anyhow::Result<(Prices, Choices)> {
     let prices = match &args.prices {
         Some(path) => read_prices(path).with_context(|| format!("prices in {}", path.display()))?,
-        None => Prices::parse(cost::BUILT_IN_PRICES)?,
+        None => Prices::parse(litefs_cost::BUILT_IN_PRICES)?,
     };
     let node_count = args.described.regions.len() + args.described.followers.len();
     ensure!(
@@ -217,7 +217,7 @@ async fn measure(args: &Args, choices: &Choices, prices: &Prices) -> anyhow::Res
         .as_deref()
         .and_then(|it| parse_durability(it).ok());
     let durability = durability.unwrap_or(Durability::Async);
-    Ok(cost::measured(
+    Ok(litefs_cost::measured(
         &seen(status, &earlier),
         durability,
         choices,

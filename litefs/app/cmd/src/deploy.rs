@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, bail};
-use incident::{plain, show_duration};
+use litefs_incident::{plain, show_duration};
 use serde_json::json;
 
 use super::NodeArgs;
@@ -98,7 +98,7 @@ pub(super) fn list(deploys: &[Record]) -> String {
         };
         [
             plain(&it.release),
-            backup::show_time(it.began_ms),
+            litefs_backup::show_time(it.began_ms),
             took,
             plain(&it.node),
             show_outcome(it),

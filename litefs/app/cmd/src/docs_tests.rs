@@ -597,7 +597,7 @@ fn pictures_are_what_their_sources_say() {
         .arg("--check")
         .output();
     let Ok(drawn) = drawn else {
-        testkit::skip!("no python3");
+        litefs_testkit::skip!("no python3");
     };
     assert!(
         drawn.status.success(),

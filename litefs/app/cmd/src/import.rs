@@ -274,7 +274,7 @@ mod tests {
     async fn a_database_of_the_original_litefs_comes_with_its_wal_and_journal() {
         let databases = Databases::default();
         let node = node(Arc::clone(&databases)).await;
-        let dir = testkit::litefs_0_5_data();
+        let dir = litefs_testkit::litefs_0_5_data();
         for (name, query, wanted) in OF_ORIGINAL {
             let files = || -> Vec<(std::ffi::OsString, Vec<u8>)> {
                 let entries = std::fs::read_dir(dir.path().join("primary/dbs").join(name)).unwrap();
@@ -310,7 +310,7 @@ mod tests {
 
     #[test]
     fn a_file_of_the_original_without_its_companions_is_refused() {
-        let data = testkit::litefs_0_5_data();
+        let data = litefs_testkit::litefs_0_5_data();
         let dir = data.path().join("primary/dbs/cart.db");
         let path = dir.join("database");
         let refusal = || WithCompanions::of(&path).err().unwrap().to_string();
@@ -322,7 +322,7 @@ mod tests {
 
     #[test]
     fn wal_and_journal_are_found_behind_a_link_and_stay_as_they_are() {
-        let data = testkit::litefs_0_5_data();
+        let data = litefs_testkit::litefs_0_5_data();
         for ((name, query, wanted), kind) in OF_ORIGINAL.into_iter().zip(["wal", "journal"]) {
             let dir = data.path().join("primary/dbs").join(name);
             let files = [dir.join("a.db"), dir.join(format!("a.db-{kind}"))];

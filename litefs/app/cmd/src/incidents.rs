@@ -4,7 +4,7 @@ use std::io::Write as _;
 use std::time::Duration;
 
 use anyhow::{Context as _, bail};
-use incident::{Incident, plain, show_duration, show_time};
+use litefs_incident::{Incident, plain, show_duration, show_time};
 
 use super::DEFAULT_PORT;
 use super::table::table;
@@ -137,7 +137,7 @@ fn list(all: &Incidents) -> String {
             Some(ms) if ms == it.began_ms => "-".to_owned(),
             Some(ms) => since(ms),
         };
-        let lost = if it.lost.is_empty() || it.kind == incident::Kind::Divergence {
+        let lost = if it.lost.is_empty() || it.kind == litefs_incident::Kind::Divergence {
             ""
         } else {
             "; transactions were lost"

@@ -6,7 +6,7 @@ use litefs_config::{self as config, Env, Overrides};
 
 pub(crate) struct Litefs;
 
-impl init::Product for Litefs {
+impl litefs_init::Product for Litefs {
     fn new_secret(&self) -> std::io::Result<String> {
         litefs_security::random_text()
     }
@@ -31,8 +31,8 @@ impl init::Product for Litefs {
     }
 }
 
-pub(super) fn run(args: &init::Args) -> anyhow::Result<i32> {
-    match init::run(args, &Litefs) {
+pub(super) fn run(args: &litefs_init::Args) -> anyhow::Result<i32> {
+    match litefs_init::run(args, &Litefs) {
         Err(error) if error.is_usage() => {
             eprintln!("litefs: {}", chain(&error));
             Ok(exit::USAGE)

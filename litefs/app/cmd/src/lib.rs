@@ -69,7 +69,7 @@ struct Cli {
 #[derive(Debug, Subcommand)]
 enum Command {
     Dev(dev::Args),
-    Init(::init::Args),
+    Init(litefs_init::Args),
     Doctor(doctor::Args),
     Mount(mount::Args),
     Run(run::Args),
@@ -150,7 +150,7 @@ pub fn main(args: impl IntoIterator<Item = OsString>, node: RunNode) -> i32 {
         }
     };
     let end = match cli.command {
-        Command::Mount(args) => fuse::run_daemon(move || exit_code(mount::run(&args, node))),
+        Command::Mount(args) => litefs_fuse::run_daemon(move || exit_code(mount::run(&args, node))),
         Command::Dev(args) => dev::run(&args),
         Command::Init(args) => init::run(&args),
         Command::Doctor(args) => doctor::run(&args),
@@ -233,7 +233,7 @@ mod tests {
 
     /// Serves `router` until the test ends.
     pub(crate) async fn serve(router: Router) -> NodeUrl {
-        testkit::survive_broken_pipes();
+        litefs_testkit::survive_broken_pipes();
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let port = listener.local_addr().unwrap().port();
         tokio::spawn(async { axum::serve(listener, router).await });

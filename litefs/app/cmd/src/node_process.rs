@@ -149,10 +149,10 @@ impl NodeProcess {
 
     fn unmount(&self) -> bool {
         let mount = self.mount.display();
-        if let Err(error) = fuse::clean_stale_mount(&self.mount) {
+        if let Err(error) = litefs_fuse::clean_stale_mount(&self.mount) {
             eprintln!("litefs: unmount {mount}: {error}");
         }
-        match fuse::is_mounted(&self.mount) {
+        match litefs_fuse::is_mounted(&self.mount) {
             Ok(false) => true,
             // It may be gone with its directory.
             Err(error) if error.kind() == io::ErrorKind::NotFound => true,

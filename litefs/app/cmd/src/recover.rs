@@ -5,8 +5,8 @@ use std::io::{IsTerminal, Write};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
-use backup::Identity;
-use ltx::{Pos, Txid};
+use litefs_backup::Identity;
+use litefs_ltx::{Pos, Txid};
 use tokio::sync::oneshot;
 
 use super::NodeArgs;

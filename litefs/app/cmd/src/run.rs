@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, bail};
 use hyper::StatusCode;
 use hyper::upgrade::Upgraded;
-use sqlite_format::locks::{HALT, OfdLocks};
+use litefs_sqlite_format::locks::{HALT, OfdLocks};
 
 use super::NodeArgs;
 use litefs_api::client::{Client, ClientError};

@@ -15,7 +15,7 @@ pub(super) fn run(_: &Args) -> anyhow::Result<i32> {
         .ok()
         .filter(|it| !it.trim().is_empty());
     let name = named.unwrap_or_else(|| {
-        let time = incident::show_time(litefs_base::clock::wall_ms());
+        let time = litefs_incident::show_time(litefs_base::clock::wall_ms());
         let time = time
             .split('.')
             .next()

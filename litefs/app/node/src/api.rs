@@ -8,10 +8,10 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use ltx::{Pos, Txid};
+use litefs_ltx::{Pos, Txid};
+use litefs_sqlite_format::header::DbHeader;
 use rusqlite::backup::{Backup, StepResult};
 use rusqlite::{Connection, ErrorCode, OpenFlags};
-use sqlite_format::header::DbHeader;
 use tokio::sync::{broadcast, watch};
 
 use super::backups::Backups;
@@ -459,7 +459,7 @@ impl NodeApi for Api {
         &self,
         name: &DbName,
         bytes: &mut dyn Read,
-        private: Option<backup::Private>,
+        private: Option<litefs_backup::Private>,
     ) -> Result<(Pos, Option<Txid>), NodeError> {
         let (epoch, mut undo) = (self.writing_epoch()?, None);
         let (_remove, from, header) = self.receive(name, bytes)?;

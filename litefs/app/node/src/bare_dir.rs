@@ -1,8 +1,8 @@
 //! Watches the directory below the mount. Files written there are hidden from other programs, and
 //! are not replicated.
 //!
-//! Where the directory can be made immutable ([`fuse::BareDir`]), such a write fails. Elsewhere the
-//! node can only log it.
+//! Where the directory can be made immutable ([`litefs_fuse::BareDir`]), such a write fails.
+//! Elsewhere the node can only log it.
 
 use std::collections::BTreeSet;
 use std::ffi::OsString;

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::io::Cursor;
 use std::sync::Arc;
 
-use ltx::{Txid, verify};
+use litefs_ltx::{Txid, verify};
 use tokio::sync::broadcast;
 
 use super::diverged_index::DivergedIndex;

@@ -72,7 +72,7 @@ pub fn run(mut config: Resolved) -> anyhow::Result<i32> {
         }
     };
     drop_privileges();
-    fuse::also_on_main_thread(drop_privileges);
+    litefs_fuse::also_on_main_thread(drop_privileges);
     litefs_exec::reap_if_first_process().context("start the thread that reaps orphans")?;
     // Two even with one core: a task that waits for a lock must not stop Raft's heartbeats.
     let runtime = tokio::runtime::Builder::new_multi_thread()

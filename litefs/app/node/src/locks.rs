@@ -8,7 +8,7 @@ use litefs_config::{Resolved, Role, WriteForwarding};
 #[derive(Debug, Clone)]
 pub(crate) enum Locks {
     /// They stay in the kernel, which reports those that it refuses.
-    Traced(Arc<fuse::LockTracing>),
+    Traced(Arc<litefs_fuse::LockTracing>),
     /// The daemon serves them all. `why` says what keeps it from tracing, unless that was asked for.
     Served { why: Option<String> },
     /// The daemon serves them all, and programs see what they would with `Traced`.
@@ -23,7 +23,7 @@ impl Locks {
         match (config.write_forwarding, config.lease.role) {
             (_, Role::Witness) => Locks::Unseen,
             (WriteForwarding::Blocking, _) => Locks::Served { why: None },
-            (WriteForwarding::Immediate, _) => match fuse::LockTracing::probe() {
+            (WriteForwarding::Immediate, _) => match litefs_fuse::LockTracing::probe() {
                 Ok(tracing) => Locks::Traced(tracing),
                 // Only the nodes of `litefs dev` have a probe.
                 Err(_) if litefs_api::conduct::PROBE_DB.get().is_some() => Locks::Imitated,
@@ -33,7 +33,7 @@ impl Locks {
             },
             // Other nodes refuse a write before it takes a lock, or never.
             (WriteForwarding::Off, Role::Candidate) if has_proxy => {
-                fuse::LockTracing::probe().map_or(Locks::Unseen, Locks::Traced)
+                litefs_fuse::LockTracing::probe().map_or(Locks::Unseen, Locks::Traced)
             }
             (WriteForwarding::Off, _) => Locks::Unseen,
         }

@@ -312,7 +312,7 @@ impl DatabasePort for Proxied {
         self.ports.node.hooks.files.get().is_some()
     }
 
-    fn shows_files(&self, txid: ltx::Txid) -> bool {
+    fn shows_files(&self, txid: litefs_ltx::Txid) -> bool {
         self.files.as_ref().is_none_or(|files| files.shows(txid))
     }
 

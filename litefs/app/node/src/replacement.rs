@@ -6,8 +6,8 @@ use std::os::unix::fs::{OpenOptionsExt, PermissionsExt, chown};
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use backup::{Error, Private};
-use ltx::Txid;
+use litefs_backup::{Error, Private};
+use litefs_ltx::Txid;
 
 use super::api::Api;
 use litefs_api::NodeError;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use ltx::{Pos, Txid};
+use litefs_ltx::{Pos, Txid};
 
 use super::api::Api;
 use super::replacement::undo_point;

@@ -6,10 +6,10 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use backup::store::Files;
-use backup::{Catalog, Error, Lineage, Pace, PartialFile, Plan, State, Target, show_time};
+use litefs_backup::store::Files;
+use litefs_backup::{Catalog, Error, Lineage, Pace, PartialFile, Plan, State, Target, show_time};
+use litefs_sqlite_format::header::{DB_HEADER_LEN, DbHeader};
 use rustix::fs::{CWD, RenameFlags, renameat_with};
-use sqlite_format::header::{DB_HEADER_LEN, DbHeader};
 
 use super::api::{Api, Remove, check_name, open_alone};
 use super::backups::private;
@@ -46,7 +46,7 @@ struct Copy {
     source: &'static str,
     is_diverged: bool,
     /// The permissions of its database, if that is private.
-    private: Option<backup::Private>,
+    private: Option<litefs_backup::Private>,
 }
 
 impl Copy {
@@ -128,7 +128,7 @@ impl Restores {
                     (plan, Purpose::Branch) => plan,
                 };
                 if db.is_none() {
-                    private = backup::private(files, name.as_str(), plan.state.pos.txid)?;
+                    private = litefs_backup::private(files, name.as_str(), plan.state.pos.txid)?;
                 }
                 file.set_len(0)
                     .map_err(|error| NodeError::io("empty a file", error))?;
@@ -236,7 +236,10 @@ impl Restores {
         let destination = self.api.backups.destination()?;
         let store = &**destination.store()?;
         let plan = self.plan(store, name, wanted)?.undiverged()?;
-        let (mut pages, state) = (backup::Pages::open(store, &plan, Pace::MODEST)?, plan.state);
+        let (mut pages, state) = (
+            litefs_backup::Pages::open(store, &plan, Pace::MODEST)?,
+            plan.state,
+        );
         let mut read = |out: &mut [u8], at| pages.read_at(out, at).map_err(std::io::Error::other);
         let (pos, undo) = restored_files::restore(&self.api, files, true, &mut |work| {
             litefs_files::Past::read(state.file_len(), &mut read, work)

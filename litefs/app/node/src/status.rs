@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use ltx::{Checksum, Pos};
+use litefs_ltx::{Checksum, Pos};
 use tokio::sync::watch;
 
 use super::backups::Backups;
@@ -217,7 +217,7 @@ impl Desk {
         databases.retain(|db| !litefs_api::conduct::is_probe(db.name().as_str()));
         let names = (!is_whole).then(|| databases.iter().map(|db| db.name().clone()).collect());
         let state = view.as_ref().map(|v| &v.state);
-        let peers = |of: fn(&consensus::View) -> Vec<Peer>| view.as_ref().map(of);
+        let peers = |of: fn(&litefs_consensus::View) -> Vec<Peer>| view.as_ref().map(of);
         NodeStatus {
             lease: match self.election {
                 Some(_) => LeaseType::Raft,

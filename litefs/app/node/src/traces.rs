@@ -1,10 +1,10 @@
 //! Starts the export of traces, with the HTTPS client of the backup.
 
 use anyhow::Context as _;
-use backup::store::Web;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use hyper::{Request, StatusCode};
+use litefs_backup::store::Web;
 
 use crate::phases::Joined;
 use litefs_config::Resolved;

@@ -74,9 +74,9 @@ const ATTENDANCE_MS: u64 = 60_000;
 #[derive(Debug, Default)]
 struct Noted {
     /// The position at the last round.
-    seen: Option<ltx::Pos>,
+    seen: Option<litefs_ltx::Pos>,
     /// The position whose checksums are on disk.
-    persisted: Option<ltx::Pos>,
+    persisted: Option<litefs_ltx::Pos>,
     /// The checksums were saved while a replica served readers, so without the file's stamp.
     lacks_stamp: bool,
     /// Since when no program has had it open.

@@ -3,7 +3,7 @@
 use std::fs::File;
 use std::io::{self, ErrorKind, Read};
 
-use sqlite_format::header::{DB_HEADER_LEN, DbHeader};
+use litefs_sqlite_format::header::{DB_HEADER_LEN, DbHeader};
 
 use litefs_api::NodeError;
 use litefs_base::DbName;

@@ -3,7 +3,7 @@
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Instant;
 
-use cost::usage::{BackupUsage, Usage};
+use litefs_cost::usage::{BackupUsage, Usage};
 
 use litefs_base::clock::{self, millis};
 use litefs_base::memory::budget;

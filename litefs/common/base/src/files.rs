@@ -4,9 +4,9 @@ use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
-pub use disk::{if_found, read_full};
-use fuse::{Current, CurrentMetadata};
-use sqlite_format::header::{DB_HEADER_LEN, DbHeader};
+pub use litefs_disk::{if_found, read_full};
+use litefs_fuse::{Current, CurrentMetadata};
+use litefs_sqlite_format::header::{DB_HEADER_LEN, DbHeader};
 
 /// Appends to the last part of a path.
 #[must_use]

@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::Path;
 
-use fuse::parse_mountinfo;
+use litefs_fuse::parse_mountinfo;
 use serde::{Deserialize, Serialize};
 
 use crate::ProcessStat;
@@ -76,7 +76,7 @@ impl MountRecord {
                 connection,
                 "aborting the connection of a daemon that was killed"
             );
-            if let Err(error) = fuse::abort_connection(connection) {
+            if let Err(error) = litefs_fuse::abort_connection(connection) {
                 tracing::error!(%error, "cannot abort the connection of a daemon that was killed");
             }
         }

@@ -4,7 +4,7 @@
 
 use std::sync::atomic::{AtomicI64, Ordering};
 
-use incident::{LostEntry, Silence, What};
+use litefs_incident::{LostEntry, Silence, What};
 use parking_lot::Mutex;
 
 use super::clock;

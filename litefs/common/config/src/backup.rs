@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use values::location::Location;
+use litefs_values::location::Location;
 
 use super::proxy::database_filter;
 use super::{ConfigError, DatabaseFilter, file};

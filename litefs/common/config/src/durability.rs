@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use values::Durability;
+use litefs_values::Durability;
 
 use super::duration::GoDuration;
 

@@ -6,11 +6,11 @@ use super::{
     parse_durability,
 };
 use crate::WriteForwarding;
+use litefs_values::Durability;
 use std::ffi::OsString;
 use std::num::NonZeroU16;
 use std::path::{Component, Path, PathBuf};
 use std::time::Duration;
-use values::Durability;
 
 const DEFAULT_DATA_DIR: &str = "/var/lib/litefs";
 const DEFAULT_FUSE_DIR: &str = "/litefs";

@@ -9,8 +9,8 @@
 
 use std::collections::{BTreeSet, HashMap};
 
-use ltx::{Pos, Txid};
-use mutation::mutated;
+use litefs_ltx::{Pos, Txid};
+use litefs_mutation::mutated;
 
 use litefs_base::DbName;
 
@@ -168,7 +168,7 @@ mod tests {
     fn pos(txid: u64) -> Pos {
         Pos {
             txid: Txid(txid),
-            post_apply_checksum: ltx::Checksum::new(txid),
+            post_apply_checksum: litefs_ltx::Checksum::new(txid),
         }
     }
 
@@ -242,7 +242,7 @@ mod tests {
         acks.accepted(7, 3);
         acks.acked(7, 3, &db, pos(100));
         let other = Pos {
-            post_apply_checksum: ltx::Checksum::new(9),
+            post_apply_checksum: litefs_ltx::Checksum::new(9),
             ..pos(100)
         };
         assert!(who_has(&mut acks, 3, other, None).is_empty());

@@ -10,8 +10,8 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use ltx::{Pos, Txid};
-use mutation::mutated;
+use litefs_ltx::{Pos, Txid};
+use litefs_mutation::mutated;
 
 /// The tracked commits of one database in one epoch, oldest first. Times count from a fixed moment.
 #[derive(Debug, Default)]
@@ -81,7 +81,7 @@ mod tests {
     fn pos(txid: u64) -> Pos {
         Pos {
             txid: Txid(txid),
-            post_apply_checksum: ltx::Checksum::new(txid),
+            post_apply_checksum: litefs_ltx::Checksum::new(txid),
         }
     }
 
@@ -132,7 +132,7 @@ mod tests {
             backlog.add(pos(n), at(0));
         }
         let other = Pos {
-            post_apply_checksum: ltx::Checksum::new(9),
+            post_apply_checksum: litefs_ltx::Checksum::new(9),
             ..pos(2)
         };
         settle(&mut backlog, other);

@@ -18,8 +18,8 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use ltx::{Checksum, Pos};
-use mutation::mutated;
+use litefs_ltx::{Checksum, Pos};
+use litefs_mutation::mutated;
 
 /// How long a new cluster of two voters waits for its third. Two keep every commit, too.
 const THIRD_VOTER: Duration = Duration::from_secs(10);
@@ -227,7 +227,7 @@ mod tests {
         // Node a is a deposed primary with a longer history.
         for (id, txid, committed_ms) in [("a", 9, 100), ("b", 7, 200)] {
             let pos = Pos {
-                txid: ltx::Txid(txid),
+                txid: litefs_ltx::Txid(txid),
                 post_apply_checksum: Checksum::new(txid),
             };
             let node = all.get_mut(id).unwrap();

@@ -24,8 +24,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use ltx::{Pos, Txid};
-use mutation::mutated;
+use litefs_ltx::{Pos, Txid};
+use litefs_mutation::mutated;
 
 use crate::epoch_table::Descent;
 use litefs_base::DbName;
@@ -249,7 +249,7 @@ fn files_of_kept_rows(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use ltx::Checksum;
+    use litefs_ltx::Checksum;
 
     fn standing(epoch: u64, txid: u64) -> Standing {
         let pos = Pos {

@@ -9,8 +9,8 @@
 
 use std::collections::VecDeque;
 
-use ltx::{Pos, Txid};
-use mutation::mutated;
+use litefs_ltx::{Pos, Txid};
+use litefs_mutation::mutated;
 
 use crate::epoch_table::Descent;
 
@@ -232,7 +232,7 @@ impl Confirmation {
 
 #[cfg(test)]
 mod tests {
-    use ltx::Checksum;
+    use litefs_ltx::Checksum;
 
     use super::*;
     use crate::sim::mutants::Mutant;
@@ -395,9 +395,9 @@ mod tests {
             (Mutant::ReplacementUnnoticed, replaces),
             (Mutant::NumberSurvivesSnapshot, replaces),
         ] {
-            mutation::set(&[mutant]);
+            litefs_mutation::set(&[mutant]);
             assert!(std::panic::catch_unwind(test).is_err(), "{mutant:?}");
         }
-        mutation::clear();
+        litefs_mutation::clear();
     }
 }

@@ -1,6 +1,6 @@
 //! Databases whose last commit is in doubt: programs write them again once a majority has it.
 
-use ltx::Pos;
+use litefs_ltx::Pos;
 
 /// Notes that a database waits for a commit. This replaces a commit of an older epoch, which has
 /// been decided.
@@ -14,7 +14,7 @@ pub fn note<K>(doubts: &mut Vec<(K, Pos)>, db: K, pos: Pos, is_same: impl Fn(&K,
 #[cfg(test)]
 mod tests {
     use super::*;
-    use ltx::Txid;
+    use litefs_ltx::Txid;
 
     /// An epoch ends with a commit in doubt, and the node's next epoch begins with a later one.
     /// Waiting for the first would keep the database read-only for good.

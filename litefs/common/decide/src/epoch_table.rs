@@ -8,8 +8,8 @@
 //!
 //! Format of the file and of the frame: docs/internals/formats/epochs.md.
 
-use ltx::Txid;
-use mutation::mutated;
+use litefs_ltx::Txid;
+use litefs_mutation::mutated;
 
 /// The most entries of a table. The epochs of older commits are forgotten.
 pub const MAX_STARTS: usize = 32;

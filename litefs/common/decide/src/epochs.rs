@@ -1,6 +1,6 @@
 //! Decides what a node may accept, start and continue in each epoch.
 
-use mutation::mutated;
+use litefs_mutation::mutated;
 
 /// Returns whether something a primary of epoch `sent` sent may be taken where `seen` is the
 /// highest epoch known.

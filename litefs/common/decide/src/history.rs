@@ -1,6 +1,6 @@
 //! Decides whether one copy of a database continues the history of another.
 
-use ltx::Pos;
+use litefs_ltx::Pos;
 
 /// How a replica comes to where its primary is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

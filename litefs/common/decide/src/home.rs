@@ -91,7 +91,7 @@ mod tests {
     const REGIONS: [&str; 6] = ["iad", "ord", "lhr", "fra", "sin", "syd"];
 
     fn distances() -> Distances {
-        let region = |name: &str| name.parse::<wan::Region>().unwrap();
+        let region = |name: &str| name.parse::<litefs_wan::Region>().unwrap();
         let from = |from: &str| {
             let others = REGIONS.iter().filter(|to| **to != from);
             let trips = others.map(|to| (to.to_string(), region(from).round_trip(region(to))));

@@ -4,7 +4,7 @@
 //! shown to contain it. A lower TXID shows nothing: the sender may have been restored from a
 //! backup.
 
-use ltx::Pos;
+use litefs_ltx::Pos;
 
 /// Returns whether a database at `have` may have transactions that no other node has, by its role
 /// and by the position `start` of the snapshot that replaces it.

@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use ltx::{Checksum, Pos};
-use mutation::mutated;
+use litefs_ltx::{Checksum, Pos};
+use litefs_mutation::mutated;
 
 use super::choice::Report;
 use litefs_base::DbName;
@@ -43,7 +43,7 @@ pub fn is_caught_up(report: &Report, epoch: u64, floor: &BTreeMap<DbName, Pos>) 
 mod tests {
     use super::*;
     use crate::choice::Standing;
-    use ltx::Txid;
+    use litefs_ltx::Txid;
 
     #[test]
     fn a_node_without_a_removed_database_lacks_nothing() {

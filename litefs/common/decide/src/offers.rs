@@ -15,7 +15,7 @@
 //! - INV-GATE-10: output that has left the primary before its mark is confirmed reaches a client
 //!   only after [`Confirmed::verdict`] has released each end of that mark.
 
-use ltx::Txid;
+use litefs_ltx::Txid;
 
 /// Says that the history of the primary of an epoch is confirmed up to a transaction.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]

@@ -20,7 +20,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 pub use self::near::core_regions;
-use mutation::mutated;
+use litefs_mutation::mutated;
 
 use crate::placement::Preference;
 

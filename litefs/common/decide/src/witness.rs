@@ -11,7 +11,7 @@
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
 
-use ltx::{Checksum, Pos};
+use litefs_ltx::{Checksum, Pos};
 
 use super::choice::Report;
 use litefs_base::DbName;
@@ -84,7 +84,7 @@ pub fn may_change_voters(caught_up: usize, witnesses: usize, voter_count: usize)
 mod tests {
     use super::*;
     use crate::choice::Standing;
-    use ltx::Txid;
+    use litefs_ltx::Txid;
 
     #[test]
     fn a_takeover_needs_what_the_witness_noted_unless_a_later_primary_decided() {

@@ -3,7 +3,7 @@
 //! The cipher is in the crate `txlog`, because it is a part of the format of the log.
 
 use data_encoding::HEXLOWER;
-pub use txlog::encryption::*;
+pub use litefs_txlog::encryption::*;
 
 /// Guesses can be tried against any encrypted file, so a password will not do.
 const MIN_LEN: usize = 32;

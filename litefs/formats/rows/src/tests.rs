@@ -1,6 +1,6 @@
 //! Compares the tracker with SQLite itself, on random schemas and transactions.
 //!
-//! `testkit::seeds` says which seeds run.
+//! `litefs_testkit::seeds` says which seeds run.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -307,7 +307,7 @@ fn run_seed(seed: u64) -> (usize, usize) {
 
 #[test]
 fn a_copy_that_reads_only_what_is_named_equals_the_database() {
-    let seeds = testkit::seeds::choose(4, 40);
+    let seeds = litefs_testkit::seeds::choose(4, 40);
     let count = (seeds.end - seeds.start) * TRANSACTIONS_PER_SEED;
     let (named, whole) =
         (seeds.map(run_seed)).fold((0, 0), |sum, one| (sum.0 + one.0, sum.1 + one.1));

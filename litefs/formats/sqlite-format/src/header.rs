@@ -13,7 +13,7 @@
 //!
 //! Numbers are big-endian. Source: SQLite file format, "The Database Header".
 
-use ltx::{PageSize, Pgno};
+use litefs_ltx::{PageSize, Pgno};
 
 use super::be32;
 

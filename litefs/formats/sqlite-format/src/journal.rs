@@ -40,7 +40,7 @@
 use std::collections::BTreeSet;
 use std::io;
 
-use ltx::{PageSize, Pgno};
+use litefs_ltx::{PageSize, Pgno};
 
 use super::be32;
 use super::header::{DB_HEADER_LEN, DbHeader, page_count};

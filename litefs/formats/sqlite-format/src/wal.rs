@@ -25,7 +25,7 @@
 //! (INV-WAL-1). The first frame that does not count ends the log, even if valid frames follow.
 //! Source: SQLite file format, "The WAL File Format"; `wal.c`.
 
-use ltx::{PageSize, Pgno};
+use litefs_ltx::{PageSize, Pgno};
 
 use super::be32;
 

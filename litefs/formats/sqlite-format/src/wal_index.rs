@@ -29,7 +29,7 @@
 use std::io;
 use std::ops::Range;
 
-use ltx::{PageSize, Pgno};
+use litefs_ltx::{PageSize, Pgno};
 
 use super::wal::{ByteOrder, WalChecksum, WalHeader, WalSalts};
 use crate::header::decode_page_size;

@@ -5,13 +5,13 @@ use std::io;
 use std::path::Path;
 
 use bytes::Bytes;
-use ltx::Txid;
+use litefs_ltx::Txid;
 
 use super::record::{self, Kind, RECORD_HEADER_LEN};
 use super::segment::{self, SEGMENT_HEADER_LEN};
 use super::{Error, Fault, Log, ReadAfter, Record, RecordMeta, encrypted};
 use crate::encryption::Key;
-use disk::{Disk, OpenMode, Step};
+use litefs_disk::{Disk, OpenMode, Step};
 
 /// How much of the log is read at once.
 const CHUNK: usize = 4 << 20;

@@ -6,13 +6,13 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
-use ltx::Txid;
+use litefs_ltx::Txid;
 
 use super::record::Kind;
 use super::segment::{Entry, SEGMENT_HEADER_LEN, Segment};
 use super::state::{Active, tail_len};
 use super::{Error, Log, Record, RecordMeta, encrypted, record, segment, steps};
-use disk::OpenMode;
+use litefs_disk::OpenMode;
 
 /// The zeros that one write puts ahead of the records. More would delay the next sync.
 static ZEROS: [u8; 64 << 10] = [0; 64 << 10];

@@ -13,7 +13,7 @@ use super::record::{self, Kind, MAX_LTX_LEN, RECORD_HEADER_LEN};
 use super::segment::{self, SEGMENT_HEADER_LEN, Scan};
 use super::{Error, Fault, Record, RecordMeta};
 use crate::encryption::{Key, KeyId, RECORD_OVERHEAD};
-use disk::Disk;
+use litefs_disk::Disk;
 
 /// Returns the bytes that a segment stores for an LTX file.
 pub(super) fn encrypt<'a>(

@@ -3,10 +3,10 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use ltx::{Pos, Txid};
+use litefs_ltx::{Pos, Txid};
 
 use super::{Fault, RecordMeta};
-use disk::Step;
+use litefs_disk::Step;
 
 /// An error of another module that is passed on.
 pub type BoxError = Box<dyn std::error::Error + Send + Sync>;

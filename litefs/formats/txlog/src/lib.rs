@@ -66,8 +66,8 @@ pub use shared_bytes::SharedBytes;
 
 use crate::encryption::Key;
 use append::Writer;
-use disk::{Disk, OpenMode, Step};
-use ltx::{Pos, Txid};
+use litefs_disk::{Disk, OpenMode, Step};
+use litefs_ltx::{Pos, Txid};
 use paths::{Paths, quarantine, quarantine_path};
 use state::{Sealed, State};
 use sync::Syncer;
@@ -77,7 +77,7 @@ pub const SMALL_LEN: u64 = 64 << 10;
 
 /// Names of the disk operations of the log.
 pub mod steps {
-    disk::steps! {
+    litefs_disk::steps! {
         OPEN_MKDIR = "log.open:mkdir",
         OPEN_LIST = "log.open:list",
         OPEN_FILE = "log.open:file",
@@ -126,14 +126,16 @@ pub type LtxMeta = fn(&[u8]) -> Result<RecordMeta, BoxError>;
 /// # Errors
 /// Bytes that are not one, or were damaged.
 pub fn ltx_meta(bytes: &[u8]) -> Result<RecordMeta, BoxError> {
-    let summary = ltx::verify(bytes)?;
+    let summary = litefs_ltx::verify(bytes)?;
     let header = summary.header;
     let post = summary.trailer.post_apply_checksum.ok_or("no checksum")?;
     Ok(RecordMeta {
         epoch: 0,
         min_txid: header.min_txid,
         max_txid: header.max_txid,
-        pre_apply_checksum: header.pre_apply_checksum.unwrap_or(ltx::Checksum::EMPTY),
+        pre_apply_checksum: header
+            .pre_apply_checksum
+            .unwrap_or(litefs_ltx::Checksum::EMPTY),
         post_apply_checksum: post,
         timestamp_ms: header.timestamp_ms,
         commit: header.commit,
@@ -348,7 +350,7 @@ impl Log {
 }
 
 #[cfg(test)]
-mutation::mutants! {
+litefs_mutation::mutants! {
     /// A sync of the log does nothing (INV-QUORUM-1, INV-QUORUM-2).
     SyncSkipped,
 }

@@ -5,12 +5,12 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
-use ltx::Txid;
+use litefs_ltx::Txid;
 
 use super::read::SegmentPart;
 use super::segment::{Entry, Segment};
 use super::{BoxError, Error, Finding, Log, Record, RecordMeta, Sealed, State, quarantine, steps};
-use disk::OpenMode;
+use litefs_disk::OpenMode;
 
 /// A merge takes the memory of a page for each of its files.
 const MERGED_AT_ONCE: usize = 128;
@@ -353,7 +353,7 @@ impl Log {
         }
     }
 
-    fn remove(&self, step: disk::Step, path: &Path) -> Result<(), Error> {
+    fn remove(&self, step: litefs_disk::Step, path: &Path) -> Result<(), Error> {
         let removed = self.disk.remove_if_present(step, path);
         removed.map_err(|e| Error::io(step, path, e))
     }

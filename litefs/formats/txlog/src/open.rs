@@ -3,14 +3,14 @@
 use std::fs::File;
 use std::path::{Path, PathBuf};
 
-use ltx::{Pos, Txid};
+use litefs_ltx::{Pos, Txid};
 
 use super::segment::{self, SEGMENT_HEADER_LEN, Scan, Segment};
 use super::{
     Error, Fault, LogOptions, Older, Paths, RecordMeta, Sealed, State, encrypted, quarantine,
     quarantine_path, steps,
 };
-use disk::{Disk, OpenMode, Step};
+use litefs_disk::{Disk, OpenMode, Step};
 
 /// The state in which a log was found when it was opened.
 #[derive(Debug)]

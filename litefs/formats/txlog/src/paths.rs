@@ -3,12 +3,12 @@
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 
-use ltx::Txid;
+use litefs_ltx::Txid;
 
 use super::segment::Segment;
 use super::state::Sealed;
 use super::{Error, steps};
-use disk::Disk;
+use litefs_disk::Disk;
 
 /// Where the files are.
 #[derive(Debug, Clone)]

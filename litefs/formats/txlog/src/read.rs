@@ -8,13 +8,13 @@ use std::sync::Arc;
 use std::time::SystemTime;
 
 use bytes::Bytes;
-use ltx::{Pos, Txid};
+use litefs_ltx::{Pos, Txid};
 
 use super::record::{self, Prefix, RECORD_HEADER_LEN, RecordMeta};
 use super::segment::{Entry, Segment};
 use super::{Error, Fault, Log, Record, Sealed, State, encrypted, steps};
 use crate::encryption::Key;
-use disk::OpenMode;
+use litefs_disk::OpenMode;
 
 /// The result of [`Log::read_after`].
 #[derive(Debug, Clone, PartialEq, Eq)]

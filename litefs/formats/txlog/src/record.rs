@@ -3,7 +3,7 @@
 use std::fmt;
 
 use bytes::{Buf, BufMut, Bytes};
-use ltx::{Checksum, PageSize, Pos, Txid};
+use litefs_ltx::{Checksum, PageSize, Pos, Txid};
 
 use super::Older;
 

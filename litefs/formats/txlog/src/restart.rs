@@ -8,7 +8,7 @@ use super::append::Writer;
 use super::record::{Kind, RECORD_HEADER_LEN};
 use super::segment::{SEGMENT_HEADER_LEN, Segment};
 use super::{Error, Log, RecordMeta, open, record, segment, steps};
-use disk::OpenMode;
+use litefs_disk::OpenMode;
 
 /// Says where the records go when a log is reset.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -4,12 +4,12 @@ use std::fs::File;
 use std::io;
 use std::sync::Arc;
 
-use ltx::{PageSize, Pos, Txid};
+use litefs_ltx::{PageSize, Pos, Txid};
 
 use super::record::{self, Kind, Prefix, RECORD_HEADER_LEN, RecordMeta, u32_at, u64_at};
 use super::{Fault, Older, steps};
 use crate::encryption::{Key, KeyId};
-use disk::Disk;
+use litefs_disk::Disk;
 
 pub(super) const SEGMENT_HEADER_LEN: usize = 48;
 const MAGIC: [u8; 8] = *b"litefslg";

@@ -4,12 +4,12 @@ use std::collections::VecDeque;
 use std::fs::File;
 use std::sync::Arc;
 
-use ltx::{Pos, Txid};
+use litefs_ltx::{Pos, Txid};
 
 use super::record::{Kind, MAX_LTX_LEN};
 use super::segment::{Entry, Segment};
 use super::{Error, Finding, Record, RecordMeta, record};
-use disk::Step;
+use litefs_disk::Step;
 
 #[derive(Debug, Default)]
 pub(super) struct State {

@@ -6,13 +6,13 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use ltx::Txid;
-use mutation::mutated;
+use litefs_ltx::Txid;
+use litefs_mutation::mutated;
 
 use super::append::Writer;
 use super::segment::Segment;
 use super::{Error, Finding, Log, open, steps};
-use disk::OpenMode;
+use litefs_disk::OpenMode;
 
 /// After so many syncs that follow one another within [`SOON_AFTER`], more are expected.
 const OFTEN: u32 = 64;

@@ -12,8 +12,8 @@
 
 use std::collections::BTreeMap;
 
-use ltx::Txid;
-use mutation::mutated;
+use litefs_ltx::Txid;
+use litefs_mutation::mutated;
 use serde::{Deserialize, Serialize};
 
 use crate::stints::Stints;

@@ -11,7 +11,7 @@
 
 use std::fmt;
 
-use ltx::{Checksum, FileName, Header, HeaderFlags, PageSize, Pos, Txid};
+use litefs_ltx::{Checksum, FileName, Header, HeaderFlags, PageSize, Pos, Txid};
 
 use crate::store::{Entry, Files};
 use crate::{Error, Target, claim};
@@ -87,7 +87,7 @@ impl File {
 
     /// Returns whether a listed file is a [`STUB`]. Even an encrypted one is shorter than a header.
     pub(crate) fn is_stub(&self) -> bool {
-        self.len < ltx::HEADER_LEN as u64
+        self.len < litefs_ltx::HEADER_LEN as u64
     }
 
     /// Returns `None` for a name that is not that of an LTX file.
@@ -188,8 +188,8 @@ impl State {
     }
 }
 
-impl From<&txlog::RecordMeta> for State {
-    fn from(meta: &txlog::RecordMeta) -> State {
+impl From<&litefs_txlog::RecordMeta> for State {
+    fn from(meta: &litefs_txlog::RecordMeta) -> State {
         State {
             pos: meta.pos(),
             page_size: meta.page_size,

@@ -1,6 +1,6 @@
 //! Lets a test switch a rule off, to check that the simulation notices.
 
-mutation::mutants! {
+litefs_mutation::mutants! {
     /// A new line does not say that it has diverged.
     DivergenceUnmarked,
     /// A state that is older than the backup's end takes the time of that end.

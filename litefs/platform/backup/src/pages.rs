@@ -6,7 +6,7 @@
 use std::collections::VecDeque;
 
 use bytes::Bytes;
-use ltx::{Header, Pgno, StreamReader, page_checksum};
+use litefs_ltx::{Header, Pgno, StreamReader, page_checksum};
 
 use crate::download::{Pace, fetch};
 use crate::restore::{Mark, Sink};

@@ -6,8 +6,8 @@
 use std::io::{self, Read, Write};
 
 use bytes::{Buf, Bytes};
+use litefs_txlog::{Record, RecordMeta};
 use lz4_flex::frame::{BlockMode, BlockSize, FrameDecoder, FrameEncoder, FrameInfo};
-use txlog::{Record, RecordMeta};
 
 use crate::Error;
 
@@ -41,7 +41,7 @@ pub(crate) fn decode(key: &str, stored: &[u8]) -> Result<Vec<Record>, Error> {
         let len = rest.try_get_u32().ok().map(|len| len as usize);
         let len = len.filter(|len| *len <= rest.len());
         let ltx = rest.split_to(len.ok_or_else(|| Error::damaged(key, "it is cut short"))?);
-        let meta = txlog::ltx_meta(&ltx).map_err(|error| Error::damaged(key, error))?;
+        let meta = litefs_txlog::ltx_meta(&ltx).map_err(|error| Error::damaged(key, error))?;
         let meta = RecordMeta {
             timestamp_ms,
             ..meta

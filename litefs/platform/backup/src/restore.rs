@@ -11,7 +11,7 @@ use std::os::fd::AsRawFd;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
-use ltx::{Checksum, HEADER_LEN, Header, PageSize, Pgno, StreamReader, page_checksum};
+use litefs_ltx::{Checksum, HEADER_LEN, Header, PageSize, Pgno, StreamReader, page_checksum};
 use serde::{Deserialize, Serialize};
 
 use crate::download::{Pace, download};

@@ -3,7 +3,7 @@
 use jiff::civil::{Date, DateTime, Time};
 use jiff::tz::TimeZone;
 use jiff::{Span, Timestamp};
-use ltx::Txid;
+use litefs_ltx::Txid;
 
 /// A time may be so far ahead of this machine's clock.
 const CLOCK_SLACK_MS: i64 = 60_000;

@@ -1,7 +1,7 @@
 //! What a node tells about its machine and its counters, in `GET /v1/status?detail=usage`.
 
+pub use litefs_values::Traffic;
 use serde::{Deserialize, Serialize};
-pub use values::Traffic;
 
 /// The machine and the counters of one node.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -28,7 +28,7 @@ pub fn measure(config: &Resolved, has_passthrough: Option<bool>) -> Machine {
     let dir = existing(&config.data.dir);
     let file_system = file_system_of(dir);
     let has_passthrough = has_passthrough.unwrap_or_else(|| {
-        config.fuse.passthrough == Passthrough::Auto && fuse::probe_passthrough(dir).is_ok()
+        config.fuse.passthrough == Passthrough::Auto && litefs_fuse::probe_passthrough(dir).is_ok()
     });
     let secret = secret_file(config).and_then(|path| path.metadata().ok());
     Machine {

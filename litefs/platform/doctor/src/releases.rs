@@ -40,7 +40,7 @@ pub(crate) fn is_open(status: &Status) -> bool {
 }
 
 /// Returns whether a migration explains this problem of the backup, which takes only confirmed
-/// commits. The texts are those of `backup::writer`.
+/// commits. The texts are those of `litefs_backup::writer`.
 pub fn delays_backup(all: &Releases, problem: &str, now_ms: i64) -> bool {
     let delays = ["is over a minute late", "no majority has confirmed"];
     let has_just_ended = (all.records.last())

@@ -4,7 +4,7 @@ use std::error::Error;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use wan::{Link, Narrow, Network, Region};
+use litefs_wan::{Link, Narrow, Network, Region};
 
 const USAGE: &str = "\
 usage: wan REGION...
@@ -42,12 +42,16 @@ fn main() -> ExitCode {
 fn serve(names: &[String]) -> Result<()> {
     let regions = names.iter().map(|name| Ok(name.parse()?));
     let regions: Vec<Region> = regions.collect::<Result<_>>()?;
-    if let Some(reason) = wan::cannot_run() {
+    if let Some(reason) = litefs_wan::cannot_run() {
         return Err(reason.into());
     }
     let network = Network::across(&regions, rand::random())?;
     for host in 0..regions.len() {
-        println!("{} {}", wan::address(host), network.host(host).path());
+        println!(
+            "{} {}",
+            litefs_wan::address(host),
+            network.host(host).path()
+        );
     }
     for line in std::io::stdin().lines() {
         match obey(&network, &regions, &line?) {

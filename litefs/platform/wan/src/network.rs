@@ -177,7 +177,7 @@ mod tests {
     #[test]
     fn tcp_between_regions_takes_their_round_trip_and_stops_at_a_cut() {
         if let Some(reason) = cannot_run() {
-            testkit::skip!("{reason}");
+            litefs_testkit::skip!("{reason}");
         }
         let regions = ["iad", "fra"].map(|name| name.parse().unwrap());
         let network = Network::across(&regions, 1).unwrap();

@@ -8,10 +8,10 @@ use axum::body::Body;
 use axum::extract::{Query, Request, State};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
-use backup::store::{Entry, Files};
-use backup::writer::Health;
-use backup::{Private, Target};
 use bytes::Bytes;
+use litefs_backup::store::{Entry, Files};
+use litefs_backup::writer::Health;
+use litefs_backup::{Private, Target};
 use serde::{Deserialize, Serialize};
 
 use super::client::RELAYED;
@@ -279,10 +279,10 @@ impl Parameters {
         let bad = |name| move |why| NodeError::BadParameter { name, why };
         match (&self.txid, &self.timestamp) {
             (None, None) => Ok(Target::Newest),
-            (Some(txid), None) => backup::parse_txid(txid)
+            (Some(txid), None) => litefs_backup::parse_txid(txid)
                 .map(Target::Txid)
                 .map_err(bad("txid")),
-            (None, Some(time)) => backup::Moment::parse(time, litefs_base::clock::wall_ms())
+            (None, Some(time)) => litefs_backup::Moment::parse(time, litefs_base::clock::wall_ms())
                 .map(|moment| Target::Time(moment.ms))
                 .map_err(bad("timestamp")),
             _ => Err(bad("txid")("give it or `timestamp`, not both".to_owned())),
@@ -347,7 +347,7 @@ async fn list(State(node): State<Node>, Query(query): Query<Parameters>) -> Repl
         path(query.folder.as_ref(), "folder")?,
         query.after.unwrap_or_default(),
     );
-    check_is_of_backup("folder", backup::is_backup_folder(folder.as_str()))?;
+    check_is_of_backup("folder", litefs_backup::is_backup_folder(folder.as_str()))?;
     let files = blocking(move || Ok(node.files()?.1.list(folder.as_str(), &after)?)).await?;
     Ok(Json(Listing { files }))
 }
@@ -357,6 +357,6 @@ async fn read(
     Query(query): Query<Parameters>,
 ) -> Result<Bytes, NodeError> {
     let (key, range) = (path(query.key.as_ref(), "key")?, query.range()?);
-    check_is_of_backup("key", backup::is_backup_key(key.as_str()))?;
+    check_is_of_backup("key", litefs_backup::is_backup_key(key.as_str()))?;
     blocking(move || Ok(node.files()?.1.read(key.as_str(), range)?)).await
 }

@@ -22,7 +22,7 @@ use axum::extract::{Query, State};
 use axum::http::{HeaderMap, header};
 use axum::response::{IntoResponse as _, Response};
 use futures_util::{StreamExt as _, stream};
-use ltx::Pos;
+use litefs_ltx::Pos;
 use serde::Deserialize;
 
 pub use self::backlog::{Backlog, Subscription};

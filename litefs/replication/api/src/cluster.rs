@@ -10,8 +10,8 @@ use axum::extract::{Query, Request, State};
 use axum::http::{HeaderValue, Method, StatusCode, header};
 use axum::middleware::Next;
 use axum::response::{IntoResponse as _, Response};
-use consensus::Durability;
 use hyper_util::rt::TokioIo;
+use litefs_consensus::Durability;
 use serde::{Deserialize, Serialize};
 use tokio::io::AsyncReadExt as _;
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use axum::Json;
 use axum::extract::{Path, Query, State};
 use axum::response::Response;
-use ltx::Txid;
+use litefs_ltx::Txid;
 use serde::{Deserialize, Serialize};
 
 use super::error::NodeError;

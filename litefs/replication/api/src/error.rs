@@ -140,7 +140,7 @@ pub enum NodeError {
     },
     /// The backup cannot do it.
     #[error(transparent)]
-    Backup(#[from] backup::Error),
+    Backup(#[from] litefs_backup::Error),
     /// The stream endpoint needs an upgrade.
     #[error("this endpoint speaks {PROTOCOL} after an HTTP/1.1 upgrade")]
     UpgradeRequired,
@@ -197,10 +197,10 @@ impl NodeError {
             | NodeError::Conflict { .. }
             | NodeError::Diverged(FindError::Several { .. }) => StatusCode::CONFLICT,
             NodeError::Diverged(_) => StatusCode::INTERNAL_SERVER_ERROR,
-            NodeError::Backup(backup::Error::Missing(_)) => StatusCode::NOT_FOUND,
-            NodeError::Backup(backup::Error::Store(_) | backup::Error::Superseded) => {
-                StatusCode::SERVICE_UNAVAILABLE
-            }
+            NodeError::Backup(litefs_backup::Error::Missing(_)) => StatusCode::NOT_FOUND,
+            NodeError::Backup(
+                litefs_backup::Error::Store(_) | litefs_backup::Error::Superseded,
+            ) => StatusCode::SERVICE_UNAVAILABLE,
             NodeError::Backup(_) => StatusCode::CONFLICT,
             NodeError::NotPrimary { .. } | NodeError::NotReady(_) => {
                 StatusCode::SERVICE_UNAVAILABLE

@@ -6,7 +6,7 @@ use axum::Json;
 use axum::extract::{Path, Query, State};
 use axum::http::header::CONTENT_TYPE;
 use axum::response::{IntoResponse as _, Response};
-use incident::{Fact, Incident};
+use litefs_incident::{Fact, Incident};
 use serde::{Deserialize, Serialize};
 
 use super::cluster::Answering;

@@ -1,6 +1,6 @@
 //! A node's release in the status, and the words for a deploy that all reports share.
 
-use incident::plain;
+use litefs_incident::plain;
 use serde::{Deserialize, Serialize};
 
 use crate::deploys::{Outcome, Record, Releases, Stage};

@@ -17,7 +17,7 @@ use axum::response::{IntoResponse, Response};
 use futures_util::future::OptionFuture;
 use futures_util::{StreamExt, stream};
 use hyper::body::Incoming;
-use ltx::Pos;
+use litefs_ltx::Pos;
 use serde::Deserialize;
 use serde_json::{Value, json};
 use tokio::net::TcpListener;
@@ -112,8 +112,8 @@ pub trait NodeApi: Send + Sync + 'static {
         &self,
         db: &DbName,
         bytes: &mut dyn Read,
-        private: Option<backup::Private>,
-    ) -> Result<(Pos, Option<ltx::Txid>), NodeError>;
+        private: Option<litefs_backup::Private>,
+    ) -> Result<(Pos, Option<litefs_ltx::Txid>), NodeError>;
     /// Subscribes to what happens. Does not block.
     fn events(&self) -> broadcast::Receiver<Event>;
     /// Adds the node's own metrics to those of the router (`litefs_is_primary`, `litefs_db_count`,

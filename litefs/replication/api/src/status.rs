@@ -11,8 +11,8 @@ use std::sync::Arc;
 use axum::Json;
 use axum::extract::{Query, State};
 use axum::response::{IntoResponse, Response};
-use cost::usage::Usage;
-pub use incident::Silence;
+use litefs_cost::usage::Usage;
+pub use litefs_incident::Silence;
 use serde::{Deserialize, Serialize};
 
 use super::backup::BackupStatus;

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use consensus::{Cluster, Lease, Member, NodeId, View};
+use litefs_consensus::{Cluster, Lease, Member, NodeId, View};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
@@ -235,13 +235,13 @@ impl Election {
     pub(super) async fn give_up(
         &self,
         epoch: u64,
-        transfer: impl Future<Output = Result<(), consensus::Error>>,
-    ) -> Result<(), consensus::Error> {
+        transfer: impl Future<Output = Result<(), litefs_consensus::Error>>,
+    ) -> Result<(), litefs_consensus::Error> {
         let before = self.given_up.fetch_max(epoch, Ordering::AcqRel);
         let result = transfer.await;
         let is_begun = matches!(
             result,
-            Ok(()) | Err(consensus::Error::TransferFailed { .. })
+            Ok(()) | Err(litefs_consensus::Error::TransferFailed { .. })
         );
         if !is_begun {
             // This node still leads in Raft, so no other node would take over.

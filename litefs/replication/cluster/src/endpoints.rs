@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use axum::body::Bytes;
 use axum::http::StatusCode;
-use consensus::{Cluster, Durability, View};
+use litefs_consensus::{Cluster, Durability, View};
 
 use crate::election::{Election, peer, peers_of};
 use crate::fence::{fence_here, write_reply};
@@ -89,12 +89,12 @@ fn check_may_join(found: &Overview, ours: &str, url: &str) -> Result<(), NodeErr
     }
 }
 
-fn raft_error(error: consensus::Error) -> NodeError {
+fn raft_error(error: litefs_consensus::Error) -> NodeError {
     match &error {
-        consensus::Error::NotLeader { leader, .. } => NodeError::NotPrimary {
+        litefs_consensus::Error::NotLeader { leader, .. } => NodeError::NotPrimary {
             primary: leader.as_ref().map(|(_, member)| member.hostname.clone()),
         },
-        consensus::Error::NoQuorum | consensus::Error::ChangeInProgress => {
+        litefs_consensus::Error::NoQuorum | litefs_consensus::Error::ChangeInProgress => {
             NodeError::NotReady(litefs_base::chain(&error))
         }
         _ => NodeError::conflict(litefs_base::chain(&error), "see `litefs status`"),
@@ -190,7 +190,7 @@ impl Endpoints {
         if is_known {
             return Ok(());
         }
-        let mark = consensus::Command::SetRemoved { node, is_removed };
+        let mark = litefs_consensus::Command::SetRemoved { node, is_removed };
         self.cluster.propose(mark).await.map_err(raft_error)
     }
 
@@ -518,7 +518,7 @@ impl ClusterApi for Endpoints {
                 voters.change_voters(goal, change).await
             });
             let removed = removing.await.map_err(|e| failed("remove")(e.into()))?;
-            removed.map_err(|error| match error.downcast::<consensus::Error>() {
+            removed.map_err(|error| match error.downcast::<litefs_consensus::Error>() {
                 Ok(error) => raft_error(error),
                 Err(error) => NodeError::conflict(format!("{error:#}"), SEE_STATUS),
             })?;
@@ -550,7 +550,7 @@ impl ClusterApi for Endpoints {
             if value == Some(Durability::Gated) {
                 check_all_know_gated(&self.election, &self.voters.replicas).await?;
             }
-            let set = consensus::Command::SetDurability {
+            let set = litefs_consensus::Command::SetDurability {
                 db: db.clone(),
                 value,
             };
@@ -591,7 +591,7 @@ impl ClusterApi for Endpoints {
                 });
             }
             let mut views = cluster.watch();
-            let set = consensus::Command::SetPreferredRegion(region.clone());
+            let set = litefs_consensus::Command::SetPreferredRegion(region.clone());
             cluster.propose(set).await.map_err(raft_error)?;
             let is_known = views.wait_for(|view| view.state.preferred_region == region);
             // A later request may have changed the setting again.

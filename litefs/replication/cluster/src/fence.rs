@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use anyhow::Context;
-use consensus::NodeId;
+use litefs_consensus::NodeId;
 
 use crate::ports::Ports;
 use crate::roles::Roles;
@@ -103,8 +103,8 @@ pub(super) fn read_reply(id: NodeId, reply: &FenceReply) -> anyhow::Result<Repor
     let databases = reply.databases.iter().map(|db| {
         let standing = Standing {
             made_in: db.made_in,
-            disowned_after: db.disowned_after.map(ltx::Txid),
-            unaccepted_after: db.unaccepted_after.map(ltx::Txid),
+            disowned_after: db.disowned_after.map(litefs_ltx::Txid),
+            unaccepted_after: db.unaccepted_after.map(litefs_ltx::Txid),
             ..Standing::new(db.pos.parse()?, db.epoch)
         };
         Ok((db.name.parse()?, standing))

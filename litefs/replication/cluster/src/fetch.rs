@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use ltx::{Pgno, Pos, Txid};
+use litefs_ltx::{Pgno, Pos, Txid};
 use tokio::sync::watch;
 
 use super::ports::{StoreSink, StoreSource};
@@ -282,7 +282,7 @@ impl Sink for FetchSink {
 mod tests {
     use super::*;
     use litefs_db::range::RangeMeta;
-    use ltx::Checksum;
+    use litefs_ltx::Checksum;
 
     struct Accepting;
 

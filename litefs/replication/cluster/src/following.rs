@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use consensus::View;
+use litefs_consensus::View;
 use tokio::sync::watch;
 
 use crate::election::Election;

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use consensus::{Cluster, Command, Home, View};
+use litefs_consensus::{Cluster, Command, Home, View};
 use parking_lot::Mutex;
 
 use litefs_api::layout::{self, Source};
@@ -85,7 +85,7 @@ impl Keeper {
     }
 
     /// Does what is due on the primary. Returns whether the cluster has got its first home.
-    pub(crate) async fn tend(&self) -> Result<bool, consensus::Error> {
+    pub(crate) async fn tend(&self) -> Result<bool, litefs_consensus::Error> {
         let state = self.cluster.watch().borrow().state.clone();
         let (present, first) = (&state.home, self.first_home());
         let is_changed = match &self.configured {
@@ -119,7 +119,7 @@ impl Keeper {
     }
 
     /// Puts the new counts into Raft's state. At the end of a period, that may move the home.
-    pub(crate) async fn save(&self) -> Result<(), consensus::Error> {
+    pub(crate) async fn save(&self) -> Result<(), litefs_consensus::Error> {
         let (view, now_ms) = (self.cluster.view(), wall_ms());
         let unsaved = std::mem::take(&mut self.counts.lock().unsaved);
         let mut next = view.state.home.clone();

@@ -18,8 +18,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use consensus::Member;
 use futures_util::future::join_all;
+use litefs_consensus::Member;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use anyhow::Context as _;
-use consensus::{ClusterState, Command, Durability};
+use litefs_consensus::{ClusterState, Command, Durability};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 

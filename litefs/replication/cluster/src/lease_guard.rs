@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use consensus::{Cluster, Durability, Lease};
+use litefs_consensus::{Cluster, Durability, Lease};
 use tokio::sync::watch;
 
 use crate::election::{Election, LOOK, POLL};
@@ -24,7 +24,7 @@ use litefs_store::Store;
 /// A replica sleeps longer after so many looks without a lease and without writers.
 const CALM_AFTER: u32 = 10;
 /// How often such a replica looks. It is no whole second, because the reads of the host's clock must
-/// fall on all parts of a second (`consensus::pause`).
+/// fall on all parts of a second (`litefs_consensus::pause`).
 const CALM_LOOK: Duration = Duration::from_millis(900);
 /// A primary is at rest after this time without a commit.
 const REST_AFTER: Duration = Duration::from_secs(3);
@@ -94,7 +94,8 @@ impl LeaseGuard {
                     );
                     // A primary needs no commit for this, so no database delays the demotion.
                     let quiet_ms = self.ports.lag.quiet_ms(0).map(span_ms);
-                    (node.hooks.observations).note(incident::What::LeaseEnded { epoch, quiet_ms });
+                    (node.hooks.observations)
+                        .note(litefs_incident::What::LeaseEnded { epoch, quiet_ms });
                 }
                 let left = self.roles.demote(turn, GUARD_GRACE);
                 self.roles.holders.look(&left);

@@ -38,7 +38,7 @@ mod warnings;
 mod witness;
 
 #[cfg(test)]
-mutation::mutants! {
+litefs_mutation::mutants! {
     /// A replica applies rows without waiting for the files before them (INV-FILES-2).
     RowsOvertake,
 }

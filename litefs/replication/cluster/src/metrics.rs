@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Instant;
 
-use consensus::{NodeId, View};
+use litefs_consensus::{NodeId, View};
 
 use crate::ports::Ports;
 use crate::tasks::Elected;
@@ -79,7 +79,7 @@ fn add_members(view: &View, is_absent: impl Fn(NodeId) -> bool, text: &mut Metri
 
 #[cfg(test)]
 mod tests {
-    use consensus::Member;
+    use litefs_consensus::Member;
 
     use super::*;
 

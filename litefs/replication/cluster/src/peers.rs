@@ -8,10 +8,10 @@ use std::time::{Duration, Instant};
 
 use anyhow::Context;
 use bytes::Bytes;
-use consensus::{BoxFuture, Member, NodeId, Transport, View};
 use hyper::Request;
 use hyper::header::CONTENT_TYPE;
 use hyper::http::request::Builder;
+use litefs_consensus::{BoxFuture, Member, NodeId, Transport, View};
 use parking_lot::Mutex;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -30,7 +30,8 @@ use litefs_api::summary::{Choice, Pick};
 use litefs_net::{Dialer, Pool};
 
 // Raft's probes keep the connections between voters open.
-const _: () = assert!(consensus::PROBE_INTERVAL.as_millis() < litefs_net::NODE_IDLE.as_millis());
+const _: () =
+    assert!(litefs_consensus::PROBE_INTERVAL.as_millis() < litefs_net::NODE_IDLE.as_millis());
 
 /// How long a node may take to answer a simple request, besides [`Peers::slack`]. That includes a
 /// handshake with a node whose distance is not known yet.

@@ -11,7 +11,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
-use ltx::Pos;
+use litefs_ltx::Pos;
 use parking_lot::{Mutex, MutexGuard};
 
 use crate::ports::{Ports, StoreSink};

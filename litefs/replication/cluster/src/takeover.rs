@@ -9,9 +9,9 @@ use std::sync::{Arc, mpsc};
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
-use consensus::{NodeId, View};
 use futures_util::future::OptionFuture;
-use ltx::{Checksum, Pos};
+use litefs_consensus::{NodeId, View};
+use litefs_ltx::{Checksum, Pos};
 use tokio::sync::watch;
 use tokio::task::{JoinHandle, JoinSet};
 

@@ -22,7 +22,7 @@ use std::sync::atomic::Ordering;
 use std::time::Instant;
 
 use anyhow::Context;
-use consensus::{Options, View};
+use litefs_consensus::{Options, View};
 use parking_lot::Mutex;
 use tokio::spawn;
 use tokio::sync::watch;
@@ -133,7 +133,7 @@ impl Elected {
         if config.lease.role == Role::Witness {
             witness::check_is_empty(store, data_dir)?;
         }
-        let cluster = consensus::Cluster::open(Options {
+        let cluster = litefs_consensus::Cluster::open(Options {
             dir: data_dir.raft(),
             node_id: node.node_id,
             me,

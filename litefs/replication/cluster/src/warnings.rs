@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use consensus::{NodeId, View};
+use litefs_consensus::{NodeId, View};
 
 use super::election::{Election, peer};
 use super::voters::{Voters, names};
@@ -74,7 +74,7 @@ pub(super) async fn run(election: Arc<Election>, voters: Arc<Voters>) {
             let quiet_ms = election.ports.quiet_ms();
             let missing = missing.map(|ids| names(ids.keys().filter_map(|id| view.member(*id))));
             (election.ports.node.hooks.observations)
-                .note(incident::What::Cut { quiet_ms, missing });
+                .note(litefs_incident::What::Cut { quiet_ms, missing });
         }
         is_observed = lasts;
     }

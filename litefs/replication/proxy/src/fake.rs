@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use futures_util::future::BoxFuture;
-use ltx::{Checksum, Pos, Txid};
+use litefs_ltx::{Checksum, Pos, Txid};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
@@ -38,7 +38,7 @@ pub(super) struct FakeNode {
 
 impl FakeNode {
     pub(super) fn new() -> Arc<FakeNode> {
-        testkit::survive_broken_pipes();
+        litefs_testkit::survive_broken_pipes();
         Arc::new(FakeNode {
             is_confirming: watch::Sender::new(true),
             dbs: Mutex::default(),
@@ -234,7 +234,7 @@ impl DatabasePort for FakeNode {
         false
     }
 
-    fn shows_files(&self, _txid: ltx::Txid) -> bool {
+    fn shows_files(&self, _txid: litefs_ltx::Txid) -> bool {
         true
     }
 

@@ -312,7 +312,7 @@ async fn share_pages(proxy: &Proxy) -> Option<()> {
 }
 
 #[cfg(test)]
-mutation::mutants! {
+litefs_mutation::mutants! {
     /// The proxy does not wait until this node has what its client saw.
     PositionIgnored,
 }

@@ -148,7 +148,7 @@ pub trait DatabasePort: Send + Sync + 'static {
     /// Whether this node replicates ordinary files. Their database is in each token then.
     fn has_files(&self) -> bool;
     /// Whether programs see the files of a transaction that their database has here.
-    fn shows_files(&self, txid: ltx::Txid) -> bool;
+    fn shows_files(&self, txid: litefs_ltx::Txid) -> bool;
     /// Whether a database could come to be here.
     fn may_come(&self, db: &DbName) -> bool;
     /// Whether it is plain that the standing of a database is that of its last commit here.

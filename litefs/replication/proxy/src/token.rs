@@ -13,7 +13,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
-use ltx::{Checksum, Pos, Txid};
+use litefs_ltx::{Checksum, Pos, Txid};
 use percent_encoding::{percent_decode_str, utf8_percent_encode};
 
 use super::moment::Moment;

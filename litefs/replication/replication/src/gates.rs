@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 
-use ltx::Pos;
+use litefs_ltx::Pos;
 
 use super::message::Hello;
 

@@ -16,7 +16,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use ltx::{Pgno, Pos, Txid};
+use litefs_ltx::{Pgno, Pos, Txid};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 

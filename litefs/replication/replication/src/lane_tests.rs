@@ -1,4 +1,4 @@
-use ltx::{Checksum, Txid};
+use litefs_ltx::{Checksum, Txid};
 
 use super::*;
 use litefs_ranges::range::RangeMeta;

@@ -26,7 +26,7 @@ use std::io;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use ltx::{Pgno, Pos};
+use litefs_ltx::{Pgno, Pos};
 
 use litefs_base::{Changes, DatabaseFilter, DbName, Permissions};
 use litefs_decide::epoch_table::EpochTable;
@@ -51,7 +51,7 @@ pub mod replicas;
 pub mod send;
 pub mod session;
 
-pub use txlog::Milestone;
+pub use litefs_txlog::Milestone;
 
 /// The result of reading the primary's log after a position.
 #[derive(Debug)]

@@ -4,7 +4,7 @@ use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 
-use ltx::Txid;
+use litefs_ltx::Txid;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 use tokio_util::sync::CancellationToken;
@@ -278,7 +278,7 @@ impl Progress {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use ltx::{Checksum, Pos, Txid};
+    use litefs_ltx::{Checksum, Pos, Txid};
 
     #[test]
     fn a_mark_counts_once_all_before_it_is_done() {

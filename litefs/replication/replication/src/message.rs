@@ -7,7 +7,7 @@
 mod bulk;
 
 use bytes::{BufMut, Bytes, BytesMut};
-use ltx::{Checksum, PageSize, Pgno, Pos, Txid};
+use litefs_ltx::{Checksum, PageSize, Pgno, Pos, Txid};
 use wincode::config::DefaultConfig;
 use wincode::{SchemaRead, SchemaWrite};
 
@@ -662,7 +662,7 @@ fn epochs_body(table: &EpochTable) -> Vec<u8> {
 
 fn decode_epochs(f: &mut Fields<'_>) -> Result<Message, String> {
     let start = |(first, epoch): (u64, u64)| {
-        let first = ltx::Txid(first);
+        let first = litefs_ltx::Txid(first);
         Ok(Start { first, epoch })
     };
     EpochTable::new(f.list(start)?).map(Message::Epochs)

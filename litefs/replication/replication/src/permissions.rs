@@ -41,7 +41,9 @@ mod tests {
         let [private, public] = [0o600, 0o644].map(|mode| Some(Permissions::with_mode(mode)));
         let (pages, dropped) = (
             Fetch::Records(Vec::new()),
-            Fetch::Dropped { at: ltx::Pos::ZERO },
+            Fetch::Dropped {
+                at: litefs_ltx::Pos::ZERO,
+            },
         );
         let mut sent = SentPermissions::default();
         for (fetch, current, due) in [

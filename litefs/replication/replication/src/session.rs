@@ -22,7 +22,7 @@ mod snapshots;
 use std::collections::{HashMap, VecDeque};
 use std::time::{Duration, Instant};
 
-use ltx::{Pgno, Pos};
+use litefs_ltx::{Pgno, Pos};
 
 use self::hidden::HiddenCommits;
 use super::frame::{FrameError, Kind};

@@ -1,5 +1,5 @@
 use bytes::Bytes;
-use ltx::{Checksum, PageSize, Txid};
+use litefs_ltx::{Checksum, PageSize, Txid};
 
 use super::hidden::{FIRST_PAUSE, LONGEST_PAUSE};
 use super::*;

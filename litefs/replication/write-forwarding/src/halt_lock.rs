@@ -19,8 +19,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
+use litefs_sqlite_format::locks::{HALT, LockKind, OfdLocks};
 use parking_lot::Mutex;
-use sqlite_format::locks::{HALT, LockKind, OfdLocks};
 
 use super::Borrower;
 use super::borrower::InUse;
@@ -353,7 +353,7 @@ impl HaltLock {
         if borrower.serves_locks {
             // Locks are served by us, and not by the kernel.
             let path = with_suffix(&self.db.paths().relative, "-lock");
-            let byte = fuse::LockRange {
+            let byte = litefs_fuse::LockRange {
                 start: HALT.start,
                 end: HALT.start,
             };

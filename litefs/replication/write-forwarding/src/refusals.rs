@@ -14,10 +14,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
-use fuse::{LockRange, LockTrace, LockTracing, TracedLock};
+use litefs_fuse::{LockRange, LockTrace, LockTracing, TracedLock};
+use litefs_sqlite_format::locks::{db::RESERVED, shm};
 use parking_lot::Mutex;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
-use sqlite_format::locks::{db::RESERVED, shm};
 
 use crate::attempts::{Attempt, Attempts, Outcome, TICK};
 use crate::{Borrower, processes};

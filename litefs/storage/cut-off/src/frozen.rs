@@ -6,7 +6,8 @@
 //! that repair themselves throw a database away that is "not a database" or "malformed".
 //!
 //! - A program asks for the size of the database (`pagerPagecount` in pager.c). After
-//!   [`fuse::KEEP_FILE_ATTRIBUTES`] the kernel has to ask the dead mount: `SQLITE_IOERR_FSTAT`.
+//!   [`litefs_fuse::KEEP_FILE_ATTRIBUTES`] the kernel has to ask the dead mount:
+//!   `SQLITE_IOERR_FSTAT`.
 //! - It looks at a wal-index that it has mapped, and finds an invalid version: `SQLITE_CANTOPEN`.
 //! - It reads the first page of the old file, because an older litefs let the kernel keep the size
 //!   for an hour: see below.
@@ -23,7 +24,7 @@ use std::io;
 use std::ops::Range;
 use std::os::unix::fs::FileExt;
 
-use sqlite_format::wal_index::{HEADER_LEN, WalIndexHeader, refuse};
+use litefs_sqlite_format::wal_index::{HEADER_LEN, WalIndexHeader, refuse};
 
 /// The part of a database's header that changes: page size, versions, and the change counter.
 const CHANGED: Range<usize> = 16..28;

@@ -18,7 +18,7 @@
 //!
 //! INV-SURV-4: once this has run, no program commits through a WAL or a journal of the dead mount.
 //!
-//! The guard runs this after a kill, so it only makes system calls (`fuse::Guard::start`).
+//! The guard runs this after a kill, so it only makes system calls (`litefs_fuse::Guard::start`).
 
 use std::ffi::{CStr, CString};
 use std::fs::File;
@@ -28,10 +28,10 @@ use std::os::unix::ffi::OsStringExt as _;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use fuse::for_each_descriptor;
+use litefs_fuse::for_each_descriptor;
+use litefs_sqlite_format::locks::{LockRange, OfdLocks};
+use litefs_sqlite_format::wal_index::{REFUSED_BYTES, refuse};
 use rustix::fs::{Mode, OFlags};
-use sqlite_format::locks::{LockRange, OfdLocks};
-use sqlite_format::wal_index::{REFUSED_BYTES, refuse};
 
 use super::frozen::IndexHeaders;
 use super::replace::{is_on_ext4, set_immutable};
@@ -181,7 +181,7 @@ impl LastWriters {
     }
 
     /// Visits the WALs and journals that can be frozen, of the databases with these locks. A file
-    /// in the mount has the inode number of its backing file (`fuse::inode`).
+    /// in the mount has the inode number of its backing file (`litefs_fuse::inode`).
     fn for_each_companion(&self, locked: &[u64], mut visit: impl FnMut(&File, &[u8])) {
         self.for_each_open(|fd, path| {
             if !rustix::fs::fstat(fd).is_ok_and(|stat| locked.contains(&stat.st_ino)) {

@@ -19,7 +19,7 @@
 //! | INV-SURV-2 | the new mount shows every commit that was acknowledged to such a program |
 //! | INV-SURV-3 | once the next mount is there, no read transaction begins on the old files |
 //!
-//! Without passthrough such a program can commit for a moment only (`fuse::cache`).
+//! Without passthrough such a program can commit for a moment only (`litefs_fuse::cache`).
 //!
 //! Freezing takes ext4 and CAP_LINUX_IMMUTABLE. Without them the node waits for the programs to
 //! end.
@@ -29,7 +29,7 @@ use std::fs;
 use std::os::fd::RawFd;
 use std::path::{Path, PathBuf};
 
-use fuse::parse_mountinfo;
+use litefs_fuse::parse_mountinfo;
 use parking_lot::Mutex;
 
 use litefs_base::files::{is_database, with_suffix};

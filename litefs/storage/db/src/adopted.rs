@@ -4,7 +4,7 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use ltx::Pos;
+use litefs_ltx::Pos;
 
 use super::log::{Log, LogOptions, Older, RecordMeta};
 use super::upkeep::saved_state::SavedState;

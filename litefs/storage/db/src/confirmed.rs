@@ -11,7 +11,7 @@
 
 use std::sync::atomic::Ordering;
 
-use ltx::{Pos, Txid};
+use litefs_ltx::{Pos, Txid};
 
 use super::{Attention, Db, DbError};
 

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
-use ltx::{Pos, Txid};
+use litefs_ltx::{Pos, Txid};
 use parking_lot::Mutex;
 
 use super::diverged_entry::Entry;
@@ -175,11 +175,11 @@ pub struct MountState {
     /// The kernel serves files straight from the backing directory, and not from its cache.
     pub passthrough: AtomicBool,
     /// Tells the kernel of changes, once mounted. A leaf lock: clone the value to use it.
-    pub invalidator: Mutex<Option<fuse::Invalidator>>,
+    pub invalidator: Mutex<Option<litefs_fuse::Invalidator>>,
     /// Ends the mount if this process is killed. A leaf lock.
-    pub guard: Mutex<Option<fuse::Guard>>,
+    pub guard: Mutex<Option<litefs_fuse::Guard>>,
     /// The directory below the mount.
-    pub bare: OnceLock<fuse::BareDir>,
+    pub bare: OnceLock<litefs_fuse::BareDir>,
     /// Threads of litefs whose requests the mount lets through. A leaf lock.
     pub own_threads: Mutex<HashSet<u32>>,
     /// Tells the next start that programs wrote to the kernel's cache. The guard holds its lock.
@@ -357,11 +357,11 @@ impl NodeContext {
 
     /// Returns the way to the kernel, while there is a mount. It holds no lock, because a call may
     /// wait for a directory that a pending commit has locked.
-    pub(super) fn invalidator(&self) -> Option<fuse::Invalidator> {
+    pub(super) fn invalidator(&self) -> Option<litefs_fuse::Invalidator> {
         self.mount.invalidator.lock().clone()
     }
 
-    pub(super) fn invalidate(&self, call: impl FnOnce(&fuse::Invalidator)) {
+    pub(super) fn invalidate(&self, call: impl FnOnce(&litefs_fuse::Invalidator)) {
         if let Some(inv) = self.invalidator() {
             call(&inv);
         }

@@ -4,7 +4,7 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use ltx::Pos;
+use litefs_ltx::Pos;
 use parking_lot::{Mutex, RwLock};
 
 use super::activity::Activity;
@@ -365,7 +365,7 @@ impl Db {
     ///
     /// # Errors
     /// The disk fails.
-    pub fn sync_after(&self, durable: ltx::Txid) -> Result<(), DbError> {
+    pub fn sync_after(&self, durable: litefs_ltx::Txid) -> Result<(), DbError> {
         if self.log.base() > durable {
             self.files.sync()?;
         }

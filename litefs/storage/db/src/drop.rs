@@ -6,7 +6,7 @@
 
 use std::path::Path;
 
-use ltx::{PageSize, Pos};
+use litefs_ltx::{PageSize, Pos};
 
 use super::log::{Log, Older, RecordMeta};
 use super::{Db, DbError, Marker, NodeContext, PageChecksums};

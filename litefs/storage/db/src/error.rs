@@ -5,7 +5,7 @@ use litefs_ranges::range::BadPageSize;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use ltx::{LtxError, Pos};
+use litefs_ltx::{LtxError, Pos};
 
 use super::log;
 use litefs_base::DbName;

@@ -7,7 +7,7 @@ use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
 use std::sync::{Arc, Weak};
 
-use ltx::{Pos, Txid};
+use litefs_ltx::{Pos, Txid};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 

@@ -6,10 +6,10 @@
 use std::collections::HashMap;
 use std::fs::File;
 
-use fuse::Current;
-use ltx::{PageSize, Pgno, page_checksum};
-use sqlite_format::wal::{frame_offset, page_offset};
-use sqlite_format::{journal, page_sum, wal_index};
+use litefs_fuse::Current;
+use litefs_ltx::{PageSize, Pgno, page_checksum};
+use litefs_sqlite_format::wal::{frame_offset, page_offset};
+use litefs_sqlite_format::{journal, page_sum, wal_index};
 
 use super::range::RangeMeta;
 use super::{Content, DbFiles, Programs};

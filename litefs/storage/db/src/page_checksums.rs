@@ -16,7 +16,7 @@ use std::path::{Path, PathBuf};
 use std::{io, thread};
 
 use bytes::Buf;
-use ltx::{Checksum, PageSize, Pgno, Pos, Txid, page_checksum};
+use litefs_ltx::{Checksum, PageSize, Pgno, Pos, Txid, page_checksum};
 
 use super::DbError;
 use litefs_base::disk::{Disk, OpenMode};

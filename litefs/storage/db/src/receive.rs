@@ -5,7 +5,7 @@
 
 use std::collections::HashMap;
 
-use ltx::{Pgno, Pos};
+use litefs_ltx::{Pgno, Pos};
 
 use super::old_pages::{OldPages, WalFrames};
 use super::packed::format::{self, is_packed};

@@ -23,7 +23,7 @@ use std::ops::{Deref, DerefMut};
 use std::sync::Arc;
 use std::time::Duration;
 
-use ltx::Pos;
+use litefs_ltx::Pos;
 use parking_lot::{Mutex, MutexGuard};
 
 use super::primary::forwarded::ForwardedCommit;

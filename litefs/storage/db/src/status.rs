@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
-use ltx::{PageSize, Pos};
+use litefs_ltx::{PageSize, Pos};
 use parking_lot::Mutex;
 
 use super::activity::Activity;

@@ -16,10 +16,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread::Thread;
 
-use ltx::Pos;
+use litefs_ltx::Pos;
+use litefs_rows::{Commit, Page};
+use litefs_sqlite_format::header::DbHeader;
 use parking_lot::Mutex;
-use rows::{Commit, Page};
-use sqlite_format::header::DbHeader;
 
 /// The most ranges that wait. Each read of a page searches them.
 const MAX_RANGE_COUNT: usize = 4096;
@@ -185,7 +185,7 @@ impl Tap {
 
 #[cfg(test)]
 mod tests {
-    use ltx::Txid;
+    use litefs_ltx::Txid;
 
     use super::*;
 

@@ -3,10 +3,10 @@
 use std::sync::Arc;
 use std::thread::Thread;
 
-use fuse::Current;
-use ltx::{Pgno, Txid, page_checksum};
+use litefs_fuse::Current;
+use litefs_ltx::{Pgno, Txid, page_checksum};
+use litefs_rows::{Page, Pages};
 use parking_lot::MutexGuard;
-use rows::{Page, Pages};
 
 use super::old_pages::{OldPages, WalFrames};
 use super::tap::{Tap, TapRoom, TappedRange};

@@ -8,11 +8,11 @@ use std::os::unix::fs::FileExt as _;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use fuse::Current;
-use ltx::{PageSize, Pgno, Pos};
-use rows::{Commit, Page};
-use sqlite_format::page_sum;
-use sqlite_format::wal::{WAL_FRAME_HEADER_LEN, WalFrameHeader, frame_offset};
+use litefs_fuse::Current;
+use litefs_ltx::{PageSize, Pgno, Pos};
+use litefs_rows::{Commit, Page};
+use litefs_sqlite_format::page_sum;
+use litefs_sqlite_format::wal::{WAL_FRAME_HEADER_LEN, WalFrameHeader, frame_offset};
 
 use super::history::merged::Merged;
 use super::log::{RecordMeta, WalCursor};

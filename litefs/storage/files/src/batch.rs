@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use ltx::{Pos, Txid};
+use litefs_ltx::{Pos, Txid};
 use parking_lot::{Condvar, Mutex};
 
 use crate::Files;

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use ltx::Txid;
+use litefs_ltx::Txid;
 
 use crate::entry::Needs;
 use crate::error::{Error, Result};

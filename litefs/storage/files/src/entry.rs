@@ -121,8 +121,8 @@ impl Attributes {
     }
 
     /// Returns the fields in which other attributes differ.
-    pub(crate) fn differing(&self, other: &Attributes) -> fuse::Fields {
-        fuse::Fields {
+    pub(crate) fn differing(&self, other: &Attributes) -> litefs_fuse::Fields {
+        litefs_fuse::Fields {
             mode: self.mode != other.mode,
             uid: self.uid != other.uid,
             gid: self.gid != other.gid,
@@ -131,7 +131,7 @@ impl Attributes {
     }
 
     /// Returns these attributes with some fields of others.
-    pub(crate) fn with(self, fields: fuse::Fields, other: &Attributes) -> Attributes {
+    pub(crate) fn with(self, fields: litefs_fuse::Fields, other: &Attributes) -> Attributes {
         let pick = |is_set| if is_set { other } else { &self };
         Attributes {
             mode: pick(fields.mode).mode,

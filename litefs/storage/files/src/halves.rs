@@ -15,7 +15,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use ltx::Txid;
+use litefs_ltx::Txid;
 
 use crate::Files;
 use crate::entry::{Entry, Needs};

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use fuse::{Caller, Change, Errno, Finish, KnownFile, OpenRequest};
-use sqlite_format::header::{DB_HEADER_LEN, DbHeader};
+use litefs_fuse::{Caller, Change, Errno, Finish, KnownFile, OpenRequest};
+use litefs_sqlite_format::header::{DB_HEADER_LEN, DbHeader};
 
 use crate::error::{Error, Result};
 use crate::naming::{Call, paths_of};

@@ -86,7 +86,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use ltx::{Pos, Txid};
+use litefs_ltx::{Pos, Txid};
 use parking_lot::{Condvar, Mutex};
 
 pub use self::error::Error;
@@ -364,7 +364,7 @@ impl Files {
         place::verify(self)
     }
 
-    fn kernel(&self) -> Option<fuse::Invalidator> {
+    fn kernel(&self) -> Option<litefs_fuse::Invalidator> {
         self.node.mount.invalidator.lock().clone()
     }
 

@@ -14,7 +14,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use fuse::{KnownFile, OpenRequest, Opener};
+use litefs_fuse::{KnownFile, OpenRequest, Opener};
 use rustix::fs::{AtFlags, CWD, StatxFlags, makedev, statx};
 
 use crate::Files;

@@ -9,7 +9,7 @@
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use fuse::{Change, Fields};
+use litefs_fuse::{Change, Fields};
 use rustix::io::Errno;
 
 use crate::MAX_FILE_COUNT;

@@ -10,7 +10,7 @@
 use std::path::{Path, PathBuf};
 use std::time::Instant;
 
-use fuse::OpenRequest;
+use litefs_fuse::OpenRequest;
 use rustix::io::Errno;
 
 use crate::Files;
@@ -143,8 +143,9 @@ impl Files {
     fn note_writer(&self, request: &OpenRequest<'_>, real: Option<Attributes>) -> Result<()> {
         let (path, how) = (request.path, libc::O_ACCMODE | libc::O_APPEND);
         // A handle that also reads can have a mapping, which outlives its close.
-        let may_be_mapped =
-            |it: fuse::Invalidator| it.following_writer_count(path) > it.write_only_count(path);
+        let may_be_mapped = |it: litefs_fuse::Invalidator| {
+            it.following_writer_count(path) > it.write_only_count(path)
+        };
         let appends = request.flags & how == libc::O_WRONLY | libc::O_APPEND;
         if appends && self.is_being_written(path) {
             return Ok(());

@@ -4,7 +4,7 @@
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-use fuse::KnownFile;
+use litefs_fuse::KnownFile;
 
 use crate::Files;
 use crate::entry::{Attributes, Entry};

@@ -252,7 +252,7 @@ impl<'a> Writer<'a> {
         self.until_placed(Some(txid))
     }
 
-    fn until_placed(self, txid: Option<ltx::Txid>) -> Result<()> {
+    fn until_placed(self, txid: Option<litefs_ltx::Txid>) -> Result<()> {
         match self.files.store.await_own_files(txid) {
             true => Ok(()),
             false if self.may_write() => Err(Error::Changed),

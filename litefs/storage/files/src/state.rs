@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Instant;
 
-use ltx::{Pos, Txid};
+use litefs_ltx::{Pos, Txid};
 
 use crate::Status;
 use crate::entry::Needs;

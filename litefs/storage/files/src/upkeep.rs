@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use ltx::Txid;
+use litefs_ltx::Txid;
 
 use crate::entry::{INDEX_BITS, Named, Needs};
 use crate::error::{Error, Result};

@@ -5,7 +5,7 @@ use std::fs::File;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
-use ltx::Txid;
+use litefs_ltx::Txid;
 
 use crate::entry::{
     Attributes, Entry, INDEX_BITS, Named, PIECE_LEN, Piece, ZEROS, checksum, is_unallocated,

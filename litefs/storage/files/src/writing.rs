@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use ltx::Txid;
+use litefs_ltx::Txid;
 
 use crate::Files;
 use crate::batch::Coming;

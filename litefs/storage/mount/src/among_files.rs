@@ -6,7 +6,7 @@
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use fuse::{Errno, OpenRequest};
+use litefs_fuse::{Errno, OpenRequest};
 
 use super::LiteVolume;
 use super::names::Role;

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 use std::time::{Duration, Instant};
 
-use fuse::parse_mountinfo;
+use litefs_fuse::parse_mountinfo;
 use parking_lot::Mutex;
 
 use litefs_base::mounts::MountRecord;

@@ -4,8 +4,8 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use fuse::{Caller, Errno, Flow, Op};
-use sqlite_format::journal;
+use litefs_fuse::{Caller, Errno, Flow, Op};
+use litefs_sqlite_format::journal;
 
 use super::names::Role;
 use super::{BY_SQLITE, LiteVolume, refuse, replacing, report};

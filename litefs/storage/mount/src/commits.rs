@@ -5,7 +5,7 @@ use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use fuse::{Errno, Op};
+use litefs_fuse::{Errno, Op};
 
 use super::names::Role;
 use super::{LiteVolume, refuse, report};
@@ -176,7 +176,11 @@ impl LiteVolume {
         }
     }
 
-    pub(super) fn wait_for_others(&self, db: &Arc<Db>, before: ltx::Pos) -> Result<(), Errno> {
+    pub(super) fn wait_for_others(
+        &self,
+        db: &Arc<Db>,
+        before: litefs_ltx::Pos,
+    ) -> Result<(), Errno> {
         if db.is_borrowed() || db.primary().forwarded_commit().is_some() {
             if !self
                 .store

@@ -2,15 +2,17 @@
 
 use std::path::Path;
 
-use fuse::{Caller, Change, Errno, LockKind, LockRange, LockRequest, Op, OpenRequest, Volume as _};
-use sqlite_format::header::{DB_HEADER_LEN, DbHeader};
+use litefs_fuse::{
+    Caller, Change, Errno, LockKind, LockRange, LockRequest, Op, OpenRequest, Volume as _,
+};
+use litefs_sqlite_format::header::{DB_HEADER_LEN, DbHeader};
 
 use super::names::Role;
 use super::{LiteVolume, WRITE, open};
 use litefs_db::Db;
 use litefs_store::doorman::Wish;
 
-/// SQLite's lock for a writer in a rollback mode (`sqlite_format::locks`).
+/// SQLite's lock for a writer in a rollback mode (`litefs_sqlite_format::locks`).
 const RESERVED: LockRange = LockRange {
     start: 0x4000_0001,
     end: 0x4000_0001,

@@ -1,4 +1,4 @@
-//! Implements [`fuse::Volume`] for a store of databases.
+//! Implements [`litefs_fuse::Volume`] for a store of databases.
 //!
 //! A primary delays a program only where a transaction could be lost. That is at a checkpoint, at
 //! the truncation or removal of a WAL, and at the commit point of a journal. litefs sees a
@@ -44,7 +44,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, UNIX_EPOCH};
 
-use fuse::{
+use litefs_fuse::{
     Caller, Errno, Flow, LockKind, LockRange, LockRequest, Op, OpenAnswer, OpenRequest, VirtualFile,
 };
 
@@ -74,7 +74,7 @@ const MARK_LOCK: u8 = 4;
 const MARK_JOURNAL: u8 = 5;
 /// A bit beside any of these marks: SQLite has opened the handle, for writing.
 const BY_SQLITE: u8 = 0x80;
-/// SQLite's lock for writers, in a wal-index (`sqlite_format::locks`).
+/// SQLite's lock for writers, in a wal-index (`litefs_sqlite_format::locks`).
 const WRITE: LockRange = LockRange {
     start: 120,
     end: 120,
@@ -283,7 +283,7 @@ impl LiteVolume {
     }
 }
 
-impl fuse::Volume for LiteVolume {
+impl litefs_fuse::Volume for LiteVolume {
     fn virtual_file(&self, path: &Path) -> Option<VirtualFile> {
         let text = |data: String, ms: i64| {
             let mtime = UNIX_EPOCH + Duration::from_millis(ms.try_into().unwrap_or(0));
@@ -589,19 +589,25 @@ impl fuse::Volume for LiteVolume {
         self.files.as_ref().is_some_and(|it| it.watches(path))
     }
 
-    fn finished(&self, file: &fuse::KnownFile, how: fuse::Finish) -> Result<(), Errno> {
+    fn finished(
+        &self,
+        file: &litefs_fuse::KnownFile,
+        how: litefs_fuse::Finish,
+    ) -> Result<(), Errno> {
         (self.files.as_ref()).map_or(Ok(()), |it| it.finished(file, how))
     }
 
     fn changing(
         &self,
-        change: &fuse::Change<'_>,
+        change: &litefs_fuse::Change<'_>,
         caller: Caller,
         act: &mut dyn FnMut() -> Result<(), Errno>,
     ) -> Result<(), Errno> {
         Wishes(self).admit(|it| it.of_change(change))?;
         match &self.files {
-            Some(_) if matches!(change, fuse::Change::Open(..)) && self.is_own(caller) => act(),
+            Some(_) if matches!(change, litefs_fuse::Change::Open(..)) && self.is_own(caller) => {
+                act()
+            }
             Some(files) => files.changing(change, caller, act),
             None => act(),
         }
@@ -713,7 +719,7 @@ impl fuse::Volume for LiteVolume {
         self.end_replacing();
     }
 
-    fn mounted(&self, invalidator: fuse::Invalidator, passthrough: bool) {
+    fn mounted(&self, invalidator: litefs_fuse::Invalidator, passthrough: bool) {
         self.node
             .mount
             .passthrough
@@ -726,12 +732,17 @@ impl fuse::Volume for LiteVolume {
             self.bound_files.mounted(own);
         }
         let connection = own.as_ref().and_then(MountRecord::connection);
-        let bare = self.node.mount.bare.get().and_then(fuse::BareDir::held);
+        let bare = self
+            .node
+            .mount
+            .bare
+            .get()
+            .and_then(litefs_fuse::BareDir::held);
         let held = self.node.mount.cache_note.as_ref().map(AsFd::as_fd);
         let writers = LastWriters::of(&self.node, &self.fenced, connection);
         let end = writers.map(|writers| move || writers.end());
         let last_step = end.as_ref().map(|end| end as &dyn Fn());
-        match fuse::Guard::start(&invalidator, connection, bare, held, last_step) {
+        match litefs_fuse::Guard::start(&invalidator, connection, bare, held, last_step) {
             Ok(guard) => *self.node.mount.guard.lock() = Some(guard),
             Err(error) => tracing::warn!(
                 %error,

@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use ltx::Pos;
+use litefs_ltx::Pos;
 
 /// The meaning of a path to SQLite.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -5,11 +5,11 @@ use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::time::Instant;
 
-use fuse::Current;
-use fuse::{Errno, OpenAnswer, OpenRequest};
-use sqlite_format::header::{self, DB_HEADER_LEN, DbHeader};
-use sqlite_format::wal::{ByteOrder, WalChecksum, WalHeader, WalSalts};
-use sqlite_format::wal_index::{self, WalIndexHeader};
+use litefs_fuse::Current;
+use litefs_fuse::{Errno, OpenAnswer, OpenRequest};
+use litefs_sqlite_format::header::{self, DB_HEADER_LEN, DbHeader};
+use litefs_sqlite_format::wal::{ByteOrder, WalChecksum, WalHeader, WalSalts};
+use litefs_sqlite_format::wal_index::{self, WalIndexHeader};
 
 use super::names::Role;
 use super::{LiteVolume, MARK_READER, refuse};

@@ -5,8 +5,8 @@ use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::sync::Arc;
 
-use fuse::{Errno, OpenAnswer, OpenRequest, Serve, Volume as _};
-use sqlite_format::journal;
+use litefs_fuse::{Errno, OpenAnswer, OpenRequest, Serve, Volume as _};
+use litefs_sqlite_format::journal;
 
 use super::names::Role;
 use super::{

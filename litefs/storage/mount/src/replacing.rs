@@ -6,8 +6,8 @@
 use std::cell::RefCell;
 use std::sync::Arc;
 
-use fuse::{Errno, Op};
 use litefs_db::{Db, DbError};
+use litefs_fuse::{Errno, Op};
 
 use super::{LiteVolume, refuse};
 

@@ -3,7 +3,7 @@
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
-use fuse::{Errno, OpenRequest};
+use litefs_fuse::{Errno, OpenRequest};
 
 use super::LiteVolume;
 use super::names::Role;

@@ -4,10 +4,10 @@
 use std::fs;
 use std::path::Path;
 
-use ltx::Txid;
+use litefs_ltx::Txid;
 use serde::{Deserialize, Serialize};
 
-use txlog::Apart;
+use litefs_txlog::Apart;
 
 /// Directory of the entries, beside the log of a database.
 pub const DIR: &str = "lost";
@@ -189,10 +189,10 @@ impl Entry {
     }
 
     /// Describes the entry for the records of incidents.
-    pub fn as_lost(&self) -> incident::LostEntry {
-        let txid = |pos: &str| pos.parse::<ltx::Pos>().ok().map(|pos| pos.txid);
+    pub fn as_lost(&self) -> litefs_incident::LostEntry {
+        let txid = |pos: &str| pos.parse::<litefs_ltx::Pos>().ok().map(|pos| pos.txid);
         let fork = self.fork.as_deref().filter(|_| self.lost_count.is_some());
-        incident::LostEntry {
+        litefs_incident::LostEntry {
             database: self.database.clone(),
             entry: self.id.clone(),
             epoch: self.epoch,

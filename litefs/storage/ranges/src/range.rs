@@ -1,10 +1,10 @@
 //! Ranges of transactions, in the form in which nodes exchange them.
 
 use bytes::Bytes;
-use ltx::{Checksum, Header, HeaderFlags, PageSize, Pgno, Pos, Txid};
+use litefs_ltx::{Checksum, Header, HeaderFlags, PageSize, Pgno, Pos, Txid};
 
 use litefs_decide::epoch_table::EpochTable;
-use txlog::{Log, Record, RecordMeta};
+use litefs_txlog::{Log, Record, RecordMeta};
 
 /// Returns a position at the same TXID that no history has.
 pub fn with_wrong_checksum(pos: Pos) -> Pos {
@@ -273,7 +273,7 @@ mod tests {
 
     use super::*;
     use litefs_base::disk::RealDisk;
-    use txlog::{LogOptions, ltx_meta};
+    use litefs_txlog::{LogOptions, ltx_meta};
 
     #[test]
     fn hidden_commits_of_a_later_epoch_do_not_raise_the_epoch_of_those_that_are_shown() {

@@ -196,7 +196,7 @@ impl DataDir {
                 ),
                 Err(_) => {
                     // A killed daemon may be a moment in ending, or wait for its own mount.
-                    fuse::end_dead_connections();
+                    litefs_fuse::end_dead_connections();
                     std::thread::sleep(LOCK_POLL);
                 }
             }

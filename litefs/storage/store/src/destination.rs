@@ -13,8 +13,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use anyhow::Context;
-use backup::store::has_backup;
-use backup::{Contents, Error, Location, Member, Pace, PartialFile, Private, State, show_time};
+use litefs_backup::store::has_backup;
+use litefs_backup::{
+    Contents, Error, Location, Member, Pace, PartialFile, Private, State, show_time,
+};
 use parking_lot::Mutex;
 
 use super::data_dir::DataDir;
@@ -39,7 +41,7 @@ pub struct Destination {
     /// Names the key of new files, if they are encrypted.
     pub key_id: Option<String>,
     /// A store that cannot be opened does not stop the node. The backup reports the error.
-    store: Result<Arc<dyn backup::store::Store>, Error>,
+    store: Result<Arc<dyn litefs_backup::store::Store>, Error>,
     data_dir: DataDir,
     /// Whether the file [`SEEN`] names this backup.
     is_seen: AtomicBool,
@@ -67,11 +69,11 @@ impl Destination {
         let location = settings.location.clone().map_err(Error::Refused);
         let seen = read_small_text(data_dir.file(SEEN)).ok();
         let is_seen = (location.as_ref()).is_ok_and(|it| seen == Some(format!("{it}\n")));
-        let store = location.and_then(|location| backup::store::open(&location, is_seen));
+        let store = location.and_then(|location| litefs_backup::store::open(&location, is_seen));
         Destination {
             settings: settings.clone(),
             key_id: key.map(|key| key.id().to_string()),
-            store: store.map(|store| backup::store::with_keys(store, key, keys.all())),
+            store: store.map(|store| litefs_backup::store::with_keys(store, key, keys.all())),
             data_dir: data_dir.clone(),
             is_seen: is_seen.into(),
             is_candidate: false,
@@ -83,7 +85,7 @@ impl Destination {
         (self.settings.location.as_ref()).map_or_else(|_| "-".to_owned(), ToString::to_string)
     }
 
-    pub fn store(&self) -> Result<&Arc<dyn backup::store::Store>, Error> {
+    pub fn store(&self) -> Result<&Arc<dyn litefs_backup::store::Store>, Error> {
         self.store.as_ref().map_err(Clone::clone)
     }
 
@@ -185,7 +187,7 @@ impl Destination {
         };
         let files = &**self.store().with_context(context)?;
         let Some(contents) = Contents::read(files).with_context(context)? else {
-            backup::check_is_empty(files).with_context(context)?;
+            litefs_backup::check_is_empty(files).with_context(context)?;
             tracing::info!(
                 url = self.url(),
                 "there is no backup yet, so the cluster begins empty"
@@ -255,7 +257,7 @@ impl Destination {
             )])?);
         }
         let _turn = (plan.state.file_len() > SMALL_LEN).then(|| large.lock());
-        let id = ltx::page_checksum(ltx::Pgno::ONE, name.as_str().as_bytes());
+        let id = litefs_ltx::page_checksum(litefs_ltx::Pgno::ONE, name.as_str().as_bytes());
         let path = self.data_dir.tmp().join(format!("{id}.restore"));
         let state = PartialFile::open(&path)?
             .fill(files, &plan, Pace::MODEST, &mut |_| {})?

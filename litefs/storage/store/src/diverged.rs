@@ -8,7 +8,7 @@ use std::fs::{self, File};
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
-use ltx::{PageSize, Pgno, Pos};
+use litefs_ltx::{PageSize, Pgno, Pos};
 
 use super::rekey::Layout;
 use litefs_base::clock;

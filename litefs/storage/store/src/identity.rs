@@ -13,7 +13,7 @@ use std::fs;
 use std::path::Path;
 
 use anyhow::Context;
-use consensus::{Error, Fault};
+use litefs_consensus::{Error, Fault};
 
 use super::data_dir::DataDir;
 use litefs_base::chain;
@@ -66,7 +66,7 @@ impl DataDir {
             let fault = || format!("{} is missing", id_file.display());
             return Ok(raft.exists().then(fault));
         }
-        match consensus::inspect(&raft, self.node_id()?) {
+        match litefs_consensus::inspect(&raft, self.node_id()?) {
             Ok(Some(stored)) => {
                 // Release 0d54981 has the address only in Raft's log.
                 let listed = stored.me.filter(|me| !me.url.is_empty());

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use ltx::Pos;
+use litefs_ltx::Pos;
 
 use litefs_base::DbName;
 use litefs_db::Db;

@@ -21,7 +21,7 @@ use std::path::{Path, PathBuf};
 pub use adoption::{adopt, awaits_adoption, data_root};
 pub use recovery::recover;
 
-use ltx::{Checksum, Pos};
+use litefs_ltx::{Checksum, Pos};
 
 use litefs_base::files::if_found;
 use litefs_db::DbError;

@@ -6,9 +6,9 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use ltx::{Pos, Txid};
-use sqlite_format::journal::JOURNAL_MAGIC;
-use sqlite_format::wal::{WAL_HEADER_LEN, WalHeader};
+use litefs_ltx::{Pos, Txid};
+use litefs_sqlite_format::journal::JOURNAL_MAGIC;
+use litefs_sqlite_format::wal::{WAL_HEADER_LEN, WalHeader};
 
 use super::Store;
 use litefs_base::files::{open_regular, with_suffix};

@@ -256,7 +256,7 @@ fn parse(text: &str) -> Option<(String, Ended)> {
 mod tests {
     use super::*;
     use litefs_base::disk::RealDisk;
-    use ltx::{Checksum, Pos, Txid};
+    use litefs_ltx::{Checksum, Pos, Txid};
 
     fn ended(txid: u64) -> Ended {
         Ended {

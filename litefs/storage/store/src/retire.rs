@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use ltx::Txid;
+use litefs_ltx::Txid;
 
 use super::Store;
 use super::removed::steps;

@@ -11,7 +11,7 @@ use std::path::{Component, Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use sqlite_format::header::DB_HEADER_LEN;
+use litefs_sqlite_format::header::DB_HEADER_LEN;
 
 use super::Store;
 use litefs_base::files::is_database;

@@ -26,7 +26,7 @@ struct Luck(Option<u64>);
 
 impl Luck {
     fn new() -> Luck {
-        let seed = testkit::seeds::first();
+        let seed = litefs_testkit::seeds::first();
         eprintln!("LITEFS_SIM_FIRST: {seed:?}");
         Luck(seed)
     }
@@ -626,7 +626,7 @@ const UNREACHED_BY_REPLICA: &[(&str, &str)] = &[
 #[test]
 #[ignore = "nightly"]
 fn a_primary_killed_at_every_step_keeps_what_it_acknowledged() {
-    testkit::require_mount!();
+    litefs_testkit::require_mount!();
     let after = [
         ("log.open:remove", "log.seal:remove"),
         ("log.restart:remove", "log.restart:remove"),
@@ -639,7 +639,7 @@ fn a_primary_killed_at_every_step_keeps_what_it_acknowledged() {
 #[test]
 #[ignore = "nightly"]
 fn a_replica_killed_at_every_step_becomes_the_same_and_shows_no_state_that_never_was() {
-    testkit::require_mount!();
+    litefs_testkit::require_mount!();
     let after = [
         ("log.open:remove", "log.seal:remove"),
         ("log.restart:remove", "log.restart:remove"),

@@ -5,7 +5,7 @@ use super::*;
 #[test]
 #[ignore = "nightly"]
 fn a_replica_killed_while_a_page_size_changes_has_the_old_state_or_the_new() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let primary = Node::primary(dir.path(), "");
     let mut replica = Node::replica(dir.path(), "replica", &primary, "");
     let db = primary.open("a.db");
@@ -59,7 +59,7 @@ fn a_replica_killed_while_a_page_size_changes_has_the_old_state_or_the_new() {
 #[test]
 #[ignore = "nightly"]
 fn a_replica_killed_while_it_installs_a_delta_snapshot_has_the_new_state() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let primary = Node::primary(dir.path(), "");
     let mut replica = Node::replica(dir.path(), "replica", &primary, "");
     let db = primary.open("a.db");
@@ -99,7 +99,7 @@ fn a_replica_killed_while_it_installs_a_delta_snapshot_has_the_new_state() {
 /// Retention removed what the written-down checksums stood at; then the WAL went on without the daemon.
 #[test]
 fn commits_made_without_the_daemon_reach_a_replica_as_they_are_though_no_checksums_are_known() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let mut primary = Node::primary_with(dir.path(), small_logs());
     let db = primary.open("a.db");
     db.execute_batch(
@@ -158,7 +158,7 @@ fn commits_made_without_the_daemon_reach_a_replica_as_they_are_though_no_checksu
 /// Records that the primary has compacted do not say of which epoch they are.
 #[test]
 fn a_replica_that_was_away_catches_up_from_compacted_records() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let keys = || Options {
         data_keys: ", segment-size: 64KiB, retention-monitor-interval: 20ms".into(),
         ..Options::default()
@@ -251,7 +251,7 @@ fn die_in_the_middle(node: &Node, name: &str, mode: &str) {
 #[test]
 #[ignore = "nightly"]
 fn a_program_killed_in_a_transaction_leaves_none_of_it() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let mut primary = Node::primary(dir.path(), "");
     let replica = Node::replica(dir.path(), "replica", &primary, "");
     for mode in ["wal", "delete", "truncate", "persist"] {

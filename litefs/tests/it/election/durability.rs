@@ -5,7 +5,7 @@ use super::*;
 /// Everything is killed at once, again and again; what a program was told is there afterwards.
 #[test]
 fn a_commit_of_a_quorum_survives_the_primary() {
-    testkit::require_mount!();
+    litefs_testkit::require_mount!();
     for mode in ["wal", "delete"] {
         let dir = tempfile::tempdir().unwrap();
         let options = Options {
@@ -40,7 +40,7 @@ fn a_commit_of_a_quorum_survives_the_primary() {
 #[test]
 #[ignore = "nightly"]
 fn a_commit_without_a_quorum_is_in_doubt_until_there_is_one() {
-    testkit::require_mount!();
+    litefs_testkit::require_mount!();
     for mode in ["wal", "delete", "truncate", "persist"] {
         let dir = tempfile::tempdir().unwrap();
         let options = Options {
@@ -97,7 +97,7 @@ fn a_commit_without_a_quorum_is_in_doubt_until_there_is_one() {
 /// SQLite commits several databases by removing a file that all their journals name, and ignores what comes of removing those.
 #[test]
 fn a_commit_of_several_databases_waits_for_a_quorum_of_all() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let options = Options {
         keys: "durability: quorum\n".into(),
         ..Options::default()
@@ -147,7 +147,7 @@ fn a_commit_of_several_databases_waits_for_a_quorum_of_all() {
 /// Its daemon was killed after the commit of several databases, before SQLite had removed the journals: nobody can on a replica.
 #[test]
 fn the_journal_of_a_commit_of_several_databases_keeps_no_reader_of_a_replica_out() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let mut cluster = Cluster::start(dir.path(), 2, &Options::default());
     let primary = cluster.primary();
     let db = create(&cluster.nodes[primary], "a.db", "delete");
@@ -177,7 +177,7 @@ fn the_journal_of_a_commit_of_several_databases_keeps_no_reader_of_a_replica_out
 /// SQLite's `incrvacuum3.test` copies a WAL before its database.
 #[test]
 fn a_wal_that_is_copied_before_its_database_is_no_commit_that_waits() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let options = Options {
         keys: "durability: quorum\n".into(),
         ..Options::default()
@@ -203,7 +203,7 @@ fn a_wal_that_is_copied_before_its_database_is_no_commit_that_waits() {
 /// The daemon dies when a commit is logged and not yet in the WAL: what the node says it has is what it has.
 #[test]
 fn a_pending_commit_stays_atomic_when_its_daemon_dies() {
-    testkit::require_mount!();
+    litefs_testkit::require_mount!();
     for mode in ["wal", "delete"] {
         let dir = tempfile::tempdir().unwrap();
         let options = Options {
@@ -249,7 +249,7 @@ fn a_pending_commit_stays_atomic_when_its_daemon_dies() {
 #[ignore = "nightly"]
 fn bounded_durability_loses_no_more_than_its_bound() {
     const BOUND: i64 = 5;
-    testkit::require_mount!();
+    litefs_testkit::require_mount!();
     for mode in ["wal", "delete"] {
         let dir = tempfile::tempdir().unwrap();
         let options = Options {
@@ -302,7 +302,7 @@ fn bounded_durability_loses_no_more_than_its_bound() {
 /// Programs that opened a WAL before commits had to wait are named, for as long as they have it open.
 #[test]
 fn a_program_that_opened_its_database_before_quorum_was_set_is_reported() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let cluster = Cluster::start(dir.path(), 1, &Options::default());
     let node = &cluster.nodes[0];
     let db = create(node, "a.db", "wal");

@@ -43,20 +43,20 @@ fn survives_kills(options: &Options, mode: &str) {
 
 #[test]
 fn a_primary_that_is_killed_is_followed_by_another() {
-    testkit::require_mount!();
+    litefs_testkit::require_mount!();
     survives_kills(&Options::default(), "wal");
 }
 
 #[test]
 #[ignore = "nightly"]
 fn a_killed_primary_is_replaced_in_a_rollback_mode() {
-    testkit::require_mount!();
+    litefs_testkit::require_mount!();
     survives_kills(&Options::default(), "delete");
 }
 
 #[test]
 fn a_killed_primary_is_replaced_without_passthrough() {
-    testkit::require_mount!();
+    litefs_testkit::require_mount!();
     let options = Options {
         fuse_keys: ", passthrough: \"off\"".into(),
         ..Options::default()
@@ -67,7 +67,7 @@ fn a_killed_primary_is_replaced_without_passthrough() {
 /// A daemon that is stopped does not stop the programs on its node: what they write is another history by then.
 #[test]
 fn diverged_transactions_of_a_paused_primary_are_kept() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let mut cluster = Cluster::start(dir.path(), 3, &Options::default());
     let primary = cluster.primary();
     let db = create(&cluster.nodes[primary], "a.db", "wal");
@@ -124,7 +124,7 @@ fn diverged_transactions_of_a_paused_primary_are_kept() {
 
 #[test]
 fn a_former_primary_gives_up_a_late_commit_while_another_transaction_stays_open() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let cluster = Cluster::start(dir.path(), 3, &Options::default());
     let primary = cluster.primary();
     let old = &cluster.nodes[primary];
@@ -167,7 +167,7 @@ fn turns(node: &Node) -> std::collections::BTreeMap<String, usize> {
 
 #[test]
 fn a_node_that_is_elected_again_keeps_its_role_while_a_program_is_in_a_write_transaction() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let cluster = Cluster::start(dir.path(), 3, &Options::default());
     // The node that was the primary need not be the one that is elected.
     for round in 0..12 {
@@ -209,7 +209,7 @@ fn a_node_that_is_elected_again_keeps_its_role_while_a_program_is_in_a_write_tra
 
 #[test]
 fn one_node_alone_is_a_cluster() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let mut cluster = Cluster::start(dir.path(), 1, &Options::default());
     drop(create(&cluster.nodes[0], "a.db", "wal"));
     for clean in [true, false] {
@@ -227,7 +227,7 @@ fn one_node_alone_is_a_cluster() {
 /// What it wrote to the WAL for its readers is in its log, and no news once it is the primary.
 #[test]
 fn a_primary_killed_before_its_first_commit_captures_nothing_again() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let mut cluster = Cluster::start(dir.path(), 2, &Options::default());
     let first = cluster.primary();
     let db = create(&cluster.nodes[first], "a.db", "wal");

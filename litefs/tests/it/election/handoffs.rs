@@ -51,14 +51,14 @@ fn survives_handoffs(mode: &str) {
 
 #[test]
 fn a_handoff_loses_no_transaction_and_fails_none() {
-    testkit::require_mount!();
+    litefs_testkit::require_mount!();
     survives_handoffs("wal");
 }
 
 #[test]
 #[ignore = "nightly"]
 fn a_handoff_loses_no_transaction_in_a_rollback_mode() {
-    testkit::require_mount!();
+    litefs_testkit::require_mount!();
     survives_handoffs("delete");
 }
 
@@ -67,7 +67,7 @@ fn a_handoff_loses_no_transaction_in_a_rollback_mode() {
 /// one. (litefs-jepsen, partition-half, seed 2.)
 #[test]
 fn only_commits_are_captured_in_a_rollback_mode_after_a_change_of_roles() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let cluster = Cluster::start(dir.path(), 2, &Options::default());
     let primary = cluster.primary();
     let other = cluster.others(primary)[0];
@@ -115,7 +115,7 @@ fn only_commits_are_captured_in_a_rollback_mode_after_a_change_of_roles() {
 #[test]
 #[ignore = "nightly"]
 fn the_first_reader_after_a_change_of_roles_sees_every_commit() {
-    testkit::require_mount!();
+    litefs_testkit::require_mount!();
     for keys in ["", "durability: quorum\n"] {
         let dir = tempfile::tempdir().unwrap();
         let options = Options {
@@ -154,7 +154,7 @@ fn the_first_reader_after_a_change_of_roles_sees_every_commit() {
 #[test]
 #[ignore = "nightly"]
 fn a_handoff_waits_for_no_program_that_sits_in_a_transaction() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let cluster = Cluster::start(dir.path(), 2, &Options::default());
     let primary = cluster.primary();
     let other = cluster.others(primary)[0];
@@ -184,7 +184,7 @@ fn a_handoff_waits_for_no_program_that_sits_in_a_transaction() {
 #[test]
 #[ignore = "nightly"]
 fn a_stopping_primary_does_not_block_the_election() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let mut cluster = Cluster::start(dir.path(), 3, &Options::default());
     let primary = cluster.primary();
     let db = create(&cluster.nodes[primary], "a.db", "wal");
@@ -214,7 +214,7 @@ fn a_stopping_primary_does_not_block_the_election() {
 /// Who asked for it, and left, has kept nobody from writing.
 #[test]
 fn a_handoff_completes_after_its_caller_has_gone() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let cluster = Cluster::start(dir.path(), 3, &Options::default());
     let primary = &cluster.nodes[cluster.primary()];
     let db = create(primary, "a.db", "wal");
@@ -243,7 +243,7 @@ fn a_handoff_completes_after_its_caller_has_gone() {
 #[test]
 #[ignore = "nightly"]
 fn a_handoff_finds_its_moment_between_transactions_of_several_databases() {
-    testkit::require_mount!();
+    litefs_testkit::require_mount!();
     const HELD: Duration = Duration::from_millis(300);
     // Longer than SQLite's busy handler sleeps, or the first program waits for the second for ever.
     const PAUSE: Duration = Duration::from_millis(150);
@@ -308,7 +308,7 @@ fn a_handoff_finds_its_moment_between_transactions_of_several_databases() {
 #[test]
 #[ignore = "nightly"]
 fn writes_on_a_stopping_node_are_refused_or_kept() {
-    testkit::require_mount!();
+    litefs_testkit::require_mount!();
     for mode in ["delete", "wal"] {
         let dir = tempfile::tempdir().unwrap();
         let mut cluster = Cluster::start(dir.path(), 3, &Options::default());
@@ -347,7 +347,7 @@ fn writes_on_a_stopping_node_are_refused_or_kept() {
 
 #[test]
 fn a_promotion_that_meets_another_handoff_asks_the_next_primary() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let cluster = Cluster::start(dir.path(), 3, &Options::default());
     let others = cluster.others(cluster.primary());
     let promote = |node: usize| cluster.nodes[node].ask("POST", "/promote").unwrap();

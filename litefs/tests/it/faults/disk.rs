@@ -142,7 +142,7 @@ fn damage(what: &str, mode: &str, harm: impl Fn(&Node), says: &[&str], kept: Opt
 #[test]
 #[ignore = "nightly"]
 fn a_flipped_bit_in_the_log_is_healed_and_the_damaged_part_kept() {
-    testkit::require_mount!();
+    litefs_testkit::require_mount!();
     let harm = |node: &Node| {
         let segments = files(&node.meta(NAME).join("log"), ".seg");
         flip_middle(segments.last().unwrap());
@@ -155,7 +155,7 @@ fn a_flipped_bit_in_the_log_is_healed_and_the_damaged_part_kept() {
 #[test]
 #[ignore = "nightly"]
 fn flipped_bits_in_page_checksums_are_noticed() {
-    testkit::require_mount!();
+    litefs_testkit::require_mount!();
     let harm = |node: &Node| {
         for file in ["page-checksums.0", "page-checksums.1"] {
             let path = node.meta(NAME).join(file);
@@ -174,7 +174,7 @@ fn flipped_bits_in_page_checksums_are_noticed() {
 
 #[test]
 fn a_damaged_database_name_is_reported_and_its_directory_kept() {
-    testkit::require_mount!();
+    litefs_testkit::require_mount!();
     let mut pair = Pair::new("wal");
     for on_primary in [true, false] {
         pair.stop(false);
@@ -194,7 +194,7 @@ fn a_damaged_database_name_is_reported_and_its_directory_kept() {
 
 #[test]
 fn a_directory_of_a_database_that_was_never_made_goes_without_an_error() {
-    testkit::require_mount!();
+    litefs_testkit::require_mount!();
     let mut pair = Pair::new("wal");
     pair.stop(false);
     let dirs = [0, 1, 2].map(|no| pair.primary.data().join(format!("dbs/{no:016x}")));
@@ -213,7 +213,7 @@ fn a_directory_of_a_database_that_was_never_made_goes_without_an_error() {
 #[test]
 #[ignore = "nightly"]
 fn damaged_files_about_the_node_do_not_keep_it_from_starting() {
-    testkit::require_mount!();
+    litefs_testkit::require_mount!();
     for file in ["session", "epoch"] {
         let harm = |node: &Node| fs::write(node.data().join(file), b"\xff\xfe\x00{").unwrap();
         let path = format!("/{file}");
@@ -224,7 +224,7 @@ fn damaged_files_about_the_node_do_not_keep_it_from_starting() {
 #[test]
 #[ignore = "nightly"]
 fn a_damaged_database_file_is_healed_from_the_log_or_the_primary() {
-    testkit::require_mount!();
+    litefs_testkit::require_mount!();
     for mode in ["wal", "delete"] {
         let mut pair = Pair::new(mode);
         for is_killed in [false, true] {
@@ -243,7 +243,7 @@ fn a_damaged_database_file_is_healed_from_the_log_or_the_primary() {
 
 #[test]
 fn a_primary_notices_that_its_database_was_replaced_while_it_was_stopped() {
-    testkit::require_mount!();
+    litefs_testkit::require_mount!();
     for mode in ["wal", "delete"] {
         let mut pair = Pair::new(mode);
         pair.stop(false);
@@ -266,7 +266,7 @@ fn a_primary_notices_that_its_database_was_replaced_while_it_was_stopped() {
 #[test]
 #[ignore = "nightly"]
 fn a_snapshot_is_sent_instead_of_a_damaged_sealed_file() {
-    testkit::require_mount!();
+    litefs_testkit::require_mount!();
     let mut pair = Pair::new("wal");
     for restart_primary in [false, true] {
         let was = txid(&pair.replica, NAME);

@@ -4,7 +4,7 @@ use super::*;
 
 #[test]
 fn another_cluster_is_refused_and_says_so() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let mut primary = Node::primary(dir.path(), "");
     let mut replica = Node::replica(dir.path(), "replica", &primary, "");
     add(&create(&primary, "a.db"), 5, 100);
@@ -40,7 +40,7 @@ fn another_cluster_is_refused_and_says_so() {
 
 #[test]
 fn a_primary_that_lost_its_databases_does_not_take_them_from_replicas() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let mut primary = Node::primary(dir.path(), "");
     let mut replica = Node::replica(dir.path(), "replica", &primary, "");
     for name in ["a.db", "b.db"] {
@@ -78,7 +78,7 @@ fn a_primary_that_lost_its_databases_does_not_take_them_from_replicas() {
 
 #[test]
 fn a_former_primary_keeps_its_diverged_transactions() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     // Its log does not tell any more that the other wrote something else.
     let options = Options {
         data_keys: LITTLE_LOG.into(),
@@ -127,7 +127,7 @@ fn a_former_primary_keeps_its_diverged_transactions() {
 
 #[test]
 fn a_replica_whose_primary_is_down_serves_what_it_has() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let mut primary = Node::primary(dir.path(), "");
     let mut replica = Node::replica(dir.path(), "replica", &primary, "");
     let db = create(&primary, "a.db");

@@ -44,7 +44,7 @@ fn through(fates: &'static [Fate]) {
 #[test]
 #[ignore = "nightly"]
 fn replication_resumes_after_the_stream_is_cut_anywhere() {
-    testkit::require_mount!();
+    litefs_testkit::require_mount!();
     through(&[
         Fate::Cut(0),
         Fate::Cut(1),
@@ -65,7 +65,7 @@ fn replication_resumes_after_the_stream_is_cut_anywhere() {
 
 #[test]
 fn a_byte_that_changed_on_the_way_is_noticed_and_nothing_of_it_applied() {
-    testkit::require_mount!();
+    litefs_testkit::require_mount!();
     through(&[
         // The answer to the upgrade has no checksum; what follows has.
         Fate::Corrupt(240),
@@ -81,7 +81,7 @@ fn a_byte_that_changed_on_the_way_is_noticed_and_nothing_of_it_applied() {
 #[test]
 #[ignore = "nightly"]
 fn replication_survives_a_stalled_or_slow_stream() {
-    testkit::require_mount!();
+    litefs_testkit::require_mount!();
     static FATES: &[Fate] = &[Fate::Stall(400_000)];
     through(FATES);
     let dir = tempfile::tempdir().unwrap();
@@ -120,7 +120,7 @@ fn resident_mib(node: &Node) -> u64 {
 
 #[test]
 fn a_hostile_primary_harms_nothing() {
-    testkit::require_mount!();
+    litefs_testkit::require_mount!();
     through(&[
         Fate::Inject(0, NOISE),
         Fate::Inject(0, HUGE),
@@ -134,7 +134,7 @@ fn a_hostile_primary_harms_nothing() {
 
 #[test]
 fn hostile_clients_harm_nothing() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let primary = Node::primary(dir.path(), "");
     let replica = Node::replica(dir.path(), "replica", &primary, "");
     let db = create(&primary, "a.db");

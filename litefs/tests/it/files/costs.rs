@@ -16,7 +16,7 @@ fn backing(node: &Node, name: &str) -> fs::Metadata {
 #[test]
 fn a_replica_appends_in_place_unless_a_reader_has_the_old_version() {
     for fuse_keys in ["", OFF] {
-        let dir = testkit::fixture!();
+        let dir = litefs_testkit::fixture!();
         let (primary, replica) = pair(
             dir.path(),
             &Options {
@@ -60,7 +60,7 @@ fn a_replica_appends_in_place_unless_a_reader_has_the_old_version() {
 
 #[test]
 fn holes_take_no_room_and_can_be_filled_and_cut() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let (primary, replica) = pair(dir.path(), &options(""));
     write(&primary, "up/a", "first");
     for (len, offset) in [(16 << 20, 5), (16 << 20, 3 << 20), (2 << 20, 9)] {
@@ -80,7 +80,7 @@ fn holes_take_no_room_and_can_be_filled_and_cut() {
 
 #[test]
 fn a_renamed_directory_arrives_whole_even_right_after_its_files() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let (primary, replica) = pair(dir.path(), &options(""));
     (0..60).for_each(|no| write(&primary, &format!("up/new/css/{no}"), no.to_string()));
     fs::rename(primary.path("up/new"), primary.path("up/theme")).unwrap();

@@ -41,7 +41,7 @@ fn assert_nothing_is_kept(node: &Node) {
 
 #[test]
 fn an_upload_that_contains_a_database_is_a_file() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let (mut primary, replica) = pair(dir.path(), &options("write-forwarding: sqlite"));
     let whole = database("delete");
     write(&primary, "up/cut", &whole[..10_000]);
@@ -70,7 +70,7 @@ fn an_upload_that_contains_a_database_is_a_file() {
 
 #[test]
 fn a_file_becomes_a_database_when_sqlite_opens_it_on_any_node() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let (primary, replica) = pair(dir.path(), &options(""));
     let cases = [
         ("wal", &primary),
@@ -100,7 +100,7 @@ fn a_file_becomes_a_database_when_sqlite_opens_it_on_any_node() {
 
 #[test]
 fn a_connection_that_only_reads_a_file_fails_once_that_is_a_database() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let (primary, replica) = pair(dir.path(), &options(""));
     write(&primary, "up/a.db", database("delete"));
     write(&primary, "up/wal.db", database("wal"));
@@ -134,7 +134,7 @@ fn a_connection_that_only_reads_a_file_fails_once_that_is_a_database() {
 
 #[test]
 fn a_replica_writes_a_database_that_it_has_copied_in() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let (primary, replica) = pair(dir.path(), &options("write-forwarding: sqlite"));
     write(&replica, "up/tenant.db", database("wal"));
     let writer = replica.open("up/tenant.db");
@@ -147,7 +147,7 @@ fn a_replica_writes_a_database_that_it_has_copied_in() {
 
 #[test]
 fn databases_among_the_files_stay_databases() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let options = Options {
         keys: "files: {paths: ['**']}".into(),
         ..Options::default()
@@ -180,7 +180,7 @@ fn databases_among_the_files_stay_databases() {
 
 #[test]
 fn an_empty_file_does_not_displace_the_database_that_is_arriving_in_it() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let (primary, replica) = pair(dir.path(), &options("write-forwarding: sqlite"));
     write(&primary, "up/a", "");
     wait_for("the empty file", || replica.path("up/a").exists());
@@ -199,7 +199,7 @@ fn an_empty_file_does_not_displace_the_database_that_is_arriving_in_it() {
 
 #[test]
 fn a_file_does_not_displace_the_database_that_arrives_at_its_path() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let primary = Node::primary_with(dir.path(), options(""));
     // While a new replica stages such an upload, the much smaller database overtakes it.
     let source = dir.path().join("source.db");
@@ -225,7 +225,7 @@ fn a_file_does_not_displace_the_database_that_arrives_at_its_path() {
 
 #[test]
 fn an_upload_that_is_written_over_a_database_is_replicated() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let (primary, replica) = pair(dir.path(), &options(""));
     write(&primary, "up/a", database("delete"));
     assert_eq!(count(&primary.open("up/a")), Some(1));

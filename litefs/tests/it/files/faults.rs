@@ -20,7 +20,7 @@ pub(super) fn close(file: File) -> std::io::Result<()> {
 
 #[test]
 fn files_survive_a_kill_of_the_primary_and_no_node_shows_an_unfinished_one() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let mut cluster = Cluster::start(dir.path(), 3, &options("durability: quorum"));
     let old = cluster.primary();
     write(&cluster.nodes[old], "up/whole", bytes(1, 1_500_000));
@@ -61,7 +61,7 @@ fn signal_scribe(node: &Node, signal: i32) -> String {
 
 #[test]
 fn a_rename_that_waits_for_a_primary_does_not_hold_the_placer_up() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let (mut primary, replica) = pair(dir.path(), &options("write-forwarding: sqlite"));
     write(&primary, "up/a", "old");
     assert_same_files(&primary, &replica);
@@ -94,7 +94,7 @@ fn a_rename_that_waits_for_a_primary_does_not_hold_the_placer_up() {
 
 #[test]
 fn a_primary_reports_after_a_power_cut_that_rows_may_lack_files() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let (mut primary, mut replica) = pair(dir.path(), &options(""));
     write(&primary, "up/a", "a");
     assert_same_files(&primary, &replica);
@@ -142,7 +142,7 @@ fn a_close_after_a_handoff_reaches_the_new_primary() {
 
 #[test]
 fn a_former_primary_keeps_the_files_that_the_new_one_lacks() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let (mut old, mut new) = pair(dir.path(), &options(""));
     write(&old, "up/a", "shared");
     assert_same_files(&old, &new);
@@ -163,7 +163,7 @@ fn a_former_primary_keeps_the_files_that_the_new_one_lacks() {
 #[test]
 #[ignore = "nightly"]
 fn the_section_begins_once_all_nodes_have_it_and_unites_their_files() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let mut cluster = Cluster::start(dir.path(), 3, &Options::default());
     for (index, node) in cluster.nodes.iter().enumerate() {
         write(node, &format!("up/{index}/own"), format!("own {index}"));
@@ -203,7 +203,7 @@ fn the_section_begins_once_all_nodes_have_it_and_unites_their_files() {
 
 #[test]
 fn each_node_keeps_its_copy_of_the_files_that_new_patterns_leave_out() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let (mut primary, replica) = pair(dir.path(), &options(""));
     write(&primary, "up/a", "a");
     write(&primary, "media/b", "b");
@@ -221,7 +221,7 @@ fn each_node_keeps_its_copy_of_the_files_that_new_patterns_leave_out() {
 
 #[test]
 fn verify_finds_a_damaged_file_and_places_it_again() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let primary = Node::primary_with(dir.path(), options(""));
     write(&primary, "up/a", "right");
     let backing = File::options()
@@ -242,7 +242,7 @@ fn verify_finds_a_damaged_file_and_places_it_again() {
 
 #[test]
 fn a_node_goes_on_after_its_scribe_was_killed() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let (primary, replica) = pair(dir.path(), &options(""));
     for node in [&primary, &replica] {
         let pid = signal_scribe(node, libc::SIGKILL);
@@ -254,7 +254,7 @@ fn a_node_goes_on_after_its_scribe_was_killed() {
 
 #[test]
 fn a_primary_that_is_killed_right_after_a_close_keeps_that_file() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let (mut old, mut new) = pair(dir.path(), &options(""));
     write(&old, "up/common", "common");
     assert_same_files(&old, &new);
@@ -274,7 +274,7 @@ fn a_primary_that_is_killed_right_after_a_close_keeps_that_file() {
 #[test]
 #[ignore = "nightly"]
 fn a_file_whose_close_has_failed_is_stored_once_there_is_a_primary() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let (mut primary, replica) = pair(dir.path(), &options("write-forwarding: sqlite"));
     write(&primary, "up/first", "first");
     assert_same_files(&primary, &replica);
@@ -313,7 +313,7 @@ fn pair_on(disk: &SmallDisk, dir: &std::path::Path, fuse_keys: &str) -> (Node, N
 #[test]
 fn a_close_on_a_full_disk_waits_for_room() {
     for fuse_keys in ["", OFF] {
-        let dir = testkit::fixture!();
+        let dir = litefs_testkit::fixture!();
         let disk = SmallDisk::mount(&dir.path().join("disk"), c"size=64m");
         let (primary, replica) = pair_on(&disk, dir.path(), fuse_keys);
         write(&primary, "up/first", "first");
@@ -333,7 +333,7 @@ fn a_close_on_a_full_disk_waits_for_room() {
 #[test]
 #[ignore = "nightly"]
 fn a_file_that_the_disk_has_refused_is_stored_once_there_is_room() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let disk = SmallDisk::mount(&dir.path().join("disk"), c"size=1g");
     let (primary, replica) = pair_on(&disk, dir.path(), OFF);
     write(&primary, "up/first", "first");

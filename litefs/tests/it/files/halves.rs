@@ -57,7 +57,7 @@ fn lose_with(
 #[test]
 #[ignore = "nightly"]
 fn a_file_stays_if_its_removal_follows_a_lost_delete() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let (cluster, old, new) = lose(
         dir.path(),
         |node| {
@@ -81,7 +81,7 @@ fn a_file_stays_if_its_removal_follows_a_lost_delete() {
 #[test]
 #[ignore = "nightly"]
 fn a_program_that_starts_after_a_loss_of_commits_may_remove_files() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let (cluster, old, new) = lose_with(
         dir.path(),
         "\nexec: sleep 600",
@@ -107,7 +107,7 @@ fn a_program_that_starts_after_a_loss_of_commits_may_remove_files() {
 #[test]
 #[ignore = "nightly"]
 fn a_lost_file_is_stored_again_before_its_row_is_forwarded() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let (cluster, old, new) = lose(
         dir.path(),
         |node| {
@@ -132,7 +132,7 @@ fn a_lost_file_is_stored_again_before_its_row_is_forwarded() {
 #[test]
 #[ignore = "nightly"]
 fn a_lost_change_does_not_bring_a_removed_file_back() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let change = |node: &Node| write(node, "up/1", "changed");
     let remove =
         |node: &Node| wait_for("the removal", || fs::remove_file(node.path("up/1")).is_ok());
@@ -146,7 +146,7 @@ fn a_lost_change_does_not_bring_a_removed_file_back() {
 #[test]
 #[ignore = "nightly"]
 fn a_lost_file_does_not_come_back_after_the_removal_of_its_second_upload() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let upload_and_remove = |node: &Node| {
         wait_for("the file", || fs::write(node.path("up/2"), "again").is_ok());
         wait_for("the removal", || fs::remove_file(node.path("up/2")).is_ok());
@@ -161,7 +161,7 @@ fn a_lost_file_does_not_come_back_after_the_removal_of_its_second_upload() {
 
 #[test]
 fn a_removed_wal_does_not_keep_files_from_being_removed() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let primary = Node::primary_with(dir.path(), options(""));
     write(&primary, "up/1", "picture");
     let db = primary.open("app.db");

@@ -19,7 +19,7 @@ use crate::refused_locks::doctor;
 fn on_both_paths(keys: &str, test: impl Fn(&[Node; 2])) {
     let _low = take_low_descriptors();
     for fuse_keys in ["", OFF] {
-        let dir = testkit::fixture!();
+        let dir = litefs_testkit::fixture!();
         let options = Options {
             fuse_keys: fuse_keys.into(),
             ..options(keys)
@@ -128,7 +128,7 @@ fn a_lock_in_the_kernel_excludes_while_another_node_writes_the_file() {
 
 #[test]
 fn a_lock_excludes_through_a_handoff() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let cluster = Cluster::start(dir.path(), 3, &options(""));
     let next = (cluster.primary() + 1) % 3;
     let (old, new) = (&cluster.nodes[cluster.primary()], &cluster.nodes[next]);
@@ -145,7 +145,7 @@ fn a_lock_excludes_through_a_handoff() {
 
 #[test]
 fn a_reader_without_a_lock_does_not_keep_a_file_old_that_was_locked_before() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let (primary, replica) = pair(dir.path(), &options(""));
     write(&primary, "up/log", "old");
     follow(&primary, &replica);
@@ -162,7 +162,7 @@ fn a_reader_without_a_lock_does_not_keep_a_file_old_that_was_locked_before() {
 
 #[test]
 fn a_lock_on_a_replaced_version_is_a_named_problem() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let (primary, replica) = pair(dir.path(), &options(""));
     write(&primary, "up/job", "old");
     follow(&primary, &replica);

@@ -15,7 +15,7 @@ fn mode(path: PathBuf) -> u32 {
 
 #[test]
 fn a_mode_reaches_all_names_of_a_file_also_while_it_is_open() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let (primary, replica) = pair(dir.path(), &options(FORWARDING));
     let set = |node: &Node, name, mode| {
         fs::set_permissions(node.path(name), Permissions::from_mode(mode)).unwrap()
@@ -40,7 +40,7 @@ fn a_mode_reaches_all_names_of_a_file_also_while_it_is_open() {
 
 #[test]
 fn a_mount_for_all_users_and_a_restore_keep_the_modes() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let backup = format!("backup: {{url: 'file://{}/store'}}", dir.path().display());
     let node = Node::primary_with(
         dir.path(),

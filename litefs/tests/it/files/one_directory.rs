@@ -70,7 +70,8 @@ pub(super) fn at_once<T: Send>(count: usize, work: impl Fn(usize) -> T + Sync) -
 }
 
 /// This process has one path open on several nodes. At a low descriptor, a node would take
-/// another's for the copy that a shell has saved, and put the close off (`fuse::mirror::closes`).
+/// another's for the copy that a shell has saved, and put the close off
+/// (`litefs_fuse::mirror::closes`).
 pub(super) fn take_low_descriptors() -> [File; 13] {
     [(); 13].map(|()| File::open("/dev/null").unwrap())
 }
@@ -165,7 +166,7 @@ fn changes_that_wait_together_share_their_commits() {
 fn of_two_writers_at_once_the_later_wins_and_keeps_the_other_version() {
     let _low = take_low_descriptors();
     for fuse_keys in ["", OFF] {
-        let dir = testkit::fixture!();
+        let dir = litefs_testkit::fixture!();
         let (primary, replica) = pair(
             dir.path(),
             &Options {
@@ -204,7 +205,7 @@ fn of_two_writers_at_once_the_later_wins_and_keeps_the_other_version() {
 
 #[test]
 fn a_marker_is_replicated_and_an_exclusive_file_only_once_it_is_closed() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let (primary, replica) = pair(dir.path(), &options(FORWARDING));
     ["up/my", "up/my-journal", "up/my-wal"]
         .iter()
@@ -227,7 +228,7 @@ fn a_marker_is_replicated_and_an_exclusive_file_only_once_it_is_closed() {
 #[test]
 #[ignore = "nightly"]
 fn a_call_that_fails_without_a_primary_has_no_later_effect() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let (mut primary, replica) = pair(dir.path(), &options(FORWARDING));
     let names = ["up/0/a", "up/1/a"];
     names.iter().for_each(|it| write(&primary, it, "a"));
@@ -246,7 +247,7 @@ fn a_call_that_fails_without_a_primary_has_no_later_effect() {
 
 #[test]
 fn the_primarys_copies_win_when_the_patterns_widen() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let (mut primary, replica) = pair(dir.path(), &options(FORWARDING));
     let names = Vec::from_iter((0..60).map(|no| format!("media/{no}")));
     for name in &names {
@@ -270,7 +271,7 @@ fn the_primarys_copies_win_when_the_patterns_widen() {
 #[test]
 #[ignore = "nightly"]
 fn a_voter_without_the_section_does_not_take_the_role() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let mut cluster = Cluster::start(dir.path(), 3, &options(""));
     let primary = cluster.primary();
     write(&cluster.nodes[primary], "up/a", "a");
@@ -286,7 +287,7 @@ fn a_voter_without_the_section_does_not_take_the_role() {
 
 #[test]
 fn no_other_database_is_imported_as_the_table() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let (primary, other) = (
         Node::primary_with(dir.path(), options("")),
         dir.path().join("other.db"),

@@ -59,7 +59,7 @@ fn read_behind_a_writer(writer: &Node, reader: &Node, count: u32) {
 
 #[test]
 fn a_reader_on_a_replica_finds_the_file_of_each_row() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let (primary, replica) = pair(dir.path(), &options(""));
     create_table(&primary);
     read_behind_a_writer(&primary, &replica, 200);
@@ -68,7 +68,7 @@ fn a_reader_on_a_replica_finds_the_file_of_each_row() {
 #[test]
 #[ignore = "nightly"]
 fn a_reader_on_a_replica_finds_the_files_of_ten_thousand_rows() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let (primary, replica) = pair(dir.path(), &options(""));
     create_table(&primary);
     read_behind_a_writer(&primary, &replica, 10_000);
@@ -76,14 +76,14 @@ fn a_reader_on_a_replica_finds_the_files_of_ten_thousand_rows() {
 
 #[test]
 fn a_reader_on_the_primary_finds_the_file_of_each_forwarded_row() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let (primary, replica) = pair(dir.path(), &options("write-forwarding: sqlite"));
     create_table(&primary);
     read_behind_a_writer(&replica, &primary, 60);
 }
 
 fn read_in_a_cluster(durability: &str) {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let cluster = Cluster::start(
         dir.path(),
         3,
@@ -128,7 +128,7 @@ fn copy(from: &Path, to: &Path) {
 
 #[test]
 fn a_new_cluster_restores_its_files_after_the_databases_among_them() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let store = dir.path().join("store");
     let url = store.display();
     let options = options(&format!(
@@ -157,7 +157,7 @@ fn a_new_cluster_restores_its_files_after_the_databases_among_them() {
 #[test]
 #[ignore = "nightly"]
 fn a_cluster_that_has_lost_all_disks_gets_its_files_from_the_backup() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let options = with_backup(&dir.path().join("store"));
     let mut old = Node::primary_with(&dir.path().join("old"), options.clone());
     create_table(&old);
@@ -177,7 +177,7 @@ fn a_cluster_that_has_lost_all_disks_gets_its_files_from_the_backup() {
 
 #[test]
 fn a_removed_file_comes_back_if_the_removal_of_its_row_is_lost() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let (store, earlier) = (dir.path().join("store"), dir.path().join("earlier"));
     let mut old = Node::primary_with(&dir.path().join("old"), with_backup(&store));
     create_table(&old);
@@ -224,7 +224,7 @@ fn a_removed_file_comes_back_if_the_removal_of_its_row_is_lost() {
 
 #[test]
 fn a_restore_brings_back_rows_and_files_of_one_moment_or_a_single_file() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let (primary, replica) = pair(dir.path(), &with_backup(&dir.path().join("store")));
     create_table(&primary);
     let db = primary.open("app.db");
@@ -237,7 +237,7 @@ fn a_restore_brings_back_rows_and_files_of_one_moment_or_a_single_file() {
     wait_for("a later time", || {
         litefs_base::clock::wall_ms() > then_ms + 200
     });
-    let then = backup::show_time(then_ms + 100);
+    let then = litefs_backup::show_time(then_ms + 100);
     db.execute_batch("UPDATE pictures SET no = 2").unwrap();
     fs::remove_dir_all(primary.path("up/a")).unwrap();
     write(&primary, "up/2", "later");
@@ -288,7 +288,7 @@ fn a_restore_brings_back_rows_and_files_of_one_moment_or_a_single_file() {
 
 #[test]
 fn the_backup_gets_a_new_file_once() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let store = dir.path().join("store");
     let primary = Node::primary_with(dir.path(), with_backup(&store));
     let stored_len = || {

@@ -76,7 +76,7 @@ fn operate(root: &Path, seed: u64) -> io::Result<()> {
 /// The program writes on the primary, or on a replica that forwards. Another replica is away for
 /// some of the time.
 fn run(seed: u64, options: &Options, is_on_replica: bool) {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let primary = Node::primary_with(dir.path(), options.clone());
     let near = Node::replica_with(dir.path(), "near", &primary, options.clone());
     let mut away = Node::replica_with(dir.path(), "away", &primary, options.clone());
@@ -110,7 +110,7 @@ fn run(seed: u64, options: &Options, is_on_replica: bool) {
 }
 
 fn run_seeds(options: &Options, is_on_replica: bool) {
-    for seed in testkit::seeds::choose(1, 12) {
+    for seed in litefs_testkit::seeds::choose(1, 12) {
         eprintln!("seed {seed}");
         run(seed, options, is_on_replica);
     }
@@ -135,7 +135,7 @@ fn all_nodes_have_what_a_plain_directory_has_without_passthrough() {
 
 #[test]
 fn a_write_changes_the_time_of_a_file_that_is_named_like_a_journal() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let (primary, replica) = super::pair(dir.path(), &without_passthrough());
     super::write(&primary, "up/my-journal", "a day");
     let path = primary.path("up/my-journal");
@@ -149,7 +149,7 @@ fn a_write_changes_the_time_of_a_file_that_is_named_like_a_journal() {
 
 #[test]
 fn a_directory_that_returns_while_a_replica_empties_it_has_all_its_files() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let (primary, replica) = super::pair(dir.path(), &options(""));
     (100..400).for_each(|no| super::write(&primary, &format!("up/a/{no}"), "inner"));
     assert_same_files(&primary, &replica);

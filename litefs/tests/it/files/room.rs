@@ -35,7 +35,7 @@ fn fill(node: &Node, first: u64) {
 
 #[test]
 fn uploads_stop_before_the_smallest_voter_is_full_and_go_on_after_a_removal() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let (disk, ports) = (
         SmallDisk::mount(&dir.path().join("disk"), c"size=32m"),
         free_ports(3),
@@ -82,7 +82,7 @@ fn uploads_stop_before_the_smallest_voter_is_full_and_go_on_after_a_removal() {
 #[test]
 #[ignore = "nightly"]
 fn a_follower_that_is_too_small_says_so_and_recovers() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let disk = SmallDisk::mount(&dir.path().join("disk"), c"size=24m");
     let primary = Node::primary_with(dir.path(), options(""));
     let follower = Node::replica_with(dir.path(), "follower", &primary, on(&disk, ""));
@@ -109,7 +109,7 @@ fn a_follower_that_is_too_small_says_so_and_recovers() {
 #[test]
 #[ignore = "nightly"]
 fn a_follower_that_is_too_small_keeps_room_for_its_checkpoint() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let primary = Node::primary_with(dir.path(), options(""));
     let sizes = [
         c"size=22m",
@@ -138,7 +138,7 @@ fn a_follower_that_is_too_small_keeps_room_for_its_checkpoint() {
 
 #[test]
 fn a_full_volume_takes_a_restore_of_other_files_and_its_undoing() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let disk = SmallDisk::mount(&dir.path().join("disk"), c"size=32m");
     let backup = format!("backup: {{url: 'file://{}/store'}}", dir.path().display());
     let node = Node::primary_with(dir.path(), on(&disk, &backup));
@@ -181,7 +181,7 @@ fn a_full_volume_takes_a_restore_of_other_files_and_its_undoing() {
 #[test]
 fn a_close_fails_if_lost_files_has_no_room_for_the_other_version() {
     let _low = super::one_directory::take_low_descriptors();
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let disk = SmallDisk::mount(&dir.path().join("disk"), c"size=32m");
     let primary = Node::primary_with(dir.path(), options(FORWARDING));
     let replica = Node::replica_with(dir.path(), "replica", &primary, on(&disk, FORWARDING));

@@ -20,7 +20,7 @@ fn backing_len(node: &Node) -> u64 {
 
 #[test]
 fn a_replica_refuses_writes_but_for_the_exceptions() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let (primary, replica) = pair(dir.path(), &options(""));
     write(&primary, "up/a/picture", "picture");
     assert_same_files(&primary, &replica);
@@ -49,7 +49,7 @@ fn a_replica_refuses_writes_but_for_the_exceptions() {
 
 #[test]
 fn programs_neither_see_nor_open_the_hidden_database() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let primary = Node::primary_with(dir.path(), options(""));
     assert_eq!(fs::read_dir(primary.path("")).unwrap().count(), 0);
     assert_eq!(errno(File::open(primary.path(DB))), Some(libc::EACCES));
@@ -62,7 +62,7 @@ fn programs_neither_see_nor_open_the_hidden_database() {
 
 #[test]
 fn a_file_counts_at_its_last_close_and_not_when_a_shell_closes_a_copy_of_its_descriptor() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let (primary, replica) = pair(dir.path(), &options(""));
     write(&primary, "up/report", "old");
     let script = "{ /bin/echo one; echo >up/marker; read x; /bin/echo two; } >up/report";
@@ -83,7 +83,7 @@ fn a_file_counts_at_its_last_close_and_not_when_a_shell_closes_a_copy_of_its_des
 
 #[test]
 fn a_file_that_stays_open_counts_at_each_sync_and_an_append_costs_only_its_end() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let (primary, replica) = pair(dir.path(), &options(""));
     write(&primary, "up/log", bytes(1, 8 << 20));
     let txid = || u64::from_str_radix(&primary.pos(DB).unwrap()[..16], 16).unwrap();
@@ -103,7 +103,7 @@ fn a_file_that_stays_open_counts_at_each_sync_and_an_append_costs_only_its_end()
 
 #[test]
 fn files_past_the_limits_are_refused() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let primary = Node::primary_with(dir.path(), options(""));
     write(&primary, "up/a", "a");
     fs::hard_link(primary.path("up/a"), primary.path("up/b")).unwrap();
@@ -121,7 +121,7 @@ fn files_past_the_limits_are_refused() {
 
 #[test]
 fn a_replica_does_not_copy_a_renamed_file() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let (primary, replica) = pair(dir.path(), &options(""));
     write(&primary, "up/part", bytes(1, 2 << 20));
     assert_same_files(&primary, &replica);
@@ -138,7 +138,7 @@ fn a_replica_does_not_copy_a_renamed_file() {
 #[test]
 #[ignore = "nightly"]
 fn removed_files_give_their_space_back() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let (primary, replica) = pair(dir.path(), &options(""));
     for no in 0..4 {
         write(&primary, &format!("up/{no}"), bytes(no, 8 << 20));
@@ -158,7 +158,7 @@ fn removed_files_give_their_space_back() {
 
 #[test]
 fn a_file_that_is_written_again_and_again_is_never_shown_in_part() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let (primary, replica) = pair(dir.path(), &options(""));
     write(&primary, "up/a", "one two");
     assert_same_files(&primary, &replica);
@@ -175,7 +175,7 @@ fn a_file_that_is_written_again_and_again_is_never_shown_in_part() {
 
 #[test]
 fn a_file_that_is_renamed_while_it_is_open_counts_at_its_close() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let (primary, replica) = pair(dir.path(), &options(""));
     write(&primary, "up/settings", "old");
     write(&primary, "up/new", "");
@@ -191,7 +191,7 @@ fn a_file_that_is_renamed_while_it_is_open_counts_at_its_close() {
 
 #[test]
 fn a_replica_that_removes_a_directory_while_it_is_renamed_goes_on() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let (primary, replica) = pair(dir.path(), &options("write-forwarding: sqlite"));
     (0..50).for_each(|no| write(&primary, &format!("up/old/{no}"), "file"));
     assert_same_files(&primary, &replica);

@@ -177,7 +177,7 @@ fn run(seed: u64) {
 #[test]
 fn calls_from_three_nodes_end_as_in_a_plain_directory_or_the_loser_is_kept() {
     let _low = super::one_directory::take_low_descriptors();
-    for seed in testkit::seeds::choose(1, 20) {
+    for seed in litefs_testkit::seeds::choose(1, 20) {
         eprintln!("seed {seed}");
         run(seed);
     }

@@ -5,7 +5,7 @@ use super::*;
 #[test]
 fn a_wal_that_was_copied_and_then_damaged_is_taken_back() {
     for passthrough in [true, false] {
-        let pair = Pair::start(testkit::fixture!(), passthrough);
+        let pair = Pair::start(litefs_testkit::fixture!(), passthrough);
         let plain = tempfile::tempdir().unwrap();
         let [main, wal] = ["db", "db-wal"].map(|name| plain.path().join(name));
         let db = Connection::open(&main).unwrap();
@@ -41,7 +41,7 @@ fn a_wal_that_was_copied_and_then_damaged_is_taken_back() {
 #[test]
 fn a_database_that_is_copied_slowly_after_its_wal_is_whole_on_the_replica() {
     for passthrough in [true, false] {
-        let pair = Pair::start(testkit::fixture!(), passthrough);
+        let pair = Pair::start(litefs_testkit::fixture!(), passthrough);
         let plain = tempfile::tempdir().unwrap();
         let [main, wal] = ["db", "db-wal"].map(|name| plain.path().join(name));
         let db = Connection::open(&main).unwrap();
@@ -85,7 +85,7 @@ fn a_database_that_is_copied_slowly_after_its_wal_is_whole_on_the_replica() {
 #[test]
 fn files_of_a_wal_database_are_put_in_place_one_after_the_other() {
     for passthrough in [true, false] {
-        let pair = Pair::start(testkit::fixture!(), passthrough);
+        let pair = Pair::start(litefs_testkit::fixture!(), passthrough);
         // A database of which a part is in its WAL alone, and the same after more of it.
         let source = tempfile::tempdir().unwrap();
         let from = Connection::open(source.path().join("s.db")).unwrap();
@@ -138,7 +138,7 @@ fn files_of_a_wal_database_are_put_in_place_one_after_the_other() {
 #[test]
 fn local_files_with_the_names_of_companions_are_moved_away() {
     for passthrough in [true, false] {
-        let pair = Pair::start(testkit::fixture!(), passthrough);
+        let pair = Pair::start(litefs_testkit::fixture!(), passthrough);
         for suffix in ["-journal", "-wal", "-shm"] {
             let path = pair.replica.path(&format!("a.db{suffix}"));
             fs::write(path, "a note of this node").unwrap();
@@ -163,7 +163,7 @@ fn local_files_with_the_names_of_companions_are_moved_away() {
 
 #[test]
 fn a_replica_can_be_opened_at_any_moment_while_its_files_are_replaced() {
-    let pair = Pair::start(testkit::fixture!(), true);
+    let pair = Pair::start(litefs_testkit::fixture!(), true);
     let name = "a.db";
     let mut db = pair.primary.open(name);
     run(&db, TABLE);
@@ -194,7 +194,7 @@ fn a_replica_can_be_opened_at_any_moment_while_its_files_are_replaced() {
 
 #[test]
 fn a_database_recreated_with_another_page_size_reaches_a_replica() {
-    let pair = Pair::start(testkit::fixture!(), true);
+    let pair = Pair::start(litefs_testkit::fixture!(), true);
     let name = "a.db";
     for (round, mode) in ["wal", "delete", "wal", "persist"].into_iter().enumerate() {
         let size = 1024 << round;
@@ -249,7 +249,7 @@ fn a_database_recreated_with_another_page_size_reaches_a_replica() {
 
 #[test]
 fn a_replica_follows_renamed_databases_and_directories() {
-    let pair = Pair::start(testkit::fixture!(), true);
+    let pair = Pair::start(litefs_testkit::fixture!(), true);
     fs::create_dir_all(pair.primary.path("x/y")).unwrap();
     for mode in ["wal", "delete"] {
         let name = format!("x/y/{mode}.db");
@@ -297,13 +297,13 @@ fn a_replica_follows_renamed_databases_and_directories() {
 
 #[test]
 fn vacuum_into_and_backup_reach_a_replica() {
-    let pair = Pair::start(testkit::fixture!(), true);
+    let pair = Pair::start(litefs_testkit::fixture!(), true);
     copies(&pair);
 }
 
 #[test]
 fn vacuum_into_and_backup_reach_a_replica_without_passthrough() {
-    let pair = Pair::start(testkit::fixture!(), false);
+    let pair = Pair::start(litefs_testkit::fixture!(), false);
     copies(&pair);
 }
 

@@ -4,7 +4,7 @@ use super::*;
 
 #[test]
 fn journal_modes_without_a_file_reach_a_replica() {
-    let pair = Pair::start(testkit::fixture!(), true);
+    let pair = Pair::start(litefs_testkit::fixture!(), true);
     for mode in ["memory", "off"] {
         let name = format!("{mode}.db");
         let mut db = pair.primary.open(&name);
@@ -40,7 +40,7 @@ fn journal_modes_without_a_file_reach_a_replica() {
 
 #[test]
 fn exclusive_locking_reaches_a_replica() {
-    let pair = Pair::start(testkit::fixture!(), true);
+    let pair = Pair::start(litefs_testkit::fixture!(), true);
     exclusive(
         &pair,
         &["wal", "delete", "truncate", "persist", "memory", "off"],
@@ -49,7 +49,7 @@ fn exclusive_locking_reaches_a_replica() {
 
 #[test]
 fn exclusive_locking_reaches_a_replica_without_passthrough() {
-    let pair = Pair::start(testkit::fixture!(), false);
+    let pair = Pair::start(litefs_testkit::fixture!(), false);
     exclusive(&pair, &["wal", "delete", "persist"]);
 }
 
@@ -104,7 +104,7 @@ fn exclusive(pair: &Pair, modes: &[&str]) {
 
 #[test]
 fn persist_with_a_size_limit_reaches_a_replica() {
-    let pair = Pair::start(testkit::fixture!(), true);
+    let pair = Pair::start(litefs_testkit::fixture!(), true);
     let name = "a.db";
     let mut db = pair.primary.open(name);
     run(&db, "PRAGMA journal_mode=persist");
@@ -132,13 +132,13 @@ fn persist_with_a_size_limit_reaches_a_replica() {
 
 #[test]
 fn a_replica_follows_repeated_changes_of_the_journal_mode() {
-    let pair = Pair::start(testkit::fixture!(), true);
+    let pair = Pair::start(litefs_testkit::fixture!(), true);
     change_modes(&pair);
 }
 
 #[test]
 fn a_replica_follows_changes_of_the_journal_mode_without_passthrough() {
-    let pair = Pair::start(testkit::fixture!(), false);
+    let pair = Pair::start(litefs_testkit::fixture!(), false);
     change_modes(&pair);
 }
 
@@ -171,7 +171,7 @@ fn change_modes(pair: &Pair) {
 /// What is committed without a trace just before a journal begins is in no journal.
 #[test]
 fn commits_without_a_journal_between_other_commits_reach_a_replica() {
-    let pair = Pair::start(testkit::fixture!(), true);
+    let pair = Pair::start(litefs_testkit::fixture!(), true);
     for mode in ["delete", "truncate", "persist", "wal"] {
         let name = format!("{mode}.db");
         let mut db = pair.primary.open(&name);

@@ -5,7 +5,7 @@ use super::*;
 #[test]
 #[ignore = "nightly"]
 fn every_page_size_reaches_a_replica() {
-    let pair = Pair::start(testkit::fixture!(), true);
+    let pair = Pair::start(litefs_testkit::fixture!(), true);
     for shift in 9..=16 {
         page_size(&pair, 1 << shift);
     }
@@ -13,7 +13,7 @@ fn every_page_size_reaches_a_replica() {
 
 #[test]
 fn every_page_size_reaches_a_replica_without_passthrough() {
-    let pair = Pair::start(testkit::fixture!(), false);
+    let pair = Pair::start(litefs_testkit::fixture!(), false);
     for size in [512, 65536] {
         page_size(&pair, size);
     }
@@ -21,13 +21,13 @@ fn every_page_size_reaches_a_replica_without_passthrough() {
 
 #[test]
 fn a_changed_page_size_reaches_a_replica() {
-    let pair = Pair::start(testkit::fixture!(), true);
+    let pair = Pair::start(litefs_testkit::fixture!(), true);
     change_page_size(&pair);
 }
 
 #[test]
 fn a_changed_page_size_reaches_a_replica_without_passthrough() {
-    let pair = Pair::start(testkit::fixture!(), false);
+    let pair = Pair::start(litefs_testkit::fixture!(), false);
     change_page_size(&pair);
 }
 
@@ -71,7 +71,7 @@ fn change_page_size(pair: &Pair) {
 
 #[test]
 fn a_reader_across_a_page_size_change_gets_an_error_in_its_next_transaction() {
-    let pair = Pair::start(testkit::fixture!(), true);
+    let pair = Pair::start(litefs_testkit::fixture!(), true);
     let db = pair.primary.open("a.db");
     run(&db, TABLE);
     run(&db, &insert(300, 300));
@@ -97,7 +97,7 @@ fn a_reader_across_a_page_size_change_gets_an_error_in_its_next_transaction() {
 #[test]
 fn a_file_that_ends_in_the_middle_of_a_page_is_written_and_replicated() {
     use std::os::unix::fs::FileExt;
-    let pair = Pair::start(testkit::fixture!(), true);
+    let pair = Pair::start(litefs_testkit::fixture!(), true);
     let plain = pair.primary.dir.join("plain.db");
     let db = rusqlite::Connection::open(&plain).unwrap();
     run(&db, TABLE);
@@ -127,7 +127,7 @@ fn a_file_that_ends_in_the_middle_of_a_page_is_written_and_replicated() {
 
 #[test]
 fn auto_vacuum_shrinks_a_replica() {
-    let pair = Pair::start(testkit::fixture!(), true);
+    let pair = Pair::start(litefs_testkit::fixture!(), true);
     for mode in ["wal", "delete"] {
         for vacuum in ["full", "incremental"] {
             let name = format!("{mode}-{vacuum}.db");
@@ -161,7 +161,7 @@ fn auto_vacuum_shrinks_a_replica() {
 #[test]
 #[ignore = "nightly"]
 fn a_large_database_shrinks_and_grows_again() {
-    let pair = Pair::start(testkit::fixture!(), true);
+    let pair = Pair::start(litefs_testkit::fixture!(), true);
     for mode in ["wal", "delete"] {
         shrink_and_grow(&pair, mode);
     }
@@ -170,7 +170,7 @@ fn a_large_database_shrinks_and_grows_again() {
 #[test]
 #[ignore = "nightly"]
 fn a_large_database_shrinks_and_grows_without_passthrough() {
-    let pair = Pair::start(testkit::fixture!(), false);
+    let pair = Pair::start(litefs_testkit::fixture!(), false);
     for mode in ["wal", "delete"] {
         shrink_and_grow(&pair, mode);
     }
@@ -198,10 +198,10 @@ fn shrink_and_grow(pair: &Pair, mode: &str) {
 #[test]
 #[ignore = "nightly"]
 fn a_database_that_grows_past_the_lock_page_reaches_a_replica() {
-    let pair = Pair::start(testkit::fixture!(), true);
+    let pair = Pair::start(litefs_testkit::fixture!(), true);
     let free = rustix::fs::statvfs(pair.primary.dir.as_path()).unwrap();
     if free.f_bavail * free.f_frsize < 12 << 30 {
-        testkit::skip!("a database over 1 GiB on two nodes needs 12 GiB of free disk");
+        litefs_testkit::skip!("a database over 1 GiB on two nodes needs 12 GiB of free disk");
     }
     let name = "a.db";
     let mut db = pair.primary.open(name);
@@ -229,7 +229,7 @@ fn a_database_that_grows_past_the_lock_page_reaches_a_replica() {
 
 #[test]
 fn changes_of_the_header_alone_reach_a_replica() {
-    let pair = Pair::start(testkit::fixture!(), true);
+    let pair = Pair::start(litefs_testkit::fixture!(), true);
     for mode in ["wal", "delete", "truncate", "persist", "memory", "off"] {
         let name = format!("{mode}.db");
         let mut db = pair.primary.open(&name);
@@ -260,7 +260,7 @@ fn all_have_sums(path: &std::path::Path) -> bool {
 /// file, and not into those of the WAL.
 #[test]
 fn pages_with_checksums_have_them_in_the_files_of_replicas() {
-    let mut pair = Pair::start(testkit::fixture!(), true);
+    let mut pair = Pair::start(litefs_testkit::fixture!(), true);
     let source = tempfile::tempdir().unwrap();
     let path = source.path().join("s.db");
     let made = Connection::open(&path).unwrap();

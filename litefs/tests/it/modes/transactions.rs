@@ -7,7 +7,7 @@ use super::*;
 #[test]
 fn a_commit_whose_frames_have_no_checksums_reaches_a_replica() {
     for passthrough in [true, false] {
-        let pair = Pair::start(testkit::fixture!(), passthrough);
+        let pair = Pair::start(litefs_testkit::fixture!(), passthrough);
         let Some(shell) = crate::find_program("sqlite3", "SQLITE3") else {
             return;
         };
@@ -58,7 +58,7 @@ fn a_commit_whose_frames_have_no_checksums_reaches_a_replica() {
 #[ignore = "nightly"]
 fn a_program_alone_with_its_database_never_finds_it_busy() {
     for passthrough in [true, false] {
-        let pair = Pair::start(testkit::fixture!(), passthrough);
+        let pair = Pair::start(litefs_testkit::fixture!(), passthrough);
         for mode in ["memory", "off", "persist", "truncate"] {
             let name = format!("{mode}.db");
             let mut db = pair.primary.open(&name);
@@ -83,7 +83,7 @@ fn a_program_alone_with_its_database_never_finds_it_busy() {
 #[ignore = "nightly"]
 fn a_reader_keeps_its_snapshot_whatever_the_journal_mode() {
     for (passthrough, mode) in [(true, "delete"), (false, "truncate"), (true, "wal")] {
-        let pair = Pair::start(testkit::fixture!(), passthrough);
+        let pair = Pair::start(litefs_testkit::fixture!(), passthrough);
         let mut db = pair.primary.open("a.db");
         run(&db, &format!("PRAGMA journal_mode={mode}"));
         run(&db, TABLE);
@@ -108,7 +108,7 @@ fn a_reader_keeps_its_snapshot_whatever_the_journal_mode() {
 #[test]
 #[ignore = "nightly"]
 fn transactions_across_two_databases_reach_a_replica() {
-    let pair = Pair::start(testkit::fixture!(), true);
+    let pair = Pair::start(litefs_testkit::fixture!(), true);
     for mode in ["delete", "wal", "truncate", "persist"] {
         let names = [format!("{mode}-a.db"), format!("{mode}-b.db")];
         for name in &names {
@@ -164,7 +164,7 @@ fn transactions_across_two_databases_reach_a_replica() {
 #[test]
 #[ignore = "nightly"]
 fn a_rolled_back_transaction_is_not_replicated() {
-    let pair = Pair::start(testkit::fixture!(), true);
+    let pair = Pair::start(litefs_testkit::fixture!(), true);
     for mode in ["wal", "delete", "truncate", "persist"] {
         let name = format!("{mode}.db");
         let mut db = pair.primary.open(&name);
@@ -203,7 +203,7 @@ fn a_rolled_back_transaction_is_not_replicated() {
 #[test]
 #[ignore = "nightly"]
 fn a_replica_follows_many_savepoints() {
-    let pair = Pair::start(testkit::fixture!(), true);
+    let pair = Pair::start(litefs_testkit::fixture!(), true);
     for mode in ["wal", "delete", "truncate", "persist"] {
         savepoints(&pair, mode);
     }
@@ -212,7 +212,7 @@ fn a_replica_follows_many_savepoints() {
 #[test]
 #[ignore = "nightly"]
 fn a_replica_follows_many_savepoints_without_passthrough() {
-    let pair = Pair::start(testkit::fixture!(), false);
+    let pair = Pair::start(litefs_testkit::fixture!(), false);
     for mode in ["wal", "delete", "persist"] {
         savepoints(&pair, mode);
     }
@@ -288,7 +288,7 @@ impl Dice {
 #[test]
 #[ignore = "nightly"]
 fn random_histories_reach_a_replica() {
-    let pair = Pair::start(testkit::fixture!(), true);
+    let pair = Pair::start(litefs_testkit::fixture!(), true);
     for seed in [1, 2, 3, 4, 5, 6] {
         random_history(&pair, seed);
     }
@@ -297,7 +297,7 @@ fn random_histories_reach_a_replica() {
 #[test]
 #[ignore = "nightly"]
 fn random_histories_reach_a_replica_without_passthrough() {
-    let pair = Pair::start(testkit::fixture!(), false);
+    let pair = Pair::start(litefs_testkit::fixture!(), false);
     for seed in [7, 8, 9] {
         random_history(&pair, seed);
     }
@@ -355,14 +355,14 @@ fn random_history(pair: &Pair, seed: u64) {
 #[test]
 #[ignore = "nightly"]
 fn a_large_wal_reaches_a_replica() {
-    let pair = Pair::start(testkit::fixture!(), true);
+    let pair = Pair::start(litefs_testkit::fixture!(), true);
     large_wal(&pair);
 }
 
 #[test]
 #[ignore = "nightly"]
 fn a_large_wal_reaches_a_replica_without_passthrough() {
-    let pair = Pair::start(testkit::fixture!(), false);
+    let pair = Pair::start(litefs_testkit::fixture!(), false);
     large_wal(&pair);
 }
 

@@ -37,7 +37,7 @@ const FULL_MODES: [Mode; 4] = [MODES[0], MODES[1], MODES[3], MODES[5]];
 
 #[test]
 fn a_full_disk_of_a_primary_loses_nothing_and_ends_without_a_restart() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let Some(image) = Image::new(dir.path(), "disk", 64) else {
         return;
     };
@@ -110,7 +110,7 @@ fn a_full_disk_of_a_primary_loses_nothing_and_ends_without_a_restart() {
 #[test]
 #[ignore = "nightly"]
 fn a_full_disk_of_a_replica_disturbs_nobody_and_ends_without_a_restart() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let Some(image) = Image::new(dir.path(), "disk", 128) else {
         return;
     };
@@ -193,7 +193,7 @@ fn a_full_disk_of_a_replica_disturbs_nobody_and_ends_without_a_restart() {
 
 #[test]
 fn a_commit_that_nobody_saw_is_captured_with_the_next() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let primary = Node::primary(dir.path(), "");
     let replica = Node::replica(dir.path(), "replica", &primary, "");
     for i in 0..20 {

@@ -84,7 +84,7 @@ fn commits_that_only_the_log_has_survive_a_power_cut_in_a_wal_that_was_truncated
 /// What damage left of the log ends before the file, in LTX files that say nothing of a WAL.
 #[test]
 fn a_checkpoint_stays_where_power_was_lost_and_the_segments_of_the_log_are_damaged() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let Some(image) = Image::new(dir.path(), "disk", 64) else {
         return;
     };
@@ -105,7 +105,7 @@ fn a_checkpoint_stays_where_power_was_lost_and_the_segments_of_the_log_are_damag
     image.cut();
     primary.kill();
     drop(db);
-    fuse::clean_stale_mount(&primary.dir.join("mnt")).unwrap();
+    litefs_fuse::clean_stale_mount(&primary.dir.join("mnt")).unwrap();
     image.come_back();
     let segments = fs::read_dir(ltx.with_file_name("log")).unwrap();
     for path in segments.map(|entry| entry.unwrap().path()) {
@@ -130,7 +130,7 @@ fn a_write_back_from_the_log_that_dies_is_done_again() {
         image.cut();
         primary.kill();
         drop(db);
-        fuse::clean_stale_mount(&primary.dir.join("mnt")).unwrap();
+        litefs_fuse::clean_stale_mount(&primary.dir.join("mnt")).unwrap();
         image.come_back();
         primary.options.env = vec![("LITEFS_CRASH_AT".into(), "recover.heal:page:4".into())];
         primary.spawn();
@@ -174,7 +174,7 @@ fn a_power_cut_right_after_a_checkpoint_loses_nothing_before_it() {
 
 #[test]
 fn a_replica_whose_power_is_cut_becomes_the_same_again() {
-    testkit::require_mount!();
+    litefs_testkit::require_mount!();
     let mut dice = Dice(5);
     let dir = tempfile::tempdir().unwrap();
     let Some(image) = Image::new(dir.path(), "disk", 256) else {
@@ -223,7 +223,7 @@ fn a_replica_whose_power_is_cut_becomes_the_same_again() {
 /// The log of a replica that got a snapshot begins with it, and has what came since.
 #[test]
 fn commits_after_a_snapshot_survive_a_power_cut_of_the_replica() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let Some(image) = Image::new(dir.path(), "disk", 64) else {
         return;
     };
@@ -275,7 +275,7 @@ fn commits_after_a_snapshot_survive_a_power_cut_of_the_replica() {
 /// once the file has what is in it.
 #[test]
 fn a_snapshot_applied_through_the_wal_survives_a_power_cut_of_the_replica() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let Some(image) = Image::new(dir.path(), "disk", 128) else {
         return;
     };
@@ -326,7 +326,7 @@ fn a_snapshot_applied_through_the_wal_survives_a_power_cut_of_the_replica() {
 /// A replica writes its files without a sync, because its log has everything; a primary is believed for its files.
 #[test]
 fn a_power_cut_right_after_a_change_of_roles_damages_nothing() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let Some(image) = Image::new(dir.path(), "disk", 64) else {
         return;
     };
@@ -361,7 +361,7 @@ fn a_power_cut_right_after_a_change_of_roles_damages_nothing() {
     image.cut();
     cluster.nodes.iter_mut().for_each(Node::kill);
     drop(db);
-    fuse::clean_stale_mount(&cluster.nodes[0].dir.join("mnt")).unwrap();
+    litefs_fuse::clean_stale_mount(&cluster.nodes[0].dir.join("mnt")).unwrap();
     image.come_back();
     start(&mut cluster);
     cluster.assert_same(mode.name);
@@ -370,7 +370,7 @@ fn a_power_cut_right_after_a_change_of_roles_damages_nothing() {
 
 #[test]
 fn a_commit_of_a_program_that_locks_for_good_survives_a_power_cut() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let Some(image) = Image::new(dir.path(), "disk", 64) else {
         return;
     };
@@ -409,7 +409,7 @@ fn a_commit_of_a_program_that_locks_for_good_survives_a_power_cut() {
 
 #[test]
 fn a_database_that_was_removed_and_made_again_survives_a_power_cut() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let Some(image) = Image::new(dir.path(), "disk", 64) else {
         return;
     };
@@ -454,7 +454,7 @@ fn a_database_that_could_not_be_opened_is_refused_until_a_start_can_open_it() {
     image.cut();
     primary.kill();
     drop(db);
-    fuse::clean_stale_mount(&primary.dir.join("mnt")).unwrap();
+    litefs_fuse::clean_stale_mount(&primary.dir.join("mnt")).unwrap();
     image.come_back();
     // Something keeps the node from writing to the database, for a moment.
     let main = image.at.join("data/files").join(NORMAL.name);
@@ -494,7 +494,7 @@ fn a_database_that_could_not_be_compared_after_a_power_cut_is_compared_by_the_ne
     image.cut();
     primary.kill();
     drop(db);
-    fuse::clean_stale_mount(&primary.dir.join("mnt")).unwrap();
+    litefs_fuse::clean_stale_mount(&primary.dir.join("mnt")).unwrap();
     image.come_back();
     // Something keeps the node from the log of the database, for now.
     let log = primary.meta(NORMAL.name).join("log");

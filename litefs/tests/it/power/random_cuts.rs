@@ -65,8 +65,8 @@ fn check_promises(primary: &Node, writers: &Writers) {
 }
 
 fn cuts(seed: u64, count: u32, data_keys: &str, longest_ms: u64, with_write_back: bool) {
-    testkit::require_mount!();
-    let first = testkit::seeds::first().unwrap_or(0);
+    litefs_testkit::require_mount!();
+    let first = litefs_testkit::seeds::first().unwrap_or(0);
     eprintln!("LITEFS_SIM_FIRST={first}");
     let seed = seed + first;
     let mut dice = Dice(seed);
@@ -119,7 +119,7 @@ fn power_cuts_while_segments_are_sealed_lose_nothing_promised() {
 #[test]
 #[ignore = "nightly"]
 fn power_cuts_of_a_lone_primary_that_resets_its_log_lose_nothing_promised() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let Some(image) = Image::new(dir.path(), "disk", 256) else {
         return;
     };

@@ -4,7 +4,7 @@ use super::*;
 
 #[test]
 fn malformed_requests_are_refused_and_harm_no_other_client() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let (primary, _relay, replica) =
         pair(dir.path(), ", read-header-timeout: 500ms, idle-timeout: 1s");
     let requests = || primary.app.state.requests.load(Ordering::Acquire);
@@ -180,7 +180,7 @@ fn malformed_requests_are_refused_and_harm_no_other_client() {
 
 #[test]
 fn thousands_of_silent_clients_cost_little() {
-    testkit::require_mount!();
+    litefs_testkit::require_mount!();
     let clients = match raise_files(11_000) {
         Some(11_000..) => 10_000,
         _ => 500,

@@ -42,7 +42,7 @@ fn waits(relay: &Relay, replica: &Site, jar: &Jar, want: &str) {
 
 #[test]
 fn a_late_answer_does_not_undo_another() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let (primary, relay, replica) = pair(dir.path(), ", wait-timeout: 10s");
     let level = || {
         wait_for("the replica to be level", || {
@@ -84,7 +84,7 @@ fn a_late_answer_does_not_undo_another() {
 
 #[test]
 fn a_position_that_was_lost_is_taken_out_of_all_cookies() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let primary = Site::primary(dir.path(), "");
     let lost = "app.db:00000000000fffff/8000000000000001@1".to_owned();
     let mut jar = Jar::default();

@@ -124,7 +124,7 @@ impl Site {
 
 #[test]
 fn a_migration_runs_once_while_reads_go_on_and_writes_wait() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let mut site = Site::start(dir.path(), 3, USUAL, "v1");
     site.replace(2, "renames-stalls");
     site.until_at("stalls");
@@ -162,7 +162,7 @@ fn a_migration_runs_once_while_reads_go_on_and_writes_wait() {
 
 #[test]
 fn a_running_read_ends_before_the_migration_reaches_its_node() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let mut site = Site::start(dir.path(), 3, USUAL, "dawdles");
     site.replace(2, "renames-boots");
     site.until_at("boots");
@@ -177,7 +177,7 @@ fn a_running_read_ends_before_the_migration_reaches_its_node() {
 
 #[test]
 fn calls_that_hold_a_directory_on_old_nodes_do_not_stall_a_deploy() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let mut site = Site::start(dir.path(), 3, USUAL, "v1");
     (0..2).for_each(|i| site.until_files(i, false));
     site.replace(2, "renames-stalls");
@@ -203,7 +203,7 @@ fn calls_that_hold_a_directory_on_old_nodes_do_not_stall_a_deploy() {
 
 #[test]
 fn a_read_through_an_old_node_runs_once_although_the_role_moves() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let mut site = Site::start(dir.path(), 3, USUAL, "v1");
     for i in [2, 1] {
         site.replace(i, "dawdles");
@@ -221,7 +221,7 @@ fn a_read_through_an_old_node_runs_once_although_the_role_moves() {
 
 #[test]
 fn a_failed_read_is_repeated_unless_the_commit_beside_it_may_be_its_own() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let site = Site::start(dir.path(), 2, USUAL, "holds");
     site.until_files(1, false);
     std::thread::scope(|scope| {
@@ -237,7 +237,7 @@ fn a_failed_read_is_repeated_unless_the_commit_beside_it_may_be_its_own() {
 
 #[test]
 fn a_failed_read_is_repeated_behind_a_transaction_that_had_to_begin_again() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let site = Site::start(dir.path(), 2, USUAL, "v1");
     site.until_files(1, false);
     let other = site.cluster.nodes[0].open("app.db");
@@ -264,7 +264,7 @@ fn a_failed_read_is_repeated_behind_a_transaction_that_had_to_begin_again() {
 
 #[test]
 fn a_handoff_fails_no_local_page_that_writes() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let site = Site::start(dir.path(), 2, USUAL, "v1");
     for from in [0, 1].repeat(6) {
         let (node, port) = (&site.cluster.nodes[from], site.ports[3 + from]);
@@ -285,7 +285,7 @@ fn a_handoff_fails_no_local_page_that_writes() {
 
 #[test]
 fn a_release_without_a_migration_boots_beside_the_old_one_and_rolls_back() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let mut site = Site::start(dir.path(), 3, USUAL, "v1");
     site.replace(2, "boots");
     site.until_at("boots");
@@ -315,19 +315,19 @@ fn loses_no_row_that_came_after_its_read(dir: &Path, keys: &'static str, first: 
 
 #[test]
 fn a_migration_loses_no_row_that_came_after_its_read() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     loses_no_row_that_came_after_its_read(dir.path(), USUAL, "v1");
 }
 
 #[test]
 fn a_migration_loses_no_row_with_traced_locks() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     loses_no_row_that_came_after_its_read(dir.path(), "write-forwarding: sqlite-immediate", "v1");
 }
 
 #[test]
 fn a_migration_with_traced_locks_does_not_write_when_the_role_comes_unasked() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let mut site = Site::start(dir.path(), 3, "write-forwarding: sqlite-immediate", "v1");
     site.replace(2, "renames-reads-lurks");
     site.until_at("reads");
@@ -367,7 +367,7 @@ fn are_undone(mut site: Site, first: &str, releases: &[&str]) {
 
 #[test]
 fn releases_that_fail_are_undone_with_their_files() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let site = Site::start(dir.path(), 3, USUAL, "v1");
     are_undone(
         site,
@@ -378,7 +378,7 @@ fn releases_that_fail_are_undone_with_their_files() {
 
 #[test]
 fn a_release_is_undone_with_quorum_and_a_rollback_journal() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let site = Site::start(
         dir.path(),
         3,
@@ -390,7 +390,7 @@ fn a_release_is_undone_with_quorum_and_a_rollback_journal() {
 
 #[test]
 fn a_release_on_the_primary_only_is_undone() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let site = Site::start(
         dir.path(),
         3,
@@ -402,7 +402,7 @@ fn a_release_on_the_primary_only_is_undone() {
 
 #[test]
 fn one_machine_undoes_a_migration_that_a_kill_has_interrupted() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let mut site = Site::start(dir.path(), 1, USUAL, "v1");
     site.replace(0, "renames-stalls");
     site.until_at("stalls");
@@ -414,7 +414,7 @@ fn one_machine_undoes_a_migration_that_a_kill_has_interrupted() {
 
 #[test]
 fn a_migration_is_undone_although_a_power_cut_has_cost_the_tables_of_epochs() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let mut site = Site::start(dir.path(), 3, USUAL, "v1");
     site.replace(2, "renames-stalls");
     site.until_at("stalls");
@@ -432,7 +432,7 @@ fn a_migration_is_undone_although_a_power_cut_has_cost_the_tables_of_epochs() {
 
 #[test]
 fn a_close_on_an_outdated_node_does_not_wait_for_a_loan() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let mut site = Site::start(dir.path(), 3, USUAL, "v1");
     site.until_files(1, false);
     let mut file = std::fs::File::create(site.cluster.nodes[1].path("media/report")).unwrap();
@@ -446,7 +446,7 @@ fn a_close_on_an_outdated_node_does_not_wait_for_a_loan() {
 
 #[test]
 fn the_old_release_goes_on_when_the_migrating_node_dies() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let mut site = Site::start(dir.path(), 3, USUAL, "v1");
     site.replace(2, "renames-stalls");
     site.until_at("stalls");
@@ -463,7 +463,7 @@ fn the_old_release_goes_on_when_the_migrating_node_dies() {
 
 #[test]
 fn a_file_that_a_migration_closes_after_the_loss_of_its_role_is_taken_back() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let mut site = Site::start(dir.path(), 3, USUAL, "v1");
     site.replace(2, "renames-converts");
     site.until_at("converts");
@@ -481,7 +481,7 @@ fn a_file_that_a_migration_closes_after_the_loss_of_its_role_is_taken_back() {
 
 #[test]
 fn an_undo_ends_with_the_role() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let mut site = Site::start(dir.path(), 3, USUAL, "v1");
     site.replace(2, "renames-stalls-fails");
     site.until_at("stalls");
@@ -504,7 +504,7 @@ fn an_undo_ends_with_the_role() {
 
 #[test]
 fn a_replica_that_stops_waits_for_the_slow_write_that_it_has_forwarded() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let mut site = Site::start(dir.path(), 3, USUAL, "v1");
     let port = site.ports[4];
     let write = std::thread::spawn(move || ask(port, "POST", "/slow", "", "").body);

@@ -9,7 +9,7 @@ fn requests(site: &Site) -> usize {
 
 #[test]
 fn a_get_that_writes_is_repeated_on_the_primary_and_then_goes_straight_there() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let (primary, _relay, replica) = pair(dir.path(), "");
     for _ in 0..2 {
         let added = get(replica.proxy, "/add-by-get", "");
@@ -25,7 +25,7 @@ fn a_get_that_writes_is_repeated_on_the_primary_and_then_goes_straight_there() {
 
 #[test]
 fn sessions_and_missing_files_go_to_the_primary_while_there_is_one() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let (mut primary, _relay, replica) = pair(dir.path(), "");
     let off = ", session-cookies: [], retry-on-primary: []";
     let off = Site::replica(dir.path(), "off", primary.node.port, off);
@@ -59,7 +59,7 @@ fn sessions_and_missing_files_go_to_the_primary_while_there_is_one() {
 
 #[test]
 fn a_node_without_its_program_is_unhealthy_and_has_the_primary_answer() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let (_primary, _relay, replica) = pair(dir.path(), "");
     assert_eq!(get(replica.proxy, "/litefs/health", "").status, 200);
     drop(replica.app);
@@ -79,7 +79,7 @@ fn session_of(answer: &Answer) -> String {
 
 #[test]
 fn a_session_that_begins_with_a_redirect_stays_on_its_node_until_it_writes() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let sites = three(dir.path(), "");
     let primary = sites.cluster.primary();
     let home = sites.cluster.others(primary)[0];
@@ -119,7 +119,7 @@ fn a_session_that_begins_with_a_redirect_stays_on_its_node_until_it_writes() {
 
 #[test]
 fn with_write_forwarding_a_session_begins_on_the_primary_and_each_handler_runs_once() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let (primary, _relay, replica) = pair(dir.path(), FORWARDING);
     for path in ["/wrong-password", "/session", "/login"].repeat(10) {
         let answer = get(replica.proxy, path, "");
@@ -131,7 +131,7 @@ fn with_write_forwarding_a_session_begins_on_the_primary_and_each_handler_runs_o
 
 #[test]
 fn a_get_that_committed_at_its_home_runs_nowhere_else() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let sites = three(dir.path(), &format!(", local: [/login]{FORWARDING}"));
     let primary = sites.cluster.primary();
     let others = sites.cluster.others(primary);
@@ -146,7 +146,7 @@ fn a_get_that_committed_at_its_home_runs_nowhere_else() {
 
 #[test]
 fn a_replica_keeps_its_own_response_while_the_primarys_program_is_in_trouble() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let (primary, _relay, replica) = pair(dir.path(), ", served-by: true");
     let served = |path: &str, headers: &str| {
         let answer = get(replica.proxy, path, headers);

@@ -23,7 +23,7 @@ fn far_pair(dir: &Path) -> (Regions, Vec<App>) {
             node.data().display(),
             node.dir.join("mnt").display(),
             dir.join("secret").display(),
-            wan::address(0),
+            litefs_wan::address(0),
             node.port,
             name == "iad",
             options(
@@ -154,7 +154,7 @@ fn pages_and_uploads_have_no_slow_start_after_a_quiet_time() {
     const ROUND_TRIP: Duration = Duration::from_millis(236);
     let dir = regions::fixture!();
     if !litefs_net::has_bbr() {
-        testkit::skip!("the kernel has no BBR");
+        litefs_testkit::skip!("the kernel has no BBR");
     }
     let (world, _apps) = far_pair(dir.path());
     // Slow start needs three, four and nine round trips.
@@ -177,6 +177,6 @@ fn pages_and_uploads_have_no_slow_start_after_a_quiet_time() {
         };
         // A busy machine can only add time.
         let what = format!("{path} with {len} bytes");
-        assert!(testkit::best_of(8, &what, is_quick), "{what}");
+        assert!(litefs_testkit::best_of(8, &what, is_quick), "{what}");
     }
 }

@@ -59,7 +59,7 @@ fn behind_a_balancer(proxies: &[u16], change: impl FnOnce(&dyn Fn()) + Send) -> 
 #[test]
 #[ignore = "nightly"]
 fn a_drained_node_can_be_killed_under_load_and_no_request_fails() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let (mut cluster, proxies) = rolling::start(dir.path());
     let first = cluster.primary();
     let before = crate::loans::count(&crate::election::create(
@@ -102,7 +102,7 @@ fn a_drained_node_can_be_killed_under_load_and_no_request_fails() {
 #[test]
 #[ignore = "nightly"]
 fn a_draining_node_leads_only_if_no_other_can_and_the_majority_is_guarded() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let Sites {
         mut cluster,
         proxies,
@@ -136,7 +136,7 @@ fn a_draining_node_leads_only_if_no_other_can_and_the_majority_is_guarded() {
 
 #[test]
 fn a_drain_waits_for_clients_and_requests_and_closes_their_connections() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let (primary, _relay, replica) = pair(dir.path(), "");
     assert!(obstacles(&primary.node, "1m").contains("fixed primary"));
     let mut slow = connect(replica.proxy);
@@ -172,7 +172,7 @@ fn a_drain_waits_for_clients_and_requests_and_closes_their_connections() {
 
 #[test]
 fn a_drain_waits_for_loans_and_for_the_backup() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let store = dir.path().join("store");
     let keys = format!(
         "write-forwarding: sqlite\nbackup: {{url: 'file://{}', interval: 1h}}",

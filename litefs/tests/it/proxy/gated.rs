@@ -161,7 +161,7 @@ fn is_silent(tcp: &TcpStream) -> bool {
 #[test]
 #[ignore = "nightly"]
 fn a_commit_returns_at_once_and_all_output_waits_for_a_majority() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     for (name, fuse_keys) in [("default", ""), ("cached", ", passthrough: \"off\"")] {
         let world = Gated::start(&dir.path().join(name), 3, fuse_keys, "");
         let primary = world.cluster.primary();
@@ -194,7 +194,7 @@ fn a_commit_returns_at_once_and_all_output_waits_for_a_majority() {
 
 #[test]
 fn no_client_learns_of_a_lost_commit_and_the_program_forgets_it() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     // The next primary has another history of the first, and has never heard of the second.
     for db in ["a.db", "new.db"] {
         let mut world = Gated::start(&dir.path().join(db), 3, "", "");
@@ -239,7 +239,7 @@ fn no_client_learns_of_a_lost_commit_and_the_program_forgets_it() {
 
 #[test]
 fn a_replica_hides_what_is_not_confirmed_and_keeps_it_for_the_next_primary() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let mut world = Gated::start(dir.path(), 5, "", "");
     let old = world.cluster.primary();
     let others = world.cluster.others(old);
@@ -270,7 +270,7 @@ fn a_replica_hides_what_is_not_confirmed_and_keeps_it_for_the_next_primary() {
 #[test]
 #[ignore = "nightly"]
 fn every_kind_of_change_is_confirmed_and_restarts_no_program() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let world = Gated::start(dir.path(), 3, "", "write-forwarding: sqlite\n");
     let nodes = &world.cluster.nodes;
     let settle = |what: &str| {
@@ -332,7 +332,7 @@ fn every_kind_of_change_is_confirmed_and_restarts_no_program() {
 
 #[test]
 fn a_node_that_restarts_alone_answers_only_if_it_shows_nothing_unconfirmed() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let mut world = Gated::start(dir.path(), 3, "", "skip-sync: true\n");
     let old = world.cluster.primary();
     let others = world.cluster.others(old);
@@ -359,7 +359,7 @@ fn a_node_that_restarts_alone_answers_only_if_it_shows_nothing_unconfirmed() {
 
 #[test]
 fn a_node_that_holds_its_output_says_so_everywhere_until_a_majority_is_back() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let world = Gated::start(dir.path(), 3, "", "");
     let primary = world.cluster.primary();
     let (node, others) = (&world.cluster.nodes[primary], world.cluster.others(primary));
@@ -391,7 +391,7 @@ fn a_node_that_holds_its_output_says_so_everywhere_until_a_majority_is_back() {
 
 #[test]
 fn a_web_program_without_the_key_is_told_the_line_until_a_command_chooses() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let ports = free_ports(3);
     let (proxy, program) = (ports[1], ports[2]);
     let options = Options {
@@ -417,7 +417,7 @@ fn a_web_program_without_the_key_is_told_the_line_until_a_command_chooses() {
 
 #[test]
 fn a_database_that_comes_back_after_its_retention_is_gated_on_replicas() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let mut world = Gated::start(dir.path(), 3, "", "");
     let primary = world.cluster.primary();
     let replica = world.cluster.others(primary)[0];
@@ -437,7 +437,7 @@ fn a_database_that_comes_back_after_its_retention_is_gated_on_replicas() {
 
 #[test]
 fn output_waits_after_a_switch_to_quorum_while_a_program_has_the_wal_open() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let world = Gated::start(dir.path(), 3, "", "");
     let primary = world.cluster.primary();
     let (node, others) = (&world.cluster.nodes[primary], world.cluster.others(primary));
@@ -474,7 +474,7 @@ fn output_waits_after_a_switch_to_quorum_while_a_program_has_the_wal_open() {
 
 #[test]
 fn a_lost_commit_is_not_confirmed_by_a_primary_that_is_no_longer_gated() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let mut world = Gated::start(dir.path(), 3, "", "");
     let old = world.cluster.primary();
     let (others, history) = (world.cluster.others(old), world.read(old, "/history"));
@@ -498,7 +498,7 @@ fn a_lost_commit_is_not_confirmed_by_a_primary_that_is_no_longer_gated() {
 
 #[test]
 fn an_idle_exclusive_database_stops_no_response_and_what_is_not_captured_is_not_confirmed() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let site = Gated::start(dir.path(), 1, "", "");
     let cache = site.cluster.nodes[0].open("cache.db");
     let tuned = "PRAGMA locking_mode=EXCLUSIVE; PRAGMA journal_mode=MEMORY";

@@ -20,7 +20,7 @@ fn counts_outlive_a_handoff_and_move_the_home_after_a_day() {
         std::env::consts::ARCH
     );
     if !Path::new(&library).exists() {
-        testkit::skip!("libfaketime is missing");
+        litefs_testkit::skip!("libfaketime is missing");
     }
     let clock = dir.path().join("clock");
     std::fs::write(&clock, "+0").unwrap();

@@ -114,7 +114,7 @@ impl World {
 }
 
 fn carries(count: usize, headers: &str, head: &str, news: &str) {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let world = World::start(dir.path());
     let before = peak_kb(&world.cluster.nodes[0]);
     let mut tabs = Vec::from_iter((0..count).map(|_| world.open(1, headers, head)));
@@ -185,14 +185,14 @@ fn assert_close(world: &World, indexes: &[usize], change: impl FnOnce()) {
 
 #[test]
 fn a_handoff_closes_the_sockets_and_event_streams_of_all_nodes() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let world = World::start(dir.path());
     assert_close(&world, &[0, 1, 2], || world.promote(1));
 }
 
 #[test]
 fn forwarded_sockets_and_event_streams_leave_a_silent_primary() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let world = World::start(dir.path());
     assert_close(&world, &[1, 2], || pause(&world.cluster.nodes[0]));
     signal(&world.cluster.nodes[0], libc::SIGCONT);

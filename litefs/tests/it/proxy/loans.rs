@@ -21,7 +21,7 @@ fn sites(dir: &Path, kind: &str) -> (Site, Relay, Site) {
 #[test]
 fn a_worker_on_a_replica_and_a_steady_flow_of_slow_forms_all_write_beside_a_long_poll() {
     for kind in KINDS {
-        let dir = testkit::fixture!();
+        let dir = litefs_testkit::fixture!();
         let (primary, _relay, replica) = sites(dir.path(), kind);
         let (port, is_over) = (primary.proxy, AtomicBool::new(false));
         let visit = || {
@@ -54,7 +54,7 @@ fn a_worker_on_a_replica_and_a_steady_flow_of_slow_forms_all_write_beside_a_long
 #[test]
 fn a_form_that_comes_during_a_loan_begins_after_the_borrowers_commit() {
     for kind in KINDS {
-        let dir = testkit::fixture!();
+        let dir = litefs_testkit::fixture!();
         let (primary, _relay, replica) = sites(dir.path(), kind);
         let (port, db) = (primary.proxy, replica.node.open("app.db"));
         db.execute_batch("BEGIN IMMEDIATE").unwrap();

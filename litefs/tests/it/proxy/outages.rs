@@ -5,7 +5,7 @@ use super::*;
 /// That refusal makes the sender wait for the next primary.
 #[test]
 fn a_node_with_an_empty_disk_says_that_it_is_not_the_primary() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let (app, ports) = (App::start(dir.path().join("node0/mnt"), "a"), free_ports(4));
     let mut node = Node::elector(dir.path(), 0, &ports[..3], options(&app, ports[3], ""));
     node.spawn();
@@ -18,7 +18,7 @@ fn a_node_with_an_empty_disk_says_that_it_is_not_the_primary() {
 
 #[test]
 fn a_write_that_is_cut_off_is_not_done_twice() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let (mut primary, _relay, replica) = pair(dir.path(), ", primary-redirect-timeout: 2s");
     // A GET counts as a write where its path is always forwarded.
     let answers = std::thread::scope(|scope| {
@@ -42,7 +42,7 @@ fn a_write_that_is_cut_off_is_not_done_twice() {
 
 #[test]
 fn a_program_that_comes_later_is_waited_for() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let ports = free_ports(2);
     let options = Options {
         keys: format!(
@@ -74,7 +74,7 @@ fn a_program_that_comes_later_is_waited_for() {
 
 #[test]
 fn nodes_without_a_program_say_so() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let primary = Node::primary(dir.path(), "");
     primary
         .open("app.db")
@@ -128,7 +128,7 @@ fn nodes_without_a_program_say_so() {
 #[test]
 #[ignore = "nightly"]
 fn writes_wait_for_the_next_primary() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let mut sites = three(dir.path(), ", primary-redirect-timeout: 20s");
     let old = sites.cluster.primary();
     let others = sites.cluster.others(old);

@@ -57,7 +57,7 @@ impl Counters {
 
 #[test]
 fn a_handoff_loses_neither_a_request_nor_the_memory_of_a_program_that_follows_the_role() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let mut site = Counters::start(dir.path());
     let first = site.cluster.primary();
     let other = site.cluster.others(first)[0];
@@ -84,7 +84,7 @@ fn a_handoff_loses_neither_a_request_nor_the_memory_of_a_program_that_follows_th
 
 #[test]
 fn a_replica_keeps_an_asset_until_a_write_to_it_an_import_or_another_primary() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let site = Counters::start(dir.path());
     let primary = site.cluster.primary();
     let others = site.cluster.others(primary);
@@ -130,7 +130,7 @@ fn a_replica_keeps_an_asset_until_a_write_to_it_an_import_or_another_primary() {
 #[test]
 #[ignore = "nightly"]
 fn a_program_for_the_primary_runs_again_after_a_failed_handoff_and_ends_with_the_lease() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let mut site = Counters::start(dir.path());
     let primary = site.cluster.primary();
     let others = site.cluster.others(primary);

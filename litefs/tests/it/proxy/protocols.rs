@@ -26,7 +26,7 @@ fn in_front_of(dir: &Path, program: std::net::SocketAddr) -> ([Node; 2], Vec<u16
 
 #[test]
 fn names_of_headers_keep_their_case_and_http_1_0_is_not_handed_on() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let (_nodes, ports) = in_front_of(dir.path(), listener.local_addr().unwrap());
     std::thread::spawn(move || {
@@ -113,7 +113,7 @@ async fn call_grpc(port: u16) {
 
 #[test]
 fn grpc_streams_both_ways_and_keeps_its_trailers() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let listener = runtime()
         .block_on(tokio::net::TcpListener::bind("127.0.0.1:0"))
         .unwrap();

@@ -4,7 +4,7 @@ use super::*;
 
 #[test]
 fn requests_arrive_unchanged_except_for_hop_by_hop_headers() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let (_primary, _relay, replica) = pair(dir.path(), "");
     let sent = "X-Secret: 1\r\nConnection: X-Secret\r\nKeep-Alive: 5\r\nLitefs-Forward: LFSC0\r\nX-Forwarded-For: 9.9.9.9\r\nX-Own: a\r\nX-Own: b\r\n";
     for method in ["GET", "POST"] {
@@ -38,7 +38,7 @@ fn requests_arrive_unchanged_except_for_hop_by_hop_headers() {
 
 #[test]
 fn a_forwarded_request_may_have_as_many_headers_as_a_local_one() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let (_primary, _relay, replica) = pair(dir.path(), "");
     let many: String = (0..190).map(|i| format!("H{i}: x\r\n")).collect();
     let answer = ask(replica.proxy, "POST", "/upload", &many, "x");
@@ -48,10 +48,10 @@ fn a_forwarded_request_may_have_as_many_headers_as_a_local_one() {
 #[test]
 #[ignore = "nightly"]
 fn nodes_reach_a_primary_that_clients_keep_busy() {
-    testkit::require_mount!();
+    litefs_testkit::require_mount!();
     const MOST: usize = 4096;
     if raise_files(11_000).is_none_or(|files| files < 11_000) {
-        testkit::skip!("too few files may be open");
+        litefs_testkit::skip!("too few files may be open");
     }
     let dir = tempfile::tempdir().unwrap();
     let primary = Site::primary(dir.path(), "");
@@ -77,7 +77,7 @@ fn nodes_reach_a_primary_that_clients_keep_busy() {
 
 #[test]
 fn large_bodies_are_streamed_and_refused_before_they_are_sent() {
-    testkit::require_mount!();
+    litefs_testkit::require_mount!();
     const CHUNK: usize = 256 << 10;
     const CHUNKS: usize = 256;
     let dir = tempfile::tempdir().unwrap();
@@ -141,7 +141,7 @@ fn large_bodies_are_streamed_and_refused_before_they_are_sent() {
 
 #[test]
 fn websockets_reach_the_node_that_the_rules_name() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let (mut primary, _relay, replica) = pair(dir.path(), "");
     let open = |path: &str, name: &str| {
         let mut tcp = connect(replica.proxy);
@@ -188,7 +188,7 @@ fn websockets_reach_the_node_that_the_rules_name() {
 
 #[test]
 fn events_arrive_one_by_one_and_trailers_at_the_end() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let (primary, _relay, replica) = pair(dir.path(), "");
     for (path, site, name) in [
         ("/events", &replica, "replica"),
@@ -232,7 +232,7 @@ fn events_arrive_one_by_one_and_trailers_at_the_end() {
 fn http2_by_prior_knowledge_is_served() {
     use http_body_util::{BodyExt, Full};
     use hyper_util::rt::{TokioExecutor, TokioIo};
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let (_primary, _relay, replica) = pair(dir.path(), "");
     runtime().block_on(async {
         let tcp = tokio::net::TcpStream::connect(("127.0.0.1", replica.proxy))

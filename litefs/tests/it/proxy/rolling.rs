@@ -62,7 +62,7 @@ fn under_load(proxies: &[u16], change: impl FnOnce() + Send) -> usize {
 
 #[test]
 fn restarts_that_switch_tls_on_and_a_handoff_refuse_no_write_and_lose_none() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let (mut cluster, proxies) = start(dir.path());
     let secret = dir.path().join("secret");
     std::fs::write(&secret, "the-same-secret-on-every-node-of-this-test").unwrap();

@@ -4,7 +4,7 @@ use super::*;
 
 #[test]
 fn a_client_reads_its_writes_on_a_replica_that_is_late() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let (primary, relay, replica) = pair(dir.path(), ", wait-timeout: 10s");
     let port = replica.proxy;
     let first = get(port, "/count", "");
@@ -65,7 +65,7 @@ fn a_client_reads_its_writes_on_a_replica_that_is_late() {
 
 #[test]
 fn a_read_goes_to_the_primary_when_the_replica_does_not_catch_up() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let (primary, relay, replica) = pair(
         dir.path(),
         ", wait-timeout: 300ms, primary-redirect-timeout: 500ms",
@@ -123,7 +123,7 @@ fn a_read_goes_to_the_primary_when_the_replica_does_not_catch_up() {
 
 #[test]
 fn a_token_of_a_diverged_transaction_does_not_lock_its_client_out() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let (primary, _relay, replica) = pair(dir.path(), "");
     let here = get(primary.proxy, "/count", "").cookie().unwrap();
     for lost in [
@@ -157,7 +157,7 @@ fn a_token_of_a_diverged_transaction_does_not_lock_its_client_out() {
 /// After 1,000 pages a replica checkpoints, between showing a commit and publishing its position.
 #[test]
 fn a_replica_answers_with_a_position_that_includes_what_the_client_read() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let (primary, _relay, replica) = pair(dir.path(), "");
     let db = primary.node.open("app.db");
     for _ in 0..5 {
@@ -182,7 +182,7 @@ fn a_replica_answers_with_a_position_that_includes_what_the_client_read() {
 
 #[test]
 fn a_get_that_writes_is_noticed_and_a_read_is_followed() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let (primary, _relay, replica) = pair(dir.path(), "");
     let before = get(primary.proxy, "/count", "").cookie().unwrap();
     // Nothing is new to who is level.
@@ -226,7 +226,7 @@ fn a_get_that_writes_is_noticed_and_a_read_is_followed() {
 
 #[test]
 fn a_client_can_wait_for_a_position_without_the_proxy() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let (primary, relay, replica) = pair(dir.path(), "");
     let wait = |site: &Site, query: &str| -> Answer {
         get(site.node.port, &format!("/v1/wait?{query}"), "")

@@ -46,7 +46,7 @@ fn begin_download(port: u16) -> TcpStream {
 #[test]
 #[ignore = "nightly"]
 fn a_thousand_stalled_downloads_stay_within_the_budget_and_another_one_is_served() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     raise_files(4000);
     let (program, proxy) = (start_downloads(), free_ports(1)[0]);
     let addresses = format!("addr: '127.0.0.1:{proxy}', target: '127.0.0.1:{program}'");

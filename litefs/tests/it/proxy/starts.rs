@@ -15,7 +15,7 @@ fn health(port: u16, state: &str) -> u16 {
 
 #[test]
 fn a_node_that_wakes_answers_through_the_primary_until_it_has_caught_up() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let (primary, relay, mut replica) = pair(dir.path(), "");
     let port = replica.proxy;
     replica.node.stop();
@@ -39,7 +39,7 @@ fn a_node_that_wakes_answers_through_the_primary_until_it_has_caught_up() {
 
 #[test]
 fn an_empty_node_without_a_primary_is_starting_and_keeps_requests_from_its_program() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let app = App::start(dir.path().join("new/mnt"), "new");
     let ports = free_ports(2);
     let options = options(&app, ports[0], ", primary-redirect-timeout: 200ms");
@@ -56,7 +56,7 @@ fn an_empty_node_without_a_primary_is_starting_and_keeps_requests_from_its_progr
 #[test]
 #[ignore = "nightly"]
 fn a_node_that_wakes_alone_names_the_missing_voters_and_serves_reads() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let mut sites = three(dir.path(), ", primary-redirect-timeout: 25s");
     let (nodes, port) = (&mut sites.cluster.nodes, sites.proxies[0]);
     nodes.iter_mut().for_each(Node::stop);
@@ -81,7 +81,7 @@ fn a_node_that_wakes_alone_names_the_missing_voters_and_serves_reads() {
 #[test]
 #[ignore = "nightly"]
 fn the_health_of_a_fixed_primary_names_its_full_disk_until_there_is_room() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let Some(image) = crate::power::Image::new(dir.path(), "disk", 16) else {
         return;
     };

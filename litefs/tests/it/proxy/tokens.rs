@@ -36,7 +36,7 @@ fn moment(answer: &Answer) -> String {
 
 #[test]
 fn a_write_that_other_tenants_push_out_of_the_token_is_still_read() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let (mut primary, relay, late) = pair_with_db(dir.path(), "'*.db'");
     let current = Site::replica(dir.path(), "current", primary.node.port, ", db: '*.db'");
     relay.close();
@@ -74,7 +74,7 @@ fn a_write_that_other_tenants_push_out_of_the_token_is_still_read() {
 #[test]
 fn a_wrong_name_in_proxy_db_is_logged_and_clients_still_read_their_writes() {
     for db in ["ap.db", "'tennants/*'"] {
-        let dir = testkit::fixture!();
+        let dir = litefs_testkit::fixture!();
         let (primary, relay, replica) = pair_with_db(dir.path(), db);
         relay.close();
         let token = ask(replica.proxy, "POST", "/add", "", "x")
@@ -90,7 +90,7 @@ fn a_position_has_a_commit_although_the_next_writer_is_between_the_two_index_hea
     use std::os::unix::fs::FileExt as _;
     /// The change counter in the second copy, which SQLite writes first.
     const OFFSET: u64 = 48 + 8;
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let primary = Site::primary(dir.path(), "");
     let db = primary.node.open("app.db");
     db.execute("INSERT INTO t(v) VALUES('x')", []).unwrap();
@@ -120,7 +120,7 @@ fn a_position_has_a_commit_although_the_next_writer_is_between_the_two_index_hea
 
 #[test]
 fn a_replica_that_is_far_behind_has_the_primary_answer_without_a_wait() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let (_primary, relay, replica) = pair(dir.path(), ", wait-timeout: 1h, max-lag: 1s");
     let is_healthy = || get(replica.proxy, "/litefs/health", "").status == 200;
     let token = ask(replica.proxy, "POST", "/add", "", "x")

@@ -53,7 +53,7 @@ fn runs_worker(node: &Node) -> bool {
 #[test]
 #[ignore = "nightly"]
 fn a_worker_runs_only_with_the_lease_and_every_node_serves_its_own_pages() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let worker = "{cmd: \"sh -c 'echo up; exec sleep 600'\", name: jobs, background: true, if-primary: true}, ";
     let (mut cluster, proxies) = start(dir.path(), worker);
     let first = cluster.primary();
@@ -83,7 +83,7 @@ fn a_worker_runs_only_with_the_lease_and_every_node_serves_its_own_pages() {
 #[test]
 #[ignore = "nightly"]
 fn a_replica_whose_program_has_crashed_leaves_its_reads_to_the_primary() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let (mut cluster, proxies) = start(dir.path(), "");
     let primary = cluster.primary();
     let replica = cluster.others(primary)[0];

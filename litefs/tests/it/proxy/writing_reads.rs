@@ -30,7 +30,7 @@ fn earn(proxy: u16, path: &str, name: &str) {
 #[test]
 fn without_write_forwarding_one_refused_write_sends_unknown_pages_to_the_primary() {
     for first in ["/visit/1", "/hasty/1", "/hasty-at-the-end/1"] {
-        let dir = testkit::fixture!();
+        let dir = litefs_testkit::fixture!();
         require_tracing!();
         let sites = three(dir.path(), "");
         let primary = sites.cluster.primary();
@@ -66,7 +66,7 @@ fn without_write_forwarding_one_refused_write_sends_unknown_pages_to_the_primary
 
 #[test]
 fn a_read_that_has_written_on_the_primary_is_not_repeated_when_its_program_breaks() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let (primary, _relay, replica) = pair(dir.path(), FORWARDING);
     for count in [2, 3] {
         assert_eq!(get(replica.proxy, "/visit/1", "").status, 200);
@@ -79,7 +79,7 @@ fn a_read_that_has_written_on_the_primary_is_not_repeated_when_its_program_break
 
 #[test]
 fn a_page_that_always_writes_never_runs_on_a_replica() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let (primary, _relay, replica) = pair(dir.path(), FORWARDING);
     for kind in ["visit", "hasty", "hasty-at-the-end"] {
         for no in 0..30 {
@@ -93,7 +93,7 @@ fn a_page_that_always_writes_never_runs_on_a_replica() {
 #[test]
 fn a_local_page_that_writes_runs_once_and_has_to_earn_its_place_again() {
     for kind in ["sqlite", "sqlite-immediate"] {
-        let dir = testkit::fixture!();
+        let dir = litefs_testkit::fixture!();
         let (primary, _relay, replica) = pair(dir.path(), &FORWARDING.replace("sqlite", kind));
         earn(replica.proxy, "/count", "replica");
         assert!(requests(&primary.app) >= 5);
@@ -106,7 +106,7 @@ fn a_local_page_that_writes_runs_once_and_has_to_earn_its_place_again() {
 
 #[test]
 fn the_table_of_pages_reaches_all_nodes_and_outlives_a_failover_and_a_stop_of_all() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let mut sites = three(dir.path(), FORWARDING);
     let first = sites.cluster.primary();
     let others = sites.cluster.others(first);
@@ -146,7 +146,7 @@ fn the_table_of_pages_reaches_all_nodes_and_outlives_a_failover_and_a_stop_of_al
 
 #[test]
 fn an_unknown_read_runs_locally_without_a_primary_and_a_listed_one_always() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let (mut primary, _relay, replica) =
         pair(dir.path(), &format!(", local: [/blog/*]{FORWARDING}"));
     for _ in 0..2 {
@@ -170,7 +170,7 @@ fn an_unknown_read_runs_locally_without_a_primary_and_a_listed_one_always() {
 
 #[test]
 fn event_streams_stay_on_the_primary_however_clean_they_are() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let (primary, _relay, replica) = pair(dir.path(), FORWARDING);
     primary.app.release();
     replica.app.release();
@@ -186,7 +186,7 @@ fn event_streams_stay_on_the_primary_however_clean_they_are() {
 
 #[test]
 fn the_command_pages_says_where_each_page_runs_and_shows_no_key() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let (_primary, _relay, replica) = pair(dir.path(), FORWARDING);
     earn(replica.proxy, "/blog/k7Qx2LmZ?code=hidden", "replica");
     ask(replica.proxy, "POST", "/add", "", "x");
@@ -209,7 +209,7 @@ fn the_command_pages_says_where_each_page_runs_and_shows_no_key() {
 
 #[test]
 fn a_request_waits_on_the_primary_until_a_lent_database_is_back() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let (primary, _relay, replica) = pair(dir.path(), FORWARDING);
     let sql = "INSERT INTO t(v) VALUES('borrowed')";
     replica.node.open("app.db").execute(sql, []).unwrap();
@@ -219,7 +219,7 @@ fn a_request_waits_on_the_primary_until_a_lent_database_is_back() {
 
 #[test]
 fn a_loan_fails_neither_a_local_page_nor_a_message_on_the_primary() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     // With this kind, a transaction that has read fails during any loan.
     let (primary, _relay, replica) = pair(
         dir.path(),
@@ -252,7 +252,7 @@ fn a_loan_fails_neither_a_local_page_nor_a_message_on_the_primary() {
 
 #[test]
 fn a_page_that_fails_only_on_a_current_replica_is_named() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let (_primary, _relay, replica) = pair(dir.path(), "");
     for _ in 0..2 {
         assert!(!doctor(&replica.node).contains("regions-differ"));
@@ -285,7 +285,7 @@ fn waiting(dir: &Path, kind: &str) -> (Node, Node, u16) {
 #[test]
 fn the_write_of_a_shell_does_not_count_against_a_read() {
     for kind in ["sqlite", "sqlite-immediate"] {
-        let dir = testkit::fixture!();
+        let dir = litefs_testkit::fixture!();
         let (_primary, replica, proxy) = waiting(dir.path(), kind);
         let first = std::thread::spawn(move || get(proxy, "/", "x-wait: 1\r\n"));
         wait_for("the read", || dir.path().join("replica/began").exists());

@@ -20,7 +20,7 @@ fn litefs(dir: &Path, args: &str) -> (Option<i32>, String) {
 
 #[test]
 fn a_node_that_cannot_start_says_why() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let at = dir.path();
     let node = Node::primary(at, "");
     fs::write(at.join("file"), "").unwrap();
@@ -103,7 +103,7 @@ fn a_node_that_cannot_start_says_why() {
 
 #[test]
 fn databases_are_imported_and_exported_by_the_command_line() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let at = dir.path();
     let primary = Node::primary(at, "");
     let replica = Node::replica(at, "replica", &primary, "");
@@ -275,7 +275,7 @@ fn databases_are_imported_and_exported_by_the_command_line() {
 
 #[test]
 fn programs_start_when_the_node_is_ready_and_end_it_with_their_code() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let out = dir.path().join("out");
     let app = dir.path().join("app");
     fs::write(
@@ -332,13 +332,13 @@ fn programs_start_when_the_node_is_ready_and_end_it_with_their_code() {
     let mut replica = Node::replica_with(dir.path(), "replica", &primary, exec("sh -c 'exit 5'"));
     let code = replica.child.take().unwrap().wait().unwrap().code();
     assert_eq!((code, read().as_str()), (Some(5), "first\n"));
-    assert!(!fuse::is_mounted(&replica.path("")).unwrap());
+    assert!(!litefs_fuse::is_mounted(&replica.path("")).unwrap());
 
     terminate(pid);
     let code = primary.child.take().unwrap().wait().unwrap().code();
     assert_eq!(code, Some(7), "the program's code");
     assert!(read().ends_with("told\n"));
-    assert!(!fuse::is_mounted(&primary.path("")).unwrap());
+    assert!(!litefs_fuse::is_mounted(&primary.path("")).unwrap());
 }
 
 fn terminate(pid: i32) {
@@ -348,7 +348,7 @@ fn terminate(pid: i32) {
 
 #[test]
 fn a_node_ends_while_files_are_open_and_keeps_what_was_written() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let mut primary = Node::primary(dir.path(), "");
     let db = primary.open("a.db");
     db.query_row("PRAGMA journal_mode=wal", [], |_| Ok(()))
@@ -367,7 +367,7 @@ fn a_node_ends_while_files_are_open_and_keeps_what_was_written() {
     let pid = i32::try_from(primary.child.as_ref().unwrap().id()).unwrap();
     terminate(pid);
     let code = primary.child.take().unwrap().wait().unwrap().code();
-    let is_mounted = fuse::is_mounted(&primary.path("")).unwrap();
+    let is_mounted = litefs_fuse::is_mounted(&primary.path("")).unwrap();
     inside.kill().unwrap();
     inside.wait().unwrap();
     // The mount of an open database stays: its next journal must not be made in the bare directory.

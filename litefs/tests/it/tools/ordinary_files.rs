@@ -642,7 +642,7 @@ fn mmap(path: &Path, t: &mut Transcript) {
 }
 
 fn compare(fuse_keys: &str) {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let node = Node::primary(dir.path(), fuse_keys);
     type Part = (&'static str, fn(&Path, &mut Transcript));
     let parts: [Part; 4] = [

@@ -44,7 +44,7 @@ const TRIES: &str = r#"
 #[test]
 #[ignore = "nightly"]
 fn file_permissions_apply_to_other_users() {
-    testkit::require_mount!();
+    litefs_testkit::require_mount!();
     for fuse_keys in [
         ", allow-other: true",
         ", allow-other: true, passthrough: \"off\"",
@@ -70,7 +70,7 @@ fn file_permissions_apply_to_other_users() {
         }
         assert_eq!(want, got);
         if Command::new("sqlite3").arg("-version").output().is_err() {
-            testkit::note_skip("sqlite3 is not here");
+            litefs_testkit::note_skip("sqlite3 is not here");
             continue;
         }
         let said = as_nobody(
@@ -105,7 +105,7 @@ fn file_permissions_apply_to_other_users() {
 
 #[test]
 fn without_allow_other_the_mount_is_its_users_alone() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     open_to_all(dir.path());
     let node = Node::primary(dir.path(), "");
     fs::write(node.path("f"), "x").unwrap();

@@ -1,9 +1,9 @@
 //! Tells `litefs cluster recover` who writes the backup, and what it has beyond the survivors.
 
-use backup::store::Files;
-use backup::writer::restore_command;
-use backup::{Catalog, Contents, Identity, Member, Target, show_time};
-use ltx::Txid;
+use litefs_backup::store::Files;
+use litefs_backup::writer::restore_command;
+use litefs_backup::{Catalog, Contents, Identity, Member, Target, show_time};
+use litefs_ltx::Txid;
 
 use super::source::{First, Source, SourceArgs};
 use crate::NodeArgs;

@@ -37,8 +37,8 @@ impl Output<'_> {
     /// the other databases.
     pub(super) fn unpack(
         &self,
-        store: &dyn backup::store::Files,
-        plan: &backup::Plan,
+        store: &dyn litefs_backup::store::Files,
+        plan: &litefs_backup::Plan,
         restored: &dyn Fn(&str) -> Option<u64>,
     ) -> anyhow::Result<(String, Value)> {
         let (dir, _spinner) = (
@@ -46,7 +46,7 @@ impl Output<'_> {
             litefs_base::progress::spinner("writing files"),
         );
         fs::create_dir_all(self.dir).with_context(|| format!("create {dir}"))?;
-        let mut pages = backup::Pages::open(store, plan, backup::Pace::FAST)?;
+        let mut pages = litefs_backup::Pages::open(store, plan, litefs_backup::Pace::FAST)?;
         let mut read = |out: &mut [u8], at| pages.read_at(out, at).map_err(std::io::Error::other);
         let written = Past::read(plan.state.file_len(), &mut read, |past| {
             extract(past, self.only, self.dir, self.may_replace, restored)

@@ -1,8 +1,8 @@
 //! `litefs backup list`: the databases of a backup, or the last changes of one.
 
-use backup::store::Files;
-use backup::{Catalog, Change, Contents, Error, Listing, show_time};
 use indicatif::HumanBytes;
+use litefs_backup::store::Files;
+use litefs_backup::{Catalog, Change, Contents, Error, Listing, show_time};
 use serde_json::{Value, json};
 
 use super::source::{First, Source, SourceArgs};
@@ -102,7 +102,7 @@ fn place(time_ms: i64, next_ms: i64, deploys: &[Record]) -> String {
                 .then(|| format!("migration of {}", it.release)),
             false => (it.began_ms < next_ms).then(|| format!("before {}", it.release)),
         });
-    incident::plain(&Vec::from_iter(places).join(", "))
+    litefs_incident::plain(&Vec::from_iter(places).join(", "))
 }
 
 /// Lays out rows of states, each with its history and its place among the deploys. Those two
@@ -134,7 +134,7 @@ fn row(Change { state, range, .. }: &Change) -> [String; 5] {
     ]
 }
 
-fn size(state: &backup::State) -> String {
+fn size(state: &litefs_backup::State) -> String {
     match state.page_count {
         0 => "removed".to_owned(),
         _ => HumanBytes(state.file_len()).to_string(),

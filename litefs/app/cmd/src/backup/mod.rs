@@ -10,9 +10,9 @@ mod when;
 
 use std::time::Duration;
 
-use backup::{Catalog, Error, Pace, Target, show_time};
-use incident::count_of;
 use indicatif::HumanDuration;
+use litefs_backup::{Catalog, Error, Pace, Target, show_time};
+use litefs_incident::count_of;
 use serde_json::json;
 
 use super::NodeArgs;

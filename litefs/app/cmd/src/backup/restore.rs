@@ -6,11 +6,11 @@ use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 
 use anyhow::Context as _;
-use backup::store::Files;
-use backup::{
+use indicatif::HumanBytes;
+use litefs_backup::store::Files;
+use litefs_backup::{
     Catalog, Contents, Error, Member, Moment, Pace, PartialFile, Plan, Restored, Target, show_time,
 };
-use indicatif::HumanBytes;
 use serde_json::{Value, json};
 
 use super::source::{First, Source, SourceArgs, post};
@@ -52,8 +52,8 @@ pub(crate) struct Args {
     #[arg(long, value_name = "TIME", value_parser = when::time, conflicts_with = "txid", alias = "at")]
     timestamp: Option<Moment>,
     /// The state after this transaction: 16 hex digits, or a decimal number.
-    #[arg(long, value_name = "TXID", value_parser = backup::parse_txid)]
-    txid: Option<ltx::Txid>,
+    #[arg(long, value_name = "TXID", value_parser = litefs_backup::parse_txid)]
+    txid: Option<litefs_ltx::Txid>,
     /// Take the state from this history of the backup, as `litefs backup list` numbers it. The
     /// default is the history that the cluster has now.
     #[arg(long, value_name = "N")]
@@ -284,7 +284,7 @@ fn restore_here(
     }
     let is_diverged = plan.diverged.is_some();
     when::warn_if_diverged(is_diverged);
-    let describe = |state: backup::State| {
+    let describe = |state: litefs_backup::State| {
         let mut json = when::json(&state);
         (json["db"], json["isDiverged"]) = (json!(db.as_str()), json!(is_diverged));
         let (txid, time) = (state.pos.txid.to_string(), show_time(state.time_ms));
@@ -394,7 +394,7 @@ fn import_into_cluster(
     plan: &Plan,
 ) -> anyhow::Result<Done> {
     let (node, name) = (&args.source.node, db.as_str());
-    let private = backup::private(files, name, plan.state.pos.txid)?;
+    let private = litefs_backup::private(files, name, plan.state.pos.txid)?;
     let left_files = !args.all
         && db.is_of_programs()
         && Catalog::open(files, FILES_DB)?.newest_history().is_some();

@@ -5,10 +5,10 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use anyhow::Context as _;
-use backup::store::{Entry, Files};
-use backup::{Error, Location};
 use bytes::Bytes;
 use hyper::StatusCode;
+use litefs_backup::store::{Entry, Files};
+use litefs_backup::{Error, Location};
 use serde::de::DeserializeOwned;
 use tokio::runtime::Runtime;
 
@@ -75,11 +75,11 @@ impl SourceArgs {
                 .map(read)
                 .transpose()?
                 .unwrap_or_default();
-            let store =
-                backup::store::open(&location, false).with_context(|| location.to_string())?;
+            let store = litefs_backup::store::open(&location, false)
+                .with_context(|| location.to_string())?;
             return Ok(Source {
                 url: location.to_string(),
-                files: backup::store::with_keys(store, None, keys.all()),
+                files: litefs_backup::store::with_keys(store, None, keys.all()),
                 upload_failure: None,
             });
         }

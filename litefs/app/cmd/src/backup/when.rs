@@ -1,7 +1,7 @@
 //! The moment that a command is about, and the words for its state.
 
-use backup::{Moment, State, Target, parse_txid, show_time};
 use indicatif::HumanBytes;
+use litefs_backup::{Moment, State, Target, parse_txid, show_time};
 use serde_json::{Value, json};
 
 use litefs_base::clock;
@@ -15,7 +15,7 @@ pub(crate) fn time(text: &str) -> Result<Moment, String> {
 #[derive(Debug, Clone)]
 pub(crate) enum When {
     Time(Moment),
-    Txid(ltx::Txid),
+    Txid(litefs_ltx::Txid),
 }
 
 impl std::str::FromStr for When {

@@ -20,7 +20,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, bail, ensure};
-use wan::Region;
+use litefs_wan::Region;
 
 use super::files::{Copies, Listing, can_copy, copy_in, is_inside, link_into_mount};
 use super::moves::{self, Moved};
@@ -235,7 +235,7 @@ impl Cluster {
                  (--files DIR), with root or user namespaces. Or let the program use $LITEFS_DIR. \
                  Remove this path from the flags and from {}; --local PATH drops a guess",
                 original.display(),
-                ::init::STATE_PATH
+                litefs_init::STATE_PATH
             );
             say(format_args!(
                 "WARNING: all regions share {} with you. It can lead into their mounts only as a \

@@ -2,8 +2,8 @@
 
 use std::path::{Component, Path, PathBuf};
 
-use ::init::{STATE_PATH, State};
 use anyhow::Context as _;
+use litefs_init::{STATE_PATH, State};
 
 use super::{Args, say};
 use litefs_api::conduct::Written;
@@ -57,7 +57,7 @@ pub(super) fn add_place(state: &mut State, place: &str, files: &Written) {
 /// Returns the flag that does the same.
 pub(super) fn flag_for(place: &str, files: &Written) -> String {
     let (name, path) = match place.strip_suffix('/') {
-        Some(dir) if ::init::is_single_file(dir.as_ref()) => ("files", place),
+        Some(dir) if litefs_init::is_single_file(dir.as_ref()) => ("files", place),
         Some(dir) => ("files", dir),
         None if files.database.is_some() => ("link", place),
         None => ("file", place),
@@ -81,7 +81,7 @@ pub(super) fn with_flags(mut state: State, args: &Args) -> Result<State, ConfigE
         add_database(&mut state, &portable("--link", path)?);
     }
     for text in &args.files {
-        match ::init::is_single_file(text.as_ref()) {
+        match litefs_init::is_single_file(text.as_ref()) {
             true => add(&mut state.files, &portable("--files", text)?),
             false => add(&mut state.directories, &portable("--files", text)?),
         }

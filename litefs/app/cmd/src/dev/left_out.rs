@@ -25,7 +25,10 @@ pub(super) fn note(cluster: &mut Cluster) -> bool {
         let Some(dir) = state.directories.iter().find(|it| path == Path::new(it)) else {
             continue;
         };
-        for pattern in ::init::local_files(name).into_iter().filter(is_in_force) {
+        for pattern in litefs_init::local_files(name)
+            .into_iter()
+            .filter(is_in_force)
+        {
             let own = pattern.replacen(name, dir, 1);
             let mut mounts = cluster.nodes.iter().map(|it| it.process.mount());
             // A directory for temporary files is mostly empty.
@@ -90,7 +93,7 @@ mod tests {
         for file in ["share/cat.png", "share/dive.log", "share/tmp/draft"] {
             std::fs::write(mount.path().join(file), "").unwrap();
         }
-        let patterns = ::init::local_files("share");
+        let patterns = litefs_init::local_files("share");
         let found = patterns.iter().filter_map(|it| example(mount.path(), it));
         assert_eq!(Vec::from_iter(found), ["share/tmp/draft", "share/dive.log"]);
     }

@@ -47,7 +47,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::bail;
-use wan::Region;
+use litefs_wan::Region;
 
 use super::dashboard::Relay;
 use super::node_process::{is_interrupted, stop_on_signals};
@@ -164,7 +164,7 @@ pub(super) fn run(args: &Args) -> anyhow::Result<i32> {
     let here = std::env::current_dir().unwrap_or_default();
     if project.file.is_none() && !args.command.is_empty() && files::can_copy(args, &here) {
         // `litefs init` reports a file that it cannot read.
-        project.draft = ::init::draft(&here, &crate::init::Litefs).unwrap_or_default();
+        project.draft = litefs_init::draft(&here, &crate::init::Litefs).unwrap_or_default();
     }
     project.state = learned::read()?;
     project.mix = std::fs::read_to_string("mix.exs").ok();

@@ -2,8 +2,8 @@
 
 use std::path::Path;
 
+use litefs_wan::Region;
 use serde_json::{Map, Value, json};
-use wan::Region;
 
 use super::Args;
 use super::program::{LITEFS, MIGRATED, Program, STARTED};
@@ -120,7 +120,10 @@ impl Plan {
         let named = (names.as_str().or(names[0].as_str())).filter(|db| !db.contains(['*', '?']));
         let linked = linked_database(args, project, &program);
         let db = args.db.clone().or_else(|| named.or(linked)?.parse().ok());
-        if !program.is_from_file || args.db.is_some() || program.state != ::init::State::default() {
+        if !program.is_from_file
+            || args.db.is_some()
+            || program.state != litefs_init::State::default()
+        {
             // Clients see their own writes in every database, whatever the program calls it.
             proxy.insert("db".to_owned(), json!(["**"]));
         }
@@ -502,7 +505,7 @@ fn files(project: &Project, program: &Program) -> Value {
     let (mut paths, mut except): (Vec<String>, _) = (list("paths"), list("except"));
     if project.file.is_none() {
         paths.push("**".to_owned());
-        except.extend(::init::local_files(""));
+        except.extend(litefs_init::local_files(""));
     }
     for (path, name) in &program.dirs {
         let below = if program.files.contains(path) {
@@ -513,7 +516,7 @@ fn files(project: &Project, program: &Program) -> Value {
         let pattern = format!("{name}{below}");
         if !paths.contains(&pattern) {
             paths.extend(project.file.is_some().then_some(pattern));
-            except.extend(::init::local_files(name));
+            except.extend(litefs_init::local_files(name));
         }
     }
     // A path with state may lie below one that nodes usually keep for themselves.

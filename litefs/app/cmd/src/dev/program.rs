@@ -46,7 +46,7 @@ pub(super) struct Program {
     /// Those of `dirs` that all regions share, and that `covered` replaces.
     pub(super) covered: Vec<Link>,
     /// What `litefs dev` has learned, with this run's flags.
-    pub(super) state: ::init::State,
+    pub(super) state: litefs_init::State,
     guesses: Vec<String>,
     /// Paths that production links into the mount, and that lie outside the project.
     unlinked: Vec<String>,
@@ -158,7 +158,7 @@ impl Program {
             .flatten()
         {
             self.unlinked.retain(|it| it != path);
-            self.add_dir(path.into(), ::init::mount_name(path).as_ref());
+            self.add_dir(path.into(), litefs_init::mount_name(path).as_ref());
         }
         let all = [databases, directories].concat().join(", ");
         (self.guesses).extend(
@@ -174,7 +174,7 @@ impl Program {
             // The releases of all regions would take one name on this machine.
             variables.push(("RELEASE_DISTRIBUTION".to_owned(), "none".to_owned()));
             for (path, name) in self.dirs.clone() {
-                let below = ::init::in_release(mix, &path.to_string_lossy());
+                let below = litefs_init::in_release(mix, &path.to_string_lossy());
                 let built =
                     below.map(|it| patterns::matches(&Path::new("_build/*/rel/*").join(it)));
                 (self.dirs).extend(built.into_iter().flatten().map(|it| (it, name.clone())));

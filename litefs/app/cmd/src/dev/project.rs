@@ -26,8 +26,8 @@ pub(super) struct Project {
     pub(super) unset: Vec<String>,
     pub(super) image: Image,
     /// Without a file: what `litefs init` would guess.
-    pub(super) draft: ::init::Draft,
-    pub(super) state: ::init::State,
+    pub(super) draft: litefs_init::Draft,
+    pub(super) state: litefs_init::State,
     /// The text of mix.exs.
     pub(super) mix: Option<String>,
 }
@@ -133,7 +133,7 @@ impl Image {
             None => {
                 let text = dockerfile.or_else(|| text_of("Dockerfile"));
                 let text = text.unwrap_or_default().replace("\r\n", "\n");
-                let (work_dir, variables) = ::init::image_settings(&text);
+                let (work_dir, variables) = litefs_init::image_settings(&text);
                 image.work_dir = work_dir.trim_end_matches('/').to_owned();
                 image.variables.extend(variables);
                 let block = text.split_once("# litefs init: begin");

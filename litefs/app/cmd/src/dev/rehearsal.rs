@@ -119,7 +119,7 @@ fn of_data(record: Option<&Record>) -> String {
     let Some(record) = record else {
         return String::new();
     };
-    let held = incident::show_duration(record.ended_ms - record.began_ms);
+    let held = litefs_incident::show_duration(record.ended_ms - record.began_ms);
     match record.outcome {
         _ if !record.has_migrated => " It changed no data.".to_owned(),
         Outcome::Served => format!(" Writes waited {held} for its migration and its start."),

@@ -8,12 +8,12 @@ use std::net::{IpAddr, Ipv4Addr, TcpListener};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use litefs_wan::Region;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::net::tcp::{ReadHalf, WriteHalf};
 use tokio::sync::{mpsc, watch};
 use tokio::time::sleep;
-use wan::Region;
 
 /// What a slow region adds to each round trip.
 pub(super) const SLOWDOWN: Duration = Duration::from_millis(300);

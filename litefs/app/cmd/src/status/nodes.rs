@@ -26,7 +26,7 @@ pub(super) fn show_by_region(status: &Status, view: View) -> String {
         let [lag, free, trip] = measurements(status, row).map(|it| dash(&it.unwrap_or_default()));
         let release = row.release.as_ref();
         let stage = dash(release.map_or("", |it| it.show_stage()));
-        let release = dash(&incident::plain(release.map_or("", |it| &it.id)));
+        let release = dash(&litefs_incident::plain(release.map_or("", |it| &it.id)));
         [
             node, role, url, region, priority, version, id, lag, free, trip, stage, release,
         ]

@@ -5,8 +5,8 @@
 
 use std::time::Duration;
 
-use incident::count_of;
 use indicatif::HumanDuration;
+use litefs_incident::count_of;
 
 use super::databases::show_databases;
 use super::layout;
@@ -145,7 +145,7 @@ fn show_cluster(status: &Status, view: View) -> String {
 
 fn show_deploy(record: &Record) -> String {
     let (time, outcome) = (show_time(record.began_ms), show_outcome(record));
-    incident::plain(&format!(
+    litefs_incident::plain(&format!(
         "{} (by {} at {time}): {outcome}",
         record.release, record.node
     ))

@@ -12,10 +12,10 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use backup::writer::{Backup, Counters, Health, Settings};
-use backup::{Error, Identity};
-use consensus::Cluster;
-use incident::{Topic, What};
+use litefs_backup::writer::{Backup, Counters, Health, Settings};
+use litefs_backup::{Error, Identity};
+use litefs_consensus::Cluster;
+use litefs_incident::{Topic, What};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, broadcast, watch};
 
@@ -335,7 +335,7 @@ async fn follow_state(cluster: &Cluster, writer: &Backup, mut decided: watch::Re
             writer.settings_changed();
         }
         if *decided.borrow_and_update() && !state.origin.is_empty() {
-            let forget = consensus::Command::SetOrigin(String::new());
+            let forget = litefs_consensus::Command::SetOrigin(String::new());
             // This fails only if the role is lost. The next primary then does it.
             let _ = cluster.propose(forget).await;
         }

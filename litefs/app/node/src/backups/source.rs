@@ -3,11 +3,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use backup::writer::{Database, Node, Pages};
-use backup::{Error, Identity, Private, State};
 use bytes::Bytes;
-use consensus::Cluster;
-use ltx::{PageSize, Pgno, Pos, Txid};
+use litefs_backup::writer::{Database, Node, Pages};
+use litefs_backup::{Error, Identity, Private, State};
+use litefs_consensus::Cluster;
+use litefs_ltx::{PageSize, Pgno, Pos, Txid};
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, watch};
 

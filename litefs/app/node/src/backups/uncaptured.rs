@@ -3,7 +3,7 @@
 
 use std::time::Instant;
 
-use backup::Error;
+use litefs_backup::Error;
 
 use super::Backups;
 use litefs_base::chain;

@@ -106,8 +106,8 @@ fn closed_dirs(own_dirs: &[PathBuf]) -> Vec<PathBuf> {
     let of_dev = std::env::var_os(DEV_WRITES)
         .and_then(|it| Some(Path::new(&it).ancestors().nth(2)?.to_owned()));
     let table = std::fs::read_to_string("/proc/self/mountinfo").unwrap_or_default();
-    let mounts =
-        fuse::parse_mountinfo(&table).filter(|it| ["fuse", "fuse.litefs"].contains(&it.kind));
+    let mounts = litefs_fuse::parse_mountinfo(&table)
+        .filter(|it| ["fuse", "fuse.litefs"].contains(&it.kind));
     own_dirs
         .iter()
         .cloned()

@@ -89,7 +89,7 @@ fn is_for_uploads(dir: &Path) -> bool {
 
 /// A backup's directory may hold other things too. Its scratch space is in formats/backup.md.
 fn is_of_backup(key: &str) -> bool {
-    backup::is_backup_key(key) || key.starts_with(".litefs/") || key.ends_with(".staged")
+    litefs_backup::is_backup_key(key) || key.starts_with(".litefs/") || key.ends_with(".staged")
 }
 
 impl Places {

@@ -93,7 +93,7 @@ impl Writes {
         };
         mark(&events, Path::new("/"))?;
         let table = fs::read_to_string("/proc/self/mountinfo")?;
-        for mount in fuse::parse_mountinfo(&table) {
+        for mount in litefs_fuse::parse_mountinfo(&table) {
             let is_wanted = DISKS.split(' ').any(|it| it == mount.kind)
                 || mount.kind == "tmpfs" && work_dir.starts_with(&mount.at);
             if is_wanted && !own_dirs.iter().any(|dir| mount.at.starts_with(dir)) {

@@ -7,10 +7,10 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use anyhow::{Context, ensure};
-use ltx::Txid;
+use litefs_ltx::Txid;
+use litefs_sqlite_format::header::{DB_HEADER_LEN, DbHeader};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
-use sqlite_format::header::{DB_HEADER_LEN, DbHeader};
 
 use super::data;
 use crate::api::{Api, open_alone};
@@ -34,7 +34,7 @@ const QUICK_LEN: u64 = 32 << 20;
 struct Before {
     txid: u64,
     has_copy: bool,
-    private: Option<backup::Private>,
+    private: Option<litefs_backup::Private>,
 }
 
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
-use ltx::{Pos, Txid};
+use litefs_ltx::{Pos, Txid};
 
 use litefs_api::cluster::{Overview, show_id};
 use litefs_api::conduct::PROBE_DB;

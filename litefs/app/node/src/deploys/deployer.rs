@@ -576,7 +576,7 @@ impl<'a> Deployer<'a> {
         if settings.all(|it| {
             matches!(
                 it,
-                consensus::Durability::Async | consensus::Durability::Gated
+                litefs_consensus::Durability::Async | litefs_consensus::Durability::Gated
             )
         }) {
             ports.ledger.withhold();

@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, HashMap};
 
-use rows::{Commit, Page, Pages};
+use litefs_rows::{Commit, Page, Pages};
 
 /// More than this hardly helps.
 const MAX_LEN: usize = 2 << 20;

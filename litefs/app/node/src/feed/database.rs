@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use ltx::Txid;
-use rows::{Changes, Tracker};
+use litefs_ltx::Txid;
+use litefs_rows::{Changes, Tracker};
 
 use super::cache::{Before, Cache};
 use super::shown::announced_txid;
@@ -152,7 +152,7 @@ impl Feed {
         let (preparation, wait) = match tracker.prepare(&mut self.tap.pages(), SLICE_PAGE_COUNT) {
             Ok(false) => (Preparation::Due(now), Some(Duration::ZERO)),
             // A program may be overwriting the page. Its commit will bring the next range.
-            Err(rows::Error::Missing(_)) => (Preparation::Due(now + RETRY), Some(RETRY)),
+            Err(litefs_rows::Error::Missing(_)) => (Preparation::Due(now + RETRY), Some(RETRY)),
             Ok(true) => (Preparation::Done, None),
             Err(error) => {
                 tracing::debug!(db = %self.db().name(), %error, "the feed cannot name rows");

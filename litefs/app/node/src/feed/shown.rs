@@ -1,6 +1,6 @@
 //! Decides which commits the listeners of a feed may hear of.
 
-use ltx::Txid;
+use litefs_ltx::Txid;
 
 use litefs_db::Db;
 

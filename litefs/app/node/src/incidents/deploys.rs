@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use incident::{Incident, Kind, Line, plain};
+use litefs_incident::{Incident, Kind, Line, plain};
 
 use super::Recorder;
 use litefs_api::deploys::{Outcome, Record, Releases};

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 
 use anyhow::ensure;
 use futures_util::future::join_all;
-use incident::{Incident, What};
+use litefs_incident::{Incident, What};
 
 use super::Recorder;
 use litefs_api::NodeError;
@@ -98,7 +98,7 @@ impl Recorder {
         Ok(())
     }
 
-    fn offer(&self, facts: Vec<incident::Fact>) -> Facts {
+    fn offer(&self, facts: Vec<litefs_incident::Fact>) -> Facts {
         let known = self
             .state
             .lock()
@@ -115,7 +115,7 @@ impl Recorder {
         }
     }
 
-    fn take(&self, facts: Vec<incident::Fact>, shift_ms: i64) {
+    fn take(&self, facts: Vec<litefs_incident::Fact>, shift_ms: i64) {
         let mut state = self.state.lock();
         if state.journal.merge(facts, shift_ms) {
             self.note_change(&mut state);

@@ -19,7 +19,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use incident::{Ending, Fact, Journal, Pending, What};
+use litefs_incident::{Ending, Fact, Journal, Pending, What};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::task::JoinSet;
@@ -100,7 +100,7 @@ pub(super) fn observe_start(ports: &Ports) {
     let down_ms = (ending != Ending::Clean).then(|| span_ms(clock::wall_ms() - alive_ms));
     (ports.node.hooks.observations).note(What::Started { ending, down_ms });
     if ports.node.is_primary() {
-        ports.begin_opening(false, [consensus::Durability::Async]);
+        ports.begin_opening(false, [litefs_consensus::Durability::Async]);
         ports.observe_opening(STATIC_EPOCH);
     }
 }

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use incident::{Ending, Pending, Topic, What};
+use litefs_incident::{Ending, Pending, Topic, What};
 
 use super::Recorder;
 use crate::backups::Backups;

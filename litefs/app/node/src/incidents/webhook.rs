@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use hyper::header::CONTENT_TYPE;
 use hyper::{Request, StatusCode, Uri};
-use incident::Incident;
+use litefs_incident::Incident;
 use serde_json::json;
 use tokio::sync::{Mutex, Semaphore};
 
@@ -114,7 +114,7 @@ async fn post(url: &Uri, body: Bytes) -> Result<(), (String, bool)> {
     let request = request
         .body(body)
         .map_err(|error| (error.to_string(), false))?;
-    let web = backup::store::Web::new().map_err(|error| (error.to_string(), false))?;
+    let web = litefs_backup::store::Web::new().map_err(|error| (error.to_string(), false))?;
     match web.send(request).await.map_err(|error| (error, true))? {
         status if status.is_success() => Ok(()),
         status => {

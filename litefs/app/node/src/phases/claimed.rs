@@ -113,7 +113,7 @@ async fn cut_off_survivors(
         let found = holders(&fresh);
         if waits == 0 && !found.is_empty() {
             // From then on no transaction begins on the files that these programs have open.
-            tokio::time::sleep(fuse::KEEP_FILE_ATTRIBUTES).await;
+            tokio::time::sleep(litefs_fuse::KEEP_FILE_ATTRIBUTES).await;
         }
         // Not sooner, because the flags keep these programs from committing.
         replace::resume(&data_dir.fenced());
@@ -175,7 +175,7 @@ async fn cut_off_survivors(
 fn prepare_mount_point(config: &Resolved) -> anyhow::Result<()> {
     let dir = &config.fuse.dir;
     if !config.fuse.skip_unmount
-        && fuse::is_stale_mount(dir)
+        && litefs_fuse::is_stale_mount(dir)
             .with_context(|| format!("clean up the mount at {}", dir.display()))?
     {
         return Ok(());

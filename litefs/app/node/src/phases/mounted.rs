@@ -21,7 +21,7 @@ pub(crate) struct Mounted {
     pub(super) lag: Arc<Lag>,
     pub(super) watcher: Arc<Watcher>,
     /// A witness has no mount.
-    mount: Option<fuse::Mounted>,
+    mount: Option<litefs_fuse::Mounted>,
     /// Former mounts that are still in use, and then this one.
     mounts: Vec<MountRecord>,
     pub(super) connection: Option<u32>,
@@ -55,9 +55,9 @@ impl Mounted {
         let locks = Locks::choose(config);
         let mount = || {
             let _ = node.mount.bare.set(clear_mount_point(config)?);
-            let mounted = fuse::mount(
+            let mounted = litefs_fuse::mount(
                 Arc::new(volume),
-                &fuse::MountOptions {
+                &litefs_fuse::MountOptions {
                     mount_point: config.fuse.dir.clone(),
                     backing: data_dir.files(),
                     allow_other: config.fuse.allow_other,
@@ -134,11 +134,11 @@ impl Mounted {
             if self.locks.are_served() || opened.files.is_some() {
                 // This process answers each close, so closing its own files in the mount would
                 // deadlock.
-                fuse::abort_connection(connection).context("end the mount")?;
+                litefs_fuse::abort_connection(connection).context("end the mount")?;
             } else if writers.is_some() {
                 // A program could otherwise open its database again, with a new wal-index. Where
                 // this fails, the connection ends with the process.
-                let _ = fuse::abort_connection(connection);
+                let _ = litefs_fuse::abort_connection(connection);
             }
             writers.inspect(LastWriters::end);
         }
@@ -149,11 +149,11 @@ impl Mounted {
 }
 
 /// Makes room for a mount; programs make no files there before the result is released.
-fn clear_mount_point(config: &Resolved) -> anyhow::Result<fuse::BareDir> {
+fn clear_mount_point(config: &Resolved) -> anyhow::Result<litefs_fuse::BareDir> {
     let dir = &config.fuse.dir;
-    let bare = fuse::BareDir::hold(dir);
+    let bare = litefs_fuse::BareDir::hold(dir);
     if !config.fuse.skip_unmount
-        && fuse::clean_stale_mount(dir)
+        && litefs_fuse::clean_stale_mount(dir)
             .with_context(|| format!("clean up the mount at {}", dir.display()))?
     {
         tracing::warn!(mount = %dir.display(), "removed the mount of a daemon that was killed");

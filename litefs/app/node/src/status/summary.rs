@@ -7,7 +7,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering;
 
-use ltx::Checksum;
+use litefs_ltx::Checksum;
 
 use super::{Answer, Desk};
 use litefs_api::pages::{BusyPage, busiest};

@@ -14,7 +14,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use futures_util::future::OptionFuture;
-use ltx::Pgno;
+use litefs_ltx::Pgno;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 

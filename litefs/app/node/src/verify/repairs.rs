@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use data_encoding::HEXLOWER_PERMISSIVE as HEX;
 use hyper::header::CONTENT_TYPE;
 use hyper::{Request, StatusCode};
-use ltx::{Checksum, Pgno};
+use litefs_ltx::{Checksum, Pgno};
 
 use super::Verifier;
 use litefs_api::verify::{Exchange, Pages};

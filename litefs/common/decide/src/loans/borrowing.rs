@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use crate::timing::RETRY;
 use litefs_base::timeouts::LOAN_IDLE;
-use mutation::mutated;
+use litefs_mutation::mutated;
 
 /// The borrower ends a loan this much earlier than the primary (INV-LOAN-3).
 const MARGIN: Duration = Duration::from_millis(300);

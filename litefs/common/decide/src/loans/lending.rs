@@ -9,8 +9,8 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use ltx::Pos;
-use mutation::mutated;
+use litefs_ltx::Pos;
+use litefs_mutation::mutated;
 use serde::{Deserialize, Serialize};
 
 use super::requests::{Requests, Ticket};

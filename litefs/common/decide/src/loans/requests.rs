@@ -16,7 +16,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
-use mutation::mutated;
+use litefs_mutation::mutated;
 
 use crate::timing::FORWARD_PATIENCE;
 

@@ -6,7 +6,7 @@
 
 use std::time::{Duration, Instant};
 
-use ltx::Pos;
+use litefs_ltx::Pos;
 
 use litefs_base::timeouts::LOCAL_TURN;
 
@@ -166,7 +166,7 @@ mod tests {
         let (mut turns, begin) = (Turns::default(), Instant::now());
         let at = |ms| begin + Duration::from_millis(ms);
         let moved = Pos {
-            txid: ltx::Txid(1),
+            txid: litefs_ltx::Txid(1),
             ..Pos::ZERO
         };
         turns.asks("a", at(0));

@@ -14,7 +14,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use mutation::mutated;
+use litefs_mutation::mutated;
 
 use super::{ENOUGH, Fitness, Machine, Node, Seat, region_count};
 use crate::placement::LEAST_GAIN;

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use ltx::{Pos, Txid};
+use litefs_ltx::{Pos, Txid};
 
 use super::mutants::{Mutant, is_on};
 use super::plots::Moment;

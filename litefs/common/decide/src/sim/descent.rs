@@ -4,7 +4,7 @@
 //! In a seed with counters, a position depends only on the number of commits. So all histories of a
 //! database collide, and only their epochs tell them apart.
 
-use ltx::{Checksum, Pos};
+use litefs_ltx::{Checksum, Pos};
 
 use super::store::Tx;
 use super::stream::Frame;

@@ -6,8 +6,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use consensus::Timing;
-use wan::{Link, Narrow, Region, Wire};
+use litefs_consensus::Timing;
+use litefs_wan::{Link, Narrow, Region, Wire};
 
 use super::raft::Sets;
 use super::world::{Id, MACHINE, MS, Us, World, us};

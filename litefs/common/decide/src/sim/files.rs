@@ -3,7 +3,7 @@
 //! The steps mirror `After` in `replication`. A replica of the model does not wait for files: it
 //! refuses the rows, and they come again.
 
-use ltx::Pos;
+use litefs_ltx::Pos;
 
 use super::client::News;
 use super::mutants::{Mutant, is_on};

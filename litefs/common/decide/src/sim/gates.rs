@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use ltx::{Pos, Txid};
+use litefs_ltx::{Pos, Txid};
 
 use super::descent::Upstream;
 use super::mutants::{Mutant, is_on};

@@ -11,7 +11,7 @@ mod lender;
 use std::sync::LazyLock;
 use std::time::{Duration, Instant};
 
-use ltx::Pos;
+use litefs_ltx::Pos;
 
 use super::world::{Forwarding, Id, Message, World};
 use crate::loans::borrowing::Grant;

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use ltx::Pos;
+use litefs_ltx::Pos;
 
 use super::distance::FIRST_FAR_SEED;
 use super::mutants::{Mutant, is_on};

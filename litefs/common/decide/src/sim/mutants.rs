@@ -12,9 +12,9 @@
 //! two of them. The crate `gate-model` covers the rules of the others, and the tests of
 //! `decide::confirmation` notice those in that module. Those from `AnyLoanCommits` on need loans.
 
-pub(crate) use mutation::is_on;
+pub(crate) use litefs_mutation::is_on;
 
-mutation::mutants! {
+litefs_mutation::mutants! {
     /// A node takes what an older epoch sends.
     LowerEpochTaken,
     /// The votes are given without a look at the regions.

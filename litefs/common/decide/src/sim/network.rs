@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::ops::Range;
 
-use consensus::Timing;
+use litefs_consensus::Timing;
 
 use super::distance::Wires;
 use super::world::{MACHINE, Us};

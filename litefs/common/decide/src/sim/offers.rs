@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use ltx::{Pos, Txid};
+use litefs_ltx::{Pos, Txid};
 
 use super::loans::FIRST_LOAN_SEED;
 use super::mutants::{Mutant, is_on};

@@ -1,6 +1,6 @@
 //! Requests that a node's proxy answers through the gate. The steps follow `proxy::hold`.
 
-use ltx::Txid;
+use litefs_ltx::Txid;
 
 use super::mutants::{Mutant, is_on};
 use super::world::{Id, MS, Us, What, World};

@@ -8,7 +8,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use consensus::Timing;
+use litefs_consensus::Timing;
 
 use super::mutants::{Mutant, is_on};
 use super::plots::Moment;

@@ -4,8 +4,8 @@
 
 use std::time::Duration;
 
-use consensus::Timing;
-use wan::{Link, Region};
+use litefs_consensus::Timing;
+use litefs_wan::{Link, Region};
 
 use super::distance::FIRST_FAR_SEED;
 use super::members::Seating;

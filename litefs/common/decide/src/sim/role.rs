@@ -1,7 +1,7 @@
 //! Changes of the role: the guard of the lease, revoking and granting writes, and handoffs. The
 //! steps follow `roles`, `lease_guard` and `handoff`.
 
-use ltx::Pos;
+use litefs_ltx::Pos;
 
 use super::fence::Answering;
 use super::mutants::{Mutant, is_on};

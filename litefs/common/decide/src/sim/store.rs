@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use ltx::{Checksum, Pos, Txid};
+use litefs_ltx::{Checksum, Pos, Txid};
 
 use super::mutants::{Mutant, is_on};
 use super::world::Us;

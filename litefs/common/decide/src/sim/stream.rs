@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use ltx::Pos;
+use litefs_ltx::Pos;
 
 use super::descent::Upstream;
 use super::distance::MESSAGE_LEN;

@@ -3,7 +3,7 @@
 //! On a fast disk a sync is part of the step that asks for it. On a slow disk it is an event of its
 //! own, and any fault can come between a write and its sync.
 
-use ltx::Pos;
+use litefs_ltx::Pos;
 
 use super::mutants::{Mutant, is_on};
 use super::world::{Id, MS, Us, What, World};

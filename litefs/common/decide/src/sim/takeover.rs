@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use ltx::{Pos, Txid};
+use litefs_ltx::{Pos, Txid};
 
 use super::client::News;
 use super::fence::Fence;

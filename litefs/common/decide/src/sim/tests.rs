@@ -1,9 +1,9 @@
 //! The tests run many seeds, with all rules kept and with mutants.
 //!
-//! `testkit::seeds` says which seeds run, and how to replay one.
+//! `litefs_testkit::seeds` says which seeds run, and how to replay one.
 
-use mutation::{Listed, set};
-use testkit::seeds::{self, variable};
+use litefs_mutation::{Listed, set};
+use litefs_testkit::seeds::{self, variable};
 
 use super::chaos::offers::{Drill, loses_a_response};
 use super::chaos::{self, Failure, Report};
@@ -171,7 +171,7 @@ fn broken_rules_of_offers_are_found() {
         let found = (0..40).find(|seed| loses_a_response(*seed, drill) == Some(true));
         let seed = found.unwrap_or_else(|| panic!("{mutant:?} is not found"));
         println!("{mutant:?}, seed {seed}");
-        mutation::clear();
+        litefs_mutation::clear();
         let kept = Vec::from_iter((0..seed + 4).filter_map(|seed| loses_a_response(seed, drill)));
         assert!(
             !kept.is_empty() && !kept.contains(&true),
@@ -295,7 +295,7 @@ fn commits_that_are_known_by_their_position_are_found() {
 fn a_new_cluster_survives_its_first_node_unless_that_confirms_alone() {
     for durability in [Durability::Quorum, Durability::Gated] {
         let run = |seed| chaos::birth::lose_the_first_node(seed, durability);
-        mutation::clear();
+        litefs_mutation::clear();
         assert_eq!((0..20).try_for_each(run), Ok(()), "{durability:?}");
         set(&[Mutant::OpensAlone]);
         assert!((0..20).try_for_each(run).is_err(), "{durability:?}");

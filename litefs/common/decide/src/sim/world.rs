@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
 
-use ltx::Pos;
+use litefs_ltx::Pos;
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 
@@ -440,7 +440,7 @@ impl World {
     // Machines.
 
     pub(crate) fn add(&mut self, id: Id) {
-        // Two clocks differ by less than the margin that `consensus::Timing` asks for.
+        // Two clocks differ by less than the margin that `litefs_consensus::Timing` asks for.
         let ppm = self.random(980_000..1_020_000);
         let node = Node {
             id,

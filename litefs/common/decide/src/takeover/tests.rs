@@ -1,7 +1,7 @@
 //! The order and the times of a takeover, with the cases that the simulation lacks: witnesses,
 //! damaged databases, and disk errors.
 
-use ltx::{Checksum, Txid};
+use litefs_ltx::{Checksum, Txid};
 
 use super::*;
 use crate::choice::Standing;

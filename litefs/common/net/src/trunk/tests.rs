@@ -32,7 +32,7 @@ async fn serving<F: Future<Output = ()> + Send + 'static>(
     retired: CancellationToken,
     serve_pipe: impl Fn(Slot, Pipe) -> F + Send + 'static,
 ) -> (Trunk, JoinHandle<()>) {
-    testkit::survive_broken_pipes();
+    litefs_testkit::survive_broken_pipes();
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let addr = listener.local_addr().unwrap();
     let server = tokio::spawn(async move {

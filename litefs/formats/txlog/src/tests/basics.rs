@@ -1,5 +1,5 @@
 use super::*;
-use disk::Failure;
+use litefs_disk::Failure;
 
 #[test]
 fn an_empty_log_begins_at_zero() {

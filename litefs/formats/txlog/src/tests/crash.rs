@@ -1,5 +1,5 @@
 use super::*;
-use disk::Failure;
+use litefs_disk::Failure;
 
 /// The operations that the log acknowledged during a run.
 #[derive(Debug, Default)]

@@ -2,7 +2,7 @@ use std::fs;
 use std::path::PathBuf;
 
 use super::*;
-use disk::Failure;
+use litefs_disk::Failure;
 
 /// Three segments and a few sealed files before them.
 fn make(dir: &Path) -> Vec<Part> {

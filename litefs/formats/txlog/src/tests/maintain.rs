@@ -1,5 +1,5 @@
 use super::*;
-use disk::Failure;
+use litefs_disk::Failure;
 
 #[test]
 fn full_segments_become_ltx_files() {

@@ -14,11 +14,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use ltx::{Checksum, PageSize};
+use litefs_ltx::{Checksum, PageSize};
 
 use super::*;
 use crate::record::Kind;
-use disk::{FailingDisk, RealDisk};
+use litefs_disk::{FailingDisk, RealDisk};
 
 /// One record as it was appended.
 #[derive(Clone, PartialEq, Eq)]

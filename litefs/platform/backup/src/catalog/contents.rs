@@ -1,6 +1,6 @@
 //! The databases of a backup, as its claim lists them.
 
-use ltx::{Checksum, Pos, Txid};
+use litefs_ltx::{Checksum, Pos, Txid};
 
 use super::{Catalog, History, HistoryEnd, Plan};
 use crate::claim::{self, Listed, Private, WasPrivate};

@@ -13,8 +13,8 @@
 
 use std::collections::HashSet;
 
-use ltx::{Pos, Txid};
-use mutation::mutated;
+use litefs_ltx::{Pos, Txid};
+use litefs_mutation::mutated;
 
 use super::{Catalog, Change, History, HistoryEnd, Located, Spot, if_readable, last_where};
 use crate::Error;

@@ -12,8 +12,8 @@ mod lineage;
 
 use std::collections::VecDeque;
 
-use ltx::{HEADER_LEN, Txid};
-use txlog::Record;
+use litefs_ltx::{HEADER_LEN, Txid};
+use litefs_txlog::Record;
 
 pub use contents::{Contents, Lineage, Listing, Member, check_is_empty, private};
 
@@ -642,7 +642,8 @@ impl<'a> Catalog<'a> {
             range,
         };
         let of_record = |at: Number, record: &Record| {
-            let page_count = ltx::verify(&record.ltx).map_or(0, |summary| summary.page_count);
+            let page_count =
+                litefs_ltx::verify(&record.ltx).map_or(0, |summary| summary.page_count);
             let range = (record.meta.min_txid, page_count);
             change(at, (&record.meta).into(), Some(range))
         };
@@ -678,7 +679,7 @@ impl<'a> Catalog<'a> {
 
     fn page_count(&self, number: Number) -> Result<u32, Error> {
         let key = self.folder.key(&File::upload(number));
-        let summary = ltx::verify(&self.files.read(&key, 0..MAX_UPLOAD_LEN)?);
+        let summary = litefs_ltx::verify(&self.files.read(&key, 0..MAX_UPLOAD_LEN)?);
         Ok(summary
             .map_err(|error| Error::damaged(&key, error))?
             .page_count)

@@ -1,4 +1,4 @@
-//! Encrypts the files of a store, in the format of `txlog::encryption`.
+//! Encrypts the files of a store, in the format of `litefs_txlog::encryption`.
 //!
 //! Each file says whether it is encrypted, and with which key. So a backup stays readable when the
 //! key changes, as long as the old key is known. The claim is never encrypted.
@@ -8,8 +8,10 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use litefs_txlog::encryption::{
+    CHUNK_LEN, HEADER_LEN, Key, Reader, Writer, chunk_offset, file_key,
+};
 use parking_lot::Mutex;
-use txlog::encryption::{CHUNK_LEN, HEADER_LEN, Key, Reader, Writer, chunk_offset, file_key};
 
 use super::{Entry, Files, Store, Traffic, Upload};
 use crate::Error;

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use ltx::Txid;
+use litefs_ltx::Txid;
 
 use super::model::*;
 use crate::{Catalog, Contents, Error, HistoryEnd, Private, Target};

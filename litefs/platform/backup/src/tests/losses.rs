@@ -187,7 +187,7 @@ fn a_look_at_a_small_idle_database_takes_eight_requests() {
         flush(&backup);
         store.requests.lock().len() == 8
     };
-    assert!(testkit::best_of(20, "a look alone", takes_eight));
+    assert!(litefs_testkit::best_of(20, "a look alone", takes_eight));
 }
 
 #[test]

@@ -8,11 +8,13 @@ use std::sync::{Arc, LazyLock};
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use bytes::Bytes;
-use ltx::{Checksum, Encoder, Header, HeaderFlags, PageSize, Pgno, Pos, Txid, page_checksum};
+use litefs_ltx::{
+    Checksum, Encoder, Header, HeaderFlags, PageSize, Pgno, Pos, Txid, page_checksum,
+};
+use litefs_txlog::Record;
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
-use txlog::Record;
 
 use crate::store::{Entry, Files, Store, Traffic, Upload};
 use crate::writer::{Backup, Database, Node, Pages, Settings};
@@ -96,7 +98,7 @@ impl Content {
         let ltx = encoder
             .finish(Some(sums.fold(Checksum::EMPTY, |a, b| a ^ b)))
             .unwrap();
-        let meta = txlog::ltx_meta(&ltx).unwrap();
+        let meta = litefs_txlog::ltx_meta(&ltx).unwrap();
         self.states.push(((&meta).into(), pages));
         self.log.push(Record {
             meta,

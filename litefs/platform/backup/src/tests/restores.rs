@@ -3,9 +3,9 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 
-use ltx::Txid;
+use litefs_ltx::Txid;
+use litefs_txlog::encryption::Key;
 use proptest::prelude::*;
-use txlog::encryption::Key;
 
 use super::model::*;
 use crate::store::{Files, Store, with_keys};

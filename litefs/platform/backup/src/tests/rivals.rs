@@ -3,7 +3,7 @@
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::{Arc, Barrier};
 
-use ltx::Txid;
+use litefs_ltx::Txid;
 
 use super::model::*;
 use crate::store::{Files, Store};

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 use std::time::Duration;
 
-use ltx::Txid;
+use litefs_ltx::Txid;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 

@@ -5,7 +5,7 @@
 //! while the store is down. Where two times are possible the later one counts, because an early
 //! time would put a later commit into a restore.
 
-use ltx::Txid;
+use litefs_ltx::Txid;
 
 use super::clock::{Clock, JUMP_MS, PRECISION_MS, Reading};
 

@@ -5,7 +5,7 @@
 //! INV-BACKUP-8: retention does not free the numbers of a database's last fences, because a deposed
 //! primary may still try them. A fence may have pages, which must expire, so a stub replaces it.
 
-use mutation::mutated;
+use litefs_mutation::mutated;
 
 use super::term::Term;
 use crate::catalog::if_readable;

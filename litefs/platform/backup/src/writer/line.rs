@@ -12,9 +12,9 @@
 
 use std::time::Duration;
 
-use ltx::{LtxError, Pos, Txid};
-use mutation::mutated;
-use txlog::Record;
+use litefs_ltx::{LtxError, Pos, Txid};
+use litefs_mutation::mutated;
+use litefs_txlog::Record;
 
 use super::agenda::Kind;
 use super::board::{Outcome, Standing, Ticket};
@@ -111,7 +111,9 @@ impl Line {
 /// Merges LTX files that follow each other into `file`.
 fn merge(inputs: &[&[u8]], file: &File, label: &Label) -> Result<Vec<u8>, LtxError> {
     if inputs.len() > MERGED_AT_ONCE {
-        let parts = inputs.chunks(MERGED_AT_ONCE).map(ltx::compact_untracked);
+        let parts = inputs
+            .chunks(MERGED_AT_ONCE)
+            .map(litefs_ltx::compact_untracked);
         let parts: Vec<Vec<u8>> = parts.collect::<Result<_, _>>()?;
         return merge(
             &Vec::from_iter(parts.iter().map(Vec::as_slice)),
@@ -120,8 +122,8 @@ fn merge(inputs: &[&[u8]], file: &File, label: &Label) -> Result<Vec<u8>, LtxErr
         );
     }
     let mut bytes = match inputs {
-        [] => ltx::Encoder::new(label.header(file), Vec::new())?.finish(None)?,
-        _ => ltx::compact_with(inputs, label.header(file))?,
+        [] => litefs_ltx::Encoder::new(label.header(file), Vec::new())?.finish(None)?,
+        _ => litefs_ltx::compact_with(inputs, label.header(file))?,
     };
     bytes.shrink_to_fit();
     Ok(bytes)

@@ -10,8 +10,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use ltx::{HEADER_LEN, Pos, Txid};
-use mutation::mutated;
+use litefs_ltx::{HEADER_LEN, Pos, Txid};
+use litefs_mutation::mutated;
 
 use super::agenda::Kind;
 use super::board::{Board, Standing, pause_after};

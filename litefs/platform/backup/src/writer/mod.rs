@@ -41,7 +41,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use ltx::{Pos, Txid};
+use litefs_ltx::{Pos, Txid};
 use serde::{Deserialize, Serialize};
 
 pub use port::{Database, Node, Pages};

@@ -1,7 +1,7 @@
 //! Keeps each database behind the one that goes first: a row never reaches the backup before the
 //! file that it names (INV-FILES-2).
 
-use ltx::Txid;
+use litefs_ltx::Txid;
 
 use super::board::Ticket;
 use super::term::Term;

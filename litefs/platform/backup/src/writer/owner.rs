@@ -8,8 +8,8 @@ use std::ops::Bound;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ltx::Txid;
-use mutation::mutated;
+use litefs_ltx::Txid;
+use litefs_mutation::mutated;
 
 use super::board::Standing;
 use super::clock::Clock;

@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use ltx::{Pgno, Pos, Txid};
-use txlog::Record;
+use litefs_ltx::{Pgno, Pos, Txid};
+use litefs_txlog::Record;
 
 use crate::{Error, Identity, Private, State};
 

@@ -8,8 +8,8 @@
 
 use std::time::{Duration, Instant};
 
-use ltx::{Pos, Txid};
-use mutation::mutated;
+use litefs_ltx::{Pos, Txid};
+use litefs_mutation::mutated;
 
 use crate::claim::Claim;
 use crate::layout::{File, Label, Number, SNAPSHOTS};

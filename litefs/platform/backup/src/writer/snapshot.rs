@@ -12,8 +12,8 @@ use std::collections::BTreeMap;
 use std::io::{self, Read, Write};
 
 use bytes::Bytes;
-use ltx::{Checksum, Decoder, Pgno, StreamReader, StreamWriter, Txid, page_checksum};
-use txlog::Record;
+use litefs_ltx::{Checksum, Decoder, Pgno, StreamReader, StreamWriter, Txid, page_checksum};
+use litefs_txlog::Record;
 
 use super::port::{Database, Pages};
 use super::term::{SMALL_LEN, Term};
@@ -244,7 +244,7 @@ struct Newer {
     window: BTreeMap<Pgno, Bytes>,
 }
 
-fn unreadable(error: ltx::LtxError) -> Error {
+fn unreadable(error: litefs_ltx::LtxError) -> Error {
     changed(&error.to_string())
 }
 

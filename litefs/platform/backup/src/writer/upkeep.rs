@@ -5,7 +5,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use ltx::Txid;
+use litefs_ltx::Txid;
 
 use super::agenda::{Chore, Kind};
 use super::board::{Board, Outcome, Standing, pause_after};

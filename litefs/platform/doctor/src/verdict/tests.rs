@@ -33,7 +33,7 @@ fn lose_joint_majority(status: &mut Status) {
 }
 
 fn fail_backup(status: &mut Status) {
-    let health = ::backup::writer::Health {
+    let health = litefs_backup::writer::Health {
         problem: Some("the bucket is gone".to_owned()),
         ..Default::default()
     };

@@ -81,7 +81,7 @@ impl Forwarded for Program {
 
 /// Starts a server whose routes all answer 200. With `is_far` it takes its clients for remote ones.
 async fn serve(security: Option<Arc<Security>>, is_far: bool) -> String {
-    testkit::survive_broken_pipes();
+    litefs_testkit::survive_broken_pipes();
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let url = format!("http://{}", listener.local_addr().unwrap());
     let local = LocalClients::beside(&listener, &Dialer::of_node(security.clone())).unwrap();

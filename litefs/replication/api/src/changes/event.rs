@@ -4,8 +4,8 @@
 //! so none can end a line of the stream.
 
 use axum::body::Bytes;
-use ltx::Pos;
-use rows::{Changes, Op, TableChange};
+use litefs_ltx::Pos;
+use litefs_rows::{Changes, Op, TableChange};
 
 use crate::events::rfc3339;
 

@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use axum::body::Bytes;
-use ltx::Pos;
+use litefs_ltx::Pos;
 use tokio::time::{Instant, timeout_at};
 
 use super::Subscription;

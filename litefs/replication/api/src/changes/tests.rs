@@ -1,5 +1,5 @@
-use ltx::{Checksum, Txid};
-use rows::{Changes, Op, TableChange};
+use litefs_ltx::{Checksum, Txid};
+use litefs_rows::{Changes, Op, TableChange};
 use serde_json::{Value, json};
 use tokio::time::Instant;
 

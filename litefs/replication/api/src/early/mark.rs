@@ -1,7 +1,7 @@
 //! A mark as another node can wait for it, and its text.
 
 use hyper::header::HeaderValue;
-use ltx::Txid;
+use litefs_ltx::Txid;
 use percent_encoding::{NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 
 use litefs_base::DbName;

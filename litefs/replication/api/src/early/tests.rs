@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use hyper::body::Frame;
-use ltx::Txid;
+use litefs_ltx::Txid;
 use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
 
@@ -65,7 +65,7 @@ fn a_head_whose_mark_cannot_be_read_is_not_released() {
 
 proptest! {
     #![proptest_config(ProptestConfig {
-        rng_seed: RngSeed::Fixed(testkit::seeds::first().unwrap_or(1)),
+        rng_seed: RngSeed::Fixed(litefs_testkit::seeds::first().unwrap_or(1)),
         failure_persistence: None,
         ..ProptestConfig::default()
     })]

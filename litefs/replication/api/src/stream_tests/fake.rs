@@ -9,16 +9,16 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::{BufMut, Bytes, BytesMut};
-use ltx::{Checksum, Txid, page_checksum};
+use litefs_ltx::{Checksum, Txid, page_checksum};
 use parking_lot::{Condvar, Mutex};
 use tokio::sync::watch;
 
 use litefs_base::ChangeHub;
 use litefs_base::{Changes, DatabaseFilter, DbName};
+use litefs_ltx::{Pgno, Pos};
 use litefs_ranges::range::RangeMeta;
 use litefs_ranges::range::{Applied, LtxRange, SnapshotStart, Wants};
 use litefs_replication::*;
-use ltx::{Pgno, Pos};
 
 pub(super) const PAGE: usize = 512;
 const PAGE_SIZE: u32 = 512;
@@ -76,7 +76,7 @@ struct SourceDb {
 
 impl FakeSource {
     pub(super) fn new(epoch: u64) -> Arc<FakeSource> {
-        testkit::survive_broken_pipes();
+        litefs_testkit::survive_broken_pipes();
         Arc::new(FakeSource {
             epoch: AtomicU64::new(epoch),
             cluster: "LFSC00000000000000AA".to_owned(),

@@ -23,6 +23,7 @@ use crate::metrics::MetricsText;
 use crate::server::{Export, NodeApi, Server};
 use crate::stream::HttpDial;
 use litefs_base::DbName;
+use litefs_ltx::{Pgno, Pos};
 use litefs_replication::frame::WireBuf;
 use litefs_replication::message::{Hello, Message, Takes, Welcome};
 use litefs_replication::receive::{ReceiveConfig, ReceiveError, Receiver};
@@ -30,7 +31,6 @@ use litefs_replication::replicas::Replicas;
 use litefs_replication::send::{SendConfig, Sender};
 use litefs_replication::session::Limits;
 use litefs_replication::*;
-use ltx::{Pgno, Pos};
 
 /// Nothing here should take long; a hang is a failure with a name.
 const PATIENCE: Duration = Duration::from_secs(20);
@@ -85,8 +85,8 @@ impl NodeApi for Node {
         &self,
         db: &DbName,
         bytes: &mut dyn Read,
-        _: Option<backup::Private>,
-    ) -> Result<(Pos, Option<ltx::Txid>), NodeError> {
+        _: Option<litefs_backup::Private>,
+    ) -> Result<(Pos, Option<litefs_ltx::Txid>), NodeError> {
         Ok((self.import(db, bytes)?, None))
     }
 

@@ -9,8 +9,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use consensus::{Cluster, Durability, View};
 use futures_util::future::OptionFuture;
+use litefs_consensus::{Cluster, Durability, View};
 
 use crate::election::Election;
 use crate::ports::Ports;

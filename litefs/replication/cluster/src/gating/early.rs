@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
-use ltx::Txid;
+use litefs_ltx::Txid;
 
 use super::marks::Marks;
 use crate::ports::Ports;

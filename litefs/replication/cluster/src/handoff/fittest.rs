@@ -4,9 +4,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context;
-use consensus::NodeId;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
+use litefs_consensus::NodeId;
 use tokio::time::{Instant, timeout_at};
 
 use super::Handoff;

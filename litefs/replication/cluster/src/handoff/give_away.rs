@@ -17,9 +17,9 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use anyhow::Context;
-use consensus::NodeId;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
+use litefs_consensus::NodeId;
 
 use super::{Handoff, fittest};
 use litefs_api::cluster::{Overview, show_id};

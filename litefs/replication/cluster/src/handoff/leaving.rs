@@ -7,8 +7,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use consensus::{NodeId, View};
 use futures_util::future::join_all;
+use litefs_consensus::{NodeId, View};
 
 use super::{Handoff, fittest};
 use crate::election::{Election, LOOK};

@@ -17,8 +17,8 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
-use consensus::{Cluster, NodeId, View};
-use ltx::{Checksum, Pos};
+use litefs_consensus::{Cluster, NodeId, View};
+use litefs_ltx::{Checksum, Pos};
 
 use self::holds::Holds;
 use crate::election::{Election, POLL, peer};

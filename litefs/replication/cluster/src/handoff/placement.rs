@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use consensus::NodeId;
+use litefs_consensus::NodeId;
 
 use super::{Handoff, fittest};
 use litefs_api::cluster::show_id;

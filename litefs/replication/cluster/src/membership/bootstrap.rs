@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use anyhow::Context;
-use consensus::{Durability, Reform};
+use litefs_consensus::{Durability, Reform};
 
 use super::{Answer, Members};
 use crate::election::Election;

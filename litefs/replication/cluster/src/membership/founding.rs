@@ -8,7 +8,7 @@
 
 use std::time::Duration;
 
-use consensus::{Command, Durability};
+use litefs_consensus::{Command, Durability};
 
 use super::Members;
 use litefs_decide::beginning::is_founded;

@@ -18,7 +18,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use consensus::{Durability, View};
+use litefs_consensus::{Durability, View};
 use tokio_util::sync::CancellationToken;
 
 use self::bootstrap::skip_epochs;

@@ -8,8 +8,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use consensus::Member;
 use futures_util::future::join_all;
+use litefs_consensus::Member;
 
 use crate::dns::Resolver;
 use crate::identity::{Identity, invite, invite_if_moved};

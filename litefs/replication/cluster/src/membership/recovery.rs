@@ -1,13 +1,14 @@
 //! `litefs cluster recover`: the survivors become the voters when the majority is gone for good.
 //!
-//! The survivor with the newest Raft log replaces the members (`consensus::Reform`). An ordinary
-//! takeover follows, so the primary begins with the newest copy of each database among them.
+//! The survivor with the newest Raft log replaces the members (`litefs_consensus::Reform`). An
+//! ordinary takeover follows, so the primary begins with the newest copy of each database among
+//! them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::Context;
-use consensus::{Command, Durability, NodeId, Reform, View};
 use futures_util::future::join_all;
+use litefs_consensus::{Command, Durability, NodeId, Reform, View};
 
 use super::bootstrap::begin_cluster;
 use crate::election::Election;
@@ -72,7 +73,7 @@ pub(crate) async fn recover(
         lost = names(gone.values()),
         "recovering: the cluster goes on without its majority"
     );
-    (election.ports.node.hooks.observations).note(incident::What::Recovered);
+    (election.ports.node.hooks.observations).note(litefs_incident::What::Recovered);
     let (lost, standbys): (BTreeMap<_, _>, BTreeMap<_, _>) =
         (gone.into_iter()).partition(|(id, _)| view.voters.contains_key(id));
     let departed = standbys

@@ -15,7 +15,7 @@ mod source;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use ltx::Pos;
+use litefs_ltx::Pos;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 

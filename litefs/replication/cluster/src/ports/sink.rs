@@ -6,8 +6,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Instant;
 
 use bytes::Bytes;
-use ltx::{PageSize, Pgno, Pos};
-use mutation::mutated;
+use litefs_ltx::{PageSize, Pgno, Pos};
+use litefs_mutation::mutated;
 use parking_lot::Mutex;
 
 use super::{Epochs, Ports};
@@ -106,7 +106,7 @@ impl StoreSink {
         let stale_ms = self.ports.lag.current_ms_ago().map(span_ms);
         let is_new = self.caught_up_epoch.swap(epoch, Ordering::AcqRel) != epoch;
         if is_new || stale_ms.is_none_or(|ms| ms >= RECONNECT_MS) {
-            let what = incident::What::Followed {
+            let what = litefs_incident::What::Followed {
                 epoch,
                 primary,
                 stale_ms,

@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use ltx::{Pgno, Pos};
+use litefs_ltx::{Pgno, Pos};
 use parking_lot::Mutex;
 
 use super::Ports;
@@ -394,9 +394,9 @@ mod tests {
     use litefs_db::Trust;
     use litefs_db::range::RangeMeta;
 
+    use litefs_ltx::PageSize;
+    use litefs_ltx::{Encoder, Header, HeaderFlags, Txid, page_checksum};
     use litefs_store::data_dir::DataDir;
-    use ltx::PageSize;
-    use ltx::{Encoder, Header, HeaderFlags, Txid, page_checksum};
 
     fn ports(root: &std::path::Path) -> Arc<Ports> {
         let data_dir = DataDir::open(root).unwrap();
@@ -404,7 +404,7 @@ mod tests {
         let node = Arc::new(node);
         let store = Arc::new(Store::open(node.clone(), Trust::CleanEnd).unwrap());
         let (dialer, filter) = (litefs_net::Dialer::Plain, DatabaseFilter::default());
-        let (ending, alive_ms) = (incident::Ending::Clean, 0);
+        let (ending, alive_ms) = (litefs_incident::Ending::Clean, 0);
         let last_run = super::super::LastRun { ending, alive_ms };
         Ports::new(
             node,
@@ -514,7 +514,7 @@ mod tests {
     #[test]
     fn a_snapshot_has_the_hidden_commit_that_its_receiver_has_passed() {
         snapshot_has_the_hidden_commit(|hidden| Pos {
-            txid: ltx::Txid(hidden.txid.0 + 1),
+            txid: litefs_ltx::Txid(hidden.txid.0 + 1),
             ..hidden
         });
     }

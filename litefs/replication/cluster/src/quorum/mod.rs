@@ -18,8 +18,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Instant;
 
-use consensus::{Cluster, Durability, NodeId, View};
-use ltx::{Pos, Txid};
+use litefs_consensus::{Cluster, Durability, NodeId, View};
+use litefs_ltx::{Pos, Txid};
 use parking_lot::{Condvar, Mutex};
 use tokio::sync::watch;
 

@@ -2,7 +2,7 @@
 
 use std::sync::atomic::Ordering;
 
-use ltx::Pos;
+use litefs_ltx::Pos;
 
 use super::Quorum;
 use litefs_db::Db;

@@ -5,8 +5,8 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
-use consensus::NodeId;
-use ltx::Pos;
+use litefs_consensus::NodeId;
+use litefs_ltx::Pos;
 
 use super::Voters;
 use crate::election::LOOK;
@@ -28,7 +28,7 @@ impl Voters {
     pub(crate) async fn change_voters(
         &self,
         goal: BTreeMap<NodeId, String>,
-        change: impl Future<Output = Result<(), consensus::Error>>,
+        change: impl Future<Output = Result<(), litefs_consensus::Error>>,
     ) -> anyhow::Result<()> {
         let _one = self.changing.lock().await;
         let ids: BTreeSet<NodeId> = goal.keys().copied().collect();

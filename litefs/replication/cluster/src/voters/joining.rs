@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, HashMap};
 use std::time::{Duration, Instant};
 
-use consensus::{Member, NodeId, View};
+use litefs_consensus::{Member, NodeId, View};
 use parking_lot::Mutex;
 
 use crate::election::{Election, peer};

@@ -15,8 +15,8 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
-use consensus::{Cluster, Command, Member, NodeId, View};
 use futures_util::future::join_all;
+use litefs_consensus::{Cluster, Command, Member, NodeId, View};
 use parking_lot::Mutex;
 
 use self::joining::Joining;

@@ -8,7 +8,7 @@ use crate::port::Primary;
 use crate::token::Token;
 use litefs_base::DbName;
 use litefs_config::Consistency;
-use mutation::mutated;
+use litefs_mutation::mutated;
 
 /// A read that has waited so long has the primary asked whether it waits in vain.
 const DOUBT: Duration = Duration::from_millis(100);

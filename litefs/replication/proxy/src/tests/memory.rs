@@ -35,7 +35,7 @@ fn site_with_first(first: impl Fn(TcpStream) + Send + Sync + 'static) -> Site {
 fn assert_is_served(site: &Site) {
     let request = "POST / HTTP/1.1\r\nContent-Length: 0";
     let is_served = || site.ask(request).starts_with("HTTP/1.1 200 ");
-    assert!(testkit::best_of(4, "the next request", is_served));
+    assert!(litefs_testkit::best_of(4, "the next request", is_served));
 }
 
 #[test]

@@ -1,7 +1,7 @@
 //! The payloads with fixed headers: records, pages and page checksums.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
-use ltx::{PageSize, Pgno, Txid};
+use litefs_ltx::{PageSize, Pgno, Txid};
 
 use super::{MAX_RECORD_LEN, Message, PageBatch, RecordStart, checksum_in, page_size_in, pgno_in};
 use crate::frame::{Frame, Kind, MAX_FRAME_LEN, WireBuf};

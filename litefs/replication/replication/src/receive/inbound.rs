@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use bytes::BytesMut;
-use ltx::Pos;
+use litefs_ltx::Pos;
 use parking_lot::Mutex;
 
 use super::{ReceiveError, Receiver, read_message};

@@ -1,7 +1,7 @@
 //! The snapshots of a session: their slots, their offers, and their frames.
 
 use bytes::Bytes;
-use ltx::{PageSize, Pgno, Pos};
+use litefs_ltx::{PageSize, Pgno, Pos};
 
 use super::{Offer, Phase, SendSession, unexpected};
 use crate::Milestone;

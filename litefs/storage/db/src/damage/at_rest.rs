@@ -6,7 +6,7 @@
 
 use std::path::PathBuf;
 
-use ltx::Pos;
+use litefs_ltx::Pos;
 
 use super::steps;
 use crate::files::inspect::has_sound_header;

@@ -21,7 +21,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use ltx::{Checksum, Pgno, Pos};
+use litefs_ltx::{Checksum, Pgno, Pos};
 use parking_lot::Mutex;
 
 use crate::files::view::cursor_of;
@@ -132,8 +132,8 @@ impl Damage {
             .node
             .hooks
             .observations
-            .note(incident::What::Trouble {
-                topic: incident::Topic::Pages(self.files.name.to_string()),
+            .note(litefs_incident::What::Trouble {
+                topic: litefs_incident::Topic::Pages(self.files.name.to_string()),
                 why: format!("{} page(s) differ from their last commit", new.len()),
                 remedy: "check the disk, and see docs/operate/damaged-disks.md".to_owned(),
                 stops_writes: false,

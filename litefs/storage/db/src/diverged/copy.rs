@@ -5,10 +5,10 @@ use std::io::{self, Read, Write};
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
-use ltx::{PageSize, Pgno, page_checksum};
+use litefs_ltx::{PageSize, Pgno, page_checksum};
 
 use crate::{PageChecksums, View};
-use txlog::encryption::{Key, Reader, Writer};
+use litefs_txlog::encryption::{Key, Reader, Writer};
 
 const SCAN_THREADS: usize = 2;
 

@@ -36,7 +36,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
 
-use ltx::{Checksum, Pos, Txid};
+use litefs_ltx::{Checksum, Pos, Txid};
 
 use crate::log::{Log, Milestone, Older, write_apart};
 use crate::{Content, DbError, DbFiles, Marker, View};

@@ -2,7 +2,7 @@
 //!
 //! | who writes | the other side | by |
 //! |---|---|---|
-//! | programs | litefs reads what they see | [`fuse::Current`] |
+//! | programs | litefs reads what they see | [`litefs_fuse::Current`] |
 //! | programs, then litefs | the backing files catch up first | [`DbFiles::write_back`] |
 //! | litefs | programs read the new bytes and length | [`NodeContext::show`] |
 //!
@@ -32,7 +32,7 @@ impl DbFiles {
     /// Calls `call` for the WAL and then for the database file, as far as the kernel knows them.
     fn each_cached(
         &self,
-        call: impl Fn(&fuse::Invalidator, &fuse::KnownFile) -> io::Result<()>,
+        call: impl Fn(&litefs_fuse::Invalidator, &litefs_fuse::KnownFile) -> io::Result<()>,
     ) -> io::Result<()> {
         let Some(inv) = self
             .node

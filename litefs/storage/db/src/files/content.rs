@@ -3,7 +3,7 @@
 
 use std::time::Instant;
 
-use ltx::{Checksum, PageSize, Pgno, Pos};
+use litefs_ltx::{Checksum, PageSize, Pgno, Pos};
 
 use crate::log::WalCursor;
 use crate::{Busy, DbError, DbFiles, PageChecksums, Stamp};

@@ -3,9 +3,9 @@
 use std::fs::File;
 use std::os::unix::fs::{FileExt, MetadataExt};
 
-use fuse::{Current, CurrentMetadata};
-use sqlite_format::header::{DB_HEADER_LEN, DbHeader};
-use sqlite_format::journal;
+use litefs_fuse::{Current, CurrentMetadata};
+use litefs_sqlite_format::header::{DB_HEADER_LEN, DbHeader};
+use litefs_sqlite_format::journal;
 
 use crate::error::open_if_found;
 use crate::{DbError, DbFiles, Stamp};

@@ -4,7 +4,7 @@ use std::fs::File;
 use std::os::fd::AsFd;
 use std::time::{Duration, Instant};
 
-use sqlite_format::locks::{LockRange, OfdLocks, db, shm};
+use litefs_sqlite_format::locks::{LockRange, OfdLocks, db, shm};
 
 use crate::{DbError, DbFiles};
 

@@ -144,7 +144,7 @@ impl DbFiles {
         DbError::of_log(&self.name)
     }
 
-    pub(super) fn ltx_error(&self) -> impl Fn(ltx::LtxError) -> DbError {
+    pub(super) fn ltx_error(&self) -> impl Fn(litefs_ltx::LtxError) -> DbError {
         |source| DbError::Ltx {
             db: self.name.to_string(),
             source,

@@ -11,8 +11,8 @@ use std::io;
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
-use ltx::{PageSize, Pgno};
-use sqlite_format::header::{DB_HEADER_LEN, DbHeader};
+use litefs_ltx::{PageSize, Pgno};
+use litefs_sqlite_format::header::{DB_HEADER_LEN, DbHeader};
 
 use crate::log::Log;
 use crate::{Content, DbError, DbFiles, Marker, steps};
@@ -213,7 +213,7 @@ impl DbFiles {
         };
         let mut page = vec![0; page_size.len()];
         litefs_base::files::read_full(file, &mut page, 0).is_ok_and(|n| n == page.len())
-            && inner.checksums.get(Pgno::ONE) == Some(ltx::page_checksum(Pgno::ONE, &page))
+            && inner.checksums.get(Pgno::ONE) == Some(litefs_ltx::page_checksum(Pgno::ONE, &page))
     }
 }
 

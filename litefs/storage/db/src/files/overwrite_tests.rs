@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use ltx::{Encoder, Header, HeaderFlags, PageSize, Pgno, Pos, Txid, page_checksum};
+use litefs_ltx::{Encoder, Header, HeaderFlags, PageSize, Pgno, Pos, Txid, page_checksum};
 
 use crate::range::{LtxRange, RangeMeta, SnapshotStart, Wants};
 use crate::{Db, IncomingSnapshot, NodeContext, Trust};

@@ -3,7 +3,7 @@
 use std::fs::File;
 use std::os::unix::fs::FileExt;
 
-use sqlite_format::journal;
+use litefs_sqlite_format::journal;
 
 use super::super_journal::{Mark, SuperJournal};
 use crate::log::Log;

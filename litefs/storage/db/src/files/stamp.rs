@@ -5,7 +5,7 @@ use std::io;
 use std::path::Path;
 use std::time::Duration;
 
-use fuse::{Current, CurrentMetadata};
+use litefs_fuse::{Current, CurrentMetadata};
 
 use crate::DbFiles;
 use litefs_base::files::{open_regular, read_full};

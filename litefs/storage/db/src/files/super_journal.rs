@@ -20,7 +20,7 @@ use std::fs::File;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Component, Path, PathBuf};
 
-use sqlite_format::journal;
+use litefs_sqlite_format::journal;
 
 use crate::{NodeContext, steps};
 use litefs_base::disk::{OpenMode, crash_point};

@@ -4,11 +4,11 @@ use std::collections::HashMap;
 use std::fs::File;
 use std::path::PathBuf;
 
-use fuse::Current;
-use ltx::{PageSize, Pgno, page_checksum};
-use sqlite_format::header::{self, DB_HEADER_LEN, DbHeader};
-use sqlite_format::page_sum;
-use sqlite_format::wal::{
+use litefs_fuse::Current;
+use litefs_ltx::{PageSize, Pgno, page_checksum};
+use litefs_sqlite_format::header::{self, DB_HEADER_LEN, DbHeader};
+use litefs_sqlite_format::page_sum;
+use litefs_sqlite_format::wal::{
     WAL_HEADER_LEN, WalCursor, WalEnd, WalFrameHeader, WalHeader, WalReader, page_offset,
 };
 

@@ -7,7 +7,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
-use ltx::Txid;
+use litefs_ltx::Txid;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 

@@ -23,7 +23,7 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Instant;
 
-use ltx::Txid;
+use litefs_ltx::Txid;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, watch};
 
@@ -44,7 +44,7 @@ pub struct Gates {
     /// The databases that the followed primary has called gated, with its epoch and their confirmed
     /// position. It says so once, and an empty or removed database may leave the store in between.
     /// A leaf lock.
-    pub told: Mutex<HashMap<DbName, (u64, ltx::Pos)>>,
+    pub told: Mutex<HashMap<DbName, (u64, litefs_ltx::Pos)>>,
     /// The confirmations for which the primary's responses wait on this node.
     pub heard: Heard,
     /// The history number under which the programs of `exec` started, or 0.

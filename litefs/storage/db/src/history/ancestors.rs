@@ -14,7 +14,7 @@ use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
-use ltx::{Checksum, Pos, Txid};
+use litefs_ltx::{Checksum, Pos, Txid};
 use parking_lot::MutexGuard;
 
 use crate::log::{Milestone, Older, RecordMeta};

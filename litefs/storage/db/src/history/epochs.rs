@@ -10,7 +10,7 @@
 use std::io;
 use std::sync::Arc;
 
-use ltx::Txid;
+use litefs_ltx::Txid;
 
 use crate::log::{Log, RecordMeta};
 use crate::packed::format;
@@ -249,7 +249,7 @@ impl History {
 
 #[cfg(test)]
 mod tests {
-    use ltx::{Checksum, PageSize, Pos};
+    use litefs_ltx::{Checksum, PageSize, Pos};
 
     use super::*;
     use crate::{Db, NodeContext, Trust};
@@ -282,7 +282,9 @@ mod tests {
     }
 
     fn log(db: &Db, meta: RecordMeta) {
-        db.history.restart_log(&meta, txlog::Older::Remove).unwrap();
+        db.history
+            .restart_log(&meta, litefs_txlog::Older::Remove)
+            .unwrap();
     }
 
     #[test]
@@ -316,7 +318,7 @@ mod tests {
         db.history.note_own(Txid::ZERO, &removal(1, 3));
         log(&db, removal(1, 3));
         let made_by = |node_id| {
-            let encoder = ltx::Encoder::new(ltx_header(&meta, node_id), Vec::new()).unwrap();
+            let encoder = litefs_ltx::Encoder::new(ltx_header(&meta, node_id), Vec::new()).unwrap();
             LtxRange {
                 meta: crate::range::from_log(&meta),
                 ltx: encoder.finish(Some(Checksum::EMPTY)).unwrap().into(),

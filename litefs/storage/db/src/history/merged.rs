@@ -7,7 +7,7 @@ use std::borrow::Cow;
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use ltx::{Checksum, Decoder, PageSize, Pgno, page_checksum};
+use litefs_ltx::{Checksum, Decoder, PageSize, Pgno, page_checksum};
 
 use crate::range::LtxRange;
 use crate::{DbError, DbFiles};
@@ -71,7 +71,7 @@ impl Merged {
     fn bytes_of<'a>(&self, page: &'a Page) -> Cow<'a, [u8]> {
         match page {
             Page::Copied(bytes) => Cow::Borrowed(bytes),
-            Page::InRecord(stored) => match ltx::decode_page(stored, self.page_size) {
+            Page::InRecord(stored) => match litefs_ltx::decode_page(stored, self.page_size) {
                 Ok(bytes) => Cow::Owned(bytes),
                 Err(error) => unreachable!("a page that was decoded once fails now: {error}"),
             },
@@ -110,7 +110,7 @@ pub(crate) fn each_page(
     ltx: &[u8],
     page_size: PageSize,
     mut each: impl FnMut(Pgno, &[u8]),
-) -> Result<bool, ltx::LtxError> {
+) -> Result<bool, litefs_ltx::LtxError> {
     let mut decoder = match Decoder::new(ltx) {
         Ok(decoder) if decoder.header().page_size == page_size => decoder,
         _ => return Ok(false),

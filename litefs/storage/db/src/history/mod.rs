@@ -19,9 +19,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
-use ltx::{Decoder, Encoder, PageSize, Pgno, Pos, Txid};
+use litefs_ltx::{Decoder, Encoder, PageSize, Pgno, Pos, Txid};
+use litefs_sqlite_format::header::DbHeader;
 use parking_lot::Mutex;
-use sqlite_format::header::DbHeader;
 
 use self::ancestors::Ancestors;
 use self::epochs::Epochs;

@@ -11,7 +11,7 @@
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 
-use ltx::Txid;
+use litefs_ltx::Txid;
 use parking_lot::Mutex;
 
 use crate::History;

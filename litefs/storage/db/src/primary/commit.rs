@@ -2,7 +2,7 @@
 
 use std::sync::atomic::Ordering;
 
-use ltx::{Checksum, PageSize, Pgno, Pos, Txid, page_checksum};
+use litefs_ltx::{Checksum, PageSize, Pgno, Pos, Txid, page_checksum};
 
 use super::forwarded::ForwardedCommit;
 use super::page_buffer::PageList;

@@ -19,7 +19,7 @@
 use std::io;
 use std::ops::Range;
 
-use sqlite_format::wal::{
+use litefs_sqlite_format::wal::{
     WAL_FRAME_HEADER_LEN as FRAME_HEADER_LEN, WAL_HEADER_LEN, WalChecksum, WalFrameHeader,
     WalHeader, WalReader, frame_len, frame_offset,
 };
@@ -172,7 +172,7 @@ impl<'a> WalWrite<'a> {
         mut on_commit: impl FnMut(u32),
     ) -> io::Result<u32> {
         let page_size = self.header.page_size;
-        let mut at = sqlite_format::wal::WalCursor {
+        let mut at = litefs_sqlite_format::wal::WalCursor {
             frame_no: after,
             checksum,
         };

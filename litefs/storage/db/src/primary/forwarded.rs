@@ -22,8 +22,8 @@
 use std::fs::OpenOptions;
 
 use bytes::Bytes;
-use ltx::{Checksum, Pgno, Pos};
-use sqlite_format::wal::{WAL_FRAME_HEADER_LEN, frame_offset};
+use litefs_ltx::{Checksum, Pgno, Pos};
+use litefs_sqlite_format::wal::{WAL_FRAME_HEADER_LEN, frame_offset};
 
 use super::full_scan::MAX_RANGE_LEN;
 use super::scan::Scan;
@@ -56,7 +56,7 @@ impl ForwardedCommit {
     }
 
     /// Returns the LTX file, if a record with this header is this commit.
-    pub(crate) fn ltx_if_is(&self, record: &LtxRange, header: ltx::Header) -> Option<Bytes> {
+    pub(crate) fn ltx_if_is(&self, record: &LtxRange, header: litefs_ltx::Header) -> Option<Bytes> {
         let is_same =
             self.meta.pos() == record.meta.post_pos() && self.ltx.starts_with(&header.encode());
         is_same.then(|| self.ltx.clone())
@@ -133,7 +133,7 @@ impl Primary<'_> {
         self.capture_wal_locked(&mut inner)?;
         let before = inner.pos;
         let io = || DbError::io("read", &self.paths.wal);
-        let wal = fuse::Current::open(&self.paths.wal).map_err(io())?;
+        let wal = litefs_fuse::Current::open(&self.paths.wal).map_err(io())?;
         let Some(header) = read_wal_header(&wal).map_err(io())? else {
             return Ok(None);
         };

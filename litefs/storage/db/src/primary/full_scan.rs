@@ -10,8 +10,8 @@
 
 use std::time::Instant;
 
-use fuse::Current;
-use ltx::Pgno;
+use litefs_fuse::Current;
+use litefs_ltx::Pgno;
 
 use super::commit::Range;
 use super::page_buffer::PageBuffer;

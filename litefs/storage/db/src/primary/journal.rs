@@ -14,10 +14,10 @@
 
 use std::fs::File;
 
-use fuse::Current;
-use ltx::{PageSize, Pgno, page_checksum};
-use sqlite_format::header::{self, DB_HEADER_LEN, DbHeader};
-use sqlite_format::journal;
+use litefs_fuse::Current;
+use litefs_ltx::{PageSize, Pgno, page_checksum};
+use litefs_sqlite_format::header::{self, DB_HEADER_LEN, DbHeader};
+use litefs_sqlite_format::journal;
 
 use super::commit::Range;
 use super::page_buffer::PageBuffer;

@@ -48,7 +48,7 @@ pub(super) mod writable;
 
 use std::time::Duration;
 
-use ltx::Pos;
+use litefs_ltx::Pos;
 use parking_lot::{MappedMutexGuard, Mutex};
 
 use crate::log::Log;

@@ -13,9 +13,9 @@ use std::collections::BTreeMap;
 use std::fs::{File, OpenOptions};
 use std::os::unix::fs::FileExt;
 
-use ltx::{PageSize, Pgno, Pos, page_checksum};
-use sqlite_format::page_sum;
-use sqlite_format::wal::{
+use litefs_ltx::{PageSize, Pgno, Pos, page_checksum};
+use litefs_sqlite_format::page_sum;
+use litefs_sqlite_format::wal::{
     WAL_FRAME_HEADER_LEN as FRAME_HEADER_LEN, WAL_HEADER_LEN, WalHeader, frame_offset, page_offset,
 };
 

@@ -6,7 +6,7 @@
 use std::ops::Deref;
 
 use bytes::{Bytes, BytesMut};
-use ltx::Pgno;
+use litefs_ltx::Pgno;
 
 use litefs_base::memory::MAPPED_LEN;
 

@@ -27,9 +27,9 @@ use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::Path;
 use std::sync::atomic::Ordering;
 
-use ltx::Pos;
-use sqlite_format::wal::{WAL_FRAME_HEADER_LEN as FRAME_HEADER_LEN, frame_offset};
-use sqlite_format::wal_index::WalIndexHeader;
+use litefs_ltx::Pos;
+use litefs_sqlite_format::wal::{WAL_FRAME_HEADER_LEN as FRAME_HEADER_LEN, frame_offset};
+use litefs_sqlite_format::wal_index::WalIndexHeader;
 
 use super::completion::{Completed, WalWrite};
 use super::frames::Frames;

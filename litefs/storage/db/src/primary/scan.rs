@@ -2,9 +2,9 @@
 
 use std::fs::File;
 
-use ltx::Pgno;
-use sqlite_format::page_sum;
-use sqlite_format::wal::{
+use litefs_ltx::Pgno;
+use litefs_sqlite_format::page_sum;
+use litefs_sqlite_format::wal::{
     WAL_FRAME_HEADER_LEN as FRAME_HEADER_LEN, WalChecksum, WalFrameHeader, WalHeader, frame_offset,
 };
 

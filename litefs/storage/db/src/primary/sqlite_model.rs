@@ -11,12 +11,12 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use ltx::{Checksum, PageSize, Pgno, page_checksum};
-use sqlite_format::wal::{
+use litefs_ltx::{Checksum, PageSize, Pgno, page_checksum};
+use litefs_sqlite_format::wal::{
     ByteOrder, WAL_FRAME_HEADER_LEN, WAL_HEADER_LEN, WalChecksum, WalFrameHeader, WalHeader,
     WalSalts, frame_offset,
 };
-use sqlite_format::wal_index::{WalIndex, WalIndexHeader};
+use litefs_sqlite_format::wal_index::{WalIndex, WalIndexHeader};
 
 use crate::page_checksums::PageChecksums;
 use crate::{Db, DbError, NodeContext, Trust};
@@ -104,7 +104,7 @@ pub(crate) fn page(pgno: u32, value: u8) -> Vec<u8> {
     }
     if pgno == 1 {
         page[..100].fill(0);
-        page[..16].copy_from_slice(sqlite_format::header::DB_MAGIC);
+        page[..16].copy_from_slice(litefs_sqlite_format::header::DB_MAGIC);
         page[16..18].copy_from_slice(&u16::try_from(PAGE_LEN).unwrap().to_be_bytes());
         page[18..20].fill(2);
         page[28..32].copy_from_slice(&PAGE_COUNT.to_be_bytes());
@@ -199,7 +199,7 @@ impl Writer {
             Habit::HeaderFirst => {}
             Habit::SumsPagesLate => (writes.iter_mut())
                 .filter(|write| write.1.len() == PAGE_LEN)
-                .for_each(|write| sqlite_format::page_sum::put(&mut write.1)),
+                .for_each(|write| litefs_sqlite_format::page_sum::put(&mut write.1)),
             Habit::PageFirst => writes
                 .chunk_by_mut(|a, b| a.1.len() == WAL_FRAME_HEADER_LEN && are_adjacent(a, b))
                 .for_each(<[_]>::reverse),

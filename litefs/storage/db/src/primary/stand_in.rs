@@ -14,7 +14,7 @@
 
 use std::time::Duration;
 
-use fuse::{Current, CurrentMetadata};
+use litefs_fuse::{Current, CurrentMetadata};
 
 use super::full_scan::Scanned;
 use crate::files::content::StandIn;

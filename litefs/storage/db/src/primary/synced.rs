@@ -20,8 +20,8 @@ use std::os::unix::fs::FileExt as _;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use fuse::Current;
-use sqlite_format::journal;
+use litefs_fuse::Current;
+use litefs_sqlite_format::journal;
 
 use crate::error::open_if_found;
 use crate::programs::syncs::Nonce;

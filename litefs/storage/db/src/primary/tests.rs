@@ -3,8 +3,8 @@
 
 use std::fs;
 
+use litefs_sqlite_format::wal::{ByteOrder, WalChecksum};
 use proptest::prelude::*;
-use sqlite_format::wal::{ByteOrder, WalChecksum};
 
 use super::sqlite_model::{Habit, Kind, PAGE_COUNT, PAGE_LEN, Writer, page};
 use crate::{Db, DbError, NodeContext, Trust};
@@ -342,7 +342,7 @@ fn pages_that_get_a_checksum_after_that_of_their_frame_are_captured() {
         writer.db.primary().capture_wal().unwrap();
         assert_eq!(writer.held_count, if is_held { 3 } else { 0 });
         for pgno in [2, 3] {
-            sqlite_format::page_sum::put(writer.pages.get_mut(&pgno).unwrap());
+            litefs_sqlite_format::page_sum::put(writer.pages.get_mut(&pgno).unwrap());
         }
         writer.assert_captured();
     }

@@ -20,9 +20,9 @@
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
 
-use ltx::Pgno;
+use litefs_ltx::Pgno;
+use litefs_sqlite_format::journal;
 use parking_lot::MappedMutexGuard;
-use sqlite_format::journal;
 
 use crate::files::content::FileState;
 use crate::log::WalCursor;

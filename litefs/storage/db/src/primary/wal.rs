@@ -11,14 +11,14 @@ use std::fs::File;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use fuse::Current;
-use ltx::{PageSize, Pgno};
-use sqlite_format::page_sum;
-use sqlite_format::wal::{
+use litefs_fuse::Current;
+use litefs_ltx::{PageSize, Pgno};
+use litefs_sqlite_format::page_sum;
+use litefs_sqlite_format::wal::{
     WAL_FRAME_HEADER_LEN as FRAME_HEADER_LEN, WalChecksum, WalFrameHeader, WalHeader, WalSalts,
     frame_offset,
 };
-use sqlite_format::wal_index::{self, WalIndexHeader};
+use litefs_sqlite_format::wal_index::{self, WalIndexHeader};
 
 use super::commit::{KEEP_BUFFER, Range};
 use super::frames::{Frames, UNSIGNED};

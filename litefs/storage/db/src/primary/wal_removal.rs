@@ -1,6 +1,6 @@
 //! Captures a WAL for the last time, before a program removes or empties it (INV-DB-2).
 
-use ltx::{Checksum, page_checksum};
+use litefs_ltx::{Checksum, page_checksum};
 
 use crate::diverged::Divergence;
 use crate::diverged_entry::Reason;

@@ -21,9 +21,9 @@ use std::fs::File;
 use std::io;
 use std::path::Path;
 
-use fuse::Current;
-use ltx::{Checksum, Pgno, page_checksum};
-use sqlite_format::wal::{
+use litefs_fuse::Current;
+use litefs_ltx::{Checksum, Pgno, page_checksum};
+use litefs_sqlite_format::wal::{
     WAL_FRAME_HEADER_LEN as FRAME_HEADER_LEN, WAL_HEADER_LEN, WalFrameHeader, WalHeader, WalSalts,
     frame_offset, page_offset,
 };

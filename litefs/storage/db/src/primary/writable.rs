@@ -3,7 +3,7 @@
 use std::fs::File;
 use std::ops::{Deref, DerefMut};
 
-use ltx::Pos;
+use litefs_ltx::Pos;
 
 use super::forwarded::ForwardedCommit;
 use super::inspected::Inspected;

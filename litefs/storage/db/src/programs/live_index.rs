@@ -17,8 +17,8 @@
 use std::fs::File;
 use std::sync::atomic::Ordering;
 
-use fuse::Current;
-use sqlite_format::wal_index::{HEADER_LEN, WalIndexHeader};
+use litefs_fuse::Current;
+use litefs_sqlite_format::wal_index::{HEADER_LEN, WalIndexHeader};
 
 use crate::Programs;
 use litefs_base::files::{read_full, with_suffix};

@@ -13,7 +13,7 @@ const CLOSES: Duration = Duration::from_millis(500);
 /// An unlinked WAL.
 #[derive(Debug)]
 pub(crate) struct Removed {
-    pub(crate) file: fuse::KnownFile,
+    pub(crate) file: litefs_fuse::KnownFile,
     /// The inode of its database file. It stays unique while a program has that file open.
     main_ino: u64,
     at: Instant,

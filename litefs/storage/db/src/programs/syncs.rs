@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use ltx::Pgno;
+use litefs_ltx::Pgno;
 
 use crate::Stamp;
 

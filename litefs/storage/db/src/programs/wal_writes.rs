@@ -9,7 +9,7 @@
 
 use std::ops::Range;
 
-use sqlite_format::wal::{WAL_HEADER_LEN, WalHeader, WalSalts, frame_len};
+use litefs_sqlite_format::wal::{WAL_HEADER_LEN, WalHeader, WalSalts, frame_len};
 
 /// The writes that litefs has served for one WAL. All ends are offsets in the file.
 #[derive(Debug)]
@@ -133,8 +133,8 @@ impl WalWrites {
 
 #[cfg(test)]
 mod tests {
-    use ltx::PageSize;
-    use sqlite_format::wal::ByteOrder;
+    use litefs_ltx::PageSize;
+    use litefs_sqlite_format::wal::ByteOrder;
 
     use super::*;
 

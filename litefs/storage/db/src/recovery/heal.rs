@@ -1,6 +1,6 @@
 //! Restores pages that the files of a database lost, from the log.
 
-use ltx::{PageSize, Pgno};
+use litefs_ltx::{PageSize, Pgno};
 
 use crate::history::merged::each_page;
 use crate::{Content, DbError, Marker, PageChecksums, Recovery, Stamp, Writable, steps};
@@ -94,7 +94,7 @@ impl Recovery<'_> {
             let Ok(record) = record else { break };
             let take = |pgno, page: &[u8]| {
                 if let Some(slot @ None) = missing.get_mut(&pgno)
-                    && expected.get(pgno) == Some(ltx::page_checksum(pgno, page))
+                    && expected.get(pgno) == Some(litefs_ltx::page_checksum(pgno, page))
                 {
                     *slot = Some(page.to_vec());
                     left -= 1;
@@ -150,7 +150,7 @@ impl Recovery<'_> {
             let Ok(record) = record else { return Ok(None) };
             let note = |pgno: Pgno, page: &[u8]| {
                 if pgno.get() <= inner.page_count && seen.insert(pgno) {
-                    expected.set(pgno, ltx::page_checksum(pgno, page));
+                    expected.set(pgno, litefs_ltx::page_checksum(pgno, page));
                 }
             };
             if !each_page(&record.ltx, page_size, note).map_err(self.files.ltx_error())? {

@@ -4,7 +4,7 @@ use std::fs::File;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
-use ltx::Pgno;
+use litefs_ltx::Pgno;
 use rustix::fs::FallocateFlags;
 use rustix::io::Errno;
 

@@ -216,11 +216,15 @@ pub(super) fn open_log(files: &DbFiles, trust: Trust) -> Result<(Log, LogHealth)
 }
 
 /// Returns whether a damaged log file had transactions after the log's current end.
-fn was_at_the_end(path: &std::path::Path, kept: &std::path::Path, end: Option<ltx::Txid>) -> bool {
+fn was_at_the_end(
+    path: &std::path::Path,
+    kept: &std::path::Path,
+    end: Option<litefs_ltx::Txid>,
+) -> bool {
     let name = |path: &std::path::Path| path.file_name()?.to_str().map(str::to_owned);
     let is_tail = name(kept).is_some_and(|name| name.contains(".tail-"));
     let first = name(path).and_then(|name| name.split(['.', '-']).next()?.parse().ok());
-    is_tail || first.is_some_and(|first: ltx::Txid| Some(first) > end)
+    is_tail || first.is_some_and(|first: litefs_ltx::Txid| Some(first) > end)
 }
 
 /// How far recovery trusts the files that the last run left.

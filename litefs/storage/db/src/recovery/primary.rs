@@ -9,7 +9,7 @@
 //!
 //! `unexplained` judges the pages that still differ after that.
 
-use ltx::{Pgno, Txid, page_checksum};
+use litefs_ltx::{Pgno, Txid, page_checksum};
 
 use super::plan::LogHealth;
 use super::saved_state::Restored;
@@ -306,7 +306,7 @@ impl Recovery<'_> {
     }
 
     /// Returns whether a record of the log starts at this checksum.
-    fn is_in_log(&self, checksum: ltx::Checksum) -> bool {
+    fn is_in_log(&self, checksum: litefs_ltx::Checksum) -> bool {
         self.log
             .newest_first()
             .map_while(Result::ok)

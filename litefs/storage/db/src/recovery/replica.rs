@@ -4,7 +4,7 @@ use std::fs::File;
 use std::sync::atomic::Ordering;
 use std::time::Instant;
 
-use ltx::{Pgno, Pos};
+use litefs_ltx::{Pgno, Pos};
 
 use crate::diverged_entry::Reason;
 use crate::files::overwrite;

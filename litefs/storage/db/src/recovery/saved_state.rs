@@ -1,7 +1,7 @@
 //! Loads the saved position and page checksums at startup, and updates them by replaying the newer
 //! records of the log.
 
-use ltx::{Decoder, PageSize, Pos};
+use litefs_ltx::{Decoder, PageSize, Pos};
 
 use super::plan::LogHealth;
 use crate::log::{self, Older, ReadAfter};
@@ -142,7 +142,7 @@ impl Recovery<'_> {
                     .next_page(&mut page)
                     .map_err(self.files.ltx_error())?
                 {
-                    sums.push((pgno, ltx::page_checksum(pgno, &page)));
+                    sums.push((pgno, litefs_ltx::page_checksum(pgno, &page)));
                 }
                 inner.advance(record.meta.pos(), header.page_size, header.commit, &sums);
                 inner.cursor = record.meta.wal;

@@ -13,7 +13,7 @@
 
 use std::collections::BTreeSet;
 
-use ltx::{Pgno, Pos, page_checksum};
+use litefs_ltx::{Pgno, Pos, page_checksum};
 use rusqlite::config::DbConfig;
 use rusqlite::{Connection, ErrorCode, OpenFlags};
 

@@ -9,10 +9,10 @@ use std::fs::File;
 use std::os::fd::AsFd;
 use std::time::Instant;
 
-use fuse::Current;
-use ltx::{Checksum, Decoder, PageSize, Pgno, page_checksum};
-use sqlite_format::locks::{OfdLocks, db, shm};
-use sqlite_format::wal_index;
+use litefs_fuse::Current;
+use litefs_ltx::{Checksum, Decoder, PageSize, Pgno, page_checksum};
+use litefs_sqlite_format::locks::{OfdLocks, db, shm};
+use litefs_sqlite_format::wal_index;
 
 use crate::files::content::FileState;
 use crate::files::inspect::{has_sound_header, is_wal_mode};

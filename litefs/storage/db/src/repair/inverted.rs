@@ -9,8 +9,8 @@
 
 use std::ops::Range;
 
-use ltx::{PageSize, Pgno};
-use sqlite_format::header::DB_HEADER_LEN;
+use litefs_ltx::{PageSize, Pgno};
+use litefs_sqlite_format::header::DB_HEADER_LEN;
 
 use crate::{DbError, Repair, View};
 

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::fs::File;
 use std::sync::atomic::Ordering;
 
-use fuse::Current;
-use ltx::{Checksum, Decoder, PageSize, Pgno, page_checksum};
+use litefs_fuse::Current;
+use litefs_ltx::{Checksum, Decoder, PageSize, Pgno, page_checksum};
 
 use super::check::Found;
 use crate::damage::steps;

@@ -6,7 +6,7 @@
 
 use std::sync::Arc;
 
-use ltx::{Checksum, PageSize, Pgno, Pos, Txid};
+use litefs_ltx::{Checksum, PageSize, Pgno, Pos, Txid};
 
 use super::pages::{Pages, write_file};
 use crate::diverged_entry::Reason;

@@ -16,7 +16,7 @@ use std::os::fd::AsFd;
 use std::os::unix::fs::MetadataExt;
 use std::time::Instant;
 
-use sqlite_format::locks::{OfdLocks, db};
+use litefs_sqlite_format::locks::{OfdLocks, db};
 
 use super::file_writer::ReplicaFile;
 use super::old_file::{OldFile, stop_checkpoints};

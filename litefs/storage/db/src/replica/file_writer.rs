@@ -23,8 +23,8 @@ use std::os::fd::AsFd;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use sqlite_format::header::DbHeader;
-use sqlite_format::locks::{LockKind, OfdLocks, db};
+use litefs_sqlite_format::header::DbHeader;
+use litefs_sqlite_format::locks::{LockKind, OfdLocks, db};
 
 use super::pages::{Pages, reserve_room, write_in_order};
 use super::seal::Seal;
@@ -169,7 +169,7 @@ impl ReplicaFile {
     }
 
     /// Puts up an open barrier at the journal's name. Returns `None` without a mount.
-    pub(super) fn barrier(&self) -> Option<fuse::Barrier> {
+    pub(super) fn barrier(&self) -> Option<litefs_fuse::Barrier> {
         let DbFiles { node, paths, .. } = &self.files;
         let journal = with_suffix(&paths.relative, "-journal");
         node.invalidator()?.barrier(&journal, &paths.relative)

@@ -17,7 +17,7 @@ use std::fs::File;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use ltx::{Pgno, page_checksum};
+use litefs_ltx::{Pgno, page_checksum};
 
 use super::readers::Readers;
 use super::rollback_mode::Cause;

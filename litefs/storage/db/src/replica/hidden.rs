@@ -15,7 +15,7 @@
 
 use std::sync::atomic::Ordering;
 
-use ltx::{Checksum, Pgno, Pos};
+use litefs_ltx::{Checksum, Pgno, Pos};
 
 use crate::diverged::Divergence;
 use crate::diverged_entry::Reason;
@@ -130,7 +130,7 @@ impl Replica<'_> {
         if !is_hidden {
             let logged = self.log.end_pos();
             let is_other_size = inner.page_count > 0
-                && inner.page_size.map(ltx::PageSize::get) != Some(record.meta.page_size);
+                && inner.page_size.map(litefs_ltx::PageSize::get) != Some(record.meta.page_size);
             if begin != inner.pos
                 || record.meta.commit == 0
                 || inner.trouble.is_some()

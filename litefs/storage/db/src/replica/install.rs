@@ -12,7 +12,7 @@
 use std::fs::File;
 use std::os::unix::fs::FileExt;
 
-use ltx::{PageSize, Pgno, Pos, page_checksum};
+use litefs_ltx::{PageSize, Pgno, Pos, page_checksum};
 
 use super::pages::InFile;
 use crate::log::RecordMeta;

@@ -19,7 +19,7 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use litefs_base::ListedLock;
-use sqlite_format::locks::{OfdLocks, db, shm};
+use litefs_sqlite_format::locks::{OfdLocks, db, shm};
 
 use super::wal_writer::lock;
 use crate::{DbError, DbFiles, Replica};
@@ -219,6 +219,6 @@ mod tests {
         rustix::fs::fcntl_lock(&file, rustix::fs::FlockOperation::LockShared).unwrap();
         // The list is read in pieces, and may skip a line while other processes unlock.
         let is_listed = || holders(&ListedLock::all(), &file).contains(&std::process::id());
-        assert!(testkit::best_of(10, "/proc/locks", is_listed));
+        assert!(litefs_testkit::best_of(10, "/proc/locks", is_listed));
     }
 }

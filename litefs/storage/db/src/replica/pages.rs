@@ -4,7 +4,7 @@ use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt;
 
-use ltx::{PageSize, Pgno};
+use litefs_ltx::{PageSize, Pgno};
 use rustix::fs::FallocateFlags;
 use rustix::io::Errno;
 

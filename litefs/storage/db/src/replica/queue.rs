@@ -10,7 +10,7 @@ use std::borrow::Cow;
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use ltx::{Pgno, Pos, Txid};
+use litefs_ltx::{Pgno, Pos, Txid};
 use tokio::sync::OwnedSemaphorePermit;
 
 use crate::diverged_entry::Reason;
@@ -79,7 +79,7 @@ impl Replica<'_> {
             && !inner.is_damaged()
             && inner.page_count > 0
             && meta.commit > 0
-            && inner.page_size.map(ltx::PageSize::get) == Some(meta.page_size);
+            && inner.page_size.map(litefs_ltx::PageSize::get) == Some(meta.page_size);
         if !is_ordinary {
             return Ok(false);
         }

@@ -5,7 +5,7 @@ use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Instant;
 
-use ltx::{Pgno, Pos};
+use litefs_ltx::{Pgno, Pos};
 use parking_lot::Mutex;
 
 use super::hidden::Hidden;

@@ -53,7 +53,7 @@ pub(crate) struct Handles {
     /// Earlier files that the database did not arrive in. Their locks keep programs out.
     pub(crate) left_behind: Vec<File>,
     /// Removed files that programs may still read without a WAL.
-    pub(crate) orphans: Vec<fuse::KnownFile>,
+    pub(crate) orphans: Vec<litefs_fuse::KnownFile>,
 }
 
 impl Readers {

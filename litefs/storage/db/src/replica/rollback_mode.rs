@@ -8,8 +8,8 @@
 use std::fs::File;
 use std::time::Duration;
 
-use ltx::Pgno;
-use sqlite_format::header::DbHeader;
+use litefs_ltx::Pgno;
+use litefs_sqlite_format::header::DbHeader;
 
 use super::file_writer::{READERS_PATIENCE, ReplicaFile, Written};
 use super::old_file::{OldFile, stop_checkpoints};

@@ -3,7 +3,7 @@
 use std::fs::File;
 use std::io;
 
-use sqlite_format::header::{DB_HEADER_LEN, DbHeader};
+use litefs_sqlite_format::header::{DB_HEADER_LEN, DbHeader};
 
 use crate::Stamp;
 use litefs_base::files::read_full;

@@ -7,8 +7,8 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{Ordering, fence};
 
+use litefs_sqlite_format::wal_index::{BLOCK_LEN, Shm};
 use memmap2::{MmapOptions, MmapRaw};
-use sqlite_format::wal_index::{BLOCK_LEN, Shm};
 
 use crate::{NodeContext, steps};
 

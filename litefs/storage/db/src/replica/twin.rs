@@ -3,7 +3,7 @@
 //! The positions need not differ, and the contents need not either (INV-LOST-5). A twin reports a
 //! wrong checksum and confirms nothing, until a snapshot has replaced it.
 
-use ltx::{Pos, Txid};
+use litefs_ltx::{Pos, Txid};
 
 use crate::Replica;
 use crate::tap::TappedRange;

@@ -27,14 +27,14 @@ use std::os::fd::AsFd;
 use std::path::Path;
 use std::sync::Arc;
 
-use ltx::{PageSize, Pgno};
-use sqlite_format::locks::{LockRange, OfdLocks, db, shm as shm_lock};
-use sqlite_format::page_sum;
-use sqlite_format::wal::{
+use litefs_ltx::{PageSize, Pgno};
+use litefs_sqlite_format::locks::{LockRange, OfdLocks, db, shm as shm_lock};
+use litefs_sqlite_format::page_sum;
+use litefs_sqlite_format::wal::{
     ByteOrder, WAL_FRAME_HEADER_LEN, WalChecksum, WalFrameHeader, WalHeader, WalSalts,
     frame_offset, page_offset,
 };
-use sqlite_format::wal_index::{READ_MARK_UNUSED, WalIndex, WalIndexHeader};
+use litefs_sqlite_format::wal_index::{READ_MARK_UNUSED, WalIndex, WalIndexHeader};
 
 use super::pages::Pages;
 use super::seal::Seal;

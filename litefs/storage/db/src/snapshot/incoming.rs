@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use ltx::{PageSize, Pgno, Pos, Txid, page_checksum};
+use litefs_ltx::{PageSize, Pgno, Pos, Txid, page_checksum};
 
 use crate::diverged::Relation;
 use crate::diverged_entry::Reason;

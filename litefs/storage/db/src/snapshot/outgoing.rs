@@ -7,8 +7,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use ltx::{Checksum, PageSize, Pgno, Pos, page_checksum};
-use sqlite_format::journal;
+use litefs_ltx::{Checksum, PageSize, Pgno, Pos, page_checksum};
+use litefs_sqlite_format::journal;
 
 use crate::history::merged::each_page;
 use crate::history::retention::ReadPosition;
@@ -167,7 +167,7 @@ impl OutgoingSnapshot {
             return Ok(Vec::new());
         }
         let io = || DbError::io("read", &self.db.paths.main);
-        let main = fuse::Current::open(&self.db.paths.main).map_err(io())?;
+        let main = litefs_fuse::Current::open(&self.db.paths.main).map_err(io())?;
         let mut is_fresh = false;
         let mut elsewhere: Option<[BTreeMap<Pgno, Vec<u8>>; 2]> = None;
         let len = self.page_size.len();

@@ -9,7 +9,7 @@ use std::fs::File;
 use std::os::unix::fs::FileExt;
 use std::sync::Arc;
 
-use ltx::{Decoder, PageSize, Pgno, Pos};
+use litefs_ltx::{Decoder, PageSize, Pgno, Pos};
 
 use super::OutgoingSnapshot;
 use crate::log::RecordMeta;

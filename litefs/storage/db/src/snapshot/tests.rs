@@ -5,7 +5,7 @@ use std::os::unix::fs::FileExt;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use ltx::{Checksum, PageSize, Pgno, Pos, Txid, page_checksum};
+use litefs_ltx::{Checksum, PageSize, Pgno, Pos, Txid, page_checksum};
 
 use super::IncomingSnapshot;
 use crate::page_checksums::PageChecksums;

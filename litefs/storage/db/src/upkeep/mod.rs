@@ -13,7 +13,7 @@ mod untouched;
 
 use std::sync::atomic::Ordering;
 
-use ltx::Txid;
+use litefs_ltx::Txid;
 
 use crate::history::retention::Cause;
 use crate::log::{self, Log};
@@ -101,7 +101,7 @@ impl Upkeep<'_> {
         } else {
             Some(Txid::ZERO)
         };
-        let compact = |files: &[&[u8]]| ltx::compact(files);
+        let compact = |files: &[&[u8]]| litefs_ltx::compact(files);
         let captured = self.history.captured_bytes();
         let before = self
             .history
@@ -207,7 +207,7 @@ impl Upkeep<'_> {
 
     /// Lets the upkeep pass this database over, if it is still at `pos` and is synced. A replica
     /// that serves no reader any more has yet to close it.
-    pub fn fall_asleep(&self, pos: ltx::Pos) {
+    pub fn fall_asleep(&self, pos: litefs_ltx::Pos) {
         if self.replica.reader_state.old_file.lock().is_some() {
             return;
         }

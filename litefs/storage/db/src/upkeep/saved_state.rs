@@ -1,7 +1,7 @@
 //! Periodically saves the position and the page checksums, so that litefs has few log records to
 //! replay at startup.
 
-use ltx::PageSize;
+use litefs_ltx::PageSize;
 use serde::{Deserialize, Serialize};
 
 use crate::log::WalCursor;

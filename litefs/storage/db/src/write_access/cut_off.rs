@@ -13,8 +13,8 @@ use std::os::fd::AsFd;
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::time::Instant;
 
-use sqlite_format::locks::{LockKind, OfdLocks, db};
-use sqlite_format::wal_index::HEADER_LEN;
+use litefs_sqlite_format::locks::{LockKind, OfdLocks, db};
+use litefs_sqlite_format::wal_index::HEADER_LEN;
 
 use crate::files::inspect::is_wal_mode;
 use crate::log::BoxError;
@@ -205,20 +205,20 @@ impl WriteAccess<'_> {
             *self.status.cut_off.lock() = CutOff::UnderWay;
         }
         let invalidator = self.node.invalidator();
-        let files: Vec<fuse::KnownFile> = invalidator
+        let files: Vec<litefs_fuse::KnownFile> = invalidator
             .iter()
             .flat_map(|inv| names.iter().filter_map(move |name| inv.file(name)))
             .collect();
         let index = invalidator.and_then(|inv| inv.file(&names[2]));
         files.iter().for_each(|file| file.cut_off(true));
         // After this, no new transaction can begin, and earlier requests are answered.
-        std::thread::sleep(2 * fuse::KEEP_FILE_ATTRIBUTES);
+        std::thread::sleep(2 * litefs_fuse::KEEP_FILE_ATTRIBUTES);
         let replaced = (self.files.write_back())
             .and_then(|()| self.bring_back_wal(end_writes))
             .and_then(|()| replace().map_err(DbError::CutOff));
         match &replaced {
             Ok(()) => {
-                files.iter().for_each(fuse::KnownFile::replaced);
+                files.iter().for_each(litefs_fuse::KnownFile::replaced);
                 // SQLite then tries to rebuild the wal-index. It asks for the WAL's size, and gets
                 // an I/O error.
                 if let Some(index) = index
@@ -249,7 +249,7 @@ impl WriteAccess<'_> {
         replaced.map(|()| true)
     }
 
-    fn erase_index_header(&self, index: &fuse::KnownFile) -> std::io::Result<()> {
+    fn erase_index_header(&self, index: &litefs_fuse::KnownFile) -> std::io::Result<()> {
         let zeros = [0; 2 * HEADER_LEN];
         if !self.node.has_passthrough() {
             self.node

@@ -3,7 +3,7 @@
 use std::fs::File;
 use std::os::unix::fs::FileExt;
 
-use ltx::{Pgno, Pos, page_checksum};
+use litefs_ltx::{Pgno, Pos, page_checksum};
 
 use crate::history::merged::Merged;
 use crate::log::Older;
@@ -93,7 +93,7 @@ impl WriteAccess<'_> {
                 self.primary.commit_drop(inner)?;
             } else {
                 (inner.pos, inner.page_count, inner.page_size) = (before, 0, None);
-                inner.checksums = PageChecksums::new(ltx::PageSize::DEFAULT);
+                inner.checksums = PageChecksums::new(litefs_ltx::PageSize::DEFAULT);
                 let meta = self.history.meta_here(inner);
                 self.history.restart_log(&meta, Older::Remove)?;
                 *self.status.durable.lock() = Pos::ZERO;

@@ -20,8 +20,8 @@ use std::fs::File;
 use std::os::fd::AsFd;
 use std::time::{Duration, Instant};
 
-use ltx::Pgno;
-use sqlite_format::locks::{LockKind, LockRange, OfdLocks, db, shm};
+use litefs_ltx::Pgno;
+use litefs_sqlite_format::locks::{LockKind, LockRange, OfdLocks, db, shm};
 
 use super::turnstile::seize_fairly;
 use crate::files::inspect::is_wal_mode;

@@ -14,8 +14,8 @@ use std::os::fd::AsFd as _;
 use std::sync::Arc;
 use std::time::Instant;
 
-use sqlite_format::locks::{OfdLocks, shm};
-use sqlite_format::wal_index::{Shm as _, WalIndex};
+use litefs_sqlite_format::locks::{OfdLocks, shm};
+use litefs_sqlite_format::wal_index::{Shm as _, WalIndex};
 
 use crate::NodeContext;
 use crate::files::locks::seize;

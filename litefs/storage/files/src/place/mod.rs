@@ -45,7 +45,7 @@ struct Follower<'a> {
     saved: Cursor,
     retried_at: Instant,
     /// The position at which a full volume was last searched for removed files.
-    swept_at: Option<ltx::Txid>,
+    swept_at: Option<litefs_ltx::Txid>,
 }
 
 pub(crate) fn run(files: &Files) {

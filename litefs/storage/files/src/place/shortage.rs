@@ -56,7 +56,7 @@ impl Follower<'_> {
             "the volume needs room to catch up, so some files are missing here until it has"
         );
         let mut all = Below::new(Path::new(""));
-        files.state.lock().placed = ltx::Txid::ZERO;
+        files.state.lock().placed = litefs_ltx::Txid::ZERO;
         files.demand_check(Check::Stamps)?;
         files.state.lock().faults.failure = Some("its volume needs their room to catch up".into());
         self.placer.arriving.keep_only(&[]);

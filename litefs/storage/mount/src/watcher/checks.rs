@@ -5,7 +5,7 @@ use std::os::fd::AsFd;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use sqlite_format::locks::{LockKind, OfdLocks, db as db_lock};
+use litefs_sqlite_format::locks::{LockKind, OfdLocks, db as db_lock};
 
 use super::pace::{Pace, WAL_POLL, WAL_POLL_MAX};
 use super::{BUSY_WAIT, FILE_SETTLE, Look, Watcher, may_become_database};

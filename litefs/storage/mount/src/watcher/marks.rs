@@ -6,8 +6,8 @@ use std::os::fd::OwnedFd;
 use std::path::Path;
 use std::sync::atomic::Ordering;
 
-use fuse::Current;
 use inotify::{EventMask, Inotify, WatchDescriptor, WatchMask, Watches};
+use litefs_fuse::Current;
 use rustix::event::{PollFd, PollFlags};
 
 use super::{BUSY_WAIT, FILE_SETTLE, Look, Watcher};

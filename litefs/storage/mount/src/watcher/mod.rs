@@ -27,10 +27,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use fuse::Current;
 use inotify::Inotify;
+use litefs_fuse::Current;
+use litefs_sqlite_format::header::DB_MAGIC;
 use parking_lot::{Condvar, Mutex};
-use sqlite_format::header::DB_MAGIC;
 
 use self::marks::{Events, Marks};
 use self::pace::Pace;

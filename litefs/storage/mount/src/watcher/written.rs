@@ -7,8 +7,8 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use fuse::Current;
-use sqlite_format::header::DB_MAGIC;
+use litefs_fuse::Current;
+use litefs_sqlite_format::header::DB_MAGIC;
 
 use super::Watcher;
 use litefs_base::files::{is_database, open_regular, read_full};

@@ -4,13 +4,13 @@ use std::collections::{HashMap, VecDeque};
 use std::sync::atomic::{AtomicI64, Ordering};
 
 use bytes::Bytes;
-use ltx::{Decoder, Pgno, Pos};
+use litefs_ltx::{Decoder, Pgno, Pos};
 use parking_lot::Mutex;
 
 use super::format::{self, LARGE_LEN};
 use crate::range::{LtxRange, RangeMeta};
 use litefs_base::{DbName, clock};
-use txlog::SharedBytes;
+use litefs_txlog::SharedBytes;
 
 /// The most memory that the cache takes.
 const MAX_LEN: usize = 8 << 20;

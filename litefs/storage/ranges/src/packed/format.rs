@@ -17,7 +17,7 @@
 //! Pages share a dictionary because SQLite moves cells between neighbours when it splits a page.
 
 use bytes::{Buf, BufMut};
-use ltx::{Decoder, Encoder, Header, LtxError, PageSize, Pgno};
+use litefs_ltx::{Decoder, Encoder, Header, LtxError, PageSize, Pgno};
 use lz4_flex::block::{DecompressError, compress_with_dict, decompress_into_with_dict};
 
 use crate::range::{RangeMeta, ltx_header, to_log};

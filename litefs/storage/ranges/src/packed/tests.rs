@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use ltx::{Checksum, Decoder, Encoder, Pgno, Txid};
+use litefs_ltx::{Checksum, Decoder, Encoder, Pgno, Txid};
 use proptest::prelude::*;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};

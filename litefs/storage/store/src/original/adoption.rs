@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use std::fs::File;
 use std::path::{Path, PathBuf};
 
-use ltx::Txid;
+use litefs_ltx::Txid;
 
 use super::recovery::{last_ltx, positions_until, recover};
 use super::{Error, if_found, is_original, list, quoted};

@@ -12,7 +12,7 @@
 use std::io::{self, BufReader, ErrorKind, Read, Seek, SeekFrom};
 
 use crc_fast::{CrcAlgorithm, Digest};
-use ltx::{Checksum, HEADER_LEN, Header, Pgno, Pos, TRAILER_LEN};
+use litefs_ltx::{Checksum, HEADER_LEN, Header, Pgno, Pos, TRAILER_LEN};
 
 /// The last byte of the header's flags, and the bit in it that means LZ4.
 const FLAGS_END_OFFSET: usize = 7;

@@ -13,10 +13,10 @@ use std::io::{self, ErrorKind};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
-use ltx::{FileName, Header, PageSize, Pgno, Pos, Txid};
-use sqlite_format::header::{self, DB_HEADER_LEN, DbHeader};
-use sqlite_format::journal::{self, JournalError};
-use sqlite_format::wal::{WAL_FRAME_HEADER_LEN, WalReader};
+use litefs_ltx::{FileName, Header, PageSize, Pgno, Pos, Txid};
+use litefs_sqlite_format::header::{self, DB_HEADER_LEN, DbHeader};
+use litefs_sqlite_format::journal::{self, JournalError};
+use litefs_sqlite_format::wal::{WAL_FRAME_HEADER_LEN, WalReader};
 
 use super::{DATABASE, Error, JOURNAL, LTX, WAL, if_found, list, ltx_v1};
 use litefs_db::DbError;

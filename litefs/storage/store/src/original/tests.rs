@@ -8,7 +8,7 @@ use proptest::prelude::*;
 use proptest::test_runner::{RngAlgorithm, TestRng, TestRunner};
 
 use super::*;
-use testkit::litefs_0_5_data;
+use litefs_testkit::litefs_0_5_data;
 
 const ITEMS: &str = "SELECT count(*) FROM items";
 

@@ -1,6 +1,6 @@
 use std::collections::BTreeMap;
 
-use ltx::{Encoder, Header, HeaderFlags, PageSize, Pgno, Pos, Txid, page_checksum};
+use litefs_ltx::{Encoder, Header, HeaderFlags, PageSize, Pgno, Pos, Txid, page_checksum};
 
 use super::*;
 use litefs_base::disk::{FailingDisk, Failure, RealDisk};
@@ -67,7 +67,12 @@ impl Dir {
         let (log, _) = dir.open(key);
         (0..7).for_each(|_| append(&log));
         let done = log
-            .maintain(0, &|files: &[&[u8]]| ltx::compact(files), None, &|| Ok(()))
+            .maintain(
+                0,
+                &|files: &[&[u8]]| litefs_ltx::compact(files),
+                None,
+                &|| Ok(()),
+            )
             .unwrap();
         assert!(done.sealed >= 2);
         (7..TX_COUNT).for_each(|_| append(&log));
@@ -89,7 +94,8 @@ impl Dir {
         while let ReadAfter::Records(records) = log.read_after(at, 1).unwrap() {
             let meta = ltx_meta(&records[0].ltx).unwrap();
             assert_eq!(meta.min_txid, at.next());
-            let (mut decoder, mut page) = (ltx::Decoder::new(&records[0].ltx).unwrap(), [0; 512]);
+            let (mut decoder, mut page) =
+                (litefs_ltx::Decoder::new(&records[0].ltx).unwrap(), [0; 512]);
             decoder.next_page(&mut page).unwrap();
             assert_eq!(page[..], PLAINTEXT.repeat(32));
             at = meta.max_txid;

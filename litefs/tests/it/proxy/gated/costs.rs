@@ -70,7 +70,7 @@ fn tenants(node: &Node) -> Vec<(String, Connection)> {
 }
 
 fn open_tenants_cost_nothing_and_their_next_commit_holds_responses(fuse_keys: &str) {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let world = Gated::start(dir.path(), 2, fuse_keys, "");
     let primary = world.cluster.primary();
     let (node, others) = (&world.cluster.nodes[primary], world.cluster.others(primary));
@@ -98,7 +98,7 @@ fn so_do_open_tenants_without_passthrough() {
 
 #[test]
 fn open_tenants_cost_a_token_nothing_and_their_next_commit_is_in_it() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let site = Site::primary(dir.path(), ", db: '*.db'");
     let token = || {
         ask(site.proxy, "POST", "/headers", "", "")
@@ -151,7 +151,7 @@ fn cheapest(node: &Node, mut request: impl FnMut()) -> Cost {
         let cost = [open_count(), more(0), more(1), more(2)];
         least = std::array::from_fn(|index| least[index].min(cost[index]));
     }
-    testkit::note_repeat("each count is the least of 20 requests");
+    litefs_testkit::note_repeat("each count is the least of 20 requests");
     let [opens, reads, writes, sleeps] = least;
     Cost {
         opens,
@@ -163,7 +163,7 @@ fn cheapest(node: &Node, mut request: impl FnMut()) -> Cost {
 
 #[test]
 fn a_read_and_a_write_take_few_calls_and_wake_ups() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let world = Gated::start(dir.path(), 3, "", "");
     let primary = world.cluster.primary();
     let node = &world.cluster.nodes[primary];
@@ -204,7 +204,7 @@ fn a_read_and_a_write_take_few_calls_and_wake_ups() {
 
 #[test]
 fn a_replica_learns_only_the_positions_that_have_moved_and_its_strong_reads_stay_fresh() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let (primary, _relay, replica) = pair(dir.path(), ", db: '*.db'");
     let tenants = tenants(&primary.node);
     let list = |query: &str| -> serde_json::Value {

@@ -66,7 +66,7 @@ fn assert_plain(answer: &Answer, body: &str) {
 
 #[test]
 fn beside_a_dead_voter_all_output_takes_one_trip_and_outlives_the_primary_with_its_files() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let keys = format!("{FORWARDING}files: {{paths: ['*.jpg']}}\n");
     let (mut world, valves, primary, others) = start(dir.path(), 3, &keys);
     let (voter, proxy) = (others[0], world.proxies[others[0]]);
@@ -95,7 +95,7 @@ fn beside_a_dead_voter_all_output_takes_one_trip_and_outlives_the_primary_with_i
 
 #[test]
 fn events_and_trailers_take_one_trip() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let (world, valves, primary, others) = start(dir.path(), 3, FORWARDING);
     let (proxy, accept) = (world.proxies[others[0]], "Accept: text/event-stream");
     valves.close(primary, &others, Way::Acks);
@@ -115,7 +115,7 @@ fn events_and_trailers_take_one_trip() {
 
 #[test]
 fn output_that_has_overtaken_a_lost_commit_reaches_no_client() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let (mut world, valves, primary, others) = start(dir.path(), 3, FORWARDING);
     let listeners = world.listen(others[0]);
     valves.close(primary, &others, Way::Records);
@@ -136,7 +136,7 @@ fn output_that_has_overtaken_a_lost_commit_reaches_no_client() {
 
 #[test]
 fn after_a_handoff_the_next_primary_releases_what_waits_on_a_voter() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let (world, valves, primary, others) = start(dir.path(), 3, "");
     valves.close(primary, &others[..1], Way::Records);
     let mut write = world.send(others[0], "POST /?a.db", "new");
@@ -147,7 +147,7 @@ fn after_a_handoff_the_next_primary_releases_what_waits_on_a_voter() {
 
 #[test]
 fn handoffs_under_load_fail_no_write_and_lose_none() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let (world, _valves, primary, _) = start(dir.path(), 3, "");
     let (world, is_over, count) = (&world, &AtomicBool::new(false), &AtomicUsize::new(0));
     let deadline = Instant::now() + 4 * crate::harness::PATIENCE;
@@ -173,7 +173,7 @@ fn handoffs_under_load_fail_no_write_and_lose_none() {
 
 #[test]
 fn a_mark_of_more_than_eight_databases_waits_on_the_primary() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let (world, valves, primary, others) = start(dir.path(), 3, "");
     let commit_to = |no| commit(&world, primary, &format!("tenant {no}.db"), "x");
     (0..8).for_each(commit_to);
@@ -189,7 +189,7 @@ fn a_mark_of_more_than_eight_databases_waits_on_the_primary() {
 
 #[test]
 fn neither_a_client_nor_a_program_can_forge_an_early_response() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let (world, valves, primary, others) = start(dir.path(), 3, FORWARDING);
     for proxy in &world.proxies {
         assert_plain(&get(*proxy, "/forge", ""), "forged");
@@ -228,7 +228,7 @@ fn neither_a_client_nor_a_program_can_forge_an_early_response() {
 
 #[test]
 fn one_of_five_voters_waits_for_a_third_disk_or_for_the_end_of_the_gate() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let (world, valves, primary, others) = start(dir.path(), 5, "");
     valves.close(primary, &others[..3], Way::Acks);
     world.add(others[0], "a.db", "on three");

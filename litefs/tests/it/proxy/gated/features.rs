@@ -32,7 +32,7 @@ impl Gated {
 #[test]
 #[ignore = "nightly"]
 fn a_lost_commit_is_not_confirmed_by_an_equal_one_of_the_next_primary() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     // A large transaction resets the next primary's log. A restart leaves it only its files.
     for afterwards in ["nothing", "reset", "restart"] {
         let mut world = Gated::start(&dir.path().join(afterwards), 3, "", "memory: 32MiB\n");
@@ -70,7 +70,7 @@ fn a_lost_commit_is_not_confirmed_by_an_equal_one_of_the_next_primary() {
 #[test]
 #[ignore = "nightly"]
 fn a_mark_covers_files_that_were_just_copied_renamed_or_emptied() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let (wal, journal) = (template(dir.path(), "wal"), template(dir.path(), "delete"));
     for (name, fuse_keys) in [("default", ""), ("cached", ", passthrough: \"off\"")] {
         let world = Gated::start(&dir.path().join(name), 3, fuse_keys, "");
@@ -109,7 +109,7 @@ fn a_mark_covers_files_that_were_just_copied_renamed_or_emptied() {
 #[test]
 #[ignore = "nightly"]
 fn an_import_waits_for_a_majority_and_holds_output_only_once_a_program_opens_it() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let world = Gated::start(dir.path(), 3, "", "");
     let primary = world.cluster.primary();
     let (others, node) = (world.cluster.others(primary), &world.cluster.nodes[primary]);
@@ -135,7 +135,7 @@ fn an_import_waits_for_a_majority_and_holds_output_only_once_a_program_opens_it(
 
 #[test]
 fn a_removal_is_confirmed_by_a_replica_that_never_had_the_database() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let mut world = Gated::start(dir.path(), 3, "", "");
     let primary = world.cluster.primary();
     let others = world.cluster.others(primary);
@@ -156,7 +156,7 @@ fn a_removal_is_confirmed_by_a_replica_that_never_had_the_database() {
 
 #[test]
 fn a_database_without_a_commit_holds_no_output_when_the_role_comes_back() {
-    let dir = testkit::fixture!();
+    let dir = litefs_testkit::fixture!();
     let world = Gated::start(dir.path(), 3, "", "");
     let primary = world.cluster.primary();
     let db = world.cluster.nodes[primary].open("empty.db");

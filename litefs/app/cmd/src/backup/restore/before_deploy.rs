@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use std::io::{IsTerminal as _, stdin};
 
 use anyhow::{Context as _, ensure};
-use backup::{Plan, Target, show_time};
-use incident::{count_of, plain};
-use ltx::Pos;
+use litefs_backup::{Plan, Target, show_time};
+use litefs_incident::{count_of, plain};
+use litefs_ltx::Pos;
 use serde_json::json;
 
 use super::{Args, FILES_NOTE, ask_primary, plan_all};

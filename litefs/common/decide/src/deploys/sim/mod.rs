@@ -18,7 +18,7 @@ mod programs;
 mod stories;
 mod world;
 
-use mutation::is_on;
+use litefs_mutation::is_on;
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 
@@ -26,7 +26,7 @@ use stories::{STORIES, Story};
 use world::{FAULTS, Strike, World};
 
 // The rules of these models that a test switches off.
-mutation::mutants! {
+litefs_mutation::mutants! {
     /// Each node deploys a release that is new to it.
     EachNodeMigrates,
     /// Requests run during an open deploy.
@@ -91,7 +91,7 @@ fn storm(story: &'static Story, seed: u64) -> Result<(), String> {
 #[test]
 fn each_kind_of_deploy_survives_each_fault_of_each_node_at_each_step() {
     let mut run_count = 0;
-    for seed in testkit::seeds::choose(1, 12) {
+    for seed in litefs_testkit::seeds::choose(1, 12) {
         for (story, index) in STORIES.iter().zip(0..) {
             run_count += sweep(story, seed + index).unwrap_or_else(|it| panic!("{it}"));
         }
@@ -101,7 +101,7 @@ fn each_kind_of_deploy_survives_each_fault_of_each_node_at_each_step() {
 
 #[test]
 fn each_kind_of_deploy_survives_several_faults_in_a_row() {
-    for seed in testkit::seeds::choose(200, 5000) {
+    for seed in litefs_testkit::seeds::choose(200, 5000) {
         for story in STORIES {
             storm(story, seed).unwrap_or_else(|it| panic!("{it}"));
         }
@@ -110,7 +110,7 @@ fn each_kind_of_deploy_survives_several_faults_in_a_row() {
 
 fn assert_noticed(mutant: Mutant, story: &str, words: &str) {
     let story = STORIES.iter().find(|it| it.name == story).unwrap();
-    mutation::set(&[mutant]);
+    litefs_mutation::set(&[mutant]);
     let mut failures = (0..20_000).filter_map(|seed| storm(story, seed).err());
     let failure = failures.next().unwrap_or_default();
     assert!(

@@ -1,7 +1,7 @@
 //! Scripted failovers in which a single rule protects a commit. Random faults set these up only
 //! once in hundreds of seeds. The seed still decides the times, the nodes and the work.
 
-use consensus::Timing;
+use litefs_consensus::Timing;
 
 use super::Chaos;
 use crate::sim::plots::Moment;

@@ -4,7 +4,7 @@
 //! Each fault strikes a cluster at rest, and writes must go on after it. No check here counts
 //! votes. Node ids are still the numbers of the machines.
 
-use wan::Region;
+use litefs_wan::Region;
 
 use super::{Chaos, HEAL};
 use crate::seats::Layout;

@@ -5,7 +5,7 @@ use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
 
 use litefs_base::DbName;
-use ltx::Txid;
+use litefs_ltx::Txid;
 
 use super::Invariant;
 use crate::sim::client::News;

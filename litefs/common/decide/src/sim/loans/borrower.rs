@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use ltx::Pos;
+use litefs_ltx::Pos;
 
 use super::{Call, Link, Reply};
 use crate::loans::borrowing::{Action, Borrowing, Purpose, Writers};

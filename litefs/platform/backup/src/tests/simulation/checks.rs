@@ -5,7 +5,7 @@
 //! 3. Ownership does not move by accident.
 //! 4. A deposed primary uploads nothing (`deposed`).
 
-use ltx::{Pos, Txid};
+use litefs_ltx::{Pos, Txid};
 use rand::RngExt;
 
 use super::ledger::Report;

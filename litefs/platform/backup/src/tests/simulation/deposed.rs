@@ -103,10 +103,10 @@ fn a_deposed_primary_uploads_only_with_a_mutant() {
     let failure = |seed| super::run_steps(seed, World::pause_primary).1;
     assert_eq!(seeds.map(failure), [None, None, None]);
     for mutant in [Mutant::SuccessorAdopted, Mutant::FenceExpires] {
-        mutation::set(&[mutant]);
+        litefs_mutation::set(&[mutant]);
         let breaks_rule = |seed: &u64| failure(*seed).is_some_and(|text| text.contains("rule 4"));
         let seed = seeds.into_iter().find(breaks_rule);
-        mutation::clear();
+        litefs_mutation::clear();
         println!("{mutant:?}: seed {seed:?}");
         assert!(seed.is_some(), "no seed notices {mutant:?}");
     }

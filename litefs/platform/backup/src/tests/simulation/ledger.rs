@@ -4,7 +4,7 @@ use std::cell::RefCell;
 use std::collections::{BTreeSet, HashMap, HashSet};
 
 use bytes::Bytes;
-use ltx::Pos;
+use litefs_ltx::Pos;
 
 use crate::State;
 use crate::tests::model::Content;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::time::Duration;
 
-use ltx::Pos;
+use litefs_ltx::Pos;
 use parking_lot::Mutex;
 
 use super::bucket::Client;

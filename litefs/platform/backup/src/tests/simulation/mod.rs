@@ -1,6 +1,6 @@
 //! A random life of one backup, with the shipped claim, writer and catalog. A seed decides all.
 //!
-//! `testkit::seeds` says which seeds run, and how to replay one.
+//! `litefs_testkit::seeds` says which seeds run, and how to replay one.
 //! docs/internals/backup-simulation.md says what holds, and what the model leaves out.
 
 mod bucket;
@@ -16,7 +16,7 @@ mod world;
 use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-use testkit::seeds::{self, variable};
+use litefs_testkit::seeds::{self, variable};
 
 use crate::mutants::Mutant;
 use crate::writer::stepped;
@@ -117,10 +117,10 @@ fn a_seed_replays() {
 
 /// Asserts that some seed fails a check of `rule` with the mutant, and passes without it.
 fn assert_noticed(mutant: Mutant, rule: &str) {
-    mutation::set(&[mutant]);
+    litefs_mutation::set(&[mutant]);
     let breaks_rule = |seed: &u64| run(*seed).1.is_some_and(|text| text.contains(rule));
     let seed = (0..SEARCHED_COUNT).find(breaks_rule);
-    mutation::clear();
+    litefs_mutation::clear();
     let seed = seed.unwrap_or_else(|| panic!("no seed notices {mutant:?}"));
     println!("{mutant:?}: seed {seed}");
     assert_eq!(run(seed).1, None);
@@ -169,9 +169,9 @@ fn a_mutant_that_moves_the_ownership_by_accident_is_noticed() {
 fn assert_mixed_files_are_mended(step: fn(&mut World), mutant: Mutant) {
     let failure = |seed| run_steps(seed, step).1;
     let mut lagging = (2..SEARCHED_COUNT).step_by(3);
-    mutation::set(&[mutant]);
+    litefs_mutation::set(&[mutant]);
     let seed = lagging.find(|seed| failure(*seed).is_some_and(|text| text.contains("rule 2")));
-    mutation::clear();
+    litefs_mutation::clear();
     println!("{mutant:?}: seed {seed:?}");
     assert_eq!(failure(seed.expect("no seed notices the mutant")), None);
 }

@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 
-use ltx::{Pos, Txid};
+use litefs_ltx::{Pos, Txid};
 
 use super::Writer;
 use crate::FilesNeeded;
@@ -74,7 +74,7 @@ mod tests {
     fn pos(txid: u64) -> Pos {
         Pos {
             txid: Txid(txid),
-            post_apply_checksum: ltx::Checksum::new(txid),
+            post_apply_checksum: litefs_ltx::Checksum::new(txid),
         }
     }
 

@@ -5,7 +5,7 @@
 use std::sync::Arc;
 use std::sync::mpsc::{self, RecvTimeoutError};
 
-use ltx::Pos;
+use litefs_ltx::Pos;
 
 use super::Writer;
 use crate::Fetch;

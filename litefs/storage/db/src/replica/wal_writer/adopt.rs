@@ -5,11 +5,11 @@ use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
-use ltx::PageSize;
-use sqlite_format::wal::{
+use litefs_ltx::PageSize;
+use litefs_sqlite_format::wal::{
     ByteOrder, WAL_FRAME_HEADER_LEN, WalFrameHeader, WalHeader, frame_offset,
 };
-use sqlite_format::wal_index::{self, Shm as _, WalIndex, WalIndexHeader};
+use litefs_sqlite_format::wal_index::{self, Shm as _, WalIndex, WalIndexHeader};
 
 use super::{ReplicaWal, open_backing};
 use crate::files::view::{self, has_page_sums, is_unsigned};

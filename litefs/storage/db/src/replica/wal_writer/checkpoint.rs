@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 use std::io;
 use std::os::unix::fs::FileExt;
 
-use ltx::Pgno;
-use sqlite_format::locks::shm as shm_lock;
-use sqlite_format::page_sum;
-use sqlite_format::wal::{WAL_HEADER_LEN, page_offset};
-use sqlite_format::wal_index::{READ_MARK_COUNT, READ_MARK_UNUSED};
+use litefs_ltx::Pgno;
+use litefs_sqlite_format::locks::shm as shm_lock;
+use litefs_sqlite_format::page_sum;
+use litefs_sqlite_format::wal::{WAL_HEADER_LEN, page_offset};
+use litefs_sqlite_format::wal_index::{READ_MARK_COUNT, READ_MARK_UNUSED};
 
 use super::{CHECKPOINT_FRAMES, ReplicaWal};
 use crate::replica::seal::Seal;

@@ -3,9 +3,9 @@
 
 use std::io;
 
-use ltx::Pgno;
-use sqlite_format::locks::shm as shm_lock;
-use sqlite_format::wal::WAL_HEADER_LEN;
+use litefs_ltx::Pgno;
+use litefs_sqlite_format::locks::shm as shm_lock;
+use litefs_sqlite_format::wal::WAL_HEADER_LEN;
 
 use super::ReplicaWal;
 use crate::replica::pages::{Pages, reserve_room, write_in_order};
