@@ -11,11 +11,11 @@ use anyhow::Context;
 use bytes::Bytes;
 use litefs::base::{ChangeHub, Changes, DbName};
 use litefs::db::range::{Applied, LtxRange, RangeMeta, SnapshotStart};
-use litefs::replication::conn::Conn;
-use litefs::replication::receive::{Dial, DialError, Dialing, ReceiveConfig, Receiver};
-use litefs::replication::replicas::{AckListener, Replicas};
-use litefs::replication::send::{SendConfig, Sender};
-use litefs::replication::*;
+use litefs::stream::conn::Conn;
+use litefs::stream::receive::{Dial, DialError, Dialing, ReceiveConfig, Receiver};
+use litefs::stream::replicas::{AckListener, Replicas};
+use litefs::stream::send::{SendConfig, Sender};
+use litefs::stream::*;
 use litefs_ltx::{Checksum, Pgno, Pos, Txid};
 use tokio::net::{TcpListener, TcpStream};
 

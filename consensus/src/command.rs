@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-pub use litefs_values::Durability;
+pub use litefs_types::Durability;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 

@@ -8,13 +8,13 @@ pub use litefs_api as api;
 pub use litefs_base as base;
 pub use litefs_config as config;
 pub use litefs_db as db;
-pub use litefs_decide as decide;
 pub use litefs_exec as exec;
+pub use litefs_protocol as protocol;
 pub use litefs_proxy as proxy;
-pub use litefs_replication as replication;
 pub use litefs_security as security;
 pub use litefs_security::encryption;
 pub use litefs_store as store;
+pub use litefs_stream as stream;
 
 /// Returns every labelled step at which `LITEFS_CRASH_AT` can kill the daemon (see [`base::disk`]).
 #[must_use]

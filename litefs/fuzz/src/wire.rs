@@ -5,9 +5,9 @@ use litefs::api::early;
 use litefs::api::heartbeats::fuzz::{received, sent};
 use litefs::db::packed::format::{pack, unpack};
 use litefs::db::range::RangeMeta;
-use litefs::decide::epoch_table::EpochTable;
-use litefs::replication::frame::{self, FrameError, WireBuf, decode_frame};
-use litefs::replication::message::{Message, PagePacker};
+use litefs::protocol::epoch_table::EpochTable;
+use litefs::stream::frame::{self, FrameError, WireBuf, decode_frame};
+use litefs::stream::message::{Message, PagePacker};
 use litefs_ltx::{Checksum, Pgno, Txid};
 
 use crate::{MIB, Target, put};

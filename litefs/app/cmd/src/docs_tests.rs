@@ -431,12 +431,12 @@ const LIMITS: &[(&str, &str, &str)] = &[
     ),
     (
         "65,535 databases",
-        "replication/replication/src/message.rs",
+        "replication/stream/src/message.rs",
         "MAX_STREAMS: usize = u16::MAX as usize;",
     ),
     (
         "67,108,864 pages",
-        "replication/replication/src/message.rs",
+        "replication/stream/src/message.rs",
         "MAX_CHECKSUMS: u32 = 1 << 26;",
     ),
     (

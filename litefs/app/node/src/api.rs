@@ -24,7 +24,7 @@ use litefs_cluster::ports::Ports;
 use litefs_cluster::tasks::Elected;
 use litefs_db::files::owner;
 use litefs_db::{Db, OnPosition};
-use litefs_replication::replicas::Replicas;
+use litefs_stream::replicas::Replicas;
 use litefs_write_forwarding::LeasedEpoch;
 
 /// How long an import or export waits for a lock of SQLite's.

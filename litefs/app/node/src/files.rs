@@ -13,9 +13,9 @@ use litefs_cluster::election::Election;
 use litefs_config::Resolved;
 use litefs_db::{NodeContext, Trust};
 use litefs_files::{Agreement, Files, Settings};
-use litefs_replication::replicas::Replicas;
 use litefs_store::Store;
 use litefs_store::data_dir::DataDir;
+use litefs_stream::replicas::Replicas;
 
 /// How long a node that has caught up waits for the primary to begin the table of files.
 const BEGINNING: Duration = Duration::from_secs(3);

@@ -67,7 +67,7 @@ pub(super) fn add(store: &Store, text: &mut MetricsText) {
             }
         }
     }
-    let frames = litefs_replication::frame::sent_count();
+    let frames = litefs_stream::frame::sent_count();
     let help = "Frames sent on replication streams.";
     text.count("litefs_http_frame_send_count", help, frames);
     let of_process = [

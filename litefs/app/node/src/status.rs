@@ -30,11 +30,11 @@ use litefs_cluster::election::{Election, peer};
 use litefs_cluster::peers::Peers;
 use litefs_cluster::ports::Ports;
 use litefs_config::{NodeUrl, Resolved, Role, show_durability};
-use litefs_decide::seats::margin;
 use litefs_doctor::verdict::verdict;
 use litefs_doctor::{self as doctor, Finding};
+use litefs_protocol::seats::margin;
 use litefs_proxy::Front;
-use litefs_replication::replicas::{ReplicaStatus, Replicas};
+use litefs_stream::replicas::{ReplicaStatus, Replicas};
 
 /// How long a disconnected replica is listed. A member is always listed.
 const SHOW_DEPARTED: Duration = Duration::from_secs(600);

@@ -14,9 +14,9 @@ use super::room;
 use litefs_base::{DbName, chain, files, memory};
 use litefs_db::{Attention, Db, LogLimit, NodeContext};
 use litefs_mount::watcher::Watcher;
-use litefs_replication::replicas::Replicas;
 use litefs_store::Store;
 use litefs_store::data_dir::DataDir;
+use litefs_stream::replicas::Replicas;
 
 /// How often logs are compacted and idle databases closed; as often as retention is enforced, if
 /// that is more often.

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use litefs_values::location::Location;
+use litefs_types::location::Location;
 
 use super::proxy::database_filter;
 use super::{ConfigError, DatabaseFilter, file};

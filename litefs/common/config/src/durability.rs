@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use litefs_values::Durability;
+use litefs_types::Durability;
 
 use super::duration::GoDuration;
 

@@ -6,7 +6,7 @@ use super::{
     parse_durability,
 };
 use crate::WriteForwarding;
-use litefs_values::Durability;
+use litefs_types::Durability;
 use std::ffi::OsString;
 use std::num::NonZeroU16;
 use std::path::{Component, Path, PathBuf};

@@ -38,7 +38,7 @@ pub use claim::{Identity, Private};
 pub use download::Pace;
 pub use error::Error;
 pub use layout::{State, is_backup_folder, is_backup_key};
-pub use litefs_values::location::Location;
+pub use litefs_types::location::Location;
 pub use pages::Pages;
 pub use restore::{PartialFile, Restored};
 pub use target::{Moment, Target, parse_txid, show_time};

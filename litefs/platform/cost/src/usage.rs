@@ -1,6 +1,6 @@
 //! What a node tells about its machine and its counters, in `GET /v1/status?detail=usage`.
 
-pub use litefs_values::Traffic;
+pub use litefs_types::Traffic;
 use serde::{Deserialize, Serialize};
 
 /// The machine and the counters of one node.

@@ -22,8 +22,8 @@ use super::routes::{Content, Kind, Need, Route, Table};
 use litefs_base::illness::Illness;
 use litefs_base::timeouts::HANDOFF_RESPONSE;
 use litefs_config::{DURABILITY_REMEDY, NodeUrl, parse_durability};
-use litefs_decide::witness::Witnessed;
 use litefs_net::Dialer;
+use litefs_protocol::witness::Witnessed;
 
 /// A node as others see it.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]

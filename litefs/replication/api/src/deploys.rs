@@ -9,8 +9,8 @@ use serde::{Deserialize, Serialize};
 use super::cluster::Answering;
 use super::error::NodeError;
 use super::routes::{Content, Kind, Need, Route, Table};
-pub use litefs_decide::deploys::history::{Open, Outcome, Record, Releases, Standing};
-pub use litefs_decide::deploys::steps::{Fitness, Service};
+pub use litefs_protocol::deploys::history::{Open, Outcome, Record, Releases, Standing};
+pub use litefs_protocol::deploys::steps::{Fitness, Service};
 
 /// The path of [`Request`].
 pub const STEP_PATH: &str = "/v1/releases/step";

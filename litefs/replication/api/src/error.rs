@@ -10,7 +10,7 @@ use axum::response::{IntoResponse, Response};
 
 use litefs_base::{DbName, DbNameError};
 use litefs_ranges::diverged_entry::FindError;
-use litefs_replication::message::PROTOCOL;
+use litefs_stream::message::PROTOCOL;
 
 /// The action for an error of the backup, whose own text says what to do.
 pub const BACKUP_REMEDY: &str = "see docs/operate/backups.md";

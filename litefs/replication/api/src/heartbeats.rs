@@ -31,7 +31,7 @@ use super::stream::HttpDial;
 use super::upgrade;
 use litefs_base::complaint::is_news;
 use litefs_net::Dialer;
-use litefs_replication::receive::DialError;
+use litefs_stream::receive::DialError;
 
 const PATH: &str = "/v1/cluster/heartbeats";
 const PROTOCOL: &str = "litefs-heartbeats/1";

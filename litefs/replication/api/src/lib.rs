@@ -5,7 +5,7 @@
 //! manual's tables are derived from that declaration. The `routes` function of a new file must also
 //! be called in `node::routes`.
 //!
-//! This crate knows `net` and `replication`. It reaches the node only through its traits.
+//! This crate knows `net` and `stream`. It reaches the node only through its traits.
 
 #![allow(missing_docs, reason = "only other parts of litefs use this crate")]
 

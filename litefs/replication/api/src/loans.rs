@@ -17,7 +17,7 @@ use super::error::required;
 use super::routes::{Content, Form, Kind, Need, Route, Table};
 use super::server::blocking;
 use litefs_base::DbName;
-use litefs_decide::loans::lending::Holder;
+use litefs_protocol::loans::lending::Holder;
 use litefs_traces::{self as traces, Wait};
 
 /// Answer of `POST /halt`.

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use super::{MetricKind, MetricsText};
 use litefs_base::DbName;
-use litefs_replication::replicas::ReplicaStatus;
+use litefs_stream::replicas::ReplicaStatus;
 
 /// How long the primary reports a replica that it no longer hears. Many never return.
 const KEPT: Duration = Duration::from_secs(3600);

@@ -41,8 +41,8 @@ use super::stream::{TAKEOVER, accept};
 use litefs_base::DbName;
 use litefs_net::allowance::Allowance;
 use litefs_net::{Clients, Dialer, Lobby, LocalClients};
-use litefs_replication::message::PROTOCOL;
-use litefs_replication::send::Sender;
+use litefs_stream::message::PROTOCOL;
+use litefs_stream::send::Sender;
 
 /// Connections at a time; more wait in the kernel's backlog.
 const MAX_CONNECTIONS: usize = 4096;

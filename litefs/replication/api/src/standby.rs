@@ -25,9 +25,9 @@ use super::NodeError;
 use super::routes::{Content, Kind, Need, Route, Table};
 use super::stream::{HttpDial, serve};
 use super::upgrade;
-use litefs_replication::conn::Conn;
-use litefs_replication::receive::DialError;
-use litefs_replication::send::Sender;
+use litefs_stream::conn::Conn;
+use litefs_stream::receive::DialError;
+use litefs_stream::send::Sender;
 
 const PROTOCOL: &str = "litefs-standby/1";
 /// The voter has become the primary.

@@ -26,7 +26,7 @@ use super::summary::{Choice, Counters, DbCounts, Pick, Reading};
 use super::verdict::Verdict;
 use litefs_base::entries::EntryStatus;
 use litefs_base::illness::{HeldOutput, Illness};
-use litefs_decide::loans::lending::BlockingLoan;
+use litefs_protocol::loans::lending::BlockingLoan;
 
 /// How the primary is found.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]

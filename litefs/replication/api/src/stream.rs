@@ -22,10 +22,10 @@ use super::upgrade;
 use litefs_base::complaint::is_news;
 use litefs_net::read_body;
 use litefs_net::{Dialer, Stream, send_once};
-use litefs_replication::conn::Conn;
-use litefs_replication::message::PROTOCOL;
-use litefs_replication::receive::{Dial, DialError, Dialing};
-use litefs_replication::send::Sender;
+use litefs_stream::conn::Conn;
+use litefs_stream::message::PROTOCOL;
+use litefs_stream::receive::{Dial, DialError, Dialing};
+use litefs_stream::send::Sender;
 
 /// Most of an error's body that is read.
 const MAX_ERROR_BODY: usize = 16 << 10;

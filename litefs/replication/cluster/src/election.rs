@@ -18,8 +18,8 @@ use crate::quorum::Quorum;
 use litefs_api::cluster::{FenceRequest, Peer, show_id};
 use litefs_base::timeouts::ADMISSION;
 use litefs_config::{Resolved, Role};
-use litefs_decide::epochs;
-use litefs_replication::replicas::Replicas;
+use litefs_protocol::epochs;
+use litefs_stream::replicas::Replicas;
 
 /// How often the loops check for work without being woken.
 pub(super) const LOOK: Duration = Duration::from_millis(100);

@@ -16,7 +16,7 @@ use crate::following::Follower;
 use crate::handoff::Handoff;
 use crate::takeover::{EarlyFences, Winner};
 use crate::witness;
-use litefs_decide::takeover::Takeover;
+use litefs_protocol::takeover::Takeover;
 
 /// Runs until the process ends.
 pub(crate) async fn run(winner: Arc<Winner>, follower: Arc<Follower>, handoff: Arc<Handoff>) {

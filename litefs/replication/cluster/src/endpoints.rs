@@ -29,7 +29,7 @@ use litefs_api::cluster::{
 use litefs_api::status::Detail;
 use litefs_config::NodeUrl;
 use litefs_db::NodeContext;
-use litefs_decide::timing::ELECTION_NEWS;
+use litefs_protocol::timing::ELECTION_NEWS;
 use litefs_store::identity::NEW_NODE;
 
 /// How long this node may take to apply an agreed setting.

@@ -1,4 +1,4 @@
-//! Answers a fence: this node refuses older epochs, and reports its positions. `decide::fence` has
+//! Answers a fence: this node refuses older epochs, and reports its positions. `protocol::fence` has
 //! the order of the steps.
 
 use std::collections::BTreeMap;
@@ -11,8 +11,8 @@ use crate::roles::Roles;
 use litefs_api::cluster::{FenceReply, Standing as StandingText, parse_id, show_id};
 use litefs_base::DbName;
 use litefs_db::range::Origin;
-use litefs_decide::choice::{Report, Standing};
-use litefs_decide::fence::Step;
+use litefs_protocol::choice::{Report, Standing};
+use litefs_protocol::fence::Step;
 
 /// Ends older epochs on this node, and reports its positions. Blocks.
 pub(crate) fn fence_here(roles: &Roles, epoch: u64) -> anyhow::Result<Report> {

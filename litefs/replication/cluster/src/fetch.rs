@@ -11,9 +11,9 @@ use litefs_base::{Changes, DatabaseFilter, DbName, DbPattern, Permissions};
 use litefs_db::packed::Packing;
 use litefs_db::range::Upstream;
 use litefs_db::range::{Applied, LtxRange, Origin, SnapshotStart, Wants};
-use litefs_decide::epoch_table::EpochTable;
-use litefs_decide::takeover::{Positions, Stream, is_unreported};
-use litefs_replication::{
+use litefs_protocol::epoch_table::EpochTable;
+use litefs_protocol::takeover::{Positions, Stream, is_unreported};
+use litefs_stream::{
     Batch, Fetch, Milestone, PrimaryInfo, Sink, SinkError, SnapshotReader, SnapshotRequest,
     SnapshotWriter, Source, SourceError,
 };

@@ -9,7 +9,7 @@ use tokio::sync::watch;
 use crate::election::Election;
 use crate::roles::Roles;
 use litefs_api::cluster::{FenceRequest, show_id};
-use litefs_decide::timing::RETRY;
+use litefs_protocol::timing::RETRY;
 
 /// Points the receiver at the primary. `target` has the address that the receiver follows.
 pub struct Follower {

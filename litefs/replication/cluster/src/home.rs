@@ -1,6 +1,6 @@
 //! Counts where the primary's requests come from, and keeps its home in Raft's state.
 //!
-//! `decide::home` has the rules, and `handoff::placement` moves the role. The counts go into Raft
+//! `protocol::home` has the rules, and `handoff::placement` moves the role. The counts go into Raft
 //! each hour and before a handoff, so they outlive deploys. A failover loses those of one hour.
 
 use std::cmp::Reverse;
@@ -13,8 +13,8 @@ use parking_lot::Mutex;
 
 use litefs_api::layout::{self, Source};
 use litefs_base::clock::wall_ms;
-use litefs_decide::home::{self, Demand, Distances};
-use litefs_replication::replicas::Replicas;
+use litefs_protocol::home::{self, Demand, Distances};
+use litefs_stream::replicas::Replicas;
 
 /// Requests from further regions are not counted.
 const MAX_REGION_COUNT: usize = 64;

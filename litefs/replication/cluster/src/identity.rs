@@ -27,7 +27,7 @@ use crate::election::Election;
 use crate::peers::Peers;
 use crate::ports::Ports;
 use litefs_api::cluster::{Invitation, Overview, Process, show_id};
-use litefs_decide::copies::{self, Answers, Heard};
+use litefs_protocol::copies::{self, Answers, Heard};
 use litefs_store::identity::NEW_NODE;
 
 /// How long a node that has moved looks for its cluster before it logs what it waits for.

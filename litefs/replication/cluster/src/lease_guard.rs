@@ -17,8 +17,8 @@ use crate::roles::{Call, Roles};
 use litefs_base::complaint::is_news;
 use litefs_base::observations::span_ms;
 use litefs_db::{CommitWait, DbError, NodeContext};
-use litefs_decide::timing::GUARD_GRACE;
-use litefs_decide::{doubts, epochs};
+use litefs_protocol::timing::GUARD_GRACE;
+use litefs_protocol::{doubts, epochs};
 use litefs_store::Store;
 
 /// A replica sleeps longer after so many looks without a lease and without writers.

@@ -18,8 +18,8 @@ use litefs_api::deploys::{Fitness, Releases, Report, Service, Stage, Standing};
 use litefs_base::DbName;
 use litefs_base::output::InFlight;
 use litefs_db::NodeContext;
-use litefs_decide::deploys::exposure::Exposure;
-use litefs_decide::deploys::steps::service;
+use litefs_protocol::deploys::exposure::Exposure;
+use litefs_protocol::deploys::steps::service;
 use litefs_store::Store;
 use litefs_store::data_dir::DataDir;
 

@@ -18,12 +18,12 @@ use crate::ports::{Ports, StoreSink};
 use crate::primary_programs::PrimaryPrograms;
 use litefs_base::complaint::is_news;
 use litefs_base::{DbName, chain, parallel};
-use litefs_cut_off::lock_holders::Holders;
 use litefs_db::{Db, DbError, NodeContext, Standing};
-use litefs_decide::epochs;
 use litefs_mount::watcher::Watcher;
+use litefs_protocol::epochs;
 use litefs_store::Store;
 use litefs_store::data_dir::DataDir;
+use litefs_writer_fencing::lock_holders::Holders;
 
 /// How long one try to revoke writes may take while other databases wait.
 const REVOKE_TRY: Duration = Duration::from_millis(20);

@@ -11,7 +11,7 @@ use tokio::task::{AbortHandle, JoinSet};
 use crate::following::Follower;
 use litefs_api::HttpDial;
 use litefs_api::standby::Standby;
-use litefs_replication::receive::{Dial, DialError, Dialing};
+use litefs_stream::receive::{Dial, DialError, Dialing};
 
 /// How often the list of voters is read, and a voter is tried that cannot be reached.
 const RETRY: Duration = Duration::from_secs(1);

@@ -1,4 +1,4 @@
-//! Performs the actions of a takeover on a node. `decide::takeover` decides them, and their order.
+//! Performs the actions of a takeover on a node. `protocol::takeover` decides them, and their order.
 //!
 //! An attempt runs on a blocking thread, because it waits for the disk and keeps `Roles::changing`
 //! from `Accept` to `Open`. Requests to other nodes are tasks. All results come through one queue.
@@ -25,12 +25,12 @@ use litefs_api::HttpDial;
 use litefs_api::cluster::{FenceReply, show_id};
 use litefs_base::{DbName, chain};
 use litefs_db::Ended;
-use litefs_decide::choice::Wanted;
-use litefs_decide::epochs;
-use litefs_decide::takeover::{Action, Event, Positions, Stream, Takeover, Won, fetch_outcome};
-use litefs_decide::timing::FENCE_PATIENCE;
-use litefs_replication::receive::{ReceiveConfig, Receiver};
+use litefs_protocol::choice::Wanted;
+use litefs_protocol::epochs;
+use litefs_protocol::takeover::{Action, Event, Positions, Stream, Takeover, Won, fetch_outcome};
+use litefs_protocol::timing::FENCE_PATIENCE;
 use litefs_store::Store;
+use litefs_stream::receive::{ReceiveConfig, Receiver};
 
 /// The queue of one attempt. Each action adds at most one event. `None` cancels the attempt.
 type Events = mpsc::Sender<Option<Event>>;

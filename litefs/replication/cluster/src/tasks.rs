@@ -49,8 +49,8 @@ use crate::{election_loop, warnings, witness};
 use litefs_api::cluster::ClusterApi;
 use litefs_api::layout::Deployment;
 use litefs_config::{Layout, Resolved, Role};
-use litefs_replication::replicas::Replicas;
 use litefs_store::data_dir::DataDir;
+use litefs_stream::replicas::Replicas;
 
 /// Builds a part. It gets clones of the variables before the semicolon. Its own state follows.
 macro_rules! part {

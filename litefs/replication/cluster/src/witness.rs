@@ -2,7 +2,7 @@
 //!
 //! To Raft it is an ordinary voter. If it is elected, it passes the lead on at once. It follows no
 //! stream. Every few seconds it notes the primary's positions, and it shows that note to the winner
-//! of an election (`decide::witness`).
+//! of an election (`protocol::witness`).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,7 +10,7 @@ use std::time::Duration;
 use crate::election::Election;
 use litefs_api::cluster::FenceReply;
 use litefs_api::status::Detail;
-use litefs_decide::witness::Floor;
+use litefs_protocol::witness::Floor;
 use litefs_store::Store;
 use litefs_store::data_dir::{DataDir, Witnessed};
 

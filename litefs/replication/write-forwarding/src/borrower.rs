@@ -33,10 +33,10 @@ use litefs_cluster::ports::Epochs;
 use litefs_cluster::roles::{Forwarding, Roles};
 use litefs_db::NodeContext;
 use litefs_db::{Db, DbError};
-use litefs_decide::loans::borrowing::{Action, Borrowing, Grant, Purpose, Writers};
-use litefs_decide::loans::lending::BlockingLoan;
-use litefs_decide::timing::{FORWARD_PATIENCE, RETRY};
 use litefs_net::{NODE_IDLE, Pool};
+use litefs_protocol::loans::borrowing::{Action, Borrowing, Grant, Purpose, Writers};
+use litefs_protocol::loans::lending::BlockingLoan;
+use litefs_protocol::timing::{FORWARD_PATIENCE, RETRY};
 use litefs_store::Loans;
 use litefs_traces::{self as traces, Wait};
 

@@ -28,7 +28,7 @@ use litefs_base::files::with_suffix;
 use litefs_base::timeouts::HALT_LOCK_PATIENCE;
 use litefs_base::{DbName, ListedLock};
 use litefs_db::Db;
-use litefs_decide::loans::borrowing::Purpose;
+use litefs_protocol::loans::borrowing::Purpose;
 
 /// How often the lock is checked while a program has the file open.
 const LOOK: Duration = Duration::from_millis(3);

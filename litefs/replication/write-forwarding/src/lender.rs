@@ -22,8 +22,8 @@ use litefs_cluster::roles::{Roles, is_undecided};
 use litefs_db::log::ltx_meta;
 use litefs_db::range::{LtxRange, Wants};
 use litefs_db::{Db, DbError, NodeContext, record_from_log};
-use litefs_decide::loans::lending::{Answer, Ask, Holder, Lending, OVERDUE};
-use litefs_decide::timing::LEND_PATIENCE;
+use litefs_protocol::loans::lending::{Answer, Ask, Holder, Lending, OVERDUE};
+use litefs_protocol::timing::LEND_PATIENCE;
 use litefs_store::Store;
 
 /// How long one try to revoke writes may take while other databases wait.

@@ -2,7 +2,7 @@
 //!
 //! `lender` is the primary's side and `borrower` the replica's. `halt_lock` turns a lock on
 //! `NAME-lock` into a loan, and `refusals` does so with a refused lock of SQLite.
-//! `decide::loans` makes the decisions. The invariants are there and in `db::primary::forwarded`.
+//! `protocol::loans` makes the decisions. The invariants are there and in `db::primary::forwarded`.
 //! The user documentation is in docs/develop/write-forwarding.md.
 //!
 //! This crate knows `cluster` and the parts below that.

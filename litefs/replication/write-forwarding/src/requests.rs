@@ -8,7 +8,7 @@ use hyper::Method;
 
 use crate::lender::POLL;
 use crate::{Borrower, Lender};
-use litefs_decide::loans::requests::Ticket;
+use litefs_protocol::loans::requests::Ticket;
 
 /// A request that may write. New loans wait until it is dropped.
 pub struct Prepared {

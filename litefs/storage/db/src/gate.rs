@@ -14,7 +14,7 @@ use tokio::sync::watch;
 use super::gating::{Gates, Marked, Part};
 use crate::{DbError, DbFiles, Marker, steps};
 use litefs_base::disk::OpenMode;
-use litefs_decide::confirmation::Confirmation;
+use litefs_protocol::confirmation::Confirmation;
 
 /// The gate of one database. It is off unless the database's durability is `gated`.
 #[derive(Debug)]

@@ -22,7 +22,7 @@ const STEP_LEN: u64 = 512 << 10;
 const AMPLE_LEN: u64 = 4 * crate::MAX_FILE_LEN;
 /// Changes of names let the table grow by no more than this in a commit.
 const NAMES_LEN: u64 = 64 << 10;
-/// The primary sends a refused record so often, and then snapshots (`replication::session`).
+/// The primary sends a refused record so often, and then snapshots (`stream::session`).
 const RECORD_TRY_COUNT: u32 = 2;
 
 pub(crate) fn pause_for_room() {

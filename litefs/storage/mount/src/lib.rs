@@ -21,7 +21,7 @@
 //! | `deploying` | tells a deploy what its programs are about to do |
 //! | `names` | tells databases, their companions and virtual files apart |
 //!
-//! This crate knows `db`, `store`, `files` and `cut-off`, but no connection.
+//! This crate knows `db`, `store`, `files` and `writer-fencing`, but no connection.
 
 mod among_files;
 mod bound_files;
@@ -53,11 +53,11 @@ use deploying::Wishes;
 use litefs_base::chain;
 use litefs_base::lag::Lag;
 use litefs_base::mounts::MountRecord;
-use litefs_cut_off::last_writers::LastWriters;
-use litefs_cut_off::survivors::Survivors;
 use litefs_db::{Db, DbError, NodeContext, is_same_file};
 use litefs_files::Files;
 use litefs_store::Store;
+use litefs_writer_fencing::last_writers::LastWriters;
+use litefs_writer_fencing::survivors::Survivors;
 use names::{Role, VIRTUAL, is_real_file, strip_suffix};
 
 /// Handle of a program on a database that it may write.

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use litefs_ltx::{Checksum, Header, HeaderFlags, PageSize, Pgno, Pos, Txid};
 
-use litefs_decide::epoch_table::EpochTable;
+use litefs_protocol::epoch_table::EpochTable;
 use litefs_txlog::{Log, Record, RecordMeta};
 
 /// Returns a position at the same TXID that no history has.

@@ -14,7 +14,7 @@ use litefs_base::disk::{Disk, RealDisk};
 use litefs_base::files::{read_small, read_small_text};
 use litefs_base::mounts::MountRecord;
 use litefs_db::Trust;
-pub use litefs_decide::witness::Witnessed;
+pub use litefs_protocol::witness::Witnessed;
 
 /// Names of what is done to replace a small file of the node.
 pub mod steps {

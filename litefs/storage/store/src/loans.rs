@@ -6,7 +6,7 @@ use litefs_ltx::Pos;
 
 use litefs_base::DbName;
 use litefs_db::Db;
-use litefs_decide::loans::lending::BlockingLoan;
+use litefs_protocol::loans::lending::BlockingLoan;
 
 /// Borrows databases from the primary for programs of this node.
 pub trait Loans: Send + Sync {

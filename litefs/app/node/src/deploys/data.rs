@@ -13,9 +13,9 @@ use litefs_api::conduct::PROBE_DB;
 use litefs_base::DbName;
 use litefs_cluster::election::Election;
 use litefs_db::{Db, DbError};
-use litefs_decide::deploys::history::{Baseline, Open};
-use litefs_replication::replicas::Replicas;
+use litefs_protocol::deploys::history::{Baseline, Open};
 use litefs_store::Store;
+use litefs_stream::replicas::Replicas;
 
 pub(super) const POLL: Duration = Duration::from_millis(5);
 

@@ -1,4 +1,4 @@
-//! The loop of deploys: it collects the facts, and takes the step that `decide::deploys` names.
+//! The loop of deploys: it collects the facts, and takes the step that `protocol::deploys` names.
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;
@@ -21,9 +21,9 @@ use litefs_base::complaint::is_news;
 use litefs_base::timeouts::{LOAN_TTL, RUNNING_REQUESTS};
 use litefs_cluster::handoff::fittest;
 use litefs_config::{Deploy, Resolved};
-use litefs_decide::deploys::plan::{Arrival, Moment, Plan};
-use litefs_decide::deploys::steps::{Done, Facts, Flags, Mode, Progress, Run, Step, next};
 use litefs_exec::{Order, Supervisor};
+use litefs_protocol::deploys::plan::{Arrival, Moment, Plan};
+use litefs_protocol::deploys::steps::{Done, Facts, Flags, Mode, Progress, Run, Step, next};
 
 const ARRIVAL: &str = "arrival";
 /// How often the loop looks at the programs of a trial.

@@ -1,4 +1,4 @@
-//! Deploys: the I/O around `decide::deploys` (docs/internals/deploys.md).
+//! Deploys: the I/O around `protocol::deploys` (docs/internals/deploys.md).
 //!
 //! | module | job |
 //! |---|---|

@@ -14,8 +14,8 @@ use super::data::{self, Positions};
 use super::site::{PAUSE, Site, boot_pause};
 use litefs_api::conduct::PROBE_DB;
 use litefs_api::deploys;
-use litefs_decide::deploys::steps::Progress;
 use litefs_exec::{Order, Supervisor};
+use litefs_protocol::deploys::steps::Progress;
 use litefs_store::doorman::{Doorman, Wish};
 
 /// How long a write waits for the role. Its program cannot be killed meanwhile.

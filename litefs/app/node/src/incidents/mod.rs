@@ -37,8 +37,8 @@ use litefs_config::{Consistency, Resolved};
 use litefs_db::NodeContext;
 use litefs_db::Trust;
 use litefs_proxy::Front;
-use litefs_replication::replicas::Replicas;
 use litefs_store::data_dir::{DataDir, LastSession};
+use litefs_stream::replicas::Replicas;
 use webhook::Webhook;
 
 /// A journal that cannot be written is tried again after this time.

@@ -16,7 +16,7 @@ use litefs_api::releases::is_serving;
 use litefs_base::clock;
 use litefs_base::illness::{Cause, STEADY};
 use litefs_base::observations::span_ms;
-use litefs_replication::replicas::Replicas;
+use litefs_stream::replicas::Replicas;
 
 /// A node that is silent, or has no primary, for so long is an incident. A voter that was told to
 /// stop gets the time of a deploy. Other nodes that were told to stop may be sleeping.

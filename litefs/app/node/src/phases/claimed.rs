@@ -9,11 +9,11 @@ use litefs_base::cache_note::CacheNote;
 use litefs_base::chain;
 use litefs_base::mounts::MountRecord;
 use litefs_config::{Resolved, Role};
-use litefs_cut_off::replace;
-use litefs_cut_off::survivors::{self, Survivor};
 use litefs_exec::{Signals, asks_to_stop};
 use litefs_store::data_dir::DataDir;
 use litefs_store::original;
+use litefs_writer_fencing::replace;
+use litefs_writer_fencing::survivors::{self, Survivor};
 
 /// How often to look whether programs that are waited for have ended.
 const SURVIVOR_POLL: Duration = Duration::from_millis(200);

@@ -18,10 +18,10 @@ use litefs_cluster::roles::Roles;
 use litefs_cluster::standbys::Standbys;
 use litefs_cluster::tasks::{Elected, Guard};
 use litefs_config::{Resolved, Role};
-use litefs_cut_off::lock_holders::Holders;
-use litefs_replication::receive::{ReceiveConfig, Receiver};
-use litefs_replication::replicas::Replicas;
+use litefs_stream::receive::{ReceiveConfig, Receiver};
+use litefs_stream::replicas::Replicas;
 use litefs_write_forwarding::{Borrower, LeasedEpoch, Lender, Refusals, Served, Source};
+use litefs_writer_fencing::lock_holders::Holders;
 
 /// How long a node that elects its primary waits at first before it connects to it again.
 const ELECTED_RECONNECT: Duration = Duration::from_millis(20);

@@ -10,11 +10,11 @@ use litefs_base::chain;
 use litefs_base::lag::Lag;
 use litefs_base::mounts::MountRecord;
 use litefs_config::{Passthrough, Resolved, Role};
-use litefs_cut_off::last_writers::LastWriters;
 use litefs_db::NodeContext;
 use litefs_mount::LiteVolume;
 use litefs_mount::watcher::{Running, Watcher};
 use litefs_store::data_dir::DataDir;
+use litefs_writer_fencing::last_writers::LastWriters;
 
 pub(crate) struct Mounted {
     pub(super) locks: Locks,

@@ -13,13 +13,13 @@ use litefs_base::history::History;
 use litefs_cluster::ports::LastRun;
 use litefs_cluster::ports::STATIC_EPOCH;
 use litefs_config::{Passthrough, Resolved, Role};
-use litefs_cut_off::survivors::Survivors;
 use litefs_db::log::{LogOptions, ltx_meta};
 use litefs_db::{MountState, NodeContext, NodeRole, Standing, Trust};
 use litefs_net::{Dialer, LocalClients, listen};
 use litefs_store::Store;
 use litefs_store::data_dir::DataDir;
 use litefs_store::destination::Destination;
+use litefs_writer_fencing::survivors::Survivors;
 
 pub(crate) struct Opened {
     pub(crate) node: Arc<NodeContext>,

@@ -26,9 +26,9 @@ use litefs_cluster::ports::Ports;
 use litefs_config::{Resolved, Role};
 use litefs_net::LocalClients;
 use litefs_net::allowance::Allowance;
-use litefs_replication::replicas::Replicas;
-use litefs_replication::send::{SendConfig, Sender};
-use litefs_replication::session::Limits;
+use litefs_stream::replicas::Replicas;
+use litefs_stream::send::{SendConfig, Sender};
+use litefs_stream::session::Limits;
 
 /// How long a primary that stops keeps its port open after the handoff. Proxies that still forward
 /// to it get a refusal and try the new primary; a closed connection would leave the write in doubt.

@@ -89,7 +89,7 @@ impl Desk {
         let requests = self.front.requests().unwrap_or_default();
         Counters {
             commit_count: self.ports.node.role.commit_count.load(Ordering::Relaxed),
-            sent_bytes: litefs_replication::frame::sent_len(),
+            sent_bytes: litefs_stream::frame::sent_len(),
             wait_count,
             wait_us,
             request_count: requests.response_count,

@@ -26,8 +26,8 @@ use litefs_cluster::ports::Ports;
 use litefs_db::repair::Checked;
 use litefs_db::{Db, DbError, NodeContext};
 use litefs_net::Dialer;
-use litefs_replication::replicas::Replicas;
 use litefs_store::Store;
+use litefs_stream::replicas::Replicas;
 
 /// How many bytes of a database are checked at a time.
 const PIECE_LEN: u32 = 1 << 20;

@@ -22,7 +22,7 @@ use super::http::Http;
 use super::{Entry, Files, PAGE_COUNT, Store, Traffic, Upload};
 use crate::error::chain;
 use crate::{Error, show_time};
-use litefs_values::location::{Bucket, Service, endpoint};
+use litefs_types::location::{Bucket, Service, endpoint};
 
 /// S3 takes no smaller part of an upload, and 10,000 parts at most. R2 wants equal parts.
 const MIN_PART_LEN: u64 = 5 << 20;

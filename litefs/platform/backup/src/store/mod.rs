@@ -18,7 +18,7 @@ pub use encrypted::with_keys;
 pub use web::Web;
 
 use crate::Error;
-use litefs_values::location::{Location, Place};
+use litefs_types::location::{Location, Place};
 
 /// The most entries that one listing returns. S3 returns as many for one request.
 pub const PAGE_COUNT: usize = 1000;

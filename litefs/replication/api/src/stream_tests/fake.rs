@@ -18,7 +18,7 @@ use litefs_base::{Changes, DatabaseFilter, DbName};
 use litefs_ltx::{Pgno, Pos};
 use litefs_ranges::range::RangeMeta;
 use litefs_ranges::range::{Applied, LtxRange, SnapshotStart, Wants};
-use litefs_replication::*;
+use litefs_stream::*;
 
 pub(super) const PAGE: usize = 512;
 const PAGE_SIZE: u32 = 512;

@@ -24,13 +24,13 @@ use crate::server::{Export, NodeApi, Server};
 use crate::stream::HttpDial;
 use litefs_base::DbName;
 use litefs_ltx::{Pgno, Pos};
-use litefs_replication::frame::WireBuf;
-use litefs_replication::message::{Hello, Message, Takes, Welcome};
-use litefs_replication::receive::{ReceiveConfig, ReceiveError, Receiver};
-use litefs_replication::replicas::Replicas;
-use litefs_replication::send::{SendConfig, Sender};
-use litefs_replication::session::Limits;
-use litefs_replication::*;
+use litefs_stream::frame::WireBuf;
+use litefs_stream::message::{Hello, Message, Takes, Welcome};
+use litefs_stream::receive::{ReceiveConfig, ReceiveError, Receiver};
+use litefs_stream::replicas::Replicas;
+use litefs_stream::send::{SendConfig, Sender};
+use litefs_stream::session::Limits;
+use litefs_stream::*;
 
 /// Nothing here should take long; a hang is a failure with a name.
 const PATIENCE: Duration = Duration::from_secs(20);
@@ -653,7 +653,7 @@ async fn a_replica_that_takes_no_bytes_is_left() {
     }
     let dial = HttpDial::default();
     let url = primary.url();
-    let mut conn = litefs_replication::receive::Dial::dial(&dial, &url)
+    let mut conn = litefs_stream::receive::Dial::dial(&dial, &url)
         .await
         .unwrap();
     let hello = Message::Hello(Hello {

@@ -19,10 +19,10 @@ use litefs_api::NodeError;
 use litefs_base::complaint::is_news;
 use litefs_base::{Changes, DbName, chain, parallel};
 use litefs_db::{CommitWait, Db, DbError, NodeContext};
-use litefs_decide::epochs;
-use litefs_replication::parker::Parker;
-use litefs_replication::replicas::Replicas;
+use litefs_protocol::epochs;
 use litefs_store::Store;
+use litefs_stream::parker::Parker;
+use litefs_stream::replicas::Replicas;
 
 /// When a database is tried again whose disk has failed, or whose gate is on its way off.
 const RETRY: Duration = Duration::from_millis(250);

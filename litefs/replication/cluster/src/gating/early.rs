@@ -1,5 +1,5 @@
 //! Lets a response travel beside its commit, and wait on the voter that has forwarded its request
-//! (`decide::offers`). The primary names the ends of its mark, and the voter waits for them.
+//! (`protocol::offers`). The primary names the ends of its mark, and the voter waits for them.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -15,7 +15,7 @@ use litefs_base::DbName;
 use litefs_base::timeouts::{COMMIT_PATIENCE, snapshot_time};
 use litefs_db::LoggedDb as _;
 use litefs_db::gating::Mark;
-use litefs_decide::offers::Confirmed;
+use litefs_protocol::offers::Confirmed;
 
 /// With more replication lag, a voter leaves the wait to the primary: its stream may be stuck.
 const MAX_LAG_MS: i64 = 2000;

@@ -24,8 +24,8 @@ use litefs_base::timeouts::snapshot_time;
 use litefs_db::gating::Mark;
 use litefs_db::{Db, LoggedDb, NodeContext};
 use litefs_mount::watcher::Watcher;
-use litefs_replication::parker::Parker;
 use litefs_store::Store;
+use litefs_stream::parker::Parker;
 
 /// The pause before a capture is repeated that could not find all commits.
 const RETRY: Duration = Duration::from_millis(1);

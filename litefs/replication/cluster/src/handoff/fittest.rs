@@ -14,7 +14,7 @@ use crate::election::LOOK;
 use litefs_api::cluster::show_id;
 use litefs_api::deploys::Fitness;
 use litefs_base::timeouts::LAST_HANDOFF;
-use litefs_decide::placement::{Voter, best};
+use litefs_protocol::placement::{Voter, best};
 
 /// Once a member has answered, the others get this long, and a round trip.
 const STRAGGLERS: Duration = Duration::from_millis(250);

@@ -26,8 +26,8 @@ use litefs_api::cluster::{Overview, show_id};
 use litefs_api::deploys::Fitness;
 use litefs_base::illness::Cause;
 use litefs_base::timeouts::DRAIN;
-use litefs_decide::successor::Search;
-use litefs_decide::timing::{GUARD_GRACE, HANDOFF_PATIENCE};
+use litefs_protocol::successor::Search;
+use litefs_protocol::timing::{GUARD_GRACE, HANDOFF_PATIENCE};
 
 const LOOK: Duration = Duration::from_millis(250);
 /// The pause after a try that left the role here.

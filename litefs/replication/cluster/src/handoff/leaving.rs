@@ -1,6 +1,6 @@
 //! A node that stops gives away what the cluster would miss: first the role, then its vote.
 //!
-//! The primary decides about the vote (`decide::seats`), and takes it only if three voters remain.
+//! The primary decides about the vote (`protocol::seats`), and takes it only if three voters remain.
 //! A deploy may stop the old machines before the new ones are members. So the node waits for those.
 
 use std::sync::Arc;
@@ -15,7 +15,7 @@ use crate::election::{Election, LOOK};
 use crate::voters::Occasion;
 use litefs_api::cluster::parse_id;
 use litefs_base::timeouts::{LAST_HANDOFF, NEWCOMERS};
-use litefs_decide::placement::{self, Voter};
+use litefs_protocol::placement::{self, Voter};
 
 /// How long a stopping node tries to get itself removed from the voters. The caller adds time for
 /// network round trips.

@@ -30,10 +30,10 @@ use litefs_api::cluster::{Peer, show_id};
 use litefs_base::timeouts::{DRAIN, REVOKE_ALL};
 use litefs_db::NodeContext;
 use litefs_db::range::Applied;
-use litefs_decide::placement::{Voter, best};
-use litefs_decide::timing::{FENCE_PATIENCE, HANDOFF_PATIENCE};
-use litefs_replication::replicas::Replicas;
+use litefs_protocol::placement::{Voter, best};
+use litefs_protocol::timing::{FENCE_PATIENCE, HANDOFF_PATIENCE};
 use litefs_store::Store;
+use litefs_stream::replicas::Replicas;
 
 /// How long the stream may take to send `Decided` for the last commit.
 const DECIDED: Duration = Duration::from_millis(20);

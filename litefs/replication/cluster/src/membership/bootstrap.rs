@@ -13,7 +13,7 @@ use crate::inheritance;
 use crate::ports::Ports;
 use litefs_api::cluster::{NamedPeer, Overview, show_id};
 use litefs_api::status::DbStanding;
-use litefs_decide::beginning::{Adopted, Beginner, Newcomer, beginner, first_voter_count};
+use litefs_protocol::beginning::{Adopted, Beginner, Newcomer, beginner, first_voter_count};
 
 /// How long a node that finds no other listens before it begins a cluster. It may be a member's
 /// machine with a new disk, and then that cluster calls it.

@@ -11,7 +11,7 @@ use std::time::Duration;
 use litefs_consensus::{Command, Durability};
 
 use super::Members;
-use litefs_decide::beginning::is_founded;
+use litefs_protocol::beginning::is_founded;
 
 /// After this time the log says what the node waits for.
 const QUIET: Duration = Duration::from_secs(5);

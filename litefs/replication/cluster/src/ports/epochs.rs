@@ -7,10 +7,10 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use parking_lot::{RwLock, RwLockReadGuard};
 use tokio::sync::watch;
 
-use litefs_decide::epochs;
-use litefs_replication::SinkError;
+use litefs_protocol::epochs;
 use litefs_store::Store;
 use litefs_store::data_dir::DataDir;
+use litefs_stream::SinkError;
 
 /// The epochs of one node.
 pub struct Epochs {

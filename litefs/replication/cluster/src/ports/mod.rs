@@ -26,10 +26,10 @@ use litefs_base::illness::Condition;
 use litefs_base::lag::Lag;
 use litefs_base::{DatabaseFilter, DbName};
 use litefs_db::NodeContext;
-use litefs_decide::epochs::may_take;
-use litefs_replication::SinkError;
+use litefs_protocol::epochs::may_take;
 use litefs_store::Store;
 use litefs_store::data_dir::DataDir;
+use litefs_stream::SinkError;
 
 pub use self::{epochs::Epochs, last_sign::LastRun, sink::StoreSink, source::StoreSource};
 

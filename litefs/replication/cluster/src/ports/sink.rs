@@ -18,8 +18,8 @@ use litefs_db::packed::unpack_alone;
 use litefs_db::range::Upstream;
 use litefs_db::range::{Applied, LtxRange, SnapshotStart};
 use litefs_db::{Db, DbError, Ended, IncomingSnapshot, NodeContext};
-use litefs_replication::{Batch, Milestone, PrimaryInfo, Sink, SinkError, SnapshotWriter};
 use litefs_store::Store;
+use litefs_stream::{Batch, Milestone, PrimaryInfo, Sink, SinkError, SnapshotWriter};
 
 /// Writes the data that a replica receives from its primary into the store.
 pub struct StoreSink {

@@ -16,10 +16,10 @@ use litefs_db::log::ReadAfter;
 use litefs_db::packed::Packing;
 use litefs_db::range::{LtxRange, Origin, Wants};
 use litefs_db::{Db, DbError, NodeContext, OutgoingSnapshot};
-use litefs_decide::epoch_table::EpochTable;
-use litefs_decide::history::{self, Lead};
-use litefs_replication::{Fetch, Milestone, SnapshotReader, SnapshotRequest, Source, SourceError};
+use litefs_protocol::epoch_table::EpochTable;
+use litefs_protocol::history::{self, Lead};
 use litefs_store::Store;
+use litefs_stream::{Fetch, Milestone, SnapshotReader, SnapshotRequest, Source, SourceError};
 
 fn source_error(db: &DbName, error: DbError) -> SourceError {
     match error {
@@ -304,10 +304,10 @@ impl Source for StoreSource {
         db.files().permissions(db.published())
     }
 
-    fn files_needed(&self) -> Option<litefs_replication::FilesNeeded> {
+    fn files_needed(&self) -> Option<litefs_stream::FilesNeeded> {
         let needed = self.store.files_needed();
         let (last_name, end) = self.ports.ledger.withheld().map_or(needed, |it| it.files)?;
-        Some(litefs_replication::FilesNeeded { last_name, end })
+        Some(litefs_stream::FilesNeeded { last_name, end })
     }
 
     fn now_ms(&self) -> i64 {
@@ -587,7 +587,7 @@ mod tests {
     #[test]
     fn a_fetched_commit_is_on_disk_when_it_is_shown() {
         use crate::fetch::FetchSink;
-        use litefs_replication::{Batch, Sink};
+        use litefs_stream::{Batch, Sink};
 
         let tmp = tempfile::tempdir().unwrap();
         let name: DbName = "a.db".parse().unwrap();
@@ -599,7 +599,7 @@ mod tests {
         let sink = FetchSink {
             sink: super::super::StoreSink::new(ports(tmp.path())),
             wanted: [(name.clone(), end)].into(),
-            stream: tokio::sync::watch::Sender::new(litefs_decide::takeover::Stream::CaughtUp),
+            stream: tokio::sync::watch::Sender::new(litefs_protocol::takeover::Stream::CaughtUp),
         };
         let batch = Batch {
             sender_epoch: 1,

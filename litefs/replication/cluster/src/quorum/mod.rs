@@ -1,8 +1,8 @@
 //! Makes commits wait until a majority of the voters has them on disk, or until the backlog is
-//! within its bound (`decide::backlog`).
+//! within its bound (`protocol::backlog`).
 //!
 //! Invariants:
-//! - INV-QUORUM-1: `decide::acks` defines which acknowledgements count.
+//! - INV-QUORUM-1: `protocol::acks` defines which acknowledgements count.
 //! - INV-QUORUM-2: this node counts towards the majority once its own log is on disk.
 //! - INV-QUORUM-3: commits wait while the node does not know the cluster's settings.
 //! - INV-QUORUM-4: while the voters change, a commit needs a majority of both the old and the new
@@ -29,15 +29,15 @@ use litefs_base::DbName;
 use litefs_base::timeouts::{ADMISSION, COMMIT_PATIENCE, snapshot_time};
 use litefs_db::range::Applied;
 use litefs_db::{CommitWait, Db, LoggedDb, NodeContext};
-use litefs_decide::acks::Acks;
-use litefs_decide::arrivals::{Arrivals, Wait};
-use litefs_decide::backlog::Backlog;
-use litefs_decide::epochs;
-use litefs_decide::members::is_commit_quorum;
-use litefs_decide::timing::COMMIT_POLL;
-use litefs_replication::replicas::AckListener;
+use litefs_protocol::acks::Acks;
+use litefs_protocol::arrivals::{Arrivals, Wait};
+use litefs_protocol::backlog::Backlog;
+use litefs_protocol::epochs;
+use litefs_protocol::members::is_commit_quorum;
+use litefs_protocol::timing::COMMIT_POLL;
 use litefs_store::Store;
 use litefs_store::data_dir::DataDir;
+use litefs_stream::replicas::AckListener;
 use litefs_traces as traces;
 
 /// Wakes the commits of one database. A few databases share each condition variable, so nothing is

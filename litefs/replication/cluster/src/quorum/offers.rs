@@ -1,4 +1,4 @@
-//! Counts a far voter in advance (`decide::offers`). Each stream asks for its own voter's offer.
+//! Counts a far voter in advance (`protocol::offers`). Each stream asks for its own voter's offer.
 
 use std::sync::atomic::Ordering;
 

@@ -12,9 +12,9 @@ use super::Voters;
 use crate::election::LOOK;
 use crate::fence::read_reply;
 use litefs_base::DbName;
-use litefs_decide::members;
-use litefs_decide::timing::FENCE_PATIENCE;
-use litefs_decide::witness::may_change_voters;
+use litefs_protocol::members;
+use litefs_protocol::timing::FENCE_PATIENCE;
+use litefs_protocol::witness::may_change_voters;
 
 /// How long future voters may take to catch up.
 const CATCH_UP: Duration = Duration::from_secs(2);

@@ -1,5 +1,5 @@
 //! The primary looks after the members: it admits nodes, learns their new addresses, and moves
-//! votes away from nodes that are gone. `decide::seats` has the rules.
+//! votes away from nodes that are gone. `protocol::seats` has the rules.
 //!
 //! Raft's heartbeats show who is silent. The primary asks the members for more only when something
 //! has changed.
@@ -28,8 +28,8 @@ use crate::ports::Ports;
 use litefs_api::cluster::{Overview, Process, show_id};
 use litefs_base::timeouts::VOTER_SILENCE;
 use litefs_db::NodeContext;
-use litefs_decide::seats::{self, Fitness, Layout, Machine, Node, Seat, Seats};
-use litefs_replication::replicas::Replicas;
+use litefs_protocol::seats::{self, Fitness, Layout, Machine, Node, Seat, Seats};
+use litefs_stream::replicas::Replicas;
 
 /// How soon the members are asked again while one of them is doubtful, or a change has failed.
 const AGAIN: Duration = Duration::from_secs(1);
@@ -154,7 +154,7 @@ impl Voters {
         view.voter_sets.iter().map(of).min()
     }
 
-    /// Changes the members where `decide::seats` says so.
+    /// Changes the members where `protocol::seats` says so.
     pub(super) async fn review_members(
         &self,
         review: &mut Review,

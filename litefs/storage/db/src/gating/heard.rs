@@ -13,7 +13,7 @@ use tokio::sync::Notify;
 
 use crate::range::Upstream;
 use litefs_base::DbName;
-use litefs_decide::offers::Confirmed;
+use litefs_protocol::offers::Confirmed;
 
 /// The confirmations of all databases.
 #[derive(Debug, Default)]

@@ -11,7 +11,7 @@
 //! | this one | what the databases of a node share: marks, and the history number |
 //! | `heard` | the primary's confirmations, for its responses that wait on this node |
 //! | `db::gate` | one database: its marks, and its marker on disk |
-//! | `decide::confirmation` | decides what is confirmed |
+//! | `protocol::confirmation` | decides what is confirmed |
 //!
 //! INV-GATE-3: output leaves only after a [`Mark`] that was taken after it is confirmed, and if the
 //! history number is then still the one from before its request.

@@ -18,7 +18,7 @@ use crate::range::{LtxRange, Origin, Upstream, ltx_header};
 use crate::{DbFiles, History};
 use litefs_base::disk::OpenMode;
 use litefs_base::files::read_small;
-use litefs_decide::epoch_table::{Descent, EpochTable};
+use litefs_protocol::epoch_table::{Descent, EpochTable};
 
 /// The disk step of this module.
 pub mod steps {

@@ -23,7 +23,7 @@ use crate::history::merged::Merged;
 use crate::log::{Older, RecordMeta};
 use crate::range::LtxRange;
 use crate::{DbError, Marker, PageChecksums, ReadOnly, Replica};
-use litefs_decide::epoch_table::Descent;
+use litefs_protocol::epoch_table::Descent;
 
 /// A commit that is logged and that readers do not see.
 #[derive(Debug)]

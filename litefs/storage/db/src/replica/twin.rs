@@ -7,7 +7,7 @@ use litefs_ltx::{Pos, Txid};
 
 use crate::Replica;
 use crate::tap::TappedRange;
-use litefs_decide::epoch_table::Descent;
+use litefs_protocol::epoch_table::Descent;
 
 impl Replica<'_> {
     /// Compares this history with the sender's. Returns whether the database is a twin.

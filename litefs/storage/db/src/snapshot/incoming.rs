@@ -20,8 +20,8 @@ use crate::replica::readers::Serving;
 use crate::{Db, DbError, Marker, PageChecksums, ReadOnly, steps};
 use litefs_base::disk::OpenMode;
 use litefs_base::files;
-use litefs_decide::epoch_table::Descent;
-use litefs_decide::lineage;
+use litefs_protocol::epoch_table::Descent;
+use litefs_protocol::lineage;
 
 /// How long a snapshot that bypasses the WAL waits for readers to end their transactions; new ones
 /// wait meanwhile.

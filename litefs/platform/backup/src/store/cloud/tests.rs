@@ -5,7 +5,7 @@ use std::net::{TcpListener, TcpStream};
 use std::sync::atomic::AtomicU32;
 
 use super::*;
-use litefs_values::location::Place;
+use litefs_types::location::Place;
 
 /// Returns the message for an S3 server's response, which is worded as in `object_store`.
 fn message(status: &str, code: &str) -> String {

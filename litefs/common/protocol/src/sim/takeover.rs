@@ -1,4 +1,4 @@
-//! Performs the actions of `decide::takeover` on a simulated node.
+//! Performs the actions of `protocol::takeover` on a simulated node.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

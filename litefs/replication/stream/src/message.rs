@@ -14,7 +14,7 @@ use wincode::{SchemaRead, SchemaWrite};
 use super::Milestone;
 use super::frame::{Frame, FrameError, Kind, WireBuf};
 use litefs_base::{DbName, DbPattern, Permissions};
-use litefs_decide::epoch_table::{EpochTable, Start};
+use litefs_protocol::epoch_table::{EpochTable, Start};
 use litefs_ranges::range::{Applied, MAX_MILESTONES, Origin, RangeMeta, SnapshotStart, Wants};
 
 pub use bulk::{PackedPages, PagePacker};

@@ -29,7 +29,7 @@ use bytes::Bytes;
 use litefs_ltx::{Pgno, Pos};
 
 use litefs_base::{Changes, DatabaseFilter, DbName, Permissions};
-use litefs_decide::epoch_table::EpochTable;
+use litefs_protocol::epoch_table::EpochTable;
 use litefs_ranges::packed::Packing;
 use litefs_ranges::range::Upstream;
 use litefs_ranges::range::{Applied, LtxRange, Origin, SnapshotStart, Wants};

@@ -6,7 +6,7 @@
 //! Idle ─▶ Resuming ─▶ Accepting, or Fencing if a database here is damaged
 //! ```
 //! Events go in and actions come out. `cluster::takeover` performs the actions on a node, and
-//! `decide::sim::takeover` in the simulation. Both drop the events of an earlier attempt.
+//! `protocol::sim::takeover` in the simulation. Both drop the events of an earlier attempt.
 //!
 //! INV-ELECT-1: a primary grants writes only after a quorum of voters refuses all older epochs, and
 //! after it has the most advanced copies among them (`choice`).
@@ -39,7 +39,7 @@ pub enum Action {
     Unfollow,
     /// Fence another voter, and send [`Event::Answered`] within `patience`.
     Fence { node: u64, patience: Duration },
-    /// Fence this node (`decide::fence`), and send [`Event::FencedHere`].
+    /// Fence this node (`protocol::fence`), and send [`Event::FencedHere`].
     FenceHere,
     /// Log that the lease is back. No other node is asked.
     Resume,

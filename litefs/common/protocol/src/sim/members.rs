@@ -1,7 +1,7 @@
 //! Changes of the voters. The steps follow `cluster::voters`.
 //!
 //! A node becomes a voter once it has caught up. A machine with an empty disk replaces the node
-//! that it was before. In the seeds of a platform, the shipped `decide::seats` chooses the voters.
+//! that it was before. In the seeds of a platform, the shipped `protocol::seats` chooses the voters.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

@@ -10,7 +10,7 @@
 //!
 //! The mutants from `PrimaryNotNeeded` on need gated seeds, which are slow. `tests` searches for
 //! two of them. The crate `gate-model` covers the rules of the others, and the tests of
-//! `decide::confirmation` notice those in that module. Those from `AnyLoanCommits` on need loans.
+//! `protocol::confirmation` notice those in that module. Those from `AnyLoanCommits` on need loans.
 
 pub(crate) use litefs_mutation::is_on;
 

@@ -1,4 +1,4 @@
-//! Performs the steps of `decide::fence` on a simulated node.
+//! Performs the steps of `protocol::fence` on a simulated node.
 
 use super::plots::Moment;
 use super::role::Then;

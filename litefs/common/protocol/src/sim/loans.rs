@@ -1,4 +1,4 @@
-//! Write forwarding. The shipped `decide::loans` makes the decisions, and the steps follow
+//! Write forwarding. The shipped `protocol::loans` makes the decisions, and the steps follow
 //! `write_forwarding`.
 //!
 //! In a run from [`FIRST_LOAN_SEED`] on, programs write on replicas too, and the primary serves

@@ -13,7 +13,7 @@ use crate::lane::{Item, Lane, What};
 use crate::link::{ConnShared, Link};
 use crate::message::{Message, RecordStart};
 use litefs_base::{DatabaseFilter, DbName};
-use litefs_decide::epoch_table::EpochTable;
+use litefs_protocol::epoch_table::EpochTable;
 use litefs_ranges::range::Upstream;
 use litefs_ranges::range::{LtxRange, Origin};
 

@@ -3,7 +3,7 @@
 //! | module | is a model of |
 //! |---|---|
 //! | `world` | time, faults and the commits |
-//! | `cluster` | Raft, takeovers and streams. `decide::sim` tests the real rules of those |
+//! | `cluster` | Raft, takeovers and streams. `protocol::sim` tests the real rules of those |
 //! | `ledger`, `deployer` | `cluster::ledger` and `node::deploys`. Change them together |
 //! | `programs` | migrations, servers and visitors, with the checks of what they meet |
 //! | `stories` | a platform and an operator |

@@ -1,5 +1,5 @@
 //! Offers, and responses that wait on a voter. The steps follow `cluster::quorum::offers` and
-//! `cluster::gating::early`. The shipped code of `decide::offers` makes the decisions.
+//! `cluster::gating::early`. The shipped code of `protocol::offers` makes the decisions.
 
 use std::collections::BTreeMap;
 

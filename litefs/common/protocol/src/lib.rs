@@ -1,7 +1,7 @@
 //! A node's decisions about elections, takeovers, loans and quorum commits. They use no I/O,
 //! clock or lock.
 //!
-//! The node and the simulation (`decide::sim`) run this same code, the simulation under all its
+//! The node and the simulation (`protocol::sim`) run this same code, the simulation under all its
 //! faults.
 //!
 //! This crate knows only `base`.

@@ -31,7 +31,7 @@ fn explain(failure: &Failure) -> String {
     let Failure { seed, what, story } = failure;
     format!(
         "{story}\nseed {seed}: {what}\n\
-         replay: LITEFS_SIM_SEED={seed} cargo test -p litefs-decide sim::tests::a_seed_replays -- --nocapture"
+         replay: LITEFS_SIM_SEED={seed} cargo test -p litefs-protocol sim::tests::a_seed_replays -- --nocapture"
     )
 }
 

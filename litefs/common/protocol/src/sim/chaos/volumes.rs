@@ -1,7 +1,7 @@
 //! Moves of volumes: a platform restores or clones a snapshot, a log rots, a disk falls ill.
 //!
 //! The model has no pages, so rot takes the end of a replica's log. A clone that the shipped
-//! `decide::copies` lets in is a restore, because its original is barred from then on.
+//! `protocol::copies` lets in is a restore, because its original is barred from then on.
 
 use std::collections::BTreeSet;
 
