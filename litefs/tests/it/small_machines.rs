@@ -62,7 +62,8 @@ fn with_least_memory(mut options: Options) -> Options {
     options
 }
 
-/// The second copy is that of the upkeep, if it seals the record while that is still on its way.
+/// The second copy is that of the maintenance, if it seals the record while that is still on its
+/// way.
 #[test]
 #[ignore = "nightly"]
 fn a_transaction_within_the_budget_is_in_memory_twice_at_most() {

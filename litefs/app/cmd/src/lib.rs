@@ -38,8 +38,8 @@ mod output;
 mod pages;
 mod recover;
 mod run;
-mod scribe;
 mod secret;
+mod sql_helper;
 mod stamp;
 mod status;
 mod table;
@@ -104,8 +104,8 @@ enum Command {
     Manpages(help::ManpagesArgs),
     #[command(hide = true)]
     Keep(keep::Args),
-    #[command(hide = true)]
-    Scribe(scribe::Args),
+    #[command(name = "scribe", hide = true)]
+    SqlHelper(sql_helper::Args),
     #[command(hide = true)]
     Covered(dev::covered::Args),
 }
@@ -184,7 +184,7 @@ pub fn main(args: impl IntoIterator<Item = OsString>, node: RunNode) -> i32 {
         Command::Completions(args) => help::completions(&args),
         Command::Manpages(args) => help::manpages(&args),
         Command::Keep(args) => keep::run(&args),
-        Command::Scribe(args) => scribe::run(&args),
+        Command::SqlHelper(args) => sql_helper::run(&args),
         Command::Covered(args) => dev::covered::run(&args),
     };
     exit_code(end)

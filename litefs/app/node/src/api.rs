@@ -195,7 +195,7 @@ impl Api {
             });
         let is_wal = was_wal || header.is_wal() && copied.is_ok();
         let mode = is_wal.then(|| to.query_row("PRAGMA journal_mode=wal", [], |_| Ok(())));
-        self.ports.ledger.end_edition();
+        self.ports.ledger.end_generation();
         copied?;
         mode.transpose().map_err(sqlite)?;
         drop(to);

@@ -9,8 +9,8 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
-use super::conduct::Watcher;
-use litefs_api::conduct::{PROBE_DB, is_probe};
+use super::state_watcher::Watcher;
+use litefs_api::behaviour::{PROBE_DB, is_probe};
 use litefs_api::findings::Checkup;
 use litefs_api::releases::is_serving;
 use litefs_base::{clock, files};
@@ -168,7 +168,7 @@ impl Checker {
         let in_rollback_mode = sampled.filter(|db| self.ports.node.is_primary() && has_journal(db));
         let diverged =
             (all.iter()).filter(|db| litefs_store::diverged::count(&db.paths().meta) > 0);
-        let seen = self.front.sightings();
+        let seen = self.front.observations();
         let usage = Usage {
             in_rollback_mode: in_rollback_mode.map(|db| db.name().clone()).collect(),
             databases: databases.map(|db| db.name().clone()).collect(),
@@ -190,9 +190,9 @@ impl Checker {
             let pages = litefs_base::page_locks::read();
             findings.extend(doctor::writes::slow_locks(pages, || self.request_time()));
         }
-        let (of_program, conduct) = (self.watcher).check(&in_mount, self.front.pages());
+        let (of_program, behaviour) = (self.watcher).check(&in_mount, self.front.pages());
         // The cluster's problems name that database, so the guess from the settings is needless.
-        for written in conduct.files.iter().flat_map(|it| it.values()) {
+        for written in behaviour.files.iter().flat_map(|it| it.values()) {
             findings.retain(|it| it.id != doctor::program::check_of(written).id);
         }
         findings.extend(of_program);
@@ -214,7 +214,7 @@ impl Checker {
         Checkup {
             findings: doctor::arrange(findings, &ignored),
             ignored,
-            conduct: Some(conduct),
+            behaviour: Some(behaviour),
             durability: self.config.durability.map(show_durability),
             write_forwarding: (self.config.write_forwarding.is_on()).then(|| kind.to_owned()),
             has_backup: Some(

@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use tokio::sync::watch;
 
-use litefs_api::conduct::PROBE_DB;
+use litefs_api::behaviour::PROBE_DB;
 use litefs_api::deploys::Stage;
 use litefs_base::illness::Condition;
 use litefs_base::{Changes, DatabaseFilter, DbName, chain};
@@ -16,7 +16,7 @@ use litefs_cluster::gating::early;
 use litefs_cluster::ports::Ports;
 use litefs_cluster::primary_programs::PrimaryPrograms;
 use litefs_db::{Db, Published};
-use litefs_net::allowance::Allowance;
+use litefs_net::memory_budget::MemoryBudget;
 use litefs_proxy::token::Standing;
 use litefs_proxy::{
     ClusterPort, DatabasePort, GatePort, HealthPort, Identity, InFlight, Primary, Readiness,
@@ -30,7 +30,7 @@ const POLL: Duration = Duration::from_millis(2);
 pub(super) struct Proxied {
     pub(super) ports: Arc<Ports>,
     pub(super) watcher: Arc<litefs_mount::watcher::Watcher>,
-    pub(super) allowance: Arc<Allowance>,
+    pub(super) budget: Arc<MemoryBudget>,
     pub(super) region: String,
     pub(super) home: Option<Arc<litefs_cluster::home::Keeper>>,
     pub(super) files: Option<Arc<litefs_files::Files>>,
@@ -177,8 +177,8 @@ impl ClusterPort for Proxied {
 }
 
 impl RequestPort for Proxied {
-    fn allowance(&self) -> Arc<Allowance> {
-        self.allowance.clone()
+    fn budget(&self) -> Arc<MemoryBudget> {
+        self.budget.clone()
     }
 
     fn begin_request(&self, is_write: bool, method: &hyper::Method) -> Option<InFlight> {
@@ -227,8 +227,8 @@ impl HealthPort for Proxied {
         self.ports.ledger.service()
     }
 
-    fn edition(&self) -> Option<u64> {
-        self.ports.ledger.edition()
+    fn cache_generation(&self) -> Option<u64> {
+        self.ports.ledger.cache_generation()
     }
 
     fn deploy_age(&self) -> Duration {

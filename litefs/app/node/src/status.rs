@@ -32,7 +32,7 @@ use litefs_cluster::ports::Ports;
 use litefs_config::{NodeUrl, Resolved, Role, show_durability};
 use litefs_doctor::verdict::verdict;
 use litefs_doctor::{self as doctor, Finding};
-use litefs_protocol::seats::margin;
+use litefs_protocol::voter_selection::margin;
 use litefs_proxy::Front;
 use litefs_stream::replicas::{ReplicaStatus, Replicas};
 
@@ -214,7 +214,7 @@ impl Desk {
         let is_whole = detail.has_databases() && pick.is_none();
         let is_picked = |name: &DbName| pick.is_some_and(|pick| pick.has(name.as_str()));
         let mut databases = (self.ports.store).matching(|db| is_whole || is_picked(db.name()));
-        databases.retain(|db| !litefs_api::conduct::is_probe(db.name().as_str()));
+        databases.retain(|db| !litefs_api::behaviour::is_probe(db.name().as_str()));
         let names = (!is_whole).then(|| databases.iter().map(|db| db.name().clone()).collect());
         let state = view.as_ref().map(|v| &v.state);
         let peers = |of: fn(&litefs_consensus::View) -> Vec<Peer>| view.as_ref().map(of);

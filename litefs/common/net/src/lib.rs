@@ -8,7 +8,6 @@
 //! This crate knows `security`, but no route and no database.
 
 mod admit;
-pub mod allowance;
 mod client;
 mod congestion;
 mod dial;
@@ -16,11 +15,12 @@ pub mod idle;
 mod listen;
 mod lobby;
 mod local;
+pub mod memory_budget;
 mod meter;
+pub mod mux;
 mod rate;
 mod server_tls;
 mod stream;
-pub mod trunk;
 
 pub use admit::{Admitted, Origin, admit, admit_local, as_last, begins_with_http2};
 pub use client::{NODE_IDLE, Pool, pool_builder, read_body, send_once};
@@ -28,7 +28,7 @@ pub use congestion::has_bbr;
 pub use dial::{Connector, Dialer};
 pub use dial::{SOURCE, use_builtin_resolvers};
 pub use listen::{Clients, Slot, listen};
-pub use lobby::{Lobby, Seat};
+pub use lobby::{Lobby, LobbySlot};
 pub use local::{LocalClients, relay_local};
 pub use meter::Tcp;
 pub use meter::traffic;

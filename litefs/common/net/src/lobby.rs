@@ -11,20 +11,20 @@ use tokio_util::sync::CancellationToken;
 #[derive(Debug, Clone)]
 pub struct Lobby {
     capacity: usize,
-    seats: Arc<Mutex<Seats>>,
+    slots: Arc<Mutex<LobbySlots>>,
 }
 
 #[derive(Debug, Default)]
-struct Seats {
+struct LobbySlots {
     last_no: u64,
     taken: BTreeMap<u64, CancellationToken>,
 }
 
 /// A connection's place in the lobby, until it is dropped.
 #[derive(Debug)]
-pub struct Seat {
+pub struct LobbySlot {
     no: u64,
-    seats: Arc<Mutex<Seats>>,
+    slots: Arc<Mutex<LobbySlots>>,
 }
 
 impl Lobby {
@@ -33,31 +33,31 @@ impl Lobby {
     pub fn new(capacity: usize) -> Lobby {
         Lobby {
             capacity,
-            seats: Arc::default(),
+            slots: Arc::default(),
         }
     }
 
     /// Seats a new connection; `evicted` is cancelled if it has to make room.
     #[must_use]
-    pub fn enter(&self, evicted: CancellationToken) -> Seat {
-        let mut seats = self.seats.lock();
-        if seats.taken.len() >= self.capacity
-            && let Some((_, oldest)) = seats.taken.pop_first()
+    pub fn enter(&self, evicted: CancellationToken) -> LobbySlot {
+        let mut slots = self.slots.lock();
+        if slots.taken.len() >= self.capacity
+            && let Some((_, oldest)) = slots.taken.pop_first()
         {
             oldest.cancel();
         }
-        seats.last_no += 1;
-        let no = seats.last_no;
-        seats.taken.insert(no, evicted);
-        Seat {
+        slots.last_no += 1;
+        let no = slots.last_no;
+        slots.taken.insert(no, evicted);
+        LobbySlot {
             no,
-            seats: self.seats.clone(),
+            slots: self.slots.clone(),
         }
     }
 }
 
-impl Drop for Seat {
+impl Drop for LobbySlot {
     fn drop(&mut self) {
-        self.seats.lock().taken.remove(&self.no);
+        self.slots.lock().taken.remove(&self.no);
     }
 }

@@ -25,7 +25,7 @@ use litefs_mutation::mutated;
 const THIRD_VOTER: Duration = Duration::from_secs(10);
 
 /// Returns how many voters a new cluster of these nodes waits for (INV-BEGIN-3). Three survive the
-/// loss of any one. A witness gets no vote beside a single candidate (`seats`).
+/// loss of any one. A witness gets no vote beside a single candidate (`voter_selection`).
 pub fn first_voter_count(candidate_count: usize, witness_count: usize) -> usize {
     match candidate_count {
         ..=1 => 1,

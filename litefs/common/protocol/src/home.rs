@@ -24,7 +24,7 @@ pub type Demand = BTreeMap<String, (u64, u64)>;
 pub struct Distances {
     /// The round trips from each to the others.
     pub trips: BTreeMap<String, BTreeMap<String, Duration>>,
-    /// The regions of `seats::core_regions`. It is empty while all members vote.
+    /// The regions of `voter_selection::core_regions`. It is empty while all members vote.
     pub core: BTreeSet<String>,
 }
 

@@ -27,12 +27,12 @@ pub mod loans;
 pub mod members;
 pub mod offers;
 pub mod placement;
-pub mod seats;
 #[cfg(test)]
 mod sim;
 pub mod successor;
 pub mod takeover;
 pub mod timing;
+pub mod voter_selection;
 pub mod witness;
 
 #[cfg(test)]

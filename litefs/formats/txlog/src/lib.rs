@@ -23,9 +23,9 @@
 //! cursor of the end are never lost to sealing.
 //!
 //! One thread appends, others read and [`maintain`](Log::maintain). Locks, in the order in which
-//! they are taken: `upkeep` (maintain, restart), `writer` (append), `syncer` (fdatasync), `state`
-//! (memory only, held for moments). Recent records stay in memory, bounded by `tail_cache_bytes`:
-//! the oldest go first, and readers of those go to the disk.
+//! they are taken: `maintenance` (maintain, restart), `writer` (append), `syncer` (fdatasync),
+//! `state` (memory only, held for moments). Recent records stay in memory, bounded by
+//! `tail_cache_bytes`: the oldest go first, and readers of those go to the disk.
 //!
 //! An LTX file is opaque here: [`LogOptions::ltx_meta`] looks into it.
 
@@ -182,7 +182,7 @@ pub struct Log {
     disk: Arc<dyn Disk>,
     paths: Paths,
     options: LogOptions,
-    upkeep: Mutex<()>,
+    maintenance: Mutex<()>,
     writer: Mutex<Writer>,
     /// Held during a sync. Threads that arrive meanwhile share the next sync.
     syncer: Mutex<Syncer>,
@@ -190,11 +190,11 @@ pub struct Log {
     large: Mutex<SharedBytes<read::LargeRecord>>,
     /// Each record or two is synced.
     is_synced_often: std::sync::atomic::AtomicBool,
-    /// Full segments that upkeep leaves as they are.
+    /// Full segments that maintenance leaves as they are.
     segments_left: std::sync::atomic::AtomicUsize,
-    /// Upkeep leaves the records after this TXID.
+    /// Maintenance leaves the records after this TXID.
     left_after: std::sync::atomic::AtomicU64,
-    /// Upkeep compacts no record after this TXID.
+    /// Maintenance compacts no record after this TXID.
     compacted_upto: std::sync::atomic::AtomicU64,
     /// How often the log was reset since it was opened.
     reset_count: std::sync::atomic::AtomicU64,
@@ -225,7 +225,7 @@ impl Log {
             disk,
             paths,
             options,
-            upkeep: Mutex::new(()),
+            maintenance: Mutex::new(()),
             writer: Mutex::new(Writer::default()),
             syncer: Mutex::default(),
             large: Mutex::default(),

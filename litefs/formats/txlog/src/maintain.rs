@@ -18,7 +18,7 @@ const MERGED_AT_ONCE: usize = 128;
 /// Makes one LTX file of several that follow each other.
 pub type Compact<'a, E> = dyn Fn(&[&[u8]]) -> Result<Vec<u8>, E> + 'a;
 
-/// The result of one round of upkeep.
+/// The result of one round of maintenance.
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
 pub struct Maintained {
     /// Segments that became LTX files.
@@ -52,13 +52,13 @@ impl Log {
         self.segments_left.store(count, Ordering::Relaxed);
     }
 
-    /// Makes upkeep leave every file that has a record after `txid`. Upkeep drops positions, and
-    /// the caller has seen them only that far.
+    /// Makes maintenance leave every file that has a record after `txid`. Maintenance drops
+    /// positions, and the caller has seen them only that far.
     pub fn leave_after(&self, txid: Txid) {
         self.left_after.store(txid.0, Ordering::Relaxed);
     }
 
-    /// Makes upkeep compact no record after `txid`, so that each position stays readable.
+    /// Makes maintenance compact no record after `txid`, so that each position stays readable.
     pub fn compact_up_to(&self, txid: Txid) {
         self.compacted_upto.store(txid.0, Ordering::Relaxed);
     }
@@ -82,7 +82,7 @@ impl Log {
         pinned: Option<Txid>,
         sync_files: &dyn Fn() -> io::Result<()>,
     ) -> Result<Maintained, Error> {
-        let _upkeep = self.upkeep.lock();
+        let _maintenance = self.maintenance.lock();
         let mut done = Maintained::default();
         let sealed = self.seal_full(compact, &mut done);
         self.abandon_unreadable()?;
@@ -104,7 +104,7 @@ impl Log {
         pinned: Txid,
         sync_files: &dyn Fn() -> io::Result<()>,
     ) -> Result<u32, Error> {
-        let (_upkeep, mut done) = (self.upkeep.lock(), Maintained::default());
+        let (_maintenance, mut done) = (self.maintenance.lock(), Maintained::default());
         self.retain(None, max_len, Some(pinned), sync_files, &mut done)?;
         Ok(done.removed)
     }

@@ -30,7 +30,7 @@ impl Log {
     /// was decided and then interrupted: [`reopen`](Log::reopen), or opening the log again,
     /// finishes it.
     pub fn restart(&self, meta: &RecordMeta, older: Older) -> Result<(), Error> {
-        let _upkeep = self.upkeep.lock();
+        let _maintenance = self.maintenance.lock();
         let mut writer = self.writer.lock();
         let _syncer = self.syncer.lock();
         let kind = Kind::Base(older);

@@ -122,7 +122,7 @@ impl Log {
     /// # Errors
     /// `Io`; the log is then as broken as before, and this can be tried again.
     pub fn reopen(&self) -> Result<Vec<Finding>, Error> {
-        let _upkeep = self.upkeep.lock();
+        let _maintenance = self.maintenance.lock();
         let mut writer = self.writer.lock();
         let _syncer = self.syncer.lock();
         let appended = {

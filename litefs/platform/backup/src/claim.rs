@@ -16,7 +16,7 @@ use litefs_ltx::Txid;
 use litefs_mutation::mutated;
 use serde::{Deserialize, Serialize};
 
-use crate::stints::Stints;
+use crate::periods::OwnerPeriods;
 use crate::store::{Files, Store};
 use crate::{Error, State, show_time};
 
@@ -176,11 +176,15 @@ pub(crate) struct Claim {
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) has_seams: bool,
     /// The generation with which the claim was last taken from a copy or another cluster.
-    /// Without `stints`, the diverged uploads of earlier writers count as that one's.
+    /// Without `periods`, the diverged uploads of earlier writers count as that one's.
     #[serde(default)]
     pub(crate) own_from: u32,
-    #[serde(default, skip_serializing_if = "Stints::is_empty")]
-    pub(crate) stints: Stints,
+    #[serde(
+        rename = "stints",
+        default,
+        skip_serializing_if = "OwnerPeriods::is_empty"
+    )]
+    pub(crate) periods: OwnerPeriods,
     /// The settings of the writer's cluster. This crate does not look into them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) settings: Option<serde_json::Value>,
@@ -190,9 +194,9 @@ impl Claim {
     /// Returns whether the primary that took the claim with this generation was of the writer's
     /// cluster, or of one that it has recovered.
     pub(crate) fn is_own(&self, writer: u32) -> bool {
-        match self.stints.is_empty() {
+        match self.periods.is_empty() {
             true => writer >= self.own_from,
-            false => self.stints.is_own(writer),
+            false => self.periods.is_own(writer),
         }
     }
 

@@ -1,5 +1,5 @@
 //! The model of a backup's requests and bytes. It follows the rules of the crate `backup`
-//! (`writer/line.rs`, `look.rs` and `upkeep.rs`), for commits that are spread evenly.
+//! (`writer/line.rs`, `look.rs` and `maintenance.rs`), for commits that are spread evenly.
 
 use crate::cluster::{Backup, Work};
 use crate::month::{BackupMonth, Requests};
@@ -66,7 +66,7 @@ pub(crate) fn month(work: &Work, backup: &Backup, uploads: Requests) -> BackupMo
     let looked_at =
         looks * (work.written_count.clamp(1.0, 2.0)).max(work.written_count / LOOKS_A_DAY);
     // Beside a writer, a snapshot takes two uploads and a download.
-    let upkeep = Requests {
+    let maintenance = Requests {
         write_requests: snapshots * 2.0 * upload_count + looks + looked_at * LOOK_LISTINGS,
         read_requests: (snapshots + checks) * (len / DOWNLOAD_PART_LEN).ceil()
             + looked_at * LOOK_READS,
@@ -76,7 +76,7 @@ pub(crate) fn month(work: &Work, backup: &Backup, uploads: Requests) -> BackupMo
     let added_len = uploads.sent_bytes + snapshots * len;
     BackupMonth {
         uploads,
-        upkeep,
+        maintenance,
         stored_bytes: work.database_len + added_len * kept_months.unwrap_or(1.0),
     }
 }

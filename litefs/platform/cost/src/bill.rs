@@ -55,7 +55,7 @@ pub(crate) fn items(cluster: &Cluster<'_>, month: &Month, prices: &Prices) -> Ve
 }
 
 fn of_backup(backup: &BackupMonth, store: &Store, internet_gb: f64) -> [Item; 3] {
-    let all = backup.uploads.zip(backup.upkeep, |a, b| a + b);
+    let all = backup.uploads.zip(backup.maintenance, |a, b| a + b);
     let (writes, reads) = (all.write_requests, all.read_requests);
     let (sent, received) = (all.sent_bytes, all.received_bytes);
     [

@@ -232,7 +232,7 @@ impl<'a> Sample<'a> {
             let mut month = backup::month(&cluster.work, &settings, counted);
             if self.seconds >= DAY_SECONDS {
                 // The counters have the checks and the snapshots of so long a time.
-                month.upkeep = Requests::default();
+                month.maintenance = Requests::default();
             }
             month
         });

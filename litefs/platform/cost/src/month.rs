@@ -24,7 +24,8 @@ pub(crate) struct BackupMonth {
     /// Uploads of commits, and their merges. Of a measurement: all that was counted.
     pub(crate) uploads: Requests,
     /// Snapshots and daily checks. They are always computed.
-    pub(crate) upkeep: Requests,
+    #[serde(rename = "upkeep")]
+    pub(crate) maintenance: Requests,
     pub(crate) stored_bytes: f64,
 }
 
@@ -81,7 +82,7 @@ impl Month {
                 let ratios = to.zip(from, |to, from| if from > 0.0 { to / from } else { 1.0 });
                 let uploads = real.uploads.zip(ratios, |count, ratio| count * ratio);
                 Some(BackupMonth {
-                    upkeep: real.upkeep,
+                    maintenance: real.maintenance,
                     ..backup::month(&after.work, &new, uploads)
                 })
             }

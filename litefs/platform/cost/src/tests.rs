@@ -250,7 +250,7 @@ fn a_window_subtracts_the_counters_unless_the_node_has_restarted() {
 
 #[test]
 fn only_a_sample_of_less_than_a_day_gets_computed_checks_and_snapshots() {
-    for (counted_ms, has_upkeep) in [(3_600_000, true), (86_400_000, false)] {
+    for (counted_ms, has_maintenance) in [(3_600_000, true), (86_400_000, false)] {
         let mut primary = node(1, "fra", &[]);
         primary.usage = primary.usage.map(|usage| Usage {
             counted_ms,
@@ -260,8 +260,8 @@ fn only_a_sample_of_less_than_a_day_gets_computed_checks_and_snapshots() {
             backup: Some(BackupUsage::default()),
             ..usage
         });
-        let upkeep = measure(&[primary]).month.backup.unwrap().upkeep;
-        assert_eq!(upkeep.received_bytes > 30e9, has_upkeep);
+        let maintenance = measure(&[primary]).month.backup.unwrap().maintenance;
+        assert_eq!(maintenance.received_bytes > 30e9, has_maintenance);
     }
 }
 

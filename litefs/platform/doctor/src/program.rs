@@ -5,7 +5,7 @@ use std::path::Path;
 
 use super::problems::{Found, rows};
 use super::{Finding, checks};
-use litefs_api::conduct::{Conduct, Page, STEADY_GAP_MS, Written};
+use litefs_api::behaviour::{Page, ProgramBehaviour, STEADY_GAP_MS, Written};
 use litefs_api::releases::stands_aside;
 use litefs_api::status::{NodeRow, NodeStatus, Status};
 use litefs_base::illness::Cause;
@@ -107,8 +107,8 @@ pub(super) fn compare(heard: &[&NodeStatus]) -> Vec<Finding> {
     let mut heard = heard.to_vec();
     heard.retain(|node| !stands_aside(node.release.as_ref()));
     let nodes = heard.iter().filter_map(|node| {
-        let conduct = node.checkup.as_ref()?.conduct.as_ref()?;
-        Some((node.node.hostname.as_str(), conduct))
+        let behaviour = node.checkup.as_ref()?.behaviour.as_ref()?;
+        Some((node.node.hostname.as_str(), behaviour))
     });
     let mut nodes = Vec::from_iter(nodes);
     // The text must not depend on the node that was asked.
@@ -118,7 +118,7 @@ pub(super) fn compare(heard: &[&NodeStatus]) -> Vec<Finding> {
     found
 }
 
-fn differing_pages(nodes: &[(&str, &Conduct)]) -> Option<Finding> {
+fn differing_pages(nodes: &[(&str, &ProgramBehaviour)]) -> Option<Finding> {
     let differ = |a: &Page, b: &Page| {
         // The other node may have changed its status too since it was asked, as after a deploy.
         let lasts = a.at_ms >= b.changed_ms && b.at_ms >= a.changed_ms;
@@ -225,7 +225,7 @@ mod tests {
 
     #[test]
     fn statuses_count_only_for_the_same_request_in_the_same_state_at_about_the_same_time() {
-        let with = |(state, request, status, at_ms)| Conduct {
+        let with = |(state, request, status, at_ms)| ProgramBehaviour {
             state,
             pages: vec![Page {
                 request,
@@ -234,7 +234,7 @@ mod tests {
                 at_ms,
                 ..Page::default()
             }],
-            ..Conduct::default()
+            ..ProgramBehaviour::default()
         };
         for (other, is_found) in [
             ((1, 7, 200, 5000), true),
@@ -256,7 +256,7 @@ mod tests {
 
     #[test]
     fn beside_commits_a_difference_counts_once_both_nodes_have_kept_it() {
-        let with = |status: u16, at_ms, steady_ms| Conduct {
+        let with = |status: u16, at_ms, steady_ms| ProgramBehaviour {
             state: status.into(),
             steady: vec![Page {
                 status,
@@ -264,7 +264,7 @@ mod tests {
                 steady_ms,
                 ..Page::default()
             }],
-            ..Conduct::default()
+            ..ProgramBehaviour::default()
         };
         for (status, at_ms, steady_ms, is_found) in [
             (401, 30_000, 9000, true),

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::{Finding, checks, some_of};
-use litefs_api::conduct::PROBE_DB;
+use litefs_api::behaviour::PROBE_DB;
 use litefs_api::pages::is_words;
 use litefs_base::DbName;
 use litefs_config::{Proxy, Resolved};

@@ -26,11 +26,11 @@ use super::idle::{Idle, may_idle};
 use super::limits::Limits;
 use super::routes::Route;
 use super::{Forwarded, NodeError, OwnNames, access, browsers};
-use litefs_net::allowance::{Allowance, head_len};
 use litefs_net::as_last;
 use litefs_net::idle::Detachable;
-use litefs_net::trunk::{self, Pipe};
-use litefs_net::{Admitted, Lobby, Origin, Seat, Slot, Strangers, admit, admit_local};
+use litefs_net::memory_budget::{MemoryBudget, head_len};
+use litefs_net::mux::{self, Pipe};
+use litefs_net::{Admitted, Lobby, LobbySlot, Origin, Slot, Strangers, admit, admit_local};
 use litefs_security::Security;
 
 /// A proxy takes 200 headers from a client, and adds some.
@@ -47,7 +47,7 @@ const HEADER_TIMEOUT: Duration = Duration::from_secs(10);
 const MAX_STREAMS: u32 = 100;
 /// How often a silent client of HTTP/2 is asked whether it is there.
 const PING: Duration = Duration::from_secs(20);
-/// How often a trunk looks whether its secret is being replaced.
+/// How often a mux connection looks whether its secret is being replaced.
 const OUTDATED: Duration = Duration::from_secs(1);
 
 /// What all connections of a node share.
@@ -72,7 +72,7 @@ pub(super) struct Guards {
 }
 
 impl Guards {
-    pub(super) fn new(of_clients: Arc<Allowance>) -> Guards {
+    pub(super) fn new(of_clients: Arc<MemoryBudget>) -> Guards {
         Guards {
             strangers: Strangers::default(),
             of_clients: Limits::within(of_clients),
@@ -85,11 +85,11 @@ impl Guards {
 struct Client {
     slot: Mutex<Slot>,
     /// Its place in the lobby, until a request of it is allowed.
-    seat: Mutex<Option<Seat>>,
+    lobby_slot: Mutex<Option<LobbySlot>>,
     /// Ends the connection at once.
     cut_off: CancellationToken,
-    /// Set when the connection turns into a trunk.
-    trunk: Mutex<Option<OnUpgrade>>,
+    /// Set when the connection turns into a mux connection.
+    mux: Mutex<Option<OnUpgrade>>,
     idle: Idle,
 }
 
@@ -98,9 +98,9 @@ impl Client {
         let cut_off = CancellationToken::new();
         Arc::new(Client {
             slot: Mutex::new(slot),
-            seat: Mutex::new(lobby.map(|lobby| lobby.enter(cut_off.clone()))),
+            lobby_slot: Mutex::new(lobby.map(|lobby| lobby.enter(cut_off.clone()))),
             cut_off,
-            trunk: Mutex::default(),
+            mux: Mutex::default(),
             idle: Idle::default(),
         })
     }
@@ -130,7 +130,7 @@ impl Connections {
             () = serving() => {}
             () = client.cut_off.cancelled() => {}
         }
-        if client.seat.lock().is_some() {
+        if client.lobby_slot.lock().is_some() {
             strangers.note_failure(from.ip(), Instant::now());
         }
     }
@@ -201,11 +201,11 @@ impl Connections {
                 })
                 .await;
         }
-        let upgrade = client.trunk.lock().take();
+        let upgrade = client.mux.lock().take();
         if let Some(upgrade) = upgrade {
             let serve_pipe = |slot, pipe| self.clone().serve_pipe(slot, pipe, origin.clone());
             let (slots, retired) = (&self.forwarding, outdated(&origin));
-            Box::pin(trunk::serve(
+            Box::pin(mux::serve(
                 upgrade,
                 slots,
                 serve_pipe,
@@ -216,8 +216,8 @@ impl Connections {
         }
     }
 
-    /// Serves one pipe of a trunk. A shutdown does not close it: its request is on the way, and
-    /// the other node could not tell whether that was done.
+    /// Serves one pipe of a mux connection. A shutdown does not close it: its request is on the
+    /// way, and the other node could not tell whether that was done.
     async fn serve_pipe(self: Arc<Self>, slot: Slot, pipe: Pipe, origin: Origin) {
         let client = Client::new(slot, None);
         let hyper = |io| {
@@ -269,7 +269,7 @@ impl Connections {
     ) -> Response {
         let Client {
             slot,
-            seat,
+            lobby_slot,
             cut_off,
             ..
         } = client;
@@ -281,7 +281,7 @@ impl Connections {
         {
             return as_last(refusal.into_response());
         }
-        *seat.lock() = None;
+        *lobby_slot.lock() = None;
         let forwarded = self.forwarded.as_ref();
         let response = match forwarded.filter(|forwarded| forwarded.takes(request.headers())) {
             Some(_) if !move_to(&self.forwarding, slot) => no_room(),
@@ -293,8 +293,8 @@ impl Connections {
                 if let Err(refusal) = browsers::check(&self.names, origin, &request) {
                     return as_last(refusal.into_response());
                 }
-                if let Some((response, upgrade)) = trunk::accept(&mut request) {
-                    *client.trunk.lock() = Some(upgrade);
+                if let Some((response, upgrade)) = mux::accept(&mut request) {
+                    *client.mux.lock() = Some(upgrade);
                     return response;
                 }
                 let limits = match origin.is_node() {

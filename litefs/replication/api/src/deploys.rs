@@ -55,13 +55,13 @@ pub struct Request {
     /// The caller's id, 16 hex digits.
     pub node: String,
     /// The caller's wish.
-    pub wish: Wish,
+    pub wish: DeployStep,
 }
 
 /// The step that a deploying node asks for.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Wish {
+pub enum DeployStep {
     /// To go first among the nodes of this release, for some seconds.
     Claim(String),
     /// That new writes wait for a moment, because its migration begins to read.

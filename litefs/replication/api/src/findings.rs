@@ -60,5 +60,6 @@ pub struct Checkup {
     pub write_forwarding: Option<String>,
     /// The behaviour of the node's program, if the node has looked.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub conduct: Option<crate::conduct::Conduct>,
+    #[serde(rename = "conduct")]
+    pub behaviour: Option<crate::behaviour::ProgramBehaviour>,
 }

@@ -11,11 +11,11 @@
 
 mod access;
 pub mod backup;
+pub mod behaviour;
 pub mod browsers;
 pub mod changes;
 pub mod client;
 pub mod cluster;
-pub mod conduct;
 mod connection;
 mod credentials;
 pub mod dashboard;

@@ -23,7 +23,7 @@ use tower_service::Service as _;
 use super::NodeError;
 use super::routes::{self, Content, Kind, Route};
 use litefs_net::Rate;
-use litefs_net::allowance::{self, Allowance, Part, Use};
+use litefs_net::memory_budget::{self, MemoryBudget, Part, Use};
 
 /// Bodies and answers up to this length are bounded by the number of requests alone.
 const SMALL_LEN: usize = 64 << 10;
@@ -138,7 +138,7 @@ impl Quota {
 pub(super) struct Limits {
     quotas: Vec<Quota>,
     buffered: Arc<Semaphore>,
-    allowance: Arc<Allowance>,
+    budget: Arc<MemoryBudget>,
 }
 
 impl Default for Limits {
@@ -151,26 +151,26 @@ impl Default for Limits {
         Limits {
             quotas: quotas.into(),
             buffered: Arc::new(Semaphore::new(MAX_BUFFERED_LEN)),
-            allowance: Arc::default(),
+            budget: Arc::default(),
         }
     }
 }
 
 impl Limits {
-    /// Makes quotas whose requests take their memory from an allowance.
-    pub(super) fn within(allowance: Arc<Allowance>) -> Limits {
+    /// Makes quotas whose requests take their memory from a memory budget.
+    pub(super) fn within(budget: Arc<MemoryBudget>) -> Limits {
         Limits {
-            allowance,
+            budget,
             ..Limits::default()
         }
     }
 
     async fn take_memory(&self, usage: Use, len: usize) -> Result<Arc<Part>, NodeError> {
-        let claim = self.allowance.claim();
+        let claim = self.budget.claim();
         // Other streams keep their memory. This wait is only for stalled clients to be gone.
         let patience = match usage {
             Use::Lasting => Duration::from_millis(10),
-            _ => allowance::PATIENCE,
+            _ => memory_budget::PATIENCE,
         };
         let what =
             "other clients have used up its memory; raise `memory` in litefs.yml if it lasts";
@@ -196,7 +196,7 @@ impl Limits {
         let quota = quota.expect("every kind has a rule");
         let mut place = quota.enter()?;
         if let Some((usage, len)) = route.and_then(memory_of) {
-            let head_len = allowance::head_len(head.uri.query().unwrap_or(""), &head.headers);
+            let head_len = memory_budget::head_len(head.uri.query().unwrap_or(""), &head.headers);
             place.memory = Some(self.take_memory(usage, len + head_len).await?);
         }
         let (body, memory) = match route.and_then(|route| route.request) {

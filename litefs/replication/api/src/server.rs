@@ -39,7 +39,7 @@ use super::routes::{Content, Kind, Need, Route, Table};
 use super::status::Protection;
 use super::stream::{TAKEOVER, accept};
 use litefs_base::DbName;
-use litefs_net::allowance::Allowance;
+use litefs_net::memory_budget::MemoryBudget;
 use litefs_net::{Clients, Dialer, Lobby, LocalClients};
 use litefs_stream::message::PROTOCOL;
 use litefs_stream::send::Sender;
@@ -148,7 +148,7 @@ pub struct Server {
     dialer: Dialer,
     local: Option<LocalClients>,
     names: OwnNames,
-    allowance: Arc<Allowance>,
+    budget: Arc<MemoryBudget>,
     pub(super) closing: CancellationToken,
 }
 
@@ -164,7 +164,7 @@ impl Server {
             dialer: Dialer::Plain,
             local: None,
             names: OwnNames::default(),
-            allowance: Arc::default(),
+            budget: Arc::default(),
             closing: CancellationToken::new(),
         }
     }
@@ -194,8 +194,8 @@ impl Server {
 
     /// Sets the memory of the node's clients.
     #[must_use]
-    pub fn with_allowance(self, allowance: Arc<Allowance>) -> Server {
-        Server { allowance, ..self }
+    pub fn with_budget(self, budget: Arc<MemoryBudget>) -> Server {
+        Server { budget, ..self }
     }
 
     /// Returns whether callers need credentials.
@@ -223,7 +223,7 @@ impl Server {
         let mut clients = Clients::new(listener, slots);
         let shared = Arc::new(Connections {
             lobby: Lobby::new(MAX_UNPROVED),
-            guards: Guards::new(self.allowance.clone()),
+            guards: Guards::new(self.budget.clone()),
             names: self.names.clone(),
             routes,
             // `limits` has bounded the bodies.

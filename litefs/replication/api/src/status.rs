@@ -427,7 +427,7 @@ pub struct NodeFacts {
     pub unreplicated: BTreeMap<String, String>,
     /// The state that its programs keep outside the mount, by its place, if it watches programs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub outside: Option<BTreeMap<String, crate::conduct::Written>>,
+    pub outside: Option<BTreeMap<String, crate::behaviour::Written>>,
     /// It has missed writes of its programs, so `outside` may lack places.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub misses_writes: bool,

@@ -45,7 +45,8 @@ struct Notice {
     /// The sender's clock.
     at_ms: i64,
     /// Replicas keep responses for as long as this stays the same (`proxy::cache`).
-    edition: Option<u64>,
+    #[serde(rename = "edition")]
+    generation: Option<u64>,
 }
 
 /// The positions at which a primary's streams end during its deploy.
@@ -90,10 +91,10 @@ pub struct Known {
     notice_no: u64,
     /// The last epoch in which this node has led, and has taken the releases from Raft.
     led_epoch: u64,
-    /// The random part of this process's editions, if it names any.
-    first_edition: Option<u64>,
-    /// The edition that the present stream has named.
-    heard_edition: Option<u64>,
+    /// The random part of this process's cache generations, if it names any.
+    first_generation: Option<u64>,
+    /// The cache generation that the present stream has named.
+    heard_generation: Option<u64>,
 }
 
 pub struct Ledger {
@@ -131,8 +132,8 @@ impl Ledger {
                 withheld: None,
                 notice_no: releases.revision,
                 led_epoch: 0,
-                first_edition: None,
-                heard_edition: None,
+                first_generation: None,
+                heard_generation: None,
                 releases: Arc::new(releases),
             }),
         }
@@ -333,26 +334,26 @@ impl Ledger {
     }
 
     /// Lets replicas keep this node's responses. Call it before the node serves.
-    pub fn name_editions(&self) {
-        (self.known).send_modify(|it| it.first_edition = Some(rand::random()));
-        self.end_edition();
+    pub fn name_generations(&self) {
+        (self.known).send_modify(|it| it.first_generation = Some(rand::random()));
+        self.end_generation();
     }
 
     /// Has the replicas forget the responses that they keep.
-    pub fn end_edition(&self) {
-        if self.known.borrow().first_edition.is_some() {
+    pub fn end_generation(&self) {
+        if self.known.borrow().first_generation.is_some() {
             self.known.send_modify(|it| it.notice_no += 1);
             self.wake_streams();
         }
     }
 
-    /// Returns the primary's edition, while a stream would bring the next one.
-    pub fn edition(&self) -> Option<u64> {
-        self.known.borrow().heard_edition
+    /// Returns the primary's cache generation, while a stream would bring the next one.
+    pub fn cache_generation(&self) -> Option<u64> {
+        self.known.borrow().heard_generation
     }
 
-    pub(crate) fn forget_edition(&self) {
-        (self.known).send_if_modified(|it| it.heard_edition.take().is_some());
+    pub(crate) fn forget_generation(&self) {
+        (self.known).send_if_modified(|it| it.heard_generation.take().is_some());
     }
 
     /// Returns the notice for a stream, unless it has the number `sent_no`.
@@ -364,7 +365,8 @@ impl Ledger {
                 .withheld
                 .as_ref()
                 .is_some_and(|it| it.epoch == self.epoch()),
-            edition: (known.first_edition).map(|it| it ^ (self.epoch() << 32) ^ known.notice_no),
+            generation: (known.first_generation)
+                .map(|it| it ^ (self.epoch() << 32) ^ known.notice_no),
             at_ms: litefs_base::clock::wall_ms(),
         };
         Some((known.notice_no, serde_json::to_string(&notice).ok()?))
@@ -384,7 +386,7 @@ impl Ledger {
         self.known.send_modify(|known| {
             let before = known.releases.clone();
             self.take(known, notice.releases);
-            known.heard_edition = notice.edition;
+            known.heard_generation = notice.generation;
             (known.exposure).hear(&before, &known.releases, notice.is_withheld, notice.at_ms);
         });
         self.save();

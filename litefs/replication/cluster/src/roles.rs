@@ -143,9 +143,9 @@ impl Roles {
     /// # Errors
     /// They are not gone in time.
     pub fn clear_way(&self) -> anyhow::Result<()> {
-        let doorman = self.store.doorman.read().clone();
+        let write_guard = self.store.write_guard.read().clone();
         anyhow::ensure!(
-            doorman.is_none_or(|it| it.prepare_for_role()),
+            write_guard.is_none_or(|it| it.prepare_for_role()),
             "a program of the new release was killed, and has not ended yet"
         );
         Ok(())

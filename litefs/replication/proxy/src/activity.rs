@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
-use litefs_net::allowance::{Claim, Part, Use};
+use litefs_net::memory_budget::{Claim, Part, Use};
 
 /// The memory of a connection covers a head of this length.
 const SHORT_HEAD_LEN: usize = 4 << 10;
@@ -183,7 +183,7 @@ impl Drop for Busy {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use litefs_net::allowance::Allowance;
+    use litefs_net::memory_budget::MemoryBudget;
 
     #[test]
     fn slow_heads_and_silence_have_limits_of_their_own() {
@@ -192,7 +192,7 @@ mod tests {
             idle: Some(Duration::from_secs(5)),
             answer: None,
         };
-        let activity = Arc::new(Activity::new(false, Arc::<Allowance>::default().claim()));
+        let activity = Arc::new(Activity::new(false, Arc::<MemoryBudget>::default().claim()));
         let t0 = activity.state.lock().idle_since;
         let after = |s| t0 + Duration::from_secs(s);
         assert!(matches!(

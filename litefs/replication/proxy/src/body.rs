@@ -19,7 +19,7 @@ use super::hold::{self, Held};
 use super::outflow::Outflow;
 use super::port::InFlight;
 use super::requests::Running;
-use litefs_net::allowance::{Claim, NARROW_LEN, Part, Reporting};
+use litefs_net::memory_budget::{Claim, NARROW_LEN, Part, Reporting};
 
 /// So much of a request can be sent again, and the rest of the chunk that reaches this length.
 pub(super) const KEPT_LEN: usize = 128 << 10;

@@ -16,7 +16,7 @@ use super::port::{
 use super::token::Standing;
 use litefs_base::illness::Condition;
 use litefs_base::{ChangeHub, Changes, DatabaseFilter, DbName};
-use litefs_net::allowance::Allowance;
+use litefs_net::memory_budget::MemoryBudget;
 
 /// The memory of the clients.
 pub(super) const ALLOWED_LEN: usize = 4 << 20;
@@ -25,7 +25,7 @@ pub(super) struct FakeNode {
     dbs: Mutex<BTreeMap<DbName, Standing>>,
     hub: ChangeHub,
     condition: Condition,
-    allowance: Arc<Allowance>,
+    budget: Arc<MemoryBudget>,
     primary: watch::Sender<Primary>,
     hides_last: AtomicBool,
     /// How often the proxy has looked at a database.
@@ -44,7 +44,7 @@ impl FakeNode {
             dbs: Mutex::default(),
             hub: ChangeHub::new(),
             condition: Condition::default(),
-            allowance: Arc::new(Allowance::new(ALLOWED_LEN, ALLOWED_LEN)),
+            budget: Arc::new(MemoryBudget::new(ALLOWED_LEN, ALLOWED_LEN)),
             primary: watch::Sender::new(Primary::Unknown),
             hides_last: AtomicBool::new(false),
             look_count: AtomicUsize::new(0),
@@ -147,8 +147,8 @@ impl ClusterPort for FakeNode {
 }
 
 impl RequestPort for FakeNode {
-    fn allowance(&self) -> Arc<Allowance> {
-        self.allowance.clone()
+    fn budget(&self) -> Arc<MemoryBudget> {
+        self.budget.clone()
     }
 
     fn begin_request(&self, _is_write: bool, _: &hyper::Method) -> Option<InFlight> {

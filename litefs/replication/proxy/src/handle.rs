@@ -26,9 +26,9 @@ mod current;
 mod detour;
 mod held;
 mod issue;
+mod observations;
 mod pages;
 mod relay;
-mod sightings;
 mod start;
 
 use std::sync::Arc;
@@ -42,7 +42,7 @@ use hyper::{Method, Request, Response, StatusCode};
 use tokio::time::timeout_at;
 
 use self::current::Current;
-pub use self::sightings::Sightings;
+pub use self::observations::ProgramObservations;
 use super::answer::{
     Answer, Refusal, Relayed, bad_body, bad_request, body_lost, no_memory, no_primary, no_release,
     outcome_unknown, say,
@@ -107,7 +107,7 @@ pub(super) struct Proxy {
     /// Whether this node's program has answered a request since the node's start.
     has_program_answered: AtomicBool,
     pub(super) learner: Arc<Learner>,
-    observer: sightings::Observer,
+    observer: observations::Observer,
     texts: Texts,
 }
 
@@ -144,12 +144,12 @@ impl Proxy {
         positions: Arc<Positions>,
         nodes: Arc<Nodes>,
     ) -> Proxy {
-        let allowance = positions.node.allowance();
+        let budget = positions.node.budget();
         let learner = Learner::new(positions.clone());
         Proxy {
             node: positions.node.clone(),
             me: positions.node.identity(),
-            observer: sightings::Observer::default(),
+            observer: observations::Observer::default(),
             recent: Recent::new(positions.node.clone(), config.databases.clone()),
             confirm: Arc::new(
                 Confirm::new(
@@ -160,7 +160,7 @@ impl Proxy {
                 )
                 .for_proxy(learner.clone()),
             ),
-            program: Program::new(config.target.authority().clone(), &allowance),
+            program: Program::new(config.target.authority().clone(), &budget),
             config,
             positions,
             nodes,
@@ -175,8 +175,8 @@ impl Proxy {
         }
     }
 
-    pub(super) fn allowance(&self) -> Arc<litefs_net::allowance::Allowance> {
-        self.node.allowance()
+    pub(super) fn budget(&self) -> Arc<litefs_net::memory_budget::MemoryBudget> {
+        self.node.budget()
     }
 
     /// Asks the primary where it is, if it is another node. Returns false if none answers.
@@ -206,13 +206,13 @@ impl Proxy {
             spans::begin(&mut inbound);
             self.requests.run(inbound.is_endless())
         });
-        let has_memory = why == Why::Health || inbound.take_memory(&self.allowance()).await;
+        let has_memory = why == Why::Health || inbound.take_memory(&self.budget()).await;
         let mut answer = match why {
             _ if !has_memory => no_memory(),
             _ if is_check => Box::pin(self.answer_check(&mut inbound)).await,
             Why::Passthrough if self.may_read() => self.pass_through(&mut inbound).await,
             Why::Health => Box::pin(self.check().answer(inbound.path.query())).await,
-            _ => match self.read_wishes(&mut inbound).await {
+            _ => match self.read_options(&mut inbound).await {
                 Ok(()) if why.place() == Place::Primary && self.config.routing.has_cache => {
                     Box::pin(self.reuse_or_forward(&mut inbound)).await
                 }
@@ -256,12 +256,12 @@ impl Proxy {
             // A node with an empty disk may have the address of the former primary.
             None => return Refusal::NotPrimary.answer(),
         }
-        if !inbound.take_memory(&self.allowance()).await {
+        if !inbound.take_memory(&self.budget()).await {
             return no_memory();
         }
         spans::begin(&mut inbound);
         let running = self.requests.run(inbound.is_endless());
-        if let Err(why) = self.read_wishes(&mut inbound).await {
+        if let Err(why) = self.read_options(&mut inbound).await {
             return bad_request(&why);
         }
         self.route(&mut inbound, true);
@@ -276,7 +276,7 @@ impl Proxy {
         let commit_count = self.node.commit_count();
         // The sessions of a draining node move to the primary, as they would after its stop.
         let answer = if is_for_home && !self.node.condition().is_draining() {
-            match self.make_current(inbound.started, &inbound.wish).await {
+            match self.make_current(inbound.started, &inbound.options).await {
                 Current::Yes if self.may_read() => self.answer(&mut inbound, None).await,
                 _ => None,
             }
@@ -301,7 +301,8 @@ impl Proxy {
 
     /// Decides where a request runs, and notes that in it.
     fn route(&self, inbound: &mut Inbound, is_forwarded: bool) -> Why {
-        inbound.wish.session = Session::of(&inbound.headers, &self.config.routing.session_cookies);
+        inbound.options.session =
+            Session::of(&inbound.headers, &self.config.routing.session_cookies);
         let (method, url) = (&inbound.method, &inbound.path);
         let shapes = matches!(*method, Method::GET | Method::HEAD)
             .then(|| Shapes::of(url, sessions::has_credentials(&inbound.headers)));
@@ -310,7 +311,7 @@ impl Proxy {
         let asked = Asked {
             method,
             path: url.path(),
-            session: inbound.wish.session,
+            session: inbound.options.session,
             is_forwarded,
             is_endless: inbound.is_endless(),
             is_paired: sessions::is_paired(url, &inbound.headers),
@@ -378,7 +379,7 @@ impl Proxy {
     }
 
     /// Notes what the client has seen, and which consistency it wants.
-    async fn read_wishes(&self, inbound: &mut Inbound) -> Result<(), String> {
+    async fn read_options(&self, inbound: &mut Inbound) -> Result<(), String> {
         let only = self.config.only.as_ref();
         let (mut token, mut cookie_level) = (Token::default(), None);
         // A cookie is a browser's, whose user cannot help what is in it.
@@ -400,7 +401,7 @@ impl Proxy {
             Some(only) => db == only,
             None => self.config.databases.matches(db),
         });
-        inbound.wish.level = match inbound.headers.get(CONSISTENCY) {
+        inbound.options.level = match inbound.headers.get(CONSISTENCY) {
             Some(value) => (value.to_str().unwrap_or("?").trim().parse())
                 .map_err(|error| format!("Litefs-Consistency: {error}"))?,
             // Preflights and the checks of balancers must not depend on a primary.
@@ -409,7 +410,7 @@ impl Proxy {
                 .and_then(|text| text.parse().ok())
                 .unwrap_or(self.config.consistency),
         };
-        inbound.wish.token = self.without_other_clusters(token).await;
+        inbound.options.token = self.without_other_clusters(token).await;
         Ok(())
     }
 
@@ -447,7 +448,7 @@ impl Proxy {
         }
         loop {
             let span = (inbound.span).child("wait for position", traces::Kind::Internal);
-            let current = self.make_current(inbound.started, &inbound.wish).await;
+            let current = self.make_current(inbound.started, &inbound.options).await;
             span.end_if_longer(NOTABLE_WAIT);
             let leased_epoch = match current {
                 _ if !self.may_read() => return self.forward(inbound).await,
@@ -511,7 +512,7 @@ impl Proxy {
     async fn answer_as_primary(&self, inbound: &mut Inbound, deadline: Instant) -> Option<Answer> {
         let mut leased_epoch = None;
         if inbound.routed.why.class() == Class::Read {
-            let lead = self.lead(&inbound.wish.token, inbound.wish.level);
+            let lead = self.lead(&inbound.options.token, inbound.options.level);
             leased_epoch = Some(timeout_at(deadline.into(), lead).await.ok()??);
         }
         self.answer(inbound, leased_epoch).await
@@ -520,9 +521,9 @@ impl Proxy {
     /// Has this node's program answer. Nothing if a write came after this node was primary, or if a
     /// read's epoch is over: another may have been primary when the program looked.
     async fn answer(&self, inbound: &mut Inbound, leased_epoch: Option<u64>) -> Option<Answer> {
-        let (class, level) = (inbound.routed.why.class(), inbound.wish.level);
+        let (class, level) = (inbound.routed.why.class(), inbound.options.level);
         let before = (class == Class::Read && level == Consistency::Eventual)
-            .then(|| self.here(&inbound.wish.token, self.newest().names));
+            .then(|| self.here(&inbound.options.token, self.newest().names));
         let reason = match class == Class::Write || leased_epoch.is_some() {
             true => Reason::Primary,
             false => Reason::Current,

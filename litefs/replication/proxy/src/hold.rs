@@ -28,7 +28,7 @@ use super::port::GatePort;
 use super::window::Window;
 use litefs_api::early::{self, Encoder, Leaving, MarkText, Taking};
 use litefs_base::timeouts::COMMIT_PATIENCE;
-use litefs_net::allowance::{Claim, Part, Use};
+use litefs_net::memory_budget::{Claim, Part, Use};
 
 /// A small frame counts as so many bytes, because of its mark.
 const LEAST_LEN: usize = 1 << 10;
@@ -311,12 +311,12 @@ mod tests {
                 node: node.clone(),
                 history: node.history(),
                 asked_at: std::time::Instant::now(),
-                claim: Some(node.allowance().claim()),
+                claim: Some(node.budget().claim()),
                 is_early: false,
             };
             let mut held = Held::new(Some(Full::new(data.clone())), hold);
             assert!(held.frame().now_or_never().is_none());
-            assert_eq!(node.allowance().used_len(), paid_len);
+            assert_eq!(node.budget().used_len(), paid_len);
             node.is_confirming.send_replace(true);
             let sent = held.frame().await.unwrap().unwrap().into_data().unwrap();
             assert_eq!(sent.as_ptr() == data.as_ptr(), paid_len == BUFFER_LEN);

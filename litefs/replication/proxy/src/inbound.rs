@@ -21,7 +21,7 @@ use super::sessions::Session;
 use super::token::Token;
 use super::{cookies, cors, forwarded, grpc, links, rules};
 use litefs_config::Consistency;
-use litefs_net::allowance::{self, Allowance, Claim, Part, Use};
+use litefs_net::memory_budget::{self, Claim, MemoryBudget, Part, Use};
 use litefs_traces::Span;
 
 /// How long a server that is to ask for a body may take to do so (RFC 9110, 10.1.1: nobody waits
@@ -70,7 +70,7 @@ pub(super) struct Inbound {
     pub(super) upgrade: Option<OnUpgrade>,
     pub(super) started: Instant,
     pub(super) routed: Routed,
-    pub(super) wish: Wish,
+    pub(super) options: ReadOptions,
     pub(super) via: Via,
     pub(super) kept: Kept,
     /// It is a read that goes to the primary because it may write.
@@ -87,7 +87,7 @@ pub(super) struct Inbound {
 }
 
 /// The session and the consistency that a request's cookies and headers ask for.
-pub(super) struct Wish {
+pub(super) struct ReadOptions {
     pub(super) session: Session,
     /// The positions that the client has seen.
     pub(super) token: Token,
@@ -111,7 +111,7 @@ pub(super) struct Via {
 /// The resources that a request holds, and passes on to its response.
 #[derive(Default)]
 pub(super) struct Kept {
-    /// Its parts of the allowance.
+    /// Its parts of the memory budget.
     pub(super) memory: Vec<Part>,
     /// Keeps the databases that it is to write on this node.
     pub(super) databases: Option<Turn>,
@@ -130,7 +130,7 @@ impl Inbound {
 
     /// Returns the memory of the request and its response.
     pub(super) fn memory_len(&self) -> usize {
-        let head_len = allowance::head_len(self.path.as_str(), &self.headers);
+        let head_len = memory_budget::head_len(self.path.as_str(), &self.headers);
         let link_len = if self.via.entry.is_some() {
             NODE_LINK_LEN
         } else {
@@ -159,11 +159,11 @@ impl Inbound {
         for value in self.headers.values_mut().chain(&mut self.via.entry) {
             *value = HeaderValue::from_bytes(value.as_bytes()).unwrap_or_else(|_| value.clone());
         }
-        allowance::head_len(self.path.as_str(), &self.headers) / 2
+        memory_budget::head_len(self.path.as_str(), &self.headers) / 2
     }
 
     /// Takes the memory for the request. Returns `false` if there is no room in time.
-    pub(super) async fn take_memory(&mut self, all: &Arc<Allowance>) -> bool {
+    pub(super) async fn take_memory(&mut self, all: &Arc<MemoryBudget>) -> bool {
         let usage = match self.is_endless() {
             true => Use::Lasting,
             false if self.method.is_safe() => Use::Read,
@@ -301,7 +301,7 @@ impl Inbound {
             upgrade: upgrade.filter(|_| hop.upgrade.is_some()),
             started: Instant::now(),
             routed: Routed::default(),
-            wish: Wish {
+            options: ReadOptions {
                 session: Session::default(),
                 token: Token::default(),
                 level: Consistency::Eventual,
@@ -369,17 +369,18 @@ impl Inbound {
         authority: &Authority,
         cluster: &str,
         detour: Option<Detour>,
-        is_trunk: bool,
+        is_mux: bool,
     ) -> Request<AttemptBody> {
         // What cannot be sent again is sent once the other node has asked for it.
-        let short_len = if is_trunk { KEPT_LEN } else { BUFFERED_LEN };
+        let short_len = if is_mux { KEPT_LEN } else { BUFFERED_LEN };
         let is_long =
             !self.body.is_empty() && self.body.len().is_none_or(|len| len > short_len as u64);
         let is_ours = is_long && !self.expects;
-        // On a trunk, a short body is cheaper than the round trip that its client offers to wait.
-        let waits = is_long || self.expects && !is_trunk;
+        // On a mux connection, a short body is cheaper than the round trip that its client offers
+        // to wait.
+        let waits = is_long || self.expects && !is_mux;
         let uri = links::uri(authority, &self.path);
-        let mut request = self.outbound(uri, waits.then_some(ASK_NODE), is_ours && is_trunk);
+        let mut request = self.outbound(uri, waits.then_some(ASK_NODE), is_ours && is_mux);
         let headers = request.headers_mut();
         if is_ours {
             headers.insert(header::EXPECT, HeaderValue::from_static("100-continue"));

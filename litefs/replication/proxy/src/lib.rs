@@ -85,7 +85,7 @@ use server::Running;
 
 pub use api::{Waited, check_pos, routes, wait_path};
 pub use confirmed::{Confirmed, confirmed_path};
-pub use handle::Sightings;
+pub use handle::ProgramObservations;
 pub use port::{
     ClusterPort, Confirming, DatabasePort, GatePort, HealthPort, Identity, InFlight, Marking,
     Primary, ProxyNode, Readiness, RequestPort, Service, Turn, Waiting, WriteAttempts,
@@ -113,7 +113,7 @@ impl Front {
         config: Option<&config::Proxy>,
         dialer: &Dialer,
     ) -> Arc<Front> {
-        let nodes = Nodes::new(dialer, &node.allowance());
+        let nodes = Nodes::new(dialer, &node.budget());
         let positions = Positions::new(node);
         let proxy =
             config.map(|config| Proxy::new(config.clone(), positions.clone(), nodes.clone()));
@@ -138,7 +138,7 @@ impl Front {
         let running = runtime.spawn(server::start(proxy.clone())).await??;
         *self.running.lock() = Some(running);
         let node = self.positions.node.clone();
-        runtime.spawn(keep_trunks(Arc::downgrade(&self.nodes), node.clone()));
+        runtime.spawn(keep_muxes(Arc::downgrade(&self.nodes), node.clone()));
         runtime.spawn(keep_warm(Arc::downgrade(proxy), node));
         Ok(())
     }
@@ -152,13 +152,14 @@ impl Front {
 
     /// Returns what the proxy has seen of its program.
     #[must_use]
-    pub fn sightings(&self) -> Sightings {
-        (self.proxy.as_ref()).map_or_else(Sightings::default, |proxy| proxy.sightings())
+    pub fn observations(&self) -> ProgramObservations {
+        (self.proxy.as_ref())
+            .map_or_else(ProgramObservations::default, |proxy| proxy.observations())
     }
 
     /// Returns the program's last responses to GETs.
     #[must_use]
-    pub fn pages(&self) -> Vec<litefs_api::conduct::Page> {
+    pub fn pages(&self) -> Vec<litefs_api::behaviour::Page> {
         (self.proxy.as_ref()).map_or_else(Vec::new, |proxy| proxy.pages.all())
     }
 
@@ -255,8 +256,8 @@ impl Forwarded for Front {
     }
 }
 
-/// Keeps trunks to the primary and to every voter, so that no request waits for a dial.
-async fn keep_trunks(nodes: Weak<Nodes>, node: Arc<dyn ClusterPort>) {
+/// Keeps mux connections to the primary and to every voter, so that no request waits for a dial.
+async fn keep_muxes(nodes: Weak<Nodes>, node: Arc<dyn ClusterPort>) {
     loop {
         let changed = node.primary_changed();
         let primary = match node.primary() {

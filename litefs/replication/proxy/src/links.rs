@@ -14,9 +14,9 @@ use hyper_util::client::legacy;
 use hyper_util::rt::TokioIo;
 
 use super::body::AttemptBody;
-use super::room::{self, Seat};
-use litefs_net::allowance::{Allowance, LimitedConnector};
-use litefs_net::trunk::Trunk;
+use super::room::{self, MuxSlot};
+use litefs_net::memory_budget::{LimitedConnector, MemoryBudget};
+use litefs_net::mux::MuxConnection;
 use litefs_net::{Dialer, NODE_IDLE, pool_builder};
 
 /// How long it may take to connect.
@@ -73,7 +73,7 @@ impl Link {
     }
 
     /// To other nodes.
-    pub(super) fn to_nodes(dialer: &Dialer, allowance: &Arc<Allowance>) -> Link {
+    pub(super) fn to_nodes(dialer: &Dialer, budget: &Arc<MemoryBudget>) -> Link {
         let connector = dialer.within(CONNECT).with_keepalive();
         let mut builder = pool_builder();
         builder
@@ -82,7 +82,7 @@ impl Link {
             .http1_title_case_headers(true)
             .http1_max_buf_size(MAX_HEAD_LEN)
             .http1_max_headers(MAX_NODE_HEADERS);
-        Link(builder.build(LimitedConnector::new(connector, allowance.clone())))
+        Link(builder.build(LimitedConnector::new(connector, budget.clone())))
     }
 
     pub(super) async fn send(
@@ -98,9 +98,9 @@ impl Link {
 }
 
 /// Sends a request to a node over a pipe of its own, as [`Link::to_nodes`] would.
-pub(super) async fn send_by_trunk(
-    trunk: &Trunk,
-    seat: Option<Seat>,
+pub(super) async fn send_by_mux(
+    mux: &MuxConnection,
+    slot: Option<MuxSlot>,
     mut request: Request<AttemptBody>,
 ) -> Result<Response<Incoming>, SendError> {
     let uri = std::mem::take(request.uri_mut()).into_parts();
@@ -108,13 +108,13 @@ pub(super) async fn send_by_trunk(
     if let Some(Ok(host)) = uri.authority.map(|at| HeaderValue::from_str(at.as_str())) {
         request.headers_mut().entry(HOST).or_insert(host);
     }
-    let (pipe, fate) = trunk.pipe();
+    let (pipe, fate) = mux.pipe();
     let exchange = async {
         let shaken = http1(MAX_NODE_HEADERS).handshake(TokioIo::new(pipe)).await;
         let (mut sender, connection) = shaken?;
         let fate = fate.clone();
         let backlog_len = move || fate.backlog_len();
-        room::exchange(seat, backlog_len, connection, sender.send_request(request)).await
+        room::exchange(slot, backlog_len, connection, sender.send_request(request)).await
     };
     exchange.await.map_err(|error| match fate.is_unread() {
         true => SendError::Connect(innermost(&error)),

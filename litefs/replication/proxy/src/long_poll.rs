@@ -9,8 +9,8 @@ use hyper::body::Incoming;
 use super::inbound::Inbound;
 use super::links::{self, SendError};
 use super::program::MAX_HEADERS;
-use litefs_net::allowance::{Limited, STALL, Use};
 use litefs_net::idle::Unanswered;
+use litefs_net::memory_budget::{Limited, STALL, Use};
 
 /// The memory of a waiting request, without its head: its futures, its two sockets, and TLS.
 const WAITING_LEN: usize = 18 << 10;

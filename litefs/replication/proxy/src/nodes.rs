@@ -1,4 +1,5 @@
-//! Sends requests to other nodes: by a warm trunk where `peer` has one, else by a pooled connection.
+//! Sends requests to other nodes: by a warm mux connection where `peer` has one, else by a pooled
+//! connection.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -15,9 +16,9 @@ use super::cache::Cache;
 use super::inbound::Inbound;
 use super::links::{self, CONNECT, Link, SendError};
 use super::peer::Peer;
-use super::room::{Room, SHORT_LEN, Seat};
-use litefs_net::allowance::Allowance;
-use litefs_net::trunk::Trunk;
+use super::room::{MuxSlot, Room, SHORT_LEN};
+use litefs_net::memory_budget::MemoryBudget;
+use litefs_net::mux::MuxConnection;
 use litefs_net::{Connector, Dialer};
 
 /// How long a probe waits. A late response still ends the node's silence.
@@ -41,17 +42,17 @@ pub(super) struct Nodes {
 pub(super) struct Route {
     pool: Link,
     peer: Arc<Peer>,
-    trunk: Option<Trunk>,
-    seat: Option<Seat>,
+    mux: Option<MuxConnection>,
+    slot: Option<MuxSlot>,
 }
 
 impl Nodes {
-    pub(super) fn new(dialer: &Dialer, allowance: &Arc<Allowance>) -> Arc<Nodes> {
+    pub(super) fn new(dialer: &Dialer, budget: &Arc<MemoryBudget>) -> Arc<Nodes> {
         Arc::new(Nodes {
-            pool: Link::to_nodes(dialer, allowance),
+            pool: Link::to_nodes(dialer, budget),
             connector: dialer.within(CONNECT).with_keepalive(),
-            room: Room::new(allowance.max_len() / 2),
-            cache: Cache::new(allowance.clone()),
+            room: Room::new(budget.max_len() / 2),
+            cache: Cache::new(budget.clone()),
             peers: Mutex::default(),
         })
     }
@@ -64,7 +65,8 @@ impl Nodes {
         Some(peer.clone())
     }
 
-    /// Keeps trunks to the primary and to the nodes that may follow it, and forgets other nodes.
+    /// Keeps mux connections to the primary and to the nodes that may follow it, and forgets other
+    /// nodes.
     pub(super) fn keep_warm(&self, primary: Option<&str>, voters: &[String]) {
         let primary = primary.and_then(|url| self.peer(url));
         let voters: Vec<_> = voters.iter().filter_map(|url| self.peer(url)).collect();
@@ -75,35 +77,35 @@ impl Nodes {
         (self.peers.lock()).retain(|_, peer| Arc::strong_count(peer) > 1);
     }
 
-    /// Chooses the way for a client's request. An endless exchange would keep its seat, and each of
+    /// Chooses the way for a client's request. An endless exchange would keep its slot, and each of
     /// its small frames that is unread would keep a whole read buffer of h2.
     pub(super) fn choose(&self, peer: &Arc<Peer>, inbound: &Inbound) -> Route {
         let body_len = inbound.body.len();
-        let mut seat = self.room.take(body_len).filter(|_| !inbound.is_endless());
-        if let Some(seat) = seat
+        let mut slot = self.room.take(body_len).filter(|_| !inbound.is_endless());
+        if let Some(slot) = slot
             .as_mut()
             .filter(|_| body_len.is_some_and(|len| len <= SHORT_LEN))
         {
-            seat.if_late = peer.round_trip().zip(inbound.claim().cloned());
+            slot.if_late = peer.round_trip().zip(inbound.claim().cloned());
         }
-        let trunk = seat.as_ref().and_then(|_| peer.trunk_for(body_len));
+        let mux = slot.as_ref().and_then(|_| peer.mux_for(body_len));
         Route {
-            seat: seat.filter(|_| trunk.is_some()),
-            ..self.route_over(peer, trunk)
+            slot: slot.filter(|_| mux.is_some()),
+            ..self.route_over(peer, mux)
         }
     }
 
-    fn route_over(&self, peer: &Arc<Peer>, trunk: Option<Trunk>) -> Route {
+    fn route_over(&self, peer: &Arc<Peer>, mux: Option<MuxConnection>) -> Route {
         Route {
             pool: self.pool.clone(),
-            trunk,
-            seat: None,
+            mux,
+            slot: None,
             peer: peer.clone(),
         }
     }
 
     /// Returns the JSON of one of a node's own routes. Such requests are few and are read at once,
-    /// so they need no seat.
+    /// so they need no slot.
     pub(super) async fn fetch<T: DeserializeOwned>(
         &self,
         peer: &Arc<Peer>,
@@ -114,7 +116,7 @@ impl Nodes {
             let mut request = Request::new(AttemptBody::default());
             *request.method_mut() = method.clone();
             *request.uri_mut() = links::uri(&peer.authority, &path.parse().ok()?);
-            let route = self.route_over(peer, peer.trunk_for(Some(0)));
+            let route = self.route_over(peer, peer.mux_for(Some(0)));
             match route.send(request).await {
                 Ok(response) if response.status().is_success() => {
                     let body = litefs_net::read_body(response, MAX_JSON_LEN).await;
@@ -143,16 +145,16 @@ impl Nodes {
 }
 
 impl Route {
-    pub(super) fn is_trunk(&self) -> bool {
-        self.trunk.is_some()
+    pub(super) fn is_mux(&self) -> bool {
+        self.mux.is_some()
     }
 
     pub(super) async fn send(
         self,
         request: Request<AttemptBody>,
     ) -> Result<Response<Incoming>, SendError> {
-        let response = match &self.trunk {
-            Some(trunk) => links::send_by_trunk(trunk, self.seat, request).await?,
+        let response = match &self.mux {
+            Some(mux) => links::send_by_mux(mux, self.slot, request).await?,
             None => self.pool.send(request).await?,
         };
         self.peer.note_response();

@@ -13,7 +13,7 @@ use hyper::body::{Body, Frame, SizeHint};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use litefs_net::allowance::{Claim, NARROW_LEN, Part, Use};
+use litefs_net::memory_budget::{Claim, NARROW_LEN, Part, Use};
 
 type BodyError = Box<dyn std::error::Error + Send + Sync>;
 
@@ -24,7 +24,7 @@ const LEAST_LEN: usize = 1 << 10;
 
 /// A body on its way to a client.
 pub(super) struct Outflow<B> {
-    /// `None` after a cut. Order: before the locks of marks and of the allowance.
+    /// `None` after a cut. Order: before the locks of marks and of the memory budget.
     body: Arc<Mutex<Option<B>>>,
     unsent: Arc<Unsent>,
 }

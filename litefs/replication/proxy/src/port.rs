@@ -88,7 +88,7 @@ pub trait ClusterPort: Send + Sync + 'static {
 /// Admits requests to the program, and counts the program's writes.
 pub trait RequestPort: Send + Sync + 'static {
     /// Returns the memory of the node's clients.
-    fn allowance(&self) -> std::sync::Arc<litefs_net::allowance::Allowance>;
+    fn budget(&self) -> std::sync::Arc<litefs_net::memory_budget::MemoryBudget>;
     /// Announces a request to the program, if the node waits for it before a handoff or a stop.
     /// Call it before [`primary`](ClusterPort::primary).
     fn begin_request(&self, is_write: bool, method: &hyper::Method) -> Option<InFlight>;
@@ -112,9 +112,9 @@ pub trait RequestPort: Send + Sync + 'static {
 pub trait HealthPort: Send + Sync + 'static {
     /// Says which requests this node's program gets, because of its release.
     fn service(&self) -> Service;
-    /// Returns the edition of the primary that this node follows now. It changes with the primary,
-    /// with the releases, and with each restore or import.
-    fn edition(&self) -> Option<u64> {
+    /// Returns the cache generation of the primary that this node follows now. It changes with the
+    /// primary, with the releases, and with each restore or import.
+    fn cache_generation(&self) -> Option<u64> {
         None
     }
     /// Returns how long ago a deploy last began or ended.

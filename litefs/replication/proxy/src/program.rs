@@ -21,8 +21,8 @@ use tower_service::Service as _;
 use super::body::AttemptBody;
 use super::links::{self, CONNECT, Link, SendError};
 use litefs_net::Dialer;
-use litefs_net::allowance::{Allowance, Claim, Limited, LimitedConnector, Use};
 use litefs_net::idle::{self, Detachable, Recording, Unanswered, WeakDetachable};
+use litefs_net::memory_budget::{Claim, Limited, LimitedConnector, MemoryBudget, Use};
 
 /// A program may close an idle connection just when a request is sent on it. The outcome of that
 /// request is unknown. No usual server closes a connection so soon after a response.
@@ -81,8 +81,8 @@ struct Kept {
 }
 
 impl Program {
-    pub(super) fn new(authority: Authority, allowance: &Arc<Allowance>) -> Program {
-        let connector = LimitedConnector::new(Dialer::Plain.within(CONNECT), allowance.clone());
+    pub(super) fn new(authority: Authority, budget: &Arc<MemoryBudget>) -> Program {
+        let connector = LimitedConnector::new(Dialer::Plain.within(CONNECT), budget.clone());
         let endless = connector.clone().with_small_buffer();
         Program {
             authority,

@@ -1,7 +1,7 @@
 //! The proxy's listener: HTTP/1.1, and HTTP/2 with prior knowledge.
 //!
-//! Each connection and each request takes its memory from the node's allowance first
-//! (`net::allowance`). A client that exceeds a timeout is disconnected.
+//! Each connection and each request takes its memory from the node's memory budget first
+//! (`net::memory_budget`). A client that exceeds a timeout is disconnected.
 
 use std::net::IpAddr;
 use std::pin::{Pin, pin};
@@ -23,7 +23,7 @@ use super::activity::{Activity, Busy, Limits, TooLong, watch};
 use super::forwarded::Client;
 use super::handle::Proxy;
 use super::socket::Socket;
-use litefs_net::allowance::{Part, Use};
+use litefs_net::memory_budget::{Part, Use};
 use litefs_net::{Clients, Slot, begins_with_http2, listen};
 
 /// Connections at a time; more wait in the kernel's backlog.
@@ -92,7 +92,7 @@ pub(super) async fn serve(
     loop {
         let next = async {
             let client = clients.next().await;
-            let claim = proxy.allowance().claim();
+            let claim = proxy.budget().claim();
             (client, claim.take(Use::Connection, CONNECTION_LEN).await)
         };
         let Some(((slot, tcp, client), memory)) = stop.run_until_cancelled(next).await else {

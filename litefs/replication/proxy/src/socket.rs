@@ -23,7 +23,7 @@ use tokio::net::TcpStream;
 
 use super::activity::Activity;
 use litefs_net::Slot;
-use litefs_net::allowance::{Part, ReadLimit, SendQueue};
+use litefs_net::memory_budget::{Part, ReadLimit, SendQueue};
 
 /// How long a connection that ends waits for its client, and how many bytes it reads meanwhile.
 pub(super) const LINGER: Duration = Duration::from_secs(10);

@@ -98,7 +98,7 @@ fn site(
     let proxy = Proxy::new(
         config,
         Positions::new(node.clone()),
-        Nodes::new(&litefs_net::Dialer::Plain, &node.allowance()),
+        Nodes::new(&litefs_net::Dialer::Plain, &node.budget()),
     );
     let stop = CancellationToken::new();
     tokio::spawn(server::serve(

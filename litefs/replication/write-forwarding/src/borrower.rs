@@ -23,8 +23,8 @@ use super::Lender;
 use super::halt_lock::Locks;
 use crate::lender::REVOKE_TRY;
 use crate::{Refusals, processes};
+use litefs_api::behaviour::PROBE_DB;
 use litefs_api::client::path_with_queries;
-use litefs_api::conduct::PROBE_DB;
 use litefs_api::loans::{Loan, Taken};
 use litefs_base::complaint::is_news;
 use litefs_base::files::with_suffix;
@@ -325,9 +325,9 @@ impl Borrower {
             return Ok(());
         }
         // While the kernel has the locks, the mount does not see the attempt.
-        let doorman = ports.store.doorman.read().clone();
-        if let Some(doorman) = doorman.filter(|_| db.name().is_of_programs()) {
-            doorman.admit(litefs_store::doorman::Wish::Write);
+        let write_guard = ports.store.write_guard.read().clone();
+        if let Some(write_guard) = write_guard.filter(|_| db.name().is_of_programs()) {
+            write_guard.admit(litefs_store::write_guard::WriteIntent::Write);
         }
         bail!("a deploy is under way, or this node's release is not the current one")
     }

@@ -11,7 +11,7 @@ use tokio::runtime::Handle;
 use super::LeasedEpoch;
 use super::halt_lock::Locks;
 use litefs_api::NodeError;
-use litefs_api::conduct::PROBE_DB;
+use litefs_api::behaviour::PROBE_DB;
 use litefs_api::deploys::Service;
 use litefs_api::loans::{Loan, LoansApi, Taken};
 use litefs_base::complaint::is_news;

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use litefs_ltx::Pos;
 
 use super::log::{Log, LogOptions, Older, RecordMeta};
-use super::upkeep::saved_state::SavedState;
+use super::maintenance::saved_state::SavedState;
 use super::{Db, DbError, PageChecksums};
 use litefs_base::DbName;
 use litefs_base::disk::RealDisk;

@@ -26,7 +26,7 @@ pub trait LoggedDb {
     /// Syncs the log, if it has grown since the last sync.
     ///
     /// # Errors
-    /// The disk fails. The log then refuses new records until `Upkeep::repair_log` repairs it.
+    /// The disk fails. The log then refuses new records until `Maintenance::repair_log` repairs it.
     fn sync_log(&self) -> Result<(), DbError>;
 }
 

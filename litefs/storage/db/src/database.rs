@@ -14,9 +14,9 @@ use super::recovery::open_log;
 use super::replica::read_only::ReaderState;
 use super::snapshot_file::SnapshotFile;
 use super::{
-    Damage, DbError, DbFiles, DbPaths, History, Inner, Marker, NodeContext, PageChecksums, Primary,
-    Programs, Published, Recovery, Repair, Replica, State, Status, Trust, Upkeep, Writable,
-    WriteAccess,
+    Damage, DbError, DbFiles, DbPaths, History, Inner, Maintenance, Marker, NodeContext,
+    PageChecksums, Primary, Programs, Published, Recovery, Repair, Replica, State, Status, Trust,
+    Writable, WriteAccess,
 };
 use litefs_base::DbName;
 
@@ -69,8 +69,8 @@ impl Db {
 
     /// Returns the handle for maintaining the log.
     #[must_use]
-    pub fn upkeep(&self) -> Upkeep<'_> {
-        role!(self, Upkeep: name paths node files log history status damage state; primary replica)
+    pub fn maintenance(&self) -> Maintenance<'_> {
+        role!(self, Maintenance: name paths node files log history status damage state; primary replica)
     }
 
     /// Returns the handle for finding and restoring damaged pages.
@@ -355,7 +355,8 @@ impl Db {
     /// Syncs the log, if it has grown since the last sync.
     ///
     /// # Errors
-    /// The disk fails. The log then refuses new records until [`Upkeep::repair_log`] repairs it.
+    /// The disk fails. The log then refuses new records until [`Maintenance::repair_log`] repairs
+    /// it.
     pub fn sync_log(&self) -> Result<(), DbError> {
         self.history.sync()
     }

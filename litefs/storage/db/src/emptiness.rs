@@ -11,7 +11,8 @@ use parking_lot::Mutex;
 use litefs_base::{DatabaseFilter, DbName};
 
 /// The head start after a program on this node has opened the file. With the next heartbeat and the
-/// next upkeep, the wait stays below the five seconds that many drivers have as their busy timeout.
+/// next maintenance, the wait stays below the five seconds that many drivers have as their busy
+/// timeout.
 const AFTER_OPEN: Duration = Duration::from_secs(2);
 /// The head start after the primary has named the database: its program has the file open already.
 const AFTER_NAMING: Duration = Duration::from_millis(500);

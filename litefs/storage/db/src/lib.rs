@@ -19,7 +19,7 @@
 //! | `database`, `receive`, `drop`, `adopted` | [`Db`] itself |
 //! | `recovery` | makes files and log agree at a start |
 //! | `confirmed` | the one answer to "which commits are confirmed" |
-//! | `write_access`, `upkeep`, `repair` | change the role; maintain the log; restore pages |
+//! | `write_access`, `maintenance`, `repair` | change the role; maintain the log; restore pages |
 //! | `state` | the lock, and the two states that it guards |
 //! | `primary`, `replica` | capture each COMMIT; apply ranges and serve readers |
 //! | `tap_recorder` | records each range for the feed of changes, while there is one |
@@ -71,6 +71,7 @@ mod gate;
 pub mod gating;
 pub mod history;
 pub mod in_use;
+mod maintenance;
 mod old_pages;
 pub mod page_checksums;
 mod placed;
@@ -90,7 +91,6 @@ mod tap;
 mod tap_reader;
 mod tap_recorder;
 mod uncaptured;
-mod upkeep;
 pub mod write_access;
 
 use files::{content::Content, markers::Marker, stamp::Stamp, view::View};
@@ -116,6 +116,7 @@ pub use history::{History, retention::ReadPosition};
 use litefs_ranges::diverged_entry;
 pub use litefs_ranges::{packed, range};
 pub use litefs_txlog as log;
+pub use maintenance::{LogLimit, Maintenance};
 pub use placed::PlacedFiles;
 pub use primary::pending::is_same_file;
 pub use primary::{Primary, full_scan::Scanned};
@@ -130,5 +131,4 @@ pub use status::{Attention, Status};
 pub use tap::{TapRoom, TappedRange};
 pub use tap_reader::TapReader;
 pub use uncaptured::UNCAPTURED_ADVICE;
-pub use upkeep::{LogLimit, Upkeep};
 pub use write_access::WriteAccess;

@@ -35,7 +35,7 @@ pub struct Status {
     /// An [`Attention`].
     attention: AtomicU8,
     /// The file's stamp (size, time, inode and change counter) while the database is known to be
-    /// unused and unchanged, otherwise `None`. See `upkeep::untouched`.
+    /// unused and unchanged, otherwise `None`. See `maintenance::untouched`.
     pub(super) untouched: Mutex<Option<Stamp>>,
     pub(super) published: Mutex<Published>,
     /// The newest position that is known to survive a power cut.
@@ -293,14 +293,14 @@ impl Status {
         bad_frame.or_else(|| self.has_uncaptured_writes().then_some(UNCAPTURED_ADVICE))
     }
 
-    /// Returns how soon the upkeep has to look after this database.
+    /// Returns how soon the maintenance has to look after this database.
     #[must_use]
     pub fn attention(&self) -> Attention {
         let all = [Attention::Asleep, Attention::Stirred, Attention::Awake];
         all[usize::from(self.attention.load(Ordering::Acquire))]
     }
 
-    /// Makes each round of the upkeep look after this database, until it falls asleep.
+    /// Makes each round of the maintenance look after this database, until it falls asleep.
     pub fn wake(&self) {
         self.set_attention(Attention::Awake);
     }
@@ -384,11 +384,11 @@ impl Drop for Status {
     }
 }
 
-/// How soon the upkeep has to look after a database.
+/// How soon the maintenance has to look after a database.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Attention {
-    /// The database has not changed since `Upkeep::fall_asleep`, though programs may have it open.
-    /// Its maintenance can wait for its turn.
+    /// The database has not changed since `Maintenance::fall_asleep`, though programs may have it
+    /// open. Its maintenance can wait for its turn.
     Asleep,
     /// A thread has taken its lock, and has published no position. A change of the role does that
     /// to all databases.

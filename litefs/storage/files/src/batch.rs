@@ -12,8 +12,8 @@ use parking_lot::{Condvar, Mutex};
 
 use crate::Files;
 use crate::error::{Error, Result};
-use crate::scribe::Scribe;
 use crate::sql::Session;
+use crate::sql_helper::SqlHelper;
 use crate::table::Cursor;
 use crate::writing::{Scope, disk_error};
 use litefs_db::Db;
@@ -38,8 +38,8 @@ struct Batch {
     outcome: Outcome,
 }
 
-struct Seat {
-    scribe: Scribe,
+struct HelperSlot {
+    sql_helper: SqlHelper,
     batch: Option<Batch>,
     /// The readers that wait for the batch. They go before the next.
     reader_count: usize,
@@ -48,7 +48,7 @@ struct Seat {
 /// The one connection to the hidden database.
 pub(crate) struct Desk {
     /// Order: after the claims, before the locks of databases.
-    seat: Mutex<Seat>,
+    slot: Mutex<HelperSlot>,
     freed: Condvar,
     coming_count: AtomicUsize,
 }
@@ -63,10 +63,10 @@ impl Drop for Coming<'_> {
 }
 
 impl Desk {
-    pub(crate) fn new(scribe: Scribe) -> Desk {
+    pub(crate) fn new(sql_helper: SqlHelper) -> Desk {
         Desk {
-            seat: Mutex::new(Seat {
-                scribe,
+            slot: Mutex::new(HelperSlot {
+                sql_helper,
                 batch: None,
                 reader_count: 0,
             }),
@@ -80,16 +80,16 @@ impl Desk {
         Coming(&self.coming_count)
     }
 
-    /// Uses the scribe while no transaction is open.
-    pub(crate) fn alone<T>(&self, work: impl FnOnce(&mut Scribe) -> T) -> T {
-        let mut seat = self.seat.lock();
-        if seat.batch.is_some() {
-            seat.reader_count += 1;
-            self.freed.wait_while(&mut seat, |it| it.batch.is_some());
-            seat.reader_count -= 1;
+    /// Uses the SQL helper while no transaction is open.
+    pub(crate) fn alone<T>(&self, work: impl FnOnce(&mut SqlHelper) -> T) -> T {
+        let mut slot = self.slot.lock();
+        if slot.batch.is_some() {
+            slot.reader_count += 1;
+            self.freed.wait_while(&mut slot, |it| it.batch.is_some());
+            slot.reader_count -= 1;
             self.freed.notify_all();
         }
-        work(&mut seat.scribe)
+        work(&mut slot.sql_helper)
     }
 
     fn end(&self, batch: &Batch, outcome: Result<Txid>) {
@@ -107,11 +107,11 @@ impl Files {
         coming: Coming<'_>,
         work: Work<'_>,
     ) -> Result<Txid> {
-        let (desk, mut seat) = (&self.desk, self.desk.seat.lock());
-        (desk.freed).wait_while(&mut seat, |it| it.batch.is_none() && it.reader_count > 0);
+        let (desk, mut slot) = (&self.desk, self.desk.slot.lock());
+        (desk.freed).wait_while(&mut slot, |it| it.batch.is_none() && it.reader_count > 0);
         drop(coming);
         self.check_is_running()?;
-        let (outcome, mut seen_count) = (self.add(&mut seat, db, scope, work)?, 0);
+        let (outcome, mut seen_count) = (self.add(&mut slot, db, scope, work)?, 0);
         loop {
             if let Some(outcome) = outcome.get() {
                 return outcome.as_ref().copied().map_err(Error::repeat);
@@ -122,24 +122,24 @@ impl Files {
                     || it.len >= FULL_LEN
                     || desk.coming_count.load(Ordering::Acquire) == 0
             };
-            match seat.batch.take_if(is_complete) {
-                Some(batch) => desk.end(&batch, self.log_batch(&mut seat.scribe, db, &batch)),
+            match slot.batch.take_if(is_complete) {
+                Some(batch) => desk.end(&batch, self.log_batch(&mut slot.sql_helper, db, &batch)),
                 None => {
                     _ = desk
                         .freed
-                        .wait_while_for(&mut seat, |_| outcome.get().is_none(), GATHERING)
+                        .wait_while_for(&mut slot, |_| outcome.get().is_none(), GATHERING)
                 }
             }
         }
     }
 
-    fn add(&self, seat: &mut Seat, db: &Db, scope: Scope, work: Work<'_>) -> Result<Outcome> {
-        if seat.batch.is_none() {
+    fn add(&self, slot: &mut HelperSlot, db: &Db, scope: Scope, work: Work<'_>) -> Result<Outcome> {
+        if slot.batch.is_none() {
             // The loan may have ended with the last commit, and SQLite would wait for its lock.
             db.is_writable().then_some(()).ok_or(Error::Undecided)?;
-            seat.scribe.forget_if_ended();
+            slot.sql_helper.forget_if_ended();
         }
-        let mut batch = seat.batch.take().unwrap_or_else(|| Batch {
+        let mut batch = slot.batch.take().unwrap_or_else(|| Batch {
             before: db.pos(),
             epoch: self.epoch(),
             count: 0,
@@ -147,7 +147,7 @@ impl Files {
             own: None,
             outcome: Arc::default(),
         });
-        let mut table = Session::new(&mut seat.scribe);
+        let mut table = Session::new(&mut slot.sql_helper);
         let mut run = || {
             if batch.count == 0 {
                 table.queue("BEGIN IMMEDIATE", []);
@@ -162,7 +162,7 @@ impl Files {
             Ok(last) => {
                 (batch.count, batch.len) = (batch.count + 1, batch.len + table.len);
                 batch.own = (scope == Scope::Names).then_some(last).or(batch.own);
-                return Ok(seat.batch.insert(batch).outcome.clone());
+                return Ok(slot.batch.insert(batch).outcome.clone());
             }
             Err(error) => error,
         };
@@ -172,8 +172,8 @@ impl Files {
         } else {
             "ROLLBACK TO next"
         };
-        match Session::new(&mut seat.scribe).rows(undo, []) {
-            Ok(_) if batch.count > 0 => seat.batch = Some(batch),
+        match Session::new(&mut slot.sql_helper).rows(undo, []) {
+            Ok(_) if batch.count > 0 => slot.batch = Some(batch),
             _ => {
                 let (code, message) = (rusqlite::ffi::SQLITE_BUSY, error.to_string());
                 self.desk.end(&batch, Err(Error::Sql { code, message }));
@@ -194,8 +194,8 @@ impl Files {
         Ok(())
     }
 
-    fn log_batch(&self, scribe: &mut Scribe, db: &Db, batch: &Batch) -> Result<Txid> {
-        Session::new(scribe).rows("COMMIT", [])?;
+    fn log_batch(&self, sql_helper: &mut SqlHelper, db: &Db, batch: &Batch) -> Result<Txid> {
+        Session::new(sql_helper).rows("COMMIT", [])?;
         (db.primary().capture_returned_commits()).map_err(|error| disk_error(&error))?;
         if db.commits_wait() {
             db.sync_log().map_err(|error| disk_error(&error))?;

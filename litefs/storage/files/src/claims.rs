@@ -8,7 +8,7 @@ use parking_lot::{Condvar, Mutex};
 /// A path, and whether all below it is meant too.
 type Scope = (PathBuf, bool);
 
-/// The paths that threads work on. Order: before the scribe and the local table.
+/// The paths that threads work on. Order: before the SQL helper and the local table.
 #[derive(Debug, Default)]
 pub(crate) struct Claims {
     held: Mutex<Vec<Scope>>,

@@ -2,7 +2,7 @@
 //! (INV-FILES-11). Programs use such calls as locks, and reads under a lock are local.
 //!
 //! The call has no claim meanwhile, but the kernel holds its directory. So the placer does not wait
-//! for the herald while a call waits here.
+//! for the invalidator while a call waits here.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -53,7 +53,7 @@ impl Writer<'_> {
         let txid = state.work.earlier.foreign.min(end);
         if state.placed < txid || !state.work.earlier.removals.is_empty() {
             state.work.earlier.call_count += 1;
-            files.herald.notify_all();
+            files.invalidator.notify_all();
             let is_placed = self.await_placer(&mut state, txid, on_failure);
             if is_placed {
                 self.await_removals(&mut state);

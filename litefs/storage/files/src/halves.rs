@@ -192,7 +192,7 @@ impl Files {
             .halves
             .again
             .insert(path.to_owned(), at);
-        self.leave_to_upkeep(
+        self.leave_to_maintenance(
             &[path],
             "a change of the primary has lost it: wait until this node has stored it again",
         );

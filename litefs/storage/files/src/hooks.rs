@@ -157,7 +157,7 @@ impl Files {
     /// The errno for the program.
     pub fn guard(&self, path: &Path, caller: Caller) -> Result<(), Errno> {
         let is_ours = || {
-            caller.pid != 0 && caller.pid == self.scribe_pid.load(Ordering::Acquire)
+            caller.pid != 0 && caller.pid == self.sql_helper_pid.load(Ordering::Acquire)
                 || Path::new(&format!("/proc/self/task/{}", caller.pid)).exists()
         };
         match path.starts_with(litefs_base::FILES_DIR) && !is_ours() {
@@ -195,8 +195,8 @@ impl Files {
         Err(refuse(path, &error))
     }
 
-    /// Returns whether a change has failed for lack of a primary, and still does. The upkeep does
-    /// not try a file again while it is open, so such a file says nothing.
+    /// Returns whether a change has failed for lack of a primary, and still does. The maintenance
+    /// does not try a file again while it is open, so such a file says nothing.
     fn awaits_primary(&self) -> bool {
         let state = self.state.lock();
         let failed =
@@ -359,7 +359,7 @@ impl Files {
             self.wait_for_start();
         }
         if self.state.lock().is_starting || self.patterns().is_none() {
-            // The scribe may need the directory that the kernel holds for this request.
+            // The SQL helper may need the directory that the kernel holds for this request.
             let _claim = self.claims.trees(paths);
             act()?;
             match change {
@@ -367,7 +367,7 @@ impl Files {
                 Change::Rename(..) | Change::Exchange(..) => self.note_rename(first, second),
                 _ => {}
             }
-            self.leave_to_upkeep(&paths, "the node is starting");
+            self.leave_to_maintenance(&paths, "the node is starting");
             return Ok(());
         }
         let act = &mut || act().map_err(|it| std::io::Error::from_raw_os_error(it.code()).into());
@@ -485,7 +485,8 @@ impl Files {
         error
     }
 
-    /// Handles a change that the real files have and the table lacks. The upkeep tries it again.
+    /// Handles a change that the real files have and the table lacks. The maintenance tries it
+    /// again.
     pub(crate) fn failed(&self, writer: Writer<'_>, paths: &[&Path], error: Error) -> Error {
         let unstored = Unstored {
             why: error.to_string(),
@@ -500,7 +501,7 @@ impl Files {
         self.complain(paths[0], error)
     }
 
-    pub(crate) fn leave_to_upkeep(&self, paths: &[&Path], why: &str) {
+    pub(crate) fn leave_to_maintenance(&self, paths: &[&Path], why: &str) {
         self.note_unstored(paths, &Unstored::new(why));
     }
 
@@ -510,7 +511,7 @@ impl Files {
             state.note_unstored(path, unstored.clone());
         }
         state.work.has_chores = true;
-        self.upkeep.notify_one();
+        self.maintenance.notify_one();
     }
 }
 

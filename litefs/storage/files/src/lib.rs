@@ -4,7 +4,7 @@
 //! any database. Each node also has the real files, which programs read as fast as any other.
 //!
 //! ```text
-//! close ─▶ record ─▶ scribe ─▶ hidden database ══ stream ══▶ hidden database ─▶ place ─▶ real file
+//! close ─▶ record ─▶ SQL helper ─▶ hidden database ══ stream ══▶ hidden database ─▶ place ─▶ real file
 //! ```
 //!
 //! | module | job |
@@ -19,8 +19,8 @@
 //! | `place`, `staging` | make the real files follow the table |
 //! | `halves` | mends what a failover does between a file and its row |
 //! | `abandoned` | takes back what a failed migration has left unstored |
-//! | `upkeep` | begins the table, retries changes, and frees space |
-//! | `table`, `entry`, `sql`, `scribe`, `local` | the two tables, and the ways to them |
+//! | `maintenance` | begins the table, retries changes, and frees space |
+//! | `table`, `entry`, `sql`, `sql_helper`, `local` | the two tables, and the ways to them |
 //! | `tree`, `claims`, `kept` | the real files |
 //! | `past`, `restore`, `extract` | bring a past state into the cluster, or into a directory |
 //!
@@ -60,6 +60,7 @@ mod hooks;
 pub mod kept;
 mod local;
 mod locks;
+mod maintenance;
 mod naming;
 mod newest;
 mod opening;
@@ -70,13 +71,12 @@ mod record;
 mod restore;
 mod retries;
 mod room;
-mod scribe;
 mod sql;
+mod sql_helper;
 mod staging;
 mod state;
 mod table;
 mod tree;
-mod upkeep;
 mod upload;
 mod writing;
 
@@ -93,8 +93,10 @@ pub use self::error::Error;
 pub use self::extract::{Extracted, check_output, extract};
 pub use self::local::remove as forget_placed;
 pub use self::past::Past;
-pub use self::scribe::run_scribe;
-use self::{claims::Claims, error::Result, local::Local, scribe::Scribe, sql::Session, tree::Tree};
+pub use self::sql_helper::run_sql_helper;
+use self::{
+    claims::Claims, error::Result, local::Local, sql::Session, sql_helper::SqlHelper, tree::Tree,
+};
 use crate::state::{Check, State};
 pub use abandoned::take_back_unstored;
 use litefs_base::room::Room;
@@ -175,7 +177,7 @@ pub struct Files {
     /// A leaf lock.
     keeper: Mutex<kept::Keeper>,
     survey: std::sync::OnceLock<Survey>,
-    scribe_pid: Arc<AtomicU32>,
+    sql_helper_pid: Arc<AtomicU32>,
     /// Held while the placer changes a real name. Order: after the locks of databases, which its
     /// holder only tries (INV-FILES-7).
     placing: Mutex<()>,
@@ -186,8 +188,8 @@ pub struct Files {
     progress: Condvar,
     /// Wake the threads of this crate.
     place: Condvar,
-    herald: Condvar,
-    upkeep: Condvar,
+    invalidator: Condvar,
+    maintenance: Condvar,
     threads: Mutex<Vec<JoinHandle<()>>>,
 }
 
@@ -209,19 +211,19 @@ impl Files {
     ) -> Result<Arc<Files>> {
         let local = Local::open(&settings.data_dir)?;
         let state = State::load(&local, settings.trust)?;
-        let scribe_pid = Arc::<AtomicU32>::default();
+        let sql_helper_pid = Arc::<AtomicU32>::default();
         let tree = Tree::open(&node.dirs.files)?;
         let files = Arc::new_cyclic(|files| Files {
             tree,
             asking: Mutex::default(),
             keeper: Mutex::new(kept::Keeper::new(&settings.data_dir)),
             survey: std::sync::OnceLock::new(),
-            desk: batch::Desk::new(Scribe::new(
+            desk: batch::Desk::new(SqlHelper::new(
                 node.dirs.real_mount.join(FILES_DB),
-                scribe_pid.clone(),
+                sql_helper_pid.clone(),
                 files.clone(),
             )),
-            scribe_pid,
+            sql_helper_pid,
             node,
             store,
             settings,
@@ -232,8 +234,8 @@ impl Files {
             state: Mutex::new(state),
             progress: Condvar::new(),
             place: Condvar::new(),
-            herald: Condvar::new(),
-            upkeep: Condvar::new(),
+            invalidator: Condvar::new(),
+            maintenance: Condvar::new(),
             threads: Mutex::default(),
         });
         let _ = (files.node.hooks.files).set(Arc::<Files>::downgrade(&files));
@@ -258,31 +260,37 @@ impl Files {
         let ([first, second, third], mut threads) =
             ([self; 3].map(Arc::clone), self.threads.lock());
         threads.push(named("files-place").spawn(move || place::run(&first))?);
-        threads.push(named("files-upkeep").spawn(move || upkeep::run(&second, &agreement))?);
-        threads.push(named("files-herald").spawn(move || place::herald::run(&third))?);
+        threads.push(named("files-upkeep").spawn(move || maintenance::run(&second, &agreement))?);
+        threads.push(named("files-herald").spawn(move || place::invalidator::run(&third))?);
         Ok(())
     }
 
-    /// Ends the threads and the scribe, and makes the real files durable. Blocks.
+    /// Ends the threads and the SQL helper, and makes the real files durable. Blocks.
     ///
     /// # Errors
     /// The disk fails. The next start must then compare all files.
     pub fn stop(&self) -> Result<()> {
         self.state.lock().is_stopping = true;
-        for waiting in [&self.progress, &self.place, &self.herald, &self.upkeep] {
+        for waiting in [
+            &self.progress,
+            &self.place,
+            &self.invalidator,
+            &self.maintenance,
+        ] {
             waiting.notify_all();
         }
         let threads = std::mem::take(&mut *self.threads.lock());
         let has_panicked = threads.into_iter().any(|thread| thread.join().is_err());
-        self.desk.alone(Scribe::end);
-        // The mount is in use until the kernel has released the scribe's files.
+        self.desk.alone(SqlHelper::end);
+        // The mount is in use until the kernel has released the SQL helper's files.
         let until = Instant::now() + Duration::from_secs(2);
         let is_open = || {
             self.store
                 .files_db()
                 .is_some_and(|db| db.replica().handles_in_mount() > 0)
         };
-        while (self.scribe_pid.load(Ordering::Acquire) != 0 || is_open()) && Instant::now() < until
+        while (self.sql_helper_pid.load(Ordering::Acquire) != 0 || is_open())
+            && Instant::now() < until
         {
             std::thread::sleep(Duration::from_millis(1));
         }
@@ -381,10 +389,10 @@ impl Files {
 
     /// Reads the hidden database.
     fn read<T>(&self, read: impl FnOnce(&mut Session<'_>) -> Result<T>) -> Result<T> {
-        self.desk.alone(|scribe| {
+        self.desk.alone(|sql_helper| {
             self.check_is_running()?;
-            scribe.forget_if_ended();
-            read(&mut Session::new(scribe))
+            sql_helper.forget_if_ended();
+            read(&mut Session::new(sql_helper))
         })
     }
 
@@ -473,7 +481,7 @@ impl PlacedFiles for Files {
         }
         state.epoch_began = Instant::now();
         state.work.has_chores = true;
-        self.upkeep.notify_one();
+        self.maintenance.notify_one();
     }
 
     fn note_lost_rows(&self) {

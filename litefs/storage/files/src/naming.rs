@@ -183,7 +183,7 @@ impl<'a> Call<'a> {
             Err(error) if error.lacks_room() && self.goes_on_without_room() => {
                 self.act_once()?;
                 files.state.lock().follow_rename(self.first, self.second);
-                files.leave_to_upkeep(&paths, &error.to_string());
+                files.leave_to_maintenance(&paths, &error.to_string());
                 return Ok(Step::Done(Vec::new()));
             }
             other if self.has_acted => {
@@ -205,8 +205,8 @@ impl<'a> Call<'a> {
         Ok(Step::Done(notes))
     }
 
-    /// A removal frees the room in which the upkeep logs it. A file that waits for room may do so
-    /// under another name.
+    /// A removal frees the room in which the maintenance logs it. A file that waits for room may do
+    /// so under another name.
     fn goes_on_without_room(&self) -> bool {
         match self.change {
             Change::Rename(from, _) => self.writer.files.state.lock().is_unstored(from),

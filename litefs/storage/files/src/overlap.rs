@@ -93,7 +93,7 @@ impl Files {
         }
         let kept = self.keeper.lock().place_for(path)?;
         self.state.lock().work.has_chores = true;
-        self.upkeep.notify_one();
+        self.maintenance.notify_one();
         tracing::warn!(file = %path.display(), kept = %kept.display(), "two nodes have changed a file at once, and one version is put aside; see `litefs lost list`");
         Ok(kept)
     }

@@ -148,7 +148,9 @@ impl Writer<'_> {
         let live = old.clone().and_then(Named::live);
         let is_update = || self.author == Author::Close && Locks(self.files).is_update(path);
         let (attributes, loser) = match judge(had, entry, live.as_ref(), is_update) {
-            _ if self.author == Author::Upkeep && live.as_ref() != had => return Ok(Vec::new()),
+            _ if self.author == Author::Maintenance && live.as_ref() != had => {
+                return Ok(Vec::new());
+            }
             Verdict::GiveWay => return Ok(Vec::new()),
             Verdict::Lose => return Err(Error::Displaced),
             Verdict::Amend(attributes) => {

@@ -77,7 +77,7 @@ impl Files {
             some.iter_mut().for_each(|it| it.now = None);
         }
         self.state.lock().work.has_chores = true;
-        self.upkeep.notify_one();
+        self.maintenance.notify_one();
         // In the order of the backup's pages.
         steps.sort_by_key(|it| it.then.as_ref().map(Entry::age));
         let mut left = steps
@@ -156,7 +156,7 @@ impl Files {
             .flat_map(|it| &it.now)
             .map(Entry::stored_len)
             .sum();
-        // The upkeep has yet to give back the room of files that were removed a moment ago.
+        // The maintenance has yet to give back the room of files that were removed a moment ago.
         let text = format!(
             "SELECT (SELECT coalesce(sum(len), 0) FROM names WHERE removed_ms IS NOT NULL)
              + (SELECT count(*) * {} FROM garbage)",

@@ -175,7 +175,7 @@ impl Writer<'_> {
         let until = Instant::now()
             + match self.author {
                 Author::Close | Author::Restore => ROOM_PATIENCE,
-                Author::Program | Author::Upkeep => ROOM_PATIENCE / 10,
+                Author::Program | Author::Maintenance => ROOM_PATIENCE / 10,
             };
         let judge = |(name, room): (String, Room)| {
             let is_written = name == files.node.hostname && !is_restore;

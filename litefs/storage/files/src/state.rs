@@ -79,7 +79,7 @@ pub(crate) enum Stale {
 /// The work of this crate's threads.
 #[derive(Debug, Default)]
 pub(crate) struct Work {
-    /// The placer has work, and the upkeep has.
+    /// The placer has work, and the maintenance has.
     pub(crate) is_due: bool,
     pub(crate) has_chores: bool,
     /// The comparison of all files that is owed.
@@ -93,7 +93,7 @@ pub(crate) struct Work {
     pub(crate) handed_over: BTreeSet<PathBuf>,
     /// Names that have changed, and that the kernel may still know as they were.
     pub(crate) unshown: Vec<(PathBuf, Stale)>,
-    /// The same, once the placer has given them to the herald. Each has the time of that.
+    /// The same, once the placer has given them to the invalidator. Each has the time of that.
     pub(crate) untold: VecDeque<(PathBuf, Instant)>,
     pub(crate) earlier: crate::earlier::Earlier,
     /// The room that a snapshot of the table needs, and the position that it replaces.
@@ -246,7 +246,8 @@ impl State {
         !self.faults.unstored.is_empty() && named.any(|it| self.faults.unstored.contains_key(it))
     }
 
-    /// A failure stays one: the upkeep leaves other open files to their close, which is over here.
+    /// A failure stays one: the maintenance leaves other open files to their close, which is over
+    /// here.
     pub(crate) fn note_unstored(&mut self, path: &Path, mut new: Unstored) {
         if let Some(old) = self.faults.unstored.get(path).filter(|_| !new.has_failed) {
             (new.has_failed, new.lacks_primary) = (old.has_failed, old.lacks_primary);

@@ -195,7 +195,7 @@ impl Session<'_> {
         })
     }
 
-    /// Leaves pieces that no name needs any more to the upkeep.
+    /// Leaves pieces that no name needs any more to the maintenance.
     pub(crate) fn discard(&mut self, pieces: impl IntoIterator<Item = Piece>) {
         for piece in pieces.into_iter().filter(|it| !it.is_hole()) {
             self.queue(

@@ -26,7 +26,7 @@ pub(crate) enum Author {
     /// The same, in a close or a sync.
     Close,
     /// litefs stores an earlier change. That gives way to a change from another node.
-    Upkeep,
+    Maintenance,
     /// A restore writes the table, and the placer makes the files.
     Restore,
 }
@@ -71,7 +71,7 @@ impl<'a> Writer<'a> {
         match self.author {
             Author::Program | Author::Close => node.is_primary() || node.role.forwards_writes,
             Author::Restore => node.is_primary(),
-            Author::Upkeep => node.keeps_writers(),
+            Author::Maintenance => node.keeps_writers(),
         }
     }
 
@@ -149,8 +149,8 @@ impl<'a> Writer<'a> {
             if files.store.loans.get().is_some_and(|it| it.is_barred()) {
                 return Err(Error::Outdated);
             }
-            let doorman = files.store.doorman.read().clone();
-            if doorman.is_some_and(|it| it.is_interrupted()) {
+            let write_guard = files.store.write_guard.read().clone();
+            if write_guard.is_some_and(|it| it.is_interrupted()) {
                 return Err(Error::Interrupted);
             }
             if let Some(db) = files.store.files_db() {

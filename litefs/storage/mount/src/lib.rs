@@ -49,7 +49,7 @@ use litefs_fuse::{
 };
 
 use crate::watcher::Watcher;
-use deploying::Wishes;
+use deploying::Intents;
 use litefs_base::chain;
 use litefs_base::lag::Lag;
 use litefs_base::mounts::MountRecord;
@@ -418,7 +418,7 @@ impl litefs_fuse::Volume for LiteVolume {
 
     fn open_may_block(&self, request: &OpenRequest<'_>) -> bool {
         if self.begins_database(request)
-            || Wishes(self).may_wait(|it| it.of_open(request))
+            || Intents(self).may_wait(|it| it.of_open(request))
             || self.ends_file(request)
             || self.damaged_at(request).is_some()
         {
@@ -453,7 +453,7 @@ impl litefs_fuse::Volume for LiteVolume {
 
     fn lock_may_wait(&self, path: &Path, request: &LockRequest) -> bool {
         litefs_base::page_locks::count_lock();
-        if Wishes(self).may_wait(|it| it.of_lock(path, request)) {
+        if Intents(self).may_wait(|it| it.of_lock(path, request)) {
             return true;
         }
         let wants_to_write = request.kind == LockKind::Exclusive && request.range.overlaps(WRITE);
@@ -466,7 +466,7 @@ impl litefs_fuse::Volume for LiteVolume {
     }
 
     fn before_lock(&self, path: &Path, request: &LockRequest) -> Result<(), Errno> {
-        Wishes(self).admit(|it| it.of_lock(path, request))?;
+        Intents(self).admit(|it| it.of_lock(path, request))?;
         if let (Some(db), Some(loans)) = (self.owner_by(path, "-shm"), self.store.loans.get())
             && request.range.overlaps(WRITE)
         {
@@ -499,7 +499,7 @@ impl litefs_fuse::Volume for LiteVolume {
     }
 
     fn open(&self, request: &OpenRequest<'_>) -> Result<OpenAnswer, Errno> {
-        Wishes(self).admit(|it| it.of_open(request))?;
+        Intents(self).admit(|it| it.of_open(request))?;
         if let Some(files) = &self.files {
             files.guard(request.path, request.caller)?;
             if self.ends_file(request) {
@@ -603,7 +603,7 @@ impl litefs_fuse::Volume for LiteVolume {
         caller: Caller,
         act: &mut dyn FnMut() -> Result<(), Errno>,
     ) -> Result<(), Errno> {
-        Wishes(self).admit(|it| it.of_change(change))?;
+        Intents(self).admit(|it| it.of_change(change))?;
         match &self.files {
             Some(_) if matches!(change, litefs_fuse::Change::Open(..)) && self.is_own(caller) => {
                 act()
@@ -618,7 +618,7 @@ impl litefs_fuse::Volume for LiteVolume {
     }
 
     fn before(&self, op: &Op<'_>, caller: Caller) -> Result<Flow, Errno> {
-        Wishes(self).admit(|it| it.of_op(op, caller))?;
+        Intents(self).admit(|it| it.of_op(op, caller))?;
         match (&self.files, op) {
             (
                 Some(files),

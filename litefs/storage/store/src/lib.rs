@@ -14,7 +14,6 @@
 pub mod data_dir;
 pub mod destination;
 pub mod diverged;
-pub mod doorman;
 pub mod identity;
 mod links;
 mod loans;
@@ -26,6 +25,7 @@ mod removed;
 mod retire;
 mod unreplicated;
 mod volume_sync;
+pub mod write_guard;
 
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::fs;
@@ -91,7 +91,7 @@ pub struct Store {
     /// Borrows databases from the primary. This field is set once, while the node starts.
     pub loans: std::sync::OnceLock<Arc<dyn Loans>>,
     /// Watches the programs while this node deploys. A leaf lock: clone the value to use it.
-    pub doorman: RwLock<Option<Arc<dyn doorman::Doorman>>>,
+    pub write_guard: RwLock<Option<Arc<dyn write_guard::WriteGuard>>>,
     /// A deploy keeps new commits from the replicas, so none will be confirmed before its end.
     pub is_withheld: AtomicBool,
     /// The backup, if there is one. This field is set while the node starts.
@@ -138,7 +138,7 @@ impl Store {
             accounted: Default::default(),
             is_open: AtomicBool::new(false),
             loans: Default::default(),
-            doorman: RwLock::default(),
+            write_guard: RwLock::default(),
             is_withheld: AtomicBool::new(false),
             backup: Default::default(),
         };

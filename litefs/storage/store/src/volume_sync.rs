@@ -39,11 +39,14 @@ impl Store {
         let mut sync =
             || -> io::Result<()> { Ok(rustix::fs::syncfs(File::open(&self.node.dirs.metas)?)?) };
         let Err(error) = self.node.disk.change(steps::SYNC_VOLUME, &mut sync) else {
-            return self.all().iter().for_each(|db| db.upkeep().volume_synced());
+            return self
+                .all()
+                .iter()
+                .for_each(|db| db.maintenance().volume_synced());
         };
         tracing::warn!(%error, "cannot sync the file system of data.dir, so each database is synced");
         for db in self.all() {
-            if let Err(error) = db.upkeep().sync_alone() {
+            if let Err(error) = db.maintenance().sync_alone() {
                 let why = chain(&error);
                 tracing::error!(db = %db.name(), error = why, "cannot sync this database; the other databases continue without it");
                 self.leave_out(&db, why);

@@ -46,14 +46,14 @@ fn files_survive_a_kill_of_the_primary_and_no_node_shows_an_unfinished_one() {
 }
 
 /// Returns its process id.
-fn signal_scribe(node: &Node, signal: i32) -> String {
+fn signal_sql_helper(node: &Node, signal: i32) -> String {
     let tasks = fs::read_dir(format!("/proc/{}/task", node.pid())).unwrap();
     let children = tasks.flat_map(|task| fs::read_to_string(task.unwrap().path().join("children")));
     let children = children.collect::<String>();
-    let is_scribe = |pid: &&str| {
+    let is_sql_helper = |pid: &&str| {
         fs::read(format!("/proc/{pid}/cmdline")).is_ok_and(|it| it.starts_with(b"scribe\0"))
     };
-    let pid = children.split_whitespace().find(is_scribe).unwrap();
+    let pid = children.split_whitespace().find(is_sql_helper).unwrap();
     // SAFETY: the process is a child of the node that this test has started.
     unsafe { libc::kill(pid.parse().unwrap(), signal) };
     pid.to_owned()
@@ -65,8 +65,8 @@ fn a_rename_that_waits_for_a_primary_does_not_hold_the_placer_up() {
     let (mut primary, replica) = pair(dir.path(), &options("write-forwarding: sqlite"));
     write(&primary, "up/a", "old");
     assert_same_files(&primary, &replica);
-    // The placer reads the table through the scribe.
-    signal_scribe(&replica, libc::SIGSTOP);
+    // The placer reads the table through the SQL helper.
+    signal_sql_helper(&replica, libc::SIGSTOP);
     write(&primary, "up/a", "new");
     write(&primary, "key.pem", "key");
     wait_for("the commits", || replica.pos(DB) == primary.pos(DB));
@@ -83,7 +83,7 @@ fn a_rename_that_waits_for_a_primary_does_not_hold_the_placer_up() {
             count += u32::from(fs::read_to_string(&syscall).unwrap() != "running\n");
             count > 10
         });
-        signal_scribe(&replica, libc::SIGCONT);
+        signal_sql_helper(&replica, libc::SIGCONT);
         wait_for("the later file", || replica.path("key.pem").exists());
         primary.launch();
         call.join().unwrap().unwrap();
@@ -241,11 +241,11 @@ fn verify_finds_a_damaged_file_and_places_it_again() {
 }
 
 #[test]
-fn a_node_goes_on_after_its_scribe_was_killed() {
+fn a_node_goes_on_after_its_sql_helper_was_killed() {
     let dir = litefs_testkit::fixture!();
     let (primary, replica) = pair(dir.path(), &options(""));
     for node in [&primary, &replica] {
-        let pid = signal_scribe(node, libc::SIGKILL);
+        let pid = signal_sql_helper(node, libc::SIGKILL);
         wait_for("its end", || fs::metadata(format!("/proc/{pid}")).is_err());
     }
     write(&primary, "up/a", "a");

@@ -146,7 +146,8 @@ fn a_full_volume_takes_a_restore_of_other_files_and_its_undoing() {
         let _ = fs::remove_dir_all(node.path("up"));
         wait_for("room", || upload(&node, first, 3_000_000).is_ok());
         fill(&node, first + 1);
-        // The upkeep commits too, and the log of a full volume gives way before the backup has it.
+        // The maintenance commits too, and the log of a full volume gives way before the backup has
+        // it.
         let mut txid = String::new();
         wait_for("a backup of that very state", || {
             txid = node.pos(DB).unwrap()[..16].to_owned();

@@ -1,15 +1,15 @@
-//! The proxy of a replica that is far from its primary, where requests go by trunks.
+//! The proxy of a replica that is far from its primary, where requests go by mux connections.
 
 use super::*;
 use crate::regions::{self, Regions};
 
 const PROXY: u16 = 8080;
 
-fn trunk_count() -> usize {
+fn mux_count() -> usize {
     if litefs_net::has_bbr() { 4 } else { 8 }
 }
 
-/// Starts a fixed primary in iad and a replica in sin, and waits for the trunks.
+/// Starts a fixed primary in iad and a replica in sin, and waits for the mux connections.
 fn far_pair(dir: &Path) -> (Regions, Vec<App>) {
     let names = ["iad", "sin"];
     let mut world = Regions::prepare(dir, &names, &Options::default());
@@ -37,8 +37,8 @@ fn far_pair(dir: &Path) -> (Regions, Vec<App>) {
         apps.push(app);
     }
     // The stream is one more connection.
-    wait_for("the trunks", || connection_count(&world) > trunk_count());
-    // A trunk and its padding take nine round trips.
+    wait_for("the trunks", || connection_count(&world) > mux_count());
+    // A mux connection and its padding take nine round trips.
     for _ in 0..10 {
         world.inside("sin", |_| ask(PROXY, "POST", "/upload", "", "x"));
     }
@@ -79,10 +79,10 @@ fn event_streams_and_requests_beyond_the_bound_get_connections_of_their_own() {
     let dir = regions::fixture!();
     let (world, _apps) = far_pair(dir.path());
     let _events = begin_responses(&world, 20, "Accept: text/event-stream\r\n");
-    assert!(connection_count(&world) > trunk_count() + 20);
+    assert!(connection_count(&world) > mux_count() + 20);
     // A request whose response is late has no seat meanwhile.
     let _others = [64, 20].map(|count| begin_responses(&world, count, ""));
-    assert!(connection_count(&world) > trunk_count() + 40);
+    assert!(connection_count(&world) > mux_count() + 40);
 }
 
 #[test]
@@ -99,8 +99,8 @@ fn requests_to_a_far_primary_dial_nothing_and_none_is_lost_after_its_death() {
     }
 
     // The ends of those pipes are on their way to the primary. If they arrived while it dies, its
-    // kernel would reset their trunks. They arrive before this request, which takes another trunk
-    // than the next one.
+    // kernel would reset their mux connections. They arrive before this request, which takes
+    // another mux connection than the next one.
     world.inside("sin", |_| ask(PROXY, "POST", "/upload", "", "x"));
 
     // The replica learns of the death half a round trip later.

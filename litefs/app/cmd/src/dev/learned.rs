@@ -6,7 +6,7 @@ use anyhow::Context as _;
 use litefs_init::{STATE_PATH, State};
 
 use super::{Args, say};
-use litefs_api::conduct::Written;
+use litefs_api::behaviour::Written;
 use litefs_config::{self as config, ConfigError};
 
 pub(super) fn read() -> anyhow::Result<State> {

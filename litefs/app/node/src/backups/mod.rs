@@ -52,7 +52,7 @@ pub(super) struct Backups {
 }
 
 /// What a writer needs to know about the node's role.
-pub(super) struct Seat {
+pub(super) struct WriterContext {
     /// The address of this node's API.
     pub(super) url: String,
     /// `None` under a static lease.
@@ -96,14 +96,14 @@ impl Backups {
     }
 
     /// Starts and stops the writer as the role comes and goes. Ends at once without a backup.
-    pub(super) async fn follow_role(self: Arc<Self>, seat: Seat) {
+    pub(super) async fn follow_role(self: Arc<Self>, context: WriterContext) {
         let Ok(destination) = self.destination() else {
             return;
         };
         let (mut roles, process) = (self.ports.role.subscribe(), rand::random::<u64>());
         let (node, store, dialer) = (&self.ports.node, &self.ports.store, &self.ports.dialer);
         let hold = || async {
-            match (seat.primary.as_ref()).filter(|_| destination.store().is_ok()) {
+            match (context.primary.as_ref()).filter(|_| destination.store().is_ok()) {
                 Some(url) => holds::follow(node, store, Peers::new(dialer), destination, url).await,
                 None => std::future::pending().await,
             }
@@ -114,19 +114,19 @@ impl Backups {
                 () = hold() => None,
             };
             let Some(epoch) = epoch else { return };
-            let view = seat.cluster.as_ref().map(Cluster::view);
+            let view = context.cluster.as_ref().map(Cluster::view);
             let expelled = view.iter().flat_map(|view| &view.state.expelled);
             let identity = Identity {
                 cluster: self.ports.cluster_id().unwrap_or_default(),
                 epoch,
-                url: seat.url.clone(),
+                url: context.url.clone(),
                 app: std::env::var("FLY_APP_NAME").unwrap_or_default(),
                 process: format!("{process:016x}"),
                 expelled: expelled.copied().map(show_id).collect(),
                 node: view.map(|view| show_id(view.node_id)).unwrap_or_default(),
             };
             tokio::select! {
-                () = self.write(destination, &seat, identity) => {}
+                () = self.write(destination, &context, identity) => {}
                 _ = roles.wait_for(|role| !role.is_primary || role.epoch != epoch) => {}
             }
             self.stop();
@@ -134,9 +134,14 @@ impl Backups {
     }
 
     /// Tells a new writer of each commit, and reports its problems. Never ends.
-    async fn write(&self, destination: &Arc<Destination>, seat: &Seat, identity: Identity) {
+    async fn write(
+        &self,
+        destination: &Arc<Destination>,
+        context: &WriterContext,
+        identity: Identity,
+    ) {
         let (mut changes, news) = (self.ports.node.hub.subscribe(), Arc::new(Notify::new()));
-        let source = Source::new(&self.ports, destination, seat, &identity, news.clone());
+        let source = Source::new(&self.ports, destination, context, &identity, news.clone());
         let (decided, pulse) = (source.decided.subscribe(), source.pulse.clone());
         let settings = Settings {
             identity,
@@ -162,7 +167,7 @@ impl Backups {
             }
         };
         let follow = async {
-            if let (Some(cluster), Ok(writer)) = (&seat.cluster, &writer) {
+            if let (Some(cluster), Ok(writer)) = (&context.cluster, &writer) {
                 follow_state(cluster, writer, decided).await;
             }
         };
@@ -170,7 +175,7 @@ impl Backups {
             forward,
             follow,
             pulse.run(),
-            self.report(&seat.events, &news)
+            self.report(&context.events, &news)
         );
     }
 

@@ -11,7 +11,7 @@ use litefs_ltx::{PageSize, Pgno, Pos, Txid};
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, watch};
 
-use super::Seat;
+use super::WriterContext;
 use super::pulse::Pulse;
 use litefs_api::status::Detail;
 use litefs_base::{DbName, Permissions, chain, clock};
@@ -44,15 +44,15 @@ impl Source {
     pub(super) fn new(
         ports: &Arc<Ports>,
         destination: &Arc<Destination>,
-        seat: &Seat,
+        context: &WriterContext,
         me: &Identity,
         news: Arc<Notify>,
     ) -> Source {
         Source {
             ports: ports.clone(),
             destination: destination.clone(),
-            cluster: seat.cluster.clone(),
-            leased_epoch: seat.leased_epoch.clone(),
+            cluster: context.cluster.clone(),
+            leased_epoch: context.leased_epoch.clone(),
             me: me.clone(),
             news,
             decided: watch::Sender::new(false),

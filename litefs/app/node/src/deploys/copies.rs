@@ -44,7 +44,8 @@ struct Index {
     databases: BTreeMap<String, Before>,
     /// The epochs in which this node has written for it.
     epochs: BTreeSet<u64>,
-    /// A program has changed a file. Until then the commits of that database are litefs's upkeep.
+    /// A program has changed a file. Until then the commits of that database are litefs's
+    /// maintenance.
     has_changed_files: bool,
     /// The failed state is in `undone`.
     is_kept: bool,
@@ -252,7 +253,7 @@ impl Copies {
         let changed = self.changed(&index);
         index.epochs.insert(epoch);
         for (name, epochs) in &changed {
-            // INV-DEPLOY-4. Each primary does the upkeep of the files.
+            // INV-DEPLOY-4. Each primary does the maintenance of the files.
             let is_own = is_only_voter
                 || name.is_placed()
                 || epochs.iter().all(|it| index.epochs.contains(it));

@@ -8,8 +8,8 @@ use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use litefs_ltx::{Pos, Txid};
 
+use litefs_api::behaviour::PROBE_DB;
 use litefs_api::cluster::{Overview, show_id};
-use litefs_api::conduct::PROBE_DB;
 use litefs_base::DbName;
 use litefs_cluster::election::Election;
 use litefs_db::{Db, DbError};
@@ -47,7 +47,7 @@ pub(super) fn digest(positions: &Positions) -> u32 {
             .iter()
             .map(|(name, pos)| format!("{name} {pos}\n")),
     );
-    litefs_api::conduct::digest([text.as_bytes()])
+    litefs_api::behaviour::digest([text.as_bytes()])
 }
 
 /// Logs all that programs have committed. Blocks.

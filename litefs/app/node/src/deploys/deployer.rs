@@ -15,7 +15,7 @@ use super::copies::Copies;
 use super::data;
 use super::site::{CLAIM, Site};
 use super::trial::{Barrier, Rules, Trial};
-use litefs_api::deploys::{Fitness, Open, Outcome, Releases, Stage, Standing, Wish};
+use litefs_api::deploys::{DeployStep, Fitness, Open, Outcome, Releases, Stage, Standing};
 use litefs_base::clock::wall_ms;
 use litefs_base::complaint::is_news;
 use litefs_base::timeouts::{LOAN_TTL, RUNNING_REQUESTS};
@@ -70,7 +70,7 @@ pub(super) struct Deployer<'a> {
 fn settings(config: &Resolved) -> u32 {
     let variables = std::env::vars_os()
         .filter(|(name, _)| !PASSING.iter().any(|it| name == it))
-        .map(|(name, value)| litefs_api::conduct::digest([name.as_bytes(), value.as_bytes()]));
+        .map(|(name, value)| litefs_api::behaviour::digest([name.as_bytes(), value.as_bytes()]));
     let keys = format!(
         "{:?}{:?}{:?}",
         config.exec,
@@ -81,7 +81,7 @@ fn settings(config: &Resolved) -> u32 {
             .map(|it| (&it.target, &it.routing.check))
     );
     variables.fold(
-        litefs_api::conduct::digest([keys.as_bytes()]),
+        litefs_api::behaviour::digest([keys.as_bytes()]),
         u32::wrapping_add,
     )
 }
@@ -256,7 +256,7 @@ impl<'a> Deployer<'a> {
             let (ports, release) = (&self.site.api.ports, self.site.ledger().release());
             let is_outdated = release.is_some_and(|it| releases.standing(it) == Standing::Outdated);
             let bars = self.run.is_some() && (is_outdated || releases.open.is_some());
-            *ports.store.doorman.write() = bars.then(|| Arc::new(Barrier(ports.clone())) as _);
+            *ports.store.write_guard.write() = bars.then(|| Arc::new(Barrier(ports.clone())) as _);
             return self
                 .supervisor
                 .set_outdated(is_outdated && self.run.is_some());
@@ -386,7 +386,7 @@ impl<'a> Deployer<'a> {
 
     async fn take(&mut self, step: &Step, plan: Plan, releases: &Releases) -> anyhow::Result<()> {
         let (site, copies) = (self.site.clone(), self.copies.clone());
-        let claim = Wish::Claim(site.ledger().release().unwrap_or_default().to_owned());
+        let claim = DeployStep::Claim(site.ledger().release().unwrap_or_default().to_owned());
         match step {
             Step::Wait => {
                 if let Some((_, at)) = self
@@ -443,7 +443,7 @@ impl<'a> Deployer<'a> {
                 self.turn.done = Done::Undone(undone.map_err(|error| format!("{error:#}")));
             }
             Step::Propose(next) => site.propose(next.clone()).await?,
-            Step::Report(record) => drop(site.ask(Wish::Note(record.clone())).await?),
+            Step::Report(record) => drop(site.ask(DeployStep::Note(record.clone())).await?),
         }
         Ok(())
     }
@@ -531,7 +531,7 @@ impl<'a> Deployer<'a> {
         let roles = self.site.roles.clone();
         spawn_blocking(move || roles.clear_way()).await??;
         let asking = async {
-            self.site.ask(Wish::Role(will_migrate)).await?;
+            self.site.ask(DeployStep::Role(will_migrate)).await?;
             sleep(CLAIM).await;
             anyhow::bail!("the role has not arrived")
         };

@@ -14,7 +14,9 @@ use super::data;
 use crate::api::Api;
 use litefs_api::NodeError;
 use litefs_api::cluster::{Answering, parse_id, show_id};
-use litefs_api::deploys::{DeploysApi, Releases, Reply, Report, Request, Service, Stage, Wish};
+use litefs_api::deploys::{
+    DeployStep, DeploysApi, Releases, Reply, Report, Request, Service, Stage,
+};
 use litefs_base::timeouts::{EXEC_GRACE, HANDOFF_RESPONSE};
 use litefs_cluster::handoff::fittest;
 use litefs_cluster::ledger::Ledger;
@@ -139,7 +141,7 @@ impl Site {
     }
 
     /// Asks the primary, which may be this node. Returns once this node has its releases.
-    pub(super) async fn ask(&self, wish: Wish) -> anyhow::Result<Reply> {
+    pub(super) async fn ask(&self, wish: DeployStep) -> anyhow::Result<Reply> {
         let (ports, peers) = (&self.api.ports, &self.elected()?.election.peers);
         let me = ports.node.node_id;
         if ports.node.is_primary() {
@@ -152,7 +154,7 @@ impl Site {
             .clone()
             .context("no primary is known")?;
         let patience = match wish {
-            Wish::Role(_) => HANDOFF_RESPONSE,
+            DeployStep::Role(_) => HANDOFF_RESPONSE,
             _ => REPLY,
         };
         let (cluster, node) = (ports.cluster_id(), show_id(me));
@@ -164,8 +166,8 @@ impl Site {
         let reply = match peers.deploy_step(&url, &request, patience).await {
             // Version 0.4.0 knows no deploys. This node needs its role even to note a failure.
             Err(error) if error.to_string().contains(" answered 404") => match request.wish {
-                Wish::Claim(_) => Reply::default(),
-                Wish::Role(_) | Wish::Note(_) => peers
+                DeployStep::Claim(_) => Reply::default(),
+                DeployStep::Role(_) | DeployStep::Note(_) => peers
                     .handoff(&url, me, HANDOFF_RESPONSE)
                     .await
                     .map(|_| Reply::default())?,
@@ -177,12 +179,12 @@ impl Site {
         Ok(reply)
     }
 
-    async fn reply(&self, node: u64, wish: Wish) -> anyhow::Result<Reply> {
+    async fn reply(&self, node: u64, wish: DeployStep) -> anyhow::Result<Reply> {
         let (programs, releases) = (&self.roles.programs, self.ledger().releases());
         ensure!(self.ledger().leads(), "this node is not the primary");
         let mut digest = 0;
         match wish {
-            Wish::Claim(release) => {
+            DeployStep::Claim(release) => {
                 let mut claim = self.claim.lock();
                 let is_taken = claim.as_ref().is_some_and(|(of, by, at)| {
                     *of == release && *by != node && at.elapsed() < CLAIM
@@ -190,7 +192,7 @@ impl Site {
                 ensure!(!is_taken, "another node deploys this release");
                 *claim = Some((release, node, Instant::now()));
             }
-            Wish::Pause => {
+            DeployStep::Pause => {
                 programs.pause(PAUSE);
                 // If a request commits later, the migration starts again.
                 let _ = timeout(PAUSE / 4, programs.until_idle()).await;
@@ -198,13 +200,13 @@ impl Site {
                 tokio::task::spawn_blocking(move || data::capture(&store)).await??;
                 digest = data::digest(&data::positions(&self.api.ports.store));
             }
-            Wish::Resume => programs.pause(Duration::ZERO),
-            Wish::Role(will_migrate) => self.hand_over(node, will_migrate).await?,
-            Wish::Note(record) => {
+            DeployStep::Resume => programs.pause(Duration::ZERO),
+            DeployStep::Role(will_migrate) => self.hand_over(node, will_migrate).await?,
+            DeployStep::Note(record) => {
                 ensure!(releases.open.is_none(), "another deploy is under way");
                 self.propose(releases.with_ended(record)).await?;
             }
-            Wish::Restored(no) => {
+            DeployStep::Restored(no) => {
                 ensure!(
                     self.ledger().own().stage != Stage::Deploying,
                     "the primary is deploying a release"
@@ -264,7 +266,7 @@ impl DeploysApi for Site {
 
     fn restored(&self, no: u64) -> Answering<'_, Report> {
         Box::pin(async move {
-            self.ask(Wish::Restored(no)).await.map_err(refusal)?;
+            self.ask(DeployStep::Restored(no)).await.map_err(refusal)?;
             Ok(self.report())
         })
     }

@@ -12,11 +12,11 @@ use tokio::time::{sleep, timeout};
 use super::copies::Copies;
 use super::data::{self, Positions};
 use super::site::{PAUSE, Site, boot_pause};
-use litefs_api::conduct::PROBE_DB;
+use litefs_api::behaviour::PROBE_DB;
 use litefs_api::deploys;
 use litefs_exec::{Order, Supervisor};
 use litefs_protocol::deploys::steps::Progress;
-use litefs_store::doorman::{Doorman, Wish};
+use litefs_store::write_guard::{WriteGuard, WriteIntent};
 
 /// How long a write waits for the role. Its program cannot be killed meanwhile.
 const ROLE_PATIENCE: Duration = Duration::from_secs(8);
@@ -109,7 +109,7 @@ impl Trial {
             door_moved: Condvar::new(),
             news: Notify::new(),
         });
-        *site.api.ports.store.doorman.write() = Some(trial.clone());
+        *site.api.ports.store.write_guard.write() = Some(trial.clone());
         let this = Arc::downgrade(&trial);
         supervisor.resume(Order {
             skips_migration: trial.rules.skips_migration,
@@ -138,7 +138,7 @@ impl Trial {
                 // The pause also ends by itself.
                 let site = self.site.clone();
                 self.runtime
-                    .spawn(async move { site.ask(deploys::Wish::Resume).await });
+                    .spawn(async move { site.ask(deploys::DeployStep::Resume).await });
             }
         }
         state.entry_index = index;
@@ -260,7 +260,7 @@ impl Trial {
 
     /// Stops watching. The programs are halted, or their release is current.
     pub(super) fn end(&self) {
-        *self.site.api.ports.store.doorman.write() = None;
+        *self.site.api.ports.store.write_guard.write() = None;
         let mut state = self.state.lock();
         state.judge.iter().for_each(tokio::task::AbortHandle::abort);
         (state.door, state.turn) = (Door::Open, None);
@@ -272,7 +272,7 @@ impl Trial {
         let deadline = Instant::now() + PAUSE;
         let (site, (tell, replied)) = (self.site.clone(), std::sync::mpsc::channel());
         self.runtime
-            .spawn(async move { tell.send(site.ask(deploys::Wish::Pause).await.ok()) });
+            .spawn(async move { tell.send(site.ask(deploys::DeployStep::Pause).await.ok()) });
         if let Ok(Some(reply)) = replied.recv_timeout(PAUSE) {
             while data::digest(&self.positions()) != reply.digest && Instant::now() < deadline {
                 std::thread::sleep(data::POLL);
@@ -298,29 +298,29 @@ fn is_probe(database: &Path) -> bool {
         .is_some_and(|probe| database == Path::new(probe))
 }
 
-impl Doorman for Trial {
+impl WriteGuard for Trial {
     fn ignores(&self, database: &Path) -> bool {
         is_probe(database)
     }
 
-    fn minds(&self, wish: Wish) -> bool {
+    fn minds(&self, intent: WriteIntent) -> bool {
         let state = self.state.lock();
-        match (wish, state.door) {
-            (Wish::Read, door) => door == Door::Guarded && !state.has_read,
-            (Wish::File, Door::Open) => !self.copies.has_files(),
+        match (intent, state.door) {
+            (WriteIntent::Read, door) => door == Door::Guarded && !state.has_read,
+            (WriteIntent::File, Door::Open) => !self.copies.has_files(),
             (_, door) => door != Door::Open,
         }
     }
 
-    fn admit(&self, wish: Wish) -> bool {
-        if wish == Wish::Read {
-            if self.minds(wish) {
+    fn admit(&self, intent: WriteIntent) -> bool {
+        if intent == WriteIntent::Read {
+            if self.minds(intent) {
                 self.before_first_read();
             }
             return true;
         }
         let mut state = self.state.lock();
-        if wish == Wish::Lock && matches!(state.door, Door::Guarded | Door::Knocked) {
+        if intent == WriteIntent::Lock && matches!(state.door, Door::Guarded | Door::Knocked) {
             state.door = Door::Knocked;
             self.news.notify_one();
             (self.door_moved).wait_while_for(
@@ -339,7 +339,7 @@ impl Doorman for Trial {
         let complain = |error: &_| {
             tracing::error!("refused a change of a file, which could not be undone: {error:#}")
         };
-        wish != Wish::File || self.copies.add_files().inspect_err(complain).is_ok()
+        intent != WriteIntent::File || self.copies.add_files().inspect_err(complain).is_ok()
     }
 
     /// INV-DEPLOY-1: while the kernel has the locks, the mount cannot refuse a write on a primary.
@@ -367,18 +367,18 @@ impl Doorman for Trial {
 /// Refuses the writes of old programs on a node that has become the primary, until they are halted.
 pub(super) struct Barrier(pub(super) Arc<litefs_cluster::ports::Ports>);
 
-impl Doorman for Barrier {
+impl WriteGuard for Barrier {
     fn ignores(&self, database: &Path) -> bool {
         is_probe(database)
     }
 
-    fn minds(&self, wish: Wish) -> bool {
-        wish != Wish::Read
+    fn minds(&self, intent: WriteIntent) -> bool {
+        intent != WriteIntent::Read
             && self.0.node.is_primary()
             && self.0.ledger.service() != deploys::Service::All
     }
 
-    fn admit(&self, wish: Wish) -> bool {
-        !self.minds(wish)
+    fn admit(&self, intent: WriteIntent) -> bool {
+        !self.minds(intent)
     }
 }

@@ -1,7 +1,7 @@
 //! Decides what stands against the stop of a draining node. It does no I/O.
 
 use litefs_api::status::{LeaseType, NodeRole, NodeRow, Status};
-use litefs_protocol::seats::margin;
+use litefs_protocol::voter_selection::margin;
 
 /// A voter that lags further has not caught up.
 const MAX_LAG_MS: u64 = 5000;

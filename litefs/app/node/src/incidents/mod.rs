@@ -248,7 +248,7 @@ impl Recorder {
         for (time_ms, mut what) in new {
             match &mut what {
                 What::Diverged { url, entries, .. } => {
-                    entries.retain(|it| !litefs_api::conduct::is_probe(&it.database));
+                    entries.retain(|it| !litefs_api::behaviour::is_probe(&it.database));
                     if entries.is_empty() {
                         continue;
                     }

@@ -8,7 +8,7 @@ use tokio::sync::{broadcast, watch};
 use super::{Mounted, Opened};
 use crate::diverged_index::DivergedIndex;
 use crate::locks::Locks;
-use crate::{api, bare_dir, disk_watch, diverged, reports, upkeep};
+use crate::{api, bare_dir, disk_watch, diverged, maintenance, reports};
 use anyhow::Context as _;
 use litefs_api::{Event, HttpDial};
 use litefs_cluster::election::Election;
@@ -49,7 +49,7 @@ pub(crate) struct Joined {
     receiving: Option<tokio::task::JoinHandle<()>>,
     lease_guard: Option<Guard>,
     /// The thread ends when the sender is dropped.
-    upkeep: Option<(mpsc::Sender<()>, std::thread::JoinHandle<()>)>,
+    maintenance: Option<(mpsc::Sender<()>, std::thread::JoinHandle<()>)>,
 }
 
 /// Has the kernel and the programs' output tell of refused writes.
@@ -166,7 +166,7 @@ impl Joined {
             borrower,
             receiving: None,
             lease_guard: None,
-            upkeep: None,
+            maintenance: None,
         })
     }
 
@@ -224,7 +224,7 @@ impl Joined {
         tokio::spawn(reports::run(ports.clone(), self.election(), target));
         let (stop, stopped) = mpsc::channel();
         let (store, pace) = (ports.store.clone(), config.data.retention_monitor_interval);
-        let attendance = upkeep::Attendance {
+        let attendance = maintenance::Attendance {
             node: ports.node.clone(),
             data_dir: ports.data_dir.clone(),
             replicas: self.replicas.clone(),
@@ -234,8 +234,8 @@ impl Joined {
         let watcher = self.roles.watcher.clone();
         let thread = std::thread::Builder::new()
             .name("upkeep".into())
-            .spawn(move || upkeep::run(&store, &watcher, pace, attendance, below, &stopped))?;
-        self.upkeep = Some((stop, thread));
+            .spawn(move || maintenance::run(&store, &watcher, pace, attendance, below, &stopped))?;
+        self.maintenance = Some((stop, thread));
         Ok(())
     }
 
@@ -262,7 +262,7 @@ impl Joined {
         }
         self.borrower.stopped.cancel();
         self.refusals.stop();
-        let upkeep = self.upkeep.map(|(stop, thread)| {
+        let maintenance = self.maintenance.map(|(stop, thread)| {
             drop(stop);
             thread
         });
@@ -272,7 +272,7 @@ impl Joined {
                 // The next start would write the queue too, and warn of lost pages.
                 let _ = db.replica().show_all();
             }
-            if upkeep.is_some_and(|thread| thread.join().is_err()) {
+            if maintenance.is_some_and(|thread| thread.join().is_err()) {
                 tracing::error!("the upkeep thread panicked");
             }
         });

@@ -160,7 +160,7 @@ impl Opened {
         for db in store.all() {
             // The next start shows the whole log in any case.
             let shown = db.replica().show_all().and_then(|()| db.gate().save());
-            if let Err(error) = shown.and(db.upkeep().persist(true)) {
+            if let Err(error) = shown.and(db.maintenance().persist(true)) {
                 is_clean = false;
                 tracing::error!(db = %db.name(), error = chain(&error), "cannot write down the state");
             }

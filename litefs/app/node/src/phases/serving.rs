@@ -7,7 +7,7 @@ use tokio::sync::oneshot;
 
 use super::Joined;
 use crate::api::Api;
-use crate::backups::{Backups, Seat};
+use crate::backups::{Backups, WriterContext};
 use crate::checkup::Checker;
 use crate::deploys::Site;
 use crate::drain::Drain;
@@ -25,7 +25,7 @@ use litefs_cluster::handoff::fittest;
 use litefs_cluster::ports::Ports;
 use litefs_config::{Resolved, Role};
 use litefs_net::LocalClients;
-use litefs_net::allowance::Allowance;
+use litefs_net::memory_budget::MemoryBudget;
 use litefs_stream::replicas::Replicas;
 use litefs_stream::send::{SendConfig, Sender};
 use litefs_stream::session::Limits;
@@ -53,8 +53,8 @@ pub(crate) struct Serving {
     tasks: tokio::task::JoinSet<()>,
 }
 
-fn seat(config: &Resolved, joined: &Joined) -> Seat {
-    Seat {
+fn context(config: &Resolved, joined: &Joined) -> WriterContext {
+    WriterContext {
         url: config.lease.advertise_url.to_string(),
         cluster: joined.election().map(|it| it.cluster.clone()),
         leased_epoch: joined.leased_epoch.clone(),
@@ -146,8 +146,8 @@ impl Serving {
         let backups = Backups::new(ports.clone());
         let api = api(config, joined, &backups);
         let memory = node.memory;
-        let allowance = Arc::new(Allowance::new(memory.for_clients(), memory.for_output()));
-        let front = front(config, joined, allowance.clone());
+        let budget = Arc::new(MemoryBudget::new(memory.for_clients(), memory.for_output()));
+        let front = front(config, joined, budget.clone());
         let desk = desk(config, joined, &front, &backups);
         let recorder = Recorder::start(
             config,
@@ -161,7 +161,7 @@ impl Serving {
         let fixed_primary = (config.lease.role == Role::Primary).then(|| desk.me.clone());
         let server = Server::new(api.clone(), sender.clone(), for_winner)
             .with_forwarded(front.clone())
-            .with_allowance(allowance)
+            .with_budget(budget)
             .with_names(litefs_api::OwnNames::new(config.lease.host_names()))
             .with_net(dialer.clone(), listeners.local);
         let verifier = verify::Verifier::new(
@@ -209,7 +209,7 @@ impl Serving {
         let stopped = async { drop(http_stopped.await) };
         let http = tokio::spawn(async move { server.serve(listeners.port, table, stopped).await });
         let mut tasks = verifier.start();
-        tasks.spawn(backups.clone().follow_role(seat(config, joined)));
+        tasks.spawn(backups.clone().follow_role(context(config, joined)));
         let condition = ports.condition().clone();
         tasks.spawn(output_watch::run(front.clone(), store.clone(), condition));
         tasks.spawn(advising);
@@ -283,7 +283,7 @@ impl Serving {
 fn front(
     config: &Resolved,
     joined: &Joined,
-    allowance: Arc<Allowance>,
+    budget: Arc<MemoryBudget>,
 ) -> Arc<litefs_proxy::Front> {
     let ports = &joined.roles.ports;
     // The settings may have changed, so that no primary confirms a database here any more.
@@ -294,7 +294,7 @@ fn front(
         let _ = db.gate().switch_off();
     }
     if config.proxy.iter().any(|it| it.routing.has_cache) {
-        ports.ledger.name_editions();
+        ports.ledger.name_generations();
     }
     let node = proxied::Proxied {
         region: config.lease.election.region.clone(),
@@ -308,7 +308,7 @@ fn front(
         files: joined.files(),
         marks: Marks::new(node.clone(), store.clone(), joined.roles.watcher.clone()),
         watcher: joined.roles.watcher.clone(),
-        allowance,
+        budget,
         programs: joined.roles.programs.clone(),
         borrower: joined.borrower.clone(),
         refusals: joined.refusals.clone(),

@@ -4,7 +4,7 @@
 //! |---|---|---|
 //! | a quarter | one transaction | it travels as a snapshot, from disk to disk |
 //! | a quarter | ranges that `gated` hides on a replica | the replica shows them, and responses wait |
-//! | half | clients: their connections, requests and held responses | `net::allowance` |
+//! | half | clients: their connections, requests and held responses | `net::memory_budget` |
 //! | a quarter | the bytes on their way to a replica | the primary waits for the replica |
 //! | a quarter | the feeds of changes | events name tables, or everything, in place of rows |
 //! | half | everything that stays between two transactions | the caches of all databases are freed |

@@ -10,7 +10,7 @@ use bytes::{Buf as _, Bytes};
 use futures_util::stream::{self, BoxStream, Stream, StreamExt as _};
 use tokio::io::{AsyncRead, ReadBuf};
 
-use crate::allowance::{Claim, NARROW_LEN, Part, Use};
+use crate::memory_budget::{Claim, NARROW_LEN, Part, Use};
 
 /// A longer read would widen the connection's `ReadLimit` for good.
 const READ_LEN: usize = NARROW_LEN - 1;

@@ -15,7 +15,7 @@ use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite};
 
 use super::chunks::{Chunks, decode_chunked, read_chunks};
 use super::detachable::{Detachable, Turn};
-use crate::allowance::Claim;
+use crate::memory_budget::Claim;
 
 /// A GET without a body that has left, and of whose response hyper has read nothing.
 pub struct Unanswered<T>(Detachable<T>);

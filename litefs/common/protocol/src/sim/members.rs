@@ -1,7 +1,8 @@
 //! Changes of the voters. The steps follow `cluster::voters`.
 //!
 //! A node becomes a voter once it has caught up. A machine with an empty disk replaces the node
-//! that it was before. In the seeds of a platform, the shipped `protocol::seats` chooses the voters.
+//! that it was before. In the seeds of a platform, the shipped `protocol::voter_selection` chooses
+//! the voters.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -15,7 +16,7 @@ use super::regions::Fleet;
 use super::world::{Id, MACHINE, MS, Us, World};
 use crate::beginning::is_founded;
 use crate::members;
-use crate::seats::{self, Fitness, Layout, Seat};
+use crate::voter_selection::{self, Fitness, Layout, MemberKind};
 use crate::witness::may_change_voters;
 use litefs_base::DbName;
 
@@ -72,7 +73,7 @@ impl World {
         }
         let voters = self.nodes[&id].raft.voters();
         if let Some(mut seating) = self.seating().take() {
-            let goal = self.plan_seats(id, &voters, &mut seating);
+            let goal = self.select_voters(id, &voters, &mut seating);
             *self.seating() = Some(seating);
             if goal != voters && self.nodes[&id].raft.sets().len() == 1 {
                 self.begin_change(id, goal);
@@ -93,7 +94,7 @@ impl World {
         }
     }
 
-    fn plan_seats(&self, id: Id, voters: &BTreeSet<Id>, seating: &mut Seating) -> BTreeSet<Id> {
+    fn select_voters(&self, id: Id, voters: &BTreeSet<Id>, seating: &mut Seating) -> BTreeSet<Id> {
         let epoch = self.nodes[&id].process.epoch;
         let all: BTreeSet<Id> = voters.iter().copied().chain(self.ids()).collect();
         let node = |other: Id| {
@@ -102,12 +103,12 @@ impl World {
             *heard = if answers { self.now } else { *heard };
             let silence = self.now - *heard;
             let is_far_voter = seating.fleet.is_some() && voters.contains(&other);
-            seats::Node {
+            voter_selection::Node {
                 id: other,
-                seat: match () {
-                    () if voters.contains(&other) => Seat::Voter,
-                    () if seating.members.contains(&other) => Seat::Standby,
-                    () => Seat::Asking,
+                kind: match () {
+                    () if voters.contains(&other) => MemberKind::Voter,
+                    () if seating.members.contains(&other) => MemberKind::Standby,
+                    () => MemberKind::Asking,
                 },
                 fitness: match () {
                     () if other == id => Fitness::Fit,
@@ -123,14 +124,14 @@ impl World {
                 region: String::new(),
                 round_trip: None,
                 is_well: true,
-                machine: seats::Machine {
+                machine: voter_selection::Machine {
                     uptime: Duration::from_secs(MACHINE - other % MACHINE),
-                    ..seats::Machine::default()
+                    ..voter_selection::Machine::default()
                 },
                 silence: Duration::from_micros(silence),
             }
         };
-        let mut nodes: Vec<seats::Node> = all.into_iter().map(node).collect();
+        let mut nodes: Vec<voter_selection::Node> = all.into_iter().map(node).collect();
         let mut layout = Layout::All;
         if let Some(fleet) = &seating.fleet {
             layout = fleet.layout;
@@ -138,15 +139,19 @@ impl World {
                 fleet.describe(id, node);
             }
         }
-        let seats = seats::plan(&nodes, layout);
-        seating.members = seats.voters.union(&seats.standbys).copied().collect();
+        let selection = voter_selection::plan(&nodes, layout);
+        seating.members = selection
+            .voters
+            .union(&selection.standbys)
+            .copied()
+            .collect();
         // Across regions a change is often slow or fails. Its new voters ask until it has begun.
-        for node in nodes.iter().filter(|it| it.seat == Seat::Asking) {
-            if seating.fleet.is_some() && seats.voters.contains(&node.id) {
+        for node in nodes.iter().filter(|it| it.kind == MemberKind::Asking) {
+            if seating.fleet.is_some() && selection.voters.contains(&node.id) {
                 seating.members.remove(&node.id);
             }
         }
-        seats.voters
+        selection.voters
     }
 
     pub(crate) fn begin_change(&mut self, id: Id, goal: BTreeSet<Id>) {

@@ -10,7 +10,7 @@ use litefs_wan::{Link, Region};
 use super::distance::FIRST_FAR_SEED;
 use super::members::Seating;
 use super::world::{Id, MACHINE, World};
-use crate::seats::{self, Layout};
+use crate::voter_selection::{self, Layout};
 
 /// From this seed on, the primary gives the votes by region.
 pub(crate) const FIRST_REGION_SEED: u64 = 2 * FIRST_FAR_SEED;
@@ -49,7 +49,7 @@ impl Fleet {
     }
 
     /// Adds what a primary knows of a node's machine.
-    pub(super) fn describe(&self, primary: Id, node: &mut seats::Node) {
+    pub(super) fn describe(&self, primary: Id, node: &mut voter_selection::Node) {
         let machine = self.machine(node.id);
         let since_command = Duration::from_hours(2 + self.command_index - machine.command_index);
         node.is_needed |= self.successor == Some(node.id);

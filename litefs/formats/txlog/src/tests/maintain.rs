@@ -260,7 +260,7 @@ fn segments_that_may_wait_are_left_until_they_may_not() {
 }
 
 #[test]
-fn upkeep_leaves_the_positions_that_its_caller_has_not_seen() {
+fn maintenance_leaves_the_positions_that_its_caller_has_not_seen() {
     let dir = tempdir();
     let mut options = options();
     options.retention_bytes = 0;

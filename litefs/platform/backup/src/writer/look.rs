@@ -2,7 +2,8 @@
 //!
 //! A look lists the claim, and the files that restore the newest state of some databases. It reads
 //! the first bytes of a few of those files. A database that fails gets a new line. A look also
-//! brings the claim's settings and permissions up to date. Only `upkeep::verify` reads all pages.
+//! brings the claim's settings and permissions up to date. Only `maintenance::verify` reads all
+//! pages.
 //!
 //! The looks have a thread of their own, because a snapshot or a check can take hours.
 

@@ -14,7 +14,7 @@
 //! | `snapshot` | uploads all pages |
 //! | `look` | checks every few minutes that the store still has the files |
 //! | `seam` | checks that a store which lags has not mixed the uploads of two primaries |
-//! | `upkeep` | periodic snapshots, retention and the daily check |
+//! | `maintenance` | periodic snapshots, retention and the daily check |
 //! | `fences` | keeps retention from freeing the number that a deposed primary would use |
 //!
 //! No program waits for any of this: the writer only reads the log and the files.
@@ -26,6 +26,7 @@ mod dating;
 mod fences;
 mod line;
 mod look;
+mod maintenance;
 mod order;
 mod owner;
 mod port;
@@ -35,7 +36,6 @@ mod snapshot;
 pub(crate) mod stepped;
 mod term;
 mod threads;
-mod upkeep;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -150,8 +150,8 @@ impl Backup {
         if !threads::are_used() {
             return Ok(backup);
         }
-        let upkeep: fn(&Arc<Term>) = upkeep::run;
-        for (name, run) in [("backup-upkeep", upkeep), ("backup-look", look::run)] {
+        let maintenance: fn(&Arc<Term>) = maintenance::run;
+        for (name, run) in [("backup-upkeep", maintenance), ("backup-look", look::run)] {
             let (term, thread) = (backup.term.clone(), std::thread::Builder::new());
             (thread.name(name.into()).spawn(move || run(&term)))
                 .map_err(|error| Error::Local(format!("start a thread: {error}")))?;
@@ -349,7 +349,7 @@ impl Backup {
     /// As [`upload`](Backup::upload).
     pub fn verify(&self, only: Option<&str>, until: Instant) -> Result<Vec<Verdict>, Error> {
         let names = Vec::from_iter(self.upload(only, until)?.into_iter().map(|(n, _)| n));
-        let results = upkeep::verify(&self.term, self.ask_now(false, until)?, &names)?;
+        let results = maintenance::verify(&self.term, self.ask_now(false, until)?, &names)?;
         Ok(names.into_iter().zip(results).collect())
     }
 

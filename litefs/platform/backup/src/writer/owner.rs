@@ -18,7 +18,7 @@ use super::seam;
 use super::term::Term;
 use super::threads;
 use crate::claim::{self, Applicant, Claim, Identity, Listed, Lost, Private, Rejoined};
-use crate::stints::Past;
+use crate::periods::Past;
 use crate::{Error, Lineage};
 
 /// A write that opens one database opens this share of all. So thousands of databases that wake up
@@ -49,7 +49,7 @@ pub(super) struct Owner {
 impl Owner {
     /// Notes in a claim that it goes to another cluster with a generation, if it does. `is_seized`
     /// says that the new writer is no successor of the former one.
-    fn note_stint(
+    fn note_period(
         &self,
         claim: &mut Claim,
         generation: u32,
@@ -64,7 +64,7 @@ impl Owner {
             false => Past::Recovered,
         };
         let former = (claim.own_from, &*former.cluster);
-        (claim.stints).begin(generation, &claim.writer.cluster, past, former);
+        (claim.periods).begin(generation, &claim.writer.cluster, past, former);
         if is_seized {
             claim.own_from = generation;
             // The other cluster's losses are not this one's, and its own are still undecided.
@@ -158,7 +158,7 @@ impl Term {
             });
         }
         let lacked = self.figures.lock().lacked.clone();
-        owner.note_stint(&mut claim, generation + 1, &former, is_seized, &lacked);
+        owner.note_period(&mut claim, generation + 1, &former, is_seized, &lacked);
         claim.settings = self.node.settings();
         if is_taken_back {
             tracing::warn!(
@@ -190,7 +190,7 @@ impl Term {
         let mut claim = Claim {
             writer: self.settings.identity.clone(),
             checked_ms: self.node.now_ms(),
-            stints: owner.claim.stints.clone(),
+            periods: owner.claim.periods.clone(),
             ..Claim::default()
         };
         for (name, listed) in &owner.claim.databases {

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use super::term::Term;
-use super::{Backup, look, upkeep};
+use super::{Backup, look, maintenance};
 
 thread_local! {
     /// The start of the simulated time, and how much has passed.
@@ -42,16 +42,16 @@ pub(crate) fn advance_to(at: Instant) {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Thread {
-    Upkeep,
+    Maintenance,
     Worker,
     Look,
 }
 
 fn next(term: &Term) -> Option<(Instant, Thread)> {
     let board = term.board.lock();
-    let chore = upkeep::next_step(term, &board).filter(|_| !IS_IN_CHORE.get());
+    let chore = maintenance::next_step(term, &board).filter(|_| !IS_IN_CHORE.get());
     let turns = [
-        chore.map(|(due, _)| (due, Thread::Upkeep)),
+        chore.map(|(due, _)| (due, Thread::Maintenance)),
         board.next_due().map(|due| (due, Thread::Worker)),
         look::next_due(&board).map(|due| (due, Thread::Look)),
     ];
@@ -67,11 +67,11 @@ pub(super) fn work_or_wait(term: &Arc<Term>, until: Instant) -> bool {
     advance_to(due);
     let (mut board, now) = (term.board.lock(), now().unwrap());
     match thread {
-        Thread::Upkeep => {
-            let (_, step) = upkeep::next_step(term, &board).unwrap();
+        Thread::Maintenance => {
+            let (_, step) = maintenance::next_step(term, &board).unwrap();
             drop(board);
             IS_IN_CHORE.set(true);
-            upkeep::perform(term, step);
+            maintenance::perform(term, step);
             IS_IN_CHORE.set(false);
         }
         Thread::Worker => {

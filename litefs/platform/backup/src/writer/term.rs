@@ -38,7 +38,7 @@ pub(super) struct Term {
     pub(super) board: Mutex<Board>,
     /// Wakes those that wait for the end of a job or for a change of the standing.
     pub(super) progress: Condvar,
-    /// Wakes the upkeep and the looks. Its mutex is `board`.
+    /// Wakes the maintenance and the looks. Its mutex is `board`.
     pub(super) chores: Condvar,
     /// Wakes a worker. Its mutex is `board`.
     work: Condvar,
@@ -256,7 +256,7 @@ impl Term {
     }
 
     /// Uploads databases now, and waits until the backup has their confirmed commits. With `writer`,
-    /// the wait ends when that has lost the claim: only the upkeep can ask for it again.
+    /// the wait ends when that has lost the claim: only the maintenance can ask for it again.
     pub(super) fn flush(
         self: &Arc<Self>,
         names: &[String],

@@ -15,7 +15,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::{Place, SMALL_LEN};
 use litefs_base::timeouts::BODY_STALL;
-use litefs_net::allowance::{Claim, Part, STALL, Use};
+use litefs_net::memory_budget::{Claim, Part, STALL, Use};
 
 /// The bytes that hyper and the channel hold for a client that does not read.
 const QUEUED_LEN: usize = 3 * SMALL_LEN;

@@ -56,8 +56,8 @@ async fn every_route_refuses_a_body_without_end_and_one_that_trickles() {
 
 #[tokio::test(start_paused = true)]
 async fn listeners_count_with_their_headers_and_leave_room_for_waits_and_reports() {
-    let allowance = Arc::new(Allowance::new(1 << 20, 1 << 20));
-    let (limits, connection) = (Limits::within(allowance.clone()), CancellationToken::new());
+    let budget = Arc::new(MemoryBudget::new(1 << 20, 1 << 20));
+    let (limits, connection) = (Limits::within(budget.clone()), CancellationToken::new());
     let router = Router::new().fallback(async || endless(1, BODY_STALL));
     let get = async |path: &str| {
         let request = Request::get(path).body(Body::empty()).unwrap();
@@ -75,7 +75,7 @@ async fn listeners_count_with_their_headers_and_leave_room_for_waits_and_reports
     }
     drop(kept);
     tokio::time::sleep(Duration::from_secs(1)).await;
-    assert_eq!(allowance.used_len(), 0);
+    assert_eq!(budget.used_len(), 0);
 }
 
 #[tokio::test(start_paused = true)]

@@ -1,7 +1,8 @@
 //! A node that stops gives away what the cluster would miss: first the role, then its vote.
 //!
-//! The primary decides about the vote (`protocol::seats`), and takes it only if three voters remain.
-//! A deploy may stop the old machines before the new ones are members. So the node waits for those.
+//! The primary decides about the vote (`protocol::voter_selection`), and takes it only if three
+//! voters remain. A deploy may stop the old machines before the new ones are members. So the node
+//! waits for those.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;

@@ -102,7 +102,7 @@ impl Handoff {
             (None, Some(_)) => fittest::find(self).await.map(|it| it.0),
             _ => to,
         };
-        let _seated = self.seat_standby(to).await?;
+        let _seated = self.give_vote(to).await?;
         let view = self.cluster.view();
         let epoch = node.role.epoch.load(Ordering::Acquire);
         // The other node may still be connecting, after a recent change of the primary.
@@ -163,7 +163,7 @@ impl Handoff {
     }
 
     /// Gives a vote to the next primary, if it stands by. No vote moves while the guard lives.
-    async fn seat_standby(
+    async fn give_vote(
         &self,
         to: Option<NodeId>,
     ) -> anyhow::Result<Option<tokio::sync::MutexGuard<'_, Review>>> {

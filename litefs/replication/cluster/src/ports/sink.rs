@@ -370,9 +370,9 @@ impl Sink for StoreSink {
         db.unpack_and_apply(&batch.records, batch.sender_epoch, batch.wants)
             .and_then(|()| self.sender.has_sent(&db, batch.sender_epoch, end))
             .map_err(|e| sink_error(name, e))?;
-        // Many databases that catch up would each fill their caches before the upkeep comes.
+        // Many databases that catch up would each fill their caches before the maintenance comes.
         if is_large {
-            db.upkeep().release_buffers();
+            db.maintenance().release_buffers();
         }
         if db.gate().is_on() && !db.gate().may_differ_from(batch.sender_epoch) {
             self.end_gates(|it| it == name);
@@ -573,7 +573,7 @@ impl Sink for StoreSink {
     }
 
     fn connected(&self, primary: &PrimaryInfo) {
-        self.ports.ledger.forget_edition();
+        self.ports.ledger.forget_generation();
         self.has_own.store(false, Ordering::Release);
         self.node.hooks.emptiness.connected(self.filter());
         self.node.gates().told.lock().clear();
@@ -596,7 +596,7 @@ impl Sink for StoreSink {
     }
 
     fn disconnected(&self) {
-        self.ports.ledger.forget_edition();
+        self.ports.ledger.forget_generation();
         self.ports.is_connected.store(false, Ordering::Release);
     }
 }

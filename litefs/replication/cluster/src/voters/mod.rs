@@ -1,5 +1,5 @@
 //! The primary looks after the members: it admits nodes, learns their new addresses, and moves
-//! votes away from nodes that are gone. `protocol::seats` has the rules.
+//! votes away from nodes that are gone. `protocol::voter_selection` has the rules.
 //!
 //! Raft's heartbeats show who is silent. The primary asks the members for more only when something
 //! has changed.
@@ -28,7 +28,9 @@ use crate::ports::Ports;
 use litefs_api::cluster::{Overview, Process, show_id};
 use litefs_base::timeouts::VOTER_SILENCE;
 use litefs_db::NodeContext;
-use litefs_protocol::seats::{self, Fitness, Layout, Machine, Node, Seat, Seats};
+use litefs_protocol::voter_selection::{
+    self, Fitness, Layout, Machine, MemberKind, Node, Selection,
+};
 use litefs_stream::replicas::Replicas;
 
 /// How soon the members are asked again while one of them is doubtful, or a change has failed.
@@ -149,12 +151,12 @@ impl Voters {
             let answering = set
                 .iter()
                 .filter(|id| !self.is_absent(**id) && !has_ill_disk(**id));
-            seats::margin(set.len(), answering.count())
+            voter_selection::margin(set.len(), answering.count())
         };
         view.voter_sets.iter().map(of).min()
     }
 
-    /// Changes the members where `protocol::seats` says so.
+    /// Changes the members where `protocol::voter_selection` says so.
     pub(super) async fn review_members(
         &self,
         review: &mut Review,
@@ -201,8 +203,8 @@ impl Voters {
             review.situation = Some(situation);
             let nodes = self.survey(review, &view, &newcomers, occasion).await;
             review.surveyed = None;
-            let seats = seats::plan(&nodes, layout);
-            let reseated = self.reseat(&view, &newcomers, &seats).await;
+            let selection = voter_selection::plan(&nodes, layout);
+            let reseated = self.reseat(&view, &newcomers, &selection).await;
             review.again_at = Some(Instant::now() + AGAIN);
             reseated?;
             let is_known =
@@ -230,8 +232,8 @@ impl Voters {
             let Machine { age, uptime, .. } = &mut node.machine;
             (*age, *uptime) = (age.saturating_add(elapsed), uptime.saturating_add(elapsed));
         }
-        *self.home.core.lock() = seats::core_regions(&nodes);
-        seats::plan(&nodes, Layout::Near)
+        *self.home.core.lock() = voter_selection::core_regions(&nodes);
+        voter_selection::plan(&nodes, Layout::Near)
             .voters
             .iter()
             .ne(view.voters.keys())
@@ -368,10 +370,10 @@ impl Voters {
             let own = (id == me).then(|| self.identity.process());
             Node {
                 id,
-                seat: match () {
-                    () if view.voters.contains_key(&id) => Seat::Voter,
-                    () if view.learners.contains_key(&id) => Seat::Standby,
-                    () => Seat::Asking,
+                kind: match () {
+                    () if view.voters.contains_key(&id) => MemberKind::Voter,
+                    () if view.learners.contains_key(&id) => MemberKind::Standby,
+                    () => MemberKind::Asking,
                 },
                 fitness,
                 is_witness: overview.is_some_and(|overview| overview.is_witness),
@@ -388,7 +390,12 @@ impl Voters {
     }
 
     /// Makes the members those of a plan.
-    async fn reseat(&self, view: &View, newcomers: &Newcomers, to: &Seats) -> anyhow::Result<()> {
+    async fn reseat(
+        &self,
+        view: &View,
+        newcomers: &Newcomers,
+        to: &Selection,
+    ) -> anyhow::Result<()> {
         let members = view.voters.iter().chain(&view.learners);
         let all = || (members.clone()).chain(newcomers.iter().map(|(id, (m, _))| (id, m)));
         let among = |ids: &BTreeSet<NodeId>| -> BTreeMap<NodeId, Member> {

@@ -1,13 +1,13 @@
 //! Keeps the public responses of a program that runs on the primary only (`proxy.cache`).
 //!
 //! A response is copied into memory on its way to its client, so the gate has released it. It
-//! counts as a stalled client of the allowance, and so gives way to all others. `policy` has the
-//! rules.
+//! counts as a stalled client of the memory budget, and so gives way to all others. `policy` has
+//! the rules.
 //!
 //! Invariants:
 //! - INV-PROXY-9: no client gets a response that was made for another's credentials, host or
 //!   `Vary`.
-//! - INV-PROXY-10: a response is reused only in the edition in which its request began.
+//! - INV-PROXY-10: a response is reused only in the cache generation in which its request began.
 
 pub(super) mod policy;
 #[cfg(test)]
@@ -28,7 +28,7 @@ use parking_lot::Mutex;
 use self::policy::{Asked, Fit, Stored};
 use super::answer::Answer;
 use super::body::{AnswerBody, BodyError, Polled, Theirs};
-use litefs_net::allowance::{Allowance, Claim, Part, Use, head_len};
+use litefs_net::memory_budget::{Claim, MemoryBudget, Part, Use, head_len};
 
 /// The cache has a quarter of the clients' memory, up to this. One response may take half.
 const MAX_LEN: usize = 32 << 20;
@@ -43,15 +43,15 @@ const USE: Use = Use::ReadAhead;
 type Url = (Vec<u8>, String);
 
 pub(super) struct Cache {
-    allowance: Arc<Allowance>,
+    budget: Arc<MemoryBudget>,
     max_len: usize,
-    /// Order: before the locks of the allowance.
+    /// Order: before the locks of the memory budget.
     state: Mutex<State>,
 }
 
 #[derive(Default)]
 struct State {
-    edition: u64,
+    generation: u64,
     /// The URL that was used longest ago comes first.
     urls: LinkedHashMap<Url, Vec<Arc<Entry>>>,
     len: usize,
@@ -70,7 +70,7 @@ struct Entry {
 /// A request that the cache may serve, or learn from.
 pub(super) struct Lookup {
     cache: Arc<Cache>,
-    edition: u64,
+    generation: u64,
     url: Url,
     write_count: u64,
     asked: Asked,
@@ -83,7 +83,7 @@ fn url(path: &str, request: &HeaderMap) -> Url {
 
 impl State {
     fn write_count(&mut self, path: &str) -> &mut u64 {
-        let hash = litefs_api::conduct::digest([path.as_bytes()]) as usize;
+        let hash = litefs_api::behaviour::digest([path.as_bytes()]) as usize;
         &mut self.write_counts[hash % self.write_counts.len()]
     }
 
@@ -101,31 +101,31 @@ impl State {
 }
 
 impl Cache {
-    pub(super) fn new(allowance: Arc<Allowance>) -> Arc<Cache> {
+    pub(super) fn new(budget: Arc<MemoryBudget>) -> Arc<Cache> {
         Arc::new(Cache {
-            max_len: MAX_LEN.min(allowance.max_len() / 4),
-            allowance,
+            max_len: MAX_LEN.min(budget.max_len() / 4),
+            budget,
             state: Mutex::default(),
         })
     }
 
-    /// Begins a `GET`, unless it has to bypass the cache. A new edition empties the cache.
+    /// Begins a `GET`, unless it has to bypass the cache. A new cache generation empties the cache.
     pub(super) fn look_up(
         self: &Arc<Self>,
-        edition: u64,
+        generation: u64,
         path: &str,
         request: &HeaderMap,
     ) -> Option<Lookup> {
         let (asked, mut state) = (Asked::new(request)?, self.state.lock());
-        if state.edition != edition {
+        if state.generation != generation {
             *state = State {
-                edition,
+                generation,
                 ..State::default()
             };
         }
         Some(Lookup {
             cache: self.clone(),
-            edition,
+            generation,
             url: url(path, request),
             write_count: *state.write_count(path),
             asked,
@@ -172,7 +172,7 @@ impl Lookup {
         let Some(Some(head)) = head else {
             return answer;
         };
-        let claim = self.cache.allowance.claim();
+        let claim = self.cache.budget.claim();
         let heads_len = head_len(&self.url.1, self.asked.headers()) + head_len("", &head.headers);
         let Some(part) = claim.try_take(USE, heads_len) else {
             return answer;
@@ -196,7 +196,9 @@ impl Lookup {
             }
         });
         let mut state = self.cache.state.lock();
-        if state.edition != self.edition || *state.write_count(&self.url.1) != self.write_count {
+        if state.generation != self.generation
+            || *state.write_count(&self.url.1) != self.write_count
+        {
             return; // INV-PROXY-10
         }
         entry.claim.set_waiting(Some(tokio::time::Instant::now()));

@@ -7,14 +7,14 @@ use proptest::sample::select;
 use proptest::test_runner::RngSeed;
 
 use super::*;
-use litefs_net::allowance::STALL;
+use litefs_net::memory_budget::STALL;
 
 const ALLOWED_LEN: usize = 4 << 20;
 const PUBLIC: &str = "cache-control: public, max-age=60";
 const ASSET: &str = "cache-control: public, max-age=60|content-type: text/css";
 
 fn cache() -> Arc<Cache> {
-    Cache::new(Arc::new(Allowance::new(ALLOWED_LEN, ALLOWED_LEN)))
+    Cache::new(Arc::new(MemoryBudget::new(ALLOWED_LEN, ALLOWED_LEN)))
 }
 
 /// Reads lines that have `|` between them.
@@ -48,8 +48,8 @@ fn get(cache: &Arc<Cache>, path: &str, request: &str, head: &str, body: &str) ->
     })
 }
 
-fn has(cache: &Arc<Cache>, edition: u64, path: &str) -> bool {
-    let lookup = cache.look_up(edition, path, &HeaderMap::new());
+fn has(cache: &Arc<Cache>, generation: u64, path: &str) -> bool {
+    let lookup = cache.look_up(generation, path, &HeaderMap::new());
     lookup.unwrap().reuse().is_some()
 }
 
@@ -131,11 +131,11 @@ async fn a_response_keeps_its_headers_and_ages_until_it_is_stale() {
         get(&cache, "/", "cache-control: max-stale", "", "new"),
         "new"
     );
-    assert_eq!(cache.allowance.used_len(), 0);
+    assert_eq!(cache.budget.used_len(), 0);
 }
 
 #[test]
-fn a_new_edition_empties_the_cache_and_refuses_responses_that_were_on_their_way() {
+fn a_new_generation_empties_the_cache_and_refuses_responses_that_were_on_their_way() {
     let cache = cache();
     get(&cache, "/early", "", ASSET, "old");
     let late = cache.look_up(1, "/late", &HeaderMap::new()).unwrap();
@@ -176,11 +176,11 @@ async fn the_cache_is_bounded_keeps_what_is_used_and_gives_way_to_clients() {
     let (cache, body) = (cache(), "x".repeat(50_000));
     for no in 0..100 {
         get(&cache, &format!("/{no}"), "", ASSET, &body);
-        assert!(has(&cache, 1, "/0") && cache.allowance.used_len() <= ALLOWED_LEN / 4);
+        assert!(has(&cache, 1, "/0") && cache.budget.used_len() <= ALLOWED_LEN / 4);
     }
     assert!(has(&cache, 1, "/99") && !has(&cache, 1, "/1"));
     tokio::time::advance(STALL).await;
-    let client = cache.allowance.claim();
+    let client = cache.budget.claim();
     assert!(
         client
             .take_in_time(Use::Lasting, ALLOWED_LEN / 4 * 3)

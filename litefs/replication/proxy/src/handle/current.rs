@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use super::Proxy;
-use crate::inbound::Wish;
+use crate::inbound::ReadOptions;
 use crate::port::Primary;
 use crate::token::Token;
 use litefs_base::DbName;
@@ -25,8 +25,8 @@ pub(super) enum Current {
 
 impl Proxy {
     /// Brings this node to where a read may be answered by it.
-    pub(super) async fn make_current(&self, started: Instant, wish: &Wish) -> Current {
-        let (token, level) = (&wish.token, wish.level);
+    pub(super) async fn make_current(&self, started: Instant, options: &ReadOptions) -> Current {
+        let (token, level) = (&options.token, options.level);
         // This is `reach_session` without its waits, and in the same order (INV-PROXY-5).
         let positions = &self.positions;
         if level == Consistency::Session
@@ -37,11 +37,11 @@ impl Proxy {
         {
             return Current::Yes;
         }
-        Box::pin(self.wait_until_current(started, wish)).await
+        Box::pin(self.wait_until_current(started, options)).await
     }
 
-    async fn wait_until_current(&self, started: Instant, wish: &Wish) -> Current {
-        let (token, level) = (&wish.token, wish.level);
+    async fn wait_until_current(&self, started: Instant, options: &ReadOptions) -> Current {
+        let (token, level) = (&options.token, options.level);
         let deadline = started + self.config.timeouts.wait;
         let wait = async {
             match level {

@@ -39,13 +39,13 @@ impl Proxy {
     }
 
     pub(super) fn begins_session(&self, inbound: &Inbound, answer: &HeaderMap) -> bool {
-        !inbound.wish.session.has_cookie && self.sets_session(answer)
+        !inbound.options.session.has_cookie && self.sets_session(answer)
     }
 
     /// Returns whether this node is a replica on which the session of a read began.
     pub(super) fn is_home(&self, inbound: &Inbound) -> bool {
         inbound.routed.why == Why::Home
-            && inbound.wish.session.home == Some(self.me.id)
+            && inbound.options.session.home == Some(self.me.id)
             && self.node.leased_epoch().is_none()
     }
 
@@ -54,7 +54,7 @@ impl Proxy {
     pub(super) async fn first_answer(&self, inbound: &mut Inbound) -> Option<Answer> {
         let why = inbound.routed.why;
         let home = inbound
-            .wish
+            .options
             .session
             .home
             .filter(|id| why == Why::Home && *id != self.me.id);
@@ -66,7 +66,7 @@ impl Proxy {
         // Without write forwarding, a read is safe to repeat until one has written.
         let has_written = || {
             self.learner.has_refused_write()
-                || !self.observer.sightings.lock().writing_paths.is_empty()
+                || !self.observer.observations.lock().writing_paths.is_empty()
         };
         inbound.set_may_write(self.me.forwards_writes || why == Why::Unproven && has_written());
         // A handoff may first wait that long for a running request.
@@ -200,7 +200,7 @@ impl Proxy {
     /// does not move when its cookie is renewed.
     pub(super) fn note_home(&self, inbound: &Inbound, answer: &mut HeaderMap) {
         if self.sets_session(answer)
-            && (!inbound.wish.session.has_cookie || self.is_home(inbound))
+            && (!inbound.options.session.has_cookie || self.is_home(inbound))
             && self.config.redirect == Redirect::Forward
         {
             sessions::set_home(answer, Some(self.me.id));
@@ -215,7 +215,7 @@ impl Proxy {
             _ if inbound.is_endless() && inbound.method.is_safe() => false,
             status => inbound.routed.why.class() == Class::Write && !status.is_server_error(),
         };
-        if inbound.wish.session.home.is_some()
+        if inbound.options.session.home.is_some()
             && (has_moved || self.sets_session(answer.headers()))
             && !sessions::sets_home(answer.headers())
         {

@@ -40,7 +40,7 @@ impl Proxy {
             && inbound.routed.why != Why::ListedLocal
             && !self.me.forwards_writes
         {
-            self.observer.sightings.lock().socket_path = Some(inbound.path.path().to_owned());
+            self.observer.observations.lock().socket_path = Some(inbound.path.path().to_owned());
         }
         let is_write = inbound.routed.why.class() == Class::Write;
         let now_ms = litefs_base::clock::wall_ms();
@@ -108,7 +108,7 @@ impl Proxy {
             self.positions.capture(&names).await;
         }
         let Newest { names, has_more } = self.newest();
-        let caller = &inbound.wish.token;
+        let caller = &inbound.options.token;
         let here = self.here(caller, names);
         let is_unmoved = before.as_ref() == Some(&here);
         let mut token = self.advanced(caller, here, leased_epoch);

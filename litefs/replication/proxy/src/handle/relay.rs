@@ -18,8 +18,8 @@ use crate::upgrade::LAST_WORDS;
 use crate::{grpc, headers, room, spans, upgrade};
 use litefs_api::early::{self, Holder, Pieces};
 use litefs_config::Consistency;
-use litefs_net::allowance::Use;
-use litefs_net::trunk::PIPE_WINDOW;
+use litefs_net::memory_budget::Use;
+use litefs_net::mux::PIPE_WINDOW;
 use litefs_traces::Kind;
 
 /// A request that has waited so long has its node probed. The pauses double up to the second value.
@@ -38,13 +38,16 @@ impl Proxy {
             && inbound.body.is_empty()
             && !inbound.is_endless()
             && matches!(
-                inbound.wish.level,
+                inbound.options.level,
                 Consistency::Eventual | Consistency::Session
             )
             && matches!(self.node.primary(), Primary::At(_));
-        let (cache, edition) = (&self.nodes.cache, self.node.edition().filter(|_| may_reuse));
+        let (cache, generation) = (
+            &self.nodes.cache,
+            self.node.cache_generation().filter(|_| may_reuse),
+        );
         let lookup =
-            edition.and_then(|it| cache.look_up(it, inbound.path.as_str(), &inbound.headers));
+            generation.and_then(|it| cache.look_up(it, inbound.path.as_str(), &inbound.headers));
         if let Some(answer) = lookup.as_ref().and_then(|it| it.reuse()) {
             return answer;
         }
@@ -91,8 +94,8 @@ impl Proxy {
             return Err("it does not respond".to_owned());
         }
         let route = self.nodes.choose(&peer, inbound);
-        let is_trunk = route.is_trunk();
-        let mut request = inbound.for_node(&peer.authority, &cluster, detour, is_trunk);
+        let is_mux = route.is_mux();
+        let mut request = inbound.for_node(&peer.authority, &cluster, detour, is_mux);
         if let Ok(region) = self.me.region.parse() {
             request.headers_mut().insert(headers::ENTRY, region);
         }
@@ -104,7 +107,7 @@ impl Proxy {
         span.text("server.address", peer.authority.host());
         span.add_to(request.headers_mut());
         let connection = capture_connection(&mut request);
-        let has_left = || is_trunk || connection.connection_metadata().is_some();
+        let has_left = || is_mux || connection.connection_metadata().is_some();
         let sent = tokio::select! {
             biased;
             sent = route.send(request) => sent,
@@ -136,7 +139,7 @@ impl Proxy {
             None => {
                 self.warn_of_split_session(inbound, answer.status());
                 drop(span);
-                if !receive(inbound, &mut answer, is_trunk, holder).await {
+                if !receive(inbound, &mut answer, is_mux, holder).await {
                     return match self.may_repeat(inbound, detour) && inbound.body.is_whole() {
                         true => Err("no majority has confirmed its response".to_owned()),
                         false => Ok(super::held::unconfirmed()),
@@ -222,11 +225,11 @@ impl Proxy {
 async fn receive(
     inbound: &mut Inbound,
     answer: &mut Response<Incoming>,
-    is_trunk: bool,
+    is_mux: bool,
     holder: Option<Holder>,
 ) -> bool {
     let confirming = early::receive(answer, holder);
-    let most = match is_trunk {
+    let most = match is_mux {
         true if answer.extensions().get::<room::Late>().is_some() => 0,
         true => PIPE_WINDOW,
         false if inbound.is_endless() => TLS_LEN / 4,

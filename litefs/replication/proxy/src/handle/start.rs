@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use hyper::{Method, StatusCode, header};
 use tokio::net::TcpStream;
 
-use super::{Current, Proxy, RETRY, Sightings};
+use super::{Current, ProgramObservations, Proxy, RETRY};
 use crate::answer::{Answer, body_lost, still_starting};
 use crate::health::{Check, State};
 use crate::inbound::Inbound;
@@ -19,15 +19,15 @@ use litefs_config::{Consistency, Redirect};
 const LONGEST_LOOK: Duration = Duration::from_secs(2);
 
 impl Proxy {
-    pub(crate) fn sightings(&self) -> Sightings {
+    pub(crate) fn observations(&self) -> ProgramObservations {
         let should_run = self.have_programs_started.load(Ordering::Acquire)
             && self.node.service() == Service::All
             && (!self.config.is_primary_only || self.node.primary() == Primary::Here);
         let is_unheard = should_run && !self.has_program_answered.load(Ordering::Acquire);
-        Sightings {
+        ProgramObservations {
             unheard_target: is_unheard.then(|| self.config.target.to_string()),
             far_pages: (self.learner.tally.lock()).far_pages(litefs_base::clock::wall_ms()),
-            ..self.observer.sightings.lock().clone()
+            ..self.observer.observations.lock().clone()
         }
     }
 
@@ -99,7 +99,7 @@ impl Proxy {
             || self.node.readiness() != crate::Readiness::Excused
             || self.node.mark().is_some()
             || !matches!(
-                self.make_current(inbound.started, &inbound.wish).await,
+                self.make_current(inbound.started, &inbound.options).await,
                 Current::Yes
             )
         {
@@ -158,7 +158,7 @@ impl Proxy {
         let is_behind =
             lag.is_some_and(|(max, ms)| u128::from(ms.unsigned_abs()) > max.as_millis());
         let is_stale = !self.node.has_caught_up()
-            || is_behind && inbound.wish.level != Consistency::Eventual
+            || is_behind && inbound.options.level != Consistency::Eventual
             || (self.node.condition().acute_illness()).is_some_and(|i| i.cause.is_of_disk());
         match is_stale && !self.is_home(inbound) {
             true => self.detour(inbound).await,

@@ -2,19 +2,19 @@
 
 use super::*;
 use crate::fake::ALLOWED_LEN;
-use litefs_net::allowance::{Part, Use};
+use litefs_net::memory_budget::{Part, Use};
 
 /// Leaves a little less than a connection and its request need, as clients do that never stall.
 fn use_up(site: &Site) -> Part {
-    let allowance = site.node.allowance();
-    let len = (ALLOWED_LEN / 8 * 7 - (60 << 10)).saturating_sub(allowance.used_len());
-    allowance.claim().add(Use::Request, len)
+    let budget = site.node.budget();
+    let len = (ALLOWED_LEN / 8 * 7 - (60 << 10)).saturating_sub(budget.used_len());
+    budget.claim().add(Use::Request, len)
 }
 
 fn wait_until_used(site: &Site, is_reached: impl Fn(usize) -> bool) {
     let began = Instant::now();
-    while !is_reached(site.node.allowance().used_len()) {
-        assert!(began.elapsed() < PATIENCE, "{:?}", site.node.allowance());
+    while !is_reached(site.node.budget().used_len()) {
+        assert!(began.elapsed() < PATIENCE, "{:?}", site.node.budget());
         std::thread::sleep(Duration::from_millis(5));
     }
 }
@@ -53,7 +53,7 @@ fn a_stalled_download_or_websocket_gives_its_memory_to_the_next_client() {
             }
         });
         // Without room for larger buffers, the transfer's memory does not change.
-        let _others = (site.node.allowance().claim()).add(Use::Request, ALLOWED_LEN / 2);
+        let _others = (site.node.budget().claim()).add(Use::Request, ALLOWED_LEN / 2);
         let mut stalled = site.connect(&format!("GET / HTTP/1.1{more}"));
         assert!(read_head(&mut stalled).unwrap().contains(status));
         // An upgrade frees the buffers of its connection after the head. That would leave room.

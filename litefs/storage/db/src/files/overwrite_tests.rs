@@ -164,7 +164,7 @@ fn a_start_keeps_the_file_that_it_writes_over_from_the_log() {
     for is_primary in [false, true] {
         for trust in [Trust::CleanEnd, Trust::PageCache, Trust::Nothing] {
             let mut fixture = Fixture::new();
-            fixture.db().upkeep().persist(true).unwrap();
+            fixture.db().maintenance().persist(true).unwrap();
             fixture.replace();
             fixture.open(trust, is_primary);
             fixture.check(2);
@@ -213,7 +213,7 @@ fn a_journal_that_is_rolled_back_keeps_the_file_that_it_writes_over() {
 #[test]
 fn nothing_is_kept_of_a_file_whose_first_page_a_power_cut_took() {
     let mut fixture = Fixture::new();
-    fixture.db().upkeep().persist(true).unwrap();
+    fixture.db().maintenance().persist(true).unwrap();
     let len = fs::metadata(fixture.file()).unwrap().len();
     fs::write(fixture.file(), vec![0; usize::try_from(len).unwrap()]).unwrap();
     fixture.open(Trust::Nothing, false);

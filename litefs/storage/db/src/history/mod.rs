@@ -56,9 +56,9 @@ pub struct History {
     uncounted: AtomicU64,
     /// Records that the backup lacks, and that a reset has removed from the log. A leaf lock.
     spared: Mutex<Spared>,
-    /// Bytes of LTX that were captured since the start, now and at the last upkeep.
+    /// Bytes of LTX that were captured since the start, now and at the last maintenance.
     pub(super) captured_bytes: AtomicU64,
-    pub(super) captured_at_upkeep: AtomicU64,
+    pub(super) captured_at_maintenance: AtomicU64,
 }
 
 impl LoggedDb for History {
@@ -90,7 +90,7 @@ impl History {
             backup_at: AtomicU64::new(u64::MAX),
             spared: Mutex::default(),
             captured_bytes: AtomicU64::new(0),
-            captured_at_upkeep: AtomicU64::new(0),
+            captured_at_maintenance: AtomicU64::new(0),
         }
     }
 

@@ -382,7 +382,7 @@ fn a_restart_does_not_undo_a_commit_in_doubt() {
             }
         }
         if trust == Trust::CleanEnd {
-            db.upkeep().persist(true).unwrap();
+            db.maintenance().persist(true).unwrap();
         }
         // A program's last checkpoint may come after the daemon's end.
         fs::File::open(&paths.main)

@@ -5,9 +5,9 @@ use litefs_ltx::{Decoder, PageSize, Pos};
 
 use super::plan::LogHealth;
 use crate::log::{self, Older, ReadAfter};
+use crate::maintenance::saved_state::{SavedState, cursor_from, stamp_from};
 use crate::page_checksums::{Loaded, Unusable};
 use crate::range::RANGE_LEN;
-use crate::upkeep::saved_state::{SavedState, cursor_from, stamp_from};
 use crate::{Content, DbError, Inner, PageChecksums, Recovery, Stamp, Trust};
 
 /// What a start knows after it has read the saved state and the log.

@@ -4,7 +4,7 @@
 //! all names with the local table. `one` places a single name.
 
 mod contents;
-pub(crate) mod herald;
+pub(crate) mod invalidator;
 mod one;
 mod request;
 mod shortage;
@@ -130,7 +130,7 @@ impl Follower<'_> {
         state.work.earlier.removals = state.waiting.clone();
         if uploads.is_some() && std::mem::take(&mut state.is_starting) {
             state.work.has_chores = true;
-            files.upkeep.notify_one();
+            files.maintenance.notify_one();
         }
         drop(state);
         files.progress.notify_all();
@@ -311,7 +311,7 @@ impl Follower<'_> {
             files.local.write(|table| table.set(CHECK, 0.into()))?;
             let mut state = files.state.lock();
             (state.work.check, state.work.has_chores) = (Check::None, true);
-            files.upkeep.notify_one();
+            files.maintenance.notify_one();
         }
         let next = || {
             let work = &mut files.state.lock().work;
@@ -322,7 +322,7 @@ impl Follower<'_> {
             (self.check_tree(&root, Check::Bytes))
                 .inspect_err(|_| _ = files.state.lock().work.to_check.insert(root.clone()))?;
             // The kernel believes that the program's change has failed.
-            herald::tell(files, &root);
+            invalidator::tell(files, &root);
         }
         Ok(())
     }

@@ -176,7 +176,7 @@ impl<'a> Placer<'a> {
         };
         self.has_changed = true;
         match stale {
-            Stale::Name => return super::herald::tell(self.files, path),
+            Stale::Name => return super::invalidator::tell(self.files, path),
             // Without passthrough the kernel keeps a file's time by itself. It learns it later then.
             _ if self.files.node.dirs.files.join(path).is_file() => drop(kernel.data(path)),
             _ => {}

@@ -22,7 +22,7 @@ impl Placer<'_> {
             return Ok(());
         };
         // A close below it may wait for a primary, whose takeover waits for the placer.
-        let Some(_claim) = files.claims.try_tree(root, super::herald::PATIENCE) else {
+        let Some(_claim) = files.claims.try_tree(root, super::invalidator::PATIENCE) else {
             return Ok(());
         };
         let Some(top) = files

@@ -65,7 +65,7 @@ impl Watcher {
 
     /// Schedules the next check of a WAL whose log has grown.
     fn follow_commits(&self, db: &Db, look: Look, len: u64, is_marked: bool) {
-        if let Err(error) = db.upkeep().forget_history() {
+        if let Err(error) = db.maintenance().forget_history() {
             tracing::error!(db = %db.name(), error = chain(&error), "cannot reset the log");
         }
         self.queue.lock().busy.remove(&look);

@@ -8,7 +8,7 @@ use litefs_db::in_use::QUIET_AFTER;
 use litefs_db::{Db, NodeContext};
 use litefs_store::Store;
 
-/// With more databases in use, responses do not wait for the upkeep to find the quiet ones.
+/// With more databases in use, responses do not wait for the maintenance to find the quiet ones.
 const FEW: usize = 4;
 
 impl Watcher {

@@ -1,7 +1,7 @@
 //! What a response costs the daemon. These tests count calls and wake-ups, and time nothing.
 //!
-//! Heartbeats and the upkeep only add to a count. So the cheapest of many requests is the same on a
-//! busy machine.
+//! Heartbeats and the maintenance only add to a count. So the cheapest of many requests is the same
+//! on a busy machine.
 
 use std::fs;
 

@@ -4,8 +4,8 @@
 use std::collections::BTreeSet;
 
 use super::Chaos;
-use crate::seats::margin;
 use crate::sim::world::{Id, MACHINE};
+use crate::voter_selection::margin;
 
 const MAX_NODE_COUNT: usize = 7;
 

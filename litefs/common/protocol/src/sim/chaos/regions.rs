@@ -7,8 +7,8 @@
 use litefs_wan::Region;
 
 use super::{Chaos, HEAL};
-use crate::seats::Layout;
 use crate::sim::world::{Id, MS, us};
+use crate::voter_selection::Layout;
 
 impl Chaos {
     /// Runs each fault once, in an order that the seed decides. Returns `None` if the run fails.
