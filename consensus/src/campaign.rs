@@ -48,14 +48,14 @@ pub(crate) struct Turns {
 }
 
 /// What Raft knows now.
-struct Standing {
+struct RaftState {
     vote: Vote,
     last_log_id: Option<LogId>,
     is_leader: bool,
     voter_sets: Vec<BTreeSet<NodeId>>,
 }
 
-impl Standing {
+impl RaftState {
     fn would_grant(&self, rpc: &VoteRequest) -> bool {
         rpc.vote >= self.vote && rpc.last_log_id >= self.last_log_id
     }
@@ -76,8 +76,8 @@ pub(crate) fn random_below(end: Duration) -> Duration {
 }
 
 impl Cluster {
-    async fn standing(&self) -> Result<Standing, Fatal<TypeConfig>> {
-        let asking = self.inner.raft.with_raft_state(|state| Standing {
+    async fn standing(&self) -> Result<RaftState, Fatal<TypeConfig>> {
+        let asking = self.inner.raft.with_raft_state(|state| RaftState {
             vote: *state.vote_ref(),
             last_log_id: state.log_ids.last().copied(),
             is_leader: state.server_state == ServerState::Leader,
@@ -252,7 +252,7 @@ impl Cluster {
     async fn give(
         &self,
         rpc: VoteRequest,
-        own: &Standing,
+        own: &RaftState,
     ) -> Result<VoteResponse<TypeConfig>, Fatal<TypeConfig>> {
         let rpc = openraft::raft::VoteRequest {
             vote: rpc.vote,

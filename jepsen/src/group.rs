@@ -34,7 +34,7 @@ enum Version {
 
 /// A directory in the hierarchy of a controller.
 #[derive(Debug, PartialEq, Eq)]
-struct Place {
+struct CgroupDir {
     version: Version,
     dir: PathBuf,
 }
@@ -42,8 +42,8 @@ struct Place {
 /// The control group of one machine. Dropping it removes the group, once its processes have ended.
 #[derive(Debug)]
 pub(crate) struct Group {
-    memory: Place,
-    cpu: Place,
+    memory: CgroupDir,
+    cpu: CgroupDir,
     /// `cgroup.procs` of each directory.
     members: Arc<Vec<File>>,
     most_anonymous_bytes: u64,
@@ -161,7 +161,7 @@ impl Drop for Group {
     }
 }
 
-impl Place {
+impl CgroupDir {
     fn set(&self, name: &str, value: impl ToString) -> Result<()> {
         let path = self.dir.join(name);
         fs::write(&path, value.to_string()).with_context(|| format!("write {}", path.display()))
@@ -178,7 +178,7 @@ impl Place {
 }
 
 /// Returns the group in which the suite makes its groups for a controller.
-fn parent(controller: &str) -> Result<Place> {
+fn parent(controller: &str) -> Result<CgroupDir> {
     let mounts = fs::read_to_string("/proc/self/mountinfo")?;
     let groups = fs::read_to_string("/proc/self/cgroup").context("read /proc/self/cgroup")?;
     let (root, mut own) = own_place(controller, &mounts, &groups)
@@ -209,7 +209,7 @@ fn nearest_parent(root: &Path, own: &Path, controller: &str) -> io::Result<PathB
 
 /// Finds a controller's mount and this process's group in it, by proc_pid_mountinfo(5) and
 /// cgroups(7). A controller that version 1 has is not in version 2.
-fn own_place(controller: &str, mounts: &str, groups: &str) -> Option<(PathBuf, Place)> {
+fn own_place(controller: &str, mounts: &str, groups: &str) -> Option<(PathBuf, CgroupDir)> {
     let find = |version| {
         let has = |list: &str| list.split(',').any(|name| name == controller);
         let own = groups.lines().find_map(|line| {
@@ -229,7 +229,7 @@ fn own_place(controller: &str, mounts: &str, groups: &str) -> Option<(PathBuf, P
                 Version::Two => system.starts_with("cgroup2 "),
             };
             let dir = root.join(own.strip_prefix(top).ok()?);
-            is_it.then_some((root, Place { version, dir }))
+            is_it.then_some((root, CgroupDir { version, dir }))
         })
     };
     find(Version::One).or_else(|| find(Version::Two))

@@ -378,7 +378,7 @@ mod tests {
         let data_dir = DataDir::open(root).unwrap();
         let node = NodeContext::new(data_dir.files(), data_dir.metas(), root.join("mnt"));
         if is_primary {
-            node.role.standing.set(litefs_db::Standing::Primary);
+            node.role.kind.set(litefs_db::RoleKind::Primary);
         }
         let store = Store::open(Arc::new(node), trust).unwrap();
         store.get("a.db").unwrap()

@@ -17,10 +17,10 @@ use litefs_cluster::ports::Ports;
 use litefs_cluster::primary_programs::PrimaryPrograms;
 use litefs_db::{Db, Published};
 use litefs_net::memory_budget::MemoryBudget;
-use litefs_proxy::token::Standing;
+use litefs_proxy::token::DbProgress;
 use litefs_proxy::{
-    ClusterPort, DatabasePort, GatePort, HealthPort, Identity, InFlight, Primary, Readiness,
-    RequestPort, Service, Turn, Waiting, WriteAttempts,
+    ClusterPort, DatabasePort, GatePort, HealthPort, Identity, InFlight, LoanPause, Primary,
+    Readiness, RequestPort, Service, Waiting, WriteAttempts,
 };
 use litefs_write_forwarding::{Borrower, Refusals};
 
@@ -44,11 +44,11 @@ pub(super) struct Proxied {
 }
 
 impl Proxied {
-    fn standing_of(&self, db: &Db, at: &Published) -> Option<Standing> {
+    fn progress_of(&self, db: &Db, at: &Published) -> Option<DbProgress> {
         // A client may know of a primary's hidden commit. Its request waits until `is_seen`.
         let hidden = at.hidden.filter(|_| self.ports.node.is_primary());
         let pos = hidden.unwrap_or(at.pos);
-        (pos.txid.0 > 0).then(|| Standing {
+        (pos.txid.0 > 0).then(|| DbProgress {
             pos,
             epoch: at.epoch_at(pos, db.log()),
             timestamp_ms: at.timestamp_ms,
@@ -189,7 +189,7 @@ impl RequestPort for Proxied {
         })
     }
 
-    fn take_turn(&self, method: &hyper::Method, target: &str) -> BoxFuture<'_, Turn> {
+    fn take_turn(&self, method: &hyper::Method, target: &str) -> BoxFuture<'_, LoanPause> {
         let prepared = self.borrower.prepare(method, target);
         // The message of a WebSocket waits here. A request waits before it comes so far.
         let is_message = method == hyper::Method::CONNECT;
@@ -197,7 +197,7 @@ impl RequestPort for Proxied {
             while is_message && self.programs.is_paused() {
                 tokio::time::sleep(10 * POLL).await;
             }
-            Box::new(prepared.await) as Turn
+            Box::new(prepared.await) as LoanPause
         })
     }
 
@@ -279,32 +279,32 @@ impl DatabasePort for Proxied {
         dbs.iter().map(|db| db.name().clone()).collect()
     }
 
-    fn standing(&self, name: &DbName) -> Option<Standing> {
+    fn progress(&self, name: &DbName) -> Option<DbProgress> {
         let Some(db) = self.ports.store.get(name.as_str()) else {
             // A client may have seen it.
             let ended = self.ports.store.ended(name)?;
-            return Some(Standing {
+            return Some(DbProgress {
                 pos: ended.pos,
                 epoch: ended.epoch,
                 timestamp_ms: ended.when_ms,
             });
         };
-        self.standing_of(&db, &db.published())
+        self.progress_of(&db, &db.published())
     }
 
-    fn newest_visible(&self, name: &DbName) -> Option<Standing> {
+    fn newest_visible(&self, name: &DbName) -> Option<DbProgress> {
         let Some(db) = self.ports.store.get(name.as_str()) else {
-            return self.standing(name);
+            return self.progress(name);
         };
         let at = db.published();
         // The standing of a primary includes its last commit in any case.
         match at.arriving.filter(|_| !self.ports.node.is_primary()) {
-            Some(pos) => Some(Standing {
+            Some(pos) => Some(DbProgress {
                 pos,
                 epoch: at.epoch_at(pos, db.log()),
                 timestamp_ms: litefs_base::clock::wall_ms(),
             }),
-            None => self.standing_of(&db, &at),
+            None => self.progress_of(&db, &at),
         }
     }
 

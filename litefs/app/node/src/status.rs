@@ -17,7 +17,7 @@ use super::checkup::Checker;
 use super::diverged_index::DivergedIndex;
 use litefs_api::cluster::{Answering, Peer, show_id};
 use litefs_api::status::{
-    DbCopy, DbRow, DbStanding, Detail, LeaseLength, LeaseType, NodeFacts, NodeRole, NodeRow,
+    DbCopy, DbPosition, DbRow, Detail, LeaseLength, LeaseType, NodeFacts, NodeRole, NodeRow,
     NodeStatus, ReplicaSeen, Silence, Status, StatusApi, two_clusters,
 };
 use litefs_api::summary::{Choice, Pick};
@@ -265,9 +265,9 @@ impl Desk {
 }
 
 /// Returns where a database stands, if it has a commit.
-fn standing(db: &litefs_db::Db) -> Option<DbStanding> {
+fn standing(db: &litefs_db::Db) -> Option<DbPosition> {
     let at = db.published();
-    (at.pos.txid.0 > 0).then(|| DbStanding {
+    (at.pos.txid.0 > 0).then(|| DbPosition {
         name: db.name().to_string(),
         pos: at.pos.to_string(),
         committed_ms: at.timestamp_ms,
@@ -494,7 +494,7 @@ fn seen(replicas: Vec<ReplicaStatus>, condition: &Condition, now: Instant) -> Ve
                 .dbs
                 .iter()
                 .filter(|(_, at)| at.acked.pos.txid.0 > 0)
-                .map(|(name, at)| DbStanding {
+                .map(|(name, at)| DbPosition {
                     name: name.to_string(),
                     pos: at.acked.pos.to_string(),
                     committed_ms: 0,
@@ -507,10 +507,10 @@ fn seen(replicas: Vec<ReplicaStatus>, condition: &Condition, now: Instant) -> Ve
 /// Everything about one node that was found out.
 struct Found {
     row: NodeRow,
-    databases: BTreeMap<String, DbStanding>,
+    databases: BTreeMap<String, DbPosition>,
 }
 
-fn by_name(databases: &[DbStanding]) -> BTreeMap<String, DbStanding> {
+fn by_name(databases: &[DbPosition]) -> BTreeMap<String, DbPosition> {
     let named = databases.iter().map(|db| (db.name.clone(), db.clone()));
     named.collect()
 }
@@ -778,7 +778,7 @@ fn databases_of(rows: &[Found], newest: &NodeStatus, primary: Option<&str>) -> V
         }
     };
     // A removed database has a position too, for as long as others may ask for it.
-    let is_there = |db: &DbStanding| {
+    let is_there = |db: &DbPosition| {
         let pos = db.pos.parse::<Pos>();
         pos.is_ok_and(|pos| pos.post_apply_checksum != Checksum::EMPTY)
     };
@@ -792,9 +792,9 @@ fn databases_of(rows: &[Found], newest: &NodeStatus, primary: Option<&str>) -> V
     names.into_iter().filter(is_listed).map(row).collect()
 }
 
-fn copy(of: &Found, name: &str, reference: Option<&DbStanding>) -> DbCopy {
+fn copy(of: &Found, name: &str, reference: Option<&DbPosition>) -> DbCopy {
     let have = of.databases.get(name);
-    let pos = |db: &DbStanding| db.pos.parse::<Pos>().ok();
+    let pos = |db: &DbPosition| db.pos.parse::<Pos>().ok();
     let (ours, theirs) = (have.and_then(pos), reference.and_then(pos));
     let is_caught_up = ours.is_some() && ours == theirs;
     let lag_ms = match (have, reference) {

@@ -32,7 +32,7 @@ use litefs_base::DbName;
 
 /// Where a database is on a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Standing {
+pub struct DbReport {
     pub pos: Pos,
     /// Epoch of its last transaction, or a later one which had it when it began.
     pub epoch: u64,
@@ -48,9 +48,9 @@ pub struct Standing {
     pub committed_ms: Option<i64>,
 }
 
-impl Standing {
-    pub fn new(pos: Pos, epoch: u64) -> Standing {
-        Standing {
+impl DbReport {
+    pub fn new(pos: Pos, epoch: u64) -> DbReport {
+        DbReport {
             pos,
             epoch,
             made_in: None,
@@ -62,7 +62,7 @@ impl Standing {
     }
 
     /// Returns whether this copy may stand for a winning one (INV-LOST-5).
-    fn is_same_as(&self, winner: &Standing) -> bool {
+    fn is_same_as(&self, winner: &DbReport) -> bool {
         self.pos == winner.pos
             && match Descent::between(self.made_in, winner.made_in) {
                 Descent::Shared => true,
@@ -86,7 +86,7 @@ impl Standing {
 pub struct Report {
     pub node: u64,
     pub accepted_epoch: u64,
-    pub databases: BTreeMap<DbName, Standing>,
+    pub databases: BTreeMap<DbName, DbReport>,
     /// The node has more databases, which it cannot read. Their acknowledged commits may be only on
     /// a node that has not answered yet.
     pub is_damaged: bool,
@@ -164,7 +164,7 @@ impl Round {
         };
         // Within the newest accepted epoch there is one history, and the longest files suit all
         // rows.
-        let is_later = |it: &Standing| it.epoch > newest || it.unaccepted_after.is_some();
+        let is_later = |it: &DbReport| it.epoch > newest || it.unaccepted_after.is_some();
         let has_forked = (all.iter().flat_map(|it| it.databases.values())).any(is_later);
         let is_doubted = |db: &&DbName| {
             let source = source_of(db);
@@ -185,13 +185,13 @@ impl Round {
 fn plan(own: &Report, others: &[Report]) -> Vec<Wanted> {
     let all = || others.iter().chain([own]);
     let newest = all().map(|r| r.accepted_epoch).max().unwrap_or(0);
-    let mut best: BTreeMap<&DbName, (Standing, u64)> = BTreeMap::new();
+    let mut best: BTreeMap<&DbName, (DbReport, u64)> = BTreeMap::new();
     let has_say = |r: &&Report| r.accepted_epoch == newest || mutated!(TxidOnly);
     for report in all().filter(has_say) {
         for (db, standing) in &report.databases {
             let entry = best.entry(db).or_insert((*standing, report.node));
             // Among equals, prefer ours, which needs no fetch, and then one with a known epoch.
-            let order = |it: &Standing, node| (it.rank(), node == own.node, it.made_in.is_some());
+            let order = |it: &DbReport, node| (it.rank(), node == own.node, it.made_in.is_some());
             let is_better = order(standing, report.node) > order(&entry.0, entry.1);
             if is_better && !mutated!(FirstReport) {
                 *entry = (*standing, report.node);
@@ -217,19 +217,19 @@ fn plan(own: &Report, others: &[Report]) -> Vec<Wanted> {
 /// Returns a copy of the files that suits the best rows, and its node, if the best files do not
 /// (INV-TAKEOVER-4).
 fn files_of_kept_rows(
-    best: &BTreeMap<&DbName, (Standing, u64)>,
+    best: &BTreeMap<&DbName, (DbReport, u64)>,
     sources: &[&Report],
     accepted_epoch: u64,
-) -> Option<(Standing, u64)> {
+) -> Option<(DbReport, u64)> {
     let files = DbName::files();
     let (later, holder) = best.get(&files)?;
     let holder = sources.iter().find(|it| it.node == *holder)?;
     let rows = || best.iter().filter(|(db, _)| db.is_of_programs());
-    let is_lacking = |db, it: &Standing| holder.databases.get(db).map(|it| it.pos) != Some(it.pos);
-    let is_only_copied = |it: &Standing| {
+    let is_lacking = |db, it: &DbReport| holder.databases.get(db).map(|it| it.pos) != Some(it.pos);
+    let is_only_copied = |it: &DbReport| {
         it.epoch > accepted_epoch && it.made_in.is_some_and(|epoch| epoch <= accepted_epoch)
     };
-    let is_older = |it: &Standing| {
+    let is_older = |it: &DbReport| {
         it.unaccepted_after.is_none() && (it.epoch <= accepted_epoch || is_only_copied(it))
     };
     let needs_older = rows().any(|(db, (it, _))| is_older(it) && is_lacking(*db, it));
@@ -239,7 +239,7 @@ fn files_of_kept_rows(
         Some(txid) if rows().all(|(_, (it, _))| is_older(it)) && !mutated!(LaterFilesWin) => txid,
         _ => return None,
     };
-    let is_longer = |it: &Standing| it.disowned_after.unwrap_or(it.pos.txid) > began_with;
+    let is_longer = |it: &DbReport| it.disowned_after.unwrap_or(it.pos.txid) > began_with;
     (sources.iter())
         .filter_map(|report| Some((*report.databases.get(&files)?, report.node)))
         .filter(|(it, _)| needs_older && it.made_in == Some(accepted_epoch) && is_longer(it))
@@ -251,12 +251,12 @@ mod tests {
     use super::*;
     use litefs_ltx::Checksum;
 
-    fn standing(epoch: u64, txid: u64) -> Standing {
+    fn standing(epoch: u64, txid: u64) -> DbReport {
         let pos = Pos {
             txid: Txid(txid),
             post_apply_checksum: Checksum::new(epoch << 32 | txid),
         };
-        Standing::new(pos, epoch)
+        DbReport::new(pos, epoch)
     }
 
     fn report(node: u64, accepted_epoch: u64, databases: &[(&str, u64, u64)]) -> Report {

@@ -42,7 +42,7 @@ pub fn is_caught_up(report: &Report, epoch: u64, floor: &BTreeMap<DbName, Pos>) 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::choice::Standing;
+    use crate::choice::DbReport;
     use litefs_ltx::Txid;
 
     #[test]
@@ -56,7 +56,7 @@ mod tests {
             databases: (databases.iter())
                 .map(|(name, txid)| {
                     let pos = at(*txid, Checksum::new(7));
-                    (name.parse().unwrap(), Standing::new(pos, 3))
+                    (name.parse().unwrap(), DbReport::new(pos, 3))
                 })
                 .collect(),
             ..Report::default()

@@ -83,7 +83,7 @@ pub fn may_change_voters(caught_up: usize, witnesses: usize, voter_count: usize)
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::choice::Standing;
+    use crate::choice::DbReport;
     use litefs_ltx::Txid;
 
     #[test]
@@ -106,7 +106,7 @@ mod tests {
             (4, Some(11), false),
             (6, Some(9), true),
         ] {
-            let copy = txid.map(|txid| (db.clone(), Standing::new(pos(txid), epoch)));
+            let copy = txid.map(|txid| (db.clone(), DbReport::new(pos(txid), epoch)));
             let winner = Report {
                 accepted_epoch: epoch,
                 databases: copy.into_iter().collect(),

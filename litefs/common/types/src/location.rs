@@ -13,12 +13,12 @@ const FORMS: &str =
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Location {
     text: String,
-    place: Place,
+    place: StoreAddress,
 }
 
 /// The directory or the bucket that a URL names.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Place {
+pub enum StoreAddress {
     /// An absolute path on this machine.
     Directory(PathBuf),
     /// An object store.
@@ -56,7 +56,7 @@ pub struct Bucket {
 impl Location {
     /// Returns what the URL names.
     #[must_use]
-    pub fn place(&self) -> &Place {
+    pub fn place(&self) -> &StoreAddress {
         &self.place
     }
 
@@ -64,8 +64,8 @@ impl Location {
     #[must_use]
     pub fn directory(&self) -> Option<&Path> {
         match &self.place {
-            Place::Directory(path) => Some(path),
-            Place::Bucket(_) => None,
+            StoreAddress::Directory(path) => Some(path),
+            StoreAddress::Bucket(_) => None,
         }
     }
 }
@@ -86,11 +86,11 @@ impl FromStr for Location {
             return Err(format!("this is no URL: {FORMS}"));
         };
         let place = match scheme.to_ascii_lowercase().as_str() {
-            "file" if rest.starts_with('/') => Place::Directory(decode(rest).into()),
+            "file" if rest.starts_with('/') => StoreAddress::Directory(decode(rest).into()),
             "file" => return Err("the path must be absolute: write file:///DIRECTORY".into()),
-            "s3" => Place::Bucket(Bucket::parse(Service::S3, rest)?),
-            "gs" | "gcs" => Place::Bucket(Bucket::parse(Service::Google, rest)?),
-            "abs" | "az" | "azure" => Place::Bucket(Bucket::parse(Service::Azure, rest)?),
+            "s3" => StoreAddress::Bucket(Bucket::parse(Service::S3, rest)?),
+            "gs" | "gcs" => StoreAddress::Bucket(Bucket::parse(Service::Google, rest)?),
+            "abs" | "az" | "azure" => StoreAddress::Bucket(Bucket::parse(Service::Azure, rest)?),
             "http" | "https" => {
                 return Err(format!(
                     "{FORMS}; the address of an S3 server goes behind it, as ?endpoint=https://HOST"
@@ -185,8 +185,8 @@ mod tests {
 
     fn bucket(text: &str) -> Bucket {
         match text.parse::<Location>().unwrap().place {
-            Place::Bucket(bucket) => bucket,
-            Place::Directory(_) => panic!("{text}"),
+            StoreAddress::Bucket(bucket) => bucket,
+            StoreAddress::Directory(_) => panic!("{text}"),
         }
     }
 

@@ -19,7 +19,7 @@ const CACHED_COUNT: usize = 8;
 
 /// The place of a page. The offset is zero for the lock page, which no file has.
 #[derive(Debug, Clone, Copy, Default)]
-struct Place {
+struct PageLocation {
     offset: u64,
     file_index: u32,
     checksum: u32,
@@ -28,7 +28,7 @@ struct Place {
 #[derive(Debug, Default)]
 struct Index {
     headers: Vec<Header>,
-    places: Vec<Place>,
+    places: Vec<PageLocation>,
 }
 
 fn short_checksum(pgno: Pgno, page: &[u8]) -> u32 {
@@ -42,8 +42,8 @@ impl Sink for Index {
 
     fn page(&mut self, pgno: Pgno, data: &[u8], offset: u64) -> Result<(), Error> {
         let len = self.places.len().max(pgno.index() + 1);
-        self.places.resize(len, Place::default());
-        self.places[pgno.index()] = Place {
+        self.places.resize(len, PageLocation::default());
+        self.places[pgno.index()] = PageLocation {
             offset,
             file_index: u32::try_from(self.headers.len() - 1).unwrap_or(u32::MAX),
             checksum: short_checksum(pgno, data),

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use crate::checks;
 use crate::problems::{Found, before, name, names, rows};
-use litefs_api::deploys::{Releases, Stage, Standing};
+use litefs_api::deploys::{ReleaseState, Releases, Stage};
 use litefs_api::releases::{show_aftermath, stands_aside, unfinished};
 use litefs_api::status::{NodeRole, NodeRow, Status};
 use litefs_base::illness::Cause;
@@ -141,11 +141,11 @@ fn unfinished_deploy<'a>(all: &Releases, primary: &NodeRow) -> Option<Found<'a>>
 
 fn barred_primary<'a>(status: &Status, all: &Releases, primary: &'a NodeRow) -> Option<Found<'a>> {
     let own = primary.release.as_ref().filter(|_| !is_deploying(status))?;
-    let why = match all.standing(&own.id) {
+    let why = match all.release_state(&own.id) {
         _ if own.stage == Stage::Failed => "has failed",
-        Standing::Outdated => "is older than the last migration",
-        Standing::Unknown => "has not been deployed",
-        Standing::Current | Standing::Former => return None,
+        ReleaseState::Outdated => "is older than the last migration",
+        ReleaseState::Unknown => "has not been deployed",
+        ReleaseState::Current | ReleaseState::Former => return None,
     };
     let what = format!(
         "the primary {} serves no page: its release {} {why}",

@@ -158,7 +158,7 @@ struct Current {
     hurry: bool,
     /// The entries with `if-primary` may run.
     has_role: bool,
-    turn: primary::Turn,
+    turn: primary::RolePhase,
     last: restart::Last,
     run: runs::Run,
     /// How many callers keep the primary's workers from running.
@@ -176,7 +176,7 @@ impl Current {
     fn is_ending(&self) -> bool {
         self.stopping
             || self.run.phase != runs::Phase::Running
-            || self.turn == primary::Turn::Ending
+            || self.turn == primary::RolePhase::Ending
     }
 }
 

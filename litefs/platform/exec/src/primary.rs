@@ -15,7 +15,7 @@ use super::{Current, LEFTOVERS, Progress, Runner, Supervisor, end_all};
 
 /// The node's turn as the primary, as its programs see it.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(super) enum Turn {
+pub(super) enum RolePhase {
     #[default]
     None,
     Running,
@@ -37,16 +37,17 @@ impl Supervisor {
         let mut current = self.shared.current.lock();
         current.has_role = false;
         current.ask_workers_to_end(OF_PRIMARY);
-        if current.turn != Turn::None {
-            current.turn = Turn::Ending;
+        if current.turn != RolePhase::None {
+            current.turn = RolePhase::Ending;
         }
         self.shared.news.notify_all();
         let deadline = Instant::now() + grace;
-        let is_ending = |current: &mut Current| current.turn == Turn::Ending;
+        let is_ending = |current: &mut Current| current.turn == RolePhase::Ending;
         let signal = |current: &Current, signal| {
             let program = current.program.as_ref();
             // A keeper that is gone has no program left.
-            (program.filter(|_| current.turn == Turn::Ending)).map(|it| it.signal(signal).is_ok())
+            (program.filter(|_| current.turn == RolePhase::Ending))
+                .map(|it| it.signal(signal).is_ok())
         };
         signal(&current, Signal::TERM);
         (self.shared.news).wait_while_until(&mut current, is_ending, deadline);
@@ -68,7 +69,7 @@ impl Runner {
             if current.is_ending() {
                 return Progress::Ended(0);
             }
-            current.turn = Turn::Running;
+            current.turn = RolePhase::Running;
             drop(current);
             let end = self.run_each(indexes.clone());
             let mut of_turn = shared.current.lock().all.clone();
@@ -81,7 +82,7 @@ impl Runner {
             }
             let turn = std::mem::take(&mut current.turn);
             shared.news.notify_all();
-            if turn != Turn::Ending {
+            if turn != RolePhase::Ending {
                 return end;
             }
         }

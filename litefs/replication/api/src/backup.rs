@@ -44,7 +44,7 @@ pub struct BackupStatus {
 /// The response of `GET /v1/backup`.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct BackupPlace {
+pub struct BackupLocation {
     /// Where the backup is.
     pub url: String,
     /// Whether its folders are named as on S3.
@@ -329,10 +329,10 @@ async fn branch(State(node): State<Node>, Query(query): Query<Parameters>) -> Re
     blocking(move || node.branch(&name, &new, query.wanted()?).map(Json)).await
 }
 
-async fn place(State(node): State<Node>) -> Reply<BackupPlace> {
+async fn place(State(node): State<Node>) -> Reply<BackupLocation> {
     let (url, files) = node.files()?;
     let has_s3_layout = files.has_s3_layout();
-    Ok(Json(BackupPlace { url, has_s3_layout }))
+    Ok(Json(BackupLocation { url, has_s3_layout }))
 }
 
 /// The response of `GET /v1/backup/files`.

@@ -97,7 +97,7 @@ pub struct Overview {
     pub is_draining: bool,
     /// The databases that it has from LiteFS 0.5, until it has met its first primary.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub adopted: Vec<super::status::DbStanding>,
+    pub adopted: Vec<super::status::DbPosition>,
     /// The sum of the TXIDs of its databases. Release 0d54981 does not tell.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub txid_sum: Option<u64>,
@@ -204,7 +204,7 @@ pub struct FenceReply {
     /// Newest epoch of which it has all that the primary began with.
     pub accepted_epoch: u64,
     /// Its databases.
-    pub databases: Vec<Standing>,
+    pub databases: Vec<FencedDb>,
     /// There are others that it cannot read.
     #[serde(default)]
     pub is_damaged: bool,
@@ -216,7 +216,7 @@ pub struct FenceReply {
 /// Where a database is on a node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Standing {
+pub struct FencedDb {
     /// Its name.
     pub name: String,
     /// TXID and checksum, as in the `-pos` file.

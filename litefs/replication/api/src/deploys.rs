@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use super::cluster::Answering;
 use super::error::NodeError;
 use super::routes::{Content, Kind, Need, Route, Table};
-pub use litefs_protocol::deploys::history::{Open, Outcome, Record, Releases, Standing};
+pub use litefs_protocol::deploys::history::{Open, Outcome, Record, ReleaseState, Releases};
 pub use litefs_protocol::deploys::steps::{Fitness, Service};
 
 /// The path of [`Request`].

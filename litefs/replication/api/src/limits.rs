@@ -48,7 +48,7 @@ fn memory_of(route: &Route) -> Option<(Use, usize)> {
 
 /// A request's place in its quota. A route that outlives its answer takes it from the extensions.
 #[derive(Clone)]
-pub(super) struct Place {
+pub(super) struct QuotaSlot {
     _permit: Arc<OwnedSemaphorePermit>,
     memory: Option<Arc<Part>>,
 }
@@ -114,7 +114,7 @@ struct Quota {
 }
 
 impl Quota {
-    fn enter(&self) -> Result<Place, NodeError> {
+    fn enter(&self) -> Result<QuotaSlot, NodeError> {
         let Rule {
             name,
             at_a_time,
@@ -125,7 +125,7 @@ impl Quota {
             return Err(NodeError::TooMany(format!("{at_a_time} {name} at a time")));
         };
         match self.rate.lock().take(Instant::now().into_std()) {
-            true => Ok(Place {
+            true => Ok(QuotaSlot {
                 _permit: Arc::new(permit),
                 memory: None,
             }),

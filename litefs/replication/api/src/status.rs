@@ -162,7 +162,7 @@ pub struct NodeStatus {
     #[serde(default)]
     pub is_changing: bool,
     /// Its databases.
-    pub databases: Vec<DbStanding>,
+    pub databases: Vec<DbPosition>,
     /// Of the primary: databases whose commits should wait and do not, until the programs that have
     /// them open open them again.
     #[serde(default)]
@@ -223,7 +223,7 @@ pub struct DbDiverged {
 /// A database on a node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct DbStanding {
+pub struct DbPosition {
     /// Its name.
     pub name: String,
     /// TXID and checksum, as in the `-pos` file.
@@ -256,7 +256,7 @@ pub struct ReplicaSeen {
     #[serde(default)]
     pub round_trip_ms: Option<u64>,
     /// What it has acknowledged.
-    pub databases: Vec<DbStanding>,
+    pub databases: Vec<DbPosition>,
 }
 
 /// What a node is in its cluster.

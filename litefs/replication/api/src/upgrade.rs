@@ -5,7 +5,7 @@ use axum::http::{HeaderMap, HeaderValue, Request, Response, StatusCode, header};
 use hyper::upgrade::Upgraded;
 
 use super::error::NodeError;
-use super::limits::Place;
+use super::limits::QuotaSlot;
 
 /// Says whether a request asks for a protocol.
 pub(super) fn asks_for(headers: &HeaderMap, protocol: &str) -> bool {
@@ -30,7 +30,7 @@ pub(super) fn accept<F: Future<Output = ()> + Send>(
         return Err(NodeError::UpgradeRequired);
     }
     tokio::spawn(async move {
-        let _place = request.extensions().get::<Place>().cloned();
+        let _place = request.extensions().get::<QuotaSlot>().cloned();
         match hyper::upgrade::on(request).await {
             Ok(upgraded) => serve(upgraded).await,
             Err(error) => tracing::debug!(%error, protocol, "the client left before the upgrade"),

@@ -8,10 +8,10 @@ use litefs_consensus::NodeId;
 
 use crate::ports::Ports;
 use crate::roles::Roles;
-use litefs_api::cluster::{FenceReply, Standing as StandingText, parse_id, show_id};
+use litefs_api::cluster::{FenceReply, FencedDb, parse_id, show_id};
 use litefs_base::DbName;
 use litefs_db::range::Origin;
-use litefs_protocol::choice::{Report, Standing};
+use litefs_protocol::choice::{DbReport, Report};
 use litefs_protocol::fence::Step;
 
 /// Ends older epochs on this node, and reports its positions. Blocks.
@@ -68,7 +68,7 @@ fn report_of(ports: &Ports) -> Report {
             false => end.epoch.min(accepted),
         });
         let pos = pos?;
-        let standing = Standing {
+        let standing = DbReport {
             pos,
             epoch,
             made_in: db.history().epoch_at(pos.txid),
@@ -79,10 +79,10 @@ fn report_of(ports: &Ports) -> Report {
         };
         (standing.pos.txid.0 > 0).then(|| (db.name().clone(), standing))
     });
-    let mut databases: BTreeMap<DbName, Standing> = databases.collect();
+    let mut databases: BTreeMap<DbName, DbReport> = databases.collect();
     for (name, ended) in ports.store.all_ended() {
         let (pos, epoch) = (ended.pos, ended.epoch);
-        databases.entry(name).or_insert(Standing::new(pos, epoch));
+        databases.entry(name).or_insert(DbReport::new(pos, epoch));
     }
     Report {
         node: ports.node.node_id,
@@ -101,11 +101,11 @@ pub(super) fn read_reply(id: NodeId, reply: &FenceReply) -> anyhow::Result<Repor
         show_id(id)
     );
     let databases = reply.databases.iter().map(|db| {
-        let standing = Standing {
+        let standing = DbReport {
             made_in: db.made_in,
             disowned_after: db.disowned_after.map(litefs_ltx::Txid),
             unaccepted_after: db.unaccepted_after.map(litefs_ltx::Txid),
-            ..Standing::new(db.pos.parse()?, db.epoch)
+            ..DbReport::new(db.pos.parse()?, db.epoch)
         };
         Ok((db.name.parse()?, standing))
     });
@@ -124,7 +124,7 @@ pub(crate) fn write_reply(report: &Report) -> FenceReply {
         databases: report
             .databases
             .iter()
-            .map(|(name, standing)| StandingText {
+            .map(|(name, standing)| FencedDb {
                 name: name.to_string(),
                 pos: standing.pos.to_string(),
                 epoch: standing.epoch,

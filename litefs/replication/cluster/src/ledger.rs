@@ -14,7 +14,7 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
-use litefs_api::deploys::{Fitness, Releases, Report, Service, Stage, Standing};
+use litefs_api::deploys::{Fitness, ReleaseState, Releases, Report, Service, Stage};
 use litefs_base::DbName;
 use litefs_base::output::InFlight;
 use litefs_db::NodeContext;
@@ -77,13 +77,13 @@ pub struct Own {
     pub is_stopping: bool,
 }
 
-/// The contents of a [`Ledger`].
+/// The contents of a [`ReleaseLedger`].
 #[derive(Debug)]
 pub struct Known {
     releases: Arc<Releases>,
     /// When they came.
     heard_at: Option<Instant>,
-    standing: Standing,
+    release_state: ReleaseState,
     own: Own,
     exposure: Exposure,
     withheld: Option<Arc<Withheld>>,
@@ -97,7 +97,7 @@ pub struct Known {
     heard_generation: Option<u64>,
 }
 
-pub struct Ledger {
+pub struct ReleaseLedger {
     node: Arc<NodeContext>,
     store: Arc<Store>,
     data_dir: DataDir,
@@ -111,13 +111,17 @@ pub struct Ledger {
     reads: InFlight,
 }
 
-impl Ledger {
-    pub(crate) fn open(node: &Arc<NodeContext>, store: &Arc<Store>, data_dir: &DataDir) -> Ledger {
+impl ReleaseLedger {
+    pub(crate) fn open(
+        node: &Arc<NodeContext>,
+        store: &Arc<Store>,
+        data_dir: &DataDir,
+    ) -> ReleaseLedger {
         let Saved {
             releases,
             is_exposed,
         } = data_dir.deploy_note(FILE).unwrap_or_default();
-        Ledger {
+        ReleaseLedger {
             node: node.clone(),
             store: store.clone(),
             data_dir: data_dir.clone(),
@@ -126,7 +130,7 @@ impl Ledger {
             reads: Arc::new(()),
             known: watch::Sender::new(Known {
                 heard_at: None,
-                standing: Standing::Unknown,
+                release_state: ReleaseState::Unknown,
                 own: Own::default(),
                 exposure: Exposure::at_start(&releases, is_exposed),
                 withheld: None,
@@ -143,7 +147,7 @@ impl Ledger {
     pub fn take_part(&self, release: &str) {
         self.release.get_or_init(|| release.to_owned());
         self.known
-            .send_modify(|it| it.standing = it.releases.standing(release));
+            .send_modify(|it| it.release_state = it.releases.release_state(release));
     }
 
     pub fn release(&self) -> Option<&str> {
@@ -207,9 +211,9 @@ impl Ledger {
             return Service::All;
         }
         let known = self.known.borrow();
-        let is_wanted = match (known.standing, known.own.stage) {
-            (Standing::Current, stage) => stage != Stage::Deploying,
-            (Standing::Former, Stage::StandingIn) => self.node.is_primary(),
+        let is_wanted = match (known.release_state, known.own.stage) {
+            (ReleaseState::Current, stage) => stage != Stage::Deploying,
+            (ReleaseState::Former, Stage::StandingIn) => self.node.is_primary(),
             _ => false,
         };
         service(
@@ -229,15 +233,17 @@ impl Ledger {
 
     /// Returns whether a migration came after this node's release.
     pub fn is_outdated(&self) -> bool {
-        self.known.borrow().standing == Standing::Outdated
+        self.known.borrow().release_state == ReleaseState::Outdated
     }
 
     /// Returns whether programs here may borrow. Those of a former release may finish their work.
     pub fn may_borrow(&self) -> bool {
         let known = self.known.borrow();
         self.release().is_none()
-            || matches!(known.standing, Standing::Current | Standing::Former)
-                && known.releases.open.is_none()
+            || matches!(
+                known.release_state,
+                ReleaseState::Current | ReleaseState::Former
+            ) && known.releases.open.is_none()
                 && known.own.stage != Stage::Deploying
     }
 
@@ -250,20 +256,23 @@ impl Ledger {
 
     pub fn fitness(&self) -> Fitness {
         let known = self.known.borrow();
-        match self.release().map_or(Standing::Current, |_| known.standing) {
+        match self
+            .release()
+            .map_or(ReleaseState::Current, |_| known.release_state)
+        {
             _ if known.own.is_stopping => Fitness::Barred,
-            Standing::Current if known.own.is_booting => Fitness::Booting,
+            ReleaseState::Current if known.own.is_booting => Fitness::Booting,
             _ if self.release().is_none() && known.releases.current().is_some() => Fitness::Untold,
-            Standing::Current => Fitness::Serving,
-            Standing::Former => Fitness::Former,
-            Standing::Outdated | Standing::Unknown => Fitness::Barred,
+            ReleaseState::Current => Fitness::Serving,
+            ReleaseState::Former => Fitness::Former,
+            ReleaseState::Outdated | ReleaseState::Unknown => Fitness::Barred,
         }
     }
 
     fn take(&self, known: &mut Known, releases: Releases) -> bool {
         let is_news = releases.revision >= known.releases.revision && releases != *known.releases;
         if is_news {
-            known.standing = releases.standing(self.release().unwrap_or_default());
+            known.release_state = releases.release_state(self.release().unwrap_or_default());
             (known.releases, known.heard_at) = (Arc::new(releases), Some(Instant::now()));
             known.notice_no += 1;
         }

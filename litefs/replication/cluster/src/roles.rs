@@ -18,7 +18,7 @@ use crate::ports::{Ports, StoreSink};
 use crate::primary_programs::PrimaryPrograms;
 use litefs_base::complaint::is_news;
 use litefs_base::{DbName, chain, parallel};
-use litefs_db::{Db, DbError, NodeContext, Standing};
+use litefs_db::{Db, DbError, NodeContext, RoleKind};
 use litefs_mount::watcher::Watcher;
 use litefs_protocol::epochs;
 use litefs_store::Store;
@@ -200,9 +200,9 @@ impl Roles {
         let has_hidden =
             |db: &Arc<Db>| db.hidden_pos().is_some() && node.commit_wait_of(db.name()).is_some();
         let is_hidden = self.store.all().iter().any(has_hidden);
-        let standing = first_standing(&self.data_dir, is_hidden);
+        let kind = first_kind(&self.data_dir, is_hidden);
         self.ports.lag.led(0);
-        node.role.standing.set(standing);
+        node.role.kind.set(kind);
         self.ports.switch_gates_on();
         // Last: a thread that reads the new number sees the role and the epoch that belong to it.
         self.turns.fetch_add(1, Ordering::AcqRel);
@@ -226,10 +226,10 @@ impl Roles {
         drop(seen);
         self.wake_guard(); // it settles the doubts
         self.watcher.take_in(&self.store);
-        if standing == Standing::Primary {
+        if kind == RoleKind::Primary {
             self.make_known(epoch);
         }
-        if standing != Standing::Founding {
+        if kind != RoleKind::Founding {
             self.ports.ready.send_replace(true);
         }
         tracing::info!(epoch, "this node is the primary");
@@ -256,7 +256,7 @@ impl Roles {
         let _changing = self.changing.lock();
         let node = &self.node;
         if node.is_founding() {
-            node.role.standing.set(Standing::Settling);
+            node.role.kind.set(RoleKind::Settling);
             node.role.has_doubts.store(true, Ordering::Release);
             self.wake_guard();
         }
@@ -266,10 +266,10 @@ impl Roles {
     pub(crate) fn settled(&self, epoch: u64) {
         let _changing = self.changing.lock();
         let node = &self.node;
-        if node.role.standing.get() == Standing::Settling
+        if node.role.kind.get() == RoleKind::Settling
             && node.role.epoch.load(Ordering::Acquire) == epoch
         {
-            node.role.standing.set(Standing::Primary);
+            node.role.kind.set(RoleKind::Primary);
             self.make_known(epoch);
             self.ports.ready.send_replace(true);
         }
@@ -465,7 +465,7 @@ impl Roles {
         if node.is_primary() {
             node.gates().note_led();
         }
-        let was_primary = node.role.standing.set(Standing::Replica) != Standing::Replica;
+        let was_primary = node.role.kind.set(RoleKind::Replica) != RoleKind::Replica;
         if was_primary {
             *self.left_at.lock() = Some(Instant::now());
         }
@@ -562,11 +562,11 @@ impl Roles {
 }
 
 /// Returns the standing with which this node opens writes.
-fn first_standing(data_dir: &DataDir, has_hidden: bool) -> Standing {
+fn first_kind(data_dir: &DataDir, has_hidden: bool) -> RoleKind {
     match (data_dir.founding(), has_hidden) {
-        (Some(_), _) => Standing::Founding,
-        (None, true) => Standing::Settling,
-        (None, false) => Standing::Primary,
+        (Some(_), _) => RoleKind::Founding,
+        (None, true) => RoleKind::Settling,
+        (None, false) => RoleKind::Primary,
     }
 }
 

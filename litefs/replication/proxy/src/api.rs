@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use super::Front;
 use super::confirmed;
 use super::freshness::{self, Confirm, PositionsReply};
-use super::learning::{Learner, Report, Verdicts};
+use super::learning::{PageClassifier, Report, Verdicts};
 use super::nodes::Nodes;
 use super::port::Primary;
 use super::positions::{Positions, Wanted};
@@ -32,7 +32,7 @@ const MAX_TIMEOUT: Duration = Duration::from_secs(3600);
 struct Desk {
     positions: Arc<Positions>,
     nodes: Arc<Nodes>,
-    learner: Option<Arc<Learner>>,
+    classifier: Option<Arc<PageClassifier>>,
 }
 
 /// Declares the routes.
@@ -40,7 +40,7 @@ pub fn routes(front: Option<&Front>) -> Table {
     let desk = front.map(|front| Desk {
         positions: front.positions.clone(),
         nodes: front.nodes.clone(),
-        learner: front.proxy.as_ref().map(|proxy| proxy.learner.clone()),
+        classifier: front.proxy.as_ref().map(|proxy| proxy.classifier.clone()),
     });
     let routes = [
         Route::get("/v1/wait", Need::Observer, Kind::Subscription)
@@ -120,7 +120,7 @@ async fn positions_route(
         primary: desk.positions.node.primary_hostname(),
     })?;
     let mut reply = PositionsReply::from(list);
-    reply.pages = desk.learner.map(|learner| learner.version());
+    reply.pages = desk.classifier.map(|classifier| classifier.version());
     Ok(Json(reply))
 }
 
@@ -136,7 +136,7 @@ async fn pages_route(
     let report = serde_json::from_str::<Report>(&required(query.report, "report")?);
     let report = report.map_err(|error| bad("report", error))?;
     let no_proxy = || bad("report", "this node has no proxy");
-    Ok(Json(desk.learner.ok_or_else(no_proxy)?.hear(&report)))
+    Ok(Json(desk.classifier.ok_or_else(no_proxy)?.hear(&report)))
 }
 
 #[derive(Deserialize)]
@@ -207,15 +207,15 @@ async fn wait(
     let db: DbName = required(query.db, "db")?.parse()?;
     let goal = goal(&db, query.pos.as_deref(), query.consistency.as_deref())?;
     let positions = &desk.positions;
-    if positions.node.standing(&db).is_none() && !positions.node.may_come(&db) {
+    if positions.node.progress(&db).is_none() && !positions.node.may_come(&db) {
         return Err(NodeError::NotFound(db));
     }
     let reached = tokio::time::timeout(timeout, desk.reach(&db, &goal)).await;
-    let standing = positions.node.standing(&db);
+    let progress = positions.node.progress(&db);
     let waited = Waited {
         db: db.to_string(),
-        position: standing.map(|at| at.pos.to_string()),
-        token: standing.map(|at| Token::of(db.clone(), at.into()).to_text()),
+        position: progress.map(|at| at.pos.to_string()),
+        token: progress.map(|at| Token::of(db.clone(), at.into()).to_text()),
     };
     if reached.is_ok() {
         return Ok(Json(waited).into_response());

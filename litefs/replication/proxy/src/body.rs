@@ -311,8 +311,8 @@ pub(super) struct AnswerBody {
     busy: Option<Busy>,
     _in_flight: Option<InFlight>,
     /// Keeps databases on this node: a program may write until its response ends.
-    pub(super) databases: Option<super::port::Turn>,
-    /// The learner watches the request until this is dropped.
+    pub(super) databases: Option<super::port::LoanPause>,
+    /// The classifier watches the request until this is dropped.
     pub(super) run: Option<Box<dyn Send + Sync>>,
     /// Its request counts as running until it has gone out.
     pub(super) running: Option<Running>,

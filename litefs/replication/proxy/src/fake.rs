@@ -10,10 +10,10 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use super::port::{
-    ClusterPort, DatabasePort, GatePort, HealthPort, Identity, InFlight, Primary, RequestPort,
-    Turn, Waiting, WriteAttempts,
+    ClusterPort, DatabasePort, GatePort, HealthPort, Identity, InFlight, LoanPause, Primary,
+    RequestPort, Waiting, WriteAttempts,
 };
-use super::token::Standing;
+use super::token::DbProgress;
 use litefs_base::illness::Condition;
 use litefs_base::{ChangeHub, Changes, DatabaseFilter, DbName};
 use litefs_net::memory_budget::MemoryBudget;
@@ -22,7 +22,7 @@ use litefs_net::memory_budget::MemoryBudget;
 pub(super) const ALLOWED_LEN: usize = 4 << 20;
 
 pub(super) struct FakeNode {
-    dbs: Mutex<BTreeMap<DbName, Standing>>,
+    dbs: Mutex<BTreeMap<DbName, DbProgress>>,
     hub: ChangeHub,
     condition: Condition,
     budget: Arc<MemoryBudget>,
@@ -52,8 +52,8 @@ impl FakeNode {
         })
     }
 
-    pub(super) fn standing_at(txid: u64, epoch: u64) -> Standing {
-        Standing {
+    pub(super) fn progress_at(txid: u64, epoch: u64) -> DbProgress {
+        DbProgress {
             pos: Pos {
                 txid: Txid(txid),
                 post_apply_checksum: Checksum::new(txid),
@@ -67,7 +67,7 @@ impl FakeNode {
         let db: DbName = db.parse().unwrap();
         self.dbs
             .lock()
-            .insert(db.clone(), FakeNode::standing_at(txid, epoch));
+            .insert(db.clone(), FakeNode::progress_at(txid, epoch));
         self.hub.publish(&db);
     }
 
@@ -155,8 +155,8 @@ impl RequestPort for FakeNode {
         None
     }
 
-    fn take_turn(&self, _method: &hyper::Method, _target: &str) -> BoxFuture<'_, Turn> {
-        Box::pin(async { Box::new(()) as Turn })
+    fn take_turn(&self, _method: &hyper::Method, _target: &str) -> BoxFuture<'_, LoanPause> {
+        Box::pin(async { Box::new(()) as LoanPause })
     }
 
     fn count_entry(&self, _: &str, _: bool) -> Option<Arc<()>> {
@@ -221,13 +221,13 @@ impl DatabasePort for FakeNode {
         }
     }
 
-    fn standing(&self, db: &DbName) -> Option<Standing> {
+    fn progress(&self, db: &DbName) -> Option<DbProgress> {
         self.look_count.fetch_add(1, Ordering::Relaxed);
         self.dbs.lock().get(db).copied()
     }
 
-    fn newest_visible(&self, db: &DbName) -> Option<Standing> {
-        self.standing(db)
+    fn newest_visible(&self, db: &DbName) -> Option<DbProgress> {
+        self.progress(db)
     }
 
     fn has_files(&self) -> bool {
@@ -250,7 +250,7 @@ impl DatabasePort for FakeNode {
 
     fn is_seen(&self, db: &DbName) -> bool {
         if self.is_being_demoted.swap(false, Ordering::AcqRel) {
-            let at = self.standing(db).unwrap();
+            let at = self.progress(db).unwrap();
             self.put(db.as_str(), at.pos.txid.0 - 1, at.epoch);
             self.set_primary(Primary::Unknown);
         }

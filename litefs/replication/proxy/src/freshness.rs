@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Semaphore;
 
-use super::learning::Learner;
+use super::learning::PageClassifier;
 use super::moment::Moment;
 use super::nodes::Nodes;
 use super::peer::Peer;
@@ -122,7 +122,7 @@ pub(super) struct Confirm {
     open: Arc<Semaphore>,
     /// Order: before the locks of the databases.
     proof: Mutex<Proof>,
-    learner: Option<Arc<Learner>>,
+    classifier: Option<Arc<PageClassifier>>,
 }
 
 /// How old this node is at most.
@@ -216,14 +216,14 @@ impl Confirm {
             last: tokio::sync::Mutex::default(),
             open: Arc::new(Semaphore::new(OVERLAP as usize)),
             proof: Mutex::default(),
-            learner: None,
+            classifier: None,
         }
     }
 
     /// Asks about all databases whenever the primary finds the filter misnamed, and passes the
     /// version of its table of pages on.
-    pub(super) fn for_proxy(mut self, learner: Arc<Learner>) -> Confirm {
-        self.learner = Some(learner);
+    pub(super) fn for_proxy(mut self, classifier: Arc<PageClassifier>) -> Confirm {
+        self.classifier = Some(classifier);
         self.path.push_str("&or_all=true");
         self.wanted.or_all = true;
         self
@@ -355,7 +355,7 @@ impl Confirm {
             token::encode(since, &mut path);
         }
         let reply: PositionsReply = self.nodes.fetch(peer, hyper::Method::GET, &path).await?;
-        (self.learner.iter()).for_each(|it| it.note_version(reply.pages));
+        (self.classifier.iter()).for_each(|it| it.note_version(reply.pages));
         let mut token = Token::default();
         for text in &reply.positions {
             token.merge(Token::parse(text, None).ok()?);
@@ -431,7 +431,7 @@ mod tests {
             list: None,
             token: Arc::new(Token::of(
                 "app.db".parse().unwrap(),
-                FakeNode::standing_at(2, 1).into(),
+                FakeNode::progress_at(2, 1).into(),
             )),
         };
         for _ in 0..100 {
@@ -450,8 +450,8 @@ mod tests {
         let nodes = Nodes::new(&litefs_net::Dialer::Plain, &Arc::default());
         let filter = DatabaseFilter::new(vec![pattern.parse().unwrap()]);
         let positions = Positions::new(node.clone());
-        let learner = Learner::new(positions.clone());
-        Arc::new(Confirm::new(positions, nodes, filter, None).for_proxy(learner))
+        let classifier = PageClassifier::new(positions.clone());
+        Arc::new(Confirm::new(positions, nodes, filter, None).for_proxy(classifier))
     }
 
     #[tokio::test]

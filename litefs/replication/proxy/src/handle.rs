@@ -56,14 +56,14 @@ use super::health::Health;
 use super::hold::Hold;
 use super::inbound::{Detour, Inbound};
 use super::last::Last;
-use super::learning::{Learner, Routed, Shapes};
+use super::learning::{PageClassifier, Routed, Shapes};
 use super::links::SendError;
 use super::nodes::Nodes;
 use super::port::{Identity, Primary, ProxyNode, Service};
 use super::positions::Positions;
 use super::program::Program;
 use super::recent::{Newest, Recent};
-use super::rules::{self, Asked, Class, Place, Why};
+use super::rules::{self, Asked, Class, RunsOn, Why};
 use super::sessions::Session;
 use super::token::Token;
 use super::{cookies, cors, grpc, requests, sessions, spans, upgrade};
@@ -106,7 +106,7 @@ pub(super) struct Proxy {
     have_programs_started: AtomicBool,
     /// Whether this node's program has answered a request since the node's start.
     has_program_answered: AtomicBool,
-    pub(super) learner: Arc<Learner>,
+    pub(super) classifier: Arc<PageClassifier>,
     observer: observations::Observer,
     texts: Texts,
 }
@@ -145,7 +145,7 @@ impl Proxy {
         nodes: Arc<Nodes>,
     ) -> Proxy {
         let budget = positions.node.budget();
-        let learner = Learner::new(positions.clone());
+        let classifier = PageClassifier::new(positions.clone());
         Proxy {
             node: positions.node.clone(),
             me: positions.node.identity(),
@@ -158,7 +158,7 @@ impl Proxy {
                     config.databases.clone(),
                     config.only.clone(),
                 )
-                .for_proxy(learner.clone()),
+                .for_proxy(classifier.clone()),
             ),
             program: Program::new(config.target.authority().clone(), &budget),
             config,
@@ -170,7 +170,7 @@ impl Proxy {
             writes: parking_lot::Mutex::default(),
             have_programs_started: AtomicBool::new(false),
             has_program_answered: AtomicBool::new(false),
-            learner,
+            classifier,
             texts: Texts::default(),
         }
     }
@@ -213,10 +213,10 @@ impl Proxy {
             Why::Passthrough if self.may_read() => self.pass_through(&mut inbound).await,
             Why::Health => Box::pin(self.check().answer(inbound.path.query())).await,
             _ => match self.read_options(&mut inbound).await {
-                Ok(()) if why.place() == Place::Primary && self.config.routing.has_cache => {
+                Ok(()) if why.place() == RunsOn::Primary && self.config.routing.has_cache => {
                     Box::pin(self.reuse_or_forward(&mut inbound)).await
                 }
-                Ok(()) if why.place() == Place::Primary => self.forward(&mut inbound).await,
+                Ok(()) if why.place() == RunsOn::Primary => self.forward(&mut inbound).await,
                 Ok(()) if !rules::is_safe(&inbound.method) => {
                     inbound.routed.why = Why::Method;
                     self.forward(&mut inbound).await
@@ -285,7 +285,7 @@ impl Proxy {
         };
         let mut answer = answer.unwrap_or_else(|| Refusal::NotPrimary.answer());
         answer.headers_mut().extend(match inbound.via.detour {
-            Some(Detour::Unproven) => Some((headers::PAGES, self.learner.version().into())),
+            Some(Detour::Unproven) => Some((headers::PAGES, self.classifier.version().into())),
             Some(Detour::Write) if self.node.commit_count() != commit_count => {
                 Some((headers::COMMITTED, HeaderValue::from(1)))
             }
@@ -307,7 +307,7 @@ impl Proxy {
         let shapes = matches!(*method, Method::GET | Method::HEAD)
             .then(|| Shapes::of(url, sessions::has_credentials(&inbound.headers)));
         let (is_local, has_refused_write) =
-            (shapes.as_ref()).map_or((None, false), |it| self.learner.visit(it));
+            (shapes.as_ref()).map_or((None, false), |it| self.classifier.visit(it));
         let asked = Asked {
             method,
             path: url.path(),
@@ -321,7 +321,7 @@ impl Proxy {
         };
         let may_write = matches!(inbound.via.detour, Some(Detour::Unproven | Detour::Write));
         let why = match rules::route(&asked, &self.config) {
-            why if !is_forwarded || why.place() != Place::Local => why,
+            why if !is_forwarded || why.place() != RunsOn::Local => why,
             _ if may_write => Why::Unproven,
             _ => Why::StandIn,
         };
@@ -422,7 +422,7 @@ impl Proxy {
         }
         match self.to_target(inbound, Reason::Passthrough).await {
             Local::Answered(answer) => {
-                (self.learner.begin(inbound.routed.clone())).note_head(answer.status());
+                (self.classifier.begin(inbound.routed.clone())).note_head(answer.status());
                 upgrade::pass(inbound, answer)
             }
             Local::Failed(answer) => answer,
@@ -434,7 +434,7 @@ impl Proxy {
         if !self.may_read() {
             return Box::pin(self.answer_from_current(inbound)).await;
         }
-        if inbound.routed.why.place() != Place::Local
+        if inbound.routed.why.place() != RunsOn::Local
             && !self.is_home(inbound)
             && let Some(answer) = Box::pin(self.first_answer(inbound)).await
         {
@@ -469,7 +469,7 @@ impl Proxy {
     /// Has the primary answer, whoever that is.
     async fn forward(&self, inbound: &mut Inbound) -> Answer {
         let _write = (!inbound.method.is_safe()).then(|| self.writes.lock().subscribe());
-        let is_behind = inbound.routed.why.place() != Place::Primary;
+        let is_behind = inbound.routed.why.place() != RunsOn::Primary;
         let mut deadline = Instant::now() + self.config.timeouts.primary_redirect;
         loop {
             let (changed, began) = (self.node.primary_changed(), Instant::now());
@@ -541,7 +541,7 @@ impl Proxy {
         }
         let was_held = class == Class::Write && self.node.deploy_age() < 2 * TAKEOVER;
         let place = OptionFuture::from(was_held.then(|| self.program.queue())).await;
-        let mut run = self.learner.begin(inbound.routed.clone());
+        let mut run = self.classifier.begin(inbound.routed.clone());
         let mut answer = match self.to_target(inbound, reason).await {
             Local::NotPrimary => return None,
             Local::Failed(answer) => return Some(answer),

@@ -15,7 +15,7 @@ use super::answer::{Answer, bad_request, say};
 use super::body::{AttemptBody, KEPT_LEN, Pause, RequestBody};
 use super::headers::{self, Hop};
 use super::learning::Routed;
-use super::port::Turn;
+use super::port::LoanPause;
 use super::program::Way;
 use super::sessions::Session;
 use super::token::Token;
@@ -114,7 +114,7 @@ pub(super) struct Kept {
     /// Its parts of the memory budget.
     pub(super) memory: Vec<Part>,
     /// Keeps the databases that it is to write on this node.
-    pub(super) databases: Option<Turn>,
+    pub(super) databases: Option<LoanPause>,
     /// The primary counts it in each minute until this is dropped.
     pub(super) counted: Option<Arc<()>>,
 }

@@ -87,8 +87,8 @@ pub use api::{Waited, check_pos, routes, wait_path};
 pub use confirmed::{Confirmed, confirmed_path};
 pub use handle::ProgramObservations;
 pub use port::{
-    ClusterPort, Confirming, DatabasePort, GatePort, HealthPort, Identity, InFlight, Marking,
-    Primary, ProxyNode, Readiness, RequestPort, Service, Turn, Waiting, WriteAttempts,
+    ClusterPort, Confirming, DatabasePort, GatePort, HealthPort, Identity, InFlight, LoanPause,
+    Marking, Primary, ProxyNode, Readiness, RequestPort, Service, Waiting, WriteAttempts,
 };
 pub use requests::Requests;
 
@@ -167,7 +167,7 @@ impl Front {
     #[must_use]
     pub fn busiest_pages(&self) -> Vec<litefs_api::pages::BusyPage> {
         let now_ms = litefs_base::clock::wall_ms();
-        (self.proxy.as_ref()).map_or_else(Vec::new, |it| it.learner.tally.lock().busiest(now_ms))
+        (self.proxy.as_ref()).map_or_else(Vec::new, |it| it.classifier.tally.lock().busiest(now_ms))
     }
 
     /// Returns the path of a POST of another node whose id the program did not know.
@@ -224,7 +224,7 @@ impl Front {
 
     /// Takes no more clients, and gives their requests a moment.
     pub async fn stop(self: Arc<Self>) {
-        self.proxy.iter().for_each(|proxy| proxy.learner.store());
+        self.proxy.iter().for_each(|proxy| proxy.classifier.store());
         let running = self.running.lock().take();
         if let Some(running) = running {
             running.stop().await;
@@ -287,8 +287,8 @@ async fn keep_warm(proxy: Weak<Proxy>, node: Arc<dyn ClusterPort>) {
             return;
         };
         let (is_heard, _) = tokio::join!(proxy.look_at_primary(), share_pages(&proxy));
-        proxy.learner.store();
-        let is_due = proxy.learner.sharing.is_due.clone();
+        proxy.classifier.store();
+        let is_due = proxy.classifier.sharing.is_due.clone();
         drop(proxy);
         tokio::select! {
             _ = tokio::time::timeout(if is_heard { WARM } else { SILENT }, changed) => {}
@@ -300,7 +300,7 @@ async fn keep_warm(proxy: Weak<Proxy>, node: Arc<dyn ClusterPort>) {
 
 /// Exchanges this node's report for the primary's table of pages, if the two tables differ.
 async fn share_pages(proxy: &Proxy) -> Option<()> {
-    let (url, report) = proxy.learner.due_report()?;
+    let (url, report) = proxy.classifier.due_report()?;
     let (peer, text) = (
         proxy.nodes.peer(&url)?,
         serde_json::to_string(&report).ok()?,
@@ -308,7 +308,7 @@ async fn share_pages(proxy: &Proxy) -> Option<()> {
     let path = litefs_api::client::path_with_query("/v1/routing", "report", &text);
     let verdicts = proxy.nodes.fetch(&peer, hyper::Method::POST, &path);
     let verdicts = tokio::time::timeout(WARM, verdicts).await.ok()??;
-    proxy.learner.adopt(verdicts, &report);
+    proxy.classifier.adopt(verdicts, &report);
     Some(())
 }
 

@@ -2,7 +2,7 @@
 
 use futures_util::future::BoxFuture;
 
-use super::token::Standing;
+use super::token::DbProgress;
 pub use litefs_api::deploys::Service;
 use litefs_api::early;
 use litefs_base::illness::Condition;
@@ -47,7 +47,7 @@ pub enum Readiness {
 }
 
 /// New loans wait until this is dropped.
-pub type Turn = Box<dyn Send + Sync>;
+pub type LoanPause = Box<dyn Send + Sync>;
 
 /// What somebody waits for.
 pub type Waiting = BoxFuture<'static, ()>;
@@ -94,7 +94,7 @@ pub trait RequestPort: Send + Sync + 'static {
     fn begin_request(&self, is_write: bool, method: &hyper::Method) -> Option<InFlight>;
     /// On the primary: waits a few seconds at most until lent databases are back. `target` is the
     /// request's path with its query.
-    fn take_turn(&self, method: &hyper::Method, target: &str) -> BoxFuture<'_, Turn>;
+    fn take_turn(&self, method: &hyper::Method, target: &str) -> BoxFuture<'_, LoanPause>;
     /// On the primary: counts a request by the region of its entry. It counts again each minute,
     /// for as long as the result lives.
     fn count_entry(&self, region: &str, is_write: bool) -> Option<std::sync::Arc<()>>;
@@ -141,10 +141,10 @@ pub trait DatabasePort: Send + Sync + 'static {
     /// [`is_seen`](Self::is_seen) may be false. Idle databases cost nothing.
     fn in_use(&self) -> Vec<DbName>;
     /// Where a database is; nothing if it is not there.
-    fn standing(&self, db: &DbName) -> Option<Standing>;
+    fn progress(&self, db: &DbName) -> Option<DbProgress>;
     /// The newest position that a program here can have seen. It is ahead of
-    /// [`standing`](Self::standing) while a replica applies a transaction.
-    fn newest_visible(&self, db: &DbName) -> Option<Standing>;
+    /// [`progress`](Self::progress) while a replica applies a transaction.
+    fn newest_visible(&self, db: &DbName) -> Option<DbProgress>;
     /// Whether this node replicates ordinary files. Their database is in each token then.
     fn has_files(&self) -> bool;
     /// Whether programs see the files of a transaction that their database has here.

@@ -12,7 +12,7 @@ use tokio::sync::watch;
 use super::moment::Moment;
 use super::moves::Moves;
 use super::port::ProxyNode;
-use super::token::{Seen, Standing, Token};
+use super::token::{DbProgress, Seen, Token};
 use litefs_base::{DatabaseFilter, DbName};
 
 /// How often to look whether a commit that is held is seen: usually, a majority has it within a
@@ -74,7 +74,7 @@ impl Positions {
     }
 
     pub(super) fn has_one(&self, db: &DbName, seen: &Seen) -> bool {
-        match self.node.standing(db) {
+        match self.node.progress(db) {
             Some(at) => seen.is_in(&at),
             None => seen.txid.0 == 0,
         }
@@ -129,7 +129,7 @@ impl Positions {
             .filter(|pattern| !pattern.as_str().contains(['*', '?']))
             .filter_map(|pattern| pattern.as_str().parse().ok());
         let is_missing =
-            found.iter().all(DbName::is_files) || named.any(|db| self.node.standing(&db).is_none());
+            found.iter().all(DbName::is_files) || named.any(|db| self.node.progress(&db).is_none());
         let all = is_missing.then(|| self.node.databases())?;
         all.iter()
             .any(|db| !filter.matches(db) && !db.is_files())
@@ -155,7 +155,7 @@ impl Positions {
                 list.name = Some(moves.next_list());
                 // Only a whole list can say that a database has no position any more.
                 let has_position =
-                    |db: &DbName| !wanted.has(db) || self.node.standing(db).is_some();
+                    |db: &DbName| !wanted.has(db) || self.node.progress(db).is_some();
                 let moved = since.and_then(|since| moves.since(since));
                 let moved = moved.filter(|moved| moved.iter().all(has_position));
                 list.is_partial = moved.is_some();
@@ -167,7 +167,7 @@ impl Positions {
         };
         let has_files = self.node.has_files();
         for name in names.into_iter().filter(|db| has_files || !db.is_files()) {
-            if let Some(at) = self.node.standing(&name) {
+            if let Some(at) = self.node.progress(&name) {
                 list.token.set(name, at.into());
             }
         }
@@ -177,7 +177,7 @@ impl Positions {
     /// Returns the positions of these databases; of several, only the recent ones.
     pub(super) fn token(&self, dbs: &[DbName]) -> Token {
         let here = |db: &DbName| Some((db.clone(), self.node.newest_visible(db)?));
-        let mut found: Vec<(DbName, Standing)> = dbs.iter().filter_map(here).collect();
+        let mut found: Vec<(DbName, DbProgress)> = dbs.iter().filter_map(here).collect();
         if found.iter().filter(|(db, _)| !db.is_files()).count() > 1 {
             let since = super::recent::since_ms();
             found.retain(|(_, at)| at.timestamp_ms >= since);
@@ -191,7 +191,7 @@ impl Positions {
 
     /// Shortens a token to the positions that this node lacks, and the newest. Returns the others.
     pub(super) fn shorten(&self, token: &mut Token) -> Token {
-        token.shorten(|db, seen| match self.node.standing(db) {
+        token.shorten(|db, seen| match self.node.progress(db) {
             Some(at) if seen.is_in(&at) => at.timestamp_ms,
             _ => i64::MAX,
         })
@@ -219,7 +219,7 @@ impl Positions {
     /// Returns whether [`show`](Self::show) would end at once.
     pub(super) fn is_shown(&self, token: &Token) -> bool {
         !token.iter().any(|(db, seen)| {
-            let at = self.node.standing(db);
+            let at = self.node.progress(db);
             let is_last = at.is_some_and(|at| seen.txid >= at.pos.txid);
             is_last && !self.node.is_seen(db)
         })
@@ -266,7 +266,7 @@ mod tests {
     use crate::port::DatabasePort as _;
 
     fn seen(txid: u64) -> Token {
-        let at = FakeNode::standing_at(txid, 1);
+        let at = FakeNode::progress_at(txid, 1);
         Token::of("app.db".parse().unwrap(), at.into())
     }
 

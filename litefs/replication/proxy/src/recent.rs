@@ -179,7 +179,7 @@ mod tests {
         let (node, recent) = tenants(60);
         let mut list = Token::default();
         for db in node.databases() {
-            list.set(db.clone(), node.standing(&db).unwrap().into());
+            list.set(db.clone(), node.progress(&db).unwrap().into());
         }
         let (list, mut named) = (Arc::new(list), Token::default());
         assert_eq!(recent.unlisted(&list, &named), None);

@@ -17,7 +17,7 @@ pub(super) const HEALTH: &str = "/litefs/health";
 
 /// Where a request runs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Place {
+pub(super) enum RunsOn {
     Local,
     /// On the replica where its session began.
     Home,
@@ -51,19 +51,19 @@ pub(super) enum Why {
     PrimaryOnly,
 }
 
-impl Place {
+impl RunsOn {
     pub(super) fn name(self) -> &'static str {
         match self {
-            Place::Local => "local",
-            Place::Home => "home",
-            Place::PrimaryIfAny | Place::Primary => "primary",
+            RunsOn::Local => "local",
+            RunsOn::Home => "home",
+            RunsOn::PrimaryIfAny | RunsOn::Primary => "primary",
         }
     }
 }
 
 impl Why {
-    fn row(self) -> (Place, &'static str) {
-        use Place::{Home, Local, Primary, PrimaryIfAny};
+    fn row(self) -> (RunsOn, &'static str) {
+        use RunsOn::{Home, Local, Primary, PrimaryIfAny};
         match self {
             Why::Health => (Local, "is the health check"),
             Why::Passthrough => (Local, "is in proxy.passthrough"),
@@ -86,7 +86,7 @@ impl Why {
         }
     }
 
-    pub(super) fn place(self) -> Place {
+    pub(super) fn place(self) -> RunsOn {
         self.row().0
     }
 

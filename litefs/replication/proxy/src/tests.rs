@@ -173,7 +173,7 @@ fn the_token_of_a_write_has_what_was_written_however_many_databases_its_client_s
         let db = format!("d{i:02}");
         site.node.put(&db, 1, 1);
         site.node.age(&db);
-        seen.set(db.parse().unwrap(), FakeNode::standing_at(1, 1).into());
+        seen.set(db.parse().unwrap(), FakeNode::progress_at(1, 1).into());
     }
     let answer = site.ask(&format!(
         "POST / HTTP/1.1\r\nCookie: __txid={}",
@@ -222,7 +222,7 @@ fn a_primary_does_not_answer_a_strong_read_without_a_commit_that_others_may_have
     site.node.hide_last(true);
     let seen = Token::of(
         "app.db".parse().unwrap(),
-        FakeNode::standing_at(5, 1).into(),
+        FakeNode::progress_at(5, 1).into(),
     );
     let session = format!("GET / HTTP/1.1\r\nLitefs-Position: {}", seen.to_text());
     for request in [strong, &session] {
@@ -241,7 +241,7 @@ fn a_primary_does_not_answer_a_strong_read_without_a_commit_that_others_may_have
 fn a_primary_that_loses_its_role_does_not_answer_without_the_commit_that_a_client_saw() {
     let site = site(|_| {}, |_, tcp| say(tcp, "200 OK"));
     site.node.put("app.db", 5, 1);
-    let at = FakeNode::standing_at(5, 1);
+    let at = FakeNode::progress_at(5, 1);
     let seen = Token::of("app.db".parse().unwrap(), at.into());
     let session = format!("GET / HTTP/1.1\r\nLitefs-Position: {}", seen.to_text());
     (site.node.is_being_demoted).store(true, std::sync::atomic::Ordering::Release);

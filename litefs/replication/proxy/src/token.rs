@@ -48,7 +48,7 @@ pub struct Seen {
 
 /// Where a database is on a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Standing {
+pub struct DbProgress {
     /// Its position.
     pub pos: Pos,
     /// Epoch of its last transaction.
@@ -57,8 +57,8 @@ pub struct Standing {
     pub timestamp_ms: i64,
 }
 
-impl From<Standing> for Seen {
-    fn from(at: Standing) -> Seen {
+impl From<DbProgress> for Seen {
+    fn from(at: DbProgress) -> Seen {
         Seen {
             txid: at.pos.txid,
             checksum: Some(at.pos.post_apply_checksum),
@@ -70,7 +70,7 @@ impl From<Standing> for Seen {
 impl Seen {
     /// Whether a node where the database is `at` has all of this that is left of it.
     #[must_use]
-    pub fn is_in(&self, at: &Standing) -> bool {
+    pub fn is_in(&self, at: &DbProgress) -> bool {
         let is_same = self.txid == at.pos.txid
             && self
                 .checksum
@@ -86,7 +86,7 @@ impl Seen {
     /// Whether the primary, which has seen `there`, does not have it: so nobody will.
     #[must_use]
     pub fn is_lost(&self, there: &Seen) -> bool {
-        let at = Standing {
+        let at = DbProgress {
             pos: Pos {
                 txid: there.txid,
                 post_apply_checksum: there.checksum.unwrap_or(Checksum::EMPTY),
@@ -390,8 +390,8 @@ mod tests {
         }
     }
 
-    fn at(txid: u64, checksum: u64, epoch: u64) -> Standing {
-        Standing {
+    fn at(txid: u64, checksum: u64, epoch: u64) -> DbProgress {
+        DbProgress {
             pos: Pos {
                 txid: Txid(txid),
                 post_apply_checksum: Checksum::new(checksum),

@@ -5,8 +5,8 @@
 //!  ▲                                                                               │ open
 //!  └──── records up to `end` sent ──── Tail ◀──── no pages left ──── Sending ◀─────┘
 //! ```
-//! The shell in `send` takes a [`Turn`], does its I/O, reports the outcome and writes the frames
-//! gathered in between.
+//! The shell in `send` takes a [`NextTask`], does its I/O, reports the outcome and writes the
+//! frames gathered in between.
 //!
 //! Invariants, for every database:
 //! - bytes in flight stay below its window when a turn is given (INV-REPL-3); a record once begun
@@ -73,7 +73,7 @@ impl Limits {
 
 /// The shell's next task.
 #[derive(Debug)]
-pub enum Turn {
+pub enum NextTask {
     /// Frames were gathered without I/O.
     Send,
     /// Call `read_after`, then [`SendSession::fetched`].
@@ -364,10 +364,10 @@ impl SendSession {
     }
 
     /// Returns what to do next, if anything.
-    pub fn next_turn(&mut self, now: Instant) -> Option<Turn> {
+    pub fn next_turn(&mut self, now: Instant) -> Option<NextTask> {
         self.resume_retries(now);
         if let Some((stream, hidden)) = self.hidden.take_due(now) {
-            return Some(Turn::Decide {
+            return Some(NextTask::Decide {
                 stream,
                 db: self.at(stream).name.clone(),
                 hidden,
@@ -471,7 +471,7 @@ impl SendSession {
         self.by_name.get(name).copied()
     }
 
-    fn turn_of(&mut self, stream: u16) -> Option<Turn> {
+    fn turn_of(&mut self, stream: u16) -> Option<NextTask> {
         let credit = self.credit(stream)?;
         let max_bytes = self.limits.turn_bytes.min(credit);
         let slice_len = self.slice_len.min(max_bytes);
@@ -480,11 +480,11 @@ impl SendSession {
             Phase::Live | Phase::Tail { .. } if !db.backlog.is_empty() => {
                 let is_any_sent = self.send_backlog(stream, slice_len);
                 self.touch(stream);
-                is_any_sent.then_some(Turn::Send)
+                is_any_sent.then_some(NextTask::Send)
             }
             Phase::Live | Phase::Tail { .. } => {
                 db.is_dirty = false;
-                Some(Turn::Fetch {
+                Some(NextTask::Fetch {
                     stream,
                     db: db.name.clone(),
                     after: db.peer,
@@ -497,14 +497,14 @@ impl SendSession {
                     resume_at: offer.resume.map(|(start, _)| start),
                     replica_at: db.peer,
                 };
-                Some(Turn::OpenSnapshot {
+                Some(NextTask::OpenSnapshot {
                     stream,
                     db: db.name.clone(),
                     request,
                     next: offer.resume.map_or(Pgno::ONE, |(_, next)| next),
                 })
             }
-            Phase::Sending { .. } => Some(Turn::ReadPages {
+            Phase::Sending { .. } => Some(NextTask::ReadPages {
                 stream,
                 max_bytes: slice_len,
             }),

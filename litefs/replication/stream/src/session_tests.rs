@@ -58,7 +58,7 @@ fn session(names: &[&str]) -> SendSession {
 
 fn fetch_of(session: &mut SendSession) -> (u16, Pos) {
     match session.next_turn(Instant::now()) {
-        Some(Turn::Fetch { stream, after, .. }) => (stream, after),
+        Some(NextTask::Fetch { stream, after, .. }) => (stream, after),
         other => panic!("{other:?}"),
     }
 }
@@ -66,7 +66,7 @@ fn fetch_of(session: &mut SendSession) -> (u16, Pos) {
 fn settle(session: &mut SendSession) {
     while let Some(turn) = session.next_turn(Instant::now()) {
         match turn {
-            Turn::Fetch { stream, .. } => {
+            NextTask::Fetch { stream, .. } => {
                 session.fetched(stream, Fetch::UpToDate, Wants::default())
             }
             other => panic!("{other:?}"),
@@ -98,7 +98,7 @@ fn what_was_read_goes_out_before_the_next_database_is_read() {
         Fetch::Records(vec![record(2, 2, 10), record(3, 3, 10)]),
         SYNCED,
     );
-    assert!(matches!(s.next_turn(Instant::now()), Some(Turn::Send)));
+    assert!(matches!(s.next_turn(Instant::now()), Some(NextTask::Send)));
     let frames = s.take_frames();
     let Message::Record(first) = &frames[0].1 else {
         panic!()
@@ -157,8 +157,10 @@ fn a_full_window_blocks_only_its_database_and_acks_open_it() {
     s.fetched(1, Fetch::Records(records), Wants::default());
     for _ in 0..100 {
         match s.next_turn(Instant::now()) {
-            Some(Turn::Fetch { stream: 2, .. }) => s.fetched(2, Fetch::UpToDate, Wants::default()),
-            Some(Turn::Send) => {}
+            Some(NextTask::Fetch { stream: 2, .. }) => {
+                s.fetched(2, Fetch::UpToDate, Wants::default())
+            }
+            Some(NextTask::Send) => {}
             other => {
                 assert!(other.is_none(), "{other:?}");
                 break;
@@ -172,7 +174,7 @@ fn a_full_window_blocks_only_its_database_and_acks_open_it() {
     s.fetched(2, Fetch::UpToDate, Wants::default());
     s.take_frames();
     ack(&mut s, 1, 9, 8 * KIB as u64);
-    assert!(matches!(s.next_turn(Instant::now()), Some(Turn::Send)));
+    assert!(matches!(s.next_turn(Instant::now()), Some(NextTask::Send)));
     assert_eq!(kinds(&mut s).len(), 4);
 }
 
@@ -189,7 +191,7 @@ fn one_record_above_the_window_at_a_time() {
         s.next_turn(Instant::now());
     }
     while let Some(turn) = s.next_turn(Instant::now()) {
-        if let Turn::Fetch { stream, .. } = turn {
+        if let NextTask::Fetch { stream, .. } = turn {
             s.fetched(stream, Fetch::UpToDate, Wants::default());
         }
     }
@@ -197,7 +199,7 @@ fn one_record_above_the_window_at_a_time() {
     assert_eq!(s.in_flight(), 40 * KIB as u64, "finished beyond the window");
     ack(&mut s, 1, 2, 40 * KIB as u64);
     while let Some(turn) = s.next_turn(Instant::now()) {
-        if let Turn::Fetch { stream, .. } = turn {
+        if let NextTask::Fetch { stream, .. } = turn {
             s.fetched(stream, Fetch::UpToDate, Wants::default());
         }
     }
@@ -213,7 +215,7 @@ fn many_databases_that_are_behind_hold_few_long_records_and_each_has_its_turn() 
     // The last database has a short record. Returns the databases that have begun to send.
     let send_all = |s: &mut SendSession| {
         while let Some(turn) = s.next_turn(Instant::now()) {
-            if let Turn::Fetch { stream, after, .. } = turn {
+            if let NextTask::Fetch { stream, after, .. } = turn {
                 let fetch = match after == pos(1) {
                     true => Fetch::Records(vec![record(2, 2, if stream < 20 { LEN } else { 9 })]),
                     false => Fetch::UpToDate,
@@ -251,7 +253,7 @@ fn nobody_waits_for_a_record_above_the_window_that_is_stuck() {
     s.stalled(2); // not what is waited for
     let send_all = |s: &mut SendSession| {
         while let Some(turn) = s.next_turn(Instant::now()) {
-            if let Turn::Fetch { stream, .. } = turn {
+            if let NextTask::Fetch { stream, .. } = turn {
                 s.fetched(stream, Fetch::UpToDate, Wants::default());
             }
         }
@@ -348,7 +350,7 @@ fn snapshot(s: &mut SendSession, start: u64, end: u64) {
     );
     s.checksums(1, &[7]).unwrap();
     s.checksums(1, &[8]).unwrap();
-    let Some(Turn::OpenSnapshot { request, .. }) = s.next_turn(Instant::now()) else {
+    let Some(NextTask::OpenSnapshot { request, .. }) = s.next_turn(Instant::now()) else {
         panic!()
     };
     assert_eq!(request.have, Some(vec![7, 8]));
@@ -357,14 +359,14 @@ fn snapshot(s: &mut SendSession, start: u64, end: u64) {
     for n in 1..=2 {
         assert!(matches!(
             s.next_turn(Instant::now()),
-            Some(Turn::ReadPages { stream: 1, .. })
+            Some(NextTask::ReadPages { stream: 1, .. })
         ));
         let page = Bytes::from(vec![0; 512]);
         s.pages(1, page_size, vec![(Pgno::new(n).unwrap(), page)]);
     }
     assert!(matches!(
         s.next_turn(Instant::now()),
-        Some(Turn::ReadPages { .. })
+        Some(NextTask::ReadPages { .. })
     ));
     s.snapshot_finished(1, pos(end));
     let want = [
@@ -413,7 +415,7 @@ fn the_end_of_a_refused_snapshot_does_not_close_the_next_one() {
         s.nak(1, generation, pos(0)).unwrap();
         s.offer(1, generation, None, None).unwrap();
         let turn = s.next_turn(Instant::now());
-        assert!(matches!(turn, Some(Turn::OpenSnapshot { .. })));
+        assert!(matches!(turn, Some(NextTask::OpenSnapshot { .. })));
         s.snapshot_opened(1, pos(5), 512, 2, Pgno::ONE, false);
         assert!(s.take_closed_snapshots().is_empty());
     }
@@ -462,7 +464,7 @@ fn a_store_that_fails_is_left_alone_for_a_while() {
     assert_eq!(later, now + limits().retry_after);
     assert!(matches!(
         s.next_turn(later),
-        Some(Turn::Fetch { stream: 1, .. })
+        Some(NextTask::Fetch { stream: 1, .. })
     ));
     assert_eq!(s.deadline(), None);
 }
@@ -525,7 +527,7 @@ mod model {
     #[derive(Debug, Clone)]
     enum Step {
         Changed(usize),
-        Turn(u8),
+        NextTask(u8),
         AckAll(usize),
         Nak(usize, u64),
     }
@@ -533,38 +535,38 @@ mod model {
     fn step() -> impl Strategy<Value = Step> {
         prop_oneof![
             (0..3_usize).prop_map(Step::Changed),
-            any::<u8>().prop_map(Step::Turn),
-            any::<u8>().prop_map(Step::Turn),
+            any::<u8>().prop_map(Step::NextTask),
+            any::<u8>().prop_map(Step::NextTask),
             (0..3_usize).prop_map(Step::AckAll),
             (0..3_usize, 0..4_u64).prop_map(|(db, at)| Step::Nak(db, at)),
         ]
     }
 
     /// A primary that has transactions 1 to 9, and a replica that asks for no page checksums.
-    fn run_turn(s: &mut SendSession, turn: Turn, luck: u8) {
+    fn run_turn(s: &mut SendSession, turn: NextTask, luck: u8) {
         match turn {
-            Turn::Send | Turn::Decide { .. } => {}
-            Turn::Fetch { stream, .. } if luck == 0 => s.failed(stream, Instant::now()),
-            Turn::Fetch { stream, .. } if luck == 1 => {
+            NextTask::Send | NextTask::Decide { .. } => {}
+            NextTask::Fetch { stream, .. } if luck == 0 => s.failed(stream, Instant::now()),
+            NextTask::Fetch { stream, .. } if luck == 1 => {
                 let why = String::new();
                 s.fetched(stream, Fetch::NeedSnapshot { why }, Wants::default());
             }
-            Turn::Fetch { stream, after, .. } if after.txid.0 >= 9 => {
+            NextTask::Fetch { stream, after, .. } if after.txid.0 >= 9 => {
                 s.fetched(stream, Fetch::UpToDate, Wants::default());
             }
-            Turn::Fetch { stream, after, .. } => {
+            NextTask::Fetch { stream, after, .. } => {
                 let next = after.txid.0 + 1;
                 let records = vec![record(next, next, usize::from(luck) * 100 + 1)];
                 s.fetched(stream, Fetch::Records(records), Wants::default());
             }
-            Turn::OpenSnapshot { stream, .. } => {
+            NextTask::OpenSnapshot { stream, .. } => {
                 s.snapshot_opened(stream, pos(8), 512, 1, Pgno::ONE, false)
             }
-            Turn::ReadPages { stream, .. } if luck.is_multiple_of(2) => {
+            NextTask::ReadPages { stream, .. } if luck.is_multiple_of(2) => {
                 let page = Bytes::from(vec![0; 512]);
                 s.pages(stream, PageSize::new(512).unwrap(), vec![(Pgno::ONE, page)]);
             }
-            Turn::ReadPages { stream, .. } => s.snapshot_finished(stream, pos(9)),
+            NextTask::ReadPages { stream, .. } => s.snapshot_finished(stream, pos(9)),
         }
     }
 
@@ -588,7 +590,7 @@ mod model {
             for step in steps {
                 match step {
                     Step::Changed(i) => s.changed(&names[i]).unwrap(),
-                    Step::Turn(luck) => {
+                    Step::NextTask(luck) => {
                         if let Some(turn) = s.next_turn(Instant::now()) {
                             run_turn(&mut s, turn, luck);
                         }
@@ -651,7 +653,7 @@ fn a_replica_soon_learns_that_its_hidden_commit_is_decided() {
     assert_eq!(s.deadline(), Some(begin + FIRST_PAUSE));
     let turn = s.next_turn(begin + FIRST_PAUSE);
     assert!(
-        matches!(turn, Some(Turn::Decide { stream: 1, hidden, .. }) if hidden == pos(2)),
+        matches!(turn, Some(NextTask::Decide { stream: 1, hidden, .. }) if hidden == pos(2)),
         "{turn:?}"
     );
     // Not known yet: asked again, ever more rarely.
@@ -660,7 +662,7 @@ fn a_replica_soon_learns_that_its_hidden_commit_is_decided() {
         let next = s.deadline().unwrap();
         assert!(next > now && next <= now + LONGEST_PAUSE);
         now = next;
-        assert!(matches!(s.next_turn(now), Some(Turn::Decide { .. })));
+        assert!(matches!(s.next_turn(now), Some(NextTask::Decide { .. })));
     }
     s.decided(1, pos(2), true);
     assert_eq!(kinds(&mut s), [(1, Kind::Decided)]);
@@ -670,7 +672,7 @@ fn a_replica_soon_learns_that_its_hidden_commit_is_decided() {
     // An acknowledgement that has waited in the inbox needs no further pause.
     s.ack(1, hiding(2, 3), 10, false).unwrap();
     s.decide_now(now);
-    assert!(matches!(s.next_turn(now), Some(Turn::Decide { .. })));
+    assert!(matches!(s.next_turn(now), Some(NextTask::Decide { .. })));
 }
 
 #[test]
@@ -700,7 +702,7 @@ fn a_far_replica_is_told_the_outcome_once_and_before_its_own_acknowledgement() {
     s.decide_soon(now);
     let turn = s.next_turn(now + FIRST_PAUSE);
     assert!(
-        matches!(turn, Some(Turn::Decide { hidden, .. }) if hidden == pos(3)),
+        matches!(turn, Some(NextTask::Decide { hidden, .. }) if hidden == pos(3)),
         "{turn:?}"
     );
     s.decided(1, pos(3), true);

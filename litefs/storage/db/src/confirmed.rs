@@ -91,7 +91,7 @@ mod tests {
     use std::sync::atomic::AtomicBool;
 
     use super::*;
-    use crate::{CommitWait, LoggedDb, NodeContext, Standing, Trust};
+    use crate::{CommitWait, LoggedDb, NodeContext, RoleKind, Trust};
     use litefs_base::DbName;
 
     /// A durability that is `quorum`, and becomes `gated` while a commit waits.
@@ -127,13 +127,13 @@ mod tests {
         let node = NodeContext::new(dir.join("files"), dir.join("metas"), dir.join("mnt"));
         let (node, wait) = (Arc::new(node), Arc::new(Switching::default()));
         assert!(node.hooks.commit_wait.set(wait.clone()).is_ok());
-        node.role.standing.set(Standing::Primary);
+        node.role.kind.set(RoleKind::Primary);
         for dir in [&node.dirs.files, &node.dirs.metas] {
             std::fs::create_dir_all(dir).unwrap();
         }
         let (name, meta) = ("a.db".parse().unwrap(), node.dirs.metas.join("a"));
         let db = Db::open(node.clone(), name, meta, Trust::CleanEnd).unwrap();
-        node.role.standing.set(Standing::Replica);
+        node.role.kind.set(RoleKind::Replica);
         assert!(db.is_writable() && db.commits_wait() && !db.gate().is_on());
         (db, wait)
     }

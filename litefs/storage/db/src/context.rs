@@ -110,7 +110,7 @@ pub struct NodeRole {
     pub epoch: AtomicU64,
     /// Whether this node is the primary. Each database becomes writable or read-only separately,
     /// and may lag behind this value (see `Db::is_writable`).
-    pub standing: AtomicStanding,
+    pub kind: AtomicRoleKind,
     /// The primary is about to hand its role over, and begins nothing new.
     pub is_draining: AtomicBool,
     /// The node was the primary and has not caught up since. It may have diverged transactions.
@@ -132,7 +132,7 @@ pub struct NodeRole {
 
 /// Whether a node is the primary.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Standing {
+pub enum RoleKind {
     /// The node is not the primary.
     Replica,
     /// The node has begun a cluster, and confirms nothing until other nodes vote (INV-BEGIN-3).
@@ -144,26 +144,26 @@ pub enum Standing {
     Primary,
 }
 
-/// A [`Standing`] that threads read without a lock. The initial value is `Replica`.
+/// A [`RoleKind`] that threads read without a lock. The initial value is `Replica`.
 #[derive(Debug, Default)]
-pub struct AtomicStanding(AtomicU8);
+pub struct AtomicRoleKind(AtomicU8);
 
-impl AtomicStanding {
-    const ALL: [Standing; 4] = [
-        Standing::Replica,
-        Standing::Founding,
-        Standing::Settling,
-        Standing::Primary,
+impl AtomicRoleKind {
+    const ALL: [RoleKind; 4] = [
+        RoleKind::Replica,
+        RoleKind::Founding,
+        RoleKind::Settling,
+        RoleKind::Primary,
     ];
 
-    /// Returns the current [`Standing`].
-    pub fn get(&self) -> Standing {
+    /// Returns the current [`RoleKind`].
+    pub fn get(&self) -> RoleKind {
         Self::ALL[usize::from(self.0.load(Ordering::Acquire))]
     }
 
-    /// Stores a new [`Standing`], and returns the previous value.
-    pub fn set(&self, standing: Standing) -> Standing {
-        Self::ALL[usize::from(self.0.swap(standing as u8, Ordering::AcqRel))]
+    /// Stores a new [`RoleKind`], and returns the previous value.
+    pub fn set(&self, kind: RoleKind) -> RoleKind {
+        Self::ALL[usize::from(self.0.swap(kind as u8, Ordering::AcqRel))]
     }
 }
 
@@ -258,19 +258,19 @@ impl NodeContext {
     /// Returns whether this node is the primary.
     #[must_use]
     pub fn is_primary(&self) -> bool {
-        self.role.standing.get() != Standing::Replica
+        self.role.kind.get() != RoleKind::Replica
     }
 
     /// Returns whether this node tells others that it is the primary.
     #[must_use]
     pub fn is_known_as_primary(&self) -> bool {
-        self.role.standing.get() == Standing::Primary
+        self.role.kind.get() == RoleKind::Primary
     }
 
     /// Returns whether this node is the first primary of a cluster that lacks its other voters.
     #[must_use]
     pub fn is_founding(&self) -> bool {
-        self.role.standing.get() == Standing::Founding
+        self.role.kind.get() == RoleKind::Founding
     }
 
     /// Returns the wait, if the commits of this database wait for other nodes.

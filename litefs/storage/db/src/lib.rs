@@ -102,8 +102,8 @@ use state::{Inner, State};
 
 pub use activity::Activity;
 pub use context::{
-    AtomicStanding, CommitWait, Hooks, LoggedDb, MountState, NodeContext, NodeDirs, NodeRole,
-    OnDiverged, OnPosition, Repairs, Standing,
+    AtomicRoleKind, CommitWait, Hooks, LoggedDb, MountState, NodeContext, NodeDirs, NodeRole,
+    OnDiverged, OnPosition, Repairs, RoleKind,
 };
 pub use damage::Damage;
 pub use database::Db;

@@ -14,7 +14,7 @@ use tokio::runtime::Runtime;
 
 use crate::local_cluster::{BACKUP_HINT, LocalCluster};
 use crate::{NodeArgs, block_on, runtime};
-use litefs_api::backup::{BackedUp, BackupPlace, Listing, MAX_READ_LEN};
+use litefs_api::backup::{BackedUp, BackupLocation, Listing, MAX_READ_LEN};
 use litefs_api::client::{Client, ClientError, path_with_queries};
 use litefs_api::error::BACKUP_REMEDY;
 use litefs_base::{DbName, chain};
@@ -84,7 +84,7 @@ impl SourceArgs {
             });
         }
         let (client, runtime) = (Client::new(self.node.url.clone()), runtime()?);
-        let place: BackupPlace = match runtime.block_on(client.get_json("/v1/backup")) {
+        let place: BackupLocation = match runtime.block_on(client.get_json("/v1/backup")) {
             Err(error @ ClientError::Connect { .. }) => {
                 return Err(error)
                     .context("no node responds; --from URL reads a backup without one");

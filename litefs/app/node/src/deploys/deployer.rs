@@ -15,7 +15,7 @@ use super::copies::Copies;
 use super::data;
 use super::site::{CLAIM, Site};
 use super::trial::{Barrier, Rules, Trial};
-use litefs_api::deploys::{DeployStep, Fitness, Open, Outcome, Releases, Stage, Standing};
+use litefs_api::deploys::{DeployStep, Fitness, Open, Outcome, ReleaseState, Releases, Stage};
 use litefs_base::clock::wall_ms;
 use litefs_base::complaint::is_news;
 use litefs_base::timeouts::{LOAN_TTL, RUNNING_REQUESTS};
@@ -44,7 +44,7 @@ const PASSING: [&str; 5] = [
 
 /// What holds for one turn as the primary.
 #[derive(Default)]
-struct Turn {
+struct EpochState {
     no: Option<u64>,
     done: Done,
     stands_in: bool,
@@ -58,7 +58,7 @@ pub(super) struct Deployer<'a> {
     copies: Arc<Copies>,
     run: Option<Run>,
     trial: Option<Arc<Trial>>,
-    turn: Turn,
+    turn: EpochState,
     /// The revision at which the primary has let this node go first, and the last renewal.
     claim: Option<(u64, Instant)>,
     hold: Option<Box<dyn Send + Sync>>,
@@ -102,7 +102,7 @@ impl<'a> Deployer<'a> {
             copies: Arc::new(Copies::open(site.api.clone())),
             run: None,
             trial: None,
-            turn: Turn::default(),
+            turn: EpochState::default(),
             claim: None,
             hold: None,
             tidied: None,
@@ -172,9 +172,9 @@ impl<'a> Deployer<'a> {
         let (site, no) = (self.site, self.turn_no());
         let (ledger, releases) = (site.ledger(), site.ledger().releases());
         if self.turn.no != no {
-            self.turn = Turn {
+            self.turn = EpochState {
                 no,
-                ..Turn::default()
+                ..EpochState::default()
             };
         }
         if releases.open.is_none() && is_informed {
@@ -254,7 +254,8 @@ impl<'a> Deployer<'a> {
     async fn watch_programs(&mut self, releases: &Releases) {
         let Some(trial) = self.trial.clone() else {
             let (ports, release) = (&self.site.api.ports, self.site.ledger().release());
-            let is_outdated = release.is_some_and(|it| releases.standing(it) == Standing::Outdated);
+            let is_outdated =
+                release.is_some_and(|it| releases.release_state(it) == ReleaseState::Outdated);
             let bars = self.run.is_some() && (is_outdated || releases.open.is_some());
             *ports.store.write_guard.write() = bars.then(|| Arc::new(Barrier(ports.clone())) as _);
             return self
@@ -315,7 +316,7 @@ impl<'a> Deployer<'a> {
             .current()
             .is_some_and(|it| it.no <= arrival.since.revision);
         let is_stranded = (releases.current())
-            .is_some_and(|it| releases.standing(&it.release) == Standing::Outdated);
+            .is_some_and(|it| releases.release_state(&it.release) == ReleaseState::Outdated);
         // Every visitor can read the fault, so it names no release.
         let (stage, fault) = match facts.plan {
             _ if is_trying || facts.copies.is_some() => {
@@ -333,7 +334,9 @@ impl<'a> Deployer<'a> {
                 Stage::Failed,
                 "this node's release has failed; see `litefs status`",
             ),
-            Plan::Forward if is.stand_in && releases.standing(release) == Standing::Former => {
+            Plan::Forward
+                if is.stand_in && releases.release_state(release) == ReleaseState::Former =>
+            {
                 (Stage::StandingIn, "")
             }
             Plan::Forward if is_stranded => {

@@ -18,7 +18,7 @@ use std::convert::Infallible;
 use std::ffi::OsString;
 use std::sync::Arc;
 
-use litefs_cluster::ledger::Ledger;
+use litefs_cluster::ledger::ReleaseLedger;
 use litefs_config::Resolved;
 use litefs_exec::Supervisor;
 
@@ -60,7 +60,7 @@ pub(crate) fn name_release(config: &mut Resolved) {
 }
 
 /// Tells the ledger of the programs, before other nodes can ask about them.
-pub(crate) fn announce(config: &Resolved, ledger: &Ledger) {
+pub(crate) fn announce(config: &Resolved, ledger: &ReleaseLedger) {
     let election = &config.lease.election;
     if let Some(release) = election.release.as_ref().filter(|_| takes_part(config)) {
         ledger.take_part(release);

@@ -19,7 +19,7 @@ use litefs_api::deploys::{
 };
 use litefs_base::timeouts::{EXEC_GRACE, HANDOFF_RESPONSE};
 use litefs_cluster::handoff::fittest;
-use litefs_cluster::ledger::Ledger;
+use litefs_cluster::ledger::ReleaseLedger;
 use litefs_cluster::roles::Roles;
 use litefs_cluster::tasks::Elected;
 use litefs_write_forwarding::Refusals;
@@ -53,7 +53,7 @@ pub(super) fn boot_pause(age: Duration) -> Duration {
 }
 
 impl Site {
-    pub(super) fn ledger(&self) -> &Arc<Ledger> {
+    pub(super) fn ledger(&self) -> &Arc<ReleaseLedger> {
         &self.api.ports.ledger
     }
 

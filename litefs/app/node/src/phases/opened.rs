@@ -14,7 +14,7 @@ use litefs_cluster::ports::LastRun;
 use litefs_cluster::ports::STATIC_EPOCH;
 use litefs_config::{Passthrough, Resolved, Role};
 use litefs_db::log::{LogOptions, ltx_meta};
-use litefs_db::{MountState, NodeContext, NodeRole, Standing, Trust};
+use litefs_db::{MountState, NodeContext, NodeRole, RoleKind, Trust};
 use litefs_net::{Dialer, LocalClients, listen};
 use litefs_store::Store;
 use litefs_store::data_dir::DataDir;
@@ -96,7 +96,7 @@ impl Opened {
         let is_primary = role == Role::Primary;
         if opens_as_primary && !is_primary {
             store.settle_as_replicas();
-            node.role.standing.set(Standing::Replica);
+            node.role.kind.set(RoleKind::Replica);
         }
         let files = crate::files::open(config, (&node, &store), &data_dir, last_session.trust)?;
         store.finish_syncs();
@@ -210,13 +210,13 @@ fn make_context(
     if let Some(section) = &config.fuse.files {
         let _ = plain.hooks.section.set(section.clone());
     }
-    let standing = plain.role.standing;
+    let kind = plain.role.kind;
     if is_primary {
-        standing.set(Standing::Primary);
+        kind.set(RoleKind::Primary);
     }
     Ok(Arc::new(NodeContext {
         role: NodeRole {
-            standing,
+            kind,
             is_candidate: role == Role::Candidate,
             forwards_writes: config.write_forwarding.is_on(),
             was_primary: AtomicBool::new(data_dir.was_primary()),

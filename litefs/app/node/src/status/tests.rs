@@ -15,7 +15,7 @@ fn named(n: u64) -> Peer {
 }
 
 fn node(n: u64, databases: &[(&str, u64, i64)]) -> NodeStatus {
-    let standing = |(name, txid, committed_ms): &(&str, u64, i64)| DbStanding {
+    let standing = |(name, txid, committed_ms): &(&str, u64, i64)| DbPosition {
         name: (*name).to_owned(),
         pos: format!("{txid:016x}/8000000000000002"),
         committed_ms: *committed_ms,

@@ -52,7 +52,7 @@ pub fn read_chunks(
 
 /// A place in the chunked coding (RFC 9112, 7.1).
 #[derive(Clone, Copy)]
-enum Place {
+enum ChunkState {
     Size(Option<usize>),
     RestOfLine(usize),
     /// So many bytes are left. The end of a line follows them.
@@ -60,9 +60,9 @@ enum Place {
     End,
 }
 
-impl Place {
-    fn after(self, byte: u8) -> Option<Place> {
-        use Place::{Data, End, RestOfLine, Size};
+impl ChunkState {
+    fn after(self, byte: u8) -> Option<ChunkState> {
+        use ChunkState::{Data, End, RestOfLine, Size};
         Some(match (self, byte) {
             (Size(Some(len)), b'\r' | b';' | b' ' | b'\t') => RestOfLine(len),
             (Size(len), _) => {
@@ -82,20 +82,20 @@ impl Place {
 pub(super) fn decode_chunked(
     mut coded: impl Stream<Item = io::Result<Bytes>> + Unpin + Send + 'static,
 ) -> Chunks {
-    let (mut place, mut rest) = (Place::Size(None), Bytes::new());
+    let (mut place, mut rest) = (ChunkState::Size(None), Bytes::new());
     let broken = || io::Error::other("the chunks of an event stream are broken");
     Box::pin(stream::poll_fn(move |cx| {
         loop {
             match place {
-                Place::End => return Poll::Ready(None),
+                ChunkState::End => return Poll::Ready(None),
                 _ if rest.is_empty() => {
                     // An empty rest still keeps its buffer.
                     rest = Bytes::new();
                     rest = ready!(coded.poll_next_unpin(cx)).ok_or_else(broken)??;
                 }
-                Place::Data(len @ 1..) => {
+                ChunkState::Data(len @ 1..) => {
                     let data = rest.split_to(len.min(rest.len()));
-                    place = Place::Data(len - data.len());
+                    place = ChunkState::Data(len - data.len());
                     return Poll::Ready(Some(Ok(data)));
                 }
                 _ => place = place.after(rest.get_u8()).ok_or_else(broken)?,

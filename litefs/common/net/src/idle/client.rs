@@ -14,7 +14,7 @@ use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite};
 
 use super::chunks::{Chunks, decode_chunked, read_chunks};
-use super::detachable::{Detachable, Turn};
+use super::detachable::{Detachable, LastEvent};
 use crate::memory_budget::Claim;
 
 /// A GET without a body that has left, and of whose response hyper has read nothing.
@@ -39,7 +39,7 @@ impl<T: AsyncRead + AsyncWrite + Unpin + Send + 'static> Unanswered<T> {
     /// # Errors
     /// The connection broke, or the response is not HTTP.
     pub async fn response(self, builder: http1::Builder) -> hyper::Result<Response<Incoming>> {
-        self.0.0.lock().turn = Turn::Muted;
+        self.0.0.lock().turn = LastEvent::Muted;
         let recording = Recording::begin(&self.0);
         let (mut sender, connection) = builder.handshake(TokioIo::new(self.0)).await?;
         tokio::spawn(connection);

@@ -25,7 +25,7 @@ impl<T> WeakDetachable<T> {
 
 pub(super) struct State<T> {
     io: Option<T>,
-    pub(super) turn: Turn,
+    pub(super) turn: LastEvent,
     unread: Bytes,
     /// A copy of all bytes that were read.
     pub(super) recorded: Option<Vec<u8>>,
@@ -33,7 +33,7 @@ pub(super) struct State<T> {
 
 /// The last thing that happened on a connection.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Turn {
+pub(super) enum LastEvent {
     Read,
     Written,
     /// hyper flushes only once its own buffer is empty (`Buffered::poll_flush`).
@@ -53,7 +53,7 @@ impl<T> Detachable<T> {
     pub fn new(io: T) -> Self {
         let state = State {
             io: Some(io),
-            turn: Turn::Read,
+            turn: LastEvent::Read,
             unread: Bytes::new(),
             recorded: None,
         };
@@ -75,13 +75,13 @@ impl<T> Detachable<T> {
     /// Does so only if [`has_sent`](Self::has_sent) holds.
     pub(super) fn detach_if_sent(&self) -> Option<T> {
         let State { io, turn, .. } = &mut *self.0.lock();
-        io.take_if(|_| *turn == Turn::Flushed)
+        io.take_if(|_| *turn == LastEvent::Flushed)
     }
 
     /// Returns whether a message was written and flushed, and nothing was read since.
     #[must_use]
     pub fn has_sent(&self) -> bool {
-        self.0.lock().turn == Turn::Flushed
+        self.0.lock().turn == LastEvent::Flushed
     }
 
     /// Has the next reads return these bytes first.
@@ -106,11 +106,11 @@ impl<T: AsyncRead + Unpin> AsyncRead for Detachable<T> {
     ) -> Poll<io::Result<()>> {
         let (mut state, start) = (self.0.lock(), buf.filled().len());
         match state.unread.len().min(buf.remaining()) {
-            _ if state.turn == Turn::Muted => return Poll::Pending,
+            _ if state.turn == LastEvent::Muted => return Poll::Pending,
             0 => ready!(state.io()?.poll_read(cx, buf))?,
             len => buf.put_slice(&state.unread.split_to(len)),
         }
-        state.turn = Turn::Read;
+        state.turn = LastEvent::Read;
         if let Some(recorded) = &mut state.recorded {
             recorded.extend_from_slice(&buf.filled()[start..]);
         }
@@ -133,7 +133,7 @@ impl<T: AsyncWrite + Unpin> AsyncWrite for Detachable<T> {
         bufs: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         let mut state = self.0.lock();
-        if std::mem::replace(&mut state.turn, Turn::Written) == Turn::Muted {
+        if std::mem::replace(&mut state.turn, LastEvent::Written) == LastEvent::Muted {
             // hyper reads and writes in one task.
             cx.waker().wake_by_ref();
             return Poll::Ready(Ok(bufs.iter().map(|buf| buf.len()).sum()));
@@ -148,8 +148,8 @@ impl<T: AsyncWrite + Unpin> AsyncWrite for Detachable<T> {
     fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let mut state = self.0.lock();
         ready!(state.io()?.poll_flush(cx))?;
-        if state.turn == Turn::Written {
-            state.turn = Turn::Flushed;
+        if state.turn == LastEvent::Written {
+            state.turn = LastEvent::Flushed;
         }
         Poll::Ready(Ok(()))
     }

@@ -86,7 +86,7 @@ pub struct Open {
 /// How a release stands to the cluster's data.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Standing {
+pub enum ReleaseState {
     /// It is the cluster's release.
     Current,
     /// It has served, and no migration came after it. It may stand in for the current one.
@@ -134,14 +134,16 @@ impl Releases {
 
     /// Says how a release stands. The open deploy does not count.
     #[must_use]
-    pub fn standing(&self, release: &str) -> Standing {
+    pub fn release_state(&self, release: &str) -> ReleaseState {
         let is_migrated_after =
             |no| (self.records.iter()).any(|it| it.no > no && it.has_changed_data());
         match self.served(release) {
-            None => Standing::Unknown,
-            Some(own) if is_migrated_after(own.no) => Standing::Outdated,
-            Some(_) if self.current().is_some_and(|it| it.release == release) => Standing::Current,
-            Some(_) => Standing::Former,
+            None => ReleaseState::Unknown,
+            Some(own) if is_migrated_after(own.no) => ReleaseState::Outdated,
+            Some(_) if self.current().is_some_and(|it| it.release == release) => {
+                ReleaseState::Current
+            }
+            Some(_) => ReleaseState::Former,
         }
     }
 

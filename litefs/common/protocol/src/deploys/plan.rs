@@ -4,7 +4,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::history::{Outcome, Record, Releases, Standing};
+use super::history::{Outcome, Record, ReleaseState, Releases};
 
 /// A release has failed after so many interruptions in a row. Its migration may use up the memory.
 const MAX_INTERRUPTIONS: usize = 3;
@@ -81,10 +81,10 @@ impl Arrival {
     /// Says what the node does. `ordered` is the revision at which an operator ran `litefs deploy`.
     #[must_use]
     pub fn plan(&self, all: &Releases, ordered: Option<u64>) -> Plan {
-        let (standing, last) = (all.standing(&self.release), all.last_of(&self.release));
+        let (release_state, last) = (all.release_state(&self.release), all.last_of(&self.release));
         let has_served =
             (all.served(&self.release)).is_some_and(|it| it.outcome == Outcome::Served);
-        let deploy = match has_served && standing != Standing::Current {
+        let deploy = match has_served && release_state != ReleaseState::Current {
             true => Plan::RollBack,
             false => Plan::Deploy,
         };
@@ -101,7 +101,7 @@ impl Arrival {
         });
         match last {
             _ if ordered.is_some_and(|at| last.is_none_or(|it| it.no <= at)) => deploy,
-            _ if standing == Standing::Current => Plan::Join,
+            _ if release_state == ReleaseState::Current => Plan::Join,
             _ if is_overtaken => Plan::Forward,
             None => deploy,
             Some(last) if !self.is_meant(last, all) => Plan::Forward,

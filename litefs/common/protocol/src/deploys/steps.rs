@@ -9,7 +9,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::history::{Baseline, Open, Outcome, Record, Releases, Standing};
+use super::history::{Baseline, Open, Outcome, Record, ReleaseState, Releases};
 use super::plan::{Arrival, Plan};
 
 const INTERRUPTED: &str = "its node stopped or lost the primary's role";
@@ -147,16 +147,18 @@ pub fn next(facts: &Facts<'_>) -> Step {
     if let Some(open) = &facts.releases.open {
         return facts.in_open_deploy(open);
     }
-    let standing = facts.releases.standing(&facts.arrival.release);
+    let release_state = facts.releases.release_state(&facts.arrival.release);
     match (plan, run) {
         (_, None) if is.exposed => Step::Wait,
         (Plan::Join, None) => Step::Start(Mode::Plain),
-        (Plan::Forward, None) if is.stand_in && standing == Standing::Former => {
+        (Plan::Forward, None) if is.stand_in && release_state == ReleaseState::Former => {
             Step::Start(Mode::Plain)
         }
         (Plan::Forward | Plan::Refuse, None) => Step::Wait,
         // A program may write by itself, and only a replica can refuse that.
-        (Plan::Forward, Some(_)) if is.primary && standing != Standing::Former => Step::Stop,
+        (Plan::Forward, Some(_)) if is.primary && release_state != ReleaseState::Former => {
+            Step::Stop
+        }
         (Plan::Join | Plan::Forward, Some(run)) if run.mode == Mode::Plain => Step::Wait,
         (Plan::Join, Some(run)) if run.progress == Progress::Answers => Step::Allow(Mode::Plain),
         (_, Some(run)) if run.plan == plan && run.mode == Mode::Guarded => facts.while_guarded(run),

@@ -1,6 +1,6 @@
 //! Tables of histories and plans.
 
-use super::history::{Open, Outcome, Record, Releases, Standing};
+use super::history::{Open, Outcome, Record, ReleaseState, Releases};
 use super::plan::{Arrival, Moment, Plan};
 
 /// Builds a history from words. Word `n` makes revision `n`, at the time `10 * n`.
@@ -59,7 +59,7 @@ fn arrival(releases: &str, revision: u32) -> Arrival {
 
 #[test]
 fn a_release_is_outdated_while_the_data_has_a_later_migration() {
-    use Standing::{Current, Former, Outdated, Unknown};
+    use ReleaseState::{Current, Former, Outdated, Unknown};
     for (words, wanted) in [
         ("", [Unknown, Unknown]),
         ("am b", [Former, Current]),
@@ -76,7 +76,7 @@ fn a_release_is_outdated_while_the_data_has_a_later_migration() {
         ("a bO <", [Current, Unknown]),
     ] {
         assert_eq!(
-            ["a", "b"].map(|id| history(words).standing(id)),
+            ["a", "b"].map(|id| history(words).release_state(id)),
             wanted,
             "{words}"
         );
@@ -104,9 +104,12 @@ fn a_restore_takes_back_the_last_deploy_that_may_have_written() {
 
 #[test]
 fn many_failures_push_out_no_record_that_decides_who_serves() {
-    for (start, wanted) in [("z a", Standing::Current), ("z a bmU", Standing::Outdated)] {
+    for (start, wanted) in [
+        ("z a", ReleaseState::Current),
+        ("z a bmU", ReleaseState::Outdated),
+    ] {
         let all = history(&(start.to_owned() + &" cmF".repeat(100)));
-        assert_eq!((all.records.len(), all.standing("a")), (32, wanted));
+        assert_eq!((all.records.len(), all.release_state("a")), (32, wanted));
     }
 }
 

@@ -17,18 +17,18 @@ const PLACE_KEPT: Duration = Duration::from_secs(3);
 #[derive(Debug, Default)]
 pub(super) struct Turns {
     /// Oldest first.
-    borrowers: Vec<Place>,
+    borrowers: Vec<QueueEntry>,
     local: Local,
 }
 
 #[derive(Debug)]
-struct Place {
+struct QueueEntry {
     id: String,
     /// When its last request ended; `None` while a request waits.
     left_at: Option<Instant>,
 }
 
-impl Place {
+impl QueueEntry {
     fn is_kept(&self, now: Instant) -> bool {
         self.left_at.is_none_or(|at| now < at + PLACE_KEPT)
     }
@@ -56,7 +56,7 @@ impl Turns {
         self.borrowers.retain(|place| place.is_kept(now));
         match self.borrowers.iter_mut().find(|place| place.id == id) {
             Some(place) => place.left_at = None,
-            None => self.borrowers.push(Place {
+            None => self.borrowers.push(QueueEntry {
                 id: id.to_owned(),
                 left_at: None,
             }),
@@ -120,7 +120,7 @@ impl Turns {
         self.next().is_none_or(|next| next.id == id)
     }
 
-    fn next(&self) -> Option<&Place> {
+    fn next(&self) -> Option<&QueueEntry> {
         self.borrowers.iter().find(|place| place.left_at.is_none())
     }
 }

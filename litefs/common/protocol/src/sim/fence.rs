@@ -3,7 +3,7 @@
 use super::plots::Moment;
 use super::role::Then;
 use super::world::{Id, MS, Message, Thread, What, World, us};
-use crate::choice::{Report, Standing};
+use crate::choice::{DbReport, Report};
 use crate::epochs;
 use crate::fence::Step;
 use crate::takeover::Event;
@@ -144,12 +144,12 @@ impl World {
                 Some(_) => copy.epochs.epoch_at(copy.pos().txid),
                 None => (copy.log.last().map(|tx| tx.epoch)).filter(|_| db.is_files()),
             };
-            let standing = Standing {
+            let standing = DbReport {
                 made_in,
                 unaccepted_after: gate
                     .and_then(|_| copy.epochs.later_after(disk.accepted, copy.pos().txid)),
                 is_awaited: gate.is_some_and(|gate| gate.known.is_ahead()),
-                ..Standing::new(copy.pos(), copy.label)
+                ..DbReport::new(copy.pos(), copy.label)
             };
             (!copy.log.is_empty()).then(|| (db.clone(), standing))
         };

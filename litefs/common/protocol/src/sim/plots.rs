@@ -73,7 +73,7 @@ const KINDS: [&str; 7] = [
 
 /// Where a scene takes place.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Place {
+enum Topology {
     Anywhere,
     AtHero,
     Elsewhere,
@@ -116,7 +116,7 @@ enum Strike {
 #[derive(Debug, Clone)]
 struct Scene {
     moment: Moment,
-    place: Place,
+    place: Topology,
     strikes: Vec<(Whom, Strike)>,
 }
 
@@ -140,7 +140,7 @@ pub(crate) enum Relief {
     FastDisk(Id),
 }
 
-fn scene(moment: Moment, place: Place, strikes: impl Into<Vec<(Whom, Strike)>>) -> Scene {
+fn scene(moment: Moment, place: Topology, strikes: impl Into<Vec<(Whom, Strike)>>) -> Scene {
     Scene {
         moment,
         place,
@@ -155,7 +155,7 @@ impl World {
             Accepted, Committed, Created, CreatedForGood, Demoted, Elected, Fenced, Logged, Opened,
             Sent, TookPages, TookRecords,
         };
-        use Place::{Anywhere, AtHero, Elsewhere};
+        use Topology::{Anywhere, AtHero, Elsewhere};
         use Whom::{Here, Hero, OneOther, Others};
         let long = 600 * MS..2_500 * MS;
         let kind = usize::try_from(self.random(0..10)).unwrap_or(0);
@@ -301,7 +301,7 @@ impl World {
     pub(crate) fn plot_comeback(&mut self) {
         use {
             Moment::{Committed, Opened},
-            Place::{Anywhere, AtHero, Elsewhere},
+            Topology::{Anywhere, AtHero, Elsewhere},
             Whom::{Here, Hero, Others},
         };
         let pause = || (Here, Strike::Pause(3_000 * MS..4_000 * MS));
@@ -360,7 +360,7 @@ impl World {
             true => Strike::BreakStreams,
             false => Strike::Die { is_power_cut, back },
         };
-        let scene = scene(moment, Place::Anywhere, [(Whom::Here, strike)]);
+        let scene = scene(moment, Topology::Anywhere, [(Whom::Here, strike)]);
         self.lay("plot: a short death", [scene].into(), 2_000 * MS);
     }
 
@@ -370,7 +370,7 @@ impl World {
             is_power_cut: true,
             back: 1..60 * MS,
         };
-        let scene = scene(moment, Place::Anywhere, [(Whom::Here, strike)]);
+        let scene = scene(moment, Topology::Anywhere, [(Whom::Here, strike)]);
         self.lay("plot: a short death", [scene].into(), 2_000 * MS);
     }
 
@@ -389,9 +389,9 @@ impl World {
         let i = self.random(0..MOMENTS.len() as u64);
         let moment = MOMENTS[usize::try_from(i).unwrap_or(0)];
         let place = match self.random(0..4) {
-            0 => Place::AtHero,
-            1 | 2 => Place::Elsewhere,
-            _ => Place::Anywhere,
+            0 => Topology::AtHero,
+            1 | 2 => Topology::Elsewhere,
+            _ => Topology::Anywhere,
         };
         let n = self.random(1..3);
         let strikes: Vec<_> = (0..n)
@@ -466,9 +466,9 @@ impl World {
             let hero = plot.hero;
             let is_now = |scene: &&mut Scene| {
                 let is_here = match scene.place {
-                    Place::Anywhere => true,
-                    Place::AtHero => hero.is_none_or(|hero| hero == id),
-                    Place::Elsewhere => hero != Some(id),
+                    Topology::Anywhere => true,
+                    Topology::AtHero => hero.is_none_or(|hero| hero == id),
+                    Topology::Elsewhere => hero != Some(id),
                 };
                 scene.moment == moment && is_here
             };

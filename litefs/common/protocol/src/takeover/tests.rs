@@ -4,7 +4,7 @@
 use litefs_ltx::{Checksum, Txid};
 
 use super::*;
-use crate::choice::Standing;
+use crate::choice::DbReport;
 
 const EPOCH: u64 = 5;
 const START: Duration = Duration::ZERO;
@@ -18,7 +18,7 @@ fn positions(txid: u64) -> Positions {
 }
 
 fn report(node: u64, txid: u64) -> Report {
-    let standing = |(db, pos)| (db, Standing::new(pos, 4));
+    let standing = |(db, pos)| (db, DbReport::new(pos, 4));
     Report {
         node,
         accepted_epoch: 4,

@@ -18,7 +18,7 @@ pub use encrypted::with_keys;
 pub use web::Web;
 
 use crate::Error;
-use litefs_types::location::{Location, Place};
+use litefs_types::location::{Location, StoreAddress};
 
 /// The most entries that one listing returns. S3 returns as many for one request.
 pub const PAGE_COUNT: usize = 1000;
@@ -31,8 +31,8 @@ pub const PAGE_COUNT: usize = 1000;
 /// The environment lacks a setting, or has a wrong one.
 pub fn open(location: &Location, was_used: bool) -> Result<Arc<dyn Store>, Error> {
     Ok(match location.place() {
-        Place::Directory(root) => Arc::new(directory::Directory::new(root, was_used)),
-        Place::Bucket(bucket) => Arc::new(cloud::Cloud::open(bucket)?),
+        StoreAddress::Directory(root) => Arc::new(directory::Directory::new(root, was_used)),
+        StoreAddress::Bucket(bucket) => Arc::new(cloud::Cloud::open(bucket)?),
     })
 }
 

@@ -36,7 +36,7 @@ pub(super) fn pause_after(failure_count: u32) -> Duration {
 
 /// Whether this primary may write the backup.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum Standing {
+pub(super) enum ClaimState {
     /// It asks for the claim at `due`.
     Asking {
         due: Instant,
@@ -53,7 +53,7 @@ pub(super) enum Standing {
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-enum Turn {
+enum JobState {
     #[default]
     Idle,
     Due(Instant),
@@ -83,7 +83,7 @@ pub(super) struct Track {
     /// A look has yet to check it.
     pub(super) seam: Option<Box<Seam>>,
     pub(super) awaited: Option<super::order::Awaited>,
-    turn: Turn,
+    turn: JobState,
     began_at: Option<Instant>,
     waiting_since: Option<Instant>,
     /// The newest request for an upload that this track has got, and the last that it has served.
@@ -122,7 +122,7 @@ pub(super) enum Outcome {
 
 #[derive(Debug)]
 pub(super) struct Board {
-    pub(super) standing: Standing,
+    pub(super) claim_state: ClaimState,
     /// Why the claim could not be taken, and how often in a row.
     pub(super) claim_failure: Option<(u32, Error)>,
     /// When a primary that was refused asks once more, because it may have read an outdated claim.
@@ -139,7 +139,7 @@ pub(super) struct Board {
 impl Board {
     pub(super) fn new(interval: Duration, now: Instant) -> Board {
         Board {
-            standing: Standing::Asking {
+            claim_state: ClaimState::Asking {
                 due: now,
                 is_forced: false,
                 has_lost: false,
@@ -169,12 +169,12 @@ impl Board {
         let track = self.tracks.entry(name.clone()).or_default();
         track.waiting_since.get_or_insert(now);
         match &mut track.turn {
-            Turn::Running { changed_at } => return *changed_at = changed_at.or(Some(now)),
-            Turn::Due(sooner) if *sooner <= due => return,
-            Turn::Due(later) => drop(self.queue.remove(&(*later, name.clone()))),
-            Turn::Idle => {}
+            JobState::Running { changed_at } => return *changed_at = changed_at.or(Some(now)),
+            JobState::Due(sooner) if *sooner <= due => return,
+            JobState::Due(later) => drop(self.queue.remove(&(*later, name.clone()))),
+            JobState::Idle => {}
         }
-        track.turn = Turn::Due(due);
+        track.turn = JobState::Due(due);
         self.queue.insert((due, name));
     }
 
@@ -182,7 +182,7 @@ impl Board {
     pub(super) fn changed(&mut self, name: &str, now: Instant) {
         let interval = self.interval;
         let track = self.track(name);
-        if !matches!(track.turn, Turn::Due(_)) {
+        if !matches!(track.turn, JobState::Due(_)) {
             let due = track
                 .began_at
                 .map_or(now, |began| now.max(began + interval));
@@ -217,7 +217,7 @@ impl Board {
     /// Forgets what was known under an earlier claim. A seam still needs its check, unless another
     /// node has had the claim since.
     pub(super) fn begin_writing(&mut self, writer: u32, has_moved: bool) {
-        (self.standing, self.claim_failure) = (Standing::Writing(writer), None);
+        (self.claim_state, self.claim_failure) = (ClaimState::Writing(writer), None);
         for track in self.tracks.values_mut() {
             (track.known, track.head) = (None, None);
             (track.line, track.new_snapshot) = (None, None);
@@ -228,7 +228,7 @@ impl Board {
     /// Returns when the next job is due.
     pub(super) fn next_due(&self) -> Option<Instant> {
         let (due, _) = self.queue.first()?;
-        matches!(self.standing, Standing::Writing(_)).then(|| self.store_failures.1.max(*due))
+        matches!(self.claim_state, ClaimState::Writing(_)).then(|| self.store_failures.1.max(*due))
     }
 
     /// Begins the next job, if it is due.
@@ -240,15 +240,15 @@ impl Board {
 
     /// Takes the ticket of a database that has nothing to upload.
     pub(super) fn reserve(&mut self, name: &str, now: Instant) -> Option<Ticket> {
-        (self.track(name).turn == Turn::Idle).then(|| self.begin(name.into(), now))?
+        (self.track(name).turn == JobState::Idle).then(|| self.begin(name.into(), now))?
     }
 
     fn begin(&mut self, name: Arc<str>, now: Instant) -> Option<Ticket> {
-        let Standing::Writing(writer) = self.standing else {
+        let ClaimState::Writing(writer) = self.claim_state else {
             return None;
         };
         let track = self.tracks.get_mut(&name)?;
-        (track.turn, track.began_at) = (Turn::Running { changed_at: None }, Some(now));
+        (track.turn, track.began_at) = (JobState::Running { changed_at: None }, Some(now));
         let mut line = track.line.take();
         if let (Some(line), Some(snapshot)) = (&mut line, track.new_snapshot.take()) {
             line.rebase(*snapshot);
@@ -267,10 +267,10 @@ impl Board {
     /// Ends a job, and schedules the next one if there is more to do.
     pub(super) fn finish(&mut self, ticket: Ticket, result: Result<Outcome, Error>, now: Instant) {
         let (name, interval) = (ticket.name, self.interval.max(SHORTEST_WAIT));
-        let is_current = self.standing == Standing::Writing(ticket.writer);
+        let is_current = self.claim_state == ClaimState::Writing(ticket.writer);
         let track = self.tracks.entry(name.clone()).or_default();
         let changed_at = match std::mem::take(&mut track.turn) {
-            Turn::Running { changed_at } => changed_at,
+            JobState::Running { changed_at } => changed_at,
             _ => None,
         };
         track.line = ticket.line.filter(|_| is_current);
@@ -315,7 +315,7 @@ impl Board {
     }
 
     pub(super) fn is_idle(&self, name: &str) -> bool {
-        (self.tracks.get(name)).is_some_and(|track| track.turn == Turn::Idle)
+        (self.tracks.get(name)).is_some_and(|track| track.turn == JobState::Idle)
     }
 
     /// Frees the memory of an idle database's line.

@@ -17,7 +17,7 @@ use litefs_mutation::mutated;
 use litefs_txlog::Record;
 
 use super::agenda::Kind;
-use super::board::{Outcome, Standing, Ticket};
+use super::board::{ClaimState, Outcome, Ticket};
 use super::look;
 use super::owner::Parting;
 use super::port::Database;
@@ -276,7 +276,7 @@ impl Job<'_> {
             return;
         };
         let mut board = self.term.board.lock();
-        if board.standing != Standing::Writing(self.ticket.writer) {
+        if board.claim_state != ClaimState::Writing(self.ticket.writer) {
             return;
         }
         self.db.hold(Some(line.label.state.pos.txid));

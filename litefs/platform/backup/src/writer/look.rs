@@ -15,7 +15,7 @@ use litefs_ltx::{HEADER_LEN, Pos, Txid};
 use litefs_mutation::mutated;
 
 use super::agenda::Kind;
-use super::board::{Board, Standing, pause_after};
+use super::board::{Board, ClaimState, pause_after};
 use super::seam::{LAG, Seam};
 use super::term::Term;
 use super::threads;
@@ -96,9 +96,9 @@ pub(super) fn run(term: &Arc<Term>) {
 }
 
 /// The writer for which a periodic look is due, and whether it has looked before.
-type Turn = (u32, bool);
+type DueLook = (u32, bool);
 
-pub(super) fn perform(term: &Arc<Term>, (writer, has_looked): Turn) {
+pub(super) fn perform(term: &Arc<Term>, (writer, has_looked): DueLook) {
     let result = term.attempt(|| {
         if has_looked {
             term.confirm(writer)?;
@@ -120,12 +120,13 @@ pub(super) fn perform(term: &Arc<Term>, (writer, has_looked): Turn) {
 /// Returns when the next look is due.
 pub(super) fn next_due(board: &Board) -> Option<Instant> {
     let Looks { due, again_at, .. } = board.looks;
-    matches!(board.standing, Standing::Writing(_)).then(|| again_at.map_or(due, |at| at.min(due)))
+    matches!(board.claim_state, ClaimState::Writing(_))
+        .then(|| again_at.map_or(due, |at| at.min(due)))
 }
 
 /// Begins a periodic look, if one is due.
-pub(super) fn take_turn(term: &Term, board: &mut Board, now: Instant) -> Option<Turn> {
-    let Standing::Writing(writer) = board.standing else {
+pub(super) fn take_turn(term: &Term, board: &mut Board, now: Instant) -> Option<DueLook> {
+    let ClaimState::Writing(writer) = board.claim_state else {
         return None;
     };
     next_due(board).filter(|due| *due <= now)?;
@@ -143,9 +144,9 @@ pub(super) fn take_turn(term: &Term, board: &mut Board, now: Instant) -> Option<
     Some((writer, board.looks.has_looked))
 }
 
-fn wait_for_turn(term: &Term) -> Option<Turn> {
+fn wait_for_turn(term: &Term) -> Option<DueLook> {
     let mut board = term.board.lock();
-    while board.standing != Standing::Over {
+    while board.claim_state != ClaimState::Over {
         match (
             take_turn(term, &mut board, threads::now()),
             next_due(&board),

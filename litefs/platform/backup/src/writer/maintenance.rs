@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use litefs_ltx::Txid;
 
 use super::agenda::{Chore, Kind};
-use super::board::{Board, Outcome, Standing, pause_after};
+use super::board::{Board, ClaimState, Outcome, pause_after};
 use super::fences::Fences;
 use super::look::{is_fault, mend, newest_plan, note_fault};
 use super::seam::LAG;
@@ -67,8 +67,8 @@ pub(super) fn perform(term: &Arc<Term>, step: Step) {
 
 /// Returns the next step, and when it is due.
 pub(super) fn next_step(term: &Term, board: &Board) -> Option<(Instant, Step)> {
-    match board.standing {
-        Standing::Asking {
+    match board.claim_state {
+        ClaimState::Asking {
             due,
             is_forced,
             has_lost,
@@ -79,11 +79,11 @@ pub(super) fn next_step(term: &Term, board: &Board) -> Option<(Instant, Step)> {
                 has_lost,
             },
         )),
-        Standing::Writing(writer) => {
+        ClaimState::Writing(writer) => {
             let (due, chore) = term.figures.lock().agenda.next()?;
             Some((due, Step::Do(writer, chore)))
         }
-        Standing::Refused { .. } => {
+        ClaimState::Refused { .. } => {
             let (is_forced, has_lost) = (false, false);
             Some((
                 board.ask_again_at?,
@@ -93,13 +93,13 @@ pub(super) fn next_step(term: &Term, board: &Board) -> Option<(Instant, Step)> {
                 },
             ))
         }
-        Standing::Over => None,
+        ClaimState::Over => None,
     }
 }
 
 fn wait_for_step(term: &Term) -> Option<Step> {
     let mut board = term.board.lock();
-    while board.standing != Standing::Over {
+    while board.claim_state != ClaimState::Over {
         match next_step(term, &board) {
             Some((due, step)) if due <= threads::now() => return Some(step),
             Some((due, _)) => drop(term.chores.wait_until(&mut board, due)),
@@ -114,7 +114,7 @@ fn add(term: &Term, kind: Kind, name: &str, due: Instant) {
 }
 
 fn acquire(term: &Arc<Term>, is_forced: bool, has_lost: bool) {
-    let asked = term.board.lock().standing.clone();
+    let asked = term.board.lock().claim_state.clone();
     let result = term.attempt(|| term.acquire(is_forced, has_lost));
     let (awaits_commit, is_stranger) = {
         let owner = term.owner.lock();
@@ -131,10 +131,10 @@ fn acquire(term: &Arc<Term>, is_forced: bool, has_lost: bool) {
     }
     let mut board = term.board.lock();
     // The claim with which this cluster has recovered the other one may not have arrived yet.
-    let is_first = matches!(asked, Standing::Asking { .. });
+    let is_first = matches!(asked, ClaimState::Asking { .. });
     board.ask_again_at = (is_final && is_stranger && is_first).then(|| threads::now() + LAG);
     // An operator may have asked again meanwhile.
-    if let (Err(error), true) = (result, board.standing == asked) {
+    if let (Err(error), true) = (result, board.claim_state == asked) {
         let count = board
             .claim_failure
             .as_ref()
@@ -144,16 +144,16 @@ fn acquire(term: &Arc<Term>, is_forced: bool, has_lost: bool) {
             board.claim_failure = (error != Error::Superseded).then_some((count, error));
         }
         let due = threads::now() + pause_after(count);
-        let standing = match is_final {
-            true => Standing::Refused { awaits_commit },
+        let claim_state = match is_final {
+            true => ClaimState::Refused { awaits_commit },
             // The operator has heard of the failure, and may have recovered the cluster elsewhere.
-            false => Standing::Asking {
+            false => ClaimState::Asking {
                 due,
                 is_forced: false,
                 has_lost,
             },
         };
-        term.set_standing(&mut board, standing);
+        term.set_claim_state(&mut board, claim_state);
         if is_final {
             let names = term.node.names().into_iter();
             (names.filter_map(|name| term.node.database(&name))).for_each(|db| db.release());

@@ -48,13 +48,13 @@ pub use port::{Database, Node, Pages};
 
 use crate::store::Store;
 use crate::{Error, Identity, Lineage, State, show_time};
-use board::Standing;
+use board::ClaimState;
 use term::Term;
 
 /// A backup that lacks a commit for so long beyond its interval is behind.
 const LATE: Duration = Duration::from_secs(60);
 
-const AWAITS_COMMIT: Standing = Standing::Refused {
+const AWAITS_COMMIT: ClaimState = ClaimState::Refused {
     awaits_commit: true,
 };
 
@@ -167,15 +167,18 @@ impl Backup {
         self.term.see(name, &*db);
         let (end, mut board) = (db.end().pos, self.term.board.lock());
         let known = board.known(name);
-        if board.standing == AWAITS_COMMIT && known != Some(end) {
-            let standing = Standing::Asking {
+        if board.claim_state == AWAITS_COMMIT && known != Some(end) {
+            let claim_state = ClaimState::Asking {
                 due: threads::now() + self.term.settings.interval.min(Duration::from_secs(1)),
                 is_forced: false,
                 has_lost: true,
             };
-            self.term.set_standing(&mut board, standing);
+            self.term.set_claim_state(&mut board, claim_state);
         }
-        let is_stopped = matches!(board.standing, Standing::Refused { .. } | Standing::Over);
+        let is_stopped = matches!(
+            board.claim_state,
+            ClaimState::Refused { .. } | ClaimState::Over
+        );
         if end.txid > Txid::ZERO && known != Some(end) && !is_stopped {
             if board.is_idle(name) || !board.tracks.contains_key(name) {
                 db.hold(known.map(|pos| pos.txid));
@@ -195,9 +198,9 @@ impl Backup {
     fn ask_now(&self, is_forced: bool, until: Instant) -> Result<u32, Error> {
         let (term, now) = (&self.term, threads::now());
         let mut board = term.board.lock();
-        let (due, has_lost) = match board.standing {
-            Standing::Writing(writer) if !is_forced => return Ok(writer),
-            Standing::Asking {
+        let (due, has_lost) = match board.claim_state {
+            ClaimState::Writing(writer) if !is_forced => return Ok(writer),
+            ClaimState::Asking {
                 due,
                 has_lost: true,
                 ..
@@ -206,23 +209,23 @@ impl Backup {
             _ => (now, false),
         };
         board.claim_failure = None;
-        term.set_standing(
+        term.set_claim_state(
             &mut board,
-            Standing::Asking {
+            ClaimState::Asking {
                 due,
                 is_forced,
                 has_lost,
             },
         );
         loop {
-            match (&board.standing, &board.claim_failure) {
-                (Standing::Writing(writer), _) => return Ok(*writer),
-                (Standing::Over, _) => return Err(Error::Superseded),
+            match (&board.claim_state, &board.claim_failure) {
+                (ClaimState::Writing(writer), _) => return Ok(*writer),
+                (ClaimState::Over, _) => return Err(Error::Superseded),
                 (_, Some((_, error))) => return Err(error.clone()),
                 _ => {}
             }
             if !threads::await_progress(term, &mut board, until) {
-                if let Standing::Asking { is_forced, .. } = &mut board.standing {
+                if let ClaimState::Asking { is_forced, .. } = &mut board.claim_state {
                     *is_forced = false;
                 }
                 return Err(Error::Store("the store does not respond".into()));
@@ -358,7 +361,10 @@ impl Backup {
     /// # Errors
     /// As [`upload`](Backup::upload).
     pub fn close(&self, until: Instant) -> Result<(), Error> {
-        if matches!(self.term.board.lock().standing, Standing::Refused { .. }) {
+        if matches!(
+            self.term.board.lock().claim_state,
+            ClaimState::Refused { .. }
+        ) {
             return Ok(());
         }
         self.upload(None, until)?;
@@ -367,7 +373,7 @@ impl Backup {
 
     /// Stops all uploads after their current request. The logs stay held for the next writer.
     pub fn stop(&self) {
-        (self.term).set_standing(&mut self.term.board.lock(), Standing::Over);
+        (self.term).set_claim_state(&mut self.term.board.lock(), ClaimState::Over);
     }
 
     /// Returns whether the backup has commits of a database that the cluster has lost, and about
@@ -447,9 +453,9 @@ impl Backup {
                 .or_else(|| board.looks.problem())
                 .or_else(|| figures.agenda.failure())
                 .or(ahead),
-            is_starting: match board.standing {
-                Standing::Asking { .. } => true,
-                Standing::Writing(_) => !board.looks.has_looked(),
+            is_starting: match board.claim_state {
+                ClaimState::Asking { .. } => true,
+                ClaimState::Writing(_) => !board.looks.has_looked(),
                 _ => false,
             },
             database_count: board.tracks.len(),

@@ -11,7 +11,7 @@ use std::time::Duration;
 use litefs_ltx::Txid;
 use litefs_mutation::mutated;
 
-use super::board::Standing;
+use super::board::ClaimState;
 use super::clock::Clock;
 use super::dating::Dating;
 use super::seam;
@@ -215,7 +215,7 @@ impl Term {
             Some((name, db.end(), db))
         }));
         let (mut board, now) = (self.board.lock(), threads::now());
-        if board.standing == Standing::Over {
+        if board.claim_state == ClaimState::Over {
             return;
         }
         board.begin_writing(owner.writer, has_moved);
@@ -287,13 +287,13 @@ impl Term {
     fn lose(&self, writer: u32) {
         let due = threads::now() + self.node.lease() * 2 + Duration::from_millis(100);
         let mut board = self.board.lock();
-        if board.standing == Standing::Writing(writer) {
-            let standing = Standing::Asking {
+        if board.claim_state == ClaimState::Writing(writer) {
+            let claim_state = ClaimState::Asking {
                 due,
                 is_forced: false,
                 has_lost: true,
             };
-            self.set_standing(&mut board, standing);
+            self.set_claim_state(&mut board, claim_state);
         }
     }
 

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use parking_lot::{Condvar, Mutex, MutexGuard};
 
 use super::agenda::Agenda;
-use super::board::{Board, Standing, Ticket};
+use super::board::{Board, ClaimState, Ticket};
 use super::clock::Reading;
 use super::dating::Dating;
 use super::owner::Owner;
@@ -108,7 +108,7 @@ impl Term {
 
     /// Fails unless this node still has its role and the claim that it took as `writer`.
     pub(super) fn check(&self, writer: u32) -> Result<(), Error> {
-        let has_claim = self.board.lock().standing == Standing::Writing(writer);
+        let has_claim = self.board.lock().claim_state == ClaimState::Writing(writer);
         (has_claim && self.node.has_role())
             .then_some(())
             .ok_or(Error::Superseded)
@@ -128,9 +128,9 @@ impl Term {
         result
     }
 
-    pub(super) fn set_standing(&self, board: &mut Board, standing: Standing) {
-        if board.standing != Standing::Over {
-            board.standing = standing;
+    pub(super) fn set_claim_state(&self, board: &mut Board, claim_state: ClaimState) {
+        if board.claim_state != ClaimState::Over {
+            board.claim_state = claim_state;
         }
         for waiting in [&self.progress, &self.chores, &self.work] {
             waiting.notify_all();
@@ -220,7 +220,7 @@ impl Term {
     fn work(self: Arc<Self>) {
         let mut board = self.board.lock();
         let mut idle_since = threads::now();
-        while board.standing != Standing::Over {
+        while board.claim_state != ClaimState::Over {
             let now = threads::now();
             let Some(ticket) = board.take(now) else {
                 let is_last = self.figures.lock().idle_count == 1;
@@ -272,9 +272,9 @@ impl Term {
                 .iter()
                 .find_map(|name| board.result(name, request)?.err());
             left.retain(|name| board.result(name, request).is_none());
-            match (failed, &board.standing, &board.claim_failure) {
-                (_, Standing::Over, _) => return Err(Error::Superseded),
-                (_, now, _) if writer.is_some_and(|it| *now != Standing::Writing(it)) => {
+            match (failed, &board.claim_state, &board.claim_failure) {
+                (_, ClaimState::Over, _) => return Err(Error::Superseded),
+                (_, now, _) if writer.is_some_and(|it| *now != ClaimState::Writing(it)) => {
                     return Err(Error::Superseded);
                 }
                 (Some(error), ..) => return Err(error),

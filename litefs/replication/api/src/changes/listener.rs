@@ -31,7 +31,7 @@ const REST_PER_LISTENER: Duration = Duration::from_millis(1);
 pub(super) struct Listener {
     subscription: Subscription,
     tables: Vec<String>,
-    place: Place,
+    place: FeedCursor,
     heartbeat_at: Instant,
     has_fallen_behind: bool,
     /// A listener that resumes may have read any commit up to this time, on a node that was ahead.
@@ -40,7 +40,7 @@ pub(super) struct Listener {
 }
 
 #[derive(Clone, Copy)]
-enum Place {
+enum FeedCursor {
     /// The listener has this position, or none, and waits for it until the deadline.
     Sought(Option<Pos>, Instant),
     /// The index counts all events of the feed.
@@ -57,7 +57,7 @@ impl Listener {
         Listener {
             subscription,
             tables,
-            place: Place::Sought(since, Instant::now() + CATCH_UP),
+            place: FeedCursor::Sought(since, Instant::now() + CATCH_UP),
             heartbeat_at: Instant::now() + HEARTBEAT,
             has_fallen_behind: false,
             read_until_ms: since.map(|_| now_ms + SKEW_MS),
@@ -85,7 +85,7 @@ impl Listener {
                 return Some(out.into_chunks());
             }
             let deadline = match self.place {
-                Place::Sought(_, deadline) if deadline > now => deadline,
+                FeedCursor::Sought(_, deadline) if deadline > now => deadline,
                 _ => self.heartbeat_at,
             };
             let _ = timeout_at(deadline, self.subscription.news.changed()).await;
@@ -95,14 +95,14 @@ impl Listener {
     /// Writes a comment. An id without data moves the listener's position and is no event.
     fn write_heartbeat(&self, out: &mut Text) {
         match self.place {
-            Place::Found { pos, .. } => out.add(format!(":\nid: {pos}\n\n")),
-            Place::Sought(..) => out.add(":\n\n"),
+            FeedCursor::Found { pos, .. } => out.add(format!(":\nid: {pos}\n\n")),
+            FeedCursor::Sought(..) => out.add(":\n\n"),
         }
     }
 
     /// Returns whether the listener's next events are kept, and fit into its share.
     fn keeps_up(&self, events: &Events) -> bool {
-        let Place::Found { next_index, .. } = self.place else {
+        let FeedCursor::Found { next_index, .. } = self.place else {
             return false;
         };
         let Some(first) = next_index.checked_sub(events.dropped_count) else {
@@ -118,8 +118,8 @@ impl Listener {
             return;
         };
         let end_index = events.dropped_count + events.kept.len();
-        let found = |next_index, pos| Place::Found { next_index, pos };
-        if let Place::Sought(Some(since), deadline) = self.place {
+        let found = |next_index, pos| FeedCursor::Found { next_index, pos };
+        if let FeedCursor::Sought(Some(since), deadline) = self.place {
             // A node that gives up commits returns to an earlier position, and says "everything"
             // there. The listener may have read those commits, so it never skips such an event.
             match events.kept.iter().position(|event| event.pos == since) {
@@ -134,7 +134,7 @@ impl Listener {
         }
         let keeps_up = self.keeps_up(events);
         match &mut self.place {
-            Place::Found { next_index, pos } if keeps_up => {
+            FeedCursor::Found { next_index, pos } if keeps_up => {
                 for event in events.kept.range(*next_index - events.dropped_count..) {
                     match self
                         .read_until_ms
@@ -152,7 +152,7 @@ impl Listener {
                 }
             }
             place => {
-                self.has_fallen_behind = matches!(place, Place::Found { .. });
+                self.has_fallen_behind = matches!(place, FeedCursor::Found { .. });
                 newest.as_everything().write(&[], false, out);
                 (*place, self.read_until_ms) = (found(end_index, newest.pos), None);
             }

@@ -65,7 +65,7 @@ impl Pieces {
             pieces: self,
             source,
             unread: Bytes::new(),
-            place: Place::Prefix(Vec::new()),
+            place: PieceState::Prefix(Vec::new()),
         }
     }
 }
@@ -75,11 +75,11 @@ pub struct Decoder<B> {
     pieces: Pieces,
     source: B,
     unread: Bytes,
-    place: Place,
+    place: PieceState,
 }
 
 /// A place in a piece. The numbers are its bytes of data that are left.
-enum Place {
+enum PieceState {
     /// Has the bytes of the lengths and of the mark so far.
     Prefix(Vec<u8>),
     Waiting(Confirming, usize),
@@ -109,17 +109,19 @@ impl<B: Body<Data = Bytes, Error: Into<BodyError>> + Unpin> Body for Decoder<B> 
         } = self.get_mut();
         loop {
             *place = match place {
-                Place::Failed(why) => return Poll::Ready(Some(Err((*why).into()))),
-                Place::Waiting(confirming, len) => match ready!(confirming.poll_unpin(cx)) {
-                    true => Place::Data(*len),
-                    false => Place::Failed("no majority has confirmed what the program could see"),
+                PieceState::Failed(why) => return Poll::Ready(Some(Err((*why).into()))),
+                PieceState::Waiting(confirming, len) => match ready!(confirming.poll_unpin(cx)) {
+                    true => PieceState::Data(*len),
+                    false => {
+                        PieceState::Failed("no majority has confirmed what the program could see")
+                    }
                 },
-                Place::Data(0) => Place::Prefix(Vec::new()),
+                PieceState::Data(0) => PieceState::Prefix(Vec::new()),
                 _ if unread.is_empty() => {
                     // An empty rest still keeps its buffer.
                     *unread = Bytes::new();
                     let next = ready!(Pin::new(&mut *source).poll_frame(cx));
-                    let is_between = matches!(place, Place::Prefix(it) if it.is_empty());
+                    let is_between = matches!(place, PieceState::Prefix(it) if it.is_empty());
                     match next.transpose().map_err(Into::into)?.map(Frame::into_data) {
                         Some(Ok(data)) => {
                             *unread = data;
@@ -129,25 +131,25 @@ impl<B: Body<Data = Bytes, Error: Into<BodyError>> + Unpin> Body for Decoder<B> 
                             return Poll::Ready(Some(Ok(trailers)));
                         }
                         None if is_between => return Poll::Ready(None),
-                        _ => Place::Failed("the primary's response ends within a piece"),
+                        _ => PieceState::Failed("the primary's response ends within a piece"),
                     }
                 }
-                Place::Data(len) => {
+                PieceState::Data(len) => {
                     let data = unread.split_to(unread.len().min(*len));
                     *len -= data.len();
                     pieces.len = pieces.len.map(|it| it.saturating_sub(data.len() as u64));
                     return Poll::Ready(Some(Ok(Frame::data(data))));
                 }
-                Place::Prefix(prefix) => {
+                PieceState::Prefix(prefix) => {
                     let lacking = LENGTHS_LEN + lengths(prefix).map_or(0, |it| it.0) - prefix.len();
                     prefix.extend_from_slice(&unread.split_to(lacking.min(unread.len())));
                     match lengths(prefix) {
-                        Some((0, len)) => Place::Data(len),
+                        Some((0, len)) => PieceState::Data(len),
                         Some((mark_len, _)) if mark_len > MAX_LEN => {
-                            Place::Failed("a mark is too long")
+                            PieceState::Failed("a mark is too long")
                         }
                         Some((mark_len, len)) if prefix.len() == LENGTHS_LEN + mark_len => {
-                            Place::Waiting(wait(&pieces.holder, &prefix[LENGTHS_LEN..]), len)
+                            PieceState::Waiting(wait(&pieces.holder, &prefix[LENGTHS_LEN..]), len)
                         }
                         _ => continue,
                     }

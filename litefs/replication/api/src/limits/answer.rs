@@ -13,7 +13,7 @@ use tokio::sync::mpsc::{self, error::SendTimeoutError};
 use tokio::time::{Instant, timeout_at};
 use tokio_util::sync::CancellationToken;
 
-use super::{Place, SMALL_LEN};
+use super::{QuotaSlot, SMALL_LEN};
 use litefs_base::timeouts::BODY_STALL;
 use litefs_net::memory_budget::{Claim, Part, STALL, Use};
 
@@ -26,7 +26,7 @@ type Sent = Result<(), SendTimeoutError<Chunk>>;
 /// Returns the same answer, which keeps `place` until it is sent.
 pub(super) fn watched(
     response: Response,
-    place: Place,
+    place: QuotaSlot,
     connection: &CancellationToken,
 ) -> Response {
     let (mut head, body) = response.into_parts();

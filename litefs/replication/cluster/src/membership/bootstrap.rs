@@ -12,7 +12,7 @@ use crate::election::Election;
 use crate::inheritance;
 use crate::ports::Ports;
 use litefs_api::cluster::{NamedPeer, Overview, show_id};
-use litefs_api::status::DbStanding;
+use litefs_api::status::DbPosition;
 use litefs_protocol::beginning::{Adopted, Beginner, Newcomer, beginner, first_voter_count};
 
 /// How long a node that finds no other listens before it begins a cluster. It may be a member's
@@ -216,7 +216,7 @@ pub(crate) fn progress(ports: &Ports) -> (u64, u64) {
 }
 
 /// Lists the databases of a node that has never seen an epoch. They came from LiteFS 0.5.
-pub(crate) fn adopted(ports: &Ports) -> Vec<DbStanding> {
+pub(crate) fn adopted(ports: &Ports) -> Vec<DbPosition> {
     if ports.newest_epoch() > 0 {
         return Vec::new();
     }
@@ -227,7 +227,7 @@ pub(crate) fn adopted(ports: &Ports) -> Vec<DbStanding> {
     let removed = ports.store.all_ended().into_iter();
     open.chain(removed.map(|(name, ended)| (name, ended.pos, ended.when_ms)))
         .filter(|(_, pos, _)| pos.txid.0 > 0)
-        .map(|(name, pos, committed_ms)| DbStanding {
+        .map(|(name, pos, committed_ms)| DbPosition {
             name: name.to_string(),
             pos: pos.to_string(),
             committed_ms,
@@ -235,8 +235,8 @@ pub(crate) fn adopted(ports: &Ports) -> Vec<DbStanding> {
         .collect()
 }
 
-fn by_name(databases: &[DbStanding]) -> BTreeMap<String, Adopted> {
-    let entry = |db: &DbStanding| {
+fn by_name(databases: &[DbPosition]) -> BTreeMap<String, Adopted> {
+    let entry = |db: &DbPosition| {
         let (pos, committed_ms) = (db.pos.parse().ok()?, db.committed_ms);
         Some((db.name.clone(), Adopted { pos, committed_ms }))
     };

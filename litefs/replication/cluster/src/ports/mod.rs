@@ -19,7 +19,7 @@ use litefs_ltx::Pos;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
-use crate::ledger::Ledger;
+use crate::ledger::ReleaseLedger;
 use litefs_api::illness::{IllnessApi, Report};
 use litefs_base::files::with_suffix;
 use litefs_base::illness::Condition;
@@ -46,7 +46,7 @@ pub struct Ports {
     pub lag: Arc<Lag>,
     pub data_dir: DataDir,
     pub last_run: LastRun,
-    pub ledger: Arc<Ledger>,
+    pub ledger: Arc<ReleaseLedger>,
     /// A leaf lock.
     opening: Mutex<Option<last_sign::Opening>>,
     condition: Arc<Condition>,
@@ -89,7 +89,7 @@ impl Ports {
         let is_primary = node.is_primary();
         Ok(Arc::new(Ports {
             dialer,
-            ledger: Arc::new(Ledger::open(&node, &store, &data_dir)),
+            ledger: Arc::new(ReleaseLedger::open(&node, &store, &data_dir)),
             epochs: Arc::new(Epochs::read(store.clone(), data_dir.clone())),
             node,
             store,

@@ -65,7 +65,7 @@ impl Proxy {
         }
         // Without write forwarding, a read is safe to repeat until one has written.
         let has_written = || {
-            self.learner.has_refused_write()
+            self.classifier.has_refused_write()
                 || !self.observer.observations.lock().writing_paths.is_empty()
         };
         inbound.set_may_write(self.me.forwards_writes || why == Why::Unproven && has_written());
@@ -111,20 +111,20 @@ impl Proxy {
         inbound: &mut Inbound,
         url: &str,
     ) -> Result<Answer, String> {
-        let detour = match self.learner.has_learning_primary() {
+        let detour = match self.classifier.has_learning_primary() {
             true => Detour::Unproven,
             false => Detour::Write,
         };
         let mut answer = self.to_node(inbound, url, Some(detour)).await?;
         let has_committed = answer.headers_mut().remove(COMMITTED).is_some();
         if let Some(version) = answer.headers_mut().remove(PAGES) {
-            (self.learner).note_version(version.to_str().ok().and_then(|it| it.parse().ok()));
+            (self.classifier).note_version(version.to_str().ok().and_then(|it| it.parse().ok()));
         }
         let is_bound = self.begins_session(inbound, answer.headers());
         if let (Detour::Write, Some(shapes)) = (detour, &inbound.routed.shapes) {
             match outcome_of(answer.status(), is_bound) {
-                Some(_) if has_committed => self.learner.note_run(shapes, Outcome::Unclear),
-                Some(outcome) => self.learner.note_run(shapes, outcome),
+                Some(_) if has_committed => self.classifier.note_run(shapes, Outcome::Unclear),
+                Some(outcome) => self.classifier.note_run(shapes, outcome),
                 None => {}
             }
         }

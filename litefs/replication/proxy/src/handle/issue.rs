@@ -17,7 +17,7 @@ use crate::learning::Run;
 use crate::moment::Moment;
 use crate::port::Primary;
 use crate::recent::Newest;
-use crate::rules::{Class, Place, Why};
+use crate::rules::{Class, RunsOn, Why};
 use crate::token::{Seen, Token};
 use crate::{caching, upgrade};
 use litefs_base::DbName;
@@ -81,7 +81,7 @@ impl Proxy {
 
     /// Counts a request that needed the primary. One beside a commit waits as a write does.
     fn count_entry(&self, inbound: &Inbound, run: &Run) -> Option<Arc<()>> {
-        (inbound.routed.why.place() != Place::Local).then(|| self.node.leased_epoch())??;
+        (inbound.routed.why.place() != RunsOn::Local).then(|| self.node.leased_epoch())??;
         let entry = (inbound.via.entry.as_ref()).map(|it| str::from_utf8(it.as_bytes()));
         let region = entry.unwrap_or(Ok(&self.me.region)).ok()?;
         let is_write = !inbound.method.is_safe() || self.node.commit_count() != run.start.count;

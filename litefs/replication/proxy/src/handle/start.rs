@@ -26,7 +26,7 @@ impl Proxy {
         let is_unheard = should_run && !self.has_program_answered.load(Ordering::Acquire);
         ProgramObservations {
             unheard_target: is_unheard.then(|| self.config.target.to_string()),
-            far_pages: (self.learner.tally.lock()).far_pages(litefs_base::clock::wall_ms()),
+            far_pages: (self.classifier.tally.lock()).far_pages(litefs_base::clock::wall_ms()),
             ..self.observer.observations.lock().clone()
         }
     }
@@ -89,7 +89,7 @@ impl Proxy {
     /// assets, which only this node's program has.
     pub(super) async fn answer_from_current(&self, inbound: &mut Inbound) -> Answer {
         inbound.set_may_write(
-            self.me.forwards_writes && inbound.routed.why.place() != super::Place::Local,
+            self.me.forwards_writes && inbound.routed.why.place() != super::RunsOn::Local,
         );
         let answer = self.forward(inbound).await;
         if answer.status() != StatusCode::NOT_FOUND

@@ -23,7 +23,7 @@ pub(crate) use self::shape::Shapes;
 pub(crate) use self::table::{Outcome, Report, Verdicts};
 use crate::port::{Identity, ProxyNode};
 use crate::positions::Positions;
-use crate::rules::{Place, Why};
+use crate::rules::{RunsOn, Why};
 use litefs_base::clock::wall_ms;
 
 /// A response that takes so long to begin counts as a long poll. It gains nothing from a replica.
@@ -33,7 +33,7 @@ const LONG_POLL: Duration = Duration::from_secs(5);
 pub(crate) type Failures = [Option<Instant>; 2];
 
 /// Its locks are leaf locks.
-pub(crate) struct Learner {
+pub(crate) struct PageClassifier {
     node: Arc<dyn ProxyNode>,
     me: Identity,
     positions: Arc<Positions>,
@@ -61,7 +61,7 @@ pub(crate) struct Routed {
 
 /// A request that this node's program has. It ends with the last byte of its response.
 pub(crate) struct Run {
-    learner: Arc<Learner>,
+    classifier: Arc<PageClassifier>,
     routed: Routed,
     pub(crate) start: Sample,
     /// The changes of files among the commits until then.
@@ -73,10 +73,10 @@ pub(crate) struct Run {
     pub(crate) is_bound: bool,
 }
 
-impl Learner {
-    pub(crate) fn new(positions: Arc<Positions>) -> Arc<Learner> {
+impl PageClassifier {
+    pub(crate) fn new(positions: Arc<Positions>) -> Arc<PageClassifier> {
         let (node, me) = (positions.node.clone(), positions.node.identity());
-        Arc::new(Learner {
+        Arc::new(PageClassifier {
             table: Mutex::new(sharing::load(&me.pages_file)),
             node,
             me,
@@ -112,7 +112,7 @@ impl Learner {
         let start = self.sample();
         let epoch = self.node.leased_epoch();
         Box::new(Run {
-            learner: self.clone(),
+            classifier: self.clone(),
             routed,
             start,
             file_count: self.node.file_commit_count(),
@@ -153,32 +153,32 @@ pub(crate) fn outcome_of(status: StatusCode, is_bound: bool) -> Option<Outcome> 
 impl Run {
     /// Notes the head of the response. On the primary, its commits must be captured by now.
     pub(crate) fn note_head(&mut self, status: StatusCode) {
-        let head = self.learner.sample();
+        let head = self.classifier.sample();
         self.head = Some((head, status));
         // Servers such as Gunicorn listen before they load the program. That wait is no long poll.
-        let loaded_at = *self.learner.first_head_at.get_or_init(|| head.at);
+        let loaded_at = *self.classifier.first_head_at.get_or_init(|| head.at);
         let waited = head.at - self.start.at.max(loaded_at);
-        self.is_bound |= self.learner.me.forwards_writes && waited > LONG_POLL;
+        self.is_bound |= self.classifier.me.forwards_writes && waited > LONG_POLL;
         if self.routed.why == Why::Method && status < StatusCode::BAD_REQUEST {
-            (self.learner.commits.lock()).note_write(&self.routed.name, self.start, head);
+            (self.classifier.commits.lock()).note_write(&self.routed.name, self.start, head);
         }
     }
 
     /// Returns whether the program has asked for a write lock on this replica since the start.
     pub(crate) fn has_asked_to_write(&self) -> bool {
-        self.learner.node.write_attempts().began_at > Some(self.start.at)
+        self.classifier.node.write_attempts().began_at > Some(self.start.at)
     }
 
     /// Notes a server error, and returns the times of the two before it.
     pub(crate) fn note_failure(&self) -> Failures {
-        let mut failed_at = self.learner.failed_at.lock();
+        let mut failed_at = self.classifier.failed_at.lock();
         let newest = [Some(Instant::now()), failed_at[0]];
         std::mem::replace(&mut failed_at, newest)
     }
 
     /// Returns whether a write to a database has come to nothing, though files may have changed.
     pub(crate) fn has_asked_in_vain(&self, [last, former]: Failures) -> bool {
-        let (node, start) = (&self.learner.node, self.start);
+        let (node, start) = (&self.classifier.node, self.start);
         let count = (node.commit_count() + self.file_count)
             .abs_diff(start.count + node.file_commit_count());
         let attempts = node.write_attempts();
@@ -192,39 +192,43 @@ impl Run {
     }
 
     fn end_on_replica(&self, shapes: Shapes) {
-        let (learner, end) = (&self.learner, self.learner.sample());
+        let (classifier, end) = (&self.classifier, self.classifier.sample());
         let has_asked = self.has_asked_to_write();
         // A file needs no lock, and neither does a database that is still borrowed.
         let has_committed =
-            end.count != self.start.count && !learner.node.write_attempts().is_outsiders_turn;
+            end.count != self.start.count && !classifier.node.write_attempts().is_outsiders_turn;
         if self.is_bound || has_asked || has_committed {
-            learner.demote(
+            classifier.demote(
                 &shapes,
                 (!self.is_bound).then_some(self.start.at),
                 has_asked,
             );
         } else {
-            *learner.last.lock() = Some((shapes, end.at));
+            *classifier.last.lock() = Some((shapes, end.at));
         }
     }
 
     /// Judges the run once its tail is over.
     fn end_on_primary(&self, name: String, shapes: Shapes) -> Option<()> {
         let ((epoch, quiet), (head, status)) = self.on_primary.zip(self.head)?;
-        let (learner, start) = (self.learner.clone(), self.start);
+        let (classifier, start) = (self.classifier.clone(), self.start);
         let (outcome, is_forwarded) = (outcome_of(status, self.is_bound), self.routed.is_forwarded);
         let runtime = tokio::runtime::Handle::try_current().ok()?;
         runtime.spawn(async move {
             let mut outcome = outcome;
             if outcome == Some(Outcome::Clean) {
                 tokio::time::sleep(commits::tail(quiet)).await;
-                learner.positions.capture(&learner.node.in_use()).await;
-                let samples = [start, head, learner.sample()];
-                outcome = Some(learner.commits.lock().judge(quiet, samples));
+                classifier
+                    .positions
+                    .capture(&classifier.node.in_use())
+                    .await;
+                let samples = [start, head, classifier.sample()];
+                outcome = Some(classifier.commits.lock().judge(quiet, samples));
             }
             // After the epoch, a write may have failed without a trace.
-            if let Some(outcome) = outcome.filter(|_| learner.node.leased_epoch() == Some(epoch)) {
-                learner.note_run(&shapes, outcome);
+            if let Some(outcome) = outcome.filter(|_| classifier.node.leased_epoch() == Some(epoch))
+            {
+                classifier.note_run(&shapes, outcome);
             }
             let why = match outcome {
                 Some(Outcome::Clean | Outcome::Explained) => Why::Unproven,
@@ -232,7 +236,7 @@ impl Run {
                 Some(Outcome::Bound) => Why::Bound,
                 Some(Outcome::Redirect) | None => Why::Status,
             };
-            (learner.tally.lock()).note(name, why, is_forwarded, wall_ms());
+            (classifier.tally.lock()).note(name, why, is_forwarded, wall_ms());
         });
         Some(())
     }
@@ -243,14 +247,14 @@ impl Drop for Run {
         let (name, why) = (std::mem::take(&mut self.routed.name), self.routed.why);
         match self.routed.shapes.take() {
             Some(shapes) if self.on_primary.is_none() => self.end_on_replica(shapes),
-            Some(shapes) if why.place() != Place::Local => {
+            Some(shapes) if why.place() != RunsOn::Local => {
                 self.end_on_primary(name, shapes);
                 return;
             }
             _ => {}
         }
         if self.head.is_some() {
-            (self.learner.tally.lock()).note(name, why, self.routed.is_forwarded, wall_ms());
+            (self.classifier.tally.lock()).note(name, why, self.routed.is_forwarded, wall_ms());
         }
     }
 }

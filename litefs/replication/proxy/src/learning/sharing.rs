@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use super::Learner;
+use super::PageClassifier;
 use super::table::{Report, Table, Verdicts};
 use crate::port::Primary;
 use litefs_base::clock::wall_ms;
@@ -20,7 +20,7 @@ pub(crate) struct Sharing {
     /// The version of the primary's table. A primary of release 0.4.0 has none. A leaf lock.
     of_primary: Mutex<Option<u64>>,
     stored_version: AtomicU64,
-    /// Wakes the task that calls [`Learner::due_report`].
+    /// Wakes the task that calls [`PageClassifier::due_report`].
     pub(crate) is_due: std::sync::Arc<Notify>,
 }
 
@@ -33,7 +33,7 @@ pub(super) fn load(path: &Path) -> Table {
     table
 }
 
-impl Learner {
+impl PageClassifier {
     pub(crate) fn version(&self) -> u64 {
         self.table.lock().version
     }

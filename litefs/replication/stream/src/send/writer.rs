@@ -25,7 +25,7 @@ use crate::pace::Pace;
 use crate::parker::Parker;
 use crate::permissions::SentPermissions;
 use crate::replicas::Registration;
-use crate::session::{SendSession, Turn};
+use crate::session::{NextTask, SendSession};
 use crate::{Fetch, SnapshotReader, SnapshotRequest, SourceError};
 use litefs_base::complaint::is_news;
 use litefs_base::{Changes, DbName, chain};
@@ -242,7 +242,7 @@ impl Writer {
         let mut is_idle = turn.is_none();
         let mut found_nothing = false;
         if let Some(turn) = turn {
-            self.rounds.has_sent |= matches!(turn, Turn::Send);
+            self.rounds.has_sent |= matches!(turn, NextTask::Send);
             found_nothing = self.run_turn(turn, now)?;
         }
         if let Some((no, text)) = self.notice_no.and_then(|no| self.sender.source.notice(no)) {
@@ -383,11 +383,11 @@ impl Writer {
     }
 
     /// Returns whether the turn has only found that the replica has all of a database.
-    fn run_turn(&mut self, turn: Turn, now: Instant) -> Result<bool, SendError> {
+    fn run_turn(&mut self, turn: NextTask, now: Instant) -> Result<bool, SendError> {
         let (source, mut found_nothing) = (Arc::clone(&self.sender.source), false);
         let (stream, result) = match turn {
-            Turn::Send => return Ok(false),
-            Turn::Fetch {
+            NextTask::Send => return Ok(false),
+            NextTask::Fetch {
                 stream,
                 db,
                 after,
@@ -410,19 +410,19 @@ impl Writer {
                 let done = fetched.map(|fetch| self.session.fetched(stream, fetch, wants));
                 (stream, done)
             }
-            Turn::Decide { stream, db, hidden } => {
+            NextTask::Decide { stream, db, hidden } => {
                 if let Some(took_place) = source.decided(&db, hidden) {
                     self.session.decided(stream, hidden, took_place);
                 }
                 return Ok(false);
             }
-            Turn::OpenSnapshot {
+            NextTask::OpenSnapshot {
                 stream,
                 db,
                 request,
                 next,
             } => (stream, self.open_snapshot(stream, &db, request, next)),
-            Turn::ReadPages { stream, max_bytes } => {
+            NextTask::ReadPages { stream, max_bytes } => {
                 let read = self.read_pages(stream, max_bytes);
                 if let Ok(Some(end)) = read {
                     self.send_needed_files(stream)?;

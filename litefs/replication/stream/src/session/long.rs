@@ -7,7 +7,7 @@
 
 use std::collections::{BTreeSet, HashMap, VecDeque};
 
-use super::{Phase, SendSession, Turn};
+use super::{NextTask, Phase, SendSession};
 use litefs_ranges::range::LtxRange;
 
 /// The databases that have long records, or that wait to begin one.
@@ -58,7 +58,7 @@ impl SendSession {
     }
 
     /// Gives the next turn to the database that has waited longest, once there is room for it.
-    pub(super) fn turn_for_long(&mut self) -> Option<Turn> {
+    pub(super) fn turn_for_long(&mut self) -> Option<NextTask> {
         while let Some(&stream) = self.long.waiting.front()
             && self.has_room_for_long(stream)
         {

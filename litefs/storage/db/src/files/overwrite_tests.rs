@@ -88,7 +88,7 @@ impl Fixture {
         let path = |name| self.dir.path().join(name);
         let node = NodeContext::new(path("files"), path("dbs"), path("mnt"));
         if is_primary {
-            node.role.standing.set(crate::Standing::Primary);
+            node.role.kind.set(crate::RoleKind::Primary);
         }
         let name = "a.db".parse().unwrap();
         let db = Arc::new(Db::open(Arc::new(node), name, self.meta(), trust).unwrap());

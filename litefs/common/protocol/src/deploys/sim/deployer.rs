@@ -6,7 +6,7 @@ use std::rc::Rc;
 use super::programs::{IDS, Program};
 use super::world::World;
 use super::{Mutant, is_on};
-use crate::deploys::history::{Baseline, Open, Outcome, Releases, Standing};
+use crate::deploys::history::{Baseline, Open, Outcome, ReleaseState, Releases};
 use crate::deploys::plan::{Arrival, Moment, Plan};
 use crate::deploys::steps::{Done, Facts, Fitness, Flags, Mode, Progress, Run, Step, next};
 
@@ -62,7 +62,7 @@ impl Deployer {
     }
 }
 
-fn stage(facts: &Facts<'_>, standing: Standing) -> Stage {
+fn stage(facts: &Facts<'_>, release_state: ReleaseState) -> Stage {
     let is_trying = facts.run.is_some_and(|it| {
         it.mode != Mode::Plain && (it.plan != Plan::Retry || it.progress == Progress::Answers)
     });
@@ -72,7 +72,9 @@ fn stage(facts: &Facts<'_>, standing: Standing) -> Stage {
         Plan::Deploy | Plan::RollBack if facts.is.first || facts.run.is_some() => Stage::Deploying,
         Plan::Deploy | Plan::RollBack => Stage::Waiting,
         Plan::Retry | Plan::Refuse => Stage::Failed,
-        Plan::Forward if facts.is.stand_in && standing == Standing::Former => Stage::StandingIn,
+        Plan::Forward if facts.is.stand_in && release_state == ReleaseState::Former => {
+            Stage::StandingIn
+        }
         Plan::Forward => Stage::Forwarding,
     }
 }
@@ -226,7 +228,7 @@ impl World {
             }
             step => step,
         };
-        Some((step, plan, stage(&facts, self.standing(me))))
+        Some((step, plan, stage(&facts, self.release_state(me))))
     }
 
     /// Returns `None` if the step has to be repeated.

@@ -7,7 +7,7 @@ use super::programs::IDS;
 use super::world::World;
 use super::{Mutant, is_on};
 use crate::deploys::exposure::Exposure;
-use crate::deploys::history::{Releases, Standing};
+use crate::deploys::history::{ReleaseState, Releases};
 use crate::deploys::steps::{Fitness, Progress, Service, service};
 
 #[derive(Clone)]
@@ -80,9 +80,9 @@ impl Ledger {
 }
 
 impl World {
-    pub(super) fn standing(&self, me: usize) -> Standing {
+    pub(super) fn release_state(&self, me: usize) -> ReleaseState {
         let node = &self.nodes[me];
-        node.ledger.releases.standing(IDS[node.release])
+        node.ledger.releases.release_state(IDS[node.release])
     }
 
     pub(super) fn is_exposed(&self, me: usize) -> bool {
@@ -95,9 +95,9 @@ impl World {
 
     pub(super) fn service(&self, me: usize) -> Service {
         let (node, is_primary) = (&self.nodes[me], self.primary() == Some(me));
-        let is_wanted = match (self.standing(me), node.deployer.stage) {
-            (Standing::Current, stage) => stage != Stage::Deploying,
-            (Standing::Former, Stage::StandingIn) => is_primary,
+        let is_wanted = match (self.release_state(me), node.deployer.stage) {
+            (ReleaseState::Current, stage) => stage != Stage::Deploying,
+            (ReleaseState::Former, Stage::StandingIn) => is_primary,
             _ => false,
         };
         if is_primary && is_on(Mutant::OpenDeployIgnored) {
@@ -115,12 +115,12 @@ impl World {
         let answers = deployer
             .run()
             .is_some_and(|it| it.progress == Progress::Answers);
-        match self.standing(me) {
+        match self.release_state(me) {
             _ if deployer.stops_by.is_some() => Fitness::Barred,
-            Standing::Current if answers || self.story.is_primary_only => Fitness::Serving,
-            Standing::Current => Fitness::Booting,
-            Standing::Former => Fitness::Former,
-            Standing::Outdated | Standing::Unknown => Fitness::Barred,
+            ReleaseState::Current if answers || self.story.is_primary_only => Fitness::Serving,
+            ReleaseState::Current => Fitness::Booting,
+            ReleaseState::Former => Fitness::Former,
+            ReleaseState::Outdated | ReleaseState::Unknown => Fitness::Barred,
         }
     }
 }

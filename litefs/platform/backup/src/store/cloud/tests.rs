@@ -5,7 +5,7 @@ use std::net::{TcpListener, TcpStream};
 use std::sync::atomic::AtomicU32;
 
 use super::*;
-use litefs_types::location::Place;
+use litefs_types::location::StoreAddress;
 
 /// Returns the message for an S3 server's response, which is worded as in `object_store`.
 fn message(status: &str, code: &str) -> String {
@@ -44,7 +44,8 @@ fn receive(stream: &TcpStream) -> String {
 }
 
 fn open(url: &str) -> Result<Cloud, Error> {
-    let Place::Bucket(bucket) = url.parse::<crate::Location>().unwrap().place().clone() else {
+    let StoreAddress::Bucket(bucket) = url.parse::<crate::Location>().unwrap().place().clone()
+    else {
         unreachable!("{url} names a bucket")
     };
     let base = AmazonS3Builder::new().with_access_key_id("test");
