@@ -47,6 +47,7 @@ mod upload;
 mod usage;
 mod verify;
 mod voter_rooms;
+mod warnings;
 
 use std::time::Duration;
 

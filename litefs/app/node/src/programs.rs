@@ -10,6 +10,7 @@ use super::phases::{Joined, Serving};
 use super::{deploys, first_sync};
 use litefs_base::illness::ProgramEvent;
 use litefs_base::timeouts::{EXEC_GRACE, LAST_HANDOFF};
+use litefs_cluster::primary_programs::{PausedWorkers, Processes};
 use litefs_cluster::tasks::Elected;
 use litefs_config::Resolved;
 use litefs_db::gating::Gates;
@@ -17,6 +18,23 @@ use litefs_exec::{Programs, Signals, Supervisor, asks_to_stop};
 
 /// How long a program has to end before a restart. None of its responses can leave any more.
 const RESTART_GRACE: Duration = Duration::from_secs(1);
+
+/// The programs of `exec`, as the role sees them.
+struct Supervised(Arc<Supervisor>);
+
+impl Processes for Supervised {
+    fn start(&self) {
+        self.0.grant_role();
+    }
+
+    fn end(&self, grace: Duration) {
+        self.0.revoke_role(grace);
+    }
+
+    fn pause_workers(&self, grace: Duration) -> PausedWorkers {
+        Box::new(self.0.rest_workers(grace))
+    }
+}
 
 /// Returns the node's exit code, once a signal asks it to stop or its programs have ended.
 pub(super) async fn run(
@@ -113,7 +131,7 @@ async fn supervise(
         end = run_programs(config, &supervisor, signals, joined, serving) => end,
         never = deploys::run(config, &serving.deploys, &supervisor) => match never {},
         never = restart_after_losses(&supervisor, ports.node.gates(), history) => match never {},
-        never = roles.programs.follow(&supervisor, ports) => match never {},
+        never = roles.programs.follow(Arc::new(Supervised(supervisor.clone())), ports) => match never {},
     };
     tokio::task::spawn_blocking(move || supervisor.end_leftovers()).await?;
     end

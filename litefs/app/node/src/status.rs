@@ -196,7 +196,7 @@ impl Desk {
             diverged: (detail.has_databases())
                 .then(|| self.diverged.summary())
                 .flatten(),
-            usage: (detail == Detail::Usage).then(|| self.start.usage(&self.ports)),
+            usage: (detail == Detail::Usage).then(|| self.start.usage(&self.ports, &self.backups)),
             readings: match detail {
                 Detail::History => self.readings.list(),
                 _ => Vec::new(),

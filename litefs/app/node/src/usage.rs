@@ -5,11 +5,12 @@ use std::time::Instant;
 
 use litefs_cost::usage::{BackupUsage, Usage};
 
+use crate::backups::Backups;
+use crate::backups::destination::Destination;
 use litefs_base::clock::{self, millis};
 use litefs_base::memory::budget;
 use litefs_cluster::ports::Ports;
 use litefs_db::Db;
-use litefs_store::destination::Destination;
 
 /// The moment from which the node counts.
 pub(super) struct Start {
@@ -26,8 +27,8 @@ impl Start {
     }
 
     /// Returns the usage since this start.
-    pub(super) fn usage(&self, ports: &Ports) -> Usage {
-        let backup = ports.store.backup.get();
+    pub(super) fn usage(&self, ports: &Ports, backups: &Backups) -> Usage {
+        let backup = backups.destination().ok();
         let volume = rustix::fs::statvfs(ports.data_dir.files());
         let mut usage = Usage {
             started_ms: self.wall_ms,

@@ -4,7 +4,7 @@
 
 use std::sync::atomic::{AtomicI64, Ordering};
 
-use litefs_incident::{LostEntry, Silence, What};
+use litefs_types::observation::{LostEntry, Silence, What};
 use parking_lot::Mutex;
 
 use super::clock;

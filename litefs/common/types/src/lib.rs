@@ -4,12 +4,14 @@
 //! |---|---|---|
 //! | [`Durability`] | `config` | `consensus` |
 //! | [`location::Location`] | `config` | `backup` |
+//! | [`observation::What`] | `db`, `cluster` | `incident` |
 //! | [`Traffic`] | `net` | `cost` |
 //!
 //! This crate knows no other crate of litefs, and does no I/O.
 
 mod durability;
 pub mod location;
+pub mod observation;
 mod traffic;
 
 pub use durability::Durability;

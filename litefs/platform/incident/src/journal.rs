@@ -204,7 +204,7 @@ impl Journal {
     pub fn silences(&self) -> impl Iterator<Item = Silence> {
         (drafts(&self.facts).into_iter())
             .filter(|draft| draft.kind == Kind::SilentNode && draft.end.is_none())
-            .map(|draft| Silence::of(&self.facts, &draft))
+            .map(|draft| crate::silences::silence_of(&self.facts, &draft))
     }
 
     /// Returns whether a silent node was told to stop, or was replaced by one of the nodes with the

@@ -23,8 +23,8 @@ mod tests;
 mod troubles;
 mod words;
 
-pub use fact::{Ending, Fact, LostEntry, Promise, Topic, What};
+pub use fact::Fact;
 pub use journal::{Journal, Pending};
+pub use litefs_types::observation::{Ending, LostEntry, Promise, Silence, Topic, What};
 pub use record::{Incident, Kind, Line, Lost};
-pub use silences::Silence;
 pub use words::{count_of, plain, show_duration, show_time};

@@ -3,7 +3,7 @@
 //! The primary sees a silence, and the node itself sees the other two. Reports that overlap are one
 //! incident.
 
-use serde::{Deserialize, Serialize};
+use litefs_types::observation::Silence;
 
 use crate::derive::{Draft, show_id};
 use crate::words::show_duration;
@@ -15,32 +15,14 @@ const LATE_MS: i64 = 10_000;
 /// A silent node has left after this time, if another node serves its region.
 const LEFT_MS: i64 = 600_000;
 
-/// A node that is silent now, and that has not left.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default, rename_all = "camelCase")]
-pub struct Silence {
-    /// The id of the node.
-    pub id: String,
-    /// Its host name.
-    pub hostname: String,
-    /// Its region; empty if that is not known.
-    pub region: String,
-    /// The id of the incident.
-    pub incident: String,
-    /// When the silence began, in milliseconds since 1970.
-    pub since_ms: i64,
-}
-
-impl Silence {
-    pub(crate) fn of(all: &[Fact], draft: &Draft<'_>) -> Silence {
-        let first = draft.facts[0];
-        Silence {
-            id: first.subject().to_owned(),
-            hostname: first.subject_name().to_owned(),
-            region: region_of(all, first.subject()).to_owned(),
-            incident: show_id(first),
-            since_ms: draft.began_ms,
-        }
+pub(crate) fn silence_of(all: &[Fact], draft: &Draft<'_>) -> Silence {
+    let first = draft.facts[0];
+    Silence {
+        id: first.subject().to_owned(),
+        hostname: first.subject_name().to_owned(),
+        region: region_of(all, first.subject()).to_owned(),
+        incident: show_id(first),
+        since_ms: draft.began_ms,
     }
 }
 

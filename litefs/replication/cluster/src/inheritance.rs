@@ -7,7 +7,7 @@ use litefs_consensus::{ClusterState, Command, Durability};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use litefs_store::destination::Origin;
+use litefs_store::seed::Origin;
 
 /// The settings in a backup's claim. Members are not among them: a recovery has new nodes.
 #[derive(Debug, Default, Serialize, Deserialize)]

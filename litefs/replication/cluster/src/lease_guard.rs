@@ -20,6 +20,7 @@ use litefs_db::{CommitWait, DbError, NodeContext};
 use litefs_protocol::timing::GUARD_GRACE;
 use litefs_protocol::{doubts, epochs};
 use litefs_store::Store;
+use litefs_types::observation::What;
 
 /// A replica sleeps longer after so many looks without a lease and without writers.
 const CALM_AFTER: u32 = 10;
@@ -94,8 +95,7 @@ impl LeaseGuard {
                     );
                     // A primary needs no commit for this, so no database delays the demotion.
                     let quiet_ms = self.ports.lag.quiet_ms(0).map(span_ms);
-                    (node.hooks.observations)
-                        .note(litefs_incident::What::LeaseEnded { epoch, quiet_ms });
+                    (node.hooks.observations).note(What::LeaseEnded { epoch, quiet_ms });
                 }
                 let left = self.roles.demote(turn, GUARD_GRACE);
                 self.roles.holders.look(&left);

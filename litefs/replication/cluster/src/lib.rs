@@ -9,6 +9,7 @@
 
 #![allow(missing_docs, reason = "only other parts of litefs use this crate")]
 
+pub mod attendance;
 pub mod dns;
 pub mod election;
 mod election_loop;
@@ -31,10 +32,10 @@ pub mod primary_programs;
 mod quorum;
 pub mod roles;
 pub mod standbys;
+pub mod stored_identity;
 mod takeover;
 pub mod tasks;
 mod voters;
-mod warnings;
 mod witness;
 
 #[cfg(test)]

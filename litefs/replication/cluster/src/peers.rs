@@ -75,7 +75,7 @@ impl Peers {
     }
 
     /// Returns what the distance adds to each time limit: TCP, TLS, the request, and one loss.
-    pub(crate) fn slack(&self) -> Duration {
+    pub fn slack(&self) -> Duration {
         *self.farthest.lock() * 4
     }
 

@@ -17,7 +17,6 @@ use super::ports::Ports;
 use litefs_base::output::InFlight;
 use litefs_base::timeouts::{HANDOFF_GRACE, RUNNING_REQUESTS};
 use litefs_config::Resolved;
-use litefs_exec::{Rest, Supervisor};
 
 /// How long the program gets to exit after this node stops being the primary. The next primary may
 /// already be running its own copy of the program.
@@ -30,12 +29,25 @@ const RUNNING_PAGES: Duration = Duration::from_millis(500);
 /// The part of the platform's time for a stop that the handoff and the web server get.
 const AFTER_JOBS: Duration = Duration::from_secs(15);
 
+/// The port through which the role reaches the processes of those entries.
+pub trait Processes: Send + Sync {
+    /// Lets them start.
+    fn start(&self);
+    /// Ends them: TERM, and KILL after `grace`. Blocks until they are gone.
+    fn end(&self, grace: Duration);
+    /// Ends only the workers, in the same way.
+    fn pause_workers(&self, grace: Duration) -> PausedWorkers;
+}
+
+/// The workers start again when this is dropped.
+pub type PausedWorkers = Box<dyn Send + Sync>;
+
 /// Holds requests, and starts and ends those entries.
 pub struct PrimaryPrograms {
     has_entries: bool,
     /// Whether the program behind the proxy is one of them.
     is_primary_only: bool,
-    supervisor: OnceLock<Arc<Supervisor>>,
+    processes: OnceLock<Arc<dyn Processes>>,
     /// The epoch in which they run. A handoff holds this lock, after `handing_over`.
     running_in: Mutex<Option<u64>>,
     /// Whether the proxy holds new requests. Each request in the program has a receiver.
@@ -73,7 +85,7 @@ impl PrimaryPrograms {
         Arc::new(PrimaryPrograms {
             has_entries: commands.iter().any(|command| command.if_primary),
             is_primary_only: commands.last().is_some_and(|command| command.if_primary),
-            supervisor: OnceLock::new(),
+            processes: OnceLock::new(),
             running_in: Mutex::default(),
             holds_requests: watch::Sender::new(false),
             handoff_ended: Notify::new(),
@@ -86,8 +98,8 @@ impl PrimaryPrograms {
     }
 
     /// Follows the role. A program never runs on into another epoch: its memory would be outdated.
-    pub async fn follow(&self, supervisor: &Arc<Supervisor>, ports: &Ports) -> Infallible {
-        let _ = self.supervisor.set(supervisor.clone());
+    pub async fn follow(&self, processes: Arc<dyn Processes>, ports: &Ports) -> Infallible {
+        let _ = self.processes.set(processes.clone());
         let (mut role, mut releases) = (ports.role.subscribe(), ports.ledger.changes());
         loop {
             let mut running_in = self.running_in.lock().await;
@@ -102,7 +114,7 @@ impl PrimaryPrograms {
                 continue;
             }
             if epoch.is_some() {
-                supervisor.grant_role();
+                processes.start();
             }
             *running_in = epoch;
             drop(running_in);
@@ -160,10 +172,10 @@ impl PrimaryPrograms {
     }
 
     /// Lets the primary's workers finish their jobs. They start again when the result is dropped.
-    pub async fn finish_jobs(&self) -> Option<Rest> {
-        let (supervisor, grace) = (self.supervisor.get()?.clone(), self.job_grace);
+    pub async fn finish_jobs(&self) -> Option<PausedWorkers> {
+        let (processes, grace) = (self.processes.get()?.clone(), self.job_grace);
         // A panic is in the log.
-        tokio::task::spawn_blocking(move || supervisor.rest_workers(grace))
+        tokio::task::spawn_blocking(move || processes.pause_workers(grace))
             .await
             .ok()
     }
@@ -223,9 +235,9 @@ impl PrimaryPrograms {
     }
 
     async fn end(&self, grace: Duration) {
-        if let Some(supervisor) = self.supervisor.get().cloned() {
+        if let Some(processes) = self.processes.get().cloned() {
             // A panic is in the log.
-            let _ = tokio::task::spawn_blocking(move || supervisor.revoke_role(grace)).await;
+            let _ = tokio::task::spawn_blocking(move || processes.end(grace)).await;
         }
     }
 }

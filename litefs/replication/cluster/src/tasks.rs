@@ -45,7 +45,7 @@ use crate::roles::{Call, Roles};
 use crate::takeover::Winner;
 use crate::voters::Voters;
 use crate::voters::joining::Joining;
-use crate::{election_loop, warnings, witness};
+use crate::{election_loop, witness};
 use litefs_api::cluster::ClusterApi;
 use litefs_api::layout::Deployment;
 use litefs_config::{Layout, Resolved, Role};
@@ -225,7 +225,6 @@ impl Elected {
         let ledger = ports.ledger.clone();
         spawn(ledger.clone().keep_saved());
         spawn(follow(cluster.watch(), move |view| ledger.learn(view)));
-        spawn(warnings::run(election.clone(), voters.clone()));
         let looking = neighbours::run(identity.clone(), voters.clone(), peers.clone());
         spawn(looking);
         // A copy that has the same litefs.yml advertises the address of its original.

@@ -8,6 +8,7 @@ use litefs_ltx::Txid;
 use serde::{Deserialize, Serialize};
 
 use litefs_txlog::Apart;
+use litefs_types::observation::LostEntry;
 
 /// Directory of the entries, beside the log of a database.
 pub const DIR: &str = "lost";
@@ -189,10 +190,10 @@ impl Entry {
     }
 
     /// Describes the entry for the records of incidents.
-    pub fn as_lost(&self) -> litefs_incident::LostEntry {
+    pub fn as_lost(&self) -> LostEntry {
         let txid = |pos: &str| pos.parse::<litefs_ltx::Pos>().ok().map(|pos| pos.txid);
         let fork = self.fork.as_deref().filter(|_| self.lost_count.is_some());
-        litefs_incident::LostEntry {
+        LostEntry {
             database: self.database.clone(),
             entry: self.id.clone(),
             epoch: self.epoch,

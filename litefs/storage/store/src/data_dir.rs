@@ -81,7 +81,7 @@ impl DataDir {
     }
 
     /// Returns the path of one of the node's own files.
-    pub(super) fn file(&self, name: &str) -> PathBuf {
+    pub fn file(&self, name: &str) -> PathBuf {
         self.root.join(name)
     }
 
@@ -537,7 +537,7 @@ impl DataDir {
         }
     }
 
-    pub(super) fn write_durably(&self, path: &Path, bytes: &[u8]) -> anyhow::Result<()> {
+    pub fn write_durably(&self, path: &Path, bytes: &[u8]) -> anyhow::Result<()> {
         let write = || -> std::io::Result<()> {
             let tmp = path.with_extension("tmp");
             match RealDisk.write_synced(steps::WRITE, &tmp, bytes) {

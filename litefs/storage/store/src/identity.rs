@@ -13,10 +13,8 @@ use std::fs;
 use std::path::Path;
 
 use anyhow::Context;
-use litefs_consensus::{Error, Fault};
 
 use super::data_dir::DataDir;
-use litefs_base::chain;
 use litefs_base::disk::{Disk, RealDisk};
 use litefs_base::files::{if_found, read_small};
 use litefs_config::IfCopied;
@@ -28,11 +26,16 @@ pub const NEW_NODE: &str = "To use this data directory as a new node, set \
 
 impl DataDir {
     /// Makes the directory that of a new node where it must be. `url` is this node's address.
+    /// `fault` says why Raft's files do not let it be the member that it was.
     ///
     /// # Errors
     /// The directory is barred; disk.
-    pub fn check_identity(&self, url: &str, if_copied: IfCopied) -> anyhow::Result<()> {
-        let fault = self.inspect_raft()?;
+    pub fn check_identity(
+        &self,
+        url: &str,
+        if_copied: IfCopied,
+        fault: Option<String>,
+    ) -> anyhow::Result<()> {
         let former = self.address().filter(|former| former != url);
         match (self.barred(), former, if_copied) {
             (_, Some(former), IfCopied::NewNode) => {
@@ -57,38 +60,6 @@ impl DataDir {
             },
         }
         self.renew()
-    }
-
-    /// Returns why this node cannot be the member that it was. Notes its address if none is known.
-    fn inspect_raft(&self) -> anyhow::Result<Option<String>> {
-        let (raft, id_file) = (self.raft(), self.file("node-id"));
-        if !id_file.exists() {
-            let fault = || format!("{} is missing", id_file.display());
-            return Ok(raft.exists().then(fault));
-        }
-        match litefs_consensus::inspect(&raft, self.node_id()?) {
-            Ok(Some(stored)) => {
-                // Release 0d54981 has the address only in Raft's log.
-                let listed = stored.me.filter(|me| !me.url.is_empty());
-                if let Some(me) = listed.filter(|_| self.address().is_none()) {
-                    self.set_address(&me.url)?;
-                }
-                Ok(None)
-            }
-            Ok(None) if self.cluster_id()?.is_none() => Ok(None),
-            Ok(None) => Ok(Some(format!("{} has no files", raft.display()))),
-            // A later release can read these files.
-            Err(Error::Corrupt {
-                fault: Fault::Version(_),
-                ..
-            }) => Ok(None),
-            Err(error @ Error::Corrupt { .. }) => Ok(Some(error.to_string())),
-            // Raft reports the same error when it starts.
-            Err(error) => {
-                tracing::debug!(error = chain(&error), "inspect Raft's files");
-                Ok(None)
-            }
-        }
     }
 
     /// Gives up the node's id and its votes. A start that finds only a part done does the rest.

@@ -12,7 +12,6 @@
 #![allow(missing_docs, reason = "only other parts of litefs use this crate")]
 
 pub mod data_dir;
-pub mod destination;
 pub mod diverged;
 pub mod identity;
 mod links;
@@ -23,6 +22,7 @@ mod placed;
 pub mod rekey;
 mod removed;
 mod retire;
+pub mod seed;
 mod unreplicated;
 mod volume_sync;
 pub mod write_guard;
@@ -95,7 +95,7 @@ pub struct Store {
     /// A deploy keeps new commits from the replicas, so none will be confirmed before its end.
     pub is_withheld: AtomicBool,
     /// The backup, if there is one. This field is set while the node starts.
-    pub backup: std::sync::OnceLock<Arc<destination::Destination>>,
+    pub backup: std::sync::OnceLock<Arc<dyn seed::BackupPort>>,
 }
 
 #[derive(Debug, Clone)]

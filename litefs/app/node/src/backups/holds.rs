@@ -12,11 +12,11 @@ use futures_util::FutureExt as _;
 use tokio::sync::watch;
 use tokio::task::{JoinHandle, spawn_blocking};
 
+use super::destination::Destination;
 use litefs_api::status::Detail;
 use litefs_cluster::peers::Peers;
 use litefs_db::NodeContext;
 use litefs_store::Store;
-use litefs_store::destination::Destination;
 
 /// The bounds of the time between two questions, which is a quarter of `data.retention`.
 const SHORTEST_PAUSE: Duration = Duration::from_millis(250);

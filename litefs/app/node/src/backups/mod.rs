@@ -3,6 +3,7 @@
 //! The crate `backup` does the work. `source` gives it the node and its databases. `holds` keeps
 //! the logs of a replica for the time when it is the primary.
 
+pub(crate) mod destination;
 mod holds;
 mod pulse;
 mod source;
@@ -26,10 +27,10 @@ use litefs_api::cluster::show_id;
 use litefs_api::{Event, MetricKind, MetricsText};
 use litefs_base::timeouts::LAST_UPLOAD;
 
+use self::destination::Destination;
 use litefs_cluster::inheritance;
 use litefs_cluster::peers::Peers;
 use litefs_cluster::ports::Ports;
-use litefs_store::destination::Destination;
 use litefs_write_forwarding::LeasedEpoch;
 use source::Source;
 
@@ -44,6 +45,7 @@ const REMIND: Duration = Duration::from_secs(3600);
 
 pub(super) struct Backups {
     ports: Arc<Ports>,
+    destination: Option<Arc<Destination>>,
     counters: Arc<Counters>,
     /// The writer, or why there is none, while this node is the primary. A leaf lock.
     writer: Mutex<Option<Result<Arc<Backup>, Error>>>,
@@ -64,9 +66,10 @@ pub(super) struct WriterContext {
 }
 
 impl Backups {
-    pub(super) fn new(ports: Arc<Ports>) -> Arc<Backups> {
+    pub(super) fn new(ports: Arc<Ports>, destination: Option<Arc<Destination>>) -> Arc<Backups> {
         Arc::new(Backups {
             ports,
+            destination,
             counters: Arc::default(),
             writer: Mutex::default(),
             problem_since: Mutex::default(),
@@ -75,7 +78,7 @@ impl Backups {
 
     /// Returns the backup that litefs.yml names.
     pub(super) fn destination(&self) -> Result<&Arc<Destination>, Error> {
-        self.ports.store.backup.get().ok_or_else(|| {
+        self.destination.as_ref().ok_or_else(|| {
             Error::Refused(format!(
                 "{} makes no backup: add `backup: {{url: \"s3://BUCKET/PATH\"}}` to its litefs.yml",
                 self.ports.node.hostname
@@ -244,7 +247,7 @@ impl Backups {
 
     /// Returns how the backup is doing, if this node makes it or cannot restore it. Does not block.
     pub(super) fn status(&self) -> Option<BackupStatus> {
-        let destination = self.ports.store.backup.get()?;
+        let destination = self.destination.as_ref()?;
         let filling = || destination.filling_failure().map(Error::Local).map(Err);
         let writer = self.writer.lock().clone().or_else(filling)?;
         let failed = |error: Error| Health {
@@ -273,7 +276,7 @@ impl Backups {
             .status()
             .map(|status| status.health)
             .unwrap_or_default();
-        let store = self.ports.store.backup.get().and_then(|it| it.store().ok());
+        let store = self.destination.as_ref().and_then(|it| it.store().ok());
         let traffic = store.map(|store| store.traffic()).unwrap_or_default();
         for (name, help, value) in [
             (

@@ -16,12 +16,13 @@ use super::pulse::Pulse;
 use litefs_api::status::Detail;
 use litefs_base::{DbName, Permissions, chain, clock};
 
+use super::destination::Destination;
 use litefs_cluster::inheritance;
 use litefs_cluster::peers::Peers;
 use litefs_cluster::ports::Ports;
 use litefs_db::log::{ReadAfter, Record};
 use litefs_db::{Db, DbError, Ended, OutgoingSnapshot};
-use litefs_store::destination::Destination;
+use litefs_store::seed::BackupPort as _;
 use litefs_write_forwarding::LeasedEpoch;
 
 /// Bytes of pages that are read at a time.

@@ -6,6 +6,7 @@ use std::time::Duration;
 use tokio::sync::{broadcast, watch};
 
 use super::{Mounted, Opened};
+use crate::backups::Backups;
 use crate::diverged_index::DivergedIndex;
 use crate::locks::Locks;
 use crate::{api, bare_dir, disk_watch, diverged, maintenance, reports};
@@ -45,6 +46,7 @@ pub(crate) struct Joined {
     pub(super) borrower: Arc<Borrower>,
     pub(super) refusals: Arc<Refusals>,
     pub(super) locks: Locks,
+    pub(super) backups: Arc<Backups>,
     files: Option<Arc<litefs_files::Files>>,
     receiving: Option<tokio::task::JoinHandle<()>>,
     lease_guard: Option<Guard>,
@@ -153,6 +155,7 @@ impl Joined {
         Ok(Joined {
             source: StoreSource::new(roles.ports.clone()),
             refusals: watch_refusals(config, mounted, &borrower)?,
+            backups: Backups::new(roles.ports.clone(), opened.backup.clone()),
             locks: mounted.locks.clone(),
             files: opened.files.clone(),
             roles,
@@ -216,6 +219,9 @@ impl Joined {
         }
         let run = |elected: &Elected| elected.run(self.source.clone());
         self.lease_guard = self.elected.as_deref().map(run).transpose()?;
+        if let Some(elected) = &self.elected {
+            tokio::spawn(crate::warnings::run(elected.clone(), ports.clone()));
+        }
         tokio::spawn(disk_watch::run(
             ports.data_dir.probe(),
             ports.condition().clone(),

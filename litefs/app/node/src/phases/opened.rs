@@ -7,6 +7,7 @@ use std::time::Duration;
 use anyhow::Context;
 
 use super::{Claimed, Listeners};
+use crate::backups::destination::Destination;
 use crate::{encryption, security};
 use litefs_base::chain;
 use litefs_base::history::History;
@@ -18,7 +19,6 @@ use litefs_db::{MountState, NodeContext, NodeRole, RoleKind, Trust};
 use litefs_net::{Dialer, LocalClients, listen};
 use litefs_store::Store;
 use litefs_store::data_dir::DataDir;
-use litefs_store::destination::Destination;
 use litefs_writer_fencing::survivors::Survivors;
 
 pub(crate) struct Opened {
@@ -27,6 +27,7 @@ pub(crate) struct Opened {
     pub(super) data_dir: DataDir,
     pub(super) dialer: Dialer,
     pub(super) survivors: Arc<Survivors>,
+    pub(super) backup: Option<Arc<Destination>>,
     pub(super) last_run: LastRun,
     pub(super) files: Option<Arc<litefs_files::Files>>,
 }
@@ -42,7 +43,11 @@ impl Opened {
         let role = config.lease.role;
         if role.is_elected() {
             let url = config.lease.advertise_url.to_string();
-            data_dir.check_identity(&url, config.lease.election.if_copied)?;
+            litefs_cluster::stored_identity::check(
+                &data_dir,
+                &url,
+                config.lease.election.if_copied,
+            )?;
         }
         let keys = encryption::start(config.data.encryption_key_file.as_deref(), &data_dir)?;
         let backup =
@@ -90,9 +95,7 @@ impl Opened {
         let own_epoch =
             Some(data_dir.accepted_epoch()).filter(|_| opens_as_primary && role.is_elected());
         let store = open_store(&node, trust, own_epoch.filter(|epoch| *epoch > 0)).await?;
-        if let Some(backup) = backup {
-            backup.attach(&store, config.is_candidate());
-        }
+        let backup = backup.map(|backup| backup.attach(&store, config.is_candidate()));
         let is_primary = role == Role::Primary;
         if opens_as_primary && !is_primary {
             store.settle_as_replicas();
@@ -119,6 +122,7 @@ impl Opened {
 
         Ok((
             Opened {
+                backup,
                 files,
                 survivors,
                 last_run,
@@ -137,7 +141,7 @@ impl Opened {
     /// Fills a fixed primary from its backup at its first start. An elected cluster does that when
     /// it begins (`cluster::membership::bootstrap`).
     pub(crate) async fn fill_from_backup(&self) -> anyhow::Result<()> {
-        let backup = self.store.backup.get().cloned();
+        let backup = self.backup.clone();
         let Some(backup) = backup.filter(|it| self.node.is_primary() && it.is_filling()) else {
             return Ok(());
         };

@@ -143,7 +143,7 @@ impl Serving {
         let (dialer, node, store) = (&ports.dialer, &ports.node, &ports.store);
         let sender = Sender::new(joined.source.clone(), replicas.clone(), send_config(ports));
         let for_winner = elected.as_ref().map(|_| sender_for_winner(joined));
-        let backups = Backups::new(ports.clone());
+        let backups = joined.backups.clone();
         let api = api(config, joined, &backups);
         let memory = node.memory;
         let budget = Arc::new(MemoryBudget::new(memory.for_clients(), memory.for_output()));

@@ -100,16 +100,7 @@ impl Members {
             return Ok(false);
         };
         let store = ports.store.clone();
-        let fill = move || {
-            if !has_past {
-                backup.plan_filling()?;
-            }
-            match backup.is_filling() {
-                true => backup.fill(&store).map(|()| store.count() > 0),
-                false => Ok(false),
-            }
-        };
-        tokio::task::spawn_blocking(fill).await?
+        tokio::task::spawn_blocking(move || backup.seed(&store, has_past)).await?
     }
 
     /// Finds the nodes that these name, and those that they name.

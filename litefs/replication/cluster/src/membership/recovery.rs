@@ -17,6 +17,7 @@ use crate::voters::joining::Joining;
 use crate::voters::names;
 use litefs_api::cluster::{Overview, parse_id};
 use litefs_api::layout::check_is_lost;
+use litefs_types::observation::What;
 
 /// Goes on with the nodes that answer. `own` is this node's overview. Each of `expected` must
 /// answer, because the operator has agreed to the loss of the others only.
@@ -73,7 +74,7 @@ pub(crate) async fn recover(
         lost = names(gone.values()),
         "recovering: the cluster goes on without its majority"
     );
-    (election.ports.node.hooks.observations).note(litefs_incident::What::Recovered);
+    (election.ports.node.hooks.observations).note(What::Recovered);
     let (lost, standbys): (BTreeMap<_, _>, BTreeMap<_, _>) =
         (gone.into_iter()).partition(|(id, _)| view.voters.contains_key(id));
     let departed = standbys

@@ -1,7 +1,7 @@
 //! When a node last had a sign of a working primary, for the records of incidents.
 
 use litefs_consensus::Durability;
-use litefs_incident::{Ending, Promise, What};
+use litefs_types::observation::{Ending, Promise, What};
 
 use super::Ports;
 use litefs_base::clock;

@@ -20,6 +20,7 @@ use litefs_db::range::{Applied, LtxRange, SnapshotStart};
 use litefs_db::{Db, DbError, Ended, IncomingSnapshot, NodeContext};
 use litefs_store::Store;
 use litefs_stream::{Batch, Milestone, PrimaryInfo, Sink, SinkError, SnapshotWriter};
+use litefs_types::observation::What;
 
 /// Writes the data that a replica receives from its primary into the store.
 pub struct StoreSink {
@@ -106,7 +107,7 @@ impl StoreSink {
         let stale_ms = self.ports.lag.current_ms_ago().map(span_ms);
         let is_new = self.caught_up_epoch.swap(epoch, Ordering::AcqRel) != epoch;
         if is_new || stale_ms.is_none_or(|ms| ms >= RECONNECT_MS) {
-            let what = litefs_incident::What::Followed {
+            let what = What::Followed {
                 epoch,
                 primary,
                 stale_ms,

@@ -404,7 +404,7 @@ mod tests {
         let node = Arc::new(node);
         let store = Arc::new(Store::open(node.clone(), Trust::CleanEnd).unwrap());
         let (dialer, filter) = (litefs_net::Dialer::Plain, DatabaseFilter::default());
-        let (ending, alive_ms) = (litefs_incident::Ending::Clean, 0);
+        let (ending, alive_ms) = (litefs_types::observation::Ending::Clean, 0);
         let last_run = super::super::LastRun { ending, alive_ms };
         Ports::new(
             node,

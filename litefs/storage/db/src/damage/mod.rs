@@ -22,6 +22,7 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use litefs_ltx::{Checksum, Pgno, Pos};
+use litefs_types::observation::{Topic, What};
 use parking_lot::Mutex;
 
 use crate::files::view::cursor_of;
@@ -128,16 +129,12 @@ impl Damage {
             "pages are damaged on this disk: they are not replicated, and are restored from the \
              log or from another node; check the disk"
         );
-        self.files
-            .node
-            .hooks
-            .observations
-            .note(litefs_incident::What::Trouble {
-                topic: litefs_incident::Topic::Pages(self.files.name.to_string()),
-                why: format!("{} page(s) differ from their last commit", new.len()),
-                remedy: "check the disk, and see docs/operate/damaged-disks.md".to_owned(),
-                stops_writes: false,
-            });
+        self.files.node.hooks.observations.note(What::Trouble {
+            topic: Topic::Pages(self.files.name.to_string()),
+            why: format!("{} page(s) differ from their last commit", new.len()),
+            remedy: "check the disk, and see docs/operate/damaged-disks.md".to_owned(),
+            stops_writes: false,
+        });
         self.files.node.hooks.repairs.wake.notify_one();
     }
 

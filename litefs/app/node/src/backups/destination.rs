@@ -7,27 +7,24 @@
 //! INV-FILL-1: a cluster begins with all databases of its backup, or does not begin. Each keeps its
 //! position, so the backup continues without a new snapshot.
 
-use std::fs::{self, File};
+use std::fs;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use anyhow::Context;
 use litefs_backup::store::has_backup;
-use litefs_backup::{
-    Contents, Error, Location, Member, Pace, PartialFile, Private, State, show_time,
-};
+use litefs_backup::{Contents, Error, Location, Member, Pace, PartialFile, show_time};
 use parking_lot::Mutex;
 
-use super::data_dir::DataDir;
-use super::{Store, make_meta, steps};
 use litefs_base::files::{if_found, read_small_text};
 use litefs_base::{DbName, parallel};
 use litefs_config as config;
-use litefs_db::files::owner;
-use litefs_db::page_checksums::PageChecksums;
-use litefs_db::{Db, DbError, Ended, Trust};
+use litefs_db::{Db, Ended};
 use litefs_security::encryption::Keys;
+use litefs_store::Store;
+use litefs_store::data_dir::DataDir;
+use litefs_store::seed::{BackupPort, Origin, RestoredState};
 
 const MARKER: &str = "filled";
 /// This file has the URL of a directory in which this node has seen a backup.
@@ -36,10 +33,10 @@ const SEEN: &str = "backup-seen";
 const SMALL_LEN: u64 = 1 << 20;
 
 /// The backup of this node's cluster.
-pub struct Destination {
-    pub settings: config::Backup,
+pub(crate) struct Destination {
+    pub(crate) settings: config::Backup,
     /// Names the key of new files, if they are encrypted.
-    pub key_id: Option<String>,
+    pub(crate) key_id: Option<String>,
     /// A store that cannot be opened does not stop the node. The backup reports the error.
     store: Result<Arc<dyn litefs_backup::store::Store>, Error>,
     data_dir: DataDir,
@@ -50,12 +47,6 @@ pub struct Destination {
     filling_failure: Mutex<Option<String>>,
 }
 
-/// The cluster from whose backup this one was filled.
-pub struct Origin {
-    pub cluster: String,
-    pub settings: Option<serde_json::Value>,
-}
-
 impl std::fmt::Debug for Destination {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(&self.url())
@@ -64,7 +55,7 @@ impl std::fmt::Debug for Destination {
 
 impl Destination {
     /// Makes no request.
-    pub fn open(settings: &config::Backup, keys: &Keys, data_dir: &DataDir) -> Destination {
+    pub(crate) fn open(settings: &config::Backup, keys: &Keys, data_dir: &DataDir) -> Destination {
         let key = keys.current.filter(|_| settings.encrypts);
         let location = settings.location.clone().map_err(Error::Refused);
         let seen = read_small_text(data_dir.file(SEEN)).ok();
@@ -81,23 +72,23 @@ impl Destination {
         }
     }
 
-    pub fn url(&self) -> String {
+    pub(crate) fn url(&self) -> String {
         (self.settings.location.as_ref()).map_or_else(|_| "-".to_owned(), ToString::to_string)
     }
 
-    pub fn store(&self) -> Result<&Arc<dyn litefs_backup::store::Store>, Error> {
+    pub(crate) fn store(&self) -> Result<&Arc<dyn litefs_backup::store::Store>, Error> {
         self.store.as_ref().map_err(Clone::clone)
     }
 
     /// Returns whether a database is to be backed up. The claim is in a folder of this name.
-    pub fn takes(&self, name: &DbName) -> bool {
+    pub(crate) fn takes(&self, name: &DbName) -> bool {
         let is_wanted = self.settings.databases.matches(name) || name.is_files();
         is_wanted && name.as_str().split('/').next() != Some(".litefs")
     }
 
     /// Remembers that the backup's directory has a backup, so that this node never creates it again
     /// in the place of a share that is not mounted. Blocks.
-    pub fn remember_directory(&self) {
+    pub(crate) fn remember_directory(&self) {
         let directory = (self.settings.location.as_ref().ok()).and_then(Location::directory);
         if self.is_seen.load(Ordering::Relaxed) || !directory.is_some_and(has_backup) {
             return;
@@ -112,18 +103,12 @@ impl Destination {
     }
 
     /// Makes this the backup of a node that starts.
-    pub fn attach(mut self, store: &Store, is_candidate: bool) {
+    pub(crate) fn attach(mut self, store: &Store, is_candidate: bool) -> Arc<Destination> {
         self.is_candidate = is_candidate;
         store.all().iter().for_each(|db| self.hold(db));
-        store.backup.get_or_init(|| Arc::new(self));
-    }
-
-    /// A node that may become the primary keeps a log from its opening on, until it has learnt
-    /// which records the backup lacks.
-    pub(crate) fn hold(&self, db: &litefs_db::Db) {
-        if self.is_candidate && self.store.is_ok() && self.takes(db.name()) {
-            db.history().hold_all_for_backup();
-        }
+        let destination = Arc::new(self);
+        store.backup.get_or_init(|| destination.clone());
+        destination
     }
 
     fn marker(&self) -> Option<String> {
@@ -131,17 +116,7 @@ impl Destination {
         Some(text.trim().to_owned())
     }
 
-    /// Returns the origin of the cluster, if this node has filled it.
-    pub fn origin(&self) -> Option<Origin> {
-        let text = self.marker()?;
-        let mut lines = text.lines();
-        Some(Origin {
-            cluster: lines.next()?.to_owned(),
-            settings: lines.next().and_then(|it| serde_json::from_str(it).ok()),
-        })
-    }
-
-    pub fn forget_origin(&self) {
+    pub(crate) fn forget_origin(&self) {
         if let Err(error) = if_found(fs::remove_file(self.data_dir.file(MARKER))) {
             tracing::warn!(%error, "cannot remove the file `{MARKER}` in data.dir");
         }
@@ -149,7 +124,7 @@ impl Destination {
 
     /// Notes that the cluster is to be filled, if it is set up so and this node has no past. The
     /// caller knows of no other node with data.
-    pub fn plan_filling(&self) -> anyhow::Result<()> {
+    pub(crate) fn plan_filling(&self) -> anyhow::Result<()> {
         let (dir, is_wanted) = (&self.data_dir, self.settings.fills_new_cluster);
         let is_new = dir.cluster_id()?.is_none()
             && fs::read_dir(dir.metas())?.next().is_none()
@@ -161,17 +136,17 @@ impl Destination {
     }
 
     /// Returns whether [`fill`](Destination::fill) has work to do.
-    pub fn is_filling(&self) -> bool {
+    pub(crate) fn is_filling(&self) -> bool {
         self.settings.fills_new_cluster && self.marker().is_some_and(|text| text.is_empty())
     }
 
     /// Returns why the new cluster does not begin, if it cannot be filled.
-    pub fn filling_failure(&self) -> Option<String> {
+    pub(crate) fn filling_failure(&self) -> Option<String> {
         self.filling_failure.lock().clone()
     }
 
     /// Restores the databases that the node lacks. Blocks.
-    pub fn fill(&self, store: &Store) -> anyhow::Result<()> {
+    pub(crate) fn fill(&self, store: &Store) -> anyhow::Result<()> {
         let filled = self.try_fill(store);
         *self.filling_failure.lock() = filled.as_ref().err().map(|error| format!("{error:#}"));
         filled
@@ -262,10 +237,46 @@ impl Destination {
         let state = PartialFile::open(&path)?
             .fill(files, &plan, Pace::MODEST, &mut |_| {})?
             .state;
-        store.take_in(name, &path, &state, member.private)?;
+        let restored = RestoredState {
+            pos: state.pos,
+            time_ms: state.time_ms,
+            page_size: state.page_size,
+            page_count: state.page_count,
+            private: member.private.map(|private| (private.mode, private.owner)),
+        };
+        store.take_in(name, &path, &restored)?;
         let (pos, time) = (state.pos, show_time(state.time_ms));
         tracing::info!(db = %name, %pos, last_commit = time, "restored from the backup");
         Ok(())
+    }
+}
+
+impl BackupPort for Destination {
+    /// A node that may become the primary keeps a log from its opening on, until it has learnt
+    /// which records the backup lacks.
+    fn hold(&self, db: &Db) {
+        if self.is_candidate && self.store.is_ok() && self.takes(db.name()) {
+            db.history().hold_all_for_backup();
+        }
+    }
+
+    fn seed(&self, store: &Store, has_past: bool) -> anyhow::Result<bool> {
+        if !has_past {
+            self.plan_filling()?;
+        }
+        match self.is_filling() {
+            true => self.fill(store).map(|()| store.count() > 0),
+            false => Ok(false),
+        }
+    }
+
+    fn origin(&self) -> Option<Origin> {
+        let text = self.marker()?;
+        let mut lines = text.lines();
+        Some(Origin {
+            cluster: lines.next()?.to_owned(),
+            settings: lines.next().and_then(|it| serde_json::from_str(it).ok()),
+        })
     }
 }
 
@@ -275,48 +286,4 @@ fn has_database(dir: &Path) -> bool {
         Ok(kind) if kind.is_dir() => has_database(&entry.path()),
         _ => litefs_base::files::is_database(&entry.path()),
     })
-}
-
-impl Store {
-    /// Makes a synced file a database that is at the position of `state`.
-    ///
-    /// The file gets its name first. A log without its file would stand for a removed database.
-    fn take_in(
-        &self,
-        name: &DbName,
-        from: &Path,
-        state: &State,
-        private: Option<Private>,
-    ) -> Result<(), DbError> {
-        let (node, main) = (&self.node, self.node.dirs.files.join(name.as_str()));
-        let place = || {
-            let (file, dir) = (File::open(from)?, main.parent().unwrap_or(&main));
-            let sums = PageChecksums::scan(&file, state.page_size, state.page_count, 1)?;
-            owner::create_like_parent(dir)?;
-            owner::as_copy(&file, dir, private.map(|it| (it.mode, it.owner)))?;
-            node.disk
-                .rename(steps::ADOPT_RENAME, from, &main)
-                .map(|()| sums)
-        };
-        let sums = place().map_err(DbError::io("write", &main))?;
-        let _making = self.making.lock();
-        // A start that died here has left a database without pages.
-        let meta = match self.dbs.write().remove(name) {
-            Some(db) => db.paths().meta.clone(),
-            None => make_meta(&*node.disk, &node.dirs.metas, name)?,
-        };
-        Db::begin_at(
-            name,
-            &meta,
-            state.pos,
-            state.time_ms,
-            &sums,
-            node.log_options,
-        )?;
-        let db = self.open_db(name, &meta, Trust::Nothing)?;
-        self.dbs.write().insert(name.clone(), Arc::new(db));
-        (Path::new(name.as_str()).ancestors()).for_each(|path| node.invalidate_name(path));
-        node.hub.publish(name);
-        Ok(())
-    }
 }
