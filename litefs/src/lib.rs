@@ -4,13 +4,13 @@
 //! `src`, one for each layer (docs/internals/architecture.md). This library names the parts that
 //! those tests, the benchmarks and the fuzz targets use.
 
-pub use litefs_api as api;
 pub use litefs_base as base;
 pub use litefs_config as config;
 pub use litefs_db as db;
 pub use litefs_exec as exec;
 pub use litefs_protocol as protocol;
 pub use litefs_proxy as proxy;
+pub use litefs_rpc as rpc;
 pub use litefs_security as security;
 pub use litefs_security::encryption;
 pub use litefs_store as store;

@@ -1,11 +1,11 @@
 //! Targets for the messages between nodes.
 
 use bytes::{Buf, BytesMut};
-use litefs::api::early;
-use litefs::api::heartbeats::fuzz::{received, sent};
 use litefs::db::packed::format::{pack, unpack};
 use litefs::db::range::RangeMeta;
 use litefs::protocol::epoch_table::EpochTable;
+use litefs::rpc::early;
+use litefs::rpc::heartbeats::fuzz::{received, sent};
 use litefs::stream::frame::{self, FrameError, WireBuf, decode_frame};
 use litefs::stream::message::{Message, PagePacker};
 use litefs_ltx::{Checksum, Pgno, Txid};

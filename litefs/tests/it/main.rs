@@ -65,6 +65,7 @@ mod replica_files;
 mod restores;
 mod roles;
 mod rollback_replica;
+mod routes;
 mod scale;
 mod security;
 mod slow_disks;

@@ -8,8 +8,8 @@ use serde::Deserialize;
 
 use super::NodeArgs;
 use litefs_api::changes::PATH;
-use litefs_api::client::{Client, path_with_queries};
 use litefs_base::DbName;
+use litefs_rpc::client::{Client, path_with_queries};
 
 /// Print which rows of a database change, until interrupted.
 ///

@@ -11,10 +11,11 @@ use serde_json::json;
 use super::NodeArgs;
 use super::output::Output;
 use super::status::{self, label};
-use litefs_api::client::{Client, ClientError, path_with_queries, path_with_query};
-use litefs_api::cluster::{Added, Peer};
-use litefs_api::status::{NodeRole, NodeRow, Protection, Status};
+use litefs_api::status::{NodeRole, NodeRow, Status};
 use litefs_config::NodeUrl;
+use litefs_rpc::Protection;
+use litefs_rpc::client::{Client, ClientError, path_with_queries, path_with_query};
+use litefs_rpc::cluster::{Added, Peer};
 
 /// How long a new node has to catch up.
 const DEFAULT_WAIT: &str = "5m";

@@ -10,9 +10,9 @@ use litefs_cost::{Backup, Choices, Description, Durability, Prices, Report, Role
 use super::NodeArgs;
 use super::output::Output;
 use crate::exit;
-use litefs_api::client::Client;
 use litefs_api::status::{Detail, NodeRole, NodeRow, Status};
 use litefs_config::{self as config, ByteSize, parse_duration};
+use litefs_rpc::client::Client;
 
 const MAX_PRICES_LEN: u64 = 64 << 10;
 const MAX_NODE_COUNT: usize = 1000;

@@ -6,11 +6,11 @@ use std::path::{Path, PathBuf};
 use anyhow::Context as _;
 
 use crate::exit;
-use litefs_api::client::{Client, ClientError};
 use litefs_api::status::Detail;
 use litefs_config::{self as config, ConfigError, Env, NodeUrl, Overrides, Resolved};
 use litefs_doctor::machine::{self, Load};
 use litefs_doctor::{self as doctor, Finding, Severity, host, settings};
+use litefs_rpc::client::{Client, ClientError};
 
 const WIDTH: usize = 100;
 /// The packages install the manual in this directory, as `docs`.

@@ -7,10 +7,10 @@ use hyper::StatusCode;
 
 use super::NodeArgs;
 use super::output::Output;
-use litefs_api::client::{Client, ClientError, path_with_queries};
 use litefs_api::drain::Drained;
 use litefs_config::parse_duration;
 use litefs_net::read_body;
+use litefs_rpc::client::{Client, ClientError, path_with_queries};
 
 const PATH: &str = "/v1/drain";
 /// The node's last look at the cluster may end after the timeout.

@@ -13,11 +13,11 @@ use tokio::io::AsyncWriteExt as _;
 
 use super::NodeArgs;
 use super::output::Output;
-use litefs_api::client::{Client, path_with_query};
-use litefs_api::server::MODE;
+use litefs_api::transfer::MODE;
 use litefs_base::Permissions;
 use litefs_base::files::with_suffix;
 use litefs_base::progress;
+use litefs_rpc::client::{Client, path_with_query};
 
 /// The mode of a copy that only its owner may read.
 pub(super) const PRIVATE: u32 = 0o600;

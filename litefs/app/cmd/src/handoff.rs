@@ -9,10 +9,10 @@ use serde_json::json;
 use super::NodeArgs;
 use super::output::Output;
 use super::status::{self, label};
-use litefs_api::client::{Client, path_with_query};
-use litefs_api::cluster::Peer;
 use litefs_api::status::{Detail, LeaseType, Status};
 use litefs_base::timeouts::HANDOFF_RESPONSE;
+use litefs_rpc::client::{Client, path_with_query};
+use litefs_rpc::cluster::Peer;
 
 /// How long until the other node takes writes.
 const OPEN: Duration = Duration::from_secs(10);

@@ -6,10 +6,10 @@ use anyhow::bail;
 use tokio::time::{sleep, timeout};
 
 use super::NodeArgs;
-use litefs_api::client::{Client, ClientError};
-use litefs_api::deploys::{Report, Stage};
 use litefs_config::{NodeUrl, parse_duration};
 use litefs_net::Dialer;
+use litefs_rpc::client::{Client, ClientError};
+use litefs_rpc::deploys::{Report, Stage};
 
 const POLL: Duration = Duration::from_millis(200);
 const REQUEST: Duration = Duration::from_secs(10);

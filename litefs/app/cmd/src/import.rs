@@ -15,9 +15,9 @@ use tokio_util::io::ReaderStream;
 
 use super::NodeArgs;
 use super::output::Output;
-use litefs_api::client::{Client, path_with_queries};
 use litefs_base::files::with_suffix;
 use litefs_base::progress;
+use litefs_rpc::client::{Client, path_with_queries};
 use litefs_store::original;
 
 const CHUNK_LEN: usize = 64 << 10;

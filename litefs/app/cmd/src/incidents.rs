@@ -8,9 +8,9 @@ use litefs_incident::{Incident, plain, show_duration, show_time};
 
 use super::DEFAULT_PORT;
 use super::table::table;
-use litefs_api::client::{Client, ClientError};
 use litefs_api::incidents::Incidents;
 use litefs_config::NodeUrl;
+use litefs_rpc::client::{Client, ClientError};
 
 /// The node gives the others two seconds to respond, and more across regions.
 const PATIENCE: Duration = Duration::from_secs(15);

@@ -48,12 +48,14 @@ mod verify;
 mod version;
 mod wait;
 
-use clap::error::{ContextKind, ContextValue};
-use clap::{FromArgMatches as _, Parser, Subcommand};
-use litefs_api::client::ClientError;
-use litefs_config::{NodeUrl, Resolved};
 use std::ffi::OsString;
 use std::io::ErrorKind;
+
+use clap::error::{ContextKind, ContextValue};
+use clap::{FromArgMatches as _, Parser, Subcommand};
+
+use litefs_config::{NodeUrl, Resolved};
+use litefs_rpc::client::ClientError;
 
 /// The port of a node whose litefs.yml names none.
 const DEFAULT_PORT: u16 = 20202;

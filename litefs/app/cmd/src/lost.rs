@@ -9,10 +9,10 @@ use serde::de::DeserializeOwned;
 
 use super::NodeArgs;
 use super::table::dash;
-use litefs_api::client::Client;
 use litefs_api::diverged::{Detail, Listing, Summary};
 use litefs_api::events::rfc3339;
 use litefs_api::files::KeptFiles;
+use litefs_rpc::client::Client;
 
 /// List, inspect, export or discard diverged transactions.
 ///

@@ -1,10 +1,12 @@
 //! `litefs mount`: runs a node.
 
-use super::node_process::open_log;
+use std::path::PathBuf;
+
 use anyhow::Context as _;
+
+use super::node_process::open_log;
 use litefs_config::{self as config, Env, Overrides, Resolved};
 use litefs_exec::Signals;
-use std::path::PathBuf;
 
 /// Mount the directory, join the cluster, and run programs.
 ///
@@ -41,7 +43,7 @@ pub(super) fn run(
         litefs_net::SOURCE.get_or_init(|| address);
     }
     if let Some(name) = &args.probe_db {
-        litefs_api::behaviour::PROBE_DB.get_or_init(|| name.clone());
+        litefs_rpc::behaviour::PROBE_DB.get_or_init(|| name.clone());
     }
     if env.get("LITEFS_CLOUD_TOKEN").is_some() {
         tracing::warn!("LITEFS_CLOUD_TOKEN has no effect: backup is not in this version");

@@ -3,9 +3,9 @@
 use super::NodeArgs;
 use super::output::Output;
 use super::table::table;
-use litefs_api::client::Client;
-use litefs_api::pages::BusyPage;
 use litefs_api::status::Detail;
+use litefs_rpc::client::Client;
+use litefs_rpc::pages::BusyPage;
 
 /// Show the busiest pages, where each runs, and why.
 ///

@@ -12,8 +12,8 @@ use tokio::sync::oneshot;
 use super::NodeArgs;
 use super::backup::ahead;
 use super::status::{self, label};
-use litefs_api::client::{Client, path_with_query};
 use litefs_api::status::{DbCopy, DbRow, LeaseType, NodeRole, NodeRow, Status};
+use litefs_rpc::client::{Client, path_with_query};
 
 /// How long the survivors have to elect a primary.
 const ELECTION: Duration = Duration::from_secs(60);
@@ -43,7 +43,7 @@ pub(super) async fn run(args: &Args) -> anyhow::Result<i32> {
     let before = status::ask(&client).await?;
     check_is_needed(&before)?;
     for error in before.nodes.iter().filter_map(|row| row.error.as_ref()) {
-        litefs_api::layout::check_is_lost(error, args.force).map_err(anyhow::Error::msg)?;
+        litefs_rpc::layout::check_is_lost(error, args.force).map_err(anyhow::Error::msg)?;
     }
     let (writer, newer) = backup_outlook(args, &before).await;
     match writer.and_then(|writer| successor(&before, &writer)) {

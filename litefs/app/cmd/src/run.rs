@@ -13,12 +13,12 @@ use hyper::upgrade::Upgraded;
 use litefs_sqlite_format::locks::{HALT, OfdLocks};
 
 use super::NodeArgs;
-use litefs_api::client::{Client, ClientError};
-use litefs_api::cluster::{HELD, HOLD_PATH, HOLD_PROTOCOL, MOVED, Peer};
 use litefs_api::info::NodeInfo;
 use litefs_base::files::with_suffix;
 use litefs_base::timeouts::HANDOFF_RESPONSE;
 use litefs_exec::ExecError;
+use litefs_rpc::client::{Client, ClientError};
+use litefs_rpc::cluster::{HELD, HOLD_PATH, HOLD_PROTOCOL, MOVED, Peer};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// How long the node may take to say whether it still has the role.

@@ -11,13 +11,13 @@ use std::time::Duration;
 use anyhow::bail;
 
 use super::NodeArgs;
-use litefs_api::client::Client;
-use litefs_api::cluster::Peer;
 pub(super) use litefs_api::status::label;
 use litefs_api::status::{Detail, NodeRow, Status};
 use litefs_base::clock;
 use litefs_doctor::problems::unheld_warning;
 use litefs_doctor::verdict::verdict;
+use litefs_rpc::client::Client;
+use litefs_rpc::cluster::Peer;
 pub(super) use nodes::show_nodes;
 
 /// The node gives the others two seconds to answer, and more across regions.

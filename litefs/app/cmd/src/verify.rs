@@ -3,9 +3,9 @@
 use super::NodeArgs;
 use super::table::table;
 use crate::exit;
-use litefs_api::client::{Client, path_with_query};
 use litefs_api::verify::{Verified, VerifiedDb};
 use litefs_base::DbName;
+use litefs_rpc::client::{Client, path_with_query};
 
 /// Check a node's databases and replicated files for damage by its disk, and heal them.
 ///

@@ -8,10 +8,10 @@ use serde_json::json;
 
 use super::NodeArgs;
 use super::output::Output;
-use litefs_api::client::Client;
 use litefs_base::DbName;
 use litefs_config::Consistency;
 use litefs_proxy::{Confirmed, Waited, check_pos, confirmed_path, wait_path};
+use litefs_rpc::client::Client;
 
 /// How much longer than the node the command waits for its answer.
 const GRACE: Duration = Duration::from_secs(5);

@@ -16,14 +16,13 @@ use tokio::sync::{broadcast, watch};
 
 use super::backups::Backups;
 use super::replacement::{keep_private, undo_point};
-use litefs_api::{
-    Event, Export, MetricKind, MetricsText, NodeApi, NodeError, NodeInfo, PrimaryInfo,
-};
+use litefs_api::{Event, Export, NodeInfo, PrimaryInfo};
 use litefs_base::{DbName, chain};
 use litefs_cluster::ports::Ports;
 use litefs_cluster::tasks::Elected;
 use litefs_db::files::owner;
 use litefs_db::{Db, OnPosition};
+use litefs_rpc::{MetricKind, MetricsText, NodeError};
 use litefs_stream::replicas::Replicas;
 use litefs_write_forwarding::LeasedEpoch;
 
@@ -75,7 +74,7 @@ impl Api {
     /// Refuses an operator's write that the undo of a deploy could take back.
     pub(super) fn check_no_deploy(&self) -> Result<(), NodeError> {
         match self.ports.ledger.own().stage {
-            litefs_api::deploys::Stage::Deploying => Err(NodeError::conflict(
+            litefs_rpc::deploys::Stage::Deploying => Err(NodeError::conflict(
                 "the primary is deploying a release",
                 "do it again when `litefs status` shows the end of that",
             )),
@@ -373,8 +372,9 @@ fn restore_header(copy: &File, header: &[u8]) -> std::io::Result<()> {
     Ok(())
 }
 
-impl NodeApi for Api {
-    fn info(&self) -> NodeInfo {
+impl Api {
+    /// Says who this node is. Does not block.
+    pub(crate) fn info(&self) -> NodeInfo {
         let is_primary = self.is_primary();
         NodeInfo {
             cluster_id: self.ports.cluster_id(),
@@ -388,11 +388,13 @@ impl NodeApi for Api {
         }
     }
 
-    fn node_id(&self) -> u64 {
+    /// Identity of this node, for the `Litefs-Id` header. Does not block.
+    pub(crate) fn node_id(&self) -> u64 {
         self.ports.node.node_id
     }
 
-    fn primary_hostname(&self) -> Option<String> {
+    /// Host name of the primary, this node's own if it is. Does not block.
+    pub(crate) fn primary_hostname(&self) -> Option<String> {
         if self.is_primary() {
             Some(self.hostname.clone())
         } else {
@@ -400,17 +402,23 @@ impl NodeApi for Api {
         }
     }
 
-    fn databases(&self) -> Vec<(DbName, Pos)> {
+    /// All databases and where they are.
+    pub(crate) fn databases(&self) -> Vec<(DbName, Pos)> {
         self.ports.positions()
     }
 
-    fn written_last(&self, count: usize) -> Vec<DbName> {
+    /// Returns the `count` databases with the newest commits.
+    pub(crate) fn written_last(&self, count: usize) -> Vec<DbName> {
         let mut all = self.ports.store.all();
         all.sort_by_cached_key(|db| std::cmp::Reverse(db.published().timestamp_ms));
         all.iter().take(count).map(|db| db.name().clone()).collect()
     }
 
-    fn export(&self, name: &DbName) -> Result<Export, NodeError> {
+    /// Opens a consistent copy of a database.
+    ///
+    /// # Errors
+    /// `NotFound`, `Io`.
+    pub(crate) fn export(&self, name: &DbName) -> Result<Export, NodeError> {
         let db = self.find(name)?;
         let (path, file) = self.tmp()?;
         let remove = Remove(path.clone());
@@ -445,17 +453,27 @@ impl NodeApi for Api {
         })
     }
 
-    fn primary_url(&self) -> Option<String> {
+    /// Address of the primary's API, if that is another node and known. Does not block.
+    pub(crate) fn primary_url(&self) -> Option<String> {
         self.target.borrow().clone().filter(|_| !self.is_primary())
     }
 
-    fn import(&self, name: &DbName, bytes: &mut dyn Read) -> Result<Pos, NodeError> {
+    /// Replaces a database, as one transaction, by the bytes of a SQLite file.
+    ///
+    /// # Errors
+    /// `NotPrimary`, `BadDatabase`, `Io`; the database is as it was then.
+    pub(crate) fn import(&self, name: &DbName, bytes: &mut dyn Read) -> Result<Pos, NodeError> {
         let epoch = self.writing_epoch()?;
         let (_remove, from, header) = self.receive(name, bytes)?;
         self.replace(name, &from, &header, epoch, &mut || Ok(()))
     }
 
-    fn import_restored(
+    /// Imports a state from another cluster's backup. Also returns the TXID that undoes this, if
+    /// the cluster's own backup has it.
+    ///
+    /// # Errors
+    /// As [`import`](Api::import).
+    pub(crate) fn import_restored(
         &self,
         name: &DbName,
         bytes: &mut dyn Read,
@@ -476,11 +494,14 @@ impl NodeApi for Api {
         Ok((pos, undo))
     }
 
-    fn events(&self) -> broadcast::Receiver<Event> {
+    /// Subscribes to what happens. Does not block.
+    pub(crate) fn events(&self) -> broadcast::Receiver<Event> {
         self.events.subscribe()
     }
 
-    fn metrics(&self, text: &mut MetricsText) {
+    /// Adds the node's own metrics to those of the router (`litefs_is_primary`, `litefs_db_count`,
+    /// `litefs_db_txid`, `litefs_subscriber_count` and what replicas acknowledged).
+    pub(crate) fn metrics(&self, text: &mut MetricsText) {
         let is_witness = self.elected.iter().any(|e| e.election.is_witness());
         let lag = self.ports.lag.ms(self.is_primary() || is_witness) as f64 / 1000.0;
         let help = "How far behind the primary this node is.";

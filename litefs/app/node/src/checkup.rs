@@ -10,7 +10,6 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 
 use super::state_watcher::Watcher;
-use litefs_api::behaviour::{PROBE_DB, is_probe};
 use litefs_api::findings::Checkup;
 use litefs_api::releases::is_serving;
 use litefs_base::{clock, files};
@@ -21,6 +20,7 @@ use litefs_doctor::machine::{self, Load};
 use litefs_doctor::usage::{self, Usage};
 use litefs_doctor::{self as doctor, Finding, host, settings};
 use litefs_proxy::Front;
+use litefs_rpc::behaviour::{PROBE_DB, is_probe};
 use litefs_write_forwarding::Refusals;
 
 use crate::locks::Locks;

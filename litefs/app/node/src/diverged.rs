@@ -8,10 +8,11 @@ use litefs_ltx::{Txid, verify};
 use tokio::sync::broadcast;
 
 use super::diverged_index::DivergedIndex;
-use litefs_api::diverged::{Detail, DivergedApi, RangeSummary, Summary};
+use litefs_api::diverged::{Detail, RangeSummary, Summary};
 use litefs_api::files::KeptFiles;
-use litefs_api::{Event, Export, MetricKind, MetricsText, NodeError};
+use litefs_api::{Event, Export};
 use litefs_base::chain;
+use litefs_rpc::{MetricKind, MetricsText, NodeError};
 
 use litefs_db::log::Error as LogError;
 use litefs_db::{NodeContext, OnDiverged};
@@ -65,8 +66,12 @@ fn record(record: &litefs_db::log::Record) -> Result<RangeSummary, String> {
     })
 }
 
-impl DivergedApi for Diverged {
-    fn list(&self) -> Result<Vec<Summary>, NodeError> {
+impl Diverged {
+    /// All entries.
+    ///
+    /// # Errors
+    /// The data directory cannot be read.
+    pub(crate) fn list(&self) -> Result<Vec<Summary>, NodeError> {
         let metas = &self.node.dirs.metas;
         let known = self.index.ids();
         let all = diverged::list(metas).map_err(io(format!("read {}", metas.display())))?;
@@ -77,7 +82,8 @@ impl DivergedApi for Diverged {
         Ok(all.iter().map(summary).collect())
     }
 
-    fn list_files(&self) -> Vec<KeptFiles> {
+    /// All files that were moved aside.
+    pub(crate) fn list_files(&self) -> Vec<KeptFiles> {
         let describe = |kept: litefs_files::kept::Kept| KeptFiles {
             some: kept
                 .some
@@ -96,7 +102,11 @@ impl DivergedApi for Diverged {
             .collect()
     }
 
-    fn show(&self, id: &str, with_pages: bool) -> Result<Detail, NodeError> {
+    /// One entry.
+    ///
+    /// # Errors
+    /// There is none.
+    pub(crate) fn show(&self, id: &str, with_pages: bool) -> Result<Detail, NodeError> {
         let kept = self.find(id)?;
         let mut detail = Detail {
             summary: summary(&kept),
@@ -129,7 +139,11 @@ impl DivergedApi for Diverged {
         Ok(detail)
     }
 
-    fn export(&self, id: &str) -> Result<Export, NodeError> {
+    /// Opens the whole database.
+    ///
+    /// # Errors
+    /// There is none.
+    pub(crate) fn export(&self, id: &str) -> Result<Export, NodeError> {
         let kept = self.find(id)?;
         let Some(path) = &kept.database else {
             let why = kept.entry.note.as_deref();
@@ -155,7 +169,16 @@ impl DivergedApi for Diverged {
         })
     }
 
-    fn export_record(&self, id: &str, first: Txid, last: Txid) -> Result<Export, NodeError> {
+    /// Opens the LTX file of one record.
+    ///
+    /// # Errors
+    /// There is none.
+    pub(crate) fn export_record(
+        &self,
+        id: &str,
+        first: Txid,
+        last: Txid,
+    ) -> Result<Export, NodeError> {
         let kept = self.find(id)?;
         let mut found = None;
         let read = kept.read_transactions(self.key(), |record| {
@@ -184,7 +207,11 @@ impl DivergedApi for Diverged {
         }
     }
 
-    fn discard(&self, id: &str) -> Result<String, NodeError> {
+    /// Removes it; returns its id.
+    ///
+    /// # Errors
+    /// There is none. Disk.
+    pub(crate) fn discard(&self, id: &str) -> Result<String, NodeError> {
         if litefs_files::kept::discard(&self.data_dir, id).map_err(io(format!("remove {id}")))? {
             tracing::warn!(id, "discarded files that were moved aside, on request");
             return Ok(id.to_owned());

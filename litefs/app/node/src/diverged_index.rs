@@ -38,7 +38,7 @@ impl DivergedIndex {
     }
 
     pub(super) fn add(&self, entry: &Entry) {
-        if litefs_api::behaviour::is_probe(&entry.database) {
+        if litefs_rpc::behaviour::is_probe(&entry.database) {
             return;
         }
         let one = DbDiverged {

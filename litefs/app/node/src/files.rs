@@ -7,12 +7,12 @@ use std::time::Duration;
 use anyhow::Context;
 use tokio::runtime::Handle;
 
-use litefs_api::cluster::Overview;
 use litefs_api::files::{FilesStatus, VerifiedFiles};
 use litefs_cluster::election::Election;
 use litefs_config::Resolved;
 use litefs_db::{NodeContext, Trust};
 use litefs_files::{Agreement, Files, Settings};
+use litefs_rpc::cluster::Overview;
 use litefs_store::Store;
 use litefs_store::data_dir::DataDir;
 use litefs_stream::replicas::Replicas;
@@ -141,7 +141,7 @@ pub(crate) fn status(files: Option<&Files>, store: &Store, data_dir: &Path) -> O
         unstored: named(own.unstored),
         unplaced: named(own.unplaced),
         room: files.and_then(litefs_db::PlacedFiles::room),
-        kept_on: (own.kept_on.into_iter().map(litefs_api::cluster::show_id)).collect(),
+        kept_on: (own.kept_on.into_iter().map(litefs_rpc::cluster::show_id)).collect(),
         has_kept,
     })
 }

@@ -10,11 +10,11 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 
 use super::phases::Joined;
-use litefs_api::layout::{REFUSAL_REMEDY, is_refusal};
 use litefs_base::complaint::Complaint;
 use litefs_cluster::election::Election;
 use litefs_cluster::ports::Ports;
 use litefs_config::Resolved;
+use litefs_rpc::layout::{REFUSAL_REMEDY, is_refusal};
 
 const LOOK: Duration = Duration::from_millis(250);
 /// Programs start after so many looks in a row without a primary. An election takes less.

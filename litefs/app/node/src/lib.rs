@@ -3,13 +3,14 @@
 //! ```text
 //! Claimed ─▶ Opened ─▶ Mounted ─▶ Joined ─▶ Serving ─▶ programs
 //! ```
-//! The `phases` stop in the opposite order, also when a later one fails to start. `api`, `status`,
-//! `diverged`, `verify`, `restores` and `proxied` implement the ports of the HTTP API and of the proxy.
+//! The `phases` stop in the opposite order, also when a later one fails to start. `routes` has the
+//! handlers of the operator's API, and `proxied` implements the ports of the proxy.
 //!
 //! This crate knows all parts but the commands.
 
 mod announcer;
 mod api;
+mod ask;
 mod backups;
 mod bare_dir;
 mod checkup;
@@ -37,8 +38,7 @@ mod reports;
 mod restored_files;
 mod restores;
 mod room;
-#[cfg(test)]
-mod routes_tests;
+mod routes;
 mod security;
 mod state_watcher;
 mod status;

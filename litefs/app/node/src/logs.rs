@@ -8,13 +8,13 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 
 use super::status::Desk;
-use litefs_api::NodeError;
-use litefs_api::cluster::Answering;
-use litefs_api::logs::{Logs, LogsApi};
-use litefs_api::status::{Detail, NodeRole, StatusApi as _};
+use crate::ask;
+use litefs_api::logs::Logs;
+use litefs_api::status::{Detail, NodeRole};
 use litefs_base::recent_lines::RECENT;
 use litefs_config::Resolved;
 use litefs_proxy::Front;
+use litefs_rpc::NodeError;
 
 pub(super) struct LogReader {
     desk: Arc<Desk>,
@@ -51,7 +51,7 @@ impl LogReader {
             Some(url) => url,
             None => self.find(&id).await?,
         };
-        let what = match self.desk.peers.logs(&url, after_no).await {
+        let what = match ask::logs(&self.desk.peers, &url, after_no).await {
             Ok(logs) if logs.node == id => {
                 self.urls.lock().insert(id, url);
                 return Ok(logs);
@@ -68,7 +68,7 @@ impl LogReader {
     }
 
     async fn find(&self, id: &str) -> Result<String, NodeError> {
-        let status = self.desk.status(Detail::Nodes).await?;
+        let status = self.desk.gather(Detail::Nodes, None).await;
         let mut members = status.nodes.into_iter();
         let row = members.find(|row| row.node.id == id && row.role != NodeRole::Stranger);
         match row.map(|row| row.node.url) {
@@ -83,16 +83,17 @@ impl LogReader {
             }),
         }
     }
-}
 
-impl LogsApi for LogReader {
-    fn logs(&self, node: Option<String>, after_no: i64) -> Answering<'_, Logs> {
-        Box::pin(async move {
-            let id = node.map(|id| id.to_ascii_uppercase());
-            match id.filter(|id| *id != self.desk.me.id) {
-                Some(id) => self.of_other(id, after_no).await,
-                None => Ok(self.own(after_no).await),
-            }
-        })
+    /// Returns the lines after a number, of this node or of the one with the id `node`.
+    pub(crate) async fn logs(
+        &self,
+        node: Option<String>,
+        after_no: i64,
+    ) -> Result<Logs, NodeError> {
+        let id = node.map(|id| id.to_ascii_uppercase());
+        match id.filter(|id| *id != self.desk.me.id) {
+            Some(id) => self.of_other(id, after_no).await,
+            None => Ok(self.own(after_no).await),
+        }
     }
 }

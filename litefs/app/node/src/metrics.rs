@@ -3,10 +3,10 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use litefs_api::MetricKind::{self, Counter, Gauge};
-use litefs_api::MetricsText;
 use litefs_base::illness::{Cause, Condition};
 use litefs_db::Db;
+use litefs_rpc::MetricKind::{self, Counter, Gauge};
+use litefs_rpc::MetricsText;
 use litefs_store::Store;
 
 type Family = (&'static str, MetricKind, &'static str, fn(&Db) -> f64);

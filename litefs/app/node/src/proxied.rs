@@ -7,8 +7,6 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use tokio::sync::watch;
 
-use litefs_api::behaviour::PROBE_DB;
-use litefs_api::deploys::Stage;
 use litefs_base::illness::Condition;
 use litefs_base::{Changes, DatabaseFilter, DbName, chain};
 use litefs_cluster::election::Election;
@@ -22,6 +20,8 @@ use litefs_proxy::{
     ClusterPort, DatabasePort, GatePort, HealthPort, Identity, InFlight, LoanPause, Primary,
     Readiness, RequestPort, Service, Waiting, WriteAttempts,
 };
+use litefs_rpc::behaviour::PROBE_DB;
+use litefs_rpc::deploys::Stage;
 use litefs_write_forwarding::{Borrower, Refusals};
 
 /// How often a request looks whether a majority has confirmed the lease.
@@ -372,11 +372,11 @@ impl GatePort for Proxied {
         self.marks.take()
     }
 
-    fn mark_for_voter(&self) -> Option<litefs_api::early::Taking> {
+    fn mark_for_voter(&self) -> Option<litefs_rpc::early::Taking> {
         early::take_mark(&self.ports, &self.marks)
     }
 
-    fn holder(&self) -> Option<litefs_api::early::Holder> {
+    fn holder(&self) -> Option<litefs_rpc::early::Holder> {
         early::holder(&self.ports)
     }
 

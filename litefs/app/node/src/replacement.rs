@@ -10,9 +10,9 @@ use litefs_backup::{Error, Private};
 use litefs_ltx::Txid;
 
 use super::api::Api;
-use litefs_api::NodeError;
 use litefs_base::DbName;
 use litefs_base::files::{if_found, with_suffix};
+use litefs_rpc::NodeError;
 
 /// How long a restore keeps writers waiting for the upload of the state that it replaces.
 pub(super) const LOCKED_UPLOAD: Duration = Duration::from_secs(5);

@@ -8,12 +8,12 @@ use std::time::Duration;
 
 use tokio::sync::watch;
 
-use litefs_api::cluster::show_id;
-use litefs_api::illness::Report;
 use litefs_base::illness::Illness;
 use litefs_cluster::election::Election;
 use litefs_cluster::peers::Peers;
 use litefs_cluster::ports::Ports;
+use litefs_rpc::cluster::show_id;
+use litefs_rpc::illness::Report;
 
 const LOOK: Duration = Duration::from_millis(250);
 /// An unchanged report is repeated after so many looks.

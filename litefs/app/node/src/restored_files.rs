@@ -6,9 +6,9 @@ use litefs_ltx::{Pos, Txid};
 
 use super::api::Api;
 use super::replacement::undo_point;
-use litefs_api::NodeError;
 use litefs_base::DbName;
 use litefs_files::{Error, Files, Past};
+use litefs_rpc::NodeError;
 
 /// How long a restore waits for its files to be written.
 const PLACING: Duration = Duration::from_secs(600);

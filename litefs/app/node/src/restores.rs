@@ -6,6 +6,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use axum::http::StatusCode;
 use litefs_backup::store::Files;
 use litefs_backup::{Catalog, Error, Lineage, Pace, PartialFile, Plan, State, Target, show_time};
 use litefs_sqlite_format::header::{DB_HEADER_LEN, DbHeader};
@@ -15,8 +16,7 @@ use super::api::{Api, Remove, check_name, open_alone};
 use super::backups::private;
 use super::replacement::{LOCKED_UPLOAD, keep_private, undo_point};
 use super::restored_files;
-use litefs_api::backup::{BackedUp, BackedUpDb, BackupApi, Copied, Wanted};
-use litefs_api::{NodeApi, NodeError};
+use litefs_api::backup::{BackedUp, BackedUpDb, Copied, Wanted};
 use litefs_base::files::with_suffix;
 use litefs_base::timeouts::UPLOAD_PATIENCE;
 use litefs_base::{DbName, chain};
@@ -25,10 +25,35 @@ use litefs_db::log::RecordMeta;
 use litefs_db::{Db, copy_state};
 use litefs_mount::watcher::Watcher;
 use litefs_net::Dialer;
+use litefs_rpc::NodeError;
 
 pub(super) struct Restores {
     pub(super) api: Arc<Api>,
     pub(super) watcher: Arc<Watcher>,
+}
+
+/// A request has failed in the backup, or on the node.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum RestoreError {
+    #[error(transparent)]
+    Backup(#[from] Error),
+    #[error(transparent)]
+    Node(#[from] NodeError),
+}
+
+impl From<RestoreError> for NodeError {
+    fn from(error: RestoreError) -> NodeError {
+        let status = match error {
+            RestoreError::Node(error) => return error,
+            RestoreError::Backup(Error::Missing(_)) => StatusCode::NOT_FOUND,
+            RestoreError::Backup(Error::Store(_) | Error::Superseded) => {
+                StatusCode::SERVICE_UNAVAILABLE
+            }
+            RestoreError::Backup(_) => StatusCode::CONFLICT,
+        };
+        let what = error.to_string();
+        NodeError::Backup { status, what }
+    }
 }
 
 /// What a copy is for.
@@ -95,7 +120,7 @@ impl Restores {
     }
 
     /// Makes a file of a state, from the log if that reaches it and else from the backup.
-    fn copy(&self, name: &DbName, wanted: Wanted, purpose: Purpose) -> Result<Copy, NodeError> {
+    fn copy(&self, name: &DbName, wanted: Wanted, purpose: Purpose) -> Result<Copy, RestoreError> {
         let (path, file) = self.api.tmp()?;
         let (path, backups) = (Remove(path), &self.api.backups);
         let count = if purpose == Purpose::Restore { 2 } else { 1 };
@@ -107,7 +132,7 @@ impl Restores {
             target => self.copy_from_log(name, target, &file, count),
         };
         let from_log = match from_log {
-            Err(NodeError::Backup(error)) if destination.is_ok() => {
+            Err(RestoreError::Backup(error)) if destination.is_ok() => {
                 tracing::warn!(db = %name, %error, "the state is taken from the backup instead");
                 None
             }
@@ -116,7 +141,7 @@ impl Restores {
         let mut private = db.as_deref().and_then(private);
         let (state, source, is_diverged) = match (from_log, destination) {
             (Some(state), _) => (state, "log", false),
-            (None, Err(_)) if db.is_none() => return Err(NodeError::NotFound(name.clone())),
+            (None, Err(_)) if db.is_none() => return Err(NodeError::NotFound(name.clone()).into()),
             (None, Err(error)) => {
                 let why = format!("the log of {name} does not reach that state, and {error}");
                 return Err(Error::NotKept(why).into());
@@ -192,7 +217,7 @@ impl Restores {
         target: Target,
         file: &File,
         count: u64,
-    ) -> Result<Option<State>, NodeError> {
+    ) -> Result<Option<State>, RestoreError> {
         let is_too_old =
             |db: &Arc<Db>| matches!(target, Target::Txid(txid) if txid < db.log().base());
         let Some(db) = self.database(name).filter(|db| !is_too_old(db)) else {
@@ -219,9 +244,9 @@ impl Restores {
                 .is_ok_and(|txid| txid >= found.max_txid)
         };
         if is_exact && !wait_until(LOCKED_UPLOAD, is_confirmed) {
-            return Err(NodeError::NotReady(format!(
-                "no majority has the last commit of {name}"
-            )));
+            return Err(
+                NodeError::NotReady(format!("no majority has the last commit of {name}")).into(),
+            );
         }
         Ok(is_exact.then(|| (&found).into()))
     }
@@ -232,7 +257,7 @@ impl Restores {
         files: &litefs_files::Files,
         name: &DbName,
         wanted: Wanted,
-    ) -> Result<Copied, NodeError> {
+    ) -> Result<Copied, RestoreError> {
         let destination = self.api.backups.destination()?;
         let store = &**destination.store()?;
         let plan = self.plan(store, name, wanted)?.undiverged()?;
@@ -285,12 +310,12 @@ impl Restores {
         }
     }
 
-    fn only<'a>(&self, name: Option<&'a DbName>) -> Result<Option<&'a str>, NodeError> {
+    fn only<'a>(&self, name: Option<&'a DbName>) -> Result<Option<&'a str>, RestoreError> {
         self.api.writing_epoch()?;
         let (destination, store) = (self.api.backups.destination()?, &self.api.ports.store);
         match name {
             Some(name) if store.get(name.as_str()).is_none() && store.ended(name).is_none() => {
-                Err(NodeError::NotFound(name.clone()))
+                Err(NodeError::NotFound(name.clone()).into())
             }
             Some(name) if !destination.takes(name) => {
                 Err(Error::Refused(format!("backup.databases leaves {name} out")).into())
@@ -298,19 +323,31 @@ impl Restores {
             name => Ok(name.map(DbName::as_str)),
         }
     }
-}
 
-impl BackupApi for Restores {
-    fn primary_elsewhere(&self) -> Option<(String, Dialer)> {
+    /// Returns the address of the primary if that is another node, and the way to it. Does not
+    /// block.
+    pub(crate) fn primary_elsewhere(&self) -> Option<(String, Dialer)> {
         Some((self.api.primary_url()?, self.api.ports.dialer.clone()))
     }
 
-    fn files(&self) -> Result<(String, Arc<dyn Files>), NodeError> {
+    /// Returns the URL and the files of the backup.
+    ///
+    /// # Errors
+    /// There is no backup.
+    pub(crate) fn files(&self) -> Result<(String, Arc<dyn Files>), RestoreError> {
         let destination = self.api.backups.destination()?;
         Ok((destination.url(), destination.store()?.clone()))
     }
 
-    fn upload(&self, name: Option<&DbName>, takes_over: bool) -> Result<BackedUp, NodeError> {
+    /// Uploads one database or all.
+    ///
+    /// # Errors
+    /// The upload fails.
+    pub(crate) fn upload(
+        &self,
+        name: Option<&DbName>,
+        takes_over: bool,
+    ) -> Result<BackedUp, RestoreError> {
         let (only, until) = (self.only(name)?, Instant::now() + UPLOAD_PATIENCE);
         let captured = self.api.backups.capture(only, until);
         let uploaded = self.api.backups.writer()?.flush(only, takes_over, until)?;
@@ -323,7 +360,11 @@ impl BackupApi for Restores {
         Ok(BackedUp { databases })
     }
 
-    fn verify(&self, name: Option<&DbName>) -> Result<BackedUp, NodeError> {
+    /// Uploads and restores one database or all, and compares checksums.
+    ///
+    /// # Errors
+    /// The upload fails.
+    pub(crate) fn verify(&self, name: Option<&DbName>) -> Result<BackedUp, RestoreError> {
         let (only, until) = (self.only(name)?, Instant::now() + UPLOAD_PATIENCE);
         let verdicts = self.api.backups.writer()?.verify(only, until)?;
         let databases = Vec::from_iter(verdicts.into_iter().map(|(name, result)| BackedUpDb {
@@ -334,7 +375,11 @@ impl BackupApi for Restores {
         Ok(BackedUp { databases })
     }
 
-    fn restore(&self, name: &DbName, wanted: Wanted) -> Result<Copied, NodeError> {
+    /// Replaces a database by one of its states, in one transaction.
+    ///
+    /// # Errors
+    /// The state is not kept, or the database cannot be written. Nothing has changed then.
+    pub(crate) fn restore(&self, name: &DbName, wanted: Wanted) -> Result<Copied, RestoreError> {
         let epoch = self.api.writing_epoch()?;
         check_name(name, &self.api.ports.node.dirs.files)?;
         if self.database(name).is_some() {
@@ -358,7 +403,7 @@ impl BackupApi for Restores {
             header.ok_or_else(|| Error::NotKept(format!("that state of {name} is no database")))?;
         let mut undo = None;
         let mut save_present = || {
-            undo = undo_point(&self.api, name)?;
+            undo = undo_point(&self.api, name).map_err(RestoreError::Backup)?;
             Ok(())
         };
         let store = &self.api.ports.store;
@@ -381,7 +426,16 @@ impl BackupApi for Restores {
         })
     }
 
-    fn branch(&self, name: &DbName, new: &DbName, wanted: Wanted) -> Result<Copied, NodeError> {
+    /// Makes a new database of a state.
+    ///
+    /// # Errors
+    /// The state is not kept, or the name is taken.
+    pub(crate) fn branch(
+        &self,
+        name: &DbName,
+        new: &DbName,
+        wanted: Wanted,
+    ) -> Result<Copied, RestoreError> {
         let (epoch, node) = (self.api.writing_epoch()?, &self.api.ports.node);
         check_name(new, &node.dirs.files)?;
         let main = node.dirs.files.join(new.as_str());
@@ -391,15 +445,14 @@ impl BackupApi for Restores {
             .find_map(|path| path.file_name().filter(|_| path.exists()))
         {
             let what = format!("{} exists already", taken.display());
-            return Err(NodeError::conflict(
-                what,
-                "choose another name, or remove it first",
-            ));
+            return Err(
+                NodeError::conflict(what, "choose another name, or remove it first").into(),
+            );
         }
         let copy = self.copy(name, wanted, Purpose::Branch)?;
         if self.api.writing_epoch().ok() != Some(epoch) || !node.takes_writes() {
             let what = format!("the primary changed while it made {new}");
-            return Err(NodeError::conflict(what, "try again"));
+            return Err(NodeError::conflict(what, "try again").into());
         }
         let db = self.api.register_unseen(new)?;
         self.place(&copy, new)

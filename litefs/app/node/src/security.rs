@@ -1,9 +1,9 @@
 //! Connects the node's security to its configuration and to its members.
 
-use litefs_api::status::Protection;
 use litefs_config::{ConfigError, Resolved, Role, SecretSource};
 use litefs_db::NodeContext;
 use litefs_net::Dialer;
+use litefs_rpc::Protection;
 use litefs_security::{Files, Identity};
 
 /// Reads the secrets and the tokens. Programs do not inherit the variable that holds the secrets.

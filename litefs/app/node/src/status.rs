@@ -15,12 +15,12 @@ use tokio::sync::watch;
 use super::backups::Backups;
 use super::checkup::Checker;
 use super::diverged_index::DivergedIndex;
-use litefs_api::cluster::{Answering, Peer, show_id};
+use crate::ask;
 use litefs_api::status::{
-    DbCopy, DbPosition, DbRow, Detail, LeaseLength, LeaseType, NodeFacts, NodeRole, NodeRow,
-    NodeStatus, ReplicaSeen, Silence, Status, StatusApi, two_clusters,
+    DbCopy, DbRow, Detail, LeaseLength, LeaseType, NodeFacts, NodeRole, NodeRow, NodeStatus,
+    ReplicaSeen, Silence, Status,
 };
-use litefs_api::summary::{Choice, Pick};
+use litefs_api::summary::Pick;
 use litefs_base::clock::millis;
 use litefs_base::illness::Condition;
 use litefs_base::{DbName, clock};
@@ -34,6 +34,7 @@ use litefs_doctor::verdict::verdict;
 use litefs_doctor::{self as doctor, Finding};
 use litefs_protocol::voter_selection::margin;
 use litefs_proxy::Front;
+use litefs_rpc::cluster::{DbPosition, Peer, show_id, two_clusters};
 use litefs_stream::replicas::{ReplicaStatus, Replicas};
 
 /// How long a disconnected replica is listed. A member is always listed.
@@ -214,7 +215,7 @@ impl Desk {
         let is_whole = detail.has_databases() && pick.is_none();
         let is_picked = |name: &DbName| pick.is_some_and(|pick| pick.has(name.as_str()));
         let mut databases = (self.ports.store).matching(|db| is_whole || is_picked(db.name()));
-        databases.retain(|db| !litefs_api::behaviour::is_probe(db.name().as_str()));
+        databases.retain(|db| !litefs_rpc::behaviour::is_probe(db.name().as_str()));
         let names = (!is_whole).then(|| databases.iter().map(|db| db.name().clone()).collect());
         let state = view.as_ref().map(|v| &v.state);
         let peers = |of: fn(&litefs_consensus::View) -> Vec<Peer>| view.as_ref().map(of);
@@ -226,7 +227,7 @@ impl Desk {
             cluster_id: self.ports.cluster_id(),
             node: self.me.clone(),
             version: litefs_base::version::text().to_owned(),
-            protection: litefs_api::status::Protection::of(&self.ports.dialer),
+            protection: litefs_rpc::Protection::of(&self.ports.dialer),
             is_primary,
             epoch: self.known_epoch(view.as_ref().map(|view| view.epoch), is_primary),
             releases: self.releases_if(is_primary && detail.has_databases()),
@@ -274,28 +275,6 @@ fn standing(db: &litefs_db::Db) -> Option<DbPosition> {
     })
 }
 
-impl StatusApi for Desk {
-    fn node_status(&self, detail: Detail) -> Answering<'_, NodeStatus> {
-        Box::pin(async move { Ok(self.checked_status(detail, None).await) })
-    }
-
-    fn status(&self, detail: Detail) -> Answering<'_, Status> {
-        Box::pin(async move { Ok(self.gather(detail, None).await) })
-    }
-
-    fn summary(&self, text: String) -> Answering<'_, Status> {
-        Box::pin(async move { Ok(self.summarize(&text).await) })
-    }
-
-    fn choice(&self, text: &str) -> Choice {
-        self.choose(text)
-    }
-
-    fn picked_status(&self, pick: Pick) -> Answering<'_, NodeStatus> {
-        Box::pin(async move { Ok(self.checked_status(Detail::Summary, Some(&pick)).await) })
-    }
-}
-
 impl Desk {
     /// Tells a web program in the log which line it lacks, once the cluster's durability is known.
     pub(super) fn advise_on_durability(
@@ -315,7 +294,7 @@ impl Desk {
             // A node that is no member does not know the cluster's settings by itself.
             let primary = self.target.borrow().clone().filter(|_| !own.is_primary);
             let known = match primary {
-                Some(url) => self.peers.status(&url, Detail::Nodes).await.ok(),
+                Some(url) => ask::status(&self.peers, &url, Detail::Nodes).await.ok(),
                 None => Some(own),
             };
             if known.is_some_and(|known| doctor::cluster::has_default_durability(&known)) {
@@ -325,7 +304,7 @@ impl Desk {
     }
 
     /// Returns this node's status with its findings.
-    async fn checked_status(&self, detail: Detail, pick: Option<&Pick>) -> NodeStatus {
+    pub(crate) async fn checked_status(&self, detail: Detail, pick: Option<&Pick>) -> NodeStatus {
         let checkup = match detail.has_findings() {
             true => self.checker.checkup(detail == Detail::Checked).await,
             false => None,
@@ -337,7 +316,7 @@ impl Desk {
     }
 
     /// Asks all nodes, for the picked databases or for all.
-    async fn gather(&self, detail: Detail, pick: Option<&Pick>) -> Status {
+    pub(crate) async fn gather(&self, detail: Detail, pick: Option<&Pick>) -> Status {
         let own = self.checked_status(detail, pick).await;
         // Nodes tell ages as of now. A silent node delays only the end of the report.
         let time_ms = clock::wall_ms();
@@ -454,10 +433,9 @@ impl Desk {
         pick: Option<&Pick>,
     ) -> (Answer, Option<(String, Duration)>) {
         let asked = match pick {
-            Some(pick) => {
-                (self.peers.picked_status(&url, pick).await).map(|it| summary::narrow(it, pick))
-            }
-            None => self.peers.status(&url, detail).await,
+            Some(pick) => (ask::picked_status(&self.peers, &url, pick).await)
+                .map(|it| summary::narrow(it, pick)),
+            None => ask::status(&self.peers, &url, detail).await,
         };
         let status = match asked {
             Ok(status) => status,

@@ -24,7 +24,7 @@ pub(super) fn start(config: &Resolved, joined: &Joined) -> anyhow::Result<Option
         return Ok(None);
     };
     let node = &joined.roles.ports.node;
-    let id = litefs_api::cluster::show_id(node.node_id);
+    let id = litefs_rpc::cluster::show_id(node.node_id);
     let resource = [
         ("service.instance.id", &*id),
         ("host.name", &node.hostname),

@@ -5,8 +5,8 @@ use std::io::{self, ErrorKind, Read};
 
 use litefs_sqlite_format::header::{DB_HEADER_LEN, DbHeader};
 
-use litefs_api::NodeError;
 use litefs_base::DbName;
+use litefs_rpc::NodeError;
 
 /// Writes an upload into `file`, and returns its header.
 pub(super) fn receive(

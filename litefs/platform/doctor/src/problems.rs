@@ -8,12 +8,13 @@ use std::collections::BTreeMap;
 
 use crate::checks::{self, Check};
 use crate::{Finding, releases, some_of};
-use litefs_api::layout::{REFUSAL_REMEDY, is_refusal};
 use litefs_api::releases::stands_aside;
-use litefs_api::status::{LeaseType, NodeRole, NodeRow, Protection, Status, label};
+use litefs_api::status::{LeaseType, NodeRole, NodeRow, Status, label};
 use litefs_api::verdict::{Problem, State};
 use litefs_base::entries::{LONG_SETUP, NEVER_ENDS, Phase};
 use litefs_base::illness::{Cause, Hold, STEADY};
+use litefs_rpc::Protection;
+use litefs_rpc::layout::{REFUSAL_REMEDY, is_refusal};
 
 /// A replica that lacks commits, and has not been caught up for so long, is behind.
 const BEHIND_MS: u64 = 5000;

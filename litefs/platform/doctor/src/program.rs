@@ -5,11 +5,11 @@ use std::path::Path;
 
 use super::problems::{Found, rows};
 use super::{Finding, checks};
-use litefs_api::behaviour::{Page, ProgramBehaviour, STEADY_GAP_MS, Written};
 use litefs_api::releases::stands_aside;
 use litefs_api::status::{NodeRow, NodeStatus, Status};
 use litefs_base::illness::Cause;
 use litefs_base::shell::{flag, word};
+use litefs_rpc::behaviour::{Page, ProgramBehaviour, STEADY_GAP_MS, Written};
 
 /// Responses that are further apart may differ because time has passed.
 pub const COMPARABLE_MS: u64 = 60_000;

@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 
 use crate::checks;
 use crate::problems::{Found, before, name, names, rows};
-use litefs_api::deploys::{ReleaseState, Releases, Stage};
 use litefs_api::releases::{show_aftermath, stands_aside, unfinished};
 use litefs_api::status::{NodeRole, NodeRow, Status};
 use litefs_base::illness::Cause;
 use litefs_base::shell;
+use litefs_rpc::deploys::{ReleaseState, Releases, Stage};
 
 /// A rollout has replaced all nodes within this time.
 const ROLLOUT_MS: i64 = 15 * 60_000;

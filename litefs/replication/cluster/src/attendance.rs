@@ -8,7 +8,7 @@ use litefs_consensus::{NodeId, View};
 use super::election::{Election, peer};
 use super::tasks::Elected;
 use super::voters::names;
-use litefs_api::cluster::Peer;
+use litefs_rpc::cluster::Peer;
 
 /// The voters that this node does not reach, each with its error.
 type Missing = BTreeMap<NodeId, String>;

@@ -15,10 +15,10 @@ use tokio::sync::watch;
 use crate::peers::Peers;
 use crate::ports::Ports;
 use crate::quorum::Quorum;
-use litefs_api::cluster::{FenceRequest, Peer, show_id};
 use litefs_base::timeouts::ADMISSION;
 use litefs_config::{Resolved, Role};
 use litefs_protocol::epochs;
+use litefs_rpc::cluster::{FenceRequest, Peer, show_id};
 use litefs_stream::replicas::Replicas;
 
 /// How often the loops check for work without being woken.

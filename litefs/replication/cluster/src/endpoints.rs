@@ -20,16 +20,15 @@ use crate::peers::Peers;
 use crate::ports::Ports;
 use crate::voters::joining::Joining;
 use crate::voters::{Occasion, Voters};
-use litefs_api::NodeError;
-use litefs_api::client::{Client, ClientError};
-use litefs_api::cluster::{
-    Added, Answering, ClusterApi, FenceReply, FenceRequest, HELD, Invitation, JoinReply,
-    JoinRequest, MOVED, Overview, Peer, parse_id, show_id,
-};
-use litefs_api::status::Detail;
 use litefs_config::NodeUrl;
 use litefs_db::NodeContext;
 use litefs_protocol::timing::ELECTION_NEWS;
+use litefs_rpc::NodeError;
+use litefs_rpc::client::{Client, ClientError};
+use litefs_rpc::cluster::{
+    Added, FenceReply, FenceRequest, HELD, Invitation, JoinReply, JoinRequest, MOVED, Overview,
+    Peer, parse_id, show_id,
+};
 use litefs_store::identity::NEW_NODE;
 
 /// How long this node may take to apply an agreed setting.
@@ -42,7 +41,7 @@ const ASK_AGAIN: Duration = Duration::from_secs(5);
 const SEE_STATUS: &str = "see `litefs status`, and try again";
 
 /// Answers the requests of other nodes and of the operator's commands.
-pub(crate) struct Endpoints {
+pub struct Endpoints {
     pub(crate) election: Arc<Election>,
     pub(crate) cluster: Cluster,
     pub(crate) peers: Peers,
@@ -121,7 +120,7 @@ impl Endpoints {
         let rest = view.voters.iter().filter(|(id, _)| **id != node);
         let asked = rest.map(|(id, member)| async {
             let is_here = *id == self.node.node_id;
-            let answers = is_here || self.peers.status(&member.url, Detail::Nodes).await.is_ok();
+            let answers = is_here || self.peers.responds(&member.url).await;
             (format!("{} ({})", member.hostname, member.url), answers)
         });
         let rest = futures_util::future::join_all(asked).await;
@@ -268,10 +267,9 @@ impl Endpoints {
         }
         Ok(())
     }
-}
 
-impl ClusterApi for Endpoints {
-    fn overview(&self) -> Overview {
+    /// Says what this node knows.
+    pub(crate) fn overview(&self) -> Overview {
         let election = &self.election;
         let (view, node) = (self.cluster.view(), &self.node);
         let me = peer(election.node_id(), &election.me);
@@ -321,139 +319,141 @@ impl ClusterApi for Endpoints {
         }
     }
 
-    fn may_return(&self, node: u64) -> bool {
+    /// Says whether a former member may join again without an operator.
+    pub(crate) fn may_return(&self, node: u64) -> bool {
         self.cluster.view().state.may_return(node)
     }
 
-    fn leave(&self, request: FenceRequest) -> Answering<'_, ()> {
-        Box::pin(async move {
-            self.check(&request.cluster_id)?;
-            self.check_primary()?;
-            let voters = self.voters.clone();
-            // A change of the voters goes on even if the node that asked has stopped.
-            let reviewing = tokio::spawn(async move { voters.review(Occasion::Leaving).await });
-            let reviewed = reviewing.await.map_err(|e| failed("leave")(e.into()))?;
-            reviewed.map_err(failed("leave"))
-        })
+    /// Takes the votes of members that stop or are no candidates, where others remain.
+    pub(crate) async fn leave(&self, request: FenceRequest) -> Result<(), NodeError> {
+        self.check(&request.cluster_id)?;
+        self.check_primary()?;
+        let voters = self.voters.clone();
+        // A change of the voters goes on even if the node that asked has stopped.
+        let reviewing = tokio::spawn(async move { voters.review(Occasion::Leaving).await });
+        let reviewed = reviewing.await.map_err(|e| failed("leave")(e.into()))?;
+        reviewed.map_err(failed("leave"))
     }
 
-    fn recover(&self, survivors: Vec<String>, is_forced: bool) -> Answering<'_, ()> {
-        Box::pin(async move {
-            let recovered = async {
-                let (own, durability) = (self.overview(), self.first_durability);
-                let agreed = (&survivors[..], is_forced);
-                match recover(&self.election, own, agreed, &self.joining, durability).await? {
-                    Some(url) => self.peers.recover(&url, &survivors, is_forced).await,
-                    None => Ok(()),
-                }
-            };
-            recovered.await.map_err(|error| NodeError::Conflict {
-                what: format!("the cluster is not recovered: {error:#}"),
-                remedy: "see `litefs status`".to_owned(),
-            })
-        })
-    }
-
-    fn raft(&self, request: Bytes) -> Answering<'_, Bytes> {
-        Box::pin(async move {
-            self.check_is_settled()?;
-            Ok(self.cluster.handle(request).await)
-        })
-    }
-
-    fn fence(&self, request: FenceRequest) -> Answering<'_, FenceReply> {
-        Box::pin(async move {
-            self.check(&request.cluster_id)?;
-            let (roles, epoch) = (self.follower.roles.clone(), request.epoch);
-            // Raft must confirm the epoch. An epoch without an election would lock the cluster out.
-            let mut views = self.cluster.watch();
-            let is_seen = self.ports.newest_epoch() >= epoch;
-            let known = views.wait_for(|view| view.epoch >= epoch);
-            let patience = ELECTION_NEWS + self.peers.slack();
-            if !is_seen && tokio::time::timeout(patience, known).await.is_err() {
-                return Err(NodeError::NotReady(format!(
-                    "this node has not heard of an election in epoch {epoch}"
-                )));
+    /// Makes the nodes that answer the voters. Those with these ids must be among them.
+    pub(crate) async fn recover(
+        &self,
+        survivors: Vec<String>,
+        is_forced: bool,
+    ) -> Result<(), NodeError> {
+        let recovered = async {
+            let (own, durability) = (self.overview(), self.first_durability);
+            let agreed = (&survivors[..], is_forced);
+            match recover(&self.election, own, agreed, &self.joining, durability).await? {
+                Some(url) => self.peers.recover(&url, &survivors, is_forced).await,
+                None => Ok(()),
             }
-            let report = tokio::task::spawn_blocking(move || fence_here(&roles, epoch))
-                .await
-                .map_err(|e| failed("fence")(e.into()))?
-                .map_err(failed("fence"))?;
-            let winner = parse_id(&request.node).map(|id| self.election.name_of(id));
-            let winner = winner.unwrap_or_else(|_| request.node.clone());
-            tracing::info!(epoch, winner, "fenced for a new epoch");
-            self.follower.expect_primary(&request);
-            let mut reply = write_reply(&report);
-            if self.election.is_witness() {
-                let note = self.ports.data_dir.witnessed();
-                reply.witnessed = Some(note.map_err(failed("fence"))?);
-            }
-            Ok(reply)
+        };
+        recovered.await.map_err(|error| NodeError::Conflict {
+            what: format!("the cluster is not recovered: {error:#}"),
+            remedy: "see `litefs status`".to_owned(),
         })
     }
 
-    fn join(&self, request: JoinRequest) -> Answering<'_, JoinReply> {
-        Box::pin(async move { self.joining.ask(&self.election, &request) })
+    /// Answers a message of Raft's.
+    pub(crate) async fn raft(&self, request: Bytes) -> Result<Bytes, NodeError> {
+        self.check_is_settled()?;
+        Ok(self.cluster.handle(request).await)
     }
 
-    fn add(&self, url: String) -> Answering<'_, Added> {
-        Box::pin(async move {
-            self.check_primary()?;
-            let asked = self.peers.overview(&url).await;
-            let found = asked.map_err(|error| NodeError::Conflict {
-                what: format!("no node that elects its primary answers at {url}: {error:#}"),
-                remedy: "start `litefs mount` there with lease.type: raft, and check the address"
-                    .to_owned(),
-            })?;
-            let added = Added {
-                node: found.node.clone(),
-                is_candidate: found.candidate || found.is_witness,
-            };
-            let id = parse_id(&found.node.id)?;
-            let view = self.cluster.view();
-            self.check_is_no_copy(&found, &view).await?;
-            if (view.voters.get(&id)).is_some_and(|voter| voter.url == found.node.url) {
-                return Ok(added);
-            }
-            let ours = self.ports.cluster_id().unwrap_or_default();
-            check_may_join(&found, &ours, &url)?;
-            // Its members will talk to it there.
-            let advertised = &found.node.url;
-            match self.peers.overview(advertised).await {
-                Ok(there) if there.node.id == found.node.id => {}
-                answer => {
-                    let instead = match answer {
-                        Ok(there) => format!("node {} answers", there.node.id),
-                        Err(error) => format!("nobody answers ({error:#})"),
-                    };
-                    return Err(NodeError::Conflict {
+    /// Ends older epochs here, and says what this node has.
+    pub(crate) async fn fence(&self, request: FenceRequest) -> Result<FenceReply, NodeError> {
+        self.check(&request.cluster_id)?;
+        let (roles, epoch) = (self.follower.roles.clone(), request.epoch);
+        // Raft must confirm the epoch. An epoch without an election would lock the cluster out.
+        let mut views = self.cluster.watch();
+        let is_seen = self.ports.newest_epoch() >= epoch;
+        let known = views.wait_for(|view| view.epoch >= epoch);
+        let patience = ELECTION_NEWS + self.peers.slack();
+        if !is_seen && tokio::time::timeout(patience, known).await.is_err() {
+            return Err(NodeError::NotReady(format!(
+                "this node has not heard of an election in epoch {epoch}"
+            )));
+        }
+        let report = tokio::task::spawn_blocking(move || fence_here(&roles, epoch))
+            .await
+            .map_err(|e| failed("fence")(e.into()))?
+            .map_err(failed("fence"))?;
+        let winner = parse_id(&request.node).map(|id| self.election.name_of(id));
+        let winner = winner.unwrap_or_else(|_| request.node.clone());
+        tracing::info!(epoch, winner, "fenced for a new epoch");
+        self.follower.expect_primary(&request);
+        let mut reply = write_reply(&report);
+        if self.election.is_witness() {
+            let note = self.ports.data_dir.witnessed();
+            reply.witnessed = Some(note.map_err(failed("fence"))?);
+        }
+        Ok(reply)
+    }
+
+    /// Takes a node in, or learns its new address.
+    pub(crate) async fn join(&self, request: JoinRequest) -> Result<JoinReply, NodeError> {
+        self.joining.ask(&self.election, &request)
+    }
+
+    /// Tells the node at an address to join.
+    pub(crate) async fn add(&self, url: String) -> Result<Added, NodeError> {
+        self.check_primary()?;
+        let asked = self.peers.overview(&url).await;
+        let found = asked.map_err(|error| NodeError::Conflict {
+            what: format!("no node that elects its primary answers at {url}: {error:#}"),
+            remedy: "start `litefs mount` there with lease.type: raft, and check the address"
+                .to_owned(),
+        })?;
+        let added = Added {
+            node: found.node.clone(),
+            is_candidate: found.candidate || found.is_witness,
+        };
+        let id = parse_id(&found.node.id)?;
+        let view = self.cluster.view();
+        self.check_is_no_copy(&found, &view).await?;
+        if (view.voters.get(&id)).is_some_and(|voter| voter.url == found.node.url) {
+            return Ok(added);
+        }
+        let ours = self.ports.cluster_id().unwrap_or_default();
+        check_may_join(&found, &ours, &url)?;
+        // Its members will talk to it there.
+        let advertised = &found.node.url;
+        match self.peers.overview(advertised).await {
+            Ok(there) if there.node.id == found.node.id => {}
+            answer => {
+                let instead = match answer {
+                    Ok(there) => format!("node {} answers", there.node.id),
+                    Err(error) => format!("nobody answers ({error:#})"),
+                };
+                return Err(NodeError::Conflict {
                         what: format!(
                             "the node at {url} says that it is reached at {advertised}, and from the primary {instead} there"
                         ),
                         remedy: "set lease.advertise-url in its litefs.yml to an address that all nodes reach, and restart it".to_owned(),
                     });
-                }
             }
-            self.mark(id, false).await?;
-            let invitation = Invitation {
-                cluster_id: ours,
-                url: self.election.me.url.clone(),
-            };
-            let invited = self.peers.invite(advertised, &invitation).await;
-            invited.map_err(|error| NodeError::Conflict {
-                what: format!("the node at {url} does not join: {error:#}"),
-                remedy: "see its log".to_owned(),
-            })?;
-            tracing::info!(
-                node = found.node.hostname,
-                url = advertised,
-                "told a node to join"
-            );
-            Ok(added)
-        })
+        }
+        self.mark(id, false).await?;
+        let invitation = Invitation {
+            cluster_id: ours,
+            url: self.election.me.url.clone(),
+        };
+        let invited = self.peers.invite(advertised, &invitation).await;
+        invited.map_err(|error| NodeError::Conflict {
+            what: format!("the node at {url} does not join: {error:#}"),
+            remedy: "see its log".to_owned(),
+        })?;
+        tracing::info!(
+            node = found.node.hostname,
+            url = advertised,
+            "told a node to join"
+        );
+        Ok(added)
     }
 
-    fn invite(&self, invitation: Invitation) -> Result<(), NodeError> {
+    /// Joins the cluster that asks for it.
+    pub(crate) fn invite(&self, invitation: Invitation) -> Result<(), NodeError> {
         if let Some(ours) = self.ports.cluster_id()
             && ours != invitation.cluster_id
         {
@@ -468,7 +468,8 @@ impl ClusterApi for Endpoints {
         Ok(())
     }
 
-    fn primary_elsewhere(&self) -> Option<String> {
+    /// Where the primary is, if it is known and not this node.
+    pub(crate) fn primary_elsewhere(&self) -> Option<String> {
         let election = &self.election;
         if self.node.is_primary() {
             return None;
@@ -481,59 +482,60 @@ impl ClusterApi for Endpoints {
         }
     }
 
-    fn remove(&self, node: u64) -> Answering<'_, ()> {
-        Box::pin(async move {
-            self.check_primary()?;
-            let view = self.cluster.view();
+    /// Takes a node out.
+    pub(crate) async fn remove(&self, node: u64) -> Result<(), NodeError> {
+        self.check_primary()?;
+        let view = self.cluster.view();
+        if !view.is_member(node) {
+            if view.state.departed.iter().any(|(id, _)| *id == node) {
+                self.joining.forget(node);
+                return self.mark(node, true).await;
+            }
+            return Err(NodeError::conflict(
+                format!("node {} is not a member of this cluster", show_id(node)),
+                "see `litefs cluster list`; a node without a vote needs no removal: stop it",
+            ));
+        }
+        self.check_majority_without(node, &view).await?;
+        if node == self.election.node_id() {
+            return self.leave_for_good().await;
+        }
+        self.mark(node, true).await?;
+        self.joining.forget(node);
+        let (voters, name) = (self.voters.clone(), self.election.name_of(node));
+        // The removal goes on even if the client disconnects.
+        let removing = tokio::spawn(async move {
+            let _review = voters.review.lock().await;
+            let view = voters.cluster.view();
             if !view.is_member(node) {
-                if view.state.departed.iter().any(|(id, _)| *id == node) {
-                    self.joining.forget(node);
-                    return self.mark(node, true).await;
-                }
-                return Err(NodeError::conflict(
-                    format!("node {} is not a member of this cluster", show_id(node)),
-                    "see `litefs cluster list`; a node without a vote needs no removal: stop it",
-                ));
+                return Ok(()); // a review has dropped it meanwhile
             }
-            self.check_majority_without(node, &view).await?;
-            if node == self.election.node_id() {
-                return self.leave_for_good().await;
+            if !view.voters.contains_key(&node) {
+                return Ok(voters.cluster.remove(node).await?);
             }
-            self.mark(node, true).await?;
-            self.joining.forget(node);
-            let (voters, name) = (self.voters.clone(), self.election.name_of(node));
-            // The removal goes on even if the client disconnects.
-            let removing = tokio::spawn(async move {
-                let _review = voters.review.lock().await;
-                let view = voters.cluster.view();
-                if !view.is_member(node) {
-                    return Ok(()); // a review has dropped it meanwhile
-                }
-                if !view.voters.contains_key(&node) {
-                    return Ok(voters.cluster.remove(node).await?);
-                }
-                let stay = view.voters.iter().filter(|(id, _)| **id != node);
-                let goal = stay.map(|(id, m)| (*id, m.url.clone())).collect();
-                let change = voters.cluster.remove(node);
-                voters.change_voters(goal, change).await
-            });
-            let removed = removing.await.map_err(|e| failed("remove")(e.into()))?;
-            removed.map_err(|error| match error.downcast::<litefs_consensus::Error>() {
-                Ok(error) => raft_error(error),
-                Err(error) => NodeError::conflict(format!("{error:#}"), SEE_STATUS),
-            })?;
-            tracing::info!(node = name, id = show_id(node), "a node was removed");
-            Ok(())
-        })
+            let stay = view.voters.iter().filter(|(id, _)| **id != node);
+            let goal = stay.map(|(id, m)| (*id, m.url.clone())).collect();
+            let change = voters.cluster.remove(node);
+            voters.change_voters(goal, change).await
+        });
+        let removed = removing.await.map_err(|e| failed("remove")(e.into()))?;
+        removed.map_err(|error| match error.downcast::<litefs_consensus::Error>() {
+            Ok(error) => raft_error(error),
+            Err(error) => NodeError::conflict(format!("{error:#}"), SEE_STATUS),
+        })?;
+        tracing::info!(node = name, id = show_id(node), "a node was removed");
+        Ok(())
     }
 
-    fn opened(&self, request: FenceRequest) {
+    /// Hears that a primary takes writes now.
+    pub(crate) fn opened(&self, request: FenceRequest) {
         if self.check(&request.cluster_id).is_ok() {
             self.follower.expect_primary(&request);
         }
     }
 
-    fn accepted(&self, request: FenceRequest) {
+    /// Hears that a node has all that an epoch began with.
+    pub(crate) fn accepted(&self, request: FenceRequest) {
         if let Ok(id) = parse_id(&request.node)
             && self.check(&request.cluster_id).is_ok()
         {
@@ -541,69 +543,67 @@ impl ClusterApi for Endpoints {
         }
     }
 
-    fn set_durability(
+    /// Sets when commits return, of one database or of all that have no setting of their own.
+    pub(crate) async fn set_durability(
         &self,
         db: Option<String>,
         value: Option<Durability>,
-    ) -> Answering<'_, Vec<String>> {
-        Box::pin(async move {
-            if value == Some(Durability::Gated) {
-                check_all_know_gated(&self.election, &self.voters.replicas).await?;
-            }
-            let set = litefs_consensus::Command::SetDurability {
-                db: db.clone(),
-                value,
-            };
-            let mut views = self.cluster.watch();
-            let done = self.cluster.propose(set).await;
-            done.map_err(raft_error)?;
-            let is_known = views.wait_for(|view| match &db {
-                Some(db) => view.state.databases.get(db).copied() == value,
-                None => view.state.durability == value.unwrap_or_default(),
+    ) -> Result<Vec<String>, NodeError> {
+        if value == Some(Durability::Gated) {
+            check_all_know_gated(&self.election, &self.voters.replicas).await?;
+        }
+        let set = litefs_consensus::Command::SetDurability {
+            db: db.clone(),
+            value,
+        };
+        let mut views = self.cluster.watch();
+        let done = self.cluster.propose(set).await;
+        done.map_err(raft_error)?;
+        let is_known = views.wait_for(|view| match &db {
+            Some(db) => view.state.databases.get(db).copied() == value,
+            None => view.state.durability == value.unwrap_or_default(),
+        });
+        // A later request may have changed the setting again.
+        let _ = tokio::time::timeout(SETTLE, is_known).await;
+        // The promise of `gated` begins before the command returns.
+        if self.node.is_primary() {
+            self.ports.switch_gates_on();
+        }
+        self.ports.warn_of_unheld();
+        Ok(self.ports.unheld())
+    }
+
+    /// Sets the region whose voters are to have the primary's role; empty: none.
+    pub(crate) async fn set_preferred_region(&self, region: String) -> Result<(), NodeError> {
+        let cluster = &self.cluster;
+        let view = cluster.view();
+        let regions: BTreeSet<&str> = (view.voters.values().chain(view.learners.values()))
+            .map(|member| member.region.as_str())
+            .filter(|known| !known.is_empty())
+            .collect();
+        if !region.is_empty() && !regions.contains(region.as_str()) {
+            let known: Vec<&str> = regions.into_iter().collect();
+            return Err(NodeError::Conflict {
+                what: format!("no voter is in region `{region}`"),
+                remedy: match known.is_empty() {
+                    true => "set lease.region on the voters first".to_owned(),
+                    false => format!("name one of {}", known.join(", ")),
+                },
             });
-            // A later request may have changed the setting again.
-            let _ = tokio::time::timeout(SETTLE, is_known).await;
-            // The promise of `gated` begins before the command returns.
-            if self.node.is_primary() {
-                self.ports.switch_gates_on();
-            }
-            self.ports.warn_of_unheld();
-            Ok(self.ports.unheld())
-        })
+        }
+        let mut views = cluster.watch();
+        let set = litefs_consensus::Command::SetPreferredRegion(region.clone());
+        cluster.propose(set).await.map_err(raft_error)?;
+        let is_known = views.wait_for(|view| view.state.preferred_region == region);
+        // A later request may have changed the setting again.
+        let _ = tokio::time::timeout(SETTLE, is_known).await;
+        Ok(())
     }
 
-    fn set_preferred_region(&self, region: String) -> Answering<'_, ()> {
-        Box::pin(async move {
-            let cluster = &self.cluster;
-            let view = cluster.view();
-            let regions: BTreeSet<&str> = (view.voters.values().chain(view.learners.values()))
-                .map(|member| member.region.as_str())
-                .filter(|known| !known.is_empty())
-                .collect();
-            if !region.is_empty() && !regions.contains(region.as_str()) {
-                let known: Vec<&str> = regions.into_iter().collect();
-                return Err(NodeError::Conflict {
-                    what: format!("no voter is in region `{region}`"),
-                    remedy: match known.is_empty() {
-                        true => "set lease.region on the voters first".to_owned(),
-                        false => format!("name one of {}", known.join(", ")),
-                    },
-                });
-            }
-            let mut views = cluster.watch();
-            let set = litefs_consensus::Command::SetPreferredRegion(region.clone());
-            cluster.propose(set).await.map_err(raft_error)?;
-            let is_known = views.wait_for(|view| view.state.preferred_region == region);
-            // A later request may have changed the setting again.
-            let _ = tokio::time::timeout(SETTLE, is_known).await;
-            Ok(())
-        })
-    }
-
-    fn handoff(&self, to: Option<u64>) -> Answering<'_, Peer> {
-        Box::pin(async move {
-            self.check_primary()?;
-            match self.handoff.hand_over_unless_held(to).await {
+    /// Gives the primary's role to a node, or to the one that suits best.
+    pub(crate) async fn handoff(&self, to: Option<u64>) -> Result<Peer, NodeError> {
+        self.check_primary()?;
+        match self.handoff.hand_over_unless_held(to).await {
                 Ok(Some(peer)) => Ok(peer),
                 Ok(None) => Err(NodeError::Conflict {
                     what: format!(
@@ -620,75 +620,72 @@ impl ClusterApi for Endpoints {
                     .to_owned(),
                 }),
             }
-        })
     }
 
-    fn hold(&self) -> Answering<'_, Box<dyn Send>> {
-        Box::pin(async move {
-            // A handoff that has begun ends first, so the command sees its result.
-            let _no_handoff = self.handoff.handing_over.lock().await;
-            Ok(Box::new(self.handoff.holds.take()) as Box<dyn Send>)
-        })
+    /// Keeps the primary's role on this node, once it has it, until the result is dropped.
+    pub(crate) async fn hold(&self) -> Result<Box<dyn Send>, NodeError> {
+        // A handoff that has begun ends first, so the command sees its result.
+        let _no_handoff = self.handoff.handing_over.lock().await;
+        Ok(Box::new(self.handoff.holds.take()) as Box<dyn Send>)
     }
 
-    fn promote(&self) -> Answering<'_, Peer> {
-        Box::pin(async move {
-            let election = &self.election;
-            let me = peer(election.node_id(), &election.me);
-            if self.node.is_primary() {
-                return Ok(me);
+    /// Takes the primary's role.
+    pub(crate) async fn promote(&self) -> Result<Peer, NodeError> {
+        let election = &self.election;
+        let me = peer(election.node_id(), &election.me);
+        if self.node.is_primary() {
+            return Ok(me);
+        }
+        if election.is_witness() {
+            let what = "a witness has no databases, and is never the primary";
+            return Err(NodeError::conflict(what, "promote a candidate"));
+        }
+        if self.ports.ledger.fitness() < litefs_rpc::deploys::Fitness::Booting {
+            let what = "this node stops, or does not have the current release";
+            let remedy =
+                "promote another node, or make this one's release current with `litefs deploy`";
+            return Err(NodeError::conflict(what, remedy));
+        }
+        if !election.is_settled() {
+            let what = "this node has a new address, and may run on a copy of a volume";
+            return Err(NodeError::conflict(what, "see its log"));
+        }
+        let view = self.cluster.view();
+        let id = election.node_id();
+        if !view.is_member(id) || !election.is_candidate() {
+            let remedy = match self.election.is_candidate() {
+                true => "a node becomes a voter once it has caught up; see `litefs status`",
+                false => "it has `lease.candidate: false`; promote a candidate",
+            };
+            let what = "this node does not vote in its cluster";
+            return Err(NodeError::conflict(what, remedy));
+        }
+        if self.ports.condition().is_draining() {
+            let remedy = "run `litefs drain --undo` first";
+            return Err(NodeError::conflict("this node drains", remedy));
+        }
+        if self.ports.store.lacks_section() && self.handoff.find_successor(None).await.is_ok() {
+            let what = "the cluster replicates files, and this node lacks the section `files`";
+            return Err(NodeError::conflict(what, "add it, and restart the node"));
+        }
+        // `litefs run -promote` holds the role. It may be the very program that keeps failing.
+        if !self.handoff.holds.any() {
+            self.ports.condition().pardon_programs();
+        }
+        if let Some(illness) = self.ports.condition().illness() {
+            let what = format!("this node is ill: {}", illness.why);
+            return Err(NodeError::conflict(what, illness.cause.remedy()));
+        }
+        self.ask_for_role().await?;
+        let deadline = tokio::time::Instant::now() + PROMOTE;
+        while !self.node.is_known_as_primary() {
+            if tokio::time::Instant::now() > deadline {
+                return Err(NodeError::NotReady(
+                    "this node did not become the primary".to_owned(),
+                ));
             }
-            if election.is_witness() {
-                let what = "a witness has no databases, and is never the primary";
-                return Err(NodeError::conflict(what, "promote a candidate"));
-            }
-            if self.ports.ledger.fitness() < litefs_api::deploys::Fitness::Booting {
-                let what = "this node stops, or does not have the current release";
-                let remedy =
-                    "promote another node, or make this one's release current with `litefs deploy`";
-                return Err(NodeError::conflict(what, remedy));
-            }
-            if !election.is_settled() {
-                let what = "this node has a new address, and may run on a copy of a volume";
-                return Err(NodeError::conflict(what, "see its log"));
-            }
-            let view = self.cluster.view();
-            let id = election.node_id();
-            if !view.is_member(id) || !election.is_candidate() {
-                let remedy = match self.election.is_candidate() {
-                    true => "a node becomes a voter once it has caught up; see `litefs status`",
-                    false => "it has `lease.candidate: false`; promote a candidate",
-                };
-                let what = "this node does not vote in its cluster";
-                return Err(NodeError::conflict(what, remedy));
-            }
-            if self.ports.condition().is_draining() {
-                let remedy = "run `litefs drain --undo` first";
-                return Err(NodeError::conflict("this node drains", remedy));
-            }
-            if self.ports.store.lacks_section() && self.handoff.find_successor(None).await.is_ok() {
-                let what = "the cluster replicates files, and this node lacks the section `files`";
-                return Err(NodeError::conflict(what, "add it, and restart the node"));
-            }
-            // `litefs run -promote` holds the role. It may be the very program that keeps failing.
-            if !self.handoff.holds.any() {
-                self.ports.condition().pardon_programs();
-            }
-            if let Some(illness) = self.ports.condition().illness() {
-                let what = format!("this node is ill: {}", illness.why);
-                return Err(NodeError::conflict(what, illness.cause.remedy()));
-            }
-            self.ask_for_role().await?;
-            let deadline = tokio::time::Instant::now() + PROMOTE;
-            while !self.node.is_known_as_primary() {
-                if tokio::time::Instant::now() > deadline {
-                    return Err(NodeError::NotReady(
-                        "this node did not become the primary".to_owned(),
-                    ));
-                }
-                tokio::time::sleep(Duration::from_millis(2)).await;
-            }
-            Ok(me)
-        })
+            tokio::time::sleep(Duration::from_millis(2)).await;
+        }
+        Ok(me)
     }
 }

@@ -8,11 +8,11 @@ use litefs_consensus::NodeId;
 
 use crate::ports::Ports;
 use crate::roles::Roles;
-use litefs_api::cluster::{FenceReply, FencedDb, parse_id, show_id};
 use litefs_base::DbName;
 use litefs_db::range::Origin;
 use litefs_protocol::choice::{DbReport, Report};
 use litefs_protocol::fence::Step;
+use litefs_rpc::cluster::{FenceReply, FencedDb, parse_id, show_id};
 
 /// Ends older epochs on this node, and reports its positions. Blocks.
 pub(crate) fn fence_here(roles: &Roles, epoch: u64) -> anyhow::Result<Report> {

@@ -8,8 +8,8 @@ use tokio::sync::watch;
 
 use crate::election::Election;
 use crate::roles::Roles;
-use litefs_api::cluster::{FenceRequest, show_id};
 use litefs_protocol::timing::RETRY;
+use litefs_rpc::cluster::{FenceRequest, show_id};
 
 /// Points the receiver at the primary. `target` has the address that the receiver follows.
 pub struct Follower {

@@ -11,9 +11,9 @@ use std::time::Duration;
 use litefs_consensus::{Cluster, Command, Home, View};
 use parking_lot::Mutex;
 
-use litefs_api::layout::{self, Source};
 use litefs_base::clock::wall_ms;
 use litefs_protocol::home::{self, Demand, Distances};
+use litefs_rpc::layout::{self, Source};
 use litefs_stream::replicas::Replicas;
 
 /// Requests from further regions are not counted.

@@ -26,8 +26,8 @@ use tokio::sync::watch;
 use crate::election::Election;
 use crate::peers::Peers;
 use crate::ports::Ports;
-use litefs_api::cluster::{Invitation, Overview, Process, show_id};
 use litefs_protocol::copies::{self, Answers, Heard};
+use litefs_rpc::cluster::{Invitation, Overview, Process, show_id};
 use litefs_store::identity::NEW_NODE;
 
 /// How long a node that has moved looks for its cluster before it logs what it waits for.
@@ -41,7 +41,7 @@ pub struct Identity {
     pub(crate) target: watch::Sender<Option<String>>,
     pub(crate) instance: u64,
     pub(crate) started: Instant,
-    pub(crate) deployment: litefs_api::layout::Deployment,
+    pub(crate) deployment: litefs_rpc::layout::Deployment,
     /// The address at which the data directory was last used, if that is another one.
     pub(crate) former: Option<String>,
     /// Why this node must stop. A leaf lock.

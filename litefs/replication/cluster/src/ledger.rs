@@ -14,12 +14,12 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
-use litefs_api::deploys::{Fitness, ReleaseState, Releases, Report, Service, Stage};
 use litefs_base::DbName;
 use litefs_base::output::InFlight;
 use litefs_db::NodeContext;
 use litefs_protocol::deploys::exposure::Exposure;
 use litefs_protocol::deploys::steps::service;
+use litefs_rpc::deploys::{Fitness, ReleaseState, Releases, Report, Service, Stage};
 use litefs_store::Store;
 use litefs_store::data_dir::DataDir;
 

@@ -31,6 +31,7 @@ pub mod ports;
 pub mod primary_programs;
 mod quorum;
 pub mod roles;
+pub mod routes;
 pub mod standbys;
 pub mod stored_identity;
 mod takeover;

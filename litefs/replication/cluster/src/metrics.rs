@@ -8,8 +8,8 @@ use litefs_consensus::{NodeId, View};
 
 use crate::ports::Ports;
 use crate::tasks::Elected;
-use litefs_api::{MetricKind, MetricsText};
 use litefs_db::Db;
+use litefs_rpc::{MetricKind, MetricsText};
 
 const UP: &str = "litefs_member_up";
 const IS_VOTER: &str = "litefs_member_is_voter";

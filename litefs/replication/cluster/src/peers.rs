@@ -16,18 +16,14 @@ use parking_lot::Mutex;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use litefs_api::client::path_with_query;
-use litefs_api::cluster::{
-    FenceReply, FenceRequest, Invitation, JoinReply, JoinRequest, Overview, Peer, show_id,
-};
-use litefs_api::deploys;
-use litefs_api::heartbeats::Heartbeats;
-use litefs_api::illness::Report;
-use litefs_api::incidents::Facts;
-use litefs_api::logs::{self, Logs};
-use litefs_api::status::{Detail, NodeStatus};
-use litefs_api::summary::{Choice, Pick};
 use litefs_net::{Dialer, Pool};
+use litefs_rpc::cluster::{
+    FenceReply, FenceRequest, Invitation, JoinReply, JoinRequest, Overview, Peer, Positions,
+    show_id,
+};
+use litefs_rpc::deploys;
+use litefs_rpc::heartbeats::Heartbeats;
+use litefs_rpc::illness::Report;
 
 // Raft's probes keep the connections between voters open.
 const _: () =
@@ -35,7 +31,7 @@ const _: () =
 
 /// How long a node may take to answer a simple request, besides [`Peers::slack`]. That includes a
 /// handshake with a node whose distance is not known yet.
-const ASK: Duration = Duration::from_secs(2);
+pub const ASK: Duration = Duration::from_secs(2);
 
 /// Asks other nodes, over connections that are kept.
 #[derive(Debug, Clone)]
@@ -152,29 +148,15 @@ impl Peers {
         recovered.map(|_: serde_json::Value| ())
     }
 
-    /// Asks a node for its own status only.
-    pub async fn status(&self, url: &str, detail: Detail) -> anyhow::Result<NodeStatus> {
-        let path = format!("/v1/status?only=node&{}", detail.query());
-        self.get(url, &path).await
+    /// Asks a node where its databases are.
+    pub(crate) async fn positions(&self, url: &str) -> anyhow::Result<Positions> {
+        self.get(url, "/v1/status?only=node&detail=databases").await
     }
 
-    /// Asks a node for its part of a summary.
-    pub async fn picked_status(&self, url: &str, pick: &Pick) -> anyhow::Result<NodeStatus> {
-        let path = path_with_query("/v1/status", "pick", &serde_json::to_string(pick)?);
-        self.get(url, &format!("{path}&only=node")).await
-    }
-
-    /// Asks the primary which databases a summary needs.
-    pub async fn choice(&self, url: &str, text: &str) -> anyhow::Result<Choice> {
-        let path = path_with_query("/v1/status", "db", text);
-        // A release without summaries sends its own status, which is quick and does not parse.
-        self.get(url, &format!("{path}&only=node&choice=true&detail=nodes"))
-            .await
-    }
-
-    pub async fn logs(&self, url: &str, after_no: i64) -> anyhow::Result<Logs> {
-        self.get(url, &format!("{}?after={after_no}", logs::PATH))
-            .await
+    /// Returns whether a node responds at this address.
+    pub(crate) async fn responds(&self, url: &str) -> bool {
+        let path = "/v1/status?only=node&detail=nodes";
+        self.get::<Positions>(url, path).await.is_ok()
     }
 
     pub(crate) async fn fence(
@@ -217,11 +199,6 @@ impl Peers {
         self.post(url, deploys::STEP_PATH, request, patience).await
     }
 
-    /// Sends facts of incidents, and gets those that this node lacks.
-    pub async fn exchange_facts(&self, url: &str, ours: &Facts) -> anyhow::Result<Facts> {
-        self.post(url, "/v1/incidents/facts", ours, ASK).await
-    }
-
     /// Sends a message of Raft's: by one of `heartbeats` if that works, and otherwise as a request.
     async fn send_to_raft(
         &self,
@@ -258,12 +235,14 @@ impl Peers {
             .await
     }
 
-    async fn get<T: DeserializeOwned>(&self, url: &str, path: &str) -> anyhow::Result<T> {
+    /// Gets JSON from a node.
+    pub async fn get<T: DeserializeOwned>(&self, url: &str, path: &str) -> anyhow::Result<T> {
         let head = Request::get(format!("{}{path}", base(url)));
         self.ask_for_json(head, Bytes::new(), ASK).await
     }
 
-    async fn post<T: DeserializeOwned>(
+    /// Sends JSON to a node, and gets JSON.
+    pub async fn post<T: DeserializeOwned>(
         &self,
         url: &str,
         path: &str,

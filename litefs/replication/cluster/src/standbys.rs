@@ -9,8 +9,8 @@ use tokio::sync::oneshot;
 use tokio::task::{AbortHandle, JoinSet};
 
 use crate::following::Follower;
-use litefs_api::HttpDial;
-use litefs_api::standby::Standby;
+use litefs_rpc::HttpDial;
+use litefs_rpc::standby::Standby;
 use litefs_stream::receive::{Dial, DialError, Dialing};
 
 /// How often the list of voters is read, and a voter is tried that cannot be reached.

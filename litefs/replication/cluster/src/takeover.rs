@@ -21,14 +21,14 @@ use crate::fetch::FetchSink;
 use crate::ports::Ports;
 use crate::roles::{Promotion, Roles};
 use crate::witness;
-use litefs_api::HttpDial;
-use litefs_api::cluster::{FenceReply, show_id};
 use litefs_base::{DbName, chain};
 use litefs_db::Ended;
 use litefs_protocol::choice::Wanted;
 use litefs_protocol::epochs;
 use litefs_protocol::takeover::{Action, Event, Positions, Stream, Takeover, Won, fetch_outcome};
 use litefs_protocol::timing::FENCE_PATIENCE;
+use litefs_rpc::HttpDial;
+use litefs_rpc::cluster::{FenceReply, show_id};
 use litefs_store::Store;
 use litefs_stream::receive::{ReceiveConfig, Receiver};
 

@@ -46,9 +46,8 @@ use crate::takeover::Winner;
 use crate::voters::Voters;
 use crate::voters::joining::Joining;
 use crate::{election_loop, witness};
-use litefs_api::cluster::ClusterApi;
-use litefs_api::layout::Deployment;
 use litefs_config::{Layout, Resolved, Role};
+use litefs_rpc::layout::Deployment;
 use litefs_store::data_dir::DataDir;
 use litefs_stream::replicas::Replicas;
 
@@ -67,7 +66,7 @@ pub struct Elected {
     pub(crate) voters: Arc<Voters>,
     pub handoff: Arc<Handoff>,
     pub home: Arc<Keeper>,
-    pub api: Arc<dyn ClusterApi>,
+    pub api: Arc<Endpoints>,
     config: Resolved,
     /// Keeps the role here until the setup commands of `exec` have ended.
     setup: Arc<Mutex<Option<Hold>>>,

@@ -8,9 +8,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::election::Election;
-use litefs_api::cluster::FenceReply;
-use litefs_api::status::Detail;
 use litefs_protocol::witness::Floor;
+use litefs_rpc::cluster::FenceReply;
 use litefs_store::Store;
 use litefs_store::data_dir::{DataDir, Witnessed};
 
@@ -47,7 +46,7 @@ pub(crate) async fn keep_notes(election: Arc<Election>) {
 async fn ask_primary(election: &Election) -> Option<Witnessed> {
     let view = election.view_with_addresses();
     let url = view.leader?.1.url;
-    let status = election.peers.status(&url, Detail::Databases).await.ok()?;
+    let status = election.peers.positions(&url).await.ok()?;
     let is_ours = status.cluster_id == Some(election.cluster.cluster_id());
     let positions = status.databases.into_iter().map(|db| (db.name, db.pos));
     (status.is_primary && is_ours).then(|| Witnessed {

@@ -18,12 +18,12 @@ use super::nodes::Nodes;
 use super::port::Primary;
 use super::positions::{Positions, Wanted};
 use super::token::{self, Token};
-use litefs_api::NodeError;
-use litefs_api::client::path_with_queries;
-use litefs_api::error::required;
-use litefs_api::routes::{Form, Kind, Need, Route, Table};
 use litefs_base::{DatabaseFilter, DbName};
 use litefs_config::{Consistency, GoDuration};
+use litefs_rpc::NodeError;
+use litefs_rpc::client::path_with_queries;
+use litefs_rpc::error::required;
+use litefs_rpc::routes::{Form, Kind, Need, Route, Table};
 
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(10);
 const MAX_TIMEOUT: Duration = Duration::from_secs(3600);

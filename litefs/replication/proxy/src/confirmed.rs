@@ -9,8 +9,8 @@ use futures_util::FutureExt as _;
 use serde::{Deserialize, Serialize};
 
 use super::port::GatePort;
-use litefs_api::NodeError;
-use litefs_api::client::path_with_queries;
+use litefs_rpc::NodeError;
+use litefs_rpc::client::path_with_queries;
 
 /// The response, once all that programs could see is confirmed.
 #[derive(Debug, Serialize, Deserialize)]

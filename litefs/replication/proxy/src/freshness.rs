@@ -20,8 +20,8 @@ use super::peer::Peer;
 use super::port::{Primary, replaced};
 use super::positions::{List, Positions, Wanted};
 use super::token::{self, Token};
-use litefs_api::client::path_with_query;
 use litefs_base::{DatabaseFilter, DbName};
+use litefs_rpc::client::path_with_query;
 
 /// Route of the node's port.
 const PATH: &str = "/v1/positions";

@@ -55,5 +55,5 @@ pub(crate) fn check_url(url: &PathAndQuery) {
             .map(|it| it.key),
     );
     assert!(keys.len() <= 17 && (0..keys.len()).all(|at| !keys[..at].contains(&keys[at])));
-    assert!(litefs_api::pages::name("GET", url.path(), url.query()).len() < 4200);
+    assert!(litefs_rpc::pages::name("GET", url.path(), url.query()).len() < 4200);
 }

@@ -330,7 +330,7 @@ impl Proxy {
             && method == Method::GET
             && !asked.is_endless;
         inbound.routed = Routed {
-            name: litefs_api::pages::name(method.as_str(), url.path(), url.query()),
+            name: litefs_rpc::pages::name(method.as_str(), url.path(), url.query()),
             why,
             is_forwarded,
             is_writer: is_local.map_or(url.query().is_some(), |is_local| !is_local),
@@ -647,7 +647,7 @@ impl Proxy {
                     self.health.note(answer.status());
                     // Only nodes say so.
                     answer.headers_mut().remove(headers::REFUSED);
-                    litefs_api::early::strip(answer.headers_mut());
+                    litefs_rpc::early::strip(answer.headers_mut());
                     if let Some(in_flight) = in_flight {
                         answer.extensions_mut().insert(in_flight);
                     }

@@ -26,9 +26,9 @@ use super::body::{BodyError, Polled};
 use super::links::MAX_HEAD_LEN;
 use super::port::GatePort;
 use super::window::Window;
-use litefs_api::early::{self, Encoder, Leaving, MarkText, Taking};
 use litefs_base::timeouts::COMMIT_PATIENCE;
 use litefs_net::memory_budget::{Claim, Part, Use};
+use litefs_rpc::early::{self, Encoder, Leaving, MarkText, Taking};
 
 /// A small frame counts as so many bytes, because of its mark.
 const LEAST_LEN: usize = 1 << 10;

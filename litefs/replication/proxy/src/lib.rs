@@ -76,9 +76,9 @@ use tokio::runtime::Handle;
 
 use answer::Refusal;
 use handle::Proxy;
-use litefs_api::Forwarded;
 use litefs_config as config;
 use litefs_net::Dialer;
+use litefs_rpc::Forwarded;
 use nodes::Nodes;
 use positions::Positions;
 use server::Running;
@@ -159,13 +159,13 @@ impl Front {
 
     /// Returns the program's last responses to GETs.
     #[must_use]
-    pub fn pages(&self) -> Vec<litefs_api::behaviour::Page> {
+    pub fn pages(&self) -> Vec<litefs_rpc::behaviour::Page> {
         (self.proxy.as_ref()).map_or_else(Vec::new, |proxy| proxy.pages.all())
     }
 
     /// Returns the pages that this node's program has served most.
     #[must_use]
-    pub fn busiest_pages(&self) -> Vec<litefs_api::pages::BusyPage> {
+    pub fn busiest_pages(&self) -> Vec<litefs_rpc::pages::BusyPage> {
         let now_ms = litefs_base::clock::wall_ms();
         (self.proxy.as_ref()).map_or_else(Vec::new, |it| it.classifier.tally.lock().busiest(now_ms))
     }
@@ -305,7 +305,7 @@ async fn share_pages(proxy: &Proxy) -> Option<()> {
         proxy.nodes.peer(&url)?,
         serde_json::to_string(&report).ok()?,
     );
-    let path = litefs_api::client::path_with_query("/v1/routing", "report", &text);
+    let path = litefs_rpc::client::path_with_query("/v1/routing", "report", &text);
     let verdicts = proxy.nodes.fetch(&peer, hyper::Method::POST, &path);
     let verdicts = tokio::time::timeout(WARM, verdicts).await.ok()??;
     proxy.classifier.adopt(verdicts, &report);

@@ -3,11 +3,11 @@
 use futures_util::future::BoxFuture;
 
 use super::token::DbProgress;
-pub use litefs_api::deploys::Service;
-use litefs_api::early;
 use litefs_base::illness::Condition;
 pub use litefs_base::output::{Confirming, InFlight, Marking, WriteAttempts};
 use litefs_base::{Changes, DatabaseFilter, DbName};
+pub use litefs_rpc::deploys::Service;
+use litefs_rpc::early;
 
 /// Where writes go, as this node knows.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -17,8 +17,8 @@ use litefs_ltx::{Checksum, Pos, Txid};
 use percent_encoding::{percent_decode_str, utf8_percent_encode};
 
 use super::moment::Moment;
-use litefs_api::client::ESCAPED;
 use litefs_base::DbName;
+use litefs_rpc::client::ESCAPED;
 
 /// Name of the header, both ways.
 pub const HEADER: &str = "litefs-position";

@@ -23,9 +23,9 @@ use super::inbound::Inbound;
 use super::port::{InFlight, Primary, ProxyNode, replaced};
 use super::runtime;
 use super::socket::LINGER;
-use litefs_api::early::Pieces;
 use litefs_net::idle::{Recording, is_event_stream, read_chunks};
 use litefs_net::memory_budget::{Claim, Limited, Use};
+use litefs_rpc::early::Pieces;
 
 /// An idle WebSocket or a detached event stream counts as so much, in place of its request. TLS and
 /// the allocator add a little: see `scripts/bench cpu --rows sockets`.

@@ -10,10 +10,6 @@ use tokio::runtime::Handle;
 
 use super::LeasedEpoch;
 use super::halt_lock::Locks;
-use litefs_api::NodeError;
-use litefs_api::behaviour::PROBE_DB;
-use litefs_api::deploys::Service;
-use litefs_api::loans::{Loan, LoansApi, Taken};
 use litefs_base::complaint::is_news;
 use litefs_base::timeouts::LOAN_TTL;
 use litefs_base::{DatabaseFilter, DbName, chain};
@@ -24,6 +20,10 @@ use litefs_db::range::{LtxRange, Wants};
 use litefs_db::{Db, DbError, NodeContext, record_from_log};
 use litefs_protocol::loans::lending::{Answer, Ask, Holder, Lending, OVERDUE};
 use litefs_protocol::timing::LEND_PATIENCE;
+use litefs_rpc::NodeError;
+use litefs_rpc::behaviour::PROBE_DB;
+use litefs_rpc::deploys::Service;
+use litefs_rpc::loans::{Loan, Taken};
 use litefs_store::Store;
 
 /// How long one try to revoke writes may take while other databases wait.
@@ -238,10 +238,12 @@ impl Lender {
             }
         });
     }
-}
 
-impl LoansApi for Lender {
-    fn adopt(&self, name: &DbName) -> Result<(), NodeError> {
+    /// Makes a database of a replicated file that SQLite opens on another node.
+    ///
+    /// # Errors
+    /// `NotPrimary`, `NotFound` if the file is missing or no database.
+    pub(crate) fn adopt(&self, name: &DbName) -> Result<(), NodeError> {
         self.epoch()?;
         // The other node may have written the file a moment ago.
         if !self.store.await_files(LEND_PATIENCE) {
@@ -251,7 +253,11 @@ impl LoansApi for Lender {
         (is_adopted.then_some(())).ok_or_else(|| NodeError::NotFound(name.clone()))
     }
 
-    fn lend(&self, name: &DbName, id: &str) -> Result<Loan, NodeError> {
+    /// Lends a database.
+    ///
+    /// # Errors
+    /// `NotPrimary`, `NotFound`, `InUse` while somebody else writes it.
+    pub(crate) fn lend(&self, name: &DbName, id: &str) -> Result<Loan, NodeError> {
         let db = self.db(name)?;
         let begin = Instant::now();
         self.state.lock().borrower_arrives(name, id, begin);
@@ -283,7 +289,11 @@ impl LoansApi for Lender {
         Err(failed)
     }
 
-    fn renew(&self, name: &DbName, id: &str, holder: Holder) -> Result<Loan, NodeError> {
+    /// Goes on lending it.
+    ///
+    /// # Errors
+    /// `NotPrimary`, `Conflict` if the loan is over.
+    pub(crate) fn renew(&self, name: &DbName, id: &str, holder: Holder) -> Result<Loan, NodeError> {
         let db = self.db(name)?;
         // Not under `roles.changing`: loans of other databases hold that while they sync.
         let epoch = self.epoch()?;
@@ -300,7 +310,11 @@ impl LoansApi for Lender {
         Ok(self.loan(&db, id, epoch))
     }
 
-    fn take_back(&self, name: &DbName, id: &str) -> Result<(), NodeError> {
+    /// Takes it back; one that is over already is no error.
+    ///
+    /// # Errors
+    /// Disk.
+    pub(crate) fn take_back(&self, name: &DbName, id: &str) -> Result<(), NodeError> {
         let Some(epoch) = self.state.lock().reclaim(name, id) else {
             return Ok(());
         };
@@ -340,7 +354,11 @@ impl LoansApi for Lender {
         Ok(())
     }
 
-    fn commit(&self, name: &DbName, id: &str, ltx: Bytes) -> Result<Taken, NodeError> {
+    /// Takes a transaction.
+    ///
+    /// # Errors
+    /// `Conflict`: it is refused for good. Otherwise it is not known whether it takes place.
+    pub(crate) fn commit(&self, name: &DbName, id: &str, ltx: Bytes) -> Result<Taken, NodeError> {
         let db = self.db(name)?;
         let meta = ltx_meta(&ltx).map_err(|e| NodeError::BadDatabase {
             db: name.clone(),

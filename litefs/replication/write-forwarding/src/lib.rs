@@ -14,6 +14,7 @@ mod lender;
 mod processes;
 mod refusals;
 mod requests;
+mod routes;
 
 use std::sync::Arc;
 
@@ -21,6 +22,7 @@ pub use borrower::Borrower;
 pub use lender::Lender;
 pub use refusals::{FailedWrite, Refusals, Served, Source};
 pub use requests::Prepared;
+pub use routes::routes;
 
 /// Takes the highest epoch seen, and returns the epoch in which this node may act as the primary.
 pub type LeasedEpoch = Arc<dyn Fn(u64) -> Option<u64> + Send + Sync>;

@@ -10,10 +10,10 @@ use super::when::{self, When};
 use crate::output::Output;
 use crate::table::table_without;
 use crate::{block_on, deploy};
-use litefs_api::client::Client;
-use litefs_api::deploys::Record;
 use litefs_api::releases::newest_first;
 use litefs_base::{DbName, parallel};
+use litefs_rpc::client::Client;
+use litefs_rpc::deploys::Record;
 
 /// List the databases of the backup, or the states of one.
 ///

@@ -19,9 +19,9 @@ use super::NodeArgs;
 use super::output::Output;
 use crate::exit;
 use litefs_api::backup::{BackedUp, BackedUpDb, BackupStatus};
-use litefs_api::client::Client;
 use litefs_api::status::Status;
 use litefs_base::{DbName, clock, progress};
+use litefs_rpc::client::Client;
 use source::{First, Source, SourceArgs, post};
 
 /// Show, hurry and check the backup that backup.url names.

@@ -15,10 +15,10 @@ use tokio::runtime::Runtime;
 use crate::local_cluster::{BACKUP_HINT, LocalCluster};
 use crate::{NodeArgs, block_on, runtime};
 use litefs_api::backup::{BackedUp, BackupLocation, Listing, MAX_READ_LEN};
-use litefs_api::client::{Client, ClientError, path_with_queries};
-use litefs_api::error::BACKUP_REMEDY;
 use litefs_base::{DbName, chain};
 use litefs_net::read_body;
+use litefs_rpc::client::{Client, ClientError, path_with_queries};
+use litefs_rpc::error::BACKUP_REMEDY;
 use litefs_security::encryption::Keys;
 
 /// The flags that say where the backup is.

@@ -10,10 +10,10 @@ use anyhow::{Context as _, bail};
 use rusqlite::Connection;
 
 use crate::node_process::{NodeProcess, is_interrupted, open_log, stop_on_signals, wait_until};
-use litefs_api::client::{Client, path_with_query};
-use litefs_api::cluster::{Overview, Peer};
 use litefs_api::status::{NodeRole, NodeRow, Status};
 use litefs_config::NodeUrl;
+use litefs_rpc::client::{Client, path_with_query};
+use litefs_rpc::cluster::{Overview, Peer};
 
 /// How long a node has to start, or the cluster to be whole again.
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -260,7 +260,7 @@ impl Node {
 
     fn ask<T: serde::de::DeserializeOwned>(
         &self,
-        ask: impl AsyncFnOnce(Client) -> Result<T, litefs_api::client::ClientError>,
+        ask: impl AsyncFnOnce(Client) -> Result<T, litefs_rpc::client::ClientError>,
     ) -> anyhow::Result<T> {
         let client = Client::with_dialer(self.url.clone(), &litefs_net::Dialer::Plain);
         crate::block_on(async {

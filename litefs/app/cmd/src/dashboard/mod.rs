@@ -8,7 +8,7 @@ use anyhow::Context as _;
 use hyper::StatusCode;
 
 use super::NodeArgs;
-use litefs_api::client::{Client, ClientError};
+use litefs_rpc::client::{Client, ClientError};
 pub(super) use relay::Relay;
 
 const PATIENCE: Duration = Duration::from_secs(10);

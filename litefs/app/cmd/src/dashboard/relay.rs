@@ -18,10 +18,11 @@ use bytes::Bytes;
 use http_body_util::Empty;
 use subtle::ConstantTimeEq as _;
 
-use litefs_api::client::{Client, ClientError};
+use litefs_api::dashboard;
 use litefs_api::status::NodeStatus;
-use litefs_api::{NodeError, OwnNames, browsers, dashboard};
 use litefs_net::Origin;
+use litefs_rpc::client::{Client, ClientError};
+use litefs_rpc::{NodeError, OwnNames, browsers};
 
 /// How long a node may take to say whether it is the primary.
 const GLANCE: Duration = Duration::from_millis(500);

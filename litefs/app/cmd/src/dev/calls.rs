@@ -20,7 +20,7 @@ use std::path::PathBuf;
 
 use rustix::process::{Pid, PidfdFlags, PidfdGetfdFlags, pidfd_getfd, pidfd_open};
 
-use litefs_api::behaviour::DEV_WRITES;
+use litefs_rpc::behaviour::DEV_WRITES;
 
 /// This variable has the port of production, or 0, and that of the region.
 pub(super) const PORTS: &str = "LITEFS_DEV_PORTS";

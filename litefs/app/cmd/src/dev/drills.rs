@@ -241,7 +241,7 @@ fn cause(drill: Drill, cluster: &mut Cluster, names: &[String]) -> anyhow::Resul
         }
         Drill::HandOver(index) => {
             let promote =
-                async |client: litefs_api::client::Client| client.post_json("/promote").await;
+                async |client: litefs_rpc::client::Client| client.post_json("/promote").await;
             let _: serde_json::Value = cluster.nodes[index].ask(promote)?;
             format!("Handed over to {}", names[index])
         }

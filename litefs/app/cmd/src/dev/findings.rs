@@ -8,11 +8,11 @@ use super::cluster::Cluster;
 use super::learned;
 use super::plan::quote;
 use crate::doctor::{paragraph, show_finding, with_url};
-use litefs_api::behaviour::Written;
-use litefs_api::client::Client;
 use litefs_api::status::{Detail, NodeRole, Status};
 use litefs_config::KEYS;
 use litefs_doctor::{Finding, Severity, program};
+use litefs_rpc::behaviour::Written;
+use litefs_rpc::client::Client;
 
 const PAUSE: Duration = Duration::from_millis(1500);
 const FOOTER_LINE_COUNT: usize = 5;

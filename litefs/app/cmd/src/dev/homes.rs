@@ -4,7 +4,7 @@ use std::path::Path;
 use std::process::Command;
 use std::{fs, io};
 
-use litefs_api::behaviour::HOME_TOOLS;
+use litefs_rpc::behaviour::HOME_TOOLS;
 
 pub(super) fn make(home: &Path) -> io::Result<()> {
     fs::create_dir_all(home)?;

@@ -6,8 +6,8 @@ use anyhow::Context as _;
 use litefs_init::{STATE_PATH, State};
 
 use super::{Args, say};
-use litefs_api::behaviour::Written;
 use litefs_config::{self as config, ConfigError};
+use litefs_rpc::behaviour::Written;
 
 pub(super) fn read() -> anyhow::Result<State> {
     let path = Some(Path::new(STATE_PATH)).filter(|it| it.exists());

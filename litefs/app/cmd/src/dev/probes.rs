@@ -13,8 +13,8 @@ use parking_lot::Mutex;
 use rusqlite::{Connection, OpenFlags};
 
 use super::outcome::{Read, Write};
-use litefs_api::client::Client;
 use litefs_proxy::{Confirmed, confirmed_path};
+use litefs_rpc::client::Client;
 
 pub(super) const DB: &str = "litefs-dev.db";
 const PAUSE: Duration = Duration::from_millis(25);

@@ -11,10 +11,10 @@ use super::release::Release;
 use super::say;
 use crate::health::{self, Health};
 use crate::node_process::wait_until;
-use litefs_api::client::{Client, ClientError};
-use litefs_api::deploys::{Outcome, Record};
 use litefs_config::NodeUrl;
 use litefs_net::{Dialer, read_body};
+use litefs_rpc::client::{Client, ClientError};
+use litefs_rpc::deploys::{Outcome, Record};
 
 const PAUSE: Duration = Duration::from_millis(200);
 const REQUEST: Duration = Duration::from_secs(40);

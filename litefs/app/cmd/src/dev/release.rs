@@ -6,7 +6,7 @@
 
 use std::path::Path;
 
-use litefs_api::deploys::Releases;
+use litefs_rpc::deploys::Releases;
 
 #[derive(Debug, Clone)]
 pub(super) struct Release {

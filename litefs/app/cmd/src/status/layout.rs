@@ -1,7 +1,7 @@
 //! The lines of the report about the primary's home, and about what the cluster can do without.
 
-use litefs_api::layout::Home;
 use litefs_api::status::{NodeRole, Status};
+use litefs_rpc::layout::Home;
 
 /// Says which nodes a platform may kill at the same time, if there are more than three members.
 pub(super) fn may_go(status: &Status) -> Option<String> {

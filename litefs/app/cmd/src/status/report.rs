@@ -12,12 +12,12 @@ use super::databases::show_databases;
 use super::layout;
 use super::nodes::show_by_region;
 use super::{View, primary};
-use litefs_api::deploys::{Record, Releases};
 use litefs_api::events::rfc3339;
 use litefs_api::releases::{newest_first, show_outcome};
 use litefs_api::status::{LeaseType, Status, label};
 use litefs_api::verdict::{Problem, State};
 use litefs_doctor::count_in_words;
+use litefs_rpc::deploys::{Record, Releases};
 
 /// Returns the report of a status that has its verdict.
 pub(super) fn show(status: &Status, view: View) -> String {

@@ -1,6 +1,7 @@
 use super::*;
-use litefs_api::status::{LeaseLength, Protection};
+use litefs_api::status::LeaseLength;
 use litefs_doctor::verdict::sample::{NOW_MS, deployed, healthy, kept, open_deploy, silence};
+use litefs_rpc::Protection;
 
 fn text(status: &Status, lists_all: bool) -> String {
     let is_wide = false;

@@ -13,6 +13,7 @@ use tokio::sync::watch;
 use tokio::task::{JoinHandle, spawn_blocking};
 
 use super::destination::Destination;
+use crate::ask;
 use litefs_api::status::Detail;
 use litefs_cluster::peers::Peers;
 use litefs_db::NodeContext;
@@ -82,7 +83,7 @@ pub(super) async fn follow(
 
 /// Returns the primary's epoch, and how long the oldest commit that its backup lacks has waited.
 async fn lag(peers: &Peers, url: &str) -> Option<(u64, Duration)> {
-    let status = peers.status(url, Detail::Nodes).await.ok()?;
+    let status = ask::status(&peers, url, Detail::Nodes).await.ok()?;
     let health = status.backup.map(|it| it.health).unwrap_or_default();
     let lag = Duration::from_millis(health.behind_ms);
     (status.is_primary && !health.is_starting).then_some((status.epoch, lag))

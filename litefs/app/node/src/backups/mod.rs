@@ -22,10 +22,11 @@ use tokio::sync::{Notify, broadcast, watch};
 
 pub(super) use source::private;
 
+use litefs_api::Event;
 use litefs_api::backup::BackupStatus;
-use litefs_api::cluster::show_id;
-use litefs_api::{Event, MetricKind, MetricsText};
 use litefs_base::timeouts::LAST_UPLOAD;
+use litefs_rpc::cluster::show_id;
+use litefs_rpc::{MetricKind, MetricsText};
 
 use self::destination::Destination;
 use litefs_cluster::inheritance;

@@ -17,6 +17,7 @@ use litefs_api::status::Detail;
 use litefs_base::{DbName, Permissions, chain, clock};
 
 use super::destination::Destination;
+use crate::ask;
 use litefs_cluster::inheritance;
 use litefs_cluster::peers::Peers;
 use litefs_cluster::ports::Ports;
@@ -119,7 +120,7 @@ impl Node for Source {
         let peers = Peers::new(&self.ports.dialer);
         let status = self
             .runtime
-            .block_on(peers.status(&writer.url, Detail::Nodes));
+            .block_on(ask::status(&peers, &writer.url, Detail::Nodes));
         // A former primary of this cluster may still run as a replica.
         status.is_ok_and(|status| {
             status.cluster_id.as_ref() == Some(&writer.cluster) && (status.is_primary || !is_own)

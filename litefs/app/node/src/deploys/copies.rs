@@ -16,10 +16,10 @@ use super::data;
 use crate::api::{Api, open_alone};
 use crate::backups::private;
 use crate::replacement::keep_private;
-use litefs_api::NodeError;
 use litefs_base::DbName;
 use litefs_base::files::{free_len, if_found, with_suffix};
 use litefs_db::{Db, copy_state};
+use litefs_rpc::NodeError;
 
 const INDEX: &str = "index";
 const COPIES: &str = "copies";

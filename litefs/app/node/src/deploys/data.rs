@@ -8,12 +8,12 @@ use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use litefs_ltx::{Pos, Txid};
 
-use litefs_api::behaviour::PROBE_DB;
-use litefs_api::cluster::{Overview, show_id};
 use litefs_base::DbName;
 use litefs_cluster::election::Election;
 use litefs_db::{Db, DbError};
 use litefs_protocol::deploys::history::{Baseline, Open};
+use litefs_rpc::behaviour::PROBE_DB;
+use litefs_rpc::cluster::{Overview, show_id};
 use litefs_store::Store;
 use litefs_stream::replicas::Replicas;
 
@@ -47,7 +47,7 @@ pub(super) fn digest(positions: &Positions) -> u32 {
             .iter()
             .map(|(name, pos)| format!("{name} {pos}\n")),
     );
-    litefs_api::behaviour::digest([text.as_bytes()])
+    litefs_rpc::behaviour::digest([text.as_bytes()])
 }
 
 /// Logs all that programs have committed. Blocks.

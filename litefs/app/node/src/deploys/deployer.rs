@@ -15,7 +15,6 @@ use super::copies::Copies;
 use super::data;
 use super::site::{CLAIM, Site};
 use super::trial::{Barrier, Rules, Trial};
-use litefs_api::deploys::{DeployStep, Fitness, Open, Outcome, ReleaseState, Releases, Stage};
 use litefs_base::clock::wall_ms;
 use litefs_base::complaint::is_news;
 use litefs_base::timeouts::{LOAN_TTL, RUNNING_REQUESTS};
@@ -24,6 +23,7 @@ use litefs_config::{Deploy, Resolved};
 use litefs_exec::{Order, Supervisor};
 use litefs_protocol::deploys::plan::{Arrival, Moment, Plan};
 use litefs_protocol::deploys::steps::{Done, Facts, Flags, Mode, Progress, Run, Step, next};
+use litefs_rpc::deploys::{DeployStep, Fitness, Open, Outcome, ReleaseState, Releases, Stage};
 
 const ARRIVAL: &str = "arrival";
 /// How often the loop looks at the programs of a trial.
@@ -70,7 +70,7 @@ pub(super) struct Deployer<'a> {
 fn settings(config: &Resolved) -> u32 {
     let variables = std::env::vars_os()
         .filter(|(name, _)| !PASSING.iter().any(|it| name == it))
-        .map(|(name, value)| litefs_api::behaviour::digest([name.as_bytes(), value.as_bytes()]));
+        .map(|(name, value)| litefs_rpc::behaviour::digest([name.as_bytes(), value.as_bytes()]));
     let keys = format!(
         "{:?}{:?}{:?}",
         config.exec,
@@ -81,7 +81,7 @@ fn settings(config: &Resolved) -> u32 {
             .map(|it| (&it.target, &it.routing.check))
     );
     variables.fold(
-        litefs_api::behaviour::digest([keys.as_bytes()]),
+        litefs_rpc::behaviour::digest([keys.as_bytes()]),
         u32::wrapping_add,
     )
 }

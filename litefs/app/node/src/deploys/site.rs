@@ -12,16 +12,14 @@ use tokio::time::{sleep, timeout};
 
 use super::data;
 use crate::api::Api;
-use litefs_api::NodeError;
-use litefs_api::cluster::{Answering, parse_id, show_id};
-use litefs_api::deploys::{
-    DeployStep, DeploysApi, Releases, Reply, Report, Request, Service, Stage,
-};
 use litefs_base::timeouts::{EXEC_GRACE, HANDOFF_RESPONSE};
 use litefs_cluster::handoff::fittest;
 use litefs_cluster::ledger::ReleaseLedger;
 use litefs_cluster::roles::Roles;
 use litefs_cluster::tasks::Elected;
+use litefs_rpc::NodeError;
+use litefs_rpc::cluster::{parse_id, show_id};
+use litefs_rpc::deploys::{DeployStep, Releases, Reply, Report, Request, Service, Stage};
 use litefs_write_forwarding::Refusals;
 
 /// How long a migration that has only read keeps writes waiting.
@@ -247,12 +245,17 @@ fn refusal(error: anyhow::Error) -> NodeError {
     NodeError::conflict(format!("{error:#}"), "see `litefs status`, and try again")
 }
 
-impl DeploysApi for Site {
-    fn report(&self) -> Report {
+impl Site {
+    /// Describes the releases.
+    pub(crate) fn report(&self) -> Report {
         self.ledger().report()
     }
 
-    fn order(&self) -> Result<Report, NodeError> {
+    /// Begins to make this node's release the current one.
+    ///
+    /// # Errors
+    /// This node cannot deploy.
+    pub(crate) fn order(&self) -> Result<Report, NodeError> {
         let report = self.report();
         if report.release.is_none() || !self.api.is_candidate {
             return Err(NodeError::conflict(
@@ -264,23 +267,21 @@ impl DeploysApi for Site {
         Ok(report)
     }
 
-    fn restored(&self, no: u64) -> Answering<'_, Report> {
-        Box::pin(async move {
-            self.ask(DeployStep::Restored(no)).await.map_err(refusal)?;
-            Ok(self.report())
-        })
+    /// Notes that the data is as it was before a deploy. Any node takes this.
+    pub(crate) async fn restored(&self, no: u64) -> Result<Report, NodeError> {
+        self.ask(DeployStep::Restored(no)).await.map_err(refusal)?;
+        Ok(self.report())
     }
 
-    fn grant(&self, request: Request) -> Answering<'_, Reply> {
-        Box::pin(async move {
-            if request.cluster != self.api.ports.cluster_id() {
-                return Err(refusal(anyhow::anyhow!(
-                    "this node belongs to another cluster"
-                )));
-            }
-            self.reply(parse_id(&request.node)?, request.wish)
-                .await
-                .map_err(refusal)
-        })
+    /// Answers a deploying node.
+    pub(crate) async fn grant(&self, request: Request) -> Result<Reply, NodeError> {
+        if request.cluster != self.api.ports.cluster_id() {
+            return Err(refusal(anyhow::anyhow!(
+                "this node belongs to another cluster"
+            )));
+        }
+        self.reply(parse_id(&request.node)?, request.wish)
+            .await
+            .map_err(refusal)
     }
 }

@@ -12,10 +12,10 @@ use tokio::time::{sleep, timeout};
 use super::copies::Copies;
 use super::data::{self, Positions};
 use super::site::{PAUSE, Site, boot_pause};
-use litefs_api::behaviour::PROBE_DB;
-use litefs_api::deploys;
 use litefs_exec::{Order, Supervisor};
 use litefs_protocol::deploys::steps::Progress;
+use litefs_rpc::behaviour::PROBE_DB;
+use litefs_rpc::deploys;
 use litefs_store::write_guard::{WriteGuard, WriteIntent};
 
 /// How long a write waits for the role. Its program cannot be killed meanwhile.

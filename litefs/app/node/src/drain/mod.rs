@@ -13,14 +13,13 @@ use std::time::{Duration, Instant};
 use hyper::body::Bytes;
 
 use super::status::Desk;
-use litefs_api::client::Client;
-use litefs_api::cluster::Answering;
-use litefs_api::drain::{DrainApi, Drained};
-use litefs_api::status::{Detail, NodeRole, Status, StatusApi};
+use litefs_api::drain::Drained;
+use litefs_api::status::{Detail, NodeRole, Status};
 use litefs_base::illness::Condition;
 use litefs_cluster::ports::Ports;
 use litefs_net::Dialer;
 use litefs_proxy::Front;
+use litefs_rpc::client::Client;
 use litefs_write_forwarding::Borrower;
 use obstacles::{Obstacle, Work};
 
@@ -85,50 +84,49 @@ impl Drain {
             Err(_) => anyhow::bail!("the upload has not ended yet"),
         }
     }
-}
 
-impl DrainApi for Drain {
-    fn drain(&self, idle: Duration, timeout: Duration) -> Answering<'_, Drained> {
-        Box::pin(async move {
-            self.set(true);
-            let deadline = Instant::now() + timeout;
-            let (mut seen, mut seen_at) = (self.front.requests(), Instant::now());
-            let mut has_uploaded = false;
-            while self.condition.is_draining() {
-                tokio::time::sleep(LOOK).await;
-                let status = self.status.status(Detail::Nodes).await?;
-                let requests = self.front.requests();
-                if requests.map(|it| it.begun_count) != seen.map(|it| it.begun_count) {
-                    (seen, seen_at) = (requests, Instant::now());
+    /// Begins to drain, and waits up to `timeout` until the node is safe to stop. No client may
+    /// have sent a request for `idle`.
+    pub(crate) async fn drain(&self, idle: Duration, timeout: Duration) -> Drained {
+        self.set(true);
+        let deadline = Instant::now() + timeout;
+        let (mut seen, mut seen_at) = (self.front.requests(), Instant::now());
+        let mut has_uploaded = false;
+        while self.condition.is_draining() {
+            tokio::time::sleep(LOOK).await;
+            let status = self.status.gather(Detail::Nodes, None).await;
+            let requests = self.front.requests();
+            if requests.map(|it| it.begun_count) != seen.map(|it| it.begun_count) {
+                (seen, seen_at) = (requests, Instant::now());
+            }
+            let own = self.status.checked_status(Detail::Nodes, None).await;
+            let mut levels = own.database_durability.values().chain(&own.durability);
+            let work = Work {
+                confirms_commits: levels.any(|level| level != "async"),
+                has_clients: requests.is_some() && seen_at.elapsed() < idle,
+                request_count: requests.map_or(0, |it| it.running_count),
+                borrowed: self.borrower.names(),
+            };
+            let mut found = obstacles::find(&status, work);
+            if found.is_empty() && !has_uploaded {
+                let left = deadline.saturating_duration_since(Instant::now());
+                match self.upload(&status, left.max(LEAST_UPLOAD)).await {
+                    Ok(()) => has_uploaded = true,
+                    Err(error) => found.push(Obstacle::Backup(format!("{error:#}"))),
                 }
-                let own = self.status.node_status(Detail::Nodes).await?;
-                let mut levels = own.database_durability.values().chain(&own.durability);
-                let work = Work {
-                    confirms_commits: levels.any(|level| level != "async"),
-                    has_clients: requests.is_some() && seen_at.elapsed() < idle,
-                    request_count: requests.map_or(0, |it| it.running_count),
-                    borrowed: self.borrower.names(),
-                };
-                let mut found = obstacles::find(&status, work);
-                if found.is_empty() && !has_uploaded {
-                    let left = deadline.saturating_duration_since(Instant::now());
-                    match self.upload(&status, left.max(LEAST_UPLOAD)).await {
-                        Ok(()) => has_uploaded = true,
-                        Err(error) => found.push(Obstacle::Backup(format!("{error:#}"))),
-                    }
-                    if has_uploaded && status.backup.is_some() {
-                        continue; // the cluster may have changed during the upload
-                    }
-                }
-                if found.iter().all(Obstacle::is_lasting) || Instant::now() >= deadline {
-                    return Ok(self.result(&found));
+                if has_uploaded && status.backup.is_some() {
+                    continue; // the cluster may have changed during the upload
                 }
             }
-            Ok(self.result(&[]))
-        })
+            if found.iter().all(Obstacle::is_lasting) || Instant::now() >= deadline {
+                return self.result(&found);
+            }
+        }
+        self.result(&[])
     }
 
-    fn undo(&self) -> Drained {
+    /// Ends the drain.
+    pub(crate) fn undo(&self) -> Drained {
         self.set(false);
         self.result(&[])
     }

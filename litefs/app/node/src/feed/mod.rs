@@ -20,9 +20,9 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 
 use self::database::Feed;
-use litefs_api::NodeError;
-use litefs_api::changes::{Backlog, ChangesApi, Subscription};
+use litefs_api::changes::{Backlog, Subscription};
 use litefs_base::DbName;
+use litefs_rpc::NodeError;
 
 use litefs_db::TapRoom;
 use litefs_store::Store;
@@ -73,15 +73,18 @@ impl Feeds {
         state.end_streams();
         state.thread.iter().for_each(Thread::unpark);
     }
-}
 
-impl ChangesApi for Feeds {
-    fn is_private(&self, name: &DbName) -> bool {
+    /// Returns whether the mode of a database's file denies other users reading.
+    pub(crate) fn is_private(&self, name: &DbName) -> bool {
         let db = self.store.get(name.as_str());
         db.is_some_and(|db| super::backups::private(&db).is_some())
     }
 
-    fn subscribe(&self, name: &DbName) -> Result<Subscription, NodeError> {
+    /// Adds a listener to the feed of a database, and starts the feed if need be. Does not block.
+    ///
+    /// # Errors
+    /// The database does not exist, or the node is stopping.
+    pub(crate) fn subscribe(&self, name: &DbName) -> Result<Subscription, NodeError> {
         if self.store.get(name.as_str()).is_none() {
             return Err(NodeError::NotFound(name.clone()));
         }

@@ -6,9 +6,9 @@ use std::sync::Arc;
 use litefs_incident::{Incident, Kind, Line, plain};
 
 use super::Recorder;
-use litefs_api::deploys::{Outcome, Record, Releases};
 use litefs_api::releases::{failures, newest_first, show_aftermath, show_outcome};
 use litefs_base::clock;
+use litefs_rpc::deploys::{Outcome, Record, Releases};
 
 /// A deploy may be the cause of an incident that begins within this time after it.
 const CAUSE_MS: i64 = 600_000;

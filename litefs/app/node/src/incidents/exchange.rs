@@ -13,11 +13,11 @@ use futures_util::future::join_all;
 use litefs_incident::{Incident, What};
 
 use super::Recorder;
-use litefs_api::NodeError;
-use litefs_api::cluster::Answering;
-use litefs_api::incidents::{Facts, Incidents, IncidentsApi};
+use crate::ask;
+use litefs_api::incidents::{Facts, Incidents};
 use litefs_api::releases::newest_first;
 use litefs_base::clock;
+use litefs_rpc::NodeError;
 
 /// The bytes of facts in one request. With the ids, it stays below the limit of a body.
 const MAX_SENT_LEN: usize = 32 << 10;
@@ -80,7 +80,7 @@ impl Recorder {
         ensure!(ours.cluster_id.is_some(), "this node has joined no cluster");
         for _ in 0..MAX_REQUEST_COUNT {
             let (sent_ms, began_ms) = (clock::wall_ms(), clock::boot_ms());
-            let theirs = self.peers.exchange_facts(url, &ours).await?;
+            let theirs = ask::exchange_facts(&self.peers, url, &ours).await?;
             let ahead_ms = ahead_ms(sent_ms, clock::boot_ms() - began_ms, theirs.now_ms);
             self.take(theirs.facts, ahead_ms);
             // The other node drops facts that are too old for it. They are not offered twice.
@@ -121,50 +121,49 @@ impl Recorder {
             self.note_change(&mut state);
         }
     }
-}
 
-impl IncidentsApi for Recorder {
-    fn incidents(&self) -> Answering<'_, Incidents> {
-        Box::pin(async move {
-            self.collect();
-            let unreached = self.exchange_with(self.members()).await;
-            let releases = self.ports.ledger.report().releases;
-            let mut incidents = self.state.lock().journal.incidents();
-            super::deploys::add(&mut incidents, &releases);
-            Ok(Incidents {
-                time_ms: clock::wall_ms(),
-                unreached,
-                incidents,
-                deploys: newest_first(&releases).cloned().collect(),
-            })
+    /// Asks the other nodes for their facts, and derives the incidents.
+    pub(crate) async fn incidents(&self) -> Result<Incidents, NodeError> {
+        self.collect();
+        let unreached = self.exchange_with(self.members()).await;
+        let releases = self.ports.ledger.report().releases;
+        let mut incidents = self.state.lock().journal.incidents();
+        super::deploys::add(&mut incidents, &releases);
+        Ok(Incidents {
+            time_ms: clock::wall_ms(),
+            unreached,
+            incidents,
+            deploys: newest_first(&releases).cloned().collect(),
         })
     }
 
-    fn dismiss(&self, id: String) -> Answering<'_, Incident> {
-        Box::pin(async move {
-            let find = |all: Vec<Incident>| {
-                let found = all.into_iter().find(|it| it.is_called(&id));
-                found.ok_or_else(|| NodeError::NoIncident(id.clone()))
-            };
-            let incident = find(self.incidents().await?.incidents)?;
-            if incident.ended_ms.is_some() {
-                return Ok(incident);
-            }
-            let silence =
-                (self.state.lock().journal.silences()).find(|it| it.incident == incident.id);
-            let silence = silence.ok_or_else(|| NodeError::Conflict {
-                what: format!("incident {} is not about a silent node", incident.id),
-                remedy: "remove its cause, and it ends by itself".to_owned(),
-            })?;
-            let (id, name) = (silence.id, silence.hostname);
-            self.node.hooks.observations.note(What::Gone { id, name });
-            self.collect();
-            self.exchange_with(self.keepers()).await;
-            find(self.state.lock().journal.incidents())
-        })
+    /// Ends the incident of a silent node that is gone for good, and returns its record.
+    pub(crate) async fn dismiss(&self, id: String) -> Result<Incident, NodeError> {
+        let find = |all: Vec<Incident>| {
+            let found = all.into_iter().find(|it| it.is_called(&id));
+            found.ok_or_else(|| NodeError::NoIncident(id.clone()))
+        };
+        let incident = find(self.incidents().await?.incidents)?;
+        if incident.ended_ms.is_some() {
+            return Ok(incident);
+        }
+        let silence = (self.state.lock().journal.silences()).find(|it| it.incident == incident.id);
+        let silence = silence.ok_or_else(|| NodeError::Conflict {
+            what: format!("incident {} is not about a silent node", incident.id),
+            remedy: "remove its cause, and it ends by itself".to_owned(),
+        })?;
+        let (id, name) = (silence.id, silence.hostname);
+        self.node.hooks.observations.note(What::Gone { id, name });
+        self.collect();
+        self.exchange_with(self.keepers()).await;
+        find(self.state.lock().journal.incidents())
     }
 
-    fn exchange(&self, theirs: Facts) -> Result<Facts, NodeError> {
+    /// Takes another node's facts, and returns those that it lacks.
+    ///
+    /// # Errors
+    /// That node is of another cluster.
+    pub(crate) fn exchange(&self, theirs: Facts) -> Result<Facts, NodeError> {
         if theirs.cluster_id.is_none() || theirs.cluster_id != self.ports.cluster_id() {
             return Err(NodeError::Conflict {
                 what: "the facts are of another cluster".to_owned(),

@@ -25,7 +25,6 @@ use tokio::sync::Notify;
 use tokio::task::JoinSet;
 
 use super::backups::Backups;
-use litefs_api::cluster::Peer;
 use litefs_base::clock;
 use litefs_base::complaint::is_news;
 use litefs_base::files::read_small;
@@ -37,6 +36,7 @@ use litefs_config::{Consistency, Resolved};
 use litefs_db::NodeContext;
 use litefs_db::Trust;
 use litefs_proxy::Front;
+use litefs_rpc::cluster::Peer;
 use litefs_store::data_dir::{DataDir, LastSession};
 use litefs_stream::replicas::Replicas;
 use webhook::Webhook;
@@ -248,7 +248,7 @@ impl Recorder {
         for (time_ms, mut what) in new {
             match &mut what {
                 What::Diverged { url, entries, .. } => {
-                    entries.retain(|it| !litefs_api::behaviour::is_probe(&it.database));
+                    entries.retain(|it| !litefs_rpc::behaviour::is_probe(&it.database));
                     if entries.is_empty() {
                         continue;
                     }

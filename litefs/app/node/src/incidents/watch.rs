@@ -11,11 +11,11 @@ use litefs_incident::{Ending, Pending, Topic, What};
 
 use super::Recorder;
 use crate::backups::Backups;
-use litefs_api::cluster::{parse_id, show_id};
 use litefs_api::releases::is_serving;
 use litefs_base::clock;
 use litefs_base::illness::{Cause, STEADY};
 use litefs_base::observations::span_ms;
+use litefs_rpc::cluster::{parse_id, show_id};
 use litefs_stream::replicas::Replicas;
 
 /// A node that is silent, or has no primary, for so long is an incident. A voter that was told to

@@ -14,18 +14,19 @@ use crate::drain::Drain;
 use crate::feed::Feeds;
 use crate::incidents::Recorder;
 use crate::restores::Restores;
+use crate::routes::{Handlers, Reports, table};
 use crate::{diverged, output_watch, proxied, status, verify};
-use litefs_api::Server;
-use litefs_api::cluster::Member;
-use litefs_api::table::{Handlers, Reports, table};
 use litefs_base::timeouts::LAST_UPLOAD;
 use litefs_cluster::fetch::FetchSource;
 use litefs_cluster::gating::marks::Marks;
 use litefs_cluster::handoff::fittest;
 use litefs_cluster::ports::Ports;
+use litefs_cluster::routes::Member;
 use litefs_config::{Resolved, Role};
 use litefs_net::LocalClients;
 use litefs_net::memory_budget::MemoryBudget;
+use litefs_rpc::Server;
+use litefs_rpc::stream::Streams;
 use litefs_stream::replicas::Replicas;
 use litefs_stream::send::{SendConfig, Sender};
 use litefs_stream::session::Limits;
@@ -77,6 +78,15 @@ fn sender_for_winner(joined: &Joined) -> Arc<Sender> {
     let source = Arc::new(FetchSource(joined.source.clone()));
     let readers = Replicas::new(ports.node.history.clone());
     Sender::new(source, readers, send_config(ports))
+}
+
+fn streams(joined: &Joined, api: &Arc<Api>) -> Streams {
+    let (api, config) = (api.clone(), send_config(&joined.roles.ports));
+    Streams {
+        for_replicas: Sender::new(joined.source.clone(), joined.replicas.clone(), config),
+        for_winner: joined.elected.as_ref().map(|_| sender_for_winner(joined)),
+        primary: Arc::new(move || api.primary_hostname()),
+    }
 }
 
 fn desk(
@@ -141,8 +151,6 @@ impl Serving {
         let (elected, replicas, target) = (&joined.elected, &joined.replicas, &joined.target);
         let ports = &joined.roles.ports;
         let (dialer, node, store) = (&ports.dialer, &ports.node, &ports.store);
-        let sender = Sender::new(joined.source.clone(), replicas.clone(), send_config(ports));
-        let for_winner = elected.as_ref().map(|_| sender_for_winner(joined));
         let backups = joined.backups.clone();
         let api = api(config, joined, &backups);
         let memory = node.memory;
@@ -159,11 +167,16 @@ impl Serving {
             &backups,
         );
         let fixed_primary = (config.lease.role == Role::Primary).then(|| desk.me.clone());
-        let server = Server::new(api.clone(), sender.clone(), for_winner)
-            .with_forwarded(front.clone())
-            .with_budget(budget)
-            .with_names(litefs_api::OwnNames::new(config.lease.host_names()))
-            .with_net(dialer.clone(), listeners.local);
+        let server = Server {
+            streams: streams(joined, &api),
+            forwarded: Some(front.clone()),
+            dialer: dialer.clone(),
+            local: listeners.local,
+            names: litefs_rpc::OwnNames::new(config.lease.host_names()),
+            budget,
+            closing: <_>::default(),
+        };
+        let sender = server.streams.for_replicas.clone();
         let verifier = verify::Verifier::new(
             ports,
             replicas.clone(),
@@ -176,7 +189,9 @@ impl Serving {
         let reading = desk.clone().keep_reading();
         let deploys = deploys(config, joined, &api, &front);
         let handlers = Handlers {
-            server: server.clone(),
+            server: &server,
+            api: api.clone(),
+            front: front.clone(),
             deploys: deploys.clone(),
             drain: Drain::new(ports, &desk, &front, &joined.borrower),
             reports: Reports {
@@ -197,14 +212,13 @@ impl Serving {
                 watcher: joined.roles.watcher.clone(),
             }),
             loans: joined.lender.clone(),
-            illness: ports.clone(),
             member: match elected {
                 Some(elected) => Member::Elected(elected.api.clone(), dialer.clone()),
                 None => Member::Static(fixed_primary),
             },
             standby: (joined.election()).map(|it| (sender.clone(), it.opened.subscribe())),
         };
-        let table = table(Some(&handlers), litefs_proxy::routes(Some(&front)));
+        let table = table(Some(&handlers));
         let (stop_http, http_stopped) = oneshot::channel::<()>();
         let stopped = async { drop(http_stopped.await) };
         let http = tokio::spawn(async move { server.serve(listeners.port, table, stopped).await });

@@ -21,11 +21,11 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
-use litefs_api::behaviour::{DEV_WRITES, Page, ProgramBehaviour, Written, digest, is_probe};
 use litefs_base::{clock, files};
 use litefs_config::Resolved;
 use litefs_db::Db;
 use litefs_doctor::{Finding, program};
+use litefs_rpc::behaviour::{DEV_WRITES, Page, ProgramBehaviour, Written, digest, is_probe};
 use litefs_store::Store;
 use places::Places;
 use records::{Records, Rules};

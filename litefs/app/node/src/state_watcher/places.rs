@@ -7,7 +7,7 @@ use std::fs::{self, Metadata};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Component, Path, PathBuf};
 
-use litefs_api::behaviour::{DEV_PROJECT, HOME_TOOLS};
+use litefs_rpc::behaviour::{DEV_PROJECT, HOME_TOOLS};
 use litefs_store::is_scratch;
 
 const KERNEL_DIRS: [&str; 4] = ["/dev", "/proc", "/run", "/sys"];
@@ -250,7 +250,7 @@ impl Places {
         file.ctime() * 1000 + file.ctime_nsec() / 1_000_000 >= self.since_ms
     }
 
-    /// Returns the place of a file, as [`litefs_api::behaviour::Written`] describes it.
+    /// Returns the place of a file, as [`litefs_rpc::behaviour::Written`] describes it.
     pub(super) fn of(&self, path: &Path, is_database: bool) -> String {
         let shown = |path: &Path| self.name(path).display().to_string();
         if self.kind(path) == Kind::Temporary {

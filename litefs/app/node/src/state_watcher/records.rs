@@ -11,9 +11,9 @@ use std::path::{Path, PathBuf};
 use serde::{Deserialize, Serialize};
 
 use super::places::{Kind, Places, is_plain};
-use litefs_api::behaviour::{Written, digest};
 use litefs_base::clock::ms_of;
 use litefs_base::files::{is_database, open_regular, with_suffix};
+use litefs_rpc::behaviour::{Written, digest};
 
 /// A file that is gone after so long was temporary.
 const SETTLING_MS: i64 = 500;

@@ -17,7 +17,7 @@ use std::time::{Duration, Instant};
 use rustix::event::{PollFd, PollFlags, poll};
 
 use super::open_files::parent_of;
-use litefs_api::behaviour::DEV_WRITES;
+use litefs_rpc::behaviour::DEV_WRITES;
 
 /// Other file systems are temporary, the kernel's own, or shared between machines.
 const DISKS: &str = "bcachefs btrfs ext2 ext3 ext4 f2fs overlay xfs zfs";

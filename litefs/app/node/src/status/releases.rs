@@ -1,9 +1,9 @@
 //! Reads this node's release and the cluster's deploys for the status.
 
 use super::Desk;
-use litefs_api::deploys::Releases;
 use litefs_api::releases::{NodeRelease, is_serving};
 use litefs_base::entries::Phase;
+use litefs_rpc::deploys::Releases;
 
 impl Desk {
     pub(super) fn own_release(&self) -> Option<NodeRelease> {

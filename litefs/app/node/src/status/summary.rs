@@ -10,10 +10,11 @@ use std::sync::atomic::Ordering;
 use litefs_ltx::Checksum;
 
 use super::{Answer, Desk};
-use litefs_api::pages::{BusyPage, busiest};
+use crate::ask;
 use litefs_api::status::{DbCopy, Detail, NodeStatus, Status};
 use litefs_api::summary::{Choice, Counters, DbCounts, Pick, is_match};
 use litefs_base::DbName;
+use litefs_rpc::pages::{BusyPage, busiest};
 
 /// Up to so many databases, a summary is made of all.
 const MAX_WHOLE_COUNT: usize = 100;
@@ -30,10 +31,10 @@ struct Candidate {
 }
 
 impl Desk {
-    pub(super) async fn summarize(&self, text: &str) -> Status {
+    pub(crate) async fn summarize(&self, text: &str) -> Status {
         let primary_url = self.target.borrow().clone();
         let of_primary = match primary_url.filter(|_| !self.ports.node.is_known_as_primary()) {
-            Some(url) => self.peers.choice(&url, text).await.ok(),
+            Some(url) => ask::choice(&self.peers, &url, text).await.ok(),
             None => None,
         };
         // The primary is silent, or of release 0d54981, or this node.
@@ -51,7 +52,7 @@ impl Desk {
         status
     }
 
-    pub(super) fn choose(&self, text: &str) -> Choice {
+    pub(crate) fn choose(&self, text: &str) -> Choice {
         let all = self.ports.store.all();
         let published = all.iter().map(|db| (db.name(), db.published()));
         let mut candidates: Vec<Candidate> = published

@@ -24,7 +24,7 @@ fn node(n: u64, databases: &[(&str, u64, i64)]) -> NodeStatus {
         lease: LeaseType::Raft,
         cluster_id: Some("LFSC1".to_owned()),
         node: named(n),
-        protection: litefs_api::status::Protection::Tls,
+        protection: litefs_rpc::Protection::Tls,
         version: "1".to_owned(),
         is_primary: false,
         epoch: 4,

@@ -18,14 +18,14 @@ use litefs_ltx::Pgno;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
-use litefs_api::NodeError;
-use litefs_api::verify::{Exchange, Verified, VerifiedDb, VerifyApi};
+use litefs_api::verify::{Exchange, Verified, VerifiedDb};
 use litefs_base::{DbName, chain};
 use litefs_cluster::election::Election;
 use litefs_cluster::ports::Ports;
 use litefs_db::repair::Checked;
 use litefs_db::{Db, DbError, NodeContext};
 use litefs_net::Dialer;
+use litefs_rpc::NodeError;
 use litefs_store::Store;
 use litefs_stream::replicas::Replicas;
 
@@ -94,10 +94,15 @@ impl Verifier {
             }
         }
     }
-}
 
-impl VerifyApi for Verifier {
-    async fn verify(self: Arc<Self>, name: Option<DbName>) -> Result<Verified, NodeError> {
+    /// Checks one database or all, and waits a limited time for damaged pages to be healed.
+    ///
+    /// # Errors
+    /// `NotFound`.
+    pub(crate) async fn verify(
+        self: Arc<Self>,
+        name: Option<DbName>,
+    ) -> Result<Verified, NodeError> {
         let is_meant = |other: &DbName| name.as_ref().is_none_or(|name| name == other);
         let (mut dbs, mut broken) = (self.store.all(), self.store.broken());
         dbs.retain(|db| is_meant(db.name()) && db.published().page_count > 0);
@@ -136,7 +141,8 @@ impl VerifyApi for Verifier {
         Ok(Verified { databases, files })
     }
 
-    fn exchange(&self, theirs: Exchange) -> Exchange {
+    /// Takes another node's copies, and returns those that it wants. May block.
+    pub(crate) fn exchange(&self, theirs: Exchange) -> Exchange {
         self.take_copies(theirs.copies, "another node");
         self.offer(&theirs.wanted)
     }

@@ -1,10 +1,10 @@
 use super::*;
 use crate::verdict::sample::{NOW_MS, deployed, end_deploy, open_deploy, run, silence};
 use crate::verdict::verdict;
-use litefs_api::deploys::Outcome::{Failed, Served, Unfinished};
 use litefs_api::verdict::State::{self, Degraded, Down, Healthy};
 use litefs_base::entries::{EntryStatus, Phase};
 use litefs_base::illness::{HeldOutput, Hold};
+use litefs_rpc::deploys::Outcome::{Failed, Served, Unfinished};
 
 /// Gives the cluster all that a migration of an hour causes.
 fn migrate_long(status: &mut Status) {

@@ -1,9 +1,9 @@
 //! A healthy cluster, which tests of the verdict and of its text make ill.
 
-use litefs_api::cluster::Peer;
-use litefs_api::deploys::{Open, Outcome, Record, Releases, Stage};
 use litefs_api::releases::NodeRelease;
 use litefs_api::status::{DbCopy, DbDiverged, DbRow, NodeFacts, NodeRole, NodeRow, Status};
+use litefs_rpc::cluster::Peer;
+use litefs_rpc::deploys::{Open, Outcome, Record, Releases, Stage};
 
 /// 1970-01-01T01:00:00Z.
 pub const NOW_MS: i64 = 3_600_000;

@@ -1,8 +1,9 @@
 use super::sample::{NOW_MS, healthy, kept, row, silence};
 use super::*;
 use litefs_api::backup::BackupStatus;
-use litefs_api::status::{DbDiverged, LeaseLength, NodeRole, NodeRow, Protection};
+use litefs_api::status::{DbDiverged, LeaseLength, NodeRole, NodeRow};
 use litefs_base::illness::{Cause, HeldOutput, Hold, Illness};
+use litefs_rpc::Protection;
 
 type Change = fn(&mut Status);
 

@@ -10,12 +10,12 @@ use litefs_ltx::Txid;
 
 use super::marks::Marks;
 use crate::ports::Ports;
-use litefs_api::early::{self, Holder, MarkText, Taking};
 use litefs_base::DbName;
 use litefs_base::timeouts::{COMMIT_PATIENCE, snapshot_time};
 use litefs_db::LoggedDb as _;
 use litefs_db::gating::Mark;
 use litefs_protocol::offers::Confirmed;
+use litefs_rpc::early::{self, Holder, MarkText, Taking};
 
 /// With more replication lag, a voter leaves the wait to the primary: its stream may be stuck.
 const MAX_LAG_MS: i64 = 2000;

@@ -11,10 +11,10 @@ use tokio::time::{Instant, timeout_at};
 
 use super::Handoff;
 use crate::election::LOOK;
-use litefs_api::cluster::show_id;
-use litefs_api::deploys::Fitness;
 use litefs_base::timeouts::LAST_HANDOFF;
 use litefs_protocol::placement::{Voter, best};
+use litefs_rpc::cluster::show_id;
+use litefs_rpc::deploys::Fitness;
 
 /// Once a member has answered, the others get this long, and a round trip.
 const STRAGGLERS: Duration = Duration::from_millis(250);

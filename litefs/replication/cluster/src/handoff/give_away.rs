@@ -22,12 +22,12 @@ use futures_util::stream::FuturesUnordered;
 use litefs_consensus::NodeId;
 
 use super::{Handoff, fittest};
-use litefs_api::cluster::{Overview, show_id};
-use litefs_api::deploys::Fitness;
 use litefs_base::illness::Cause;
 use litefs_base::timeouts::DRAIN;
 use litefs_protocol::successor::Search;
 use litefs_protocol::timing::{GUARD_GRACE, HANDOFF_PATIENCE};
+use litefs_rpc::cluster::{Overview, show_id};
+use litefs_rpc::deploys::Fitness;
 
 const LOOK: Duration = Duration::from_millis(250);
 /// The pause after a try that left the role here.

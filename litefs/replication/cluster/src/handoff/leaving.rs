@@ -14,9 +14,9 @@ use litefs_consensus::{NodeId, View};
 use super::{Handoff, fittest};
 use crate::election::{Election, LOOK};
 use crate::voters::Occasion;
-use litefs_api::cluster::parse_id;
 use litefs_base::timeouts::{LAST_HANDOFF, NEWCOMERS};
 use litefs_protocol::placement::{self, Voter};
+use litefs_rpc::cluster::parse_id;
 
 /// How long a stopping node tries to get itself removed from the voters. The caller adds time for
 /// network round trips.

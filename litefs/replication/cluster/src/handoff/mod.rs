@@ -26,12 +26,12 @@ use crate::peers::Peers;
 use crate::ports::Ports;
 use crate::roles::Roles;
 use crate::voters::{Occasion, Review, Voters};
-use litefs_api::cluster::{Peer, show_id};
 use litefs_base::timeouts::{DRAIN, REVOKE_ALL};
 use litefs_db::NodeContext;
 use litefs_db::range::Applied;
 use litefs_protocol::placement::{Voter, best};
 use litefs_protocol::timing::{FENCE_PATIENCE, HANDOFF_PATIENCE};
+use litefs_rpc::cluster::{Peer, show_id};
 use litefs_store::Store;
 use litefs_stream::replicas::Replicas;
 

@@ -8,9 +8,9 @@ use std::time::{Duration, Instant};
 use litefs_consensus::NodeId;
 
 use super::{Handoff, fittest};
-use litefs_api::cluster::show_id;
 use litefs_protocol::placement::{Move, Voter, choose};
 use litefs_protocol::timing::HANDOFF_PATIENCE;
+use litefs_rpc::cluster::show_id;
 
 /// An attempt to move the role delays forwarded writes, so the pause doubles with each that fails.
 const MAX_PAUSE: Duration = Duration::from_secs(300);

@@ -11,9 +11,8 @@ use super::{Answer, Members};
 use crate::election::Election;
 use crate::inheritance;
 use crate::ports::Ports;
-use litefs_api::cluster::{NamedPeer, Overview, show_id};
-use litefs_api::status::DbPosition;
 use litefs_protocol::beginning::{Adopted, Beginner, Newcomer, beginner, first_voter_count};
+use litefs_rpc::cluster::{DbPosition, NamedPeer, Overview, show_id};
 
 /// How long a node that finds no other listens before it begins a cluster. It may be a member's
 /// machine with a new disk, and then that cluster calls it.

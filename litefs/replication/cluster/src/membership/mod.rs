@@ -31,11 +31,13 @@ use crate::identity::{Identity, invite_if_moved};
 use crate::ports::Ports;
 use crate::voters::joining::Joining;
 use crate::voters::{Occasion, Voters};
-use litefs_api::cluster::{Invitation, JoinRequest, NamedPeer, Overview, Peer, parse_id, show_id};
-use litefs_api::status::{Protection, two_clusters};
 use litefs_base::complaint::Complaint;
 use litefs_config::NodeUrl;
 use litefs_db::NodeContext;
+use litefs_rpc::Protection;
+use litefs_rpc::cluster::{
+    Invitation, JoinRequest, NamedPeer, Overview, Peer, parse_id, show_id, two_clusters,
+};
 
 const LOOK: Duration = Duration::from_millis(200);
 /// How often a node without a vote asks its primary for the voters.

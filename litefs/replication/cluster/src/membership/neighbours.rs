@@ -14,9 +14,8 @@ use litefs_consensus::Member;
 use crate::dns::Resolver;
 use crate::identity::{Identity, invite, invite_if_moved};
 use crate::voters::Voters;
-use litefs_api::cluster::{Overview, parse_id};
-use litefs_api::status::two_clusters;
 use litefs_config::NodeUrl;
+use litefs_rpc::cluster::{Overview, parse_id, two_clusters};
 
 /// The seconds between two looks, unless nodes are starting or a member is absent.
 const SELDOM: u32 = 15;

@@ -15,8 +15,8 @@ use crate::election::Election;
 use crate::peers::Peers;
 use crate::voters::joining::Joining;
 use crate::voters::names;
-use litefs_api::cluster::{Overview, parse_id};
-use litefs_api::layout::check_is_lost;
+use litefs_rpc::cluster::{Overview, parse_id};
+use litefs_rpc::layout::check_is_lost;
 use litefs_types::observation::What;
 
 /// Goes on with the nodes that answer. `own` is this node's overview. Each of `expected` must

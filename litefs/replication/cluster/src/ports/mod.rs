@@ -20,7 +20,6 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use crate::ledger::ReleaseLedger;
-use litefs_api::illness::{IllnessApi, Report};
 use litefs_base::files::with_suffix;
 use litefs_base::illness::Condition;
 use litefs_base::lag::Lag;
@@ -251,14 +250,5 @@ fn not_written(file: &'static str) -> impl Fn(anyhow::Error) -> SinkError {
     move |error| SinkError::Io {
         what: format!("{error:#}"),
         source: std::io::Error::other(file),
-    }
-}
-
-impl IllnessApi for Ports {
-    fn hear(&self, node: u64, report: Report) {
-        if report.cluster_id == self.cluster_id() {
-            self.condition()
-                .hear(node, report.illness, report.is_draining);
-        }
     }
 }

@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use litefs_api::MetricsText;
+use litefs_rpc::MetricsText;
 
 /// Upper bounds of the buckets, in milliseconds.
 const BOUNDS_MS: [f64; 13] = [

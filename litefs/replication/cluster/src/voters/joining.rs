@@ -7,9 +7,9 @@ use litefs_consensus::{Member, NodeId, View};
 use parking_lot::Mutex;
 
 use crate::election::{Election, peer};
-use litefs_api::NodeError;
-use litefs_api::cluster::{Invitation, JoinReply, JoinRequest, NamedPeer, Peer, parse_id};
 use litefs_config::NodeUrl;
+use litefs_rpc::NodeError;
+use litefs_rpc::cluster::{Invitation, JoinReply, JoinRequest, NamedPeer, Peer, parse_id};
 
 /// A request to join is forgotten unless the node repeats it within this time.
 const FORGET: Duration = Duration::from_secs(10);

@@ -25,12 +25,12 @@ use crate::home::Keeper;
 use crate::identity::{Identity, check_is_no_copy};
 use crate::peers::Peers;
 use crate::ports::Ports;
-use litefs_api::cluster::{Overview, Process, show_id};
 use litefs_base::timeouts::VOTER_SILENCE;
 use litefs_db::NodeContext;
 use litefs_protocol::voter_selection::{
     self, Fitness, Layout, Machine, MemberKind, Node, Selection,
 };
+use litefs_rpc::cluster::{Overview, Process, show_id};
 use litefs_stream::replicas::Replicas;
 
 /// How soon the members are asked again while one of them is doubtful, or a change has failed.

@@ -83,7 +83,7 @@ fn url(path: &str, request: &HeaderMap) -> Url {
 
 impl State {
     fn write_count(&mut self, path: &str) -> &mut u64 {
-        let hash = litefs_api::behaviour::digest([path.as_bytes()]) as usize;
+        let hash = litefs_rpc::behaviour::digest([path.as_bytes()]) as usize;
         &mut self.write_counts[hash % self.write_counts.len()]
     }
 

@@ -10,7 +10,7 @@ use crate::body::Theirs;
 use crate::headers::HISTORY;
 use crate::hold::{Held, Hold};
 use crate::inbound::Inbound;
-use litefs_api::early::{self, Leaving};
+use litefs_rpc::early::{self, Leaving};
 use litefs_traces::Kind;
 
 /// The body of a response, and the mark for which its head waits.

@@ -7,7 +7,7 @@ use parking_lot::Mutex;
 
 use crate::inbound::Inbound;
 use crate::sessions::programs_cookies;
-use litefs_api::behaviour::{Page, STEADY_GAP_MS, digest};
+use litefs_rpc::behaviour::{Page, STEADY_GAP_MS, digest};
 
 const MAX_PAGE_COUNT: usize = 64;
 /// Further responses would only take the place of those of the same second.

@@ -16,10 +16,10 @@ use crate::port::{Primary, replaced};
 use crate::rules::Why;
 use crate::upgrade::LAST_WORDS;
 use crate::{grpc, headers, room, spans, upgrade};
-use litefs_api::early::{self, Holder, Pieces};
 use litefs_config::Consistency;
 use litefs_net::memory_budget::Use;
 use litefs_net::mux::PIPE_WINDOW;
+use litefs_rpc::early::{self, Holder, Pieces};
 use litefs_traces::Kind;
 
 /// A request that has waited so long has its node probed. The pauses double up to the second value.

@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 
 use crate::rules::Why;
-use litefs_api::pages::{BusyPage, busiest};
+use litefs_rpc::pages::{BusyPage, busiest};
 
 const PERIOD_MS: i64 = 30 * 60 * 1000;
 const MAX_ROW_COUNT: usize = 256;

@@ -13,12 +13,12 @@ use serde_json::json;
 use super::{Args, FILES_NOTE, ask_primary, plan_all};
 use crate::backup::source::{First, post};
 use crate::{block_on, deploy};
-use litefs_api::client::Client;
-use litefs_api::deploys::{Record, Releases, Report};
 use litefs_api::releases::show_outcome;
 use litefs_api::status::{Detail, Status};
 use litefs_base::{DbName, FILES_DB};
 use litefs_doctor::releases::has_working_deploy;
+use litefs_rpc::client::Client;
+use litefs_rpc::deploys::{Record, Releases, Report};
 
 /// The effect of a restore on the cluster's data.
 struct Effect {
