@@ -226,7 +226,7 @@ impl Api {
         if check != "ok" {
             return Err(bad(check));
         }
-        if name.is_placed() && litefs_files::Past::check(&mut from).is_err() {
+        if name.is_files() && litefs_files::Past::check(&mut from).is_err() {
             let (db, why) = (
                 name.clone(),
                 "this name is reserved for the table of replicated files",

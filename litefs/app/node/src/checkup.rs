@@ -151,11 +151,11 @@ impl Checker {
         let may_deploy = has_release && self.config.is_candidate();
         let copied = lens
             .clone()
-            .filter(|(name, _)| may_deploy && name.is_of_programs());
+            .filter(|(name, _)| may_deploy && !name.is_files());
         let load = Load {
             database_count: databases.len() as u64,
             largest_len: lens
-                .filter(|(name, _)| name.is_of_programs())
+                .filter(|(name, _)| !name.is_files())
                 .map(|(_, len)| len)
                 .max()
                 .unwrap_or(0),
@@ -163,7 +163,7 @@ impl Checker {
         };
         let databases = databases.iter().map(|(db, _)| db);
         let in_mount = Vec::from_iter(databases.clone().copied());
-        let databases = databases.filter(|db| db.name().is_of_programs());
+        let databases = databases.filter(|db| !db.name().is_files());
         let sampled = databases.clone().take(SAMPLED_COUNT);
         let in_rollback_mode = sampled.filter(|db| self.ports.node.is_primary() && has_journal(db));
         let diverged =

@@ -20,7 +20,7 @@ type Source<'a> =
 /// Returns the files, if a database is their table and is in use. A table that cannot be read is
 /// replaced as any database.
 pub(super) fn in_use<'a>(api: &'a Api, name: &DbName) -> Option<&'a Files> {
-    (api.files.as_deref()).filter(|it| name.is_placed() && it.can_restore())
+    (api.files.as_deref()).filter(|it| name.is_files() && it.can_restore())
 }
 
 /// Restores a state, and waits until that is confirmed. Returns the new position, and the TXID that

@@ -411,7 +411,7 @@ impl Restores {
         let from = open_alone(name, &copy.path.0, &header)?;
         keep_private(&self.api, name, copy.private)?;
         let pos = (self.api).replace(name, &from, &header, epoch, &mut save_present)?;
-        if name.is_placed() {
+        if name.is_files() {
             restored_files::await_placing(&self.api, pos.txid);
         }
         if is_new || wanted.history.is_some() {
@@ -421,7 +421,7 @@ impl Restores {
         tracing::info!(db = %name, state = %copy.state.pos.txid, before = undo_txid, %pos, "restored");
         Ok(Copied {
             undo_txid,
-            left_files: name.is_of_programs() && store.get(DbName::files().as_str()).is_some(),
+            left_files: !name.is_files() && store.get(DbName::files().as_str()).is_some(),
             ..copy.describe()
         })
     }

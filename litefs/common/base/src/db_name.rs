@@ -25,29 +25,11 @@ impl DbName {
         FILES.clone()
     }
 
-    /// Returns whether this is [`DbName::files`].
+    /// Returns whether this is [`DbName::files`]. Only litefs writes that database, nodes make real
+    /// files of it, and its commits precede the rows of all others (INV-FILES-2).
     #[must_use]
     pub fn is_files(&self) -> bool {
         self.as_str() == super::FILES_DB
-    }
-
-    /// Returns whether a node needs the commits of this database before any later row of another
-    /// (INV-FILES-2).
-    #[must_use]
-    pub fn precedes_rows(&self) -> bool {
-        self.is_files()
-    }
-
-    /// Returns whether programs write this database, so that its rows may name files.
-    #[must_use]
-    pub fn is_of_programs(&self) -> bool {
-        !self.is_files()
-    }
-
-    /// Returns whether nodes make real files of this database.
-    #[must_use]
-    pub fn is_placed(&self) -> bool {
-        self.is_files()
     }
 }
 

@@ -176,7 +176,7 @@ impl Round {
             (has_forked || !is_known(db) || !is_known(&files)) && !came_together
         };
         let names = BTreeSet::from_iter(all.iter().flat_map(|it| it.databases.keys()));
-        let rows = names.into_iter().filter(|db| db.is_of_programs());
+        let rows = names.into_iter().filter(|db| !db.is_files());
         rows.filter(is_doubted).cloned().collect()
     }
 }
@@ -224,7 +224,7 @@ fn files_of_kept_rows(
     let files = DbName::files();
     let (later, holder) = best.get(&files)?;
     let holder = sources.iter().find(|it| it.node == *holder)?;
-    let rows = || best.iter().filter(|(db, _)| db.is_of_programs());
+    let rows = || best.iter().filter(|(db, _)| !db.is_files());
     let is_lacking = |db, it: &DbReport| holder.databases.get(db).map(|it| it.pos) != Some(it.pos);
     let is_only_copied = |it: &DbReport| {
         it.epoch > accepted_epoch && it.made_in.is_some_and(|epoch| epoch <= accepted_epoch)

@@ -364,9 +364,9 @@ impl Takeover {
         if wanted.is_empty() || mutated!(OpensBeforeFetch) {
             return self.accept(leased);
         }
-        let has_files = wanted.iter().any(|it| it.db.precedes_rows());
+        let has_files = wanted.iter().any(|it| it.db.is_files());
         let (wanted, later): (Vec<_>, _) = (wanted.into_iter())
-            .partition(|it| it.db.precedes_rows() == has_files || mutated!(FilesFetchedWithRows));
+            .partition(|it| it.db.is_files() == has_files || mutated!(FilesFetchedWithRows));
         let mut by_node: BTreeMap<u64, Positions> = BTreeMap::new();
         for Wanted { db, from, pos } in wanted {
             by_node.entry(from).or_default().insert(db, pos);

@@ -54,7 +54,7 @@ fn report_of(ports: &Ports) -> Report {
     let accepted = ports.epochs.accepted();
     // Programs may still commit. Read the files last, so that they cover all rows (INV-FILES-2).
     let mut all = ports.store.all();
-    all.sort_by_key(|db| db.name().precedes_rows());
+    all.sort_by_key(|db| db.name().is_files());
     let databases = all.into_iter().filter_map(|db| {
         // The winner may need a snapshot with the queue. If this fails, the log still has it.
         let _ = db.replica().show_all();

@@ -175,7 +175,7 @@ impl Attempt<'_> {
                 self.send(Event::Prepared { wanted, writable });
             }
             Action::Fetch { node, wanted } => {
-                if !wanted.keys().any(DbName::precedes_rows) {
+                if !wanted.keys().any(DbName::is_files) {
                     winner.await_files()?;
                 }
                 for (db, pos) in &wanted {

@@ -326,7 +326,7 @@ impl Borrower {
         }
         // While the kernel has the locks, the mount does not see the attempt.
         let write_guard = ports.store.write_guard.read().clone();
-        if let Some(write_guard) = write_guard.filter(|_| db.name().is_of_programs()) {
+        if let Some(write_guard) = write_guard.filter(|_| !db.name().is_files()) {
             write_guard.admit(litefs_store::write_guard::WriteIntent::Write);
         }
         bail!("a deploy is under way, or this node's release is not the current one")
@@ -359,10 +359,7 @@ impl Borrower {
 
     /// Waits until the primary of an epoch has the files that rows may name (INV-FILES-6).
     fn await_files(&self, db: &Db, epoch: u64, until: Instant) -> anyhow::Result<()> {
-        let files = self
-            .node
-            .placed_files()
-            .filter(|_| db.name().is_of_programs());
+        let files = self.node.placed_files().filter(|_| !db.name().is_files());
         while files.as_ref().is_some_and(|it| it.are_owed_to(epoch)) {
             ensure!(
                 Instant::now() < until,
@@ -762,7 +759,7 @@ impl Loans for Borrower {
         span.text("db.namespace", db.name());
         span.text("litefs.txid", pos.txid);
         let done = self.commit_pending(db, pos);
-        if let Some(refusals) = self.refusals.get().filter(|_| db.name().is_of_programs()) {
+        if let Some(refusals) = self.refusals.get().filter(|_| !db.name().is_files()) {
             refusals.note_commit();
         }
         if let Err(why) = &done {

@@ -149,7 +149,7 @@ impl Refusals {
         let is_writer = served_holders(borrower, db, readers).contains(&pid);
         let before = foreign_count(db);
         let mut state = self.state.lock();
-        if db.name().is_of_programs() && !state.attempts.is_overtaken(thread, db.name()) {
+        if !db.name().is_files() && !state.attempts.is_overtaken(thread, db.name()) {
             state.asked_at = Some(Instant::now());
         }
         // SQLite counts only its own sleeps, so a wait at each try would multiply the busy timeout.
@@ -341,7 +341,7 @@ impl Refusals {
 impl State {
     fn fail(&mut self, failed: FailedWrite) {
         // litefs repeats its own writes, and reports those that fail.
-        if failed.db.as_ref().is_some_and(|db| !db.is_of_programs()) {
+        if failed.db.as_ref().is_some_and(|db| db.is_files()) {
             return;
         }
         let db = failed.db.as_ref().map(DbName::as_str);

@@ -304,7 +304,7 @@ impl Files {
     /// Learns that a database has a new position. Does not block.
     pub fn notice(&self, db: &DbName) {
         let mut state = self.state.lock();
-        if db.is_placed() || !state.waiting.is_empty() {
+        if db.is_files() || !state.waiting.is_empty() {
             state.work.is_due = true;
             self.place.notify_one();
         }

@@ -265,7 +265,7 @@ impl Writer<'_> {
     /// Logs what programs have committed, and returns where the latest databases are. One that
     /// has taken the place of the file comes first.
     pub(crate) fn needs(self, path: &Path) -> Needs {
-        let mut all = self.files.store.matching(|db| db.name().is_of_programs());
+        let mut all = self.files.store.matching(|db| !db.name().is_files());
         for db in all
             .iter()
             .filter(|db| db.is_writable() && !db.status().is_untouched())

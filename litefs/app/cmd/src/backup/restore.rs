@@ -169,7 +169,7 @@ fn restore_all(args: &Args, target: Target) -> anyhow::Result<i32> {
         if let Some(dir) = args
             .file
             .as_deref()
-            .filter(|_| db.is_placed() && !args.dry_run)
+            .filter(|_| db.is_files() && !args.dry_run)
         {
             let output = super::files::Output {
                 dir,
@@ -209,7 +209,7 @@ fn restore_all(args: &Args, target: Target) -> anyhow::Result<i32> {
         |db: &&String| files.is_some() && args.file.iter().any(|it| it.join(db).exists());
     lines.extend(absent.iter().filter(|db| !was_file(db)).map(left_out));
     let can_undo = databases.iter().any(|it| it["undo"].is_string());
-    if can_undo && plans.iter().any(|(db, _)| db.is_placed()) {
+    if can_undo && plans.iter().any(|(db, _)| db.is_files()) {
         lines.push(FILES_NOTE.to_owned());
     }
     let mut json = json!({"databases": databases, "absent": absent});
@@ -256,7 +256,7 @@ fn plan_all(args: &Args, source: &Source, target: Target) -> anyhow::Result<Plan
         "the backup has no database of that time; `litefs backup list --db NAME` shows when one begins"
     );
     // A restored row must find its file.
-    plans.sort_by_key(|(db, _): &(DbName, Plan)| !db.precedes_rows());
+    plans.sort_by_key(|(db, _): &(DbName, Plan)| !db.is_files());
     Ok((plans, absent))
 }
 
@@ -395,9 +395,8 @@ fn import_into_cluster(
 ) -> anyhow::Result<Done> {
     let (node, name) = (&args.source.node, db.as_str());
     let private = litefs_backup::private(files, name, plan.state.pos.txid)?;
-    let left_files = !args.all
-        && db.is_of_programs()
-        && Catalog::open(files, FILES_DB)?.newest_history().is_some();
+    let left_files =
+        !args.all && !db.is_files() && Catalog::open(files, FILES_DB)?.newest_history().is_some();
     let path = std::env::temp_dir().join(format!("litefs-restore-{:016x}", rand::random::<u64>()));
     let import = || {
         let state = write_file(files, plan, &path)?.state;

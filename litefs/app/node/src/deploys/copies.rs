@@ -115,7 +115,7 @@ impl Copies {
 
     fn databases(&self) -> Vec<Arc<Db>> {
         let all = data::all(&self.api.ports.store).into_iter();
-        all.filter(|db| data::len(db) > 0 && db.name().is_of_programs())
+        all.filter(|db| data::len(db) > 0 && !db.name().is_files())
             .collect()
     }
 
@@ -160,7 +160,7 @@ impl Copies {
         let databases = live.map(|db| {
             let before = Before {
                 txid: db.pos().txid.0,
-                has_copy: has_copies && db.name().is_of_programs(),
+                has_copy: has_copies && !db.name().is_files(),
                 private: private(&db),
             };
             (db.name().to_string(), before)
@@ -208,7 +208,7 @@ impl Copies {
         let changed = names.filter_map(|name: DbName| {
             let before = index.databases.get(name.as_str());
             let mut epochs = match store.get(name.as_str()) {
-                _ if name.is_placed() && (!index.has_changed_files || before.is_none()) => {
+                _ if name.is_files() && (!index.has_changed_files || before.is_none()) => {
                     return None;
                 }
                 Some(db) => {
@@ -255,7 +255,7 @@ impl Copies {
         for (name, epochs) in &changed {
             // INV-DEPLOY-4. Each primary does the maintenance of the files.
             let is_own = is_only_voter
-                || name.is_placed()
+                || name.is_files()
                 || epochs.iter().all(|it| index.epochs.contains(it));
             ensure!(is_own, "another primary may have written to {name} since");
             let has_copy = index
@@ -277,7 +277,7 @@ impl Copies {
         }
         self.store(&index)?;
         // INV-FILES-2: the files come before their rows.
-        let (files, others): (Vec<_>, Vec<_>) = changed.into_keys().partition(DbName::is_placed);
+        let (files, others): (Vec<_>, Vec<_>) = changed.into_keys().partition(DbName::is_files);
         for name in files.iter().chain(&others) {
             // Each write would wait in vain, while the next primary waits for this node.
             self.check_epoch(epoch)?;
@@ -317,7 +317,7 @@ impl Copies {
             (self.api).write_over(name, &from, &header, &mut || self.check_epoch(epoch))?;
         }
         ensure!(
-            name.is_of_programs() || self.api.ports.store.await_own_files(None),
+            !name.is_files() || self.api.ports.store.await_own_files(None),
             "the files are not in place"
         );
         Ok(())

@@ -471,7 +471,7 @@ impl<'a> Deployer<'a> {
             start_timeout: self.section.start_timeout,
             skips_migration,
             is_strict: plan != Plan::Retry,
-            is_blank: releases.current().is_none() && positions.keys().all(|it| it.is_placed()),
+            is_blank: releases.current().is_none() && positions.keys().all(|it| it.is_files()),
         };
         let is_alone = mode != Mode::Guarded;
         self.trial = Some(Trial::start(

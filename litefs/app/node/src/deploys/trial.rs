@@ -281,12 +281,10 @@ impl Trial {
         let mut state = self.state.lock();
         if !std::mem::replace(&mut state.has_read, true) {
             // The program may have read files already.
-            state.seen.retain(|name, _| name.is_placed());
-            state.seen.extend(
-                self.positions()
-                    .into_iter()
-                    .filter(|it| it.0.is_of_programs()),
-            );
+            state.seen.retain(|name, _| name.is_files());
+            state
+                .seen
+                .extend(self.positions().into_iter().filter(|it| !it.0.is_files()));
             state.is_paused = true;
         }
     }

@@ -215,7 +215,7 @@ impl Watcher {
     }
 
     fn review(&self, records: &mut Records) {
-        let is_programs = |db: &Db| db.name().is_of_programs() && !is_probe(db.name().as_str());
+        let is_programs = |db: &Db| !db.name().is_files() && !is_probe(db.name().as_str());
         let has_database =
             (self.store.upgrade()).is_none_or(|it| !it.some_matching(1, is_programs).is_empty());
         records.places.closed = closed_dirs(&self.own_dirs);

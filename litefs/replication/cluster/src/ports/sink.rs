@@ -128,7 +128,7 @@ impl StoreSink {
 
     /// Returns whether the volume can hold a database of this length, and the files made of it.
     fn admits(&self, name: &DbName, len: u64) -> bool {
-        !name.is_placed() || (self.node.placed_files()).is_none_or(|files| files.admit_table(len))
+        !name.is_files() || (self.node.placed_files()).is_none_or(|files| files.admit_table(len))
     }
 
     /// Returns a sink for the fetch of a takeover. Its sender is no primary.
@@ -640,7 +640,7 @@ impl SnapshotWriter for Writer {
         let _epoch = self.epochs.check(self.sender_epoch)?;
         if let Some(writer) = self.writer.take() {
             let taken = writer.taken_count();
-            let placed = self.node.placed_files().filter(|_| name.is_placed());
+            let placed = self.node.placed_files().filter(|_| name.is_files());
             placed.iter().for_each(|files| files.forget_position(true));
             let pos = writer.finish(end);
             placed.iter().for_each(|files| files.forget_position(false));
