@@ -117,7 +117,7 @@ async fn positions_route(
     };
     let own = freshness::own(&desk.positions, &wanted, query.since.as_deref()).await;
     let list = own.ok_or_else(|| NodeError::NotPrimary {
-        primary: desk.positions.node.primary_hostname(),
+        primary: desk.positions.node.cluster.primary_hostname(),
     })?;
     let mut reply = PositionsReply::from(list);
     reply.pages = desk.classifier.map(|classifier| classifier.version());
@@ -191,7 +191,7 @@ async fn wait(
     };
     // An empty number is a mistake, which matters only while a database is gated.
     let history = (query.history.as_deref().map(str::trim))
-        .filter(|text| !text.is_empty() || desk.positions.node.is_gating());
+        .filter(|text| !text.is_empty() || desk.positions.node.gate.is_gating());
     if query.confirmed {
         if query.pos.is_some() || query.consistency.is_some() {
             let why = "it cannot be combined with pos or consistency";
@@ -199,7 +199,7 @@ async fn wait(
         }
         let why = "it is not a number: pass that of the header Litefs-History";
         let history = history.map(|text| text.parse().map_err(|_| bad("history", why)));
-        return confirmed::wait(&*desk.positions.node, history.transpose()?, timeout).await;
+        return confirmed::wait(&*desk.positions.node.gate, history.transpose()?, timeout).await;
     }
     if history.is_some() {
         return Err(bad("history", "it needs confirmed=true"));
@@ -207,11 +207,11 @@ async fn wait(
     let db: DbName = required(query.db, "db")?.parse()?;
     let goal = goal(&db, query.pos.as_deref(), query.consistency.as_deref())?;
     let positions = &desk.positions;
-    if positions.node.progress(&db).is_none() && !positions.node.may_come(&db) {
+    if positions.node.databases.progress(&db).is_none() && !positions.node.databases.may_come(&db) {
         return Err(NodeError::NotFound(db));
     }
     let reached = tokio::time::timeout(timeout, desk.reach(&db, &goal)).await;
-    let progress = positions.node.progress(&db);
+    let progress = positions.node.databases.progress(&db);
     let waited = Waited {
         db: db.to_string(),
         position: progress.map(|at| at.pos.to_string()),
@@ -287,11 +287,11 @@ impl Desk {
                     Some(db.clone()),
                 ));
                 loop {
-                    let changed = positions.node.primary_changed();
+                    let changed = positions.node.cluster.primary_changed();
                     if let Some(evidence) = confirm.ask(asked).await {
                         return positions.reach_and_show(&evidence.token).await;
                     }
-                    let pause = match positions.node.primary() {
+                    let pause = match positions.node.cluster.primary() {
                         Primary::Unknown => Duration::from_secs(1),
                         _ => Duration::from_millis(50),
                     };

@@ -254,7 +254,7 @@ impl Confirm {
 
     /// Returns how long a question waits for the one before it.
     fn pace(&self) -> Duration {
-        let round_trip = match self.positions.node.primary() {
+        let round_trip = match self.positions.node.cluster.primary() {
             Primary::At(url) => self.nodes.peer(&url).and_then(|peer| peer.round_trip()),
             Primary::Here | Primary::Unknown => None,
         };
@@ -285,7 +285,7 @@ impl Confirm {
     /// Gets the positions from whichever node is the primary, also if that changes meanwhile.
     async fn list(&self, since: Option<&str>) -> Option<List> {
         loop {
-            let url = match self.positions.node.primary() {
+            let url = match self.positions.node.cluster.primary() {
                 Primary::Here => return own(&self.positions, &self.wanted, since).await,
                 Primary::At(url) => url,
                 Primary::Unknown => return None,
@@ -295,7 +295,7 @@ impl Confirm {
                 listed = tokio::time::timeout(PATIENCE, self.fetch(&peer, since)) => {
                     return listed.inspect_err(|_| self.nodes.probe(&peer)).ok()?;
                 }
-                () = replaced(&*self.positions.node, &url) => {}
+                () = replaced(&*self.positions.node.cluster, &url) => {}
             }
         }
     }
@@ -360,7 +360,9 @@ impl Confirm {
         for text in &reply.positions {
             token.merge(Token::parse(text, None).ok()?);
         }
-        token.retain(|db, _| self.wanted.filter.matches(db) || self.positions.node.may_come(db));
+        token.retain(|db, _| {
+            self.wanted.filter.matches(db) || self.positions.node.databases.may_come(db)
+        });
         Some(List {
             moment: reply.moment,
             token,
@@ -376,14 +378,14 @@ pub(super) async fn own(
     wanted: &Wanted,
     since: Option<&str>,
 ) -> Option<List> {
-    if !positions.node.confirm_lease().await {
+    if !positions.node.cluster.confirm_lease().await {
         return None;
     }
-    let epoch = positions.node.leased_epoch()?;
+    let epoch = positions.node.cluster.leased_epoch()?;
     positions.capture(&positions.wanted_in_use(wanted)).await;
     let listed = positions.list(epoch, wanted, since);
     // Afterwards: it was the only primary at the moment of the looks.
-    (positions.node.leased_epoch()? == epoch).then_some(listed)
+    (positions.node.cluster.leased_epoch()? == epoch).then_some(listed)
 }
 
 /// Reads the `db` of a question.
@@ -404,7 +406,7 @@ mod tests {
         let node = FakeNode::new();
         node.put("app.db", 1, 1);
         node.set_primary(Primary::Here);
-        let positions = Positions::new(node.clone());
+        let positions = Positions::new(crate::NodePorts::of(&node));
         let only: DbName = "app.db".parse().unwrap();
         let filter = DatabaseFilter::new(vec!["app.db".parse().unwrap()]);
         let confirm = Arc::new(Confirm::new(
@@ -449,7 +451,7 @@ mod tests {
     fn confirm_of(node: &Arc<FakeNode>, pattern: &str) -> Arc<Confirm> {
         let nodes = Nodes::new(&litefs_net::Dialer::Plain, &Arc::default());
         let filter = DatabaseFilter::new(vec![pattern.parse().unwrap()]);
-        let positions = Positions::new(node.clone());
+        let positions = Positions::new(crate::NodePorts::of(&node));
         let classifier = PageClassifier::new(positions.clone());
         Arc::new(Confirm::new(positions, nodes, filter, None).for_proxy(classifier))
     }

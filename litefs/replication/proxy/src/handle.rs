@@ -59,7 +59,7 @@ use super::last::Last;
 use super::learning::{PageClassifier, Routed, Shapes};
 use super::links::SendError;
 use super::nodes::Nodes;
-use super::port::{Identity, Primary, ProxyNode, Service};
+use super::port::{Identity, NodePorts, Primary, Service};
 use super::positions::Positions;
 use super::program::Program;
 use super::recent::{Newest, Recent};
@@ -91,7 +91,7 @@ const TAKEOVER_PACE: Duration = Duration::from_millis(5);
 /// The proxy of a node.
 pub(super) struct Proxy {
     pub(super) config: config::Proxy,
-    node: Arc<dyn ProxyNode>,
+    node: Arc<NodePorts>,
     me: Identity,
     positions: Arc<Positions>,
     recent: Recent,
@@ -144,13 +144,13 @@ impl Proxy {
         positions: Arc<Positions>,
         nodes: Arc<Nodes>,
     ) -> Proxy {
-        let budget = positions.node.budget();
+        let budget = positions.node.requests.budget();
         let classifier = PageClassifier::new(positions.clone());
         Proxy {
             node: positions.node.clone(),
-            me: positions.node.identity(),
+            me: positions.node.cluster.identity(),
             observer: observations::Observer::default(),
-            recent: Recent::new(positions.node.clone(), config.databases.clone()),
+            recent: Recent::new(positions.node.databases.clone(), config.databases.clone()),
             confirm: Arc::new(
                 Confirm::new(
                     positions.clone(),
@@ -176,12 +176,13 @@ impl Proxy {
     }
 
     pub(super) fn budget(&self) -> Arc<litefs_net::memory_budget::MemoryBudget> {
-        self.node.budget()
+        self.node.requests.budget()
     }
 
     /// Asks the primary where it is, if it is another node. Returns false if none answers.
     pub(super) async fn look_at_primary(&self) -> bool {
-        self.node.primary() == Primary::Here || self.confirm.ask(Instant::now()).await.is_some()
+        self.node.cluster.primary() == Primary::Here
+            || self.confirm.ask(Instant::now()).await.is_some()
     }
 
     /// Answers a client.
@@ -236,7 +237,7 @@ impl Proxy {
             );
         }
         let is_upgrade = answer.status() == StatusCode::SWITCHING_PROTOCOLS;
-        if !inbound.via.is_http2 && !is_upgrade && self.node.condition().is_draining() {
+        if !inbound.via.is_http2 && !is_upgrade && self.node.health.condition().is_draining() {
             // A balancer of connections can send the client elsewhere only with a new connection.
             answer = as_last(answer);
         }
@@ -250,7 +251,7 @@ impl Proxy {
             Ok(inbound) => inbound,
             Err(answer) => return as_last(*answer),
         };
-        match self.node.cluster_id() {
+        match self.node.cluster.cluster_id() {
             Some(ours) if ours == cluster => {}
             Some(_) => return Refusal::OtherCluster.answer(),
             // A node with an empty disk may have the address of the former primary.
@@ -265,17 +266,17 @@ impl Proxy {
             return bad_request(&why);
         }
         self.route(&mut inbound, true);
-        while self.node.primary() != Primary::Here
-            && self.node.is_taking_over()
+        while self.node.cluster.primary() != Primary::Here
+            && self.node.cluster.is_taking_over()
             && inbound.started.elapsed() < TAKEOVER
         {
             tokio::time::sleep(TAKEOVER_PACE).await;
         }
         let deadline = Instant::now() + self.config.timeouts.wait;
         let is_for_home = inbound.via.detour == Some(Detour::Home) && self.is_home(&inbound);
-        let commit_count = self.node.commit_count();
+        let commit_count = self.node.requests.commit_count();
         // The sessions of a draining node move to the primary, as they would after its stop.
-        let answer = if is_for_home && !self.node.condition().is_draining() {
+        let answer = if is_for_home && !self.node.health.condition().is_draining() {
             match self.make_current(inbound.started, &inbound.options).await {
                 Current::Yes if self.may_read() => self.answer(&mut inbound, None).await,
                 _ => None,
@@ -286,7 +287,7 @@ impl Proxy {
         let mut answer = answer.unwrap_or_else(|| Refusal::NotPrimary.answer());
         answer.headers_mut().extend(match inbound.via.detour {
             Some(Detour::Unproven) => Some((headers::PAGES, self.classifier.version().into())),
-            Some(Detour::Write) if self.node.commit_count() != commit_count => {
+            Some(Detour::Write) if self.node.requests.commit_count() != commit_count => {
                 Some((headers::COMMITTED, HeaderValue::from(1)))
             }
             _ => None,
@@ -397,7 +398,7 @@ impl Proxy {
         }
         // Databases that are no business of this proxy's can make nobody wait.
         token.retain(|db, _| match only {
-            _ if db.is_files() => self.node.has_files(),
+            _ if db.is_files() => self.node.databases.has_files(),
             Some(only) => db == only,
             None => self.config.databases.matches(db),
         });
@@ -472,8 +473,8 @@ impl Proxy {
         let is_behind = inbound.routed.why.place() != RunsOn::Primary;
         let mut deadline = Instant::now() + self.config.timeouts.primary_redirect;
         loop {
-            let (changed, began) = (self.node.primary_changed(), Instant::now());
-            let answer = match self.node.primary() {
+            let (changed, began) = (self.node.cluster.primary_changed(), Instant::now());
+            let answer = match self.node.cluster.primary() {
                 Primary::Here => self.answer_as_primary(inbound, deadline).await,
                 _ => self.hand_to_primary(inbound).await,
             };
@@ -481,7 +482,7 @@ impl Proxy {
                 return answer;
             }
             let now = Instant::now();
-            let awaits_release = self.node.service() != Service::All;
+            let awaits_release = self.node.health.service() != Service::All;
             if awaits_release {
                 deadline = deadline.max(inbound.started + TARGET_PATIENCE);
             }
@@ -495,7 +496,7 @@ impl Proxy {
             if !inbound.body.is_whole() {
                 return body_lost();
             }
-            let pause = match self.node.primary() {
+            let pause = match self.node.cluster.primary() {
                 // A handoff that came to nothing is told to nobody.
                 Primary::Unknown => UNKNOWN.min(deadline - now),
                 // A request on its way to a far node that refuses it misses the next primary.
@@ -528,7 +529,7 @@ impl Proxy {
             true => Reason::Primary,
             false => Reason::Current,
         };
-        let primary = self.node.primary();
+        let primary = self.node.cluster.primary();
         // A transaction that reads first would not wait for a lent database. Even a local page may
         // write, and the primary has nowhere to repeat it.
         if self.me.forwards_writes
@@ -536,10 +537,13 @@ impl Proxy {
             && primary == Primary::Here
         {
             inbound.kept.databases = None;
-            let turn = self.node.take_turn(&inbound.method, inbound.path.as_str());
+            let turn = self
+                .node
+                .requests
+                .take_turn(&inbound.method, inbound.path.as_str());
             inbound.kept.databases = Some(turn.await);
         }
-        let was_held = class == Class::Write && self.node.deploy_age() < 2 * TAKEOVER;
+        let was_held = class == Class::Write && self.node.health.deploy_age() < 2 * TAKEOVER;
         let place = OptionFuture::from(was_held.then(|| self.program.queue())).await;
         let mut run = self.classifier.begin(inbound.routed.clone());
         let mut answer = match self.to_target(inbound, reason).await {
@@ -548,7 +552,7 @@ impl Proxy {
             Local::Answered(answer) => answer,
         };
         drop(place);
-        if leased_epoch.is_some() && self.node.leased_epoch() != leased_epoch {
+        if leased_epoch.is_some() && self.node.cluster.leased_epoch() != leased_epoch {
             match level {
                 _ if !inbound.may_write() => return None,
                 Consistency::Eventual | Consistency::Session => {}
@@ -556,12 +560,12 @@ impl Proxy {
             }
         }
         self.pages
-            .note(inbound, answer.status(), self.node.lag_ms());
+            .note(inbound, answer.status(), self.node.health.lag_ms());
         let content = answer.headers().get(CONTENT_TYPE);
         run.is_bound = self.begins_session(inbound, answer.headers())
             || self.me.forwards_writes
                 && content.is_some_and(|it| it.as_bytes().starts_with(b"text/event-stream"));
-        let is_replicas = reason == Reason::Current && self.node.leased_epoch().is_none();
+        let is_replicas = reason == Reason::Current && self.node.cluster.leased_epoch().is_none();
         // Local pages go on during a handoff, which may have refused a seldom write.
         let met_handoff =
             answer.status().is_server_error() && inbound.is_safe() && self.has_role_moved(&primary);
@@ -585,7 +589,7 @@ impl Proxy {
 
     /// Makes one try to have another node answer as the primary.
     async fn hand_to_primary(&self, inbound: &mut Inbound) -> Option<Answer> {
-        match self.node.primary() {
+        match self.node.cluster.primary() {
             Primary::At(_) if self.config.redirect == Redirect::FlyReplay => self.replay(),
             // The primary must neither repeat such a read nor hand its role over beneath it.
             Primary::At(url) if inbound.may_write() => {
@@ -599,7 +603,7 @@ impl Proxy {
     }
 
     fn replay(&self) -> Option<Answer> {
-        let instance = self.node.primary_hostname()?;
+        let instance = self.node.cluster.primary_hostname()?;
         let value = HeaderValue::try_from(format!("instance={instance}")).ok()?;
         let mut answer = Response::new(AnswerBody::ours(""));
         answer.headers_mut().insert(headers::FLY_REPLAY, value);
@@ -612,18 +616,19 @@ impl Proxy {
         let deadline = Instant::now() + TARGET_PATIENCE;
         let is_write =
             reason == Reason::Primary && !inbound.method.is_safe() || inbound.may_write();
-        let commit_count = self.node.commit_count();
+        let commit_count = self.node.requests.commit_count();
         let mut broken = 0;
         loop {
-            let in_flight = self.node.begin_request(is_write, &inbound.method);
+            let in_flight = self.node.requests.begin_request(is_write, &inbound.method);
             if reason == Reason::Current && !self.may_read()
                 || reason == Reason::Primary
-                    && (!self.node.confirm_lease().await || self.node.primary() != Primary::Here)
+                    && (!self.node.cluster.confirm_lease().await
+                        || self.node.cluster.primary() != Primary::Here)
             {
                 return Local::NotPrimary;
             }
             let history = self.note_history(inbound);
-            let sent = match self.node.is_program_outdated() {
+            let sent = match self.node.gate.is_program_outdated() {
                 true => Err(SendError::Refused(
                     "it restarts after a failover".to_owned(),
                 )),
@@ -633,7 +638,7 @@ impl Proxy {
                 Ok(mut answer) => {
                     if reason != Reason::Passthrough {
                         answer.extensions_mut().insert(Hold {
-                            node: self.node.clone(),
+                            node: self.node.gate.clone(),
                             history,
                             asked_at: inbound.started,
                             claim: inbound.claim().cloned(),
@@ -694,7 +699,7 @@ impl Proxy {
                     }
                     broken += 1;
                     // On the primary, the commits of other requests would rule out every retry.
-                    let may_write = self.node.leased_epoch().is_none();
+                    let may_write = self.node.cluster.leased_epoch().is_none();
                     if !inbound.is_safe()
                         || may_write && self.has_committed_since(commit_count).await
                         || broken >= SAFE_TRIES
@@ -720,7 +725,7 @@ impl Proxy {
 
     /// Returns where this node is in the client's databases, in the files, and in `names`.
     fn here(&self, caller: &Token, mut names: Vec<DbName>) -> Token {
-        if self.node.has_files() && !names.iter().any(DbName::is_files) {
+        if self.node.databases.has_files() && !names.iter().any(DbName::is_files) {
             names.push(DbName::files());
         }
         if self.config.only.is_none() {

@@ -14,7 +14,7 @@ use tokio::net::TcpStream;
 use super::answer::Answer;
 use super::body::AnswerBody;
 use super::links::{self, CONNECT};
-use super::port::{Primary, ProxyNode, Readiness, Service};
+use super::port::{NodePorts, Primary, Readiness, Service};
 use super::program::MAX_HEADERS;
 use litefs_base::illness::Illness;
 use litefs_config as config;
@@ -70,7 +70,7 @@ impl State {
 /// One check of a node.
 pub(super) struct Check<'a> {
     pub(super) config: &'a config::Proxy,
-    pub(super) node: &'a dyn ProxyNode,
+    pub(super) node: &'a NodePorts,
     pub(super) health: &'a Health,
     pub(super) have_programs_started: bool,
     /// Another node is the primary, and responds.
@@ -137,22 +137,22 @@ impl Check<'_> {
 
     async fn fault(&self) -> Option<(State, String)> {
         let (config, node) = (self.config, self.node);
-        if node.condition().is_draining() {
+        if node.health.condition().is_draining() {
             return Some((State::Draining, "this node is about to stop".to_owned()));
         }
-        let readiness = node.readiness();
+        let readiness = node.health.readiness();
         let should_listen = readiness == Readiness::Own
-            && (!config.is_primary_only || node.primary() == Primary::Here);
+            && (!config.is_primary_only || node.cluster.primary() == Primary::Here);
         // A replica does not run the program of `if-primary`, and forwards well without it.
         let counts = |illness: &Illness| should_listen || illness.cause.is_of_disk();
-        if let Some(illness) = node.condition().acute_illness().filter(counts) {
+        if let Some(illness) = node.health.condition().acute_illness().filter(counts) {
             return Some((State::Ill, illness.why));
         }
         let without_program = match self.can_forward {
             true => State::Forwarding,
             false => State::Starting,
         };
-        if !node.has_caught_up() && (self.can_forward || !self.have_programs_started) {
+        if !node.health.has_caught_up() && (self.can_forward || !self.have_programs_started) {
             return Some((
                 without_program,
                 "this node has not caught up yet".to_owned(),
@@ -162,16 +162,21 @@ impl Check<'_> {
             // A check that accepts `forwarding` must still stop the rollout of a bad release.
             return Some((State::Starting, why));
         }
-        if node.awaits_vote() {
+        if node.health.awaits_vote() {
             // A deploy must not stop the old voters before the new ones can take their place.
             return Some((without_program, "this node has no vote yet".to_owned()));
         }
-        if let Some(held) = node.condition().held_output().filter(|_| should_listen) {
+        if let Some(held) = node
+            .health
+            .condition()
+            .held_output()
+            .filter(|_| should_listen)
+        {
             // Every visitor can read this, so it names no database.
             let why = format!("{}: {}", held.why(), held.cause.remedy());
             return Some((State::Held, why));
         }
-        match config.max_lag.map(|limit| (limit, node.lag_ms())) {
+        match config.max_lag.map(|limit| (limit, node.health.lag_ms())) {
             Some((_, None)) => {
                 let why = "this node has reached no primary since its start";
                 return Some((State::Behind, why.to_owned()));
@@ -196,9 +201,9 @@ impl Check<'_> {
         }
         // Gunicorn listens before it loads the program, also after a crash.
         let is_proven = self.health.is_proven.load(Ordering::Relaxed)
-            && !self.node.condition().has_unproven_program();
+            && !self.node.health.condition().has_unproven_program();
         let asking = async {
-            match is_proven || self.node.service() != Service::All {
+            match is_proven || self.node.health.service() != Service::All {
                 true => self.connect().await.map(|_| 200),
                 false => self.ask().await,
             }

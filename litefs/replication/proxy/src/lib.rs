@@ -88,7 +88,7 @@ pub use confirmed::{Confirmed, confirmed_path};
 pub use handle::ProgramObservations;
 pub use port::{
     ClusterPort, Confirming, DatabasePort, GatePort, HealthPort, Identity, InFlight, LoanPause,
-    Marking, Primary, ProxyNode, Readiness, RequestPort, Service, Waiting, WriteAttempts,
+    Marking, NodePorts, Primary, Readiness, RequestPort, Service, Waiting, WriteAttempts,
 };
 pub use requests::Requests;
 
@@ -109,11 +109,11 @@ impl Front {
     /// Makes it; nothing is bound yet.
     #[must_use]
     pub fn new(
-        node: Arc<dyn ProxyNode>,
+        node: Arc<NodePorts>,
         config: Option<&config::Proxy>,
         dialer: &Dialer,
     ) -> Arc<Front> {
-        let nodes = Nodes::new(dialer, &node.budget());
+        let nodes = Nodes::new(dialer, &node.requests.budget());
         let positions = Positions::new(node);
         let proxy =
             config.map(|config| Proxy::new(config.clone(), positions.clone(), nodes.clone()));
@@ -137,7 +137,7 @@ impl Front {
         let runtime = runtime.map_err(|error| anyhow!("start the proxy's thread: {error}"))?;
         let running = runtime.spawn(server::start(proxy.clone())).await??;
         *self.running.lock() = Some(running);
-        let node = self.positions.node.clone();
+        let node = self.positions.node.cluster.clone();
         runtime.spawn(keep_muxes(Arc::downgrade(&self.nodes), node.clone()));
         runtime.spawn(keep_warm(Arc::downgrade(proxy), node));
         Ok(())
@@ -208,13 +208,13 @@ impl Front {
     pub fn mark(&self) -> Option<Marking> {
         let node = &self.positions.node;
         // A deploy keeps its commits from the voters, and no response waits for them.
-        (node.service() != Service::Waits).then(|| node.mark())?
+        (node.health.service() != Service::Waits).then(|| node.gate.mark())?
     }
 
     /// Returns how much longer than usual a mark may wait, because of a large commit.
     #[must_use]
     pub fn snapshot_time(&self) -> std::time::Duration {
-        self.positions.node.snapshot_time()
+        self.positions.node.gate.snapshot_time()
     }
 
     /// Returns the text of `GET /litefs/health`, if there is a proxy.

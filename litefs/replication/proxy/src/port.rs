@@ -1,5 +1,7 @@
 //! The ports through which the proxy reaches its node. No call blocks unless it says so.
 
+use std::sync::Arc;
+
 use futures_util::future::BoxFuture;
 
 use super::token::DbProgress;
@@ -53,9 +55,28 @@ pub type LoanPause = Box<dyn Send + Sync>;
 pub type Waiting = BoxFuture<'static, ()>;
 
 /// All ports of a node. A part of the proxy that needs only one takes that one.
-pub trait ProxyNode: ClusterPort + RequestPort + HealthPort + DatabasePort + GatePort {}
+pub struct NodePorts {
+    pub(super) cluster: Arc<dyn ClusterPort>,
+    pub(super) requests: Arc<dyn RequestPort>,
+    pub(super) health: Arc<dyn HealthPort>,
+    pub(super) databases: Arc<dyn DatabasePort>,
+    pub(super) gate: Arc<dyn GatePort>,
+}
 
-impl<T: ClusterPort + RequestPort + HealthPort + DatabasePort + GatePort> ProxyNode for T {}
+impl NodePorts {
+    /// Takes all ports from one implementation.
+    pub fn of(
+        node: &Arc<impl ClusterPort + RequestPort + HealthPort + DatabasePort + GatePort>,
+    ) -> Arc<NodePorts> {
+        Arc::new(NodePorts {
+            cluster: node.clone(),
+            requests: node.clone(),
+            health: node.clone(),
+            databases: node.clone(),
+            gate: node.clone(),
+        })
+    }
+}
 
 /// Tells who the members are, and which of them takes writes.
 pub trait ClusterPort: Send + Sync + 'static {
@@ -88,7 +109,7 @@ pub trait ClusterPort: Send + Sync + 'static {
 /// Admits requests to the program, and counts the program's writes.
 pub trait RequestPort: Send + Sync + 'static {
     /// Returns the memory of the node's clients.
-    fn budget(&self) -> std::sync::Arc<litefs_net::memory_budget::MemoryBudget>;
+    fn budget(&self) -> Arc<litefs_net::memory_budget::MemoryBudget>;
     /// Announces a request to the program, if the node waits for it before a handoff or a stop.
     /// Call it before [`primary`](ClusterPort::primary).
     fn begin_request(&self, is_write: bool, method: &hyper::Method) -> Option<InFlight>;
@@ -97,7 +118,7 @@ pub trait RequestPort: Send + Sync + 'static {
     fn take_turn(&self, method: &hyper::Method, target: &str) -> BoxFuture<'_, LoanPause>;
     /// On the primary: counts a request by the region of its entry. It counts again each minute,
     /// for as long as the result lives.
-    fn count_entry(&self, region: &str, is_write: bool) -> Option<std::sync::Arc<()>>;
+    fn count_entry(&self, region: &str, is_write: bool) -> Option<Arc<()>>;
     /// Counts the captured commits of programs on this node.
     fn commit_count(&self) -> u64;
     /// Counts those of them that are changes of replicated files.
@@ -151,11 +172,11 @@ pub trait DatabasePort: Send + Sync + 'static {
     fn shows_files(&self, txid: litefs_ltx::Txid) -> bool;
     /// Whether a database could come to be here.
     fn may_come(&self, db: &DbName) -> bool;
-    /// Whether it is plain that the standing of a database is that of its last commit here.
+    /// Whether it is plain that the progress of a database is that of its last commit here.
     fn is_captured(&self, db: &DbName) -> bool;
-    /// Makes the standing of a database that of its last commit here. Blocks.
+    /// Makes the progress of a database that of its last commit here. Blocks.
     fn capture(&self, db: &DbName);
-    /// Whether programs here see all that the standing of a database has. A primary's commit waits
+    /// Whether programs here see all that the progress of a database has. A primary's commit waits
     /// for other nodes first, which may show it already; and if it is cut off from them, until it
     /// is back.
     fn is_seen(&self, db: &DbName) -> bool;

@@ -11,7 +11,7 @@ use tokio::sync::watch;
 
 use super::moment::Moment;
 use super::moves::Moves;
-use super::port::ProxyNode;
+use super::port::NodePorts;
 use super::token::{DbProgress, Seen, Token};
 use litefs_base::{DatabaseFilter, DbName};
 
@@ -21,7 +21,7 @@ const SHOWN: Duration = Duration::from_micros(500);
 
 /// Positions of this node, as tokens.
 pub(super) struct Positions {
-    pub(super) node: Arc<dyn ProxyNode>,
+    pub(super) node: Arc<NodePorts>,
     /// Tells of moves while a request waits. Order: before `ChangeHub::subscribers`.
     moves: Mutex<Option<watch::Sender<()>>>,
     /// Held while positions are listed, so that a list with a later moment has no older position.
@@ -58,7 +58,7 @@ impl Wanted {
 
 impl Positions {
     /// Makes it; nothing runs yet.
-    pub(super) fn new(node: Arc<dyn ProxyNode>) -> Arc<Positions> {
+    pub(super) fn new(node: Arc<NodePorts>) -> Arc<Positions> {
         Arc::new(Positions {
             node,
             moves: Mutex::default(),
@@ -69,12 +69,12 @@ impl Positions {
     /// Whether this node has all of a token that is left.
     pub(super) fn has(&self, token: &Token) -> bool {
         let is_shown =
-            |db: &DbName, seen: &Seen| !db.is_files() || self.node.shows_files(seen.txid);
+            |db: &DbName, seen: &Seen| !db.is_files() || self.node.databases.shows_files(seen.txid);
         (token.iter()).all(|(db, seen)| self.has_one(db, seen) && is_shown(db, seen))
     }
 
     pub(super) fn has_one(&self, db: &DbName, seen: &Seen) -> bool {
-        match self.node.progress(db) {
+        match self.node.databases.progress(db) {
             Some(at) => seen.is_in(&at),
             None => seen.txid.0 == 0,
         }
@@ -84,18 +84,18 @@ impl Positions {
     /// primary.
     pub(super) async fn capture(&self, dbs: &[DbName]) {
         for db in dbs {
-            if self.node.is_captured(db) {
+            if self.node.databases.is_captured(db) {
                 continue;
             }
             let (node, db) = (self.node.clone(), db.clone());
             // A capture that panics is in the log; the position is what it is.
-            let _ = tokio::task::spawn_blocking(move || node.capture(&db)).await;
+            let _ = tokio::task::spawn_blocking(move || node.databases.capture(&db)).await;
         }
     }
 
     /// Returns the databases in use that a filter takes, or that one if it is about one.
     pub(super) fn in_use(&self, filter: &DatabaseFilter, only: Option<&DbName>) -> Vec<DbName> {
-        let mut names = self.node.in_use();
+        let mut names = self.node.databases.in_use();
         names.retain(|db| only.map_or_else(|| filter.matches(db), |only| db == only));
         names
     }
@@ -105,13 +105,14 @@ impl Positions {
         if !wanted.or_all {
             return None;
         }
-        let found = (wanted.only.clone()).or_else(|| self.node.any_database(&wanted.filter));
+        let found =
+            (wanted.only.clone()).or_else(|| self.node.databases.any_database(&wanted.filter));
         self.all_if_misnamed(&wanted.filter, found.as_slice())
     }
 
     /// Returns the databases in use that a list has.
     pub(super) fn wanted_in_use(&self, wanted: &Wanted) -> Vec<DbName> {
-        let mut names = self.node.in_use();
+        let mut names = self.node.databases.in_use();
         if !names.iter().all(|db| wanted.has(db)) && self.all_if_wanted(wanted).is_none() {
             names.retain(|db| wanted.has(db));
         }
@@ -128,9 +129,9 @@ impl Positions {
         let mut named = (filter.patterns().iter())
             .filter(|pattern| !pattern.as_str().contains(['*', '?']))
             .filter_map(|pattern| pattern.as_str().parse().ok());
-        let is_missing =
-            found.iter().all(DbName::is_files) || named.any(|db| self.node.progress(&db).is_none());
-        let all = is_missing.then(|| self.node.databases())?;
+        let is_missing = found.iter().all(DbName::is_files)
+            || named.any(|db| self.node.databases.progress(&db).is_none());
+        let all = is_missing.then(|| self.node.databases.databases())?;
         all.iter()
             .any(|db| !filter.matches(db) && !db.is_files())
             .then_some(all)
@@ -148,26 +149,29 @@ impl Positions {
             (None, Some(only)) => vec![only.clone(), DbName::files()],
             (None, None) => {
                 moves.take_if(|moves| !moves.goes_on_in(epoch));
-                let moves = moves.get_or_insert_with(|| Moves::new(epoch, self.node.changes()));
+                let moves =
+                    moves.get_or_insert_with(|| Moves::new(epoch, self.node.databases.changes()));
                 // A database is in use from before it has a new position until it has announced
                 // that. So ask for these first.
-                let in_use = self.node.in_use();
+                let in_use = self.node.databases.in_use();
                 list.name = Some(moves.next_list());
                 // Only a whole list can say that a database has no position any more.
                 let has_position =
-                    |db: &DbName| !wanted.has(db) || self.node.progress(db).is_some();
+                    |db: &DbName| !wanted.has(db) || self.node.databases.progress(db).is_some();
                 let moved = since.and_then(|since| moves.since(since));
                 let moved = moved.filter(|moved| moved.iter().all(has_position));
                 list.is_partial = moved.is_some();
-                let mut names =
-                    moved.map_or_else(|| self.node.databases(), |it| [it, in_use].concat());
+                let mut names = moved.map_or_else(
+                    || self.node.databases.databases(),
+                    |it| [it, in_use].concat(),
+                );
                 names.retain(|db| wanted.has(db));
                 names
             }
         };
-        let has_files = self.node.has_files();
+        let has_files = self.node.databases.has_files();
         for name in names.into_iter().filter(|db| has_files || !db.is_files()) {
-            if let Some(at) = self.node.progress(&name) {
+            if let Some(at) = self.node.databases.progress(&name) {
                 list.token.set(name, at.into());
             }
         }
@@ -176,7 +180,7 @@ impl Positions {
 
     /// Returns the positions of these databases; of several, only the recent ones.
     pub(super) fn token(&self, dbs: &[DbName]) -> Token {
-        let here = |db: &DbName| Some((db.clone(), self.node.newest_visible(db)?));
+        let here = |db: &DbName| Some((db.clone(), self.node.databases.newest_visible(db)?));
         let mut found: Vec<(DbName, DbProgress)> = dbs.iter().filter_map(here).collect();
         if found.iter().filter(|(db, _)| !db.is_files()).count() > 1 {
             let since = super::recent::since_ms();
@@ -191,7 +195,7 @@ impl Positions {
 
     /// Shortens a token to the positions that this node lacks, and the newest. Returns the others.
     pub(super) fn shorten(&self, token: &mut Token) -> Token {
-        token.shorten(|db, seen| match self.node.progress(db) {
+        token.shorten(|db, seen| match self.node.databases.progress(db) {
             Some(at) if seen.is_in(&at) => at.timestamp_ms,
             _ => i64::MAX,
         })
@@ -219,9 +223,9 @@ impl Positions {
     /// Returns whether [`show`](Self::show) would end at once.
     pub(super) fn is_shown(&self, token: &Token) -> bool {
         !token.iter().any(|(db, seen)| {
-            let at = self.node.progress(db);
+            let at = self.node.databases.progress(db);
             let is_last = at.is_some_and(|at| seen.txid >= at.pos.txid);
-            is_last && !self.node.is_seen(db)
+            is_last && !self.node.databases.is_seen(db)
         })
     }
 
@@ -242,7 +246,7 @@ impl Positions {
     fn subscribe(self: &Arc<Self>) -> watch::Receiver<()> {
         let relay = || {
             // It has subscribed when the call returns, not only when the task begins.
-            tokio::spawn(pass_on(self.clone(), self.node.changes()));
+            tokio::spawn(pass_on(self.clone(), self.node.databases.changes()));
             watch::Sender::new(())
         };
         self.moves.lock().get_or_insert_with(relay).subscribe()
@@ -274,7 +278,7 @@ mod tests {
     async fn waits_for_a_move_and_subscribes_only_meanwhile() {
         let node = FakeNode::new();
         node.put("app.db", 1, 1);
-        let positions = Positions::new(node.clone());
+        let positions = Positions::new(crate::NodePorts::of(&node));
         positions.reach(&seen(1)).await;
         assert!(positions.moves.lock().is_none());
         let waiting = {
@@ -299,7 +303,7 @@ mod tests {
         let node = FakeNode::new();
         node.put("app.db", 7, 1);
         node.hide_last(true);
-        let positions = Positions::new(node.clone());
+        let positions = Positions::new(crate::NodePorts::of(&node));
         let shown = async |txid| {
             let token = seen(txid);
             let wait = positions.show(&token);
@@ -325,7 +329,7 @@ mod tests {
         for i in 0..60 {
             node.put(&format!("{i:02}.db"), i + 1, 1);
         }
-        let positions = Positions::new(node.clone());
+        let positions = Positions::new(crate::NodePorts::of(&node));
         let names = node.databases();
         assert_eq!(positions.token(&names).len(), 60);
         let one = "07.db".parse().unwrap();

@@ -97,7 +97,7 @@ fn site(
     let _guard = runtime.enter();
     let proxy = Proxy::new(
         config,
-        Positions::new(node.clone()),
+        Positions::new(crate::NodePorts::of(&node)),
         Nodes::new(&litefs_net::Dialer::Plain, &node.budget()),
     );
     let stop = CancellationToken::new();

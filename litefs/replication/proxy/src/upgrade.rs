@@ -20,7 +20,7 @@ use super::body::{AnswerBody, BodyError, Theirs};
 use super::headers;
 use super::hold::{Chunks, Hold};
 use super::inbound::Inbound;
-use super::port::{InFlight, Primary, ProxyNode, replaced};
+use super::port::{InFlight, NodePorts, Primary, replaced};
 use super::runtime;
 use super::socket::LINGER;
 use litefs_net::idle::{Recording, is_event_stream, read_chunks};
@@ -39,14 +39,14 @@ const MESSAGE_TURN: Duration = Duration::from_millis(250);
 
 /// The primary that serves a stream: the node at this URL, or else this one.
 #[derive(Clone)]
-struct Ending(Arc<dyn ProxyNode>, Option<String>);
+struct Ending(Arc<NodePorts>, Option<String>);
 
 /// Has a WebSocket or an event stream end with the role of its node. The client then connects
 /// again, and finds the others at the next primary.
 pub(super) fn end_with_primary<B>(
     inbound: &Inbound,
     answer: &mut Response<B>,
-    node: &Arc<dyn ProxyNode>,
+    node: &Arc<NodePorts>,
     url: Option<&str>,
 ) {
     if answer.status() == StatusCode::SWITCHING_PROTOCOLS
@@ -131,7 +131,7 @@ async fn relay(
     let (from_server, to_server) = tokio::io::split(TokioIo::new(server));
     let (stop, delivered) = (CancellationToken::new(), CancellationToken::new());
     let lender = (ending.as_ref())
-        .filter(|Ending(node, url)| url.is_none() && node.identity().forwards_writes)
+        .filter(|Ending(node, url)| url.is_none() && node.cluster.identity().forwards_writes)
         .map(|it| it.0.clone());
     // Closures make these futures in their place. Variables would each keep a second copy.
     let (stop, delivered, claim) = (&stop, &delivered, &claim);
@@ -221,12 +221,12 @@ async fn pass_on(
     client: &mut (impl AsyncRead + Unpin),
     mut server: impl AsyncWrite + Unpin,
     claim: Option<Arc<Claim>>,
-    lender: Option<Arc<dyn ProxyNode>>,
+    lender: Option<Arc<NodePorts>>,
 ) -> io::Result<()> {
     let mut chunks = read_chunks(client, claim);
     while let Some(chunk) = chunks.try_next().await? {
         if let Some(node) = &lender {
-            let turn = node.take_turn(&Method::CONNECT, "").await;
+            let turn = node.requests.take_turn(&Method::CONNECT, "").await;
             tokio::spawn(tokio::time::sleep(MESSAGE_TURN).map(|()| drop(turn)));
         }
         if send(&mut server, &chunk).await.is_err() {
@@ -249,12 +249,12 @@ async fn role_ended(ending: Option<Ending>) {
         return std::future::pending().await;
     };
     if let Some(url) = url {
-        replaced(&*node, &url).await;
+        replaced(&*node.cluster, &url).await;
         return tokio::time::sleep(LAST_WORDS).await;
     }
     loop {
-        let changed = node.primary_changed();
-        if node.primary() != Primary::Here {
+        let changed = node.cluster.primary_changed();
+        if node.cluster.primary() != Primary::Here {
             return;
         }
         changed.await;

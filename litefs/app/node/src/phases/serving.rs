@@ -330,5 +330,6 @@ fn front(
         election: joined.election(),
         target: joined.target.subscribe(),
     };
-    litefs_proxy::Front::new(Arc::new(node), config.proxy.as_ref(), &ports.dialer)
+    let node = litefs_proxy::NodePorts::of(&Arc::new(node));
+    litefs_proxy::Front::new(node, config.proxy.as_ref(), &ports.dialer)
 }

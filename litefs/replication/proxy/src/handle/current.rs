@@ -49,7 +49,7 @@ impl Proxy {
                 _ if mutated!(PositionIgnored) => Current::Yes,
                 Consistency::Session => self.reach_session(started, token).await,
                 Consistency::Bounded(_) | Consistency::Strong
-                    if self.node.primary() == Primary::Here =>
+                    if self.node.cluster.primary() == Primary::Here =>
                 {
                     self.lead(token, level)
                         .await
@@ -108,9 +108,10 @@ impl Proxy {
     pub(super) async fn without_other_clusters(&self, mut token: Token) -> Token {
         let epoch = self
             .node
+            .cluster
             .leased_epoch()
             .filter(|epoch| token.is_newer_than(*epoch));
-        if epoch.is_some() && self.node.confirm_epoch().await == epoch {
+        if epoch.is_some() && self.node.cluster.confirm_epoch().await == epoch {
             token.retain(|_, seen| seen.epoch <= epoch);
             token.rest.take_if(|rest| Some(rest.epoch) > epoch);
         }
@@ -121,7 +122,7 @@ impl Proxy {
     async fn far_behind(&self) {
         let limit = FAR_BEHIND.max(self.config.timeouts.wait / 2);
         let limit = self.config.max_lag.map_or(limit, |max| max.min(limit));
-        let lag = || Duration::from_millis(self.node.lag_ms().unwrap_or(0).unsigned_abs());
+        let lag = || Duration::from_millis(self.node.health.lag_ms().unwrap_or(0).unsigned_abs());
         while lag() <= limit || self.confirm.is_primary_silent() {
             tokio::time::sleep(DOUBT).await;
         }
@@ -133,7 +134,7 @@ impl Proxy {
         let Some(rest) = token.rest else {
             return true;
         };
-        if self.node.leased_epoch() >= Some(rest.epoch) || self.confirm.covers(rest) {
+        if self.node.cluster.leased_epoch() >= Some(rest.epoch) || self.confirm.covers(rest) {
             return true;
         }
         let Some(evidence) = self.confirm.ask(started).await else {
@@ -146,7 +147,7 @@ impl Proxy {
     /// Makes sure that this node may answer a read as the primary: in the epoch that is returned,
     /// and no other.
     pub(super) async fn lead(&self, token: &Token, level: Consistency) -> Option<u64> {
-        let leased_epoch = self.node.leased_epoch()?;
+        let leased_epoch = self.node.cluster.leased_epoch()?;
         let lacks_rest = token.rest.is_some_and(|rest| rest.epoch > leased_epoch);
         if lacks_rest || token.is_newer_than(leased_epoch) && !self.positions.has(token) {
             return None;
@@ -199,7 +200,7 @@ impl Proxy {
             if self.is_primary_for(token).await {
                 return true;
             }
-            let changed = self.node.primary_changed();
+            let changed = self.node.cluster.primary_changed();
             tokio::select! {
                 () = self.positions.reach(token) => return true,
                 () = &mut doubt => return false,
@@ -210,11 +211,11 @@ impl Proxy {
 
     /// Whether this node is the primary, and so is right about a token that it does not have.
     async fn is_primary_for(&self, token: &Token) -> bool {
-        let Some(leased_epoch) = self.node.leased_epoch() else {
+        let Some(leased_epoch) = self.node.cluster.leased_epoch() else {
             return false;
         };
         let names: Vec<DbName> = token.iter().map(|(db, _)| db.clone()).collect();
         self.positions.capture(&names).await;
-        !token.is_newer_than(leased_epoch) && self.node.leased_epoch() == Some(leased_epoch)
+        !token.is_newer_than(leased_epoch) && self.node.cluster.leased_epoch() == Some(leased_epoch)
     }
 }

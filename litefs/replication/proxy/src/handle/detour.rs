@@ -12,7 +12,7 @@ use crate::answer::{Answer, body_lost};
 use crate::headers::{COMMITTED, PAGES};
 use crate::inbound::{Detour, Inbound};
 use crate::learning::{Outcome, Run, outcome_of};
-use crate::port::{Primary, ProxyNode, Service};
+use crate::port::{NodePorts, Primary, Service};
 use crate::rules::{self, After, Answered, Class, Why};
 use crate::sessions;
 use crate::token::Token;
@@ -23,15 +23,15 @@ const SECOND_ANSWER: Duration = Duration::from_secs(10);
 pub(super) const NO_PROGRAM: &str = "its program does not listen";
 
 /// The time without a primary counts as lag. So only a handoff is waited for.
-fn has_recent_primary(node: &dyn ProxyNode) -> bool {
-    (node.lag_ms()).is_some_and(|ms| Duration::from_millis(ms.unsigned_abs()) < TAKEOVER)
+fn has_recent_primary(node: &NodePorts) -> bool {
+    (node.health.lag_ms()).is_some_and(|ms| Duration::from_millis(ms.unsigned_abs()) < TAKEOVER)
 }
 
 impl Proxy {
     /// Returns whether the role has changed hands since `before`, or was on its way then.
     pub(super) fn has_role_moved(&self, before: &Primary) -> bool {
-        (*before != self.node.primary() || *before == Primary::Unknown)
-            && (*before == Primary::Here || has_recent_primary(&*self.node))
+        (*before != self.node.cluster.primary() || *before == Primary::Unknown)
+            && (*before == Primary::Here || has_recent_primary(&self.node))
     }
 
     fn sets_session(&self, answer: &HeaderMap) -> bool {
@@ -46,7 +46,7 @@ impl Proxy {
     pub(super) fn is_home(&self, inbound: &Inbound) -> bool {
         inbound.routed.why == Why::Home
             && inbound.options.session.home == Some(self.me.id)
-            && self.node.leased_epoch().is_none()
+            && self.node.cluster.leased_epoch().is_none()
     }
 
     /// Has the right program answer a read that is not local. Returns nothing if this replica's
@@ -58,7 +58,7 @@ impl Proxy {
             .session
             .home
             .filter(|id| why == Why::Home && *id != self.me.id);
-        if let Some(url) = home.and_then(|id| self.node.url_of(id))
+        if let Some(url) = home.and_then(|id| self.node.cluster.url_of(id))
             && let Some(answer) = self.detour_to(inbound, &url, Detour::Home).await
         {
             return Some(answer);
@@ -72,9 +72,9 @@ impl Proxy {
         // A handoff may first wait that long for a running request.
         let deadline = inbound.started + 2 * TAKEOVER;
         while inbound.body.is_whole() {
-            let changed = self.node.primary_changed();
-            let is_recent = inbound.may_write() && has_recent_primary(&*self.node);
-            let answer = match self.node.primary() {
+            let changed = self.node.cluster.primary_changed();
+            let is_recent = inbound.may_write() && has_recent_primary(&self.node);
+            let answer = match self.node.cluster.primary() {
                 Primary::Here => self.answer_as_primary(inbound, deadline).await,
                 Primary::Unknown => None,
                 Primary::At(_) if self.confirm.is_primary_silent() && !is_recent => None,
@@ -88,10 +88,12 @@ impl Proxy {
             if answer.is_some() {
                 return answer;
             }
-            let is_over = match self.node.service() {
+            let is_over = match self.node.health.service() {
                 Service::All => !is_recent || Instant::now() >= deadline,
                 // A short migration is waited for. In a long one, reads go on here.
-                Service::Reads if !inbound.routed.is_writer => self.node.deploy_age() >= TAKEOVER,
+                Service::Reads if !inbound.routed.is_writer => {
+                    self.node.health.deploy_age() >= TAKEOVER
+                }
                 _ => return Some(self.answer_from_current(inbound).await),
             };
             if is_over {
@@ -161,12 +163,12 @@ impl Proxy {
         // Its write may have met a deploy or a handoff. The next primary will do better.
         let may_wait = status.is_server_error()
             && !inbound.via.had_detour
-            && (self.node.service() != Service::All
+            && (self.node.health.service() != Service::All
                 || met_handoff && inbound.body.is_whole()
-                || self.node.deploy_age() < inbound.started.elapsed()
+                || self.node.health.deploy_age() < inbound.started.elapsed()
                 || self.me.forwards_writes
                     && run.has_asked_to_write()
-                    && has_recent_primary(&*self.node));
+                    && has_recent_primary(&self.node));
         let had = self.here(&Token::default(), self.newest().names);
         let second = tokio::time::timeout(SECOND_ANSWER, self.detour(inbound));
         let mut second = match second.await.ok()? {
@@ -228,12 +230,12 @@ impl Proxy {
         let (filter, only) = (&self.config.databases, self.config.only.as_ref());
         let names = self.positions.in_use(filter, only);
         self.positions.capture(&names).await;
-        self.node.commit_count() != commit_count
+        self.node.requests.commit_count() != commit_count
     }
 
     /// Has the primary's program answer a read, if that is possible now.
     pub(super) async fn detour(&self, inbound: &mut Inbound) -> Option<Answer> {
-        let Primary::At(url) = self.node.primary() else {
+        let Primary::At(url) = self.node.cluster.primary() else {
             return None;
         };
         let is_possible = self.config.redirect == Redirect::Forward

@@ -33,7 +33,7 @@ impl Proxy {
     /// Returns the history number, and passes it to the program for `/v1/wait`. It does so with
     /// every durability, because the request may create the first gated database.
     pub(super) fn note_history(&self, inbound: &mut Inbound) -> u64 {
-        let history = self.node.history();
+        let history = self.node.gate.history();
         let text = (self.texts.history).get(history, |number| HeaderValue::from(*number));
         inbound.headers.insert(HISTORY, text);
         history
@@ -62,7 +62,7 @@ impl Proxy {
             early::put_mark(answer.headers_mut(), mark);
         } else if !inbound.method.is_safe()
             && answer.status() < StatusCode::BAD_REQUEST
-            && self.node.uncaptured_at() >= Some(inbound.started)
+            && self.node.gate.uncaptured_at() >= Some(inbound.started)
         {
             // INV-FILES-1: its row may be confirmed, although its upload was refused.
             return unconfirmed();

@@ -36,7 +36,7 @@ impl Proxy {
     ) -> Answer {
         let is_socket = answer.status() == StatusCode::SWITCHING_PROTOCOLS;
         if is_socket
-            && matches!(self.node.primary(), Primary::At(_))
+            && matches!(self.node.cluster.primary(), Primary::At(_))
             && inbound.routed.why != Why::ListedLocal
             && !self.me.forwards_writes
         {
@@ -81,16 +81,18 @@ impl Proxy {
 
     /// Counts a request that needed the primary. One beside a commit waits as a write does.
     fn count_entry(&self, inbound: &Inbound, run: &Run) -> Option<Arc<()>> {
-        (inbound.routed.why.place() != RunsOn::Local).then(|| self.node.leased_epoch())??;
+        (inbound.routed.why.place() != RunsOn::Local)
+            .then(|| self.node.cluster.leased_epoch())??;
         let entry = (inbound.via.entry.as_ref()).map(|it| str::from_utf8(it.as_bytes()));
         let region = entry.unwrap_or(Ok(&self.me.region)).ok()?;
-        let is_write = !inbound.method.is_safe() || self.node.commit_count() != run.start.count;
-        self.node.count_entry(region, is_write)
+        let is_write =
+            !inbound.method.is_safe() || self.node.requests.commit_count() != run.start.count;
+        self.node.requests.count_entry(region, is_write)
     }
 
     async fn add_token(&self, inbound: &mut Inbound, answer: &mut Answer, before: Option<Token>) {
         let is_write = inbound.routed.why.class() == Class::Write;
-        let leased_epoch = self.node.leased_epoch();
+        let leased_epoch = self.node.cluster.leased_epoch();
         let mut is_misnamed = false;
         if leased_epoch.is_some() || is_write {
             let (filter, only) = (&self.config.databases, self.config.only.as_ref());
@@ -99,12 +101,12 @@ impl Proxy {
                 Some(all) => {
                     self.warn_of_wrong_name(&all);
                     is_misnamed = true;
-                    self.node.in_use()
+                    self.node.databases.in_use()
                 }
-                None if only.is_some_and(|db| self.node.is_gated(db)) => Vec::new(),
+                None if only.is_some_and(|db| self.node.gate.is_gated(db)) => Vec::new(),
                 None => self.positions.in_use(filter, only),
             };
-            names.retain(|db| !self.node.is_gated(db));
+            names.retain(|db| !self.node.gate.is_gated(db));
             self.positions.capture(&names).await;
         }
         let Newest { names, has_more } = self.newest();
@@ -163,7 +165,7 @@ impl Proxy {
         if left_out.is_empty() && !has_more {
             return Some(token);
         }
-        let moment = match self.node.leased_epoch() {
+        let moment = match self.node.cluster.leased_epoch() {
             Some(epoch) => Some(Moment::now(epoch)),
             // One position stands for all those that the token has never had.
             None => self.confirm.moment_after(&mut left_out, |list, left_out| {

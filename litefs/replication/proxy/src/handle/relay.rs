@@ -41,10 +41,10 @@ impl Proxy {
                 inbound.options.level,
                 Consistency::Eventual | Consistency::Session
             )
-            && matches!(self.node.primary(), Primary::At(_));
+            && matches!(self.node.cluster.primary(), Primary::At(_));
         let (cache, generation) = (
             &self.nodes.cache,
-            self.node.cache_generation().filter(|_| may_reuse),
+            self.node.health.cache_generation().filter(|_| may_reuse),
         );
         let lookup =
             generation.and_then(|it| cache.look_up(it, inbound.path.as_str(), &inbound.headers));
@@ -85,6 +85,7 @@ impl Proxy {
         // A new node learns the id from its stream.
         let cluster = self
             .node
+            .cluster
             .cluster_id()
             .ok_or("this node has no cluster yet")?;
         let peer = self.nodes.peer(url).ok_or("its address is not a URL")?;
@@ -99,7 +100,11 @@ impl Proxy {
         if let Ok(region) = self.me.region.parse() {
             request.headers_mut().insert(headers::ENTRY, region);
         }
-        let holder = self.node.holder().filter(|_| detour != Some(Detour::Home));
+        let holder = self
+            .node
+            .gate
+            .holder()
+            .filter(|_| detour != Some(Detour::Home));
         if holder.is_some() {
             (request.headers_mut()).append(headers::FORWARDED_BY_NODE, headers::CAN_HOLD);
         }
@@ -158,7 +163,11 @@ impl Proxy {
                 StatusCode::BAD_GATEWAY,
                 &format!(
                     "the primary, {}, has no proxy, so requests cannot be forwarded to its program",
-                    self.node.primary_hostname().as_deref().unwrap_or(url)
+                    self.node
+                        .cluster
+                        .primary_hostname()
+                        .as_deref()
+                        .unwrap_or(url)
                 ),
                 "set proxy.target and proxy.addr in the litefs.yml of every node that may be primary",
             )),
@@ -185,7 +194,7 @@ impl Proxy {
         is_safe: bool,
         has_left: impl Fn() -> bool,
     ) -> SendError {
-        replaced(&*self.node, url).await;
+        replaced(&*self.node.cluster, url).await;
         if !has_left() {
             return SendError::Connect("another node is the primary now".to_owned());
         }

@@ -21,8 +21,8 @@ const LONGEST_LOOK: Duration = Duration::from_secs(2);
 impl Proxy {
     pub(crate) fn observations(&self) -> ProgramObservations {
         let should_run = self.have_programs_started.load(Ordering::Acquire)
-            && self.node.service() == Service::All
-            && (!self.config.is_primary_only || self.node.primary() == Primary::Here);
+            && self.node.health.service() == Service::All
+            && (!self.config.is_primary_only || self.node.cluster.primary() == Primary::Here);
         let is_unheard = should_run && !self.has_program_answered.load(Ordering::Acquire);
         ProgramObservations {
             unheard_target: is_unheard.then(|| self.config.target.to_string()),
@@ -55,11 +55,11 @@ impl Proxy {
     pub(crate) fn check(&self) -> Check<'_> {
         Check {
             config: &self.config,
-            node: &*self.node,
+            node: &self.node,
             health: &self.health,
             have_programs_started: self.have_programs_started.load(Ordering::Acquire),
-            can_forward: matches!(self.node.primary(), Primary::At(_))
-                && self.node.cluster_id().is_some()
+            can_forward: matches!(self.node.cluster.primary(), Primary::At(_))
+                && self.node.cluster.cluster_id().is_some()
                 && !self.confirm.is_primary_silent(),
         }
     }
@@ -71,7 +71,7 @@ impl Proxy {
             inbound.routed.why,
             inbound.routed.shapes,
         ) = (true, super::Why::ListedLocal, None);
-        if (!self.config.is_primary_only || self.node.primary() == Primary::Here)
+        if (!self.config.is_primary_only || self.node.cluster.primary() == Primary::Here)
             && self.check().state().await.0 == State::Ready
             && let Some(answer) = self.answer(inbound, None).await
         {
@@ -82,7 +82,7 @@ impl Proxy {
 
     /// Returns whether this node's program may answer reads (INV-DEPLOY-2).
     pub(super) fn may_read(&self) -> bool {
-        matches!(self.node.service(), Service::All | Service::Reads)
+        matches!(self.node.health.service(), Service::All | Service::Reads)
     }
 
     /// Has the current release answer a read. A page of the former release may still ask for its
@@ -96,8 +96,8 @@ impl Proxy {
             || inbound.method != Method::GET
             || !inbound.body.is_empty()
             || headers::names_in(&inbound.headers, &header::ACCEPT, "text/html")
-            || self.node.readiness() != crate::Readiness::Excused
-            || self.node.mark().is_some()
+            || self.node.health.readiness() != crate::Readiness::Excused
+            || self.node.gate.mark().is_some()
             || !matches!(
                 self.make_current(inbound.started, &inbound.options).await,
                 Current::Yes
@@ -123,7 +123,7 @@ impl Proxy {
     /// A program that has crashed is starting too. Servers such as Gunicorn listen before they load
     /// the program, so a request would wait there for the next crash.
     pub(super) async fn answer_while_starting(&self, inbound: &mut Inbound) -> Option<Answer> {
-        if self.node.condition().has_unproven_program()
+        if self.node.health.condition().has_unproven_program()
             && self.check().can_forward
             && !self.is_home(inbound)
         {
@@ -136,8 +136,10 @@ impl Proxy {
             }
         }
         let deadline = inbound.started + self.config.timeouts.primary_redirect;
-        while !self.have_programs_started.load(Ordering::Acquire) && !self.node.has_caught_up() {
-            let changed = self.node.primary_changed();
+        while !self.have_programs_started.load(Ordering::Acquire)
+            && !self.node.health.has_caught_up()
+        {
+            let changed = self.node.cluster.primary_changed();
             if let Some(answer) = self.hand_to_primary(inbound).await {
                 return Some(answer);
             }
@@ -154,12 +156,12 @@ impl Proxy {
 
     /// Has the primary answer, if this node's databases are out of date and a primary is there.
     pub(super) async fn answer_while_stale(&self, inbound: &mut Inbound) -> Option<Answer> {
-        let lag = self.config.max_lag.zip(self.node.lag_ms());
+        let lag = self.config.max_lag.zip(self.node.health.lag_ms());
         let is_behind =
             lag.is_some_and(|(max, ms)| u128::from(ms.unsigned_abs()) > max.as_millis());
-        let is_stale = !self.node.has_caught_up()
+        let is_stale = !self.node.health.has_caught_up()
             || is_behind && inbound.options.level != Consistency::Eventual
-            || (self.node.condition().acute_illness()).is_some_and(|i| i.cause.is_of_disk());
+            || (self.node.health.condition().acute_illness()).is_some_and(|i| i.cause.is_of_disk());
         match is_stale && !self.is_home(inbound) {
             true => self.detour(inbound).await,
             false => None,

@@ -21,7 +21,7 @@ use parking_lot::Mutex;
 use self::commits::{Commits, LONGEST_TAIL, Sample};
 pub(crate) use self::shape::Shapes;
 pub(crate) use self::table::{Outcome, Report, Verdicts};
-use crate::port::{Identity, ProxyNode};
+use crate::port::{Identity, NodePorts};
 use crate::positions::Positions;
 use crate::rules::{RunsOn, Why};
 use litefs_base::clock::wall_ms;
@@ -34,7 +34,7 @@ pub(crate) type Failures = [Option<Instant>; 2];
 
 /// Its locks are leaf locks.
 pub(crate) struct PageClassifier {
-    node: Arc<dyn ProxyNode>,
+    node: Arc<NodePorts>,
     me: Identity,
     positions: Arc<Positions>,
     table: Mutex<table::Table>,
@@ -75,7 +75,7 @@ pub(crate) struct Run {
 
 impl PageClassifier {
     pub(crate) fn new(positions: Arc<Positions>) -> Arc<PageClassifier> {
-        let (node, me) = (positions.node.clone(), positions.node.identity());
+        let (node, me) = (positions.node.clone(), positions.node.cluster.identity());
         Arc::new(PageClassifier {
             table: Mutex::new(sharing::load(&me.pages_file)),
             node,
@@ -94,7 +94,7 @@ impl PageClassifier {
     pub(crate) fn visit(&self, shapes: &Shapes) -> (Option<bool>, bool) {
         let last = self.last.lock().take();
         if let Some((last, end)) = last
-            && (self.node.write_attempts().began_at)
+            && (self.node.requests.write_attempts().began_at)
                 .is_some_and(|at| end < at && at < end + LONGEST_TAIL)
         {
             self.demote(&last, Some(end), true);
@@ -110,12 +110,12 @@ impl PageClassifier {
     /// Begins to watch a request, just before the program gets it.
     pub(crate) fn begin(self: &Arc<Self>, routed: Routed) -> Box<Run> {
         let start = self.sample();
-        let epoch = self.node.leased_epoch();
+        let epoch = self.node.cluster.leased_epoch();
         Box::new(Run {
             classifier: self.clone(),
             routed,
             start,
-            file_count: self.node.file_commit_count(),
+            file_count: self.node.requests.file_commit_count(),
             on_primary: epoch.map(|epoch| (epoch, self.commits.lock().quiet(start))),
             head: None,
             is_bound: false,
@@ -135,7 +135,7 @@ impl PageClassifier {
     }
 
     fn sample(&self) -> Sample {
-        let (at, count) = (Instant::now(), self.node.commit_count());
+        let (at, count) = (Instant::now(), self.node.requests.commit_count());
         Sample { at, count }
     }
 }
@@ -166,7 +166,7 @@ impl Run {
 
     /// Returns whether the program has asked for a write lock on this replica since the start.
     pub(crate) fn has_asked_to_write(&self) -> bool {
-        self.classifier.node.write_attempts().began_at > Some(self.start.at)
+        self.classifier.node.requests.write_attempts().began_at > Some(self.start.at)
     }
 
     /// Notes a server error, and returns the times of the two before it.
@@ -179,9 +179,9 @@ impl Run {
     /// Returns whether a write to a database has come to nothing, though files may have changed.
     pub(crate) fn has_asked_in_vain(&self, [last, former]: Failures) -> bool {
         let (node, start) = (&self.classifier.node, self.start);
-        let count = (node.commit_count() + self.file_count)
-            .abs_diff(start.count + node.file_commit_count());
-        let attempts = node.write_attempts();
+        let count = (node.requests.commit_count() + self.file_count)
+            .abs_diff(start.count + node.requests.file_commit_count());
+        let attempts = node.requests.write_attempts();
         // A program with one thread has let this request wait for that transaction. But if the
         // request that began it has failed first, this one may have got its lock.
         let is_older = |(began, ended)| {
@@ -195,8 +195,8 @@ impl Run {
         let (classifier, end) = (&self.classifier, self.classifier.sample());
         let has_asked = self.has_asked_to_write();
         // A file needs no lock, and neither does a database that is still borrowed.
-        let has_committed =
-            end.count != self.start.count && !classifier.node.write_attempts().is_outsiders_turn;
+        let has_committed = end.count != self.start.count
+            && !classifier.node.requests.write_attempts().is_outsiders_turn;
         if self.is_bound || has_asked || has_committed {
             classifier.demote(
                 &shapes,
@@ -220,13 +220,14 @@ impl Run {
                 tokio::time::sleep(commits::tail(quiet)).await;
                 classifier
                     .positions
-                    .capture(&classifier.node.in_use())
+                    .capture(&classifier.node.databases.in_use())
                     .await;
                 let samples = [start, head, classifier.sample()];
                 outcome = Some(classifier.commits.lock().judge(quiet, samples));
             }
             // After the epoch, a write may have failed without a trace.
-            if let Some(outcome) = outcome.filter(|_| classifier.node.leased_epoch() == Some(epoch))
+            if let Some(outcome) =
+                outcome.filter(|_| classifier.node.cluster.leased_epoch() == Some(epoch))
             {
                 classifier.note_run(&shapes, outcome);
             }

@@ -60,7 +60,7 @@ impl PageClassifier {
     /// Returns the primary's URL and a report for it, if its table differs from this node's.
     pub(crate) fn due_report(&self) -> Option<(String, Report)> {
         let version = (*self.sharing.of_primary.lock())?;
-        match self.node.primary() {
+        match self.node.cluster.primary() {
             Primary::At(url) if version != self.version() => {
                 Some((url, self.table.lock().report()))
             }
