@@ -12,12 +12,15 @@ use std::task::{Context, Poll, Waker};
 use parking_lot::Mutex;
 
 use super::DbName;
+use super::wait::Signal;
 
 /// Publishing end. Cheap to publish without subscribers.
 #[derive(Debug, Default)]
 pub struct ChangeHub {
     /// Order: before `Shared::state`.
     subscribers: Mutex<Vec<Weak<Shared>>>,
+    /// Wakes the waits that need no names.
+    pub changed: Signal,
 }
 
 #[derive(Debug, Default)]
@@ -55,6 +58,7 @@ impl ChangeHub {
         for shared in self.subscribers.lock().iter().filter_map(Weak::upgrade) {
             shared.put(db);
         }
+        self.changed.notify();
     }
 }
 

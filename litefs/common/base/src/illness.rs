@@ -10,7 +10,8 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
-use tokio::sync::Notify;
+
+use crate::wait::{Signal, Wait};
 
 use super::entries::Entries;
 
@@ -259,8 +260,8 @@ pub struct Condition {
     /// The state of each entry of `exec`.
     pub entries: Arc<Entries>,
     state: Mutex<State>,
-    /// Announces that this node may have become ill, or begun to drain.
-    worsened: Notify,
+    /// Is notified when this node gets ill, and when a drain begins or ends.
+    pub changed: Signal,
 }
 
 #[derive(Debug, Default)]
@@ -325,7 +326,7 @@ impl Condition {
     /// Begins or ends a drain. Returns whether the node drained before.
     pub fn set_draining(&self, is_draining: bool) -> bool {
         let was_draining = std::mem::replace(&mut self.state.lock().is_draining, is_draining);
-        self.worsened.notify_waiters();
+        self.changed.notify();
         was_draining
     }
 
@@ -337,13 +338,9 @@ impl Condition {
 
     /// Returns once this node is ill or drains. No timer runs meanwhile.
     pub async fn until_unfit(&self) {
-        loop {
-            let worsened = self.worsened.notified();
-            if self.is_unfit() {
-                return;
-            }
-            worsened.await;
-        }
+        // An idle node must not wake for this.
+        let wait = Wait::on([&self.changed]).recheck(Duration::MAX);
+        let _ = wait.until(|| self.is_unfit()).await;
     }
 
     /// Like [`illness`](Condition::illness), but not while a failing program runs again.
@@ -399,14 +396,14 @@ impl Condition {
         state.disk_ill_since = illness.is_some().then_some(since);
         (state.disk, state.free_len) = (illness, free_len);
         if state.disk.is_some() {
-            self.worsened.notify_waiters();
+            self.changed.notify();
         }
     }
 
     /// Notes what happened to a program.
     pub fn note_program(&self, event: ProgramEvent) {
         self.state.lock().programs.note(event, Instant::now());
-        self.worsened.notify_waiters();
+        self.changed.notify();
     }
 
     /// Forgets the failures of the programs.

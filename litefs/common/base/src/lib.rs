@@ -30,6 +30,7 @@ pub mod room;
 pub mod shell;
 pub mod timeouts;
 pub mod version;
+pub mod wait;
 mod wal_policy;
 
 pub use changes::{ChangeHub, Changes};

@@ -224,6 +224,10 @@ impl Elected {
         let ledger = ports.ledger.clone();
         spawn(ledger.clone().keep_saved());
         spawn(follow(cluster.watch(), move |view| ledger.learn(view)));
+        let waking = node.clone();
+        spawn(follow(cluster.watch(), move |_| {
+            waking.role.changed.notify()
+        }));
         let looking = neighbours::run(identity.clone(), voters.clone(), peers.clone());
         spawn(looking);
         // A copy that has the same litefs.yml advertises the address of its original.

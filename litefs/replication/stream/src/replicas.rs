@@ -17,6 +17,7 @@ use tokio_util::sync::CancellationToken;
 
 use litefs_base::DbName;
 use litefs_base::history::History;
+use litefs_base::wait::Signal;
 use litefs_ranges::range::Applied;
 
 /// Departed replicas remembered.
@@ -43,6 +44,8 @@ pub struct Replicas {
     listener: OnceLock<Arc<dyn AckListener>>,
     /// Changes after the listener has heard of an acknowledgement.
     acks: watch::Sender<()>,
+    /// Is notified when a replica connects or acknowledges.
+    pub changed: Signal,
     /// The replicas that came back with less than they had acknowledged. Order: after `entries`.
     reverted: Mutex<BTreeSet<u64>>,
 }
@@ -113,6 +116,7 @@ impl Replicas {
             entries: Mutex::default(),
             listener: OnceLock::new(),
             acks: watch::Sender::new(()),
+            changed: Signal::default(),
             reverted: Mutex::default(),
         })
     }
@@ -273,6 +277,7 @@ impl Replicas {
         };
         entries.insert(node_id, entry);
         forget_oldest(&mut entries);
+        self.changed.notify();
         Ok(Registration {
             replicas: Arc::clone(self),
             node_id,
@@ -353,6 +358,7 @@ impl Registration {
             listener.acked(self.node_id, epoch, db, applied);
         }
         self.replicas.acks.send_replace(());
+        self.replicas.changed.notify();
     }
 
     pub(crate) fn sent(&self, db: &DbName, len: u64) {

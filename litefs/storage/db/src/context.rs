@@ -13,6 +13,7 @@ use super::{DbError, Published, log};
 use litefs_base::disk::{Disk, RealDisk};
 use litefs_base::history::History;
 use litefs_base::memory::Budget;
+use litefs_base::wait::Signal;
 use litefs_base::{ChangeHub, DbName};
 
 /// The operations that a [`CommitWait`] needs from a database.
@@ -111,6 +112,8 @@ pub struct NodeRole {
     /// Whether this node is the primary. Each database becomes writable or read-only separately,
     /// and may lag behind this value (see `Db::is_writable`).
     pub kind: AtomicRoleKind,
+    /// Is notified when the role, the followed primary or the members change.
+    pub changed: Signal,
     /// The primary is about to hand its role over, and begins nothing new.
     pub is_draining: AtomicBool,
     /// The node was the primary and has not caught up since. It may have diverged transactions.

@@ -326,7 +326,9 @@ impl Members {
         }
         if own_word.is_some() {
             let is_out = listed.is_none() && !view.voters.is_empty();
-            election.is_outsider.store(is_out, Ordering::Release);
+            if election.is_outsider.swap(is_out, Ordering::AcqRel) != is_out {
+                self.node.role.changed.notify();
+            }
         }
         // A voter in a newer epoch already follows the candidate that has fenced it.
         let is_news = others

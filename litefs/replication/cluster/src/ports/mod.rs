@@ -23,6 +23,7 @@ use crate::ledger::ReleaseLedger;
 use litefs_base::files::with_suffix;
 use litefs_base::illness::Condition;
 use litefs_base::lag::Lag;
+use litefs_base::wait::Role;
 use litefs_base::{DatabaseFilter, DbName};
 use litefs_db::NodeContext;
 use litefs_protocol::epochs::may_take;
@@ -185,6 +186,14 @@ impl Ports {
             .then(|| self.node.role.epoch.load(Ordering::Acquire))
     }
 
+    /// Returns the role of the primary of an epoch, for a wait that is useless without it.
+    pub fn role_in(&self, epoch: u64) -> Role<'_> {
+        Role {
+            changed: &self.node.role.changed,
+            is_held: Box::new(move || self.primary_epoch() == Some(epoch)),
+        }
+    }
+
     /// Announces a change of the role.
     pub(crate) fn change_role(&self, change: impl FnOnce(&mut RoleNow)) {
         self.role.send_if_modified(|role| {
@@ -195,6 +204,7 @@ impl Ports {
             }
             before != *role
         });
+        self.node.role.changed.notify();
     }
 
     /// Returns the databases whose commits should wait and do not: programs opened their WALs

@@ -319,6 +319,7 @@ impl Sink for StoreSink {
         };
         db.history().set_upstream(upstream.clone());
         let is_twin = db.replica().check_descent();
+        self.node.hub.changed.notify(); // a borrower waits for this comparison
         if is_twin {
             tracing::info!(db = %name, pos = %db.pos(), "the last commit of this node is not in the sender's history");
         }

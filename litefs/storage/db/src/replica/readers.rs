@@ -10,13 +10,13 @@ use super::wal_writer::ReplicaWal;
 use crate::files::content::Lifecycle;
 use crate::role_lock::Locked;
 use crate::{DbError, DbFiles, ReadOnly, Replica, steps};
+use litefs_base::wait::Wait;
 
 /// How long after a start programs wait for a hidden commit. Then they read the state before
 /// it.
 const PATIENCE_AT_START: Duration = Duration::from_secs(15);
 /// How long after the start an open waits for pages from the primary.
 const RESTORE_WAIT: Duration = Duration::from_secs(3);
-const POLL: Duration = Duration::from_millis(2);
 
 /// How programs read a database that litefs writes. Each value holds the SQLite locks that keep
 /// them from writing.
@@ -292,10 +292,8 @@ impl Replica<'_> {
         let Some((since, hidden)) = self.reader_state.hidden_at_start.get() else {
             return;
         };
-        while self.status.published().hidden == Some(*hidden) && since.elapsed() < PATIENCE_AT_START
-        {
-            std::thread::sleep(POLL);
-        }
+        let wait = Wait::on([&self.node.hub.changed]).by(*since + PATIENCE_AT_START);
+        let _ = wait.block_until(|| self.status.published().hidden != Some(*hidden));
     }
 
     /// Fails while the files lack pages that only the primary has. Shortly after the start it waits
@@ -304,8 +302,10 @@ impl Replica<'_> {
         let Some((since, unrestored)) = self.reader_state.unrestored_at_start.get() else {
             return Ok(());
         };
+        let signals = [&self.node.hub.changed, &self.node.role.changed];
+        let mut wait = Wait::on(signals).by(*since + RESTORE_WAIT);
         while self.status.pos() == *unrestored && !self.status.is_writable() {
-            if since.elapsed() >= RESTORE_WAIT {
+            if wait.block().is_err() {
                 return Err(DbError::BehindLog {
                     why: "they were lost on this disk, and come from the primary; make sure that \
                           this node can reach it"
@@ -313,7 +313,6 @@ impl Replica<'_> {
                     path: self.paths.main.clone(),
                 });
             }
-            std::thread::sleep(POLL);
         }
         Ok(())
     }
