@@ -16,7 +16,7 @@ use hyper::{Method, Request, StatusCode};
 use litefs_ltx::Pos;
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
-use tokio::sync::{Notify, watch};
+use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use super::Lender;
@@ -25,6 +25,7 @@ use crate::lender::REVOKE_TRY;
 use crate::{Refusals, processes};
 use litefs_base::complaint::is_news;
 use litefs_base::files::with_suffix;
+use litefs_base::wait::{Signal, Wait};
 use litefs_base::{DbName, chain};
 use litefs_cluster::ports::Epochs;
 use litefs_cluster::roles::{Forwarding, Roles};
@@ -38,14 +39,15 @@ use litefs_rpc::behaviour::PROBE_DB;
 use litefs_rpc::client::path_with_queries;
 use litefs_rpc::loans::{Loan, Taken};
 use litefs_store::Loans;
-use litefs_traces::{self as traces, Wait};
+use litefs_traces as traces;
 
 /// How long the primary may take for a request: it may wait for its programs first.
 const ANSWER: Duration = Duration::from_secs(4);
 /// The slowest expected way of a commit to the primary and on to a majority, in bytes a second. A
 /// request gets that time too, for as long as the primary renews the loan.
 const SLOWEST: u64 = 50_000;
-const POLL: Duration = Duration::from_micros(300);
+/// The pause between two tries to take SQLite's locks from programs.
+const LOCK_POLL: Duration = Duration::from_micros(300);
 /// While the mount has this file, only a program with the halt lock commits on a replica.
 const NO_FORWARDING: &str = ".no-write-forwarding";
 
@@ -65,15 +67,15 @@ struct Borrowed {
     lost: CancellationToken,
     /// litefs has a clone while it is about to write.
     announced: Arc<()>,
-    /// Wakes the task that renews the loan.
-    changed: Notify,
+    /// Is notified when the loan opens, commits or is lost.
+    changed: Signal,
 }
 
 impl Borrowed {
     fn lose(&self) {
         self.state.lock().lose();
         self.lost.cancel();
-        self.changed.notify_one();
+        self.changed.notify();
     }
 
     fn is_lost(&self) -> bool {
@@ -115,6 +117,8 @@ pub struct Borrower {
     borrowed: Mutex<HashMap<DbName, Arc<Borrowed>>>,
     /// Databases that are being borrowed.
     asking: Mutex<HashSet<DbName>>,
+    /// Is notified when `borrowed` or `asking` loses an entry, and when a loan is closed to programs.
+    returned: Signal,
     /// The ids of requests that found the database in use. The primary keeps their places.
     queued: Mutex<HashMap<DbName, String>>,
     /// Takes the borrower's place while this node is the primary.
@@ -149,6 +153,7 @@ impl Borrower {
             target,
             borrowed: Mutex::default(),
             asking: Mutex::default(),
+            returned: Signal::default(),
             queued: Mutex::default(),
             locks: lender.locks.clone(),
             lender,
@@ -224,9 +229,8 @@ impl Borrower {
         let begin = Instant::now();
         // litefs may have the write lock already. If that takes long, a program has it.
         let is_returning = || self.of(db).is_some_and(|it| it.state.lock().is_returning());
-        while db.is_writable() && is_returning() && begin.elapsed() < RETRY {
-            std::thread::sleep(POLL);
-        }
+        let wait = Wait::on([&self.returned]).by(begin + RETRY);
+        let _ = wait.block_until(|| !(db.is_writable() && is_returning()));
         let waits = !db.is_writable() && self.node.role.forwards_writes;
         while waits && self.borrow_or_queue(db) && begin.elapsed() < FORWARD_PATIENCE {}
         waits
@@ -308,13 +312,12 @@ impl Borrower {
     /// # Errors
     /// No primary can be reached, or it does not lend the database now.
     pub(super) fn borrow(&self, db: &Arc<Db>, purpose: Purpose) -> anyhow::Result<()> {
-        let deadline = Instant::now() + ANSWER;
-        while !self.asking.lock().insert(db.name().clone()) {
-            ensure!(Instant::now() < deadline, "it is being borrowed already");
-            std::thread::sleep(POLL);
-        }
+        let wait = Wait::on([&self.returned]).within(ANSWER);
+        let entered = wait.block_until(|| self.asking.lock().insert(db.name().clone()));
+        ensure!(entered.is_ok(), "it is being borrowed already");
         let done = self.borrow_alone(db, purpose);
         self.asking.lock().remove(db.name());
+        self.returned.notify();
         done
     }
 
@@ -335,24 +338,20 @@ impl Borrower {
     fn borrow_alone(&self, db: &Arc<Db>, purpose: Purpose) -> anyhow::Result<()> {
         self.check_release(db)?;
         let deadline = Instant::now() + ANSWER;
+        let mut wait = Wait::on([&self.returned, &self.node.role.changed]).by(deadline);
         while let Some(borrowed) = self.of(db) {
             if db.is_writable() && borrowed.state.lock().share(purpose) {
                 return Ok(());
             }
-            ensure!(
-                Instant::now() < deadline,
-                "the last loan is not given back yet"
-            );
-            std::thread::sleep(POLL);
+            ensure!(wait.block().is_ok(), "the last loan is not given back yet");
         }
         // Without a stream this node cannot catch up, and its loan would stop all other writers.
         let is_connected = &self.roles.ports.is_connected;
         while !is_connected.load(Ordering::Acquire) && self.target.borrow().is_some() {
-            ensure!(Instant::now() < deadline, "this node follows no primary");
-            std::thread::sleep(POLL * 10);
+            ensure!(wait.block().is_ok(), "this node follows no primary");
         }
         self.await_files(db, self.epochs.followed.load(Ordering::Acquire), deadline)?;
-        let mut span = Wait::begin("borrow", traces::Kind::Client);
+        let mut span = traces::Wait::begin("borrow", traces::Kind::Client);
         span.text("db.namespace", db.name());
         (self.begin_loan(db, purpose)).inspect_err(|error| span.fail(error))
     }
@@ -360,12 +359,12 @@ impl Borrower {
     /// Waits until the primary of an epoch has the files that rows may name (INV-FILES-6).
     fn await_files(&self, db: &Db, epoch: u64, until: Instant) -> anyhow::Result<()> {
         let files = self.node.placed_files().filter(|_| !db.name().is_files());
+        let mut wait = Wait::on([&self.node.hub.changed]).by(until);
         while files.as_ref().is_some_and(|it| it.are_owed_to(epoch)) {
             ensure!(
-                Instant::now() < until,
+                wait.block().is_ok(),
                 "the primary lacks files that were written on this node"
             );
-            std::thread::sleep(POLL * 10);
         }
         Ok(())
     }
@@ -394,20 +393,21 @@ impl Borrower {
             sent: Mutex::new(pos),
             lost: CancellationToken::new(),
             announced: Arc::default(),
-            changed: Notify::new(),
+            changed: Signal::default(),
         });
         self.borrowed
             .lock()
             .insert(db.name().clone(), borrowed.clone());
         self.tend(borrowed.clone());
         (self.open(&borrowed, pos)).inspect_err(|_| self.give_back(db))?;
-        borrowed.changed.notify_one();
+        borrowed.changed.notify();
         tracing::info!(db = %db.name(), loan = borrowed.id, %pos, "programs here may write, the primary lends the database");
         Ok(())
     }
 
     fn open(&self, borrowed: &Borrowed, pos: Pos) -> anyhow::Result<()> {
-        let deadline = Instant::now() + FORWARD_PATIENCE;
+        let mut wait =
+            Wait::on([&self.node.hub.changed, &borrowed.changed]).within(FORWARD_PATIENCE);
         let db = &borrowed.db;
         // An equal position counts only if the histories agree (INV-LOST-5). Compare them here: the
         // last loan may have left a lost commit since the stream has done that.
@@ -415,10 +415,9 @@ impl Borrower {
             || pos == Pos::ZERO || db.history().upstream_epoch() == Some(borrowed.epoch);
         while !is_compared() || db.logged_pos() != pos || db.replica().check_descent() {
             ensure!(
-                Instant::now() < deadline && !borrowed.is_lost(),
+                !borrowed.is_lost() && wait.block().is_ok(),
                 "this node has not reached the primary's position {pos}"
             );
-            std::thread::sleep(POLL);
         }
         self.await_files(db, borrowed.epoch, Instant::now())?;
         self.check_release(db)?; // the stream has brought the releases by now
@@ -445,9 +444,10 @@ impl Borrower {
     /// Performs the actions of a loan until it is over.
     fn tend(&self, borrowed: Arc<Borrowed>) {
         let this = self.this.clone();
-        let mut role = self.roles.ports.role.subscribe();
-        let mut changes = self.node.hub.subscribe();
+        let (role, node) = (self.roles.ports.role.subscribe(), self.node.clone());
         self.runtime.spawn(async move {
+            let signals = [&borrowed.changed, &node.role.changed, &node.hub.changed];
+            let mut wait = Wait::on(signals).recheck(Duration::MAX);
             while let Some(this) = this.upgrade().filter(|it| it.is_current(&borrowed)) {
                 let (seen, writers) = (role.borrow().epoch, this.writers(&borrowed));
                 let action = borrowed.state.lock().next(seen, writers, Instant::now());
@@ -470,12 +470,8 @@ impl Borrower {
                         if is_open && sent.is_some_and(|sent| sent != loan.db.log().end_pos()) {
                             tokio::task::spawn_blocking(move || this.send_logged(&loan));
                         }
-                        tokio::select! {
-                            () = tokio::time::sleep_until(until.into()) => {}
-                            () = borrowed.changed.notified() => {}
-                            _ = role.changed() => {}
-                            _ = changes.recv() => {}
-                        }
+                        wait.look_at(until);
+                        let _ = wait.next().await;
                     }
                 }
             }
@@ -551,6 +547,7 @@ impl Borrower {
         match db.write_access().revoke_writes(REVOKE_TRY) {
             Ok(()) => {
                 db.write_access().loan_ended();
+                self.returned.notify();
                 true
             }
             Err(DbError::Locked { .. }) => false,
@@ -574,9 +571,7 @@ impl Borrower {
             // A refusal from before this loan must not be read after it, as if it were new.
             refusals.latest();
         }
-        while !self.try_close(borrowed) {
-            std::thread::sleep(POLL);
-        }
+        let _ = Wait::poll(LOCK_POLL).block_until(|| self.try_close(borrowed));
         if !borrowed.is_lost()
             && let Err(error) = self.send(borrowed)
         {
@@ -597,6 +592,7 @@ impl Borrower {
         let mut all = self.borrowed.lock();
         if all.get(name).is_some_and(|b| Arc::ptr_eq(b, borrowed)) {
             all.remove(name);
+            self.returned.notify();
         }
     }
 
@@ -611,7 +607,7 @@ impl Borrower {
     /// Sends commits that no program waits for, and ends the loan if the primary refuses them.
     fn send_logged(&self, borrowed: &Borrowed) {
         match self.send(borrowed) {
-            Ok(()) => borrowed.changed.notify_one(),
+            Ok(()) => borrowed.changed.notify(),
             Err(error) if error.is::<Refused>() => {
                 let error = format!("{error:#}");
                 tracing::error!(error, "the primary refuses the commits of this node");
@@ -659,16 +655,15 @@ impl Borrower {
 
     /// Sends until the primary decides. `may_have_it` is set once it may have taken the commit.
     fn commit_until(&self, borrowed: &Borrowed, may_have_it: &mut bool) -> anyhow::Result<()> {
-        let deadline = Instant::now() + FORWARD_PATIENCE;
+        let mut retry = Wait::poll(RETRY).within(FORWARD_PATIENCE);
         loop {
             ensure!(!borrowed.is_lost(), "the loan is over");
             let sent = self.send(borrowed);
             let is_refused = sent.as_ref().is_err_and(anyhow::Error::is::<Refused>);
             *may_have_it |= !is_refused;
-            if sent.is_ok() || is_refused || Instant::now() >= deadline {
+            if sent.is_ok() || is_refused || retry.block().is_err() {
                 return sent;
             }
-            std::thread::sleep(RETRY);
         }
     }
 
@@ -689,7 +684,7 @@ impl Borrower {
                 db.primary().accept_forwarded(pos)?,
                 "the database is elsewhere"
             );
-            borrowed.changed.notify_one();
+            borrowed.changed.notify();
             Ok(())
         })
         .inspect_err(|_| {
@@ -755,7 +750,7 @@ impl Loans for Borrower {
             .primary()
             .forwarded_commit()
             .map_or(db.pos(), |(pos, _)| pos);
-        let mut span = Wait::begin("forward commit", traces::Kind::Client);
+        let mut span = traces::Wait::begin("forward commit", traces::Kind::Client);
         span.text("db.namespace", db.name());
         span.text("litefs.txid", pos.txid);
         let done = self.commit_pending(db, pos);
@@ -793,9 +788,8 @@ impl Forwarding for Borrower {
         let deadline = Instant::now() + patience;
         for borrowed in all {
             borrowed.lose();
-            while !self.try_close(&borrowed) && Instant::now() < deadline {
-                std::thread::sleep(POLL);
-            }
+            let wait = Wait::poll(LOCK_POLL).by(deadline);
+            let _ = wait.block_until(|| self.try_close(&borrowed));
         }
     }
 }

@@ -26,6 +26,7 @@ use super::Borrower;
 use super::borrower::InUse;
 use litefs_base::files::with_suffix;
 use litefs_base::timeouts::HALT_LOCK_PATIENCE;
+use litefs_base::wait::{Signal, Wait};
 use litefs_base::{DbName, ListedLock};
 use litefs_db::Db;
 use litefs_protocol::loans::borrowing::Purpose;
@@ -45,6 +46,8 @@ pub(super) struct Locks {
     /// Databases that this node lends, or is about to: the lock is not to be had here.
     lent: Mutex<HashSet<DbName>>,
     is_stopping: AtomicBool,
+    /// Is notified when a lock is watched, is taken for a loan, or is no longer open.
+    pub(super) changed: Signal,
 }
 
 /// One of them.
@@ -98,23 +101,32 @@ impl Locks {
         let mut is_lent = self.lent.lock().contains(db);
         if let Some(open) = all.get_mut(db) {
             is_lent &= !std::mem::take(&mut open.has_turn);
-            open.is_ours = is_ours && is_lent;
+            let was_ours = std::mem::replace(&mut open.is_ours, is_ours && is_lent);
+            if open.is_ours && !was_ours {
+                self.changed.notify();
+            }
         }
         is_lent
+    }
+
+    /// Lets the programs go on that wait in [`opened`](Locks::opened).
+    fn watched(&self, db: &DbName) {
+        if let Some(open) = self.open.lock().get_mut(db) {
+            open.is_watched = true;
+        }
+        self.changed.notify();
     }
 
     /// Ends all `halt` threads, and waits for them.
     pub(super) fn stop(&self) {
         self.is_stopping.store(true, Ordering::Release);
-        while !self.open.lock().is_empty() {
-            std::thread::sleep(LOOK);
-        }
+        let _ = Wait::on([&self.changed]).block_until(|| self.open.lock().is_empty());
     }
 
     /// Notes that a program opens a lock file. Returns `true` for the first one, whose caller must
     /// watch the lock. Later callers wait until it is watched.
     fn opened(&self, db: &Db, process: Option<u32>) -> bool {
-        let mut is_counted = false;
+        let (mut wait, mut is_counted) = (Wait::on([&self.changed]), false);
         loop {
             let mut all = self.open.lock();
             let is_first = !all.contains_key(db.name());
@@ -127,7 +139,7 @@ impl Locks {
                 return is_first;
             }
             drop(all);
-            std::thread::sleep(Duration::from_millis(1));
+            let _ = wait.block();
         }
     }
 }
@@ -155,9 +167,7 @@ impl Borrower {
         if let Err(error) = self.watch_lock(db) {
             tracing::error!(db = %db.name(), %error, "cannot watch the halt lock: programs cannot use it to borrow the database");
         }
-        if let Some(open) = self.locks.open.lock().get_mut(db.name()) {
-            open.is_watched = true;
-        }
+        self.locks.watched(db.name());
     }
 
     fn watch_lock(&self, db: &Arc<Db>) -> std::io::Result<()> {
@@ -226,14 +236,13 @@ impl HaltLock {
                 .is_none_or(|open| open.handle_count == 0)
         {
             all.remove(self.db.name());
+            locks.changed.notify();
             return true;
         }
         drop(all);
         self.owner = Owner::Program;
         self.take_unless_free(borrower);
-        if let Some(open) = locks.open.lock().get_mut(self.db.name()) {
-            open.is_watched = true;
-        }
+        locks.watched(self.db.name());
         false
     }
 

@@ -12,6 +12,7 @@ use super::LeasedEpoch;
 use super::halt_lock::Locks;
 use litefs_base::complaint::is_news;
 use litefs_base::timeouts::LOAN_TTL;
+use litefs_base::wait::{Signal, Wait};
 use litefs_base::{DatabaseFilter, DbName, chain};
 use litefs_cluster::ports::Epochs;
 use litefs_cluster::roles::{Roles, is_undecided};
@@ -28,9 +29,19 @@ use litefs_store::Store;
 
 /// How long one try to revoke writes may take while other databases wait.
 pub(crate) const REVOKE_TRY: Duration = Duration::from_millis(20);
-pub(crate) const POLL: Duration = Duration::from_millis(2);
+/// The pause after a try that has found a program in a transaction.
+const LOCK_POLL: Duration = Duration::from_millis(2);
 /// The pause before a retry.
 const RETRY: Duration = Duration::from_secs(1);
+
+/// The result of one try to lend a database.
+enum Tried {
+    Lent(Loan),
+    /// It is not this borrower's turn.
+    Queued,
+    /// A program here has SQLite's locks.
+    Locked,
+}
 
 /// The primary's side of all loans.
 pub struct Lender {
@@ -43,6 +54,10 @@ pub struct Lender {
     runtime: Handle,
     /// Order: after `taking`, before `Locks::open`. The mount takes it, so it is held for no I/O.
     pub(super) state: Mutex<Lending>,
+    /// Is notified when a database is back, or has not left after all.
+    pub(super) returned: Signal,
+    /// Is notified when a request or a borrower that was ahead of other borrowers has gone.
+    pub(super) queue_moved: Signal,
     /// A thread holds the read lock until a forwarded commit is logged, so `recall` can wait for
     /// it. Lock order: after `Epochs::seen`, before `state`.
     taking: RwLock<()>,
@@ -65,6 +80,8 @@ impl Lender {
             leased_epoch,
             runtime: Handle::current(),
             state: Mutex::default(),
+            returned: Signal::default(),
+            queue_moved: Signal::default(),
             taking: RwLock::default(),
             locks: Arc::default(),
             revoked_at: Mutex::default(),
@@ -91,14 +108,11 @@ impl Lender {
     /// Asks all borrowers to return their databases, and waits at most `patience` for them.
     /// Returns whether all are back.
     pub(crate) fn ask_back(&self, patience: Duration) -> bool {
-        let deadline = Instant::now() + patience;
-        loop {
-            let are_back = self.state.lock().want_all(Instant::now());
-            if are_back || Instant::now() >= deadline {
-                return are_back;
-            }
-            std::thread::sleep(POLL);
-        }
+        let are_back = || self.state.lock().want_all(Instant::now());
+        Wait::on([&self.returned])
+            .within(patience)
+            .block_until(are_back)
+            .is_ok()
     }
 
     /// Ends all loans, with their last commits in the log. The databases stay closed to writers.
@@ -109,6 +123,7 @@ impl Lender {
             self.locks.returned(&name);
             tracing::warn!(db = %name, loan = id, "ending a loan, because this node stops being the primary");
         }
+        self.returned.notify();
     }
 
     /// Ends all loans, and gives the databases back to programs here. Blocks.
@@ -124,10 +139,9 @@ impl Lender {
     /// Waits until a database is back that a program here wants to write, or its loan is overdue.
     /// Returns whether it had to wait.
     pub(super) fn wait_for(&self, db: &Db) -> bool {
-        let (deadline, mut has_waited) = (Instant::now() + OVERDUE, false);
+        let (mut wait, mut has_waited) = (Wait::on([&self.returned]).within(OVERDUE), false);
         // The loan ends after litefs has released SQLite's locks.
-        while Instant::now() < deadline && self.writer_waits(db.name()) == Some(true) {
-            std::thread::sleep(POLL);
+        while self.writer_waits(db.name()) == Some(true) && wait.block().is_ok() {
             has_waited = true;
         }
         has_waited
@@ -151,7 +165,7 @@ impl Lender {
     }
 
     /// Lends it if its programs let us, within one try.
-    fn try_lend(&self, db: &Arc<Db>, id: &str) -> Result<Option<Loan>, NodeError> {
+    fn try_lend(&self, db: &Arc<Db>, id: &str) -> Result<Tried, NodeError> {
         // No epoch begins or ends meanwhile.
         let _changing = self.roles.changing.lock();
         let (name, epoch) = (db.name(), self.epoch()?);
@@ -170,12 +184,11 @@ impl Lender {
             && !self.roles.programs.is_paused();
         let is_free = || can_lend && self.locks.lend(name);
         let answer = self.state.lock().ask(ask, Instant::now(), is_free);
-        let is_lent = match answer {
-            Answer::Wait => false,
-            Answer::Lent => true,
-            Answer::Revoke => self.revoke(db, id)?,
-        };
-        Ok(is_lent.then(|| self.loan(db, id, epoch)))
+        Ok(match answer {
+            Answer::Wait => Tried::Queued,
+            Answer::Revoke if !self.revoke(db, id)? => Tried::Locked,
+            Answer::Revoke | Answer::Lent => Tried::Lent(self.loan(db, id, epoch)),
+        })
     }
 
     /// Takes a database from the programs here, and returns whether its loan has begun.
@@ -189,6 +202,7 @@ impl Lender {
             return Ok(true);
         }
         self.state.lock().not_revoked(name, pos, now);
+        self.returned.notify();
         match revoked {
             Ok(()) | Err(DbError::Locked { .. }) => Ok(false),
             Err(error) => {
@@ -261,20 +275,33 @@ impl Lender {
         let db = self.db(name)?;
         let begin = Instant::now();
         self.state.lock().borrower_arrives(name, id, begin);
+        let signals = [
+            &self.returned,
+            &self.queue_moved,
+            &self.locks.changed,
+            &self.node.hub.changed,
+            &self.node.role.changed,
+        ];
+        let mut wait = Wait::on(signals).by(begin + LEND_PATIENCE);
+        let mut poll = Wait::poll(LOCK_POLL).by(begin + LEND_PATIENCE);
         let failed = loop {
             let waited_ms = u64::try_from(begin.elapsed().as_millis()).unwrap_or(0);
+            if let Some(end) = self.state.lock().local_turn_end(name, Instant::now()) {
+                wait.look_at(end);
+            }
             match self.try_lend(&db, id) {
-                Ok(Some(loan)) => return Ok(Loan { waited_ms, ..loan }),
+                Ok(Tried::Lent(loan)) => return Ok(Loan { waited_ms, ..loan }),
                 // A lock that waits also stops the readers of its process (`unixShmLock` in
                 // os_unix.c), and those must end before the migration reaches their node.
-                Ok(None) if self.roles.ports.ledger.releases().open.is_some() => {
+                Ok(_) if self.roles.ports.ledger.releases().open.is_some() => {
                     break NodeError::NotReady("a deploy is under way".to_owned());
                 }
-                Ok(None) if begin.elapsed() < LEND_PATIENCE => std::thread::sleep(POLL),
-                Ok(None) if db.is_writable() || self.is_lent(name) => {
+                Ok(Tried::Queued) if wait.block().is_ok() => {}
+                Ok(Tried::Locked) if poll.block().is_ok() => {}
+                Ok(_) if db.is_writable() || self.is_lent(name) => {
                     break NodeError::InUse(name.clone());
                 }
-                Ok(None) => {
+                Ok(_) => {
                     break NodeError::NotReady(format!("{name} cannot be written now"));
                 }
                 Err(error) => break error,
@@ -286,6 +313,7 @@ impl Lender {
         if !self.is_lent(name) {
             self.locks.returned(name);
         }
+        self.queue_moved.notify();
         Err(failed)
     }
 
@@ -347,6 +375,7 @@ impl Lender {
         }
         self.locks.returned(name);
         drop(state);
+        self.returned.notify();
         tracing::info!(db = %name, loan = id, %pos, "taken back from another node");
         if is_undecided(node, &db) {
             node.role.has_doubts.store(true, Ordering::Release); // skipped while lent

@@ -6,8 +6,8 @@ use std::time::Instant;
 
 use hyper::Method;
 
-use crate::lender::POLL;
 use crate::{Borrower, Lender};
+use litefs_base::wait::Wait;
 use litefs_protocol::loans::requests::Ticket;
 
 /// A request that may write. New loans wait until it is dropped.
@@ -19,6 +19,7 @@ pub struct Prepared {
 impl Drop for Prepared {
     fn drop(&mut self) {
         self.lender.state.lock().request_ends(self.ticket);
+        self.lender.queue_moved.notify();
     }
 }
 
@@ -30,9 +31,12 @@ impl Borrower {
         let ticket = lender.state.lock().request_arrives(page);
         let prepared = Prepared { lender, ticket };
         async move {
-            while !(prepared.lender.state.lock()).try_begin_request(ticket, Instant::now()) {
-                tokio::time::sleep(POLL * 2).await;
-            }
+            let Lender {
+                state, returned, ..
+            } = &*prepared.lender;
+            let has_begun = || state.lock().try_begin_request(ticket, Instant::now());
+            // `Lending` has the deadline: an overdue loan holds no request.
+            let _ = Wait::on([returned]).until(has_begun).await;
             prepared
         }
     }

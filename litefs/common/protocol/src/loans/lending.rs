@@ -308,6 +308,11 @@ impl Lending {
         self.requests.ends(ticket);
     }
 
+    /// Returns when a borrower should ask again, if the primary's programs have their turn.
+    pub fn local_turn_end(&self, db: &DbName, now: Instant) -> Option<Instant> {
+        self.turns.get(db)?.local_end(now)
+    }
+
     fn loan(&mut self, db: &DbName, id: &str) -> Option<&mut Loan> {
         self.loans.get_mut(db).filter(|it| it.id == id)
     }

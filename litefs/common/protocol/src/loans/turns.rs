@@ -120,6 +120,15 @@ impl Turns {
         self.next().is_none_or(|next| next.id == id)
     }
 
+    /// Returns the next moment at which time alone may end the turn of the primary's programs.
+    pub(super) fn local_end(&self, now: Instant) -> Option<Instant> {
+        let Local::Writing { since, waited, .. } = self.local else {
+            return None;
+        };
+        let ends = [since + waited.min(LOCAL_TURN), since + LOCAL_TURN];
+        ends.into_iter().find(|end| *end > now)
+    }
+
     fn next(&self) -> Option<&QueueEntry> {
         self.borrowers.iter().find(|place| place.left_at.is_none())
     }
@@ -128,6 +137,25 @@ impl Turns {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_borrower_is_told_each_moment_at_which_the_local_turn_may_end() {
+        let (mut turns, began, waited) = (Turns::default(), Instant::now(), LOCAL_TURN / 5);
+        turns.local_waits(began);
+        assert_eq!(turns.local_end(began), None);
+        turns.returned(Pos::ZERO, began + waited);
+        let moved = Pos {
+            txid: litefs_ltx::Txid(1),
+            ..Pos::ZERO
+        };
+        let mut now = began + waited;
+        for at in [moved, Pos::ZERO] {
+            now = turns.local_end(now).unwrap();
+            assert!(!turns.is_turn_of("a", at, now - Duration::from_nanos(1)));
+            assert!(turns.is_turn_of("a", at, now));
+        }
+        assert_eq!(turns.local_end(now), None);
+    }
 
     #[test]
     fn borrowers_are_served_in_order_and_keep_their_place_between_requests() {
