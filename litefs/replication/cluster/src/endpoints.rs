@@ -20,6 +20,7 @@ use crate::peers::Peers;
 use crate::ports::Ports;
 use crate::voters::joining::Joining;
 use crate::voters::{Occasion, Voters};
+use litefs_base::wait::Wait;
 use litefs_config::NodeUrl;
 use litefs_db::NodeContext;
 use litefs_protocol::timing::ELECTION_NEWS;
@@ -168,18 +169,17 @@ impl Endpoints {
         let url = (to.url.parse::<NodeUrl>()).map_err(|e| failed(e.to_string()))?;
         let client = Client::with_dialer(url, &self.ports.dialer);
         let path = format!("/v1/cluster/remove?node={id}");
-        let deadline = tokio::time::Instant::now() + PROMOTE;
+        // The stream of the new primary begins when it has opened writes.
+        let mut wait = Wait::on([&self.node.role.changed]).within(PROMOTE);
         loop {
             match tokio::time::timeout(PROMOTE, client.relay(&path)).await {
                 Ok(Ok(_)) => return Ok(()),
                 // It may not have opened writes yet.
                 Ok(Err(ClientError::Status { status, .. }))
-                    if status == StatusCode::SERVICE_UNAVAILABLE
-                        && tokio::time::Instant::now() < deadline => {}
+                    if status == StatusCode::SERVICE_UNAVAILABLE && wait.next().await.is_ok() => {}
                 Ok(Err(error)) => return Err(failed(litefs_base::chain(&error))),
                 Err(_) => return Err(failed("no answer in time".to_owned())),
             }
-            tokio::time::sleep(Duration::from_millis(20)).await;
         }
     }
 
@@ -239,7 +239,8 @@ impl Endpoints {
     /// Asks the primary for its role. If another handoff comes first, asks the next primary.
     async fn ask_for_role(&self) -> Result<(), NodeError> {
         let patience = PROMOTE + self.handoff.roles.programs.handoff_delay();
-        let (id, began) = (self.election.node_id(), Instant::now());
+        let id = self.election.node_id();
+        let mut wait = Wait::on([&self.node.role.changed]).within(ASK_AGAIN);
         while !self.node.is_primary() {
             let outcome = match self.cluster.view().leader {
                 // This node is taking over already.
@@ -260,10 +261,9 @@ impl Endpoints {
                 }
                 None => Err(NodeError::NotReady("no primary is known".to_owned())),
             };
-            if began.elapsed() >= ASK_AGAIN {
+            if wait.next().await.is_err() {
                 return outcome;
             }
-            tokio::time::sleep(Duration::from_millis(50)).await;
         }
         Ok(())
     }
@@ -677,15 +677,9 @@ impl Endpoints {
             return Err(NodeError::conflict(what, illness.cause.remedy()));
         }
         self.ask_for_role().await?;
-        let deadline = tokio::time::Instant::now() + PROMOTE;
-        while !self.node.is_known_as_primary() {
-            if tokio::time::Instant::now() > deadline {
-                return Err(NodeError::NotReady(
-                    "this node did not become the primary".to_owned(),
-                ));
-            }
-            tokio::time::sleep(Duration::from_millis(2)).await;
-        }
+        let wait = Wait::on([&self.node.role.changed]).within(PROMOTE);
+        let promoted = wait.until(|| self.node.is_known_as_primary()).await;
+        promoted.map_err(|_| NodeError::NotReady("this node did not become the primary".into()))?;
         Ok(me)
     }
 }

@@ -12,6 +12,7 @@ use tokio::time::{Instant, timeout_at};
 use super::Handoff;
 use crate::election::LOOK;
 use litefs_base::timeouts::LAST_HANDOFF;
+use litefs_base::wait::Wait;
 use litefs_protocol::placement::{Voter, best};
 use litefs_rpc::cluster::show_id;
 use litefs_rpc::deploys::Fitness;
@@ -94,11 +95,11 @@ pub async fn after_jobs(handoff: &Arc<Handoff>, to: NodeId) -> anyhow::Result<()
 /// Hands the role over while this node's program still serves. Returns whether that has worked.
 pub async fn before_stop(handoff: &Arc<Handoff>) -> bool {
     let handing = async {
-        let deadline = Instant::now() + LAST_HANDOFF / 2;
-        let may_wait = || Instant::now() < deadline && !handoff.ports.ledger.own().is_booting;
+        let mut wait = Wait::poll(LOOK).within(LAST_HANDOFF / 2);
+        let serves = || !handoff.ports.ledger.own().is_booting;
         loop {
             match find(handoff).await {
-                Some((_, Fitness::Booting)) if may_wait() => tokio::time::sleep(LOOK).await,
+                Some((_, Fitness::Booting)) if serves() && wait.next().await.is_ok() => {}
                 None | Some((_, Fitness::Barred)) => return false,
                 // `leave` tries again, and logs the error.
                 Some((to, _)) => return handoff.hand_over(Some(to)).await.is_ok(),

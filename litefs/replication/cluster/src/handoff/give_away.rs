@@ -24,6 +24,7 @@ use litefs_consensus::NodeId;
 use super::{Handoff, fittest};
 use litefs_base::illness::Cause;
 use litefs_base::timeouts::DRAIN;
+use litefs_base::wait::Wait;
 use litefs_protocol::successor::Search;
 use litefs_protocol::timing::{GUARD_GRACE, HANDOFF_PATIENCE};
 use litefs_rpc::cluster::{Overview, show_id};
@@ -63,14 +64,11 @@ pub(crate) async fn run(handoff: Arc<Handoff>) {
                 said = error;
             }
             // An illness, or the end of the drain, ends a longer pause.
-            let began = tokio::time::Instant::now();
+            let wait = Wait::on([&condition.changed]).within(pause).recheck(LOOK);
             tokio::time::sleep(RETRY).await;
-            while began.elapsed() < pause
-                && condition.is_draining()
-                && condition.illness().is_none()
-            {
-                tokio::time::sleep(LOOK).await;
-            }
+            let _ = wait
+                .until(|| !condition.is_draining() || condition.illness().is_some())
+                .await;
             pause = (pause * 2).min(LONGEST_RETRY);
         }
     }

@@ -15,6 +15,7 @@ use super::{Handoff, fittest};
 use crate::election::{Election, LOOK};
 use crate::voters::Occasion;
 use litefs_base::timeouts::{LAST_HANDOFF, NEWCOMERS};
+use litefs_base::wait::Wait;
 use litefs_protocol::placement::{self, Voter};
 use litefs_rpc::cluster::parse_id;
 
@@ -64,7 +65,11 @@ impl Handoff {
         if !newcomers.is_empty() {
             tracing::info!("new nodes are joining: this one stops once they are members");
             // Without this node they may still find a majority.
-            let _ = tokio::time::timeout(NEWCOMERS, self.until_members(&newcomers)).await;
+            let is_member = |id: &NodeId| self.cluster.view().is_member(*id);
+            let wait = Wait::on([&self.node.role.changed]).within(NEWCOMERS);
+            let _ = wait
+                .until(|| self.election.is_outsider() || newcomers.iter().all(is_member))
+                .await;
         }
         let patience = VOTE + self.peers.slack() * 4;
         if (tokio::time::timeout(patience, self.give_vote_up()).await).is_err() {
@@ -85,14 +90,6 @@ impl Handoff {
         (ids.filter_map(|id| parse_id(&id).ok()))
             .chain(self.voters.newcomers())
             .collect()
-    }
-
-    async fn until_members(&self, ids: &[NodeId]) {
-        while !self.election.is_outsider()
-            && ids.iter().any(|id| !self.cluster.view().is_member(*id))
-        {
-            tokio::time::sleep(LOOK).await;
-        }
     }
 
     async fn give_vote_up(self: &Arc<Self>) {

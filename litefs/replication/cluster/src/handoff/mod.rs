@@ -27,6 +27,7 @@ use crate::ports::Ports;
 use crate::roles::Roles;
 use crate::voters::{Occasion, Review, Voters};
 use litefs_base::timeouts::{DRAIN, REVOKE_ALL};
+use litefs_base::wait::{Wait, WaitError};
 use litefs_db::NodeContext;
 use litefs_db::range::Applied;
 use litefs_protocol::placement::{Voter, best};
@@ -102,16 +103,15 @@ impl Handoff {
             (None, Some(_)) => fittest::find(self).await.map(|it| it.0),
             _ => to,
         };
-        let _seated = self.give_vote(to).await?;
+        let _review = self.give_vote(to).await?;
         let view = self.cluster.view();
         let epoch = node.role.epoch.load(Ordering::Acquire);
         // The other node may still be connecting, after a recent change of the primary.
-        let deadline = Instant::now() + FENCE_PATIENCE + self.peers.slack();
+        let mut wait = self.wait_for_replicas(epoch, FENCE_PATIENCE);
         let to = loop {
             match self.choose(&view, to) {
                 Ok(to) => break to,
-                Err(error) if Instant::now() >= deadline => return Err(error),
-                Err(_) => tokio::time::sleep(10 * POLL).await,
+                Err(error) => wait.next().await.map_err(|_| error)?,
             }
         };
         let member = view.voters.get(&to).context("the node is not a voter")?;
@@ -162,6 +162,13 @@ impl Handoff {
         self.hand_over(Some(*to)).await.map(drop)
     }
 
+    /// Begins a wait for news of the replicas. The distance adds to `patience`.
+    fn wait_for_replicas(&self, epoch: u64, patience: Duration) -> Wait<'_, 1> {
+        Wait::on([&self.replicas.changed])
+            .within(patience + self.peers.slack())
+            .in_role(self.ports.role_in(epoch))
+    }
+
     /// Gives a vote to the next primary, if it stands by. No vote moves while the guard lives.
     async fn give_vote(
         &self,
@@ -178,11 +185,14 @@ impl Handoff {
             return Ok(Some(review));
         };
         // After a recent change of the primary, the standby may not have caught up yet.
-        let deadline = Instant::now() + FENCE_PATIENCE + self.peers.slack();
-        while !self.cluster.view().voters.contains_key(&to) && Instant::now() < deadline {
-            let seating = (self.voters).review_members(&mut review, Occasion::Handoff(to));
-            seating.await.context("give the standby a vote")?;
-            tokio::time::sleep(20 * POLL).await;
+        // Each review asks it.
+        let mut wait = Wait::poll(20 * POLL).within(FENCE_PATIENCE + self.peers.slack());
+        while !self.cluster.view().voters.contains_key(&to) {
+            let reviewing = (self.voters).review_members(&mut review, Occasion::Handoff(to));
+            reviewing.await.context("give the standby a vote")?;
+            if wait.next().await.is_err() {
+                break;
+            }
         }
         // Programs go on writing while the new voter and the others connect to each other.
         tokio::time::sleep(self.peers.slack()).await;
@@ -253,7 +263,8 @@ impl Handoff {
     /// # Errors
     /// That takes longer than a few round trips and a second.
     pub(super) async fn until_close_behind(&self, to: NodeId) -> anyhow::Result<()> {
-        let deadline = Instant::now() + HANDOFF_PATIENCE + self.peers.slack();
+        let epoch = self.node.role.epoch.load(Ordering::Acquire);
+        let mut wait = self.wait_for_replicas(epoch, HANDOFF_PATIENCE);
         let all = self.store.all();
         let positions: Vec<Pos> = all.iter().map(|db| db.pos()).collect();
         for (db, pos) in all.iter().zip(positions) {
@@ -262,8 +273,7 @@ impl Handoff {
                 && pos.post_apply_checksum != Checksum::EMPTY
                 && !(self.replicas.acked(db.name()).iter()).any(|a| a.0 == to && has_it(a.1))
             {
-                anyhow::ensure!(Instant::now() < deadline, "it is behind in {}", db.name());
-                tokio::time::sleep(POLL).await;
+                anyhow::ensure!(wait.next().await.is_ok(), "it is behind in {}", db.name());
             }
         }
         Ok(())
@@ -284,7 +294,11 @@ impl Handoff {
         });
         revoked.await??;
         let began = Instant::now();
-        let deadline = began + DRAIN;
+        let signals = [&self.replicas.changed, &self.node.gates().news.changed];
+        let mut wait = Wait::on(signals)
+            .within(DRAIN)
+            .in_role(self.ports.role_in(epoch));
+        wait.look_at(began + DECIDED);
         for db in self.store.all() {
             let (pos, end) = (db.pos(), db.logged_pos());
             if end.txid.0 == 0 {
@@ -320,14 +334,15 @@ impl Handoff {
                 {
                     break;
                 }
-                anyhow::ensure!(self.election.is_primary_in(epoch), "the epoch ended");
-                anyhow::ensure!(
-                    Instant::now() < deadline,
-                    "{} did not reach {pos} on node {} within {DRAIN:?}",
-                    db.name(),
-                    show_id(to)
-                );
-                tokio::time::sleep(POLL).await;
+                match wait.next().await {
+                    Ok(()) => {}
+                    Err(WaitError::RoleLost) => anyhow::bail!("the epoch ended"),
+                    Err(WaitError::TimedOut) => anyhow::bail!(
+                        "{} did not reach {pos} on node {} within {DRAIN:?}",
+                        db.name(),
+                        show_id(to)
+                    ),
+                }
             }
         }
         Ok(())

@@ -11,26 +11,27 @@ use anyhow::Context;
 use crate::election::Election;
 use crate::primary_programs::PrimaryPrograms;
 use litefs_base::timeouts::PROMOTE_AT_START;
+use litefs_base::wait::Wait;
 
 /// How long one handoff may take.
 const HANDOFF: Duration = Duration::from_secs(10);
 /// Pause after a refused handoff: each try holds up the primary's writers.
 const RETRY: Duration = Duration::from_secs(1);
-const POLL: Duration = Duration::from_millis(50);
 
 /// Returns once this node is the primary, or has given up.
 pub(crate) async fn take_role(election: Arc<Election>, programs: Arc<PrimaryPrograms>) {
     // The election owns the sender, so the wait cannot fail.
     let _ = election.ports.ready.subscribe().wait_for(|is| *is).await;
-    let mut deadline = Instant::now() + PROMOTE_AT_START;
+    // Each recheck asks the primary again.
+    let mut wait = Wait::on([&election.ports.node.role.changed]).within(PROMOTE_AT_START);
     let mut why = "the role did not arrive".to_owned();
-    let mut has_waited = false;
+    let (mut has_waited, mut is_over) = (false, false);
     while !election.ports.node.is_known_as_primary() {
         let illness = election.ports.condition().illness();
         if let Some(illness) = &illness {
             why = format!("this node is ill: {illness}");
         }
-        if illness.is_some() || Instant::now() > deadline {
+        if illness.is_some() || is_over {
             tracing::warn!(error = why, "lease.promote: the primary keeps its role");
             return;
         }
@@ -40,11 +41,11 @@ pub(crate) async fn take_role(election: Arc<Election>, programs: Arc<PrimaryProg
                 if !std::mem::replace(&mut has_waited, true) {
                     tracing::info!("lease.promote: waiting for the primary's setup commands");
                 }
-                deadline = Instant::now() + PROMOTE_AT_START;
+                wait = wait.within(PROMOTE_AT_START);
             }
             Err(error) => why = format!("{error:#}"),
         }
-        tokio::time::sleep(POLL).await;
+        is_over = wait.next().await.is_err();
     }
 }
 
