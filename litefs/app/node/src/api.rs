@@ -1,22 +1,23 @@
 //! Implements the node's side of the HTTP API.
 
-use std::cell::Cell;
 use std::fs::{File, OpenOptions};
 use std::io::Read;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use litefs_ltx::{Pos, Txid};
 use litefs_sqlite_format::header::DbHeader;
-use rusqlite::backup::{Backup, StepResult};
+use rusqlite::backup::Backup;
 use rusqlite::{Connection, ErrorCode, OpenFlags};
 use tokio::sync::{broadcast, watch};
 
 use super::backups::Backups;
 use super::replacement::{keep_private, undo_point};
+use super::sqlite_locks::{BUSY_TIMEOUT, busy_handler, step, wait_for_lock};
 use litefs_api::{Event, Export, NodeInfo, PrimaryInfo};
+use litefs_base::wait::Wait;
 use litefs_base::{DbName, chain};
 use litefs_cluster::ports::Ports;
 use litefs_cluster::tasks::Elected;
@@ -26,8 +27,6 @@ use litefs_rpc::{MetricKind, MetricsText, NodeError};
 use litefs_stream::replicas::Replicas;
 use litefs_write_forwarding::LeasedEpoch;
 
-/// How long an import or export waits for a lock of SQLite's.
-const BUSY_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long new contents may take until they are confirmed, beside a second for so many bytes.
 const CONFIRMATION: Duration = Duration::from_secs(30);
 const CONFIRMED_PER_SECOND: u64 = 1 << 20;
@@ -92,6 +91,17 @@ impl Api {
         Ok(db)
     }
 
+    /// Begins a wait that wakes whenever a commit may have been captured or confirmed.
+    pub(super) fn wait_for_majority(&self) -> Wait<'_, 4> {
+        let node = &self.ports.node;
+        Wait::on([
+            &node.hub.changed,
+            &self.replicas.changed,
+            &node.gates().news.changed,
+            &node.role.changed,
+        ])
+    }
+
     /// Waits until new contents of `len` bytes are confirmed (INV-GATE-6). `txid` returns their
     /// transaction, once it is captured.
     pub(super) fn until_confirmed(
@@ -102,7 +112,7 @@ impl Api {
         txid: impl Fn() -> Option<Txid>,
     ) -> Result<(), NodeError> {
         let patience = CONFIRMATION + Duration::from_secs(len / CONFIRMED_PER_SECOND);
-        let (name, began) = (db.name(), Instant::now());
+        let (name, mut wait) = (db.name(), self.wait_for_majority().within(patience));
         loop {
             let is_confirmed = txid().is_some_and(|txid| db.confirmed() >= txid);
             // Check this afterwards: in a later epoch the TXID may be another commit's.
@@ -116,13 +126,12 @@ impl Api {
             if is_confirmed {
                 return Ok(());
             }
-            if began.elapsed() > patience {
+            if wait.block().is_err() {
                 return Err(NodeError::conflict(
                     format!("the primary has the new {name}, but no majority after {patience:?}"),
                     "a failover can still undo it: see `litefs status` for the voters that lack it",
                 ));
             }
-            std::thread::sleep(Duration::from_millis(5));
         }
     }
 
@@ -137,7 +146,7 @@ impl Api {
         when_locked: &mut dyn FnMut() -> Result<(), NodeError>,
     ) -> Result<Pos, NodeError> {
         self.check_no_deploy()?;
-        let db = self.write_over(name, from, header, when_locked)?;
+        let db = self.write_over(name, from, header, epoch, when_locked)?;
         self.check_no_deploy()?;
         let at = db.published();
         let len = u64::from(at.page_count) * u64::from(at.page_size);
@@ -151,10 +160,18 @@ impl Api {
         name: &DbName,
         from: &Connection,
         header: &DbHeader,
+        epoch: u64,
         when_locked: &mut dyn FnMut() -> Result<(), NodeError>,
     ) -> Result<Arc<Db>, NodeError> {
         let what = || format!("import {name}");
-        let sqlite = |error| sqlite_error(what(), error);
+        let sqlite = |error| match sqlite_error(what(), error) {
+            NodeError::Locked { .. } if self.ports.primary_epoch() != Some(epoch) => {
+                NodeError::NotPrimary {
+                    primary: self.ports.lag.primary_hostname(),
+                }
+            }
+            error => error,
+        };
         let io = |source| NodeError::io(what(), source);
         let target = self.mount.join(name.as_str());
         if let Some(dir) = target.parent() {
@@ -168,7 +185,14 @@ impl Api {
             owner::as_directory(&made, dir).map_err(io)?;
         }
         let mut to = Connection::open(&target).map_err(sqlite)?;
-        to.busy_handler(Some(wait_for_writer)).map_err(sqlite)?;
+        let ports = self.ports.clone();
+        let pause = move |deadline| {
+            wait_for_lock(deadline)
+                .in_role(ports.role_in(epoch))
+                .block()
+        };
+        to.busy_handler(Some(busy_handler(BUSY_TIMEOUT, pause.clone())))
+            .map_err(sqlite)?;
         let mut was_wal = false;
         if existed {
             let mode: String = to
@@ -188,9 +212,9 @@ impl Api {
             .map_err(sqlite)
             .and_then(|backup| {
                 // The first step takes the write lock, and keeps it (sqlite.org/c3ref/backup_finish.html).
-                step(&backup, 0).map_err(sqlite)?;
+                step(&backup, 0, &pause).map_err(sqlite)?;
                 when_locked()?;
-                step(&backup, -1).map_err(sqlite)
+                step(&backup, -1, &pause).map_err(sqlite)
             });
         let is_wal = was_wal || header.is_wal() && copied.is_ok();
         let mode = is_wal.then(|| to.query_row("PRAGMA journal_mode=wal", [], |_| Ok(())));
@@ -247,19 +271,6 @@ impl Api {
         let file = file.map_err(|e| NodeError::io(format!("create {}", path.display()), e))?;
         Ok((path, file))
     }
-}
-
-/// Waits for a lock with short looks: programs that write without a pause leave it free for
-/// microseconds only, which SQLite's own timeout, with its growing sleeps, seldom meets. Gives up
-/// after [`BUSY_TIMEOUT`] by the clock, because a look through FUSE takes longer than the pause.
-/// SQLite counts the looks at each lock from 0 (sqlite.org/c3ref/busy_handler.html).
-fn wait_for_writer(looks: i32) -> bool {
-    thread_local!(static BEGAN: Cell<Instant> = Cell::new(Instant::now()));
-    if looks == 0 {
-        BEGAN.set(Instant::now());
-    }
-    std::thread::sleep(Duration::from_micros(200));
-    BEGAN.get().elapsed() < BUSY_TIMEOUT
 }
 
 const MAX_PART_LEN: usize = 255 - "-journal".len();
@@ -322,23 +333,6 @@ pub(super) fn open_alone(
     }
     Connection::open_with_flags(path, OpenFlags::SQLITE_OPEN_READ_ONLY)
         .map_err(|error| sqlite_error(format!("import {name}"), error))
-}
-
-/// Copies so many pages, or with -1 all that are left.
-fn step(backup: &Backup<'_, '_>, page_count: i32) -> rusqlite::Result<()> {
-    let deadline = Instant::now() + BUSY_TIMEOUT;
-    loop {
-        match backup.step(page_count)? {
-            StepResult::Done | StepResult::More => return Ok(()),
-            _ if Instant::now() > deadline => {
-                return Err(rusqlite::Error::SqliteFailure(
-                    rusqlite::ffi::Error::new(rusqlite::ffi::SQLITE_BUSY),
-                    Some("database is locked".into()),
-                ));
-            }
-            _ => std::thread::sleep(Duration::from_millis(10)),
-        }
-    }
 }
 
 /// Begins a read transaction, and returns the database header that it sees.
@@ -434,7 +428,9 @@ impl Api {
         to.pragma_update(None, "synchronous", "off")
             .map_err(sqlite)?;
         let header = begin_reading(&from, &db).map_err(sqlite)?;
-        (Backup::new(&from, &mut to).and_then(|backup| step(&backup, -1))).map_err(sqlite)?;
+        let pause = |deadline| wait_for_lock(deadline).block();
+        (Backup::new(&from, &mut to).and_then(|backup| step(&backup, -1, pause)))
+            .map_err(sqlite)?;
         drop(to);
         drop(remove);
         let len = header
@@ -573,20 +569,4 @@ pub(super) fn tx_events(events: broadcast::Sender<Event>) -> OnPosition {
             timestamp_ms: at.timestamp_ms,
         });
     })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_wait_for_a_writer_ends_on_time_although_each_look_is_slow() {
-        let began = Instant::now();
-        for looks in (0..).take_while(|looks| wait_for_writer(*looks)) {
-            assert!(looks <= 100, "it waits on after {:?}", began.elapsed());
-            std::thread::sleep(BUSY_TIMEOUT / 100);
-        }
-        assert!(began.elapsed() >= BUSY_TIMEOUT);
-        assert!(wait_for_writer(0), "the next lock gets its own time");
-    }
 }

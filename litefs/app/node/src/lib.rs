@@ -40,6 +40,7 @@ mod restores;
 mod room;
 mod routes;
 mod security;
+mod sqlite_locks;
 mod state_watcher;
 mod status;
 mod traces;

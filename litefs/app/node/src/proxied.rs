@@ -194,8 +194,8 @@ impl RequestPort for Proxied {
         // The message of a WebSocket waits here. A request waits before it comes so far.
         let is_message = method == hyper::Method::CONNECT;
         Box::pin(async move {
-            while is_message && self.programs.is_paused() {
-                tokio::time::sleep(10 * POLL).await;
+            if is_message {
+                self.programs.until_resumed().await;
             }
             Box::new(prepared.await) as LoanPause
         })

@@ -4,7 +4,8 @@ use std::fs::File;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::sync::atomic::Ordering;
+use std::time::Instant;
 
 use axum::http::StatusCode;
 use litefs_backup::store::Files;
@@ -86,17 +87,6 @@ impl Copy {
             left_files: false,
         }
     }
-}
-
-fn wait_until(patience: Duration, mut is_done: impl FnMut() -> bool) -> bool {
-    let deadline = Instant::now() + patience;
-    while !is_done() {
-        if Instant::now() > deadline {
-            return false;
-        }
-        std::thread::sleep(Duration::from_millis(10));
-    }
-    true
 }
 
 /// Refuses a copy that would leave the programs no room. `count` is how often it is on the disk.
@@ -223,6 +213,7 @@ impl Restores {
         let Some(db) = self.database(name).filter(|db| !is_too_old(db)) else {
             return Ok(None);
         };
+        let epoch = self.api.ports.node.role.epoch.load(Ordering::Acquire);
         let at = db.published();
         check_room(
             file,
@@ -243,7 +234,13 @@ impl Restores {
             db.capture_and_confirm()
                 .is_ok_and(|txid| txid >= found.max_txid)
         };
-        if is_exact && !wait_until(LOCKED_UPLOAD, is_confirmed) {
+        let wait = self.api.wait_for_majority().within(LOCKED_UPLOAD);
+        if is_exact
+            && wait
+                .in_role(self.api.ports.role_in(epoch))
+                .block_until(is_confirmed)
+                .is_err()
+        {
             return Err(
                 NodeError::NotReady(format!("no majority has the last commit of {name}")).into(),
             );

@@ -4,7 +4,7 @@
 //! commit that depends on them (INV-DEPLOY-2). `node::deploys` changes them.
 
 use std::collections::HashMap;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
@@ -16,6 +16,7 @@ use tokio::sync::watch;
 
 use litefs_base::DbName;
 use litefs_base::output::InFlight;
+use litefs_base::wait::{Signal, Wait};
 use litefs_db::NodeContext;
 use litefs_protocol::deploys::exposure::Exposure;
 use litefs_protocol::deploys::steps::service;
@@ -107,8 +108,26 @@ pub struct ReleaseLedger {
     known: watch::Sender<Known>,
     /// The revision and the exposure on the disk. Order: before `known`.
     saved: Mutex<(u64, bool)>,
-    /// Each read in this node's program has a clone.
-    reads: InFlight,
+    reads: Arc<Reads>,
+}
+
+/// The reads that this node's program is serving.
+#[derive(Default)]
+struct Reads {
+    count: AtomicUsize,
+    /// Is notified when the last one ends.
+    ended: Signal,
+}
+
+/// Counts as one of them until it is dropped.
+struct Read(Arc<Reads>);
+
+impl Drop for Read {
+    fn drop(&mut self) {
+        if self.0.count.fetch_sub(1, Ordering::SeqCst) == 1 {
+            self.0.ended.notify();
+        }
+    }
 }
 
 impl ReleaseLedger {
@@ -127,7 +146,7 @@ impl ReleaseLedger {
             data_dir: data_dir.clone(),
             release: OnceLock::new(),
             saved: Mutex::new((releases.revision, is_exposed)),
-            reads: Arc::new(()),
+            reads: Arc::default(),
             known: watch::Sender::new(Known {
                 heard_at: None,
                 release_state: ReleaseState::Unknown,
@@ -383,7 +402,9 @@ impl ReleaseLedger {
 
     /// Keeps a migration from this replica until the result is dropped. Ask `service` afterwards.
     pub fn begin_read(&self) -> Option<InFlight> {
-        self.release().map(|_| self.reads.clone())
+        self.release()?;
+        self.reads.count.fetch_add(1, Ordering::SeqCst);
+        Some(Arc::new(Read(self.reads.clone())))
     }
 
     /// Takes the primary's notice. Blocks, and so holds back the commits that follow it.
@@ -399,13 +420,10 @@ impl ReleaseLedger {
             (known.exposure).hear(&before, &known.releases, notice.is_withheld, notice.at_ms);
         });
         self.save();
-        while !was_exposed
-            && self.is_exposed()
-            && Arc::strong_count(&self.reads) > 1
-            && began.elapsed() < RUNNING_READS
-        {
-            std::thread::sleep(RUNNING_READS / 200);
-        }
+        let wait = Wait::on([&self.reads.ended]).by(began + RUNNING_READS);
+        let _ = wait.block_until(|| {
+            was_exposed || !self.is_exposed() || self.reads.count.load(Ordering::SeqCst) == 0
+        });
     }
 
     /// Learns that this node has all that the primary had at a time.

@@ -16,6 +16,7 @@ use tokio::sync::{Mutex, MutexGuard, Notify, watch};
 use super::ports::Ports;
 use litefs_base::output::InFlight;
 use litefs_base::timeouts::{HANDOFF_GRACE, RUNNING_REQUESTS};
+use litefs_base::wait::{Signal, Wait};
 use litefs_config::Resolved;
 
 /// How long the program gets to exit after this node stops being the primary. The next primary may
@@ -57,6 +58,7 @@ pub struct PrimaryPrograms {
     job_grace: Duration,
     /// Until when a deploy has the proxy hold new requests. A leaf lock.
     paused_until: parking_lot::Mutex<Option<Instant>>,
+    resumed: Signal,
     /// Each writing request has a receiver of the channel that was here at its start. A leaf lock.
     writes: parking_lot::Mutex<watch::Sender<()>>,
     /// The same for the primary's local pages.
@@ -91,6 +93,7 @@ impl PrimaryPrograms {
             handoff_ended: Notify::new(),
             job_grace: HANDOFF_GRACE.max(stop_timeout.saturating_sub(AFTER_JOBS)),
             paused_until: <_>::default(),
+            resumed: Signal::default(),
             writes: <_>::default(),
             pages: <_>::default(),
             news: <_>::default(),
@@ -190,6 +193,7 @@ impl PrimaryPrograms {
     pub fn pause(&self, time: Duration) {
         *self.paused_until.lock() = Some(Instant::now() + time);
         if time.is_zero() {
+            self.resumed.notify();
             self.news.send_replace(());
         }
     }
@@ -198,6 +202,11 @@ impl PrimaryPrograms {
         self.paused_until
             .lock()
             .is_some_and(|at| Instant::now() < at)
+    }
+
+    /// Returns once no deploy holds requests. Each pause has its own deadline.
+    pub async fn until_resumed(&self) {
+        let _ = Wait::on([&self.resumed]).until(|| !self.is_paused()).await;
     }
 
     /// Returns once no writing request runs.

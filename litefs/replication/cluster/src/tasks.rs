@@ -223,10 +223,10 @@ impl Elected {
         spawn(follow(cluster.watch(), refuse_streams));
         let ledger = ports.ledger.clone();
         spawn(ledger.clone().keep_saved());
-        spawn(follow(cluster.watch(), move |view| ledger.learn(view)));
-        let waking = node.clone();
-        spawn(follow(cluster.watch(), move |_| {
-            waking.role.changed.notify()
+        let context = node.clone();
+        spawn(follow(cluster.watch(), move |view| {
+            ledger.learn(view);
+            context.role.changed.notify();
         }));
         let looking = neighbours::run(identity.clone(), voters.clone(), peers.clone());
         spawn(looking);

@@ -29,6 +29,7 @@ use litefs_rpc::cluster::show_id;
 use litefs_rpc::{MetricKind, MetricsText};
 
 use self::destination::Destination;
+use litefs_base::wait::{Signal, Wait};
 use litefs_cluster::inheritance;
 use litefs_cluster::peers::Peers;
 use litefs_cluster::ports::Ports;
@@ -50,6 +51,7 @@ pub(super) struct Backups {
     counters: Arc<Counters>,
     /// The writer, or why there is none, while this node is the primary. A leaf lock.
     writer: Mutex<Option<Result<Arc<Backup>, Error>>>,
+    writer_started: Signal,
     /// When this primary first saw the present problem. A leaf lock.
     problem_since: Mutex<Option<Instant>>,
 }
@@ -73,6 +75,7 @@ impl Backups {
             destination,
             counters: Arc::default(),
             writer: Mutex::default(),
+            writer_started: Signal::default(),
             problem_since: Mutex::default(),
         })
     }
@@ -90,13 +93,13 @@ impl Backups {
     /// Returns the writer. A node that has just become the primary may need a moment for it.
     pub(super) fn writer(&self) -> Result<Arc<Backup>, Error> {
         self.destination()?;
-        for _ in 0..100 {
+        let mut wait = Wait::on([&self.writer_started]).within(Duration::from_secs(1));
+        loop {
             if let Some(writer) = self.writer.lock().clone() {
                 return writer;
             }
-            std::thread::sleep(Duration::from_millis(10));
+            wait.block().map_err(|_| Error::Superseded)?;
         }
-        Err(Error::Superseded)
     }
 
     /// Starts and stops the writer as the role comes and goes. Ends at once without a backup.
@@ -160,6 +163,7 @@ impl Backups {
         let start = |store: &Arc<_>| Backup::start(Arc::clone(store), Arc::new(source), settings);
         let writer = destination.store().and_then(start).map(Arc::new);
         *self.writer.lock() = Some(writer.clone());
+        self.writer_started.notify();
         tracing::info!(url = destination.url(), "this node makes the backup");
         let forward = async {
             while let Some(names) = changes.recv().await {

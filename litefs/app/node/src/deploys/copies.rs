@@ -314,7 +314,7 @@ impl Copies {
         } else {
             keep_private(&self.api, name, before.private)?;
             // The wait for the write lock can outlast a re-election.
-            (self.api).write_over(name, &from, &header, &mut || self.check_epoch(epoch))?;
+            (self.api).write_over(name, &from, &header, epoch, &mut || self.check_epoch(epoch))?;
         }
         ensure!(
             !name.is_files() || self.api.ports.store.await_own_files(None),

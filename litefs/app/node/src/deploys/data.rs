@@ -2,7 +2,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::time::Duration;
 
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
@@ -16,8 +15,6 @@ use litefs_rpc::behaviour::PROBE_DB;
 use litefs_rpc::cluster::{Overview, show_id};
 use litefs_store::Store;
 use litefs_stream::replicas::Replicas;
-
-pub(super) const POLL: Duration = Duration::from_millis(5);
 
 pub(super) type Positions = BTreeMap<DbName, Pos>;
 

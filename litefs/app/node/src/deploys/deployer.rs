@@ -18,6 +18,7 @@ use super::trial::{Barrier, Rules, Trial};
 use litefs_base::clock::wall_ms;
 use litefs_base::complaint::is_news;
 use litefs_base::timeouts::{LOAN_TTL, RUNNING_REQUESTS};
+use litefs_base::wait::{Role, Wait};
 use litefs_cluster::handoff::fittest;
 use litefs_config::{Deploy, Resolved};
 use litefs_exec::{Order, Supervisor};
@@ -533,15 +534,15 @@ impl<'a> Deployer<'a> {
         // The takeover does this too, but writes wait for it there.
         let roles = self.site.roles.clone();
         spawn_blocking(move || roles.clear_way()).await??;
-        let asking = async {
-            self.site.ask(DeployStep::Role(will_migrate)).await?;
-            sleep(CLAIM).await;
-            anyhow::bail!("the role has not arrived")
-        };
+        let wait = || Wait::on([&self.site.api.ports.node.role.changed]);
+        let has_role = || self.turn_no().is_some();
         tokio::select! {
-            failed = asking => failed,
-            () = async { while self.turn_no().is_none() { sleep(data::POLL).await } } => Ok(()),
-        }
+            asked = self.site.ask(DeployStep::Role(will_migrate)) => asked?,
+            _ = wait().until(has_role) => return Ok(()),
+        };
+        let arrived = wait().within(CLAIM).until(has_role).await;
+        ensure!(arrived.is_ok(), "the role has not arrived");
+        Ok(())
     }
 
     async fn capture(&self) -> anyhow::Result<()> {
@@ -595,6 +596,10 @@ impl<'a> Deployer<'a> {
         let (api, election) = (&self.site.api, &self.site.elected()?.election);
         self.capture().await?;
         api.ports.ledger.share();
+        let mut wait = api.wait_for_majority().in_role(Role {
+            changed: &api.ports.node.role.changed,
+            is_held: Box::new(|| self.turn_no() == self.turn.no),
+        });
         let (mut witnesses, mut asked_at) = (BTreeSet::new(), Instant::now());
         let all = data::all(&api.ports.store).into_iter();
         for (txid, db) in Vec::from_iter(all.map(|db| (db.pos().txid, db))) {
@@ -605,11 +610,7 @@ impl<'a> Deployer<'a> {
                         Instant::now(),
                     );
                 }
-                ensure!(
-                    self.turn_no() == self.turn.no,
-                    "this node has lost the role"
-                );
-                sleep(data::POLL).await;
+                wait.next().await?;
             }
         }
         Ok(())

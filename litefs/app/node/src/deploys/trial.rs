@@ -12,6 +12,7 @@ use tokio::time::{sleep, timeout};
 use super::copies::Copies;
 use super::data::{self, Positions};
 use super::site::{PAUSE, Site, boot_pause};
+use litefs_base::wait::Wait;
 use litefs_exec::{Order, Supervisor};
 use litefs_protocol::deploys::steps::Progress;
 use litefs_rpc::behaviour::PROBE_DB;
@@ -274,9 +275,8 @@ impl Trial {
         self.runtime
             .spawn(async move { tell.send(site.ask(deploys::DeployStep::Pause).await.ok()) });
         if let Ok(Some(reply)) = replied.recv_timeout(PAUSE) {
-            while data::digest(&self.positions()) != reply.digest && Instant::now() < deadline {
-                std::thread::sleep(data::POLL);
-            }
+            let wait = Wait::on([&self.site.api.ports.node.hub.changed]).by(deadline);
+            let _ = wait.block_until(|| data::digest(&self.positions()) == reply.digest);
         }
         let mut state = self.state.lock();
         if !std::mem::replace(&mut state.has_read, true) {

@@ -4,7 +4,7 @@
 //! role while it runs the setup commands (all of `exec` but the last), and the others wait.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::Context;
 
