@@ -259,7 +259,7 @@ $(WEB_LINTERS): litefs/dashboard/package.json
 	@command -v npm >/dev/null || { echo "please install Node.js and npm, which lint the dashboard"; exit 1; }
 	@rm -rf $(@D) && mkdir -p $(@D) && cp $^ $(@D) && npm install --silent --no-package-lock --prefix $(@D) && touch $@
 
-$(PLAYWRIGHT): scripts/dashboard/requirements.txt | setup
+$(PLAYWRIGHT): scripts/litefs_tools/checks/dashboard/requirements.txt | setup
 	@rm -rf $(@D) && python3 -m venv $(@D) && $(@D)/bin/pip -q install -r $^ && touch $@
 
 # Debian's package would start a service. So it is only unpacked, which needs no root.
@@ -268,5 +268,5 @@ $(PROMETHEUS):
 	  { apt-get -qq download prometheus || { apt-get update -qq && apt-get -qq download prometheus; }; } && \
 	  dpkg -x prometheus_*.deb . && rm prometheus_*.deb || { rm -rf $(abspath $@); exit 1; }
 
-$(MONITORING): scripts/monitoring/requirements.txt | setup
+$(MONITORING): scripts/litefs_tools/checks/monitoring/requirements.txt | setup
 	@rm -rf $@ && python3 -m venv $@ && $@/bin/pip -q install -r $< || { rm -rf $@; exit 1; }

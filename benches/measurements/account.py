@@ -13,10 +13,12 @@ from pathlib import Path
 from statistics import fmean
 from typing import NamedTuple
 
-from . import report, sqlbench
+from litefs_tools.harness import report
+from litefs_tools.harness.processes import Failure, scratch
+
+from . import sqlbench
 from .directories import opened
 from .options import Options
-from .processes import Failure, scratch
 
 SYNC_BEGINS, SYNC_ENDS = "sys_enter_fdatasync", "sys_exit_fdatasync"
 REQUEST_READ, ANSWER_BEGINS = "sys_exit_read", "sys_enter_writev"

@@ -6,11 +6,10 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
-from backups import stores
-
-from .commands import output
-from .nodes import HTTP, Node
-from .processes import PATIENCE
+from litefs_tools.harness import stores
+from litefs_tools.harness.commands import output
+from litefs_tools.harness.nodes import HTTP, Node
+from litefs_tools.harness.processes import PATIENCE
 
 
 def urls(top: Path, s3: stores.S3) -> dict[str, str]:

@@ -19,16 +19,16 @@ from contextlib import ExitStack, closing, contextmanager
 from pathlib import Path
 from typing import NamedTuple
 
-from backups import stores
-from backups.relay import Relay
+from litefs_tools.harness import report, stores
+from litefs_tools.harness.nodes import Cluster
+from litefs_tools.harness.paths import LITESTREAM
+from litefs_tools.harness.processes import Failure, Process, scratch, wait
+from litefs_tools.harness.programs import need
+from litefs_tools.harness.relay import Relay
+from litefs_tools.harness.report import number
 
-from . import report
 from .backup_nodes import command, metrics
-from .nodes import Cluster
 from .options import Options
-from .processes import Failure, Process, scratch, wait
-from .programs import LITESTREAM, need
-from .report import number
 
 # Dollars for 1,000 requests to S3 Standard.
 PRICES = {"PUT": 0.005, "POST": 0.005, "LIST": 0.005, "GET": 0.0004, "HEAD": 0.0004, "DELETE": 0}

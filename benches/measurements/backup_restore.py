@@ -17,15 +17,15 @@ from pathlib import Path
 from statistics import median
 from typing import NamedTuple
 
-from backups import stores
+from litefs_tools.harness import report, stores
+from litefs_tools.harness.nodes import Node
+from litefs_tools.harness.paths import LITESTREAM
+from litefs_tools.harness.processes import Failure, Process, scratch, seconds
+from litefs_tools.harness.programs import need, output
+from litefs_tools.harness.report import number
 
-from . import report
 from .backup_nodes import command, sampled, urls
-from .nodes import Node
 from .options import Options
-from .processes import Failure, Process, scratch, seconds
-from .programs import LITESTREAM, need, output
-from .report import number
 
 DB = "app.db"
 MEMORY = "32MiB"

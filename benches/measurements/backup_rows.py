@@ -1,10 +1,10 @@
 """Runs the rows of `backups`, each with a new S3 server on loopback."""
 
-from backups import stores
+from litefs_tools.harness import report, stores
+from litefs_tools.harness.processes import Failure, scratch
 
-from . import backup_requests, backup_restore, backup_writer, report
+from . import backup_requests, backup_restore, backup_writer
 from .options import Options
-from .processes import Failure, scratch
 
 ROWS = {"restore": backup_restore.run, "writer": backup_writer.run, "requests": backup_requests.run}
 

@@ -9,14 +9,14 @@ from collections import defaultdict
 from statistics import median
 from typing import NamedTuple
 
-from backups import stores
+from litefs_tools.harness import report, stores
+from litefs_tools.harness.nodes import Cluster
+from litefs_tools.harness.processes import scratch, seconds
+from litefs_tools.harness.report import number
 
-from . import report, sqlbench
+from . import sqlbench
 from .backup_nodes import command, metrics, sampled, urls
-from .nodes import Cluster
 from .options import Options
-from .processes import scratch, seconds
-from .report import number
 from .speed import ratio
 
 DB = "app.db"

@@ -3,10 +3,11 @@
 import re
 import subprocess
 
-from . import report
+from litefs_tools.harness import report
+from litefs_tools.harness.processes import Failure, disk
+from litefs_tools.harness.report import number
+
 from .options import Options
-from .processes import Failure, disk
-from .report import number
 
 TIMES = re.compile(r"ms: min (\S+), median (\S+), .* max (\S+)")
 COLUMNS = ["median, ms", "shortest", "longest"]

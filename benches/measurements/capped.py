@@ -11,13 +11,14 @@ from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
-from . import report
+from litefs_tools.harness import report
+from litefs_tools.harness.machines import Machine
+from litefs_tools.harness.nodes import WITHOUT_PASSTHROUGH, Cluster, Node, Settings
+from litefs_tools.harness.processes import Failure, scratch, seconds
+from litefs_tools.harness.report import number
+
 from .growth import DB, both, connect
-from .machines import Machine
-from .nodes import WITHOUT_PASSTHROUGH, Cluster, Node, Settings
 from .options import Options
-from .processes import Failure, scratch, seconds
-from .report import number
 
 MEMORY_MB = 256
 QUORUM: Settings = {"durability": "quorum"}

@@ -1,4 +1,3 @@
-#!/usr/bin/env python3
 """Measures the feed of changes: its start, its delay, and what its listeners cost.
 
 usage: changes.py [--mib MIB ...] [--listeners N] [--seconds S] [--rounds N] LITEFS [DIR]
@@ -17,8 +16,8 @@ import time
 from collections.abc import Iterator
 from pathlib import Path
 
-from harness.nodes import Cluster, Node
-from harness.processes import scratch, wait
+from litefs_tools.harness.nodes import Cluster, Node
+from litefs_tools.harness.processes import scratch, wait
 
 DB = "a.db"
 CHANGES = f"/v1/changes?db={DB}"
@@ -187,7 +186,3 @@ def main() -> None:
                 replica.catch_up(primary, DB)
                 wait("the last feed to end", lambda: not has_feed(replica), 0.5)
                 print(f"| {mib} | {start_and_delay(db, replica, mib)} |", flush=True)
-
-
-if __name__ == "__main__":
-    main()

@@ -6,6 +6,9 @@ import sys
 from collections.abc import Iterator
 from contextlib import contextmanager, nullcontext
 
+from litefs_tools.harness import report
+from litefs_tools.harness.processes import Failure
+
 from . import (
     account,
     backup_rows,
@@ -23,7 +26,6 @@ from . import (
     options,
     peers,
     regions,
-    report,
     requests,
     small,
     speed,
@@ -32,7 +34,6 @@ from . import (
     voters,
     watching,
 )
-from .processes import Failure
 
 PARTS = {
     "speed": speed.run,
@@ -92,6 +93,3 @@ def main() -> int:
     except KeyboardInterrupt:
         return 130
     return 1 if report.failures else 0
-
-
-sys.exit(main())

@@ -14,14 +14,13 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
 from typing import Any, NamedTuple
 
-from backups import stores
-from backups.relay import Relay
+from litefs_tools.harness import report, stores
+from litefs_tools.harness.distance import region_of
+from litefs_tools.harness.processes import Failure, scratch
+from litefs_tools.harness.programs import need
+from litefs_tools.harness.relay import Relay
 
-from . import report
-from .distance import region_of
 from .options import Options
-from .processes import Failure, scratch
-from .programs import need
 from .regions import NEAR, NOTES, SIX, THREE, TITLES
 from .sites import Layout, Site
 

@@ -15,14 +15,24 @@ from itertools import product
 from pathlib import Path
 from statistics import median
 
-from . import directories, report
+from litefs_tools.harness import report
+from litefs_tools.harness.machines import Machine
+from litefs_tools.harness.nodes import Settings
+from litefs_tools.harness.processes import (
+    Failure,
+    Process,
+    cpu_seconds,
+    free_ports,
+    listens,
+    scratch,
+    wait,
+)
+from litefs_tools.harness.programs import HYPER_FLOOR, compiled, need, output
+from litefs_tools.harness.report import number
+
+from . import directories
 from .gated import PRIMARY, SCHEMA, WRITE, Clients, Site, busy_app, command, together
-from .machines import Machine
-from .nodes import Settings
 from .options import Options
-from .processes import Failure, Process, cpu_seconds, free_ports, listens, scratch, wait
-from .programs import HYPER_FLOOR, compiled, need, output
-from .report import number
 
 # What `litefs init` chooses. `sqlite` would mean another kind of forwarding to 0.4.
 CHOSEN: Settings = {"durability": "gated", "write-forwarding": "sqlite-blocking"}

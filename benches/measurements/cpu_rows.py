@@ -3,9 +3,11 @@
 import sqlite3
 import subprocess
 
-from . import cpu, crowds, report, sizes, sockets
+from litefs_tools.harness import report
+from litefs_tools.harness.processes import Failure
+
+from . import cpu, crowds, sizes, sockets
 from .options import Options
-from .processes import Failure
 
 ROWS = {
     "writes": cpu.writes,

@@ -9,14 +9,15 @@ from contextlib import ExitStack, closing
 from functools import partial
 from statistics import median
 
-from . import report
+from litefs_tools.harness import report
+from litefs_tools.harness.machines import Machine
+from litefs_tools.harness.processes import wait
+from litefs_tools.harness.report import number
+
 from .capped import MEMORY_MB, ROWS, anonymous_mb, peak_mb
 from .cpu import WARM_COUNT, WARM_SECONDS, ask_at_pace, connect, shares, site_of
 from .gated import LARGE, PRIMARY, READ, WRITE, Clients, Site, together
-from .machines import Machine
 from .options import Options
-from .processes import wait
-from .report import number
 
 PACE = 500
 # The descriptors that an open tenant may cost the daemon, whose limit is that of this process.

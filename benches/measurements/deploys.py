@@ -15,10 +15,12 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from dataclasses import dataclass
 
-from . import outages, report
-from .distance import region_of
+from litefs_tools.harness import report
+from litefs_tools.harness.distance import region_of
+from litefs_tools.harness.processes import Failure
+
+from . import outages
 from .options import Options
-from .processes import Failure
 from .regions import NOTES, spread
 from .sites import Layout, Response, Site, running
 

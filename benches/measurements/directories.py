@@ -6,9 +6,9 @@ from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
-from .nodes import WITHOUT_PASSTHROUGH, Cluster
-from .processes import Failure, Process, scratch, unmount, wait
-from .programs import compiled
+from litefs_tools.harness.nodes import WITHOUT_PASSTHROUGH, Cluster
+from litefs_tools.harness.processes import Failure, Process, scratch, unmount, wait
+from litefs_tools.harness.programs import compiled
 
 # What `--floor` adds: `floor-` and the arguments of benches/fuse_floor.c.
 FLOORS = ["floor-passthrough", "floor-writeback"]

@@ -8,13 +8,14 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from shutil import disk_usage
 
-from . import report
+from litefs_tools.harness import report
+from litefs_tools.harness.nodes import Cluster, Settings
+from litefs_tools.harness.processes import Failure, stop, wait
+from litefs_tools.harness.report import number
+
 from .capped import ROWS, VARIANTS, anonymous_mb, by_role, capped, connect_readers, peak_mb
 from .growth import DB, connect
-from .nodes import Cluster, Settings
 from .options import Options
-from .processes import Failure, stop, wait
-from .report import number
 
 VOLUME_MB = 1000
 ROW_COUNT = 3000

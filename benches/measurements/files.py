@@ -13,14 +13,16 @@ from itertools import pairwise
 from pathlib import Path
 from statistics import median, quantiles
 
-from . import directories, report
+from litefs_tools.harness import report
+from litefs_tools.harness.nodes import WITHOUT_PASSTHROUGH, Cluster, Node, Settings
+from litefs_tools.harness.processes import Failure, free_ports, scratch, seconds, wait
+from litefs_tools.harness.programs import output
+from litefs_tools.harness.report import number
+
+from . import directories
 from .capped import MEMORY_MB, by_role, capped, catch_up, peak_mb
-from .nodes import WITHOUT_PASSTHROUGH, Cluster, Node, Settings
 from .options import Options
-from .processes import Failure, free_ports, scratch, seconds, wait
-from .programs import output
 from .regions import NOTES, THREE, good
-from .report import number
 from .sites import Site, running
 
 PICTURE_COUNT = 5

@@ -11,11 +11,12 @@ from contextlib import closing, contextmanager
 from dataclasses import dataclass, field
 from statistics import median
 
-from . import report
-from .nodes import Cluster, Node, Settings
+from litefs_tools.harness import report
+from litefs_tools.harness.nodes import Cluster, Node, Settings
+from litefs_tools.harness.processes import Failure, scratch
+from litefs_tools.harness.programs import compiled
+
 from .options import Options
-from .processes import Failure, scratch
-from .programs import compiled
 from .sites import PROXY, Layout, Program, running
 from .systems import SYSTEMS, Load
 

@@ -14,11 +14,13 @@ from functools import partial
 from pathlib import Path
 from statistics import mean
 
-from . import report, sqlbench
-from .nodes import Cluster, Node
+from litefs_tools.harness import report
+from litefs_tools.harness.nodes import Cluster, Node
+from litefs_tools.harness.processes import Failure, scratch, seconds, stop, wait
+from litefs_tools.harness.report import number
+
+from . import sqlbench
 from .options import Options
-from .processes import Failure, scratch, seconds, stop, wait
-from .report import number
 
 INSERT = "ins1-wal-normal"
 DB = "a.db"

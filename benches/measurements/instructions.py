@@ -16,9 +16,10 @@ import subprocess
 import tomllib
 from pathlib import Path
 
-from . import report
-from .processes import Failure, scratch
-from .programs import BENCHES, TARGET, output
+from litefs_tools.harness import report
+from litefs_tools.harness.paths import BENCHES, TARGET, TOP
+from litefs_tools.harness.processes import Failure, scratch
+from litefs_tools.harness.programs import output
 
 PROGRAM = TARGET / "debug/examples/hot_paths"
 BASELINE = BENCHES / "instructions.json"
@@ -45,7 +46,7 @@ def run(update: bool) -> int:
     baseline = json.loads(BASELINE.read_text())
     if counts.keys() != baseline["counts"].keys():
         raise Failure("the baseline has other paths; run: scripts/bench instructions --update")
-    pinned = tomllib.loads((BENCHES.parent / "rust-toolchain.toml").read_text())["toolchain"]
+    pinned = tomllib.loads((TOP / "rust-toolchain.toml").read_text())["toolchain"]
     if baseline["fingerprint"]["rustc"] != pinned["channel"]:
         raise Failure("the baseline is of another Rust; run: scripts/bench instructions --update")
     slower = compare(counts, baseline["counts"])

@@ -15,11 +15,11 @@ from functools import cache
 from pathlib import Path
 from typing import NamedTuple
 
-from . import report
-from .processes import Failure
-from .programs import output
+from litefs_tools.harness import report
+from litefs_tools.harness.paths import TOP
+from litefs_tools.harness.processes import Failure
+from litefs_tools.harness.programs import output
 
-REPOSITORY = Path(__file__).resolve().parents[2]
 PAGES = ["docs/reference/benchmarks.md", "docs/internals/performance.md"]
 CAPTION = re.compile(r"`scripts/bench ([^`]+)` \([^)]*\):")
 
@@ -77,7 +77,7 @@ def measure(words: str, litefs: Path, is_trained: bool) -> tuple[str, list[Figur
     version = output(litefs, "version").split()[1].replace("+", " at ")
     version += ", trained" * is_trained
     conditions = f"{version}, {report.processor()}, load {os.getloadavg()[0]:.1f}"
-    command = [str(REPOSITORY / "scripts/bench"), *shlex.split(words), "--litefs", str(litefs)]
+    command = [str(TOP / "scripts/bench"), *shlex.split(words), "--litefs", str(litefs)]
     done = subprocess.run(command, stdout=subprocess.PIPE, text=True, check=False)
     sys.stdout.write(done.stdout)
     if done.returncode:
@@ -105,4 +105,4 @@ def fill(page: Path, litefs: Path, parts: Sequence[str], is_trained: bool) -> No
 
 def run(litefs: Path, parts: Sequence[str], is_trained: bool) -> None:
     for page in PAGES:
-        fill(REPOSITORY / page, litefs, parts, is_trained)
+        fill(TOP / page, litefs, parts, is_trained)

@@ -4,8 +4,9 @@ import argparse
 from dataclasses import dataclass
 from pathlib import Path
 
+from litefs_tools.harness.paths import TARGET
+
 from . import directories, sqlbench, systems
-from .programs import TARGET
 
 TABLES = ["speed", "account", "peers", "failover", "start", "growth", "small", "capped", "volume"]
 TABLES += ["hour", "requests", "regions", "gated", "deploys", "backups", "cost", "files", "cpu"]

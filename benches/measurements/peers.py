@@ -7,10 +7,12 @@ medians of all rounds.
 import os
 from collections import defaultdict
 
-from . import report, sqlbench
+from litefs_tools.harness import report
+from litefs_tools.harness.processes import Failure, scratch
+from litefs_tools.harness.report import number
+
+from . import sqlbench
 from .options import Options
-from .processes import Failure, scratch
-from .report import number
 from .sqlbench import Result
 from .systems import SYSTEMS, Load, version
 

@@ -1,4 +1,3 @@
-#!/usr/bin/env python3
 """Measures what the proxy costs: a program is called directly, through litefs, and through nginx,
 in turns. The program is nginx too, and responds at once. A replica forwards the writes.
 
@@ -16,11 +15,10 @@ import sys
 from contextlib import ExitStack, closing
 from pathlib import Path
 
-sys.dont_write_bytecode = True
-
-from harness.nodes import HTTP, Node  # noqa: E402
-from harness.processes import Failure, Process, free_ports, scratch, wait  # noqa: E402
-from harness.programs import TARGET, need, output  # noqa: E402
+from litefs_tools.harness.nodes import HTTP, Node
+from litefs_tools.harness.paths import TARGET
+from litefs_tools.harness.processes import Failure, Process, free_ports, scratch, wait
+from litefs_tools.harness.programs import need, output
 
 NGINX = """
 worker_processes 1; daemon off; pid nginx.pid; %(user)s
@@ -96,7 +94,7 @@ def load(arguments: list[str], connections: int, seconds: int) -> list[float]:
     return [*ms, float(re.findall(r"Requests/sec: +(\S+)", said)[0])]
 
 
-def main() -> None:
+def compare() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("-n", type=int, default=3, metavar="ROUNDS")
     parser.add_argument("-s", type=int, default=3, metavar="SECONDS")
@@ -115,8 +113,8 @@ def main() -> None:
         print(f"{row:30} {one} {rate:17.0f} {many_p50:8.2f} {many_p99:8.2f}")
 
 
-if __name__ == "__main__":
+def main() -> None:
     try:
-        main()
+        compare()
     except Failure as failure:
         sys.exit(f"bench-proxy: {failure}")

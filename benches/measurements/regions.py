@@ -11,11 +11,14 @@ from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from statistics import median
 
-from . import outages, report
+from litefs_tools.harness import report
+from litefs_tools.harness.paths import BENCHES, TARGET, TOP
+from litefs_tools.harness.processes import Failure, Process
+from litefs_tools.harness.programs import need
+
+from . import outages
 from .options import Options
 from .outages import Outage
-from .processes import Failure, Process
-from .programs import BENCHES, TARGET, need
 from .sites import Layout, Program, Response, Site, running
 
 THREE = Layout("three", ["iad", "fra", "sin"])
@@ -27,7 +30,7 @@ TITLES = {
     "near": "iad, ord, yyz vote; fra, sin follow",
     "six": "iad, fra, sin, syd, gru, nrt",
 }
-CHAT = BENCHES.parent / "examples/apps/chat"
+CHAT = TOP / "examples/apps/chat"
 NOTES = Program(
     [sys.executable, BENCHES / "notes.py", "{db}", "{port}", "{node}"],
     "PRAGMA journal_mode = WAL; CREATE TABLE notes(id INTEGER PRIMARY KEY, body)",

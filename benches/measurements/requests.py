@@ -11,11 +11,13 @@ from collections import Counter
 from contextlib import ExitStack
 from pathlib import Path
 
-from . import report, sqlbench
+from litefs_tools.harness import report
+from litefs_tools.harness.processes import Failure, Process, scratch
+from litefs_tools.harness.programs import compiled
+
+from . import sqlbench
 from .directories import has_daemon, opened
 from .options import Options
-from .processes import Failure, Process, scratch
-from .programs import compiled
 
 OPCODE_COUNT = 64
 # A kind of request is named if an operation has this many.

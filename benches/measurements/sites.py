@@ -14,11 +14,13 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
-from .distance import Distance, Network
-from .nodes import Node
+from litefs_tools.harness.distance import Distance, Network
+from litefs_tools.harness.nodes import Node
+from litefs_tools.harness.paths import TARGET
+from litefs_tools.harness.processes import Failure, Process, scratch, stop, wait
+from litefs_tools.harness.programs import need
+
 from .options import Options
-from .processes import Failure, Process, scratch, stop, wait
-from .programs import TARGET, need
 
 # Each node has a network of its own, so these ports are free.
 API, PROXY, PROGRAM = 20202, 8080, 3000

@@ -6,13 +6,14 @@ from functools import partial
 from pathlib import Path
 from statistics import median
 
-from . import report
+from litefs_tools.harness import report
+from litefs_tools.harness.machines import Machine
+from litefs_tools.harness.processes import Failure
+from litefs_tools.harness.report import number
+
 from .cpu import REST_SECONDS, SIXTEENTH, Site, ask_at_pace, connect, shares, site_of
 from .gated import PRIMARY, READ, REPLICA, WRITE, Clients, together
-from .machines import Machine
 from .options import Options
-from .processes import Failure
-from .report import number
 
 # Three nodes with greater shares would not fit on two cores beside their clients.
 PARTS_OF_A_CORE = [16, 8, 4]

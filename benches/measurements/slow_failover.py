@@ -1,4 +1,3 @@
-#!/usr/bin/env python3
 """Kills the primary of three nodes while every sync of every daemon is slow, and programs write
 each database 20 times a second. Prints the time until a program gets the write lock of each
 database on another node. LITEFS_BIN names the program (target/release/litefs).
@@ -8,15 +7,12 @@ import argparse
 import os
 import sqlite3
 import subprocess
-import sys
 import time
 from contextlib import ExitStack, closing
 from pathlib import Path
 
-sys.dont_write_bytecode = True
-
-from harness.nodes import Cluster  # noqa: E402
-from harness.processes import Process, scratch, wait  # noqa: E402
+from litefs_tools.harness.nodes import Cluster
+from litefs_tools.harness.processes import Process, scratch, wait
 
 SLOW_SYNCS = """
 #include <sys/syscall.h>
@@ -90,7 +86,3 @@ def main() -> None:
         names = [f"{number}.db" for number in range(args.databases)]
         took = measure(cluster, names, switch, stack)
         print(f"all databases take writes after {took:.2f} s", flush=True)
-
-
-if __name__ == "__main__":
-    main()

@@ -13,13 +13,14 @@ from contextlib import suppress
 from functools import partial
 from pathlib import Path
 
-from . import report
+from litefs_tools.harness import report
+from litefs_tools.harness.nodes import HTTP, Cluster, Node
+from litefs_tools.harness.processes import Failure, scratch, seconds, stop, wait
+from litefs_tools.harness.report import number
+
 from .capped import SETTLING, anonymous_mb, by_role, catch_up
 from .growth import connect
-from .nodes import HTTP, Cluster, Node
 from .options import Options
-from .processes import Failure, scratch, seconds, stop, wait
-from .report import number
 
 # A node saves the page checksums of a database within this many seconds after its last commit.
 SAVING = 40

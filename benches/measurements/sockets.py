@@ -8,16 +8,17 @@ from contextlib import ExitStack, closing, suppress
 from pathlib import Path
 from statistics import median
 
-from . import report
+from litefs_tools.harness import report
+from litefs_tools.harness.nodes import Node, Settings
+from litefs_tools.harness.processes import Failure, scratch
+from litefs_tools.harness.programs import output
+from litefs_tools.harness.report import number
+
 from .capped import MEMORY_MB, anonymous_mb, peak_mb
 from .cpu import CHOSEN, connect
 from .crowds import allow_many_files
 from .gated import PRIMARY, Site
-from .nodes import Node, Settings
 from .options import Options
-from .processes import Failure, scratch
-from .programs import output
-from .report import number
 
 PATIENCE = 30  # seconds
 PAGE_COUNT = 100

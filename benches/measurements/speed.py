@@ -10,10 +10,12 @@ from itertools import accumulate
 from math import comb
 from statistics import median
 
-from . import report, sqlbench
+from litefs_tools.harness import report
+from litefs_tools.harness.processes import Failure
+
+from . import sqlbench
 from .directories import Directory, opened
 from .options import Options
-from .processes import Failure
 
 # For each directory, the rate in each round that it finished.
 Rates = dict[Directory, dict[int, float]]

@@ -6,8 +6,8 @@ from pathlib import Path
 from statistics import median
 from typing import NamedTuple
 
-from .processes import Failure
-from .programs import compiled
+from litefs_tools.harness.processes import Failure
+from litefs_tools.harness.programs import compiled
 
 # What one operation is, by the name that sqlbench prints.
 OPERATIONS = {

@@ -13,11 +13,13 @@ from functools import partial
 from pathlib import Path
 from typing import NamedTuple
 
+from litefs_tools.harness.nodes import WITHOUT_PASSTHROUGH, Cluster, Settings
+from litefs_tools.harness.paths import BENCHES, LITESTREAM
+from litefs_tools.harness.processes import Process, free_ports, scratch
+from litefs_tools.harness.programs import HIQLITE, compiled, need, output
+
 from . import sqlbench
 from .directories import floor
-from .nodes import WITHOUT_PASSTHROUGH, Cluster, Settings
-from .processes import Process, free_ports, scratch
-from .programs import BENCHES, HIQLITE, LITESTREAM, compiled, need, output
 from .sqlbench import Result
 
 NODE_COUNT = 3

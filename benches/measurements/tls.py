@@ -1,4 +1,3 @@
-#!/usr/bin/env python3
 """Measures what TLS between nodes costs: the same work with and without a secret, in turns.
 
 usage: tls.py [-n ROUNDS] [--mib MIB] LITEFS [DIR]
@@ -13,8 +12,8 @@ import time
 from contextlib import closing
 from pathlib import Path
 
-from harness.nodes import Cluster
-from harness.processes import scratch, seconds, wait
+from litefs_tools.harness.nodes import Cluster
+from litefs_tools.harness.processes import scratch, seconds, wait
 
 COMMITS = 2000
 
@@ -86,7 +85,3 @@ def main() -> None:
         sides = [values[0::2], values[1::2]]
         cells = [f"{statistics.median(s):.3g} ({min(s):.3g} to {max(s):.3g})" for s in sides]
         print(f"{name:28}{cells[0]:>26}{cells[1]:>26}")
-
-
-if __name__ == "__main__":
-    main()

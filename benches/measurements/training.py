@@ -10,13 +10,14 @@ import time
 from contextlib import closing
 from pathlib import Path
 
+from litefs_tools.harness.nodes import WITHOUT_PASSTHROUGH, Settings
+from litefs_tools.harness.processes import Failure, scratch
+from litefs_tools.harness.programs import output
+
 from .backup_nodes import command as backup
 from .cpu import CHOSEN, ask_at_pace, connect, site_of
 from .gated import LARGE, PRIMARY, READ, REPLICA, WRITE, Clients, Site, together
-from .nodes import WITHOUT_PASSTHROUGH, Settings
 from .options import Options
-from .processes import Failure, scratch
-from .programs import output
 
 # A browser's headers behind a balancer.
 HEADERS = {

@@ -12,9 +12,10 @@ from dataclasses import replace
 from itertools import combinations
 from statistics import median
 
-from . import report
+from litefs_tools.harness import report
+from litefs_tools.harness.processes import Failure
+
 from .options import Options
-from .processes import Failure
 from .regions import NOTES, THREE, good
 from .sites import Program, Site, running
 

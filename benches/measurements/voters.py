@@ -5,7 +5,9 @@ from collections import Counter
 from dataclasses import replace
 from statistics import median
 
-from . import outages, report
+from litefs_tools.harness import report
+
+from . import outages
 from .options import Options
 from .outages import Outage
 from .regions import NOTES, beside, errors_of, good, spread

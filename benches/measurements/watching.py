@@ -10,11 +10,13 @@ from functools import partial
 from pathlib import Path
 from statistics import median
 
-from . import report
-from .nodes import HTTP, Node
+from litefs_tools.harness import report
+from litefs_tools.harness.nodes import HTTP, Node
+from litefs_tools.harness.paths import TARGET
+from litefs_tools.harness.processes import Process, free_ports, scratch, seconds
+from litefs_tools.harness.programs import need
+
 from .options import Options
-from .processes import Process, free_ports, scratch, seconds
-from .programs import TARGET, need
 
 PAGE_COUNT = 150
 # The list of users in Django's admin. Django opens the database anew for each request.

@@ -1,4 +1,3 @@
-#!/usr/bin/env python3
 """Draws the pictures of the manual: docs/pictures/NAME.txt becomes NAME.svg beside it.
 
 A source has a title, a line with the columns, and then one step a line:
@@ -13,10 +12,11 @@ usage: draw [--check]     --check writes nothing, and fails if a picture differs
 """
 
 import html
-import pathlib
 import re
 import sys
 import textwrap
+
+from litefs_tools.harness.paths import TOP
 
 COLUMN, STEP, LINE, MARGIN, HEAD = 190, 18, 16, 20, 76
 STYLE = """
@@ -94,7 +94,7 @@ def draw(source: str) -> str:
 
 def main() -> None:
     stale = []
-    for source in sorted((pathlib.Path(__file__).parent.parent / "docs/pictures").glob("*.txt")):
+    for source in sorted((TOP / "docs/pictures").glob("*.txt")):
         picture, drawn = source.with_suffix(".svg"), draw(source.read_text())
         if "--check" not in sys.argv:
             picture.write_text(drawn)
@@ -102,6 +102,3 @@ def main() -> None:
             stale.append(picture.name)
     if stale:
         sys.exit(f"not what their sources say, run scripts/draw: {', '.join(stale)}")
-
-
-main()

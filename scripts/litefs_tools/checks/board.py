@@ -1,4 +1,3 @@
-#!/usr/bin/env python3
 """Checks examples/apps/board in six regions, with a real Chromium in Singapore and one in London.
 
 It needs what `make e2e PART=dashboard` needs, and the packages of the examples (`make tools`).
@@ -12,19 +11,16 @@ import importlib.util
 import re
 import shutil
 import statistics
-import sys
 from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-sys.dont_write_bytecode = True
+from litefs_tools.harness.checks import Outcomes, exit_on_sigterm, skip_all, why_no_mount
+from litefs_tools.harness.dev import Dev, running_dev
+from litefs_tools.harness.paths import TOP
+from litefs_tools.harness.processes import Failure, scratch
 
-from harness.checks import Outcomes, exit_on_sigterm, skip_all, why_no_mount  # noqa: E402
-from harness.dev import Dev, running_dev  # noqa: E402
-from harness.processes import Failure, scratch  # noqa: E402
-
-TOP = Path(__file__).absolute().parent.parent
 PYTHON = TOP / "target/tools/apps/python/bin/python"
 REGIONS = "--regions cdg,lhr,ams --followers iad,sin,syd"
 MARKUP = "<img src=x onerror=alert(1)>"
@@ -143,8 +139,9 @@ def take_picture(scene: Scene, path: Path) -> None:
 
 @contextlib.contextmanager
 def start(litefs: Path, regions: str, durability: str) -> Iterator[Scene]:
-    from dashboard.scene import CHROMIUM, FLAGS
     from playwright.sync_api import sync_playwright
+
+    from .dashboard.fixture import CHROMIUM, FLAGS
 
     with contextlib.ExitStack() as stack:
         top = stack.enter_context(scratch())
@@ -197,7 +194,3 @@ def main() -> int:
             with outcomes.check(check.__name__):
                 check(scene)
     return outcomes.finish()
-
-
-if __name__ == "__main__":
-    sys.exit(main())

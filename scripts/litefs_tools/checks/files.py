@@ -1,4 +1,3 @@
-#!/usr/bin/env python3
 """Checks replicated files on three nodes with ext4 volumes, in control groups of 256 MB.
 
 It needs root. The last line is "N passed, N failed, N skipped".
@@ -17,15 +16,14 @@ from contextlib import ExitStack, closing, contextmanager
 from datetime import UTC, datetime
 from pathlib import Path
 
-sys.dont_write_bytecode = True
+from litefs_tools.harness.checks import Outcomes, exit_on_sigterm, retry, skip_all
+from litefs_tools.harness.commands import run
+from litefs_tools.harness.machines import Machine
+from litefs_tools.harness.nodes import HTTP, Cluster, Node, Settings
+from litefs_tools.harness.paths import TOP
+from litefs_tools.harness.processes import Failure, scratch, wait
 
-from harness.checks import Outcomes, exit_on_sigterm, retry, skip_all  # noqa: E402
-from harness.commands import run  # noqa: E402
-from harness.machines import Machine  # noqa: E402
-from harness.nodes import HTTP, Cluster, Node, Settings  # noqa: E402
-from harness.processes import Failure, scratch, wait  # noqa: E402
-
-NOTES = Path(__file__).resolve().parent.parent / "benches/notes.py"
+NOTES = TOP / "benches/notes.py"
 MB = 10**6
 
 
@@ -194,7 +192,3 @@ def main() -> int:
                     print(node.name, *[it for it in lines if "INFO" not in it][-10:], sep="\n")
                 raise
     return outcomes.finish()
-
-
-if __name__ == "__main__":
-    sys.exit(main())

@@ -1,4 +1,3 @@
-#!/usr/bin/env python3
 """check-init LITEFS_BINARY [quick|all]: gives the files of `litefs init` to the platforms' tools.
 
 `quick` asks Compose's parser and Helm. `all` also asks a Kubernetes API server, and runs three
@@ -12,20 +11,26 @@ import os
 import shutil
 import subprocess
 import sys
-import tempfile
 import time
 import tomllib
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
 
-sys.dont_write_bytecode = True
+from litefs_tools.harness import commands
+from litefs_tools.harness.checks import (
+    Outcomes,
+    confine,
+    exit_on_sigterm,
+    expect,
+    need,
+    need_root,
+    retry,
+)
+from litefs_tools.harness.paths import TOP
+from litefs_tools.harness.processes import Failure, free_port, scratch
 
-from harness import commands  # noqa: E402
-from harness.checks import Outcomes, confine, exit_on_sigterm, expect, need, need_root, retry  # noqa: E402
-from harness.processes import Failure, free_port  # noqa: E402
-
-TOOLS = Path(__file__).resolve().parents[1] / "target/tools/init"
+TOOLS = TOP / "target/tools/init"
 PACKAGES = {
     "quick": {"docker-compose": "docker-compose", "helm": "kubernetes-helm"},
     "all": {"kube-apiserver": "kubernetes-server", "kubectl": "kubernetes-client", "etcd": "etcd"},
@@ -80,8 +85,6 @@ printf 'Content-Type: text/plain\\r\\n\\r\\n%s %s' "$(id -u)" "$(sql 'select sum
     "root/etc/group": "root:x:0:\napp:x:500:\n",
 }
 
-outcomes = Outcomes()
-
 
 def run(*command: str | Path, **options: Any) -> str:
     return commands.run(*command, **{"timeout": PATIENCE_SECONDS, **options}).strip()
@@ -97,18 +100,18 @@ def write(files: dict[str, str]) -> None:
         Path(path).write_text(text)
 
 
-def init(*flags: str) -> None:
+def init(litefs: Path, *flags: str) -> None:
     """Runs the command twice. It checks litefs.yml with the node's own parser."""
-    run(LITEFS, "init", "--yes", "--name=shop", "--runs-on=all", *flags)
-    again = json.loads(run(LITEFS, "init", "--json"))
+    run(litefs, "init", "--yes", "--name=shop", "--runs-on=all", *flags)
+    again = json.loads(run(litefs, "init", "--json"))
     expect(again["outcome"] == "up-to-date", again)
 
 
-def init_odd_project(target: str, *flags: str) -> None:
+def init_odd_project(litefs: Path, target: str, *flags: str) -> None:
     write({"docker/Dockerfile": "FROM debian\nUSER app\nEXPOSE 3000\n"})
     program = ["--command=app --name \"it's\" '$1'", "--port=3000", "--migrate=app up"]
     database = [f"--database={ODD_NAME}", "--database-env=DB"]
-    init(f"--target={target}", "--image=localhost/litefs", *program, *database, *flags)
+    init(litefs, f"--target={target}", "--image=localhost/litefs", *program, *database, *flags)
 
 
 def compose_services() -> Any:
@@ -118,11 +121,11 @@ def compose_services() -> Any:
     return json.loads(run(*config, "--format=json").replace("$$", "$"))["services"]
 
 
-def compose_accepts_its_file() -> None:
+def compose_accepts_its_file(litefs: Path) -> None:
     need("docker-compose")
     own = "services: {web: {build: {args: [A=1]}, environment: ['KEY=${UNSET:-x}', EMPTY]}}"
     write({"compose.yml": own})
-    init_odd_project("compose", "--regions=fra,iad,sin,1")
+    init_odd_project(litefs, "compose", "--regions=fra,iad,sin,1")
     services = compose_services()
     expect(services.keys() == {"fra", "iad", "sin", "1"}, services)
     builders = [name for name, service in services.items() if "build" in service]
@@ -133,9 +136,9 @@ def compose_accepts_its_file() -> None:
     expect(wanted.items() <= services["sin"]["environment"].items(), services["sin"])
 
 
-def helm_accepts_the_chart() -> None:
+def helm_accepts_the_chart(litefs: Path) -> None:
     need("helm")
-    init_odd_project("kubernetes")
+    init_odd_project(litefs, "kubernetes")
     run("helm", "lint", "--strict", "deploy/litefs-chart")
     text = run("helm", "template", "shop", "deploy/litefs-chart", "--set=replicas=5")
     expect("replicas: 5" in text and "{{ d }}" in text, text)
@@ -155,16 +158,16 @@ def expect_form(value: Any, form: Any, path: str) -> None:
         expect(is_right, f"{path} is {value!r}")
 
 
-def fly_toml_agrees_with_the_reference() -> None:
-    init_odd_project("fly", "--regions=fra,ams,cdg")
+def fly_toml_agrees_with_the_reference(litefs: Path) -> None:
+    init_odd_project(litefs, "fly", "--regions=fra,ams,cdg")
     config = tomllib.loads(Path("fly.toml").read_text())
     expect_form(config, FLY_REFERENCE, "fly.toml")
     expect(config.keys() == FLY_REFERENCE.keys() and config["env"]["DB"] == ODD_PATH, config)
 
 
-def systemd_accepts_the_installed_drop_in() -> None:
+def systemd_accepts_the_installed_drop_in(litefs: Path) -> None:
     need("systemd-analyze")
-    init_odd_project("systemd", "--database=data/second.db")
+    init_odd_project(litefs, "systemd", "--database=data/second.db")
     for _ in range(2):
         run("sh", ".litefs/install.sh", env={**os.environ, "DESTDIR": "to"})
     expect(os.readlink("data/second.db") == "/litefs/second.db", "the link leads elsewhere")
@@ -176,11 +179,11 @@ def systemd_accepts_the_installed_drop_in() -> None:
     expect("app.conf" not in complaints, complaints)
 
 
-def the_program_gets_its_user_back() -> None:
+def the_program_gets_its_user_back(litefs: Path) -> None:
     need_root()
     need("setpriv")
     for user, wanted in [("nobody", "65534 65534"), ("501:502", "501 502"), ("501", "501 0")]:
-        init_odd_project("systemd", f"--user={user}")
+        init_odd_project(litefs, "systemd", f"--user={user}")
         found = run("sh", ".litefs/exec.sh", "sh", "-c", 'echo "$(id -u) $(id -G) $0"', ODD_NAME)
         expect(found == f"{wanted} {ODD_NAME}", found)
 
@@ -222,9 +225,9 @@ def api_server() -> Iterator[list[str]]:
         yield kubectl
 
 
-def an_api_server_accepts_the_manifests_and_the_chart() -> None:
+def an_api_server_accepts_the_manifests_and_the_chart(litefs: Path) -> None:
     need("kube-apiserver", "etcd", "kubectl", "helm", "openssl")
-    init_odd_project("kubernetes", "--app-image=registry.example.com/shop:1")
+    init_odd_project(litefs, "kubernetes", "--app-image=registry.example.com/shop:1")
     plain = Path("deploy/litefs.k8s.yml").read_text()
     chart = run("helm", "template", "shop", "deploy/litefs-chart")
     with api_server() as kubectl:
@@ -256,18 +259,18 @@ def podman(*arguments: str) -> str:
     )
 
 
-def build_image() -> None:
+def build_image(litefs: Path) -> None:
     """Builds the app on this machine's BusyBox and sqlite3, because no image can be pulled."""
     write(APP)
     tools = [str(shutil.which(tool)) for tool in ["busybox", "sqlite3"]]
-    listed = subprocess.run(["ldd", *tools, LITEFS], capture_output=True, text=True).stdout
+    listed = subprocess.run(["ldd", *tools, litefs], capture_output=True, text=True).stdout
     libraries = {word for word in listed.split() if word.startswith("/") and ".so" in word}
     for source, path in [*zip(libraries, libraries, strict=True), *[(t, "/bin/") for t in tools]]:
         Path(f"root{path}x").parent.mkdir(parents=True, exist_ok=True)
         shutil.copy(source, f"root{path}")
     for applet in set(run("busybox", "--list").split()) - {"busybox"}:
         Path("root/bin", applet).symlink_to("busybox")
-    init("--database=data/app.db", "--durability=quorum")
+    init(litefs, "--database=data/app.db", "--durability=quorum")
     limits = ["--ulimit=nofile=1024:1024", "--ulimit=nproc=4096:4096"]
     podman("build", "--network=none", "--layers=false", "--tag=shop", *limits, ".")
 
@@ -306,12 +309,12 @@ def create_containers(stack: contextlib.ExitStack) -> dict[str, str]:
     return addresses
 
 
-def three_containers_migrate_and_survive_a_kill() -> None:
+def three_containers_migrate_and_survive_a_kill(litefs: Path) -> None:
     need_root()
     need("podman", "runc", "busybox", "sqlite3", "docker-compose", "curl", "ip")
     os.mkdir("shop")
     with contextlib.chdir("shop"), contextlib.ExitStack() as stack:
-        build_image()
+        build_image(litefs)
         addresses = create_containers(stack)
 
         def ask(name: str, path: str, *flags: str) -> str:
@@ -369,32 +372,27 @@ def install_tools(packages: dict[str, str]) -> None:
         subprocess.run(["micromamba", verb, "-qy", f"--prefix={TOOLS}", *channel, *missing])
 
 
-def check(body: Callable[[], None]) -> None:
-    """Runs one check in an empty directory, and prints and counts its outcome."""
-    with tempfile.TemporaryDirectory(prefix="check-init-") as folder, contextlib.chdir(folder):
-        with outcomes.check(body.__name__):
-            body()
-
-
-def main(is_all: bool) -> int:
+def main() -> int:
+    if len(sys.argv) < 2 or sys.argv[2:] not in ([], ["quick"], ["all"]):
+        print("usage: check-init LITEFS_BINARY [quick|all]", file=sys.stderr)
+        return 2
+    litefs, is_all = Path(sys.argv[1]).resolve(), sys.argv[2:] == ["all"]
     install_tools(PACKAGES["quick"] | (PACKAGES["all"] if is_all else {}))
     if is_all and os.geteuid() == 0:
         confine("/run", "/dev/shm")
     exit_on_sigterm()
-    check(compose_accepts_its_file)
-    check(helm_accepts_the_chart)
-    check(fly_toml_agrees_with_the_reference)
-    check(systemd_accepts_the_installed_drop_in)
-    check(the_program_gets_its_user_back)
+    checks = [
+        compose_accepts_its_file,
+        helm_accepts_the_chart,
+        fly_toml_agrees_with_the_reference,
+        systemd_accepts_the_installed_drop_in,
+        the_program_gets_its_user_back,
+    ]
     if is_all:
-        check(an_api_server_accepts_the_manifests_and_the_chart)
-        check(three_containers_migrate_and_survive_a_kill)
+        checks.append(an_api_server_accepts_the_manifests_and_the_chart)
+        checks.append(three_containers_migrate_and_survive_a_kill)
+    outcomes = Outcomes()
+    for check in checks:
+        with scratch() as folder, contextlib.chdir(folder), outcomes.check(check.__name__):
+            check(litefs)
     return outcomes.finish()
-
-
-if __name__ == "__main__":
-    if len(sys.argv) < 2 or sys.argv[2:] not in ([], ["quick"], ["all"]):
-        print("usage: check-init LITEFS_BINARY [quick|all]", file=sys.stderr)
-        sys.exit(2)
-    LITEFS = Path(sys.argv[1]).resolve()
-    sys.exit(main(sys.argv[2:] == ["all"]))

@@ -1,4 +1,3 @@
-#!/usr/bin/env python3
 """check-dist [quick|all]: packages a binary with scripts/dist, and checks the packages.
 
 `quick` reads them. `all` also installs them and runs them in containers, which needs root.
@@ -22,18 +21,25 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-sys.dont_write_bytecode = True
+from litefs_tools.harness import commands
+from litefs_tools.harness.checks import (
+    Outcomes,
+    Skip,
+    confine,
+    exit_on_sigterm,
+    expect,
+    need,
+    need_root,
+    retry,
+)
+from litefs_tools.harness.paths import TOP
+from litefs_tools.harness.processes import Failure
 
-from harness import commands  # noqa: E402
-from harness.checks import Outcomes, Skip, confine, exit_on_sigterm, expect, need, need_root, retry  # noqa: E402
-from harness.processes import Failure  # noqa: E402
-
-REPO = Path(__file__).resolve().parents[1]
-VERSION = tomllib.loads((REPO / "Cargo.toml").read_text())["workspace"]["package"]["version"]
+VERSION = tomllib.loads((TOP / "Cargo.toml").read_text())["workspace"]["package"]["version"]
 PACKAGE_VERSION = VERSION.replace("-", "~") + "-1"
 IS_ALL = sys.argv[1:] == ["all"]
 PROFILE = f"{platform.machine()}-unknown-linux-gnu/shipped" if IS_ALL else "debug"
-BUILT = Path(os.environ.get("LITEFS_BIN", REPO / f"target/{PROFILE}/litefs")).resolve()
+BUILT = Path(os.environ.get("LITEFS_BIN", TOP / f"target/{PROFILE}/litefs")).resolve()
 ELF_HEADER = subprocess.getoutput(shlex.join(["readelf", "--file-header", str(BUILT)]))
 MACHINE = "aarch64" if "AArch64" in ELF_HEADER else "x86_64"
 ARCH = {"x86_64": "amd64", "aarch64": "arm64"}[MACHINE]
@@ -493,7 +499,7 @@ def check_all() -> None:
 
 def build(binary: Path, *options: str) -> None:
     need("dpkg-deb", "rpmbuild", "buildah")
-    run(REPO / "scripts/dist", "--binary", binary, "--out", ".", *options, timeout=600)
+    run(TOP / "scripts/dist", "--binary", binary, "--out", ".", *options, timeout=600)
 
 
 def main() -> int:
@@ -519,7 +525,3 @@ def main() -> int:
             if IS_ALL:
                 check_all()
     return outcomes.finish()
-
-
-if __name__ == "__main__":
-    sys.exit(main())

@@ -1,4 +1,3 @@
-#!/usr/bin/env python3
 """paused-machine [KERNEL]: stops and continues a QEMU machine (scripts/vm) with three nodes in it.
 
 1. A healthy cluster refuses no commit, although its machine is paused and its wall clock is set.
@@ -23,12 +22,11 @@ from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-sys.dont_write_bytecode = True
+from litefs_tools.harness.nodes import Node
+from litefs_tools.harness.paths import SCRIPTS, TOP
 
-from harness.nodes import Node  # noqa: E402
-
-SCRIPT = Path(__file__).resolve()
-LITEFS = os.path.abspath(os.environ.get("LITEFS_BIN", SCRIPT.parents[1] / "target/debug/litefs"))
+SCRIPT = SCRIPTS / "paused-machine"
+LITEFS = os.path.abspath(os.environ.get("LITEFS_BIN", TOP / "target/debug/litefs"))
 # In seconds. An emulated machine is too slow for the default lease.
 LEASE = 10
 PAUSE = LEASE + 2
@@ -214,7 +212,7 @@ def guest() -> int:
     return 0 if is_well else 1
 
 
-if __name__ == "__main__":
+def main() -> None:
     argument = sys.argv[1] if len(sys.argv) > 1 else "6.1"
     if argument == "--guest":
         sys.exit(guest())

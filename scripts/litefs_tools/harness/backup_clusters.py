@@ -4,9 +4,8 @@ import json
 from pathlib import Path
 from typing import Any
 
-from harness.checks import PATIENCE
-from harness.nodes import Cluster, Node, Settings
-
+from .checks import PATIENCE
+from .nodes import Cluster, Node, Settings
 from .stores import isolate
 
 FAKETIME = next(Path("/usr/lib").glob("*/faketime/libfaketimeMT.so.1"), None)

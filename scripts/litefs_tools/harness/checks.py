@@ -37,7 +37,7 @@ class Outcomes(Counter[str]):
             frames = traceback.extract_tb(error.__traceback__)[1:7]
             places = " ".join(f"{Path(it.filename).name}:{it.lineno}" for it in frames)
             said = "".join(traceback.format_exception_only(error))
-            said = said.removeprefix("harness.processes.Failure: ")
+            said = said.removeprefix(f"{Failure.__module__}.Failure: ")
             outcome, detail = "failed", f"\n{said}at {places}".replace("\n", "\n    ")
         self[outcome] += 1
         took = time.monotonic() - began

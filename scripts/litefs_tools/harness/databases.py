@@ -13,8 +13,8 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from harness.checks import PATIENCE, until
-from harness.nodes import Node
+from .checks import PATIENCE, until
+from .nodes import Node
 
 ROWS = "with recursive c(i) as (select 1 union all select i + 1 from c where i < {})"
 

@@ -7,9 +7,9 @@ from collections.abc import Callable, Mapping
 from pathlib import Path
 
 from . import commands
+from .paths import TOP
 from .processes import Failure
 
-TOP = Path(__file__).resolve().parents[2]
 TOOLS = (TOP / "target/tools/applications").resolve()
 
 

@@ -4,11 +4,9 @@ import os
 import subprocess
 from pathlib import Path
 
+from .paths import BENCHES, TARGET
 from .processes import Failure
 
-BENCHES = Path(__file__).resolve().parent.parent
-TARGET = BENCHES.parent / "target"
-LITESTREAM = TARGET / "tools/bin/litestream"
 HYPER_FLOOR = TARGET / "hyper-floor/release/hyper-floor"
 HIQLITE = TARGET / "hiqlite/release/hiqlite-node"
 

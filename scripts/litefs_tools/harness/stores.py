@@ -19,11 +19,11 @@ import urllib.parse
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 
-from harness.install import TOP, pip
-from harness.processes import Failure, Process, free_port, wait
+from .install import pip
+from .paths import TOP
+from .processes import Failure, Process, free_port, wait
 
 BUCKET, KEY, SECRET, REGION = "backups", "check-backup", "check-backup-secret", "us-east-1"
-LITESTREAM = TOP / "target/tools/bin/litestream"
 AZURE_KEY = base64.b64encode(SECRET.encode()).decode()
 # A client without credentials would ask its cloud's metadata address for them.
 ENVIRONMENT = {

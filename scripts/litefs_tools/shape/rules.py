@@ -1,4 +1,3 @@
-#!/usr/bin/env python3
 """Checks the shape of the Rust code in the workspace. `scripts/lint shape` runs it.
 
 It fails on:
@@ -26,6 +25,8 @@ from collections import Counter
 from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
+
+from litefs_tools.harness.paths import TOP
 
 MAX_FUNCTION_LINES = 100
 MAX_PUBLIC_FIELDS = 12
@@ -405,7 +406,7 @@ def check_samples() -> None:
 
 def main() -> None:
     check_samples()
-    texts = read_workspace(Path(__file__).resolve().parent.parent)
+    texts = read_workspace(TOP)
     report = check(texts)
     for line in report.exceptions:
         print(f"allowed, mirrors a format: {line}")
@@ -418,7 +419,3 @@ def main() -> None:
             "and move the shared code of a cycle into a lower module"
         )
     print(f"shape: {len(texts)} files pass")
-
-
-if __name__ == "__main__":
-    main()

@@ -2,6 +2,7 @@
 
 | module | job |
 |---|---|
+| `cli` | the command line, and what must hold |
 | `application`, `catalog` | what the check knows of an application; the list of them |
 | `browser` | an HTTP client with cookies, which times each request |
 | `cluster` | one `litefs dev` around a project |

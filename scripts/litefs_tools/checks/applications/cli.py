@@ -1,4 +1,3 @@
-#!/usr/bin/env -S python3 -u
 """Runs applications of others under `litefs dev`, with a visitor in the farthest of three regions.
 
 The visitor signs up, logs in, writes, uploads and reads, through a kill of the primary. No request
@@ -14,16 +13,15 @@ import re
 import sys
 from pathlib import Path
 
-sys.dont_write_bytecode = True
+from litefs_tools.harness.checks import Outcomes, Skip, exit_on_sigterm, skip_all, why_no_mount
+from litefs_tools.harness.paths import TOP
+from litefs_tools.harness.processes import Failure, wait
 
-from applications import locality, rate  # noqa: E402
-from applications.application import Application  # noqa: E402
-from applications.catalog import APPLICATIONS  # noqa: E402
-from applications.cluster import Setup, allow_user_mounts, only_loopback, running  # noqa: E402
-from applications.visit import Twins, Visit  # noqa: E402
-from harness.checks import Outcomes, Skip, exit_on_sigterm, skip_all, why_no_mount  # noqa: E402
-from harness.install import TOP  # noqa: E402
-from harness.processes import Failure, wait  # noqa: E402
+from . import locality, rate
+from .application import Application
+from .catalog import APPLICATIONS
+from .cluster import Setup, allow_user_mounts, only_loopback, running
+from .visit import Twins, Visit
 
 HEAD = "| application | language | flags | uploads | most extra round trips | pause at the kill |\n"
 MOST_ROUND_TRIPS = 2
@@ -148,7 +146,3 @@ def main() -> int:
     except Failure as failure:
         sys.exit(f"failed: {args.rate or args.locality}: {failure}\nlogs: {setup.logs}")
     return 0
-
-
-if __name__ == "__main__":
-    sys.exit(main())

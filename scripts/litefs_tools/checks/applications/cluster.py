@@ -8,11 +8,11 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import NamedTuple
 
-from harness.checks import confine
-from harness.dev import Dev, Region, running_dev
-from harness.distance import CLONE_NEWNET, LIBC, enter
-from harness.install import once, run
-from harness.processes import Failure, scratch
+from litefs_tools.harness.checks import confine
+from litefs_tools.harness.dev import Dev, Region, running_dev
+from litefs_tools.harness.distance import CLONE_NEWNET, LIBC, enter
+from litefs_tools.harness.install import once, run
+from litefs_tools.harness.processes import Failure, scratch
 
 from . import application as common
 from .application import FIRST_DATABASE, Application

@@ -3,7 +3,7 @@
 import json
 from pathlib import Path
 
-from harness.install import pip, run
+from litefs_tools.harness.install import pip, run
 
 from .application import (
     FIRST_DATABASE,

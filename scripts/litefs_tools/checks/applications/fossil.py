@@ -2,7 +2,7 @@
 
 from pathlib import Path
 
-from harness.install import debian, run
+from litefs_tools.harness.install import debian, run
 
 from .application import FIRST_DATABASE, PASSWORD, USERS, Application, Item, text_of, write_start
 from .browser import Browser

@@ -6,7 +6,7 @@ import tarfile
 import time
 from pathlib import Path
 
-from harness.install import conda, debian, npm, once, run
+from litefs_tools.harness.install import conda, debian, npm, once, run
 
 from .application import PASSWORD, Application, Item, text_of, write_start
 from .browser import SITE, Browser, File

@@ -4,7 +4,7 @@ import shutil
 import tempfile
 from pathlib import Path
 
-from harness.install import conda, debian, run
+from litefs_tools.harness.install import conda, debian, run
 
 from .application import PASSWORD, SECRET, Application, Item, text_of, write_start
 from .browser import SITE, Browser, File

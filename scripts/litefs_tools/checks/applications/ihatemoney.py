@@ -2,7 +2,7 @@
 
 from pathlib import Path
 
-from harness.install import pip
+from litefs_tools.harness.install import pip
 
 from .application import (
     GUNICORN,

@@ -2,7 +2,7 @@
 
 from pathlib import Path
 
-from harness.install import pip
+from litefs_tools.harness.install import pip
 
 from .application import PASSWORD, Application, Item, text_of, write_file, write_start
 from .browser import SITE, Browser

@@ -3,7 +3,7 @@
 import re
 from pathlib import Path
 
-from harness.install import debian, unpacked
+from litefs_tools.harness.install import debian, unpacked
 
 from .application import PASSWORD, USERS, Application, Item, debian_version, text_of, write_start
 from .browser import Browser, File

@@ -16,8 +16,8 @@ from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-from harness.dev import Dev
-from harness.processes import Failure, wait
+from litefs_tools.harness.dev import Dev
+from litefs_tools.harness.processes import Failure, wait
 
 from .application import FIRST_DATABASE, Application, Item, write_start
 from .browser import Browser

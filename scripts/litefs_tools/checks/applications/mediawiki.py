@@ -2,7 +2,7 @@
 
 from pathlib import Path
 
-from harness.install import debian, run, unpacked
+from litefs_tools.harness.install import debian, run, unpacked
 
 from .application import PASSWORD, Application, Item, debian_version, text_of, write_start
 from .browser import SITE, Browser, File

@@ -3,7 +3,7 @@
 import time
 from pathlib import Path
 
-from harness.install import pip
+from litefs_tools.harness.install import pip
 
 from .application import PASSWORD, Application, Item, text_of, write_start
 from .browser import Browser, File

@@ -9,7 +9,7 @@ import statistics
 import time
 from contextlib import ExitStack
 
-from harness.processes import Failure
+from litefs_tools.harness.processes import Failure
 
 from .application import Application, Item
 from .browser import Browser

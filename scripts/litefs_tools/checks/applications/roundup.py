@@ -2,7 +2,7 @@
 
 from pathlib import Path
 
-from harness.install import pip, run
+from litefs_tools.harness.install import pip, run
 
 from .application import GUNICORN, PASSWORD, SECRET, Application, Item, text_of, write_start
 from .browser import SITE, Browser, File

@@ -5,7 +5,7 @@ import time
 from pathlib import Path
 from urllib.parse import quote
 
-from harness.install import pip
+from litefs_tools.harness.install import pip
 
 from .application import PASSWORD, SECRET, Application, Item, text_of, write_start
 from .browser import HOST, Browser, File

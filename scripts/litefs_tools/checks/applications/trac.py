@@ -4,7 +4,7 @@ import base64
 import hashlib
 from pathlib import Path
 
-from harness.install import pip, run
+from litefs_tools.harness.install import pip, run
 
 from .application import FIRST_DATABASE, PASSWORD, USERS, Application, Item, text_of, write_start
 from .browser import Browser, File

@@ -15,8 +15,8 @@ import time
 from collections.abc import Callable, Iterator
 from typing import NamedTuple
 
-from harness.dev import Dev
-from harness.processes import Failure, listens, wait
+from litefs_tools.harness.dev import Dev
+from litefs_tools.harness.processes import Failure, listens, wait
 
 from .application import USERS, Application, Item, picture
 from .browser import Browser, File, Request

@@ -2,7 +2,7 @@
 
 from pathlib import Path
 
-from harness.install import pip, run
+from litefs_tools.harness.install import pip, run
 
 from .application import (
     FIRST_DATABASE,

@@ -8,15 +8,16 @@ import json
 import shutil
 import urllib.request
 
-from harness.checks import Skip, expect
-from harness.commands import run
-from harness.install import TOOLS, npm
-from harness.nodes import HTTP
-from harness.processes import Failure, Process, free_port
+from litefs_tools.harness.checks import Skip, expect
+from litefs_tools.harness.commands import run
+from litefs_tools.harness.databases import Database, file_digest
+from litefs_tools.harness.install import TOOLS, npm
+from litefs_tools.harness.nodes import HTTP
+from litefs_tools.harness.paths import LITESTREAM
+from litefs_tools.harness.processes import Failure, Process, free_port
+from litefs_tools.harness.stores import AZURE_KEY, BUCKET
 
-from .databases import Database, file_digest
-from .scene import DB, Scene, slow
-from .stores import AZURE_KEY, BUCKET, LITESTREAM
+from .fixture import DB, Scene, slow
 
 ACCOUNT = "litefs"
 SERVER = TOOLS / "azurite/node_modules/azurite/dist/src/blob/main.js"

@@ -1,4 +1,3 @@
-#!/usr/bin/env python3
 """Checks backups, restores and branches with real nodes, real stores and Litestream.
 
 `quick` is a part of `make test`. `all` adds the slow checks, and makes the soaks longer.
@@ -8,14 +7,13 @@ The last line is "N passed, N failed, N skipped".
 
 import argparse
 import random
-import sys
 from pathlib import Path
 
-sys.dont_write_bytecode = True
+from litefs_tools.harness import stores
+from litefs_tools.harness.checks import confine_if_allowed, is_confined, skip_all, why_no_mount
 
-from backups import azure, copies, disasters, restores, rivals, runner, soak, stores, uploads  # noqa: E402
-from backups.scene import CHECKS, Options  # noqa: E402
-from harness.checks import confine_if_allowed, is_confined, skip_all, why_no_mount  # noqa: E402
+from . import azure, copies, disasters, restores, rivals, runner, soak, uploads
+from .fixture import CHECKS, Options
 
 # The slowest come first, so that all jobs end at about the same time.
 MODULES = [soak, restores, uploads, rivals, disasters, copies, azure]
@@ -48,7 +46,3 @@ def main() -> int:
     confine_if_allowed()
     seconds = args.seconds or (120 if is_all else 15)
     return runner.run_all(chosen, Options(args.litefs.resolve(), args.seed, seconds), args.jobs)
-
-
-if __name__ == "__main__":
-    sys.exit(main())

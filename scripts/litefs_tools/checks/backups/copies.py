@@ -5,14 +5,14 @@ import shlex
 import shutil
 from typing import Any
 
-from harness.checks import Skip, expect, until
-from harness.commands import attempt, run
-from harness.machines import mounted
-from harness.nodes import Cluster
+from litefs_tools.harness.checks import Skip, expect, until
+from litefs_tools.harness.commands import attempt, run
+from litefs_tools.harness.databases import Database, State, timestamp, writing
+from litefs_tools.harness.machines import mounted
+from litefs_tools.harness.nodes import Cluster
+from litefs_tools.harness.relay import Fault
 
-from .databases import Database, State, timestamp, writing
-from .relay import Fault
-from .scene import DB, Scene, expect_refusal, quick, slow
+from .fixture import DB, Scene, expect_refusal, quick, slow
 
 
 def expect_rows(cluster: Cluster, name: str, rows: list[tuple[int, bytes]]) -> None:

@@ -4,14 +4,14 @@ import time
 from pathlib import Path
 from typing import Any
 
-from harness.checks import expect, until
-from harness.commands import attempt, output, run
-from harness.nodes import Cluster, Node
+from litefs_tools.harness.backup_clusters import problem_of
+from litefs_tools.harness.checks import expect, until
+from litefs_tools.harness.commands import attempt, output, run
+from litefs_tools.harness.databases import Database, writing
+from litefs_tools.harness.nodes import Cluster, Node
+from litefs_tools.harness.relay import Fault
 
-from .databases import Database, writing
-from .nodes import problem_of
-from .relay import Fault
-from .scene import DB, Scene, expect_refusal, quick
+from .fixture import DB, Scene, expect_refusal, quick
 
 IF_EMPTY = {"restore": "if-empty", "interval": "1s"}
 # The interval, and the time of one upload on a busy machine.

@@ -8,14 +8,14 @@ from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from harness.checks import Skip, expect
-from harness.commands import Done, attempt, output, run
-from harness.nodes import Cluster, Node
-
-from . import stores
-from .databases import Database, file_digest
-from .nodes import cluster_of
-from .relay import Relay
+from litefs_tools.harness import stores
+from litefs_tools.harness.backup_clusters import cluster_of
+from litefs_tools.harness.checks import Skip, expect
+from litefs_tools.harness.commands import Done, attempt, output, run
+from litefs_tools.harness.databases import Database, file_digest
+from litefs_tools.harness.nodes import Cluster, Node
+from litefs_tools.harness.paths import LITESTREAM
+from litefs_tools.harness.relay import Relay
 
 DB = "app.db"
 
@@ -35,7 +35,8 @@ class Check(NamedTuple):
     is_quick: bool
 
     def full_name(self) -> str:
-        return f"{self.body.__module__}.{self.body.__name__}"
+        module = self.body.__module__.removeprefix("litefs_tools.checks.")
+        return f"{module}.{self.body.__name__}"
 
 
 CHECKS: dict[str, list[Check]] = defaultdict(list)  # by module
@@ -115,13 +116,13 @@ class Scene(contextlib.ExitStack):
         return result["pos"], file_digest(self.file)
 
     def litestream(self, command: str, *options: object, db: str = DB) -> Done:
-        if not stores.LITESTREAM.exists():
+        if not LITESTREAM.exists():
             raise Skip("litestream is not installed: run `make tools`")
         if command == "restore":
             run("rm", "-f", self.file, f"{self.file}.tmp")
             options = ("-o", self.file, *options)
         url = stores.litestream_url(self.direct_url, db)
-        return attempt(stores.LITESTREAM, command, *options, url)
+        return attempt(LITESTREAM, command, *options, url)
 
     def expect_backed_up(self, db: Database) -> None:
         """After `backup now`, litefs and Litestream must restore the present state."""
@@ -129,6 +130,6 @@ class Scene(contextlib.ExitStack):
         state = db.state()
         found = self.restore(db=db.name)
         expect(found == state.key(), f"litefs restores {found} of {db.name}, not {state}")
-        if stores.LITESTREAM.exists():
+        if LITESTREAM.exists():
             output(self.litestream("restore", db=db.name))
             expect(file_digest(self.file) == state.digest, f"Litestream does not restore {state}")

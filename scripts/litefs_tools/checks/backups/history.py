@@ -5,11 +5,11 @@ import math
 import re
 from collections import Counter, defaultdict
 
-from harness.checks import expect
-from harness.commands import Done, output
+from litefs_tools.harness.checks import expect
+from litefs_tools.harness.commands import Done, output
+from litefs_tools.harness.databases import State, file_digest, timestamp
 
-from .databases import State, file_digest, timestamp
-from .scene import Scene
+from .fixture import Scene
 
 NEAREST = re.compile(r"Choose TXID (\w{16}) or (\w{16})")
 OTHER_REFUSALS = ("begins later, with TXID", "history that the cluster has left")

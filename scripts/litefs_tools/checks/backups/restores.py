@@ -7,14 +7,14 @@ import time
 from contextlib import closing
 from pathlib import Path
 
-from harness.checks import expect, until
-from harness.commands import output
-from harness.processes import Process
+from litefs_tools.harness import stores
+from litefs_tools.harness.checks import expect, until
+from litefs_tools.harness.commands import output
+from litefs_tools.harness.databases import Database, file_digest, timestamp, writing
+from litefs_tools.harness.processes import Process
+from litefs_tools.harness.relay import Fault, Relay
 
-from . import stores
-from .databases import Database, file_digest, timestamp, writing
-from .relay import Fault, Relay
-from .scene import DB, Scene, expect_refusal, quick
+from .fixture import DB, Scene, expect_refusal, quick
 
 
 def start_restore(scene: Scene, url: str) -> Process:

@@ -4,14 +4,14 @@ import secrets
 import subprocess
 from typing import Any
 
-from harness.checks import expect, until
-from harness.commands import run
-from harness.nodes import Node
+from litefs_tools.harness.backup_clusters import problem_of
+from litefs_tools.harness.checks import expect, until
+from litefs_tools.harness.commands import run
+from litefs_tools.harness.databases import Database, timestamp
+from litefs_tools.harness.nodes import Node
+from litefs_tools.harness.relay import Fault
 
-from .databases import Database, timestamp
-from .nodes import problem_of
-from .relay import Fault
-from .scene import DB, Scene, expect_refusal, quick
+from .fixture import DB, Scene, expect_refusal, quick
 
 
 def release_after_failover(scene: Scene, is_diverged: bool, writes_first: bool) -> None:

@@ -13,13 +13,13 @@ import sys
 from pathlib import Path
 from typing import Any
 
-from harness.checks import Outcomes, Skip, exit_on_sigterm
-from harness.commands import run
-from harness.install import TOP
-from harness.processes import PORTS, Failure, scratch
+from litefs_tools.harness import stores
+from litefs_tools.harness.checks import Outcomes, Skip, exit_on_sigterm
+from litefs_tools.harness.commands import run
+from litefs_tools.harness.paths import TOP
+from litefs_tools.harness.processes import PORTS, Failure, scratch
 
-from . import stores
-from .scene import Check, Options, Scene
+from .fixture import Check, Options, Scene
 
 OUTCOMES = {0: "passed", 77: "skipped"}
 LOGS = TOP / "target/check-backup"

@@ -13,16 +13,16 @@ import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
-from harness.checks import expect, until
-from harness.commands import attempt, run
-from harness.machines import mounted
-from harness.processes import Failure
+from litefs_tools.harness.backup_clusters import FAKETIME, fake_clock, set_clock
+from litefs_tools.harness.checks import expect, until
+from litefs_tools.harness.commands import attempt, run
+from litefs_tools.harness.databases import Database, insertion
+from litefs_tools.harness.machines import mounted
+from litefs_tools.harness.processes import Failure
+from litefs_tools.harness.relay import Fault
 
-from .databases import Database, insertion
+from .fixture import DB, Scene, quick, slow
 from .history import History
-from .nodes import FAKETIME, fake_clock, set_clock
-from .relay import Fault
-from .scene import DB, Scene, quick, slow
 
 NAMES = [DB, "tenants/b.db"]
 MODES = ["wal", "delete", "truncate", "persist"]

@@ -34,15 +34,15 @@ import threading
 import time
 from typing import Any
 
-from harness.checks import Skip, expect, until
-from harness.commands import attempt
-from harness.nodes import HTTP, Node
+from litefs_tools.harness import stores
+from litefs_tools.harness.backup_clusters import problem_of
+from litefs_tools.harness.checks import Skip, expect, until
+from litefs_tools.harness.commands import attempt
+from litefs_tools.harness.databases import Database, insertion, writing
+from litefs_tools.harness.nodes import HTTP, Node
+from litefs_tools.harness.relay import Fault
 
-from . import stores
-from .databases import Database, insertion, writing
-from .nodes import problem_of
-from .relay import Fault
-from .scene import DB, Scene, expect_refusal, quick, slow
+from .fixture import DB, Scene, expect_refusal, quick, slow
 
 RESTARTS, SNAPSHOTS = "litefs_backup_restarts_total", "litefs_backup_snapshots_total"
 

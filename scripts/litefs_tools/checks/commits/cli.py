@@ -1,7 +1,6 @@
-#!/usr/bin/env python3
 """Commits with releases of SQLite on three nodes, and compares each node with a plain directory.
 
-Each release runs scripts/commits/program.py on the primary and on a replica: with each durability,
+Each release runs program.py on the primary and on a replica: with each durability,
 with each kind of write forwarding, and on both FUSE paths.
 It needs root. The last line is "N passed, N failed, N skipped".
 """
@@ -18,16 +17,15 @@ from contextlib import closing, contextmanager
 from pathlib import Path
 from typing import Any
 
-sys.dont_write_bytecode = True
+from litefs_tools.harness import checks
+from litefs_tools.harness.checks import Outcomes, Skip, expect
+from litefs_tools.harness.commands import attempt, run
+from litefs_tools.harness.nodes import WITHOUT_PASSTHROUGH, Cluster, Node
+from litefs_tools.harness.paths import SCRIPTS
+from litefs_tools.harness.processes import Failure, scratch
 
-from commits import program  # noqa: E402
-from harness import checks  # noqa: E402
-from harness.checks import Outcomes, Skip, expect  # noqa: E402
-from harness.commands import attempt, run  # noqa: E402
-from harness.nodes import WITHOUT_PASSTHROUGH, Cluster, Node  # noqa: E402
-from harness.processes import Failure, scratch  # noqa: E402
+from . import program
 
-SCRIPTS = Path(__file__).resolve().parent
 DURABILITIES = ["async", "bounded:500ms,100", "gated", "quorum"]
 # The values of `write-forwarding`, and what a node calls each once it is in use.
 FORWARDING = {"off": None, "sqlite": "sqlite-blocking", "sqlite-immediate": "sqlite-immediate"}
@@ -224,7 +222,3 @@ def main() -> int:
         outcomes, args.litefs, releases, args.path or PATHS
     )
     return outcomes.finish()
-
-
-if __name__ == "__main__":
-    sys.exit(main())

@@ -1,4 +1,3 @@
-#!/usr/bin/env python3
 """Runs programs that no one here wrote in a plain directory and in the mount of a primary with a
 replica, and compares.
 
@@ -14,7 +13,6 @@ Ends with "N cases, N equal, 0 different"; exit status 1 if there are others.
 import argparse
 import concurrent.futures
 import glob
-import importlib.machinery
 import importlib.util
 import os
 import re
@@ -30,7 +28,11 @@ import xml.etree.ElementTree
 from collections.abc import Callable
 from typing import Any, NamedTuple
 
-TOP = os.path.dirname(os.path.dirname(os.path.abspath(__file__)))
+from litefs_tools.harness.nodes import Node
+from litefs_tools.harness.paths import TOP
+
+from . import sqlite_suite
+
 TOOLS = os.path.join(TOP, "target", "tools")
 FETCHED = os.path.join(TOOLS, "programs")
 PYTHON = os.path.join(FETCHED, "venv", "bin", "python")
@@ -40,14 +42,6 @@ TRIES, AT_ONCE = (
     3,
 )  # what differs is run again in a plain directory so many times, so many copies at once
 ROOT, NOBODY = 0, 65534
-
-loader = importlib.machinery.SourceFileLoader(
-    "conformance", os.path.join(TOP, "scripts", "conformance")
-)
-conformance = importlib.util.module_from_spec(importlib.machinery.ModuleSpec(loader.name, loader))
-conformance.__file__ = loader.path
-sys.dont_write_bytecode = True
-loader.exec_module(conformance)
 
 
 class Skipped(Exception):
@@ -474,7 +468,7 @@ def main() -> int:
     args = parser.parse_args()
     if unknown := set(args.names) - PROGRAMS.keys():
         parser.error(f"no such program: {', '.join(unknown)}")
-    signal.signal(signal.SIGTERM, conformance.terminated)
+    signal.signal(signal.SIGTERM, sqlite_suite.terminated)
     if os.getuid() != 0 or not os.path.exists("/dev/fuse"):
         print("skipped: mounting needs root and /dev/fuse")
         return 0
@@ -486,10 +480,12 @@ def main() -> int:
         for name, text in FILES.items():
             with open(os.path.join(top, name), "w") as out:
                 out.write(text)
-        nodes: list[object] = []
+        nodes: list[Node] = []
         try:
-            primary, replica = conformance.start(nodes, args, top)
-            left = conformance.Left(primary, replica, conformance.rebuild_beside(args.litefs), top)
+            primary, replica = sqlite_suite.start(nodes, args, top)
+            left = sqlite_suite.Left(
+                primary, replica, sqlite_suite.rebuild_beside(args.litefs), top
+            )
             for name in args.names or PROGRAMS:
                 program = PROGRAMS[name]
                 try:
@@ -544,11 +540,7 @@ def main() -> int:
                 for directory in (plain, mount):
                     shutil.rmtree(directory, ignore_errors=True)
         finally:
-            conformance.stop(nodes, log)
+            sqlite_suite.stop(nodes, log)
     print(left.summary())
     print(f"{count} cases, {count - different} equal, {different} different")
     return int(different != 0)
-
-
-if __name__ == "__main__":
-    sys.exit(main())

@@ -1,4 +1,3 @@
-#!/usr/bin/env python3
 """Runs SQLite's own test suite in a plain directory and in the mount of a primary with a replica,
 and compares case by case.
 
@@ -31,12 +30,10 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import TextIO
 
-sys.dont_write_bytecode = True
+from litefs_tools.harness.nodes import WITHOUT_PASSTHROUGH, Node, Settings
+from litefs_tools.harness.paths import TOP
+from litefs_tools.harness.processes import wait
 
-from harness.nodes import WITHOUT_PASSTHROUGH, Node, Settings  # noqa: E402
-from harness.processes import wait  # noqa: E402
-
-TOP = os.path.dirname(os.path.dirname(os.path.abspath(__file__)))
 # The keys of `litefs init` that change what the mount does.
 OF_INIT: Settings = {
     "durability": "gated",
@@ -704,7 +701,3 @@ def stop(nodes: list[Node], log: TextIO) -> None:
         print(f"{len(wrong)} errors in the logs of the nodes, the first: {wrong[0][:300]}")
     if any(node.process.child.returncode for node in started):
         raise RuntimeError(f"a node did not end well within {PATIENCE} s of SIGTERM")
-
-
-if __name__ == "__main__":
-    sys.exit(main())

@@ -7,13 +7,14 @@ import urllib.error
 import urllib.request
 from collections.abc import Callable
 
-from backups.databases import Database, writing
-from harness.checks import until
-from harness.nodes import HTTP, Node
 from playwright.sync_api import Page, expect
 
+from litefs_tools.harness.checks import until
+from litefs_tools.harness.databases import Database, writing
+from litefs_tools.harness.nodes import HTTP, Node
+
 from . import output
-from .scene import DB, MARKUP, REBOUND, Scene, expect_equal, part, rows, view
+from .fixture import DB, MARKUP, REBOUND, Scene, expect_equal, part, rows, view
 
 Check = Callable[[Scene], None]
 

@@ -1,4 +1,3 @@
-#!/usr/bin/env python3
 """Checks the dashboard in a real Chromium, on a cluster with a secret and on one without.
 
 It needs root, `chromium` and Playwright; `make e2e PART=dashboard` installs them.
@@ -9,12 +8,15 @@ import argparse
 import importlib.util
 import os
 import shutil
-import sys
 from pathlib import Path
 
-sys.dont_write_bytecode = True
-
-from harness.checks import Outcomes, confine_if_allowed, exit_on_sigterm, skip_all, why_no_mount  # noqa: E402
+from litefs_tools.harness.checks import (
+    Outcomes,
+    confine_if_allowed,
+    exit_on_sigterm,
+    skip_all,
+    why_no_mount,
+)
 
 
 def why_skipped() -> str | None:
@@ -25,12 +27,12 @@ def why_skipped() -> str | None:
 
 
 def run_checks(litefs: Path) -> int:
-    from dashboard import checks, scene
+    from . import checks, fixture
 
     outcomes = Outcomes()
-    with scene.chromium() as browser:
+    with fixture.chromium() as browser:
         for has_secret, listed in ((False, checks.WITHOUT_SECRET), (True, checks.WITH_SECRET)):
-            with scene.scene(litefs, browser, has_secret) as shared:
+            with fixture.scene(litefs, browser, has_secret) as shared:
                 for check in listed:
                     with outcomes.check(check.__name__):
                         check(shared)
@@ -52,13 +54,9 @@ def main() -> int:
     confine_if_allowed()
     exit_on_sigterm()
     if args.scale:
-        from dashboard import scale, scene
+        from . import fixture, scale
 
-        with scene.chromium() as browser:
+        with fixture.chromium() as browser:
             scale.run(args.litefs.resolve(), browser, *args.scale)
         return 0
     return run_checks(args.litefs.resolve())
-
-
-if __name__ == "__main__":
-    sys.exit(main())

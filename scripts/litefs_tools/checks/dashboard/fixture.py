@@ -8,13 +8,14 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
-from backups.databases import Database
-from backups.nodes import cluster_of
-from harness.checks import PATIENCE, until
-from harness.commands import output, run
-from harness.nodes import Cluster, Node, Settings
-from harness.processes import Failure, Process, scratch
 from playwright.sync_api import Browser, Page, expect, sync_playwright
+
+from litefs_tools.harness.backup_clusters import cluster_of
+from litefs_tools.harness.checks import PATIENCE, until
+from litefs_tools.harness.commands import output, run
+from litefs_tools.harness.databases import Database
+from litefs_tools.harness.nodes import Cluster, Node, Settings
+from litefs_tools.harness.processes import Failure, Process, scratch
 
 CHROMIUM = shutil.which("chromium") or shutil.which("chromium-browser")
 REBOUND = "rebound.example"  # a site's name that leads to the nodes

@@ -9,10 +9,10 @@ import subprocess
 from collections.abc import Iterator
 from typing import IO
 
-from harness.checks import PATIENCE, until
-from harness.nodes import HTTP, Node
+from litefs_tools.harness.checks import PATIENCE, until
+from litefs_tools.harness.nodes import HTTP, Node
 
-from .scene import Scene
+from .fixture import Scene
 
 
 @contextlib.contextmanager

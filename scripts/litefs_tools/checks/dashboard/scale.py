@@ -7,14 +7,15 @@ import contextlib
 import json
 from pathlib import Path
 
-from backups.databases import Database
-from backups.nodes import cluster_of
-from harness.checks import until
-from harness.nodes import HTTP, Cluster
-from harness.processes import scratch
 from playwright.sync_api import Browser, expect
 
-from .scene import Scene, part, rows, view
+from litefs_tools.harness.backup_clusters import cluster_of
+from litefs_tools.harness.checks import until
+from litefs_tools.harness.databases import Database
+from litefs_tools.harness.nodes import HTTP, Cluster
+from litefs_tools.harness.processes import scratch
+
+from .fixture import Scene, part, rows, view
 
 REGIONS = "fra iad sin syd gru jnb nrt sjc".split()
 FILLING_SECONDS = 3600

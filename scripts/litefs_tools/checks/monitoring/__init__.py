@@ -1,1 +1,1 @@
-"""The parts of check-openapi and check-traces."""
+"""Checks what monitoring tools read from a node: metrics, traces and the OpenAPI document."""

@@ -1,4 +1,3 @@
-#!/usr/bin/env python3
 """Checks the alert rules and the dashboard of examples/monitoring with a real Prometheus.
 
 Each check has three nodes with a backup, and a Prometheus on loopback. The rules run unchanged,
@@ -12,7 +11,6 @@ import json
 import math
 import re
 import shutil
-import sys
 import time
 import urllib.parse
 from collections.abc import Callable, Iterator
@@ -20,11 +18,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-sys.dont_write_bytecode = True
-
-from backups.databases import Database, writing  # noqa: E402
-from backups.nodes import cluster_of  # noqa: E402
-from harness.checks import (  # noqa: E402
+from litefs_tools.harness.backup_clusters import cluster_of
+from litefs_tools.harness.checks import (
     Outcomes,
     confine_if_allowed,
     exit_on_sigterm,
@@ -32,12 +27,14 @@ from harness.checks import (  # noqa: E402
     until,
     why_no_mount,
 )
-from harness.commands import run  # noqa: E402
-from harness.machines import mounted  # noqa: E402
-from harness.nodes import HTTP, Cluster, Node  # noqa: E402
-from harness.processes import Failure, Process, free_port, scratch  # noqa: E402
+from litefs_tools.harness.commands import run
+from litefs_tools.harness.databases import Database, writing
+from litefs_tools.harness.machines import mounted
+from litefs_tools.harness.nodes import HTTP, Cluster, Node
+from litefs_tools.harness.paths import TOP
+from litefs_tools.harness.processes import Failure, Process, free_port, scratch
 
-EXAMPLES = Path(__file__).resolve().parent.parent / "examples/monitoring"
+EXAMPLES = TOP / "examples/monitoring"
 TMPFS = ("-t", "tmpfs", "-o", "size=1g", "tmpfs")
 JOB, DB = "litefs", "app.db"
 QUIET_SECONDS = 15
@@ -137,7 +134,7 @@ def no_alert_fires_on_a_healthy_cluster(scene: Scene) -> None:
         raise Failure(f"Prometheus cannot evaluate all rules: {rules}")
     # A rule with a misspelt metric would be quiet too.
     used = {name for rule in rules for name in re.findall(r"\blitefs_\w+", rule["query"])}
-    manual = (EXAMPLES.parent.parent / "docs/reference/metrics.md").read_text()
+    manual = (TOP / "docs/reference/metrics.md").read_text()
     if unknown := sorted(name for name in used if f"`{name}`" not in manual):
         raise Failure(f"the rules use metrics that the manual lacks: {unknown}")
 
@@ -218,7 +215,3 @@ def main() -> int:
         with outcomes.check(check.__name__), scene(args.litefs.resolve()) as healthy:
             check(healthy)
     return outcomes.finish()
-
-
-if __name__ == "__main__":
-    sys.exit(main())

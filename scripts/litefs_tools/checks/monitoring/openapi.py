@@ -1,4 +1,3 @@
-#!/usr/bin/env python3
 """Runs all checks of schemathesis against the OpenAPI document of a running node.
 
 It asks three throwaway clusters: a primary, a replica, and a primary with a secret. All run in a
@@ -12,20 +11,23 @@ import os
 import shutil
 import socket
 import subprocess
-import sys
 from pathlib import Path
 from typing import Any
 
-sys.dont_write_bytecode = True
+from litefs_tools.harness.backup_clusters import cluster_of
+from litefs_tools.harness.checks import (
+    Outcomes,
+    confine_if_allowed,
+    exit_on_sigterm,
+    expect,
+    is_confined,
+)
+from litefs_tools.harness.commands import run
+from litefs_tools.harness.databases import Database
+from litefs_tools.harness.nodes import Node
+from litefs_tools.harness.processes import Failure, scratch
 
-from backups.databases import Database  # noqa: E402
-from backups.nodes import cluster_of  # noqa: E402
-from harness.checks import Outcomes, confine_if_allowed, exit_on_sigterm, expect, is_confined  # noqa: E402
-from harness.commands import run  # noqa: E402
-from harness.nodes import Node  # noqa: E402
-from harness.processes import Failure, scratch  # noqa: E402
-
-HOOKS = Path(__file__).resolve().parent / "monitoring/hooks.py"
+HOOKS = Path(__file__).with_name("hooks.py")
 DB = "app.db"
 TARGETS = ["primary", "replica", "guarded"]
 FLAGS = ["--checks=all", "--continue-on-failure", "--seed=1", "--max-examples=25"]
@@ -115,7 +117,3 @@ def main() -> int:
             with outcomes.check(target):
                 check(args.litefs.resolve(), target, flags)
     return outcomes.finish()
-
-
-if __name__ == "__main__":
-    sys.exit(main())

@@ -1,4 +1,3 @@
-#!/usr/bin/env python3
 """Checks the traces of three nodes with OpenTelemetry's own Protobuf definitions.
 
 The checks need root, and opentelemetry-proto from PyPI: `make e2e PART=traces` installs it.
@@ -17,16 +16,15 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from pathlib import Path
 
-sys.dont_write_bytecode = True
+from litefs_tools.harness.backup_clusters import cluster_of
+from litefs_tools.harness.checks import Outcomes, confine_if_allowed, exit_on_sigterm, until
+from litefs_tools.harness.databases import Database
+from litefs_tools.harness.nodes import HTTP, Node, Settings
+from litefs_tools.harness.processes import Failure, scratch
 
-from backups.databases import Database  # noqa: E402
-from backups.nodes import cluster_of  # noqa: E402
-from harness.checks import Outcomes, confine_if_allowed, exit_on_sigterm, until  # noqa: E402
-from harness.nodes import HTTP, Node, Settings  # noqa: E402
-from harness.processes import Failure, scratch  # noqa: E402
-from monitoring.collector import KEY, Collector, collecting  # noqa: E402
+from .collector import KEY, Collector, collecting
 
-APP = Path(__file__).resolve().parent / "monitoring/app.py"
+APP = Path(__file__).with_name("app.py")
 DB, CALLER = "app.db", "00f067aa0ba902b7"
 QUEUE_LEN = 2048
 
@@ -180,7 +178,3 @@ def main() -> int:
         with outcomes.check(check.__name__), scene(litefs, is_on) as ready:
             check(ready)
     return outcomes.finish()
-
-
-if __name__ == "__main__":
-    sys.exit(main())

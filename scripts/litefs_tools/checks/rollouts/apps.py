@@ -8,7 +8,8 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import NamedTuple
 
-from harness.install import TOP, once, pip, run
+from litefs_tools.harness.install import once, pip, run
+from litefs_tools.harness.paths import TOP
 
 SLOW_SECONDS = 40
 

@@ -1,4 +1,3 @@
-#!/usr/bin/env python3
 """Deploys good and bad releases of Django and of Node with knex, in containers in three regions.
 
 It then takes applications from `litefs dev` to such containers, and names none of their paths.
@@ -10,19 +9,19 @@ import argparse
 import os
 import random
 import shutil
-import sys
 from collections.abc import Callable
 from pathlib import Path
 
-from harness.checks import Outcomes, Skip, confine, exit_on_sigterm, skip_all
-from harness.distance import Network
-from harness.install import TOP
-from harness.processes import scratch
-from rollouts import endurance, first_tries, headline, upgrade
-from rollouts.apps import APPS
-from rollouts.site import PATHS, REGIONS, Engine, Site
-from rollouts.steps import Steps
-from rollouts.strangers import STRANGERS
+from litefs_tools.harness.checks import Outcomes, Skip, confine, exit_on_sigterm, skip_all
+from litefs_tools.harness.distance import Network
+from litefs_tools.harness.paths import TOP
+from litefs_tools.harness.processes import scratch
+
+from . import endurance, first_tries, headline, upgrade
+from .apps import APPS
+from .site import PATHS, REGIONS, Engine, Site
+from .steps import Steps
+from .strangers import STRANGERS
 
 Step = Callable[[Steps], str | None]
 EVERYWHERE = f"--regions={','.join(REGIONS)}"
@@ -114,7 +113,3 @@ def main() -> int:
             else:
                 check(name, engine, options, outcomes)
     return outcomes.finish()
-
-
-if __name__ == "__main__":
-    sys.exit(main())

@@ -12,12 +12,12 @@ import time
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
 
-from harness.checks import Outcomes, Skip, expect
-from harness.commands import run
-from harness.distance import Network
-from harness.install import TOP
-from harness.machines import PERIOD_US, mounted
-from harness.processes import wait
+from litefs_tools.harness.checks import Outcomes, Skip, expect
+from litefs_tools.harness.commands import run
+from litefs_tools.harness.distance import Network
+from litefs_tools.harness.machines import PERIOD_US, mounted
+from litefs_tools.harness.paths import TOP
+from litefs_tools.harness.processes import wait
 
 from .apps import APPS
 from .site import PATHS, Engine, Site

@@ -8,12 +8,13 @@ import time
 from contextlib import suppress
 from pathlib import Path
 
-from applications.browser import Browser
-from applications.cluster import PATIENCE, only_loopback
-from harness.dev import Dev
-from harness.distance import Network
-from harness.install import TOP, pip, run
-from harness.processes import Failure, wait
+from litefs_tools.checks.applications.browser import Browser
+from litefs_tools.checks.applications.cluster import PATIENCE, only_loopback
+from litefs_tools.harness.dev import Dev
+from litefs_tools.harness.distance import Network
+from litefs_tools.harness.install import pip, run
+from litefs_tools.harness.paths import TOP
+from litefs_tools.harness.processes import Failure, wait
 
 from .apps import App, Release
 from .site import REGIONS, Engine, Site

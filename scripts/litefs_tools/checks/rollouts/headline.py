@@ -8,11 +8,11 @@ import time
 from collections.abc import Sequence
 from statistics import median
 
-from harness import report
-from harness.checks import Outcomes, expect
-from harness.distance import Network
-from harness.install import TOP
-from harness.processes import wait
+from litefs_tools.harness import report
+from litefs_tools.harness.checks import Outcomes, expect
+from litefs_tools.harness.distance import Network
+from litefs_tools.harness.paths import TOP
+from litefs_tools.harness.processes import wait
 
 from .apps import App, Release, django_files, django_packages
 from .site import PATHS, REGIONS, Engine, Site

@@ -14,9 +14,9 @@ from contextlib import closing, suppress
 from pathlib import Path
 from typing import Any
 
-from harness.distance import Network
-from harness.install import conda, run
-from harness.processes import Failure
+from litefs_tools.harness.distance import Network
+from litefs_tools.harness.install import conda, run
+from litefs_tools.harness.processes import Failure
 
 from .apps import App, Release
 

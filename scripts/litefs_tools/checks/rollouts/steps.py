@@ -5,8 +5,8 @@ import time
 from collections.abc import Sequence
 from contextlib import closing
 
-from harness.checks import expect
-from harness.processes import Failure, wait
+from litefs_tools.harness.checks import expect
+from litefs_tools.harness.processes import Failure, wait
 
 from .apps import SLOW_SECONDS, Release
 from .site import Site

@@ -4,10 +4,10 @@ import base64
 from collections.abc import Mapping
 from pathlib import Path
 
-from applications.application import GUNICORN, PASSWORD, picture, text_of
-from applications.browser import SITE, Browser, File
-from harness.install import run
-from harness.processes import Failure
+from litefs_tools.checks.applications.application import GUNICORN, PASSWORD, picture, text_of
+from litefs_tools.checks.applications.browser import SITE, Browser, File
+from litefs_tools.harness.install import run
+from litefs_tools.harness.processes import Failure
 
 PYTHON = "/usr/bin/python3"
 FASTHTML = """import os, pathlib, uvicorn

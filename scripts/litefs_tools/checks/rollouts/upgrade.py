@@ -11,9 +11,10 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
-from harness.checks import PATIENCE, Outcomes, Skip, expect, retry
-from harness.distance import Network
-from harness.install import TOP, run
+from litefs_tools.harness.checks import PATIENCE, Outcomes, Skip, expect, retry
+from litefs_tools.harness.distance import Network
+from litefs_tools.harness.install import run
+from litefs_tools.harness.paths import TOP
 
 from .apps import APPS, Release
 from .site import PATHS, REGIONS, Engine, Site

@@ -1,4 +1,3 @@
-#!/usr/bin/env python3
 """Shows on three nodes that a replica is a directory like any other.
 Ends with "N cases, N equal, 0 different"; the exit code is 1 if cases differ.
 """
@@ -10,13 +9,12 @@ import sys
 import tempfile
 from pathlib import Path
 
-sys.dont_write_bytecode = True
+from litefs_tools.harness.paths import TOP
+from litefs_tools.harness.processes import Failure
 
-from harness.install import TOP  # noqa: E402
-from harness.processes import Failure  # noqa: E402
-from replicas import drivers, sqlite_tests  # noqa: E402
-from replicas.cluster import Setup  # noqa: E402
-from replicas.tally import Tally  # noqa: E402
+from . import drivers, sqlite_tests
+from .cluster import Setup
+from .tally import Tally
 
 GROUPS = {
     "sqlite": (sqlite_tests.check, sqlite_tests.FILES),
@@ -65,7 +63,3 @@ def main() -> int:
                     tally.add(group, 1, [str(error)])
     print(f"logs: {logs}\n{tally.summary()}")
     return int(tally.different_count != 0)
-
-
-if __name__ == "__main__":
-    sys.exit(main())

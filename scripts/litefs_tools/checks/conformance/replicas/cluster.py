@@ -3,7 +3,7 @@
 from pathlib import Path
 from typing import NamedTuple
 
-from harness.nodes import Cluster
+from litefs_tools.harness.nodes import Cluster
 
 PATIENCE = 120  # seconds
 

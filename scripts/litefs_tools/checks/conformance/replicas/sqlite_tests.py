@@ -9,8 +9,9 @@ import shutil
 import subprocess
 from pathlib import Path
 
-from harness.install import TOP, run
-from harness.processes import Failure
+from litefs_tools.harness.install import run
+from litefs_tools.harness.paths import TOP
+from litefs_tools.harness.processes import Failure
 
 from .cluster import Setup
 from .tally import Tally

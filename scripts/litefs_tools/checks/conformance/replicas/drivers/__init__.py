@@ -10,9 +10,9 @@ import sqlite3
 from pathlib import Path
 from typing import NamedTuple
 
-from harness.commands import output
-from harness.nodes import Cluster
-from harness.processes import Failure
+from litefs_tools.harness.commands import output
+from litefs_tools.harness.nodes import Cluster
+from litefs_tools.harness.processes import Failure
 
 from ..cluster import Setup
 from ..tally import Tally

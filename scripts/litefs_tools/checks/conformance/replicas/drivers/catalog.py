@@ -5,7 +5,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import NamedTuple
 
-from harness.install import conda, debian, npm, once, run
+from litefs_tools.harness.install import conda, debian, npm, once, run
 
 from .client import Command
 

@@ -1,0 +1,1 @@
+"""Checks of a built litefs from outside, with real programs. Each has a command in scripts/."""

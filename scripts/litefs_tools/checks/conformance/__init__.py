@@ -1,0 +1,1 @@
+"""Compares what programs do in a plain directory and in the mount."""

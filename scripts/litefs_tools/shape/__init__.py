@@ -1,0 +1,1 @@
+"""Checks and counts the Rust code. `scripts/shape` runs it."""
