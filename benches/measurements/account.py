@@ -14,7 +14,8 @@ from statistics import fmean
 from typing import NamedTuple
 
 from litefs_tools.harness import report
-from litefs_tools.harness.processes import Failure, scratch
+from litefs_tools.harness.errors import Failure
+from litefs_tools.harness.processes import scratch
 
 from . import sqlbench
 from .directories import opened

@@ -9,7 +9,7 @@ from pathlib import Path
 from litefs_tools.harness import stores
 from litefs_tools.harness.commands import output
 from litefs_tools.harness.nodes import HTTP, Node
-from litefs_tools.harness.processes import PATIENCE
+from litefs_tools.harness.waiting import LONG_PATIENCE
 
 
 def urls(top: Path, s3: stores.S3) -> dict[str, str]:
@@ -24,7 +24,7 @@ def command(node: Node, verb: str) -> None:
 
 def metrics(node: Node) -> dict[str, float]:
     """Returns the backup's metrics that have no labels, named without `litefs_backup_`."""
-    with HTTP.open(f"{node.url}/metrics", timeout=PATIENCE) as response:
+    with HTTP.open(f"{node.url}/metrics", timeout=LONG_PATIENCE) as response:
         found = re.findall(r"^litefs_backup_(\w+) (\S+)$", response.read().decode(), re.M)
     return {name: float(value) for name, value in found}
 

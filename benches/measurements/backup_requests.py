@@ -20,12 +20,14 @@ from pathlib import Path
 from typing import NamedTuple
 
 from litefs_tools.harness import report, stores
+from litefs_tools.harness.errors import Failure
 from litefs_tools.harness.nodes import Cluster
 from litefs_tools.harness.paths import LITESTREAM
-from litefs_tools.harness.processes import Failure, Process, scratch, wait
+from litefs_tools.harness.processes import Process, scratch
 from litefs_tools.harness.programs import need
 from litefs_tools.harness.relay import Relay
 from litefs_tools.harness.report import number
+from litefs_tools.harness.waiting import LONG_PATIENCE, wait_for
 
 from .backup_nodes import command, metrics
 from .options import Options
@@ -123,7 +125,7 @@ def litestream(s3: stores.S3, case: Case) -> Iterator[Contender]:
                 return len(set(re.findall(r"/(\d+\.db)/", paths))) == case.database_count
 
             try:
-                wait("Litestream's first uploads", has_uploaded_all, 0.2)
+                wait_for("Litestream's first uploads", has_uploaded_all, LONG_PATIENCE, pause=0.2)
                 yield Contender("Litestream", case, top, relay)
                 process.check_is_running()
             finally:

@@ -18,9 +18,10 @@ from statistics import median
 from typing import NamedTuple
 
 from litefs_tools.harness import report, stores
+from litefs_tools.harness.errors import Failure
 from litefs_tools.harness.nodes import Node
 from litefs_tools.harness.paths import LITESTREAM
-from litefs_tools.harness.processes import Failure, Process, scratch, seconds
+from litefs_tools.harness.processes import Process, scratch, seconds
 from litefs_tools.harness.programs import need, output
 from litefs_tools.harness.report import number
 

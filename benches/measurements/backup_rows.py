@@ -1,7 +1,8 @@
 """Runs the rows of `backups`, each with a new S3 server on loopback."""
 
 from litefs_tools.harness import report, stores
-from litefs_tools.harness.processes import Failure, scratch
+from litefs_tools.harness.errors import Failure
+from litefs_tools.harness.processes import scratch
 
 from . import backup_requests, backup_restore, backup_writer
 from .options import Options

@@ -4,7 +4,8 @@ import re
 import subprocess
 
 from litefs_tools.harness import report
-from litefs_tools.harness.processes import Failure, disk
+from litefs_tools.harness.errors import Failure
+from litefs_tools.harness.processes import disk
 from litefs_tools.harness.report import number
 
 from .options import Options

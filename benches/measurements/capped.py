@@ -12,9 +12,10 @@ from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
 from litefs_tools.harness import report
+from litefs_tools.harness.errors import Failure
 from litefs_tools.harness.machines import Machine
 from litefs_tools.harness.nodes import WITHOUT_PASSTHROUGH, Cluster, Node, Settings
-from litefs_tools.harness.processes import Failure, scratch, seconds
+from litefs_tools.harness.processes import scratch, seconds
 from litefs_tools.harness.report import number
 
 from .growth import DB, both, connect

@@ -17,7 +17,8 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from litefs_tools.harness.nodes import Cluster, Node
-from litefs_tools.harness.processes import scratch, wait
+from litefs_tools.harness.processes import scratch
+from litefs_tools.harness.waiting import LONG_PATIENCE, wait_for
 
 DB = "a.db"
 CHANGES = f"/v1/changes?db={DB}"
@@ -184,5 +185,7 @@ def main() -> None:
             for mib in sorted(args.mib):
                 fill(db, mib)
                 replica.catch_up(primary, DB)
-                wait("the last feed to end", lambda: not has_feed(replica), 0.5)
+                wait_for(
+                    "the last feed to end", lambda: not has_feed(replica), LONG_PATIENCE, pause=0.5
+                )
                 print(f"| {mib} | {start_and_delay(db, replica, mib)} |", flush=True)

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager, nullcontext
 
 from litefs_tools.harness import report
-from litefs_tools.harness.processes import Failure
+from litefs_tools.harness.errors import Failure
 
 from . import (
     account,

@@ -16,7 +16,8 @@ from typing import Any, NamedTuple
 
 from litefs_tools.harness import report, stores
 from litefs_tools.harness.distance import region_of
-from litefs_tools.harness.processes import Failure, scratch
+from litefs_tools.harness.errors import Failure
+from litefs_tools.harness.processes import scratch
 from litefs_tools.harness.programs import need
 from litefs_tools.harness.relay import Relay
 

@@ -16,19 +16,13 @@ from pathlib import Path
 from statistics import median
 
 from litefs_tools.harness import report
+from litefs_tools.harness.errors import Failure
 from litefs_tools.harness.machines import Machine
 from litefs_tools.harness.nodes import Settings
-from litefs_tools.harness.processes import (
-    Failure,
-    Process,
-    cpu_seconds,
-    free_ports,
-    listens,
-    scratch,
-    wait,
-)
+from litefs_tools.harness.processes import Process, cpu_seconds, free_ports, listens, scratch
 from litefs_tools.harness.programs import HYPER_FLOOR, compiled, need, output
 from litefs_tools.harness.report import number
+from litefs_tools.harness.waiting import LONG_PATIENCE, SHORT_PAUSE, wait_for
 
 from . import directories
 from .gated import PRIMARY, SCHEMA, WRITE, Clients, Site, busy_app, command, together
@@ -108,7 +102,7 @@ def with_floor(of_primary: Path) -> Iterator[Payers]:
         with closing(sqlite3.connect(db := mount.path / "app.db")) as first:
             first.executescript(SCHEMA)
         program = stack.enter_context(Process(command(db, target), top / "errors"))
-        wait("the program", partial(listens, target))
+        wait_for("the program", partial(listens, target), LONG_PATIENCE, pause=SHORT_PAUSE)
         replicas = [start("replica", other, top / str(other)) for other in others]
         primary = start("primary", port, top / "data", target, *others)
         pids = [it.child.pid for it in (primary, replicas[0], program)]
@@ -216,7 +210,7 @@ def reads(options: Options) -> None:
         floor = [need(HYPER_FLOOR), ports["hyper alone"], target]
         stack.enter_context(Process(floor, site.top / "hyper.log"))
         for name, port in ports.items():
-            wait(name, partial(listens, port))
+            wait_for(name, partial(listens, port), LONG_PATIENCE, pause=SHORT_PAUSE)
         ports |= {name: it.port(1) for name, it in sites.items()}
         for port in ports.values():
             read_rate(port, 10)

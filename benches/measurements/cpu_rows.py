@@ -4,7 +4,7 @@ import sqlite3
 import subprocess
 
 from litefs_tools.harness import report
-from litefs_tools.harness.processes import Failure
+from litefs_tools.harness.errors import Failure
 
 from . import cpu, crowds, sizes, sockets
 from .options import Options

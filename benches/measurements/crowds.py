@@ -11,8 +11,8 @@ from statistics import median
 
 from litefs_tools.harness import report
 from litefs_tools.harness.machines import Machine
-from litefs_tools.harness.processes import wait
 from litefs_tools.harness.report import number
+from litefs_tools.harness.waiting import LONG_PATIENCE, SHORT_PAUSE, wait_for
 
 from .capped import MEMORY_MB, ROWS, anonymous_mb, peak_mb
 from .cpu import WARM_COUNT, WARM_SECONDS, ask_at_pace, connect, shares, site_of
@@ -64,7 +64,12 @@ def tenants(options: Options) -> None:
                 with closing(sqlite3.connect(path)) as db:
                     db.execute(f"PRAGMA user_version = {int(time.monotonic())}")
             time.sleep(ASLEEP_SECONDS)
-            wait("rest", lambda: max(shares(everyone, partial(time.sleep, 2))) < 0.05)
+            wait_for(
+                "rest",
+                lambda: max(shares(everyone, partial(time.sleep, 2))) < 0.05,
+                LONG_PATIENCE,
+                pause=SHORT_PAUSE,
+            )
             costs = [*compare(one, many, "GET", PACE), *compare(one, many, "POST", PACE // 5)]
             idle = shares([many.primary.process.child.pid], partial(time.sleep, 10))[0]
             report.row(name, *map(number, [*costs, 100 * idle]))
@@ -105,7 +110,7 @@ def fall_behind(site: Site, stack: ExitStack) -> None:
     for db in dbs * 10:
         db.execute(ROWS, [10])
     replica.start()
-    wait("the replica", replica.is_ready)
+    wait_for("the replica", replica.is_ready, LONG_PATIENCE, pause=SHORT_PAUSE)
     for name in names:
         replica.catch_up(site.primary, name)
 

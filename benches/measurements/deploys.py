@@ -17,7 +17,7 @@ from dataclasses import dataclass
 
 from litefs_tools.harness import report
 from litefs_tools.harness.distance import region_of
-from litefs_tools.harness.processes import Failure
+from litefs_tools.harness.errors import Failure
 
 from . import outages
 from .options import Options
@@ -64,10 +64,10 @@ class Platform:
             site.nodes[node].check_is_running()
             return site.ask(node, "/litefs/health").status == 200
 
-        site.wait(f"{new} to be healthy", lambda: all(map(is_healthy, new)))
+        site.wait_for(f"{new} to be healthy", lambda: all(map(is_healthy, new)))
         with self.lock:
             self.serving.update(zip(regions, new, strict=True))
-        site.wait("the last responses", lambda: not any(self.under_way[node] for node in old))
+        site.wait_for("the last responses", lambda: not any(self.under_way[node] for node in old))
         site.destroy(old)
 
     @contextmanager
@@ -113,7 +113,7 @@ def successor(node: str) -> str:
 def measure(platform: Platform, title: str, steps: Sequence[Sequence[str]]) -> None:
     site, times = platform.site, []
     with platform.users() as writes:
-        site.wait("writes", lambda: len(writes) >= len(REGIONS))
+        site.wait_for("writes", lambda: len(writes) >= len(REGIONS))
         for regions in steps:
             began = time.monotonic()
             platform.replace(regions)
@@ -123,7 +123,7 @@ def measure(platform: Platform, title: str, steps: Sequence[Sequence[str]]) -> N
                 refused = sum(write.response.status != 200 for write in writes)
                 print(f"{now}; {refused} of {len(writes)} refused", file=sys.stderr)
         count = len(writes)
-        site.wait("writes", lambda: len(writes) >= count + 2 * len(REGIONS))
+        site.wait_for("writes", lambda: len(writes) >= count + 2 * len(REGIONS))
     good = [write.body for write in writes if write.response.status == 200]
     bad = [write.response for write in writes if write.response.status != 200]
     stored = platform.stored()

@@ -6,9 +6,11 @@ from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
+from litefs_tools.harness.errors import Failure
 from litefs_tools.harness.nodes import WITHOUT_PASSTHROUGH, Cluster
-from litefs_tools.harness.processes import Failure, Process, scratch, unmount, wait
+from litefs_tools.harness.processes import Process, scratch, unmount
 from litefs_tools.harness.programs import compiled
+from litefs_tools.harness.waiting import LONG_PATIENCE, SHORT_PAUSE, wait_for
 
 # What `--floor` adds: `floor-` and the arguments of benches/fuse_floor.c.
 FLOORS = ["floor-passthrough", "floor-writeback"]
@@ -74,7 +76,7 @@ def primary(cluster: Cluster, name: str, has_replica: bool) -> Directory:
     if not has_replica:
         return Directory(cluster.primary.mount, title)
     replica = cluster.add_replica()
-    wait("the replica", replica.is_ready)
+    wait_for("the replica", replica.is_ready, LONG_PATIENCE, pause=SHORT_PAUSE)
     return Directory(cluster.primary.mount, title, replica.mount)
 
 

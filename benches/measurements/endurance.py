@@ -9,9 +9,11 @@ from contextlib import ExitStack
 from shutil import disk_usage
 
 from litefs_tools.harness import report
+from litefs_tools.harness.errors import Failure
 from litefs_tools.harness.nodes import Cluster, Settings
-from litefs_tools.harness.processes import Failure, stop, wait
+from litefs_tools.harness.processes import stop
 from litefs_tools.harness.report import number
+from litefs_tools.harness.waiting import LONG_PATIENCE, wait_for
 
 from .capped import ROWS, VARIANTS, anonymous_mb, by_role, capped, connect_readers, peak_mb
 from .growth import DB, connect
@@ -99,9 +101,9 @@ def fail_over(cluster: Cluster) -> None:
     old.process.child.kill()
     stop([old.process])
     others = [node for node in cluster.nodes if node is not old]
-    wait("another primary", lambda: any(node.is_primary() for node in others), 0.05)
+    wait_for("another primary", lambda: any(node.is_primary() for node in others), LONG_PATIENCE)
     old.start()
-    wait("the former primary", cluster.is_formed, 0.05)
+    wait_for("the former primary", cluster.is_formed, LONG_PATIENCE)
 
 
 class Tally:
@@ -114,7 +116,7 @@ class Tally:
     def write(self, cluster: Cluster, pace: Iterator[None], statement: str) -> None:
         """Runs a statement with a random row at each tick, on whichever node is the primary."""
         while not self.write_until_error(cluster, pace, statement):
-            wait("a primary", cluster.is_formed, 0.05)
+            wait_for("a primary", cluster.is_formed, LONG_PATIENCE)
 
     def write_until_error(self, cluster: Cluster, pace: Iterator[None], statement: str) -> bool:
         """Returns whether the ticks have ended."""

@@ -14,10 +14,12 @@ from pathlib import Path
 from statistics import median, quantiles
 
 from litefs_tools.harness import report
+from litefs_tools.harness.errors import Failure
 from litefs_tools.harness.nodes import WITHOUT_PASSTHROUGH, Cluster, Node, Settings
-from litefs_tools.harness.processes import Failure, free_ports, scratch, seconds, wait
+from litefs_tools.harness.processes import free_ports, scratch, seconds
 from litefs_tools.harness.programs import output
 from litefs_tools.harness.report import number
+from litefs_tools.harness.waiting import LONG_PATIENCE, SHORT_PAUSE, wait_for
 
 from . import directories
 from .capped import MEMORY_MB, by_role, capped, catch_up, peak_mb
@@ -107,7 +109,7 @@ def reads(options: Options) -> None:
 def start_seconds(node: Node) -> float:
     node.stop()
     node.start()
-    return seconds(lambda: wait("the start", node.is_ready))
+    return seconds(lambda: wait_for("the start", node.is_ready, LONG_PATIENCE, pause=SHORT_PAUSE))
 
 
 def many(options: Options) -> None:
@@ -122,7 +124,12 @@ def many(options: Options) -> None:
                 file.write(os.urandom(10_000))
                 closes.append(1000 * seconds(file.close))
         catch_up(cluster, TABLE)
-        wait("the last file", (replica.mount / f"up/{(MANY - 1) // 1000}/{MANY - 1}").exists)
+        wait_for(
+            "the last file",
+            (replica.mount / f"up/{(MANY - 1) // 1000}/{MANY - 1}").exists,
+            LONG_PATIENCE,
+            pause=SHORT_PAUSE,
+        )
         slow = quantiles(closes, n=100)[98]
         report.row("a close, ms: median; 99 %", f"{number(median(closes))}; {number(slow)}")
         for name, node, empty in zip(
@@ -149,7 +156,7 @@ def large(options: Options) -> None:
             return all((node.mount / "up/large").exists() for node in cluster.nodes)
 
         took = seconds(lambda: write_large(cluster.primary.mount / "up/large", mib))
-        took += seconds(lambda: wait("the file", are_placed, 0.1))
+        took += seconds(lambda: wait_for("the file", are_placed, LONG_PATIENCE, pause=0.1))
         report.row("seconds until all nodes have it", number(took))
         report.row("the daemon's peak memory, MB", by_role(cluster, peak_mb))
         report.row("its child processes, MB", by_role(cluster, scribe_mb))
@@ -183,7 +190,12 @@ def far(options: Options) -> None:
             def upload(name: str, mib: int) -> None:
                 write_large(site.mount(site.home) / "up" / name, mib)
                 for region in site.regions:
-                    wait(f"{name} in {region}", (site.mount(region) / "up" / name).exists, 0.1)
+                    wait_for(
+                        f"{name} in {region}",
+                        (site.mount(region) / "up" / name).exists,
+                        LONG_PATIENCE,
+                        pause=0.1,
+                    )
                 site.command(site.home, "backup", "now").check_returncode()
 
             def bytes_so_far() -> list[int]:
@@ -203,7 +215,7 @@ def far(options: Options) -> None:
                 sizes.append(used_bytes(store))
                 return sizes[-5:] == sizes[-1:] * 5
 
-            wait("the backup to rest", is_backup_quiet, 2)
+            wait_for("the backup to rest", is_backup_quiet, LONG_PATIENCE, pause=2)
             marks = [bytes_so_far()]
             for no in range(PICTURE_COUNT):
                 upload(f"picture{no}", 1)

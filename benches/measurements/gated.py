@@ -12,8 +12,9 @@ from dataclasses import dataclass, field
 from statistics import median
 
 from litefs_tools.harness import report
+from litefs_tools.harness.errors import Failure
 from litefs_tools.harness.nodes import Cluster, Node, Settings
-from litefs_tools.harness.processes import Failure, scratch
+from litefs_tools.harness.processes import scratch
 from litefs_tools.harness.programs import compiled
 
 from .options import Options

@@ -15,9 +15,11 @@ from pathlib import Path
 from statistics import mean
 
 from litefs_tools.harness import report
+from litefs_tools.harness.errors import Failure
 from litefs_tools.harness.nodes import Cluster, Node
-from litefs_tools.harness.processes import Failure, scratch, seconds, stop, wait
+from litefs_tools.harness.processes import scratch, seconds, stop
 from litefs_tools.harness.report import number
+from litefs_tools.harness.waiting import LONG_PATIENCE, SHORT_PAUSE, wait_for
 
 from . import sqlbench
 from .options import Options
@@ -66,7 +68,7 @@ def restart_seconds(primary: Node, is_killed: bool = False) -> float:
     stop([primary.process])
     start = time.perf_counter()
     primary.start()
-    wait("the primary's restart", primary.is_primary)
+    wait_for("the primary's restart", primary.is_primary, LONG_PATIENCE, pause=SHORT_PAUSE)
     with connect(primary.mount / DB) as db:
         db.execute("insert into t(k) values(0)")
         return time.perf_counter() - start
@@ -118,7 +120,10 @@ def copy(primary: Node, replica: Node) -> tuple[float, float]:
     """Returns the seconds until a new replica has the database, and a writer's rate meanwhile."""
     rates: list[float] = []
     with ThreadPoolExecutor() as pool:
-        copied = pool.submit(seconds, lambda: wait("the copy", lambda: replica.position(DB), 0.02))
+        copied = pool.submit(
+            seconds,
+            lambda: wait_for("the copy", lambda: replica.position(DB), LONG_PATIENCE, pause=0.02),
+        )
         while not rates or not copied.done():
             rates.append(insert_rate(primary, 0.5))
     replica.catch_up(primary, DB)
@@ -137,7 +142,7 @@ def databases(cluster: Cluster, steps: list[int], duration: float) -> None:
         "restart, s",
     )
     nodes = primary, replica = cluster.primary, cluster.add_replica()
-    wait("the replica", replica.is_ready)
+    wait_for("the replica", replica.is_ready, LONG_PATIENCE, pause=SHORT_PAUSE)
     names = [DB, *(f"{index}.db" for index in range(1, steps[-1]))]
     for before, count in zip([0, *steps], steps, strict=False):
         each_ms = seconds(partial(create, primary, replica, names[before:count])) * 1000
@@ -175,7 +180,7 @@ def replicas(cluster: Cluster, steps: list[int], duration: float) -> None:
     primary = cluster.primary
     for count in steps:
         while len(cluster.nodes) <= count:
-            wait("a replica", cluster.add_replica().is_ready)
+            wait_for("a replica", cluster.add_replica().is_ready, LONG_PATIENCE, pause=SHORT_PAUSE)
         followers = cluster.nodes[1:]
         os.sync()
         rate = insert_rate(primary, duration)

@@ -17,8 +17,9 @@ import tomllib
 from pathlib import Path
 
 from litefs_tools.harness import report
+from litefs_tools.harness.errors import Failure
 from litefs_tools.harness.paths import BENCHES, TARGET, TOP
-from litefs_tools.harness.processes import Failure, scratch
+from litefs_tools.harness.processes import scratch
 from litefs_tools.harness.programs import output
 
 PROGRAM = TARGET / "debug/examples/hot_paths"

@@ -16,8 +16,8 @@ from pathlib import Path
 from typing import NamedTuple
 
 from litefs_tools.harness import report
+from litefs_tools.harness.errors import Failure
 from litefs_tools.harness.paths import TOP
-from litefs_tools.harness.processes import Failure
 from litefs_tools.harness.programs import output
 
 PAGES = ["docs/reference/benchmarks.md", "docs/internals/performance.md"]

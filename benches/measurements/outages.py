@@ -75,7 +75,7 @@ def failover(site: Site, is_cut: bool) -> Outage:
     site.restore()
     old, others = site.home, site.regions[1:]
     with steady_users(site, others) as responses:
-        site.wait("writes", lambda: len(acknowledged(responses, [old])) >= max(6, len(others)))
+        site.wait_for("writes", lambda: len(acknowledged(responses, [old])) >= max(6, len(others)))
         began = time.monotonic()
         if is_cut:
             site.network.tell("isolate", old)
@@ -86,7 +86,7 @@ def failover(site: Site, is_cut: bool) -> Outage:
             served = [r for r in responses if acknowledged([r], others)]
             return {response.user for response in served} == set(others)
 
-        site.wait("writes after the fault", all_are_served)
+        site.wait_for("writes after the fault", all_are_served)
         site.network.tell("heal")
     errors: Counter[str] = Counter()
     for response in (r for r in responses if r.status != 200):
@@ -103,10 +103,10 @@ def handoff(site: Site, old: str, new: str) -> Outage:
     """Measures the longest time between acknowledged writes of users next to both nodes."""
     epoch = site.api(old, "/v1/cluster")["epoch"]
     with eager_users(site, [old, new]) as responses:
-        site.wait("writes", lambda: acknowledged(responses, site.regions))
+        site.wait_for("writes", lambda: acknowledged(responses, site.regions))
         command = site.command(old, "handoff", "--to", new)
         ended = time.monotonic()
-        site.wait("writes", lambda: acknowledged(responses, site.regions)[-1] > ended)
+        site.wait_for("writes", lambda: acknowledged(responses, site.regions)[-1] > ended)
     errors = Counter(name(response) for response in responses if response.status != 200)
     primary = site.primary()
     election_count = site.api(primary, "/v1/cluster")["epoch"] - epoch

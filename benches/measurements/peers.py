@@ -8,7 +8,8 @@ import os
 from collections import defaultdict
 
 from litefs_tools.harness import report
-from litefs_tools.harness.processes import Failure, scratch
+from litefs_tools.harness.errors import Failure
+from litefs_tools.harness.processes import scratch
 from litefs_tools.harness.report import number
 
 from . import sqlbench

@@ -8,17 +8,19 @@ import argparse
 import os
 import re
 import shutil
-import socket
 import sqlite3
 import statistics
 import sys
 from contextlib import ExitStack, closing
+from functools import partial
 from pathlib import Path
 
+from litefs_tools.harness.errors import Failure
 from litefs_tools.harness.nodes import HTTP, Node
 from litefs_tools.harness.paths import TARGET
-from litefs_tools.harness.processes import Failure, Process, free_ports, scratch, wait
+from litefs_tools.harness.processes import Process, free_ports, listens, scratch
 from litefs_tools.harness.programs import need, output
+from litefs_tools.harness.waiting import LONG_PATIENCE, SHORT_PAUSE, wait_for
 
 NGINX = """
 worker_processes 1; daemon off; pid nginx.pid; %(user)s
@@ -43,11 +45,6 @@ def tool(name: str) -> str:
     return found
 
 
-def wait_for_port(port: int) -> None:
-    with socket.socket() as client:
-        wait(f"port {port}", lambda: client.connect_ex(("127.0.0.1", port)) == 0, 0.05, 20)
-
-
 def start(top: Path, stack: ExitStack) -> dict[str, list[str]]:
     """Starts the program and two nodes. Returns the arguments of wrk for each row."""
     litefs = need(Path(os.environ.get("LITEFS", TARGET / "measure/litefs")))
@@ -63,9 +60,9 @@ def start(top: Path, stack: ExitStack) -> dict[str, list[str]]:
         node.configure_static(primary, {"proxy": proxy})
         stack.callback(node.stop)
         node.start()
-        wait(f"the {node.name}", node.is_ready)
+        wait_for(f"the {node.name}", node.is_ready, LONG_PATIENCE, pause=SHORT_PAUSE)
     for port in [app, *ports]:
-        wait_for_port(port)
+        wait_for(f"port {port}", partial(listens, port), 20)
     # The database stays open, as in a program.
     db = stack.enter_context(closing(sqlite3.connect(primary.mount / "app.db")))
     db.executescript("PRAGMA journal_mode=wal; CREATE TABLE t(v); INSERT INTO t VALUES(1)")

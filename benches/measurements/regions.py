@@ -12,8 +12,9 @@ from concurrent.futures import ThreadPoolExecutor
 from statistics import median
 
 from litefs_tools.harness import report
+from litefs_tools.harness.errors import Failure
 from litefs_tools.harness.paths import BENCHES, TARGET, TOP
-from litefs_tools.harness.processes import Failure, Process
+from litefs_tools.harness.processes import Process
 from litefs_tools.harness.programs import need
 
 from . import outages

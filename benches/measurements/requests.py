@@ -12,7 +12,8 @@ from contextlib import ExitStack
 from pathlib import Path
 
 from litefs_tools.harness import report
-from litefs_tools.harness.processes import Failure, Process, scratch
+from litefs_tools.harness.errors import Failure
+from litefs_tools.harness.processes import Process, scratch
 from litefs_tools.harness.programs import compiled
 
 from . import sqlbench

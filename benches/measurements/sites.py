@@ -15,10 +15,12 @@ from pathlib import Path
 from typing import Any
 
 from litefs_tools.harness.distance import Distance, Network
+from litefs_tools.harness.errors import Failure
 from litefs_tools.harness.nodes import Node
 from litefs_tools.harness.paths import TARGET
-from litefs_tools.harness.processes import Failure, Process, scratch, stop, wait
+from litefs_tools.harness.processes import Process, scratch, stop
 from litefs_tools.harness.programs import need
+from litefs_tools.harness.waiting import wait_for
 
 from .options import Options
 
@@ -163,11 +165,11 @@ class Site:
             found.extend(name for name in self.nodes if self.api(name, "/info").get("isPrimary"))
             return bool(found)
 
-        self.wait("a primary", is_found)
+        self.wait_for("a primary", is_found)
         return found[0]
 
-    def wait(self, what: str, is_so: Callable[[], object]) -> None:
-        wait(f"{what} in {self.layout.name}", is_so, 0.1, PATIENCE)
+    def wait_for(self, what: str, is_so: Callable[[], object]) -> None:
+        wait_for(f"{what} in {self.layout.name}", is_so, PATIENCE, pause=0.1)
 
     def restore(self) -> None:
         """Returns once all nodes run and are healthy, and the first voter is the primary."""
@@ -194,9 +196,9 @@ class Site:
                 time.sleep(2)
             return self.primary() == self.home
 
-        self.wait("all voters", all_vote)
-        self.wait("healthy nodes", are_healthy)
-        self.wait(f"the primary to move to {self.home}", is_at_home)
+        self.wait_for("all voters", all_vote)
+        self.wait_for("healthy nodes", are_healthy)
+        self.wait_for(f"the primary to move to {self.home}", is_at_home)
         # A standby is no part of a majority.
         self.distance.voters = [
             it["hostname"] for it in self.api(self.home, "/v1/cluster")["voters"]
@@ -213,7 +215,7 @@ class Site:
                 return {(self.mount(name) / "app.db-pos").read_text() for name in self.nodes}
             return set()
 
-        self.wait("replicas to catch up", lambda: len(positions()) == 1)
+        self.wait_for("replicas to catch up", lambda: len(positions()) == 1)
 
     def end(self) -> None:
         for region in list(self.nodes):

@@ -7,8 +7,8 @@ from pathlib import Path
 from statistics import median
 
 from litefs_tools.harness import report
+from litefs_tools.harness.errors import Failure
 from litefs_tools.harness.machines import Machine
-from litefs_tools.harness.processes import Failure
 from litefs_tools.harness.report import number
 
 from .cpu import REST_SECONDS, SIXTEENTH, Site, ask_at_pace, connect, shares, site_of

@@ -12,7 +12,8 @@ from contextlib import ExitStack, closing
 from pathlib import Path
 
 from litefs_tools.harness.nodes import Cluster
-from litefs_tools.harness.processes import Process, scratch, wait
+from litefs_tools.harness.processes import Process, scratch
+from litefs_tools.harness.waiting import wait_for
 
 SLOW_SYNCS = """
 #include <sys/syscall.h>
@@ -65,7 +66,7 @@ def measure(cluster: Cluster, names: list[str], switch: Path, stack: ExitStack) 
 
     old.process.child.kill()
     began = time.monotonic()
-    wait("a failover", are_all_writable, 0.01, 60)
+    wait_for("a failover", are_all_writable, 60, pause=0.01)
     return time.monotonic() - began
 
 

@@ -14,9 +14,11 @@ from functools import partial
 from pathlib import Path
 
 from litefs_tools.harness import report
+from litefs_tools.harness.errors import Failure
 from litefs_tools.harness.nodes import HTTP, Cluster, Node
-from litefs_tools.harness.processes import Failure, scratch, seconds, stop, wait
+from litefs_tools.harness.processes import scratch, seconds, stop
 from litefs_tools.harness.report import number
+from litefs_tools.harness.waiting import LONG_PATIENCE, SHORT_PAUSE, wait_for
 
 from .capped import SETTLING, anonymous_mb, by_role, catch_up
 from .growth import connect
@@ -56,7 +58,7 @@ def idle_databases(options: Options) -> None:
                 list(pool.map(partial(create, cluster), range(before, count)))
             catch_up(cluster, f"{count - 1}.db")
             time.sleep(SAVING)
-            wait("a primary", cluster.is_formed, 0.1)
+            wait_for("a primary", cluster.is_formed, LONG_PATIENCE, pause=0.1)
             report.row(number(count), *idle_cells(cluster), *change_cells(cluster))
 
 
@@ -69,11 +71,11 @@ def create(cluster: Cluster, index: int) -> None:
                 db.execute("create table if not exists t(v)")
                 db.execute("insert into t values(randomblob(20000))")
         except sqlite3.OperationalError:
-            wait("a primary", cluster.is_formed, 0.1)
+            wait_for("a primary", cluster.is_formed, LONG_PATIENCE, pause=0.1)
             return False
         return True
 
-    wait(f"{index}.db", is_made)
+    wait_for(f"{index}.db", is_made, LONG_PATIENCE, pause=SHORT_PAUSE)
 
 
 def idle_cells(cluster: Cluster) -> list[str]:
@@ -97,7 +99,7 @@ def wake_ups(node: Node) -> int:
 
 def change_cells(cluster: Cluster) -> list[str]:
     """Measures a handoff, a failover, and the start of the node that was killed for it."""
-    wait("a primary", cluster.is_formed, 0.1)
+    wait_for("a primary", cluster.is_formed, LONG_PATIENCE, pause=0.1)
     command = [str(cluster.litefs), "handoff", "-url", cluster.primary.url]
     others = [node for node in cluster.nodes if node is not cluster.primary]
 
@@ -106,7 +108,7 @@ def change_cells(cluster: Cluster) -> list[str]:
         commit_on_next_primary(cluster, others)
 
     handoff = timed(cluster.nodes, hand_off)
-    wait("all voters", cluster.is_formed, 0.02)
+    wait_for("all voters", cluster.is_formed, LONG_PATIENCE, pause=0.02)
     time.sleep(SETTLING)
 
     killed = cluster.primary
@@ -117,18 +119,23 @@ def change_cells(cluster: Cluster) -> list[str]:
     time.sleep(SETTLING)
 
     def start() -> None:
-        wait("the start", killed.is_ready, 0.02)
+        wait_for("the start", killed.is_ready, LONG_PATIENCE, pause=0.02)
         killed.catch_up(cluster.primary, IN_USE)
 
     killed.start()
     started = timed([killed], start)
-    wait("all voters", cluster.is_formed, 0.02)
+    wait_for("all voters", cluster.is_formed, LONG_PATIENCE, pause=0.02)
     return [handoff, failover, started]
 
 
 def commit_on_next_primary(cluster: Cluster, nodes: list[Node]) -> None:
     """Returns once one of `nodes` has taken a commit, and the others of them show it."""
-    wait("the next primary", lambda: any(node.is_primary() for node in nodes), 0.01)
+    wait_for(
+        "the next primary",
+        lambda: any(node.is_primary() for node in nodes),
+        LONG_PATIENCE,
+        pause=0.01,
+    )
     cluster.primary = next(node for node in nodes if node.is_primary())
     with connect(cluster.primary.mount / IN_USE) as db:
         db.execute("insert into t values(0)")

@@ -9,8 +9,9 @@ from pathlib import Path
 from statistics import median
 
 from litefs_tools.harness import report
+from litefs_tools.harness.errors import Failure
 from litefs_tools.harness.nodes import Node, Settings
-from litefs_tools.harness.processes import Failure, scratch
+from litefs_tools.harness.processes import scratch
 from litefs_tools.harness.programs import output
 from litefs_tools.harness.report import number
 

@@ -11,7 +11,7 @@ from math import comb
 from statistics import median
 
 from litefs_tools.harness import report
-from litefs_tools.harness.processes import Failure
+from litefs_tools.harness.errors import Failure
 
 from . import sqlbench
 from .directories import Directory, opened

@@ -6,7 +6,7 @@ from pathlib import Path
 from statistics import median
 from typing import NamedTuple
 
-from litefs_tools.harness.processes import Failure
+from litefs_tools.harness.errors import Failure
 from litefs_tools.harness.programs import compiled
 
 # What one operation is, by the name that sqlbench prints.

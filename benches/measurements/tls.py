@@ -13,7 +13,8 @@ from contextlib import closing
 from pathlib import Path
 
 from litefs_tools.harness.nodes import Cluster
-from litefs_tools.harness.processes import scratch, seconds, wait
+from litefs_tools.harness.processes import scratch, seconds
+from litefs_tools.harness.waiting import LONG_PATIENCE, wait_for
 
 COMMITS = 2000
 
@@ -29,7 +30,12 @@ def lag_ms(writer: sqlite3.Connection, replica: Path) -> float:
         def insert_and_see() -> None:
             row = writer.execute("INSERT INTO t VALUES(1)").lastrowid
             newest = "SELECT max(rowid) FROM t"
-            wait("a row", lambda: reader.execute(newest).fetchall() == [(row,)], 0.00002)
+            wait_for(
+                "a row",
+                lambda: reader.execute(newest).fetchall() == [(row,)],
+                LONG_PATIENCE,
+                pause=0.00002,
+            )
 
         times = []
         for _ in range(COMMITS // 10):

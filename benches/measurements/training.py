@@ -10,8 +10,9 @@ import time
 from contextlib import closing
 from pathlib import Path
 
+from litefs_tools.harness.errors import Failure
 from litefs_tools.harness.nodes import WITHOUT_PASSTHROUGH, Settings
-from litefs_tools.harness.processes import Failure, scratch
+from litefs_tools.harness.processes import scratch
 from litefs_tools.harness.programs import output
 
 from .backup_nodes import command as backup

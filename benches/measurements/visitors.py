@@ -13,7 +13,7 @@ from itertools import combinations
 from statistics import median
 
 from litefs_tools.harness import report
-from litefs_tools.harness.processes import Failure
+from litefs_tools.harness.errors import Failure
 
 from .options import Options
 from .regions import NOTES, THREE, good

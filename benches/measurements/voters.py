@@ -29,7 +29,7 @@ def voters(site: Site) -> set[str]:
 
 def settle(site: Site) -> None:
     site.restore()
-    site.wait("the nearest node's vote", lambda: site.regions[1] in voters(site))
+    site.wait_for("the nearest node's vote", lambda: site.regions[1] in voters(site))
     time.sleep(INHERITED)
     site.distance.voters = sorted(voters(site))
 
@@ -49,12 +49,12 @@ def cut_voter(site: Site) -> Outage:
     """Measures from the cut of a voter until three other nodes vote."""
     site.restore()
     lost = site.regions[1]
-    site.wait("the nearest node's vote", lambda: lost in voters(site))
+    site.wait_for("the nearest node's vote", lambda: lost in voters(site))
     with outages.steady_users(site, [name for name in site.regions if name != lost]) as responses:
-        site.wait("writes", lambda: len(responses) > 20)
+        site.wait_for("writes", lambda: len(responses) > 20)
         began = time.monotonic()
         site.network.tell("isolate", lost)
-        site.wait("three voters", lambda: len(voters(site) - {lost}) == 3)
+        site.wait_for("three voters", lambda: len(voters(site) - {lost}) == 3)
         seconds = time.monotonic() - began
     return Outage(seconds, 0, Counter(outages.name(it) for it in responses if it.status != 200))
 

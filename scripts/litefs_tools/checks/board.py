@@ -18,8 +18,9 @@ from typing import Any
 
 from litefs_tools.harness.checks import Outcomes, exit_on_sigterm, skip_all, why_no_mount
 from litefs_tools.harness.dev import Dev, running_dev
+from litefs_tools.harness.errors import Failure
 from litefs_tools.harness.paths import TOP
-from litefs_tools.harness.processes import Failure, scratch
+from litefs_tools.harness.processes import scratch
 
 PYTHON = TOP / "target/tools/apps/python/bin/python"
 REGIONS = "--regions cdg,lhr,ams --followers iad,sin,syd"

@@ -16,12 +16,14 @@ from contextlib import ExitStack, closing, contextmanager
 from datetime import UTC, datetime
 from pathlib import Path
 
-from litefs_tools.harness.checks import Outcomes, exit_on_sigterm, retry, skip_all
+from litefs_tools.harness.checks import Outcomes, exit_on_sigterm, skip_all
 from litefs_tools.harness.commands import run
+from litefs_tools.harness.errors import Failure
 from litefs_tools.harness.machines import Machine
 from litefs_tools.harness.nodes import HTTP, Cluster, Node, Settings
 from litefs_tools.harness.paths import TOP
-from litefs_tools.harness.processes import Failure, scratch, wait
+from litefs_tools.harness.processes import scratch
+from litefs_tools.harness.waiting import LONG_PATIENCE, SHORT_PAUSE, wait_for
 
 NOTES = TOP / "benches/notes.py"
 MB = 10**6
@@ -45,7 +47,12 @@ class Site:
         cluster = Cluster(litefs, top, 3, settings, machine=Machine(256, volume_mb), own=notes)
         self.nodes = stack.enter_context(cluster).nodes
         self.proxies = [f"127.0.0.1:{it.proxy_port}" for it in self.nodes]
-        wait("files", lambda: all("files are replic" in it.process.logged() for it in self.nodes))
+        wait_for(
+            "files",
+            lambda: all("files are replic" in it.process.logged() for it in self.nodes),
+            LONG_PATIENCE,
+            pause=SHORT_PAUSE,
+        )
         self.primary, self.replica = cluster.find_primary(), cluster.replicas()[0]
         with closing(sqlite3.connect(self.primary.mount / "app.db")) as db:
             db.execute("PRAGMA journal_mode=wal")
@@ -80,7 +87,12 @@ class Site:
     def expect(self, sums: dict[str, int]) -> None:
         dirs = [it.mount / "up" for it in self.nodes]
         names = set(sums)
-        wait("the files", lambda: all({f.name for f in it.iterdir()} == names for it in dirs), 0.2)
+        wait_for(
+            "the files",
+            lambda: all({f.name for f in it.iterdir()} == names for it in dirs),
+            LONG_PATIENCE,
+            pause=0.2,
+        )
         for path in (it / name for it in dirs for name in sums):
             if zlib.crc32(path.read_bytes()) != sums[path.name]:
                 raise Failure(f"{path} has other bytes")
@@ -93,7 +105,9 @@ class Site:
         def is_free(node: Node) -> bool:
             return node.ask("/v1/cluster").get("room", {}).get("tableBytes", 9 * MB) < 4 * MB
 
-        wait("the room to come back", lambda: all(map(is_free, self.nodes)), 0.5)
+        wait_for(
+            "the room to come back", lambda: all(map(is_free, self.nodes)), LONG_PATIENCE, pause=0.5
+        )
 
     @contextmanager
     def visited(self) -> Iterator[None]:
@@ -140,7 +154,7 @@ def volumes(site: Site) -> None:
     print(f"the restore took {time.monotonic() - began:.0f} s")
     with site.visited():
         site.expect(first)
-        retry("health", site.is_healthy, 1, 300)
+        wait_for("health", site.is_healthy, 300, pause=1, despite=Failure)
         site.remove_all()
         last = site.fill(site.replica)
         site.expect(last)
@@ -158,7 +172,12 @@ def resumable(site: Site) -> None:
         for _ in range(size_mb // piece_mb):
             with (site.up / "a").open("ab") as file:
                 file.writelines(os.urandom(MB) for _ in range(piece_mb))
-            wait("it", lambda: copy.exists() and copy.stat().st_size == length())
+            wait_for(
+                "it",
+                lambda: copy.exists() and copy.stat().st_size == length(),
+                LONG_PATIENCE,
+                pause=SHORT_PAUSE,
+            )
         count = int(counters.read_text().split()[3]) - before
         site.expect({"a": zlib.crc32((site.up / "a").read_bytes())})
         site.remove_all()

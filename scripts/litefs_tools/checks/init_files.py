@@ -13,29 +13,24 @@ import subprocess
 import sys
 import time
 import tomllib
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
 from litefs_tools.harness import commands
-from litefs_tools.harness.checks import (
-    Outcomes,
-    confine,
-    exit_on_sigterm,
-    expect,
-    need,
-    need_root,
-    retry,
-)
+from litefs_tools.harness.checks import Outcomes, exit_on_sigterm, need, need_root
+from litefs_tools.harness.errors import Failure, expect
+from litefs_tools.harness.namespaces import confine
 from litefs_tools.harness.paths import TOP
-from litefs_tools.harness.processes import Failure, free_port, scratch
+from litefs_tools.harness.processes import free_port, scratch
+from litefs_tools.harness.waiting import wait_for
 
 TOOLS = TOP / "target/tools/init"
 PACKAGES = {
     "quick": {"docker-compose": "docker-compose", "helm": "kubernetes-helm"},
     "all": {"kube-apiserver": "kubernetes-server", "kubectl": "kubernetes-client", "etcd": "etcd"},
 }
-PATIENCE_SECONDS = 180
+PATIENCE = 180  # seconds
 # A database's name that each format would like to interpret.
 ODD_NAME = "a \"b' $HOME $(c) %h {{ d }} #é\\.db"
 ODD_PATH = f"/litefs/{ODD_NAME}"
@@ -87,11 +82,7 @@ printf 'Content-Type: text/plain\\r\\n\\r\\n%s %s' "$(id -u)" "$(sql 'select sum
 
 
 def run(*command: str | Path, **options: Any) -> str:
-    return commands.run(*command, **{"timeout": PATIENCE_SECONDS, **options}).strip()
-
-
-def wait_for(what: str, holds: Callable[[], object]) -> None:
-    retry(what, holds, 0.5, PATIENCE_SECONDS)
+    return commands.run(*command, **{"timeout": PATIENCE, **options}).strip()
 
 
 def write(files: dict[str, str]) -> None:
@@ -221,7 +212,13 @@ def api_server() -> Iterator[list[str]]:
         server("etcd", *etcd, f"--listen-peer-urls=http://127.0.0.1:{peer}"),
         server("kube-apiserver", *api),
     ):
-        wait_for("the API server", lambda: run(*kubectl, "get", "namespace/default"))
+        wait_for(
+            "the API server",
+            lambda: run(*kubectl, "get", "namespace/default"),
+            PATIENCE,
+            pause=0.5,
+            despite=Failure,
+        )
         yield kubectl
 
 
@@ -323,7 +320,13 @@ def three_containers_migrate_and_survive_a_kill(litefs: Path) -> None:
 
         def start(*names: str) -> None:
             podman("start", *names)
-            wait_for("health", lambda: all(ask(name, "/litefs/health") for name in addresses))
+            wait_for(
+                "health",
+                lambda: all(ask(name, "/litefs/health") for name in addresses),
+                PATIENCE,
+                pause=0.5,
+                despite=Failure,
+            )
 
         def primary() -> str:
             has_role = "test -e /litefs/.primary || echo yes"

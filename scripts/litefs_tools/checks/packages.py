@@ -22,18 +22,11 @@ from pathlib import Path
 from typing import Any
 
 from litefs_tools.harness import commands
-from litefs_tools.harness.checks import (
-    Outcomes,
-    Skip,
-    confine,
-    exit_on_sigterm,
-    expect,
-    need,
-    need_root,
-    retry,
-)
+from litefs_tools.harness.checks import Outcomes, exit_on_sigterm, need, need_root
+from litefs_tools.harness.errors import Failure, Skip, expect
+from litefs_tools.harness.namespaces import confine
 from litefs_tools.harness.paths import TOP
-from litefs_tools.harness.processes import Failure
+from litefs_tools.harness.waiting import wait_for
 
 VERSION = tomllib.loads((TOP / "Cargo.toml").read_text())["workspace"]["package"]["version"]
 PACKAGE_VERSION = VERSION.replace("-", "~") + "-1"
@@ -61,7 +54,7 @@ PACKAGED = {
 }
 CAPABILITIES = "--cap-add=SYS_ADMIN,LINUX_IMMUTABLE,SYS_PTRACE"
 MAX_BINARY_BYTES = 35_000_000
-PATIENCE_SECONDS = 120
+PATIENCE = 120  # seconds
 
 outcomes = Outcomes()
 
@@ -80,11 +73,7 @@ def check_each(*bodies: Callable[[], object]) -> None:
 
 
 def run(*command: str | Path, **options: Any) -> str:
-    return commands.run(*command, **{"timeout": PATIENCE_SECONDS, **options}).strip()
-
-
-def wait_for(what: str, holds: Callable[[], object]) -> None:
-    retry(what, holds, 0.2, PATIENCE_SECONDS)
+    return commands.run(*command, **{"timeout": PATIENCE, **options}).strip()
 
 
 def is_static() -> bool:
@@ -259,7 +248,13 @@ class Systemd:
             *["--rootfs", f"{root}:O", "/usr/lib/systemd/systemd", "--unit=basic.target"],
         ) as container_id:
             machine = Systemd(container_id)
-            wait_for("systemd", lambda: machine.sh("systemctl is-active basic.target"))
+            wait_for(
+                "systemd",
+                lambda: machine.sh("systemctl is-active basic.target"),
+                PATIENCE,
+                pause=0.2,
+                despite=Failure,
+            )
             machine.sh("systemctl start systemd-journald")
             for step in [
                 machine.installing_the_deb_starts_no_node,
@@ -304,7 +299,11 @@ class Systemd:
         self.sh("litefs secret new /etc/litefs.secret; systemctl enable --now litefs")
         self.expect(Type="notify", ActiveState="active")
         wait_for(
-            "the status", lambda: "primary" in self.sh("systemctl status litefs | grep Status:")
+            "the status",
+            lambda: "primary" in self.sh("systemctl status litefs | grep Status:"),
+            PATIENCE,
+            pause=0.2,
+            despite=Failure,
         )
 
     def a_write_and_a_read_work_outside_the_unit(self) -> None:
@@ -322,11 +321,29 @@ class Systemd:
 
     def the_watchdog_restarts_a_node_that_hangs(self) -> None:
         fed = self.show("WatchdogTimestampMonotonic")
-        wait_for("a sign of life", lambda: self.show("WatchdogTimestampMonotonic") != fed)
+        wait_for(
+            "a sign of life",
+            lambda: self.show("WatchdogTimestampMonotonic") != fed,
+            PATIENCE,
+            pause=0.2,
+            despite=Failure,
+        )
         self.expect(NRestarts="0")
         self.sh(f"kill -STOP {self.show('MainPID')}")
-        wait_for("the restart", lambda: self.show("NRestarts") == "1")
-        wait_for("the node", lambda: self.show("ActiveState") == "active")
+        wait_for(
+            "the restart",
+            lambda: self.show("NRestarts") == "1",
+            PATIENCE,
+            pause=0.2,
+            despite=Failure,
+        )
+        wait_for(
+            "the node",
+            lambda: self.show("ActiveState") == "active",
+            PATIENCE,
+            pause=0.2,
+            despite=Failure,
+        )
         self.sh("journalctl --unit=litefs | grep 'Watchdog timeout'")
         self.expect_rows("1")
 
@@ -346,7 +363,13 @@ END
 echo 'exec: setpriv --reuid app --regid app --init-groups sh /program' >>/etc/litefs.yml
 systemctl start litefs"""
         )
-        wait_for("the write", lambda: self.sh("stat -c %U /tmp/wrote") == "app")
+        wait_for(
+            "the write",
+            lambda: self.sh("stat -c %U /tmp/wrote") == "app",
+            PATIENCE,
+            pause=0.2,
+            despite=Failure,
+        )
         self.the_unit_stops_cleanly()
         self.sh("test -e /tmp/got-sigterm")
 
@@ -403,13 +426,19 @@ def wait_for_three_voters() -> str:
         found.update(roles("node1"))
         return sorted(found.values()) == ["primary", "voter", "voter"]
 
-    wait_for("a primary and two voters", is_whole)
+    wait_for("a primary and two voters", is_whole, PATIENCE, pause=0.2, despite=Failure)
     return next(node for node, role in found.items() if role == "primary")
 
 
 def expect_rows(node: str, committed: set[str]) -> None:
     wait = ["wait", "-db", "app.db", "-consistency", "strong"]
-    wait_for(f"{node} to catch up", lambda: litefs(node, *wait) is not None)
+    wait_for(
+        f"{node} to catch up",
+        lambda: litefs(node, *wait) is not None,
+        PATIENCE,
+        pause=0.2,
+        despite=Failure,
+    )
     lost = committed - set(run(*client(node, "select v from t")).split())
     expect(not lost, f"{node} lacks {len(lost)} of {len(committed)} rows")
 

@@ -18,18 +18,19 @@ import sys
 import tempfile
 import threading
 import time
-from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 from litefs_tools.harness.nodes import Node
 from litefs_tools.harness.paths import SCRIPTS, TOP
+from litefs_tools.harness.waiting import wait_for
 
 SCRIPT = SCRIPTS / "paused-machine"
 LITEFS = os.path.abspath(os.environ.get("LITEFS_BIN", TOP / "target/debug/litefs"))
 # In seconds. An emulated machine is too slow for the default lease.
 LEASE = 10
 PAUSE = LEASE + 2
+PATIENCE = 180
 ASK_FOR_PAUSE = "the host pauses the machine"
 # The machine has a network of its own, so these ports are free. Node n adds n to the first two.
 API_PORT, PROXY_PORT, PROGRAM_PORT = 20200, 8080, 3000
@@ -67,14 +68,6 @@ class Program(http.server.BaseHTTPRequestHandler):
     do_POST = do_GET
 
 
-def wait_for(what: str, is_so: Callable[[], bool]) -> None:
-    deadline = time.monotonic() + 180
-    while not is_so():
-        if time.monotonic() > deadline:
-            sys.exit(f"FAILED: waited in vain for {what}")
-        time.sleep(0.1)
-
-
 def check(is_so: bool, what: str) -> bool:
     print("ok:" if is_so else "FAILED:", what, flush=True)
     return is_so
@@ -88,7 +81,7 @@ def pause() -> None:
 
     before = offset()
     print(ASK_FOR_PAUSE, flush=True)
-    wait_for("the pause", lambda: offset() > before + PAUSE / 2)
+    wait_for("the pause", lambda: offset() > before + PAUSE / 2, PATIENCE, pause=0.1)
     time.sleep(0.01)  # A node reads the host's clock at most once in this time.
 
 
@@ -200,7 +193,7 @@ def guest() -> int:
     nodes = start()
     is_well = False
     try:
-        wait_for("three voters", all_vote)
+        wait_for("three voters", all_vote, PATIENCE, pause=0.1)
         primary = next(node for node in NODES if has_logged(node, "this node is the primary"))
         others = nodes[:primary] + nodes[primary + 1 :]
         is_well = healthy_cluster_goes_on(primary) and lone_primary_stops(primary, others)

@@ -4,9 +4,9 @@ import json
 from pathlib import Path
 from typing import Any
 
-from .checks import PATIENCE
 from .nodes import Cluster, Node, Settings
 from .stores import isolate
+from .waiting import PATIENCE
 
 FAKETIME = next(Path("/usr/lib").glob("*/faketime/libfaketimeMT.so.1"), None)
 

@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
-from .processes import Failure
+from .errors import Failure
 
 Done = subprocess.CompletedProcess[str]
 

@@ -13,8 +13,8 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from .checks import PATIENCE, until
 from .nodes import Node
+from .waiting import PATIENCE, wait_for
 
 ROWS = "with recursive c(i) as (select 1 union all select i + 1 from c where i < {})"
 
@@ -115,7 +115,7 @@ def writing(db: Database, sql: str = insertion(1, 1000)) -> Iterator[list[State]
     thread = threading.Thread(target=write, daemon=True)
     thread.start()
     try:
-        until("the first commit", lambda: len(states) > 1 or errors)
+        wait_for("the first commit", lambda: len(states) > 1 or errors)
         yield states
     finally:
         done.set()

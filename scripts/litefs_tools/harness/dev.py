@@ -7,7 +7,8 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import NamedTuple
 
-from .processes import PATIENCE, Failure, wait
+from .errors import Failure
+from .waiting import LONG_PATIENCE, wait_for
 
 ROW = re.compile(r"(?m)^\d ([\w-]+) +([a-z]+)[^\d\n]*?(?:(\d+) ms away)? +http://\w+:(\d+)")
 
@@ -40,7 +41,7 @@ class Dev:
             meanwhile()
             return self.said().count(f"\n{start}") >= count
 
-        wait(f"the line {start!r} of litefs dev", has_line, 0.1, PATIENCE)
+        wait_for(f"the line {start!r} of litefs dev", has_line, LONG_PATIENCE, pause=0.1)
 
     def regions(self) -> dict[str, Region]:
         """Asks for the table of regions."""

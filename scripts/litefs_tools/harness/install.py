@@ -7,8 +7,8 @@ from collections.abc import Callable, Mapping
 from pathlib import Path
 
 from . import commands
+from .errors import Failure
 from .paths import TOP
-from .processes import Failure
 
 TOOLS = (TOP / "target/tools/applications").resolve()
 

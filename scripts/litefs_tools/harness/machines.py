@@ -9,7 +9,9 @@ from functools import partial
 from pathlib import Path
 
 from .commands import run
-from .processes import Failure, is_mounted, wait
+from .errors import Failure
+from .processes import is_mounted
+from .waiting import LONG_PATIENCE, SHORT_PAUSE, wait_for
 
 GROUPS = Path("/sys/fs/cgroup")
 # The first argument is the file that takes the process into a control group.
@@ -59,7 +61,12 @@ class Machine:
 
     def remove(self, home: Path) -> None:
         for group in groups_of(home):
-            wait("the node's processes to end", partial(is_empty, group))
+            wait_for(
+                "the node's processes to end",
+                partial(is_empty, group),
+                LONG_PATIENCE,
+                pause=SHORT_PAUSE,
+            )
             group.rmdir()
         if is_mounted(home / "data"):
             subprocess.run(["umount", "--lazy", home / "data"], check=True)

@@ -17,9 +17,11 @@ from string import ascii_lowercase
 from typing import Any, Self
 
 from .commands import Done, attempt, output
+from .errors import Failure
 from .machines import Machine
-from .processes import PATIENCE, Failure, Process, free_port, stop, unmount, wait
+from .processes import Process, free_port, stop, unmount
 from .programs import need
+from .waiting import LONG_PATIENCE, SHORT_PAUSE, wait_for
 
 Settings = Mapping[str, Any]
 WITHOUT_PASSTHROUGH: Settings = {"fuse": {"passthrough": "off"}}
@@ -137,7 +139,7 @@ class Node:
             goal = primary.position(db)
             return goal is not None and self.position(db) == goal
 
-        wait(f"{db} on {self.name}", has_caught_up)
+        wait_for(f"{db} on {self.name}", has_caught_up, LONG_PATIENCE, pause=SHORT_PAUSE)
 
     def kill(self) -> None:
         with self.process.child as child:
@@ -157,7 +159,7 @@ class Node:
         self.is_paused = False
         self.stop()
 
-    def stop(self, patience: float = PATIENCE) -> None:
+    def stop(self, patience: float = LONG_PATIENCE) -> None:
         """Ends the node if it runs, and clears its mount point. Its data stays."""
         if self.is_running():
             stop([self.process], patience)
@@ -190,7 +192,7 @@ class Cluster:
         env: Mapping[str, str] | None = None,
         machine: Machine | None = None,
         own: Callable[[Node], Settings] = lambda _: {},
-        patience: float = PATIENCE,
+        patience: float = LONG_PATIENCE,
     ) -> None:
         self.litefs, self.top, self.settings, self.env = need(litefs), top, settings or {}, env
         self.machine, self.own, self.patience = machine, own, patience
@@ -245,8 +247,8 @@ class Cluster:
     def awake(self) -> list[Node]:
         return [node for node in self.running() if not node.is_paused]
 
-    def wait(self, what: str, is_so: Callable[[], object]) -> None:
-        wait(what, is_so, 0.02, self.patience)
+    def wait_for(self, what: str, is_so: Callable[[], object]) -> None:
+        wait_for(what, is_so, self.patience, pause=0.02)
 
     def is_formed(self) -> bool:
         """Returns whether all nodes are ready, one is the primary, and all voters vote."""
@@ -258,7 +260,7 @@ class Cluster:
         return len(state.get("voters", [])) == len(self.voters) and not state["isChanging"]
 
     def wait_until_ready(self) -> None:
-        self.wait("a primary, and all nodes to be ready and to vote", self.is_formed)
+        self.wait_for("a primary, and all nodes to be ready and to vote", self.is_formed)
 
     def _look_for_primary(self) -> bool:
         if found := next(filter(Node.is_primary, self.awake()), None):
@@ -267,7 +269,7 @@ class Cluster:
 
     def find_primary(self) -> Node:
         """Waits until a node that is not paused is the primary."""
-        self.wait("a primary", self._look_for_primary)
+        self.wait_for("a primary", self._look_for_primary)
         return self.primary
 
     def replicas(self) -> list[Node]:
@@ -285,4 +287,4 @@ class Cluster:
         def are_equal() -> bool:
             return len({node.position(db) for node in self.awake()}) == 1
 
-        self.wait(f"all nodes to have the same {db}", are_equal)
+        self.wait_for(f"all nodes to have the same {db}", are_equal)

@@ -12,23 +12,11 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
-PATIENCE = 300  # seconds
+from .errors import Failure
+from .waiting import LONG_PATIENCE, SHORT_PAUSE, wait_for
+
 # Below the kernel's range for outgoing connections, so that a killed node gets its ports back.
 PORTS = itertools.cycle(random.sample(range(10_000, 20_000), 10_000))
-
-
-class Failure(Exception):
-    """A check has failed, or a measurement cannot be taken. The text says why."""
-
-
-def wait(
-    what: str, is_so: Callable[[], object], pause: float = 0.005, patience: float = PATIENCE
-) -> None:
-    deadline = time.monotonic() + patience
-    while not is_so():
-        if time.monotonic() > deadline:
-            raise Failure(f"waited {patience} s in vain for {what}")
-        time.sleep(pause)
 
 
 def seconds(work: Callable[[], object]) -> float:
@@ -125,7 +113,9 @@ class Process:
         return Failure(f"{self.log.parent.name} {what}\n{last_lines}".strip())
 
     def wait_for(self, what: str, is_so: Callable[[], object]) -> None:
-        wait(what, lambda: self.child.poll() is not None or is_so())
+        wait_for(
+            what, lambda: self.child.poll() is not None or is_so(), LONG_PATIENCE, pause=SHORT_PAUSE
+        )
         self.check_is_running()
 
     def check_is_running(self) -> None:
@@ -150,7 +140,7 @@ class Process:
         return next(int(line.split()[1]) for line in lines if line.startswith(field)) * 1024 / 1e6
 
 
-def stop(processes: Sequence[Process], patience: float = PATIENCE) -> None:
+def stop(processes: Sequence[Process], patience: float = LONG_PATIENCE) -> None:
     """Ends all at once, so that a primary does not hand its role to the next one to end."""
     for process in processes:
         process.child.terminate()

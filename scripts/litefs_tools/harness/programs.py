@@ -4,8 +4,8 @@ import os
 import subprocess
 from pathlib import Path
 
+from .errors import Failure
 from .paths import BENCHES, TARGET
-from .processes import Failure
 
 HYPER_FLOOR = TARGET / "hyper-floor/release/hyper-floor"
 HIQLITE = TARGET / "hiqlite/release/hiqlite-node"

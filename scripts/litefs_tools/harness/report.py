@@ -9,7 +9,8 @@ import sqlite3
 import sys
 from pathlib import Path
 
-from .processes import Failure, disk
+from .errors import Failure
+from .processes import disk
 from .programs import need, output
 
 failures: list[Failure] = []

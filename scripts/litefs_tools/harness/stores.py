@@ -19,9 +19,11 @@ import urllib.parse
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 
+from .errors import Failure
 from .install import pip
 from .paths import TOP
-from .processes import Failure, Process, free_port, wait
+from .processes import Process, free_port
+from .waiting import LONG_PATIENCE, wait_for
 
 BUCKET, KEY, SECRET, REGION = "backups", "check-backup", "check-backup-secret", "us-east-1"
 AZURE_KEY = base64.b64encode(SECRET.encode()).decode()
@@ -160,7 +162,12 @@ def _serving(store: S3, directory: Path, command: Sequence[object]) -> Iterator[
     isolate()
     server = Process(command, directory / "server.log", None, directory)
     try:
-        wait("the S3 server", lambda: server.child.poll() is not None or store.is_writable(), 0.1)
+        wait_for(
+            "the S3 server",
+            lambda: server.child.poll() is not None or store.is_writable(),
+            LONG_PATIENCE,
+            pause=0.1,
+        )
         server.check_is_running()
         yield
     finally:

@@ -12,7 +12,7 @@ from html.parser import HTMLParser
 from http.cookiejar import CookieJar
 from typing import Any, NamedTuple
 
-from litefs_tools.harness.processes import Failure
+from litefs_tools.harness.errors import Failure
 
 HOST = "app.localhost"
 SITE = f"http://{HOST}"

@@ -13,9 +13,10 @@ import re
 import sys
 from pathlib import Path
 
-from litefs_tools.harness.checks import Outcomes, Skip, exit_on_sigterm, skip_all, why_no_mount
+from litefs_tools.harness.checks import Outcomes, exit_on_sigterm, skip_all, why_no_mount
+from litefs_tools.harness.errors import Failure, Skip
 from litefs_tools.harness.paths import TOP
-from litefs_tools.harness.processes import Failure, wait
+from litefs_tools.harness.waiting import wait_for
 
 from . import locality, rate
 from .application import Application
@@ -41,7 +42,7 @@ def check_line(setup: Setup, name: str, application: Application) -> None:
         # Without its line, a program may write on a replica while it starts.
         with contextlib.suppress(Failure):
             application.show_trap(*Visit(application, cluster, has_told).begin(has_proxy=True))
-        wait(f"litefs dev to tell {application.lines}", has_told, 0.2, 15)
+        wait_for(f"litefs dev to tell {application.lines}", has_told, 15, pause=0.2)
 
 
 def check(

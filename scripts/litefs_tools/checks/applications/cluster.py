@@ -8,11 +8,12 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import NamedTuple
 
-from litefs_tools.harness.checks import confine
 from litefs_tools.harness.dev import Dev, Region, running_dev
 from litefs_tools.harness.distance import CLONE_NEWNET, LIBC, enter
+from litefs_tools.harness.errors import Failure
 from litefs_tools.harness.install import once, run
-from litefs_tools.harness.processes import Failure, scratch
+from litefs_tools.harness.namespaces import confine
+from litefs_tools.harness.processes import scratch
 
 from . import application as common
 from .application import FIRST_DATABASE, Application

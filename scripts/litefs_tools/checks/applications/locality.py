@@ -17,7 +17,8 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 from litefs_tools.harness.dev import Dev
-from litefs_tools.harness.processes import Failure, wait
+from litefs_tools.harness.errors import Failure
+from litefs_tools.harness.waiting import wait_for
 
 from .application import FIRST_DATABASE, Application, Item, write_start
 from .browser import Browser
@@ -159,7 +160,7 @@ def measure(setup: Setup, name: str) -> None:
         cluster.press(f"{REGIONS.index(FAR) + 1}k")
         cluster.wait_for_line("Killed ")
         cluster.press("r")
-        wait(f"{FAR} to be ready", lambda: responds(browser.port, "/litefs/health"), 0.05, PATIENCE)
+        wait_for(f"{FAR} to be ready", lambda: responds(browser.port, "/litefs/health"), PATIENCE)
         shares["after its restart"] = local_share(cluster, browser, paths, MEASURED_COUNT)
         cluster.press("k")
         cluster.wait_for_line("Killed ", 2)

@@ -9,7 +9,7 @@ import statistics
 import time
 from contextlib import ExitStack
 
-from litefs_tools.harness.processes import Failure
+from litefs_tools.harness.errors import Failure
 
 from .application import Application, Item
 from .browser import Browser

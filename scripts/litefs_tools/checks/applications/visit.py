@@ -16,7 +16,9 @@ from collections.abc import Callable, Iterator
 from typing import NamedTuple
 
 from litefs_tools.harness.dev import Dev
-from litefs_tools.harness.processes import Failure, listens, wait
+from litefs_tools.harness.errors import Failure
+from litefs_tools.harness.processes import listens
+from litefs_tools.harness.waiting import LONG_PATIENCE, wait_for
 
 from .application import USERS, Application, Item, picture
 from .browser import Browser, File, Request
@@ -106,7 +108,7 @@ class Visit:
                 raise Failure("the visit is over")
             return responds(port, self.application.first_path)
 
-        wait("each copy of the program to start", has_started, 0.5, PATIENCE)
+        wait_for("each copy of the program to start", has_started, PATIENCE, pause=0.5)
 
     def warm_up(self, *, has_proxy: bool = False) -> Browser:
         """Opens the site, and returns a visitor who has logged in and written."""
@@ -129,7 +131,11 @@ class Visit:
             with contextlib.suppress(Failure):  # without the proxy, a replica may be behind
                 browser.get(path)
         # The first request from Singapore would wait for these loans, and its twin would not.
-        wait("the end of the first visitor's loans", lambda: not self.cluster.has_loans(), 0.05)
+        wait_for(
+            "the end of the first visitor's loans",
+            lambda: not self.cluster.has_loans(),
+            LONG_PATIENCE,
+        )
         return browser
 
     def compare(

@@ -8,13 +8,13 @@ import json
 import shutil
 import urllib.request
 
-from litefs_tools.harness.checks import Skip, expect
 from litefs_tools.harness.commands import run
 from litefs_tools.harness.databases import Database, file_digest
+from litefs_tools.harness.errors import Failure, Skip, expect
 from litefs_tools.harness.install import TOOLS, npm
 from litefs_tools.harness.nodes import HTTP
 from litefs_tools.harness.paths import LITESTREAM
-from litefs_tools.harness.processes import Failure, Process, free_port
+from litefs_tools.harness.processes import Process, free_port
 from litefs_tools.harness.stores import AZURE_KEY, BUCKET
 
 from .fixture import DB, Scene, slow

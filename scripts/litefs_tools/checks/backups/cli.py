@@ -10,7 +10,8 @@ import random
 from pathlib import Path
 
 from litefs_tools.harness import stores
-from litefs_tools.harness.checks import confine_if_allowed, is_confined, skip_all, why_no_mount
+from litefs_tools.harness.checks import skip_all, why_no_mount
+from litefs_tools.harness.namespaces import confine_if_allowed, is_confined
 
 from . import azure, copies, disasters, restores, rivals, runner, soak, uploads
 from .fixture import CHECKS, Options

@@ -5,12 +5,13 @@ import shlex
 import shutil
 from typing import Any
 
-from litefs_tools.harness.checks import Skip, expect, until
 from litefs_tools.harness.commands import attempt, run
 from litefs_tools.harness.databases import Database, State, timestamp, writing
+from litefs_tools.harness.errors import Skip, expect
 from litefs_tools.harness.machines import mounted
 from litefs_tools.harness.nodes import Cluster
 from litefs_tools.harness.relay import Fault
+from litefs_tools.harness.waiting import wait_for
 
 from .fixture import DB, Scene, expect_refusal, quick, slow
 
@@ -186,13 +187,13 @@ def a_damaged_page_does_not_block_a_restore(scene: Scene) -> None:
     db.execute("insert into t(x) values ('good-good')")
     old.stop()
     node = scene.start(scene.cluster(backup={"restore": "if-empty"})).find_primary()
-    until("the backup", lambda: not node.attempt("backup", "now").returncode)
+    wait_for("the backup", lambda: not node.attempt("backup", "now").returncode)
     node.stop()
     found = (file := node.data / "files" / DB).stat()
     file.write_bytes(file.read_bytes().replace(b"good-good", b"evil-evil"))
     os.utime(file, ns=(found.st_atime_ns, found.st_mtime_ns))
     node.start()
-    until("the restart", node.is_primary)
+    wait_for("the restart", node.is_primary)
     node.cli("restore", "--db", DB, "--timestamp", "now", "--into-cluster")
     expect(Database(node, DB).query("select x from t") == "good-good", "the page stays damaged")
 
@@ -206,7 +207,7 @@ def a_past_state_is_refused_while_the_primary_has_never_read_its_backup(scene: S
     scene.relay.fail(Fault.OUTAGE)
     node.crash()
     node.start()
-    until("the restart", node.is_primary)
+    wait_for("the restart", node.is_primary)
     node.cli("branch", DB, "present.db")
     for at in (past.txid, timestamp(past.time)):
         expect_refusal(node.attempt("branch", DB, "past.db", "--at", at), "not read its backup")

@@ -5,11 +5,12 @@ from pathlib import Path
 from typing import Any
 
 from litefs_tools.harness.backup_clusters import problem_of
-from litefs_tools.harness.checks import expect, until
 from litefs_tools.harness.commands import attempt, output, run
 from litefs_tools.harness.databases import Database, writing
+from litefs_tools.harness.errors import expect
 from litefs_tools.harness.nodes import Cluster, Node
 from litefs_tools.harness.relay import Fault
+from litefs_tools.harness.waiting import wait_for
 
 from .fixture import DB, Scene, expect_refusal, quick
 
@@ -30,7 +31,7 @@ def lose_and_refill(scene: Scene, **settings: Any) -> tuple[Cluster, str]:
     db = Database(lost.find_primary(), DB).create()
     with writing(db, f"insert into t(x) values ('{SECRET_ROW}')") as states:
         # The loss comes shortly before an upload.
-        until("a few uploads", lambda: states[-1].time - states[0].time > 3.7)
+        wait_for("a few uploads", lambda: states[-1].time - states[0].time > 3.7)
     lost_at = time.time()
     lost.crash()
     cluster = scene.start(scene.cluster(3, IF_EMPTY, **settings))
@@ -60,7 +61,7 @@ def a_lost_cluster_is_back_from_its_backup_once(scene: Scene) -> str:
     newcomer.configure(cluster.nodes, settings)
     scene.callback(newcomer.stop)
     newcomer.start()
-    until("the new node", lambda: newcomer.position(DB) == db.node.position(DB))
+    wait_for("the new node", lambda: newcomer.position(DB) == db.node.position(DB))
     expect(filling_count(newcomer) == 0, "a node beside nodes with data has restored")
     newcomer.crash()
 
@@ -105,7 +106,7 @@ def a_backup_stays_readable_when_the_key_changes(scene: Scene) -> None:
     node.stop()
     key.write_text(new.read_text() + key.read_text())
     node.start()
-    until("the restart", node.is_primary)
+    wait_for("the restart", node.is_primary)
     states.append(db.insert())
     node.cli("backup", "now")
     node.cli("backup", "verify")
@@ -129,9 +130,9 @@ def a_recovery_brings_back_the_settings_and_keeps_the_backup_through_a_handoff(
     expect(cluster.find_primary().cli("status")["durability"] == "gated", "the durability is lost")
     successor = cluster.replicas()[0]
     cluster.find_primary().cli("handoff", "--to", successor.name)
-    until("the handoff", successor.is_primary)
+    wait_for("the handoff", successor.is_primary)
     scene.relay.heal()
-    until("an upload", lambda: not successor.attempt("backup", "now").returncode, 30)
+    wait_for("an upload", lambda: not successor.attempt("backup", "now").returncode, 30)
 
 
 @quick
@@ -140,7 +141,7 @@ def the_status_says_why_a_recovery_fails(scene: Scene) -> None:
     cluster = scene.cluster(1, IF_EMPTY)
     scene.callback(cluster.crash)
     (node := cluster.nodes[0]).start()
-    until("the reason", lambda: "cannot fill" in node.attempt("status").stdout)
+    wait_for("the reason", lambda: "cannot fill" in node.attempt("status").stdout)
     expect_refusal(node.attempt("backup", "status"), "cannot fill")
 
 
@@ -155,10 +156,10 @@ def a_recovery_without_a_majority_names_the_newer_state_of_the_backup(scene: Sce
     db.node.cli("backup", "now")
     cluster.crash()
     survivor.start()
-    until("the survivor", lambda: "no primary" in survivor.attempt("backup", "status").stderr)
+    wait_for("the survivor", lambda: "no primary" in survivor.attempt("backup", "status").stderr)
     said = output(survivor.attempt("cluster", "recover", "--yes"))
     command = next(line for line in said.splitlines() if "litefs restore" in line)
-    until("the problem", lambda: "behind its backup" in (problem_of(survivor) or ""))
+    wait_for("the problem", lambda: "behind its backup" in (problem_of(survivor) or ""))
     survivor.cli(*command.split()[1:])
     expect(Database(survivor, DB).rows() == rows, "the printed command gives other rows")
     expect(problem_of(survivor) is None, f"the problem stays: {problem_of(survivor)}")
@@ -172,11 +173,11 @@ def an_old_machine_is_not_recovered_beside_the_cluster_that_has_replaced_it(scen
     lost.crash()
     scene.start(scene.cluster(1, IF_EMPTY)).find_primary().cli("backup", "now")
     old.start()
-    until("the old machine", lambda: "no primary" in old.attempt("backup", "status").stderr)
+    wait_for("the old machine", lambda: "no primary" in old.attempt("backup", "status").stderr)
     expect_refusal(old.attempt("cluster", "recover", "--yes"), "second primary", "--force")
     expect(not old.is_primary(), "the refused recovery has made a primary")
     expect(not old.attempt("cluster", "recover", "--yes", "--force").returncode, "--force fails")
-    until("the refusal", lambda: "belongs to cluster" in (problem_of(old) or ""))
+    wait_for("the refusal", lambda: "belongs to cluster" in (problem_of(old) or ""))
 
 
 @quick
@@ -186,12 +187,12 @@ def a_node_that_a_recovery_has_shut_out_is_not_recovered_too(scene: Scene) -> No
     cluster.catch_up(DB)
     cluster.crash()
     survivor.start()
-    until("the survivor", lambda: "no primary" in survivor.attempt("backup", "status").stderr)
+    wait_for("the survivor", lambda: "no primary" in survivor.attempt("backup", "status").stderr)
     survivor.attempt("cluster", "recover", "--yes")
-    until("an upload", lambda: not survivor.attempt("backup", "now").returncode)
+    wait_for("an upload", lambda: not survivor.attempt("backup", "now").returncode)
     survivor.crash()
     old.start()
-    until("the old machine", lambda: "no primary" in old.attempt("backup", "status").stderr)
+    wait_for("the old machine", lambda: "no primary" in old.attempt("backup", "status").stderr)
     expect_refusal(old.attempt("cluster", "recover", "--yes"), "has gone on without", "--force")
 
 
@@ -205,9 +206,9 @@ def a_primary_that_stood_still_during_a_recovery_does_not_get_the_backup_back(sc
     state = Database(new, DB).insert()
     new.cli("backup", "now")
     new.crash()
-    until("a standstill of some seconds", lambda: time.monotonic() - paused_at > 3)
+    wait_for("a standstill of some seconds", lambda: time.monotonic() - paused_at > 3)
     old.resume()
-    until("the old primary", old.is_primary)
+    wait_for("the old primary", old.is_primary)
     db.insert()
     expect_refusal(old.attempt("backup", "now"), "was filled from it")
     expect(scene.restore() == state.key(), "the newest state is not the recovered cluster's")

@@ -10,9 +10,9 @@ from typing import Any, NamedTuple
 
 from litefs_tools.harness import stores
 from litefs_tools.harness.backup_clusters import cluster_of
-from litefs_tools.harness.checks import Skip, expect
 from litefs_tools.harness.commands import Done, attempt, output, run
 from litefs_tools.harness.databases import Database, file_digest
+from litefs_tools.harness.errors import Skip, expect
 from litefs_tools.harness.nodes import Cluster, Node
 from litefs_tools.harness.paths import LITESTREAM
 from litefs_tools.harness.relay import Relay

@@ -5,9 +5,9 @@ import math
 import re
 from collections import Counter, defaultdict
 
-from litefs_tools.harness.checks import expect
 from litefs_tools.harness.commands import Done, output
 from litefs_tools.harness.databases import State, file_digest, timestamp
+from litefs_tools.harness.errors import expect
 
 from .fixture import Scene
 

@@ -8,11 +8,12 @@ from contextlib import closing
 from pathlib import Path
 
 from litefs_tools.harness import stores
-from litefs_tools.harness.checks import expect, until
 from litefs_tools.harness.commands import output
 from litefs_tools.harness.databases import Database, file_digest, timestamp, writing
+from litefs_tools.harness.errors import expect
 from litefs_tools.harness.processes import Process
 from litefs_tools.harness.relay import Fault, Relay
+from litefs_tools.harness.waiting import wait_for
 
 from .fixture import DB, Scene, expect_refusal, quick
 
@@ -47,7 +48,7 @@ def the_states_before_a_large_transaction_outlive_a_new_claim(scene: Scene) -> N
     db.insert(1, 17_000_000)
     node.attempt("backup", "now", "--take-over")
     scene.relay.heal()
-    until("the backup to catch up", lambda: not node.attempt("backup", "now").returncode)
+    wait_for("the backup to catch up", lambda: not node.attempt("backup", "now").returncode)
     for state in states:
         expect(scene.restore("--txid", state.txid) == state.key(), f"{state} is not restored")
 
@@ -65,7 +66,7 @@ def the_last_states_of_a_removed_database_outlive_a_long_outage(scene: Scene) ->
         each.path.unlink()
     time.sleep(4)
     scene.relay.heal()
-    until("the backup to catch up", lambda: not node.attempt("backup", "now").returncode)
+    wait_for("the backup to catch up", lambda: not node.attempt("backup", "now").returncode)
     for name, state in states:
         restored = scene.restore("--txid", state.txid, db=name)
         expect(restored == state.key(), f"{state} of {name} is not restored")
@@ -97,7 +98,7 @@ def a_killed_restore_resumes_and_needs_little_memory(scene: Scene) -> str:
 def a_restore_by_time_is_exact_after_merges_and_makes_few_requests(scene: Scene) -> str:
     node, db = scene.single(backup={"interval": "10ms"})
     with writing(db) as states:
-        until("merged files", lambda: len(scene.store.keys(f"{scene.path}/{DB}/0001/")) >= 3)
+        wait_for("merged files", lambda: len(scene.store.keys(f"{scene.path}/{DB}/0001/")) >= 3)
     scene.expect_backed_up(db)
     merged = scene.store.keys(f"{scene.path}/{DB}/0001/")
     expect(not any("/0000000000000001-" in key for key in merged), "a merge has the whole database")
@@ -125,7 +126,7 @@ def restores_are_exact_while_retention_runs(scene: Scene) -> None:
         return len(snapshots) - len(present) >= 3
 
     with writing(db) as states:
-        until("three snapshots to expire", restore_until_deletions)
+        wait_for("three snapshots to expire", restore_until_deletions)
     expect(set(found[1:]) <= {state.key() for state in states}, "a restore gave an unknown state")
     expect_refusal(scene.try_restore("--txid", states[0].txid), "begins later")
     scene.expect_backed_up(db)
@@ -140,7 +141,7 @@ def a_restore_plans_again_when_retention_has_deleted_its_files(scene: Scene) -> 
         restore = start_restore(scene, stores.url(relay.port, scene.path))
         restore.wait_for("the first download", lambda: relay.held)
         key = relay.held[0].path.removeprefix(f"/{stores.BUCKET}/")
-        until("that file to expire", lambda: key not in scene.store.keys(f"{scene.path}/{DB}/"))
+        wait_for("that file to expire", lambda: key not in scene.store.keys(f"{scene.path}/{DB}/"))
     relay.heal()
     relay.release()
     expect(restore.child.wait() == 0, f"the restore has failed: {restore.logged()}")

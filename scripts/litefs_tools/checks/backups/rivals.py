@@ -5,11 +5,12 @@ import subprocess
 from typing import Any
 
 from litefs_tools.harness.backup_clusters import problem_of
-from litefs_tools.harness.checks import expect, until
 from litefs_tools.harness.commands import run
 from litefs_tools.harness.databases import Database, timestamp
+from litefs_tools.harness.errors import expect
 from litefs_tools.harness.nodes import Node
 from litefs_tools.harness.relay import Fault
+from litefs_tools.harness.waiting import wait_for
 
 from .fixture import DB, Scene, expect_refusal, quick
 
@@ -26,7 +27,7 @@ def release_after_failover(scene: Scene, is_diverged: bool, writes_first: bool) 
     for node in replicas if is_diverged else []:
         node.kill()
     last = db.insert()
-    until("the upload", lambda: relay.held)
+    wait_for("the upload", lambda: relay.held)
     if not is_diverged:
         cluster.catch_up(DB)
         states.append(last)
@@ -40,9 +41,9 @@ def release_after_failover(scene: Scene, is_diverged: bool, writes_first: bool) 
         states.append(db.insert())
     scene.expect_backed_up(db)
     relay.release()
-    until("the late upload", lambda: relay.held_statuses)
+    wait_for("the late upload", lambda: relay.held_statuses)
     old.resume()
-    until("the old primary to step down", lambda: not old.is_primary())
+    wait_for("the old primary to step down", lambda: not old.is_primary())
     cluster.catch_up(DB)
     expect(scene.restore() == states[-1].key(), f"the late upload counts: {relay.held_statuses}")
     states.append(db.insert())
@@ -64,7 +65,7 @@ def a_late_upload_of_a_diverged_commit_spoils_nothing(scene: Scene) -> None:
 
 def expect_copy_is_refused(scene: Scene, production: Database, staging: Node) -> None:
     Database(staging, DB).insert(2)
-    until("the refusal", lambda: problem_of(staging))
+    wait_for("the refusal", lambda: problem_of(staging))
     expect_refusal(staging.attempt("backup", "now"), "belongs to cluster", "--take-over")
     expect(scene.restore() == production.state().key(), "the copy has changed the backup")
     production.insert()
@@ -109,7 +110,7 @@ def the_clusters_of_two_jurisdictions_share_nothing(scene: Scene) -> None:
     node.configure(eu.voters, stray.settings, {"lease": {"hostname": "stray", "candidate": True}})
     scene.callback(stray.crash)
     node.start()
-    until("the refusal", lambda: "has another secret" in node.process.logged())
+    wait_for("the refusal", lambda: "has another secret" in node.process.logged())
     for db, url in zip(dbs, urls, strict=True):
         state = db.insert()
         db.node.cli("backup", "now")
@@ -132,7 +133,7 @@ def take_over_moves_the_backup_to_another_cluster(scene: Scene) -> None:
     new.cli("backup", "now", "--take-over")
     old_db.insert()
     expect(scene.restore() == db.state().key(), "the backup is not that of the new cluster")
-    until("the old cluster to notice", lambda: problem_of(old))
+    wait_for("the old cluster to notice", lambda: problem_of(old))
     expect_refusal(old.attempt("backup", "now"), "belongs to cluster")
     db.insert()
     scene.expect_backed_up(db)
@@ -153,7 +154,7 @@ def with_quorum_a_commit_without_a_majority_is_not_uploaded(scene: Scene) -> Non
         node.kill()
     command = ["sqlite3", str(db.path), "insert into t(x) values ('unconfirmed')"]
     with subprocess.Popen(command, stderr=subprocess.DEVNULL) as writer:
-        until("the lease to end", lambda: not old.is_primary())
+        wait_for("the lease to end", lambda: not old.is_primary())
         old.crash()
     expect(writer.returncode != 0, "the commit has succeeded without a majority")
     expect(scene.store.keys(f"{scene.path}/{DB}/") == uploads, "there was an upload")

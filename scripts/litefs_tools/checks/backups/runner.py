@@ -14,10 +14,11 @@ from pathlib import Path
 from typing import Any
 
 from litefs_tools.harness import stores
-from litefs_tools.harness.checks import Outcomes, Skip, exit_on_sigterm
+from litefs_tools.harness.checks import Outcomes, exit_on_sigterm
 from litefs_tools.harness.commands import run
+from litefs_tools.harness.errors import Failure, Skip
 from litefs_tools.harness.paths import TOP
-from litefs_tools.harness.processes import PORTS, Failure, scratch
+from litefs_tools.harness.processes import PORTS, scratch
 
 from .fixture import Check, Options, Scene
 

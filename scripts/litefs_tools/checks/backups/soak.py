@@ -14,12 +14,12 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 
 from litefs_tools.harness.backup_clusters import FAKETIME, fake_clock, set_clock
-from litefs_tools.harness.checks import expect, until
 from litefs_tools.harness.commands import attempt, run
 from litefs_tools.harness.databases import Database, insertion
+from litefs_tools.harness.errors import Failure, expect
 from litefs_tools.harness.machines import mounted
-from litefs_tools.harness.processes import Failure
 from litefs_tools.harness.relay import Fault
+from litefs_tools.harness.waiting import wait_for
 
 from .fixture import DB, Scene, quick, slow
 from .history import History
@@ -43,7 +43,7 @@ def full(directory: Path) -> Iterator[None]:
         size = (room.f_blocks - room.f_bfree + 16) * room.f_frsize
         return attempt("mount", "-o", f"remount,size={size}", directory).returncode == 0
 
-    until(f"{directory} to shrink", shrink)
+    wait_for(f"{directory} to shrink", shrink)
     try:
         yield
     finally:
@@ -85,7 +85,7 @@ class Soak:
         for name in NAMES:
             self.create(name)
             self.commit(name, insertion(1, 100))
-        until(
+        wait_for(
             "the backup to catch up", lambda: not self.primary.attempt("backup", "now").returncode
         )
         for name in NAMES:
@@ -231,8 +231,8 @@ class Soak:
             expect(not done.returncode or "is full (no space left)" in done.stderr, done.stderr)
             return not done.returncode
 
-        until("the successor to see its free room", is_accepted)
-        until("the handoff", successor.is_primary)
+        wait_for("the successor to see its free room", is_accepted)
+        wait_for("the handoff", successor.is_primary)
         self.follow_primary()
         yield
 
@@ -242,7 +242,7 @@ class Soak:
         self.follow_primary()
         yield
         old.resume()
-        until("the old primary to step down", lambda: not old.is_primary())
+        wait_for("the old primary to step down", lambda: not old.is_primary())
 
     @contextlib.contextmanager
     def full_data_dir(self) -> Iterator[None]:
@@ -275,7 +275,7 @@ class Soak:
             self.commit(DB, insertion(1, 100))
             return relay.faults[fault] >= (1 if fault is Fault.SILENT_DOWNLOAD else 3)
 
-        until(f"requests that meet {fault}", commit_until_faults)
+        wait_for(f"requests that meet {fault}", commit_until_faults)
         self.history.counts["bad requests"] += relay.faults[fault]
         relay.heal()
         relay.release()

@@ -36,11 +36,12 @@ from typing import Any
 
 from litefs_tools.harness import stores
 from litefs_tools.harness.backup_clusters import problem_of
-from litefs_tools.harness.checks import Skip, expect, until
 from litefs_tools.harness.commands import attempt
 from litefs_tools.harness.databases import Database, insertion, writing
+from litefs_tools.harness.errors import Skip, expect
 from litefs_tools.harness.nodes import HTTP, Node
 from litefs_tools.harness.relay import Fault
+from litefs_tools.harness.waiting import wait_for
 
 from .fixture import DB, Scene, expect_refusal, quick, slow
 
@@ -99,15 +100,15 @@ def an_outage_shows_in_status_doctor_metrics_and_events_until_it_ends(scene: Sce
     events = backup_events(node)
     scene.relay.fail(Fault.OUTAGE)
     db.insert()
-    until("the metric of the problem", lambda: node.metric("litefs_backup_problem") == 1)
+    wait_for("the metric of the problem", lambda: node.metric("litefs_backup_problem") == 1)
     expect(node.metric("litefs_backup_lag_seconds") > 0, "the metric shows no lag")
     expect_refusal(node.attempt("backup", "status"), str(scene.relay.port))
     expect(node.cli("status")["backup"]["problem"], "`litefs status` shows no problem")
     expect_refusal(node.attempt("doctor", "--json"), "backup")
-    until("the event of the problem", lambda: events)
+    wait_for("the event of the problem", lambda: events)
     scene.relay.heal()
-    until("the event of the recovery", lambda: events[-1] is None)
-    until("the lag to end", lambda: node.metric("litefs_backup_lag_seconds") == 0)
+    wait_for("the event of the recovery", lambda: events[-1] is None)
+    wait_for("the lag to end", lambda: node.metric("litefs_backup_lag_seconds") == 0)
     expect(node.metric("litefs_backup_problem") == 0, "the metric still shows a problem")
     expect("backup" not in node.attempt("doctor").stdout, "the doctor still has a finding")
     expect(scene.restore() == db.state().key(), "the backup has not caught up by itself")
@@ -121,11 +122,11 @@ def failed_uploads_and_a_crash_leave_no_gap(scene: Scene) -> None:
         scene.relay.faults.clear()
         scene.relay.fail(fault, "PUT")
         states += [db.insert() for _ in range(3)]
-        until("a failed upload", lambda: scene.relay.faults)
+        wait_for("a failed upload", lambda: scene.relay.faults)
         node.crash()
         scene.relay.heal()
         node.start()
-        until("the restart", node.is_primary)
+        wait_for("the restart", node.is_primary)
         scene.expect_backed_up(db)
     for state in states:
         expect(scene.restore("--txid", state.txid) == state.key(), f"{state} differs")
@@ -185,7 +186,7 @@ def a_writer_never_waits_for_a_hanging_store(scene: Scene) -> None:
     _, db = scene.single()
     scene.relay.fail(Fault.HELD)
     db.insert()
-    until("a hanging request", lambda: scene.relay.held)
+    wait_for("a hanging request", lambda: scene.relay.held)
     with db.connect() as connection:
         connection.execute("pragma busy_timeout = 0")
         for sql in [insertion(50, 1000), "pragma wal_checkpoint(truncate)", "vacuum"] * 10:
@@ -208,7 +209,7 @@ def a_snapshot_under_constant_writes_is_exact(scene: Scene) -> None:
     with writing(db, update) as states:
         scene.relay.heal()
         scene.relay.release()
-        until("the snapshot", lambda: len(scene.store.keys(f"{scene.path}/{DB}/0009/")) > 1)
+        wait_for("the snapshot", lambda: len(scene.store.keys(f"{scene.path}/{DB}/0009/")) > 1)
     scene.expect_backed_up(db)
     listed = node.cli("backup", "list", "--db", DB, "--limit", 10_000)["states"]
     txid = max(state["txid"] for state in listed if state["firstTxid"] is None)
@@ -270,10 +271,10 @@ def expect_problem(scene: Scene, words: str, **settings: Any) -> None:
     """The node must serve its programs, and name the problem."""
     node = scene.start(scene.cluster(**settings)).find_primary()
     Database(node, DB).create()
-    until("a problem", lambda: problem_of(node))
+    wait_for("a problem", lambda: problem_of(node))
     expect_refusal(node.attempt("backup", "status"), words)
     expect_refusal(node.attempt("backup", "now"), words)
-    until("the problem in the log", lambda: words in node.process.logged())
+    wait_for("the problem in the log", lambda: words in node.process.logged())
 
 
 @quick
@@ -331,11 +332,11 @@ def hand_over_in_an_outage(scene: Scene, retention: str, reset_count: int) -> No
         cluster.wait_until_ready()
     time.sleep(3)  # an unheld log is compacted, or expires
     db.node.cli("handoff", "--to", successor.name)
-    until("the handoff", successor.is_primary)
+    wait_for("the handoff", successor.is_primary)
     if reset_count > 1:
         Database(successor, DB).execute("pragma page_size = 2048; vacuum")
     scene.relay.heal()
-    until("the backup to catch up", lambda: not successor.attempt("backup", "now").returncode)
+    wait_for("the backup to catch up", lambda: not successor.attempt("backup", "now").returncode)
     for state in states:
         expect(scene.restore("--txid", state.txid) == state.key(), f"{state} is not restored")
 

@@ -17,12 +17,12 @@ from contextlib import closing, contextmanager
 from pathlib import Path
 from typing import Any
 
-from litefs_tools.harness import checks
-from litefs_tools.harness.checks import Outcomes, Skip, expect
+from litefs_tools.harness.checks import Outcomes, exit_on_sigterm, skip_all, why_no_mount
 from litefs_tools.harness.commands import attempt, run
+from litefs_tools.harness.errors import Failure, Skip, expect
 from litefs_tools.harness.nodes import WITHOUT_PASSTHROUGH, Cluster, Node
 from litefs_tools.harness.paths import SCRIPTS
-from litefs_tools.harness.processes import Failure, scratch
+from litefs_tools.harness.processes import scratch
 
 from . import program
 
@@ -107,7 +107,7 @@ def expect_path(cluster: Cluster, forwarding: str, path: str) -> None:
 
 def set_durability(cluster: Cluster, durability: str) -> None:
     cluster.primary.cli("cluster", "durability", durability)
-    cluster.wait(
+    cluster.wait_for(
         f"{durability} on all nodes",
         lambda: all(node.ask(STATUS).get("durability") == durability for node in cluster.nodes),
     )
@@ -212,10 +212,10 @@ def main() -> int:
     )
     parser.add_argument("--path", choices=PATHS, action="append", help="only this FUSE path")
     args, outcomes = parser.parse_intermixed_args(), Outcomes()
-    if reason := checks.why_no_mount():
+    if reason := why_no_mount():
         expect(not os.environ.get("LITEFS_TEST_MUST_MOUNT"), reason)
-        return checks.skip_all(reason)
-    checks.exit_on_sigterm()
+        return skip_all(reason)
+    exit_on_sigterm()
     # A release that cannot be installed ends the script, and so fails it.
     releases = [Release(name) for name in args.releases]
     (check_mptest if args.mptest else check_commits)(

@@ -27,12 +27,13 @@ import tempfile
 import time
 import urllib.parse
 from collections.abc import Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import TextIO
 
 from litefs_tools.harness.nodes import WITHOUT_PASSTHROUGH, Node, Settings
 from litefs_tools.harness.paths import TOP
-from litefs_tools.harness.processes import wait
+from litefs_tools.harness.waiting import SHORT_PAUSE, TimedOut, wait_for
 
 # The keys of `litefs init` that change what the mount does.
 OF_INIT: Settings = {
@@ -182,7 +183,7 @@ def start(
         else:
             node.configure_static(nodes[0], *settings)
         node.start()
-        wait(f"the {name} to start", node.is_ready, 0.02, PATIENCE)
+        wait_for(f"the {name} to start", node.is_ready, PATIENCE, pause=0.02)
         node.mount.chmod(0o755)  # so that new files get the modes of a plain directory
     return nodes
 
@@ -339,12 +340,9 @@ class Left:
 
     def moves_on(self, path: str, at: str) -> bool:
         """Returns whether the position of a database leaves `at` within a second."""
-        until = time.monotonic() + 1
-        while position(path) == at:
-            if time.monotonic() > until:
-                return False
-            time.sleep(0.005)
-        return True
+        with suppress(TimedOut):
+            return wait_for("a commit", lambda: position(path) != at, 1, pause=SHORT_PAUSE)
+        return False
 
     def difference_at(
         self, at: str, path: str, name: str, other: str, is_large: bool

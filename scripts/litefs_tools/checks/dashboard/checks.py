@@ -9,9 +9,9 @@ from collections.abc import Callable
 
 from playwright.sync_api import Page, expect
 
-from litefs_tools.harness.checks import until
 from litefs_tools.harness.databases import Database, writing
 from litefs_tools.harness.nodes import HTTP, Node
+from litefs_tools.harness.waiting import wait_for
 
 from . import output
 from .fixture import DB, MARKUP, REBOUND, Scene, expect_equal, part, rows, view
@@ -80,10 +80,10 @@ def the_first_screen_shows_the_requests_from_before_it_opened(scene: Scene) -> N
         own = node.ask("/v1/status?only=node&detail=history")
         return [reading["counters"]["requestCount"] for reading in own["readings"]]
 
-    until("a reading", counted)
+    wait_for("a reading", counted)
     proxy = f"http://127.0.0.1:{scene.cluster.nodes[2].proxy_port}/"
     assert code_of(proxy, **{"Litefs-Position": "?"}) == 400
-    until("a reading with the request", lambda: counted()[-1] == 1)
+    wait_for("a reading with the request", lambda: counted()[-1] == 1)
     page = scene.open(scene.cluster.nodes[0].url)
     expect(part(page, "Requests").locator(".axis")).to_contain_text("peak 0.2/s")
     row = part(page, "Visitors").get_by_role("row").filter(has_text="iad")
@@ -262,7 +262,7 @@ def the_relay_serves_only_the_page_and_only_with_its_key(scene: Scene) -> None:
     assert code_of(f"{address}handoff", "POST", Origin="http://127.0.0.1:1") == 403
     assert code_of(f"{address}v1/status", Host=REBOUND) == 403
     node.crash()
-    until("the relay to miss its node", lambda: code_of(f"{address}v1/status") == 502)
+    wait_for("the relay to miss its node", lambda: code_of(f"{address}v1/status") == 502)
 
 
 WITHOUT_SECRET: list[Check] = [

@@ -10,13 +10,8 @@ import os
 import shutil
 from pathlib import Path
 
-from litefs_tools.harness.checks import (
-    Outcomes,
-    confine_if_allowed,
-    exit_on_sigterm,
-    skip_all,
-    why_no_mount,
-)
+from litefs_tools.harness.checks import Outcomes, exit_on_sigterm, skip_all, why_no_mount
+from litefs_tools.harness.namespaces import confine_if_allowed
 
 
 def why_skipped() -> str | None:

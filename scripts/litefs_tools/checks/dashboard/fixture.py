@@ -11,11 +11,12 @@ from typing import Any
 from playwright.sync_api import Browser, Page, expect, sync_playwright
 
 from litefs_tools.harness.backup_clusters import cluster_of
-from litefs_tools.harness.checks import PATIENCE, until
 from litefs_tools.harness.commands import output, run
 from litefs_tools.harness.databases import Database
+from litefs_tools.harness.errors import Failure
 from litefs_tools.harness.nodes import Cluster, Node, Settings
-from litefs_tools.harness.processes import Failure, Process, scratch
+from litefs_tools.harness.processes import Process, scratch
+from litefs_tools.harness.waiting import PATIENCE, wait_for
 
 CHROMIUM = shutil.which("chromium") or shutil.which("chromium-browser")
 REBOUND = "rebound.example"  # a site's name that leads to the nodes
@@ -172,6 +173,6 @@ def expect_equal(page: Page, node: Node, verdict: str) -> None:
         return both[0] == both[1] and str(both[0]["verdict"]).startswith(verdict)
 
     try:
-        until(f"the page and the status to say {verdict}", are_equal)
+        wait_for(f"the page and the status to say {verdict}", are_equal)
     except Failure as error:
         raise Failure(f"{error}\n page: {both[0]}\n status: {both[1]}") from None

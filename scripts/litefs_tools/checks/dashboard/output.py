@@ -9,8 +9,8 @@ import subprocess
 from collections.abc import Iterator
 from typing import IO
 
-from litefs_tools.harness.checks import PATIENCE, until
 from litefs_tools.harness.nodes import HTTP, Node
+from litefs_tools.harness.waiting import PATIENCE, wait_for
 
 from .fixture import Scene
 
@@ -39,7 +39,7 @@ def a_program_keeps_its_terminal(scene: Scene) -> None:
     scene.stack.callback(os.close, master)
     scene.stack.callback(os.close, terminal)
     with running(scene, "tty", "test -t 1 && touch seen && exec sleep 600", terminal) as (node, _):
-        until("the program to find its terminal", (node.home / "seen").exists)
+        wait_for("the program to find its terminal", (node.home / "seen").exists)
         with HTTP.open(f"{node.url}/v1/logs") as response:
             assert json.load(response)["isTerminal"]
 
@@ -49,10 +49,10 @@ def all_output_arrives_while_the_node_is_paused(scene: Scene) -> None:
     (scene.top / "blob").write_bytes(blob)
     script = "mkfifo go; read _ <go; cat ../blob; echo last words >&2; touch done; exit 3"
     with path.open("wb") as stdout, running(scene, "paused", script, stdout) as (node, child):
-        until("the program", (node.home / "go").exists)
+        wait_for("the program", (node.home / "go").exists)
         child.send_signal(signal.SIGSTOP)
         (node.home / "go").write_text("\n")
-        until("the program to end", (node.home / "done").exists)
+        wait_for("the program to end", (node.home / "done").exists)
         child.send_signal(signal.SIGCONT)
         assert child.wait(PATIENCE) == 3
     assert path.read_bytes() == blob

@@ -10,10 +10,10 @@ from pathlib import Path
 from playwright.sync_api import Browser, expect
 
 from litefs_tools.harness.backup_clusters import cluster_of
-from litefs_tools.harness.checks import until
 from litefs_tools.harness.databases import Database
 from litefs_tools.harness.nodes import HTTP, Cluster
 from litefs_tools.harness.processes import scratch
+from litefs_tools.harness.waiting import wait_for
 
 from .fixture import Scene, part, rows, view
 
@@ -35,7 +35,7 @@ def fill(cluster: Cluster, db_count: int) -> None:
         counts = json.loads(read(f"{primary.url}/v1/status?choice=true"))["counts"]
         return (counts["all"], counts["behind"]) == (db_count, 0)
 
-    until("all replicas to have all databases", have_all, FILLING_SECONDS)
+    wait_for("all replicas to have all databases", have_all, FILLING_SECONDS)
 
 
 def measure(scene: Scene, node_count: int, db_count: int) -> None:

@@ -19,20 +19,16 @@ from pathlib import Path
 from typing import Any
 
 from litefs_tools.harness.backup_clusters import cluster_of
-from litefs_tools.harness.checks import (
-    Outcomes,
-    confine_if_allowed,
-    exit_on_sigterm,
-    skip_all,
-    until,
-    why_no_mount,
-)
+from litefs_tools.harness.checks import Outcomes, exit_on_sigterm, skip_all, why_no_mount
 from litefs_tools.harness.commands import run
 from litefs_tools.harness.databases import Database, writing
+from litefs_tools.harness.errors import Failure
 from litefs_tools.harness.machines import mounted
+from litefs_tools.harness.namespaces import confine_if_allowed
 from litefs_tools.harness.nodes import HTTP, Cluster, Node
 from litefs_tools.harness.paths import TOP
-from litefs_tools.harness.processes import Failure, Process, free_port, scratch
+from litefs_tools.harness.processes import Process, free_port, scratch
+from litefs_tools.harness.waiting import wait_for
 
 EXAMPLES = TOP / "examples/monitoring"
 TMPFS = ("-t", "tmpfs", "-o", "size=1g", "tmpfs")
@@ -84,10 +80,10 @@ class Prometheus:
         def fires() -> bool:
             return any(want <= alert.items() for alert in self.firing())
 
-        until(f"the alert {name} {labels}", fires, LATE_SECONDS)
+        wait_for(f"the alert {name} {labels}", fires, LATE_SECONDS)
 
     def expect_end(self) -> None:
-        until("all alerts to end", lambda: not self.firing())
+        wait_for("all alerts to end", lambda: not self.firing())
 
 
 @dataclass
@@ -118,7 +114,7 @@ def scene(litefs: Path) -> Iterator[Scene]:
         db.node.cli("backup", "now")
         prometheus = Prometheus(top / "prometheus", cluster.nodes)
         stack.enter_context(prometheus.process)
-        until("Prometheus to collect from all nodes", lambda: prometheus.collects(3))
+        wait_for("Prometheus to collect from all nodes", lambda: prometheus.collects(3))
         yield Scene(cluster, prometheus, db, store)
 
 
@@ -144,7 +140,7 @@ def each_query_of_the_dashboard_returns_data(scene: Scene) -> None:
     queries = [target["expr"] for panel in panels for target in panel["targets"]]
     queries = [query.replace("$job", JOB).replace("$__rate_interval", "1m") for query in queries]
     with writing(scene.db):
-        until("enough samples for a rate", lambda: has_samples(scene.prometheus, 5))
+        wait_for("enough samples for a rate", lambda: has_samples(scene.prometheus, 5))
     if empty := [query for query in queries if not scene.prometheus.values(query)]:
         raise Failure(f"no data: {empty}")
 

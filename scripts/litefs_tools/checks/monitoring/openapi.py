@@ -15,17 +15,13 @@ from pathlib import Path
 from typing import Any
 
 from litefs_tools.harness.backup_clusters import cluster_of
-from litefs_tools.harness.checks import (
-    Outcomes,
-    confine_if_allowed,
-    exit_on_sigterm,
-    expect,
-    is_confined,
-)
+from litefs_tools.harness.checks import Outcomes, exit_on_sigterm
 from litefs_tools.harness.commands import run
 from litefs_tools.harness.databases import Database
+from litefs_tools.harness.errors import Failure, expect
+from litefs_tools.harness.namespaces import confine_if_allowed, is_confined
 from litefs_tools.harness.nodes import Node
-from litefs_tools.harness.processes import Failure, scratch
+from litefs_tools.harness.processes import scratch
 
 HOOKS = Path(__file__).with_name("hooks.py")
 DB = "app.db"

@@ -17,10 +17,13 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from litefs_tools.harness.backup_clusters import cluster_of
-from litefs_tools.harness.checks import Outcomes, confine_if_allowed, exit_on_sigterm, until
+from litefs_tools.harness.checks import Outcomes, exit_on_sigterm
 from litefs_tools.harness.databases import Database
+from litefs_tools.harness.errors import Failure
+from litefs_tools.harness.namespaces import confine_if_allowed
 from litefs_tools.harness.nodes import HTTP, Node, Settings
-from litefs_tools.harness.processes import Failure, scratch
+from litefs_tools.harness.processes import scratch
+from litefs_tools.harness.waiting import wait_for
 
 from .collector import KEY, Collector, collecting
 
@@ -46,7 +49,7 @@ class Scene:
 
     def expect(self, trace: str, *lines: str) -> None:
         with contextlib.suppress(Failure):
-            until("the spans", lambda: self.collector.tree(trace, CALLER) == list(lines), 20)
+            wait_for("the spans", lambda: self.collector.tree(trace, CALLER) == list(lines), 20)
         if (tree := self.collector.tree(trace, CALLER)) != list(lines):
             raise Failure(f"the trace is {tree}; {self.collector.faults}")
         print("\n".join(f"    {line}" for line in tree))
@@ -74,7 +77,7 @@ def scene(litefs: Path, is_on: bool) -> Iterator[Scene]:
             Database(cluster.find_primary(), DB).create()
             cluster.catch_up(DB)
             ready = Scene(collector, cluster.find_primary(), cluster.replicas()[0])
-            until("the programs", lambda: all(map(ready.is_healthy, cluster.nodes)))
+            wait_for("the programs", lambda: all(map(ready.is_healthy, cluster.nodes)))
             yield ready
         if collector.faults or collector.spans and not is_on:
             raise Failure(f"the collector has {len(collector.spans)} spans: {collector.faults}")
@@ -144,7 +147,9 @@ def a_collector_that_hangs_costs_only_spans(scene: Scene) -> None:
     print(f"    {dropped:.0f} spans dropped, {grown_mb - before_mb:.1f} MB more memory")
     assert dropped > 0
     scene.collector.responds.set()
-    until("spans to be sent again", lambda: node.metric("litefs_spans_sent_total") > QUEUE_LEN / 2)
+    wait_for(
+        "spans to be sent again", lambda: node.metric("litefs_spans_sent_total") > QUEUE_LEN / 2
+    )
     scene.collector.responds.clear()
     scene.ask(node, "POST", "/")
     start = time.monotonic()

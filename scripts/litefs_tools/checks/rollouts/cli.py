@@ -12,8 +12,10 @@ import shutil
 from collections.abc import Callable
 from pathlib import Path
 
-from litefs_tools.harness.checks import Outcomes, Skip, confine, exit_on_sigterm, skip_all
+from litefs_tools.harness.checks import Outcomes, exit_on_sigterm, skip_all
 from litefs_tools.harness.distance import Network
+from litefs_tools.harness.errors import Skip
+from litefs_tools.harness.namespaces import confine
 from litefs_tools.harness.paths import TOP
 from litefs_tools.harness.processes import scratch
 

@@ -12,12 +12,13 @@ import time
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
 
-from litefs_tools.harness.checks import Outcomes, Skip, expect
+from litefs_tools.harness.checks import Outcomes
 from litefs_tools.harness.commands import run
 from litefs_tools.harness.distance import Network
+from litefs_tools.harness.errors import Skip, expect
 from litefs_tools.harness.machines import PERIOD_US, mounted
 from litefs_tools.harness.paths import TOP
-from litefs_tools.harness.processes import wait
+from litefs_tools.harness.waiting import wait_for
 
 from .apps import APPS
 from .site import PATHS, Engine, Site
@@ -90,7 +91,7 @@ class Endurance(Steps):
                 visits.append(visitors.visit(node, True))
                 return visits[-1].status == 200
 
-            wait(f"a write without {node}", takes_a_write, 0.1, self.slack)
+            wait_for(f"a write without {node}", takes_a_write, self.slack, pause=0.1)
             gap = time.monotonic() - began
             time.sleep(SPELL)
             if is_killed:

@@ -5,16 +5,16 @@ import os
 import shutil
 import subprocess
 import time
-from contextlib import suppress
 from pathlib import Path
 
 from litefs_tools.checks.applications.browser import Browser
 from litefs_tools.checks.applications.cluster import PATIENCE, only_loopback
 from litefs_tools.harness.dev import Dev
 from litefs_tools.harness.distance import Network
+from litefs_tools.harness.errors import Failure
 from litefs_tools.harness.install import pip, run
 from litefs_tools.harness.paths import TOP
-from litefs_tools.harness.processes import Failure, wait
+from litefs_tools.harness.waiting import wait_for
 
 from .apps import App, Release
 from .site import REGIONS, Engine, Site
@@ -22,12 +22,7 @@ from .strangers import PYTHON, STRANGERS, Stranger
 
 
 def await_page(app: Stranger, browser: Browser) -> None:
-    def responds() -> bool:
-        with suppress(Failure):
-            return bool(browser.get(app.first_path))
-        return False
-
-    wait("a page", responds, 0.5, PATIENCE)
+    wait_for("a page", lambda: browser.get(app.first_path), PATIENCE, pause=0.5, despite=Failure)
 
 
 def learn(app: Stranger, litefs: Path, project: Path, env: dict[str, str], logs: Path) -> None:
@@ -76,11 +71,6 @@ def deploy(app: Stranger, site: Site) -> None:
             for known in names:
                 app.read(browser, known)
 
-    def has_primary() -> bool:
-        with suppress(Failure):
-            return bool(site.primary())
-        return False
-
     for release in "one", "two":
         site.stop(*site.nodes)
         for node in site.nodes:
@@ -95,7 +85,7 @@ def deploy(app: Stranger, site: Site) -> None:
         if release == "one":
             site.engine.podman("kill", primary := site.primary())
             site.stop(primary)
-            wait("a new primary", has_primary, 0.5, PATIENCE)
+            wait_for("a new primary", site.primary, PATIENCE, pause=0.5, despite=Failure)
             visit("killed")
 
 

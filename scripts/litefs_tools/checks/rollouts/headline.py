@@ -9,10 +9,11 @@ from collections.abc import Sequence
 from statistics import median
 
 from litefs_tools.harness import report
-from litefs_tools.harness.checks import Outcomes, expect
+from litefs_tools.harness.checks import Outcomes
 from litefs_tools.harness.distance import Network
+from litefs_tools.harness.errors import expect
 from litefs_tools.harness.paths import TOP
-from litefs_tools.harness.processes import wait
+from litefs_tools.harness.waiting import wait_for
 
 from .apps import App, Release, django_files, django_packages
 from .site import PATHS, REGIONS, Engine, Site
@@ -62,7 +63,7 @@ def failover(state: Steps) -> float:
     pid = int(site.engine.podman("inspect", "--format={{.State.Pid}}", node))
     began = time.monotonic()
     os.kill(pid, signal.SIGKILL)
-    wait("a write", lambda: site.request(other, "/comment", "x")[0] == 200, 0.02, 60)
+    wait_for("a write", lambda: site.request(other, "/comment", "x")[0] == 200, 60, pause=0.02)
     seconds = time.monotonic() - began
     state.replace(node, site.release)
     time.sleep(20)  # Each kill meets a cluster at rest.

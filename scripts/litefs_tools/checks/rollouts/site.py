@@ -8,15 +8,15 @@ import json
 import re
 import shutil
 import subprocess
-import time
 from collections.abc import Sequence
 from contextlib import closing, suppress
 from pathlib import Path
 from typing import Any
 
 from litefs_tools.harness.distance import Network
+from litefs_tools.harness.errors import Failure
 from litefs_tools.harness.install import conda, run
-from litefs_tools.harness.processes import Failure
+from litefs_tools.harness.waiting import wait_for
 
 from .apps import App, Release
 
@@ -171,14 +171,12 @@ class Site:
 
     def primary(self) -> str:
         """Waits a moment, because no node has the role during a handoff."""
-        until = time.monotonic() + 2
-        while time.monotonic() < until:
-            for node in self.running:
-                status, text = self.request(node, "/info", port=20202)
-                if status == 200 and json.loads(text)["isPrimary"]:
-                    return node
-            time.sleep(0.05)
-        raise Failure("no node is the primary")
+
+        def is_primary(node: str) -> bool:
+            status, text = self.request(node, "/info", port=20202)
+            return status == 200 and json.loads(text)["isPrimary"]
+
+        return wait_for("a primary", lambda: next(filter(is_primary, self.running), None), 2)
 
     def migrated(self) -> list[str]:
         """Returns the name of a migration for each time that it has written."""

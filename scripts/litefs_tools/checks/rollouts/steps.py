@@ -5,8 +5,8 @@ import time
 from collections.abc import Sequence
 from contextlib import closing
 
-from litefs_tools.harness.checks import expect
-from litefs_tools.harness.processes import Failure, wait
+from litefs_tools.harness.errors import Failure, expect
+from litefs_tools.harness.waiting import wait_for
 
 from .apps import SLOW_SECONDS, Release
 from .site import Site
@@ -116,7 +116,9 @@ class Steps:
             else:
                 raise Failure(f"the rollout went on after {node}")
             verdict = time.time()
-            wait("a write", lambda: self.visitors.visit("iad", True).status == 200, 0.1, 60)
+            wait_for(
+                "a write", lambda: self.visitors.visit("iad", True).status == 200, 60, pause=0.1
+            )
             recovery = time.time() - verdict
         expect(site.migrated().count("ruin") == run_count + 1, f"migrations: {site.migrated()}")
         expect(recovery <= RECOVERY_SECONDS + self.slack, f"no write for {recovery:.1f} s")

@@ -6,8 +6,8 @@ from pathlib import Path
 
 from litefs_tools.checks.applications.application import GUNICORN, PASSWORD, picture, text_of
 from litefs_tools.checks.applications.browser import SITE, Browser, File
+from litefs_tools.harness.errors import Failure
 from litefs_tools.harness.install import run
-from litefs_tools.harness.processes import Failure
 
 PYTHON = "/usr/bin/python3"
 FASTHTML = """import os, pathlib, uvicorn

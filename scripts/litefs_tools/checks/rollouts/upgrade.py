@@ -11,10 +11,12 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
-from litefs_tools.harness.checks import PATIENCE, Outcomes, Skip, expect, retry
+from litefs_tools.harness.checks import Outcomes
 from litefs_tools.harness.distance import Network
+from litefs_tools.harness.errors import Failure, Skip, expect
 from litefs_tools.harness.install import run
 from litefs_tools.harness.paths import TOP
+from litefs_tools.harness.waiting import PATIENCE, wait_for
 
 from .apps import APPS, Release
 from .site import PATHS, REGIONS, Engine, Site
@@ -41,7 +43,7 @@ class Upgrade(Steps):
         def all_vote() -> bool:
             return len(self.status(self.site.primary())["voters"]) == len(self.site.nodes)
 
-        retry("all nodes to vote", all_vote, 0.2, PATIENCE)
+        wait_for("all nodes to vote", all_vote, PATIENCE, pause=0.2, despite=Failure)
 
     def replace(self, node: str, release: Release) -> float:
         self.await_voters()

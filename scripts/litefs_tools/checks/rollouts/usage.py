@@ -7,7 +7,7 @@ from pathlib import Path
 from statistics import median
 from typing import NamedTuple
 
-from litefs_tools.harness.checks import expect
+from litefs_tools.harness.errors import expect
 
 from .site import Site
 

@@ -10,7 +10,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from typing import NamedTuple
 
-from litefs_tools.harness.checks import expect
+from litefs_tools.harness.errors import expect
 
 from .site import Site
 

@@ -9,8 +9,8 @@ import sys
 import tempfile
 from pathlib import Path
 
+from litefs_tools.harness.errors import Failure
 from litefs_tools.harness.paths import TOP
-from litefs_tools.harness.processes import Failure
 
 from . import drivers, sqlite_tests
 from .cluster import Setup

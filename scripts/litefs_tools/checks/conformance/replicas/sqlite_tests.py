@@ -9,9 +9,9 @@ import shutil
 import subprocess
 from pathlib import Path
 
+from litefs_tools.harness.errors import Failure
 from litefs_tools.harness.install import run
 from litefs_tools.harness.paths import TOP
-from litefs_tools.harness.processes import Failure
 
 from .cluster import Setup
 from .tally import Tally

@@ -11,8 +11,8 @@ from pathlib import Path
 from typing import NamedTuple
 
 from litefs_tools.harness.commands import output
+from litefs_tools.harness.errors import Failure
 from litefs_tools.harness.nodes import Cluster
-from litefs_tools.harness.processes import Failure
 
 from ..cluster import Setup
 from ..tally import Tally
@@ -53,7 +53,7 @@ class Replicated:
     def make_primary(self, index: int) -> None:
         if not (node := self.nodes[index]).is_primary():
             output(node.attempt("handoff", "--to", node.name))
-            self.cluster.wait(f"node {node.name} to be the primary", node.is_primary)
+            self.cluster.wait_for(f"node {node.name} to be the primary", node.is_primary)
 
     def catch_up(self) -> None:
         self.cluster.wait(self.name, lambda: all(it.position(self.name) for it in self.nodes))

@@ -8,7 +8,7 @@ import select
 import subprocess
 from pathlib import Path
 
-from litefs_tools.harness.processes import Failure
+from litefs_tools.harness.errors import Failure
 
 from ..cluster import PATIENCE
 
