@@ -17,6 +17,7 @@ import tomllib
 from pathlib import Path
 
 from litefs_tools.harness import report
+from litefs_tools.harness.checks import Outcomes
 from litefs_tools.harness.errors import Failure
 from litefs_tools.harness.paths import BENCHES, TARGET, TOP
 from litefs_tools.harness.processes import scratch
@@ -56,14 +57,13 @@ def run(update: bool) -> int:
         for key, value in fingerprint.items():
             if value != (known := baseline["fingerprint"].get(key)):
                 print(f"skipped: no count was checked: {key} is {value}, the baseline has {known}")
-        print(f"0 passed, 0 failed, {len(counts)} skipped")
-        return 0
-    for path in slower:
-        print(f"slower: {path}")
+        return Outcomes(skipped=len(counts)).finish()
+    outcomes = Outcomes()
+    for path in counts:
+        outcomes.add("failed" if path in slower else "passed", path)
     if slower:
-        print("If that is meant, write a new baseline: docs/internals/performance.md")
-    print(f"{len(counts) - len(slower)} passed, {len(slower)} failed, 0 skipped")
-    return 1 if slower else 0
+        print("If the higher count is meant, write a new baseline: docs/internals/performance.md")
+    return outcomes.finish()
 
 
 def measure() -> tuple[dict[str, str], Counts]:

@@ -191,7 +191,5 @@ def main() -> int:
         if args.picture:
             take_picture(scene, args.picture)
             return 0
-        for check in checks:
-            with outcomes.check(check.__name__):
-                check(scene)
+        outcomes.check_each(checks, scene)
     return outcomes.finish()

@@ -16,7 +16,7 @@ import sys
 import tarfile
 import tempfile
 import tomllib
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -57,19 +57,6 @@ MAX_BINARY_BYTES = 35_000_000
 PATIENCE = 120  # seconds
 
 outcomes = Outcomes()
-
-
-def check(name: str, body: Callable[[], object]) -> bool:
-    """Runs one check, prints and counts its outcome, and returns whether it passed."""
-    with outcomes.check(name):
-        body()
-        return True
-    return False
-
-
-def check_each(*bodies: Callable[[], object]) -> None:
-    for body in bodies:
-        check(body.__name__, body)
 
 
 def run(*command: str | Path, **options: Any) -> str:
@@ -267,7 +254,7 @@ class Systemd:
                 machine.a_bad_configuration_is_not_tried_again,
                 machine.a_purge_stops_the_node_and_keeps_the_data,
             ]:
-                if not check(f"systemd: {step.__name__.replace('_', ' ')}", step):
+                if not outcomes.passes(f"systemd: {step.__name__}", step):
                     print(machine.sh("journalctl --no-pager --lines=40 --unit=litefs"))
                     break
 
@@ -515,15 +502,19 @@ def check_cluster(has_dns: bool) -> None:
 
 
 def check_all() -> None:
-    check_each(lintian_finds_no_error)
+    outcomes.check_each([lintian_finds_no_error])
     if os.geteuid() != 0:
-        check("the packages are installed and run", need_root)
+        outcomes.passes("the packages are installed and run", need_root)
         return
-    check_each(the_rpm_keeps_the_configuration_and_the_data)
-    check("systemd runs in a container", Systemd.check)
-    if check("the image runs, and the Dockerfile of `litefs init` copies from it", build_app):
-        check("a cluster survives a kill, with DNS", partial(check_cluster, has_dns=True))
-        check("a cluster survives a kill, with /etc/hosts", partial(check_cluster, has_dns=False))
+    outcomes.check_each([the_rpm_keeps_the_configuration_and_the_data])
+    outcomes.passes("systemd runs in a container", Systemd.check)
+    if outcomes.passes(
+        "the image runs, and the Dockerfile of `litefs init` copies from it", build_app
+    ):
+        outcomes.passes("a cluster survives a kill, with DNS", partial(check_cluster, has_dns=True))
+        outcomes.passes(
+            "a cluster survives a kill, with /etc/hosts", partial(check_cluster, has_dns=False)
+        )
 
 
 def build(binary: Path, *options: str) -> None:
@@ -539,18 +530,22 @@ def main() -> int:
         confine("/run", "/dev/shm")
     exit_on_sigterm()
     with tempfile.TemporaryDirectory(prefix="check-dist-") as folder, contextlib.chdir(folder):
-        if check("the packages build", partial(build, BUILT, *([] if IS_ALL else ["--fast"]))):
-            check_each(
-                the_checksums_cover_all_files,
-                the_archive_has_the_stripped_binary,
-                the_deb_has_its_files,
-                the_rpm_has_its_files,
-                the_image_has_the_binary,
-                systemd_accepts_the_unit,
+        if outcomes.passes(
+            "the packages build", partial(build, BUILT, *([] if IS_ALL else ["--fast"]))
+        ):
+            outcomes.check_each(
+                [
+                    the_checksums_cover_all_files,
+                    the_archive_has_the_stripped_binary,
+                    the_deb_has_its_files,
+                    the_rpm_has_its_files,
+                    the_image_has_the_binary,
+                    systemd_accepts_the_unit,
+                ]
             )
             # A debug build is linked dynamically, and has no limit.
             if IS_ALL or is_static():
-                check_each(the_binary_is_static_and_under_35_mb)
+                outcomes.check_each([the_binary_is_static_and_under_35_mb])
             if IS_ALL:
                 check_all()
     return outcomes.finish()

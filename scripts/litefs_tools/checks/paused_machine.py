@@ -21,6 +21,8 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
+from litefs_tools.harness.checks import Outcomes
+from litefs_tools.harness.errors import expect
 from litefs_tools.harness.nodes import Node
 from litefs_tools.harness.paths import SCRIPTS, TOP
 from litefs_tools.harness.waiting import wait_for
@@ -66,11 +68,6 @@ class Program(http.server.BaseHTTPRequestHandler):
         self.end_headers()
 
     do_POST = do_GET
-
-
-def check(is_so: bool, what: str) -> bool:
-    print("ok:" if is_so else "FAILED:", what, flush=True)
-    return is_so
 
 
 def pause() -> None:
@@ -135,7 +132,7 @@ def statuses(node: int) -> list[int]:
         return list(pool.map(lambda request: status(*request), requests))
 
 
-def healthy_cluster_goes_on(primary: int) -> bool:
+def healthy_cluster_goes_on(primary: int) -> str:
     cluster("durability", "quorum", "--db", "quorum.db")
     db = create(f"n{primary}/mnt/quorum.db")
     done = threading.Event()
@@ -157,10 +154,11 @@ def healthy_cluster_goes_on(primary: int) -> bool:
         finally:
             done.set()
     is_well = max(answers) < 300 and not has_logged(primary, "no longer the primary")
-    return check(is_well, f"a healthy cluster takes all {writer.result()} commits; HTTP {answers}")
+    expect(is_well, f"the role has moved, or a request has failed: HTTP {answers}")
+    return f"it takes all {writer.result()} commits"
 
 
-def lone_primary_stops(primary: int, others: list[Node]) -> bool:
+def lone_primary_stops(primary: int, others: list[Node]) -> str:
     db = create(f"n{primary}/mnt/async.db")
     db.execute("PRAGMA busy_timeout=500")
     for other in others:
@@ -175,12 +173,11 @@ def lone_primary_stops(primary: int, others: list[Node]) -> bool:
             last_commit = time.monotonic()
             time.sleep(0.1)
     after, took = asked.result(), last_commit - resumed
-    results = [
-        check(max(before) < 300, f"a lone primary goes by its lease before a pause: HTTP {before}"),
-        check(min(after) >= 400, f"it refuses after the pause: HTTP {after}"),
-        check(took < LEASE / 2, f"async commits end after {took:.1f} s of a lease of {LEASE} s"),
-    ]
-    return all(results)
+    expect(max(before) < 300, f"it does not go by its lease before the pause: HTTP {before}")
+    expect(min(after) >= 400, f"it does not refuse after the pause: HTTP {after}")
+    figures = f"async commits end after {took:.1f} s of a lease of {LEASE} s"
+    expect(took < LEASE / 2, figures)
+    return figures
 
 
 def guest() -> int:
@@ -191,18 +188,23 @@ def guest() -> int:
     program = http.server.ThreadingHTTPServer(("127.0.0.1", PROGRAM_PORT), Program)
     threading.Thread(target=program.serve_forever, daemon=True).start()
     nodes = start()
-    is_well = False
+    outcomes, is_well = Outcomes(), False
     try:
         wait_for("three voters", all_vote, PATIENCE, pause=0.1)
         primary = next(node for node in NODES if has_logged(node, "this node is the primary"))
         others = nodes[:primary] + nodes[primary + 1 :]
-        is_well = healthy_cluster_goes_on(primary) and lone_primary_stops(primary, others)
+        with outcomes.check("a healthy cluster goes on") as figures:
+            figures.append(healthy_cluster_goes_on(primary))
+        if not outcomes["failed"]:
+            with outcomes.check("a lone primary stops") as figures:
+                figures.append(lone_primary_stops(primary, others))
+        is_well = not outcomes["failed"]
     finally:
         for node in NODES:
             nodes[node].process.child.kill()
             if not is_well:
                 print(f"node {node}:", nodes[node].process.logged()[-1500:], flush=True)
-    return 0 if is_well else 1
+    return outcomes.finish()
 
 
 def main() -> None:

@@ -1,4 +1,13 @@
-"""Runs the checks of a script, and prints their outcomes in the form that scripts/test reads."""
+"""Runs named checks, and reports them in the one form that `scripts/test` reads.
+
+    passed: a name (3 s): figures
+    skipped: a name (0 s): the reason
+    failed: a name (9 s)
+        the error
+    1 passed, 1 failed, 1 skipped
+
+A check that takes another try says so in a line that begins with `repeated: `.
+"""
 
 import os
 import re
@@ -8,7 +17,7 @@ import sys
 import time
 import traceback
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
@@ -33,9 +42,26 @@ class Outcomes(Counter[str]):
             said = "".join(traceback.format_exception_only(error))
             said = re.sub(r"^litefs_tools[\w.]+: ", "", said)
             outcome, detail = "failed", f"\n{said}at {places}".replace("\n", "\n    ")
-        self[outcome] += 1
         took = time.monotonic() - began
-        print(f"{outcome}: {name.replace('_', ' ')} ({took:.0f} s){detail}", flush=True)
+        self.add(outcome, f"{name.replace('_', ' ')} ({took:.0f} s){detail}")
+
+    def passes(self, name: str, body: Callable[[], object]) -> bool:
+        """Runs a check on which later ones depend."""
+        with self.check(name):
+            body()
+            return True
+        return False
+
+    def check_each(self, bodies: Iterable[Callable[..., object]], *arguments: object) -> None:
+        """Runs each function as one check, under the function's name."""
+        for body in bodies:
+            with self.check(body.__name__):
+                body(*arguments)
+
+    def add(self, outcome: str, text: str) -> None:
+        """Counts and prints an outcome that the caller has decided."""
+        self[outcome] += 1
+        print(f"{outcome}: {text}", flush=True)
 
     def finish(self) -> int:
         """Prints the script's last line, and returns its exit code."""
@@ -65,4 +91,10 @@ def need_root() -> None:
 
 def exit_on_sigterm() -> None:
     """Makes SIGTERM leave each `with`, so that no node stays behind."""
-    signal.signal(signal.SIGTERM, lambda *_: sys.exit(143))
+
+    def leave(*_: object) -> None:
+        # A second signal must not interrupt the end of the nodes.
+        signal.signal(signal.SIGTERM, lambda *_: None)
+        sys.exit(143)
+
+    signal.signal(signal.SIGTERM, leave)

@@ -7,7 +7,7 @@ nothing but what was captured. What is run is in PROGRAMS, below; it is fetched 
 target/tools, once.
 
 usage: scripts/conformance-programs [--user-space] [--litefs BINARY] [--log FILE] [NAME ...]
-Ends with "N cases, N equal, 0 different"; exit status 1 if there are others.
+It ends with "N cases, N equal, N different", and then with "N passed, N failed, N skipped".
 """
 
 import argparse
@@ -28,6 +28,8 @@ import xml.etree.ElementTree
 from collections.abc import Callable
 from typing import Any, NamedTuple
 
+from litefs_tools.harness.checks import Outcomes, exit_on_sigterm, skip_all, why_no_mount
+from litefs_tools.harness.errors import Skip
 from litefs_tools.harness.nodes import Node
 from litefs_tools.harness.paths import TOP
 
@@ -42,10 +44,6 @@ TRIES, AT_ONCE = (
     3,
 )  # what differs is run again in a plain directory so many times, so many copies at once
 ROOT, NOBODY = 0, 65534
-
-
-class Skipped(Exception):
-    """A program cannot be had here."""
 
 
 class Program(NamedTuple):
@@ -132,7 +130,7 @@ def sdist(name: str, version: str, *needs: str) -> Callable[[str], str]:
 
 def datasette(_top: str) -> str:
     """Says why not: it takes more than the registries carry."""
-    raise Skipped(
+    raise Skip(
         "the source of Datasette on PyPI has its tests without their conftest.py and fixtures.py; its library sqlite-utils is run"
     )
 
@@ -143,7 +141,7 @@ def cpython(_top: str) -> str:
         importlib.util.find_spec("test") is None
         or importlib.util.find_spec("test.test_sqlite3") is None
     ):
-        raise Skipped("this Python has no test.test_sqlite3 (Debian: libpython3-testsuite)")
+        raise Skip("this Python has no test.test_sqlite3 (Debian: libpython3-testsuite)")
     return os.path.dirname(sys.executable)
 
 
@@ -154,10 +152,10 @@ def command(argv: list[str], **more: Any) -> str:
             argv, stdin=subprocess.DEVNULL, capture_output=True, text=True, errors="replace", **more
         )
     except OSError as e:
-        raise Skipped(str(e)) from e
+        raise Skip(str(e)) from e
     if done.returncode:
         last = (done.stderr.strip() or done.stdout.strip() or "no output").splitlines()[-1]
-        raise Skipped(f"{' '.join(argv[:4])}: {last}")
+        raise Skip(f"{' '.join(argv[:4])}: {last}")
     return done.stdout
 
 
@@ -468,13 +466,13 @@ def main() -> int:
     args = parser.parse_args()
     if unknown := set(args.names) - PROGRAMS.keys():
         parser.error(f"no such program: {', '.join(unknown)}")
-    signal.signal(signal.SIGTERM, sqlite_suite.terminated)
-    if os.getuid() != 0 or not os.path.exists("/dev/fuse"):
-        print("skipped: mounting needs root and /dev/fuse")
-        return 0
+    exit_on_sigterm()
+    if reason := why_no_mount():
+        return skip_all(reason)
     os.makedirs(FETCHED, exist_ok=True)
     log = open(args.log, "w")
     count = different = 0
+    outcomes = Outcomes()  # one for each program
     with tempfile.TemporaryDirectory(prefix="litefs-conformance.") as top:
         os.chmod(top, 0o755)
         for name, text in FILES.items():
@@ -490,8 +488,8 @@ def main() -> int:
                 program = PROGRAMS[name]
                 try:
                     home = program.get(top)
-                except Skipped as e:
-                    print(f"skipped {name}: {e}", flush=True)
+                except Skip as e:
+                    outcomes.add("skipped", f"{name}: {e}")
                     continue
                 plain, mount = (
                     os.path.join(base, name)
@@ -528,7 +526,8 @@ def main() -> int:
                     f"{name}: {cases} cases{f', {len(bad)} different' if bad else ' equal'}, "
                     f"{their_time:.1f} s plain, {our_time / max(their_time, 1e-9):.1f} of it in the mount"
                 )
-                print(line, *(what[:300] for what in bad[:5]), sep="\n  ", flush=True)
+                shown = [line, *(what[:300] for what in bad[:5])]
+                outcomes.add("failed" if bad else "passed", "\n    ".join(shown))
                 log.write(
                     "\n".join(
                         [f"==== {line}", *bad, "---- plain", their_text, "---- mount", our_text, ""]
@@ -543,4 +542,4 @@ def main() -> int:
             sqlite_suite.stop(nodes, log)
     print(left.summary())
     print(f"{count} cases, {count - different} equal, {different} different")
-    return int(different != 0)
+    return outcomes.finish()

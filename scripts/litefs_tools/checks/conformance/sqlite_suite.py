@@ -11,7 +11,7 @@ usage: scripts/conformance [--user-space] [--quorum | --init] [--log FILE] [--pa
        PATTERN: a glob of test files, from any set; default: SQLite's "veryquick"
        --part: the Kth of every N files. The tests mostly wait, so N parts can run at once
        --slice: the files that `make test` or `make nightly` runs
-Ends with "N cases, N equal, 0 different"; exit status 1 if there are others.
+It ends with "N cases, N equal, N different", and then with "N passed, N failed, N skipped".
 """
 
 import argparse
@@ -31,6 +31,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import TextIO
 
+from litefs_tools.harness.checks import Outcomes, exit_on_sigterm, skip_all, why_no_mount
 from litefs_tools.harness.nodes import WITHOUT_PASSTHROUGH, Node, Settings
 from litefs_tools.harness.paths import TOP
 from litefs_tools.harness.waiting import SHORT_PAUSE, TimedOut, wait_for
@@ -509,16 +510,18 @@ def main() -> int:
     part_no, part_count = args.part
     if not 1 <= part_no <= part_count:
         parser.error("--part needs 1 <= K <= N")
-    signal.signal(signal.SIGTERM, terminated)
-    if os.getuid() != 0 or not os.path.exists("/dev/fuse"):
-        print("skipped: mounting needs root and /dev/fuse")
-        return 0
+    exit_on_sigterm()
+    if reason := why_no_mount():
+        return skip_all(reason)
+    outcomes = Outcomes()  # one for each file
     built = subprocess.run(
         [os.path.join(TOP, "scripts", "sqlite-source")], stdout=subprocess.PIPE, text=True
     )
     if built.returncode:
-        print("skipped: SQLite's source cannot be had or built here")
-        return 0 if args.slice else 1
+        outcomes.add(
+            "skipped" if args.slice else "failed", "SQLite's source cannot be fetched or built"
+        )
+        return outcomes.finish()
     home = built.stdout.strip()
     testfixture, source = os.path.join(home, "build", "testfixture"), os.path.join(home, "source")
     files = chosen(args, testfixture, source)[part_no - 1 :: part_count]
@@ -526,7 +529,7 @@ def main() -> int:
     log = open(args.log, "w")
     count = equal = 0
     groups = {group: [0, 0, 0] for group in GROUPS}  # files, cases, those that are equal
-    differing, idle, failing = [], [], []
+    idle, failing = [], []
     spent = {"plain": 0.0, "mnt": 0.0}
     peaks = {"plain": 0, "mnt": 0}
     with tempfile.TemporaryDirectory(prefix="litefs-conformance.") as top:
@@ -617,7 +620,6 @@ def main() -> int:
                 elif not tests or tests[1] == "1":  # the one is that no memory leaked
                     idle.append(name)
                 if bad:
-                    differing.append((name, bad))
                     log.write(
                         "\n".join(bad)
                         + "\n---- plain\n"
@@ -626,7 +628,9 @@ def main() -> int:
                         + ours[4]
                         + "\n"
                     )
-                    print(f"{name}: {len(bad)} different: {bad[0][:300]}", flush=True)
+                    outcomes.add("failed", f"{name}: {len(bad)} different: {bad[0][:300]}")
+                else:
+                    outcomes["passed"] += 1
                 log.flush()
                 for base in (os.path.join(top, "plain", "equal"), str(primary.mount)):
                     shutil.rmtree(os.path.join(base, name), ignore_errors=True)
@@ -645,7 +649,6 @@ def main() -> int:
         f"reads and writes in the mount were served by {'passthrough' if has_passthrough else 'the cache'}"
     )
     ratio = spent["mnt"] / max(spent["plain"], 1e-9)
-    print(f"{len(files)} files, {len(files) - len(differing)} equal, {len(differing)} different")
     print(
         f"{spent['plain']:.0f} s in the plain directory, {ratio:.2f} of it in the mount; peak memory of a file "
         f"{peaks['plain'] >> 10} MiB, {peaks['mnt'] / max(peaks['plain'], 1):.2f} of it in the mount; of the primary "
@@ -653,13 +656,7 @@ def main() -> int:
     )
     print(f"{left.summary()}; log: {os.path.relpath(args.log)}")
     print(f"{count} cases, {equal} equal, {count - equal} different")
-    return int(count != equal)
-
-
-def terminated(*_: object) -> None:
-    """Ends the script with its nodes, which takes a moment: once is enough."""
-    signal.signal(signal.SIGTERM, signal.SIG_IGN)
-    sys.exit(143)
+    return outcomes.finish()
 
 
 def chosen(args: argparse.Namespace, testfixture: str, source: str) -> list[str]:

@@ -111,7 +111,8 @@ def main() -> int:
             ).finish()
         for name in options.only or [*CLUSTERS, *STRANGERS]:
             if name in STRANGERS:
-                outcomes[first_tries.check(name, engine, bool(options.slack))] += 1
+                with outcomes.check(f"{name}: a first try"):
+                    first_tries.check(name, engine, bool(options.slack))
             else:
                 check(name, engine, options, outcomes)
     return outcomes.finish()

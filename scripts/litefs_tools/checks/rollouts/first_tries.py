@@ -4,14 +4,13 @@ import json
 import os
 import shutil
 import subprocess
-import time
 from pathlib import Path
 
 from litefs_tools.checks.applications.browser import Browser
 from litefs_tools.checks.applications.cluster import PATIENCE, only_loopback
 from litefs_tools.harness.dev import Dev
 from litefs_tools.harness.distance import Network
-from litefs_tools.harness.errors import Failure
+from litefs_tools.harness.errors import Failure, Skip
 from litefs_tools.harness.install import pip, run
 from litefs_tools.harness.paths import TOP
 from litefs_tools.harness.waiting import wait_for
@@ -89,38 +88,32 @@ def deploy(app: Stranger, site: Site) -> None:
             visit("killed")
 
 
-def check(name: str, engine: Engine, has_slack: bool) -> str:
-    """Prints and returns the outcome."""
-    app, logs, began = STRANGERS[name], TOP / "target/deploys" / name, time.monotonic()
-    project, outcome, detail = engine.top / name / "shop", "skipped", ""
+def check(name: str, engine: Engine, has_slack: bool) -> None:
+    app, logs, project = STRANGERS[name], TOP / "target/deploys" / name, engine.top / name / "shop"
     shutil.rmtree(logs, ignore_errors=True)
     logs.mkdir(parents=True)
     project.mkdir(parents=True)
     try:
         tools = pip(name, *app.packages)
-        (packages,) = tools.parent.glob("lib/*/site-packages")
-        outcome = "failed"
-        env = {"PYTHONPATH": str(packages), "BIN": str(tools), "PYTHONDONTWRITEBYTECODE": ""}
-        # Python's startup hooks may change new packages once. That is no write of the application.
-        run(PYTHON, "-c", "", env=env)
-        app.create(project, tools)
-        (project / "Dockerfile").write_text(
-            f"FROM localhost/base\nWORKDIR /app\nCOPY . .\nENV PYTHONPATH={packages} BIN={tools}\n"
-            "ENV PORT=8000 HOME=/root\nCMD sh start\n"
-        )
-        learn(app, engine.litefs, project, env, logs)
-        network = Network(engine.litefs.with_name("wan"), REGIONS, logs / "wan.log")
-        with network.process:
-            image = App(lambda: f"{tools.parent}:{tools.parent}:ro", lambda _: {"name": "@NAME@"})
-            site = Site(engine, network, image, [f"--regions={','.join(REGIONS)}"], logs)
-            if has_slack:
-                site.lengthen_lease()
-            try:
-                deploy(app, site)
-            finally:
-                site.stop(*site.nodes)
-        outcome = "passed"
     except (Failure, OSError) as error:
-        detail = f": {error}"
-    print(f"{outcome}: {name}: a first try ({time.monotonic() - began:.0f} s){detail}", flush=True)
-    return outcome
+        raise Skip(error) from None
+    (packages,) = tools.parent.glob("lib/*/site-packages")
+    env = {"PYTHONPATH": str(packages), "BIN": str(tools), "PYTHONDONTWRITEBYTECODE": ""}
+    # Python's startup hooks may change new packages once. That is no write of the application.
+    run(PYTHON, "-c", "", env=env)
+    app.create(project, tools)
+    (project / "Dockerfile").write_text(
+        f"FROM localhost/base\nWORKDIR /app\nCOPY . .\nENV PYTHONPATH={packages} BIN={tools}\n"
+        "ENV PORT=8000 HOME=/root\nCMD sh start\n"
+    )
+    learn(app, engine.litefs, project, env, logs)
+    network = Network(engine.litefs.with_name("wan"), REGIONS, logs / "wan.log")
+    with network.process:
+        image = App(lambda: f"{tools.parent}:{tools.parent}:ro", lambda _: {"name": "@NAME@"})
+        site = Site(engine, network, image, [f"--regions={','.join(REGIONS)}"], logs)
+        if has_slack:
+            site.lengthen_lease()
+        try:
+            deploy(app, site)
+        finally:
+            site.stop(*site.nodes)

@@ -1,14 +1,13 @@
 """Shows on three nodes that a replica is a directory like any other.
-Ends with "N cases, N equal, 0 different"; the exit code is 1 if cases differ.
+It ends with "N cases, N equal, N different", and then with "N passed, N failed, N skipped".
 """
 
 import argparse
 import os
-import signal
-import sys
 import tempfile
 from pathlib import Path
 
+from litefs_tools.harness.checks import exit_on_sigterm, skip_all, why_no_mount
 from litefs_tools.harness.errors import Failure
 from litefs_tools.harness.paths import TOP
 
@@ -42,10 +41,9 @@ def arguments() -> argparse.Namespace:
 
 def main() -> int:
     args = arguments()
-    if os.getuid() != 0 or not os.path.exists("/dev/fuse"):
-        print("skipped: mounting needs root and /dev/fuse")
-        return 0
-    signal.signal(signal.SIGTERM, lambda *_: sys.exit(143))
+    if reason := why_no_mount():
+        return skip_all(reason)
+    exit_on_sigterm()
     logs = args.logs.resolve() / ("user-space" if args.user_space else "passthrough")
     logs.mkdir(parents=True, exist_ok=True)
     setup = Setup(args.litefs.resolve(), not args.user_space, logs)
@@ -62,4 +60,4 @@ def main() -> int:
                 except Failure as error:
                     tally.add(group, 1, [str(error)])
     print(f"logs: {logs}\n{tally.summary()}")
-    return int(tally.different_count != 0)
+    return tally.outcomes.finish()

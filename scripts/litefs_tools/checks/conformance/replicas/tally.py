@@ -2,19 +2,23 @@
 
 from typing import TextIO
 
+from litefs_tools.harness.checks import Outcomes
+
 SHOWN = 3  # differences of one subject; the log has all
 
 
 class Tally:
     def __init__(self, log: TextIO) -> None:
         self.log = log
-        self.case_count = self.different_count = self.skipped_count = 0
+        self.case_count = self.different_count = 0
+        self.outcomes = Outcomes()  # one for each subject
 
     def add(self, subject: str, case_count: int, differences: list[str]) -> None:
         self.case_count += case_count
         self.different_count += len(differences)
         line = f"{subject}: {case_count} cases, {len(differences)} different"
-        print(line, *(text[:400] for text in differences[:SHOWN]), sep="\n  ", flush=True)
+        shown = [line, *(text[:400] for text in differences[:SHOWN])]
+        self.outcomes.add("failed" if differences else "passed", "\n    ".join(shown))
         print(line, *differences, sep="\n  ", file=self.log, flush=True)
 
     def compare(self, subject: str, plain: dict[str, str], mount: dict[str, str]) -> None:
@@ -27,12 +31,11 @@ class Tally:
         self.add(subject, len(cases), differences)
 
     def skip(self, subject: str, reason: object) -> None:
-        self.skipped_count += 1
-        for out in (None, self.log):
-            print(f"skipped {subject}: {reason}", file=out, flush=True)
+        self.outcomes.add("skipped", f"{subject}: {reason}")
+        print(f"skipped: {subject}: {reason}", file=self.log, flush=True)
 
     def summary(self) -> str:
         return (
-            f"{self.skipped_count} skipped; {self.case_count} cases, "
+            f"{self.case_count} cases, "
             f"{self.case_count - self.different_count} equal, {self.different_count} different"
         )
