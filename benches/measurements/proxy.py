@@ -16,11 +16,11 @@ from functools import partial
 from pathlib import Path
 
 from litefs_tools.harness.errors import Failure
-from litefs_tools.harness.nodes import HTTP, Node
+from litefs_tools.harness.nodes import HTTP, Cluster
 from litefs_tools.harness.paths import TARGET
 from litefs_tools.harness.processes import Process, free_ports, listens, scratch
 from litefs_tools.harness.programs import need, output
-from litefs_tools.harness.waiting import LONG_PATIENCE, SHORT_PAUSE, wait_for
+from litefs_tools.harness.waiting import wait_for
 
 NGINX = """
 worker_processes 1; daemon off; pid nginx.pid; %(user)s
@@ -48,19 +48,15 @@ def tool(name: str) -> str:
 def start(top: Path, stack: ExitStack) -> dict[str, list[str]]:
     """Starts the program and two nodes. Returns the arguments of wrk for each row."""
     litefs = need(Path(os.environ.get("LITEFS", TARGET / "measure/litefs")))
-    app, plain, *ports = free_ports(6)
+    app, plain = free_ports(2)
     user = "user root;" if os.getuid() == 0 else ""
     (top / "nginx.conf").write_text(NGINX % {"user": user, "app": app, "plain": plain})
     nginx = [tool("nginx"), "-p", top, "-c", top / "nginx.conf", "-e", "stderr"]
     stack.enter_context(Process(nginx, top / "nginx.log"))
-    primary = Node(litefs, top / "primary", ports.pop())
-    replica = Node(litefs, top / "replica", ports.pop())
-    for node, port in zip([primary, replica], ports, strict=True):
-        proxy = {"addr": f"127.0.0.1:{port}", "target": f"127.0.0.1:{app}", "db": "app.db"}
-        node.configure_static(primary, {"proxy": proxy})
-        stack.callback(node.stop)
-        node.start()
-        wait_for(f"the {node.name}", node.is_ready, LONG_PATIENCE, pause=SHORT_PAUSE)
+    cluster = Cluster(litefs, top, 0, own=lambda node: node.proxied(target=f"127.0.0.1:{app}"))
+    primary, replica = stack.enter_context(cluster).primary, cluster.add_replica()
+    cluster.wait_until_ready()
+    ports = [primary.proxy_port, replica.proxy_port]
     for port in [app, *ports]:
         wait_for(f"port {port}", partial(listens, port), 20)
     # The database stays open, as in a program.

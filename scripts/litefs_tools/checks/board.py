@@ -7,15 +7,14 @@ It prints how long an edit takes. The last line is "N passed, N failed, N skippe
 import argparse
 import base64
 import contextlib
-import importlib.util
 import re
-import shutil
 import statistics
 from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
+from litefs_tools.harness.browser import CHROMIUM, FLAGS, why_no_browser
 from litefs_tools.harness.checks import Outcomes, exit_on_sigterm, skip_all, why_no_mount
 from litefs_tools.harness.dev import Dev, running_dev
 from litefs_tools.harness.errors import Failure
@@ -142,8 +141,6 @@ def take_picture(scene: Scene, path: Path) -> None:
 def start(litefs: Path, regions: str, durability: str) -> Iterator[Scene]:
     from playwright.sync_api import sync_playwright
 
-    from .dashboard.fixture import CHROMIUM, FLAGS
-
     with contextlib.ExitStack() as stack:
         top = stack.enter_context(scratch())
         flags = [*regions.split(), "--port", 0, "--durability", durability, "--dir", top / "dev"]
@@ -163,10 +160,9 @@ def start(litefs: Path, regions: str, durability: str) -> Iterator[Scene]:
 
 
 def why_skipped() -> str | None:
-    has_chromium = shutil.which("chromium") or shutil.which("chromium-browser")
-    if not (has_chromium and importlib.util.find_spec("playwright") and PYTHON.exists()):
-        return "Chromium, Playwright or aiohttp is missing; `make e2e PART=board` installs them"
-    return None
+    if not PYTHON.exists():
+        return "aiohttp is missing; `make e2e PART=board` installs it"
+    return why_no_browser()
 
 
 def main() -> int:

@@ -22,6 +22,7 @@ from litefs_tools.harness.checks import Outcomes, exit_on_sigterm, need, need_ro
 from litefs_tools.harness.errors import Failure, expect
 from litefs_tools.harness.namespaces import confine
 from litefs_tools.harness.paths import TOP
+from litefs_tools.harness.podman import LIMITS, podman_command, service_flags
 from litefs_tools.harness.processes import free_port, scratch
 from litefs_tools.harness.waiting import wait_for
 
@@ -248,12 +249,7 @@ def an_api_server_accepts_the_manifests_and_the_chart(litefs: Path) -> None:
 
 
 def podman(*arguments: str) -> str:
-    store = Path("../podman").resolve()
-    return run(
-        *["podman", f"--root={store}", "--runroot=/run/containers", "--storage-driver=vfs"],
-        *["--runtime=runc", "--cgroup-manager=cgroupfs", "--events-backend=none"],
-        *["--network-backend=netavark", f"--network-config-dir={store}/networks", *arguments],
-    )
+    return run(*podman_command("../podman"), *arguments)
 
 
 def build_image(litefs: Path) -> None:
@@ -292,12 +288,9 @@ def create_containers(stack: contextlib.ExitStack) -> dict[str, str]:
         run("sh", "-ec", wire)
         podman(
             *["create", f"--name={name}", f"--network=ns:/run/netns/{name}", "--pull=never"],
-            *["--ulimit=nofile=4096:4096", "--ulimit=nproc=4096:4096", "--log-driver=k8s-file"],
+            *[*LIMITS, "--log-driver=k8s-file"],
             *[f"--add-host={host}:{address}" for host, address in addresses.items()],
-            *[f"--env={key}={value}" for key, value in service["environment"].items()],
-            *[f"--device={device['source']}" for device in service["devices"]],
-            *[f"--cap-add={capability}" for capability in service["cap_add"]],
-            *[f"--security-opt={option}" for option in service["security_opt"]],
+            *service_flags(service),
             *[f"--volume={it['source']}:{it['target']}" for it in service["volumes"]],
             f"--volume={Path('litefs.secret').resolve()}:/run/secrets/litefs:ro",
             "shop",

@@ -26,6 +26,7 @@ from litefs_tools.harness.checks import Outcomes, exit_on_sigterm, need, need_ro
 from litefs_tools.harness.errors import Failure, Skip, expect
 from litefs_tools.harness.namespaces import confine
 from litefs_tools.harness.paths import TOP
+from litefs_tools.harness.podman import LIMITS, podman_command
 from litefs_tools.harness.waiting import wait_for
 
 VERSION = tomllib.loads((TOP / "Cargo.toml").read_text())["workspace"]["package"]["version"]
@@ -169,24 +170,15 @@ def the_rpm_keeps_the_configuration_and_the_data() -> None:
 # Containers. podman has a store of its own, in the namespaces that `main` has entered.
 
 
-def podman_command() -> list[str]:
-    store = Path("podman").resolve()
-    return [
-        *["podman", f"--root={store}", "--runroot=/run/containers", "--storage-driver=vfs"],
-        *["--runtime=runc", "--cgroup-manager=cgroupfs", "--events-backend=none"],
-        *["--network-backend=netavark", f"--network-config-dir={store}/networks"],
-    ]
-
-
 def podman(*arguments: str | Path) -> str:
-    return run(*podman_command(), *arguments)
+    return run(*podman_command("podman"), *arguments)
 
 
 @contextlib.contextmanager
 def container(*arguments: str | Path) -> Iterator[str]:
     """Starts a container that may mount, gives its id, and removes it with its volumes."""
     container_id = podman(
-        *["create", "--pull=never", "--ulimit=nofile=4096:4096", "--ulimit=nproc=4096:4096"],
+        *["create", "--pull=never", *LIMITS],
         *["--device=/dev/fuse", "--security-opt=apparmor=unconfined", "--log-driver=k8s-file"],
         *arguments,
     )
@@ -497,7 +489,7 @@ def check_cluster(has_dns: bool) -> None:
         try:
             survive_a_kill()
         except Failure:
-            subprocess.run([*podman_command(), "logs", "--names", "--tail=20", *ADDRESSES])
+            subprocess.run([*podman_command("podman"), "logs", "--names", "--tail=20", *ADDRESSES])
             raise
 
 

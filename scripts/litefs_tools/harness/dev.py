@@ -1,8 +1,9 @@
 """Runs `litefs dev`, presses its keys, and reads what it prints."""
 
+import os
 import re
 import subprocess
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 from typing import NamedTuple
@@ -68,14 +69,23 @@ class Dev:
 
 @contextmanager
 def running_dev(
-    command: Sequence[object], log: Path, directory: Path, project: Path | None = None
+    command: Sequence[object],
+    log: Path,
+    directory: Path,
+    project: Path | None = None,
+    env: Mapping[str, str] | None = None,
 ) -> Iterator[Dev]:
     """Yields once all regions are ready. `directory` is the command's `--dir`."""
     words = [str(word) for word in command]
     with (
         log.open("w") as out,
         subprocess.Popen(
-            words, cwd=project, stdin=subprocess.PIPE, stdout=out, stderr=out
+            words,
+            cwd=project,
+            env={**os.environ, **(env or {})},
+            stdin=subprocess.PIPE,
+            stdout=out,
+            stderr=out,
         ) as child,
     ):
         try:

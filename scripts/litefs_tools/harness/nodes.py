@@ -16,7 +16,7 @@ from pathlib import Path
 from string import ascii_lowercase
 from typing import Any, Self
 
-from .commands import Done, attempt, output
+from .commands import Done, attempt, output, run
 from .errors import Failure
 from .machines import Machine
 from .processes import Process, free_port, stop, unmount
@@ -288,3 +288,13 @@ class Cluster:
             return len({node.position(db) for node in self.awake()}) == 1
 
         self.wait_for(f"all nodes to have the same {db}", are_equal)
+
+
+def make_secret(litefs: Path, top: Path) -> dict[str, str]:
+    """Returns the section `security`. Clients find ca.pem, read.token and admin.token in `top`."""
+    secret, tokens = top / "secret", top / "tokens"
+    run(litefs, "secret", "new", secret)
+    (top / "ca.pem").write_text(run(litefs, "secret", "authority", secret))
+    for role in ("read", "admin"):
+        (top / f"{role}.token").write_text(run(litefs, "token", "new", role, role, tokens))
+    return {"secret-file": str(secret), "tokens-file": str(tokens)}

@@ -9,12 +9,13 @@ from collections.abc import Callable
 
 from playwright.sync_api import Page, expect
 
+from litefs_tools.harness.browser import REBOUND
 from litefs_tools.harness.databases import Database, writing
 from litefs_tools.harness.nodes import HTTP, Node
 from litefs_tools.harness.waiting import wait_for
 
 from . import output
-from .fixture import DB, MARKUP, REBOUND, Scene, expect_equal, part, rows, view
+from .fixture import DB, MARKUP, Scene, expect_equal, part, rows, view
 
 Check = Callable[[Scene], None]
 

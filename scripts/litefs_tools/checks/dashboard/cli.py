@@ -5,20 +5,12 @@ The last line is "N passed, N failed, N skipped".
 """
 
 import argparse
-import importlib.util
 import os
-import shutil
 from pathlib import Path
 
+from litefs_tools.harness.browser import why_no_browser
 from litefs_tools.harness.checks import Outcomes, exit_on_sigterm, skip_all, why_no_mount
 from litefs_tools.harness.namespaces import confine_if_allowed
-
-
-def why_skipped() -> str | None:
-    has_chromium = shutil.which("chromium") or shutil.which("chromium-browser")
-    if not (has_chromium and importlib.util.find_spec("playwright")):
-        return "Chromium or Playwright is missing; `make e2e PART=dashboard` installs them"
-    return None
 
 
 def run_checks(litefs: Path) -> int:
@@ -43,7 +35,7 @@ def main() -> int:
     args = parser.parse_args()
     if not args.litefs.is_file():
         parser.error(f"{args.litefs} is missing")
-    if reason := why_no_mount() or why_skipped():
+    if reason := why_no_mount() or why_no_browser():
         return skip_all(reason)
     os.environ["PYTHONUNBUFFERED"] = "1"
     confine_if_allowed()

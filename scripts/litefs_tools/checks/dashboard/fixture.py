@@ -2,8 +2,7 @@
 
 import contextlib
 import re
-import shutil
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
@@ -11,21 +10,14 @@ from typing import Any
 from playwright.sync_api import Browser, Page, expect, sync_playwright
 
 from litefs_tools.harness.backup_clusters import cluster_of
-from litefs_tools.harness.commands import output, run
+from litefs_tools.harness.browser import CHROMIUM, FLAGS
+from litefs_tools.harness.commands import output
 from litefs_tools.harness.databases import Database
 from litefs_tools.harness.errors import Failure
-from litefs_tools.harness.nodes import Cluster, Node, Settings
+from litefs_tools.harness.nodes import Cluster, Node, Settings, make_secret
 from litefs_tools.harness.processes import Process, scratch
 from litefs_tools.harness.waiting import PATIENCE, wait_for
 
-CHROMIUM = shutil.which("chromium") or shutil.which("chromium-browser")
-REBOUND = "rebound.example"  # a site's name that leads to the nodes
-FLAGS = [
-    "--disable-gpu",
-    "--disable-quic",
-    "--no-proxy-server",
-    f"--host-resolver-rules=MAP {REBOUND} 127.0.0.1, MAP * ~NOTFOUND, EXCLUDE 127.0.0.1",
-]
 MARKUP = "<img src=x onerror=alert(1)>"
 DB = f"{MARKUP}.db"
 PROGRAM = f"""printf '\\033[32m%s\\033[0m\\n' '{MARKUP}'; echo "on stderr" >&2; exec sleep 3600"""
@@ -72,15 +64,6 @@ def chromium() -> Iterator[Browser]:
     expect.set_options(timeout=PATIENCE * 1000)
     with sync_playwright() as playwright:
         yield playwright.chromium.launch(executable_path=CHROMIUM, args=FLAGS)
-
-
-def make_secret(litefs: Path, top: Path) -> Mapping[str, str]:
-    secret, tokens = top / "secret", top / "tokens"
-    run(litefs, "secret", "new", secret)
-    (top / "ca.pem").write_text(run(litefs, "secret", "authority", secret))
-    for role in ("read", "admin"):
-        (top / f"{role}.token").write_text(run(litefs, "token", "new", role, role, tokens))
-    return {"secret-file": str(secret), "tokens-file": str(tokens)}
 
 
 @contextlib.contextmanager

@@ -1,7 +1,7 @@
 """Runs all checks of schemathesis against the OpenAPI document of a running node.
 
 It asks three throwaway clusters: a primary, a replica, and a primary with a secret. All run in a
-network of their own, with only loopback and no resolver. monitoring/hooks.py pins each address to
+network of their own, with only loopback and no resolver. hooks.py pins each address to
 the node that is asked. The check needs root. The last line is "N passed, N failed, N skipped".
 """
 
@@ -20,7 +20,7 @@ from litefs_tools.harness.commands import run
 from litefs_tools.harness.databases import Database
 from litefs_tools.harness.errors import Failure, expect
 from litefs_tools.harness.namespaces import confine_if_allowed, is_confined
-from litefs_tools.harness.nodes import Node
+from litefs_tools.harness.nodes import Node, make_secret
 from litefs_tools.harness.processes import scratch
 
 HOOKS = Path(__file__).with_name("hooks.py")
@@ -70,12 +70,9 @@ def passes(node: Node, url: str, flags: list[str]) -> bool:
 
 def guard(litefs: Path, top: Path) -> tuple[dict[str, str], list[str]]:
     """Returns the section `security`, and the flags of a client with an admin token."""
-    secret, tokens, authority = top / "secret", top / "tokens", top / "authority.pem"
-    run(litefs, "secret", "new", secret)
-    authority.write_text(run(litefs, "secret", "authority", secret))
-    token = run(litefs, "token", "new", "check", "admin", tokens).strip()
-    flags = [f"--tls-verify={authority}", f"--header=Authorization: Bearer {token}"]
-    return {"secret-file": str(secret), "tokens-file": str(tokens)}, flags
+    security = make_secret(litefs, top)
+    token = (top / "admin.token").read_text().strip()
+    return security, [f"--tls-verify={top}/ca.pem", f"--header=Authorization: Bearer {token}"]
 
 
 def check(litefs: Path, target: str, flags: list[str]) -> None:

@@ -1,14 +1,12 @@
 """Takes an application from `litefs dev` through `litefs init` to containers, naming no path."""
 
 import json
-import os
 import shutil
-import subprocess
 from pathlib import Path
 
 from litefs_tools.checks.applications.browser import Browser
 from litefs_tools.checks.applications.cluster import PATIENCE, only_loopback
-from litefs_tools.harness.dev import Dev
+from litefs_tools.harness.dev import running_dev
 from litefs_tools.harness.distance import Network
 from litefs_tools.harness.errors import Failure, Skip
 from litefs_tools.harness.install import pip, run
@@ -30,28 +28,16 @@ def learn(app: Stranger, litefs: Path, project: Path, env: dict[str, str], logs:
     command = [str(litefs), "dev", "--regions=fra", f"--dir={directory}", "--", "sh", "start"]
     with (
         only_loopback(),
-        (logs / "dev.log").open("w") as log,
-        subprocess.Popen(
-            command,
-            cwd=project,
-            env=os.environ | env,
-            stdin=subprocess.PIPE,
-            stdout=log,
-            stderr=log,
-        ) as dev,
+        running_dev(command, logs / "dev.log", directory, project, env) as cluster,
     ):
-        try:
-            cluster, browser = Dev(dev, logs / "dev.log", directory), Browser("alice", 8080)
-            cluster.wait_for_line("Ready.")
-            await_page(app, browser)
-            app.log_in(browser)
-            app.write(browser, "trial")
-            cluster.press("m")
-            cluster.wait_for_line("Ready.", 2)
-            await_page(app, browser)
-            app.read(browser, "trial")
-        finally:
-            dev.terminate()
+        browser = Browser("alice", 8080)
+        await_page(app, browser)
+        app.log_in(browser)
+        app.write(browser, "trial")
+        cluster.press("m")
+        cluster.wait_for_line("Ready.", 2)
+        await_page(app, browser)
+        app.read(browser, "trial")
     if "The program is ready to deploy" not in cluster.said():
         raise Failure(f"litefs dev ends with: {cluster.said()[-600:]}")
 

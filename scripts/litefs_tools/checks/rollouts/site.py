@@ -16,13 +16,14 @@ from typing import Any
 from litefs_tools.harness.distance import Network
 from litefs_tools.harness.errors import Failure
 from litefs_tools.harness.install import conda, run
+from litefs_tools.harness.podman import LIMITS, service_flags
 from litefs_tools.harness.waiting import wait_for
 
 from .apps import App, Release
 
 SYSTEM = [it for it in ("bin", "lib", "lib64", "share") if Path("/usr", it).exists()]
 COMMON = [
-    *["--ulimit=nofile=4096:4096", "--ulimit=nproc=4096:4096"],
+    *LIMITS,
     *[f"--volume=/usr/{it}:/usr/{it}:ro" for it in SYSTEM],
 ]
 REGIONS = ("iad", "fra", "sin")
@@ -119,10 +120,7 @@ class Site:
             *self.caps,
             f"--network=ns:{self.network.namespaces[node]}",
             *[f"--add-host={host}:{address}" for host, address in self.network.addresses.items()],
-            *[f"--env={key}={value}" for key, value in service["environment"].items()],
-            *[f"--device={device['source']}" for device in service["devices"]],
-            *[f"--cap-add={capability}" for capability in service["cap_add"]],
-            *[f"--security-opt={option}" for option in service["security_opt"]],
+            *service_flags(service),
             f"--volume={volume}:{service['volumes'][0]['target']}",
             f"--volume={self.project}/litefs.secret:/run/secrets/litefs:ro",
             *[f"--volume={self.packages}", "--log-driver=k8s-file", self.image(release)],
