@@ -169,7 +169,9 @@ def small_rate(litefs: Path, has_tls: bool, seconds: float) -> list[float]:
     """Returns the rates of some clients, and the count of errors and lost roles."""
     with site_of(litefs, has_tls, SIXTEENTH) as site:
         ask_at_pace(connect(site.port(PRIMARY)), "POST", WARM_COUNT // 5, WARM_SECONDS / 2)
-        runs = [together(site.scene(seconds), Clients(PRIMARY, WRITE, count)) for count in CROWDS]
+        runs = [
+            together(site.load_target(seconds), Clients(PRIMARY, WRITE, count)) for count in CROWDS
+        ]
         return [*(run.rate for run in runs), sum(run.errors for run in runs), site.lost_role_count]
 
 

@@ -135,7 +135,7 @@ def stalled(options: Options) -> None:
             before = anonymous_mb(node)
             crowd(site, stack)
             writers = Clients(PRIMARY, WRITE, 4)
-            readers = together(site.scene(options.seconds), Clients(index, READ, 4), writers)
+            readers = together(site.load_target(options.seconds), Clients(index, READ, 4), writers)
             figures = [before, peak_mb(node), readers.rate + writers.rate]
             figures.append(max(readers.ms(0.99), writers.ms(0.99)))
             report.row(name, *map(number, figures), str(readers.errors + writers.errors))

@@ -29,7 +29,7 @@ PRIMARY, REPLICA = 0, 1
 
 
 @dataclass
-class Scene:
+class LoadTarget:
     """Three voters, each with its proxy and its program."""
 
     seconds: float
@@ -45,7 +45,7 @@ def command(db: object, port: object) -> list[str]:
 
 
 @contextmanager
-def across_regions(options: Options, level: str) -> Iterator[Scene]:
+def across_regions(options: Options, level: str) -> Iterator[LoadTarget]:
     program = Program(command("{db}", "{port}"), SCHEMA, durability=level)
     with running(options, FAR, program) as site:
 
@@ -53,7 +53,9 @@ def across_regions(options: Options, level: str) -> Iterator[Scene]:
             with site.network.inside(FAR.voters[index]):
                 return socket.create_connection(("127.0.0.1", PROXY))
 
-        yield Scene(options.seconds, True, site.nodes[site.home].child.pid, connect, site.catch_up)
+        yield LoadTarget(
+            options.seconds, True, site.nodes[site.home].child.pid, connect, site.catch_up
+        )
 
 
 def busy_app(node: Node, db: str = "app.db") -> Settings:
@@ -80,20 +82,20 @@ class Site(Cluster):
         for node in self.nodes:
             node.catch_up(self.primary, db)
 
-    def scene(self, seconds: float) -> Scene:
+    def load_target(self, seconds: float) -> LoadTarget:
         def connect(index: int) -> socket.socket:
             return socket.create_connection(("127.0.0.1", self.port(index)))
 
-        return Scene(seconds, False, self.primary.process.child.pid, connect, self.catch_up)
+        return LoadTarget(seconds, False, self.primary.process.child.pid, connect, self.catch_up)
 
 
 @contextmanager
-def on_one_machine(options: Options, level: str) -> Iterator[Scene]:
+def on_one_machine(options: Options, level: str) -> Iterator[LoadTarget]:
     """The nodes talk over loopback without TLS, as those of hiqlite do."""
     settings = {"durability": level}
     with scratch() as top, Site(options.litefs, top, 3, settings, own=busy_app) as site:
         site.create_tables()
-        yield site.scene(options.seconds)
+        yield site.load_target(options.seconds)
 
 
 @dataclass
@@ -120,9 +122,9 @@ class Client:
 
     buffer = bytearray(1 << 20)
 
-    def __init__(self, group: Clients, scene: Scene) -> None:
+    def __init__(self, group: Clients, load_target: LoadTarget) -> None:
         self.group, self.sent, self.head, self.unread = group, 0.0, b"", 0
-        self.socket = scene.connect(group.node)
+        self.socket = load_target.connect(group.node)
         self.request = f"{group.request} HTTP/1.1\r\nHost: a\r\nContent-Length: 0\r\n\r\n".encode()
 
     def send(self) -> None:
@@ -159,9 +161,9 @@ class Client:
         return False
 
 
-def together(scene: Scene, *groups: Clients) -> Clients:
+def together(load_target: LoadTarget, *groups: Clients) -> Clients:
     """Runs the groups at the same time, and returns the first."""
-    clients = [Client(group, scene) for group in groups for _ in range(group.count)]
+    clients = [Client(group, load_target) for group in groups for _ in range(group.count)]
     began = time.monotonic()
     with selectors.DefaultSelector() as selector:
         for client in clients:
@@ -169,7 +171,7 @@ def together(scene: Scene, *groups: Clients) -> Clients:
             client.send()
         while selector.get_map():
             for key, _ in selector.select():
-                if not key.data.step(began + scene.seconds):
+                if not key.data.step(began + load_target.seconds):
                     selector.unregister(key.fileobj)
                     key.data.socket.close()
                     key.data.group.seconds = time.monotonic() - began
@@ -178,31 +180,31 @@ def together(scene: Scene, *groups: Clients) -> Clients:
     return groups[0]
 
 
-def figures(scene: Scene, level: str) -> Iterator[tuple[str, float]]:
+def figures(load_target: LoadTarget, level: str) -> Iterator[tuple[str, float]]:
     # With `quorum`, each further client of a far majority only adds a round trip to the queue.
-    for count in [64, 512] if scene.is_far and level != "quorum" else [64]:
-        writers = together(scene, Clients(PRIMARY, WRITE, count))
+    for count in [64, 512] if load_target.is_far and level != "quorum" else [64]:
+        writers = together(load_target, Clients(PRIMARY, WRITE, count))
         yield f"{count} clients: commits a second", writers.rate
         yield f"{count} clients: p99 latency, ms", writers.ms(0.99)
         yield f"{count} clients: errors", writers.errors
-    if scene.is_far:
+    if load_target.is_far:
         yield (
             "latency of a request with five commits, ms",
-            together(scene, Clients(PRIMARY, FIVE)).ms(0.5),
+            together(load_target, Clients(PRIMARY, FIVE)).ms(0.5),
         )
     if level == "quorum":
         return
-    scene.catch_up()
-    yield "a read on the idle primary, ms", together(scene, Clients(PRIMARY, READ)).ms(0.5)
+    load_target.catch_up()
+    yield "a read on the idle primary, ms", together(load_target, Clients(PRIMARY, READ)).ms(0.5)
 
     def beside(clients: Clients) -> Clients:
-        return together(scene, clients, Clients(PRIMARY, WRITE, 64))
+        return together(load_target, clients, Clients(PRIMARY, WRITE, 64))
 
     yield "a read on a replica beside 64 writers, ms", beside(Clients(REPLICA, READ)).ms(0.5)
     for where, node in [("a replica", REPLICA), ("the primary", PRIMARY)]:
         speed = 100_000 / beside(Clients(node, LARGE)).ms(0.5)
         yield f"100 MB from {where} beside 64 writers, MB a second", speed
-    with open(f"/proc/{scene.primary_pid}/status") as status:
+    with open(f"/proc/{load_target.primary_pid}/status") as status:
         kib = next(line.split()[1] for line in status if line.startswith("VmHWM"))
     yield "the primary's greatest memory, MB", int(kib) / 1024
 
@@ -224,8 +226,8 @@ def measure(options: Options, title: str, is_far: bool) -> None:
         if level == "hiqlite":
             found["64 clients: commits a second"][level].append(hiqlite_rate(options))
             continue
-        with (across_regions if is_far else on_one_machine)(options, level) as scene:
-            for name, value in figures(scene, level):
+        with (across_regions if is_far else on_one_machine)(options, level) as load_target:
+            for name, value in figures(load_target, level):
                 found[name][level].append(value)
     report.table(f"Through the proxy, {title}", "median", *(f"`{it}`" for it in columns))
     for name, values in found.items():

@@ -30,7 +30,7 @@ def micros(site: Site, node: int, method: str, seconds: int, idle: list[float]) 
 
 
 def rate(site: Site, seconds: int, clients: Clients) -> float:
-    if together(site.scene(seconds), clients).errors:
+    if together(site.load_target(seconds), clients).errors:
         raise Failure(f"{clients.errors} times, {clients.request} has failed")
     return clients.rate
 

@@ -60,9 +60,9 @@ def serve(site: Site) -> None:
         ask_at_pace(connect(site.port(PRIMARY)), "POST", count, seconds)
     for node in (PRIMARY, REPLICA):
         browse(site, node)
-        together(site.scene(1), Clients(node, READ, 32))
-        together(site.scene(0.4), Clients(node, WRITE, 8))
-    together(site.scene(0), Clients(REPLICA, LARGE))
+        together(site.load_target(1), Clients(node, READ, 32))
+        together(site.load_target(0.4), Clients(node, WRITE, 8))
+    together(site.load_target(0), Clients(REPLICA, LARGE))
     for journal_mode in ("wal", "delete"):
         use_directly(site.primary.mount / f"{journal_mode}.db", journal_mode)
     # An idle cluster only sends heartbeats.

@@ -28,7 +28,7 @@ EDIT_COUNT = 30
 
 
 @dataclass
-class Scene:
+class Board:
     dev: Dev
     addresses: dict[str, str]
     singapore: Any
@@ -51,40 +51,40 @@ def add_card(page: Any, text: str) -> None:
     page.locator("textarea").nth(count).fill(text)
 
 
-def visitors_come_and_go(scene: Scene) -> None:
-    visitors = scene.london.get_by_role("listitem")
+def visitors_come_and_go(board: Board) -> None:
+    visitors = board.london.get_by_role("listitem")
     visitors.get_by_text("Singapore").wait_for()
-    other = scene.singapore.context.new_page()
-    other.goto(scene.addresses["syd"])
+    other = board.singapore.context.new_page()
+    other.goto(board.addresses["syd"])
     visitors.get_by_text("Sydney").wait_for()
     other.goto("about:blank")
     visitors.get_by_text("Sydney").wait_for(state="detached")
     other.close()
 
 
-def a_card_is_added_moved_and_removed_and_its_text_stays_text(scene: Scene) -> None:
-    add_card(scene.singapore, MARKUP)
-    shows(scene.london, [MARKUP])
-    grip = scene.london.locator("article small")
-    grip.drag_to(scene.london.locator("html"), target_position={"x": 400, "y": 90}, force=True)
-    scene.singapore.wait_for_function("document.querySelector('article').offsetLeft > 200")
-    scene.london.get_by_role("button", name="Remove").click()
-    shows(scene.singapore, [])
+def a_card_is_added_moved_and_removed_and_its_text_stays_text(board: Board) -> None:
+    add_card(board.singapore, MARKUP)
+    shows(board.london, [MARKUP])
+    grip = board.london.locator("article small")
+    grip.drag_to(board.london.locator("html"), target_position={"x": 400, "y": 90}, force=True)
+    board.singapore.wait_for_function("document.querySelector('article').offsetLeft > 200")
+    board.london.get_by_role("button", name="Remove").click()
+    shows(board.singapore, [])
 
 
-def each_edit_in_singapore_shows_in_london(scene: Scene) -> None:
-    add_card(scene.singapore, "")
-    shows(scene.london, [""])
+def each_edit_in_singapore_shows_in_london(board: Board) -> None:
+    add_card(board.singapore, "")
+    shows(board.london, [""])
     delays = []
     for no in range(EDIT_COUNT):
-        with scene.singapore.expect_response(re.compile("/cards/")):
-            scene.singapore.locator("textarea").fill(f"edit {no}")
-        shows(scene.london, [f"edit {no}"])
-        said = scene.london.get_by_role("status").inner_text()
+        with board.singapore.expect_response(re.compile("/cards/")):
+            board.singapore.locator("textarea").fill(f"edit {no}")
+        shows(board.london, [f"edit {no}"])
+        said = board.london.get_by_role("status").inner_text()
         if not (found := re.search(r"from Singapore in (\d+) ms", said)):
             raise Failure(f"London says: {said}")
         delays.append(int(found[1]))
-    regions = scene.dev.regions()  # the primary may have moved since the start
+    regions = board.dev.regions()  # the primary may have moved since the start
     way_ms = 1000 * (regions["sin"].round_trip + regions["lhr"].round_trip) / 2
     print(
         f"{EDIT_COUNT} edits: median {statistics.median(delays):.0f} ms, least {min(delays)}, "
@@ -92,22 +92,22 @@ def each_edit_in_singapore_shows_in_london(scene: Scene) -> None:
     )
 
 
-def nothing_that_was_seen_is_lost_when_the_primary_is_killed(scene: Scene) -> None:
-    seen = texts(scene.london)
+def nothing_that_was_seen_is_lost_when_the_primary_is_killed(board: Board) -> None:
+    seen = texts(board.london)
     for no in range(6):
         if no == 3:
-            scene.dev.press("k")
-        add_card(scene.singapore, f"card {no}")
+            board.dev.press("k")
+        add_card(board.singapore, f"card {no}")
         seen.append(f"card {no}")
-        shows(scene.london, seen)
-    scene.dev.wait_for_line("Killed ")
-    add_card(scene.singapore, "afterwards")
-    shows(scene.london, [*seen, "afterwards"])
-    scene.london.goto(scene.addresses["syd"])
-    shows(scene.london, [*seen, "afterwards"])
+        shows(board.london, seen)
+    board.dev.wait_for_line("Killed ")
+    add_card(board.singapore, "afterwards")
+    shows(board.london, [*seen, "afterwards"])
+    board.london.goto(board.addresses["syd"])
+    shows(board.london, [*seen, "afterwards"])
 
 
-def take_picture(scene: Scene, path: Path) -> None:
+def take_picture(board: Board, path: Path) -> None:
     """Draws both browsers side by side."""
     pages, said = [], []
     for region, text in [
@@ -116,19 +116,19 @@ def take_picture(scene: Scene, path: Path) -> None:
         ("cdg", "I do"),
     ]:
         # A window of its own: Chromium stops drawing a tab that is behind another.
-        pages.append(page := scene.singapore.context.browser.new_page())
-        page.goto(scene.addresses[region])
+        pages.append(page := board.singapore.context.browser.new_page())
+        page.goto(board.addresses[region])
         page.get_by_text("you", exact=True).wait_for()
         add_card(page, text)
         said.append(text)
-        shows(scene.singapore, said)
-    add_card(scene.singapore, "Hello")
-    shows(scene.london, [*said, "Hello"])
-    scene.singapore.locator("textarea").last.fill("Hello from Singapore")
-    for page in (scene.london, scene.singapore):
+        shows(board.singapore, said)
+    add_card(board.singapore, "Hello")
+    shows(board.london, [*said, "Hello"])
+    board.singapore.locator("textarea").last.fill("Hello from Singapore")
+    for page in (board.london, board.singapore):
         shows(page, [*said, "Hello from Singapore"])
     shots = (
-        base64.b64encode(page.screenshot()).decode() for page in (scene.singapore, scene.london)
+        base64.b64encode(page.screenshot()).decode() for page in (board.singapore, board.london)
     )
     images = "".join(f'<img src="data:image/png;base64,{shot}">' for shot in shots)
     pages[0].set_viewport_size({"width": 1212, "height": 400})
@@ -138,7 +138,7 @@ def take_picture(scene: Scene, path: Path) -> None:
 
 
 @contextlib.contextmanager
-def start(litefs: Path, regions: str, durability: str) -> Iterator[Scene]:
+def start(litefs: Path, regions: str, durability: str) -> Iterator[Board]:
     from playwright.sync_api import sync_playwright
 
     with contextlib.ExitStack() as stack:
@@ -156,7 +156,7 @@ def start(litefs: Path, regions: str, durability: str) -> Iterator[Scene]:
             pages.append(page := context.new_page())
             page.goto(addresses[region])
             page.get_by_text("you", exact=True).wait_for()
-        yield Scene(dev, addresses, *pages)
+        yield Board(dev, addresses, *pages)
 
 
 def why_skipped() -> str | None:
@@ -183,9 +183,9 @@ def main() -> int:
     if args.durability != "async":
         checks.append(nothing_that_was_seen_is_lost_when_the_primary_is_killed)
     outcomes = Outcomes()
-    with start(args.litefs.resolve(), args.layout, args.durability) as scene:
+    with start(args.litefs.resolve(), args.layout, args.durability) as board:
         if args.picture:
-            take_picture(scene, args.picture)
+            take_picture(board, args.picture)
             return 0
-        outcomes.check_each(checks, scene)
+        outcomes.check_each(checks, board)
     return outcomes.finish()

@@ -44,7 +44,7 @@ class State(NamedTuple):
         return self.pos[:16]
 
     def key(self) -> tuple[str, str]:
-        """Returns what `Scene.restore` must return for this state."""
+        """Returns what `BackupFixture.restore` must return for this state."""
         return self.pos, self.digest
 
 

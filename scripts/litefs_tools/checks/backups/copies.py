@@ -13,7 +13,7 @@ from litefs_tools.harness.nodes import Cluster
 from litefs_tools.harness.relay import Fault
 from litefs_tools.harness.waiting import wait_for
 
-from .fixture import DB, Scene, expect_refusal, quick, slow
+from .fixture import DB, BackupFixture, expect_refusal, quick, slow
 
 
 def expect_rows(cluster: Cluster, name: str, rows: list[tuple[int, bytes]]) -> None:
@@ -24,14 +24,14 @@ def expect_rows(cluster: Cluster, name: str, rows: list[tuple[int, bytes]]) -> N
         expect(db.query("pragma integrity_check") == "ok", f"{name} is damaged on {node.name}")
 
 
-def restore_and_undo(scene: Scene, mode: str, **settings: Any) -> None:
-    cluster = scene.start(scene.cluster(3, **settings))
+def restore_and_undo(fixture: BackupFixture, mode: str, **settings: Any) -> None:
+    cluster = fixture.start(fixture.cluster(3, **settings))
     db, replica = Database(cluster.find_primary(), DB).create(mode=mode), cluster.replicas()[0]
     past, past_rows = db.insert(50), db.rows()
     db.execute("delete from t where id > 5")
     present_rows = db.rows()
     cluster.catch_up(DB)
-    readers = [scene.enter_context(Database(node, DB).connect()) for node in cluster.nodes]
+    readers = [fixture.enter_context(Database(node, DB).connect()) for node in cluster.nodes]
 
     def counts() -> set[int]:
         return {reader.execute("select count(*) from t").fetchone()[0] for reader in readers}
@@ -43,22 +43,24 @@ def restore_and_undo(scene: Scene, mode: str, **settings: Any) -> None:
     expect(int(db.state().txid, 16) == int(past.txid, 16) + 2, "the restore is not one transaction")
     undo = shlex.split(done["undo"])
     expect(undo[-2:] == ["--url", replica.url], f"the command names another node: {undo}")
-    run(scene.litefs, *undo[1:])
+    run(fixture.litefs, *undo[1:])
     expect_rows(cluster, DB, present_rows)
     expect(counts() == {5}, "an open reader does not see the rows after the undo")
     db.insert()
-    scene.expect_backed_up(db)
+    fixture.expect_backed_up(db)
 
 
 @quick
-def a_restore_into_the_cluster_reaches_open_readers_and_can_be_undone(scene: Scene) -> None:
-    restore_and_undo(scene, "wal")
+def a_restore_into_the_cluster_reaches_open_readers_and_can_be_undone(
+    fixture: BackupFixture,
+) -> None:
+    restore_and_undo(fixture, "wal")
 
 
 @quick
-def a_restore_into_a_cluster_with_a_secret_and_quorum_can_be_undone(scene: Scene) -> None:
-    run(scene.litefs, "secret", "new", secret := scene.top / "secret")
-    restore_and_undo(scene, "delete", security={"secret-file": str(secret)}, durability="quorum")
+def a_restore_into_a_cluster_with_a_secret_and_quorum_can_be_undone(fixture: BackupFixture) -> None:
+    run(fixture.litefs, "secret", "new", secret := fixture.top / "secret")
+    restore_and_undo(fixture, "delete", security={"secret-file": str(secret)}, durability="quorum")
 
 
 def expect_branch(cluster: Cluster, name: str, state: State, source: str, *at: str) -> None:
@@ -69,13 +71,13 @@ def expect_branch(cluster: Cluster, name: str, state: State, source: str, *at: s
     expect_rows(cluster, name, branch.rows())
 
 
-def branch_from_everywhere(scene: Scene, **settings: Any) -> None:
+def branch_from_everywhere(fixture: BackupFixture, **settings: Any) -> None:
     """The cluster is filled from a backup, so only the backup has the older states."""
-    node, db = scene.single()
+    node, db = fixture.single()
     old = db.insert(20)
     db.insert(20)
     node.stop()
-    cluster = scene.start(scene.cluster(3, {"restore": "if-empty"}, **settings))
+    cluster = fixture.start(fixture.cluster(3, {"restore": "if-empty"}, **settings))
     db = Database(cluster.find_primary(), DB)
     recent, present = db.insert(20), db.insert(20)
     expect_branch(cluster, "present.db", present, "log")
@@ -91,29 +93,29 @@ def branch_from_everywhere(scene: Scene, **settings: Any) -> None:
     branch.insert()
     expect(db.state().key() == states[-1].key(), "a write to the branch has changed the original")
     expect_rows(cluster, "moving.db", branch.rows())
-    scene.expect_backed_up(branch)
+    fixture.expect_backed_up(branch)
 
 
 @quick
-def branches_of_the_present_and_the_past_are_exact_on_all_nodes(scene: Scene) -> None:
-    branch_from_everywhere(scene)
+def branches_of_the_present_and_the_past_are_exact_on_all_nodes(fixture: BackupFixture) -> None:
+    branch_from_everywhere(fixture)
 
 
 @quick
-def branches_are_exact_with_a_secret_and_quorum(scene: Scene) -> None:
-    run(scene.litefs, "secret", "new", secret := scene.top / "secret")
-    branch_from_everywhere(scene, security={"secret-file": str(secret)}, durability="quorum")
+def branches_are_exact_with_a_secret_and_quorum(fixture: BackupFixture) -> None:
+    run(fixture.litefs, "secret", "new", secret := fixture.top / "secret")
+    branch_from_everywhere(fixture, security={"secret-file": str(secret)}, durability="quorum")
 
 
 @slow
-def a_branch_shares_blocks_on_xfs(scene: Scene) -> str:
+def a_branch_shares_blocks_on_xfs(fixture: BackupFixture) -> str:
     if not shutil.which("mkfs.xfs") or not os.path.exists("/dev/loop-control"):
         raise Skip("this needs mkfs.xfs and loop devices")
-    run("truncate", "--size=1G", image := scene.top / "xfs")
+    run("truncate", "--size=1G", image := fixture.top / "xfs")
     run("mkfs.xfs", "-q", "-m", "reflink=1", image)
-    cluster = scene.cluster()
-    data = scene.enter_context(mounted(cluster.nodes[0].data, "-o", "loop", image))
-    db = Database(scene.start(cluster).find_primary(), DB).create()
+    cluster = fixture.cluster()
+    data = fixture.enter_context(mounted(cluster.nodes[0].data, "-o", "loop", image))
+    db = Database(fixture.start(cluster).find_primary(), DB).create()
     db.grow(100)
     past = db.insert()
     present = db.insert()
@@ -136,8 +138,10 @@ def make_private(db: Database) -> None:
 
 
 @quick
-def a_private_database_stays_private_in_a_restore_a_branch_and_a_staging_copy(scene: Scene) -> None:
-    node, db = scene.single()
+def a_private_database_stays_private_in_a_restore_a_branch_and_a_staging_copy(
+    fixture: BackupFixture,
+) -> None:
+    node, db = fixture.single()
     make_private(db)
     txid = db.insert().txid
     node.cli("backup", "now")
@@ -145,18 +149,18 @@ def a_private_database_stays_private_in_a_restore_a_branch_and_a_staging_copy(sc
     node.cli("branch", DB, "past.db", "--at", txid)
     node.cli("restore", "--db", DB, "--txid", txid, "--into-cluster")
     node.cli("backup", "now")
-    staging = scene.start(scene.cluster(backup={"url": ""})).find_primary()
+    staging = fixture.start(fixture.cluster(backup={"url": ""})).find_primary()
     Database(staging, DB).create()
-    staging.cli("restore", "--all", "--from", scene.url, "--into-cluster")
+    staging.cli("restore", "--all", "--from", fixture.url, "--into-cluster")
     for path in [it.mount / name for it in [node, staging] for name in [DB, "past.db"]]:
         found = path.stat()
         expect((found.st_mode & 0o777, found.st_uid) == (0o600, 1234), f"{path} is not private")
 
 
 @quick
-def only_the_feed_of_a_public_database_is_open_to_other_users(scene: Scene) -> None:
-    run(scene.litefs, "secret", "new", secret := scene.top / "secret")
-    node, db = scene.single(security={"secret-file": str(secret)})
+def only_the_feed_of_a_public_database_is_open_to_other_users(fixture: BackupFixture) -> None:
+    run(fixture.litefs, "secret", "new", secret := fixture.top / "secret")
+    node, db = fixture.single(security={"secret-file": str(secret)})
     other = ("setpriv", "--reuid=65534", "--regid=65534", "--clear-groups")
     listen = (*other, "curl", "-sm2", "-w", "%{http_code}", f"{node.url}/v1/changes?db={DB}")
     expect(attempt(*listen).stdout.endswith("200"), "the feed of a public database is refused")
@@ -166,27 +170,27 @@ def only_the_feed_of_a_public_database_is_open_to_other_users(scene: Scene) -> N
 
 @quick
 def a_restore_from_a_url_prints_an_undo_only_if_there_is_a_state_to_go_back_to(
-    scene: Scene,
+    fixture: BackupFixture,
 ) -> None:
-    directory = scene.use_directory()
-    node, db = scene.single()
-    run("cp", "-a", directory, other := scene.top / "other")
+    directory = fixture.use_directory()
+    node, db = fixture.single()
+    run("cp", "-a", directory, other := fixture.top / "other")
     restore = ("restore", "--db", DB, "--from", f"file://{other}", "--into-cluster")
     db.insert()
     rows = db.rows()
-    run(scene.litefs, *shlex.split(node.cli(*restore)["undo"])[1:])
+    run(fixture.litefs, *shlex.split(node.cli(*restore)["undo"])[1:])
     expect(db.rows() == rows, "the undo gives other rows")
     db.path.unlink()
     expect(node.cli(*restore)["undo"] is None, "an undo of a removed database is promised")
 
 
 @quick
-def a_damaged_page_does_not_block_a_restore(scene: Scene) -> None:
+def a_damaged_page_does_not_block_a_restore(fixture: BackupFixture) -> None:
     """A cluster that was filled from its backup has no log that could mend the page."""
-    old, db = scene.single()
+    old, db = fixture.single()
     db.execute("insert into t(x) values ('good-good')")
     old.stop()
-    node = scene.start(scene.cluster(backup={"restore": "if-empty"})).find_primary()
+    node = fixture.start(fixture.cluster(backup={"restore": "if-empty"})).find_primary()
     wait_for("the backup", lambda: not node.attempt("backup", "now").returncode)
     node.stop()
     found = (file := node.data / "files" / DB).stat()
@@ -199,17 +203,19 @@ def a_damaged_page_does_not_block_a_restore(scene: Scene) -> None:
 
 
 @quick
-def a_past_state_is_refused_while_the_primary_has_never_read_its_backup(scene: Scene) -> None:
-    node, db = scene.single()
+def a_past_state_is_refused_while_the_primary_has_never_read_its_backup(
+    fixture: BackupFixture,
+) -> None:
+    node, db = fixture.single()
     past = db.insert()
     db.insert()
-    scene.expect_backed_up(db)
-    scene.relay.fail(Fault.OUTAGE)
+    fixture.expect_backed_up(db)
+    fixture.relay.fail(Fault.OUTAGE)
     node.crash()
     node.start()
     wait_for("the restart", node.is_primary)
     node.cli("branch", DB, "present.db")
     for at in (past.txid, timestamp(past.time)):
         expect_refusal(node.attempt("branch", DB, "past.db", "--at", at), "not read its backup")
-    scene.relay.heal()
+    fixture.relay.heal()
     node.cli("branch", DB, "past.db", "--at", past.txid)

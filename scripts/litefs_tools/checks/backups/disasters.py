@@ -12,7 +12,7 @@ from litefs_tools.harness.nodes import Cluster, Node
 from litefs_tools.harness.relay import Fault
 from litefs_tools.harness.waiting import wait_for
 
-from .fixture import DB, Scene, expect_refusal, quick
+from .fixture import DB, BackupFixture, expect_refusal, quick
 
 IF_EMPTY = {"restore": "if-empty", "interval": "1s"}
 # The interval, and the time of one upload on a busy machine.
@@ -24,8 +24,8 @@ def filling_count(*nodes: Node) -> int:
     return sum(node.log.read_text().count("filling the cluster") for node in nodes)
 
 
-def lose_and_refill(scene: Scene, **settings: Any) -> tuple[Cluster, str]:
-    lost = scene.start(scene.cluster(3, IF_EMPTY, **settings))
+def lose_and_refill(fixture: BackupFixture, **settings: Any) -> tuple[Cluster, str]:
+    lost = fixture.start(fixture.cluster(3, IF_EMPTY, **settings))
     (lost.find_primary().mount / "tenants").mkdir()
     idle = Database(lost.find_primary(), "tenants/idle.db").create(512, "delete").insert()
     db = Database(lost.find_primary(), DB).create()
@@ -34,7 +34,7 @@ def lose_and_refill(scene: Scene, **settings: Any) -> tuple[Cluster, str]:
         wait_for("a few uploads", lambda: states[-1].time - states[0].time > 3.7)
     lost_at = time.time()
     lost.crash()
-    cluster = scene.start(scene.cluster(3, IF_EMPTY, **settings))
+    cluster = fixture.start(fixture.cluster(3, IF_EMPTY, **settings))
     for name in [DB, "tenants/idle.db"]:
         cluster.catch_up(name)
     found = Database(cluster.find_primary(), DB).state()
@@ -49,17 +49,17 @@ def lose_and_refill(scene: Scene, **settings: Any) -> tuple[Cluster, str]:
 
 
 @quick
-def a_lost_cluster_is_back_from_its_backup_once(scene: Scene) -> str:
-    cluster, figures = lose_and_refill(scene)
+def a_lost_cluster_is_back_from_its_backup_once(fixture: BackupFixture) -> str:
+    cluster, figures = lose_and_refill(fixture)
     db = Database(cluster.find_primary(), DB)
     db.insert()
-    scene.expect_backed_up(db)
+    fixture.expect_backed_up(db)
     expect(db.node.metric("litefs_backup_snapshots_total") == 0, "the backup has begun again")
 
-    newcomer = Node(scene.litefs, scene.top / "later/d")
-    settings = {"backup": {"url": scene.url, **IF_EMPTY}, "lease": {"candidate": True}}
+    newcomer = Node(fixture.litefs, fixture.top / "later/d")
+    settings = {"backup": {"url": fixture.url, **IF_EMPTY}, "lease": {"candidate": True}}
     newcomer.configure(cluster.nodes, settings)
-    scene.callback(newcomer.stop)
+    fixture.callback(newcomer.stop)
     newcomer.start()
     wait_for("the new node", lambda: newcomer.position(DB) == db.node.position(DB))
     expect(filling_count(newcomer) == 0, "a node beside nodes with data has restored")
@@ -76,32 +76,32 @@ def a_lost_cluster_is_back_from_its_backup_once(scene: Scene) -> str:
     return figures
 
 
-def new_key(scene: Scene, name: str) -> Path:
-    run(scene.litefs, "secret", "new", scene.top / name)
-    return scene.top / name
+def new_key(fixture: BackupFixture, name: str) -> Path:
+    run(fixture.litefs, "secret", "new", fixture.top / name)
+    return fixture.top / name
 
 
 @quick
-def a_lost_cluster_is_back_from_an_encrypted_backup(scene: Scene) -> str:
-    key = new_key(scene, "key")
-    cluster, figures = lose_and_refill(scene, data={"encryption-key-file": str(key)})
+def a_lost_cluster_is_back_from_an_encrypted_backup(fixture: BackupFixture) -> str:
+    key = new_key(fixture, "key")
+    cluster, figures = lose_and_refill(fixture, data={"encryption-key-file": str(key)})
     db = Database(cluster.find_primary(), DB)
     state = db.insert()
     db.node.cli("backup", "now")
-    for name in scene.store.keys(f"{scene.path}/"):
-        content = scene.store.request("GET", name)
+    for name in fixture.store.keys(f"{fixture.path}/"):
+        content = fixture.store.request("GET", name)
         for plain in [SECRET_ROW.encode(), b"SQLite format 3", b"CREATE TABLE"]:
             expect(plain not in content, f"{name} has the text {plain!r}")
-    expect_refusal(scene.try_restore(), "--key-file")
-    expect_refusal(scene.try_restore("--key-file", new_key(scene, "wrong")), "key")
-    expect(scene.restore("--key-file", key) == state.key(), "the restored file differs")
+    expect_refusal(fixture.try_restore(), "--key-file")
+    expect_refusal(fixture.try_restore("--key-file", new_key(fixture, "wrong")), "key")
+    expect(fixture.restore("--key-file", key) == state.key(), "the restored file differs")
     return figures
 
 
 @quick
-def a_backup_stays_readable_when_the_key_changes(scene: Scene) -> None:
-    key, new = new_key(scene, "key"), new_key(scene, "new")
-    node, db = scene.single(data={"encryption-key-file": str(key)})
+def a_backup_stays_readable_when_the_key_changes(fixture: BackupFixture) -> None:
+    key, new = new_key(fixture, "key"), new_key(fixture, "new")
+    node, db = fixture.single(data={"encryption-key-file": str(key)})
     states = [db.insert()]
     node.stop()
     key.write_text(new.read_text() + key.read_text())
@@ -111,43 +111,45 @@ def a_backup_stays_readable_when_the_key_changes(scene: Scene) -> None:
     node.cli("backup", "now")
     node.cli("backup", "verify")
     for state in states:
-        found = scene.restore("--key-file", key, "--txid", state.txid)
+        found = fixture.restore("--key-file", key, "--txid", state.txid)
         expect(found == state.key(), f"{state} differs")
-    expect_refusal(scene.try_restore("--key-file", new, "--txid", states[0].txid), "--key-file")
+    expect_refusal(fixture.try_restore("--key-file", new, "--txid", states[0].txid), "--key-file")
 
 
 @quick
 def a_recovery_brings_back_the_settings_and_keeps_the_backup_through_a_handoff(
-    scene: Scene,
+    fixture: BackupFixture,
 ) -> None:
-    lost = scene.start(scene.cluster(3, IF_EMPTY))
+    lost = fixture.start(fixture.cluster(3, IF_EMPTY))
     db = Database(lost.find_primary(), DB).create()
     db.node.cli("cluster", "durability", "gated")
     db.node.cli("backup", "now")
     lost.crash()
-    scene.relay.fail(Fault.OUTAGE, "PUT")  # the first primary cannot take the backup
-    cluster = scene.start(scene.cluster(3, IF_EMPTY))
+    fixture.relay.fail(Fault.OUTAGE, "PUT")  # the first primary cannot take the backup
+    cluster = fixture.start(fixture.cluster(3, IF_EMPTY))
     expect(cluster.find_primary().cli("status")["durability"] == "gated", "the durability is lost")
     successor = cluster.replicas()[0]
     cluster.find_primary().cli("handoff", "--to", successor.name)
     wait_for("the handoff", successor.is_primary)
-    scene.relay.heal()
+    fixture.relay.heal()
     wait_for("an upload", lambda: not successor.attempt("backup", "now").returncode, 30)
 
 
 @quick
-def the_status_says_why_a_recovery_fails(scene: Scene) -> None:
-    scene.relay.fail(Fault.OUTAGE)
-    cluster = scene.cluster(1, IF_EMPTY)
-    scene.callback(cluster.crash)
+def the_status_says_why_a_recovery_fails(fixture: BackupFixture) -> None:
+    fixture.relay.fail(Fault.OUTAGE)
+    cluster = fixture.cluster(1, IF_EMPTY)
+    fixture.callback(cluster.crash)
     (node := cluster.nodes[0]).start()
     wait_for("the reason", lambda: "cannot fill" in node.attempt("status").stdout)
     expect_refusal(node.attempt("backup", "status"), "cannot fill")
 
 
 @quick
-def a_recovery_without_a_majority_names_the_newer_state_of_the_backup(scene: Scene) -> None:
-    cluster = scene.start(scene.cluster(3))
+def a_recovery_without_a_majority_names_the_newer_state_of_the_backup(
+    fixture: BackupFixture,
+) -> None:
+    cluster = fixture.start(fixture.cluster(3))
     db, survivor = Database(cluster.find_primary(), DB).create(), cluster.replicas()[0]
     cluster.catch_up(DB)
     survivor.crash()
@@ -166,12 +168,14 @@ def a_recovery_without_a_majority_names_the_newer_state_of_the_backup(scene: Sce
 
 
 @quick
-def an_old_machine_is_not_recovered_beside_the_cluster_that_has_replaced_it(scene: Scene) -> None:
-    lost = scene.start(scene.cluster(3, IF_EMPTY))
+def an_old_machine_is_not_recovered_beside_the_cluster_that_has_replaced_it(
+    fixture: BackupFixture,
+) -> None:
+    lost = fixture.start(fixture.cluster(3, IF_EMPTY))
     old = Database(lost.find_primary(), DB).create().node
     old.cli("backup", "now")
     lost.crash()
-    scene.start(scene.cluster(1, IF_EMPTY)).find_primary().cli("backup", "now")
+    fixture.start(fixture.cluster(1, IF_EMPTY)).find_primary().cli("backup", "now")
     old.start()
     wait_for("the old machine", lambda: "no primary" in old.attempt("backup", "status").stderr)
     expect_refusal(old.attempt("cluster", "recover", "--yes"), "second primary", "--force")
@@ -181,8 +185,8 @@ def an_old_machine_is_not_recovered_beside_the_cluster_that_has_replaced_it(scen
 
 
 @quick
-def a_node_that_a_recovery_has_shut_out_is_not_recovered_too(scene: Scene) -> None:
-    cluster = scene.start(scene.cluster(3))
+def a_node_that_a_recovery_has_shut_out_is_not_recovered_too(fixture: BackupFixture) -> None:
+    cluster = fixture.start(fixture.cluster(3))
     old, survivor = Database(cluster.find_primary(), DB).create().node, cluster.replicas()[0]
     cluster.catch_up(DB)
     cluster.crash()
@@ -197,12 +201,14 @@ def a_node_that_a_recovery_has_shut_out_is_not_recovered_too(scene: Scene) -> No
 
 
 @quick
-def a_primary_that_stood_still_during_a_recovery_does_not_get_the_backup_back(scene: Scene) -> None:
-    old, db = scene.single()
+def a_primary_that_stood_still_during_a_recovery_does_not_get_the_backup_back(
+    fixture: BackupFixture,
+) -> None:
+    old, db = fixture.single()
     old.cli("backup", "now")
     old.pause()
     paused_at = time.monotonic()
-    new = scene.start(scene.cluster(1, IF_EMPTY)).find_primary()
+    new = fixture.start(fixture.cluster(1, IF_EMPTY)).find_primary()
     state = Database(new, DB).insert()
     new.cli("backup", "now")
     new.crash()
@@ -211,12 +217,14 @@ def a_primary_that_stood_still_during_a_recovery_does_not_get_the_backup_back(sc
     wait_for("the old primary", old.is_primary)
     db.insert()
     expect_refusal(old.attempt("backup", "now"), "was filled from it")
-    expect(scene.restore() == state.key(), "the newest state is not the recovered cluster's")
+    expect(fixture.restore() == state.key(), "the newest state is not the recovered cluster's")
 
 
 @quick
-def the_past_of_a_private_database_stays_private_when_its_name_is_used_again(scene: Scene) -> None:
-    node, db = scene.single()
+def the_past_of_a_private_database_stays_private_when_its_name_is_used_again(
+    fixture: BackupFixture,
+) -> None:
+    node, db = fixture.single()
     (node.mount / DB).chmod(0o600)
     state = db.insert()
     node.cli("backup", "now")
@@ -232,29 +240,31 @@ def the_past_of_a_private_database_stays_private_when_its_name_is_used_again(sce
 
 
 @quick
-def a_lost_upload_fails_the_commands_that_read_the_backup_without_a_node(scene: Scene) -> None:
-    directory = scene.use_directory()
-    node, db = scene.single()
+def a_lost_upload_fails_the_commands_that_read_the_backup_without_a_node(
+    fixture: BackupFixture,
+) -> None:
+    directory = fixture.use_directory()
+    node, db = fixture.single()
     node.cli("backup", "now")
     db.insert()
     node.stop()
     max(directory.glob(f"**/{DB}/ltx/0/*")).unlink()
     for command in ["verify", "list"]:
-        done = attempt(scene.litefs, "backup", command, "--from", scene.url)
+        done = attempt(fixture.litefs, "backup", command, "--from", fixture.url)
         expect_refusal(done, "files are missing")
 
 
 @quick
-def the_list_says_that_another_history_lacks_its_last_states(scene: Scene) -> None:
-    directory = scene.use_directory()
-    node, db = scene.single()
+def the_list_says_that_another_history_lacks_its_last_states(fixture: BackupFixture) -> None:
+    directory = fixture.use_directory()
+    node, db = fixture.single()
     states, uploads = [], []
     for _ in range(3):
         states.append(db.insert())
         node.cli("backup", "now")
         uploads.append(max(directory.glob(f"**/{DB}/ltx/0/*")))
     node.stop()
-    stranger = scene.start(scene.cluster()).find_primary()
+    stranger = fixture.start(fixture.cluster()).find_primary()
     Database(stranger, DB).create(512)
     stranger.cli("backup", "now", "--take-over")
     expect(not stranger.attempt("backup", "list").stderr, "a whole history counts as cut")
@@ -264,4 +274,4 @@ def the_list_says_that_another_history_lacks_its_last_states(scene: Scene) -> No
     options = ("--history", history["history"], "--txid", history["newest"]["txid"])
     said = stranger.attempt("backup", "list").stderr
     expect(" ".join(map(str, options)) in said, f"the list says: {said}")
-    expect(scene.restore(*options) == states[0].key(), "those options restore another state")
+    expect(fixture.restore(*options) == states[0].key(), "those options restore another state")

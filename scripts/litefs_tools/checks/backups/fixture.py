@@ -27,7 +27,7 @@ class Options(NamedTuple):
 
 
 # A check may return figures, which are printed with its name.
-Body = Callable[["Scene"], str | None]
+Body = Callable[["BackupFixture"], str | None]
 
 
 class Check(NamedTuple):
@@ -59,7 +59,7 @@ def expect_refusal(done: Done, *words: str) -> None:
     expect(is_refused, f"`{' '.join(done.args)}` ended with {done.returncode}, and said: {said}")
 
 
-class Scene(contextlib.ExitStack):
+class BackupFixture(contextlib.ExitStack):
     """Nodes write to `url`, which leads through the relay. Restores read `direct_url`."""
 
     def __init__(self, options: Options, store: stores.S3, top: Path) -> None:

@@ -9,7 +9,7 @@ from litefs_tools.harness.commands import Done, output
 from litefs_tools.harness.databases import State, file_digest, timestamp
 from litefs_tools.harness.errors import expect
 
-from .fixture import Scene
+from .fixture import BackupFixture
 
 NEAREST = re.compile(r"Choose TXID (\w{16}) or (\w{16})")
 OTHER_REFUSALS = ("begins later, with TXID", "history that the cluster has left")
@@ -21,8 +21,8 @@ LOGGED_LEN = 8 << 20
 
 
 class History:
-    def __init__(self, scene: Scene) -> None:
-        self.scene = scene
+    def __init__(self, fixture: BackupFixture) -> None:
+        self.fixture = fixture
         # By database: all states, and those that no failover has lost.
         self.seen: dict[str, dict[str, State]] = defaultdict(dict)
         self.kept: dict[str, list[State]] = defaultdict(list)
@@ -42,26 +42,26 @@ class History:
         pos, command = json.loads(output(done))["pos"], " ".join(done.args)
         expect(pos in self.seen[db], f"`{command}` gives {pos}, which the cluster never had")
         state = self.seen[db][pos]
-        expect(file_digest(self.scene.file) == state.digest, f"`{command}` gives other pages")
+        expect(file_digest(self.fixture.file) == state.digest, f"`{command}` gives other pages")
         return state
 
     def check_newest(self, db: str) -> None:
         """The backup may be behind, and even lack the database."""
-        done = self.scene.try_restore(db=db)
+        done = self.fixture.try_restore(db=db)
         if not re.search("removed|has no database|no backup", done.stderr):
             self.restored(db, done)
             self.counts["restores of the newest"] += 1
 
     def check_state(self, db: str, state: State) -> None:
         """Restores by TXID and by time. The backup must have caught up."""
-        by_txid = self.scene.try_restore("--txid", state.txid, db=db)
+        by_txid = self.fixture.try_restore("--txid", state.txid, db=db)
         self.counts["by TXID"] += 1
         if is_kept := by_txid.returncode == 0:
             found = self.restored(db, by_txid)
             expect(found == state, f"--txid {state.txid} of {db} gives {found}, not {state}")
         else:
             self.check_refusal(db, by_txid)
-        by_time = self.scene.try_restore("--timestamp", timestamp(state.time), db=db)
+        by_time = self.fixture.try_restore("--timestamp", timestamp(state.time), db=db)
         is_exact = state.time < self.first_clock_jump
         if not (is_kept and is_exact) and re.search("removed|begins later", by_time.stderr):
             return
@@ -81,7 +81,7 @@ class History:
         if nearest := NEAREST.search(done.stderr):
             expect(self.has_cause(db, *nearest.groups()), f"a hole without a cause: {done.stderr}")
             for txid in nearest.groups():
-                named = self.scene.try_restore("--txid", txid, db=db)
+                named = self.fixture.try_restore("--txid", txid, db=db)
                 if "removed" not in named.stderr:
                     expect(self.restored(db, named).txid == txid, f"{db} lacks the named {txid}")
         elif not any(words in done.stderr for words in OTHER_REFUSALS):
@@ -103,11 +103,11 @@ class History:
 
     def check_litestream(self, db: str, count: int) -> None:
         """Restores some of Litestream's own TXIDs, and some times."""
-        listing = output(self.scene.litestream("ltx", "-level", "all", db=db))
+        listing = output(self.fixture.litestream("ltx", "-level", "all", db=db))
         txids = sorted({line.split()[2] for line in listing.splitlines()[1:]})
-        for txid in self.scene.random.sample(txids, min(count, len(txids))):
+        for txid in self.fixture.random.sample(txids, min(count, len(txids))):
             self.restored_by_litestream(db, "-txid", txid)
-        for state in self.scene.random.choices(self.kept[db], k=count):
+        for state in self.fixture.random.choices(self.kept[db], k=count):
             found = self.restored_by_litestream(db, "-timestamp", timestamp(state.time))
             if found and state.time < self.first_clock_jump:
                 expect(
@@ -115,14 +115,14 @@ class History:
                 )
 
     def restored_by_litestream(self, db: str, option: str, value: str) -> State | None:
-        done = self.scene.litestream("restore", option, value, db=db)
+        done = self.fixture.litestream("restore", option, value, db=db)
         # It refuses a time before the first upload, and after the last one.
         is_outside = re.search("timestamp does not exist|no matching backup files", done.stderr)
         if REMOVED in done.stderr or (is_outside and option == "-timestamp"):
             self.counts["refused by Litestream"] += 1
             return None
         output(done)
-        digest = file_digest(self.scene.file)
+        digest = file_digest(self.fixture.file)
         found = [state for state in self.seen[db].values() if state.digest == digest]
         expect(found, f"`{' '.join(done.args)}` gives a state that the cluster never had")
         self.counts["by Litestream"] += 1

@@ -12,12 +12,12 @@ from litefs_tools.harness.nodes import Node
 from litefs_tools.harness.relay import Fault
 from litefs_tools.harness.waiting import wait_for
 
-from .fixture import DB, Scene, expect_refusal, quick
+from .fixture import DB, BackupFixture, expect_refusal, quick
 
 
-def release_after_failover(scene: Scene, is_diverged: bool, writes_first: bool) -> None:
+def release_after_failover(fixture: BackupFixture, is_diverged: bool, writes_first: bool) -> None:
     """An upload of the old primary arrives after the new primary has taken the backup over."""
-    cluster, relay = scene.start(scene.cluster(3)), scene.relay
+    cluster, relay = fixture.start(fixture.cluster(3)), fixture.relay
     old, replicas = cluster.find_primary(), cluster.replicas()
     db = Database(old, DB).create()
     states = [db.insert()]
@@ -39,58 +39,58 @@ def release_after_failover(scene: Scene, is_diverged: bool, writes_first: bool) 
     db = Database(cluster.find_primary(), DB)
     if writes_first:
         states.append(db.insert())
-    scene.expect_backed_up(db)
+    fixture.expect_backed_up(db)
     relay.release()
     wait_for("the late upload", lambda: relay.held_statuses)
     old.resume()
     wait_for("the old primary to step down", lambda: not old.is_primary())
     cluster.catch_up(DB)
-    expect(scene.restore() == states[-1].key(), f"the late upload counts: {relay.held_statuses}")
+    expect(fixture.restore() == states[-1].key(), f"the late upload counts: {relay.held_statuses}")
     states.append(db.insert())
-    scene.expect_backed_up(db)
+    fixture.expect_backed_up(db)
     for state in states:
-        expect(scene.restore("--txid", state.txid) == state.key(), f"{state} differs")
+        expect(fixture.restore("--txid", state.txid) == state.key(), f"{state} differs")
     db.node.cli("backup", "verify")
 
 
 @quick
-def a_late_upload_of_a_paused_primary_spoils_nothing(scene: Scene) -> None:
-    release_after_failover(scene, is_diverged=False, writes_first=True)
+def a_late_upload_of_a_paused_primary_spoils_nothing(fixture: BackupFixture) -> None:
+    release_after_failover(fixture, is_diverged=False, writes_first=True)
 
 
 @quick
-def a_late_upload_of_a_diverged_commit_spoils_nothing(scene: Scene) -> None:
-    release_after_failover(scene, is_diverged=True, writes_first=False)
+def a_late_upload_of_a_diverged_commit_spoils_nothing(fixture: BackupFixture) -> None:
+    release_after_failover(fixture, is_diverged=True, writes_first=False)
 
 
-def expect_copy_is_refused(scene: Scene, production: Database, staging: Node) -> None:
+def expect_copy_is_refused(fixture: BackupFixture, production: Database, staging: Node) -> None:
     Database(staging, DB).insert(2)
     wait_for("the refusal", lambda: problem_of(staging))
     expect_refusal(staging.attempt("backup", "now"), "belongs to cluster", "--take-over")
-    expect(scene.restore() == production.state().key(), "the copy has changed the backup")
+    expect(fixture.restore() == production.state().key(), "the copy has changed the backup")
     production.insert()
-    scene.expect_backed_up(production)
+    fixture.expect_backed_up(production)
     production.node.cli("backup", "status")
 
 
 @quick
-def a_copied_data_directory_is_refused_beside_production(scene: Scene) -> None:
-    node, db = scene.single()
-    staging = scene.cluster()
+def a_copied_data_directory_is_refused_beside_production(fixture: BackupFixture) -> None:
+    node, db = fixture.single()
+    staging = fixture.cluster()
     run("cp", "-a", node.data, staging.nodes[0].data)
-    expect_copy_is_refused(scene, db, scene.start(staging).find_primary())
+    expect_copy_is_refused(fixture, db, fixture.start(staging).find_primary())
 
 
 @quick
-def a_cluster_that_was_filled_beside_production_is_refused(scene: Scene) -> None:
+def a_cluster_that_was_filled_beside_production_is_refused(fixture: BackupFixture) -> None:
     backup = {"restore": "if-empty"}
-    db = Database(scene.start(scene.cluster(3, backup)).find_primary(), DB).create()
-    scene.expect_backed_up(db)
-    expect_copy_is_refused(scene, db, scene.start(scene.cluster(3, backup)).find_primary())
+    db = Database(fixture.start(fixture.cluster(3, backup)).find_primary(), DB).create()
+    fixture.expect_backed_up(db)
+    expect_copy_is_refused(fixture, db, fixture.start(fixture.cluster(3, backup)).find_primary())
 
 
 @quick
-def the_clusters_of_two_jurisdictions_share_nothing(scene: Scene) -> None:
+def the_clusters_of_two_jurisdictions_share_nothing(fixture: BackupFixture) -> None:
     """Follows the recipe in docs/operate/regions.md, and gives one node the wrong peers.
 
     That node breaks the handshake off. `every_route_refuses_every_stranger` tests the other side.
@@ -99,57 +99,57 @@ def the_clusters_of_two_jurisdictions_share_nothing(scene: Scene) -> None:
         "backup": {"url": "${BACKUP_URL}"},
         "security": {"secret-env": "LITEFS_SECRET"},
     }
-    urls = [scene.url, f"file://{scene.top}/us"]
+    urls = [fixture.url, f"file://{fixture.top}/us"]
     envs = [{"BACKUP_URL": url, "LITEFS_SECRET": secrets.token_hex(32)} for url in urls]
-    eu, us = (scene.start(scene.cluster(3, env=env, **keys)) for env in envs)
+    eu, us = (fixture.start(fixture.cluster(3, env=env, **keys)) for env in envs)
     dbs = [
         Database(it.find_primary(), name).create() for it, name in [(eu, "eu.db"), (us, "us.db")]
     ]
-    stray = scene.cluster(env=envs[1], **keys)
+    stray = fixture.cluster(env=envs[1], **keys)
     (node,) = stray.nodes
     node.configure(eu.voters, stray.settings, {"lease": {"hostname": "stray", "candidate": True}})
-    scene.callback(stray.crash)
+    fixture.callback(stray.crash)
     node.start()
     wait_for("the refusal", lambda: "has another secret" in node.process.logged())
     for db, url in zip(dbs, urls, strict=True):
         state = db.insert()
         db.node.cli("backup", "now")
-        expect(scene.restore(db=db.name, url=url) == state.key(), f"{url} lacks {state}")
+        expect(fixture.restore(db=db.name, url=url) == state.key(), f"{url} lacks {state}")
     for db, url, others in zip(dbs, urls[::-1], [us.nodes, eu.nodes], strict=True):
-        expect_refusal(scene.try_restore(db=db.name, url=url), db.name)
+        expect_refusal(fixture.try_restore(db=db.name, url=url), db.name)
         found = [path for it in [*others, node] for path in it.data.rglob(f"{db.name}*")]
         expect(not found, f"{db.name} has crossed the border: {found}")
     expect(any(eu.primary.data.rglob("eu.db*")), "the search cannot find a database")
 
 
 @quick
-def take_over_moves_the_backup_to_another_cluster(scene: Scene) -> None:
-    old, old_db = scene.single()
+def take_over_moves_the_backup_to_another_cluster(fixture: BackupFixture) -> None:
+    old, old_db = fixture.single()
     past = old_db.insert()
     old.cli("backup", "now")
-    new = scene.start(scene.cluster()).find_primary()
+    new = fixture.start(fixture.cluster()).find_primary()
     db = Database(new, DB).create(1024)
     expect_refusal(new.attempt("backup", "now"), "belongs to cluster", "--take-over")
     new.cli("backup", "now", "--take-over")
     old_db.insert()
-    expect(scene.restore() == db.state().key(), "the backup is not that of the new cluster")
+    expect(fixture.restore() == db.state().key(), "the backup is not that of the new cluster")
     wait_for("the old cluster to notice", lambda: problem_of(old))
     expect_refusal(old.attempt("backup", "now"), "belongs to cluster")
     db.insert()
-    scene.expect_backed_up(db)
-    found = scene.restore("--timestamp", timestamp(past.time))
+    fixture.expect_backed_up(db)
+    found = fixture.restore("--timestamp", timestamp(past.time))
     expect(found == past.key(), f"the time of the old cluster's {past} gives {found}")
 
 
 @quick
-def with_quorum_a_commit_without_a_majority_is_not_uploaded(scene: Scene) -> None:
-    cluster = scene.start(scene.cluster(3, {"interval": "10ms"}, durability="quorum"))
+def with_quorum_a_commit_without_a_majority_is_not_uploaded(fixture: BackupFixture) -> None:
+    cluster = fixture.start(fixture.cluster(3, {"interval": "10ms"}, durability="quorum"))
     old, replicas = cluster.find_primary(), cluster.replicas()
     db = Database(old, DB).create()
     confirmed = db.insert()
-    scene.expect_backed_up(db)
+    fixture.expect_backed_up(db)
     cluster.catch_up(DB)
-    uploads = scene.store.keys(f"{scene.path}/{DB}/")
+    uploads = fixture.store.keys(f"{fixture.path}/{DB}/")
     for node in replicas:
         node.kill()
     command = ["sqlite3", str(db.path), "insert into t(x) values ('unconfirmed')"]
@@ -157,11 +157,11 @@ def with_quorum_a_commit_without_a_majority_is_not_uploaded(scene: Scene) -> Non
         wait_for("the lease to end", lambda: not old.is_primary())
         old.crash()
     expect(writer.returncode != 0, "the commit has succeeded without a majority")
-    expect(scene.store.keys(f"{scene.path}/{DB}/") == uploads, "there was an upload")
-    expect(scene.restore() == confirmed.key(), "the backup has the unconfirmed commit")
+    expect(fixture.store.keys(f"{fixture.path}/{DB}/") == uploads, "there was an upload")
+    expect(fixture.restore() == confirmed.key(), "the backup has the unconfirmed commit")
     for node in replicas:
         node.stop()
         node.start()
     db = Database(cluster.find_primary(), DB)
     db.insert()
-    scene.expect_backed_up(db)
+    fixture.expect_backed_up(db)

@@ -20,7 +20,7 @@ from litefs_tools.harness.errors import Failure, Skip
 from litefs_tools.harness.paths import TOP
 from litefs_tools.harness.processes import PORTS, scratch
 
-from .fixture import Check, Options, Scene
+from .fixture import BackupFixture, Check, Options
 
 OUTCOMES = {0: "passed", 77: "skipped"}
 LOGS = TOP / "target/check-backup"
@@ -66,8 +66,8 @@ def run_one(check: Check, options: Options, store: stores.S3, top: Path) -> None
     top.mkdir()
     with outcomes.check(name) as figures:
         try:
-            with Scene(options, store, top) as scene:
-                figures.append(check.body(scene) or "")
+            with BackupFixture(options, store, top) as fixture:
+                figures.append(check.body(fixture) or "")
         except Exception as error:
             if not isinstance(error, Skip):
                 error.add_note(keep_logs(top, name))

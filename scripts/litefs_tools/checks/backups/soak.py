@@ -21,7 +21,7 @@ from litefs_tools.harness.machines import mounted
 from litefs_tools.harness.relay import Fault
 from litefs_tools.harness.waiting import wait_for
 
-from .fixture import DB, Scene, quick, slow
+from .fixture import DB, BackupFixture, quick, slow
 from .history import History
 
 NAMES = [DB, "tenants/b.db"]
@@ -51,22 +51,22 @@ def full(directory: Path) -> Iterator[None]:
 
 
 class Soak:
-    def __init__(self, scene: Scene, durability: str, has_directory: bool) -> None:
-        self.scene, self.random, self.history = scene, scene.random, History(scene)
-        self.directory = scene.use_directory() if has_directory else None
+    def __init__(self, fixture: BackupFixture, durability: str, has_directory: bool) -> None:
+        self.fixture, self.random, self.history = fixture, fixture.random, History(fixture)
+        self.directory = fixture.use_directory() if has_directory else None
         if self.directory:
-            scene.enter_context(mounted(self.directory, *TMPFS))
-        self.cluster = scene.cluster(
+            fixture.enter_context(mounted(self.directory, *TMPFS))
+        self.cluster = fixture.cluster(
             3, {"interval": "100ms"}, memory="32MiB", durability=durability
         )
         for node in self.cluster.nodes:
-            scene.enter_context(mounted(node.data, *TMPFS))
+            fixture.enter_context(mounted(node.data, *TMPFS))
             if FAKETIME:
                 fake_clock(node)
-        self.primary = scene.start(self.cluster).find_primary()
+        self.primary = fixture.start(self.cluster).find_primary()
         self.modes = dict.fromkeys(NAMES, "wal")
         self.is_disk_full = False
-        self.journal = scene.enter_context((scene.top / "soak.log").open("w", buffering=1))
+        self.journal = fixture.enter_context((fixture.top / "soak.log").open("w", buffering=1))
 
     def note(self, text: str) -> None:
         print(time.strftime("%T", time.gmtime()), self.primary.name, text, file=self.journal)
@@ -75,8 +75,8 @@ class Soak:
         for name in NAMES:
             self.create(name)
         self.primary.cli("backup", "now")
-        end = time.monotonic() + self.scene.seconds
-        self.disturb(self.faults(), end - self.scene.seconds / 4)
+        end = time.monotonic() + self.fixture.seconds
+        self.disturb(self.faults(), end - self.fixture.seconds / 4)
         if FAKETIME:
             self.disturb([self.clock_jump, self.handoff, self.clock_jump], end)
             if not self.directory:  # S3 refuses the signatures of a wrong clock
@@ -89,11 +89,11 @@ class Soak:
             "the backup to catch up", lambda: not self.primary.attempt("backup", "now").returncode
         )
         for name in NAMES:
-            self.scene.expect_backed_up(Database(self.primary, name))
+            self.fixture.expect_backed_up(Database(self.primary, name))
             kept = self.history.kept[name]
-            for state in self.random.sample(kept, min(len(kept), 5 + self.scene.seconds)):
+            for state in self.random.sample(kept, min(len(kept), 5 + self.fixture.seconds)):
                 self.history.check_state(name, state)
-            self.history.check_litestream(name, 3 + self.scene.seconds // 5)
+            self.history.check_litestream(name, 3 + self.fixture.seconds // 5)
         self.primary.cli("backup", "verify")
         return self.history.summary()
 
@@ -265,7 +265,7 @@ class Soak:
 
     @contextlib.contextmanager
     def bad_store(self, fault: Fault) -> Iterator[None]:
-        relay, dice = self.scene.relay, random.Random(self.random.random())
+        relay, dice = self.fixture.relay, random.Random(self.random.random())
         relay.faults.clear()
         relay.rule = lambda _: fault if fault is Fault.OUTAGE or dice.random() < 0.6 else None
         yield
@@ -290,38 +290,38 @@ class Soak:
 
 
 @quick
-def a_soak_on_s3_restores_recorded_states(scene: Scene) -> str:
-    return Soak(scene, "async", has_directory=False).run()
+def a_soak_on_s3_restores_recorded_states(fixture: BackupFixture) -> str:
+    return Soak(fixture, "async", has_directory=False).run()
 
 
 @quick
-def a_soak_on_a_directory_with_quorum_restores_recorded_states(scene: Scene) -> str:
-    return Soak(scene, "quorum", has_directory=True).run()
+def a_soak_on_a_directory_with_quorum_restores_recorded_states(fixture: BackupFixture) -> str:
+    return Soak(fixture, "quorum", has_directory=True).run()
 
 
 @slow
-def a_soak_on_s3_with_quorum_restores_recorded_states(scene: Scene) -> str:
-    return Soak(scene, "quorum", has_directory=False).run()
+def a_soak_on_s3_with_quorum_restores_recorded_states(fixture: BackupFixture) -> str:
+    return Soak(fixture, "quorum", has_directory=False).run()
 
 
 @slow
-def a_soak_on_a_directory_restores_recorded_states(scene: Scene) -> str:
-    return Soak(scene, "async", has_directory=True).run()
+def a_soak_on_a_directory_restores_recorded_states(fixture: BackupFixture) -> str:
+    return Soak(fixture, "async", has_directory=True).run()
 
 
 @slow
-def a_database_is_exact_below_at_and_above_the_lock_page(scene: Scene) -> None:
+def a_database_is_exact_below_at_and_above_the_lock_page(fixture: BackupFixture) -> None:
     """The lock page is number 16385, and SQLite never ends a file with it."""
-    node = scene.start(scene.cluster()).find_primary()
+    node = fixture.start(fixture.cluster()).find_primary()
     db, states = Database(node, DB).create(65536, "delete"), []
     db.execute("insert into t(x) values (zeroblob(535000000)), (zeroblob(535000000))")
     while (page_count := db.query("pragma page_count")) < 16386:
         if page_count >= 16383:
-            scene.expect_backed_up(db)
+            fixture.expect_backed_up(db)
             states.append(db.state())
         db.execute(f"create table t{page_count}(x)")
-    scene.expect_backed_up(db)
+    fixture.expect_backed_up(db)
     expect(len(states) == 2, "the database has not had 16383 and 16384 pages")
-    expect(scene.restore("--txid", states[1].txid) == states[1].key(), "a past state differs")
+    expect(fixture.restore("--txid", states[1].txid) == states[1].key(), "a past state differs")
     db.execute("update t set x = zeroblob(535000001) where id = 2")  # a snapshot with the lock page
-    scene.expect_backed_up(db)
+    fixture.expect_backed_up(db)

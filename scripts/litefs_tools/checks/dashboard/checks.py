@@ -15,9 +15,9 @@ from litefs_tools.harness.nodes import HTTP, Node
 from litefs_tools.harness.waiting import wait_for
 
 from . import output
-from .fixture import DB, MARKUP, Scene, expect_equal, part, rows, view
+from .fixture import DB, MARKUP, Dashboard, expect_equal, part, rows, view
 
-Check = Callable[[Scene], None]
+Check = Callable[[Dashboard], None]
 
 
 def code_of(url: str, method: str = "GET", **headers: str) -> int:
@@ -33,8 +33,8 @@ def open_node(page: Page, node: Node) -> None:
     page.get_by_role("link", name=node.name, exact=True).click()
 
 
-def hand_over(scene: Scene, page: Page) -> None:
-    former, successor = scene.cluster.find_primary(), scene.cluster.replicas()[-1]
+def hand_over(dashboard: Dashboard, page: Page) -> None:
+    former, successor = dashboard.cluster.find_primary(), dashboard.cluster.replicas()[-1]
     posts: list[str] = []
     page.on("request", lambda sent: posts.append(sent.url) if sent.method == "POST" else None)
     button, dialog = page.get_by_role("button", name="Hand over…"), page.get_by_role("dialog")
@@ -49,43 +49,43 @@ def hand_over(scene: Scene, page: Page) -> None:
     expect(dialog).to_contain_text(f"The role went to {successor.name}.")
     page.keyboard.press("Escape")
     expect(part(page, "Primary").locator(".value")).to_have_text(successor.name)
-    assert scene.cluster.find_primary() is successor and len(posts) == 1, posts
+    assert dashboard.cluster.find_primary() is successor and len(posts) == 1, posts
 
 
-def back_up(scene: Scene, page: Page) -> None:
-    Database(scene.cluster.find_primary(), DB).insert()
+def back_up(dashboard: Dashboard, page: Page) -> None:
+    Database(dashboard.cluster.find_primary(), DB).insert()
     page.get_by_role("button", name="Back up now…").click()
     page.get_by_role("dialog").get_by_role("button", name="Back up now").click()
     expect(page.get_by_role("dialog")).to_contain_text("has every commit of 1 database")
-    assert scene.cluster.find_primary().cli("backup", "status")["waitingCount"] == 0
+    assert dashboard.cluster.find_primary().cli("backup", "status")["waitingCount"] == 0
 
 
-def a_healthy_cluster_looks_as_in_the_status(scene: Scene) -> None:
-    node = scene.cluster.replicas()[0]
-    expect_equal(scene.open(node.url), node, "healthy")
+def a_healthy_cluster_looks_as_in_the_status(dashboard: Dashboard) -> None:
+    node = dashboard.cluster.replicas()[0]
+    expect_equal(dashboard.open(node.url), node, "healthy")
 
 
-def the_charts_follow_the_commits(scene: Scene) -> None:
-    with writing(Database(scene.cluster.find_primary(), DB)):
-        page = scene.open(scene.cluster.replicas()[0].url)
+def the_charts_follow_the_commits(dashboard: Dashboard) -> None:
+    with writing(Database(dashboard.cluster.find_primary(), DB)):
+        page = dashboard.open(dashboard.cluster.replicas()[0].url)
         for name in ("Commits", "Replication"):
             expect(part(page, name).locator(".value")).to_have_text(re.compile(r"^[1-9].*/s$"))
         expect(part(page, "Latency")).to_contain_text("wait for other nodes")
         expect(part(page, "Lag").locator(".value")).to_have_text(re.compile(r"\d m?s$"))
 
 
-def the_first_screen_shows_the_requests_from_before_it_opened(scene: Scene) -> None:
-    node = scene.cluster.nodes[2]
+def the_first_screen_shows_the_requests_from_before_it_opened(dashboard: Dashboard) -> None:
+    node = dashboard.cluster.nodes[2]
 
     def counted() -> list[int]:
         own = node.ask("/v1/status?only=node&detail=history")
         return [reading["counters"]["requestCount"] for reading in own["readings"]]
 
     wait_for("a reading", counted)
-    proxy = f"http://127.0.0.1:{scene.cluster.nodes[2].proxy_port}/"
+    proxy = f"http://127.0.0.1:{dashboard.cluster.nodes[2].proxy_port}/"
     assert code_of(proxy, **{"Litefs-Position": "?"}) == 400
     wait_for("a reading with the request", lambda: counted()[-1] == 1)
-    page = scene.open(scene.cluster.nodes[0].url)
+    page = dashboard.open(dashboard.cluster.nodes[0].url)
     expect(part(page, "Requests").locator(".axis")).to_contain_text("peak 0.2/s")
     row = part(page, "Visitors").get_by_role("row").filter(has_text="iad")
     expect(row).to_contain_text(re.compile(r"sh.*/s0 %.* ms0 %"))
@@ -93,8 +93,8 @@ def the_first_screen_shows_the_requests_from_before_it_opened(scene: Scene) -> N
     expect(part(page, "Programs")).to_contain_text("running")
 
 
-def a_command_keeps_the_backticks_and_blanks_of_its_names(scene: Scene) -> None:
-    page = scene.open(scene.cluster.find_primary().url)
+def a_command_keeps_the_backticks_and_blanks_of_its_names(dashboard: Dashboard) -> None:
+    page = dashboard.open(dashboard.cluster.find_primary().url)
     codes = """async text => {
         const { h, prose } = await import("./dashboard/dom.js");
         const shown = document.body.appendChild(h("p", {}, prose(text)));
@@ -105,9 +105,9 @@ def a_command_keeps_the_backticks_and_blanks_of_its_names(scene: Scene) -> None:
         assert page.evaluate(codes, text) == [command, "b"], command
 
 
-def another_nodes_log_output_and_health_show_as_text(scene: Scene) -> None:
-    asked, other = scene.cluster.nodes[:2]
-    page = scene.open(asked.url)
+def another_nodes_log_output_and_health_show_as_text(dashboard: Dashboard) -> None:
+    asked, other = dashboard.cluster.nodes[:2]
+    page = dashboard.open(asked.url)
     open_node(page, other)
     log = page.get_by_role("log")
     expect(log.locator(".program > :last-child")).to_have_text([MARKUP, "on stderr"])
@@ -120,9 +120,9 @@ def another_nodes_log_output_and_health_show_as_text(scene: Scene) -> None:
     assert f"\x1b[32m{MARKUP}\x1b[0m\n" in other.process.logged()
 
 
-def the_keyboard_a_small_screen_and_the_dark_theme_work(scene: Scene) -> None:
+def the_keyboard_a_small_screen_and_the_dark_theme_work(dashboard: Dashboard) -> None:
     size = {"width": 360, "height": 700}
-    page = scene.open(scene.cluster.find_primary().url, viewport=size, color_scheme="dark")
+    page = dashboard.open(dashboard.cluster.find_primary().url, viewport=size, color_scheme="dark")
     expect(part(page, "Verdict")).to_be_visible()
     for key, name in zip(
         "234561",
@@ -151,11 +151,11 @@ class BlankPage(http.server.BaseHTTPRequestHandler):
         pass
 
 
-def another_site_can_link_to_it_and_do_nothing_else(scene: Scene) -> None:
-    node = scene.cluster.find_primary()
+def another_site_can_link_to_it_and_do_nothing_else(dashboard: Dashboard) -> None:
+    node = dashboard.cluster.find_primary()
     with http.server.ThreadingHTTPServer(("127.0.0.1", 0), BlankPage) as server:
         threading.Thread(target=server.serve_forever, daemon=True).start()
-        page = scene.open(f"http://127.0.0.1:{server.server_port}/")
+        page = dashboard.open(f"http://127.0.0.1:{server.server_port}/")
         server.shutdown()
     post = "url => fetch(url, {method: 'POST', mode: 'no-cors'}).then(() => {}, () => {})"
     page.evaluate(post, f"{node.url}/handoff")
@@ -169,23 +169,23 @@ def another_site_can_link_to_it_and_do_nothing_else(scene: Scene) -> None:
     expect(part(page, "Primary").locator(".value")).to_have_text(node.name)
     assert page.goto(f"http://{REBOUND}:{node.port}/").status == 403
     assert page.evaluate("() => fetch('/handoff', {method: 'POST'}).then(it => it.status)") == 403
-    assert scene.cluster.find_primary() is node
+    assert dashboard.cluster.find_primary() is node
 
 
-def a_handoff_and_a_backup_need_a_confirmation(scene: Scene) -> None:
-    page = scene.open(scene.cluster.replicas()[0].url)
-    hand_over(scene, page)
-    back_up(scene, page)
+def a_handoff_and_a_backup_need_a_confirmation(dashboard: Dashboard) -> None:
+    page = dashboard.open(dashboard.cluster.replicas()[0].url)
+    hand_over(dashboard, page)
+    back_up(dashboard, page)
 
 
-def a_node_without_incidents_gets_a_sentence(scene: Scene) -> None:
-    page = scene.open("about:blank")
+def a_node_without_incidents_gets_a_sentence(dashboard: Dashboard) -> None:
+    page = dashboard.open("about:blank")
     page.route("**/v1/incidents*", lambda route: route.fulfill(status=404))
-    page.goto(scene.cluster.find_primary().url)
+    page.goto(dashboard.cluster.find_primary().url)
     expect(part(page, "Incidents")).to_contain_text("records no incidents")
 
 
-def an_incident_shows_its_story_and_can_be_copied(scene: Scene) -> None:
+def an_incident_shows_its_story_and_can_be_copied(dashboard: Dashboard) -> None:
     lost = {"node": "a", "database": DB, "entry": "3fa9", "count": 3, "isExact": False}
     incident = {
         **{"id": "failover-7", "kind": "failover", "title": f"b took over from {MARKUP}"},
@@ -195,10 +195,10 @@ def an_incident_shows_its_story_and_can_be_copied(scene: Scene) -> None:
         "timeline": [{"timeMs": 1000, "node": "b", "text": MARKUP}],
     }
     listed = {"timeMs": 9000, "unreached": ["c"], "incidents": [incident]}
-    page = scene.open("about:blank", permissions=["clipboard-read", "clipboard-write"])
+    page = dashboard.open("about:blank", permissions=["clipboard-read", "clipboard-write"])
     page.route(re.compile(r"/v1/incidents\?"), lambda route: route.fulfill(json=listed))
     page.route(re.compile(r"failover-7\?format=markdown"), lambda route: route.fulfill(body="# 7"))
-    page.goto(scene.cluster.find_primary().url)
+    page.goto(dashboard.cluster.find_primary().url)
     page.get_by_role("link", name=f"b took over from {MARKUP}").click()
     expect(page.locator(".title")).to_contain_text("writes stopped 1.5 s")
     assert rows(page) == [[DB, "up to 3", "05 to 07", "a", "3fa9"]]
@@ -209,11 +209,11 @@ def an_incident_shows_its_story_and_can_be_copied(scene: Scene) -> None:
     assert page.evaluate("() => navigator.clipboard.readText()") == "# 7"
 
 
-def an_ill_cluster_looks_as_in_the_status(scene: Scene) -> None:
-    primary, (asked, other) = scene.cluster.find_primary(), scene.cluster.replicas()
-    page = scene.open(asked.url)
+def an_ill_cluster_looks_as_in_the_status(dashboard: Dashboard) -> None:
+    primary, (asked, other) = dashboard.cluster.find_primary(), dashboard.cluster.replicas()
+    page = dashboard.open(asked.url)
     primary.crash()
-    scene.cluster.find_primary()
+    dashboard.cluster.find_primary()
     expect_equal(page, asked, "degraded")
     other.crash()
     expect_equal(page, asked, "down")
@@ -222,9 +222,9 @@ def an_ill_cluster_looks_as_in_the_status(scene: Scene) -> None:
     expect(page).to_have_title("unknown · litefs")
 
 
-def without_credentials_a_browser_sees_the_status_only(scene: Scene) -> None:
-    node = scene.cluster.find_primary()
-    page = scene.open(node.url)
+def without_credentials_a_browser_sees_the_status_only(dashboard: Dashboard) -> None:
+    node = dashboard.cluster.find_primary()
+    page = dashboard.open(node.url)
     page.get_by_role("button", name="Hand over…").click()
     expect(page.get_by_role("dialog")).to_contain_text("needs the role admin")
     page.keyboard.press("Escape")
@@ -233,10 +233,10 @@ def without_credentials_a_browser_sees_the_status_only(scene: Scene) -> None:
     assert code_of(f"{node.url}/v1/logs") == code_of(f"{node.url}/handoff", "POST") == 401
 
 
-def a_read_token_shows_logs_and_changes_nothing(scene: Scene) -> None:
-    asked, other = scene.cluster.nodes[:2]
-    address = scene.relay(asked, scene.token("read"))
-    page = scene.open(address)
+def a_read_token_shows_logs_and_changes_nothing(dashboard: Dashboard) -> None:
+    asked, other = dashboard.cluster.nodes[:2]
+    address = dashboard.relay(asked, dashboard.token("read"))
+    page = dashboard.open(address)
     expect_equal(page, asked, "healthy")
     open_node(page, other)
     expect(page.get_by_role("log")).to_contain_text("on stderr")
@@ -247,15 +247,15 @@ def a_read_token_shows_logs_and_changes_nothing(scene: Scene) -> None:
     assert asked.process.logged().count("uri=/v1/logs") == 1
 
 
-def an_admin_token_hands_over_and_the_nodes_user_backs_up(scene: Scene) -> None:
-    node = scene.cluster.replicas()[0]
-    hand_over(scene, scene.open(scene.relay(node, scene.token("admin"))))
-    back_up(scene, scene.open(scene.relay(node)))
+def an_admin_token_hands_over_and_the_nodes_user_backs_up(dashboard: Dashboard) -> None:
+    node = dashboard.cluster.replicas()[0]
+    hand_over(dashboard, dashboard.open(dashboard.relay(node, dashboard.token("admin"))))
+    back_up(dashboard, dashboard.open(dashboard.relay(node)))
 
 
-def the_relay_serves_only_the_page_and_only_with_its_key(scene: Scene) -> None:
-    node = scene.cluster.find_primary()
-    address = scene.relay(node)
+def the_relay_serves_only_the_page_and_only_with_its_key(dashboard: Dashboard) -> None:
+    node = dashboard.cluster.find_primary()
+    address = dashboard.relay(node)
     site = address.rsplit("/", 2)[0]
     assert code_of(address.rstrip("/")) == code_of(f"{address}v1/status") == 200
     for url in (f"{site}/", f"{site}/v1/status", f"{site}/{'0' * 32}/", f"{address}export?name=a"):

@@ -19,7 +19,7 @@ def run_checks(litefs: Path) -> int:
     outcomes = Outcomes()
     with fixture.chromium() as browser:
         for has_secret, listed in ((False, checks.WITHOUT_SECRET), (True, checks.WITH_SECRET)):
-            with fixture.scene(litefs, browser, has_secret) as shared:
+            with fixture.start(litefs, browser, has_secret) as shared:
                 for check in listed:
                     with outcomes.check(check.__name__):
                         check(shared)

@@ -24,7 +24,7 @@ PROGRAM = f"""printf '\\033[32m%s\\033[0m\\n' '{MARKUP}'; echo "on stderr" >&2; 
 
 
 @dataclass
-class Scene:
+class Dashboard:
     cluster: Cluster
     browser: Browser
     top: Path
@@ -67,7 +67,7 @@ def chromium() -> Iterator[Browser]:
 
 
 @contextlib.contextmanager
-def scene(litefs: Path, browser: Browser, has_secret: bool) -> Iterator[Scene]:
+def start(litefs: Path, browser: Browser, has_secret: bool) -> Iterator[Dashboard]:
     """Starts three voters in two regions, with a backup, and a program that never listens."""
     with contextlib.ExitStack() as stack:
         top = stack.enter_context(scratch())
@@ -87,7 +87,7 @@ def scene(litefs: Path, browser: Browser, has_secret: bool) -> Iterator[Scene]:
         Database(cluster.find_primary(), DB).create()
         cluster.catch_up(DB)
         cluster.find_primary().cli("backup", "now")
-        yield Scene(cluster, browser, top, stack)
+        yield Dashboard(cluster, browser, top, stack)
 
 
 def part(page: Page, name: str) -> Any:

@@ -12,15 +12,15 @@ from typing import IO
 from litefs_tools.harness.nodes import HTTP, Node
 from litefs_tools.harness.waiting import PATIENCE, wait_for
 
-from .fixture import Scene
+from .fixture import Dashboard
 
 
 @contextlib.contextmanager
 def running(
-    scene: Scene, name: str, script: str, stdout: int | IO[bytes]
+    dashboard: Dashboard, name: str, script: str, stdout: int | IO[bytes]
 ) -> Iterator[tuple[Node, "subprocess.Popen[bytes]"]]:
     """Runs a node with a shell script as its program. The script's directory is the node's home."""
-    node = Node(scene.cluster.nodes[0].litefs, scene.top / name)
+    node = Node(dashboard.cluster.nodes[0].litefs, dashboard.top / name)
     node.configure_static(node)
     command = [str(node.litefs), "mount", "--config", "litefs.yml", "--", "sh", "-c", script]
     with (
@@ -34,21 +34,24 @@ def running(
             child.terminate()
 
 
-def a_program_keeps_its_terminal(scene: Scene) -> None:
+def a_program_keeps_its_terminal(dashboard: Dashboard) -> None:
     master, terminal = pty.openpty()
-    scene.stack.callback(os.close, master)
-    scene.stack.callback(os.close, terminal)
-    with running(scene, "tty", "test -t 1 && touch seen && exec sleep 600", terminal) as (node, _):
+    dashboard.stack.callback(os.close, master)
+    dashboard.stack.callback(os.close, terminal)
+    with running(dashboard, "tty", "test -t 1 && touch seen && exec sleep 600", terminal) as (
+        node,
+        _,
+    ):
         wait_for("the program to find its terminal", (node.home / "seen").exists)
         with HTTP.open(f"{node.url}/v1/logs") as response:
             assert json.load(response)["isTerminal"]
 
 
-def all_output_arrives_while_the_node_is_paused(scene: Scene) -> None:
-    path, blob = scene.top / "stdout", os.urandom(4 << 20)
-    (scene.top / "blob").write_bytes(blob)
+def all_output_arrives_while_the_node_is_paused(dashboard: Dashboard) -> None:
+    path, blob = dashboard.top / "stdout", os.urandom(4 << 20)
+    (dashboard.top / "blob").write_bytes(blob)
     script = "mkfifo go; read _ <go; cat ../blob; echo last words >&2; touch done; exit 3"
-    with path.open("wb") as stdout, running(scene, "paused", script, stdout) as (node, child):
+    with path.open("wb") as stdout, running(dashboard, "paused", script, stdout) as (node, child):
         wait_for("the program", (node.home / "go").exists)
         child.send_signal(signal.SIGSTOP)
         (node.home / "go").write_text("\n")
@@ -59,11 +62,11 @@ def all_output_arrives_while_the_node_is_paused(scene: Scene) -> None:
     assert "last words\n" in node.log.read_text()
 
 
-def a_program_outlives_the_reader_of_its_output(scene: Scene) -> None:
+def a_program_outlives_the_reader_of_its_output(dashboard: Dashboard) -> None:
     reader, writer = os.pipe()
     os.close(reader)
-    scene.stack.callback(os.close, writer)
-    with running(scene, "unread", "seq 200000", writer) as (_, child):
+    dashboard.stack.callback(os.close, writer)
+    with running(dashboard, "unread", "seq 200000", writer) as (_, child):
         assert child.wait(PATIENCE) == 0
 
 

@@ -15,7 +15,7 @@ from litefs_tools.harness.nodes import HTTP, Cluster
 from litefs_tools.harness.processes import scratch
 from litefs_tools.harness.waiting import wait_for
 
-from .fixture import Scene, part, rows, view
+from .fixture import Dashboard, part, rows, view
 
 REGIONS = "fra iad sin syd gru jnb nrt sjc".split()
 FILLING_SECONDS = 3600
@@ -38,10 +38,10 @@ def fill(cluster: Cluster, db_count: int) -> None:
     wait_for("all replicas to have all databases", have_all, FILLING_SECONDS)
 
 
-def measure(scene: Scene, node_count: int, db_count: int) -> None:
-    node = scene.cluster.replicas()[0]
+def measure(dashboard: Dashboard, node_count: int, db_count: int) -> None:
+    node = dashboard.cluster.replicas()[0]
     summary_url, whole_url = f"{node.url}/v1/status?detail=summary", f"{node.url}/v1/status"
-    processes = node.process, scene.cluster.find_primary().process
+    processes = node.process, dashboard.cluster.find_primary().process
     for name, url, count in (("summary", summary_url, 10), ("whole status", whole_url, 2)):
         before = [process.cpu_seconds() for process in processes]
         byte_count = max(len(read(url)) for _ in range(count))
@@ -54,7 +54,7 @@ def measure(scene: Scene, node_count: int, db_count: int) -> None:
     assert summary["verdict"] == whole["verdict"], (summary["verdict"], whole["verdict"])
     assert [it["id"] for it in summary["findings"]] == [it["id"] for it in whole["findings"]]
     assert summary["databaseCounts"]["all"] == len(whole["databases"]) == db_count
-    page = scene.open(node.url)
+    page = dashboard.open(node.url)
     expect(part(page, "Regions")).to_be_visible()
     tools = page.context.new_cdp_session(page)
     tools.send("Performance.enable", {"timeDomain": "threadTicks"})
@@ -86,6 +86,6 @@ def run(litefs: Path, browser: Browser, node_count: int, db_count: int) -> None:
             cluster.add_replica({"lease": {"region": REGIONS[index % len(REGIONS)]}})
         cluster.wait_until_ready()
         fill(cluster, db_count)
-        scene = Scene(cluster, browser, top, stack)
-        measure(scene, node_count, db_count)
-        scene.end_check()
+        dashboard = Dashboard(cluster, browser, top, stack)
+        measure(dashboard, node_count, db_count)
+        dashboard.end_check()

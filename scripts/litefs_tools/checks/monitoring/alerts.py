@@ -87,7 +87,7 @@ class Prometheus:
 
 
 @dataclass
-class Scene:
+class MonitoredCluster:
     cluster: Cluster
     prometheus: Prometheus
     db: Database  # on the primary
@@ -99,7 +99,7 @@ def instance(node: Node) -> str:
 
 
 @contextlib.contextmanager
-def scene(litefs: Path) -> Iterator[Scene]:
+def start(litefs: Path) -> Iterator[MonitoredCluster]:
     """Starts a healthy cluster. Each data.dir and the backup's store is a tmpfs of its own."""
     with contextlib.ExitStack() as stack:
         top = stack.enter_context(scratch())
@@ -115,17 +115,19 @@ def scene(litefs: Path) -> Iterator[Scene]:
         prometheus = Prometheus(top / "prometheus", cluster.nodes)
         stack.enter_context(prometheus.process)
         wait_for("Prometheus to collect from all nodes", lambda: prometheus.collects(3))
-        yield Scene(cluster, prometheus, db, store)
+        yield MonitoredCluster(cluster, prometheus, db, store)
 
 
-def no_alert_fires_on_a_healthy_cluster(scene: Scene) -> None:
+def no_alert_fires_on_a_healthy_cluster(monitored: MonitoredCluster) -> None:
     run("promtool", "check", "rules", EXAMPLES / "alerts.yml")
-    with writing(scene.db):
+    with writing(monitored.db):
         time.sleep(QUIET_SECONDS)
     # The series ALERTS also has the alerts that were pending, or that have ended.
-    if seen := scene.prometheus.ask("query", query="max_over_time(ALERTS[1h])")["result"]:
+    if seen := monitored.prometheus.ask("query", query="max_over_time(ALERTS[1h])")["result"]:
         raise Failure(f"alerts: {[series['metric'] for series in seen]}")
-    rules = [rule for group in scene.prometheus.ask("rules")["groups"] for rule in group["rules"]]
+    rules = [
+        rule for group in monitored.prometheus.ask("rules")["groups"] for rule in group["rules"]
+    ]
     if not rules or any(rule["health"] != "ok" for rule in rules):
         raise Failure(f"Prometheus cannot evaluate all rules: {rules}")
     # A rule with a misspelt metric would be quiet too.
@@ -135,13 +137,13 @@ def no_alert_fires_on_a_healthy_cluster(scene: Scene) -> None:
         raise Failure(f"the rules use metrics that the manual lacks: {unknown}")
 
 
-def each_query_of_the_dashboard_returns_data(scene: Scene) -> None:
+def each_query_of_the_dashboard_returns_data(monitored: MonitoredCluster) -> None:
     panels = json.loads((EXAMPLES / "dashboard.json").read_text())["panels"]
     queries = [target["expr"] for panel in panels for target in panel["targets"]]
     queries = [query.replace("$job", JOB).replace("$__rate_interval", "1m") for query in queries]
-    with writing(scene.db):
-        wait_for("enough samples for a rate", lambda: has_samples(scene.prometheus, 5))
-    if empty := [query for query in queries if not scene.prometheus.values(query)]:
+    with writing(monitored.db):
+        wait_for("enough samples for a rate", lambda: has_samples(monitored.prometheus, 5))
+    if empty := [query for query in queries if not monitored.prometheus.values(query)]:
         raise Failure(f"no data: {empty}")
 
 
@@ -149,36 +151,36 @@ def has_samples(prometheus: Prometheus, count: int) -> bool:
     return bool(prometheus.values(f"min(count_over_time(litefs_is_primary[1m])) >= {count}"))
 
 
-def a_dead_voter_raises_an_alert(scene: Scene) -> None:
-    voter = scene.cluster.replicas()[0]
+def a_dead_voter_raises_an_alert(monitored: MonitoredCluster) -> None:
+    voter = monitored.cluster.replicas()[0]
     voter.crash()
-    scene.prometheus.expect("LitefsNodeDown", instance=instance(voter))
-    scene.prometheus.expect("LitefsVoterDown", node=voter.name)
-    scene.prometheus.expect("LitefsNoFailureTolerance")
+    monitored.prometheus.expect("LitefsNodeDown", instance=instance(voter))
+    monitored.prometheus.expect("LitefsVoterDown", node=voter.name)
+    monitored.prometheus.expect("LitefsNoFailureTolerance")
     voter.start()
-    scene.prometheus.expect_end()
+    monitored.prometheus.expect_end()
 
 
-def a_full_disk_raises_an_alert(scene: Scene) -> None:
-    node = scene.db.node
+def a_full_disk_raises_an_alert(monitored: MonitoredCluster) -> None:
+    node = monitored.db.node
     size = shutil.disk_usage(node.data).used + 512 * 1024
     run("mount", "-o", f"remount,size={size}", node.data)
-    scene.prometheus.expect("LitefsDiskLow", instance=instance(node))
-    scene.prometheus.expect("LitefsNodeIll", instance=instance(node), cause="disk_full")
+    monitored.prometheus.expect("LitefsDiskLow", instance=instance(node))
+    monitored.prometheus.expect("LitefsNodeIll", instance=instance(node), cause="disk_full")
     run("mount", "-o", "remount,size=1g", node.data)
-    scene.prometheus.expect_end()
+    monitored.prometheus.expect_end()
 
 
-def a_late_backup_raises_an_alert(scene: Scene) -> None:
+def a_late_backup_raises_an_alert(monitored: MonitoredCluster) -> None:
     # Permissions would not stop root.
-    run("mount", "-o", "remount,ro", scene.store)
-    scene.db.insert()
-    scene.prometheus.expect("LitefsBackupProblem")
-    run("mount", "-o", "remount,rw", scene.store)
-    scene.prometheus.expect_end()
+    run("mount", "-o", "remount,ro", monitored.store)
+    monitored.db.insert()
+    monitored.prometheus.expect("LitefsBackupProblem")
+    run("mount", "-o", "remount,rw", monitored.store)
+    monitored.prometheus.expect_end()
 
 
-CHECKS: list[Callable[[Scene], None]] = [
+CHECKS: list[Callable[[MonitoredCluster], None]] = [
     no_alert_fires_on_a_healthy_cluster,
     each_query_of_the_dashboard_returns_data,
     a_dead_voter_raises_an_alert,
@@ -208,6 +210,6 @@ def main() -> int:
     exit_on_sigterm()
     outcomes = Outcomes()
     for check in chosen:
-        with outcomes.check(check.__name__), scene(args.litefs.resolve()) as healthy:
+        with outcomes.check(check.__name__), start(args.litefs.resolve()) as healthy:
             check(healthy)
     return outcomes.finish()

@@ -33,7 +33,7 @@ QUEUE_LEN = 2048
 
 
 @dataclass
-class Scene:
+class TracedCluster:
     collector: Collector
     primary: Node
     replica: Node
@@ -66,7 +66,7 @@ def program_of(node: Node) -> Settings:
 
 
 @contextlib.contextmanager
-def scene(litefs: Path, is_on: bool) -> Iterator[Scene]:
+def start(litefs: Path, is_on: bool) -> Iterator[TracedCluster]:
     with scratch() as top, collecting() as collector:
         # The variable is for the program. It does not switch the node's traces on.
         env = {"OTEL_EXPORTER_OTLP_ENDPOINT": collector.url}
@@ -76,17 +76,17 @@ def scene(litefs: Path, is_on: bool) -> Iterator[Scene]:
         with cluster_of(litefs, top, 3, settings, env=env, own=program_of) as cluster:
             Database(cluster.find_primary(), DB).create()
             cluster.catch_up(DB)
-            ready = Scene(collector, cluster.find_primary(), cluster.replicas()[0])
+            ready = TracedCluster(collector, cluster.find_primary(), cluster.replicas()[0])
             wait_for("the programs", lambda: all(map(ready.is_healthy, cluster.nodes)))
             yield ready
         if collector.faults or collector.spans and not is_on:
             raise Failure(f"the collector has {len(collector.spans)} spans: {collector.faults}")
 
 
-def a_forwarded_write_is_one_trace_down_to_the_majority(scene: Scene) -> None:
-    trace, seen = scene.ask(scene.replica, "POST", "/rows?password=1")
-    replica, primary = scene.replica.name, scene.primary.name
-    scene.expect(
+def a_forwarded_write_is_one_trace_down_to_the_majority(traced: TracedCluster) -> None:
+    trace, seen = traced.ask(traced.replica, "POST", "/rows?password=1")
+    replica, primary = traced.replica.name, traced.primary.name
+    traced.expect(
         trace,
         f"POST on {replica}",
         f"  forward on {replica}",
@@ -94,18 +94,18 @@ def a_forwarded_write_is_one_trace_down_to_the_majority(scene: Scene) -> None:
         f"      program on {primary}",
         f"        wait for majority on {primary}",
     )
-    spans = {span.name: span for span in scene.collector.spans if span.trace == trace}
+    spans = {span.name: span for span in traced.collector.spans if span.trace == trace}
     wait, program = spans["wait for majority"], spans["program"]
     assert seen == f"00-{trace}-{program.id}-01", seen
-    assert (scene.primary.position(DB) or "").startswith(wait.attributes["litefs.txid"]), wait
+    assert (traced.primary.position(DB) or "").startswith(wait.attributes["litefs.txid"]), wait
     assert 0 < wait.ms < program.ms < spans["forward"].ms, spans
     assert spans["POST"].attributes["url.path"] == "/rows", spans
 
 
-def a_write_on_a_replica_shows_its_loan(scene: Scene) -> None:
-    trace, _ = scene.ask(scene.replica, "POST", "/here")
-    replica, primary = scene.replica.name, scene.primary.name
-    scene.expect(
+def a_write_on_a_replica_shows_its_loan(traced: TracedCluster) -> None:
+    trace, _ = traced.ask(traced.replica, "POST", "/here")
+    replica, primary = traced.replica.name, traced.primary.name
+    traced.expect(
         trace,
         f"POST on {replica}",
         f"  program on {replica}",
@@ -117,52 +117,52 @@ def a_write_on_a_replica_shows_its_loan(scene: Scene) -> None:
     )
 
 
-def concurrent_writes_link_to_their_waits(scene: Scene) -> None:
+def concurrent_writes_link_to_their_waits(traced: TracedCluster) -> None:
     with ThreadPoolExecutor() as pool:
-        both = list(pool.map(lambda _: scene.ask(scene.primary, "POST", "/pair"), range(2)))
-    name, spans = scene.primary.name, scene.collector.spans
+        both = list(pool.map(lambda _: traced.ask(traced.primary, "POST", "/pair"), range(2)))
+    name, spans = traced.primary.name, traced.collector.spans
     for trace, seen in both:
-        scene.expect(trace, f"POST on {name}", f"  program on {name}")
+        traced.expect(trace, f"POST on {name}", f"  program on {name}")
         waits = [span.id for span in spans if span.attributes.get("litefs.writing_requests") == 2]
         links = next(span.links for span in spans if span.id in seen)
         assert len(waits) == 2 and links == waits, (links, waits)
 
 
-def an_unsampled_trace_is_passed_on_and_a_stop_sends_the_last_spans(scene: Scene) -> None:
-    unsampled, seen = scene.ask(scene.replica, "POST", "/rows", flags="00")
+def an_unsampled_trace_is_passed_on_and_a_stop_sends_the_last_spans(traced: TracedCluster) -> None:
+    unsampled, seen = traced.ask(traced.replica, "POST", "/rows", flags="00")
     assert seen.startswith(f"00-{unsampled}-") and seen.endswith("-00"), seen
-    trace, _ = scene.ask(scene.primary, "GET", "/")
-    scene.primary.stop()
-    scene.expect(trace, f"GET on {scene.primary.name}", f"  program on {scene.primary.name}")
-    assert not [span for span in scene.collector.spans if span.trace == unsampled]
+    trace, _ = traced.ask(traced.primary, "GET", "/")
+    traced.primary.stop()
+    traced.expect(trace, f"GET on {traced.primary.name}", f"  program on {traced.primary.name}")
+    assert not [span for span in traced.collector.spans if span.trace == unsampled]
 
 
-def a_collector_that_hangs_costs_only_spans(scene: Scene) -> None:
-    node = scene.primary
-    scene.collector.responds.clear()
+def a_collector_that_hangs_costs_only_spans(traced: TracedCluster) -> None:
+    node = traced.primary
+    traced.collector.responds.clear()
     before_mb = node.process.memory_mb()
     for index in range(QUEUE_LEN):
-        scene.ask(node, "GET" if index % 100 else "POST", "/" + "x" * 1000)
+        traced.ask(node, "GET" if index % 100 else "POST", "/" + "x" * 1000)
     dropped, grown_mb = node.metric("litefs_spans_dropped_total"), node.process.memory_mb()
     print(f"    {dropped:.0f} spans dropped, {grown_mb - before_mb:.1f} MB more memory")
     assert dropped > 0
-    scene.collector.responds.set()
+    traced.collector.responds.set()
     wait_for(
         "spans to be sent again", lambda: node.metric("litefs_spans_sent_total") > QUEUE_LEN / 2
     )
-    scene.collector.responds.clear()
-    scene.ask(node, "POST", "/")
-    start = time.monotonic()
+    traced.collector.responds.clear()
+    traced.ask(node, "POST", "/")
+    began = time.monotonic()
     node.stop()
-    assert time.monotonic() - start < 9, "the stop has waited for the collector"
+    assert time.monotonic() - began < 9, "the stop has waited for the collector"
 
 
-def without_an_endpoint_the_header_passes_unchanged(scene: Scene) -> None:
-    trace, seen = scene.ask(scene.replica, "POST", "/rows")
+def without_an_endpoint_the_header_passes_unchanged(traced: TracedCluster) -> None:
+    trace, seen = traced.ask(traced.replica, "POST", "/rows")
     assert seen == f"00-{trace}-{CALLER}-01", seen
 
 
-CHECKS: list[tuple[Callable[[Scene], None], bool]] = [
+CHECKS: list[tuple[Callable[[TracedCluster], None], bool]] = [
     (a_forwarded_write_is_one_trace_down_to_the_majority, True),
     (a_write_on_a_replica_shows_its_loan, True),
     (concurrent_writes_link_to_their_waits, True),
@@ -180,6 +180,6 @@ def main() -> int:
     exit_on_sigterm()
     outcomes = Outcomes()
     for check, is_on in CHECKS:
-        with outcomes.check(check.__name__), scene(litefs, is_on) as ready:
+        with outcomes.check(check.__name__), start(litefs, is_on) as ready:
             check(ready)
     return outcomes.finish()

@@ -56,7 +56,7 @@ class Replicated:
             self.cluster.wait_for(f"node {node.name} to be the primary", node.is_primary)
 
     def catch_up(self) -> None:
-        self.cluster.wait(self.name, lambda: all(it.position(self.name) for it in self.nodes))
+        self.cluster.wait_for(self.name, lambda: all(it.position(self.name) for it in self.nodes))
         self.cluster.catch_up(self.name)
 
 
