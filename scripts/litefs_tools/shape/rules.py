@@ -1,4 +1,4 @@
-"""Checks the shape of the Rust code in the workspace. `scripts/lint shape` runs it.
+"""Checks the shape of the Rust code inside each crate.
 
 It fails on:
 - an import cycle through a folder, at any level of any crate, outside tests;
@@ -13,20 +13,25 @@ Such a struct mirrors a stored or served format, and is printed.
 
 In other crates, the plain files of one folder may import each other. A module may use what its
 parent defines. A name that the parent only imports counts for the module that has it.
-
-The script reads code as text, and expects what rustfmt writes. Each run first checks the rules on
-the samples at the end of this file.
 """
 
 import re
-import sys
-import tomllib
 from collections import Counter
 from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
 
-from litefs_tools.harness.paths import TOP
+from .source import (
+    ATTRIBUTES,
+    NOT_CODE,
+    VISIBILITY,
+    Sources,
+    blank,
+    item_end,
+    module_dir,
+    place,
+    without_tests,
+)
 
 MAX_FUNCTION_LINES = 100
 MAX_PUBLIC_FIELDS = 12
@@ -53,8 +58,8 @@ CENTRAL = {
 }
 # Traits and types that are older than `MAX_METHODS`, with the most for each. Raise and add none.
 MANY_METHODS = {
-    (Path("litefs/replication/replication/src"), "Sink"): 32,
-    (Path("litefs/replication/replication/src"), "Source"): 23,
+    (Path("litefs/replication/stream/src"), "Sink"): 32,
+    (Path("litefs/replication/stream/src"), "Source"): 23,
     (Path("fuse/src"), "Volume"): 31,
     (DB, "Primary"): 146,
     (DB, "Replica"): 94,
@@ -67,24 +72,11 @@ MANY_METHODS = {
     (Path("litefs/storage/mount/src"), "LiteVolume"): 64,
 }
 
-NOT_CODE = re.compile(
-    r"""//[^\n]* | /\*.*?\*/
-      | \b[bc]?r(?P<hashes>\#*)".*?"(?P=hashes)
-      | "(?:\\.|[^"\\])*"
-      | '(?:\\.[^']*|[^'\\])'""",
-    re.DOTALL | re.VERBOSE,
-)
-TEST_ONLY = re.compile(r"#\[cfg\((?:test|all\(test\b[^\]]*)\)\]")
-ATTRIBUTES = r"(?:#\[[^\]]*\]\s*)*"
-VISIBILITY = r"(?:pub(?:\([^)]*\))?\s+)?"
-ITEM = re.compile(rf"\s*{ATTRIBUTES}{VISIBILITY}(?:async |unsafe )*(?:fn|impl|struct|enum|trait)\b")
 STRUCT = re.compile(rf"({ATTRIBUTES}){VISIBILITY}\bstruct\s+(\w+)")
 OWNER = re.compile(rf"^ *{VISIBILITY}(?:unsafe )?(impl|trait)\b([^{{]*)\{{", re.MULTILINE)
 FUNCTION = re.compile(r"\bfn\s+(\$?\w+)")
 PATH = re.compile(r"\w+(?:::\w+)*(?:::)?")
-PUNCTUATION = re.compile(r"[()\[\]{};,]")
 
-Sources = dict[Path, str]
 # For each module of a folder, the others there that it imports, with one place where it does.
 Imports = dict[str, dict[str, str]]
 Names = tuple[str, ...]
@@ -94,54 +86,6 @@ Names = tuple[str, ...]
 class Report:
     faults: list[str]
     exceptions: list[str]
-
-
-def blank(text: str) -> str:
-    """Returns spaces in place of `text`, so that offsets and line numbers stay the same."""
-    return "\n".join(" " * len(line) for line in text.split("\n"))
-
-
-def place(path: Path, code: str, offset: int) -> str:
-    line_no = code.count("\n", 0, offset) + 1
-    return f"{path}:{line_no}"
-
-
-def item_end(code: str, start: int, enders: str = ";}") -> int:
-    """Returns the offset after the first of `enders` outside brackets, or where the block ends."""
-    depth = 0
-    for mark in PUNCTUATION.finditer(code, start):
-        depth += (mark[0] in "([{") - (mark[0] in ")]}")
-        if depth < 0:
-            return mark.start()
-        if depth == 0 and mark[0] in enders:
-            return mark.end()
-    return len(code)
-
-
-def module_dir(path: Path) -> Path:
-    return path.parent if path.stem in ("mod", "lib", "main") else path.with_suffix("")
-
-
-def without_tests(texts: Sources, codes: Sources) -> Sources:
-    """Leaves out `tests` folders, and the items and modules that only tests compile."""
-    shipped: Sources = {}
-    test_paths: set[Path] = set()
-    for path, code in codes.items():
-        while mark := TEST_ONLY.search(code):
-            # A comma ends a field or an arm, but may stand among the generics of an item.
-            start = mark.start()
-            end = item_end(code, start, ";}" if ITEM.match(code, start) else ";},")
-            if module := re.search(r"\bmod (\w+);$", code[start:end]):
-                named = re.search(r'#\[path = "(.*)"\]', texts[path][start:end])
-                file = path.parent / named[1] if named else module_dir(path) / f"{module[1]}.rs"
-                test_paths |= {file, file.with_suffix("")}
-            code = code[:start] + blank(code[start:end]) + code[end:]
-        shipped[path] = code
-    return {
-        path: code
-        for path, code in shipped.items()
-        if "tests" not in path.parts and test_paths.isdisjoint([path, *path.parents])
-    }
 
 
 def long_functions(path: Path, code: str) -> Iterator[str]:
@@ -306,116 +250,3 @@ def check(texts: Sources) -> Report:
         for line, is_format in wide_structs(path, code):
             (report.exceptions if is_format else report.faults).append(line)
     return report
-
-
-def read_workspace(root: Path) -> Sources:
-    texts: Sources = {}
-    for member in tomllib.loads((root / "Cargo.toml").read_text())["workspace"]["members"]:
-        found = [
-            path
-            for folder in ("src", "tests", "examples", "benches")
-            for path in sorted(root.glob(f"{member}/{folder}/**/*.rs"))
-        ]
-        if not found:
-            sys.exit(f"shape: found no Rust code in the workspace member {member}")
-        texts |= {path.relative_to(root): path.read_text() for path in found}
-    return texts
-
-
-def samples() -> list[tuple[dict[str, str], str | None]]:
-    """Returns small crates, each with a part of the one fault that it has.
-
-    A file is in DB, unless its name begins with `cluster/`. `central.rs` has the central types.
-    """
-
-    def function(line_count: int, line: str = "g();") -> str:
-        return "fn f<'a, T>(x: &'a [T; 2]) {\n" + f"{line}\n" * (line_count - 2) + "}\n"
-
-    def struct(count: int, visibility: str = "pub") -> str:
-        return "pub struct S {" + f"{visibility} x: Map<u8, u8>," * count + "}\n"
-
-    def central(count: int) -> str:
-        return "pub struct Db {" + "x: a::Map<u8, u8>," * count + "}\n"
-
-    def block(head: str, count: int, method: str = "fn f() { fn inner() {} }") -> str:
-        return head + " {\n" + f"{method}\n" * count + "}\n"
-
-    generic = "impl<T: Fn() -> Vec<u8>> a::S<T>\nwhere T: for<'a> U"
-    through_parent = {"d/a/x.rs": "use crate::d::B;", "d/b.rs": "use super::a::x::X;"}
-    circle = {"a.rs": "use super::b::B;", "b.rs": "use super::a::A;"}
-    test, long, back = "#[cfg(test)]\n", function(101), {"b/mod.rs": "use crate::a::A;"}
-    return [
-        ({"a.rs": function(100) + struct(12) + struct(13, "")}, None),
-        ({"a.rs": "trait T { fn g(); }\n" + long}, "a.rs:2: fn f has 101 lines"),
-        ({"a.rs": function(101, """g('}', '"', "\\"}", r#""}"#); // }""")}, "101 lines"),
-        ({"a.rs": test + long + test + "mod tests {" + long + "}"}, None),
-        ({"a.rs": test + "mod t;", "a/t/mod.rs": long, "a/t/u.rs": long}, None),
-        ({"a.rs": test + '#[path = "t.rs"]\nmod tests;', "t.rs": long}, None),
-        ({"a.rs": test + "mod t;\nmod u;", "a/u.rs": long}, "101 lines"),
-        ({"a.rs": "struct S {" + test + "x: u8 }" + long}, "101 lines"),
-        ({"a.rs": "#[cfg(not(test))]\n" + long}, "101 lines"),
-        ({"a.rs": struct(13, "pub(super)")}, "struct S has 13 public fields"),
-        ({"a.rs": "#[derive(Debug, Deserialize)]\n#[serde(default)]\n" + struct(13)}, None),
-        ({"a.rs": "#[derive(Serialize)]\nstruct T;\n" + struct(13)}, "13 public fields"),
-        ({"a/x.rs": "fn f() { crate::b::g() }"} | back, "a -> b"),
-        ({"a/x.rs": "use crate::{c::{C, D}, b::B};"} | back, "a -> b"),
-        ({"a/x.rs": "use super::super::b;"} | back, "a -> b"),
-        ({"a.rs": "use crate::c;", "c.rs": "use crate::b;"} | back, "c -> b"),
-        ({"a/x.rs": "use super::b; use crate::{a, c::{d, b}}; // crate::b"} | back, None),
-        ({"a.rs": test + "use crate::b; mod m { use super::b; }"} | back, None),
-        ({"d/a/x.rs": "use crate::d::b::B;", "d/b.rs": "use super::a::x::X;"}, "a -> b"),
-        ({"d/e/a/x.rs": "use super::super::b;", "d/e/b/y.rs": "use crate::d::e::{a};"}, "a -> b"),
-        ({"d/a.rs": "use super::b::B;", "d/b.rs": "use super::a::A;"}, None),
-        ({"d/mod.rs": "mod b; pub use b::B;"} | through_parent, "a -> b"),
-        ({"d/mod.rs": "mod b; use self::b::{c::B, C};"} | through_parent, "a -> b"),
-        ({"d/mod.rs": "mod a; use a::x::X; struct B;"} | through_parent, None),
-        ({"primary/x.rs": "use crate::replica::R;", "replica.rs": ""}, "must not import"),
-        ({"a.rs": central(15) + "impl Db {}" * 10 + "impl DbFiles {}" + test + "impl Db {}"}, None),
-        ({"a.rs": central(16)}, "struct Db has 16 fields"),
-        ({"a.rs": "impl Db {}" * 9, "b.rs": "impl T for Db {} impl a::Db {}"}, "11 impl blocks"),
-        ({"central.rs": ""}, "struct Db is not in"),
-        ({"central.rs": "", "cluster/a.rs": central(1)}, "struct Db is not in"),
-        ({"cluster/a.rs": "impl Election {}" * 2}, "Election has 2 impl blocks"),
-        ({"a.rs": "impl Election {}" * 2, "cluster/a.rs": "impl Db {}" * 11}, None),
-        ({"a.rs": block("trait T", 20) + block("impl S", 60) + block("impl T for S", 20)}, None),
-        ({"a.rs": block("pub trait T: Send", 21, "fn f();")}, "trait T has 21 methods"),
-        ({"a.rs": block("impl S", 60), "b.rs": block(generic, 1)}, "type S has 61 methods"),
-        ({"a.rs": block("impl S", 60), "cluster/a.rs": block("impl S", 1)}, None),
-        ({"a.rs": block("impl S", 61, test + "fn f() {}") + block("impl Primary", 61)}, None),
-        ({"a.rs": block("impl Primary<'_>", 147)}, "Primary has 147 methods"),
-        (circle, None),
-        ({f"cluster/{name}": text for name, text in circle.items()}, "a -> b"),
-        ({f"cluster/d/{name}": text for name, text in circle.items()}, "a -> b"),
-    ]
-
-
-def check_samples() -> None:
-    for files, expected in samples():
-        texts: Sources = {}
-        for name, (crate, _, _) in CENTRAL.items():
-            path = crate / "central.rs"
-            texts[path] = texts.get(path, "") + f"struct {name} {{}}"
-        for name, text in files.items():
-            inner = name.removeprefix("cluster/")
-            texts[(DB if inner == name else CLUSTER) / inner] = text
-        faults = check(texts).faults
-        is_right = len(faults) == 1 and expected in faults[0] if expected else not faults
-        if not is_right:
-            sys.exit(f"shape: this script is wrong: expected {expected}, got {faults}, in {files}")
-
-
-def main() -> None:
-    check_samples()
-    texts = read_workspace(TOP)
-    report = check(texts)
-    for line in report.exceptions:
-        print(f"allowed, mirrors a format: {line}")
-    for line in report.faults:
-        print(line)
-    if report.faults:
-        sys.exit(
-            f"shape: split functions past {MAX_FUNCTION_LINES} lines, group public fields past "
-            f"{MAX_PUBLIC_FIELDS}, split a trait or type with too many methods by job, "
-            "and move the shared code of a cycle into a lower module"
-        )
-    print(f"shape: {len(texts)} files pass")
