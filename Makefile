@@ -1,6 +1,9 @@
 define HELP
+make install            builds the static binary, and puts it into ~/.cargo/bin
 make demo               a shared board in six regions on this machine
-make test               what CI runs: a slice of most kinds of test
+make test               the Rust tests; without root, those with mounts count as skipped
+make smoke              a few tests with real nodes, for use after each edit; needs root
+make test-rest          the rest of CI: linters, packages, backups, a browser, SQLite's tests, chaos
 make nightly            the long form of every kind, with new seeds
 make lint               the formatter, the linters and the type checkers
 make check [C=crate]    the linters and the tests that need no mount; or only the tests of a crate
@@ -43,40 +46,58 @@ LINTERS := target/tools/lint/installed
 WEB_LINTERS := target/tools/web/installed
 PLAYWRIGHT := target/tools/browser/installed
 
-.PHONY: help demo test test-build nightly lint check it sim jepsen e2e bench fuzz audit dist tools setup sqlite-release $(PARTS:%=e2e-%)
+.PHONY: help install demo test smoke test-rest nightly lint check it sim jepsen e2e bench fuzz audit dist tools python-tools setup sqlite-release sqlite-source $(PARTS:%=e2e-%)
 
 help:
 	@:$(info $(HELP))
 
+# The binary is static, so that it starts in any image.
+STATIC := -Ctarget-feature=+crt-static$(if $(filter aarch64,$(shell uname -m)), -Crelocation-model=static)
+install: PACKAGES := gcc libc6-dev $(if $(filter 0,$(shell id -u)),,fuse3)
+install: setup
+	@echo "The first build is long: up to 25 minutes of CPU time on a 2 GHz Xeon."
+	RUSTFLAGS='$(STATIC)' cargo install --locked --target host-tuple --path litefs
+	@echo "litefs is in $${CARGO_INSTALL_ROOT:-$${CARGO_HOME:-$$HOME/.cargo}}/bin. Try: litefs dev"
+
 demo: setup $(APPS)/python
-	@[ -x target/demo/litefs ] || echo "The first build takes about four minutes on one core."
+	@[ -x target/demo/litefs ] || echo "The first build takes 4 to 12 minutes of CPU time, depending on the processor."
 	cargo build --profile demo -p litefs
 	@scripts/demo
 
 # Tests
 
-test nightly it: PACKAGES += curl iproute2
-test nightly: PACKAGES += valgrind
-test nightly: setup
-	@$(MAKE) -s -j4 test-build tools $(NEXTEST) $(LINTERS) $(WEB_LINTERS) $(PLAYWRIGHT) $(STORES) sqlite-release
-	@scripts/test $(if $(filter nightly,$@),--nightly)
+# SAVE names a file for the results, which .ci/run adds up.
+TEST = scripts/test $(if $(SAVE),--save '$(SAVE)')
+# With --workspace each library has the features that it has in `make test`, so one build serves all.
+TEST_IT = $(TEST) --nextest --workspace --test it
 
-# The tools arrive meanwhile. Cargo must not share make's jobs, and scripts/test reports a failure.
-test-build:
-	@MAKEFLAGS= MFLAGS= scripts/test --build || true
+test test-rest nightly smoke it: PACKAGES += curl iproute2 e2fsprogs
+test test-rest nightly it: PACKAGES += libfaketime
+test: setup
+	@$(MAKE) -s -j3 python-tools $(NEXTEST)
+	@$(TEST) rust
 
-test nightly lint: PACKAGES += shellcheck libdqlite-dev $(if $(shell command -v npm),,npm)
-lint: $(LINTERS) $(WEB_LINTERS)
+smoke: setup $(NEXTEST)
+	@[ $$(id -u) = 0 ] && [ -e /dev/fuse ] || { echo "make smoke mounts, which needs root and /dev/fuse"; exit 1; }
+	@LITEFS_TEST_MUST_MOUNT=1 $(TEST_IT) --profile smoke
+
+test-rest nightly: PACKAGES += valgrind
+test-rest nightly: setup
+	@$(MAKE) -s -j4 tools $(NEXTEST) $(LINTERS) $(WEB_LINTERS) $(PLAYWRIGHT) $(STORES) sqlite-release sqlite-source
+	@$(TEST) $(if $(filter nightly,$@),--nightly,--rest)
+
+test-rest nightly lint: PACKAGES += shellcheck libdqlite-dev $(if $(shell command -v npm),,npm)
+lint: setup $(LINTERS) $(WEB_LINTERS)
 	@scripts/lint
 
 check: $(if $(C),setup,lint) $(NEXTEST)
-	cargo nextest run $(if $(C),--package $(C),--workspace) --lib
+	@$(TEST) --nextest $(if $(C),--package $(C),--workspace) --lib
 
 it: setup $(NEXTEST)
-	LITEFS_TEST_MUST_MOUNT=1 cargo nextest run --package litefs --test it $(if $(T),--run-ignored all $(T))
+	@$(TEST_IT) $(if $(T),--run-ignored all $(T))
 
 sim:
-	LITEFS_SIM_SEED=$(SEED) cargo test -p litefs-decide sim::tests::a_seed_replays -- --nocapture
+	LITEFS_SIM_SEED=$(SEED) cargo test -p litefs-protocol sim::tests::a_seed_replays -- --nocapture
 
 FUZZ_SECONDS := 60
 fuzz: PACKAGES += g++
@@ -89,7 +110,7 @@ audit:
 	@command -v cargo-deny >/dev/null || cargo install --locked cargo-deny
 	cargo deny check --hide-inclusion-graph $(AUDIT)
 
-test nightly dist e2e-deploy: PACKAGES += binutils buildah rpm
+test-rest nightly dist e2e-deploy: PACKAGES += binutils buildah rpm
 dist: setup
 	$(if $(filter 1,$(TRAINED)),-rustup component add llvm-tools)
 	@scripts/dist $(if $(filter 1,$(TRAINED)),--trained)
@@ -115,7 +136,7 @@ JEPSEN_sqlite := $(JEPSEN_gated)
 SQLITE := $(if $(filter sqlite,$(SUITE)),newest)
 CHAOS = suite=$(if $(SQLITE),$$(scripts/link-suite $(BIN) $(SQLITE)),$(BIN)/litefs-jepsen) && $$suite --litefs $(BIN)/litefs
 
-test nightly jepsen: PACKAGES += iproute2 nftables e2fsprogs libfaketime
+test-rest nightly jepsen: PACKAGES += iproute2 nftables e2fsprogs libfaketime
 jepsen: setup $(if $(filter backups,$(SUITE)),$(STORES))
 	$(if $(filter $(SUITES),$(SUITE)),,$(error SUITE is one of: $(SUITES)))
 	$(BUILD) -p litefs -p litefs-jepsen
@@ -153,7 +174,7 @@ e2e-backup: setup $(LITESTREAM) $(STORES)
 	$(BUILD) -p litefs
 	@scripts/check-backup $(BIN)/litefs all
 
-test nightly e2e-board e2e-dashboard: PACKAGES += chromium iproute2
+test-rest nightly e2e-board e2e-dashboard: PACKAGES += chromium iproute2
 e2e-board: setup $(PLAYWRIGHT) $(APPS)/python
 	$(BUILD) -p litefs
 	@target/tools/browser/bin/python scripts/check-board $(BIN)/litefs
@@ -215,7 +236,8 @@ bench: setup $(LITESTREAM) $(APPS)/python $(if $(IS_SHIPPED),dist)
 # What the targets above install
 
 setup:
-	@missing=; for p in $(PACKAGES); do dpkg -s $$p >/dev/null 2>&1 || missing="$$missing $$p"; done; \
+	@command -v dpkg >/dev/null || { echo "without dpkg, make installs no packages; on Debian it needs: $(sort $(PACKAGES))"; exit 0; }; \
+	missing=; for p in $(sort $(PACKAGES)); do dpkg -s $$p >/dev/null 2>&1 || missing="$$missing $$p"; done; \
 	if [ -n "$$missing" ]; then \
 	  if [ $$(id -u) = 0 ]; then apt-get update -qq && DEBIAN_FRONTEND=noninteractive apt-get install -y -qq $$missing >/dev/null; \
 	  else echo "please install:$$missing   (sudo apt-get install$$missing)"; exit 1; fi; fi
@@ -233,8 +255,8 @@ $(LITESTREAM): | setup
 	  ln -sf ../venv/bin/litestream $@ || echo "cannot install litestream; its tests will be skipped"
 
 # scripts/test reports a failure.
-sqlite-release: setup
-	@scripts/sqlite-release >/dev/null || true
+sqlite-release sqlite-source: setup
+	@scripts/$@ >/dev/null || true
 
 # Without SeaweedFS the checks of backups take moto from PyPI.
 $(STORES):
@@ -242,8 +264,11 @@ $(STORES):
 	  micromamba create -qy --prefix $(abspath target/tools/stores) --override-channels --channel conda-forge seaweedfs rclone || \
 	  echo "cannot install SeaweedFS and rclone; moto takes their place"
 
-tools: setup $(LITESTREAM)
-	@$(MAKE) -s -k $(APPS)/python $(APPS)/node || echo "cannot install the dependencies of examples/apps; their tests will be skipped"
+python-tools: setup $(LITESTREAM)
+	@$(MAKE) -s $(APPS)/python || echo "cannot install the Python packages of examples/apps; their tests will be skipped"
+
+tools: python-tools
+	@$(MAKE) -s $(APPS)/node || echo "cannot install the npm packages of examples/apps; their tests will be skipped"
 
 $(APPS)/python: examples/apps/chat/requirements.txt examples/apps/django/requirements.txt
 	@rm -rf $@ && python3 -m venv $@ && $@/bin/pip -q install $(^:%=-r %) || { rm -rf $@; exit 1; }

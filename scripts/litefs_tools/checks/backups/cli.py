@@ -1,6 +1,6 @@
 """Checks backups, restores and branches with real nodes, real stores and Litestream.
 
-`quick` is a part of `make test`. `all` adds the slow checks, and makes the soaks longer.
+`quick` is a part of `make test-rest`. `all` adds the slow checks, and makes the soaks longer.
 The checks have a network of their own, which reaches no other host. They need root.
 The last line is "N passed, N failed, N skipped".
 """

@@ -10,7 +10,7 @@ usage: scripts/conformance [--user-space] [--quorum | --init] [--log FILE] [--pa
                            [--slice short|long | --set veryquick|quick|full | PATTERN ...]
        PATTERN: a glob of test files, from any set; default: SQLite's "veryquick"
        --part: the Kth of every N files. The tests mostly wait, so N parts can run at once
-       --slice: the files that `make test` or `make nightly` runs
+       --slice: the files that `make test-rest` or `make nightly` runs
 It ends with "N cases, N equal, N different", and then with "N passed, N failed, N skipped".
 """
 
