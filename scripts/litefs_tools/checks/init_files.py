@@ -1,16 +1,16 @@
-"""check-init LITEFS_BINARY [quick|all]: gives the files of `litefs init` to the platforms' tools.
+"""Gives the files of `litefs init` to the platforms' tools.
 
 `quick` asks Compose's parser and Helm. `all` also asks a Kubernetes API server, and runs three
 containers, which needs root. micromamba installs the tools into target/tools/init.
 The last line is "N passed, N failed, N skipped".
 """
 
+import argparse
 import contextlib
 import json
 import os
 import shutil
 import subprocess
-import sys
 import time
 import tomllib
 from collections.abc import Iterator
@@ -369,10 +369,11 @@ def install_tools(packages: dict[str, str]) -> None:
 
 
 def main() -> int:
-    if len(sys.argv) < 2 or sys.argv[2:] not in ([], ["quick"], ["all"]):
-        print("usage: check-init LITEFS_BINARY [quick|all]", file=sys.stderr)
-        return 2
-    litefs, is_all = Path(sys.argv[1]).resolve(), sys.argv[2:] == ["all"]
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("litefs", type=Path, metavar="LITEFS_BINARY")
+    parser.add_argument("set", nargs="?", choices=["quick", "all"], default="quick")
+    args = parser.parse_args()
+    litefs, is_all = args.litefs.resolve(), args.set == "all"
     install_tools(PACKAGES["quick"] | (PACKAGES["all"] if is_all else {}))
     if is_all and os.geteuid() == 0:
         confine("/run", "/dev/shm")
