@@ -98,7 +98,7 @@ impl Api {
             &node.hub.changed,
             &self.replicas.changed,
             &node.gates().news.changed,
-            &node.role.changed,
+            &node.hooks.role_changed,
         ])
     }
 

@@ -170,7 +170,7 @@ impl Endpoints {
         let client = Client::with_dialer(url, &self.ports.dialer);
         let path = format!("/v1/cluster/remove?node={id}");
         // The stream of the new primary begins when it has opened writes.
-        let mut wait = Wait::on([&self.node.role.changed]).within(PROMOTE);
+        let mut wait = Wait::on([&self.node.hooks.role_changed]).within(PROMOTE);
         loop {
             match tokio::time::timeout(PROMOTE, client.relay(&path)).await {
                 Ok(Ok(_)) => return Ok(()),
@@ -240,7 +240,7 @@ impl Endpoints {
     async fn ask_for_role(&self) -> Result<(), NodeError> {
         let patience = PROMOTE + self.handoff.roles.programs.handoff_delay();
         let id = self.election.node_id();
-        let mut wait = Wait::on([&self.node.role.changed]).within(ASK_AGAIN);
+        let mut wait = Wait::on([&self.node.hooks.role_changed]).within(ASK_AGAIN);
         while !self.node.is_primary() {
             let outcome = match self.cluster.view().leader {
                 // This node is taking over already.
@@ -677,7 +677,7 @@ impl Endpoints {
             return Err(NodeError::conflict(what, illness.cause.remedy()));
         }
         self.ask_for_role().await?;
-        let wait = Wait::on([&self.node.role.changed]).within(PROMOTE);
+        let wait = Wait::on([&self.node.hooks.role_changed]).within(PROMOTE);
         let promoted = wait.until(|| self.node.is_known_as_primary()).await;
         promoted.map_err(|_| NodeError::NotReady("this node did not become the primary".into()))?;
         Ok(me)

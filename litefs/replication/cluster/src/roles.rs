@@ -468,7 +468,7 @@ impl Roles {
         let was_primary = node.role.kind.set(RoleKind::Replica) != RoleKind::Replica;
         if was_primary {
             *self.left_at.lock() = Some(Instant::now());
-            node.role.changed.notify();
+            node.hooks.role_changed.notify();
         }
         let deadline = Instant::now() + patience;
         let mut left: Vec<Arc<Db>> = self.store.all();

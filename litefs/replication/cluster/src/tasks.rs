@@ -226,7 +226,7 @@ impl Elected {
         let context = node.clone();
         spawn(follow(cluster.watch(), move |view| {
             ledger.learn(view);
-            context.role.changed.notify();
+            context.hooks.role_changed.notify();
         }));
         let looking = neighbours::run(identity.clone(), voters.clone(), peers.clone());
         spawn(looking);

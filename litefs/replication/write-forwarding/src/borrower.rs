@@ -338,7 +338,7 @@ impl Borrower {
     fn borrow_alone(&self, db: &Arc<Db>, purpose: Purpose) -> anyhow::Result<()> {
         self.check_release(db)?;
         let deadline = Instant::now() + ANSWER;
-        let mut wait = Wait::on([&self.returned, &self.node.role.changed]).by(deadline);
+        let mut wait = Wait::on([&self.returned, &self.node.hooks.role_changed]).by(deadline);
         while let Some(borrowed) = self.of(db) {
             if db.is_writable() && borrowed.state.lock().share(purpose) {
                 return Ok(());
@@ -446,7 +446,11 @@ impl Borrower {
         let this = self.this.clone();
         let (role, node) = (self.roles.ports.role.subscribe(), self.node.clone());
         self.runtime.spawn(async move {
-            let signals = [&borrowed.changed, &node.role.changed, &node.hub.changed];
+            let signals = [
+                &borrowed.changed,
+                &node.hooks.role_changed,
+                &node.hub.changed,
+            ];
             let mut wait = Wait::on(signals).recheck(Duration::MAX);
             while let Some(this) = this.upgrade().filter(|it| it.is_current(&borrowed)) {
                 let (seen, writers) = (role.borrow().epoch, this.writers(&borrowed));

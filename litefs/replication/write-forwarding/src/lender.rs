@@ -280,7 +280,7 @@ impl Lender {
             &self.queue_moved,
             &self.locks.changed,
             &self.node.hub.changed,
-            &self.node.role.changed,
+            &self.node.hooks.role_changed,
         ];
         let mut wait = Wait::on(signals).by(begin + LEND_PATIENCE);
         let mut poll = Wait::poll(LOCK_POLL).by(begin + LEND_PATIENCE);

@@ -112,8 +112,6 @@ pub struct NodeRole {
     /// Whether this node is the primary. Each database becomes writable or read-only separately,
     /// and may lag behind this value (see `Db::is_writable`).
     pub kind: AtomicRoleKind,
-    /// Is notified when the role, the followed primary or the members change.
-    pub changed: Signal,
     /// The primary is about to hand its role over, and begins nothing new.
     pub is_draining: AtomicBool,
     /// The node was the primary and has not caught up since. It may have diverged transactions.
@@ -203,6 +201,8 @@ pub struct Hooks {
     pub files: OnceLock<std::sync::Weak<dyn super::PlacedFiles>>,
     /// That section, for the start: the databases are opened before the files.
     pub section: OnceLock<litefs_base::FilePatterns>,
+    /// Is notified when the role, the followed primary or the members change.
+    pub role_changed: Signal,
     /// Calls for good copies of damaged pages.
     pub repairs: Repairs,
     /// Releases the output that waits for the commits of gated databases.

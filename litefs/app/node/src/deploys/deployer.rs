@@ -534,7 +534,7 @@ impl<'a> Deployer<'a> {
         // The takeover does this too, but writes wait for it there.
         let roles = self.site.roles.clone();
         spawn_blocking(move || roles.clear_way()).await??;
-        let wait = || Wait::on([&self.site.api.ports.node.role.changed]);
+        let wait = || Wait::on([&self.site.api.ports.node.hooks.role_changed]);
         let has_role = || self.turn_no().is_some();
         tokio::select! {
             asked = self.site.ask(DeployStep::Role(will_migrate)) => asked?,
@@ -597,7 +597,7 @@ impl<'a> Deployer<'a> {
         self.capture().await?;
         api.ports.ledger.share();
         let mut wait = api.wait_for_majority().in_role(Role {
-            changed: &api.ports.node.role.changed,
+            changed: &api.ports.node.hooks.role_changed,
             is_held: Box::new(|| self.turn_no() == self.turn.no),
         });
         let (mut witnesses, mut asked_at) = (BTreeSet::new(), Instant::now());

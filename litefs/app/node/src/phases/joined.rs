@@ -6,7 +6,7 @@ use std::time::Duration;
 use tokio::sync::{broadcast, watch};
 
 use super::{Mounted, Opened};
-use crate::backups::Backups;
+use crate::backups::destination::Destination;
 use crate::diverged_index::DivergedIndex;
 use crate::locks::Locks;
 use crate::{api, bare_dir, disk_watch, diverged, maintenance, reports};
@@ -47,7 +47,7 @@ pub(crate) struct Joined {
     pub(super) borrower: Arc<Borrower>,
     pub(super) refusals: Arc<Refusals>,
     pub(super) locks: Locks,
-    pub(super) backups: Arc<Backups>,
+    backup: Option<Arc<Destination>>,
     files: Option<Arc<litefs_files::Files>>,
     receiving: Option<tokio::task::JoinHandle<()>>,
     lease_guard: Option<Guard>,
@@ -156,7 +156,7 @@ impl Joined {
         Ok(Joined {
             source: StoreSource::new(roles.ports.clone()),
             refusals: watch_refusals(config, mounted, &borrower)?,
-            backups: Backups::new(roles.ports.clone(), opened.backup.clone()),
+            backup: opened.backup.clone(),
             locks: mounted.locks.clone(),
             files: opened.files.clone(),
             roles,
@@ -176,6 +176,10 @@ impl Joined {
 
     pub(crate) fn election(&self) -> Option<Arc<Election>> {
         self.elected.as_ref().map(|it| it.election.clone())
+    }
+
+    pub(super) fn backup(&self) -> Option<Arc<Destination>> {
+        self.backup.clone()
     }
 
     pub(crate) fn home(&self) -> Option<Arc<litefs_cluster::home::Keeper>> {

@@ -17,6 +17,7 @@ use litefs_config::{Passthrough, Resolved, Role};
 use litefs_db::log::{LogOptions, ltx_meta};
 use litefs_db::{MountState, NodeContext, NodeRole, RoleKind, Trust};
 use litefs_net::{Dialer, LocalClients, listen};
+use litefs_security::encryption::Keys;
 use litefs_store::Store;
 use litefs_store::data_dir::DataDir;
 use litefs_writer_fencing::survivors::Survivors;
@@ -30,6 +31,27 @@ pub(crate) struct Opened {
     pub(super) backup: Option<Arc<Destination>>,
     pub(super) last_run: LastRun,
     pub(super) files: Option<Arc<litefs_files::Files>>,
+}
+
+/// Makes no request. A fixed primary notes here whether it has to be filled.
+fn open_backup(
+    config: &Resolved,
+    keys: &Keys,
+    data_dir: &DataDir,
+) -> anyhow::Result<Option<Destination>> {
+    let backup = (config.data.backup.as_ref()).map(|it| Destination::open(it, keys, data_dir));
+    if let Some(backup) = backup
+        .as_ref()
+        .filter(|_| config.lease.role == Role::Primary)
+    {
+        backup.plan_filling()?;
+    }
+    if config.data.has_empty_backup_url {
+        tracing::warn!(
+            "backup.url is empty, so this node makes no backup and restores none; if it names a variable, that is not set"
+        );
+    }
+    Ok(backup)
 }
 
 impl Opened {
@@ -50,16 +72,7 @@ impl Opened {
             )?;
         }
         let keys = encryption::start(config.data.encryption_key_file.as_deref(), &data_dir)?;
-        let backup =
-            (config.data.backup.as_ref()).map(|it| Destination::open(it, &keys, &data_dir));
-        if let Some(backup) = backup.as_ref().filter(|_| role == Role::Primary) {
-            backup.plan_filling()?;
-        }
-        if config.data.has_empty_backup_url {
-            tracing::warn!(
-                "backup.url is empty, so this node makes no backup and restores none; if it names a variable, that is not set"
-            );
-        }
+        let backup = open_backup(config, &keys, &data_dir)?;
         let listener = listen(&config.http.addr, "http.addr").await?;
         tracing::info!(addr = %listener.local_addr()?, "http api");
 

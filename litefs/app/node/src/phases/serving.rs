@@ -151,7 +151,7 @@ impl Serving {
         let (elected, replicas, target) = (&joined.elected, &joined.replicas, &joined.target);
         let ports = &joined.roles.ports;
         let (dialer, node, store) = (&ports.dialer, &ports.node, &ports.store);
-        let backups = joined.backups.clone();
+        let backups = Backups::new(ports.clone(), joined.backup());
         let api = api(config, joined, &backups);
         let memory = node.memory;
         let budget = Arc::new(MemoryBudget::new(memory.for_clients(), memory.for_output()));

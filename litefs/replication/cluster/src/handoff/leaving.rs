@@ -66,7 +66,7 @@ impl Handoff {
             tracing::info!("new nodes are joining: this one stops once they are members");
             // Without this node they may still find a majority.
             let is_member = |id: &NodeId| self.cluster.view().is_member(*id);
-            let wait = Wait::on([&self.node.role.changed]).within(NEWCOMERS);
+            let wait = Wait::on([&self.node.hooks.role_changed]).within(NEWCOMERS);
             let _ = wait
                 .until(|| self.election.is_outsider() || newcomers.iter().all(is_member))
                 .await;

@@ -23,7 +23,7 @@ pub(crate) async fn take_role(election: Arc<Election>, programs: Arc<PrimaryProg
     // The election owns the sender, so the wait cannot fail.
     let _ = election.ports.ready.subscribe().wait_for(|is| *is).await;
     // Each recheck asks the primary again.
-    let mut wait = Wait::on([&election.ports.node.role.changed]).within(PROMOTE_AT_START);
+    let mut wait = Wait::on([&election.ports.node.hooks.role_changed]).within(PROMOTE_AT_START);
     let mut why = "the role did not arrive".to_owned();
     let (mut has_waited, mut is_over) = (false, false);
     while !election.ports.node.is_known_as_primary() {

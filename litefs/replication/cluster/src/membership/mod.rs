@@ -327,7 +327,7 @@ impl Members {
         if own_word.is_some() {
             let is_out = listed.is_none() && !view.voters.is_empty();
             if election.is_outsider.swap(is_out, Ordering::AcqRel) != is_out {
-                self.node.role.changed.notify();
+                self.node.hooks.role_changed.notify();
             }
         }
         // A voter in a newer epoch already follows the candidate that has fenced it.

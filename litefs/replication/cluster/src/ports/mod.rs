@@ -189,7 +189,7 @@ impl Ports {
     /// Returns the role of the primary of an epoch, for a wait that is useless without it.
     pub fn role_in(&self, epoch: u64) -> Role<'_> {
         Role {
-            changed: &self.node.role.changed,
+            changed: &self.node.hooks.role_changed,
             is_held: Box::new(move || self.primary_epoch() == Some(epoch)),
         }
     }
@@ -204,7 +204,7 @@ impl Ports {
             }
             before != *role
         });
-        self.node.role.changed.notify();
+        self.node.hooks.role_changed.notify();
     }
 
     /// Returns the databases whose commits should wait and do not: programs opened their WALs

@@ -157,9 +157,16 @@ impl Proxy {
                 answer.extensions_mut().insert(Relayed);
                 Ok(answer)
             }
-            Some(Refusal::NoProgram) => Err(super::detour::NO_PROGRAM.to_owned()),
-            Some(Refusal::NotPrimary) => Err("it is not the primary".to_owned()),
-            Some(Refusal::NoProxy) => Ok(say(
+            Some(refusal) => self.explain(refusal, url),
+        }
+    }
+
+    /// Returns the response for the client, or why another node may be tried.
+    fn explain(&self, refusal: Refusal, url: &str) -> Result<Answer, String> {
+        match refusal {
+            Refusal::NoProgram => Err(super::detour::NO_PROGRAM.to_owned()),
+            Refusal::NotPrimary => Err("it is not the primary".to_owned()),
+            Refusal::NoProxy => Ok(say(
                 StatusCode::BAD_GATEWAY,
                 &format!(
                     "the primary, {}, has no proxy, so requests cannot be forwarded to its program",
@@ -171,7 +178,7 @@ impl Proxy {
                 ),
                 "set proxy.target and proxy.addr in the litefs.yml of every node that may be primary",
             )),
-            Some(Refusal::OtherCluster) => Ok(say(
+            Refusal::OtherCluster => Ok(say(
                 StatusCode::BAD_GATEWAY,
                 &format!("the node at {url} belongs to another cluster"),
                 "check lease.advertise-url of all nodes",

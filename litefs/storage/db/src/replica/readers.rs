@@ -302,7 +302,7 @@ impl Replica<'_> {
         let Some((since, unrestored)) = self.reader_state.unrestored_at_start.get() else {
             return Ok(());
         };
-        let signals = [&self.node.hub.changed, &self.node.role.changed];
+        let signals = [&self.node.hub.changed, &self.node.hooks.role_changed];
         let mut wait = Wait::on(signals).by(*since + RESTORE_WAIT);
         while self.status.pos() == *unrestored && !self.status.is_writable() {
             if wait.block().is_err() {
