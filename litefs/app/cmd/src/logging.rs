@@ -1,5 +1,7 @@
 //! Where log events go, and which: set up once, from section `log` and `RUST_LOG`.
 
+mod former_names;
+
 use litefs_base::recent_lines::{RECENT, Source};
 use litefs_config::{LogFormat, LogLevel, Resolved};
 use std::{fmt, io};
@@ -132,18 +134,15 @@ fn directives(config: &Resolved, rust_log: Option<&str>) -> String {
     let rust_log = rust_log.filter(|value| !value.is_empty() && !config.log.level_is_from_flag);
     let base = rust_log.unwrap_or(match config.log.level {
         LogLevel::Info => "info,openraft=error",
-        LogLevel::Debug => {
-            "info,litefs=debug,backup=debug,fuse=debug,consensus=debug,openraft=error"
-        }
-        LogLevel::Trace => "info,litefs=trace,backup=trace,fuse=trace,consensus=trace",
+        LogLevel::Debug => "info,litefs=debug,fuser=debug,openraft=error",
+        LogLevel::Trace => "info,litefs=trace,fuser=trace",
     });
     let fuse = if config.fuse.debug {
-        ",fuse=trace,fuser=debug"
+        ",litefs_fuse=trace,fuser=debug"
     } else {
         ""
     };
-    // Release 0.3 was one crate, so its filters name a part as `litefs::db`.
-    let base = base.replace("litefs::", "litefs_");
+    let base = former_names::with_present_names(base);
     format!("{base}{fuse}")
 }
 
@@ -177,17 +176,22 @@ mod tests {
                 "debug: true",
                 &none,
                 None,
-                "info,litefs=debug,backup=debug,fuse=debug,consensus=debug,openraft=error",
+                "info,litefs=debug,fuser=debug,openraft=error",
             ),
             ("debug: true", &none, Some("warn"), "warn"),
             (
                 "",
                 &debug,
                 Some("warn"),
-                "info,litefs=debug,backup=debug,fuse=debug,consensus=debug,openraft=error",
+                "info,litefs=debug,fuser=debug,openraft=error",
             ),
             ("", &none, Some("litefs::db=debug"), "litefs_db=debug"),
-            ("", &fuse, Some("warn"), "warn,fuse=trace,fuser=debug"),
+            (
+                "",
+                &fuse,
+                Some("warn"),
+                "warn,litefs_fuse=trace,fuser=debug",
+            ),
         ] {
             assert_eq!(directives(&config(log, overrides), rust_log), want);
         }
