@@ -358,7 +358,7 @@ const SLICE: [(&str, &str); 29] = [
     ("append+bank", "shatter"),
 ];
 
-/// The run of the slice with `quorum` across regions. It runs early, so that `make test` includes
+/// The run of the slice with `quorum` across regions. It runs early, so that CI includes
 /// it.
 const SLICE_FAR: Cell = cell("register+long-fork", "kill-primary", Quorum).across(THREE, Jitter);
 

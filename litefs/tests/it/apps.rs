@@ -107,7 +107,8 @@ fn a_json_api_in_node_survives_its_primary() {
 fn survives(app: &App) {
     litefs_testkit::require_mount!();
     let tools = Path::new(env!("CARGO_TARGET_TMPDIR")).join("../tools/apps");
-    for needed in ["python", "node"] {
+    let of_npm = (app.folder == "node").then_some("node");
+    for needed in ["python"].into_iter().chain(of_npm) {
         if !tools.join(needed).exists() {
             litefs_testkit::skip!("no target/tools/apps/{needed}: see what `make tools` says");
         }
