@@ -4,6 +4,8 @@
 //! machine were gone, and comes back later; then the new leader hands over, and both times are noted.
 //! Prints the distributions, from the last act of the old leader to a valid lease of the new one.
 
+#![expect(clippy::disallowed_methods, reason = "benchmarks let time pass")]
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::{Arc, Mutex};

@@ -90,6 +90,7 @@ impl Cluster {
 
     /// Asks the voters until a majority would elect this node, and stands at `due` or later.
     /// Returns also once this node has made a newer promise than `made`.
+    #[expect(clippy::disallowed_methods, reason = "a timer of the election")]
     pub(crate) async fn campaign(
         &self,
         made: Made,
@@ -280,6 +281,7 @@ impl Cluster {
     async fn outwait_ending_promise(&self, ahead: Duration) {
         let made = self.inner.promise.latest();
         if self.overdue_at(&made) <= TypeConfig::now() {
+            #[expect(clippy::disallowed_methods, reason = "a timer of the election")]
             TypeConfig::sleep_until(made.until - ahead).await;
         }
     }

@@ -338,6 +338,7 @@ impl Cluster {
                 now if now != epoch => return Err(self.not_leader()),
                 _ if is_answered => return Ok(epoch),
                 _ if TypeConfig::now() >= deadline => return Err(Error::NoQuorum),
+                #[expect(clippy::disallowed_methods, reason = "backs off after a failure")]
                 _ => TypeConfig::sleep(POLL).await,
             }
         }
@@ -361,6 +362,7 @@ impl Cluster {
             match applied.as_ref().map(term_of) == Some(lease.epoch) {
                 true => return Ok(()),
                 false if TypeConfig::now() >= deadline => return Err(Error::NoQuorum),
+                #[expect(clippy::disallowed_methods, reason = "polls the lease")]
                 false => TypeConfig::sleep(POLL).await,
             }
         }

@@ -322,6 +322,7 @@ impl Cluster {
             if self.ask_for_round_trips(id).await {
                 self.ask_for_round_trips(id).await;
             }
+            #[expect(clippy::disallowed_methods, reason = "periodic work")]
             TypeConfig::sleep(std::mem::replace(&mut pause, REGION_INTERVAL)).await;
         }
     }
@@ -339,6 +340,7 @@ impl Cluster {
     }
 
     /// Probes one voter. Never returns.
+    #[expect(clippy::disallowed_methods, reason = "periodic work")]
     async fn probe(&self, id: NodeId) {
         let peer = self.inner.network.peer(id);
         let mut was_connected = false;

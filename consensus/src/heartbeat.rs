@@ -66,6 +66,7 @@ impl Cluster {
         self.inner.leases.won(&self.inner.metrics.borrow_watched())
     }
 
+    #[expect(clippy::disallowed_methods, reason = "periodic work")]
     async fn send_heartbeats_of(&self, epoch: u64, asked: &mut mpsc::Receiver<()>) {
         let inner = &self.inner;
         // The set wakes its own task once it has polled all of its futures (`poll_next`), and tokio

@@ -247,6 +247,7 @@ impl Cluster {
                 let lasts = |g: Grant| TypeConfig::now() < g.sent + g.lease * 2 / 3;
                 match grant.is_some_and(lasts) {
                     true => return Ok(()),
+                    #[expect(clippy::disallowed_methods, reason = "polls the lease")]
                     false => TypeConfig::sleep(POLL).await,
                 }
             }

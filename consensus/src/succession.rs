@@ -104,6 +104,7 @@ impl Cluster {
 
     /// Waits for this node's turn after a promise, and campaigns. Returns early once there is a
     /// newer promise.
+    #[expect(clippy::disallowed_methods, reason = "a timer of the election")]
     async fn succeed(&self, made: Made) -> Result<(), Fatal<TypeConfig>> {
         let (inner, view, timing) = (&self.inner, self.view(), made.timing);
         let (me, distances) = (inner.node_id, &inner.distances);

@@ -212,6 +212,7 @@ unsafe fn fork_with_descriptors() -> libc::pid_t {
 
 /// # Safety
 /// In a process of its own, with `life` from [`lock_until_death`].
+#[expect(clippy::disallowed_methods, reason = "polls another process")]
 unsafe fn watch(watched: &Watched, last_step: Option<&dyn Fn()>) -> ! {
     // SAFETY: system calls with arguments that live through them. The daemon's threads never return
     // from the kernel once the mutex is free, so they do not miss their descriptors.

@@ -7,6 +7,8 @@
 //! [`world`] puts nodes together for tests with a plot, [`chaos`] does random things to them; what must hold
 //! then is in [`invariants`], one a file. [`mutants`] are faults put in on purpose, to see that these notice.
 
+#![expect(clippy::disallowed_methods, reason = "tests let time pass")]
+
 pub(crate) mod chaos;
 pub(crate) mod disk;
 pub(crate) mod invariants;

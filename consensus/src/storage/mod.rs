@@ -206,6 +206,7 @@ impl Dir {
     }
 
     /// Does disk work where it holds up nobody; `syncs` says whether it waits for the disk.
+    #[expect(clippy::disallowed_methods, reason = "imitates a slow disk")]
     async fn run<T: Send + 'static>(
         &self,
         syncs: bool,

@@ -1,5 +1,7 @@
 //! The files, cut and damaged at every byte, on disks that fail; and openraft's own suite.
 
+#![expect(clippy::disallowed_methods, reason = "tests let time pass")]
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 

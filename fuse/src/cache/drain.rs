@@ -99,6 +99,7 @@ pub(crate) unsafe fn drain(
     drain.write_back_all();
     drain.is_drained.store(true, Ordering::SeqCst);
     while !drain.has_ended.load(Ordering::SeqCst) {
+        #[expect(clippy::disallowed_methods, reason = "the guard takes no locks")]
         std::thread::sleep(END_POLL);
     }
 }

@@ -24,6 +24,7 @@ impl Intent {
     pub(crate) fn of(thread: u32) -> Intent {
         for _ in 0..TRY_COUNT {
             match std::fs::read_to_string(format!("/proc/{thread}/syscall")) {
+                #[expect(clippy::disallowed_methods, reason = "polls another process")]
                 Ok(line) if line.starts_with("running") => std::thread::sleep(TRY_PAUSE),
                 Ok(line) => return parse(&line).unwrap_or(Intent::Unknown),
                 Err(_) => break,

@@ -75,6 +75,7 @@ fn sleeps_in<'scope>(
         if has_state {
             return Ok(true);
         }
+        #[expect(clippy::disallowed_methods, reason = "polls another process")]
         std::thread::sleep(POLL);
     }
     Err(io::ErrorKind::TimedOut.into())

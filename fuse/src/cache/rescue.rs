@@ -196,6 +196,7 @@ impl List {
             .filter(|(_, slot)| slot.role.load(Ordering::SeqCst) != KEPT)
         {
             while is_write_locked(fd) && Instant::now() < deadline {
+                #[expect(clippy::disallowed_methods, reason = "polls SQLite's locks")]
                 std::thread::sleep(POLL);
             }
         }

@@ -1,5 +1,7 @@
 //! A mount with locks in user space, locks by `fcntl`, and programs that hold them.
 
+#![expect(clippy::disallowed_methods, reason = "tests let time pass")]
+
 use std::ffi::OsString;
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, Write};

@@ -1,5 +1,6 @@
 //! Tests against the real things: SQLite, and other programs that read what we write.
 
+#![expect(clippy::disallowed_methods, reason = "tests let time pass")]
 #![expect(clippy::unwrap_used, reason = "a helper of a test may fail the test")]
 
 mod addresses;

@@ -187,6 +187,7 @@ async fn add(args: &AddArgs) -> anyhow::Result<i32> {
             );
         }
         spinner.set_message(format!("waiting for the node: {why}"));
+        #[expect(clippy::disallowed_methods, reason = "polls a node")]
         tokio::time::sleep(POLL).await;
     };
     drop(spinner);
@@ -327,6 +328,7 @@ pub(super) async fn post<T: DeserializeOwned>(client: &Client, path: &str) -> an
                 bail!("no answer within {REQUEST:?}: see `litefs status` for the outcome")
             }
         }
+        #[expect(clippy::disallowed_methods, reason = "backs off after a failure")]
         tokio::time::sleep(POLL).await;
     }
 }

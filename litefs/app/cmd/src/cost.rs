@@ -208,6 +208,7 @@ async fn measure(args: &Args, choices: &Choices, prices: &Prices) -> anyhow::Res
         .filter(|_| status.nodes.iter().any(|it| it.usage.is_some()))
     {
         eprintln!("litefs: measuring for {window:?}");
+        #[expect(clippy::disallowed_methods, reason = "a time of observation")]
         tokio::time::sleep(window).await;
         earlier = std::mem::replace(&mut status, ask().await?).nodes;
     }

@@ -65,6 +65,7 @@ async fn follow(client: &Client, ordered: &Report, timeout: Duration) -> anyhow:
             Some(record) => return Ok(record),
             None if now.release != ordered.release => bail!("the node has another release now"),
             None if began.elapsed() >= timeout => bail!("it has not ended within {timeout:?}"),
+            #[expect(clippy::disallowed_methods, reason = "polls a node")]
             None => tokio::time::sleep(PAUSE).await,
         }
     }

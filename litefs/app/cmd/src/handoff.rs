@@ -117,6 +117,7 @@ async fn change(
             {
                 return;
             }
+            #[expect(clippy::disallowed_methods, reason = "polls a node")]
             tokio::time::sleep(POLL).await;
         }
     };

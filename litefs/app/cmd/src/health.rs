@@ -50,6 +50,7 @@ pub(super) async fn run(args: &Args) -> anyhow::Result<i32> {
             Health::NotReady(why) if began.elapsed() >= args.wait.unwrap_or_default() => {
                 bail!("this node is not ready: {why}")
             }
+            #[expect(clippy::disallowed_methods, reason = "polls a node")]
             Health::NotReady(_) => sleep(POLL).await,
         }
     }

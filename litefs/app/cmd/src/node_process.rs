@@ -54,6 +54,7 @@ pub(super) fn wait_until(
         if began.elapsed() >= patience {
             bail!("timed out after {patience:?} waiting for {what}");
         }
+        #[expect(clippy::disallowed_methods, reason = "polls a node")]
         std::thread::sleep(POLL);
     }
     Ok(())
@@ -142,6 +143,7 @@ impl NodeProcess {
                     self.mount.display()
                 );
             }
+            #[expect(clippy::disallowed_methods, reason = "polls another process")]
             std::thread::sleep(POLL);
         }
         self.unmount()

@@ -68,6 +68,7 @@ pub(super) async fn run(args: &Args) -> anyhow::Result<i32> {
             println!("recovered: the primary is {}", label(&primary.node));
             return Ok(0);
         }
+        #[expect(clippy::disallowed_methods, reason = "polls a node")]
         tokio::time::sleep(POLL).await;
     }
     bail!(

@@ -180,6 +180,7 @@ async fn hold_role(client: &Client) -> Result<Option<Upgraded>, ClientError> {
 /// Waits until a halt lock can be opened, which takes a running node that has the database.
 async fn wait_for_lock_file(path: PathBuf) {
     while OpenOptions::new().write(true).open(&path).is_err() {
+        #[expect(clippy::disallowed_methods, reason = "polls a node")]
         tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
@@ -195,6 +196,7 @@ async fn promote(client: &Client, primary: Option<String>, limit: Duration) -> a
                     && began.elapsed() < limit => {}
             promoted => break promoted,
         }
+        #[expect(clippy::disallowed_methods, reason = "backs off after a failure")]
         tokio::time::sleep(POLL_INTERVAL).await;
     };
     match promoted {
@@ -218,6 +220,7 @@ async fn wait_until_ready(client: &Client, limit: Duration) -> anyhow::Result<No
                 Ok(_) => last = None,
                 Err(error) => last = Some(error),
             }
+            #[expect(clippy::disallowed_methods, reason = "polls a node")]
             tokio::time::sleep(POLL_INTERVAL).await;
         }
     };

@@ -101,6 +101,7 @@ async fn watch(args: &Args) -> anyhow::Result<i32> {
         if write!(out, "{before}{text}{after}").is_err() {
             return Ok(0);
         }
+        #[expect(clippy::disallowed_methods, reason = "periodic work")]
         tokio::time::sleep(WATCH_PAUSE).await;
     }
 }

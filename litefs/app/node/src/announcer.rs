@@ -51,6 +51,7 @@ pub(super) async fn serve_manager(ports: Arc<Ports>) {
             notify(NotifyState::Status(&text));
             said = text;
         }
+        #[expect(clippy::disallowed_methods, reason = "periodic work")]
         tokio::time::sleep(look).await;
     }
 }
@@ -89,6 +90,7 @@ fn copy_in_words(ports: &Ports) -> String {
 
 /// Shows the progress of the node's first copy: by a bar on a terminal, or else in the log. Never
 /// ends.
+#[expect(clippy::disallowed_methods, reason = "periodic work")]
 pub(super) async fn show_first_copy(ports: &Ports) {
     tokio::time::sleep(progress::QUIET).await;
     let mut bar = None;

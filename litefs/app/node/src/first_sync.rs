@@ -88,6 +88,7 @@ impl Wait {
     async fn until_alone(&self) {
         let mut look_count = 0;
         while look_count < PATIENT_LOOKS {
+            #[expect(clippy::disallowed_methods, reason = "polls other nodes")]
             tokio::time::sleep(LOOK).await;
             look_count = match self.has_primary() || !self.has_databases() {
                 true => 0,
@@ -97,6 +98,7 @@ impl Wait {
     }
 
     /// Never ends.
+    #[expect(clippy::disallowed_methods, reason = "periodic work")]
     async fn keep_explaining(&self) {
         tokio::time::sleep(FIRST_WORD).await;
         let mut complaint = Complaint::new();

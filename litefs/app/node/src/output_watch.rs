@@ -26,6 +26,7 @@ const HELD_AFTER: Duration = COMMIT_PATIENCE.saturating_sub(Duration::from_secs(
 pub(super) async fn run(front: Arc<Front>, store: Arc<Store>, condition: Arc<Condition>) {
     let mut watch = Watch::default();
     loop {
+        #[expect(clippy::disallowed_methods, reason = "periodic work")]
         tokio::time::sleep_until(next_second().deadline()).await;
         let names = |cause| databases(&store, cause);
         let more_time = || front.snapshot_time();
@@ -51,6 +52,7 @@ struct Watch {
 
 impl Watch {
     /// Waits for one mark, and tells `condition` what became of it.
+    #[expect(clippy::disallowed_methods, reason = "a deadline")]
     async fn look(
         &mut self,
         mark: Option<Marking>,
@@ -98,6 +100,7 @@ impl Watch {
 }
 
 #[cfg(test)]
+#[expect(clippy::disallowed_methods, reason = "tests let time pass")]
 mod tests {
     use futures_util::FutureExt as _;
 

@@ -165,6 +165,7 @@ impl ClusterPort for Proxied {
                 if lease.is_confirmed {
                     return true;
                 }
+                #[expect(clippy::disallowed_methods, reason = "polls the lease")]
                 tokio::time::sleep(POLL).await;
             }
             false

@@ -30,6 +30,7 @@ pub(super) async fn run(
     for look_index in (0..REPEAT_LOOKS).cycle() {
         match last {
             (None, false) => ports.condition().until_unfit().await,
+            #[expect(clippy::disallowed_methods, reason = "periodic work")]
             _ => tokio::time::sleep(LOOK).await,
         }
         let now = (ports.condition().illness(), ports.condition().is_draining());

@@ -51,6 +51,7 @@ pub(super) fn step(
 }
 
 #[cfg(test)]
+#[expect(clippy::disallowed_methods, reason = "tests let time pass")]
 mod tests {
     use rusqlite::{Connection, ErrorCode};
 

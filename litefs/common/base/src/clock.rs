@@ -45,6 +45,7 @@ pub fn boot_ms() -> i64 {
 
 /// Sleeps until the next whole second of this process. Loops that look once a second use it, so an
 /// idle node wakes once for all of them.
+#[expect(clippy::disallowed_methods, reason = "periodic work")]
 pub fn next_second() -> tokio::time::Sleep {
     static BEGAN: LazyLock<Instant> = LazyLock::new(Instant::now);
     tokio::time::sleep_until(*BEGAN + Duration::from_secs(BEGAN.elapsed().as_secs() + 1))

@@ -25,6 +25,7 @@ pub fn spinner(message: &str) -> ProgressBar {
     let bar = hidden(message, SPINNER);
     let weak = bar.downgrade();
     let reveal = move || {
+        #[expect(clippy::disallowed_methods, reason = "a grace period")]
         std::thread::sleep(QUIET);
         if let Some(bar) = weak.upgrade().filter(|bar| !bar.is_finished()) {
             bar.set_draw_target(ProgressDrawTarget::stderr());

@@ -113,6 +113,7 @@ pub async fn begins_with_http2(tcp: &TcpStream) -> io::Result<bool> {
             return Ok(true);
         }
         // The socket is readable all the while, so nothing tells when more has come.
+        #[expect(clippy::disallowed_methods, reason = "polls a socket")]
         tokio::time::sleep(pause).await;
         pause = (pause * 2).min(Duration::from_millis(200));
     }

@@ -54,6 +54,7 @@ impl Clients {
                 Ok((tcp, from)) => return (slot, tcp, from),
                 Err(error) => self.say(&error),
             }
+            #[expect(clippy::disallowed_methods, reason = "backs off after a failure")]
             tokio::time::sleep(RETRY).await;
         }
     }

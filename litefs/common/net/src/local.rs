@@ -59,6 +59,7 @@ impl LocalClients {
                 Ok((unix, _)) => return (slot, unix),
                 Err(error) => tracing::debug!(%error, "cannot take a local client in"),
             }
+            #[expect(clippy::disallowed_methods, reason = "backs off after a failure")]
             tokio::time::sleep(RETRY).await;
         }
     }

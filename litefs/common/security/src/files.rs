@@ -142,6 +142,7 @@ impl Files {
             .spawn(move || {
                 while let Some(security) = weak.upgrade() {
                     self.refresh(&security, &identity, wall_ms());
+                    #[expect(clippy::disallowed_methods, reason = "periodic work")]
                     std::thread::sleep(POLL);
                 }
             })?;

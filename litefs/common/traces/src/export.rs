@@ -77,6 +77,7 @@ impl Exporter {
     }
 }
 
+#[expect(clippy::disallowed_methods, reason = "gathers a batch")]
 async fn run(
     tracer: &'static Tracer,
     mut queued: Receiver<Box<Record>>,

@@ -1,3 +1,5 @@
+#![expect(clippy::disallowed_methods, reason = "tests let time pass")]
+
 use std::fs::{File, OpenOptions};
 use std::os::fd::AsFd;
 use std::path::{Path, PathBuf};

@@ -37,6 +37,14 @@ const fn yes() -> bool {
     true
 }
 
+/// Returns a position as imports and `GET /debug/vars` show it.
+pub fn pos_json(pos: &Pos) -> Value {
+    json!({
+        "txid": pos.txid.to_string(),
+        "checksum": pos.post_apply_checksum.to_string(),
+    })
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -67,12 +75,4 @@ mod tests {
         let info: NodeInfo = serde_json::from_str(r#"{"isPrimary":false,"more":1}"#).unwrap();
         assert!(info.ready && !info.is_primary && info.primary.is_none());
     }
-}
-
-/// Returns a position as imports and `GET /debug/vars` show it.
-pub fn pos_json(pos: &Pos) -> Value {
-    json!({
-        "txid": pos.txid.to_string(),
-        "checksum": pos.post_apply_checksum.to_string(),
-    })
 }

@@ -98,6 +98,7 @@ pub(crate) fn fetch(
 ) -> Result<Bytes, Error> {
     for try_no in 1..pace.try_count {
         match files.read(key, range.clone()) {
+            #[expect(clippy::disallowed_methods, reason = "backs off after a failure")]
             Err(Error::Store(_)) => std::thread::sleep(PAUSE * try_no),
             result => return result,
         }

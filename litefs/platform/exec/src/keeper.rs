@@ -252,6 +252,7 @@ fn end_all(program: &Program, grace: Duration) {
             }
         }
         drop(reaping);
+        #[expect(clippy::disallowed_methods, reason = "polls another process")]
         thread::sleep(LOOK);
     }
 }

@@ -129,6 +129,7 @@ impl Taps {
         let deadline = Instant::now() + patience;
         for tap in &self.0 {
             while !tap.is_empty(deadline) && Instant::now() < deadline {
+                #[expect(clippy::disallowed_methods, reason = "polls a pipe")]
                 thread::sleep(Duration::from_millis(1));
             }
         }

@@ -23,6 +23,7 @@ fn reap_orphans() {
     let mut seen = HashSet::new();
     loop {
         seen = reap_seen_again(&seen);
+        #[expect(clippy::disallowed_methods, reason = "periodic work")]
         std::thread::sleep(INTERVAL);
     }
 }

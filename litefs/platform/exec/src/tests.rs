@@ -1,5 +1,7 @@
 //! Supervision of real `/bin/sh` children. They tell how far they are through files and pipes.
 
+#![expect(clippy::disallowed_methods, reason = "tests let time pass")]
+
 mod background;
 
 use super::*;

@@ -19,6 +19,7 @@ use crate::witness;
 use litefs_protocol::takeover::Takeover;
 
 /// Runs until the process ends.
+#[expect(clippy::disallowed_methods, reason = "polls the lease")]
 pub(crate) async fn run(winner: Arc<Winner>, follower: Arc<Follower>, handoff: Arc<Handoff>) {
     let (election, ports, peers) = (&winner.election, &winner.ports, &winner.election.peers);
     let (mut takeover, clock) = (Takeover::default(), Instant::now());

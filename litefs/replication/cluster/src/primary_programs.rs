@@ -221,6 +221,7 @@ impl PrimaryPrograms {
         if !self.is_primary_only {
             let this = self.clone();
             tokio::spawn(async move {
+                #[expect(clippy::disallowed_methods, reason = "a grace period")]
                 tokio::time::sleep(ENDING).await;
                 this.holds_requests.send_replace(false);
             });

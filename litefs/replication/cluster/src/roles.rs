@@ -487,6 +487,7 @@ impl Roles {
                 break;
             }
             if !failed.is_empty() {
+                #[expect(clippy::disallowed_methods, reason = "backs off after a failure")]
                 std::thread::sleep(REVOKE_TRY);
             }
         }

@@ -65,6 +65,7 @@ impl Standbys {
                 // The stream and the election report a voter that cannot be reached.
                 Err(_) => RETRY,
             };
+            #[expect(clippy::disallowed_methods, reason = "backs off after a failure")]
             tokio::time::sleep(pause).await;
         }
     }

@@ -319,6 +319,7 @@ impl Winner {
     }
 
     /// Brings databases to the positions that another node has reported.
+    #[expect(clippy::disallowed_methods, reason = "a deadline")]
     async fn fetch(&self, epoch: u64, url: &str, wanted: Positions) -> Result<(), String> {
         let mut changes = self.ports.node.hub.subscribe();
         let sink = Arc::new(FetchSink {

@@ -30,6 +30,7 @@ pub(crate) fn check_is_empty(store: &Store, data_dir: &DataDir) -> anyhow::Resul
 pub(crate) async fn keep_notes(election: Arc<Election>) {
     let mut last = None;
     loop {
+        #[expect(clippy::disallowed_methods, reason = "periodic work")]
         tokio::time::sleep(NOTE_INTERVAL).await;
         let now = ask_primary(&election).await;
         let Some(aged) = now.and_then(|now| last.replace(now)) else {

@@ -121,6 +121,7 @@ impl Activity {
 }
 
 /// Ends when a client takes too long, or is cut off.
+#[expect(clippy::disallowed_methods, reason = "a deadline")]
 pub(super) async fn watch(activity: Arc<Activity>, limits: Limits) -> TooLong {
     loop {
         match activity.judge(limits, Instant::now()) {

@@ -103,6 +103,7 @@ pub(super) enum Fault {
 
 impl RequestBody {
     /// Takes a body that must have come in whole after `timeout`.
+    #[expect(clippy::disallowed_methods, reason = "a deadline")]
     pub(super) fn new(body: Incoming, timeout: Option<Duration>) -> RequestBody {
         let len = body.size_hint().exact();
         let source = (!body.is_end_stream()).then(|| {

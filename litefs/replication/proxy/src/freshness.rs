@@ -451,7 +451,7 @@ mod tests {
     fn confirm_of(node: &Arc<FakeNode>, pattern: &str) -> Arc<Confirm> {
         let nodes = Nodes::new(&litefs_net::Dialer::Plain, &Arc::default());
         let filter = DatabaseFilter::new(vec![pattern.parse().unwrap()]);
-        let positions = Positions::new(crate::NodePorts::of(&node));
+        let positions = Positions::new(crate::NodePorts::of(node));
         let classifier = PageClassifier::new(positions.clone());
         Arc::new(Confirm::new(positions, nodes, filter, None).for_proxy(classifier))
     }

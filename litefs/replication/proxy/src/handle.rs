@@ -270,6 +270,7 @@ impl Proxy {
             && self.node.cluster.is_taking_over()
             && inbound.started.elapsed() < TAKEOVER
         {
+            #[expect(clippy::disallowed_methods, reason = "this state has no signal")]
             tokio::time::sleep(TAKEOVER_PACE).await;
         }
         let deadline = Instant::now() + self.config.timeouts.wait;
@@ -342,6 +343,7 @@ impl Proxy {
     }
 
     /// Completes any response, the program's or the proxy's own.
+    #[expect(clippy::disallowed_methods, reason = "a deadline")]
     fn deliver(&self, inbound: &mut Inbound, mut answer: Answer) -> Answer {
         spans::note_status(&mut inbound.span, answer.status());
         cors::allow(&inbound.headers, answer.headers_mut());
@@ -682,6 +684,7 @@ impl Proxy {
                     {
                         return Local::Failed(answer);
                     }
+                    #[expect(clippy::disallowed_methods, reason = "polls the program")]
                     tokio::time::sleep(TARGET_PACE).await;
                 }
                 SendError::Refused(why) | SendError::Connect(why) => {

@@ -279,6 +279,7 @@ async fn keep_muxes(nodes: Weak<Nodes>, node: Arc<dyn ClusterPort>) {
 
 /// Asks the primary now and then where it is: a connection is there when a write comes, and what
 /// `bounded` goes by. It also keeps the table of pages current.
+#[expect(clippy::disallowed_methods, reason = "limits the rate")]
 async fn keep_warm(proxy: Weak<Proxy>, node: Arc<dyn ClusterPort>) {
     loop {
         let changed = node.primary_changed();

@@ -216,6 +216,7 @@ impl Positions {
     /// any more, its client may have seen all that came before.
     pub(super) async fn show(&self, token: &Token) {
         while !self.is_shown(token) {
+            #[expect(clippy::disallowed_methods, reason = "polls the wal-index")]
             tokio::time::sleep(SHOWN).await;
         }
     }

@@ -133,6 +133,7 @@ impl Program {
                 .map(Recording::begin);
             let idle = async {
                 let io = io?;
+                #[expect(clippy::disallowed_methods, reason = "a deadline")]
                 tokio::time::sleep(idle::AFTER).await;
                 Unanswered::detach(&io)
             };
@@ -165,6 +166,7 @@ impl Program {
     async fn connect_or_take(&self, way: Way) -> Result<(Sender, bool), SendError> {
         let idle = async {
             loop {
+                #[expect(clippy::disallowed_methods, reason = "this state has no signal")]
                 tokio::time::sleep(LOOK).await;
                 if let Some(sender) = self.take() {
                     return sender;
@@ -231,6 +233,7 @@ async fn close_old(kept: Weak<Mutex<Kept>>) {
         Some(senders.front()?.0 + KEPT_FOR)
     };
     while let Some(end) = next_end() {
+        #[expect(clippy::disallowed_methods, reason = "periodic work")]
         tokio::time::sleep_until(end.max(Instant::now() + KEPT_FOR / 10)).await;
     }
 }

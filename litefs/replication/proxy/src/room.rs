@@ -117,6 +117,7 @@ impl Room {
 }
 
 #[cfg(test)]
+#[expect(clippy::disallowed_methods, reason = "tests let time pass")]
 mod tests {
     use super::*;
 

@@ -102,6 +102,7 @@ async fn linger(tcp: std::net::TcpStream, resets: bool) -> io::Result<()> {
     if resets {
         // A reset discards what the client has not acknowledged. An error says that it has left.
         while unacknowledged_len(&tcp) > 0 && tcp.peer_addr().is_ok() {
+            #[expect(clippy::disallowed_methods, reason = "polls a socket")]
             tokio::time::sleep(POLL).await;
         }
         return Ok(());

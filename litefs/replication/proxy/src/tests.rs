@@ -1,5 +1,7 @@
 //! Tests the proxy with a fake node and a scripted program.
 
+#![expect(clippy::disallowed_methods, reason = "tests let time pass")]
+
 mod memory;
 mod program;
 

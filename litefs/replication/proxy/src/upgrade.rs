@@ -119,6 +119,7 @@ fn events(mut chunks: Chunks, ending: Option<Ending>) -> Theirs {
 /// Relays both directions. The server is the program or another node.
 ///
 /// Whatever ends the client's direction, the server's bytes still reach the client.
+#[expect(clippy::disallowed_methods, reason = "a grace period")]
 async fn relay(
     client: Upgraded,
     server: Upgraded,
@@ -217,6 +218,7 @@ async fn deliver(
 ///
 /// # Errors
 /// The client's connection is broken.
+#[expect(clippy::disallowed_methods, reason = "a grace period")]
 async fn pass_on(
     client: &mut (impl AsyncRead + Unpin),
     mut server: impl AsyncWrite + Unpin,
@@ -250,6 +252,7 @@ async fn role_ended(ending: Option<Ending>) {
     };
     if let Some(url) = url {
         replaced(&*node.cluster, &url).await;
+        #[expect(clippy::disallowed_methods, reason = "a grace period")]
         return tokio::time::sleep(LAST_WORDS).await;
     }
     loop {

@@ -153,6 +153,7 @@ impl Connections {
             .is_some_and(|security| !security.allows_plaintext())
     }
 
+    #[expect(clippy::disallowed_methods, reason = "a deadline")]
     async fn admit(&self, tcp: TcpStream, from: SocketAddr) -> Option<Admitted> {
         let admitting = admit(tcp, from.ip(), self.security.as_ref());
         let admitted = tokio::select! {
@@ -341,6 +342,7 @@ async fn outdated(origin: &Origin) {
         return std::future::pending().await;
     };
     while !session.is_outdated() {
+        #[expect(clippy::disallowed_methods, reason = "periodic work")]
         tokio::time::sleep(OUTDATED).await;
     }
 }

@@ -128,6 +128,7 @@ impl Receiver {
 
     /// Follows whichever primary `targets` names, connecting again whenever the stream ends, until
     /// the sender of `targets` is dropped. A change of target ends the stream at once.
+    #[expect(clippy::disallowed_methods, reason = "backs off after a failure")]
     pub async fn run(self: Arc<Self>, mut targets: watch::Receiver<Option<String>>) {
         let mut attempt = 0;
         loop {
@@ -326,6 +327,7 @@ impl Receiver {
     }
 
     /// Runs a worker thread: one job per lane in turn, until none is left.
+    #[expect(clippy::disallowed_methods, reason = "backs off after a failure")]
     fn work(self: Arc<Self>) {
         let (retire, mut last) = (Retire(&self), None::<Arc<Lane>>);
         loop {

@@ -560,6 +560,7 @@ impl Borrower {
                 if is_news(format_args!("revoke {}", db.name()), &error) {
                     tracing::error!(db = %db.name(), error, "cannot revoke writes to a database, will try again");
                 }
+                #[expect(clippy::disallowed_methods, reason = "backs off after a failure")]
                 std::thread::sleep(RETRY);
                 false
             }

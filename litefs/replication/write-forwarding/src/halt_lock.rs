@@ -204,6 +204,7 @@ impl HaltLock {
     fn run(mut self, borrower: &Borrower) {
         while !self.may_end(borrower) {
             self.look(borrower);
+            #[expect(clippy::disallowed_methods, reason = "polls a file lock")]
             std::thread::sleep(LOOK);
         }
     }
@@ -318,6 +319,7 @@ impl HaltLock {
             let error = format!("{error:#}");
             if since.elapsed() < HALT_LOCK_PATIENCE {
                 tracing::info!(db = %self.db.name(), error, "a program waits for the halt lock; the primary does not lend the database yet");
+                #[expect(clippy::disallowed_methods, reason = "backs off after a failure")]
                 std::thread::sleep(RETRY);
                 return;
             }
@@ -342,6 +344,7 @@ impl HaltLock {
             {
                 let error = format!("{error:#}");
                 tracing::info!(db = %self.db.name(), error, "a program has the halt lock; the primary does not lend the database");
+                #[expect(clippy::disallowed_methods, reason = "backs off after a failure")]
                 std::thread::sleep(RETRY);
             }
         } else if self.is_waited_for(borrower)

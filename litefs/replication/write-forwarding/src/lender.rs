@@ -230,6 +230,7 @@ impl Lender {
     }
 
     /// Takes a database back once its borrower is not heard of any more.
+    #[expect(clippy::disallowed_methods, reason = "a deadline")]
     fn watch(&self, name: DbName, id: String) {
         let this = self.this.clone();
         self.runtime.spawn(async move {

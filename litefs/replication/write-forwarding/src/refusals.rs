@@ -261,6 +261,7 @@ impl Refusals {
         while files[0].revents().is_empty() || !matches!(stopped.read(&mut [0; 256]), Ok(0)) {
             // Only a signal can make it fail.
             let _ = poll(&mut files, pause.as_ref());
+            #[expect(clippy::disallowed_methods, reason = "gathers a batch")]
             std::thread::sleep(BATCH);
             let (mut state, _) = self.look();
             if let Some(borrower) = self.borrower.upgrade() {

@@ -39,6 +39,7 @@ pub fn take_back_unstored(files: &Files, began: Instant) {
 fn wait_for(is_so: impl Fn() -> bool) -> bool {
     let until = Instant::now() + PATIENCE;
     while !is_so() && Instant::now() < until {
+        #[expect(clippy::disallowed_methods, reason = "this state has no signal")]
         std::thread::sleep(POLL);
     }
     is_so()

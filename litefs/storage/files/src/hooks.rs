@@ -219,6 +219,7 @@ impl Files {
             .is_some_and(|path| self.end_overwrite(&path).is_err())
             && Instant::now() < until
         {
+            #[expect(clippy::disallowed_methods, reason = "this state has no signal")]
             std::thread::sleep(Duration::from_millis(50));
         }
         let writer = Writer::new(self, Author::Close);

@@ -292,6 +292,7 @@ impl Files {
         while (self.sql_helper_pid.load(Ordering::Acquire) != 0 || is_open())
             && Instant::now() < until
         {
+            #[expect(clippy::disallowed_methods, reason = "polls another process")]
             std::thread::sleep(Duration::from_millis(1));
         }
         let has_writers = self.kernel().is_some_and(|kernel| kernel.has_writers());

@@ -29,6 +29,7 @@ pub(crate) fn pause_for_room() {
     if is_news("wait for room", "") {
         tracing::warn!("a volume lacks room to replicate a file, so its close waits");
     }
+    #[expect(clippy::disallowed_methods, reason = "polls the free space")]
     std::thread::sleep(ROOM_PAUSE);
 }
 

@@ -127,6 +127,7 @@ impl<'a> Writer<'a> {
     }
 
     /// Calls `attempt` while this node may write the table, until it has a result.
+    #[expect(clippy::disallowed_methods, reason = "backs off after a failure")]
     fn with_table<T>(
         self,
         is_in_the_way: &dyn Fn() -> bool,
@@ -206,6 +207,7 @@ impl<'a> Writer<'a> {
             && Instant::now() < until
             && self.files.check_is_running().is_ok()
         {
+            #[expect(clippy::disallowed_methods, reason = "this state has no signal")]
             std::thread::sleep(POLL);
         }
     }

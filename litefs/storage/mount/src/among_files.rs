@@ -64,6 +64,7 @@ impl LiteVolume {
                     Err(error) => why = error,
                 }
             }
+            #[expect(clippy::disallowed_methods, reason = "polls a node")]
             std::thread::sleep(if is_asked { POLL } else { RETRY });
         }
         tracing::error!(

@@ -49,6 +49,7 @@ impl LiteVolume {
         })?;
         // A file that stays empty is a lock file, or a database that no program writes.
         if self.node.takes_writes() && db.age_ms() < 1000 {
+            #[expect(clippy::disallowed_methods, reason = "limits the rate")]
             std::thread::sleep(self.first_opens.book(path, Instant::now()));
             if db.published().page_count > 0 {
                 return Ok(None);

@@ -197,6 +197,7 @@ impl DataDir {
                 Err(_) => {
                     // A killed daemon may be a moment in ending, or wait for its own mount.
                     litefs_fuse::end_dead_connections();
+                    #[expect(clippy::disallowed_methods, reason = "polls a file lock")]
                     std::thread::sleep(LOCK_POLL);
                 }
             }
@@ -225,6 +226,7 @@ impl DataDir {
                 );
                 break;
             }
+            #[expect(clippy::disallowed_methods, reason = "polls a file lock")]
             std::thread::sleep(LOCK_POLL);
         }
         Ok(file)

@@ -91,6 +91,7 @@ impl Store {
         let store = Arc::downgrade(self);
         let survey = move || {
             while let Some(name_count) = store.upgrade().map(|store| store.survey()) {
+                #[expect(clippy::disallowed_methods, reason = "periodic work")]
                 std::thread::sleep(MIN_PAUSE + PAUSE_PER_NAME * name_count);
             }
         };

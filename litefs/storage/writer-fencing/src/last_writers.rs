@@ -77,6 +77,7 @@ impl LastWriters {
     /// Ends their commits. The connection has ended, and the daemon's files are still open.
     ///
     /// Errors are ignored: nothing else could stop the programs, and the guard has no log.
+    #[expect(clippy::disallowed_methods, reason = "polls SQLite's locks")]
     pub fn end(&self) {
         let mut has_companions = false;
         self.for_each_open(|_, path| {

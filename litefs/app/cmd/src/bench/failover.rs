@@ -166,6 +166,7 @@ fn kill(nodes: &mut Nodes, rows: &Arc<Rows>) -> anyhow::Result<Duration> {
             let last = failure.map(|error| error.to_string()).unwrap_or_default();
             bail!("no node accepts writes after {PATIENCE:?}: {last}");
         }
+        #[expect(clippy::disallowed_methods, reason = "polls a node")]
         std::thread::sleep(Duration::from_millis(1));
     };
     // Nothing of the dead mount may be open when its node starts again.

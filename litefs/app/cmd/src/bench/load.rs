@@ -26,6 +26,7 @@ fn is_over() -> bool {
 /// Looks again after a millisecond. SQLite's own timeout looks ten times a second at last, and that
 /// would be measured.
 fn look_again(looks: i32) -> bool {
+    #[expect(clippy::disallowed_methods, reason = "polls SQLite's locks")]
     std::thread::sleep(Duration::from_millis(1));
     looks < BUSY && !is_over()
 }
@@ -156,6 +157,7 @@ fn write(db: &Connection, writer: usize, shared: &Shared) {
             Err(error) => {
                 shared.failed.fetch_add(1, Ordering::AcqRel);
                 shared.first_failure.lock().get_or_insert(error.to_string());
+                #[expect(clippy::disallowed_methods, reason = "backs off after a failure")]
                 std::thread::sleep(Duration::from_millis(10));
             }
         }

@@ -559,6 +559,7 @@ impl Cluster {
         mut is_so: impl FnMut(&Cluster) -> anyhow::Result<bool>,
     ) -> anyhow::Result<()> {
         wait_until(what, patience, || {
+            #[expect(clippy::disallowed_methods, reason = "polls a node")]
             std::thread::sleep(CALM_POLL);
             let ended = self.nodes.iter_mut().find_map(Node::take_end);
             let is_so = is_so(self)?;

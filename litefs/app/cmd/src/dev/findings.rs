@@ -54,6 +54,7 @@ pub(super) fn are_files_pending(node: &Client) -> bool {
 }
 
 /// Asks the nodes in turn, until the receiver is dropped.
+#[expect(clippy::disallowed_methods, reason = "periodic work")]
 pub(super) fn watch(nodes: Vec<Client>) -> Receiver<Option<Status>> {
     let (sender, receiver) = mpsc::channel();
     std::thread::spawn(move || {

@@ -49,6 +49,7 @@ impl Keys {
     pub(super) fn next(&self, patience: Duration) -> Option<char> {
         let key = self.pressed.recv_timeout(patience);
         if key == Err(RecvTimeoutError::Disconnected) {
+            #[expect(clippy::disallowed_methods, reason = "a deadline")]
             std::thread::sleep(patience);
         }
         key.ok()

@@ -282,6 +282,7 @@ fn serve(
 /// Returns whether a node has responded.
 fn check_now(cluster: &mut Cluster, findings: &mut Findings) -> bool {
     // A node reports a file once that has lasted for half a second.
+    #[expect(clippy::disallowed_methods, reason = "a time of observation")]
     std::thread::sleep(2 * LOOK);
     let status = cluster
         .nodes

@@ -78,6 +78,7 @@ impl Probes {
                 std::thread::spawn(move || {
                     while !shared.is_over.load(Ordering::Acquire) {
                         probe(&shared, region, &target);
+                        #[expect(clippy::disallowed_methods, reason = "periodic work")]
                         std::thread::sleep(PAUSE);
                     }
                 });

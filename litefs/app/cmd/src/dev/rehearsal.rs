@@ -43,6 +43,7 @@ pub(super) fn run(cluster: &mut Cluster) -> anyhow::Result<String> {
                 while !is_over.load(Ordering::Acquire) {
                     let visit = is_balanced.lock().then(|| visit(*port));
                     visits.lock().extend(visit);
+                    #[expect(clippy::disallowed_methods, reason = "periodic work")]
                     std::thread::sleep(PAUSE);
                 }
             });
@@ -83,6 +84,7 @@ fn replace(cluster: &mut Cluster, index: usize, release: &Release) -> anyhow::Re
     cluster.start_node(index, Some(release))?;
     let (node, began) = (&mut cluster.nodes[index], Instant::now());
     wait_until("the node", Duration::MAX, || {
+        #[expect(clippy::disallowed_methods, reason = "polls a node")]
         std::thread::sleep(PAUSE);
         let health =
             crate::block_on(async { Ok(health::check(node.ports.proxy, &node.client()).await) })?;

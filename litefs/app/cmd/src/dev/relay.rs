@@ -39,6 +39,7 @@ pub(super) fn source_of(index: usize) -> Ipv4Addr {
 /// that much to each way.
 async fn sleep_until(due: Instant) -> std::io::Result<()> {
     if Instant::now() < due {
+        #[expect(clippy::disallowed_methods, reason = "imitates distance")]
         let rest = move || std::thread::sleep(due.saturating_duration_since(Instant::now()));
         tokio::task::spawn_blocking(rest).await?;
     }
@@ -87,6 +88,7 @@ impl Network {
     async fn accept(self: Arc<Self>, listener: tokio::net::TcpListener, to: usize, port: u16) {
         loop {
             let Ok((client, address)) = listener.accept().await else {
+                #[expect(clippy::disallowed_methods, reason = "backs off after a failure")]
                 sleep(Duration::from_millis(100)).await;
                 continue;
             };
@@ -99,6 +101,7 @@ impl Network {
 
     async fn relay(self: Arc<Self>, mut client: TcpStream, ends: [usize; 2], port: u16) {
         // The handshake of TCP takes a round trip, and so does a refusal.
+        #[expect(clippy::disallowed_methods, reason = "imitates distance")]
         sleep(self.delay(ends) * 2).await;
         self.until_connected(ends).await;
         let Ok(mut server) = TcpStream::connect((Ipv4Addr::LOCALHOST, port)).await else {

@@ -62,6 +62,7 @@ pub(super) async fn follow(
             changed.clear();
         }
         drop(dbs);
+        #[expect(clippy::disallowed_methods, reason = "periodic work")]
         tokio::time::sleep(pause).await;
         let (url, age) = (primary.borrow().clone(), noted_at.elapsed());
         let Some(url) = url.filter(|_| !noted.is_empty()) else {
@@ -83,7 +84,7 @@ pub(super) async fn follow(
 
 /// Returns the primary's epoch, and how long the oldest commit that its backup lacks has waited.
 async fn lag(peers: &Peers, url: &str) -> Option<(u64, Duration)> {
-    let status = ask::status(&peers, url, Detail::Nodes).await.ok()?;
+    let status = ask::status(peers, url, Detail::Nodes).await.ok()?;
     let health = status.backup.map(|it| it.health).unwrap_or_default();
     let lag = Duration::from_millis(health.behind_ms);
     (status.is_primary && !health.is_starting).then_some((status.epoch, lag))

@@ -171,6 +171,7 @@ impl Backups {
                     writer.changed(name.as_str());
                 }
                 news.notify_one();
+                #[expect(clippy::disallowed_methods, reason = "gathers a batch")]
                 tokio::time::sleep(GATHER.min(destination.settings.interval)).await;
             }
         };
@@ -212,6 +213,7 @@ impl Backups {
                 None if logged_at.take().is_some() => tracing::info!("the backup works again"),
                 _ => {}
             }
+            #[expect(clippy::disallowed_methods, reason = "periodic work")]
             tokio::time::sleep(LOOK / 4).await;
             if health.waiting_count == 0 && problem.is_none() {
                 news.notified().await;

@@ -48,6 +48,7 @@ impl Pulse {
     /// Never ends.
     pub(super) async fn run(&self) {
         loop {
+            #[expect(clippy::disallowed_methods, reason = "periodic work")]
             tokio::time::sleep(BEAT).await;
             self.woke_ms();
         }

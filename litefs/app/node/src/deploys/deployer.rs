@@ -110,6 +110,7 @@ impl<'a> Deployer<'a> {
         })
     }
 
+    #[expect(clippy::disallowed_methods, reason = "polls the program")]
     pub(super) async fn run(mut self) -> Infallible {
         let (ports, ledger) = (&self.site.api.ports, self.site.ledger());
         let (mut releases, mut roles) = (ledger.changes(), ports.role.subscribe());
@@ -574,6 +575,7 @@ impl<'a> Deployer<'a> {
         let began_ms = wall_ms().max(newest.unwrap_or(0));
         spawn_blocking(move || copies.make((no, began_ms), epoch)).await??;
         let ahead_ms = (began_ms + 1 - wall_ms()).clamp(0, 1000);
+        #[expect(clippy::disallowed_methods, reason = "outwaits a clock")]
         sleep(Duration::from_millis(ahead_ms.unsigned_abs())).await;
         let state = self.site.elected()?.election.cluster.view().state;
         let mut settings = state.databases.values().chain([&state.durability]);

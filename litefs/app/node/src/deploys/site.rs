@@ -75,11 +75,13 @@ impl Site {
     pub(super) async fn keep_expecting_load(&self) -> Infallible {
         loop {
             self.expect_load();
+            #[expect(clippy::disallowed_methods, reason = "periodic work")]
             sleep(CLAIM).await;
         }
     }
 
     /// Notes when the program has answered after each start.
+    #[expect(clippy::disallowed_methods, reason = "polls the program")]
     pub(super) async fn watch_boots(&self) -> Infallible {
         let (ledger, mut changes) = (self.ledger(), self.ledger().changes());
         loop {

@@ -155,6 +155,7 @@ impl Trial {
     }
 
     /// Asks the server until it answers below 500. A 502 or a 503 says that it still boots.
+    #[expect(clippy::disallowed_methods, reason = "polls the program")]
     async fn judge(&self) -> Progress {
         let (began, limit, mut error_count) = (Instant::now(), self.rules.start_timeout, 0);
         if self.rules.is_blank {
@@ -330,6 +331,7 @@ impl WriteGuard for Trial {
         if state.door != Door::Open {
             self.shut(&mut state);
             drop(state);
+            #[expect(clippy::disallowed_methods, reason = "a grace period")]
             std::thread::sleep(KILLING);
             return false;
         }

@@ -93,6 +93,7 @@ impl Drain {
         let (mut seen, mut seen_at) = (self.front.requests(), Instant::now());
         let mut has_uploaded = false;
         while self.condition.is_draining() {
+            #[expect(clippy::disallowed_methods, reason = "polls other nodes")]
             tokio::time::sleep(LOOK).await;
             let status = self.status.gather(Detail::Nodes, None).await;
             let requests = self.front.requests();

@@ -289,6 +289,7 @@ impl Recorder {
         loop {
             self.changed.notified().await;
             while !self.save().await {
+                #[expect(clippy::disallowed_methods, reason = "backs off after a failure")]
                 tokio::time::sleep(SAVE_AGAIN).await;
             }
             clock::next_second().await;

@@ -96,6 +96,7 @@ impl Webhook {
                         "cannot tell incidents.webhook of an incident, will try again"
                     );
                 }
+                #[expect(clippy::disallowed_methods, reason = "backs off after a failure")]
                 tokio::time::sleep(Duration::from_secs(pause)).await;
             }
         });

@@ -97,6 +97,7 @@ fn open_data_dir(config: &Resolved) -> anyhow::Result<DataDir> {
 
 /// Makes sure that no program of a former mount can write. Returns `None` if the node is told to
 /// stop while it waits.
+#[expect(clippy::disallowed_methods, reason = "polls another process")]
 async fn cut_off_survivors(
     config: &Resolved,
     data_dir: &DataDir,

@@ -259,6 +259,7 @@ impl Serving {
                 let _ = tokio::time::timeout(LAST_UPLOAD, upload).await;
             }
             if fittest::before_stop(&elected.handoff).await {
+                #[expect(clippy::disallowed_methods, reason = "a grace period")]
                 tokio::time::sleep(LINGER).await;
             }
         }
@@ -277,6 +278,7 @@ impl Serving {
             let was_primary = node.is_primary();
             elected.handoff.leave().await;
             if was_primary && !node.is_primary() && config.proxy.is_some() {
+                #[expect(clippy::disallowed_methods, reason = "a grace period")]
                 tokio::time::sleep(LINGER).await;
             }
         }

@@ -88,6 +88,7 @@ impl Verifier {
             self.signals().wake.notify_one();
         }
         while left > 0 && since.elapsed() < HEAL_PATIENCE {
+            #[expect(clippy::disallowed_methods, reason = "this state has no signal")]
             tokio::time::sleep(POLL).await;
             if std::mem::replace(&mut left, count()) > left {
                 since = Instant::now();
@@ -164,6 +165,7 @@ fn check_piece(db: &Db, piece_index: u32, patience: Duration) -> Result<Checked,
         let indexes = first..first.saturating_add(count).min(published.page_count);
         let pages: Vec<Pgno> = indexes.filter_map(|index| Pgno::new(index + 1)).collect();
         match db.repair().check_pages(&pages)? {
+            #[expect(clippy::disallowed_methods, reason = "polls SQLite's locks")]
             Checked::Busy if began.elapsed() < patience => std::thread::sleep(POLL),
             checked => return Ok(checked),
         }

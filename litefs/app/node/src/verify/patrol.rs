@@ -24,6 +24,7 @@ const ROUND: Duration = Duration::from_secs(30);
 /// How long a busy piece is tried. The next round comes back to it.
 const PATIENCE: Duration = Duration::from_millis(100);
 
+#[expect(clippy::disallowed_methods, reason = "limits the rate")]
 pub(super) async fn run(store: Arc<Store>) {
     let mut unpaced_len = FIRST_LEN;
     loop {

@@ -299,6 +299,7 @@ impl Claim {
             let standstill = async {
                 let (count, mut seen) = (|| self.budget.state.lock().lasting_count, None);
                 while seen.replace(count()) != seen {
+                    #[expect(clippy::disallowed_methods, reason = "a time of observation")]
                     tokio::time::sleep(STANDSTILL).await;
                 }
             };

@@ -1,5 +1,7 @@
 //! The memory budget on a paused clock.
 
+#![expect(clippy::disallowed_methods, reason = "tests let time pass")]
+
 use tokio::io::ReadBuf;
 use tokio::time::timeout;
 

@@ -68,6 +68,7 @@ pub async fn serve<F: Future<Output = ()> + Send + 'static>(
     loop {
         let is_over = async {
             closing.cancelled().await;
+            #[expect(clippy::disallowed_methods, reason = "a grace period")]
             tokio::time::sleep(LAST_BYTES).await;
         };
         let (request, mut response) = tokio::select! {

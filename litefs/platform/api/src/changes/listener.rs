@@ -68,6 +68,7 @@ impl Listener {
     pub async fn next(&mut self) -> Option<Vec<Bytes>> {
         if std::mem::take(&mut self.has_fallen_behind) {
             let others = u32::try_from(self.subscription.backlog.listener_count() - 1);
+            #[expect(clippy::disallowed_methods, reason = "limits the rate")]
             tokio::time::sleep(REST_PER_LISTENER * others.unwrap_or(u32::MAX)).await;
         }
         loop {

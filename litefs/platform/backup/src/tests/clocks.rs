@@ -1,5 +1,7 @@
 //! The times of commits that were made under a wrong clock.
 
+#![expect(clippy::disallowed_methods, reason = "tests let time pass")]
+
 use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;

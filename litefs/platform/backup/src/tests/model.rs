@@ -1,5 +1,7 @@
 //! A primary whose databases are in memory, and a directory store that counts, fails and delays.
 
+#![expect(clippy::disallowed_methods, reason = "tests let time pass")]
+
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::path::Path;

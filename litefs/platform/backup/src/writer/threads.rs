@@ -31,6 +31,7 @@ pub(super) fn sleep(pause: Duration) {
     if !are_used() {
         return stepped::advance(pause);
     }
+    #[expect(clippy::disallowed_methods, reason = "the simulation replaces it")]
     std::thread::sleep(pause);
 }
 

@@ -1,5 +1,7 @@
 //! Entries with `background`.
 
+#![expect(clippy::disallowed_methods, reason = "tests let time pass")]
+
 use super::*;
 
 const STAYS: &str = "exec sleep 600";

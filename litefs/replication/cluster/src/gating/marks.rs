@@ -189,6 +189,7 @@ impl Marks {
                 if waiting.is_empty() {
                     break;
                 }
+                #[expect(clippy::disallowed_methods, reason = "backs off after a failure")]
                 std::thread::sleep(RETRY);
             }
         };

@@ -37,6 +37,7 @@ const RETRY: Duration = Duration::from_secs(1);
 const LONGEST_RETRY: Duration = Duration::from_secs(60);
 
 /// Runs until the process ends.
+#[expect(clippy::disallowed_methods, reason = "limits the rate")]
 pub(crate) async fn run(handoff: Arc<Handoff>) {
     let (mut said, mut pause) = (String::new(), RETRY);
     loop {
@@ -219,6 +220,7 @@ impl Handoff {
         let has_taken_over = async {
             let has_role = |overview: Overview| overview.is_primary && overview.epoch > epoch;
             while !self.peers.overview(&member.url).await.is_ok_and(has_role) {
+                #[expect(clippy::disallowed_methods, reason = "polls other nodes")]
                 tokio::time::sleep(LOOK).await;
             }
         };

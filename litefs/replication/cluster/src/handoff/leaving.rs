@@ -112,6 +112,7 @@ impl Handoff {
             {
                 return;
             }
+            #[expect(clippy::disallowed_methods, reason = "polls other nodes")]
             tokio::time::sleep(LOOK).await;
         }
     }

@@ -195,6 +195,7 @@ impl Handoff {
             }
         }
         // Programs go on writing while the new voter and the others connect to each other.
+        #[expect(clippy::disallowed_methods, reason = "a grace period")]
         tokio::time::sleep(self.peers.slack()).await;
         Ok(Some(review))
     }

@@ -70,6 +70,7 @@ async fn ask(election: &Election, programs: &PrimaryPrograms) -> anyhow::Result<
     let patience = HANDOFF + programs.handoff_delay();
     let handed = peers.handoff(&leader.url, me, patience).await;
     if handed.is_err() {
+        #[expect(clippy::disallowed_methods, reason = "backs off after a failure")]
         tokio::time::sleep(RETRY).await;
     }
     handed.map(|_| Answer::Coming)

@@ -120,6 +120,7 @@ impl Members {
                     () = litefs_base::clock::next_second() => {}
                 }
             }
+            #[expect(clippy::disallowed_methods, reason = "periodic work")]
             tokio::time::sleep_until(looked_at + LOOK).await;
         }
     }
@@ -471,6 +472,7 @@ impl Members {
         let asked = urls.into_iter().map(|url| async {
             let enough = async {
                 has_primary.cancelled().await;
+                #[expect(clippy::disallowed_methods, reason = "a grace period")]
                 tokio::time::sleep(OTHERS).await;
             };
             let overview = tokio::select! {

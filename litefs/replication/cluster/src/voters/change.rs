@@ -84,6 +84,7 @@ impl Voters {
                 "the voters stay unchanged: only {caught_up} of the other future voters have all \
                  commits on disk"
             );
+            #[expect(clippy::disallowed_methods, reason = "polls other nodes")]
             tokio::time::sleep(LOOK).await;
         }
     }

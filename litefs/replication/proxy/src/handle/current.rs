@@ -124,6 +124,7 @@ impl Proxy {
         let limit = self.config.max_lag.map_or(limit, |max| max.min(limit));
         let lag = || Duration::from_millis(self.node.health.lag_ms().unwrap_or(0).unsigned_abs());
         while lag() <= limit || self.confirm.is_primary_silent() {
+            #[expect(clippy::disallowed_methods, reason = "polls the lag")]
             tokio::time::sleep(DOUBT).await;
         }
     }
@@ -180,6 +181,7 @@ impl Proxy {
         let doubt = async {
             let mut pause = DOUBT;
             loop {
+                #[expect(clippy::disallowed_methods, reason = "polls other nodes")]
                 tokio::time::sleep(pause).await;
                 pause *= 2;
                 // What the primary does not have either comes to nobody.

@@ -211,6 +211,7 @@ impl Proxy {
                 self.nodes.probe(peer);
                 probe_at = Instant::now() + LAST_WORDS;
             }
+            #[expect(clippy::disallowed_methods, reason = "polls other nodes")]
             tokio::time::sleep(LOOK).await;
         }
         SendError::Broken("another node is primary now, and it does not answer".to_owned())
@@ -220,6 +221,7 @@ impl Proxy {
     async fn keep_probing(&self, peer: &Arc<Peer>) -> ! {
         let mut pause = FIRST_PROBE;
         loop {
+            #[expect(clippy::disallowed_methods, reason = "periodic work")]
             tokio::time::sleep(pause).await;
             self.nodes.probe(peer);
             pause = (2 * pause).min(RAREST_PROBE);
@@ -227,6 +229,7 @@ impl Proxy {
     }
 
     /// Ends once a node is silent. A read that may write cannot go elsewhere, so it waits longer.
+    #[expect(clippy::disallowed_methods, reason = "polls other nodes")]
     async fn silence(&self, peer: &Arc<Peer>, may_write: bool) {
         if may_write {
             tokio::time::sleep(self.config.timeouts.primary_redirect).await;

@@ -48,6 +48,7 @@ impl Proxy {
             {
                 return;
             }
+            #[expect(clippy::disallowed_methods, reason = "polls the program")]
             tokio::time::sleep((began.elapsed() / 50).clamp(RETRY, LONGEST_LOOK)).await;
         }
     }

@@ -217,6 +217,7 @@ impl Run {
         runtime.spawn(async move {
             let mut outcome = outcome;
             if outcome == Some(Outcome::Clean) {
+                #[expect(clippy::disallowed_methods, reason = "a time of observation")]
                 tokio::time::sleep(commits::tail(quiet)).await;
                 classifier
                     .positions

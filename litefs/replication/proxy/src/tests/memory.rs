@@ -1,5 +1,7 @@
 //! Tests what clients get from a node that is short of memory.
 
+#![expect(clippy::disallowed_methods, reason = "tests let time pass")]
+
 use super::*;
 use crate::fake::ALLOWED_LEN;
 use litefs_net::memory_budget::{Part, Use};

@@ -1,6 +1,8 @@
 //! The routes of docs/reference/http-api.md, checked by asking a server over real connections; and
 //! what becomes of open connections when trust changes.
 
+#![expect(clippy::disallowed_methods, reason = "tests let time pass")]
+
 use std::sync::Arc;
 use std::time::Duration;
 

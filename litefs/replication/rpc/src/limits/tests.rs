@@ -1,5 +1,7 @@
 //! The limits on a paused clock. `tests/it/limits.rs` has them on a whole node.
 
+#![expect(clippy::disallowed_methods, reason = "tests let time pass")]
+
 use std::convert::Infallible;
 use std::time::Duration;
 

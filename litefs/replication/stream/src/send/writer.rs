@@ -191,6 +191,7 @@ impl Writer {
         loop {
             let (is_idle, now) = (self.round()?, Instant::now());
             if let Some(pause) = self.pace.pause(Instant::now()) {
+                #[expect(clippy::disallowed_methods, reason = "limits the rate")]
                 std::thread::sleep(pause);
             }
             let is_there = if is_idle {
@@ -354,6 +355,7 @@ impl Writer {
             if !source.may_resume(self.epoch) || now >= deadline {
                 return Err(closed("this node's epoch as primary has ended"));
             }
+            #[expect(clippy::disallowed_methods, reason = "polls the lease")]
             std::thread::sleep(RESUME_POLL);
         }
     }

@@ -162,6 +162,7 @@ impl Damage {
             is_early && !damage.pages.is_empty()
         };
         while is_awaited() {
+            #[expect(clippy::disallowed_methods, reason = "this state has no signal")]
             std::thread::sleep(POLL);
         }
         let path = &self.files.paths.main;

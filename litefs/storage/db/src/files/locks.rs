@@ -36,6 +36,7 @@ pub(crate) fn keep_readers_out(main: &OfdLocks<'_>) -> std::io::Result<bool> {
             main.unlock(db::PENDING)?;
             return Ok(false);
         }
+        #[expect(clippy::disallowed_methods, reason = "polls SQLite's locks")]
         std::thread::sleep(LOCK_POLL);
     }
     Ok(true)

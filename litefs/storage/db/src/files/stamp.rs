@@ -95,6 +95,7 @@ impl DbFiles {
         let is_settled = |stamp: Stamp| stamp.is_settled(self.node.has_passthrough());
         let began = std::time::Instant::now();
         while !self.stamp().is_none_or(is_settled) && began.elapsed() < COARSE_TICK {
+            #[expect(clippy::disallowed_methods, reason = "outwaits a clock")]
             std::thread::sleep(COARSE_TICK / 4);
         }
     }

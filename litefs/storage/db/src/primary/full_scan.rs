@@ -306,6 +306,7 @@ impl Primary<'_> {
             if self.status.has_uncaptured_writes() || Instant::now() >= until {
                 return Ok(false);
             }
+            #[expect(clippy::disallowed_methods, reason = "polls SQLite's locks")]
             std::thread::sleep(COARSE_TICK);
         }
         Ok(true)

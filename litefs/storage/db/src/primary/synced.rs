@@ -90,6 +90,7 @@ impl Primary<'_> {
                 // The stamp would not show the next write, so no later scan can rely on it.
                 return self.capture_at_sync();
             }
+            #[expect(clippy::disallowed_methods, reason = "outwaits a clock")]
             std::thread::sleep(TICK_POLL);
         }
         self.programs.syncs.lock().end(stamp, None);

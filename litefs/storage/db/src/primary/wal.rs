@@ -68,6 +68,7 @@ impl Primary<'_> {
     pub fn capture_returned_commits(&self) -> Result<(), DbError> {
         let began = Instant::now();
         while !self.try_capture_wal()? && began.elapsed() < HEADER_PATIENCE {
+            #[expect(clippy::disallowed_methods, reason = "polls the wal-index")]
             std::thread::sleep(HEADER_PACE.max(began.elapsed() / 8));
         }
         Ok(())

@@ -161,6 +161,7 @@ impl ReplicaFile {
             if done.is_some() || waited >= patience {
                 return io::Result::Ok(done);
             }
+            #[expect(clippy::disallowed_methods, reason = "polls SQLite's locks")]
             std::thread::sleep(POLL);
         };
         let done = wait();

@@ -267,6 +267,7 @@ impl IncomingSnapshot {
             if all.map_err(DbError::io("lock", &self.db.paths.shm))? || Instant::now() > until {
                 return Ok(());
             }
+            #[expect(clippy::disallowed_methods, reason = "polls SQLite's locks")]
             std::thread::sleep(READERS_PAUSE);
         }
     }

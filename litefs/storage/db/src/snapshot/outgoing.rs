@@ -287,6 +287,7 @@ impl OutgoingSnapshot {
                 break;
             }
             // Wait for a transaction in a rollback mode to end.
+            #[expect(clippy::disallowed_methods, reason = "polls SQLite's locks")]
             std::thread::sleep(CORRECTION_PAUSE);
         }
         self.db

@@ -212,6 +212,7 @@ impl WriteAccess<'_> {
         let index = invalidator.and_then(|inv| inv.file(&names[2]));
         files.iter().for_each(|file| file.cut_off(true));
         // After this, no new transaction can begin, and earlier requests are answered.
+        #[expect(clippy::disallowed_methods, reason = "outwaits the kernel's cache")]
         std::thread::sleep(2 * litefs_fuse::KEEP_FILE_ATTRIBUTES);
         let replaced = (self.files.write_back())
             .and_then(|()| self.bring_back_wal(end_writes))

@@ -83,6 +83,7 @@ impl WriteAccess<'_> {
                 Try::Blocked(why) if Instant::now() >= deadline => {
                     return Err(self.files.busy(why));
                 }
+                #[expect(clippy::disallowed_methods, reason = "polls SQLite's locks")]
                 Try::Blocked(_) => std::thread::sleep(POLL),
             }
         }

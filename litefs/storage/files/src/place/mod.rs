@@ -91,6 +91,7 @@ pub(crate) fn run(files: &Files) {
                     "cannot place files, so later rows wait; trying again"
                 );
             }
+            #[expect(clippy::disallowed_methods, reason = "backs off after a failure")]
             std::thread::sleep(FAILURE_PAUSE);
         }
     }

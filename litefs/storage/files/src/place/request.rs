@@ -38,6 +38,7 @@ impl Files {
                 (Instant::now() < until)
                     .then_some(())
                     .ok_or(Error::Changed)?;
+                #[expect(clippy::disallowed_methods, reason = "backs off after a failure")]
                 std::thread::sleep(PAUSE);
             }
         });

@@ -70,6 +70,7 @@ impl Follower<'_> {
         let (mut free, mut since) = (u64::MAX, Instant::now());
         while pos() == before && since.elapsed() < SNAPSHOT_PATIENCE {
             files.check_is_running()?;
+            #[expect(clippy::disallowed_methods, reason = "polls the free space")]
             std::thread::sleep(LOOK);
             if let Some(less) = room().map(|it| it.free_bytes >> 20).filter(|it| *it < free) {
                 (free, since) = (less, Instant::now());

@@ -220,6 +220,7 @@ impl Watcher {
         };
         // Closing the descriptor releases the locks.
         if taken {
+            #[expect(clippy::disallowed_methods, reason = "outwaits a clock")]
             std::thread::sleep(COARSE_TICK); // a stamp counts only once it is this old
             db.primary().capture_untraced(Some(&|| true))
         } else {
