@@ -65,8 +65,7 @@ def run_all(results: Results, has_rust: bool, is_nightly: bool) -> None:
         beside = NIGHTLY_BESIDE
         last = [name for name in PARTS if name not in ["rust", *beside]]
     else:
-        # `examples` calls Cargo, which would wait for the lock that Clippy holds.
-        beside, first, last = BESIDE, first + IN_TURN, ["examples"]
+        beside, first, last = BESIDE, first + IN_TURN, []
     with scratch() as top:
         saved = top / ", ".join(beside)
         flags = ["--no-build", "--save", str(saved), *(["--nightly"] if is_nightly else [])]

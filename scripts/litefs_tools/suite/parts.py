@@ -9,7 +9,7 @@ from litefs_tools.harness.checks import why_no_mount
 
 from .jobs import foreground, path_from, together
 from .results import Results
-from .rust import NEEDS_NPM, TARGETS, nextest
+from .rust import TARGETS, nextest
 
 LITEFS = "target/debug/litefs"
 CHAOS_SUITE = "target/debug/litefs-jepsen"
@@ -33,10 +33,6 @@ class Run:
     def add(self, outcome: str, name: str) -> None:
         self.results.add(outcome, self.part, name)
 
-    def rust_tests(self, filterset: str) -> None:
-        ignored = "all" if self.is_nightly else "default"
-        nextest(self.results, self.part, *TARGETS, f"--run-ignored={ignored}", "-E", filterset)
-
 
 Part = Callable[[Run], None]
 PARTS: dict[str, Part] = {}
@@ -50,14 +46,9 @@ def part(body: Part) -> Part:
 
 @part
 def rust(run: Run) -> None:
-    """The Rust tests that need no npm, with real mounts and nodes."""
-    run.rust_tests(f"not ({NEEDS_NPM})")
-
-
-@part
-def examples(run: Run) -> None:
-    """The Rust tests of examples/apps that need npm's packages."""
-    run.rust_tests(NEEDS_NPM)
+    """The Rust tests, with real mounts and nodes. Only one of the night needs npm."""
+    ignored = "all" if run.is_nightly else "default"
+    nextest(run.results, run.part, *TARGETS, f"--run-ignored={ignored}")
 
 
 @part

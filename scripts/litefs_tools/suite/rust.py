@@ -17,8 +17,6 @@ from .results import Results
 TARGETS = ("--workspace", "--lib", "--bins", "--tests")
 # The programs of the parts `instructions` and `sqlite`.
 EXAMPLES = ("--example", "hot_paths", "--example", "rebuild")
-# These tests need target/tools/apps/node, which npm installs.
-NEEDS_NPM = "binary(=it) & test(/^apps::.*_in_node_/)"
 # If more tests skip for one reason, the report gives only their number.
 MOST_NAMED_SKIPS = 5
 
