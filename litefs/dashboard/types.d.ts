@@ -1,4 +1,4 @@
-// The responses that the page reads. litefs/replication/api describes each field.
+// The responses that the page reads. litefs/platform/api describes each field.
 
 export type Health = "healthy" | "degraded" | "down";
 export type Role = "local" | "read" | "write" | "admin";

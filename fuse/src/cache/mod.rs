@@ -1,7 +1,7 @@
 //! The kernel's writeback cache, which serves files where there is no passthrough (adr/0014).
 //!
 //! A program's `write` only changes the kernel's page cache. The backing file follows at a sync, at
-//! a close, and otherwise within [`upkeep::WRITE_BACK_EVERY`]. The kernel also keeps the length and
+//! a close, and otherwise within [`maintenance::WRITE_BACK_EVERY`]. The kernel also keeps the length and
 //! the times of each file, and ignores those of the backing file (`fuse_get_cache_mask` in
 //! fs/fuse/inode.c). The daemon therefore *follows* such a file: it keeps a descriptor of its own
 //! in the mount.

@@ -1,4 +1,4 @@
-//! Small parts that every other crate of litefs may use. They know none of those crates.
+//! Small parts that all layers above `formats` may use: names, clocks, timeouts, and [`wait`].
 
 pub mod cache_note;
 mod cgroup;

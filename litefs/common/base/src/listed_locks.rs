@@ -1,7 +1,7 @@
 //! Reads the kernel's list of file locks (proc_locks(5)).
 //!
 //! The list is read in pieces, and may skip a line while other processes unlock. The guard has its
-//! own reader in `cut-off`, because it must not allocate.
+//! own reader in `writer-fencing`, because it must not allocate.
 
 use std::fs::Metadata;
 use std::os::unix::fs::MetadataExt;

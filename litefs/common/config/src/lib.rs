@@ -7,7 +7,7 @@
 //! in `resolved.rs`; every key is listed once in `keys.rs`, which also names the nearest known key
 //! when a file has an unknown one. Only [`load`] touches the disk.
 //!
-//! This crate knows `base`, and the types of settings in `values`.
+//! This crate knows `base`, and the types of settings in `types`.
 
 mod addr;
 mod aliases;

@@ -3,7 +3,7 @@
 //! ```text
 //! Pool, send_once ─▶ Dialer ══ TCP, TLS or Unix socket ══▶ Clients ─▶ admit ─▶ api::Server
 //! ```
-//! This module finds out what is at the other end. `api::access` decides what that end may do.
+//! This module finds out what is at the other end. `rpc::access` decides what that end may do.
 //!
 //! This crate knows `security`, but no route and no database.
 

@@ -6,7 +6,7 @@
 //! Raft ─▶ removed nodes ─────────────────────────────────┘
 //! ```
 //! All three change while the node runs, and a change reaches open connections. `net` makes the
-//! handshakes, and `api::access` judges requests. docs/operate/security.md says what is protected.
+//! handshakes, and `rpc::access` judges requests. docs/operate/security.md says what is protected.
 //!
 //! This crate knows `config`, but no connection.
 

@@ -5,7 +5,7 @@
 //! A node with a static lease uses only `ports`, `roles` and `primary_programs`. `tasks` lists the
 //! parts of a node that elects its primary.
 //!
-//! This crate knows `api`, `mount` and the parts below them, but not the proxy.
+//! This crate knows `rpc`, `mount` and the parts below them, but not the proxy.
 
 #![allow(missing_docs, reason = "only other parts of litefs use this crate")]
 

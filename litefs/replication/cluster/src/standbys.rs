@@ -1,4 +1,4 @@
-//! Keeps a standby connection to each other voter (`api::standby`), and begins streams on them.
+//! Keeps a standby connection to each other voter (`rpc::standby`), and begins streams on them.
 
 use std::collections::HashMap;
 use std::sync::Arc;

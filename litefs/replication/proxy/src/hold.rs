@@ -7,7 +7,7 @@
 //! (INV-GATE-3 in `db::gating`). The proxy reads ahead meanwhile. Otherwise a download would move
 //! one frame in each round trip.
 //!
-//! Output for a far voter leaves as soon as it has its mark, and waits there (`api::early`).
+//! Output for a far voter leaves as soon as it has its mark, and waits there (`rpc::early`).
 
 use std::collections::VecDeque;
 use std::future::poll_fn;

@@ -104,7 +104,7 @@ pub(super) struct Via {
     pub(super) detour: Option<Detour>,
     /// The primary has been asked in place of this node's program.
     pub(super) had_detour: bool,
-    /// The node that has forwarded it can hold the response (`api::early`).
+    /// The node that has forwarded it can hold the response (`rpc::early`).
     pub(super) can_hold: bool,
 }
 

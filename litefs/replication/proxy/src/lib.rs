@@ -2,18 +2,18 @@
 //!
 //! ```text
 //! client ─▶ server ─▶ inbound ─▶ handle ─┬─▶ program
-//!             ▲                          └─▶ primary's node: api ─▶ handle
+//!             ▲                          └─▶ primary's node: rpc ─▶ handle
 //!             └──────── upgrade ◀── answer + position ◀──────────┘
 //! ```
 //! `rules` gives a request its place, by what `learning` knows of its page.
-//! `token` and `level` say how fresh a read must be, and `positions`
+//! `token` and the consistency level say how fresh a read must be, and `positions`
 //! and `freshness` wait until it is.
 //!
 //! A client carries the positions that it has seen in a cookie or a header ([`token`]). A read
 //! waits for those positions, or goes to the primary. `/v1/wait` offers the same wait to clients
 //! that do not speak HTTP to the program. See docs/develop/proxy.md.
 //!
-//! This crate knows `api` and `net`, but no database. It reaches the node only through `port`.
+//! This crate knows `rpc` and `net`, but no database. It reaches the node only through `port`.
 
 mod activity;
 mod answer;

@@ -43,7 +43,7 @@ const FILES_LOOK: Duration = Duration::from_millis(250);
 /// A connection that is being made.
 pub type Dialing<'a> = Pin<Box<dyn Future<Output = Result<Conn, DialError>> + Send + 'a>>;
 
-/// Makes connections to a primary, up to the point where frames flow. `api::stream` has the real
+/// Makes connections to a primary, up to the point where frames flow. `rpc::stream` has the real
 /// one.
 pub trait Dial: Send + Sync + 'static {
     /// Connects to the node with this address.

@@ -1,4 +1,4 @@
-//! The steps from an election to open writes. They follow `decide` of the daemon.
+//! The steps from an election to open writes. They follow `protocol` of the daemon.
 
 use crate::history::{End, History};
 use crate::mutant::Mutant;

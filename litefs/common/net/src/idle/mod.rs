@@ -9,7 +9,7 @@
 //! | an event stream | after the head of its response | without hyper |
 //! | a WebSocket | by its upgrade | without hyper |
 //!
-//! The other end sees none of this. `client` has the end that asks, and `api::idle` the other one.
+//! The other end sees none of this. `client` has the end that asks, and `rpc::idle` the other one.
 
 mod chunks;
 mod client;

@@ -1,6 +1,6 @@
 //! One database carries ordinary files, and each commit to another one names its newest file.
 //!
-//! The steps mirror `After` in `replication`. A replica of the model does not wait for files: it
+//! The steps mirror `After` in `stream`. A replica of the model does not wait for files: it
 //! refuses the rows, and they come again.
 
 use litefs_ltx::Pos;

@@ -6,7 +6,7 @@
 //!                   │         └─▶ store, syncs: logs with a synced part
 //!                   └─▶ invariants, after each step
 //! ```
-//! The shipped code in [`decide`](super::decide) makes the decisions, and orders the steps of a
+//! The shipped code in this crate makes the decisions, and orders the steps of a
 //! takeover and of a fence. Streams, commits, handoffs, files and HTTP are modelled as steps.
 //! Between any two steps a node can stop, lose its network, or die.
 //!

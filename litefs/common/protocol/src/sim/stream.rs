@@ -1,5 +1,5 @@
 //! Streams from a primary to its replicas, and from a fenced node to the winner of an election. The
-//! steps follow `replication` and `ports`.
+//! steps follow `stream` and `ports`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,7 +21,7 @@ use litefs_base::DbName;
 const BATCH: usize = 3;
 /// How often a replica is told that it has all.
 const BEAT: Us = 100 * MS;
-/// How long a `Hello` on a standby connection waits for writes to open (`api::standby`).
+/// How long a `Hello` on a standby connection waits for writes to open (`rpc::standby`).
 const OPENING: Us = 3_000 * MS;
 /// How long a stream waits for its sender's lease to come back.
 const SILENCE: Us = 5_000 * MS;
