@@ -2,14 +2,22 @@
 
 It needs what `make e2e PART=dashboard` needs, and the packages of the examples (`make tools`).
 It prints how long an edit takes. The last line is "N passed, N failed, N skipped".
+
+The README's picture is from `--dashboard FILE --durability gated`, with the layout
+`--regions fra,lhr,ams,iad,sin,syd --set backup.url=file:///DIR`.
 """
 
 import argparse
 import base64
 import contextlib
+import json
+import random
 import re
 import statistics
+import time
+import urllib.request
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -25,6 +33,7 @@ PYTHON = TOP / "target/tools/apps/python/bin/python"
 REGIONS = "--regions cdg,lhr,ams --followers iad,sin,syd"
 MARKUP = "<img src=x onerror=alert(1)>"
 EDIT_COUNT = 30
+CHART_SECONDS = 90
 
 
 @dataclass
@@ -137,6 +146,32 @@ def take_picture(board: Board, path: Path) -> None:
     pages[0].screenshot(path=path)
 
 
+def visit(region: str, address: str, until: float) -> None:
+    """Loads the page, and now and then writes a card."""
+    client = urllib.request.build_opener(
+        urllib.request.ProxyHandler({}), urllib.request.HTTPCookieProcessor()
+    )
+    card = json.dumps({"text": "Hello", "x": 0, "y": 0, "region": region, "sent_ms": 0}).encode()
+    while time.monotonic() < until:
+        put = urllib.request.Request(f"{address}/cards/{random.randrange(999)}", card, method="PUT")
+        with client.open(put if random.random() < 0.1 else address, timeout=30) as response:
+            response.read()
+        time.sleep(random.uniform(0, 0.5))
+
+
+def take_picture_of_dashboard(board: Board, path: Path) -> None:
+    """Shows the dashboard while each region has a visitor."""
+    page = board.london.context.browser.new_page(viewport={"width": 1280, "height": 1242})
+    page.goto(re.findall(r"(?i)dashboard\b.*?(http://\S+)", board.dev.said())[0])
+    until = time.monotonic() + CHART_SECONDS + 5
+    with ThreadPoolExecutor(len(board.addresses)) as pool:
+        visits = [pool.submit(visit, *entry, until) for entry in board.addresses.items()]
+        page.wait_for_timeout(CHART_SECONDS * 1000)
+        page.screenshot(path=path)
+    for ended in visits:
+        ended.result()
+
+
 @contextlib.contextmanager
 def start(litefs: Path, regions: str, durability: str) -> Iterator[Board]:
     from playwright.sync_api import sync_playwright
@@ -170,7 +205,8 @@ def main() -> int:
     parser.add_argument("litefs", type=Path, metavar="LITEFS_BINARY")
     parser.add_argument("--durability", default="quorum", help="async leaves out the kill")
     parser.add_argument("--layout", default=REGIONS, help="the regions, as flags of `litefs dev`")
-    parser.add_argument("--picture", type=Path, help="only take the README's picture")
+    parser.add_argument("--picture", type=Path, help="only take a picture of the board")
+    parser.add_argument("--dashboard", type=Path, help="only take a picture of its dashboard")
     args = parser.parse_args()
     if reason := why_no_mount() or why_skipped():
         return skip_all(reason)
@@ -186,6 +222,9 @@ def main() -> int:
     with start(args.litefs.resolve(), args.layout, args.durability) as board:
         if args.picture:
             take_picture(board, args.picture)
+            return 0
+        if args.dashboard:
+            take_picture_of_dashboard(board, args.dashboard)
             return 0
         outcomes.check_each(checks, board)
     return outcomes.finish()

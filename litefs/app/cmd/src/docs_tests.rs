@@ -29,6 +29,9 @@ fn pages() -> Vec<Page> {
         "CHANGELOG.md",
         "CONTRIBUTING.md",
         "jepsen/README.md",
+        "litefs/README.md",
+        "scripts/README.md",
+        "benches/README.md",
     ]
     .map(PathBuf::from)
     .into();
