@@ -166,9 +166,8 @@ impl Api {
         let what = || format!("import {name}");
         let sqlite = |error| match sqlite_error(what(), error) {
             NodeError::Locked { .. } if self.ports.primary_epoch() != Some(epoch) => {
-                NodeError::NotPrimary {
-                    primary: self.ports.lag.primary_hostname(),
-                }
+                let what = format!("the primary changed while it waited for the lock of {name}");
+                NodeError::conflict(what, "try again")
             }
             error => error,
         };

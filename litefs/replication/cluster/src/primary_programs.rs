@@ -58,7 +58,8 @@ pub struct PrimaryPrograms {
     job_grace: Duration,
     /// Until when a deploy has the proxy hold new requests. A leaf lock.
     paused_until: parking_lot::Mutex<Option<Instant>>,
-    resumed: Signal,
+    /// Is notified when a deploy ends its pause early.
+    pub resumed: Signal,
     /// Each writing request has a receiver of the channel that was here at its start. A leaf lock.
     writes: parking_lot::Mutex<watch::Sender<()>>,
     /// The same for the primary's local pages.

@@ -69,6 +69,7 @@ use super::token::Token;
 use super::{cookies, cors, grpc, requests, sessions, spans, upgrade};
 use litefs_base::DbName;
 use litefs_base::timeouts::TARGET_PATIENCE;
+use litefs_base::wait::RECHECK;
 use litefs_config::{self as config, Consistency, Redirect};
 use litefs_net::as_last;
 use litefs_traces as traces;
@@ -86,7 +87,6 @@ const UNKNOWN: Duration = Duration::from_millis(200);
 /// How long a node that was elected holds a forwarded request until it takes writes, and how often
 /// it looks. A refusal would cost the request another round trip.
 const TAKEOVER: Duration = Duration::from_secs(2);
-const TAKEOVER_PACE: Duration = Duration::from_millis(5);
 
 /// The proxy of a node.
 pub(super) struct Proxy {
@@ -266,12 +266,13 @@ impl Proxy {
             return bad_request(&why);
         }
         self.route(&mut inbound, true);
-        while self.node.cluster.primary() != Primary::Here
-            && self.node.cluster.is_taking_over()
-            && inbound.started.elapsed() < TAKEOVER
-        {
-            #[expect(clippy::disallowed_methods, reason = "this state has no signal")]
-            tokio::time::sleep(TAKEOVER_PACE).await;
+        let cluster = &self.node.cluster;
+        let is_elected = || cluster.primary() != Primary::Here && cluster.is_taking_over();
+        while is_elected() && inbound.started.elapsed() < TAKEOVER {
+            let changed = cluster.primary_changed();
+            if is_elected() {
+                let _ = tokio::time::timeout(RECHECK, changed).await;
+            }
         }
         let deadline = Instant::now() + self.config.timeouts.wait;
         let is_for_home = inbound.via.detour == Some(Detour::Home) && self.is_home(&inbound);

@@ -551,6 +551,7 @@ impl Borrower {
         match db.write_access().revoke_writes(REVOKE_TRY) {
             Ok(()) => {
                 db.write_access().loan_ended();
+                self.node.hub.changed.notify();
                 self.returned.notify();
                 true
             }

@@ -54,8 +54,8 @@ pub struct Lender {
     runtime: Handle,
     /// Order: after `taking`, before `Locks::open`. The mount takes it, so it is held for no I/O.
     pub(super) state: Mutex<Lending>,
-    /// Is notified when a database is back, or has not left after all.
-    pub(super) returned: Signal,
+    /// Is notified when a loan begins, ends, or does not begin after all.
+    pub(super) loans_changed: Signal,
     /// Is notified when a request or a borrower that was ahead of other borrowers has gone.
     pub(super) queue_moved: Signal,
     /// A thread holds the read lock until a forwarded commit is logged, so `recall` can wait for
@@ -80,7 +80,7 @@ impl Lender {
             leased_epoch,
             runtime: Handle::current(),
             state: Mutex::default(),
-            returned: Signal::default(),
+            loans_changed: Signal::default(),
             queue_moved: Signal::default(),
             taking: RwLock::default(),
             locks: Arc::default(),
@@ -109,7 +109,7 @@ impl Lender {
     /// Returns whether all are back.
     pub(crate) fn ask_back(&self, patience: Duration) -> bool {
         let are_back = || self.state.lock().want_all(Instant::now());
-        Wait::on([&self.returned])
+        Wait::on([&self.loans_changed])
             .within(patience)
             .block_until(are_back)
             .is_ok()
@@ -123,7 +123,7 @@ impl Lender {
             self.locks.returned(&name);
             tracing::warn!(db = %name, loan = id, "ending a loan, because this node stops being the primary");
         }
-        self.returned.notify();
+        self.loans_changed.notify();
     }
 
     /// Ends all loans, and gives the databases back to programs here. Blocks.
@@ -139,7 +139,7 @@ impl Lender {
     /// Waits until a database is back that a program here wants to write, or its loan is overdue.
     /// Returns whether it had to wait.
     pub(super) fn wait_for(&self, db: &Db) -> bool {
-        let (mut wait, mut has_waited) = (Wait::on([&self.returned]).within(OVERDUE), false);
+        let (mut wait, mut has_waited) = (Wait::on([&self.loans_changed]).within(OVERDUE), false);
         // The loan ends after litefs has released SQLite's locks.
         while self.writer_waits(db.name()) == Some(true) && wait.block().is_ok() {
             has_waited = true;
@@ -198,11 +198,12 @@ impl Lender {
         let (name, pos, now) = (db.name(), db.pos(), Instant::now());
         if revoked.is_ok() && self.state.lock().revoked(name, id, now) {
             tracing::info!(db = %name, loan = id, %pos, "lent to another node");
+            self.loans_changed.notify(); // a request that waits asks the database back
             self.watch(name.clone(), id.to_owned());
             return Ok(true);
         }
         self.state.lock().not_revoked(name, pos, now);
-        self.returned.notify();
+        self.loans_changed.notify();
         match revoked {
             Ok(()) | Err(DbError::Locked { .. }) => Ok(false),
             Err(error) => {
@@ -277,9 +278,10 @@ impl Lender {
         let begin = Instant::now();
         self.state.lock().borrower_arrives(name, id, begin);
         let signals = [
-            &self.returned,
+            &self.loans_changed,
             &self.queue_moved,
             &self.locks.changed,
+            &self.roles.programs.resumed,
             &self.node.hub.changed,
             &self.node.hooks.role_changed,
         ];
@@ -376,7 +378,7 @@ impl Lender {
         }
         self.locks.returned(name);
         drop(state);
-        self.returned.notify();
+        self.loans_changed.notify();
         tracing::info!(db = %name, loan = id, %pos, "taken back from another node");
         if is_undecided(node, &db) {
             node.role.has_doubts.store(true, Ordering::Release); // skipped while lent

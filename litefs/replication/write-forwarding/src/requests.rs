@@ -32,11 +32,13 @@ impl Borrower {
         let prepared = Prepared { lender, ticket };
         async move {
             let Lender {
-                state, returned, ..
+                state,
+                loans_changed,
+                ..
             } = &*prepared.lender;
             let has_begun = || state.lock().try_begin_request(ticket, Instant::now());
             // `Lending` has the deadline: an overdue loan holds no request.
-            let _ = Wait::on([returned]).until(has_begun).await;
+            let _ = Wait::on([loans_changed]).until(has_begun).await;
             prepared
         }
     }

@@ -150,6 +150,7 @@ impl Gate {
     /// Notes that a majority has a position of the primary of an epoch.
     pub fn tell(&self, epoch: u64, pos: Pos) {
         self.change(|known| known.tell(epoch, pos));
+        self.gates().news.changed.notify();
     }
 
     /// Confirms on the primary of an epoch. `newest` gets a test for the positions of this history,
@@ -177,6 +178,7 @@ impl Gate {
     pub fn take_offer(&self, epoch: u64, offer: Pos, durable: Pos) -> Option<Txid> {
         let mut taken = None;
         self.change(|known| taken = known.take_offer(epoch, offer, durable));
+        self.gates().news.changed.notify();
         taken
     }
 

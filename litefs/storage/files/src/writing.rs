@@ -1,5 +1,6 @@
 //! Commits to the hidden database: on the primary, or on a replica that borrows it.
 
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use litefs_ltx::Txid;
@@ -8,6 +9,7 @@ use crate::Files;
 use crate::batch::Coming;
 use crate::error::{Error, Result};
 use crate::sql::Session;
+use litefs_base::wait::Wait;
 use litefs_db::{Db, DbError};
 
 /// How long a change waits while the table stands still. Its program cannot be interrupted.
@@ -162,10 +164,8 @@ impl<'a> Writer<'a> {
                     Some(Err(error)) if may_doubt && error.is_io() && doubts.next().is_some() => {
                         until = until.max(Instant::now() + PATIENCE);
                         // That has ended the loan. Until it is closed, each further try would fail.
-                        let began = Instant::now();
-                        while db.is_borrowed() && began.elapsed() < PATIENCE / 10 {
-                            std::thread::sleep(POLL);
-                        }
+                        let wait = Wait::on([&files.node.hub.changed]).within(PATIENCE / 10);
+                        let _ = wait.block_until(|| !db.is_borrowed());
                     }
                     Some(result) => return result,
                     None => {}
@@ -198,17 +198,12 @@ impl<'a> Writer<'a> {
         let (db, until) = (self.files.store.files_db(), Instant::now() + PATIENCE);
         let is_ahead =
             |db: &Db| db.gate().confirmed().is_some_and(|it| it < txid) && db.pos().txid >= txid;
-        while db.as_deref().is_some_and(is_ahead)
-            && !self
-                .files
-                .store
-                .is_withheld
-                .load(std::sync::atomic::Ordering::Acquire)
-            && Instant::now() < until
-            && self.files.check_is_running().is_ok()
-        {
-            #[expect(clippy::disallowed_methods, reason = "this state has no signal")]
-            std::thread::sleep(POLL);
-        }
+        let _ = Wait::on([&self.files.node.gates().news.changed])
+            .by(until)
+            .block_until(|| {
+                !db.as_deref().is_some_and(is_ahead)
+                    || self.files.store.is_withheld.load(Ordering::Acquire)
+                    || self.files.check_is_running().is_err()
+            });
     }
 }

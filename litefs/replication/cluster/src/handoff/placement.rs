@@ -140,6 +140,7 @@ async fn carry_out(handoff: &Arc<Handoff>, to: Move) -> anyhow::Result<bool> {
     handoff.roles.stops_lending.store(true, Ordering::Release);
     let moved = move_unless_lent(handoff, to, &member.hostname).await;
     (handoff.roles.stops_lending).store(false, Ordering::Release);
+    handoff.node.hooks.role_changed.notify(); // borrowers wait for the outcome
     moved.map(|()| true)
 }
 

@@ -64,7 +64,10 @@ async fn ask(election: &Election, programs: &PrimaryPrograms) -> anyhow::Result<
     if id == me {
         return Ok(Answer::Coming);
     }
-    if peers.overview(&leader.url).await?.is_in_setup {
+    let overview = peers.overview(&leader.url).await?;
+    // A leader that is still taking over would refuse, and that costs the long pause.
+    anyhow::ensure!(overview.is_primary, "the next primary takes no writes yet");
+    if overview.is_in_setup {
         return Ok(Answer::InSetup);
     }
     let patience = HANDOFF + programs.handoff_delay();

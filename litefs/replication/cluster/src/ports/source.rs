@@ -381,7 +381,7 @@ impl SnapshotReader for Reader {
             })
         };
         while is_undecided() && Instant::now() < until {
-            #[expect(clippy::disallowed_methods, reason = "this state has no signal")]
+            #[expect(clippy::disallowed_methods, reason = "polls the acknowledgements")]
             std::thread::sleep(Duration::from_millis(1));
         }
         Ok(end)

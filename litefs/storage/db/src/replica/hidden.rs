@@ -318,6 +318,8 @@ impl Replica<'_> {
         if self.node.is_primary() {
             // Replicas get the commit from the log.
             self.node.hub.publish(self.name);
+        } else {
+            self.node.hub.changed.notify();
         }
     }
 }
