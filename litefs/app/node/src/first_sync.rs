@@ -23,7 +23,7 @@ const PATIENT_LOOKS: u32 = 20;
 const FIRST_WORD: Duration = Duration::from_secs(4);
 const REPEAT: Duration = Duration::from_secs(30);
 
-struct Wait {
+struct FirstSync {
     ports: Arc<Ports>,
     election: Option<Arc<Election>>,
     /// The address of a fixed primary.
@@ -33,7 +33,7 @@ struct Wait {
 
 /// Returns when the programs may start. A task goes on until the node has caught up.
 pub(super) async fn until_programs_may_start(config: &Resolved, joined: &Joined) {
-    let wait = Wait {
+    let wait = FirstSync {
         ports: joined.roles.ports.clone(),
         election: joined.election(),
         files: joined.files(),
@@ -49,7 +49,7 @@ pub(super) async fn until_programs_may_start(config: &Resolved, joined: &Joined)
     super::files::until_placed(joined.files()).await;
 }
 
-impl Wait {
+impl FirstSync {
     async fn run(self, start: oneshot::Sender<()>) {
         let (mut start, mut ready) = (Some(start), self.ports.ready.subscribe());
         let giving_up = async {

@@ -8,7 +8,7 @@ use litefs_api::status::{LeaseLength, NodeFacts, NodeRole, NodeRow, Status};
 use litefs_api::verdict::Problem;
 use litefs_base::clock::millis;
 use litefs_base::complaint::Complaint;
-use litefs_cluster::attendance::Attendance;
+use litefs_cluster::attendance::VoterAttendance;
 use litefs_cluster::election::Election;
 use litefs_cluster::ports::Ports;
 use litefs_cluster::tasks::Elected;
@@ -53,7 +53,7 @@ pub(super) async fn run(elected: Arc<Elected>, ports: Arc<Ports>) {
     let mut is_observed = false;
     loop {
         litefs_base::clock::next_second().await;
-        let attendance = Attendance::of(&elected).await;
+        let attendance = VoterAttendance::of(&elected).await;
         let found = verdict(&status(election, &attendance)).problems;
         two.look(&found, "two-voters", PASSING + election.peers.slack() * 4);
         waiting.look(&found, "without-vote", JOINING);
@@ -76,7 +76,7 @@ pub(super) async fn run(elected: Arc<Elected>, ports: Arc<Ports>) {
 }
 
 /// Describes the voters and the candidates in the form that the verdict reads.
-fn status(election: &Election, attendance: &Attendance) -> Status {
+fn status(election: &Election, attendance: &VoterAttendance) -> Status {
     let lease = LeaseLength {
         ms: millis(election.cluster.timing().lease),
         needed_ms: election.cluster.needed_ttl().map(millis),

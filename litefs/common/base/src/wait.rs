@@ -46,7 +46,7 @@ impl Signal {
 }
 
 /// The role without which a wait is useless.
-pub struct Role<'a> {
+pub struct HeldRole<'a> {
     /// Is notified when the role may have ended.
     pub changed: &'a Signal,
     /// Returns whether the node still has the role.
@@ -68,7 +68,7 @@ pub enum WaitError {
 #[must_use]
 pub struct Wait<'a, const N: usize> {
     signals: [&'a Signal; N],
-    role: Option<Role<'a>>,
+    role: Option<HeldRole<'a>>,
     /// The sum of the signals' counts before the last look.
     seen: u64,
     deadline: Option<Instant>,
@@ -111,7 +111,7 @@ impl<'a, const N: usize> Wait<'a, N> {
     }
 
     /// Gives up when a role ends. A condition that holds wins, so check the role before acting on it.
-    pub fn in_role(mut self, role: Role<'a>) -> Self {
+    pub fn in_role(mut self, role: HeldRole<'a>) -> Self {
         self.role = Some(role);
         self.seen = self.count();
         self

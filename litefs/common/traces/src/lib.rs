@@ -26,7 +26,7 @@ use tokio::sync::mpsc;
 pub use context::Context;
 pub use export::{Exporter, Transport};
 pub use span::{Kind, Span};
-pub use waits::{Wait, Writer, add_current};
+pub use waits::{WaitSpan, Writer, add_current};
 
 use litefs_config::Otlp;
 

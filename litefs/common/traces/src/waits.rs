@@ -53,17 +53,17 @@ impl Drop for Writer {
 }
 
 /// The span of a thread that waits. It is the parent of the waits that begin inside it.
-pub struct Wait {
+pub struct WaitSpan {
     span: Span,
     outer: Option<Context>,
     /// It must end on its own thread.
     _not_send: PhantomData<*const ()>,
 }
 
-impl Wait {
+impl WaitSpan {
     /// Begins a wait of a program's commit or transaction.
-    pub fn begin(name: &'static str, kind: Kind) -> Wait {
-        Wait::enter(
+    pub fn begin(name: &'static str, kind: Kind) -> WaitSpan {
+        WaitSpan::enter(
             TRACER
                 .get()
                 .map_or(Span::NONE, |tracer| related(tracer, name, kind)),
@@ -71,9 +71,9 @@ impl Wait {
     }
 
     /// Makes a span the wait of this thread.
-    pub fn enter(span: Span) -> Wait {
+    pub fn enter(span: Span) -> WaitSpan {
         let outer = (span.place()).and_then(|(_, context)| CURRENT.replace(Some(context)));
-        Wait {
+        WaitSpan {
             span,
             outer,
             _not_send: PhantomData,
@@ -115,7 +115,7 @@ pub fn add_current(headers: &mut HeaderMap) {
     }
 }
 
-impl Deref for Wait {
+impl Deref for WaitSpan {
     type Target = Span;
 
     fn deref(&self) -> &Span {
@@ -123,13 +123,13 @@ impl Deref for Wait {
     }
 }
 
-impl DerefMut for Wait {
+impl DerefMut for WaitSpan {
     fn deref_mut(&mut self) -> &mut Span {
         &mut self.span
     }
 }
 
-impl Drop for Wait {
+impl Drop for WaitSpan {
     fn drop(&mut self) {
         if self.span.place().is_some() {
             CURRENT.set(self.outer);
@@ -149,7 +149,7 @@ mod tests {
             let span = Span::begin(tracer, "program", Kind::Client, Context::of_new_trace(true));
             Writer::new(span, may_write)
         };
-        let wait = || Wait::enter(related(tracer, "wait", Kind::Internal));
+        let wait = || WaitSpan::enter(related(tracer, "wait", Kind::Internal));
         let mut ended = || queued.try_recv().unwrap();
         let id = |span: &Span| span.place().unwrap().1.span_id;
 

@@ -14,7 +14,7 @@ use litefs_rpc::cluster::Peer;
 type Missing = BTreeMap<NodeId, String>;
 
 /// The members at one moment. Only a primary hears any without asking them.
-pub struct Attendance {
+pub struct VoterAttendance {
     pub voters: Vec<Voter>,
     /// The host names of all voters, with commas.
     pub voter_names: String,
@@ -35,9 +35,9 @@ pub struct Voter {
     pub error: Option<String>,
 }
 
-impl Attendance {
+impl VoterAttendance {
     /// Asks the voters only if this node has no primary.
-    pub async fn of(elected: &Elected) -> Attendance {
+    pub async fn of(elected: &Elected) -> VoterAttendance {
         let Elected {
             election, voters, ..
         } = elected;
@@ -52,7 +52,7 @@ impl Attendance {
             },
             error: missing.and_then(|errors| errors.get(id).cloned()),
         });
-        Attendance {
+        VoterAttendance {
             voters: voting.collect(),
             voter_names: names(view.voters.values()),
             candidates: voters.joining.waiting(&view),

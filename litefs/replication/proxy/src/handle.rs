@@ -84,8 +84,8 @@ const RETRY: Duration = Duration::from_millis(25);
 const LONGEST_RETRY: Duration = Duration::from_millis(500);
 /// How often is looked whether there is one, beside being told.
 const UNKNOWN: Duration = Duration::from_millis(200);
-/// How long a node that was elected holds a forwarded request until it takes writes, and how often
-/// it looks. A refusal would cost the request another round trip.
+/// How long a node that was elected holds a forwarded request until it takes writes. A refusal
+/// would cost the request another round trip.
 const TAKEOVER: Duration = Duration::from_secs(2);
 
 /// The proxy of a node.

@@ -351,7 +351,7 @@ impl Borrower {
             ensure!(wait.block().is_ok(), "this node follows no primary");
         }
         self.await_files(db, self.epochs.followed.load(Ordering::Acquire), deadline)?;
-        let mut span = traces::Wait::begin("borrow", traces::Kind::Client);
+        let mut span = traces::WaitSpan::begin("borrow", traces::Kind::Client);
         span.text("db.namespace", db.name());
         (self.begin_loan(db, purpose)).inspect_err(|error| span.fail(error))
     }
@@ -756,7 +756,7 @@ impl Loans for Borrower {
             .primary()
             .forwarded_commit()
             .map_or(db.pos(), |(pos, _)| pos);
-        let mut span = traces::Wait::begin("forward commit", traces::Kind::Client);
+        let mut span = traces::WaitSpan::begin("forward commit", traces::Kind::Client);
         span.text("db.namespace", db.name());
         span.text("litefs.txid", pos.txid);
         let done = self.commit_pending(db, pos);

@@ -15,7 +15,7 @@ use litefs_rpc::error::{NodeError, required};
 use litefs_rpc::loans::{Loan, Taken};
 use litefs_rpc::routes::{Content, Form, Kind, Need, Route, Table};
 use litefs_rpc::server::blocking;
-use litefs_traces::{self as traces, Wait};
+use litefs_traces::{self as traces, WaitSpan};
 
 /// Declares the routes.
 pub fn routes(node: Option<Arc<Lender>>) -> Table {
@@ -86,7 +86,7 @@ fn traced<T>(
     mut headers: HeaderMap,
     work: impl FnOnce() -> Result<T, NodeError>,
 ) -> Result<T, NodeError> {
-    let mut span = Wait::enter(traces::serve(name, &mut headers));
+    let mut span = WaitSpan::enter(traces::serve(name, &mut headers));
     work().inspect_err(|error| span.fail(error))
 }
 

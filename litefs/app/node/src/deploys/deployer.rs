@@ -18,7 +18,7 @@ use super::trial::{Barrier, Rules, Trial};
 use litefs_base::clock::wall_ms;
 use litefs_base::complaint::is_news;
 use litefs_base::timeouts::{LOAN_TTL, RUNNING_REQUESTS};
-use litefs_base::wait::{Role, Wait};
+use litefs_base::wait::{HeldRole, Wait};
 use litefs_cluster::handoff::fittest;
 use litefs_config::{Deploy, Resolved};
 use litefs_exec::{Order, Supervisor};
@@ -45,7 +45,7 @@ const PASSING: [&str; 5] = [
 
 /// What holds for one turn as the primary.
 #[derive(Default)]
-struct EpochState {
+struct PrimaryTurn {
     no: Option<u64>,
     done: Done,
     stands_in: bool,
@@ -59,7 +59,7 @@ pub(super) struct Deployer<'a> {
     copies: Arc<Copies>,
     run: Option<Run>,
     trial: Option<Arc<Trial>>,
-    turn: EpochState,
+    turn: PrimaryTurn,
     /// The revision at which the primary has let this node go first, and the last renewal.
     claim: Option<(u64, Instant)>,
     hold: Option<Box<dyn Send + Sync>>,
@@ -103,7 +103,7 @@ impl<'a> Deployer<'a> {
             copies: Arc::new(Copies::open(site.api.clone())),
             run: None,
             trial: None,
-            turn: EpochState::default(),
+            turn: PrimaryTurn::default(),
             claim: None,
             hold: None,
             tidied: None,
@@ -174,9 +174,9 @@ impl<'a> Deployer<'a> {
         let (site, no) = (self.site, self.turn_no());
         let (ledger, releases) = (site.ledger(), site.ledger().releases());
         if self.turn.no != no {
-            self.turn = EpochState {
+            self.turn = PrimaryTurn {
                 no,
-                ..EpochState::default()
+                ..PrimaryTurn::default()
             };
         }
         if releases.open.is_none() && is_informed {
@@ -598,7 +598,7 @@ impl<'a> Deployer<'a> {
         let (api, election) = (&self.site.api, &self.site.elected()?.election);
         self.capture().await?;
         api.ports.ledger.share();
-        let mut wait = api.wait_for_majority().in_role(Role {
+        let mut wait = api.wait_for_majority().in_role(HeldRole {
             changed: &api.ports.node.hooks.role_changed,
             is_held: Box::new(|| self.turn_no() == self.turn.no),
         });

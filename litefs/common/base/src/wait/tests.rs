@@ -83,7 +83,7 @@ fn a_condition_that_holds_needs_neither_time_nor_role() {
     let (changed, is_held) = (&Signal::default(), Box::new(|| false));
     let wait = only_on([])
         .within(Duration::ZERO)
-        .in_role(Role { changed, is_held });
+        .in_role(HeldRole { changed, is_held });
     assert_eq!(wait.block_until(|| true), Ok(()));
 }
 
@@ -95,7 +95,7 @@ fn the_end_of_the_role_wakes_and_ends_a_wait() {
         changed.notify();
         has_role.swap(false, SeqCst)
     });
-    let wait = only_on([]).in_role(Role { changed, is_held });
+    let wait = only_on([]).in_role(HeldRole { changed, is_held });
     assert_eq!(wait.block_until(|| false), Err(WaitError::RoleLost));
     assert!(began.elapsed() < PATIENCE);
 }

@@ -1,8 +1,8 @@
 //! Carries many connections of HTTP/1.1 over one connection between two nodes.
 //!
 //! ```text
-//! Trunk::open ══ GET /v1/trunk, 101, then HTTP/2 ══▶ serve
-//!    pipe() ───── one stream of HTTP/2 each ───────▶ rpc::connection
+//!      open() ══ GET /v1/trunk, 101, then HTTP/2 ══▶ serve
+//!      pipe() ─── one stream of HTTP/2 each ───────▶ rpc::connection
 //! ```
 //! A new pipe costs no round trip, where TCP and TLS cost two. A pipe carries HTTP/1.1 because
 //! HTTP/2 itself would lose the case of header names, and upgrades. docs/internals/formats/trunk.md has the

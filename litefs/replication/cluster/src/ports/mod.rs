@@ -23,7 +23,7 @@ use crate::ledger::ReleaseLedger;
 use litefs_base::files::with_suffix;
 use litefs_base::illness::Condition;
 use litefs_base::lag::Lag;
-use litefs_base::wait::Role;
+use litefs_base::wait::HeldRole;
 use litefs_base::{DatabaseFilter, DbName};
 use litefs_db::NodeContext;
 use litefs_protocol::epochs::may_take;
@@ -187,8 +187,8 @@ impl Ports {
     }
 
     /// Returns the role of the primary of an epoch, for a wait that is useless without it.
-    pub fn role_in(&self, epoch: u64) -> Role<'_> {
-        Role {
+    pub fn role_in(&self, epoch: u64) -> HeldRole<'_> {
+        HeldRole {
             changed: &self.node.hooks.role_changed,
             is_held: Box::new(move || self.primary_epoch() == Some(epoch)),
         }

@@ -368,7 +368,7 @@ impl CommitWait for Quorum {
 
     fn wait(&self, db: &dyn LoggedDb, pos: Pos) -> bool {
         let began = Instant::now();
-        let mut span = traces::Wait::begin("wait for majority", traces::Kind::Internal);
+        let mut span = traces::WaitSpan::begin("wait for majority", traces::Kind::Internal);
         span.text("db.namespace", db.name());
         span.text("litefs.txid", pos.txid);
         let has_majority = self.wait_for_majority(db, pos);
