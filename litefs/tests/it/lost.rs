@@ -136,6 +136,11 @@ fn killed_primary(mode: &str) {
         .is_ok()
     {
         acknowledged.insert(acknowledged.len().to_string());
+        // A fast disk would fill a segment of the log. After its compaction, the count of lost
+        // commits is only an upper bound.
+        if acknowledged.len() > 100 {
+            std::thread::sleep(Duration::from_millis(25));
+        }
     }
     // The last commit may have outlasted the lease. A kill before its capture would keep it in an
     // entry of its own, with the reason `not-in-log`.
