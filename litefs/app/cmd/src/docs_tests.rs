@@ -394,12 +394,12 @@ const LIMITS: &[(&str, &str, &str)] = &[
     ),
     (
         "128 KiB of headers",
-        "replication/api/src/connection.rs",
+        "replication/rpc/src/connection.rs",
         "MAX_HEAD_LEN: usize = 128 << 10;",
     ),
     (
         "headers may total 32 KiB",
-        "replication/api/src/connection.rs",
+        "replication/rpc/src/connection.rs",
         "MAX_CLIENT_HEAD_LEN: usize = 32 << 10;",
     ),
     (
@@ -409,17 +409,17 @@ const LIMITS: &[(&str, &str, &str)] = &[
     ),
     (
         "1000 bytes a second",
-        "replication/api/src/limits/body.rs",
+        "replication/rpc/src/limits/body.rs",
         "TIME_PER_BYTE: Duration = Duration::from_millis(1);",
     ),
     (
         "256 MiB for all bodies",
-        "replication/api/src/limits.rs",
+        "replication/rpc/src/limits.rs",
         "MAX_BUFFERED_LEN: usize = 256 << 20;",
     ),
     (
         "3072 unauthorized connections",
-        "replication/api/src/server.rs",
+        "replication/rpc/src/server.rs",
         "MAX_UNPROVED: usize = 3072;",
     ),
     (
@@ -489,7 +489,7 @@ const LIMITS: &[(&str, &str, &str)] = &[
     ),
     (
         "4096 forwarded requests",
-        "replication/api/src/server.rs",
+        "replication/rpc/src/server.rs",
         "MAX_FORWARDING: usize = 4096;",
     ),
     (
@@ -547,6 +547,8 @@ fn source() -> String {
             let path = entry.unwrap().path();
             match path.is_dir() {
                 true => dirs.push(path),
+                // Its names of crates look like those of metrics.
+                false if path.ends_with("former_names.rs") => {}
                 false => source.push_str(&fs::read_to_string(path).unwrap_or_default()),
             }
         }
