@@ -2,6 +2,7 @@
 
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::TcpStream;
+use std::time::{Duration, Instant};
 
 use crate::harness::{Cluster, Node, Options, PATIENCE, assert_same, dump, wait_for};
 
@@ -114,4 +115,37 @@ fn events_begin_with_init_and_tell_of_a_new_primary() {
     );
     cluster.promote(next);
     assert!(events.any(|event| event.ends_with(r#""isPrimary":true},"type":"primaryChange"}"#)));
+}
+
+#[test]
+fn an_import_behind_a_writer_ends_with_the_role() {
+    let dir = litefs_testkit::fixture!();
+    let mut cluster = Cluster::start(dir.path(), 3, &Options::default());
+    let primary = cluster.primary();
+    let node = &cluster.nodes[primary];
+    let writer = node.open("a");
+    writer
+        .execute_batch("PRAGMA journal_mode=wal; CREATE TABLE t(x)")
+        .unwrap();
+    cluster.wait_until_level("a");
+    let (_, file) = ask(node, "GET /export?name=a", b"");
+    writer.execute_batch("BEGIN IMMEDIATE").unwrap();
+    let (began, mut import) = (Instant::now(), send(node, "POST /import?name=a", &file));
+    wait_for("the body of the import", || {
+        let mut files = std::fs::read_dir(node.data().join("tmp"))
+            .unwrap()
+            .flatten();
+        files.any(|file| file.path().extension() == Some("db".as_ref()))
+    });
+    for other in cluster.others(primary) {
+        cluster.nodes[other].kill();
+    }
+    let mut response = String::new();
+    import.read_to_string(&mut response).unwrap();
+    assert!(response.starts_with("HTTP/1.1 409"), "{response}");
+    assert!(response.contains("the primary changed"), "{response}");
+    assert!(
+        began.elapsed() < Duration::from_secs(10),
+        "it has waited out its timeout"
+    );
 }
