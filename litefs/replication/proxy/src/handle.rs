@@ -689,13 +689,7 @@ impl Proxy {
                     tokio::time::sleep(TARGET_PACE).await;
                 }
                 SendError::Refused(why) | SendError::Connect(why) => {
-                    return Local::Failed(say(
-                        StatusCode::BAD_GATEWAY,
-                        &format!(
-                            "the program at {target} cannot be reached ({why}); nothing of this request was done"
-                        ),
-                        "check that it runs, and listens at proxy.target",
-                    ));
+                    return Local::Failed(no_program(target.as_str(), why));
                 }
                 SendError::Broken(why) => {
                     if let Some(fault) = inbound.body.fault() {
@@ -741,4 +735,14 @@ impl Proxy {
         }
         self.positions.token(&names)
     }
+}
+
+fn no_program(target: &str, why: &str) -> Answer {
+    say(
+        StatusCode::BAD_GATEWAY,
+        &format!(
+            "the program at {target} cannot be reached ({why}); nothing of this request was done"
+        ),
+        "check that it runs, and listens at proxy.target",
+    )
 }

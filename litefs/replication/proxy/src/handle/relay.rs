@@ -12,7 +12,7 @@ use crate::answer::{Answer, Refusal, Relayed, bad_body, outcome_unknown, say};
 use crate::inbound::{Detour, Inbound};
 use crate::links::SendError;
 use crate::peer::Peer;
-use crate::port::{Primary, replaced};
+use crate::port::{ClusterPort, Primary, replaced};
 use crate::rules::Why;
 use crate::upgrade::LAST_WORDS;
 use crate::{grpc, headers, room, spans, upgrade};
@@ -157,32 +157,7 @@ impl Proxy {
                 answer.extensions_mut().insert(Relayed);
                 Ok(answer)
             }
-            Some(refusal) => self.explain(refusal, url),
-        }
-    }
-
-    /// Returns the response for the client, or why another node may be tried.
-    fn explain(&self, refusal: Refusal, url: &str) -> Result<Answer, String> {
-        match refusal {
-            Refusal::NoProgram => Err(super::detour::NO_PROGRAM.to_owned()),
-            Refusal::NotPrimary => Err("it is not the primary".to_owned()),
-            Refusal::NoProxy => Ok(say(
-                StatusCode::BAD_GATEWAY,
-                &format!(
-                    "the primary, {}, has no proxy, so requests cannot be forwarded to its program",
-                    self.node
-                        .cluster
-                        .primary_hostname()
-                        .as_deref()
-                        .unwrap_or(url)
-                ),
-                "set proxy.target and proxy.addr in the litefs.yml of every node that may be primary",
-            )),
-            Refusal::OtherCluster => Ok(say(
-                StatusCode::BAD_GATEWAY,
-                &format!("the node at {url} belongs to another cluster"),
-                "check lease.advertise-url of all nodes",
-            )),
+            Some(refusal) => explain(&*self.node.cluster, refusal, url),
         }
     }
 
@@ -269,4 +244,25 @@ async fn receive(
     }
     inbound.kept.memory.extend(unread);
     true
+}
+
+/// Returns the response for the client, or why another node may be tried.
+fn explain(cluster: &dyn ClusterPort, refusal: Refusal, url: &str) -> Result<Answer, String> {
+    match refusal {
+        Refusal::NoProgram => Err(super::detour::NO_PROGRAM.to_owned()),
+        Refusal::NotPrimary => Err("it is not the primary".to_owned()),
+        Refusal::NoProxy => Ok(say(
+            StatusCode::BAD_GATEWAY,
+            &format!(
+                "the primary, {}, has no proxy, so requests cannot be forwarded to its program",
+                cluster.primary_hostname().as_deref().unwrap_or(url)
+            ),
+            "set proxy.target and proxy.addr in the litefs.yml of every node that may be primary",
+        )),
+        Refusal::OtherCluster => Ok(say(
+            StatusCode::BAD_GATEWAY,
+            &format!("the node at {url} belongs to another cluster"),
+            "check lease.advertise-url of all nodes",
+        )),
+    }
 }
