@@ -91,7 +91,7 @@ lint: setup $(LINTERS) $(WEB_LINTERS)
 	@scripts/lint
 
 check: $(if $(C),setup,lint) $(NEXTEST)
-	@$(TEST) --nextest $(if $(C),--package $(C),--workspace) --lib
+	@$(TEST) --nextest --workspace --lib $(if $(C),-E 'package(=$(C))')
 
 it: setup $(NEXTEST)
 	@$(TEST_IT) $(if $(T),--run-ignored all $(T))

@@ -4,6 +4,7 @@
 #![expect(clippy::unwrap_used, reason = "a helper of a test may fail the test")]
 
 mod addresses;
+mod api;
 mod apps;
 mod backups;
 mod bad_frames;
@@ -66,7 +67,6 @@ mod replica_files;
 mod restores;
 mod roles;
 mod rollback_replica;
-mod routes;
 mod scale;
 mod security;
 mod slow_disks;

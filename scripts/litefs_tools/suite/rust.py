@@ -1,6 +1,6 @@
 """Builds and runs the Rust tests.
 
-`make test`, `make smoke` and `make it` all select the whole workspace. Cargo then gives each
+`make test`, `smoke`, `it` and `check` all select the whole workspace. Cargo then gives each
 library the same features, so they share one build.
 """
 
@@ -19,6 +19,7 @@ TARGETS = ("--workspace", "--lib", "--bins", "--tests")
 EXAMPLES = ("--example", "hot_paths", "--example", "rebuild")
 # If more tests skip for one reason, the report gives only their number.
 MOST_NAMED_SKIPS = 5
+NO_TESTS_RUN = 4  # see --no-tests in `cargo nextest run --help`
 
 
 def build(results: Results, *more_targets: str) -> int | None:
@@ -77,5 +78,7 @@ def nextest(results: Results, part: str, *arguments: str) -> None:
         results.note("repeated", part, f"{test}: {what}")
     for test in failed:
         results.note("failed", part, test)
-    if ended.code and not failed_count:
+    if ended.code == NO_TESTS_RUN:
+        results.add("failed", part, "no test has such a name")
+    elif ended.code and not failed_count:
         results.add("failed", part, f"nextest ended with code {ended.code}")

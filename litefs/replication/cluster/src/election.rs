@@ -1,7 +1,8 @@
 //! This node's membership in its cluster, and its lease.
 //!
 //! This is the lowest part of a node that elects its primary. It knows none of the others.
-//! `tasks` lists the parts, and connects them.
+//! `tasks` lists the parts, and connects them. The vote itself is in `consensus::campaign`, and
+//! `election_loop` acts on its result.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -9,7 +9,7 @@
 //!             └─no───────────────────────────┴▶ primary's node ─▶ its program
 //! ```
 //!
-//! `rules` says which reads are local, and `current` has their waits. `start` and `detour` take
+//! `routing` says which reads are local, and `current` has their waits. `start` and `detour` take
 //! reads to other nodes, and `relay` sends a request there. `issue` makes the token.
 //!
 //! Invariants:
@@ -63,7 +63,7 @@ use super::port::{Identity, NodePorts, Primary, Service};
 use super::positions::Positions;
 use super::program::Program;
 use super::recent::{Newest, Recent};
-use super::rules::{self, Asked, Class, RunsOn, Why};
+use super::routing::{self, Asked, Class, RunsOn, Why};
 use super::sessions::Session;
 use super::token::Token;
 use super::{cookies, cors, grpc, requests, sessions, spans, upgrade};
@@ -218,7 +218,7 @@ impl Proxy {
                     Box::pin(self.reuse_or_forward(&mut inbound)).await
                 }
                 Ok(()) if why.place() == RunsOn::Primary => self.forward(&mut inbound).await,
-                Ok(()) if !rules::is_safe(&inbound.method) => {
+                Ok(()) if !routing::is_safe(&inbound.method) => {
                     inbound.routed.why = Why::Method;
                     self.forward(&mut inbound).await
                 }
@@ -323,7 +323,7 @@ impl Proxy {
             has_refused_write,
         };
         let may_write = matches!(inbound.via.detour, Some(Detour::Unproven | Detour::Write));
-        let why = match rules::route(&asked, &self.config) {
+        let why = match routing::route(&asked, &self.config) {
             why if !is_forwarded || why.place() != RunsOn::Local => why,
             _ if may_write => Why::Unproven,
             _ => Why::StandIn,

@@ -19,7 +19,7 @@ use super::port::LoanPause;
 use super::program::Way;
 use super::sessions::Session;
 use super::token::Token;
-use super::{cookies, cors, forwarded, grpc, links, rules};
+use super::{cookies, cors, forwarded, grpc, links, routing};
 use litefs_config::Consistency;
 use litefs_net::memory_budget::{self, Claim, MemoryBudget, Part, Use};
 use litefs_traces::Span;
@@ -323,10 +323,10 @@ impl Inbound {
 
     /// Whether the request can be made again if nobody knows what became of it.
     pub(super) fn is_safe(&self) -> bool {
-        let is_read = self.routed.why.class() == rules::Class::Read && !self.may_write;
+        let is_read = self.routed.why.class() == routing::Class::Read && !self.may_write;
         (is_read || self.method == Method::OPTIONS)
             && self.upgrade.is_none()
-            && rules::is_safe(&self.method)
+            && routing::is_safe(&self.method)
     }
 
     /// Returns whether the request asks for an upgrade or for server-sent events.

@@ -5,7 +5,7 @@
 //!             ▲                          └─▶ primary's node: rpc ─▶ handle
 //!             └──────── upgrade ◀── answer + position ◀──────────┘
 //! ```
-//! `rules` gives a request its place, by what `learning` knows of its page.
+//! `routing` gives a request its place, by what `learning` knows of its page.
 //! `token` and the consistency level say how fresh a read must be, and `positions`
 //! and `freshness` wait until it is.
 //!
@@ -51,7 +51,7 @@ mod program;
 mod recent;
 mod requests;
 mod room;
-mod rules;
+mod routing;
 mod runtime;
 mod server;
 mod sessions;

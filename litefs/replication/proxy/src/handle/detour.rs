@@ -1,6 +1,6 @@
 //! Sends a request to another node because this node's program is the wrong one to answer it.
 //!
-//! `rules` decides, and this module acts. A detour waits for no election and for no program.
+//! `routing` decides, and this module acts. A detour waits for no election and for no program.
 
 use std::time::{Duration, Instant};
 
@@ -13,7 +13,7 @@ use crate::headers::{COMMITTED, PAGES};
 use crate::inbound::{Detour, Inbound};
 use crate::learning::{Outcome, Run, outcome_of};
 use crate::port::{NodePorts, Primary, Service};
-use crate::rules::{self, After, Answered, Class, Why};
+use crate::routing::{self, After, Answered, Class, Why};
 use crate::sessions;
 use crate::token::Token;
 use litefs_config::Redirect;
@@ -152,14 +152,14 @@ impl Proxy {
         };
         // Only a response that might be repeated pays for the look at the commits.
         if inbound.method == Method::OPTIONS
-            || rules::after(&answered, &self.config) == After::Deliver
+            || routing::after(&answered, &self.config) == After::Deliver
         {
             return None;
         }
         answered.has_committed = self.has_committed_since(run.start.count).await
             && !failures.is_some_and(|it| run.has_asked_in_vain(it));
         let after =
-            Some(rules::after(&answered, &self.config)).filter(|it| *it != After::Deliver)?;
+            Some(routing::after(&answered, &self.config)).filter(|it| *it != After::Deliver)?;
         // Its write may have met a deploy or a handoff. The next primary will do better.
         let may_wait = status.is_server_error()
             && !inbound.via.had_detour

@@ -17,7 +17,7 @@ use crate::learning::Run;
 use crate::moment::Moment;
 use crate::port::Primary;
 use crate::recent::Newest;
-use crate::rules::{Class, RunsOn, Why};
+use crate::routing::{Class, RunsOn, Why};
 use crate::token::{Seen, Token};
 use crate::{caching, upgrade};
 use litefs_base::DbName;

@@ -13,7 +13,7 @@ use crate::inbound::{Detour, Inbound};
 use crate::links::SendError;
 use crate::peer::Peer;
 use crate::port::{ClusterPort, Primary, replaced};
-use crate::rules::Why;
+use crate::routing::Why;
 use crate::upgrade::LAST_WORDS;
 use crate::{grpc, headers, room, spans, upgrade};
 use litefs_config::Consistency;

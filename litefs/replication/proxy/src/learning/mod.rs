@@ -23,7 +23,7 @@ pub(crate) use self::shape::Shapes;
 pub(crate) use self::table::{Outcome, Report, Verdicts};
 use crate::port::{Identity, NodePorts};
 use crate::positions::Positions;
-use crate::rules::{RunsOn, Why};
+use crate::routing::{RunsOn, Why};
 use litefs_base::clock::wall_ms;
 
 /// A response that takes so long to begin counts as a long poll. It gains nothing from a replica.

@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 
-use crate::rules::Why;
+use crate::routing::Why;
 use litefs_rpc::pages::{BusyPage, busiest};
 
 const PERIOD_MS: i64 = 30 * 60 * 1000;
