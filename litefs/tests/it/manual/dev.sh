@@ -51,8 +51,9 @@ eventually prints 'hello' curl -sf http://localhost:8081
 # Only a proxy that listens on all addresses has this one. The script has a network of its own.
 prints 'hello' curl -sf http://127.0.0.2:8081
 prints '^durability +gated' user litefs status
+# The role may be moving, and a cluster without a primary gives another reason.
 for command in status now list; do
-  prints 'start it with .--set backup' user sh -c "litefs backup $command 2>&1 || true"
+  eventually prints 'start it with .--set backup' user sh -c "litefs backup $command 2>&1 || true"
 done
 stop 0
 
