@@ -31,7 +31,7 @@ const UPLOAD_PATIENCE: Duration = Duration::from_secs(120);
 const IDLE_SHARE: u32 = 24;
 
 pub(super) enum Step {
-    Acquire { is_forced: bool, has_lost: bool },
+    Acquire,
     Do(u32, Chore),
 }
 
@@ -44,10 +44,7 @@ pub(super) fn run(term: &Arc<Term>) {
 
 pub(super) fn perform(term: &Arc<Term>, step: Step) {
     match step {
-        Step::Acquire {
-            is_forced,
-            has_lost,
-        } => acquire(term, is_forced, has_lost),
+        Step::Acquire => acquire(term),
         Step::Do(writer, chore) => {
             let (kind, name) = &chore;
             let result = term.attempt(|| match kind {
@@ -68,31 +65,12 @@ pub(super) fn perform(term: &Arc<Term>, step: Step) {
 /// Returns the next step, and when it is due.
 pub(super) fn next_step(term: &Term, board: &Board) -> Option<(Instant, Step)> {
     match board.claim_state {
-        ClaimState::Asking {
-            due,
-            is_forced,
-            has_lost,
-        } => Some((
-            due,
-            Step::Acquire {
-                is_forced,
-                has_lost,
-            },
-        )),
+        ClaimState::Asking { due, .. } => Some((due, Step::Acquire)),
         ClaimState::Writing(writer) => {
             let (due, chore) = term.figures.lock().agenda.next()?;
             Some((due, Step::Do(writer, chore)))
         }
-        ClaimState::Refused { .. } => {
-            let (is_forced, has_lost) = (false, false);
-            Some((
-                board.ask_again_at?,
-                Step::Acquire {
-                    is_forced,
-                    has_lost,
-                },
-            ))
-        }
+        ClaimState::Refused { .. } => Some((board.ask_again_at?, Step::Acquire)),
         ClaimState::Over => None,
     }
 }
@@ -113,8 +91,18 @@ fn add(term: &Term, kind: Kind, name: &str, due: Instant) {
     term.figures.lock().agenda.add(kind, name, due);
 }
 
-fn acquire(term: &Arc<Term>, is_forced: bool, has_lost: bool) {
+fn acquire(term: &Arc<Term>) {
+    // Read the request only once. A take-over must not get the refusal of an earlier, plain one.
     let asked = term.board.lock().claim_state.clone();
+    let (is_forced, has_lost) = match asked {
+        ClaimState::Asking {
+            is_forced,
+            has_lost,
+            ..
+        } => (is_forced, has_lost),
+        ClaimState::Refused { .. } => (false, false),
+        ClaimState::Writing(_) | ClaimState::Over => return,
+    };
     let result = term.attempt(|| term.acquire(is_forced, has_lost));
     let (awaits_commit, is_stranger) = {
         let owner = term.owner.lock();
