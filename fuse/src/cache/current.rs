@@ -16,8 +16,8 @@ use std::sync::{Arc, mpsc};
 use parking_lot::RwLock;
 use rustix::fs::{AtFlags, StatxFlags};
 
+use super::maintenance::Job;
 use super::rescue::Entry;
-use super::upkeep::Job;
 use crate::inode::BackingKey;
 
 /// By device and inode number of the backing file. A leaf lock.

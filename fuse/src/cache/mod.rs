@@ -1,10 +1,10 @@
 //! The kernel's writeback cache, which serves files where there is no passthrough (adr/0014).
 //!
 //! A program's `write` only changes the kernel's page cache. The backing file follows at a sync, at
-//! a close, and otherwise within [`maintenance::WRITE_BACK_EVERY`]. The kernel also keeps the length and
-//! the times of each file, and ignores those of the backing file (`fuse_get_cache_mask` in
-//! fs/fuse/inode.c). The daemon therefore *follows* such a file: it keeps a descriptor of its own
-//! in the mount.
+//! a close, and otherwise within [`maintenance::WRITE_BACK_EVERY`]. The kernel also keeps the
+//! length and the times of each file, and ignores those of the backing file (`fuse_get_cache_mask`
+//! in fs/fuse/inode.c). The daemon therefore *follows* such a file: it keeps a descriptor of its
+//! own in the mount.
 //!
 //! ```text
 //!                 a program asks to write (mirror::write_leases)
@@ -33,10 +33,10 @@ mod current;
 pub(crate) mod drain;
 pub(crate) mod holder;
 pub(crate) mod intent;
+mod maintenance;
 mod pipe_lock;
 pub(crate) mod rescue;
 mod show;
-mod upkeep;
 
 use std::collections::{HashMap, HashSet};
 use std::fs::File;
@@ -75,7 +75,7 @@ pub(crate) struct Cache {
     own_threads: Mutex<HashSet<u32>>,
     /// The mount is about to end, and programs get no more leases.
     is_closed: AtomicBool,
-    jobs: mpsc::Sender<upkeep::Job>,
+    jobs: mpsc::Sender<maintenance::Job>,
 }
 
 /// The part of a node that this module owns.
@@ -125,7 +125,7 @@ impl Cache {
             is_closed: AtomicBool::new(false),
             jobs,
         });
-        upkeep::start(Arc::downgrade(&cache), queue)?;
+        maintenance::start(Arc::downgrade(&cache), queue)?;
         Ok(cache)
     }
 
@@ -163,7 +163,7 @@ impl Cache {
         });
         let mut all = self.followed.lock();
         if all.is_empty() {
-            let _ = self.jobs.send(upkeep::Job::Wake);
+            let _ = self.jobs.send(maintenance::Job::Wake);
         }
         all.insert(node.ino, node.clone());
         Ok(followed.own.clone())
@@ -299,7 +299,7 @@ impl Cache {
             followed.state = State::Backed;
         }
         if node.live_path().is_none() {
-            let _ = self.jobs.send(upkeep::Job::Closed(node.clone()));
+            let _ = self.jobs.send(maintenance::Job::Closed(node.clone()));
         }
     }
 
@@ -309,7 +309,7 @@ impl Cache {
         self.is_closed.store(true, Ordering::Release);
         self.all().iter().for_each(|node| self.end_lease(node));
         let (done, is_done) = mpsc::sync_channel(1);
-        if self.jobs.send(upkeep::Job::Finish(done)).is_ok() && wait(&is_done).is_err() {
+        if self.jobs.send(maintenance::Job::Finish(done)).is_ok() && wait(&is_done).is_err() {
             tracing::warn!("cannot close this process's files in the mount");
         }
     }

@@ -15,8 +15,8 @@ pub(super) fn wait_for_lock<'a>(deadline: Instant) -> Wait<'a, 0> {
     Wait::poll(Duration::from_micros(200)).by(deadline)
 }
 
-/// Makes a busy handler that gives each lock its own deadline, which `pause` gets. SQLite counts the
-/// looks at each lock from 0 (sqlite.org/c3ref/busy_handler.html).
+/// Makes a busy handler that gives each lock its own deadline, which `pause` gets. SQLite counts
+/// the looks at each lock from 0 (sqlite.org/c3ref/busy_handler.html).
 pub(super) fn busy_handler(
     patience: Duration,
     pause: impl Fn(Instant) -> Result<(), WaitError>,

@@ -10,9 +10,9 @@
 //! round. [`Wait::poll`] is for state that gives no event, such as SQLite's locks or another node.
 //! Clippy refuses a bare sleep (clippy.toml).
 //!
-//! No wake-up is lost if the owner of the state notifies after each change, and the waiter makes its
-//! `Wait` before its first look. A wait also looks again every [`RECHECK`], because some conditions
-//! come true by time alone. A missing signal therefore costs that time, and never hangs.
+//! No wake-up is lost if the owner of the state notifies after each change, and the waiter makes
+//! its `Wait` before its first look. A wait also looks again every [`RECHECK`], because some
+//! conditions come true by time alone. A missing signal therefore costs that time, and never hangs.
 
 #[cfg(test)]
 mod tests;
@@ -110,7 +110,8 @@ impl<'a, const N: usize> Wait<'a, N> {
         self
     }
 
-    /// Gives up when a role ends. A condition that holds wins, so check the role before acting on it.
+    /// Gives up when a role ends. A condition that holds wins, so check the role before acting on
+    /// it.
     pub fn in_role(mut self, role: HeldRole<'a>) -> Self {
         self.role = Some(role);
         self.seen = self.count();

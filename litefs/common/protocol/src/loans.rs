@@ -2,7 +2,8 @@
 //!
 //! [`lending`] has the primary's states, and [`borrowing`] those of a replica. `turns` orders the
 //! writers of one database. [`requests`] keeps loans and the proxy's requests apart.
-//! `write_forwarding` acts on these decisions on a node, and `protocol::sim::loans` in the simulation.
+//! `write_forwarding` acts on these decisions on a node, and `protocol::sim::loans` in the
+//! simulation.
 //!
 //! INV-LOAN-3: one node at a time borrows a database, within one epoch. The primary takes it back
 //! after `LOAN_TTL` of silence. The borrower's timer starts earlier, so the borrower has ended the

@@ -5,7 +5,7 @@
 //! restore    reads the pages of one state, into a file or only to check them
 //! catalog    finds the files that make up a state
 //! claim      says which primary may write
-//! periods     says which cluster has written when
+//! periods    says which cluster has written when
 //! layout     the names of the files, and the labels in their headers
 //! store      S3, Google Cloud Storage, Azure, a directory; encryption on top
 //! ```

@@ -1,5 +1,5 @@
-//! Answers a fence: this node refuses older epochs, and reports its positions. `protocol::fence` has
-//! the order of the steps.
+//! Answers a fence: this node refuses older epochs, and reports its positions. `protocol::fence`
+//! has the order of the steps.
 
 use std::collections::BTreeMap;
 

@@ -1,9 +1,9 @@
 //! Decides which node is the primary, and makes this node act on it.
 //!
 //! `consensus` elects a leader and gives it a lease. This folder turns that into a primary that has
-//! every acknowledged commit. `protocol` has the rules without I/O, and `sim` runs them under faults.
-//! A node with a static lease uses only `ports`, `roles` and `primary_programs`. `tasks` lists the
-//! parts of a node that elects its primary.
+//! every acknowledged commit. `protocol` has the rules without I/O, and `sim` runs them under
+//! faults. A node with a static lease uses only `ports`, `roles` and `primary_programs`. `tasks`
+//! lists the parts of a node that elects its primary.
 //!
 //! This crate knows `rpc`, `mount` and the parts below them, but not the proxy.
 

@@ -1,4 +1,5 @@
-//! Performs the actions of a takeover on a node. `protocol::takeover` decides them, and their order.
+//! Performs the actions of a takeover on a node. `protocol::takeover` decides them, and their
+//! order.
 //!
 //! An attempt runs on a blocking thread, because it waits for the disk and keeps `Roles::changing`
 //! from `Accept` to `Open`. Requests to other nodes are tasks. All results come through one queue.

@@ -117,7 +117,8 @@ pub struct Borrower {
     borrowed: Mutex<HashMap<DbName, Arc<Borrowed>>>,
     /// Databases that are being borrowed.
     asking: Mutex<HashSet<DbName>>,
-    /// Is notified when `borrowed` or `asking` loses an entry, and when a loan is closed to programs.
+    /// Is notified when `borrowed` or `asking` loses an entry, and when a loan is closed to
+    /// programs.
     returned: Signal,
     /// The ids of requests that found the database in use. The primary keeps their places.
     queued: Mutex<HashMap<DbName, String>>,

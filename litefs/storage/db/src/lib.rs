@@ -53,7 +53,8 @@
 //! (`write_access::revoke`) says when a thread may use the mount under it.
 //! docs/internals/concurrency.md lists all locks.
 //!
-//! This crate knows `ranges` and `protocol`, but no other database, no connection and no litefs.yml.
+//! This crate knows `ranges` and `protocol`, but no other database, no connection and no
+//! litefs.yml.
 
 mod activity;
 mod adopted;

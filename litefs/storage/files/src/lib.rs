@@ -4,7 +4,7 @@
 //! any database. Each node also has the real files, which programs read as fast as any other.
 //!
 //! ```text
-//! close ─▶ record ─▶ SQL helper ─▶ hidden database ══ stream ══▶ hidden database ─▶ place ─▶ real file
+//! close ─▶ record ─▶ SQL helper ─▶ hidden database ══ stream ══▶ hidden database ─▶ place ─▶ file
 //! ```
 //!
 //! | module | job |

@@ -5,6 +5,7 @@ const MOVED: &[(&str, &str)] = &[
     ("backup", "litefs_backup"),
     ("consensus", "litefs_consensus"),
     ("fuse", "litefs_fuse"),
+    ("fuse::cache::upkeep", "litefs_fuse::cache::maintenance"),
     ("litefs_api", "litefs_rpc"),
     ("litefs_api::server", "litefs_api::transfer"),
     ("litefs_cluster::warnings", "litefs_node::warnings"),
@@ -113,8 +114,8 @@ mod tests {
     #[test]
     fn a_directive_keeps_its_span() {
         assert_eq!(
-            with_present_names("fuse[a{b=c}]=trace"),
-            "litefs_fuse[a{b=c}]=trace,fuse[a{b=c}]=trace"
+            with_present_names("backup[a{b=c}]=trace"),
+            "litefs_backup[a{b=c}]=trace,backup[a{b=c}]=trace"
         );
     }
 

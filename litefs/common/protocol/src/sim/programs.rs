@@ -1,6 +1,7 @@
 //! Programs that keep SQLite's lock between transactions, or replace a database in place.
 //!
-//! The simulated steps mirror the code in `writer_fencing::lock_holders` and `db::primary::stand_in`.
+//! The simulated steps mirror the code in `writer_fencing::lock_holders` and
+//! `db::primary::stand_in`.
 
 use super::client::Promise;
 use super::mutants::{Mutant, is_on};

@@ -28,7 +28,7 @@ pub struct ProgramObservations {
     pub unheard_target: Option<String>,
 }
 
-/// Collects the sightings.
+/// Collects the observations.
 #[derive(Default)]
 pub(super) struct Observer {
     /// A leaf lock.
