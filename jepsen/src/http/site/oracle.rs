@@ -8,7 +8,9 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
 use litefs_wan::Namespace;
+use rusqlite::Connection;
 
+use super::tables::{JOBS, MAIN};
 use super::visits::{self, KINDS};
 use super::{OUTSIDE, outside, outside_dir};
 use crate::checker::{Visit, Visits};
@@ -45,6 +47,7 @@ pub(super) fn repeat(visits: &[Visit], dir: &Path, setup: &Setup) -> Result<Visi
         command
     };
     os::run(&mut process(&["migrate"]))?;
+    let _indexes = [keep_index(&dir.join(MAIN))?, keep_index(&dir.join(JOBS))?];
     let log = fs::File::create(dir.join("log"))?;
     let _worker = Running(process(&["work"]).stderr(log.try_clone()?).spawn()?);
     let _server = Running((process(&["serve", &PROXY_PORT.to_string()]).stderr(log)).spawn()?);
@@ -57,6 +60,14 @@ pub(super) fn repeat(visits: &[Visit], dir: &Path, setup: &Setup) -> Result<Visi
     let all = net.inside(|| make_all(visits, &setup))?;
     let effects = outside::effects(&outside)?;
     Ok(Visits { all, effects })
+}
+
+/// Builds the wal-index of a database, and keeps it. Readers that find none take the write lock
+/// (`walIndexReadHdr` in wal.c), which would fail the first visits that read and then write.
+fn keep_index(path: &Path) -> Result<Connection> {
+    let db = Connection::open(path)?;
+    db.query_row("SELECT count(*) FROM sqlite_schema", [], |_| Ok(()))?;
+    Ok(db)
 }
 
 fn make_all(visits: &[Visit], setup: &Setup) -> Result<Vec<Visit>> {
