@@ -75,6 +75,7 @@ async fn wait_for_voters(client: &Client, count: usize) -> Result<()> {
         if matches!(&configs[..], [voters] if voters.len() == count) {
             return Ok(());
         }
+        #[expect(clippy::disallowed_methods, reason = "polls a node")]
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
 }

@@ -19,6 +19,7 @@ pub fn begin(dir: &str, first_port: &str, second_port: &str) -> Result<(), Failu
     unsafe { floor_begin(first.as_ptr(), second.as_ptr()) };
     tokio::spawn(async {
         loop {
+            #[expect(clippy::disallowed_methods, reason = "periodic work")]
             tokio::time::sleep(Duration::from_millis(floor_beat().into())).await;
         }
     });
