@@ -120,14 +120,21 @@ impl Verifier {
             checks.push((before, checked.unwrap_or_else(|e| Err(e.to_string()))));
         }
         self.wait_for_repairs(&dbs).await;
-        let open = dbs.iter().zip(checks).map(|(db, check)| VerifiedDb {
-            name: db.name().to_string(),
-            page_count: db.published().page_count,
-            healed_count: healed(db) - check.0,
-            damaged_count: db.damaged_count() as u64,
-            inverted_count: check.1.clone().unwrap_or(0),
-            error: check.1.err(),
-        });
+        let mut open = Vec::new();
+        for (db, (healed_before, checked)) in dbs.iter().zip(checks) {
+            let counted = db.clone();
+            let count = move || checked.and_then(|()| count_inverted(&counted));
+            let counting = tokio::task::spawn_blocking(count);
+            let inverted = counting.await.unwrap_or_else(|e| Err(e.to_string()));
+            open.push(VerifiedDb {
+                name: db.name().to_string(),
+                page_count: db.published().page_count,
+                healed_count: healed(db) - healed_before,
+                damaged_count: db.damaged_count() as u64,
+                inverted_count: inverted.clone().unwrap_or(0),
+                error: inverted.err(),
+            });
+        }
         let broken = broken.into_iter().map(|(name, why)| VerifiedDb {
             name: name.to_string(),
             page_count: 0,
@@ -136,7 +143,7 @@ impl Verifier {
             inverted_count: 0,
             error: Some(why),
         });
-        let mut databases: Vec<VerifiedDb> = open.chain(broken).collect();
+        let mut databases: Vec<VerifiedDb> = open.into_iter().chain(broken).collect();
         databases.sort_by(|a, b| a.name.cmp(&b.name));
         let files = OptionFuture::from(files.map(crate::files::verify)).await;
         Ok(Verified { databases, files })
@@ -172,9 +179,8 @@ fn check_piece(db: &Db, piece_index: u32, patience: Duration) -> Result<Checked,
     }
 }
 
-/// Checks all pages of a database, and returns how many are inverted. An error says why some were
-/// left out.
-fn check_all(db: &Db) -> Result<u64, String> {
+/// Checks all pages of a database. An error says why some were left out.
+fn check_all(db: &Db) -> Result<(), String> {
     let mut patience = BUSY_PATIENCE;
     for piece_index in 0..piece_count(db) {
         if check_piece(db, piece_index, patience).map_err(|e| chain(&e))? == Checked::Busy {
@@ -183,8 +189,15 @@ fn check_all(db: &Db) -> Result<u64, String> {
     }
     match patience.is_zero() {
         true => Err("a program keeps it locked, or its pages are arriving: try again".to_owned()),
+        false => Ok(()),
+    }
+}
+
+/// Counts the inverted pages of a database, once its repairs have ended.
+fn count_inverted(db: &Db) -> Result<u64, String> {
+    match db.damaged_count() {
+        0 => db.repair().count_inverted_pages().map_err(|e| chain(&e)),
         // A page that the disk has damaged may begin with any byte.
-        false if db.damaged_count() > 0 => Ok(0),
-        false => db.repair().count_inverted_pages().map_err(|e| chain(&e)),
+        _ => Ok(0),
     }
 }
