@@ -139,3 +139,26 @@ fn a_damaged_commit_that_would_wait_for_other_nodes_fails() {
     cluster.assert_same("a.db");
     assert_eq!(count(&cluster.nodes[primary].open("a.db")), 3);
 }
+
+#[test]
+fn a_wal_with_a_torn_last_commit_can_be_copied_in_before_its_database() {
+    let dir = litefs_testkit::fixture!();
+    let plain = Connection::open(dir.path().join("plain.db")).unwrap();
+    let sql = "PRAGMA journal_mode=wal; CREATE TABLE t(v); INSERT INTO t VALUES('torn')";
+    plain.execute_batch(sql).unwrap();
+    let mut wal = fs::read(dir.path().join("plain.db-wal")).unwrap();
+    *wal.last_mut().unwrap() ^= 1;
+    let options = patient(Options {
+        keys: "durability: quorum\n".into(),
+        ..Options::default()
+    });
+    let cluster = Cluster::start(dir.path(), 3, &options);
+    let node = &cluster.nodes[cluster.primary()];
+    drop(create(node, "a.db", "wal"));
+    cluster.assert_same("a.db");
+    fs::write(node.path("a.db"), "").unwrap();
+    fs::write(node.path("a.db-wal"), wal).unwrap();
+    fs::copy(dir.path().join("plain.db"), node.path("a.db")).unwrap();
+    assert_eq!(count(&node.open("a.db")), 0);
+    cluster.assert_same("a.db");
+}

@@ -42,7 +42,7 @@ use crate::history::merged::Merged;
 use crate::log::{ReadAfter, WalCursor};
 use crate::programs::live_index::LiveHeader;
 use crate::range::{LtxRange, RANGE_LEN};
-use crate::{Busy, DbError, Marker, Primary, Writable, steps};
+use crate::{Busy, DbError, DbPaths, Marker, Primary, Writable, steps};
 use litefs_base::disk::Disk;
 use litefs_base::files::current_len;
 
@@ -50,6 +50,15 @@ use litefs_base::files::current_len;
 pub fn is_same_file(file: &File, path: &Path) -> bool {
     let id = |m: Metadata| (m.dev(), m.ino());
     file.metadata().map(id).ok() == path.metadata().map(id).ok()
+}
+
+/// Returns whether SQLite can be committing to the database through this WAL.
+///
+/// The database may have been removed while it was open. No other program reads this WAL then.
+/// SQLite never writes a WAL before its database, so beside an empty one a program is copying the
+/// files in.
+fn is_in_use(wal: &File, paths: &DbPaths) -> bool {
+    is_same_file(wal, &paths.wal) && current_len(&paths.main) > 0
 }
 
 impl PendingCommit {
@@ -104,10 +113,7 @@ impl Primary<'_> {
         let Some(completed) = self.completed_by(&mut inner, &write)? else {
             return Ok(None);
         };
-        // The database may have been removed while it was open. No other program reads this WAL
-        // then. SQLite never writes a WAL before its database, so beside an empty one a program is
-        // copying the files in.
-        if !is_same_file(wal, &self.paths.wal) || current_len(&self.paths.main) == 0 {
+        if !is_in_use(wal, self.paths) {
             return Ok(None);
         }
         if let Some(bytes) = new_header {
@@ -157,7 +163,10 @@ impl Primary<'_> {
         let effect = write.effect(&mut writes, start, shown_sum).map_err(io())?;
         drop(writes);
         if let Some(frame_no) = effect.bad_frame {
-            return Err(refuse_commit(self, frame_no));
+            return match is_in_use(wal, self.paths) {
+                true => Err(refuse_commit(self, frame_no)),
+                false => Ok(None),
+            };
         }
         if let Some(at) = effect.leftover {
             spoil(&*self.node.disk, wal, at).map_err(DbError::io("write", &self.paths.wal))?;
