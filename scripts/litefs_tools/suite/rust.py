@@ -4,6 +4,7 @@
 library the same features, so they share one build.
 """
 
+import os
 import re
 import time
 from collections import defaultdict
@@ -53,6 +54,9 @@ def nextest(results: Results, part: str, *arguments: str) -> None:
     """
     with scratch() as top:
         env = {"LITEFS_TEST_SKIPS": f"{top}/skips", "LITEFS_TEST_REPEATS": f"{top}/repeats"}
+        # Property tests draw the same cases in each run, and new ones at night.
+        seeds = (os.environ.get(name) for name in ("PROPTEST_RNG_SEED", "LITEFS_NIGHTLY"))
+        env["PROPTEST_RNG_SEED"] = next(filter(None, seeds), "1")
         flags = ["--no-fail-fast", "--color=never", "--final-status-level=fail"]
         ended = foreground("cargo", "nextest", "run", *flags, *arguments, env=env)
         skips, repeats = read_notes(top / "skips"), read_notes(top / "repeats")

@@ -85,6 +85,9 @@ impl<'a> WalWrite<'a> {
     ) -> io::Result<Effect> {
         let range = self.frames.range();
         let order = writes.follow(&self.header, self.end_of(start.frame_no), range.clone());
+        if self.signs(start.frame_no)? {
+            writes.end_signing(range.end);
+        }
         let first = self.frame_at(range.start).max(start.frame_no + 1);
         let last = self.frame_at(range.end - 1);
         writes.valid_to = writes.valid_to.clamp(start.frame_no, first - 1);
@@ -136,6 +139,19 @@ impl<'a> WalWrite<'a> {
             effect.bad_frame = head.is_none_or(|head| !is_unsigned(&head)).then_some(stop);
         }
         Ok(effect)
+    }
+
+    /// Returns whether the write is a frame's header, with the salts of this round. That is the
+    /// last write of a commit whose checksums come afterwards (`walRewriteChecksums` in wal.c).
+    fn signs(&self, frame_no: u32) -> io::Result<bool> {
+        let Some(start) = frame_no.checked_sub(1).map(|before| self.end_of(before)) else {
+            return Ok(false);
+        };
+        if self.frames.range() != (start..start + FRAME_HEADER_LEN as u64) {
+            return Ok(false);
+        }
+        let head = self.frames.head(&self.header, frame_no)?;
+        Ok(head.is_some_and(|head| head.salts == self.header.salts))
     }
 
     /// Notes the commit frames among `frame_nos`. Returns the last frame's header, if it is one.

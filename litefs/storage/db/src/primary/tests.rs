@@ -247,6 +247,26 @@ fn a_page_that_the_checksum_cannot_tell_from_an_older_one_is_captured_as_it_is()
     run(PLAIN, &steps.collect::<Vec<_>>());
 }
 
+#[test]
+fn a_commit_that_gets_its_checksums_afterwards_lets_no_old_page_stand_in_in_the_next_round() {
+    let spills = vec![Act::Spill(vec![(5, 2)]), Act::Spill(vec![(5, 2)])];
+    let steps = [
+        Step::Commit(Vec::new(), vec![(1, 0), (5, 3)]),
+        Step::Commit(spills, vec![(1, 0)]),
+        CHECKPOINT,
+        Step::Commit(Vec::new(), vec![(1, 0), (5, 2)]),
+    ];
+    for shares_index in [false, true] {
+        run(
+            Kind {
+                shares_index,
+                ..PLAIN
+            },
+            &steps,
+        );
+    }
+}
+
 /// SQLite takes new salts in the middle of this transaction.
 #[test]
 fn a_first_commit_without_checksums_waits_after_a_savepoint_at_its_start() {

@@ -125,6 +125,14 @@ impl WalWrites {
         self.valid_to = 0;
     }
 
+    /// Notes that the writes up to `end` have only added the checksums of the last commit. They are
+    /// no early writes of the next round.
+    pub(crate) fn end_signing(&mut self, end: u64) {
+        if self.open_end <= end {
+            self.open_end = 0;
+        }
+    }
+
     /// Returns the offset from which the file has only bytes of earlier rounds (INV-HELD-4).
     pub(crate) const fn round_end(&self) -> u64 {
         self.round_end
