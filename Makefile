@@ -6,7 +6,7 @@ make smoke              a few tests with real nodes, for use after each edit; ne
 make test-rest          the rest of CI: linters, packages, backups, a browser, SQLite's tests, chaos
 make nightly            the long form of every kind, with new seeds
 make lint               the formatter, the linters and the type checkers
-make check [C=crate]    the linters and the tests that need no mount; or only the tests of a crate
+make check [C=package]  the linters and the tests that need no mount; or only the tests of C=litefs-db
 make it T=name          the integration tests whose name contains that
 make sim SEED=n         replays one seed of the cluster's simulation
 make jepsen SUITE=name  a suite of chaos runs: $(SUITES)
