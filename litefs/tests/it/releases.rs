@@ -281,7 +281,8 @@ fn a_site_that_answers_only_500_is_down_and_a_node_without_a_release_id_is_found
     let lacks_id = |node: &Node| litefs(node, &["doctor"]).1.contains("no-release-id");
     assert!(!lacks_id(node));
     fs::write(dir.path().join("broken"), "").unwrap();
-    run(node, "v1", "");
+    node.stop();
+    node.spawn();
     wait_for("an error of the program", || {
         node.log().contains("code 500")
     });

@@ -151,6 +151,9 @@ impl Api {
         let at = db.published();
         let len = u64::from(at.page_count) * u64::from(at.page_size);
         self.until_confirmed(&db, epoch, len, || Some(at.pos.txid))?;
+        if let Some(elected) = &self.elected {
+            crate::proposals::note_replacement(elected, &self.ports.ledger);
+        }
         Ok(at.pos)
     }
 

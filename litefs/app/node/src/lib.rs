@@ -32,6 +32,7 @@ mod output_watch;
 mod phases;
 mod privileges;
 mod programs;
+mod proposals;
 mod proxied;
 mod replacement;
 mod reports;

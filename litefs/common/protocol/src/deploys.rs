@@ -3,8 +3,10 @@
 //! | module | job |
 //! |---|---|
 //! | [`history`] | the cluster's releases, which Raft keeps |
-//! | [`plan`] | whether a node's start is a deploy, a rollback, or neither |
+//! | [`plan`] | whether a node's start is an order to deploy |
 //! | [`steps`] | the next step of a node |
+//! | [`proof`] | which commits are a migration, and may be undone |
+//! | [`serving`] | what a node's release may serve, and whether the node is ready |
 //! | [`exposure`] | whether its data may be in the middle of a change |
 //!
 //! Invariants:
@@ -13,12 +15,14 @@
 //! - INV-DEPLOY-2: a program gets no request once its node may have a later release's migration.
 //! - INV-DEPLOY-3: a release becomes current only after its program has answered, and after a
 //!   majority has its migration.
-//! - INV-DEPLOY-4: an undo begins only once Raft has the failure. It takes back only commits that
-//!   the deploying node has made during the deploy.
+//! - INV-DEPLOY-4: an undo begins only once Raft has the failure. It takes back only commits of the
+//!   migration, which the deploying node has made during the deploy.
 
 pub mod exposure;
 pub mod history;
 pub mod plan;
+pub mod proof;
+pub mod serving;
 #[cfg(test)]
 mod sim;
 pub mod steps;

@@ -20,6 +20,8 @@ use std::time::Duration;
 #[derive(Debug)]
 pub(super) struct Kept {
     node: UnixStream,
+    /// The process id of the keeper.
+    pub(super) keeper_pid: u32,
     state: Mutex<State>,
     changed: Condvar,
 }
@@ -70,6 +72,7 @@ impl Kept {
         drop((theirs, copy));
         let kept = Arc::new(Kept {
             node: ours,
+            keeper_pid: keeper.id(),
             state: Mutex::default(),
             changed: Condvar::new(),
         });

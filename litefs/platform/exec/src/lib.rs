@@ -49,7 +49,7 @@ use litefs_config::ExecCommand;
 pub use background::Rest;
 pub use limits::raise_file_limit;
 pub use reap::reap_if_first_process;
-pub use runs::Order;
+pub use runs::{Order, Origin};
 pub use signals::FORWARDED;
 pub use signals::Signals;
 

@@ -11,7 +11,11 @@ use parking_lot::MutexGuard;
 use rustix::process::Signal;
 
 use super::background::ALL;
-use super::{Current, LEFTOVERS, Progress, Runner, Supervisor, end_all};
+use super::{Current, Kept, LEFTOVERS, Progress, Runner, Supervisor, end_all};
+use litefs_base::ProcessStat;
+
+/// Reused process ids could make a chain of parents endless.
+const MAX_DEPTH: usize = 1024;
 
 /// How the list is to run.
 #[derive(Clone, Default)]
@@ -28,6 +32,17 @@ impl std::fmt::Debug for Order {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str("Order")
     }
+}
+
+/// Where a process comes from.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Origin {
+    /// An entry without `background`.
+    List,
+    /// An entry with `background`.
+    Worker,
+    /// No entry, as with a shell or a cron job.
+    Outside,
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -100,6 +115,22 @@ impl Supervisor {
         }
         MutexGuard::unlocked(&mut current, || self.kill());
         self.shared.news.wait_while(&mut current, is_halting);
+    }
+
+    /// Says where the process of a thread comes from. All that an entry starts stays below its
+    /// keeper.
+    #[must_use]
+    pub fn origin(&self, thread: u32) -> Origin {
+        let parent = |pid: &u32| ProcessStat::of(*pid).map(|stat| stat.parent);
+        let ancestors = Vec::from_iter(std::iter::successors(Some(thread), parent).take(MAX_DEPTH));
+        let keeps = |kept: &Arc<Kept>| !kept.is_gone() && ancestors.contains(&kept.keeper_pid);
+        let current = self.shared.current.lock();
+        let mut workers = current.workers.values().flat_map(|worker| &worker.program);
+        match () {
+            () if workers.any(keeps) => Origin::Worker,
+            () if current.all.iter().any(keeps) => Origin::List,
+            () => Origin::Outside,
+        }
     }
 
     /// Returns why the list has halted on trial.

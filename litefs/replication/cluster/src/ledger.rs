@@ -19,7 +19,7 @@ use litefs_base::output::InFlight;
 use litefs_base::wait::{Signal, Wait};
 use litefs_db::NodeContext;
 use litefs_protocol::deploys::exposure::Exposure;
-use litefs_protocol::deploys::steps::service;
+use litefs_protocol::deploys::serving::service;
 use litefs_rpc::deploys::{Fitness, ReleaseState, Releases, Report, Service, Stage};
 use litefs_store::Store;
 use litefs_store::data_dir::DataDir;
@@ -48,6 +48,13 @@ struct Notice {
     /// Replicas keep responses for as long as this stays the same (`proxy::cache`).
     #[serde(rename = "edition")]
     generation: Option<u64>,
+    /// See [`ReleaseLedger::site`]. Versions up to 0.5.1 do not tell.
+    #[serde(default = "untold")]
+    site: Option<Fitness>,
+}
+
+fn untold() -> Option<Fitness> {
+    Some(Fitness::Untold)
 }
 
 /// The positions at which a primary's streams end during its deploy.
@@ -75,6 +82,8 @@ pub struct Own {
     pub is_alone: bool,
     /// Its program has yet to answer.
     pub is_booting: bool,
+    /// Its program runs on the primary only, and has not answered since the role came.
+    pub is_silent: bool,
     pub is_stopping: bool,
 }
 
@@ -96,6 +105,7 @@ pub struct Known {
     first_generation: Option<u64>,
     /// The cache generation that the present stream has named.
     heard_generation: Option<u64>,
+    site: Option<Fitness>,
 }
 
 pub struct ReleaseLedger {
@@ -157,6 +167,7 @@ impl ReleaseLedger {
                 led_epoch: 0,
                 first_generation: None,
                 heard_generation: None,
+                site: None,
                 releases: Arc::new(releases),
             }),
         }
@@ -230,11 +241,7 @@ impl ReleaseLedger {
             return Service::All;
         }
         let known = self.known.borrow();
-        let is_wanted = match (known.release_state, known.own.stage) {
-            (ReleaseState::Current, stage) => stage != Stage::Deploying,
-            (ReleaseState::Former, Stage::StandingIn) => self.node.is_primary(),
-            _ => false,
-        };
+        let is_wanted = (known.own.stage).is_wanted(known.release_state, self.node.is_primary());
         service(
             known.releases.open.is_some(),
             is_wanted,
@@ -263,7 +270,7 @@ impl ReleaseLedger {
                 known.release_state,
                 ReleaseState::Current | ReleaseState::Former
             ) && known.releases.open.is_none()
-                && known.own.stage != Stage::Deploying
+                && !known.own.stage.is_unproven()
     }
 
     /// Returns whether the entries with `if-primary` may run while this node is the primary.
@@ -280,11 +287,30 @@ impl ReleaseLedger {
             .map_or(ReleaseState::Current, |_| known.release_state)
         {
             _ if known.own.is_stopping => Fitness::Barred,
-            ReleaseState::Current if known.own.is_booting => Fitness::Booting,
-            _ if self.release().is_none() && known.releases.current().is_some() => Fitness::Untold,
-            ReleaseState::Current => Fitness::Serving,
-            ReleaseState::Former => Fitness::Former,
-            ReleaseState::Outdated | ReleaseState::Unknown => Fitness::Barred,
+            _ if self.release().is_none()
+                && !known.own.is_booting
+                && known.releases.current().is_some() =>
+            {
+                Fitness::Untold
+            }
+            release_state => Fitness::of(release_state, known.own.stage, known.own.is_booting),
+        }
+    }
+
+    /// Returns how well the site is served, by the last word of a primary that keeps its role.
+    pub fn site(&self) -> Option<Fitness> {
+        self.known.borrow().site
+    }
+
+    /// Tells the replicas how well this primary serves the site.
+    pub fn tell_site(&self, fitness: Fitness) {
+        let is_news = self.known.send_if_modified(|known| {
+            let is_news = known.site.replace(fitness) != Some(fitness);
+            known.notice_no += u64::from(is_news);
+            is_news
+        });
+        if is_news {
+            self.wake_streams();
         }
     }
 
@@ -338,7 +364,12 @@ impl ReleaseLedger {
         }
         let value = view.state.releases.as_ref().map(|it| &it.1);
         let releases = value.and_then(|it| Releases::deserialize(it).ok());
+        let may_serve = self.fitness() >= Fitness::Booting;
         let is_news = self.known.send_if_modified(|known| {
+            if known.led_epoch != view.epoch && !may_serve && known.own.stage != Stage::Deploying {
+                // That was the former primary's word.
+                known.site = None;
+            }
             let (before, exposure) = (known.releases.clone(), known.exposure);
             let is_news = releases.is_some_and(|it| self.take(known, it));
             let has_taken_over = self.node.is_primary() && self.epoch() == view.epoch;
@@ -396,6 +427,7 @@ impl ReleaseLedger {
             generation: (known.first_generation)
                 .map(|it| it ^ (self.epoch() << 32) ^ known.notice_no),
             at_ms: litefs_base::clock::wall_ms(),
+            site: self.release().map_or(untold(), |_| known.site),
         };
         Some((known.notice_no, serde_json::to_string(&notice).ok()?))
     }
@@ -416,7 +448,7 @@ impl ReleaseLedger {
         self.known.send_modify(|known| {
             let before = known.releases.clone();
             self.take(known, notice.releases);
-            known.heard_generation = notice.generation;
+            (known.heard_generation, known.site) = (notice.generation, notice.site);
             (known.exposure).hear(&before, &known.releases, notice.is_withheld, notice.at_ms);
         });
         self.save();

@@ -3,30 +3,10 @@
 use serde::{Deserialize, Serialize};
 
 pub use litefs_protocol::deploys::history::{Open, Outcome, Record, ReleaseState, Releases};
-pub use litefs_protocol::deploys::steps::{Fitness, Service};
+pub use litefs_protocol::deploys::serving::{Fitness, Service, Stage};
 
 /// The path of [`Request`].
 pub const STEP_PATH: &str = "/v1/releases/step";
-
-/// The stage of a node's release.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum Stage {
-    /// It runs the current release.
-    Current,
-    /// It migrates, or boots the new release as its first node.
-    Deploying,
-    /// Its release has failed.
-    Failed,
-    /// Another release is current, so it forwards all requests.
-    Forwarding,
-    /// It is the primary, and serves with a former release because no node has the current one.
-    StandingIn,
-    /// It waits for a primary, or for another node's deploy.
-    #[default]
-    #[serde(other)]
-    Waiting,
-}
 
 /// Response of `GET /v1/releases`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]

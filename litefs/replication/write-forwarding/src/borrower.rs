@@ -331,7 +331,7 @@ impl Borrower {
         // While the kernel has the locks, the mount does not see the attempt.
         let write_guard = ports.store.write_guard.read().clone();
         if let Some(write_guard) = write_guard.filter(|_| !db.name().is_files()) {
-            write_guard.admit(litefs_store::write_guard::WriteIntent::Write);
+            write_guard.admit(litefs_store::write_guard::WriteIntent::Write, None);
         }
         bail!("a deploy is under way, or this node's release is not the current one")
     }

@@ -1,6 +1,7 @@
 //! Tells the write guard of a deploy what programs are about to do (`litefs_store::write_guard`).
 
 use std::path::Path;
+use std::sync::Arc;
 
 use litefs_fuse::{
     Caller, Change, Errno, LockKind, LockRange, LockRequest, Op, OpenRequest, Volume as _,
@@ -10,7 +11,7 @@ use litefs_sqlite_format::header::{DB_HEADER_LEN, DbHeader};
 use super::names::Role;
 use super::{LiteVolume, WRITE, open};
 use litefs_db::Db;
-use litefs_store::write_guard::WriteIntent;
+use litefs_store::write_guard::{WriteGuard, WriteIntent};
 
 /// SQLite's lock for a writer in a rollback mode (`litefs_sqlite_format::locks`).
 const RESERVED: LockRange = LockRange {
@@ -30,20 +31,45 @@ fn is_in_wal_mode(db: &Db) -> bool {
 }
 
 impl Intents<'_> {
-    /// Returns whether [`admit`](Self::admit) may block. Without a deploy, `intent` is not called.
-    pub(super) fn may_wait(&self, intent: impl FnOnce(&Self) -> Option<WriteIntent>) -> bool {
-        let write_guard = self.0.store.write_guard.read().clone();
-        write_guard.is_some_and(|it| intent(self).is_some_and(|intent| it.minds(intent)))
+    /// Returns the guard and the intent, if the guard is to hear of a request. Without a deploy,
+    /// `intent` is not called.
+    fn guarded(
+        &self,
+        caller: Caller,
+        intent: impl FnOnce(&Self) -> Option<WriteIntent>,
+    ) -> Option<(Arc<dyn WriteGuard>, WriteIntent)> {
+        let write_guard = self.0.store.write_guard.read().clone()?;
+        let intent = intent(self).filter(|intent| write_guard.minds(*intent))?;
+        // An import or an undo writes through the mount.
+        let is_daemon = Path::new(&format!("/proc/self/task/{}", caller.pid)).exists();
+        (!is_daemon).then_some((write_guard, intent))
+    }
+
+    /// Returns whether [`admit`](Self::admit) may block.
+    pub(super) fn may_wait(
+        &self,
+        caller: Caller,
+        intent: impl FnOnce(&Self) -> Option<WriteIntent>,
+    ) -> bool {
+        self.guarded(caller, intent).is_some()
     }
 
     pub(super) fn admit(
         &self,
+        caller: Caller,
         intent: impl FnOnce(&Self) -> Option<WriteIntent>,
     ) -> Result<(), Errno> {
-        let write_guard = self.0.store.write_guard.read().clone();
-        match write_guard.is_none_or(|it| intent(self).is_none_or(|intent| it.admit(intent))) {
-            true => Ok(()),
-            false => Err(Errno::EIO),
+        match self.guarded(caller, intent) {
+            Some((write_guard, intent)) if !write_guard.admit(intent, Some(caller.pid)) => {
+                // SQLite then opens the database for reading (`unixOpen` in os_unix.c).
+                let is_read_only = matches!(intent, WriteIntent::Open | WriteIntent::File);
+                Err(if is_read_only {
+                    Errno::EROFS
+                } else {
+                    Errno::EIO
+                })
+            }
+            _ => Ok(()),
         }
     }
 
@@ -74,9 +100,10 @@ impl Intents<'_> {
             _ if !request.writable && !request.create || self.is_own(path, request.caller) => None,
             Role::Journal(main) if volume.has_main(&main) => Some(WriteIntent::Write),
             _ if volume.begins_database(request) => Some(WriteIntent::Write),
-            Role::Main if volume.has_pages(path) => {
-                (!open::is_sqlite(request)).then_some(WriteIntent::Write)
-            }
+            Role::Main if volume.has_pages(path) => match open::is_sqlite(request) {
+                true => Some(WriteIntent::Open),
+                false => Some(WriteIntent::Write),
+            },
             _ => volume.watches(path).then_some(WriteIntent::File),
         }
     }

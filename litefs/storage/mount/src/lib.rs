@@ -418,7 +418,7 @@ impl litefs_fuse::Volume for LiteVolume {
 
     fn open_may_block(&self, request: &OpenRequest<'_>) -> bool {
         if self.begins_database(request)
-            || Intents(self).may_wait(|it| it.of_open(request))
+            || Intents(self).may_wait(request.caller, |it| it.of_open(request))
             || self.ends_file(request)
             || self.damaged_at(request).is_some()
         {
@@ -453,7 +453,7 @@ impl litefs_fuse::Volume for LiteVolume {
 
     fn lock_may_wait(&self, path: &Path, request: &LockRequest) -> bool {
         litefs_base::page_locks::count_lock();
-        if Intents(self).may_wait(|it| it.of_lock(path, request)) {
+        if Intents(self).may_wait(request.caller, |it| it.of_lock(path, request)) {
             return true;
         }
         let wants_to_write = request.kind == LockKind::Exclusive && request.range.overlaps(WRITE);
@@ -466,7 +466,9 @@ impl litefs_fuse::Volume for LiteVolume {
     }
 
     fn before_lock(&self, path: &Path, request: &LockRequest) -> Result<(), Errno> {
-        Intents(self).admit(|it| it.of_lock(path, request))?;
+        // SQLite tries again until its busy timeout has passed.
+        let admitted = Intents(self).admit(request.caller, |it| it.of_lock(path, request));
+        admitted.map_err(|_| Errno::EAGAIN)?;
         if let (Some(db), Some(loans)) = (self.owner_by(path, "-shm"), self.store.loans.get())
             && request.range.overlaps(WRITE)
         {
@@ -499,7 +501,7 @@ impl litefs_fuse::Volume for LiteVolume {
     }
 
     fn open(&self, request: &OpenRequest<'_>) -> Result<OpenAnswer, Errno> {
-        Intents(self).admit(|it| it.of_open(request))?;
+        Intents(self).admit(request.caller, |it| it.of_open(request))?;
         if let Some(files) = &self.files {
             files.guard(request.path, request.caller)?;
             if self.ends_file(request) {
@@ -603,7 +605,7 @@ impl litefs_fuse::Volume for LiteVolume {
         caller: Caller,
         act: &mut dyn FnMut() -> Result<(), Errno>,
     ) -> Result<(), Errno> {
-        Intents(self).admit(|it| it.of_change(change))?;
+        Intents(self).admit(caller, |it| it.of_change(change))?;
         match &self.files {
             Some(_) if matches!(change, litefs_fuse::Change::Open(..)) && self.is_own(caller) => {
                 act()
@@ -618,7 +620,7 @@ impl litefs_fuse::Volume for LiteVolume {
     }
 
     fn before(&self, op: &Op<'_>, caller: Caller) -> Result<Flow, Errno> {
-        Intents(self).admit(|it| it.of_op(op, caller))?;
+        Intents(self).admit(caller, |it| it.of_op(op, caller))?;
         match (&self.files, op) {
             (
                 Some(files),

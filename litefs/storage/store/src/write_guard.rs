@@ -3,6 +3,8 @@
 /// What a program is about to do.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum WriteIntent {
+    /// It opens a database for writing. If the kernel has the locks, no further intent need follow.
+    Open,
     /// It locks a database, and so begins to read.
     Read,
     /// It takes the write lock of a WAL. This request can wait through a change of the role.
@@ -19,8 +21,9 @@ pub trait WriteGuard: Send + Sync {
     fn ignores(&self, database: &std::path::Path) -> bool;
     /// Returns whether [`admit`](WriteGuard::admit) has anything to do. It is quick.
     fn minds(&self, intent: WriteIntent) -> bool;
-    /// Returns whether the program may go on. It may block for seconds.
-    fn admit(&self, intent: WriteIntent) -> bool;
+    /// Returns whether the program may go on. It may block for seconds. `thread` is the id of the
+    /// program's thread, if a request to the mount names it.
+    fn admit(&self, intent: WriteIntent, thread: Option<u32>) -> bool;
     /// Ends the programs that only the role of a replica keeps from writing. Returns whether they
     /// are gone, so that this node may become the primary. It may block for seconds.
     fn prepare_for_role(&self) -> bool {

@@ -1,11 +1,15 @@
 //! Deploys of good and bad releases. `release.py` says what the words of their names do.
 
+mod orders;
+mod writers;
+
 use std::net::TcpStream;
 use std::path::PathBuf;
 
 use super::*;
 
 const USUAL: &str = "durability: gated\nwrite-forwarding: sqlite";
+const LONELY: &str = "durability: gated # on the primary only";
 
 struct Site {
     cluster: Cluster,
@@ -17,6 +21,14 @@ struct Site {
 impl Site {
     /// Starts nodes with a first release, and writes one row. Node 0 is the primary.
     fn start(dir: &Path, count: usize, keys: &'static str, release: &str) -> Site {
+        let site = Site::spawn_all(dir, count, keys, release);
+        (0..count).for_each(|i| site.until_healthy(i));
+        site.cluster.promote(0);
+        assert_eq!(site.post(0), format!("{release} 1"));
+        site
+    }
+
+    fn spawn_all(dir: &Path, count: usize, keys: &'static str, release: &str) -> Site {
         std::fs::write(dir.join("release.py"), include_str!("release.py")).unwrap();
         let ports = free_ports(9);
         let options = Options {
@@ -34,13 +46,12 @@ impl Site {
             keys,
         };
         (0..count).for_each(|i| site.spawn(i, release));
-        (0..count).for_each(|i| site.until_healthy(i));
-        site.cluster.promote(0);
-        assert_eq!(site.post(0), format!("{release} 1"));
         site
     }
 
+    /// The words after a `+` are settings, and no part of the release's id.
     fn spawn(&mut self, i: usize, release: &str) {
+        let id = release.split('+').next().unwrap();
         let (node, top) = (&mut self.cluster.nodes[i], self.dir.display());
         let (proxy, web, mount) = (self.ports[3 + i], self.ports[6 + i], node.dir.join("mnt"));
         let is_lonely = self.keys.contains("# on the primary only");
@@ -51,7 +62,7 @@ impl Site {
             )
         };
         node.options.keys = format!(
-            "{}\nrelease: {release}\ndeploy: {{check: /up}}\nfiles: {{paths: ['media/**']}}\n\
+            "{}\nrelease: {id}\ndeploy: {{check: /up}}\nfiles: {{paths: ['media/**']}}\n\
              exec: [{{{}, migrate: true}}, {{{}}}]\n\
              proxy: {{addr: '127.0.0.1:{proxy}', target: '127.0.0.1:{web}', db: app.db, local: ['/local/*']}}",
             self.keys,
@@ -391,12 +402,7 @@ fn a_release_is_undone_with_quorum_and_a_rollback_journal() {
 #[test]
 fn a_release_on_the_primary_only_is_undone() {
     let dir = litefs_testkit::fixture!();
-    let site = Site::start(
-        dir.path(),
-        3,
-        "durability: gated # on the primary only",
-        "v1",
-    );
+    let site = Site::start(dir.path(), 3, LONELY, "v1");
     are_undone(site, "v1", &["renames-crashes"]);
 }
 

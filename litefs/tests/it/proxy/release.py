@@ -30,6 +30,10 @@ def stop_at(word: str) -> None:
             time.sleep(0.02)
 
 
+def has_renamed(db: sqlite3.Connection) -> bool:
+    return any(row[1] == "text" for row in db.execute("pragma table_info(notes)").fetchall())
+
+
 def migrate() -> None:
     # A kill reaches one generation of processes after the other.
     for _ in range(20 if "reads" in release else 0):
@@ -43,7 +47,9 @@ def migrate() -> None:
             old.execute("create table t(x)")
         photo.parent.mkdir(exist_ok=True)
         photo.write_text("photo")
-    if "renames" in release:
+    if "adds" in release:
+        db.execute("create table if not exists added(x)")
+    if "renames" in release and not has_renamed(db):
         rows = db.execute("select body from notes").fetchall()
         stop_at("reads")
         while "lurks" in release and (mount / ".primary").exists():
@@ -75,6 +81,24 @@ def write_on_replica(end: str) -> None:
         db.execute(end)
 
 
+def send_mails() -> None:
+    """Runs three jobs. Each commits a row, and then has an effect outside."""
+    db = connect()
+    for _ in range(3):
+        time.sleep(0.3)
+        db.execute("insert into notes values('mail')")
+        with (top / "mails").open("a") as log:
+            log.write("x")
+
+
+def status_of(path: str) -> int:
+    if "500" in release or ("needs" in release and (top / "outage").exists()):
+        return 500
+    if "503" in release:
+        return 503
+    return 404 if path.startswith("/static/") and path != f"/static/{release}" else 200
+
+
 def count_visit() -> int:
     """Reads and then writes, one request at a time. Returns the status."""
     with turn, contextlib.closing(connect()) as db:
@@ -104,10 +128,14 @@ class Page(http.server.BaseHTTPRequestHandler):
         with contextlib.closing(connect()) as db:
             if self.command == "POST":
                 db.execute(f"insert into notes({column}) values('x')")
+            if "session" in release:
+                began = time.monotonic()
+                db.execute("insert into notes values(null)")
+                with (top / "session").open("a") as log:
+                    print(time.monotonic() - began, file=log)
             [(count,)] = db.execute(f"select count({column}) from notes")
-        is_missing = self.path.startswith("/static/") and self.path != f"/static/{release}"
         text = f"{release} {count}".encode()
-        self.send_response(500 if "500" in release else 404 if is_missing else 200)
+        self.send_response(status_of(self.path))
         self.send_header("Content-Length", str(len(text)))
         self.end_headers()
         self.wfile.write(text)
@@ -122,4 +150,9 @@ elif "crashes" in release:
     sys.exit(4)
 else:
     stop_at("boots")
-    http.server.ThreadingHTTPServer(("127.0.0.1", port), Page).serve_forever()
+    if "itself" in release:
+        connect().execute("create table added(x)")
+    server = http.server.ThreadingHTTPServer(("127.0.0.1", port), Page)
+    if "mails" in release:
+        threading.Thread(target=send_mails, daemon=True).start()
+    server.serve_forever()

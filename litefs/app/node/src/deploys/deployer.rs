@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;
-use std::os::unix::ffi::OsStrExt;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -13,6 +13,8 @@ use tokio::time::sleep;
 
 use super::copies::Copies;
 use super::data;
+use super::prover::Prover;
+use super::settings;
 use super::site::{CLAIM, Site};
 use super::trial::{Barrier, Rules, Trial};
 use litefs_base::clock::wall_ms;
@@ -21,9 +23,12 @@ use litefs_base::timeouts::{LOAN_TTL, RUNNING_REQUESTS};
 use litefs_base::wait::{HeldRole, Wait};
 use litefs_cluster::handoff::fittest;
 use litefs_config::{Deploy, Resolved};
-use litefs_exec::{Order, Supervisor};
-use litefs_protocol::deploys::plan::{Arrival, Moment, Plan};
+use litefs_exec::{Order, Origin, Supervisor};
+use litefs_protocol::deploys::plan::{Arrival, Plan, Vacancy};
+use litefs_protocol::deploys::proof::{Proof, Remains};
+use litefs_protocol::deploys::serving::stage;
 use litefs_protocol::deploys::steps::{Done, Facts, Flags, Mode, Progress, Run, Step, next};
+use litefs_rpc::behaviour::PROBE_DB;
 use litefs_rpc::deploys::{DeployStep, Fitness, Open, Outcome, ReleaseState, Releases, Stage};
 
 const ARRIVAL: &str = "arrival";
@@ -34,14 +39,6 @@ const RETRY: Duration = Duration::from_millis(500);
 
 /// An undo that fails so often is given up. A shell may have held a lock.
 const UNDO_COUNT: u32 = 4;
-/// These differ at each start (systemd.exec(5), "Environment Variables"), or in each container.
-const PASSING: [&str; 5] = [
-    "INVOCATION_ID",
-    "JOURNAL_STREAM",
-    "SYSTEMD_EXEC_PID",
-    "WATCHDOG_PID",
-    "HOSTNAME",
-];
 
 /// What holds for one turn as the primary.
 #[derive(Default)]
@@ -51,12 +48,26 @@ struct PrimaryTurn {
     stands_in: bool,
 }
 
+/// How the programs are to start.
+#[derive(Clone, Copy)]
+struct Launch {
+    try_revision: u64,
+    skips_migration: bool,
+    /// The cluster has no current release.
+    is_first: bool,
+}
+
 pub(super) struct Deployer<'a> {
     config: &'a Resolved,
     section: &'a Deploy,
     site: &'a Arc<Site>,
     supervisor: &'a Arc<Supervisor>,
     copies: Arc<Copies>,
+    prover: Arc<Prover>,
+    began: Instant,
+    vacancy: Vacancy,
+    /// The revision at which `litefs deploy` has given the present order.
+    commanded: Option<u64>,
     run: Option<Run>,
     trial: Option<Arc<Trial>>,
     turn: PrimaryTurn,
@@ -65,26 +76,6 @@ pub(super) struct Deployer<'a> {
     hold: Option<Box<dyn Send + Sync>>,
     /// The last revision after which the copies were removed.
     tidied: Option<u64>,
-}
-
-/// A failed release gets another try once these differ.
-fn settings(config: &Resolved) -> u32 {
-    let variables = std::env::vars_os()
-        .filter(|(name, _)| !PASSING.iter().any(|it| name == it))
-        .map(|(name, value)| litefs_rpc::behaviour::digest([name.as_bytes(), value.as_bytes()]));
-    let keys = format!(
-        "{:?}{:?}{:?}",
-        config.exec,
-        config.lease.election.deploy,
-        config
-            .proxy
-            .as_ref()
-            .map(|it| (&it.target, &it.routing.check))
-    );
-    variables.fold(
-        litefs_rpc::behaviour::digest([keys.as_bytes()]),
-        u32::wrapping_add,
-    )
 }
 
 impl<'a> Deployer<'a> {
@@ -101,6 +92,10 @@ impl<'a> Deployer<'a> {
             site,
             supervisor,
             copies: Arc::new(Copies::open(site.api.clone())),
+            prover: Arc::new(Prover::open(site.api.ports.clone())),
+            began: Instant::now(),
+            vacancy: Vacancy::default(),
+            commanded: None,
             run: None,
             trial: None,
             turn: PrimaryTurn::default(),
@@ -121,8 +116,14 @@ impl<'a> Deployer<'a> {
             if !is_informed && *ready.borrow() && ports.node.is_primary() == ledger.leads() {
                 (arrival, is_informed) = (Some(self.arrive(arrival).await), true);
             }
+            let command = *orders.borrow_and_update();
+            if is_informed && command != self.commanded {
+                self.commanded = command;
+                let ordered = arrival.map(|old| old.commanded(&ledger.releases(), wall_ms()));
+                arrival = OptionFuture::from(ordered.map(|new| self.store(new))).await;
+            }
             let pause = match arrival
-                .as_ref()
+                .as_mut()
                 .filter(|it| Some(&*it.release) == ledger.release())
             {
                 Some(arrival) => self.round(arrival, is_informed).await,
@@ -145,13 +146,16 @@ impl<'a> Deployer<'a> {
 
     /// Notes this start on the volume.
     async fn arrive(&self, saved: Option<Arrival>) -> Arrival {
-        let ledger = self.site.ledger();
-        let now = Moment {
-            revision: ledger.releases().revision,
-            ms: self.site.started_ms,
-        };
-        let release = ledger.release().unwrap_or_default();
-        let arrival = Arrival::after(saved, release, settings(self.config), now);
+        let (ledger, started_ms) = (self.site.ledger(), self.site.started_ms);
+        let (release, all) = (ledger.release().unwrap_or_default(), ledger.releases());
+        // `litefs dev` migrates outside of deploys, and its variables are those of a shell.
+        let may_order = self.site.api.is_candidate && PROBE_DB.get().is_none();
+        let digest = may_order.then(|| settings::sum(self.config));
+        self.store(Arrival::after(saved, release, digest, &all, started_ms))
+            .await
+    }
+
+    async fn store(&self, arrival: Arrival) -> Arrival {
         let (data_dir, note) = (self.site.api.ports.data_dir.clone(), arrival.clone());
         if let Ok(Err(error)) =
             spawn_blocking(move || data_dir.set_deploy_note(ARRIVAL, &note)).await
@@ -164,13 +168,17 @@ impl<'a> Deployer<'a> {
         arrival
     }
 
+    fn is_primary_only(&self) -> bool {
+        self.config.proxy.iter().any(|proxy| proxy.is_primary_only)
+    }
+
     fn turn_no(&self) -> Option<u64> {
         let no = self.site.roles.turn();
         self.site.ledger().leads().then_some(no)
     }
 
     /// Takes one step. Returns the longest pause before the next.
-    async fn round(&mut self, arrival: &Arrival, is_informed: bool) -> Option<Duration> {
+    async fn round(&mut self, arrival: &mut Arrival, is_informed: bool) -> Option<Duration> {
         let (site, no) = (self.site, self.turn_no());
         let (ledger, releases) = (site.ledger(), site.ledger().releases());
         if self.turn.no != no {
@@ -178,12 +186,24 @@ impl<'a> Deployer<'a> {
                 no,
                 ..PrimaryTurn::default()
             };
+            let is_silent = no.is_some() && self.is_primary_only();
+            ledger.change_own(|own| own.is_silent = is_silent);
         }
         if releases.open.is_none() && is_informed {
             self.tidy(&releases).await;
         }
-        self.watch_programs(&releases).await;
-        let ordered = *site.ordered.borrow();
+        self.watch_programs(&releases);
+        let now_ms = i64::try_from(self.began.elapsed().as_millis()).unwrap_or(i64::MAX);
+        self.vacancy.hear(&releases, ledger.site(), now_ms);
+        let before = arrival.clone();
+        arrival.follow(&releases, &mut self.vacancy);
+        if arrival.try_revision != before.try_revision {
+            tracing::warn!("no release serves, so this node tries its failed one again");
+        }
+        if *arrival != before {
+            self.store(arrival.clone()).await;
+        }
+        let (arrival, settled) = (&*arrival, releases.settled_revision());
         let open = releases
             .open
             .as_ref()
@@ -191,7 +211,8 @@ impl<'a> Deployer<'a> {
         let facts = Facts {
             releases: &releases,
             arrival,
-            plan: arrival.plan(&releases, ordered),
+            plan: arrival.plan(&releases, &self.vacancy),
+            vacancy: &self.vacancy,
             node: &site.api.hostname,
             now_ms: wall_ms(),
             run: self.run.as_ref(),
@@ -204,14 +225,25 @@ impl<'a> Deployer<'a> {
             is: Flags {
                 primary: no.is_some(),
                 exposed: ledger.is_exposed(),
+                candidate: site.api.is_candidate,
                 able: site.api.is_candidate && is_informed && !ledger.own().is_stopping,
                 first: self.claim.is_some_and(|it| it.0 == releases.revision),
                 watchful: site.is_watchful,
                 stand_in: self.turn.stands_in,
-                ordered: open.zip(ordered).is_some_and(|(open, at)| open.0 <= at),
+                primary_only: self.is_primary_only(),
+                commanded: self.commanded.is_some_and(|at| match open {
+                    Some(_) => settled < at,
+                    None => arrival.is_ordered(&releases),
+                }),
             },
         };
-        let (step, plan, stage) = (next(&facts), facts.plan, self.publish(&facts));
+        let (step, stage) = (next(&facts), self.publish(&facts));
+        let launch = Launch {
+            try_revision: arrival.try_revision,
+            skips_migration: !facts.migrates(),
+            is_first: releases.current().is_none(),
+        };
+        self.guard(&releases);
         let holds = stage == Stage::Deploying || step == Step::TakeRole;
 
         let handoff = &site.elected().ok()?.handoff;
@@ -219,11 +251,12 @@ impl<'a> Deployer<'a> {
         let taken = tokio::select! {
             biased;
             never = site.keep_expecting_load(), if holds => match never {},
-            taken = self.take(&step, plan, &releases) => taken,
+            taken = self.take(&step, launch, &releases) => taken,
         };
         let pause = match taken {
             Ok(()) if step != Step::Wait => return Some(Duration::ZERO),
-            Ok(()) => self.trial.as_ref().filter(|_| holds).map(|_| LOOK),
+            Ok(()) if holds && self.trial.is_some() => Some(LOOK),
+            Ok(()) => self.vacancy.lasts().then_some(RETRY),
             Err(error) => {
                 let why = format!("{error:#}");
                 if is_news("deploy", &why) {
@@ -232,46 +265,82 @@ impl<'a> Deployer<'a> {
                 Some(RETRY)
             }
         };
-        if holds
-            || no.is_none()
-            || open.is_some()
-            || ledger.fitness() == Fitness::Serving
-            || ledger.own().is_stopping
-        {
-            return pause;
+        match holds || no.is_none() || open.is_some() || ledger.own().is_stopping {
+            true => pause,
+            false => self.keep_or_pass_role().await.or(pause),
         }
-        // A fitter node gets the role. Without one, a former release serves.
-        let least = match ledger.fitness() {
+    }
+
+    /// Gives the role to a fitter node. Without one, a former release serves. Returns the pause
+    /// before the next search.
+    async fn keep_or_pass_role(&mut self) -> Option<Duration> {
+        let (ledger, handoff) = (self.site.ledger(), &self.site.elected().ok()?.handoff);
+        let own = ledger.fitness();
+        let least = match own {
+            Fitness::Serving => {
+                let is_silent = ledger.own().is_silent;
+                ledger.tell_site(if is_silent { Fitness::Booting } else { own });
+                return None;
+            }
             Fitness::Barred => Fitness::Former,
             _ => Fitness::Serving,
         };
-        let fitter = fittest::find(handoff).await.filter(|it| it.1 >= least);
+        let best = fittest::find(handoff).await;
+        let fitter = best.filter(|(_, fitness)| *fitness >= least);
         let handed =
             OptionFuture::from(fitter.map(|(to, _)| fittest::after_jobs(handoff, to))).await;
         let stood_in = std::mem::replace(&mut self.turn.stands_in, !matches!(handed, Some(Ok(()))));
+        if self.turn.stands_in && ledger.leads() {
+            ledger.tell_site(own.of_site(best.map(|(_, fitness)| fitness)));
+        }
         Some(if stood_in { RETRY } else { Duration::ZERO })
     }
 
-    /// Notes how far a trial is, and keeps the programs of an old release from a newer schema.
-    async fn watch_programs(&mut self, releases: &Releases) {
-        let Some(trial) = self.trial.clone() else {
-            let (ports, release) = (&self.site.api.ports, self.site.ledger().release());
-            let is_outdated =
-                release.is_some_and(|it| releases.release_state(it) == ReleaseState::Outdated);
-            let bars = self.run.is_some() && (is_outdated || releases.open.is_some());
-            *ports.store.write_guard.write() = bars.then(|| Arc::new(Barrier(ports.clone())) as _);
-            return self
-                .supervisor
-                .set_outdated(is_outdated && self.run.is_some());
-        };
-        let progress = trial.progress();
-        // A failover may discard those commits, and a later try must not skip their migration.
-        let is_void = matches!(progress, Progress::Failed(_))
-            && releases.open.is_some()
-            && (self.capture().await.is_err() || self.copies.has_commits());
-        if let Some(run) = &mut self.run {
-            (run.progress, run.is_set_up) = (progress, trial.is_set_up() && !is_void);
+    fn is_outdated(&self, releases: &Releases) -> bool {
+        let release = self.site.ledger().release().unwrap_or_default();
+        self.run.is_some() && releases.release_state(release) == ReleaseState::Outdated
+    }
+
+    /// Notes how far a trial is, and keeps the workers of an old release from a newer schema.
+    fn watch_programs(&mut self, releases: &Releases) {
+        let is_outdated = self.trial.is_none() && self.is_outdated(releases);
+        self.supervisor.set_outdated(is_outdated);
+        if let (Some(trial), Some(run)) = (&self.trial, &mut self.run) {
+            (run.progress, run.is_set_up) = (trial.progress(), trial.is_set_up());
         }
+    }
+
+    /// Keeps old programs from a newer schema, and all programs from a migration that may be undone.
+    /// A trial does that itself.
+    fn guard(&self, releases: &Releases) {
+        let (ports, is_open) = (&self.site.api.ports, releases.open.is_some());
+        let is_deploying = self.run.is_none() && self.site.ledger().own().stage == Stage::Deploying;
+        if self.trial.is_some() {
+            return;
+        }
+        if is_deploying || self.is_outdated(releases) || is_open && self.run.is_some() {
+            Barrier::raise(ports, Some(self.site));
+        } else {
+            *ports.store.write_guard.write() = None;
+        }
+    }
+
+    /// Returns whether a process that is no part of the migration has a database open for writing.
+    fn has_other_writers(&self) -> bool {
+        let ports = &self.site.api.ports;
+        let Some(invalidator) = ports.node.mount.invalidator.lock().clone() else {
+            return false;
+        };
+        let all = data::all(&ports.store).into_iter();
+        let files = all
+            .filter(|db| !db.name().is_files())
+            .filter_map(|db| invalidator.file(db.name().as_str().as_ref()));
+        files.flat_map(|file| file.openers()).any(|opener| {
+            let is_daemon = || Path::new(&format!("/proc/self/task/{}", opener.thread)).exists();
+            opener.is_writer
+                && !is_daemon()
+                && self.supervisor.origin(opener.thread) != Origin::List
+        })
     }
 
     /// Removes what a deploy has left, once for each revision in which none is open.
@@ -304,68 +373,34 @@ impl<'a> Deployer<'a> {
 
     /// Tells the ledger and the log what this node does with its release.
     fn publish(&self, facts: &Facts<'_>) -> Stage {
-        let Facts {
-            releases,
-            arrival,
-            is,
-            ..
-        } = *facts;
-        let (release, mode) = (&arrival.release, facts.run.map(|it| it.mode));
-        let is_trying = facts.run.is_some_and(|it| {
-            it.mode != Mode::Plain && (it.plan != Plan::Retry || it.progress == Progress::Answers)
-        });
-        let came_late = releases
-            .current()
-            .is_some_and(|it| it.no <= arrival.since.revision);
-        let is_stranded = (releases.current())
-            .is_some_and(|it| releases.release_state(&it.release) == ReleaseState::Outdated);
-        // Every visitor can read the fault, so it names no release.
-        let (stage, fault) = match facts.plan {
-            _ if is_trying || facts.copies.is_some() => {
-                (Stage::Deploying, "this node deploys its release")
-            }
-            Plan::Join => (Stage::Current, ""),
-            Plan::Deploy | Plan::RollBack if !self.site.api.is_candidate => (Stage::Waiting, ""),
-            Plan::Deploy | Plan::RollBack if is.first || mode.is_some() => {
-                (Stage::Deploying, "this node deploys its release")
-            }
-            Plan::Deploy | Plan::RollBack => {
-                (Stage::Waiting, "this node waits for another node's deploy")
-            }
-            Plan::Retry | Plan::Refuse => (
-                Stage::Failed,
-                "this node's release has failed; see `litefs status`",
-            ),
-            Plan::Forward
-                if is.stand_in && releases.release_state(release) == ReleaseState::Former =>
-            {
-                (Stage::StandingIn, "")
-            }
-            Plan::Forward if is_stranded => {
-                (Stage::Forwarding, "no release serves; see `litefs status`")
-            }
-            Plan::Forward if came_late || is.stand_in => (
-                Stage::Forwarding,
-                "this node's release is not the current one; see `litefs status`",
-            ),
-            Plan::Forward => (Stage::Forwarding, ""),
-        };
+        let (releases, release) = (facts.releases, &facts.arrival.release);
+        let ((stage, fault), mode) = (stage(facts), facts.run.map(|run| run.mode));
         let ledger = self.site.ledger();
         let current = releases.current().map(|it| &*it.release);
         match (stage, releases.last_of(release)) {
             _ if stage == ledger.own().stage => {}
             (Stage::Failed, Some(last)) => {
-                let remedy = match last.outcome {
-                    Outcome::Unfinished => {
-                        "Its changes remain, and no release serves: run `litefs restore --before-deploy`, or deploy a fix"
-                    }
-                    _ => {
-                        "The data is as before. Deploy a fix or the former release, or try again with `litefs deploy`"
-                    }
+                let since = releases.records.iter().rev();
+                let mut failures = since.take_while(|record| !record.has_served());
+                let remedy = if failures.any(|record| record.has_changed_data()) {
+                    "Its changes remain, and no earlier release suits them: deploy a fix, or run `litefs restore --before-deploy`"
+                } else if last.has_migrated {
+                    "Its migration is undone. Deploy a fix or the former release, or restart this node to try again"
+                } else {
+                    "There was no migration to undo. Deploy a fix or the former release, or restart this node to try again"
                 };
                 tracing::error!(release, "the release has failed: {}. {remedy}", last.why);
             }
             (Stage::Current, _) => tracing::info!(release, "this node has the current release"),
+            (Stage::Deploying, _)
+                if facts.plan == Plan::Deploy && !facts.arrival.is_ordered(releases) =>
+            {
+                tracing::warn!(
+                    release,
+                    current,
+                    "no node has had the current release since this one started, so it deploys its own"
+                )
+            }
             (Stage::Deploying, _) => tracing::info!(release, current, "deploying"),
             (Stage::Forwarding, _) => tracing::info!(
                 release,
@@ -384,12 +419,17 @@ impl<'a> Deployer<'a> {
                 stage,
                 matches!(mode, Some(Mode::Alone(_))) && facts.is.primary,
             );
-            own.fault = (!fault.is_empty()).then(|| fault.to_owned());
+            own.fault = fault.map(str::to_owned);
         });
         stage
     }
 
-    async fn take(&mut self, step: &Step, plan: Plan, releases: &Releases) -> anyhow::Result<()> {
+    async fn take(
+        &mut self,
+        step: &Step,
+        launch: Launch,
+        releases: &Releases,
+    ) -> anyhow::Result<()> {
         let (site, copies) = (self.site.clone(), self.copies.clone());
         let claim = DeployStep::Claim(site.ledger().release().unwrap_or_default().to_owned());
         match step {
@@ -409,8 +449,8 @@ impl<'a> Deployer<'a> {
                     .await
                     .map(|_| Some((releases.revision, Instant::now())))?
             }
-            Step::Start(mode) => self.start(*mode, plan, plan != Plan::Deploy, releases),
-            Step::Allow(mode) => self.allow(*mode, plan, releases).await?,
+            Step::Start(mode) => self.start(*mode, launch),
+            Step::Allow(mode) => self.allow(*mode, launch).await?,
             Step::Stop => self.stop().await?,
             Step::TakeRole => {
                 let will_migrate = releases.open.is_none()
@@ -435,9 +475,16 @@ impl<'a> Deployer<'a> {
             Step::Undo => {
                 let view = site.elected()?.election.cluster.view();
                 let (epoch, is_only_voter) = (site.api.writing_epoch()?, view.voters.len() == 1);
+                let (prover, deploy) = (self.prover.clone(), copies.deploy().unwrap_or_default());
                 let undo = move || copies.undo(epoch, is_only_voter);
-                let again =
-                    move || (1..UNDO_COUNT).fold(undo(), |last, _| last.or_else(|_| undo()));
+                let again = move || {
+                    ensure!(
+                        prover.remains(deploy)? == Remains::Migration,
+                        "its server or another program has written too"
+                    );
+                    prover.change(Proof::before_undo)?;
+                    (1..UNDO_COUNT).fold(undo(), |last, _| last.or_else(|_| undo()))
+                };
                 let undone = spawn_blocking(again).await?;
                 // That is no refusal: the next turn undoes it.
                 ensure!(
@@ -453,13 +500,12 @@ impl<'a> Deployer<'a> {
         Ok(())
     }
 
-    fn start(&mut self, mode: Mode, plan: Plan, skips_migration: bool, releases: &Releases) {
-        let (progress, is_set_up) = (Progress::Starting, false);
+    fn start(&mut self, mode: Mode, launch: Launch) {
         self.run = Some(Run {
             mode,
-            plan,
-            progress,
-            is_set_up,
+            try_revision: launch.try_revision,
+            progress: Progress::Starting,
+            is_set_up: false,
         });
         if mode == Mode::Plain {
             return self.supervisor.resume(Order {
@@ -471,40 +517,36 @@ impl<'a> Deployer<'a> {
         let rules = Rules {
             migrations: self.config.exec.iter().map(|it| it.migrate).collect(),
             start_timeout: self.section.start_timeout,
-            skips_migration,
-            is_strict: plan != Plan::Retry,
-            is_blank: releases.current().is_none() && positions.keys().all(|it| it.is_files()),
+            target: (self.config.proxy.iter())
+                .map(|proxy| proxy.target.authority().as_str())
+                .collect(),
+            skips_migration: launch.skips_migration,
+            is_blank: launch.is_first && positions.keys().all(|it| it.is_files()),
         };
-        let is_alone = mode != Mode::Guarded;
-        self.trial = Some(Trial::start(
-            self.site,
-            self.supervisor,
-            &self.copies,
-            rules,
-            is_alone,
-        ));
+        let parts = (self.site, self.supervisor, &self.copies, &self.prover);
+        self.trial = Some(Trial::start(parts, rules, mode != Mode::Guarded));
     }
 
-    async fn allow(&mut self, mode: Mode, plan: Plan, releases: &Releases) -> anyhow::Result<()> {
+    async fn allow(&mut self, mode: Mode, mut launch: Launch) -> anyhow::Result<()> {
+        let opening = |trial: Arc<Trial>| spawn_blocking(move || trial.open());
         match (mode, self.trial.clone()) {
             (Mode::Plain, _) => {
+                *self.site.api.ports.store.write_guard.write() = None;
                 self.trial.take().inspect(|it| it.end());
-                self.start(mode, plan, true, releases);
-                // It has answered, and must not pass the role on for lack of a second answer.
+                self.start(mode, launch);
+                // It has passed its trial, and must not pass the role on for lack of a second answer.
                 self.site.ledger().change_own(|own| own.is_booting = false);
             }
-            (_, Some(trial)) if trial.open() => self.run.iter_mut().for_each(|it| it.mode = mode),
+            (_, Some(trial)) if opening(trial.clone()).await?? => {
+                self.run.iter_mut().for_each(|it| it.mode = mode);
+            }
             (_, trial) => {
                 tracing::info!(
                     "the release has to write: it starts again, with the data to itself"
                 );
                 self.stop().await?;
-                self.start(
-                    mode,
-                    plan,
-                    trial.is_some_and(|it| it.is_past_migration()),
-                    releases,
-                );
+                launch.skips_migration |= trial.is_some_and(|it| it.is_past_migration());
+                self.start(mode, launch);
             }
         }
         Ok(())
@@ -512,16 +554,21 @@ impl<'a> Deployer<'a> {
 
     async fn stop(&mut self) -> anyhow::Result<()> {
         let (trial, supervisor) = (self.trial.take(), self.supervisor.clone());
-        trial.iter().for_each(|it| it.kill());
+        let (site, stop_timeout) = (self.site.clone(), self.section.stop_timeout);
         // Only the current release may finish its requests, and write at its end.
-        let is_current =
-            self.site.ledger().fitness() >= Fitness::Booting && !self.site.ledger().is_exposed();
-        let halting = spawn_blocking(move || {
-            supervisor.halt(RUNNING_REQUESTS * u32::from(is_current));
-            if let Some(trial) = trial {
-                trial.take_back_files();
-                trial.end();
+        let is_current = site.ledger().fitness() >= Fitness::Booting && !site.ledger().is_exposed();
+        let halting = spawn_blocking(move || match trial {
+            Some(trial) => {
+                // Its commits stay in any case, so it may finish its job.
+                if trial.has_worked() {
+                    supervisor.halt(stop_timeout);
+                }
+                trial.kill();
+                supervisor.halt(Duration::ZERO);
+                Barrier::raise(&site.api.ports, Some(&site));
+                trial.end_halted();
             }
+            None => supervisor.halt(RUNNING_REQUESTS * u32::from(is_current)),
         });
         halting.await?;
         self.run = None;
@@ -573,7 +620,17 @@ impl<'a> Deployer<'a> {
             .map(|db| db.published().timestamp_ms)
             .max();
         let began_ms = wall_ms().max(newest.unwrap_or(0));
-        spawn_blocking(move || copies.make((no, began_ms), epoch)).await??;
+        let prover = self.prover.clone();
+        let has_company = self.site.traced.is_some() && self.has_other_writers();
+        spawn_blocking(move || {
+            let mut first = Proof::new((no, began_ms), prover.states()?);
+            if has_company {
+                first.close(prover.states()?);
+            }
+            prover.change(|proof| *proof = first)?;
+            copies.make((no, began_ms), epoch)
+        })
+        .await??;
         let ahead_ms = (began_ms + 1 - wall_ms()).clamp(0, 1000);
         #[expect(clippy::disallowed_methods, reason = "outwaits a clock")]
         sleep(Duration::from_millis(ahead_ms.unsigned_abs())).await;
@@ -621,9 +678,14 @@ impl<'a> Deployer<'a> {
     async fn inspect(&self, open: &Open) -> anyhow::Result<bool> {
         let epoch = self.site.api.writing_epoch()?;
         self.capture().await?;
-        let has_commits = match self.copies.deploy() == Some((open.record.no, open.record.began_ms))
-        {
-            true => self.copies.has_commits(),
+        let (prover, deploy) = (self.prover.clone(), (open.record.no, open.record.began_ms));
+        let has_commits = match self.copies.deploy() == Some(deploy) {
+            true if !self.copies.has_commits() => false,
+            true if spawn_blocking(move || prover.remains(deploy)).await?? == Remains::Others => {
+                self.share().await?;
+                false
+            }
+            true => true,
             false => data::has_commits_of(&self.site.api.ports.store, open),
         };
         let is_sure = has_commits

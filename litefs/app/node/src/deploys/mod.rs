@@ -5,12 +5,16 @@
 //! | `deployer` | the loop: it collects the facts, and takes the next step |
 //! | `trial` | the programs of a release that has not served: their guard, and the verdict |
 //! | `copies` | the data from before a migration, and the undo |
+//! | `prover` | which commits are the migration |
+//! | `settings` | the digest of the variables and settings |
 //! | `data` | questions about the databases, and waits for a majority |
 //! | `site` | the parts of the node, the requests to the primary, and its replies |
 
 mod copies;
 mod data;
 mod deployer;
+mod prover;
+mod settings;
 mod site;
 mod trial;
 
@@ -18,7 +22,7 @@ use std::convert::Infallible;
 use std::ffi::OsString;
 use std::sync::Arc;
 
-use litefs_cluster::ledger::ReleaseLedger;
+use litefs_cluster::ports::Ports;
 use litefs_config::Resolved;
 use litefs_exec::Supervisor;
 
@@ -60,10 +64,14 @@ pub(crate) fn name_release(config: &mut Resolved) {
 }
 
 /// Tells the ledger of the programs, before other nodes can ask about them.
-pub(crate) fn announce(config: &Resolved, ledger: &ReleaseLedger) {
-    let election = &config.lease.election;
+pub(crate) fn announce(config: &Resolved, ports: &Arc<Ports>) {
+    let (election, ledger) = (&config.lease.election, &ports.ledger);
     if let Some(release) = election.release.as_ref().filter(|_| takes_part(config)) {
         ledger.take_part(release);
+        if ledger.releases().open.is_some() {
+            // INV-DEPLOY-4: this node may have a migration to undo.
+            trial::Barrier::raise(ports, None);
+        }
         ledger.change_own(|own| {
             own.fault = Some("this node has not started its release yet".to_owned())
         });

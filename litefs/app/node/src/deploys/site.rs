@@ -5,13 +5,13 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
-use litefs_consensus::Command;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
 use super::data;
 use crate::api::Api;
+use crate::proposals::{REPLY, propose, until_revision};
 use litefs_base::timeouts::{EXEC_GRACE, HANDOFF_RESPONSE};
 use litefs_cluster::handoff::fittest;
 use litefs_cluster::ledger::ReleaseLedger;
@@ -26,8 +26,6 @@ use litefs_write_forwarding::Refusals;
 pub(super) const PAUSE: Duration = Duration::from_secs(1);
 /// A claim ends after so long without a renewal.
 pub(super) const CLAIM: Duration = Duration::from_secs(5);
-/// How long Raft, or a primary that has nothing to wait for, may take.
-const REPLY: Duration = Duration::from_secs(5);
 
 pub(crate) struct Site {
     pub(crate) api: Arc<Api>,
@@ -87,11 +85,13 @@ impl Site {
         loop {
             let began = Instant::now();
             while self.api.elected.is_some()
-                && ledger.own().is_booting
+                && (ledger.own().is_booting || ledger.own().is_silent)
                 && ledger.service() == Service::All
             {
                 match timeout(EXEC_GRACE, self.front.probe()).await {
-                    Ok(Some(..500)) => ledger.change_own(|own| own.is_booting = false),
+                    Ok(Some(..500)) => {
+                        ledger.change_own(|own| (own.is_booting, own.is_silent) = (false, false));
+                    }
                     Ok(Some(_)) => sleep(PAUSE).await,
                     _ => sleep(boot_pause(began.elapsed())).await,
                 }
@@ -118,26 +118,8 @@ impl Site {
         .await;
     }
 
-    /// Puts the next revision into Raft, and waits until the ledger has it.
     pub(super) async fn propose(&self, next: Releases) -> anyhow::Result<()> {
-        let command = Command::SetReleases(next.revision, serde_json::to_value(&next)?);
-        timeout(REPLY, self.elected()?.election.cluster.propose(command)).await??;
-        self.until_revision(next.revision).await?;
-        ensure!(
-            *self.ledger().releases() == next,
-            "the releases have changed meanwhile"
-        );
-        Ok(())
-    }
-
-    async fn until_revision(&self, revision: u64) -> anyhow::Result<()> {
-        let mut changes = self.ledger().changes();
-        while self.ledger().releases().revision < revision {
-            timeout(REPLY, changes.changed())
-                .await
-                .context("wait for the primary's releases")??;
-        }
-        Ok(())
+        propose(self.elected()?, self.ledger(), next).await
     }
 
     /// Asks the primary, which may be this node. Returns once this node has its releases.
@@ -175,7 +157,7 @@ impl Site {
             },
             reply => reply?,
         };
-        self.until_revision(reply.revision).await?;
+        until_revision(self.ledger(), reply.revision).await?;
         Ok(reply)
     }
 
@@ -211,8 +193,8 @@ impl Site {
                     self.ledger().own().stage != Stage::Deploying,
                     "the primary is deploying a release"
                 );
-                self.propose(releases.with_restored(no, litefs_base::clock::wall_ms()))
-                    .await?;
+                let next = releases.with_restored(no, litefs_base::clock::wall_ms());
+                self.propose(next).await?;
             }
         }
         let revision = self.ledger().releases().revision;

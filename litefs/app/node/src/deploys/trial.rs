@@ -1,19 +1,23 @@
 //! The programs of a release that has not served: it guards their writes, and judges the server.
 
+use std::net::TcpStream;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use parking_lot::{Condvar, Mutex};
+use parking_lot::{Condvar, Mutex, MutexGuard};
 use tokio::runtime::Handle;
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 
 use super::copies::Copies;
 use super::data::{self, Positions};
+use super::prover::Prover;
 use super::site::{PAUSE, Site, boot_pause};
-use litefs_base::wait::Wait;
-use litefs_exec::{Order, Supervisor};
+use litefs_base::wait::{Signal, Wait};
+use litefs_cluster::ports::Ports;
+use litefs_exec::{Order, Origin, Supervisor};
+use litefs_protocol::deploys::proof::{Proof, Remains};
 use litefs_protocol::deploys::steps::Progress;
 use litefs_rpc::behaviour::PROBE_DB;
 use litefs_rpc::deploys;
@@ -25,6 +29,15 @@ const ROLE_PATIENCE: Duration = Duration::from_secs(8);
 const KILLING: Duration = Duration::from_millis(100);
 /// A server has failed once it has answered 500 so often, a second apart.
 const ERROR_COUNT: u32 = 3;
+/// How often a trial looks whether its server listens. A server gives no event for that.
+const LISTEN_LOOK: Duration = Duration::from_millis(20);
+/// A longer time between two such looks may have had jobs.
+const PROMPT: Duration = Duration::from_millis(100);
+
+/// How long the write of a server that listens waits for the verdict.
+const VERDICT_PATIENCE: Duration = Duration::from_secs(5);
+/// A check that takes longer may itself be waiting for that write.
+const SLOW_CHECK: Duration = Duration::from_millis(300);
 
 /// What happens to a write.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -50,6 +63,10 @@ struct State {
     has_read: bool,
     /// The primary holds its writes for it.
     is_paused: bool,
+    /// The entries before the server have changed a file.
+    has_changed_files: bool,
+    /// When the running check began.
+    asked_at: Option<Instant>,
     /// The server's verdict.
     verdict: Progress,
     judge: Option<tokio::task::AbortHandle>,
@@ -61,8 +78,8 @@ pub(super) struct Rules {
     pub(super) migrations: Vec<bool>,
     pub(super) start_timeout: Duration,
     pub(super) skips_migration: bool,
-    /// The first failure ends the trial. Otherwise the programs restart until they answer.
-    pub(super) is_strict: bool,
+    /// The host and the port of the server.
+    pub(super) target: String,
     /// The cluster has no release and no data, so the server need not answer.
     pub(super) is_blank: bool,
 }
@@ -71,12 +88,18 @@ pub(super) struct Trial {
     site: Arc<Site>,
     supervisor: Arc<Supervisor>,
     copies: Arc<Copies>,
+    prover: Arc<Prover>,
     rules: Rules,
     runtime: Handle,
     began: Instant,
+    /// When the server was last seen without its port. Nothing once it has listened. It is held
+    /// while the proof changes. Order: before `state` and the prover's locks.
+    deaf_at: Mutex<Option<Instant>>,
     /// Order: before the supervisor's lock and the store's.
     state: Mutex<State>,
     door_moved: Condvar,
+    /// Is notified when the verdict comes, or the programs are killed.
+    decided: Signal,
     /// Wakes the deployer.
     pub(super) news: Notify,
 }
@@ -84,9 +107,12 @@ pub(super) struct Trial {
 impl Trial {
     /// Starts the programs, which are halted.
     pub(super) fn start(
-        site: &Arc<Site>,
-        supervisor: &Arc<Supervisor>,
-        copies: &Arc<Copies>,
+        (site, supervisor, copies, prover): (
+            &Arc<Site>,
+            &Arc<Supervisor>,
+            &Arc<Copies>,
+            &Arc<Prover>,
+        ),
         rules: Rules,
         is_alone: bool,
     ) -> Arc<Trial> {
@@ -94,9 +120,11 @@ impl Trial {
             site: site.clone(),
             supervisor: supervisor.clone(),
             copies: copies.clone(),
+            prover: prover.clone(),
             rules,
             runtime: Handle::current(),
             began: Instant::now(),
+            deaf_at: Mutex::new(Some(Instant::now())),
             state: Mutex::new(State {
                 door: if is_alone { Door::Open } else { Door::Guarded },
                 turn: is_alone.then(|| site.roles.turn()),
@@ -104,17 +132,20 @@ impl Trial {
                 seen: Positions::new(),
                 has_read: true,
                 is_paused: false,
+                has_changed_files: false,
+                asked_at: None,
                 verdict: Progress::Starting,
                 judge: None,
             }),
             door_moved: Condvar::new(),
+            decided: Signal::default(),
             news: Notify::new(),
         });
         *site.api.ports.store.write_guard.write() = Some(trial.clone());
         let this = Arc::downgrade(&trial);
         supervisor.resume(Order {
             skips_migration: trial.rules.skips_migration,
-            is_on_trial: trial.rules.is_strict,
+            is_on_trial: true,
             on_entry: Some(Arc::new(move |index| {
                 this.upgrade().iter().for_each(|it| it.enter(index))
             })),
@@ -129,6 +160,11 @@ impl Trial {
     /// Learns that an entry starts, so the one before it has succeeded.
     fn enter(self: &Arc<Self>, index: usize) {
         self.look_at_trace();
+        let (is_server, deaf_at) = (
+            index + 1 == self.rules.migrations.len(),
+            self.deaf_at.lock(),
+        );
+        let noted = is_server.then(|| self.prove_setup(deaf_at.is_none()));
         let mut state = self.state.lock();
         if state.door == Door::Shut {
             return;
@@ -143,37 +179,92 @@ impl Trial {
             }
         }
         state.entry_index = index;
-        if index + 1 == self.rules.migrations.len() && state.judge.is_none() {
+        if let Some(noted) = noted.filter(|_| state.judge.is_none()) {
             let this = self.clone();
             let judging = self.runtime.spawn(async move {
-                let verdict = this.judge().await;
+                let verdict = match noted {
+                    Ok(()) => this.judge().await,
+                    Err(error) => Progress::Failed(format!("{error:#}")),
+                };
                 this.state.lock().verdict = verdict;
+                this.decided.notify();
                 this.news.notify_one();
             });
             state.judge = Some(judging.abort_handle());
         }
     }
 
+    fn listens(&self) -> bool {
+        TcpStream::connect(&self.rules.target).is_ok()
+    }
+
+    fn is_alone(&self) -> bool {
+        self.state.lock().turn.is_some()
+    }
+
+    /// Notes in the proof that the entries before the server have ended. Blocks.
+    fn prove_setup(&self, has_listened: bool) -> anyhow::Result<()> {
+        if !self.is_alone() {
+            return Ok(());
+        }
+        let (now, has_changed_files) = (self.prover.states()?, self.state.lock().has_changed_files);
+        self.prover.change(|proof| {
+            proof.before_server(now.clone(), has_changed_files);
+            if has_listened {
+                proof.close(now);
+            }
+        })
+    }
+
+    /// Returns whether the server has begun to listen, and keeps the proof up to date. Blocks.
+    fn has_listened(&self) -> bool {
+        let mut deaf_at = self.deaf_at.lock();
+        let Some(last_look) = deaf_at.filter(|_| self.is_set_up()) else {
+            return deaf_at.is_none();
+        };
+        // In this order: these commits are older than a refused connection.
+        let then = self.is_alone().then(|| self.prover.states());
+        let listens = self.listens();
+        *deaf_at = (!listens).then(Instant::now);
+        let noted = then.map(|then| match listens {
+            false => then.and_then(|then| self.prover.change(|proof| proof.extend(then))),
+            true if last_look.elapsed() > PROMPT => self.prover.close(),
+            true => (self.prover.states())
+                .and_then(|now| self.prover.change(|proof| proof.note_listening(now))),
+        });
+        // The stored proof then undoes less.
+        if let Some(Err(error)) = noted {
+            tracing::warn!("cannot note which commits are the migration: {error:#}");
+        }
+        listens
+    }
+
+    /// Returns whether the programs have committed what no undo may take back. Blocks.
+    pub(super) fn has_worked(&self) -> bool {
+        self.is_alone() && !self.is_interrupted() && self.has_listened() && self.prover.has_others()
+    }
+
     /// Asks the server until it answers below 500. A 502 or a 503 says that it still boots.
     #[expect(clippy::disallowed_methods, reason = "polls the program")]
-    async fn judge(&self) -> Progress {
+    async fn judge(self: &Arc<Self>) -> Progress {
         let (began, limit, mut error_count) = (Instant::now(), self.rules.start_timeout, 0);
         if self.rules.is_blank {
             return Progress::Answers;
         }
+        let look = |this: Arc<Trial>| tokio::task::spawn_blocking(move || this.has_listened());
+        while began.elapsed() < limit && look(self.clone()).await.is_ok_and(|listens| !listens) {
+            sleep(LISTEN_LOOK).await;
+        }
         loop {
-            let patience = if self.rules.is_strict {
-                limit.saturating_sub(began.elapsed())
-            } else {
-                limit
-            };
+            let patience = limit.saturating_sub(began.elapsed());
+            self.state.lock().asked_at = Some(Instant::now());
             let status = timeout(patience, self.site.front.probe())
                 .await
                 .ok()
                 .flatten();
+            self.state.lock().asked_at = None;
             error_count += u32::from(status == Some(500));
-            let is_over =
-                self.rules.is_strict && (error_count >= ERROR_COUNT || began.elapsed() >= limit);
+            let is_over = error_count >= ERROR_COUNT || began.elapsed() >= limit;
             match status {
                 Some(..500) => return Progress::Answers,
                 Some(status) if is_over => {
@@ -208,6 +299,7 @@ impl Trial {
     fn shut(&self, state: &mut State) {
         self.supervisor.kill();
         state.door = Door::Shut;
+        self.decided.notify();
         self.door_moved.notify_all();
         self.news.notify_one();
     }
@@ -218,6 +310,10 @@ impl Trial {
         self.look_at_trace();
         let state = self.state.lock();
         match state.door {
+            // The verdict is the cause of this kill.
+            Door::Shut if state.turn.is_some() && matches!(state.verdict, Progress::Failed(_)) => {
+                state.verdict.clone()
+            }
             Door::Knocked | Door::Shut => Progress::WantsToWrite,
             _ => failure.map_or_else(|| state.verdict.clone(), Progress::Failed),
         }
@@ -235,14 +331,22 @@ impl Trial {
     }
 
     /// Lets the programs write, unless they may have read older data. Returns whether it did.
-    pub(super) fn open(&self) -> bool {
-        let mut state = self.state.lock();
-        let may_go_on = state.door != Door::Shut && state.seen == self.positions();
-        if may_go_on {
-            (state.door, state.turn) = (Door::Open, Some(self.site.roles.turn()));
+    /// Blocks.
+    pub(super) fn open(&self) -> anyhow::Result<bool> {
+        self.has_listened();
+        let (deaf_at, mut state) = (self.deaf_at.lock(), self.state.lock());
+        if state.door == Door::Shut || state.seen != self.positions() {
+            return Ok(false);
+        }
+        state.turn = Some(self.site.roles.turn());
+        if state.judge.is_some() {
+            MutexGuard::unlocked(&mut state, || self.prove_setup(deaf_at.is_none()))?;
+        }
+        if state.door != Door::Shut {
+            state.door = Door::Open;
             self.door_moved.notify_all();
         }
-        may_go_on
+        Ok(state.door == Door::Open)
     }
 
     /// Kills the programs. Does not block.
@@ -250,19 +354,20 @@ impl Trial {
         self.shut(&mut self.state.lock());
     }
 
-    /// Takes back the changes of files that the halted programs have left unstored. Blocks.
-    ///
-    /// INV-DEPLOY-3: they would be stored after the undo, and a further try would build on them.
-    pub(super) fn take_back_files(&self) {
-        let was_alone = self.state.lock().turn.is_some();
+    /// Stops watching programs that are halted. Blocks.
+    pub(super) fn end_halted(&self) {
+        // The last commits of a server that has never listened are its migration.
+        self.has_listened();
+        let was_alone = self.is_alone();
+        // INV-DEPLOY-3: they would be stored after the undo, and a further try would build on them.
         if let Some(files) = self.site.api.files.as_ref().filter(|_| was_alone) {
             litefs_files::take_back_unstored(files, self.began);
         }
+        self.end();
     }
 
     /// Stops watching. The programs are halted, or their release is current.
     pub(super) fn end(&self) {
-        *self.site.api.ports.store.write_guard.write() = None;
         let mut state = self.state.lock();
         state.judge.iter().for_each(tokio::task::AbortHandle::abort);
         (state.door, state.turn) = (Door::Open, None);
@@ -291,6 +396,50 @@ impl Trial {
     }
 }
 
+impl Trial {
+    /// Returns whether there is a migration, and nothing else has written. Blocks.
+    fn may_undo(&self) -> bool {
+        let deploy = self.copies.deploy().filter(|_| self.is_alone());
+        let remains = deploy.and_then(|deploy| self.prover.remains(deploy).ok());
+        remains == Some(Remains::Migration)
+    }
+
+    /// Holds a write that would end the right to undo. Returns whether it may go on.
+    fn await_verdict(&self) -> bool {
+        // The first test spares a server's own migration a change of the proof at each commit.
+        let may_listen = || self.deaf_at.lock().is_none() || self.listens();
+        let has_listened = self.is_set_up() && may_listen() && self.has_listened();
+        if !has_listened || self.state.lock().verdict == Progress::Answers || !self.may_undo() {
+            return true;
+        }
+        let wait = Wait::on([&self.decided]).within(VERDICT_PATIENCE);
+        let _ = wait.block_until(|| {
+            let state = self.state.lock();
+            let is_check = state.asked_at.is_some_and(|at| at.elapsed() > SLOW_CHECK);
+            is_check || state.verdict != Progress::Starting || state.door == Door::Shut
+        });
+        !matches!(self.state.lock().verdict, Progress::Failed(_))
+    }
+
+    /// Notes a change that is about to be made in the open deploy.
+    fn prove(&self, intent: WriteIntent, origin: Origin) -> anyhow::Result<()> {
+        if !self.is_alone() {
+            return Ok(());
+        }
+        if intent != WriteIntent::File {
+            return match origin {
+                Origin::List => Ok(()),
+                Origin::Worker | Origin::Outside => self.prover.close(),
+            };
+        }
+        if origin != Origin::List || self.has_listened() {
+            self.prover.change(Proof::note_other_file)?;
+        }
+        self.state.lock().has_changed_files = true;
+        self.copies.add_files()
+    }
+}
+
 fn is_probe(database: &Path) -> bool {
     PROBE_DB
         .get()
@@ -304,19 +453,28 @@ impl WriteGuard for Trial {
 
     fn minds(&self, intent: WriteIntent) -> bool {
         let state = self.state.lock();
-        match (intent, state.door) {
-            (WriteIntent::Read, door) => door == Door::Guarded && !state.has_read,
-            (WriteIntent::File, Door::Open) => !self.copies.has_files(),
-            (_, door) => door != Door::Open,
+        match intent {
+            WriteIntent::Read => state.door == Door::Guarded && !state.has_read,
+            WriteIntent::Open => self.site.traced.is_some(),
+            WriteIntent::Lock | WriteIntent::Write | WriteIntent::File => true,
         }
     }
 
-    fn admit(&self, intent: WriteIntent) -> bool {
-        if intent == WriteIntent::Read {
-            if self.minds(intent) {
+    fn admit(&self, intent: WriteIntent, thread: Option<u32>) -> bool {
+        let origin = thread.map_or(Origin::List, |thread| self.supervisor.origin(thread));
+        match (intent, origin) {
+            (WriteIntent::Read, Origin::List) if self.minds(intent) => {
                 self.before_first_read();
+                return true;
             }
-            return true;
+            (WriteIntent::Read, _) | (WriteIntent::Open, Origin::List) => return true,
+            // The mount will not see its commits.
+            (WriteIntent::Open, _) => {
+                return !self.site.api.ports.node.is_primary() || self.prover.close().is_ok();
+            }
+            // It waits for the verdict.
+            (_, Origin::Outside) => return false,
+            _ => {}
         }
         let mut state = self.state.lock();
         if intent == WriteIntent::Lock && matches!(state.door, Door::Guarded | Door::Knocked) {
@@ -328,7 +486,9 @@ impl WriteGuard for Trial {
                 ROLE_PATIENCE,
             );
         }
-        if state.door != Door::Open {
+        let has_failed =
+            state.door == Door::Open && !MutexGuard::unlocked(&mut state, || self.await_verdict());
+        if state.door != Door::Open || has_failed {
             self.shut(&mut state);
             drop(state);
             #[expect(clippy::disallowed_methods, reason = "a grace period")]
@@ -337,9 +497,9 @@ impl WriteGuard for Trial {
         }
         drop(state);
         let complain = |error: &_| {
-            tracing::error!("refused a change of a file, which could not be undone: {error:#}")
+            tracing::error!("refused a change, because a failure could not be undone: {error:#}");
         };
-        intent != WriteIntent::File || self.copies.add_files().inspect_err(complain).is_ok()
+        self.prove(intent, origin).inspect_err(complain).is_ok()
     }
 
     /// INV-DEPLOY-1: while the kernel has the locks, the mount cannot refuse a write on a primary.
@@ -347,8 +507,8 @@ impl WriteGuard for Trial {
     fn prepare_for_role(&self) -> bool {
         self.look_at_trace();
         let mut state = self.state.lock();
-        let is_starting = self.rules.is_strict && state.verdict == Progress::Starting;
-        let is_unguarded = self.site.traced.is_some() && state.door == Door::Guarded && is_starting;
+        let is_unproven = state.verdict != Progress::Answers;
+        let is_unguarded = self.site.traced.is_some() && state.door == Door::Guarded && is_unproven;
         // The undo refuses commits of a later turn.
         if is_unguarded || state.turn.is_some() {
             self.shut(&mut state);
@@ -364,8 +524,22 @@ impl WriteGuard for Trial {
     }
 }
 
-/// Refuses the writes of old programs on a node that has become the primary, until they are halted.
-pub(super) struct Barrier(pub(super) Arc<litefs_cluster::ports::Ports>);
+/// Refuses all writes on a primary whose programs must not serve: an old program's until it is
+/// halted, and anyone's while a migration may be undone.
+pub(super) struct Barrier {
+    ports: Arc<Ports>,
+    /// The mount serves the locks, so it can refuse a commit after an open.
+    sees_locks: bool,
+}
+
+impl Barrier {
+    pub(super) fn raise(ports: &Arc<Ports>, site: Option<&Arc<Site>>) {
+        *ports.store.write_guard.write() = Some(Arc::new(Barrier {
+            ports: ports.clone(),
+            sees_locks: site.is_some_and(|site| site.traced.is_none()),
+        }));
+    }
+}
 
 impl WriteGuard for Barrier {
     fn ignores(&self, database: &Path) -> bool {
@@ -373,12 +547,14 @@ impl WriteGuard for Barrier {
     }
 
     fn minds(&self, intent: WriteIntent) -> bool {
-        intent != WriteIntent::Read
-            && self.0.node.is_primary()
-            && self.0.ledger.service() != deploys::Service::All
+        let is_harmless =
+            intent == WriteIntent::Read || intent == WriteIntent::Open && self.sees_locks;
+        !is_harmless
+            && self.ports.node.is_primary()
+            && self.ports.ledger.service() != deploys::Service::All
     }
 
-    fn admit(&self, intent: WriteIntent) -> bool {
+    fn admit(&self, intent: WriteIntent, _: Option<u32>) -> bool {
         !self.minds(intent)
     }
 }

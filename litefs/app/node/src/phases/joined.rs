@@ -106,7 +106,7 @@ impl Joined {
             opened.last_run,
         )?;
         crate::incidents::observe_start(&ports);
-        crate::deploys::announce(config, &ports.ledger);
+        crate::deploys::announce(config, &ports);
         let (events, _) = broadcast::channel(1024);
         let replicas = Replicas::new(node.history.clone());
         let diverged = Arc::<DivergedIndex>::default();

@@ -4,6 +4,8 @@ use serde::{Deserialize, Serialize};
 
 /// Older records are forgotten.
 const MAX_RECORD_COUNT: usize = 32;
+/// A release has failed after so many interruptions in a row. Its migration may use up the memory.
+pub(super) const MAX_INTERRUPTIONS: usize = 3;
 
 /// How a deploy has ended.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -11,9 +13,9 @@ const MAX_RECORD_COUNT: usize = 32;
 pub enum Outcome {
     /// The release became current.
     Served,
-    /// The release failed before it served. The data is as before.
+    /// The release failed before it served. The data has nothing of its migration.
     Failed,
-    /// Its node stopped, or lost the role. The data is as before.
+    /// Its node stopped, or lost the role. The data has nothing of its migration.
     Interrupted,
     /// An operator has restored the data from before it.
     Restored,
@@ -33,7 +35,7 @@ pub struct Record {
     pub release: String,
     /// The host name of the node that deployed it.
     pub node: String,
-    /// When that node first started with the release.
+    /// When that node got the order, which is usually its first start with the release.
     pub arrived_ms: i64,
     /// All earlier commits are no later than this, and all commits of the release are later.
     pub began_ms: i64,
@@ -45,15 +47,25 @@ pub struct Record {
     pub outcome: Outcome,
     /// The release changed databases or files before it served or failed.
     pub has_migrated: bool,
-    /// The release had served before, so its migration did not run.
+    /// A newer release had served, so the migration of this one did not run.
     pub is_rollback: bool,
     /// All entries of `exec` before the last one have succeeded, and the data has what they wrote.
     pub is_set_up: bool,
     /// Why it has not served.
     pub why: String,
+    /// Names the change of settings that this deploy has tried. Zero if there was none.
+    pub change: u32,
+    /// It began only because no node had the current release, which returns with its next node.
+    pub is_stopgap: bool,
 }
 
 impl Record {
+    /// Returns whether the release became current, even if a restore has taken that back.
+    #[must_use]
+    pub fn has_served(&self) -> bool {
+        self.outcome == Outcome::Served || self.outcome == Outcome::Restored && self.why.is_empty()
+    }
+
     /// Returns whether the data has changes of this deploy's migration.
     #[must_use]
     pub fn has_changed_data(&self) -> bool {
@@ -108,6 +120,8 @@ pub struct Releases {
     pub records: Vec<Record>,
     /// The deploy that is under way.
     pub open: Option<Open>,
+    /// A restore or an import has replaced a database since the last deploy that has served.
+    pub is_replaced: bool,
 }
 
 impl Releases {
@@ -126,10 +140,50 @@ impl Releases {
     /// Returns the last deploy after which a release has served.
     #[must_use]
     pub fn served(&self, release: &str) -> Option<&Record> {
-        let has_served = |it: &Record| {
-            it.outcome == Outcome::Served || it.outcome == Outcome::Restored && it.why.is_empty()
+        (self.records.iter()).rfind(|record| record.release == release && record.has_served())
+    }
+
+    /// Returns whether a newer release has come to the data. Such a release never migrates: a tool
+    /// that syncs its schema would drop the newer columns.
+    #[must_use]
+    pub fn is_older(&self, release: &str) -> bool {
+        let counts =
+            |record: &&Record| record.outcome == Outcome::Served || record.has_changed_data();
+        let all = || self.records.iter().filter(counts);
+        let first_no = |id: &str| {
+            let first = all().find(|record| record.release == id && !record.is_rollback);
+            first.map(|record| record.no)
         };
-        (self.records.iter()).rfind(|it| it.release == release && has_served(it))
+        let own_no = first_no(release);
+        // The first record of a release that has only rolled back is forgotten.
+        all().any(|record| record.release == release)
+            && (own_no.is_none() || all().any(|record| first_no(&record.release) > own_no))
+    }
+
+    /// Returns the release whose place the current one holds as a stopgap.
+    #[must_use]
+    pub fn displaced(&self) -> Option<&String> {
+        let mut served = (self.records.iter()).filter(|record| record.outcome == Outcome::Served);
+        let (current, ordered) = (self.current()?, served.rfind(|record| !record.is_stopgap)?);
+        (ordered.release != current.release).then_some(&ordered.release)
+    }
+
+    /// Returns the time of the last order of a release that has served, or of the last restore.
+    #[must_use]
+    pub fn last_order_ms(&self) -> i64 {
+        let times = self.records.iter().map(|record| match record.outcome {
+            Outcome::Served if record.change == 0 && !record.is_stopgap => record.arrived_ms,
+            Outcome::Restored => record.restored_ms.max(record.arrived_ms),
+            _ => 0,
+        });
+        times.max().unwrap_or(0)
+    }
+
+    /// Returns the last revision before the open deploy.
+    #[must_use]
+    pub fn settled_revision(&self) -> u64 {
+        let open_no = self.open.as_ref().map(|open| open.record.no);
+        open_no.map_or(self.revision, |no| no.saturating_sub(1))
     }
 
     /// Says how a release stands. The open deploy does not count.
@@ -148,13 +202,20 @@ impl Releases {
     }
 
     /// Returns the deploy that `restore --before-deploy` takes back: the last one whose release may
-    /// have written. A rollback does not count.
+    /// have written. A rollback does not count. Of several tries that have left changes, it is the
+    /// first.
     #[must_use]
     pub fn last_deploy(&self) -> Option<&Record> {
-        let counts = |it: &&Record| {
-            !it.is_rollback && !matches!(it.outcome, Outcome::Failed | Outcome::Interrupted)
+        let counts = |record: &&Record| {
+            !record.is_rollback && !matches!(record.outcome, Outcome::Failed | Outcome::Interrupted)
         };
-        (self.open.as_ref().map(|it| &it.record)).or_else(|| self.records.iter().rfind(counts))
+        let open = self.open.iter().map(|open| &open.record);
+        let mut all = open.chain(self.records.iter().rev().filter(counts));
+        let last = all.next()?;
+        let is_try = |record: &&Record| {
+            record.outcome == Outcome::Unfinished && record.release == last.release
+        };
+        all.take_while(is_try).last().or(Some(last))
     }
 
     /// Returns the next revision, in which this deploy is open.
@@ -162,8 +223,18 @@ impl Releases {
     pub fn with_open(&self, open: Open) -> Releases {
         Releases {
             revision: self.revision + 1,
-            records: self.records.clone(),
             open: Some(open),
+            ..self.clone()
+        }
+    }
+
+    /// Returns the next revision, in which a database has been replaced.
+    #[must_use]
+    pub fn with_replaced(&self) -> Releases {
+        Releases {
+            revision: self.revision + 1,
+            is_replaced: true,
+            ..self.clone()
         }
     }
 
@@ -174,16 +245,20 @@ impl Releases {
         record.no = self.open.as_ref().map_or(revision, |it| it.record.no);
         let mut records = self.records.clone();
         if records.len() >= MAX_RECORD_COUNT {
-            // Failures must not push out the records that decide who serves.
-            let current = self.current().map_or(0, |it| it.no);
-            let is_spare =
-                |it: &Record| it.no < current || it.no > current && !it.has_changed_data();
-            records.remove(records.iter().position(is_spare).unwrap_or(1));
+            // Failures must not push out the records that decide who serves and who migrates.
+            let current_no = self.current().map_or(0, |current| current.no);
+            let older = &records[..MAX_RECORD_COUNT - MAX_INTERRUPTIONS];
+            let failure =
+                (older.iter()).position(|old| !old.has_served() && !old.has_changed_data());
+            let oldest = older.iter().position(|old| old.no != current_no);
+            records.remove(failure.or(oldest).unwrap_or(0));
         }
+        let is_replaced = self.is_replaced && record.outcome != Outcome::Served;
         records.push(record);
         Releases {
             revision,
             records,
+            is_replaced,
             open: None,
         }
     }
@@ -198,6 +273,8 @@ impl Releases {
                 ..self.clone()
             },
         };
+        // The data suits the release before that deploy.
+        next.is_replaced = false;
         let had_served = |release: &str| {
             let mut earlier = self.records.iter().filter(|it| it.no < no);
             earlier.any(|it| it.release == release && it.outcome == Outcome::Served)

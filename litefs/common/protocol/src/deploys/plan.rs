@@ -1,27 +1,32 @@
-//! Decides whether a node's start is a deploy, a rollback, or neither.
+//! Decides whether a node's start is an order to deploy its release.
 //!
-//! Ids have no order. So a node remembers when its own id changed, and which id it had before.
+//! | the node starts | that is |
+//! |---|---|
+//! | with another release than before | an order, unless that release is current |
+//! | with the current release, and other settings or replaced data | an order |
+//! | after its order has failed | the same order again |
+//! | while no node has the current release | an order that holds until such a node returns |
+//!
+//! An order ends when its release has served, or when a later order has.
 
 use serde::{Deserialize, Serialize};
 
-use super::history::{Outcome, Record, ReleaseState, Releases};
+use super::history::{MAX_INTERRUPTIONS, Outcome, Record, ReleaseState, Releases};
+use super::serving::Fitness;
 
-/// A release has failed after so many interruptions in a row. Its migration may use up the memory.
-const MAX_INTERRUPTIONS: usize = 3;
+/// A node of the current release that only restarts is back within this time.
+const ABSENCE_MS: i64 = 30_000;
+/// While nothing serves, a failed release is tried again after this time. It doubles each time.
+const RETRY_MS: i64 = 5_000;
+const LONGEST_RETRY_MS: i64 = 60_000;
 
-/// A start of a node.
+/// The moment of an order.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Moment {
-    /// The first revision of the releases that the node then heard from a primary.
+    /// Deploys up to this number had ended by then.
     pub revision: u64,
-    /// Its time, in milliseconds since 1970.
+    /// Its time, in milliseconds since 1970, and later than all known orders. Zero is no order.
     pub ms: i64,
-}
-
-impl Moment {
-    fn is_after(self, deploy: &Record) -> bool {
-        deploy.no <= self.revision && deploy.ended_ms.max(deploy.restored_ms) < self.ms
-    }
 }
 
 /// How a node came by its release. Its volume keeps this.
@@ -30,14 +35,22 @@ impl Moment {
 pub struct Arrival {
     /// The id of its release.
     pub release: String,
-    /// The id that it had before, unless it is new.
-    pub before: Option<String>,
-    /// Its first start with this release.
+    /// Its order.
     pub since: Moment,
-    /// A digest of its variables and settings.
-    pub settings: u32,
-    /// Its first start with these.
-    pub settings_since: Moment,
+    /// The sum of a digest for each variable and setting. Versions up to 0.5.1 have none.
+    pub digest: Option<u32>,
+    /// The difference of that sum, if the order is a change of settings. All nodes get the same
+    /// difference, although some of their settings differ.
+    pub change: u32,
+    /// Failures up to this revision do not count.
+    pub try_revision: u64,
+    /// The node has seen its order fail. Its next start forgives interruptions too.
+    pub has_failed: bool,
+    /// The volume was empty, and the cluster had left the release behind.
+    pub is_stray: bool,
+    /// The release was current, and came during this open deploy. That is an order if the deploy
+    /// leaves its changes.
+    pub against: Option<u64>,
 }
 
 /// A node's plan for its release.
@@ -47,97 +60,208 @@ pub enum Plan {
     Join,
     /// The node makes it current.
     Deploy,
-    /// The same without its migration, because the release has served before.
-    RollBack,
-    /// Its server has failed, and the release changes no data. It may still come up.
-    Retry,
-    /// It has failed. The node runs nothing.
+    /// It has failed since the node's start.
     Refuse,
     /// Another release has taken its place.
     Forward,
 }
 
 impl Arrival {
-    /// Returns the arrival after a start. `saved` is the one on the volume.
+    /// Returns the arrival after a start. `saved` is the one on the volume. A node without a
+    /// `digest` never orders the current release.
     #[must_use]
-    pub fn after(saved: Option<Arrival>, release: &str, settings: u32, now: Moment) -> Arrival {
-        match saved {
-            Some(saved) if saved.release == release && saved.settings == settings => saved,
-            Some(saved) if saved.release == release => Arrival {
-                settings,
-                settings_since: now,
-                ..saved
-            },
-            _ => Arrival {
-                release: release.to_owned(),
-                before: saved.map(|it| it.release),
-                since: now,
-                settings,
-                settings_since: now,
-            },
-        }
-    }
-
-    /// Says what the node does. `ordered` is the revision at which an operator ran `litefs deploy`.
-    #[must_use]
-    pub fn plan(&self, all: &Releases, ordered: Option<u64>) -> Plan {
-        let (release_state, last) = (all.release_state(&self.release), all.last_of(&self.release));
-        let has_served =
-            (all.served(&self.release)).is_some_and(|it| it.outcome == Outcome::Served);
-        let deploy = match has_served && release_state != ReleaseState::Current {
-            true => Plan::RollBack,
-            false => Plan::Deploy,
+    pub fn after(
+        saved: Option<Arrival>,
+        release: &str,
+        digest: Option<u32>,
+        all: &Releases,
+        now_ms: i64,
+    ) -> Arrival {
+        let (revision, has_served) = (all.settled_revision(), all.served(release).is_some());
+        let is_current = all.release_state(release) == ReleaseState::Current;
+        let current = all.current().filter(|_| is_current);
+        let plain = Arrival {
+            release: release.to_owned(),
+            since: Moment { revision, ms: 0 },
+            digest,
+            try_revision: revision,
+            ..Arrival::default()
         };
-        // Of two rollouts that overlap, the later one wins. A rollback gives way to any.
-        let is_overtaken = all.records.iter().any(|it| {
-            it.no > self.since.revision
-                && match it.outcome {
-                    Outcome::Failed | Outcome::Interrupted => false,
-                    Outcome::Unfinished => has_served,
-                    Outcome::Served | Outcome::Restored => {
-                        has_served || it.arrived_ms > self.since.ms
-                    }
+        let arrival = match saved {
+            None if has_served => Arrival {
+                is_stray: !is_current,
+                ..plain
+            },
+            Some(saved) if saved.release == release => {
+                let digests = saved.digest.zip(digest);
+                match (digests.map(|(then, now)| now.wrapping_sub(then)), current) {
+                    (None, _) if has_served => plain,
+                    (Some(change @ 1..), Some(tried)) if tried.change == change => plain,
+                    (Some(change @ 1..), Some(_)) => Arrival {
+                        change,
+                        ..plain.ordered(all, now_ms)
+                    },
+                    _ if saved.has_failed => Arrival { digest, ..saved }.tried_again(all),
+                    _ => Arrival {
+                        digest,
+                        try_revision: revision,
+                        ..saved
+                    },
                 }
-        });
-        match last {
-            _ if ordered.is_some_and(|at| last.is_none_or(|it| it.no <= at)) => deploy,
-            _ if release_state == ReleaseState::Current => Plan::Join,
-            _ if is_overtaken => Plan::Forward,
-            None => deploy,
-            Some(last) if !self.is_meant(last, all) => Plan::Forward,
-            Some(last) if last.outcome == Outcome::Restored && !self.since.is_after(last) => {
-                Plan::Forward
             }
-            Some(last) if last.why.is_empty() || self.may_try_again(last, all) => deploy,
-            Some(last) if last.is_set_up && !last.has_migrated => Plan::Retry,
-            Some(_) => Plan::Refuse,
+            _ if current.is_some_and(|record| !record.is_stopgap) => Arrival {
+                against: all.open.as_ref().map(|open| open.record.no),
+                ..plain
+            },
+            _ => plain.ordered(all, now_ms),
+        };
+        let must_migrate = is_current && all.is_replaced && !all.is_older(release);
+        match must_migrate && digest.is_some() && !arrival.is_ordered(all) {
+            true => arrival.ordered(all, now_ms),
+            false => arrival,
         }
     }
 
-    /// Returns whether this node is no leftover of a release that the cluster has left behind.
-    fn is_meant(&self, last: &Record, all: &Releases) -> bool {
-        let current = all.current().map_or(0, |it| it.no);
-        let before = self.before.as_ref().map(|id| all.last_of(id));
-        // A machine that slept through two deploys may wake with the first of them.
-        let came_from_later = before.flatten().is_some_and(|it| it.no > last.no);
-        // An earlier rollout may get ahead while this one is interrupted.
-        let is_earlier = |it: &Record| !it.is_rollback && it.arrived_ms < last.arrived_ms;
-        let was_passed =
-            last.outcome == Outcome::Interrupted && all.current().is_some_and(is_earlier);
-        last.no > current || came_from_later || was_passed
+    fn ordered(self, all: &Releases, now_ms: i64) -> Arrival {
+        let mut next = self.tried_again(all);
+        next.since.ms = now_ms.max(all.last_order_ms() + 1);
+        (next.change, next.is_stray) = (0, false);
+        next
     }
 
-    /// A failed release gets another try when a person has changed something since.
-    fn may_try_again(&self, last: &Record, all: &Releases) -> bool {
-        let own = all
+    /// Returns it with the order of `litefs deploy`. The end of an open deploy does not settle that.
+    #[must_use]
+    pub fn commanded(self, all: &Releases, now_ms: i64) -> Arrival {
+        let mut next = self.ordered(all, now_ms);
+        (next.since.revision, next.try_revision) = (all.revision, all.revision);
+        next
+    }
+
+    /// Returns it with all failures and interruptions forgiven.
+    fn tried_again(mut self, all: &Releases) -> Arrival {
+        self.has_failed = false;
+        self.try_revision = all.settled_revision();
+        self.since.revision = self.try_revision;
+        self
+    }
+
+    /// Returns whether the last order that the cluster knows of is for this node's release, and has
+    /// yet to be carried out.
+    #[must_use]
+    pub fn is_ordered(&self, all: &Releases) -> bool {
+        let fulfils = |record: &Record| {
+            record.has_served() && (self.change == 0 || self.change == record.change)
+        };
+        let is_open = self.since.ms > all.last_order_ms() && !self.deploys(all).any(fulfils);
+        let mut failures = all
             .records
             .iter()
             .rev()
-            .filter(|it| it.release == self.release);
-        let interruptions = own
-            .take_while(|it| it.outcome == Outcome::Interrupted)
-            .count();
+            .take_while(|record| !record.has_served());
+        let goes_back = failures.any(|old| Some(old.no) == self.against && old.has_changed_data());
+        is_open || goes_back || all.displaced() == Some(&self.release)
+    }
 
-        (1..MAX_INTERRUPTIONS).contains(&interruptions) || self.settings_since.is_after(last)
+    /// Returns the deploys of its release since its order, newest first.
+    fn deploys<'a>(&'a self, all: &'a Releases) -> impl Iterator<Item = &'a Record> {
+        let since = all.records.iter().rev();
+        since.filter(|record| record.release == self.release && record.no > self.since.revision)
+    }
+
+    /// Notes a failure, and begins the next try when that is due.
+    pub fn follow(&mut self, all: &Releases, vacancy: &mut Vacancy) {
+        let plan = self.plan(all, vacancy);
+        self.has_failed = plan == Plan::Refuse;
+        if vacancy.take_retry(plan) {
+            *self = std::mem::take(self).tried_again(all);
+        }
+    }
+
+    /// Says what the node does.
+    #[must_use]
+    pub fn plan(&self, all: &Releases, vacancy: &Vacancy) -> Plan {
+        let is_interrupted = |record: &&Record| record.outcome == Outcome::Interrupted;
+        let has_failed = self.deploys(all).next().is_some_and(|last| {
+            last.no > self.try_revision && !last.why.is_empty() && !is_interrupted(&last)
+        }) || self.deploys(all).take_while(is_interrupted).count()
+            >= MAX_INTERRUPTIONS;
+        let deploy = match has_failed {
+            true => Plan::Refuse,
+            false => Plan::Deploy,
+        };
+        match all.release_state(&self.release) {
+            _ if self.is_ordered(all) => deploy,
+            ReleaseState::Current => Plan::Join,
+            ReleaseState::Former | ReleaseState::Outdated if vacancy.is_order() => deploy,
+            _ => Plan::Forward,
+        }
+    }
+}
+
+/// What a node has heard, since its start, of the program that serves on the primary.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Vacancy {
+    /// The last news, and the best so far.
+    site: Option<Fitness>,
+    best: Option<Fitness>,
+    /// Times by a monotonic clock: the present, and since when no node has the current release.
+    now_ms: i64,
+    since_ms: Option<i64>,
+    /// When a failed release gets its next try, and how many it has had.
+    retry_at_ms: Option<i64>,
+    retry_count: u32,
+}
+
+impl Vacancy {
+    /// Takes the primary's last news. `now_ms` is by a monotonic clock.
+    pub fn hear(&mut self, all: &Releases, mut site: Option<Fitness>, now_ms: i64) {
+        // The news may be from before the last deploy.
+        let state = (all.current()).map(|current| all.release_state(&current.release));
+        if state == Some(ReleaseState::Outdated) {
+            site = Some(Fitness::Barred);
+        }
+        if all.open.is_none() {
+            self.best = self.best.max(site);
+        }
+        let is_vacant =
+            all.open.is_none() && site.is_some_and(|fitness| fitness < Fitness::Booting);
+        self.since_ms = is_vacant.then(|| self.since_ms.unwrap_or(now_ms));
+        (self.site, self.now_ms) = (site, now_ms);
+    }
+
+    /// Returns whether no node has the current release. Time alone may then change a plan.
+    #[must_use]
+    pub fn lasts(&self) -> bool {
+        self.since_ms.is_some()
+    }
+
+    /// Returns whether the primary's program serves.
+    #[must_use]
+    pub fn is_site_up(&self) -> bool {
+        !matches!(self.site, None | Some(Fitness::Barred | Fitness::Booting))
+    }
+
+    /// Returns whether the current release has served since this node's start.
+    #[must_use]
+    pub fn has_site_served(&self) -> bool {
+        self.best > Some(Fitness::Booting)
+    }
+
+    /// A node that ran beside the current release has not been started to replace it.
+    fn is_order(&self) -> bool {
+        let has_lasted = self
+            .since_ms
+            .is_some_and(|ms| self.now_ms - ms >= ABSENCE_MS);
+        has_lasted && self.best < Some(Fitness::Booting)
+    }
+
+    /// Returns whether a failed release is to be tried again now, because nothing serves.
+    pub(super) fn take_retry(&mut self, plan: Plan) -> bool {
+        let pause_ms = (RETRY_MS << self.retry_count.min(8)).min(LONGEST_RETRY_MS);
+        let is_down = plan == Plan::Refuse && self.site == Some(Fitness::Barred);
+        self.retry_at_ms = is_down.then(|| self.retry_at_ms.unwrap_or(self.now_ms + pause_ms));
+        let is_due = self.retry_at_ms.take_if(|ms| *ms <= self.now_ms).is_some();
+        self.retry_count += u32::from(is_due);
+        is_due
     }
 }

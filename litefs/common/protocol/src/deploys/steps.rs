@@ -7,10 +7,8 @@
 //!                                                                    └─ fails ─▶ undo ─▶ failed
 //! ```
 
-use serde::{Deserialize, Serialize};
-
 use super::history::{Baseline, Open, Outcome, Record, ReleaseState, Releases};
-use super::plan::{Arrival, Plan};
+use super::plan::{Arrival, Plan, Vacancy};
 
 const INTERRUPTED: &str = "its node stopped or lost the primary's role";
 
@@ -44,8 +42,8 @@ pub enum Progress {
 pub struct Run {
     /// Their rights.
     pub mode: Mode,
-    /// The plan under which they started.
-    pub plan: Plan,
+    /// The node's [`Arrival::try_revision`] at their start.
+    pub try_revision: u64,
     /// How far they are.
     pub progress: Progress,
     /// All entries before the last one have succeeded.
@@ -62,7 +60,7 @@ pub enum Done {
     Prepared(u64, Baseline, i64),
     /// [`Step::Share`] has ended. Says whether the release has changed data.
     Shared(bool),
-    /// [`Step::Inspect`] has ended. Says whether the data may have commits of the open deploy.
+    /// [`Step::Inspect`] has ended. Says whether the data may have the open deploy's migration.
     Inspected(bool),
     /// [`Step::Undo`] has ended, or has refused for this reason.
     Undone(Result<(), String>),
@@ -77,6 +75,8 @@ pub struct Facts<'a> {
     pub arrival: &'a Arrival,
     /// The result of [`Arrival::plan`].
     pub plan: Plan,
+    /// What it has heard of the primary's program.
+    pub vacancy: &'a Vacancy,
     /// Its host name.
     pub node: &'a str,
     /// Its clock, in milliseconds since 1970.
@@ -98,6 +98,8 @@ pub struct Flags {
     pub primary: bool,
     /// Its data may be in the middle of a migration or an undo.
     pub exposed: bool,
+    /// It may become the primary.
+    pub candidate: bool,
     /// It is a candidate that has caught up once, and does not stop.
     pub able: bool,
     /// The primary has let it go first among the nodes of its release.
@@ -106,8 +108,10 @@ pub struct Flags {
     pub watchful: bool,
     /// It is the primary, and has found no node of the current release.
     pub stand_in: bool,
-    /// An operator has run `litefs deploy` on it.
-    pub ordered: bool,
+    /// Its program runs on the primary only.
+    pub primary_only: bool,
+    /// Its order is that of `litefs deploy`, and is no older than the open deploy.
+    pub commanded: bool,
 }
 
 /// What a node does next. Any step may fail, and is then asked for again.
@@ -117,7 +121,7 @@ pub enum Step {
     Wait,
     /// Ask the primary to go first.
     Claim,
-    /// Start the programs. The migration is among them under [`Plan::Deploy`].
+    /// Start the programs. [`Facts::migrates`] says whether a trial has the migration.
     Start(Mode),
     /// Give running programs other rights. If guarded ones may have read older data, they restart.
     Allow(Mode),
@@ -129,10 +133,10 @@ pub enum Step {
     Prepare(u64),
     /// Send all commits to the replicas, and wait until a majority has them.
     Share,
-    /// Look for commits of the open deploy. If there are none, wait until a majority has accepted
-    /// this epoch, so that no takeover can bring them back.
+    /// Look for a migration of the open deploy. If there is none, wait until a majority has accepted
+    /// this epoch, so that no takeover can bring it back, and has the commits of other writers.
     Inspect,
-    /// Write the copies back unless another primary has committed since, and share the result.
+    /// Take the migration back unless anything else has committed since, and share the result.
     Undo,
     /// Put this revision into Raft.
     Propose(Releases),
@@ -161,24 +165,39 @@ pub fn next(facts: &Facts<'_>) -> Step {
         }
         (Plan::Join | Plan::Forward, Some(run)) if run.mode == Mode::Plain => Step::Wait,
         (Plan::Join, Some(run)) if run.progress == Progress::Answers => Step::Allow(Mode::Plain),
-        (_, Some(run)) if run.plan == plan && run.mode == Mode::Guarded => facts.while_guarded(run),
+        // A failed server stays, so that its operator can ask it.
+        (Plan::Refuse, Some(run)) if run.mode == Mode::Guarded && !is.primary => Step::Wait,
+        (Plan::Deploy, Some(run))
+            if run.mode == Mode::Guarded && run.try_revision == facts.arrival.try_revision =>
+        {
+            facts.while_guarded(run)
+        }
         (_, Some(_)) => Step::Stop,
-        (_, None) if !is.able => Step::Wait,
-        (Plan::Retry, None) if is.watchful => Step::Start(Mode::Guarded),
-        (Plan::Retry, None) => Step::Wait,
-        (_, None) if !is.first => Step::Claim,
-        (_, None) if is.watchful && !is.primary => Step::Start(Mode::Guarded),
-        (_, None) => facts.open(),
+        (Plan::Deploy, None) if !is.able => Step::Wait,
+        (Plan::Deploy, None) if !is.first => Step::Claim,
+        (Plan::Deploy, None) if is.watchful && !is.primary => Step::Start(Mode::Guarded),
+        (Plan::Deploy, None) => facts.open(),
     }
 }
 
 impl Facts<'_> {
+    /// Returns whether a deploy of this node runs the migration. `litefs deploy` runs that of the
+    /// current release in any case.
+    #[must_use]
+    pub fn migrates(&self) -> bool {
+        let release = &self.arrival.release;
+        let is_current = self.releases.release_state(release) == ReleaseState::Current;
+        match &self.releases.open {
+            Some(open) => !open.record.is_rollback,
+            None => !self.releases.is_older(release) || self.is.commanded && is_current,
+        }
+    }
+
     fn while_guarded(&self, run: &Run) -> Step {
         match &run.progress {
             _ if !self.is.able => Step::Wait,
             Progress::Answers if !self.is.primary => Step::TakeRole,
             Progress::Answers => self.end(self.record(Outcome::Served, "")),
-            _ if self.plan == Plan::Retry => Step::Wait,
             Progress::Failed(why) => Step::Report(self.record(Outcome::Failed, why)),
             Progress::Starting if !self.is.primary => Step::Wait,
             Progress::Starting | Progress::WantsToWrite => self.open(),
@@ -195,6 +214,7 @@ impl Facts<'_> {
                     no,
                     began_ms,
                     ended_ms: 0,
+                    is_set_up: false,
                     ..self.record(Outcome::Unfinished, "")
                 };
                 Step::Propose(self.releases.with_open(Open { record, baseline }))
@@ -224,12 +244,12 @@ impl Facts<'_> {
         }
         match self.done {
             _ if self.run.is_some_and(|it| it.mode != Mode::Plain) => Step::Stop,
-            _ if !is.primary && (has_copies || is.ordered) => Step::TakeRole,
+            _ if !is.primary && (has_copies || is.commanded) => Step::TakeRole,
             _ if !is.primary => Step::Wait,
             Done::Nothing | Done::Prepared(..) | Done::Shared(_) => Step::Inspect,
             Done::Inspected(false) => self.end(record),
             _ if self.run.is_some() => Step::Stop,
-            _ if !has_copies && is.ordered => self.end(open.given_up(self.now_ms)),
+            _ if !has_copies && is.commanded => self.end(open.given_up(self.now_ms)),
             _ if !has_copies => Step::Wait,
             // INV-DEPLOY-4: a proposal to accept the release may still be on its way.
             _ if is_undecided => Step::Propose(self.releases.with_open(Open { record, ..*open })),
@@ -251,12 +271,12 @@ impl Facts<'_> {
             return Step::Start(mode);
         };
         let mut record = open.record.clone();
-        record.is_set_up = run.is_set_up;
         match (&run.progress, self.done) {
             _ if run.mode != mode => Step::Allow(mode),
             (Progress::Starting | Progress::WantsToWrite, _) => Step::Wait,
             (Progress::Answers, Done::Shared(has_migrated)) => {
                 (record.outcome, record.has_migrated) = (Outcome::Served, *has_migrated);
+                record.is_set_up = true;
                 self.end(record)
             }
             (Progress::Answers, _) => Step::Share,
@@ -271,11 +291,16 @@ impl Facts<'_> {
         Record {
             release: self.arrival.release.clone(),
             node: self.node.to_owned(),
-            arrived_ms: self.arrival.since.ms,
+            arrived_ms: match self.arrival.since.ms {
+                0 => self.now_ms,
+                ms => ms,
+            },
             began_ms: self.now_ms,
             ended_ms: self.now_ms,
             outcome,
-            is_rollback: self.plan == Plan::RollBack,
+            is_rollback: !self.migrates(),
+            is_stopgap: !self.arrival.is_ordered(self.releases),
+            change: self.arrival.change,
             is_set_up: self.run.is_some_and(|it| it.is_set_up),
             why: why.to_owned(),
             ..Record::default()
@@ -286,48 +311,4 @@ impl Facts<'_> {
         let ended_ms = self.now_ms;
         Step::Propose(self.releases.with_ended(Record { ended_ms, ..record }))
     }
-}
-
-/// Which requests a node's own program gets (INV-DEPLOY-2).
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub enum Service {
-    /// All that the routing gives it.
-    #[default]
-    All,
-    /// Reads, on the data from before the open deploy. Other requests wait.
-    Reads,
-    /// None. The primary gets them.
-    Forwards,
-    /// None. They wait for the end of the open deploy.
-    Waits,
-}
-
-/// Says which requests a node's program gets. `is_wanted` says that its release is current or
-/// stands in. `is_exposed` says that the node's data may be in the middle of a migration or an
-/// undo.
-#[must_use]
-pub fn service(is_open: bool, is_wanted: bool, is_exposed: bool) -> Service {
-    match (is_open, is_wanted && !is_exposed) {
-        (false, true) => Service::All,
-        (true, true) => Service::Reads,
-        (false, false) => Service::Forwards,
-        (true, false) => Service::Waits,
-    }
-}
-
-/// How well a node would serve as the primary. The role goes to a higher one.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum Fitness {
-    /// Its release must not serve.
-    Barred,
-    /// Its release may stand in for the current one.
-    Former,
-    /// Its program has not answered yet.
-    Booting,
-    /// Its version does not tell.
-    #[default]
-    Untold,
-    /// Its program serves, or starts with the role.
-    Serving,
 }

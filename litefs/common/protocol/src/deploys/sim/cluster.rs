@@ -8,6 +8,7 @@ use rand::RngExt;
 use super::ledger::Notice;
 use super::world::World;
 use crate::deploys::history::{Outcome, Releases};
+use crate::deploys::serving::{Fitness, Stage};
 
 /// A primary without a majority stops writing after so many ticks.
 const LEASE: u64 = 2;
@@ -148,6 +149,11 @@ impl World {
         });
         (self.raft.epoch, self.raft.renewed) = (self.raft.epoch + 1, self.tick);
         self.learn(node);
+        if self.fitness(node) < Fitness::Booting
+            && self.nodes[node].deployer.stage != Stage::Deploying
+        {
+            self.nodes[node].ledger.site = None;
+        }
         self.step(node, format_args!("is elected"));
     }
 
@@ -165,12 +171,16 @@ impl World {
         let Some(next) = self.raft.proposals.pop_front() else {
             return false;
         };
-        if let Some(record) = next.records.get(self.raft.releases.records.len())
+        if let Some(record) = next.records.last()
             && record.outcome == Outcome::Served
+            && record.no > self.raft.releases.settled_revision()
         {
             let release = super::programs::index_of(&record.release);
             let is_shared = self.is_majority(|node| self.has_schema_of(self.data(node), release));
             self.check(is_shared, "INV-DEPLOY-3: no majority has the migration");
+            if !self.visitors.served.contains(&release) {
+                self.visitors.served.push(release);
+            }
             self.check(
                 self.visitors.has_answered[release],
                 "INV-DEPLOY-3: the program has not answered",
@@ -250,6 +260,7 @@ impl World {
                 releases: ledger.releases.clone(),
                 is_withheld: withheld.is_some(),
                 at_ms: self.now_ms,
+                site: ledger.site,
             }));
         }
         stream

@@ -6,25 +6,18 @@ use std::rc::Rc;
 use super::programs::{IDS, Program};
 use super::world::World;
 use super::{Mutant, is_on};
-use crate::deploys::history::{Baseline, Open, Outcome, ReleaseState, Releases};
-use crate::deploys::plan::{Arrival, Moment, Plan};
-use crate::deploys::steps::{Done, Facts, Fitness, Flags, Mode, Progress, Run, Step, next};
+use crate::deploys::history::{Baseline, Open, Outcome, Releases};
+use crate::deploys::plan::{Arrival, Plan, Vacancy};
+use crate::deploys::proof::{Proof, Remains, State, States};
+use crate::deploys::serving::{Fitness, Stage, stage};
+use crate::deploys::steps::{Done, Facts, Flags, Mode, Run, Step, next};
 
 /// A claim lasts so many ticks. Nothing renews it, so two nodes sometimes go first.
 const CLAIM: u64 = 6;
 /// A stop waits so many ticks for an undo.
 const GRACE: u64 = 12;
-
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(super) enum Stage {
-    #[default]
-    Waiting,
-    Current,
-    Deploying,
-    Failed,
-    Forwarding,
-    StandingIn,
-}
+/// One tick, for the times of a [`Vacancy`].
+const TICK_MS: u64 = 500;
 
 #[derive(Clone)]
 pub(super) struct Copies {
@@ -42,8 +35,10 @@ pub(super) struct Deployer {
     pub(super) is_informed: bool,
     /// It has got SIGTERM, and ends by this tick.
     pub(super) stops_by: Option<u64>,
-    pub(super) ordered: Option<u64>,
+    commanded: Option<u64>,
+    vacancy: Vacancy,
     pub(super) stage: Stage,
+    pub(super) has_fault: bool,
     pub(super) program: Option<Program>,
     turn_no: Option<u64>,
     done: Done,
@@ -62,20 +57,18 @@ impl Deployer {
     }
 }
 
-fn stage(facts: &Facts<'_>, release_state: ReleaseState) -> Stage {
-    let is_trying = facts.run.is_some_and(|it| {
-        it.mode != Mode::Plain && (it.plan != Plan::Retry || it.progress == Progress::Answers)
-    });
-    match facts.plan {
-        _ if is_trying || facts.copies.is_some() => Stage::Deploying,
-        Plan::Join => Stage::Current,
-        Plan::Deploy | Plan::RollBack if facts.is.first || facts.run.is_some() => Stage::Deploying,
-        Plan::Deploy | Plan::RollBack => Stage::Waiting,
-        Plan::Retry | Plan::Refuse => Stage::Failed,
-        Plan::Forward if facts.is.stand_in && release_state == ReleaseState::Former => {
-            Stage::StandingIn
+/// Shows a step without the older records of a proposal.
+struct Shown<'a>(&'a Step);
+
+impl std::fmt::Display for Shown<'_> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self.0 {
+            Step::Propose(Releases {
+                open: Some(open), ..
+            }) => write!(f, "proposes {open:?}"),
+            Step::Propose(next) => write!(f, "proposes {:?}", next.records.last()),
+            step => write!(f, "{step:?}"),
         }
-        Plan::Forward => Stage::Forwarding,
     }
 }
 
@@ -98,12 +91,13 @@ impl World {
             self.primary() == Some(me),
             self.nodes[me].ledger.releases.clone(),
         );
-        if let Some((step, plan, stage)) = self.decide(me) {
+        if let Some((step, migrates, (stage, fault))) = self.decide(me) {
             let own = &mut self.nodes[me].deployer;
+            own.has_fault = fault.is_some();
             (own.stage, own.holds_role) =
                 (stage, stage == Stage::Deploying || step == Step::TakeRole);
-            if self.take(me, &step, plan, &releases).is_some() {
-                return self.step(me, format_args!("{plan:?}: {step:?}"));
+            if self.take(me, &step, migrates, &releases).is_some() {
+                return self.step(me, format_args!("{stage:?}: {}", Shown(&step)));
             }
         }
         let (own, is_open) = (&self.nodes[me].deployer, releases.open.is_some());
@@ -117,16 +111,37 @@ impl World {
                 self.kill(me);
                 self.step(me, format_args!("has stopped"));
             }
-            None if is_primary
-                && !is_open
-                && !own.holds_role
-                && self.fitness(me) != Fitness::Serving =>
-            {
-                let fitter = self.fittest(me).filter(|it| it.0 > self.fitness(me));
-                self.nodes[me].deployer.stands_in =
-                    !fitter.is_some_and(|it| self.hand_over(me, it.1));
-            }
+            None if is_primary && !is_open && !own.holds_role => self.keep_or_pass_role(me),
             None => {}
+        }
+    }
+
+    fn keep_or_pass_role(&mut self, me: usize) {
+        let (own, best) = (self.fitness(me), self.fittest(me));
+        if own == Fitness::Serving {
+            let site = if self.answers(me) {
+                own
+            } else {
+                Fitness::Booting
+            };
+            return self.nodes[me].ledger.tell_site(site);
+        }
+        let fitter = best.filter(|(fitness, _)| *fitness > own);
+        let stands_in = !fitter.is_some_and(|(_, to)| self.hand_over(me, to));
+        let node = &mut self.nodes[me];
+        node.deployer.stands_in = stands_in;
+        if stands_in {
+            node.ledger
+                .tell_site(own.of_site(best.map(|(fitness, _)| fitness)));
+        }
+    }
+
+    /// `litefs deploy`
+    pub(super) fn command(&mut self, me: usize) {
+        let node = &mut self.nodes[me];
+        let (all, arrival) = (&node.ledger.releases, &mut node.volume.arrival);
+        if node.deployer.commanded.replace(all.revision) != Some(all.revision) {
+            *arrival = arrival.take().map(|old| old.commanded(all, self.now_ms));
         }
     }
 
@@ -145,16 +160,28 @@ impl World {
             node.ledger.releases.revision,
         );
         if own.has_caught_up && !std::mem::replace(&mut own.is_informed, true) {
-            let now = Moment {
-                revision,
-                ms: own.started_ms,
-            };
-            volume.arrival = Some(Arrival::after(
-                volume.arrival.take(),
-                IDS[node.release],
-                0,
-                now,
-            ));
+            let (all, release) = (&node.ledger.releases, IDS[node.release]);
+            let mut saved = volume.arrival.take();
+            if is_on(Mutant::SettingsIgnored) {
+                saved
+                    .iter_mut()
+                    .for_each(|old| old.digest = Some(node.settings));
+            }
+            let is_known = all.served(release).is_some();
+            let saved = saved.filter(|_| !is_known || !is_on(Mutant::RollbackIgnored));
+            let arrival = Arrival::after(saved, release, Some(node.settings), all, own.started_ms);
+            volume.arrival = Some(match is_on(Mutant::EachNodeMigrates) && node.release > 0 {
+                true => arrival.commanded(all, own.started_ms),
+                false => arrival,
+            });
+        }
+        (own.vacancy).hear(
+            &node.ledger.releases,
+            node.ledger.site,
+            (self.tick * TICK_MS).cast_signed(),
+        );
+        if let Some(arrival) = &mut volume.arrival {
+            arrival.follow(&node.ledger.releases, &mut own.vacancy);
         }
         if own.turn_no != turn_no {
             (own.turn_no, own.done, own.stands_in) = (turn_no, Done::Nothing, false);
@@ -172,12 +199,31 @@ impl World {
         }
     }
 
+    /// Returns the state of a node's database, for its proof.
+    pub(super) fn states(&self, me: usize) -> States {
+        let data = self.data(me);
+        let schema = (data.schema.iter()).fold(0, |all, parts| all << 8 | u64::from(*parts));
+        let state = State {
+            txid: self.nodes[me].volume.head as u64,
+            checksum: (data.row as u64) << 32 | schema,
+            schema: Some(schema),
+        };
+        States::from([(String::new(), state)])
+    }
+
+    fn remains(&self, me: usize) -> Remains {
+        match is_on(Mutant::JobsUndone) {
+            true => Remains::Migration,
+            false => self.nodes[me].volume.proof.remains(&self.states(me)),
+        }
+    }
+
     fn copies(&self, me: usize, open: &Open) -> Option<&Copies> {
         let copies = self.nodes[me].volume.copies.as_ref();
         copies.filter(|it| it.deploy == (open.record.no, open.record.began_ms))
     }
 
-    fn decide(&self, me: usize) -> Option<(Step, Plan, Stage)> {
+    fn decide(&self, me: usize) -> Option<(Step, bool, (Stage, Option<&'static str>))> {
         let node = &self.nodes[me];
         let (own, releases) = (&node.deployer, &*node.ledger.releases);
         let arrival = node
@@ -185,16 +231,12 @@ impl World {
             .arrival
             .as_ref()
             .filter(|it| it.release == IDS[node.release])?;
-        let ordered = match is_on(Mutant::EachNodeMigrates) {
-            true => Some(arrival.since.revision),
-            false => own.ordered,
-        };
-        let plan = match arrival.plan(releases, ordered) {
+        let plan = match arrival.plan(releases, &own.vacancy) {
             Plan::Forward
                 if is_on(Mutant::WakingRollsBack)
                     && own.run().is_none_or(|it| it.mode != Mode::Plain) =>
             {
-                Plan::RollBack
+                Plan::Deploy
             }
             plan => plan,
         };
@@ -203,6 +245,7 @@ impl World {
             releases,
             arrival,
             plan,
+            vacancy: &own.vacancy,
             node: "",
             now_ms: self.now_ms,
             run: own.run(),
@@ -213,11 +256,16 @@ impl World {
             is: Flags {
                 primary: own.turn_no.is_some(),
                 exposed: self.is_exposed(me),
+                candidate: true,
+                primary_only: self.story.is_primary_only,
                 able: own.is_informed && own.stops_by.is_none(),
                 first: own.claim == Some(releases.revision),
                 watchful: !self.story.is_primary_only,
                 stand_in: own.stands_in,
-                ordered: open.is_some_and(|it| Some(it.record.no) <= own.ordered),
+                commanded: own.commanded.is_some_and(|at| match open {
+                    Some(open) => open.record.no <= at,
+                    None => arrival.is_ordered(releases),
+                }),
             },
         };
         let step = match next(&facts) {
@@ -228,11 +276,12 @@ impl World {
             }
             step => step,
         };
-        Some((step, plan, stage(&facts, self.release_state(me))))
+        let migrates = facts.migrates() || is_on(Mutant::OlderReleaseMigrates);
+        Some((step, migrates, stage(&facts)))
     }
 
     /// Returns `None` if the step has to be repeated.
-    fn take(&mut self, me: usize, step: &Step, plan: Plan, releases: &Releases) -> Option<()> {
+    fn take(&mut self, me: usize, step: &Step, migrates: bool, releases: &Releases) -> Option<()> {
         match step {
             Step::Wait => return None,
             Step::Claim => {
@@ -246,8 +295,12 @@ impl World {
                 *granted = Some((release, me, now));
                 self.nodes[me].deployer.claim = Some(releases.revision);
             }
-            Step::Start(mode) => self.nodes[me].deployer.program = Some(Program::new(*mode, plan)),
-            Step::Allow(mode) => self.allow(me, *mode, plan),
+            Step::Start(mode) => {
+                let node = &mut self.nodes[me];
+                let try_revision = node.volume.arrival.as_ref()?.try_revision;
+                node.deployer.program = Some(Program::new(*mode, try_revision, migrates));
+            }
+            Step::Allow(mode) => self.allow(me, *mode),
             Step::Stop => self.nodes[me].deployer.program = None,
             Step::TakeRole => {
                 let from = self
@@ -264,7 +317,14 @@ impl World {
             }
             Step::Inspect => {
                 let open = releases.open.as_ref()?;
-                let has_commits = self.has_commits(me, open);
+                let mut has_commits = self.has_commits(me, open);
+                if has_commits
+                    && self.copies(me, open).is_some()
+                    && self.remains(me) == Remains::Others
+                {
+                    self.share(me)?;
+                    has_commits = false;
+                }
                 let is_sure = has_commits
                     || self.raft.epoch == open.baseline.epoch
                     || self.is_confirmed(0)
@@ -310,6 +370,7 @@ impl World {
     }
 
     fn prepare(&mut self, me: usize, no: u64) -> Done {
+        self.nodes[me].volume.proof = Proof::new((no, self.now_ms), self.states(me));
         let (epoch, node) = (self.raft.epoch, &mut self.nodes[me]);
         let head = node.volume.head;
         node.volume.copies = Some(Copies {
@@ -353,6 +414,10 @@ impl World {
 
     /// Takes back one part of the migration. Returns the result once none is left.
     fn undo(&mut self, me: usize) -> Option<Result<(), String>> {
+        if self.remains(me) != Remains::Migration && !is_on(Mutant::UndoNeverRefuses) {
+            return Some(Err("its server has written too".to_owned()));
+        }
+        self.nodes[me].volume.proof.before_undo();
         let copies = self.nodes[me].volume.copies.as_mut()?;
         copies.epochs.push(self.raft.epoch);
         let copies = copies.clone();

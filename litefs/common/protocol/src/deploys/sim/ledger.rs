@@ -2,19 +2,20 @@
 
 use std::rc::Rc;
 
-use super::deployer::Stage;
 use super::programs::IDS;
 use super::world::World;
 use super::{Mutant, is_on};
 use crate::deploys::exposure::Exposure;
 use crate::deploys::history::{ReleaseState, Releases};
-use crate::deploys::steps::{Fitness, Progress, Service, service};
+use crate::deploys::serving::{Fitness, Service, service};
+use crate::deploys::steps::Progress;
 
 #[derive(Clone)]
 pub(super) struct Notice {
     pub(super) releases: Rc<Releases>,
     pub(super) is_withheld: bool,
     pub(super) at_ms: i64,
+    pub(super) site: Option<Fitness>,
 }
 
 #[derive(Clone, Default)]
@@ -30,6 +31,7 @@ pub(super) struct Ledger {
     /// The streams of this epoch end at this commit.
     pub(super) withheld: Option<(u64, usize)>,
     pub(super) notice_no: u64,
+    pub(super) site: Option<Fitness>,
 }
 
 impl Ledger {
@@ -41,6 +43,7 @@ impl Ledger {
                 saved.is_exposed && !is_on(Mutant::ExposureForgotten),
             ),
             withheld: None,
+            site: None,
             notice_no: saved.releases.revision,
         }
     }
@@ -72,6 +75,11 @@ impl Ledger {
             notice.at_ms,
         );
         self.take(&notice.releases);
+        self.site = notice.site;
+    }
+
+    pub(super) fn tell_site(&mut self, fitness: Fitness) {
+        self.notice_no += u64::from(self.site.replace(fitness) != Some(fitness));
     }
 
     pub(super) fn share(&mut self) {
@@ -95,11 +103,7 @@ impl World {
 
     pub(super) fn service(&self, me: usize) -> Service {
         let (node, is_primary) = (&self.nodes[me], self.primary() == Some(me));
-        let is_wanted = match (self.release_state(me), node.deployer.stage) {
-            (ReleaseState::Current, stage) => stage != Stage::Deploying,
-            (ReleaseState::Former, Stage::StandingIn) => is_primary,
-            _ => false,
-        };
+        let is_wanted = (node.deployer.stage).is_wanted(self.release_state(me), is_primary);
         if is_primary && is_on(Mutant::OpenDeployIgnored) {
             return service(false, is_wanted, false);
         }
@@ -110,17 +114,17 @@ impl World {
         )
     }
 
+    pub(super) fn answers(&self, me: usize) -> bool {
+        let run = self.nodes[me].deployer.run();
+        run.is_some_and(|run| run.progress == Progress::Answers)
+    }
+
     pub(super) fn fitness(&self, me: usize) -> Fitness {
         let deployer = &self.nodes[me].deployer;
-        let answers = deployer
-            .run()
-            .is_some_and(|it| it.progress == Progress::Answers);
-        match self.release_state(me) {
-            _ if deployer.stops_by.is_some() => Fitness::Barred,
-            ReleaseState::Current if answers || self.story.is_primary_only => Fitness::Serving,
-            ReleaseState::Current => Fitness::Booting,
-            ReleaseState::Former => Fitness::Former,
-            ReleaseState::Outdated | ReleaseState::Unknown => Fitness::Barred,
+        let is_booting = !self.answers(me) && !self.story.is_primary_only;
+        match deployer.stops_by {
+            Some(_) => Fitness::Barred,
+            None => Fitness::of(self.release_state(me), deployer.stage, is_booting),
         }
     }
 }

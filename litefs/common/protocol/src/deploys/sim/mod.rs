@@ -7,6 +7,7 @@
 //! | `ledger`, `deployer` | `cluster::ledger` and `node::deploys`. Change them together |
 //! | `programs` | migrations, servers and visitors, with the checks of what they meet |
 //! | `stories` | a platform and an operator |
+//! | `sequences` | an operator whose acts a seed draws |
 //!
 //! There is one database and one clock, and there are no loans. A seed decides the first primary,
 //! all delays, and the fate of each proposal that a primary leaves behind.
@@ -15,6 +16,7 @@ mod cluster;
 mod deployer;
 mod ledger;
 mod programs;
+mod sequences;
 mod stories;
 mod world;
 
@@ -47,6 +49,15 @@ litefs_mutation::mutants! {
     UndoNeverRefuses,
     /// The next primary ends a deploy before a majority has accepted its epoch.
     AcceptanceSkipped,
+    /// The undo takes back the commits of a server's jobs too.
+    JobsUndone,
+    /// A start with a release that has served is no order.
+    RollbackIgnored,
+    /// Nor is a start with other settings.
+    SettingsIgnored,
+    /// Nor is a start after an import.
+    ReplacementIgnored,
+    OlderReleaseMigrates,
 }
 
 /// Runs a story once for each of its steps, nodes and faults. Returns the number of runs.
@@ -105,6 +116,31 @@ fn each_kind_of_deploy_survives_several_faults_in_a_row() {
         for story in STORIES {
             storm(story, seed).unwrap_or_else(|it| panic!("{it}"));
         }
+    }
+}
+
+#[test]
+fn the_last_sound_release_serves_after_any_sequence_of_deploys() {
+    for seed in litefs_testkit::seeds::choose(1000, 30_000) {
+        storm(sequences::draw(seed), seed).unwrap_or_else(|it| panic!("{it}"));
+    }
+}
+
+#[test]
+fn a_sequence_in_which_a_job_is_undone_or_an_order_is_ignored_is_noticed() {
+    for (mutant, words) in [
+        (Mutant::JobsUndone, "the undo takes back a row"),
+        (Mutant::RollbackIgnored, "does not serve again"),
+        (Mutant::SettingsIgnored, "does not serve again"),
+        (Mutant::ReplacementIgnored, "the schema is missing"),
+        (Mutant::OlderReleaseMigrates, "an older release migrates"),
+    ] {
+        litefs_mutation::set(&[mutant]);
+        let mut failures = (0..2000).filter_map(|seed| storm(sequences::draw(seed), seed).err());
+        assert!(
+            failures.any(|failure| failure.contains(words)),
+            "{mutant:?}"
+        );
     }
 }
 

@@ -4,20 +4,23 @@ use rand::RngExt;
 
 use super::world::World;
 use super::{Mutant, is_on};
-use crate::deploys::plan::Plan;
-use crate::deploys::steps::{Mode, Progress, Run, Service};
+use crate::deploys::history::{Open, Outcome};
+use crate::deploys::serving::Service;
+use crate::deploys::steps::{Mode, Progress, Run};
 
 /// The releases, in the order of their builds.
 pub(super) const IDS: [&str; 3] = ["v0", "v1", "v2"];
 /// The commits of one migration.
 const PART_COUNT: u8 = 2;
+/// No server starts with these settings.
+pub(super) const BAD_SETTINGS: u32 = 666;
 
 pub(super) fn index_of(id: &str) -> usize {
     IDS.iter().position(|it| *it == id).unwrap()
 }
 
 /// The behaviour of a release.
-#[derive(Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Code {
     /// It has no migration.
     Plain,
@@ -42,22 +45,24 @@ pub(super) struct Data {
 #[derive(Clone)]
 pub(super) struct Program {
     pub(super) run: Run,
-    /// The migration rebuilds the table from the data that it has read. It has no version table.
+    /// The migration rebuilds the table from the data that it has read.
     read: Option<Data>,
-    written_count: u8,
+    migrates: bool,
+    has_listened: bool,
 }
 
 impl Program {
-    pub(super) fn new(mode: Mode, plan: Plan) -> Program {
+    pub(super) fn new(mode: Mode, try_revision: u64, migrates: bool) -> Program {
         Program {
             run: Run {
                 mode,
-                plan,
+                try_revision,
                 progress: Progress::Starting,
                 is_set_up: false,
             },
             read: None,
-            written_count: 0,
+            migrates: migrates && mode != Mode::Plain,
+            has_listened: false,
         }
     }
 }
@@ -69,10 +74,12 @@ pub(super) struct Visitors {
     /// The row whose response the gate holds.
     held_row: Option<usize>,
     pub(super) has_answered: [bool; IDS.len()],
+    /// The releases, in the order in which they have first served.
+    pub(super) served: Vec<usize>,
 }
 
 impl World {
-    fn code(&self, release: usize) -> Code {
+    pub(super) fn code(&self, release: usize) -> Code {
         match self.story.codes[release] {
             code if !self.platform.is_mended => code,
             Code::Plain | Code::Broken => Code::Plain,
@@ -88,7 +95,7 @@ impl World {
         !self.has_migration(release) || data.schema[release] == PART_COUNT
     }
 
-    pub(super) fn allow(&mut self, me: usize, mode: Mode, plan: Plan) {
+    pub(super) fn allow(&mut self, me: usize, mode: Mode) {
         let (data, goes_on) = (
             self.data(me),
             mode == Mode::Plain || is_on(Mutant::StaleReadKept),
@@ -96,7 +103,23 @@ impl World {
         let program = self.nodes[me].deployer.program.as_mut().unwrap();
         match goes_on || program.read == Some(data) {
             true => program.run.mode = mode,
-            false => *program = Program::new(mode, plan),
+            false => *program = Program::new(mode, program.run.try_revision, program.migrates),
+        }
+        if program.run.progress == Progress::WantsToWrite {
+            program.run.progress = Progress::Starting;
+        }
+        let program = program.clone();
+        self.prove(me, &program);
+    }
+
+    /// Notes in the proof how far the programs are.
+    fn prove(&mut self, me: usize, program: &Program) {
+        if matches!(program.run.mode, Mode::Alone(_)) && program.run.is_set_up {
+            let (now, proof) = (self.states(me), &mut self.nodes[me].volume.proof);
+            proof.before_server(now.clone(), false);
+            if program.has_listened {
+                proof.close(now);
+            }
         }
     }
 
@@ -108,52 +131,99 @@ impl World {
         let may_serve = !self.story.is_primary_only
             || is_primary && (program.run.mode != Mode::Plain || service == Service::All);
         match program.run.progress {
-            Progress::Failed(_) if program.run.plan != Plan::Retry => {}
-            _ if !program.run.is_set_up => self.migrate(me, &mut program),
+            Progress::Failed(_) if program.run.mode != Mode::Plain => {}
+            _ if !program.run.is_set_up => {
+                self.migrate(me, &mut program);
+                self.prove(me, &program);
+            }
             _ if !may_serve => program.run.progress = Progress::Starting,
             Progress::Answers => self.serve(me, program.run.mode, service),
-            _ => self.boot(me, &mut program.run),
+            _ => self.boot(me, &mut program),
         }
         self.nodes[me].deployer.program = Some(program);
+    }
+
+    fn is_alone(&self, me: usize, run: &Run) -> bool {
+        let is_own = |open: &Open| {
+            run.mode == Mode::Alone(open.record.no) && open.baseline.epoch == self.raft.epoch
+        };
+        self.primary() == Some(me) && self.raft.releases.open.as_ref().is_some_and(is_own)
     }
 
     fn migrate(&mut self, me: usize, program: &mut Program) {
         let (release, run) = (self.nodes[me].release, &mut program.run);
         let Some(data) = &mut program.read else {
-            run.is_set_up = run.plan != Plan::Deploy || !self.has_migration(release);
+            let runs = program.migrates && self.has_migration(release);
+            run.is_set_up = !runs || self.has_schema_of(self.data(me), release);
+            if runs {
+                self.check_migration(me, run.is_set_up);
+            }
             return program.read = Some(self.data(me));
         };
-        let fails = self.code(release) == Code::FailsHalfWay && program.written_count > 0;
+        let fails = self.code(release) == Code::FailsHalfWay && data.schema[release] > 0;
         if run.mode == Mode::Guarded {
             run.progress = Progress::WantsToWrite;
         } else if fails || self.primary() != Some(me) {
             run.progress = Progress::Failed("the migration fails".to_owned());
             self.step(me, format_args!("its migration fails"));
         } else {
-            let open = self.raft.releases.open.as_ref();
-            let is_own = open.is_some_and(|it| {
-                run.mode == Mode::Alone(it.record.no) && it.baseline.epoch == self.raft.epoch
-            });
             self.check(
-                is_own,
+                self.is_alone(me, run),
                 "INV-DEPLOY-1: a migration writes outside its deploy",
-            );
-            self.check(
-                data.schema[release] == program.written_count,
-                "a release migrates twice",
             );
             self.check_rows(*data);
             data.schema[release] += 1;
-            program.written_count += 1;
-            run.is_set_up = program.written_count == PART_COUNT;
+            run.is_set_up = data.schema[release] == PART_COUNT;
             self.commit(me, *data);
             self.step(me, format_args!("migrates to {data:?}"));
         }
     }
 
-    fn boot(&mut self, me: usize, run: &mut Run) {
-        let release = self.nodes[me].release;
-        let code = self.code(release);
+    /// Checks that a migration which begins has a reason.
+    fn check_migration(&mut self, me: usize, has_no_work: bool) {
+        let (release, records) = (self.nodes[me].release, &self.raft.releases.records);
+        let has_trouble = (records.iter()).any(|record| {
+            record.is_stopgap || matches!(record.outcome, Outcome::Unfinished | Outcome::Restored)
+        });
+        let served = &self.visitors.served;
+        let is_older = served.contains(&release) && served.last() != Some(&release);
+        // A node may not have heard yet that another one has done the work.
+        let is_informed = self.nodes[me].ledger.releases == self.raft.releases;
+        let may_repeat = has_trouble || self.platform.is_forced[release] || !is_informed;
+        self.check(
+            !is_older || has_trouble || !is_informed,
+            "an older release migrates",
+        );
+        self.check(!has_no_work || may_repeat, "a release migrates twice");
+    }
+
+    fn boot(&mut self, me: usize, program: &mut Program) {
+        let (release, run) = (self.nodes[me].release, &mut program.run);
+        let code = match self.nodes[me].settings {
+            BAD_SETTINGS => Code::Broken,
+            _ => self.code(release),
+        };
+        if self.story.has_jobs && !matches!(code, Code::Broken | Code::Crashes) {
+            if !std::mem::replace(&mut program.has_listened, true) {
+                return self.prove(me, program);
+            }
+            match run.mode {
+                Mode::Guarded if self.rng.random() => return run.progress = Progress::WantsToWrite,
+                Mode::Guarded if run.progress == Progress::WantsToWrite => return,
+                Mode::Alone(_) if self.is_alone(me, run) && self.rng.random_ratio(1, 3) => {
+                    let row = self.commits.len();
+                    self.commit(
+                        me,
+                        Data {
+                            row,
+                            ..self.data(me)
+                        },
+                    );
+                    self.step(me, format_args!("its server commits a job"));
+                }
+                _ => {}
+            }
+        }
         if !self
             .rng
             .random_ratio(1, if code == Code::Answers500 { 8 } else { 2 })
@@ -202,7 +272,12 @@ impl World {
             std::cmp::Ordering::Equal => self.has_schema_of(data, own),
             std::cmp::Ordering::Greater => part_count == 0,
         };
-        if !self.platform.is_forced[own] && !data.schema.into_iter().enumerate().all(fits) {
+        let records = &self.raft.releases.records;
+        let is_stopgap = (records.iter()).any(|old| old.is_stopgap && old.release == IDS[own]);
+        // Only several faults in a row keep the current release away for that long.
+        let is_forced = self.platform.is_forced[own]
+            || is_stopgap && self.strikes.len() > 1 && !is_on(Mutant::WakingRollsBack);
+        if !is_forced && !data.schema.into_iter().enumerate().all(fits) {
             self.log(me, format_args!("serves {data:?}"));
             self.check(
                 false,

@@ -3,15 +3,15 @@
 //! Each story begins once all nodes serve release 0. It ends once the expected release is current,
 //! serves on all its nodes, and has confirmed a new write.
 
-use super::deployer::Stage;
 use super::programs::Code::{self, Answers500, Broken, Crashes, FailsHalfWay, Migrates, Plain};
-use super::programs::{Data, IDS, index_of};
+use super::programs::{BAD_SETTINGS, Data, IDS, index_of};
 use super::world::{Volume, World};
+use super::{Mutant, is_on};
 use crate::deploys::history::Outcome;
-use crate::deploys::steps::{Fitness, Service};
+use crate::deploys::serving::{Fitness, Service, Stage};
 use Act::{
-    Await, AwaitCommits, AwaitWrite, Destroy, Force, Mend, Order, Replace, Restore, Roll, Stop,
-    Together,
+    Await, AwaitCommits, AwaitWrite, Deploy, Destroy, Force, Import, Mend, Order, Pass, Replace,
+    Restore, Roll, Stop, Together, Wake,
 };
 use Stage::{Current, Failed, Forwarding};
 
@@ -39,24 +39,40 @@ pub(super) enum Act {
     Order(usize),
     /// `litefs restore --before-deploy`, unless release 1 has left no changes.
     Restore,
+    /// Restarts each node that is awake with a release and settings, and waits for its health. A
+    /// failure stops the rollout. The last number is the first node.
+    Deploy(usize, u32, usize),
+    /// Replaces the data by that from before the migration of the current release.
+    Import,
+    Wake(usize),
+    /// Waits so many ticks.
+    Pass(u64),
 }
 
+#[derive(Debug)]
 pub(super) struct Story {
     pub(super) name: &'static str,
     pub(super) codes: [Code; IDS.len()],
     pub(super) acts: &'static [Act],
     /// The release that is current at the end.
-    winner: usize,
+    pub(super) winner: usize,
     pub(super) node_count: usize,
     pub(super) is_primary_only: bool,
     /// False with the durabilities `quorum` and `bounded`.
     pub(super) withholds: bool,
     /// Servers also write without a request.
     pub(super) has_timers: bool,
+    /// They do so as soon as they listen, also on trial.
+    pub(super) has_jobs: bool,
 }
 
 /// `code` is that of release 1.
-const fn story(name: &'static str, code: Code, acts: &'static [Act], winner: usize) -> Story {
+pub(super) const fn story(
+    name: &'static str,
+    code: Code,
+    acts: &'static [Act],
+    winner: usize,
+) -> Story {
     Story {
         name,
         codes: [Plain, code, Migrates],
@@ -66,6 +82,7 @@ const fn story(name: &'static str, code: Code, acts: &'static [Act], winner: usi
         is_primary_only: false,
         withholds: true,
         has_timers: false,
+        has_jobs: false,
     }
 }
 
@@ -83,7 +100,17 @@ pub(super) const STORIES: &[Story] = &[
     story("crashes", Crashes, STUCK, 0),
     story("answers 500", Answers500, TAKEN_BACK, 0),
     story("crashes without a migration", Broken, TAKEN_BACK, 0),
-    story("comes up late", Broken, &[Replace(0, 1), Await(0, Failed), Mend, Roll(1)], 1),
+    story("same release again", Crashes,
+        &[Replace(0, 1), Await(0, Failed), Mend, Deploy(1, 0, 0)], 1),
+    story("back to machines that have the old release", Migrates,
+        &[Replace(0, 1), Await(0, Current), Force(0), Destroy(0), Replace(0, 0), Deploy(0, 0, 1)], 0),
+    story("import", Migrates, &[Roll(1), Force(1), Import, Deploy(1, 0, 0)], 1),
+    Story { is_primary_only: true, ..story("bad settings", Plain,
+        &[Deploy(0, BAD_SETTINGS, 0), Await(0, Failed)], 0) },
+    Story { has_jobs: true, ..story("jobs", Answers500,
+        &[Replace(0, 1), Await(0, Failed), Force(1), Mend, Deploy(1, 0, 0)], 1) },
+    Story { node_count: 1, ..story("one machine, and an outage", Answers500,
+        &[Replace(0, 1), Await(0, Failed), Mend], 1) },
     story("rollback", Plain, &[Roll(1), Roll(0)], 0),
     story("rollback after a migration", Migrates,
         &[Replace(0, 1), Await(0, Current), Force(0), Roll(0)], 0),
@@ -126,6 +153,11 @@ pub(super) struct Platform {
     pub(super) is_mended: bool,
     pub(super) is_forced: [bool; IDS.len()],
     done_count: usize,
+    /// The tick at which the present act began.
+    pub(super) began_at: u64,
+    /// The steps that it has taken.
+    step_count: usize,
+    has_imported: bool,
     /// The revision at which the present act began.
     revision: u64,
     /// The number of commits when that act began, or the site was last found unwell.
@@ -138,39 +170,40 @@ impl World {
         let is_done = match self.story.acts.get(self.platform.done_count) {
             _ if !self.platform.has_begun => self.serves(0),
             Some(act) => self.act(*act),
-            None => return self.platform.is_over = self.serves(self.story.winner),
+            // A restart is a new try, which may leave changes too.
+            None if matches!(self.story.acts.last(), Some(Restore)) && !self.restore() => return,
+            None => {
+                self.platform.is_over = self.serves(self.story.winner);
+                let has_schema = self
+                    .primary()
+                    .is_some_and(|me| self.has_schema_of(self.data(me), self.story.winner));
+                return self.check(
+                    has_schema || !self.platform.is_over,
+                    "the schema is missing",
+                );
+            }
         };
         if is_done {
             let platform = &mut self.platform;
             platform.done_count += usize::from(std::mem::replace(&mut platform.has_begun, true));
             (platform.revision, platform.unwell_count) =
                 (self.raft.releases.revision, self.commits.len());
+            (platform.began_at, platform.step_count) = (self.tick, 0);
             let next = self.story.acts.get(platform.done_count);
             self.log(0, format_args!("the next act is {next:?}"));
         }
     }
 
-    /// A release that was interrupted three times waits for `litefs deploy`.
+    /// A release that was interrupted three times waits for its next start.
     fn retry_after_interruptions(&mut self) {
-        let releases = &self.raft.releases;
-        for node in self
-            .nodes
-            .iter_mut()
-            .filter(|it| it.deployer.stage == Failed)
-        {
-            let own = releases
-                .records
-                .iter()
-                .rev()
-                .filter(|it| it.release == IDS[node.release]);
-
-            if own
-                .take_while(|it| it.outcome == Outcome::Interrupted)
-                .count()
-                >= 3
-                && releases.open.is_none()
-            {
-                return node.deployer.ordered = Some(releases.revision);
+        let releases = self.raft.releases.clone();
+        for me in 0..self.nodes.len() {
+            let (node, all) = (&self.nodes[me], releases.records.iter().rev());
+            let own = all.filter(|record| record.release == IDS[node.release]);
+            let interruptions = own.take_while(|record| record.outcome == Outcome::Interrupted);
+            let is_refused = node.deployer.is_informed && node.deployer.stage == Failed;
+            if is_refused && interruptions.count() >= 3 && releases.open.is_none() {
+                return self.terminate(me);
             }
         }
     }
@@ -189,7 +222,7 @@ impl World {
             self.primary_of(me).is_some()
                 && node.deployer.is_informed
                 && node.ledger.releases.revision == self.raft.releases.revision
-                && match node.release == release {
+                && match node.release == release && node.settings != BAD_SETTINGS {
                     true => self.is_healthy(me),
                     false => matches!(node.deployer.stage, Failed | Forwarding),
                 }
@@ -239,6 +272,10 @@ impl World {
             Mend => self.platform.is_mended = true,
             Order(me) => return self.order(me),
             Restore => return self.restore(),
+            Deploy(release, settings, first) => return self.deploy(release, settings, first),
+            Import => return self.import(),
+            Wake(me) => self.nodes[me].is_wanted = true,
+            Pass(ticks) => return self.tick >= self.platform.began_at + ticks,
         }
         true
     }
@@ -249,9 +286,84 @@ impl World {
             it.no > self.platform.revision && index_of(&it.release) == node.release
         });
         if !has_served && node.deployer.is_informed && node.deployer.stage != Stage::Deploying {
-            node.deployer.ordered = Some(node.ledger.releases.revision);
+            self.platform.is_forced[node.release] = true;
+            self.command(me);
         }
         has_served
+    }
+
+    /// Each node takes three steps: its stop, its start, and its health check.
+    fn deploy(&mut self, release: usize, settings: u32, first: usize) -> bool {
+        let (step, count) = (self.platform.step_count, self.nodes.len());
+        let me = (first + step / 3) % count;
+        let (node, own) = (&self.nodes[me], &self.nodes[me].deployer);
+        let is_ready =
+            own.is_informed && !own.has_fault && (own.stage == Forwarding || self.is_healthy(me));
+        let has_sleeper = self.nodes.iter().any(|node| !node.is_wanted);
+        let is_late = self.tick > self.platform.began_at + 400;
+        let mut failures = self
+            .raft
+            .releases
+            .records
+            .iter()
+            .rev()
+            .take_while(|record| !record.has_served());
+        let is_stranded = failures.any(|record| {
+            record.outcome == Outcome::Unfinished && record.ended_ms > own.started_ms
+        });
+        let is_sound = settings != BAD_SETTINGS && matches!(self.code(release), Plain | Migrates);
+        self.platform.step_count += match step % 3 {
+            _ if step == 3 * count => return true,
+            // The sleeper may be the one node that can undo its migration, or has its release.
+            2 if has_sleeper && is_late => return true,
+            // An earlier deploy has ended badly since this start. The operator begins again.
+            2 if is_late && is_stranded => {
+                (self.platform.step_count, self.platform.began_at) = (0, self.tick);
+                return false;
+            }
+            0 if !node.is_wanted => {
+                (self.nodes[me].release, self.nodes[me].settings) = (release, settings);
+                3
+            }
+            0 => {
+                self.act(Stop(me));
+                1
+            }
+            1 if node.is_up => 0,
+            1 => {
+                self.nodes[me].settings = settings;
+                usize::from(self.act(Replace(me, release)))
+            }
+            _ if own.is_informed && own.stage == Failed && !is_sound => return true,
+            // A fault has made a sound release fail, so the operator deploys it again.
+            _ if own.is_informed && own.stage == Failed => {
+                self.platform.step_count -= 2;
+                return false;
+            }
+            _ => usize::from(is_ready),
+        };
+        false
+    }
+
+    fn import(&mut self) -> bool {
+        let releases = self.raft.releases.clone();
+        let Some(me) = self.primary().filter(|me| self.is_healthy(*me)) else {
+            return false;
+        };
+        let (release, mut data) = (self.nodes[me].release, self.data(me));
+        if releases.is_older(IDS[release]) {
+            return true;
+        }
+        if !self.platform.has_imported && std::mem::take(&mut data.schema[release]) > 0 {
+            self.commit(me, data);
+        }
+        let is_confirmed = self.is_confirmed(self.nodes[me].volume.head);
+        self.platform.has_imported |= is_confirmed;
+        let is_noted = releases.is_replaced || is_on(Mutant::ReplacementIgnored);
+        if self.platform.has_imported && !is_noted {
+            self.propose(releases.with_replaced());
+        }
+        is_noted && std::mem::take(&mut self.platform.has_imported)
     }
 
     fn restore(&mut self) -> bool {

@@ -11,8 +11,9 @@ use super::ledger::{Ledger, Saved};
 use super::programs::{Data, Visitors};
 use super::stories::{Platform, Story};
 use crate::deploys::plan::Arrival;
+use crate::deploys::proof::Proof;
 
-/// A story that lasts so many ticks is stuck.
+/// A story is stuck if one of its acts lasts so many ticks.
 const MAX_TICKS: u64 = 1500;
 
 #[derive(Debug, Clone, Copy)]
@@ -59,6 +60,7 @@ pub(super) struct Volume {
     pub(super) ledger: Saved,
     pub(super) arrival: Option<Arrival>,
     pub(super) copies: Option<Copies>,
+    pub(super) proof: Proof,
 }
 
 #[derive(Clone, Default)]
@@ -66,6 +68,8 @@ pub(super) struct Node {
     pub(super) volume: Volume,
     /// The index of its release.
     pub(super) release: usize,
+    /// The digest of its settings.
+    pub(super) settings: u32,
     /// The platform keeps it running.
     pub(super) is_wanted: bool,
     pub(super) is_up: bool,
@@ -138,8 +142,7 @@ impl World {
         match (self.violation, self.trace) {
             (None, _) => Ok(()),
             (Some(what), Some(trace)) => Err(format!(
-                "{trace}{:?}, seed {seed}, {strikes:?}: {what}",
-                story.name
+                "{trace}{story:?}, seed {seed}, {strikes:?}: {what}"
             )),
             (Some(_), None) => {
                 let mut again = World::new(story, seed);
@@ -176,7 +179,8 @@ impl World {
 
     fn begin_tick(&mut self) {
         self.tick += 1;
-        self.check(self.tick < MAX_TICKS, "the site does not serve again");
+        let is_in_time = self.tick < self.platform.began_at + MAX_TICKS;
+        self.check(is_in_time, "the site does not serve again");
         self.agenda.push((|world, _| world.run_raft(), 0));
         self.agenda.push((|world, _| world.run_platform(), 0));
         for (me, node) in self.nodes.iter_mut().enumerate() {
