@@ -8,6 +8,24 @@ pub(crate) fn dirs(controller: &str) -> Vec<PathBuf> {
     dirs_in(Path::new("/sys/fs/cgroup"), &groups, controller)
 }
 
+/// Returns how many processes of this process's group the kernel has killed for lack of memory.
+/// Without a group for memory, as in a small VM, it counts those of the machine.
+#[must_use]
+pub fn oom_kill_count() -> Option<u64> {
+    oom_kill_count_in(&dirs("memory"), Path::new("/proc/vmstat"))
+}
+
+/// Both versions have a line `oom_kill N` (Documentation/admin-guide/cgroup-v2.rst, and
+/// cgroup-v1/memory.rst).
+fn oom_kill_count_in(dirs: &[PathBuf], of_machine: &Path) -> Option<u64> {
+    let files = |dir: &PathBuf| ["memory.events", "memory.oom_control"].map(|name| dir.join(name));
+    let mut paths = dirs.iter().flat_map(files).chain([of_machine.to_owned()]);
+    paths.find_map(|path| {
+        let text = std::fs::read_to_string(path).ok()?;
+        (text.lines()).find_map(|line| line.strip_prefix("oom_kill ")?.parse().ok())
+    })
+}
+
 /// The limit of each ancestor counts too, and a container may have its own group mounted as the
 /// root. So some of these directories may not exist.
 fn dirs_in(root: &Path, groups: &str, controller: &str) -> Vec<PathBuf> {
@@ -27,6 +45,27 @@ fn dirs_in(root: &Path, groups: &str, controller: &str) -> Vec<PathBuf> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn kills_are_counted_by_the_nearest_group_in_both_versions_or_else_by_the_machine() {
+        let top = tempfile::tempdir().unwrap();
+        let dirs = [top.path().join("own"), top.path().to_owned()];
+        std::fs::create_dir(&dirs[0]).unwrap();
+        let count = || oom_kill_count_in(&dirs, &top.path().join("vmstat"));
+        assert_eq!(count(), None);
+        for (file, text, expected) in [
+            ("vmstat", "pgfault 7\noom_kill 9\n", 9),
+            ("memory.oom_control", "oom_kill_disable 1\noom_kill 4\n", 4),
+            (
+                "own/memory.events",
+                "oom 3\noom_kill 2\noom_group_kill 0\n",
+                2,
+            ),
+        ] {
+            std::fs::write(top.path().join(file), text).unwrap();
+            assert_eq!(count(), Some(expected));
+        }
+    }
 
     #[test]
     fn a_group_and_its_ancestors_count_in_both_versions() {

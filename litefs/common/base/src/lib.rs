@@ -1,7 +1,7 @@
 //! Small parts that all layers above `formats` may use: names, clocks, timeouts, and [`wait`].
 
 pub mod cache_note;
-mod cgroup;
+pub mod cgroup;
 mod changes;
 pub mod clock;
 pub mod complaint;

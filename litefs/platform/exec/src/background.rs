@@ -142,6 +142,7 @@ pub(super) fn run(
         entries.note(index, ProgramEvent::LastStarted);
         let kept = Kept::start(command, lock).map_err(|source| ExecError::start(&name, source));
         current.worker(index).program = kept.as_ref().ok().cloned();
+        let evidence = kept.as_ref().ok().map(|kept| kept.evidence.clone());
         let end = MutexGuard::unlocked(&mut current, || {
             let kept = kept?;
             let end = await_end(&kept, &name, false);
@@ -158,7 +159,7 @@ pub(super) fn run(
         if began.elapsed() >= STEADY {
             pause = PAUSE;
         }
-        let event = event_of(&end.map(Some));
+        let event = event_of(&end.map(Some), evidence.as_deref());
         if let ProgramEvent::Failed(failure) = &event {
             tracing::warn!(
                 program = %name, failure, again_in = ?pause,

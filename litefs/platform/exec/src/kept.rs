@@ -1,5 +1,6 @@
 //! A program and its keeper, as the node sees them.
 
+use super::evidence::Evidence;
 use super::keeper::{self, END, KILL_ALL, Report, say};
 use super::limits::restore_file_limit;
 use litefs_config::ExecCommand;
@@ -22,6 +23,7 @@ pub(super) struct Kept {
     node: UnixStream,
     /// The process id of the keeper.
     pub(super) keeper_pid: u32,
+    pub(super) evidence: Arc<Evidence>,
     state: Mutex<State>,
     changed: Condvar,
 }
@@ -42,7 +44,8 @@ impl Kept {
     /// The keeper cannot be started.
     pub(super) fn start(command: &ExecCommand, lock: Option<&File>) -> io::Result<Arc<Kept>> {
         let (ours, theirs) = UnixStream::pair()?;
-        let copy = super::output::collect()?;
+        let evidence = Arc::new(Evidence::begin(command.name.as_deref()));
+        let copy = super::output::collect(evidence.clone())?;
         let inherited = [
             Some(theirs.as_raw_fd()),
             Some(copy.as_raw_fd()),
@@ -73,6 +76,7 @@ impl Kept {
         let kept = Arc::new(Kept {
             node: ours,
             keeper_pid: keeper.id(),
+            evidence,
             state: Mutex::default(),
             changed: Condvar::new(),
         });

@@ -16,6 +16,7 @@
 //! This crate knows only `base` and `config`.
 
 mod background;
+mod evidence;
 pub mod keeper;
 mod kept;
 mod limits;
@@ -40,6 +41,7 @@ use parking_lot::{Condvar, Mutex};
 use rustix::process::Signal;
 use tokio::sync::watch;
 
+use evidence::{Evidence, OUT_OF_MEMORY};
 use kept::Kept;
 use litefs_base::entries::{Entries, EntryStatus, LONG_SETUP, NEVER_ENDS, Phase};
 use litefs_base::illness::{ProgramEvent, STEADY};
@@ -59,6 +61,8 @@ const PAUSE: Duration = Duration::from_secs(1);
 const LONGEST_PAUSE: Duration = Duration::from_secs(30);
 /// How long what a program leaves behind may take to end. Its keeper kills it before that.
 const LEFTOVERS: Duration = Duration::from_secs(10);
+/// How long the report of a failure waits for the program's last output.
+const LAST_OUTPUT: Duration = Duration::from_millis(500);
 
 /// A program that could not be run.
 #[derive(Debug, Clone, thiserror::Error)]
@@ -151,6 +155,8 @@ struct Shared {
 struct Current {
     /// The program that is running.
     program: Option<Arc<Kept>>,
+    /// The evidence of that program, or of the last one that ran.
+    evidence: Option<Arc<Evidence>>,
     /// All that were started. Each may have left something behind.
     all: Vec<Arc<Kept>>,
     stopping: bool,
@@ -270,6 +276,14 @@ impl Supervisor {
         current.hurry = true;
         current.workers.values_mut().for_each(|it| it.hurry = true);
         self.shared.news.notify_all();
+    }
+
+    /// Adds the last lines of the newest program without `background` to the description of its
+    /// failure, and a lack of memory. The result is one short line. It is not for visitors.
+    #[must_use]
+    pub fn explain(&self, failure: &str) -> String {
+        let evidence = self.shared.current.lock().evidence.clone();
+        evidence.map_or_else(|| failure.to_owned(), |evidence| evidence.explain(failure))
     }
 
     /// Ends whatever the programs have left behind. Blocks for some seconds at most.
@@ -454,9 +468,10 @@ impl Runner {
             let end = self.run_once(command, is_last);
             let is_restarted = self.end_last();
             let is_ending = self.shared.current.lock().is_ending();
+            let evidence = self.shared.current.lock().evidence.clone();
             let event = match is_ending || is_restarted {
                 true => ProgramEvent::Stopped,
-                false => event_of(&end),
+                false => event_of(&end, evidence.as_deref()),
             };
             self.programs.entries.note(index, event.clone());
             let how = match &event {
@@ -465,7 +480,8 @@ impl Runner {
                 _ => None,
             };
             if how.is_some_and(|how| {
-                self.fails_trial(format!("`{}` failed ({how})", command.label()))
+                let failure = format!("`{}` failed ({how})", command.label());
+                self.fails_trial(self.explain_on_trial(failure, evidence.as_deref()))
             }) {
                 self.programs.entries.note(index, ProgramEvent::Stopped);
                 report(ProgramEvent::Stopped);
@@ -498,6 +514,16 @@ impl Runner {
         }
     }
 
+    /// Only a trial reports the last lines, so no other failure waits for them.
+    fn explain_on_trial(&self, failure: String, evidence: Option<&Evidence>) -> String {
+        let is_on_trial = self.shared.current.lock().run.order.is_on_trial;
+        let Some(evidence) = evidence.filter(|_| is_on_trial) else {
+            return failure;
+        };
+        evidence.await_output(LAST_OUTPUT);
+        evidence.explain(&failure)
+    }
+
     /// Waits before a program is started again; returns whether it is to be.
     fn pause(&self, pause: Duration) -> bool {
         let mut current = self.shared.current.lock();
@@ -515,7 +541,9 @@ impl Runner {
         if current.is_ending() {
             return Ok(None);
         }
+        current.evidence = None;
         let kept = Kept::start(command, self.programs.lock.as_ref()).map_err(failed)?;
+        current.evidence = Some(kept.evidence.clone());
         current.program = Some(kept.clone());
         if is_last {
             current.last = restart::Last::Running;
@@ -561,9 +589,13 @@ fn await_end(kept: &Kept, name: &str, has_followers: bool) -> Result<i32, ExecEr
 }
 
 /// Says how a program has ended by itself.
-fn event_of(end: &Result<Option<i32>, ExecError>) -> ProgramEvent {
+fn event_of(end: &Result<Option<i32>, ExecError>, evidence: Option<&Evidence>) -> ProgramEvent {
+    const KILLED: i32 = 128 + libc::SIGKILL;
     match end {
         Ok(Some(0) | None) => ProgramEvent::Succeeded,
+        Ok(Some(KILLED)) if evidence.is_some_and(Evidence::has_lacked_memory) => {
+            ProgramEvent::Failed(format!("exit code {KILLED}, {OUT_OF_MEMORY}"))
+        }
         Ok(Some(code)) => ProgramEvent::Failed(format!("exit code {code}")),
         Err(error) => ProgramEvent::Failed(litefs_base::chain(error)),
     }

@@ -23,6 +23,7 @@ use parking_lot::Mutex;
 use rustix::event::{PollFd, PollFlags, poll};
 use rustix::fs::{Mode, OFlags, fchmod, fcntl_setfl, fstat};
 
+use super::evidence::Evidence;
 use litefs_base::clock;
 use litefs_base::recent_lines::{RECENT, Source, for_each_line};
 
@@ -54,16 +55,19 @@ pub fn is_terminal() -> bool {
 }
 
 /// In the node: returns the pipe for a keeper's copy. A thread keeps the lines until it is closed.
-pub(super) fn collect() -> io::Result<OwnedFd> {
+pub(super) fn collect(evidence: Arc<Evidence>) -> io::Result<OwnedFd> {
     let (from, to) = io::pipe()?;
     fcntl_setfl(&to, OFlags::NONBLOCK)?;
-    let keep = |line: &str| {
-        look_for_refused_write(line);
-        RECENT.lock().push(Source::Program, line, clock::wall_ms());
-    };
     thread::Builder::new()
         .name("output".into())
-        .spawn(move || for_each_line(io::BufReader::new(from), keep))?;
+        .spawn(move || {
+            for_each_line(io::BufReader::new(from), |line| {
+                look_for_refused_write(line);
+                evidence.note_line(line);
+                RECENT.lock().push(Source::Program, line, clock::wall_ms());
+            });
+            evidence.end_output();
+        })?;
     Ok(to.into())
 }
 
