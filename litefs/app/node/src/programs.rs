@@ -107,7 +107,7 @@ async fn supervise(
         () = first_sync::until_programs_may_start(config, joined) => {}
         () = signals.until_stop() => return Ok(0),
     }
-    front.programs_start();
+    front.programs_start().await;
     super::announcer::ready(ports);
     if config.exec.is_empty() {
         signals.until_stop().await;

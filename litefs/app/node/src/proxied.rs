@@ -64,6 +64,7 @@ impl ClusterPort for Proxied {
             region: self.region.clone(),
             forwards_writes: self.ports.node.role.forwards_writes,
             pages_file: self.ports.data_dir.pages(),
+            hosts_file: self.ports.data_dir.hosts(),
         }
     }
 

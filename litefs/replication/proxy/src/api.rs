@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 use super::Front;
 use super::confirmed;
 use super::freshness::{self, Confirm, PositionsReply};
+use super::hosts::{self, Hosts};
 use super::learning::{PageClassifier, Report, Verdicts};
 use super::nodes::Nodes;
 use super::port::Primary;
@@ -33,6 +34,7 @@ struct Desk {
     positions: Arc<Positions>,
     nodes: Arc<Nodes>,
     classifier: Option<Arc<PageClassifier>>,
+    hosts: Option<Arc<Hosts>>,
 }
 
 /// Declares the routes.
@@ -41,6 +43,7 @@ pub fn routes(front: Option<&Front>) -> Table {
         positions: front.positions.clone(),
         nodes: front.nodes.clone(),
         classifier: front.proxy.as_ref().map(|proxy| proxy.classifier.clone()),
+        hosts: front.proxy.as_ref().map(|proxy| proxy.health.hosts.clone()),
     });
     let routes = [
         Route::get("/v1/wait", Need::Observer, Kind::Subscription)
@@ -84,6 +87,10 @@ pub fn routes(front: Option<&Front>) -> Table {
             .see("internals/formats/pages.md")
             .required("report", "the report, as JSON")
             .to(pages_route),
+        Route::get(hosts::PATH, Need::Node, Kind::Query)
+            .does("lists the hosts under which visitors get pages")
+            .see("internals/formats/pages.md#the-hosts-of-visitors")
+            .to(async |State(desk): State<Desk>| Json(desk.hosts.map(|hosts| hosts.list()))),
     ];
     Table::new(desk, routes)
 }

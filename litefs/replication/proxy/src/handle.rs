@@ -54,6 +54,7 @@ use super::freshness::Confirm;
 use super::headers::{self, CONSISTENCY, CONSISTENCY_COOKIE, POSITION};
 use super::health::Health;
 use super::hold::Hold;
+use super::hosts::Hosts;
 use super::inbound::{Detour, Inbound};
 use super::last::Last;
 use super::learning::{PageClassifier, Routed, Shapes};
@@ -98,7 +99,7 @@ pub(super) struct Proxy {
     confirm: Arc<Confirm>,
     program: Program,
     pub(super) nodes: Arc<Nodes>,
-    health: Health,
+    pub(super) health: Health,
     pub(super) requests: requests::Counter,
     pub(super) pages: pages::Pages,
     /// A write holds a receiver of this channel until the primary has responded. A leaf lock.
@@ -146,9 +147,9 @@ impl Proxy {
     ) -> Proxy {
         let budget = positions.node.requests.budget();
         let classifier = PageClassifier::new(positions.clone());
+        let me = positions.node.cluster.identity();
         Proxy {
             node: positions.node.clone(),
-            me: positions.node.cluster.identity(),
             observer: observations::Observer::default(),
             recent: Recent::new(positions.node.databases.clone(), config.databases.clone()),
             confirm: Arc::new(
@@ -164,7 +165,8 @@ impl Proxy {
             config,
             positions,
             nodes,
-            health: Health::default(),
+            health: Health::new(Hosts::load(me.hosts_file.clone())),
+            me,
             requests: requests::Counter::default(),
             pages: pages::Pages::default(),
             writes: parking_lot::Mutex::default(),
@@ -564,6 +566,7 @@ impl Proxy {
         }
         self.pages
             .note(inbound, answer.status(), self.node.health.lag_ms());
+        (self.health).note_visit(&self.config, inbound, answer.status());
         let content = answer.headers().get(CONTENT_TYPE);
         run.is_bound = self.begins_session(inbound, answer.headers())
             || self.me.forwards_writes

@@ -3,27 +3,26 @@
 //! Only `ready` is 200 by default, because a rolling deploy takes 200 as the sign to stop the next
 //! node. `?accept=` lists further states that are good enough for the caller.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use hyper::header::{self, HeaderValue};
-use hyper::{HeaderMap, Request, Response, StatusCode};
-use hyper_util::rt::TokioIo;
+use hyper::{HeaderMap, Response, StatusCode};
 use tokio::net::TcpStream;
 
 use super::answer::Answer;
 use super::body::AnswerBody;
-use super::links::{self, CONNECT};
+use super::check::{Checked, Page};
+use super::hosts::{Host, Hosts};
+use super::inbound::Inbound;
+use super::links::CONNECT;
 use super::port::{NodePorts, Primary, Readiness, Service};
-use super::program::MAX_HEADERS;
 use litefs_base::illness::Illness;
 use litefs_config as config;
 
 /// Checks within this time share one connection to the program.
 const REMEMBERED: Duration = Duration::from_millis(250);
-
-/// The health pages of Rails and Laravel, and two common others.
-const USUAL_PAGES: [&str; 3] = ["/up", "/health", "/healthz"];
 
 /// The header that names the state.
 const STATE: &str = "litefs-health";
@@ -78,8 +77,8 @@ pub(super) struct Check<'a> {
 }
 
 /// What is known of the program.
-#[derive(Default)]
 pub(super) struct Health {
+    pub(super) hosts: Arc<Hosts>,
     /// When it was last probed, and what was wrong.
     last: tokio::sync::Mutex<Option<(Instant, Option<String>)>>,
     /// Its last response was below 500, so a connection is proof enough.
@@ -87,6 +86,24 @@ pub(super) struct Health {
 }
 
 impl Health {
+    pub(super) fn new(hosts: Hosts) -> Health {
+        Health {
+            hosts: Arc::new(hosts),
+            last: <_>::default(),
+            is_proven: AtomicBool::new(false),
+        }
+    }
+
+    /// Notes the host of a visitor's success. A platform's check may name a single machine.
+    pub(super) fn note_visit(&self, config: &config::Proxy, inbound: &Inbound, status: StatusCode) {
+        if status.is_success()
+            && config.routing.check.is_some()
+            && !is_check(config, inbound.path.path(), &inbound.headers)
+        {
+            self.hosts.note_success(&inbound.headers, inbound.started);
+        }
+    }
+
     /// Notes the status of a response of the program.
     pub(super) fn note(&self, status: StatusCode) {
         self.is_proven
@@ -112,6 +129,13 @@ pub(super) fn is_check(config: &config::Proxy, path: &str, headers: &HeaderMap) 
 }
 
 impl Check<'_> {
+    /// Returns whether this node's program is meant to serve now.
+    pub(super) fn should_run(&self) -> bool {
+        self.have_programs_started
+            && self.node.health.service() == Service::All
+            && (!self.config.is_primary_only || self.node.cluster.primary() == Primary::Here)
+    }
+
     pub(super) async fn answer(&self, query: Option<&str>) -> Answer {
         let (state, text) = self.state().await;
         let status = match state.is_accepted_by(query) {
@@ -226,39 +250,28 @@ impl Check<'_> {
 
     /// See [`Front::probe`](crate::Front::probe).
     pub(super) async fn ask(&self) -> Option<u16> {
-        let Some(page) = &self.config.routing.check else {
+        let Some(page) = Page::of(self.config) else {
             return self.connect().await.map(|_| 200);
         };
-        let status = self.get(page, page.path_and_query()?.as_str()).await?;
-        // The default is a guess: an API may have no front page, or one that needs a visitor's
-        // host.
-        for path in USUAL_PAGES.iter().filter(|_| status == 500 && page == "/") {
-            if self.get(page, path).await == Some(200) {
-                return Some(200);
-            }
+        let mut status = page.glance().await?;
+        self.health.hosts.note_glance(status);
+        // The page may need the host of a visitor.
+        let hosts = self.health.hosts.all();
+        if status >= 500 && hosts.iter().any(Host::is_proven) {
+            status = page.judge(&hosts).await?.status;
         }
+        self.health.note(StatusCode::from_u16(status).ok()?);
         Some(status)
     }
 
-    /// Asks the program for a path, at the host of `page`.
-    async fn get(&self, page: &hyper::Uri, path: &str) -> Option<u16> {
-        let io = TokioIo::new(self.connect().await?);
-        let host = page.authority().unwrap_or(self.config.target.authority());
-        let request = Request::get(path)
-            .header(header::HOST, host.as_str())
-            .header(header::USER_AGENT, "litefs-check")
-            .header("x-forwarded-proto", page.scheme_str().unwrap_or("http"));
-        let (mut sender, connection) = links::http1(MAX_HEADERS).handshake(io).await.ok()?;
-        tokio::spawn(connection);
-        let response = sender
-            .send_request(request.body(String::new()).ok()?)
-            .await
-            .ok()?;
-        let status = response.status();
-        self.health.note(status);
-        // Many servers log an error if their client leaves early.
-        let body = http_body_util::Limited::new(response.into_body(), 1 << 20);
-        let _ = tokio::time::timeout(REMEMBERED, http_body_util::BodyExt::collect(body)).await;
-        Some(status.as_u16())
+    /// See [`Front::check`](crate::Front::check).
+    pub(super) async fn judge(&self) -> Option<Checked> {
+        let Some(page) = Page::of(self.config) else {
+            return self.connect().await.map(|_| Checked::of(200));
+        };
+        let checked = page.judge(&self.health.hosts.all()).await?;
+        self.health.hosts.note_verdict(&checked);
+        self.health.note(StatusCode::from_u16(checked.status).ok()?);
+        Some(checked)
     }
 }

@@ -21,6 +21,7 @@ mod api;
 mod body;
 mod cache;
 mod caching;
+mod check;
 mod confirmed;
 mod cookies;
 mod cors;
@@ -35,6 +36,7 @@ mod handle;
 mod headers;
 mod health;
 mod hold;
+mod hosts;
 mod inbound;
 mod last;
 mod learning;
@@ -84,6 +86,7 @@ use positions::Positions;
 use server::Running;
 
 pub use api::{Waited, check_pos, routes, wait_path};
+pub use check::Checked;
 pub use confirmed::{Confirmed, confirmed_path};
 pub use handle::ProgramObservations;
 pub use port::{
@@ -96,6 +99,8 @@ pub use requests::Requests;
 const WARM: Duration = Duration::from_secs(3);
 /// How often a primary that did not answer is asked again.
 const SILENT: Duration = Duration::from_millis(250);
+/// How long a start waits for the primary's hosts.
+const HOSTS: Duration = Duration::from_secs(2);
 
 /// A node's proxy, if it has one, and what of it every node has.
 pub struct Front {
@@ -140,12 +145,19 @@ impl Front {
         let node = self.positions.node.cluster.clone();
         runtime.spawn(keep_muxes(Arc::downgrade(&self.nodes), node.clone()));
         runtime.spawn(keep_warm(Arc::downgrade(proxy), node));
+        runtime.spawn(keep_learning(
+            Arc::downgrade(proxy),
+            proxy.health.hosts.clone(),
+        ));
         Ok(())
     }
 
     /// Learns that the node's programs start. Until then the primary answers in their place.
-    pub fn programs_start(&self) {
+    pub async fn programs_start(&self) {
         if let Some(proxy) = &self.proxy {
+            // A new release may be the primary before its first check.
+            let fetching = proxy.clone();
+            let _ = (runtime::handle().spawn(async move { fetch_hosts(&fetching).await })).await;
             proxy.programs_start();
         }
     }
@@ -201,6 +213,18 @@ impl Front {
     /// connection counts as 200 without such a page.
     pub async fn probe(&self) -> Option<u16> {
         self.proxy.as_ref()?.check().ask().await
+    }
+
+    /// Judges a release that has not served. Unlike [`probe`](Self::probe), it follows redirects,
+    /// and asks with the host and the scheme of visitors. Returns nothing without a response.
+    pub async fn check(&self) -> Option<Checked> {
+        self.proxy.as_ref()?.check().judge().await
+    }
+
+    /// Returns the status of that check. It stays once it was a success.
+    #[must_use]
+    pub fn check_status(&self) -> Option<u16> {
+        self.proxy.as_ref()?.health.hosts.status()
     }
 
     /// Begins to take a mark, as a response does. Returns nothing if a response could leave now.
@@ -288,6 +312,9 @@ async fn keep_warm(proxy: Weak<Proxy>, node: Arc<dyn ClusterPort>) {
             return;
         };
         let (is_heard, _) = tokio::join!(proxy.look_at_primary(), share_pages(&proxy));
+        if is_heard && proxy.health.hosts.is_lacking() {
+            fetch_hosts(&proxy).await;
+        }
         proxy.classifier.store();
         let is_due = proxy.classifier.sharing.is_due.clone();
         drop(proxy);
@@ -295,6 +322,34 @@ async fn keep_warm(proxy: Weak<Proxy>, node: Arc<dyn ClusterPort>) {
             _ = tokio::time::timeout(if is_heard { WARM } else { SILENT }, changed) => {}
             // A table that changes at each request is not fetched at each.
             () = is_due.notified() => tokio::time::sleep_until(began + SILENT / 2).await,
+        }
+    }
+}
+
+/// Takes the hosts of the primary's visitors, if it is another node and responds soon.
+async fn fetch_hosts(proxy: &Proxy) -> Option<()> {
+    proxy.config.routing.check.as_ref()?;
+    let Primary::At(url) = proxy.check().node.cluster.primary() else {
+        return None;
+    };
+    let peer = proxy.nodes.peer(&url)?;
+    let taking = async {
+        let list = proxy.nodes.fetch(&peer, hyper::Method::GET, hosts::PATH);
+        proxy.health.hosts.adopt(list.await?).await;
+        Some(())
+    };
+    tokio::time::timeout(HOSTS, taking).await.ok()?
+}
+
+/// Tries the hosts of visitors on the program, whenever there are new ones.
+async fn keep_learning(proxy: Weak<Proxy>, hosts: Arc<hosts::Hosts>) {
+    loop {
+        hosts.is_due.notified().await;
+        let Some(proxy) = proxy.upgrade() else {
+            return;
+        };
+        if let Some(page) = check::Page::of(&proxy.config).filter(|_| proxy.check().should_run()) {
+            hosts.learn(page).await;
         }
     }
 }

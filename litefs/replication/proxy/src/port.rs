@@ -35,6 +35,8 @@ pub struct Identity {
     pub forwards_writes: bool,
     /// Where it stores the table of pages.
     pub pages_file: std::path::PathBuf,
+    /// Where it stores the hosts of visitors.
+    pub hosts_file: std::path::PathBuf,
 }
 
 /// What a node's release means for its health.

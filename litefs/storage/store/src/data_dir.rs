@@ -449,6 +449,11 @@ impl DataDir {
         self.root.join("pages")
     }
 
+    /// Returns the file of the hosts under which the proxy's visitors get pages.
+    pub fn hosts(&self) -> PathBuf {
+        self.root.join("hosts")
+    }
+
     /// Returns the directory of deploys.
     pub fn deploy(&self) -> PathBuf {
         self.root.join("deploy")

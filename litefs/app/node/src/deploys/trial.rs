@@ -19,6 +19,7 @@ use litefs_cluster::ports::Ports;
 use litefs_exec::{Order, Origin, Supervisor};
 use litefs_protocol::deploys::proof::{Proof, Remains};
 use litefs_protocol::deploys::steps::Progress;
+use litefs_proxy::Checked;
 use litefs_rpc::behaviour::PROBE_DB;
 use litefs_rpc::deploys;
 use litefs_store::write_guard::{WriteGuard, WriteIntent};
@@ -258,26 +259,22 @@ impl Trial {
         loop {
             let patience = limit.saturating_sub(began.elapsed());
             self.state.lock().asked_at = Some(Instant::now());
-            let status = timeout(patience, self.site.front.probe())
-                .await
-                .ok()
-                .flatten();
+            let checked = timeout(patience, self.site.front.check()).await;
             self.state.lock().asked_at = None;
-            error_count += u32::from(status == Some(500));
+            let checked = checked.ok().flatten();
+            let is_error = checked.as_ref().is_some_and(Checked::is_error);
+            error_count += u32::from(is_error);
             let is_over = error_count >= ERROR_COUNT || began.elapsed() >= limit;
-            match status {
-                Some(..500) => return Progress::Answers,
-                Some(status) if is_over => {
-                    return Progress::Failed(format!(
-                        "the program answers deploy.check with {status}"
-                    ));
-                }
+            let failed = |why: String| Progress::Failed(self.supervisor.explain(&why));
+            match checked {
+                Some(checked) if checked.is_good() => return Progress::Answers,
+                Some(checked) if is_over => return failed(checked.to_string()),
                 None if is_over => {
-                    return Progress::Failed(format!(
+                    return failed(format!(
                         "the program did not answer within deploy.start-timeout ({limit:?})"
                     ));
                 }
-                Some(500) => sleep(PAUSE.max(boot_pause(began.elapsed()))).await,
+                _ if is_error => sleep(PAUSE.max(boot_pause(began.elapsed()))).await,
                 _ => sleep(boot_pause(began.elapsed())).await,
             }
         }

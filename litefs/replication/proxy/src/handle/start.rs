@@ -20,10 +20,8 @@ const LONGEST_LOOK: Duration = Duration::from_secs(2);
 
 impl Proxy {
     pub(crate) fn observations(&self) -> ProgramObservations {
-        let should_run = self.have_programs_started.load(Ordering::Acquire)
-            && self.node.health.service() == Service::All
-            && (!self.config.is_primary_only || self.node.cluster.primary() == Primary::Here);
-        let is_unheard = should_run && !self.has_program_answered.load(Ordering::Acquire);
+        let is_unheard =
+            self.check().should_run() && !self.has_program_answered.load(Ordering::Acquire);
         ProgramObservations {
             unheard_target: is_unheard.then(|| self.config.target.to_string()),
             far_pages: (self.classifier.tally.lock()).far_pages(litefs_base::clock::wall_ms()),
