@@ -17,7 +17,7 @@ import { trafficCard } from "./traffic.js";
 
 export const TONES = { healthy: "good", degraded: "warn", down: "bad" };
 /** With these problems a cluster is down although its primary can write. */
-const OF_SITE = ["site-down", "no-release", "stuck-deploy", "unfinished-deploy"];
+const OF_SITE = ["site-down", "no-release", "stuck-deploy", "unfinished-deploy", "held-writes"];
 const MARKS = {
   good: "M6 12.5l4 4 8-9",
   warn: "M12 6v7.5M12 18h0",
@@ -61,7 +61,7 @@ function verdictBanner(status) {
       : "Nothing needs you now.",
     degraded: "Writes work, and something needs you.",
     down: OF_SITE.includes(problems[0]?.kind ?? "")
-      ? "The cluster has a primary, and no program serves there."
+      ? "The cluster has a primary, and no program takes writes there."
       : status.nodes.some((node) => node.role === "unreachable")
         ? "This node reaches no primary that can write. It may be the one that is cut off: look at another node's dashboard first."
         : "This node reaches no primary that can write.",

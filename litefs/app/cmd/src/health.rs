@@ -6,6 +6,7 @@ use anyhow::bail;
 use tokio::time::{sleep, timeout};
 
 use super::NodeArgs;
+use litefs_api::releases::last_failure;
 use litefs_config::{NodeUrl, parse_duration};
 use litefs_net::Dialer;
 use litefs_rpc::client::{Client, ClientError};
@@ -45,7 +46,10 @@ pub(super) async fn run(args: &Args) -> anyhow::Result<i32> {
         match check(args.port, &api).await {
             Health::Ready => break,
             Health::Failed(why) => {
-                bail!("this node's release has failed: {why}; see its log, and deploy a fix")
+                bail!(
+                    "this node's release has failed: {why}. Deploy a fix, or restart the node to \
+                     try it again"
+                )
             }
             Health::NotReady(why) if began.elapsed() >= args.wait.unwrap_or_default() => {
                 bail!("this node is not ready: {why}")
@@ -70,8 +74,10 @@ pub(super) async fn check(port: u16, api: &Client) -> Health {
     };
     match timeout(REQUEST, api.get_json::<Report>("/v1/releases")).await {
         Ok(Ok(report)) if report.stage == Stage::Failed => {
-            let last = report.release.and_then(|id| report.releases.last_of(&id));
-            Health::Failed(last.map_or(why, |it| it.why.clone()))
+            let last = report
+                .release
+                .and_then(|id| last_failure(&report.releases, &id));
+            Health::Failed(last.map_or(why, |record| litefs_incident::plain(&record.why)))
         }
         _ => Health::NotReady(why),
     }

@@ -382,7 +382,9 @@ impl Desk {
             .releases
             .iter()
             .flat_map(litefs_api::releases::failures);
-        status.incidents_ms.extend(failures.map(|it| it.began_ms));
+        status
+            .incidents_ms
+            .extend(failures.map(|failure| failure.first.began_ms));
         status.incidents_ms.sort_unstable_by(|a, b| b.cmp(a));
         status.incidents_ms.retain(|ms| time_ms - ms < DAY_MS);
         status.verdict = detail.has_databases().then(|| verdict(&status));

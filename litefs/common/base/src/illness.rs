@@ -275,6 +275,8 @@ struct State {
     programs: Failures,
     /// The output that is held, and since when.
     held: Option<(HeldOutput, Instant)>,
+    /// Since when the releases let no write run.
+    writes_held_since: Option<Instant>,
     is_draining: bool,
     reports: HashMap<u64, Heard>,
     primary_url: Option<String>,
@@ -315,6 +317,18 @@ impl Condition {
     /// Notes whether output is held, and since when. Returns the cause that it had before.
     pub fn set_held_output(&self, held: Option<(HeldOutput, Instant)>) -> Option<Hold> {
         std::mem::replace(&mut self.state.lock().held, held).map(|(before, _)| before.cause)
+    }
+
+    /// Notes whether the releases let no write run.
+    pub fn set_writes_held(&self, are_held: bool) {
+        let since = &mut self.state.lock().writes_held_since;
+        *since = are_held.then(|| since.unwrap_or_else(Instant::now));
+    }
+
+    /// Returns for how long that has been so without a break.
+    #[must_use]
+    pub fn writes_held_for(&self) -> Option<Duration> {
+        Some(self.state.lock().writes_held_since?.elapsed())
     }
 
     /// Returns whether this node drains before a stop.

@@ -34,6 +34,9 @@ pub const PROMOTE_AT_START: Duration = Duration::from_secs(30);
 
 /// The proxy waits this long for its program to listen.
 pub const TARGET_PATIENCE: Duration = Duration::from_secs(30);
+/// Writes that the releases hold for so long are a problem. A write may have waited for a handoff
+/// before, so the node says it before the first one is refused.
+pub const LONG_HOLD: Duration = Duration::from_secs(20);
 /// The transfer of an API request body or response body may stall for at most this long.
 pub const BODY_STALL: Duration = Duration::from_secs(60);
 

@@ -81,6 +81,11 @@ pub enum What {
     },
     /// It works again.
     Mended { topic: Topic },
+    /// The releases have kept the primary from taking writes for long. This is no `Trouble`,
+    /// because version 0.5.0 refuses all facts beside one with an unknown topic.
+    WritesHeld { why: String },
+    /// A primary takes writes again.
+    WritesResumed,
     /// The node at `url` has saved diverged transactions. It lists only the first entries. The
     /// others have `unlisted_tx_count` transactions, if that is known exactly.
     Diverged {
@@ -130,6 +135,8 @@ pub enum Topic {
     Program,
     /// The backup of the cluster.
     Backup,
+    /// The writes of the cluster. Only `WritesHeld` and `WritesResumed` have this topic.
+    Writes,
 }
 
 /// One entry of `litefs lost list`.

@@ -17,6 +17,12 @@ pub struct NodeRelease {
     pub is_migrating: bool,
     /// The node's program should serve, and has not answered `deploy.check` below 500.
     pub is_booting: bool,
+    /// The status with which its program answers `deploy.check`. It stays once it was a success.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub check_status: Option<u16>,
+    /// For how long the releases have let no write run, in milliseconds.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub writes_held_ms: Option<u64>,
 }
 
 impl NodeRelease {
@@ -53,9 +59,45 @@ pub fn newest_first(all: &Releases) -> impl Iterator<Item = &Record> {
     (all.open.iter().map(|it| &it.record)).chain(all.records.iter().rev())
 }
 
-/// Returns the deploys that have ended without serving. Each is an incident.
-pub fn failures(all: &Releases) -> impl Iterator<Item = &Record> {
-    all.records.iter().filter(|it| !it.why.is_empty())
+/// The tries of a release that have ended without serving. They are one incident.
+#[derive(Debug, Clone)]
+pub struct Failure<'a> {
+    /// The first of them.
+    pub first: &'a Record,
+    /// The last of them.
+    pub last: &'a Record,
+    /// All of them, oldest first.
+    pub tries: Vec<&'a Record>,
+}
+
+/// Returns the failures, oldest first. A release that serves ends each row of tries.
+#[must_use]
+pub fn failures(all: &Releases) -> Vec<Failure<'_>> {
+    let (mut found, mut ended_count) = (Vec::<Failure<'_>>::new(), 0);
+    for record in &all.records {
+        let is_same = |failure: &&mut Failure<'_>| {
+            failure.first.release == record.release && failure.first.arrived_ms == record.arrived_ms
+        };
+        if record.why.is_empty() {
+            ended_count = found.len();
+        } else if let Some(failure) = found[ended_count..].iter_mut().find(is_same) {
+            failure.last = record;
+            failure.tries.push(record);
+        } else {
+            found.push(Failure {
+                first: record,
+                last: record,
+                tries: vec![record],
+            });
+        }
+    }
+    found
+}
+
+/// Returns the last try of a release that has not served. Other nodes may serve the same release.
+#[must_use]
+pub fn last_failure<'a>(all: &'a Releases, release: &str) -> Option<&'a Record> {
+    (all.records.iter()).rfind(|record| record.release == release && !record.why.is_empty())
 }
 
 /// Returns the failed deploy whose changes remain, unless a release has served since.
@@ -93,7 +135,7 @@ pub fn show_aftermath(record: &Record) -> String {
     match record.outcome {
         _ if record.has_changed_data() => "Its changes remain in the data".to_owned(),
         Outcome::Restored => "A restore has taken its changes back".to_owned(),
-        _ if !record.has_migrated => "The data is as before".to_owned(),
+        _ if !record.has_migrated => "Nothing was migrated".to_owned(),
         _ => format!(
             "Its changes are undone. {} keeps the databases of its last failed migration in \
              deploy/undone of its data.dir, until a new release serves",

@@ -156,6 +156,10 @@ checks! {
         "Visitors get errors, or no response.";
     UNFINISHED_DEPLOY "unfinished-deploy" Danger
         "The data may be half migrated, so no release may write to it.";
+    HELD_WRITES "held-writes" Danger
+        "Visitors' writes wait, and get 503 after 30 seconds.";
+    BLIND_CHECK "check-shows-no-page" Warning
+        "A release whose pages all fail may pass this check, and then reaches every node.";
     FAILED_RELEASE "failed-release" Danger
         "These nodes fail their health check, and their programs serve no visitor.";
     MIXED_RELEASES "mixed-releases" Warning

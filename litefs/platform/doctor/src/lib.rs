@@ -45,7 +45,10 @@ pub fn arrange(found: Vec<Finding>, ignored: &[String]) -> Vec<Finding> {
             None => arranged.push(finding),
         }
     }
-    arranged.iter_mut().for_each(|finding| finding.nodes.sort());
+    for finding in &mut arranged {
+        finding.nodes.sort();
+        finding.nodes.dedup();
+    }
     arranged.sort_by_key(|finding| finding.severity);
     arranged
 }
@@ -87,6 +90,7 @@ mod tests {
             on("b", checks::SLOW_SYNCS),
             on("a", checks::NO_SECRET),
             on("a", checks::SLOW_SYNCS),
+            on("b", checks::SLOW_SYNCS),
             on("a", checks::NO_BACKUP),
         ];
         let arranged = arrange(found, &["no-backup".to_owned()]);

@@ -79,6 +79,12 @@ impl<'a> Found<'a> {
         self
     }
 
+    /// Makes it a note, which leaves the cluster healthy.
+    pub(crate) fn into_note(mut self) -> Self {
+        self.state = State::Healthy;
+        self
+    }
+
     fn text(&self) -> String {
         let is_sentence = self.advice.starts_with(char::is_uppercase);
         let joint = if is_sentence { ". " } else { ": " };
@@ -551,8 +557,7 @@ fn notes(status: &Status) -> Vec<Found<'_>> {
     let mut note = |kind, what: &str, advice: &str, rows: Vec<_>| {
         if !rows.is_empty() {
             let what = format!("{what} {}", names(&rows));
-            let mut note = Found::new(kind, what, advice).on(&rows);
-            note.state = State::Healthy;
+            let note = Found::new(kind, what, advice).on(&rows).into_note();
             // Only a silent node has that age.
             found.push(note.since(silent_since(status, &rows)));
         }

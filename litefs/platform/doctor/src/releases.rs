@@ -1,14 +1,16 @@
 //! The problems of releases, and of a site that serves no page. A deploy that goes well is none.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use crate::checks;
 use crate::problems::{Found, before, name, names, rows};
-use litefs_api::releases::{show_aftermath, stands_aside, unfinished};
+use litefs_api::releases::{last_failure, show_aftermath, stands_aside, unfinished};
 use litefs_api::status::{NodeRole, NodeRow, Status};
 use litefs_base::illness::Cause;
 use litefs_base::shell;
-use litefs_rpc::deploys::{ReleaseState, Releases, Stage};
+use litefs_base::timeouts::LONG_HOLD;
+use litefs_rpc::deploys::{Outcome, ReleaseState, Releases, Stage};
 
 /// A rollout has replaced all nodes within this time.
 const ROLLOUT_MS: i64 = 15 * 60_000;
@@ -20,18 +22,21 @@ const UPLOAD_MS: i64 = 60_000;
 pub(crate) fn problems(status: &Status) -> Vec<Found<'_>> {
     let primary = status.nodes.iter().find(|it| it.role == NodeRole::Primary);
     let Some(all) = &status.releases else {
-        return Vec::from_iter(primary.and_then(|it| no_program_serves(status, it)));
+        let found = primary.and_then(|it| no_program_serves(status, it));
+        return Vec::from_iter(found.or_else(|| held_writes(status, primary?)));
     };
     // Each of these would also cause the later ones.
     let of_site = primary.and_then(|primary| match all.open {
-        Some(_) => stuck_deploy(status, all, primary),
+        Some(_) => stuck_deploy(status, all, primary).or_else(|| held_writes(status, primary)),
         None => (unfinished_deploy(all, primary))
             .or_else(|| barred_primary(status, all, primary))
+            .or_else(|| held_writes(status, primary))
             .or_else(|| no_program_serves(status, primary))
             .or_else(|| stand_in(all, primary))
             .or_else(|| endless_rollout(status, all)),
     });
-    Vec::from_iter(of_site.into_iter().chain(failed_releases(status, all)))
+    let found = of_site.into_iter().chain(failed_releases(status, all));
+    Vec::from_iter(found.chain(blind_check(status)))
 }
 
 /// Returns whether a deploy is open. Writes then wait, and the primary withholds its commits.
@@ -118,6 +123,50 @@ fn stuck_deploy<'a>(status: &Status, all: &Releases, primary: &NodeRow) -> Optio
     (!has_working_deploy(status)).then(|| found.down_if(true).since(Some(record.began_ms)))
 }
 
+/// Finds a deploy that holds writes for long. A primary of version 0.5.0 does not measure that, but
+/// its replicas may.
+fn held_writes<'a>(status: &Status, primary: &NodeRow) -> Option<Found<'a>> {
+    let measuring = rows(status, |row| {
+        row.role == NodeRole::Primary || is_open(status)
+    });
+    let times = measuring
+        .iter()
+        .map(|row| row.release.as_ref()?.writes_held_ms);
+    let for_ms = times.max().flatten();
+    let held = Duration::from_millis(for_ms?);
+    let open = status.releases.as_ref().and_then(|all| all.open.as_ref());
+    let (node, release) = (name(primary), release_of(primary));
+    let cancel = format!("If it hangs, stop {node} or deploy another release there");
+    let (work, advice) = match open.map(|open| open.record.outcome) {
+        Some(Outcome::Failed | Outcome::Interrupted) => (
+            "undoes the migration",
+            "Wait for the end of the undo".to_owned(),
+        ),
+        _ if primary.release.iter().any(|own| own.is_migrating) => ("runs the migration", cancel),
+        Some(_) => ("waits for the server", cancel),
+        None => ("prepares the start", cancel),
+    };
+    let release = open.map_or(release, |open| &open.record.release);
+    let what = format!(
+        "writes wait, and are refused after 30 seconds: {node} {work} of release {release}"
+    );
+    let found = Found::of(checks::HELD_WRITES, what, advice).down_if(true);
+    (held >= LONG_HOLD).then(|| found.since(before(status, for_ms)))
+}
+
+/// Finds a check that no serving program has answered with a success. That may be intended.
+fn blind_check(status: &Status) -> Option<Found<'_>> {
+    let serving = rows(status, |row| !stands_aside(row.release.as_ref()));
+    let codes = serving
+        .iter()
+        .filter_map(|row| row.release.as_ref()?.check_status);
+    let code = codes.min().filter(|code| (300..500).contains(code))?;
+    let what = format!("deploy.check has had no success: the program answers it with {code}");
+    let advice = "Set it in litefs.yml to a page that answers with 200. If the program checks the \
+                  host, write a URL such as https://example.com/up";
+    Some(Found::of(checks::BLIND_CHECK, what, advice).into_note())
+}
+
 /// Returns whether the primary works on an open deploy. A new machine may have the name of the one
 /// that began it, so the name is not enough.
 pub fn has_working_deploy(status: &Status) -> bool {
@@ -134,7 +183,11 @@ fn unfinished_deploy<'a>(all: &Releases, primary: &NodeRow) -> Option<Found<'a>>
         "no release fits the data: release {} has changed it on {}, and has not served ({})",
         record.release, record.node, record.why
     );
-    let advice = format!("Run {}", go_back_or_on(primary));
+    let advice = format!(
+        "Deploy a fix. To discard its changes and all later commits instead, run {}, which needs a \
+         backup",
+        command("restore --before-deploy", primary)
+    );
     let found = Found::of(checks::UNFINISHED_DEPLOY, what, advice);
     Some(found.down_if(true).since(Some(record.began_ms)))
 }
@@ -152,19 +205,16 @@ fn barred_primary<'a>(status: &Status, all: &Releases, primary: &'a NodeRow) -> 
         name(primary),
         own.id
     );
-    let advice = match all.current() {
-        Some(current) => format!(
-            "Start a candidate with the current release, {}",
-            current.release
-        ),
+    let advice = match all.current().map(|current| &current.release) {
+        _ if own.stage == Stage::Failed => {
+            "Deploy a fix or the release before. litefs keeps trying this one meanwhile".to_owned()
+        }
+        Some(current) => format!("Start a candidate with the current release, {current}"),
         None => "Deploy a release that works".to_owned(),
     };
-    let purpose = format!("try release {} on the data as it is", own.id);
-    let found = Found::new(
-        "no-release",
-        what,
-        advice + &or_deploy(&purpose, &[primary]),
-    );
+    let purpose = format!("try release {} now, on the data as it is", own.id);
+    let advice = advice + &or_deploy(&purpose, &[primary]);
+    let found = Found::new("no-release", what, advice);
     Some(
         found
             .on(&[primary])
@@ -256,17 +306,23 @@ fn failed_releases<'a>(status: &'a Status, all: &Releases) -> Vec<Found<'a>> {
     for row in rows(status, |row| is_in(row, Stage::Failed)) {
         by_release.entry(release_of(row)).or_default().push(row);
     }
-    let back = (all.current()).map_or_else(String::new, |it| {
-        format!(", or roll back to {}", it.release)
-    });
     let found = by_release.into_iter().filter_map(|(release, rows)| {
-        let record = all.last_of(release).filter(|it| !it.has_changed_data())?;
+        let record = last_failure(all, release).filter(|record| !record.has_changed_data());
+        // After changes that remain, a further try may have migrated nothing.
+        let record =
+            record.filter(|_| unfinished(all).is_none_or(|other| other.release != release))?;
         let (nodes, aftermath) = (names(&rows), show_aftermath(record));
         let what = format!(
             "release {release} on {nodes} has failed: {}. {aftermath}",
             record.why
         );
-        let advice = format!("Deploy a fix{back}{}", or_deploy("try it once more", &rows));
+        let mend = match all.current().map(|current| &current.release) {
+            Some(current) if current == release => "Correct its variables or settings".to_owned(),
+            Some(current) => format!("Deploy a fix, or roll back to {current}"),
+            None => "Deploy a fix".to_owned(),
+        };
+        let again = or_deploy("try it without a restart", &rows);
+        let advice = format!("{mend}. Each restart of its node tries it again{again}");
         let found = Found::of(checks::FAILED_RELEASE, what, advice).on(&rows);
         Some(found.since(Some(record.ended_ms)))
     });

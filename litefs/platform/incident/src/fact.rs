@@ -26,12 +26,13 @@ pub struct Fact {
 }
 
 impl Fact {
-    /// Returns the id of the node that the fact is about. The backup belongs to no node.
+    /// Returns the id of the node that the fact is about. The backup and the writes belong to no
+    /// node.
     #[must_use]
     pub fn subject(&self) -> &str {
         match &self.what {
             What::Silent { id, .. } | What::Back { id, .. } | What::Gone { id, .. } => id,
-            What::Trouble { topic, .. } | What::Mended { topic } if *topic == Topic::Backup => "",
+            _ if matches!(self.topic(), Some(Topic::Backup | Topic::Writes)) => "",
             _ => &self.node,
         }
     }
@@ -49,6 +50,7 @@ impl Fact {
     pub(crate) fn topic(&self) -> Option<&Topic> {
         match &self.what {
             What::Trouble { topic, .. } | What::Mended { topic } => Some(topic),
+            What::WritesHeld { .. } | What::WritesResumed => Some(&Topic::Writes),
             _ => None,
         }
     }

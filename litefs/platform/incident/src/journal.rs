@@ -38,7 +38,7 @@ struct File<T> {
 /// Something that has begun, and has not ended according to the journal.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Pending {
-    /// The id of the node that it is about; empty for the backup.
+    /// The id of the node that it is about; empty for the backup and the writes.
     pub node: String,
     /// The host name of that node.
     pub name: String,

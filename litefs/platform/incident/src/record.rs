@@ -24,6 +24,8 @@ pub enum Kind {
     Backup,
     /// A release failed before it served. The history of releases tells that, and no fact.
     Deploy,
+    /// A deploy held all writes for long, or no release took them.
+    HeldWrites,
     /// A kind of a later release.
     #[serde(other)]
     Other,
@@ -42,6 +44,7 @@ impl Kind {
             Kind::Program => "program",
             Kind::Backup => "backup",
             Kind::Deploy => "deploy",
+            Kind::HeldWrites => "held-writes",
             Kind::Other => "other",
         }
     }

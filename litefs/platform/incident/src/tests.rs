@@ -677,3 +677,17 @@ fn a_silent_node_has_left_only_if_it_was_stopped_or_its_region_has_another() {
         assert_eq!(journal.silences().next().unwrap().region, "sin");
     }
 }
+
+#[test]
+fn held_writes_are_one_incident_that_any_later_primary_ends() {
+    let held = |why: &str| What::WritesHeld { why: why.into() };
+    let mut facts = vec![first(), (10, "a", held("it deploys")), (50, "b", held("x"))];
+    assert_eq!(kinds(&story(facts.clone())), [(Kind::HeldWrites, false)]);
+    facts.push((70, "c", What::WritesResumed));
+    let journal = story(facts);
+    assert_eq!(kinds(&journal), [(Kind::HeldWrites, true)]);
+    let incident = &journal.incidents()[0];
+    assert_eq!(incident.title, "a held all writes, because it deploys");
+    assert_eq!(incident.writes_stopped_ms, Some(60_000));
+    assert!(journal.pending().is_empty());
+}

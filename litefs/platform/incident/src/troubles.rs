@@ -1,4 +1,4 @@
-//! Finds the times in which a disk, a program or the backup failed.
+//! Finds the times in which a disk, a program or the backup failed, or writes were held.
 
 use crate::derive::Draft;
 use crate::words::show_duration;
@@ -16,17 +16,17 @@ pub(crate) fn spans(facts: &[Fact]) -> Vec<Span<'_>> {
     for fact in facts {
         let is_open =
             |span: &Span<'_>| span.end.is_none() && span.first.subject() == fact.subject();
-        match &fact.what {
-            What::Trouble { topic, .. }
+        match (&fact.what, fact.topic()) {
+            (What::Trouble { .. } | What::WritesHeld { .. }, Some(topic))
                 if !spans.iter().any(|it| is_open(it) && it.topic == topic) =>
             {
                 let (first, end) = (fact, None);
                 spans.push(Span { topic, first, end });
             }
-            What::Mended { topic } => (spans.iter_mut())
+            (What::Mended { .. } | What::WritesResumed, Some(topic)) => (spans.iter_mut())
                 .filter(|span| is_open(span) && span.topic == topic)
                 .for_each(|span| span.end = Some(fact)),
-            What::Gone { .. } => (spans.iter_mut())
+            (What::Gone { .. }, _) => (spans.iter_mut())
                 .filter(|span| is_open(span))
                 .for_each(|span| span.end = Some(fact)),
             _ => {}
@@ -39,7 +39,30 @@ pub(crate) fn drafts(facts: &[Fact]) -> Vec<Draft<'_>> {
     (spans(facts).iter().filter_map(|span| draft(facts, span))).collect()
 }
 
+fn held_writes<'a>(span: &Span<'a>, why: &str) -> Draft<'a> {
+    let mut draft = Draft::new(Kind::HeldWrites, vec![span.first], span.end);
+    draft.title = format!("{} held all writes, because {why}", span.first.name);
+    draft.writes_stopped_ms = span.end.map(|end| end.time_ms - draft.began_ms);
+    let (lasted, advice) = match draft.writes_stopped_ms {
+        Some(ms) => (
+            format!("No write ran for {}.", show_duration(ms)),
+            "It has ended. Keep slow work out of migrations and out of the server's start.",
+        ),
+        None => (
+            "No write runs.".to_owned(),
+            "Run `litefs status`, which says what the writes wait for.",
+        ),
+    };
+    draft.impact =
+        format!("{lasted} A request that has waited too long gets 503, and has not run.");
+    advice.clone_into(&mut draft.advice);
+    draft
+}
+
 fn draft<'a>(all: &'a [Fact], span: &Span<'a>) -> Option<Draft<'a>> {
+    if let What::WritesHeld { why } = &span.first.what {
+        return Some(held_writes(span, why));
+    }
     let What::Trouble {
         why,
         remedy,
@@ -74,6 +97,7 @@ fn draft<'a>(all: &'a [Fact], span: &Span<'a>) -> Option<Draft<'a>> {
             "Reads and writes go on. New commits are missing from the backup while this lasts."
                 .to_owned(),
         ),
+        Topic::Writes => return None,
     };
     let mut draft = Draft::new(kind, vec![span.first], span.end);
     draft.title = title;

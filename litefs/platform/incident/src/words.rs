@@ -78,6 +78,8 @@ pub(crate) fn describe(what: &What) -> String {
         What::Gone { name, .. } => format!("no longer counts {name} as a part of the cluster"),
         What::Trouble { topic, why, .. } => format!("has a problem with {}: {why}", of(topic)),
         What::Mended { topic } => format!("has no more problem with {}", of(topic)),
+        What::WritesHeld { why } => format!("holds all writes, because {why}"),
+        What::WritesResumed => "takes writes again".to_owned(),
         What::Diverged {
             entries,
             unlisted_count,
@@ -100,5 +102,6 @@ fn of(topic: &Topic) -> String {
         Topic::Pages(db) => format!("pages of {db}"),
         Topic::Program => "its program".to_owned(),
         Topic::Backup => "the backup".to_owned(),
+        Topic::Writes => "writes".to_owned(),
     }
 }

@@ -15,7 +15,9 @@ use litefs_api::releases::is_serving;
 use litefs_base::clock;
 use litefs_base::illness::{Cause, STEADY};
 use litefs_base::observations::span_ms;
+use litefs_base::timeouts::LONG_HOLD;
 use litefs_rpc::cluster::{parse_id, show_id};
+use litefs_rpc::deploys::Service;
 use litefs_stream::replicas::Replicas;
 
 /// A node that is silent, or has no primary, for so long is an incident. A voter that was told to
@@ -116,6 +118,7 @@ impl Watch {
         self.remember_members();
         self.begin_disk_trouble();
         begin_program_trouble(&self.recorder);
+        self.look_at_writes();
         let pending = self.recorder.state.lock().pending.clone();
         pending.iter().for_each(|it| self.end_trouble(it));
         if is_primary {
@@ -174,6 +177,26 @@ impl Watch {
         self.note(span_ms(ago_ms), what);
     }
 
+    /// Measures for how long the releases hold writes. The primary makes that an incident.
+    fn look_at_writes(&self) {
+        let (ports, ledger) = (&self.recorder.ports, &self.recorder.ports.ledger);
+        let (is_primary, releases) = (ports.node.is_primary(), ledger.releases());
+        let are_held = releases.open.is_some() || is_primary && ledger.service() != Service::All;
+        ports.condition().set_writes_held(are_held);
+        let is_noted = is_pending(&self.recorder, "", Some(&Topic::Writes));
+        match ports.condition().writes_held_for() {
+            None if is_primary && is_noted => self.note(0, What::WritesResumed),
+            Some(held) if is_primary && !is_noted && held >= LONG_HOLD => {
+                let ago_ms = span_ms(held.as_millis());
+                let since_ms = clock::wall_ms() - i64::from(ago_ms);
+                if let Some(why) = super::deploys::why_held(&ledger.report(), since_ms) {
+                    self.note(ago_ms, What::WritesHeld { why });
+                }
+            }
+            _ => {}
+        }
+    }
+
     /// Returns whether this node has handed its role over within this time.
     fn had_role_within(&self, ms: i64) -> bool {
         let (state, name) = (self.recorder.state.lock(), &self.recorder.me.hostname);
@@ -199,6 +222,7 @@ impl Watch {
                         .status()
                         .is_none_or(|it| it.health.problem.is_none())
             }
+            Topic::Writes => false,
             _ if pending.node != self.recorder.me.id => false,
             Topic::Disk => age >= SETTLING && !ports.condition().has_ill_disk(),
             Topic::Pages(db) => ports.store.get(db).is_none_or(|db| db.damaged_count() == 0),

@@ -2,6 +2,7 @@
 
 use super::Desk;
 use litefs_api::releases::{NodeRelease, is_serving};
+use litefs_base::clock::millis;
 use litefs_base::entries::Phase;
 use litefs_rpc::deploys::Releases;
 
@@ -20,6 +21,8 @@ impl Desk {
             stage: own.stage,
             is_migrating: migrations.any(|(it, _)| it.phase == Phase::Running),
             is_booting: is_serving(own.stage) && own.is_booting,
+            check_status: self.front.check_status(),
+            writes_held_ms: self.ports.condition().writes_held_for().map(millis),
         })
     }
 

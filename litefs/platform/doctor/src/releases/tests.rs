@@ -6,7 +6,7 @@ use litefs_base::entries::{EntryStatus, Phase};
 use litefs_base::illness::{HeldOutput, Hold};
 use litefs_rpc::deploys::Outcome::{Failed, Served, Unfinished};
 
-/// Gives the cluster all that a migration of an hour causes.
+/// Gives the cluster all that a migration causes, except that writes wait.
 fn migrate_long(status: &mut Status) {
     open_deploy(status);
     let entry = |phase| EntryStatus {
@@ -48,6 +48,15 @@ fn wait(status: &mut Status, for_ms: u64) {
     }];
 }
 
+fn hold(status: &mut Status, index: usize, for_ms: u64) {
+    status.nodes[index].release.as_mut().unwrap().writes_held_ms = Some(for_ms);
+}
+
+fn check(status: &mut Status, codes: [u16; 3]) {
+    let releases = status.nodes.iter_mut().flat_map(|row| &mut row.release);
+    (releases.zip(codes)).for_each(|(release, code)| release.check_status = Some(code));
+}
+
 fn fail_over(status: &mut Status) {
     silence(status, 0, None);
     (status.nodes[0].release, status.nodes[1].role) = (None, NodeRole::Primary);
@@ -60,7 +69,15 @@ fn only_a_deploy_that_goes_wrong_is_a_problem() {
     #[rustfmt::skip]
     let cases: &[(Change, State, &str, &str)] = &[
         (|_| {}, Healthy, "", ""),
-        (migrate_long, Healthy, "", ""),
+        (|s| { migrate_long(s); hold(s, 0, 19_000) }, Healthy, "", ""),
+        (|s| { migrate_long(s); hold(s, 0, 20_000) }, Down, "held-writes", "n1 runs the migration of release v2"),
+        (|s| { migrate_long(s); hold(s, 1, 20_000) }, Down, "held-writes", "If it hangs, stop n1"),
+        (|s| { open_deploy(s); s.releases.as_mut().unwrap().open.as_mut().unwrap().record.outcome = Failed; hold(s, 0, 60_000) }, Down, "held-writes", "undoes the migration"),
+        (|s| { run(s, 0, "v2", Stage::Deploying); hold(s, 0, 60_000) }, Down, "held-writes", "release v2"),
+        (|s| hold(s, 1, 60_000), Healthy, "", ""),
+        (|s| check(s, [400, 400, 400]), Healthy, "check-shows-no-page", "deploy.check has had no success"),
+        (|s| check(s, [400, 200, 400]), Healthy, "", ""),
+        (|s| { end_deploy(s, Failed, false); end_deploy(s, Served, false); run(s, 0, "v2", Stage::Current); run(s, 2, "v2", Stage::Failed) }, Degraded, "failed-release", "it crashed. Nothing was migrated. Correct its variables"),
         (|s| run(s, 0, "v2", Stage::Deploying), Healthy, "", ""),
         (|s| roll_out(s, true), Healthy, "", ""),
         (|s| { roll_out(s, true); fail_requests(s) }, Healthy, "", ""),
@@ -80,7 +97,7 @@ fn only_a_deploy_that_goes_wrong_is_a_problem() {
         (|s| { open_deploy(s); s.epoch = 5; run(s, 0, "v2", Stage::Waiting) }, Down, "stuck-deploy", "If that volume is gone"),
         (|s| end_deploy(s, Unfinished, true), Down, "unfinished-deploy", "`litefs restore --before-deploy --url http://n1:20202`"),
         (|s| { end_deploy(s, Failed, true); run(s, 2, "v2", Stage::Failed) }, Degraded, "failed-release", "v2 on n3 has failed: it crashed. Its changes are undone. n1 keeps"),
-        (|s| { end_deploy(s, Failed, false); run(s, 0, "v2", Stage::Failed) }, Down, "no-release failed-release", "The data is as before"),
+        (|s| { end_deploy(s, Failed, false); run(s, 0, "v2", Stage::Failed) }, Down, "no-release failed-release", "Nothing was migrated"),
     ];
     for (index, (change, state, kinds, words)) in cases.iter().enumerate() {
         let mut status = deployed();

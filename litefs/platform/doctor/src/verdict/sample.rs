@@ -102,7 +102,7 @@ pub fn run(status: &mut Status, index: usize, id: &str, stage: Stage) {
         id: id.to_owned(),
         stage,
         is_migrating: stage == Stage::Deploying,
-        is_booting: false,
+        ..NodeRelease::default()
     });
 }
 
