@@ -17,6 +17,8 @@ use litefs_rpc::deploys::{Outcome, Record, Report};
 
 /// How long the node may take for one response.
 const PATIENCE: Duration = Duration::from_secs(30);
+/// The same, if the response only decides on a note.
+const NOTE: Duration = Duration::from_secs(3);
 const PAUSE: Duration = Duration::from_millis(200);
 
 /// Make the release of the node at --url the current one.
@@ -68,6 +70,19 @@ async fn follow(client: &Client, ordered: &Report, timeout: Duration) -> anyhow:
             #[expect(clippy::disallowed_methods, reason = "polls a node")]
             None => tokio::time::sleep(PAUSE).await,
         }
+    }
+}
+
+/// Says when replaced data gets its migration, if the cluster has deploys.
+pub(super) async fn note_migration(node: &NodeArgs) {
+    let client = Client::new(node.url.clone());
+    // The data is replaced, whatever becomes of this request.
+    let asked = tokio::time::timeout(NOTE, ask(&client)).await;
+    if asked.is_ok_and(|report| report.is_ok_and(|report| report.releases.current().is_some())) {
+        eprintln!(
+            "note: this data may lack migrations. The migration runs at the next start of a node, \
+             or now with `litefs deploy`"
+        );
     }
 }
 

@@ -350,7 +350,9 @@ fn every_command_in_the_manual_is_run_with_its_flags_by_an_integration_test() {
     run.push(shape("litefs bench start --starts --mib --dir"));
     // `it::releases` runs these.
     run.push(shape("litefs deploy --url --json"));
-    run.push(shape("litefs restore --before-deploy --dry-run --url"));
+    run.push(shape(
+        "litefs restore --before-deploy --dry-run --release --yes --url",
+    ));
     let mut missing: Vec<String> = pages.iter().flat_map(commands).collect();
     missing.retain(|command| {
         let wanted = shape(command);

@@ -51,7 +51,9 @@ pub(super) async fn run(args: &Args) -> anyhow::Result<i32> {
     send(&args.node, &[("name", &args.name)], file, &bar).await?;
     let (name, path) = (&args.name, args.path.to_string_lossy());
     let text = format!("imported {path} as database {name:?} ({bytes} bytes)");
-    Ok((args.output).done(text, &json!({"name": name, "path": path, "bytes": bytes})))
+    let code = (args.output).done(text, &json!({"name": name, "path": path, "bytes": bytes}));
+    super::deploy::note_migration(&args.node).await;
+    Ok(code)
 }
 
 /// Sends a file to a node, and returns the response once the primary has committed it.

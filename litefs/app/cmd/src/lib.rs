@@ -266,6 +266,7 @@ mod tests {
             "litefs restore -before-deploy -db app.db",
             "litefs restore -before-deploy -o dir",
             "litefs restore -all",
+            "litefs restore -all -into-cluster -release v1",
             "litefs run",
             "litefs run app",
             "litefs run -promote -with-halt-lock-on x -- app",

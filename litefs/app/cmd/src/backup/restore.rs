@@ -47,6 +47,12 @@ pub(crate) struct Args {
     /// --into-cluster. With --dry-run it only counts those commits.
     #[arg(long, conflicts_with_all = ["db", "path", "timestamp", "txid", "history", "file", "from"])]
     before_deploy: bool,
+    /// With --before-deploy: take back the last deploy of this release, and all later ones.
+    #[arg(long, value_name = "ID", requires = "before_deploy")]
+    release: Option<String>,
+    /// With --before-deploy: do not ask, even if later deploys have failed or rolled back.
+    #[arg(long, requires = "before_deploy")]
+    yes: bool,
     /// The state at this time: "2026-12-01 14:00", "2026-12-01T14:00:00Z" or "5 minutes ago".
     /// Without a zone, that of this machine is assumed.
     #[arg(long, value_name = "TIME", value_parser = when::time, conflicts_with = "txid", alias = "at")]
@@ -89,6 +95,17 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<i32> {
     if args.before_deploy {
         return before_deploy::run(args);
     }
+    let code = restore(args)?;
+    if args.into_cluster && !args.dry_run {
+        block_on(async {
+            crate::deploy::note_migration(&args.source.node).await;
+            Ok(())
+        })?;
+    }
+    Ok(code)
+}
+
+fn restore(args: &Args) -> anyhow::Result<i32> {
     let when = (args.timestamp.clone().map(When::Time)).or(args.txid.map(When::Txid));
     let target = when::target(when.as_ref());
     if let Some(path) = &args.path {

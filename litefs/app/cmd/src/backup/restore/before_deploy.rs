@@ -1,8 +1,11 @@
 //! `litefs restore --before-deploy`: restores all databases to the moment at which the last deploy
 //! began, and makes the release before it the current one.
+//!
+//! After a deploy that has left nothing to take back, the last one that counts may be weeks old. So
+//! the user must name any deploy but the newest, or agree.
 
 use std::collections::BTreeMap;
-use std::io::{IsTerminal as _, stdin};
+use std::io::{IsTerminal as _, stderr, stdin};
 
 use anyhow::{Context as _, ensure};
 use litefs_backup::{Plan, Target, show_time};
@@ -13,12 +16,12 @@ use serde_json::json;
 use super::{Args, FILES_NOTE, ask_primary, plan_all};
 use crate::backup::source::{First, post};
 use crate::{block_on, deploy};
-use litefs_api::releases::show_outcome;
+use litefs_api::releases::{failures, newest_first, show_outcome};
 use litefs_api::status::{Detail, Status};
-use litefs_base::{DbName, FILES_DB};
+use litefs_base::{DbName, FILES_DB, shell};
 use litefs_doctor::releases::has_working_deploy;
 use litefs_rpc::client::Client;
-use litefs_rpc::deploys::{Record, Releases, Report};
+use litefs_rpc::deploys::{Outcome, Record, Releases, Report, Stage};
 
 /// The effect of a restore on the cluster's data.
 struct Effect {
@@ -32,7 +35,7 @@ pub(super) fn run(args: &Args) -> anyhow::Result<i32> {
     let client = Client::new(args.source.node.url.clone());
     // A node of an older version has a status too, but without the releases.
     block_on(deploy::ask(&client))?;
-    let (_, record) = last_deploy(&client)?;
+    let (_, record) = find_deploy(&client, args)?;
     let source = (args.source.open(First::All))
         .context("nothing was restored: going back before a deploy needs a backup")?;
     let target = Target::Time(record.began_ms);
@@ -40,26 +43,28 @@ pub(super) fn run(args: &Args) -> anyhow::Result<i32> {
     let (plans, _) = plan_all(args, &source, target)
         .with_context(|| format!("go back to {time}, before release {release}"))?;
     // The search may have taken long.
-    let (status, last) = last_deploy(&client)?;
+    let (status, last) = find_deploy(&client, args)?;
     ensure!(
         last.no == record.no,
         "another deploy came meanwhile, so nothing was restored: see `litefs status`"
     );
     let effect = Effect::of(&status, &plans);
     args.output.remark(&format!(
-        "the last deploy is that of release {release} on {} at {time} ({})\n{}",
+        "this takes back the deploy of release {release} on {} at {time} ({})\n{}",
         plain(&record.node),
         show_outcome(&record),
         effect.show()
     ));
+    let doubt = doubt(&status, &record).filter(|_| args.release.is_none());
+    if let Some(doubt) = &doubt {
+        args.output.remark(&format!("warning: {doubt}\n"));
+    }
     let mut json = json!({"deploy": record, "discarded": effect.discarded, "absent": effect.kept, "databases": []});
     if args.dry_run {
         return Ok(args.output.done("nothing was changed", &json));
     }
-    if stdin().is_terminal() && std::io::stderr().is_terminal() {
-        eprint!("Pages may fail until the code is rolled back too. Go back? [y/N] ");
-        let reply = stdin().lines().next().transpose()?.unwrap_or_default();
-        ensure!(reply.trim().starts_with(['y', 'Y']), "nothing was restored");
+    if !args.yes {
+        confirm(&record, doubt.is_some())?;
     }
     let mut databases = Vec::new();
     for (db, _) in &plans {
@@ -83,7 +88,71 @@ pub(super) fn run(args: &Args) -> anyhow::Result<i32> {
     Ok(args.output.done(next_step(&releases, &release), &json))
 }
 
-fn last_deploy(client: &Client) -> anyhow::Result<(Status, Record)> {
+/// Asks at a terminal. Elsewhere it refuses a deploy that the user may not mean.
+fn confirm(record: &Record, is_doubtful: bool) -> anyhow::Result<()> {
+    let release = plain(&record.release);
+    if stdin().is_terminal() && stderr().is_terminal() {
+        eprint!("Pages may fail until the code is rolled back too. Take {release} back? [y/N] ");
+        let reply = stdin().lines().next().transpose()?.unwrap_or_default();
+        ensure!(reply.trim().starts_with(['y', 'Y']), "nothing was restored");
+        return Ok(());
+    }
+    ensure!(
+        !is_doubtful,
+        "nothing was restored. To discard all commits since the deploy of release {release}, add \
+         `{}` or `--yes`",
+        shell::flag("release", &release)
+    );
+    Ok(())
+}
+
+/// Says why the user may mean another deploy than this one.
+fn doubt(status: &Status, record: &Record) -> Option<String> {
+    if record.outcome == Outcome::Restored {
+        return Some("a restore has taken that deploy back already".to_owned());
+    }
+    // Changes that remain are those of a bad deploy, until a release serves.
+    let is_good = record.outcome == Outcome::Served;
+    let mut later = newest_first(status.releases.as_ref()?).filter(|other| other.no > record.no);
+    if let Some(later) = later.find(|other| is_good || other.why.is_empty()) {
+        let (release, outcome) = (plain(&later.release), show_outcome(later));
+        return Some(format!(
+            "that is an earlier deploy. The one of release {release} came after it ({outcome})"
+        ));
+    }
+    // A deploy has no record until it writes or ends.
+    let mut releases = status.nodes.iter().flat_map(|row| &row.release);
+    let trying = releases.find(|own| {
+        let is_new = matches!(own.stage, Stage::Deploying | Stage::Failed | Stage::Waiting);
+        is_good && is_new && own.id != record.release
+    })?;
+    Some(format!(
+        "that is an earlier deploy. A node has release {}, which has not served",
+        plain(&trying.id)
+    ))
+}
+
+/// Returns the last deploy whose release may have written, or the last one of a named release.
+fn choose<'a>(all: &'a Releases, release: Option<&str>) -> Option<&'a Record> {
+    let has_written = |record: &&Record| {
+        !record.is_rollback && !matches!(record.outcome, Outcome::Failed | Outcome::Interrupted)
+    };
+    let last = match release {
+        None => all.last_deploy()?,
+        Some(release) => {
+            (newest_first(all).filter(has_written)).find(|record| record.release == release)?
+        }
+    };
+    // Each try of a release that keeps failing may have left changes.
+    let mut rows = failures(all).into_iter();
+    let row = rows.find(|failure| failure.tries.contains(&last));
+    let mut tries = row.into_iter().flat_map(|failure| failure.tries);
+    tries
+        .find(|record| record.has_changed_data())
+        .or(Some(last))
+}
+
+fn find_deploy(client: &Client, args: &Args) -> anyhow::Result<(Status, Record)> {
     let path = format!("/v1/status?{}", Detail::Databases.query());
     let status: Status = block_on(async { Ok(client.get_large_json(&path).await?) })?;
     ensure!(
@@ -94,15 +163,15 @@ fn last_deploy(client: &Client) -> anyhow::Result<(Status, Record)> {
         !has_working_deploy(&status),
         "a deploy is under way, and undoes itself if it fails: wait for its end, or stop its node"
     );
-    let record = status
-        .releases
-        .as_ref()
-        .and_then(Releases::last_deploy)
-        .cloned()
-        .context(
-            "the cluster knows no deploy to take back: name a time, with `litefs restore --all \
-         --timestamp TIME --into-cluster`",
-        )?;
+    let release = args.release.as_deref();
+    let record = (status.releases.as_ref()).and_then(|all| choose(all, release).cloned());
+    let record = record.with_context(|| {
+        let of = release.map_or_else(String::new, |id| format!(" of release {}", plain(id)));
+        format!(
+            "the cluster knows no deploy{of} to take back: name a time, with `litefs restore --all \
+             --timestamp TIME --into-cluster`"
+        )
+    })?;
     Ok((status, record))
 }
 
@@ -166,5 +235,56 @@ impl Effect {
             out.extend(self.kept.iter().map(|db| format!("  {}\n", name(db))));
         }
         out
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use litefs_doctor::verdict::sample::{deployed, end_deploy, open_deploy, run};
+    use litefs_rpc::deploys::Outcome::{Failed, Interrupted, Served, Unfinished};
+
+    fn all(status: &mut Status) -> &mut Releases {
+        status.releases.as_mut().unwrap()
+    }
+
+    fn roll_back(status: &mut Status) {
+        end_deploy(status, Served, false);
+        all(status).records.last_mut().unwrap().is_rollback = true;
+    }
+
+    #[test]
+    fn only_the_newest_deploy_or_one_that_never_served_is_taken_back_unasked() {
+        type Change = fn(&mut Status);
+        #[rustfmt::skip]
+        let cases: &[(Change, u64, bool)] = &[
+            (|s| end_deploy(s, Served, true), 2, false),
+            (|s| { end_deploy(s, Failed, true); end_deploy(s, Served, true) }, 3, false),
+            (|s| { open_deploy(s); all(s).open.as_mut().unwrap().record.no = 2 }, 2, false),
+            (|s| { end_deploy(s, Unfinished, true); end_deploy(s, Failed, false) }, 2, false),
+            (|s| { end_deploy(s, Unfinished, true); end_deploy(s, Unfinished, true) }, 2, false),
+            (|s| { end_deploy(s, Unfinished, true); roll_back(s) }, 2, true),
+            (|s| end_deploy(s, Failed, true), 1, true),
+            (|s| end_deploy(s, Interrupted, false), 1, true),
+            (roll_back, 1, true),
+            (|s| run(s, 2, "v2", Stage::Deploying), 1, true),
+            (|s| { end_deploy(s, Served, true); *all(s) = all(s).with_restored(2, 1) }, 2, true),
+        ];
+        for (index, (change, no, is_doubtful)) in cases.iter().enumerate() {
+            let mut status = deployed();
+            change(&mut status);
+            let record = choose(status.releases.as_ref().unwrap(), None).unwrap();
+            let found = (record.no, doubt(&status, record).is_some());
+            assert_eq!(found, (*no, *is_doubtful), "case {index}");
+        }
+    }
+
+    #[test]
+    fn the_name_of_a_release_that_has_left_nothing_chooses_no_other() {
+        let mut status = deployed();
+        end_deploy(&mut status, Failed, true);
+        let all = all(&mut status);
+        let chosen = ["v1", "v2"].map(|id| choose(all, Some(id)).map(|record| record.no));
+        assert_eq!(chosen, [Some(1), None]);
     }
 }
