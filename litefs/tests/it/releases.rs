@@ -1,5 +1,7 @@
 //! What operators see of deploys, and `litefs deploy` and `restore --before-deploy`.
 
+mod failures;
+
 use std::fs;
 use std::path::Path;
 
@@ -18,8 +20,11 @@ if task == "migrate":
     db.execute(f"CREATE TABLE IF NOT EXISTS {release}(v)")
     while has("hold"): time.sleep(0.05)
     sys.exit(7 if has("fail") else 0)
+if has(f"{release}-crashes"): import absent
 class Page(http.server.BaseHTTPRequestHandler):
-    def do_GET(self): self.send_error(500 if has("broken") else 404)
+    def do_GET(self):
+        if has("strict") and self.headers["Host"] != "shop.test": self.send_error(400)
+        else: self.send_error(500 if has("broken") or has(f"{release}-broken") else 200 if has("strict") else 404)
 http.server.ThreadingHTTPServer(("127.0.0.1", int(port)), Page).serve_forever()
 "#;
 
