@@ -427,6 +427,7 @@ impl Cluster {
     ) -> Result<Reply, Refusal> {
         let inner = &self.inner;
         self.check(&request).await?;
+        inner.noticed.note_caller(&request, || self.view());
         let stopped = |error: &dyn fmt::Display| Refusal::Stopped {
             node_id: inner.node_id,
             why: error.to_string(),

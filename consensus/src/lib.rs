@@ -60,6 +60,7 @@ pub use distance::PROBE_INTERVAL;
 pub use error::Error;
 pub use lease::Lease;
 pub use member::{Member, NodeId};
+pub use presence::Noticed;
 pub use reform::Reform;
 pub use storage::{Fault, Stored, inspect};
 pub use timing::Timing;

@@ -9,14 +9,48 @@ use parking_lot::Mutex;
 use crate::cluster::Cluster;
 use crate::member::NodeId;
 use crate::raft::{RaftInstant, TypeConfig};
+use crate::view::View;
+use crate::wire::{Request, Rpc};
 
-/// Observations that no decision of Raft's rests on. Both are leaf locks.
+/// Observations that no decision of Raft's rests on. All are leaf locks.
 #[derive(Debug, Default)]
-pub(crate) struct Noticed {
+pub struct Noticed {
     /// The members that have lost entries which they had acknowledged to this leader.
     pub(crate) reverted: Mutex<BTreeSet<NodeId>>,
     /// When a message last arrived for another node with this one's host name.
     pub(crate) misdirected_at: Mutex<Option<RaftInstant>>,
+    /// The members whose requests have arrived since this node's start.
+    callers: Mutex<BTreeSet<NodeId>>,
+}
+
+impl Noticed {
+    /// Notes that the sender of a request has reached this node.
+    pub(crate) fn note_caller(&self, request: &Request, view: impl FnOnce() -> View) {
+        // Voters of release 0d54981 send no probes, so their leader counts for them all.
+        if request.asked_ms.is_none() && matches!(request.rpc, Rpc::Append(_)) {
+            let voters = view().voters;
+            self.callers.lock().extend(voters.keys());
+        }
+        self.callers.lock().insert(request.from);
+    }
+
+    /// Says whether a majority has reached this node at its address since its start. A voter counts
+    /// for itself. A node without a vote needs only one member, because voters do not probe it.
+    #[must_use]
+    pub fn was_reached(&self, view: &View) -> bool {
+        let mut callers = self.callers.lock().clone();
+        if !view.voters.contains_key(&view.node_id) {
+            return !callers.is_empty();
+        }
+        callers.insert(view.node_id);
+        view.is_quorum(&callers)
+    }
+
+    /// Returns the members whose logs have gone back since the last call. They get the log again.
+    #[must_use]
+    pub fn take_reverted(&self) -> BTreeSet<NodeId> {
+        std::mem::take(&mut self.reverted.lock())
+    }
 }
 
 impl Cluster {
@@ -35,10 +69,10 @@ impl Cluster {
         made.to.is_some_and(|(_, id)| id != self.inner.node_id) && TypeConfig::now() < made.until
     }
 
-    /// Returns the members whose logs have gone back since the last call. They get the log again.
+    /// Returns what this node has noticed of the other members.
     #[must_use]
-    pub fn take_reverted(&self) -> BTreeSet<NodeId> {
-        std::mem::take(&mut self.inner.noticed.reverted.lock())
+    pub fn noticed(&self) -> &Noticed {
+        &self.inner.noticed
     }
 
     /// Returns how long ago a cluster looked for a member with this node's address and host name.

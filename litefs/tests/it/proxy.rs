@@ -12,6 +12,7 @@ mod gated;
 mod home;
 mod idle;
 mod loans;
+mod moves;
 mod outages;
 mod primary_only;
 mod protocols;

@@ -38,13 +38,13 @@ fn a_voter_whose_disk_was_restored_is_noticed_and_gets_the_log_again() {
             let restore = world.disk(3).snapshot();
             prefer(&world, 1, "fra").await;
             world.sleep(ms(500)).await;
-            assert_eq!(world.cluster(1).take_reverted(), [].into());
+            assert_eq!(world.cluster(1).noticed().take_reverted(), [].into());
             world.kill(3);
             restore();
             world.start(3).await.unwrap();
             let has_it = |w: &World| w.view(3).state.preferred_region == "fra";
             assert!(world.until(ms(2000), has_it).await, "seed {seed}");
-            assert_eq!(world.cluster(1).take_reverted(), [3].into());
+            assert_eq!(world.cluster(1).noticed().take_reverted(), [3].into());
             world.kill(2);
             prefer(&world, 1, "sin").await;
         });

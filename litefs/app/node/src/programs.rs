@@ -34,6 +34,10 @@ impl Processes for Supervised {
     fn pause_workers(&self, grace: Duration) -> PausedWorkers {
         Box::new(self.0.rest_workers(grace))
     }
+
+    fn spare_workers(&self, patience: Duration) -> Option<PausedWorkers> {
+        Some(Box::new(self.0.spare_workers(patience)?))
+    }
 }
 
 /// Returns the node's exit code, once a signal asks it to stop or its programs have ended.
@@ -183,7 +187,7 @@ async fn run_programs(
     };
     let began = Instant::now();
     serving.deploys.before_stop().await;
-    let _rest = roles.programs.finish_jobs().await;
+    let _rest = roles.programs.finish_work_for_stop(&roles.ports).await;
     serving.hand_over_first(config, joined).await;
     if let Some(deploy) = &config.lease.election.deploy
         && !roles.ports.node.is_primary()

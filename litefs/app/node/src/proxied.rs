@@ -259,6 +259,10 @@ impl HealthPort for Proxied {
         self.election.as_ref().is_some_and(|e| e.awaits_vote())
     }
 
+    fn unfinished_start(&self) -> Option<&'static str> {
+        self.election.as_ref()?.unfinished_start()
+    }
+
     fn condition(&self) -> &Condition {
         self.ports.condition()
     }

@@ -19,7 +19,8 @@ pub const HOLDER_PATIENCE: Duration = Duration::from_secs(1);
 
 /// A handoff waits this long for the program to finish the requests that it is serving.
 pub const RUNNING_REQUESTS: Duration = Duration::from_secs(2);
-/// Before a handoff, a program that is configured with `if-primary` gets this long to exit.
+/// Before a handoff, a program that is configured with `if-primary` gets this long to exit. With
+/// the section `deploy` it gets the platform's time, unless a command waits for the handoff.
 pub const HANDOFF_GRACE: Duration = Duration::from_secs(10);
 /// A handoff waits this long for a moment without any write transaction.
 pub const REVOKE_ALL: Duration = Duration::from_secs(5);
@@ -64,7 +65,7 @@ pub const NEWCOMERS: Duration = Duration::from_secs(15);
 /// whichever is longer.
 pub const VOTER_SILENCE: Duration = Duration::from_secs(3);
 /// A new candidate reports the state `forwarding` for at most this long while it waits to become a
-/// voter.
+/// voter. One that no member reaches goes on reporting it.
 pub const ADMISSION: Duration = Duration::from_secs(30);
 
 // The caller of a handoff waits longer than all its steps together, so it learns the outcome.

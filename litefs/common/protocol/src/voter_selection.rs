@@ -5,6 +5,8 @@
 //!   copies.
 //! - A witness votes only to make the number odd.
 //! - A voter that is absent gives its vote up, unless fewer than three voters would remain.
+//! - A node whose release has never served stands by, because its platform may destroy it without a
+//!   warning. It votes only as the primary, or in one of three seats that no other node can fill.
 //! - With [`Layout::All`], a new node gets a vote, and the node that has run longest stands by.
 //!   Platforms replace old machines by new ones, so the new ones are then a majority before the old
 //!   ones stop, if they have as many regions. `near` has the rules of the other layout.
@@ -89,6 +91,31 @@ pub struct Machine {
     pub uptime: Duration,
     /// The release of its program, if that is known.
     pub release: Option<String>,
+    pub standing: Standing,
+}
+
+/// How a machine's release stands in the cluster.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum Standing {
+    /// The machine takes no part in deploys, or has not answered.
+    #[default]
+    Untold,
+    /// It has never served.
+    Untried,
+    /// Another release has replaced it.
+    Former,
+    Current,
+}
+
+impl Machine {
+    fn is_in_first_run(&self) -> bool {
+        self.uptime >= self.age
+    }
+
+    /// Returns whether another release than this machine's is known to serve.
+    fn is_beside_current(&self) -> bool {
+        matches!(self.standing, Standing::Untried | Standing::Former)
+    }
 }
 
 /// The members that a cluster should have.
@@ -116,6 +143,18 @@ impl Node {
         }
     }
 
+    fn is_untried(&self) -> bool {
+        self.machine.standing == Standing::Untried && !self.is_needed
+    }
+
+    /// Returns its preference. Only a node with the current release gets the role for that.
+    fn wish(&self) -> Preference {
+        match self.machine.is_beside_current() {
+            true => Preference::default(),
+            false => self.preference,
+        }
+    }
+
     fn shares_region(&self, other: &Node) -> bool {
         self.id == other.id
             || !self.region.is_empty() && self.region == other.region && !mutated!(RegionsIgnored)
@@ -127,7 +166,14 @@ impl Node {
     }
 
     fn rank(&self) -> impl Ord + use<> {
-        let standing = (self.is_needed, self.fitness, self.preference, self.kind);
+        let is_current = !self.machine.is_beside_current();
+        let standing = (
+            self.is_needed,
+            self.fitness,
+            self.wish(),
+            is_current,
+            self.kind,
+        );
         Reverse((
             !self.is_witness,
             standing,
@@ -171,11 +217,28 @@ fn most<'a>(able: &[&'a Node]) -> Option<Vec<&'a Node>> {
     }
 }
 
+/// Returns the nodes that may get a vote, the best first.
+fn able(nodes: &[Node], may_fill: impl Fn(&Node) -> bool) -> Vec<&Node> {
+    let all = nodes.iter().filter(|node| node.may_vote());
+    let (mut untried, mut able): (Vec<&Node>, Vec<&Node>) = all.partition(|node| node.is_untried());
+    untried.retain(|node| may_fill(node));
+    untried.sort_by_key(|node| (node.kind != MemberKind::Voter, node.rank()));
+    untried.truncate(ENOUGH.saturating_sub(able.len()));
+    able.extend(untried);
+    able.sort_by_key(|node| node.rank());
+    able
+}
+
 /// Chooses the next members. `nodes` has the primary, which is fit and needed.
 pub fn plan(nodes: &[Node], layout: Layout) -> Selection {
-    let mut able: Vec<&Node> = nodes.iter().filter(|node| node.may_vote()).collect();
-    able.sort_by_key(|node| node.rank());
     let present = || nodes.iter().filter(|node| node.kind == MemberKind::Voter);
+    // One or two voters depend on each further one. A voter that a deploy has restarted stays.
+    let may_fill = |node: &Node| {
+        !node.is_untried()
+            || present().count() >= ENOUGH
+            || node.kind == MemberKind::Voter && !node.machine.is_in_first_run()
+    };
+    let able = able(nodes, may_fill);
     let candidates = || able.iter().copied().filter(|node| !node.is_witness);
     let chosen = match layout {
         // The lease of a lone voter allows one new voter at a time.
@@ -190,7 +253,7 @@ pub fn plan(nodes: &[Node], layout: Layout) -> Selection {
     }
     if voters.len() < ENOUGH {
         let is_left_out = |node: &&Node| voters.iter().all(|voter| voter.id != node.id);
-        let rest = present().filter(|node| node.fitness >= Fitness::Absent);
+        let rest = present().filter(|node| node.fitness >= Fitness::Absent && may_fill(node));
         let mut rest: Vec<&Node> = rest.filter(is_left_out).collect();
         // Without a new voter nothing is gained, and a cluster that stops as a whole stays as it
         // is.
@@ -211,7 +274,9 @@ pub fn plan(nodes: &[Node], layout: Layout) -> Selection {
     let voters: BTreeSet<u64> = voters.iter().map(|node| node.id).collect();
     let others = nodes.iter().filter(|node| !voters.contains(&node.id));
     // A node that a lone voter cannot take yet keeps asking.
-    let is_next = |node: &Node| voters.len() < ENOUGH && node.kind == MemberKind::Asking;
+    let is_next = |node: &Node| {
+        voters.len() < ENOUGH && node.kind == MemberKind::Asking && !node.is_untried()
+    };
     let standbys = others.filter(|node| node.may_stand_by() && !is_next(node));
     Selection {
         standbys: standbys.map(|node| node.id).collect(),

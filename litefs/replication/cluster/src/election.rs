@@ -20,6 +20,7 @@ use litefs_base::timeouts::ADMISSION;
 use litefs_config::{Resolved, Role};
 use litefs_protocol::epochs;
 use litefs_rpc::cluster::{FenceRequest, Peer, show_id};
+use litefs_rpc::deploys::{Fitness, ReleaseState};
 use litefs_stream::replicas::Replicas;
 
 /// How often the loops check for work without being woken.
@@ -45,8 +46,26 @@ pub struct Election {
     listed_voters: Mutex<Vec<String>>,
     /// The warnings of `membership::neighbours`. A leaf lock.
     pub(crate) rivals: Mutex<Vec<String>>,
+    pub(crate) start: Start,
+}
+
+/// What a node goes through before it is ready.
+pub(crate) struct Start {
     /// A leaf lock.
     admission: Mutex<Admission>,
+    /// A leaf lock.
+    pub(crate) arrival: Mutex<Arrival>,
+    /// A majority has reached this node, or none needs to.
+    pub(crate) is_reached: AtomicBool,
+}
+
+/// How far a node's start is, if it has entries with `if-primary` (`handoff::placement`).
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Arrival {
+    Starting,
+    /// It could serve as the primary, and gets the role now if it ranks higher.
+    Due,
+    Over,
 }
 
 /// How far a new candidate is on its way to a seat.
@@ -74,6 +93,8 @@ impl Election {
             // Programs may have committed before the marker of a gate was on disk.
             ports.switch_gates_on();
         }
+        let follows_role = config.exec.iter().any(|command| command.if_primary);
+        let wants_vote = matches!(config.lease.role, Role::Candidate | Role::Witness);
         Arc::new(Election {
             cluster: cluster.clone(),
             me: member_of(config),
@@ -87,10 +108,17 @@ impl Election {
             is_outsider: AtomicBool::new(false),
             listed_voters: Mutex::new(ports.data_dir.voters()),
             rivals: Mutex::default(),
-            admission: Mutex::new(match config.lease.role {
-                Role::Candidate if !cluster.is_initialized() => Admission::CatchingUp,
-                _ => Admission::Over,
-            }),
+            start: Start {
+                admission: Mutex::new(match config.lease.role {
+                    Role::Candidate if !cluster.is_initialized() => Admission::CatchingUp,
+                    _ => Admission::Over,
+                }),
+                arrival: Mutex::new(match config.lease.role {
+                    Role::Candidate if follows_role => Arrival::Starting,
+                    _ => Arrival::Over,
+                }),
+                is_reached: AtomicBool::new(!wants_vote),
+            },
         })
     }
 
@@ -136,17 +164,63 @@ impl Election {
     /// Returns whether this node is a new candidate that has caught up, and whose admission still
     /// changes the members. A node that is refused for long can serve its users all the same.
     pub fn awaits_vote(&self) -> bool {
-        let is_ready = *self.ports.ready.borrow() && !self.ports.node.is_primary();
-        let mut admission = self.admission.lock();
+        if *self.start.admission.lock() == Admission::Over {
+            return false;
+        }
+        // The votes move only once its release has served.
+        let is_ready = *self.ports.ready.borrow()
+            && !self.ports.node.is_primary()
+            && self.own_release_state() != Some(ReleaseState::Unknown);
+        let mut admission = self.start.admission.lock();
         if *admission == Admission::CatchingUp && is_ready {
             *admission = Admission::Waiting(Instant::now());
         }
         matches!(*admission, Admission::Waiting(since) if is_ready && since.elapsed() < ADMISSION)
     }
 
+    /// Says how this node's release stands, if the node takes part in deploys.
+    pub(crate) fn own_release_state(&self) -> Option<ReleaseState> {
+        let ledger = &self.ports.ledger;
+        Some(ledger.releases().release_state(ledger.release()?))
+    }
+
+    /// Returns whether a majority has reached this node since its start. Its own connections prove
+    /// nothing, because a DNS cache may still give the others its former address.
+    pub fn is_reached(&self) -> bool {
+        let is_reached = &self.start.is_reached;
+        if !is_reached.load(Ordering::Acquire)
+            && self.cluster.noticed().was_reached(&self.cluster.view())
+        {
+            is_reached.store(true, Ordering::Release);
+        }
+        is_reached.load(Ordering::Acquire)
+    }
+
+    /// Says why a platform must not go on to the next machine, although this replica has caught up.
+    pub fn unfinished_start(&self) -> Option<&'static str> {
+        if !*self.ports.ready.borrow() || self.ports.node.is_primary() {
+            None
+        } else if !self.is_reached() {
+            Some("no majority of the voters has reached this node at lease.advertise-url")
+        } else {
+            self.awaits_role()
+                .then_some("this node is about to become the primary")
+        }
+    }
+
+    fn awaits_role(&self) -> bool {
+        if *self.start.arrival.lock() == Arrival::Over
+            || self.ports.ledger.fitness() < Fitness::Booting
+        {
+            return false;
+        }
+        let View { leader, state, .. } = self.cluster.view();
+        leader.is_some_and(|(_, leader)| state.preference(&leader) < state.preference(&self.me))
+    }
+
     /// Notes that the change of the members which has admitted this node is complete.
     pub(crate) fn note_seated(&self) {
-        *self.admission.lock() = Admission::Over;
+        *self.start.admission.lock() = Admission::Over;
     }
 
     /// Returns what an operator must know of other clusters and other primaries.

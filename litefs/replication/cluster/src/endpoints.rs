@@ -8,7 +8,7 @@ use axum::body::Bytes;
 use axum::http::StatusCode;
 use litefs_consensus::{Cluster, Durability, View};
 
-use crate::election::{Election, peer, peers_of};
+use crate::election::{Arrival, Election, peer, peers_of};
 use crate::fence::{fence_here, write_reply};
 use crate::following::Follower;
 use crate::gating::confirmer::check_all_know_gated;
@@ -18,6 +18,7 @@ use crate::membership::bootstrap::{adopted, progress};
 use crate::membership::recovery::recover;
 use crate::peers::Peers;
 use crate::ports::Ports;
+use crate::primary_programs::Pace;
 use crate::voters::joining::Joining;
 use crate::voters::{Occasion, Voters};
 use litefs_base::wait::Wait;
@@ -316,6 +317,10 @@ impl Endpoints {
                 .node
                 .placed_files()
                 .and_then(|files| files.room()),
+            is_unreached: !election.is_reached(),
+            is_arriving: *election.start.arrival.lock() == Arrival::Due,
+            seated_release: (self.ports.ledger.release())
+                .map(|_| self.joining.seated_release.lock().clone()),
         }
     }
 
@@ -603,7 +608,7 @@ impl Endpoints {
     /// Gives the primary's role to a node, or to the one that suits best.
     pub(crate) async fn handoff(&self, to: Option<u64>) -> Result<Peer, NodeError> {
         self.check_primary()?;
-        match self.handoff.hand_over_unless_held(to).await {
+        match self.handoff.hand_over_unless_held(to, Pace::Brisk).await {
                 Ok(Some(peer)) => Ok(peer),
                 Ok(None) => Err(NodeError::Conflict {
                     what: format!(

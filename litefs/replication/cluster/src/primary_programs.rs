@@ -6,11 +6,13 @@
 //! failover:  revoke writes ─▶ end the program
 //! ```
 //! Background entries beside a web server end before requests are held, so the site goes on.
+//! [`Pace`] says how long the requests and the programs get.
 
 use std::convert::Infallible;
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
+use futures_util::future::OptionFuture;
 use tokio::sync::{Mutex, MutexGuard, Notify, watch};
 
 use super::ports::Ports;
@@ -29,6 +31,8 @@ const ENDING: Duration = Duration::from_secs(1);
 const RUNNING_PAGES: Duration = Duration::from_millis(500);
 /// The part of the platform's time for a stop that the handoff and the web server get.
 const AFTER_JOBS: Duration = Duration::from_secs(15);
+/// How long a move that nobody has asked for waits for a job. No further job begins meanwhile.
+const LONG_JOB: Duration = Duration::from_secs(300);
 
 /// The port through which the role reaches the processes of those entries.
 pub trait Processes: Send + Sync {
@@ -38,6 +42,28 @@ pub trait Processes: Send + Sync {
     fn end(&self, grace: Duration);
     /// Ends only the workers, in the same way.
     fn pause_workers(&self, grace: Duration) -> PausedWorkers;
+    /// Asks the workers to end, and kills none. Returns nothing if one still runs after `patience`.
+    fn spare_workers(&self, patience: Duration) -> Option<PausedWorkers>;
+}
+
+/// How long a handoff waits for the work of the programs.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Pace {
+    /// A command waits for the result, or the node is ill or stops. The limits are short.
+    Brisk,
+    /// The programs get `deploy.stop-timeout`. So do writing requests that need the role.
+    Patient,
+    /// The same, and no writing request may outlast the handoff.
+    BeforeMigration,
+}
+
+/// The writing requests that run.
+#[derive(Default)]
+struct Writes {
+    /// Each has a receiver of the channel that was here at its start.
+    newest: watch::Sender<()>,
+    /// The former channels, each with the moment when the time of its requests is up.
+    awaited: Vec<(watch::Sender<()>, Instant)>,
 }
 
 /// The workers start again when this is dropped.
@@ -54,15 +80,17 @@ pub struct PrimaryPrograms {
     /// Whether the proxy holds new requests. Each request in the program has a receiver.
     holds_requests: watch::Sender<bool>,
     handoff_ended: Notify,
-    /// How long a worker may take to finish its job, while the site goes on.
-    job_grace: Duration,
+    /// The platform's time for a stop, and no less than [`HANDOFF_GRACE`].
+    grace: Duration,
+    /// With the section `deploy`: a writing request fails if the role moves beneath it.
+    writes_need_role: bool,
     /// Until when a deploy has the proxy hold new requests. A leaf lock.
     paused_until: parking_lot::Mutex<Option<Instant>>,
     /// Is notified when a deploy ends its pause early.
     pub resumed: Signal,
-    /// Each writing request has a receiver of the channel that was here at its start. A leaf lock.
-    writes: parking_lot::Mutex<watch::Sender<()>>,
-    /// The same for the primary's local pages.
+    /// A leaf lock.
+    writes: parking_lot::Mutex<Writes>,
+    /// Each local page of the primary has a receiver of the channel that was here at its start.
     pages: parking_lot::Mutex<watch::Sender<()>>,
     /// Announces the end of a pause, and that the program is about to end.
     pub news: watch::Sender<()>,
@@ -92,7 +120,8 @@ impl PrimaryPrograms {
             running_in: Mutex::default(),
             holds_requests: watch::Sender::new(false),
             handoff_ended: Notify::new(),
-            job_grace: HANDOFF_GRACE.max(stop_timeout.saturating_sub(AFTER_JOBS)),
+            grace: HANDOFF_GRACE.max(stop_timeout),
+            writes_need_role: deploy.is_some() && !config.write_forwarding.is_on(),
             paused_until: <_>::default(),
             resumed: Signal::default(),
             writes: <_>::default(),
@@ -131,26 +160,47 @@ impl PrimaryPrograms {
     }
 
     /// Ends the programs while they can still write.
-    pub(crate) async fn stop_for_handoff(&self) -> Stopped<'_> {
+    pub(crate) async fn stop_for_handoff(&self, pace: Pace, ports: &Ports) -> Stopped<'_> {
         // Made first: a caller that gives up must leave the programs free to start again.
         let mut stopped = Stopped {
             programs: self,
             running_in: self.running_in.lock().await,
         };
-        if self.is_primary_only {
-            self.finish_requests().await;
-            self.close_sockets();
-        }
-        if stopped.running_in.take().is_some() {
-            self.end(HANDOFF_GRACE).await;
-        }
-        if !self.is_primary_only {
-            self.finish_requests().await;
+        let (has_run, mut role) = (stopped.running_in.take().is_some(), ports.role.subscribe());
+        let is_lost = async { role.wait_for(|role| !role.is_primary).await.is_ok() };
+        tokio::select! {
+            () = self.wind_down(pace, has_run) => {}
+            // `follow` waits for the lock, and the next primary starts its own programs.
+            true = is_lost => self.end(GRACE_WITHOUT_ROLE).await,
         }
         stopped
     }
 
-    /// Returns how much longer a handoff may take because of the programs.
+    async fn wind_down(&self, pace: Pace, has_run: bool) {
+        if self.is_primary_only {
+            self.finish_requests(pace).await;
+            self.close_sockets();
+        }
+        if has_run {
+            let is_brisk = pace == Pace::Brisk;
+            self.end(if is_brisk { HANDOFF_GRACE } else { self.grace })
+                .await;
+        }
+        if !self.is_primary_only {
+            self.finish_requests(pace).await;
+        }
+    }
+
+    fn awaits_writes(&self, pace: Pace) -> bool {
+        pace == Pace::BeforeMigration || pace == Pace::Patient && self.writes_need_role
+    }
+
+    /// Returns whether a move of the role ends programs.
+    pub(crate) fn has_entries(&self) -> bool {
+        self.has_entries
+    }
+
+    /// Returns how much longer a brisk handoff may take because of the programs.
     pub(crate) fn handoff_delay(&self) -> Duration {
         match self.has_entries {
             true => RUNNING_REQUESTS + RUNNING_PAGES + HANDOFF_GRACE,
@@ -159,7 +209,10 @@ impl PrimaryPrograms {
     }
 
     /// Makes the proxy hold new requests for the next primary, and waits for the running ones.
-    async fn finish_requests(&self) {
+    async fn finish_requests(&self, pace: Pace) {
+        if self.awaits_writes(pace) {
+            self.drain_writes().await;
+        }
         self.holds_requests.send_replace(true);
         // A stream of events never ends by itself.
         let _ = tokio::time::timeout(RUNNING_REQUESTS, self.holds_requests.closed()).await;
@@ -175,19 +228,60 @@ impl PrimaryPrograms {
         self.news.send_replace(());
     }
 
-    /// Lets the primary's workers finish their jobs. They start again when the result is dropped.
-    pub async fn finish_jobs(&self) -> Option<PausedWorkers> {
-        let (processes, grace) = (self.processes.get()?.clone(), self.job_grace);
+    /// Lets the jobs and the writes finish that a handoff would wait for, while the site goes on.
+    /// The workers start again when the result is dropped.
+    pub(crate) async fn finish_work(&self, pace: Pace) -> Option<PausedWorkers> {
+        let writes = OptionFuture::from(self.awaits_writes(pace).then(|| self.outlast_writes()));
+        tokio::join!(self.finish_jobs(self.grace), writes).0
+    }
+
+    /// Does the same for a node that stops, and leaves time for its handoff and its web server.
+    pub async fn finish_work_for_stop(&self, ports: &Ports) -> Option<PausedWorkers> {
+        let grace = HANDOFF_GRACE.max(self.grace.saturating_sub(AFTER_JOBS));
+        let until = Instant::now() + grace;
+        let rest = self.finish_jobs(grace).await;
+        // A server on the primary only has ended before the role moves.
+        if self.writes_need_role && !self.is_primary_only && ports.node.is_primary() {
+            let _ = tokio::time::timeout_at(until.into(), self.drain_writes()).await;
+        }
+        rest
+    }
+
+    /// Lets the workers finish their jobs, and kills none. They start again when the result is
+    /// dropped. Returns nothing if a job takes too long.
+    pub(crate) async fn spare_jobs(&self) -> Option<PausedWorkers> {
+        let (processes, patience) = (self.processes.get()?.clone(), LONG_JOB.max(self.grace));
+        // A panic is in the log.
+        let sparing = tokio::task::spawn_blocking(move || processes.spare_workers(patience));
+        sparing.await.ok()?
+    }
+
+    async fn finish_jobs(&self, grace: Duration) -> Option<PausedWorkers> {
+        let processes = self.processes.get()?.clone();
         // A panic is in the log.
         tokio::task::spawn_blocking(move || processes.pause_workers(grace))
             .await
             .ok()
     }
 
-    /// Waits a while for the writing requests that run now. It holds no others.
-    pub async fn outlast_writes(&self) {
-        let running = std::mem::take(&mut *self.writes.lock());
-        let _ = tokio::time::timeout(HANDOFF_GRACE, running.closed()).await;
+    /// Waits for the writing requests that run now, and holds no others. Each request gets its time
+    /// once, so one that never ends does not keep a later wait.
+    async fn outlast_writes(&self) {
+        let awaited = {
+            let Writes { newest, awaited } = &mut *self.writes.lock();
+            awaited.retain(|(requests, _)| !requests.is_closed());
+            awaited.push((std::mem::take(newest), Instant::now() + self.grace));
+            awaited.clone()
+        };
+        for (requests, until) in awaited {
+            let _ = tokio::time::timeout_at(until.into(), requests.closed()).await;
+        }
+    }
+
+    /// Makes the proxy hold new requests, and waits for the writing ones that run.
+    async fn drain_writes(&self) {
+        self.holds_requests.send_replace(true);
+        self.outlast_writes().await;
     }
 
     /// Has the proxy hold new requests for the primary for so long, from now on.
@@ -217,7 +311,7 @@ impl PrimaryPrograms {
 
     /// Finishes the running requests. A stopping node then asks its programs to end.
     pub async fn before_stop(self: &Arc<Self>) {
-        self.finish_requests().await;
+        self.finish_requests(Pace::Brisk).await;
         self.close_sockets();
         if !self.is_primary_only {
             let this = self.clone();
@@ -235,7 +329,7 @@ impl PrimaryPrograms {
 
     /// `is_write` includes reads that may write, and `has_write_method` does not.
     pub fn begin_request(&self, is_write: bool, has_write_method: bool) -> Option<InFlight> {
-        let write = has_write_method.then(|| self.writes.lock().subscribe());
+        let write = has_write_method.then(|| self.writes.lock().newest.subscribe());
         (self.is_primary_only || is_write)
             .then(|| Arc::new((self.holds_requests.subscribe(), write)) as InFlight)
     }

@@ -46,6 +46,7 @@ use crate::takeover::Winner;
 use crate::voters::Voters;
 use crate::voters::joining::Joining;
 use crate::{election_loop, witness};
+use litefs_base::timeouts::TARGET_PATIENCE;
 use litefs_config::{Layout, Resolved, Role};
 use litefs_rpc::layout::Deployment;
 use litefs_store::data_dir::DataDir;
@@ -237,6 +238,9 @@ impl Elected {
         let named = std::thread::Builder::new().name("confirmer".into());
         named.spawn(move || confirmer::run(&gates))?;
         spawn(placement::run(handoff.clone()));
+        let deploy = self.config.lease.election.deploy.as_ref();
+        let boot = deploy.map_or(TARGET_PATIENCE, |deploy| deploy.start_timeout);
+        spawn(placement::arrive(election.clone(), boot));
         spawn(give_away::run(handoff.clone()));
         if election.is_witness() {
             spawn(witness::keep_notes(election.clone()));

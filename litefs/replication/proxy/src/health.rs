@@ -186,6 +186,9 @@ impl Check<'_> {
             // A check that accepts `forwarding` must still stop the rollout of a bad release.
             return Some((State::Starting, why));
         }
+        if let Some(why) = node.health.unfinished_start() {
+            return Some((without_program, why.to_owned()));
+        }
         if node.health.awaits_vote() {
             // A deploy must not stop the old voters before the new ones can take their place.
             return Some((without_program, "this node has no vote yet".to_owned()));

@@ -150,6 +150,10 @@ pub trait HealthPort: Send + Sync + 'static {
     fn has_caught_up(&self) -> bool;
     /// Returns whether this node is a candidate that the primary has yet to make a member.
     fn awaits_vote(&self) -> bool;
+    /// Says what the cluster has yet to do for this node's start, such as to reach it.
+    fn unfinished_start(&self) -> Option<&'static str> {
+        None
+    }
     /// Returns this node's illness, its held output, and whether it drains.
     fn condition(&self) -> &Condition;
 }

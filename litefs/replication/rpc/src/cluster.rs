@@ -106,14 +106,28 @@ pub struct Overview {
     /// Its volume, if it has the section and its version tells.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub room: Option<litefs_base::room::Room>,
+    /// Whether it wants a vote, and no majority has reached it at its address since its start.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_unreached: bool,
+    /// Whether it has just started, and could take the primary's role within that start.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_arriving: bool,
+    /// The release that was current when it last chose the voters; empty if it never has. Nothing
+    /// from a node whose choice does not follow the release.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub seated_release: Option<String>,
 }
 
 impl Overview {
-    /// Returns whether the node would keep the primary's role, as far as that is its choice.
+    /// Returns whether the node would keep the primary's role, and could be followed.
     #[must_use]
     pub fn is_willing(&self) -> bool {
         let is_leaving = self.process.as_ref().is_some_and(|it| it.is_leaving);
-        self.candidate && !self.is_draining && !is_leaving && !self.lacks_files
+        self.candidate
+            && !self.is_draining
+            && !is_leaving
+            && !self.lacks_files
+            && !self.is_unreached
     }
 
     /// Returns the newest epoch that the node knows of, by Raft or by its databases.

@@ -129,6 +129,11 @@ impl Site {
         if ports.node.is_primary() {
             return self.reply(me, wish).await;
         }
+        ensure!(
+            !matches!(wish, DeployStep::Claim(_) | DeployStep::Role(_))
+                || self.elected()?.election.is_reached(),
+            "no majority of the voters has reached this node at lease.advertise-url"
+        );
         let url = self
             .api
             .target
@@ -203,21 +208,16 @@ impl Site {
 
     async fn hand_over(&self, to: u64, will_migrate: bool) -> anyhow::Result<()> {
         let (programs, elected) = (self.roles.programs.clone(), self.elected()?);
-        // The workers must not stop for a node that cannot have the role yet.
-        ensure!(
-            elected.election.cluster.view().is_member(to),
-            "the node is no member yet"
-        );
         let handoff = elected.handoff.clone();
         // A job may take longer than the caller waits.
         let handing = tokio::spawn(async move {
-            if will_migrate {
-                if programs.is_paused() {
-                    programs.pause(2 * PAUSE);
-                }
-                programs.outlast_writes().await;
+            if will_migrate && programs.is_paused() {
+                programs.pause(2 * PAUSE);
             }
-            let handed = fittest::after_jobs(&handoff, to).await;
+            let handed = match will_migrate {
+                true => fittest::before_migration(&handoff, to).await,
+                false => fittest::after_jobs(&handoff, to).await,
+            };
             programs.pause(Duration::ZERO);
             handed
         });

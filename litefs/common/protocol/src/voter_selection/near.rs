@@ -2,7 +2,7 @@
 //!
 //! A platform kills machines together and without a warning. When it scales down, it kills those
 //! that it added. After a blue-green deploy, it kills those of the former release. In both cases
-//! the *core* stays: the three oldest machines of the newest release.
+//! the *core* stays: the three oldest machines of the current release.
 //!
 //! So the core keeps two of the three votes. The third may go to a nearer machine, which is all
 //! that a commit waits for.
@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use litefs_mutation::mutated;
 
-use super::{ENOUGH, Fitness, Machine, MemberKind, Node, region_count};
+use super::{ENOUGH, Fitness, Machine, MemberKind, Node, Standing, region_count};
 use crate::placement::LEAST_GAIN;
 
 /// One command makes its machines in any order, within a minute. In a young cluster a second
@@ -40,7 +40,7 @@ pub(super) fn three<'a>(nodes: &[Node], able: &[&'a Node]) -> Option<Vec<&'a Nod
         .map(Vec::from)
 }
 
-/// Returns the `count` oldest machines of the newest release, and those made together with them.
+/// Returns the `count` oldest machines of the current release, and those made together with them.
 fn oldest(nodes: &[Node], count: usize) -> BTreeSet<u64> {
     // After each failover, the far standbys are doubtful for a moment.
     let able = Vec::from_iter(
@@ -48,8 +48,14 @@ fn oldest(nodes: &[Node], count: usize) -> BTreeSet<u64> {
             .iter()
             .filter(|it| it.fitness >= Fitness::Doubtful && !it.is_witness),
     );
-    let green = green_release(&able);
-    let is_current = |node: &Node| green.is_none() || node.machine.release.as_ref() == green;
+    let is_untold = |node: &&Node| {
+        node.machine.standing == Standing::Untold && node.machine.age < Duration::MAX
+    };
+    let green = green_release(&able).filter(|_| able.iter().any(is_untold));
+    let is_current = |node: &Node| {
+        !node.machine.is_beside_current()
+            && (green.is_none() || node.machine.release.as_ref() == green)
+    };
     let mut ranks = Vec::from_iter(able.iter().map(|node| (is_current(node), node.machine.age)));
     ranks.sort_unstable_by_key(|rank| Reverse(*rank));
     let (is_last_current, age) = ranks.get(count - 1).copied().unwrap_or_default();
@@ -62,12 +68,13 @@ fn oldest(nodes: &[Node], count: usize) -> BTreeSet<u64> {
     core.map(|node| node.id).collect()
 }
 
-/// Returns the release of a blue-green deploy: a new machine has brought it while another release
-/// was running. A rolling deploy has none, because it restarts the machines that are there.
+/// Guesses the current release where nodes take no part in deploys: a new machine has brought it
+/// while another release was running. A rolling deploy has none, because it only restarts machines.
 fn green_release<'a>(nodes: &[&'a Node]) -> Option<&'a String> {
     let machines = || nodes.iter().map(|node| &node.machine);
     let is_green = |new: &&Machine| {
-        new.uptime >= new.age
+        new.is_in_first_run()
+            && !new.is_beside_current()
             && machines().any(|old| old.release != new.release && old.uptime > new.age)
     };
     machines()
@@ -87,7 +94,7 @@ pub fn core_regions(nodes: &[Node]) -> BTreeSet<String> {
 /// Ranks a choice. Each part counts only where those before it are equal.
 fn merit(voters: [&Node; ENOUGH], core: &BTreeSet<u64>, pair: &BTreeSet<u64>) -> impl Ord + use<> {
     let count = |counts: &dyn Fn(&Node) -> bool| voters.iter().filter(|it| counts(it)).count();
-    let mut wishes = voters.map(|node| (node.preference.0, node.preference.1));
+    let mut wishes = voters.map(|node| (node.wish().0, node.wish().1));
     wishes.sort_unstable_by_key(|wish| Reverse(*wish));
     let mut distances = voters.map(distance);
     distances.sort_unstable();
@@ -100,7 +107,7 @@ fn merit(voters: [&Node; ENOUGH], core: &BTreeSet<u64>, pair: &BTreeSet<u64>) ->
         count(&|node| node.fitness == Fitness::Fit),
         count(&|node| node.is_well),
         wishes,
-        voters.iter().any(|node| node.preference.2),
+        voters.iter().any(|node| node.wish().2),
         count(&|node| core.contains(&node.id)).min(ENOUGH - 1),
         count(&|node| pair.contains(&node.id)),
         Reverse(distances),

@@ -36,7 +36,8 @@ fn nodes(words: &str) -> Vec<Node> {
     words.split(' ').zip(1..).map(node).collect()
 }
 
-/// A machine with `%` has restarted a moment ago, and one with `~` drains.
+/// A machine with `%` has restarted a moment ago, and one with `~` drains. Its release may be
+/// `u`ntried, `f`ormer or `c`urrent.
 fn machine(word: &str, id: u64) -> Machine {
     let age = Duration::from_hours(24 * (100 - if word.contains('=') { 1 } else { id }));
     Machine {
@@ -47,6 +48,12 @@ fn machine(word: &str, id: u64) -> Machine {
             age
         },
         release: Some(word.contains('*').to_string()),
+        standing: match () {
+            () if word.contains('u') => Standing::Untried,
+            () if word.contains('f') => Standing::Former,
+            () if word.contains('c') => Standing::Current,
+            () => Standing::Untold,
+        },
     }
 }
 
@@ -180,6 +187,44 @@ fn added_machines_get_no_majority_while_one_of_the_oldest_three_is_down() {
             added.machine.age = Duration::from_hours(1);
         }
         assert_eq!(planned(&nodes, Layout::Near), after, "{before}");
+    }
+}
+
+#[test]
+fn a_release_that_has_never_served_gets_only_the_seats_that_no_other_can_fill() {
+    for (before, after) in [
+        ("vAc vBc vCc aA*u aB*u aC*u", "v v v s s s"),
+        ("vAc vB*u sCc sBc sA*u", "v s v v s"),
+        ("vAc aA*u aB*u", "v s s"),
+        ("vAc vBc aC*u", "v v s"),
+        // A trial takes the role, and gives its vote back.
+        ("vAc sA*u! sB*u", "v v s"),
+        ("vAc vA*u sB*u", "v s s"),
+        // A rolling deploy leaves the votes where they are.
+        ("vAc vB*u%", "v v"),
+        ("vAc vB*u% vC*u% sB*u", "v v v s"),
+        // The platform stops the old machines all the same.
+        ("vAc vBc vCc- sC*u", "v v . v"),
+        ("vAc vBc- vC*u sB*u", "v . v v"),
+    ] {
+        for layout in [Layout::All, Layout::Near] {
+            assert_eq!(
+                planned(&nodes(before), layout),
+                after,
+                "{before} {layout:?}"
+            );
+        }
+    }
+}
+
+#[test]
+fn the_core_and_the_seat_of_the_home_follow_the_current_release() {
+    for (before, after) in [
+        ("vB*c vAf^ vCf sA*c^ sC*c", "v s v v s"),
+        // The operator has gone back, and the newer machines still run.
+        ("vAc sBc sCc vB*f vC*f", "v s v v s"),
+    ] {
+        assert_eq!(planned(&nodes(before), Layout::Near), after, "{before}");
     }
 }
 

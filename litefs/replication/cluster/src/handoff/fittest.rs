@@ -11,6 +11,7 @@ use tokio::time::{Instant, timeout_at};
 
 use super::Handoff;
 use crate::election::LOOK;
+use crate::primary_programs::Pace;
 use litefs_base::timeouts::LAST_HANDOFF;
 use litefs_base::wait::Wait;
 use litefs_protocol::placement::{Voter, best};
@@ -70,26 +71,37 @@ pub(super) fn rank(handoff: &Handoff, theirs: Fitness) -> Fitness {
 /// # Errors
 /// The handoff failed, or a command holds the role.
 pub async fn after_jobs(handoff: &Arc<Handoff>, to: NodeId) -> anyhow::Result<()> {
+    after_work(handoff, to, Pace::Patient).await
+}
+
+/// Like [`after_jobs`], but the running writes finish too: they would fail after a migration.
+///
+/// # Errors
+/// The handoff failed, or a command holds the role.
+pub async fn before_migration(handoff: &Arc<Handoff>, to: NodeId) -> anyhow::Result<()> {
+    after_work(handoff, to, Pace::BeforeMigration).await
+}
+
+async fn after_work(handoff: &Arc<Handoff>, to: NodeId, pace: Pace) -> anyhow::Result<()> {
     const HELD: &str = "a command or a deploy holds the role";
     anyhow::ensure!(!handoff.holds.any(), HELD);
     let condition = handoff.ports.condition();
-    let mut _rest = None;
     // Visitors do not wait for a job, and no job ends for a handoff that will be refused.
-    if condition.illness().is_none()
+    let has_time = condition.illness().is_none()
         && !handoff.ports.ledger.own().is_booting
-        && !condition.is_reported_unfit(to)
-    {
+        && !condition.is_reported_unfit(to);
+    let mut _rest = None;
+    if has_time {
         anyhow::ensure!(
             handoff.replicas.connected().contains(&to),
             "the node does not follow this one"
         );
-        _rest = handoff.roles.programs.finish_jobs().await;
+        handoff.check_reached(to).await?;
+        _rest = handoff.roles.programs.finish_work(pace).await;
     }
-    handoff
-        .hand_over_unless_held(Some(to))
-        .await?
-        .map(drop)
-        .context(HELD)
+    let pace = if has_time { pace } else { Pace::Brisk };
+    let handed = handoff.hand_over_unless_held(Some(to), pace).await?;
+    handed.map(drop).context(HELD)
 }
 
 /// Hands the role over while this node's program still serves. Returns whether that has worked.

@@ -19,7 +19,7 @@ use std::time::Duration;
 use anyhow::Context;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
-use litefs_consensus::NodeId;
+use litefs_consensus::{NodeId, PROBE_INTERVAL};
 
 use super::{Handoff, fittest};
 use litefs_base::illness::Cause;
@@ -133,9 +133,13 @@ impl Handoff {
         Ok(willing)
     }
 
-    /// Passes the lead on instead of taking over, if this node is not well. Returns whether it did.
+    /// Passes the lead on instead of taking over, if this node is not well, or cannot be reached.
+    /// Returns whether it did.
     pub(crate) async fn passes_lead_on(&self, epoch: u64) -> bool {
-        if !self.ports.condition().is_unfit() && !self.ports.store.lacks_section() {
+        // The voters may not have probed a node that has just started.
+        let is_hidden =
+            !self.election.is_reached() && self.voters.identity.uptime() > PROBE_INTERVAL;
+        if !self.ports.condition().is_unfit() && !self.ports.store.lacks_section() && !is_hidden {
             return false;
         }
         let cause = self.ports.condition().illness().map(|it| it.cause);

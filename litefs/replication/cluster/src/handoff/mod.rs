@@ -24,6 +24,7 @@ use self::holds::Holds;
 use crate::election::{Election, POLL, peer};
 use crate::peers::Peers;
 use crate::ports::Ports;
+use crate::primary_programs::Pace;
 use crate::roles::Roles;
 use crate::voters::{Occasion, Review, Voters};
 use litefs_base::timeouts::{DRAIN, REVOKE_ALL};
@@ -70,7 +71,7 @@ impl Handoff {
         let this = self.clone();
         let handing = tokio::spawn(async move {
             let _one = this.handing_over.lock().await;
-            this.hand_over_now(to).await
+            this.hand_over_now(to, Pace::Brisk).await
         });
         handing.await?
     }
@@ -79,29 +80,34 @@ impl Handoff {
     pub(crate) async fn hand_over_unless_held(
         self: &Arc<Self>,
         to: Option<NodeId>,
+        pace: Pace,
     ) -> anyhow::Result<Option<Peer>> {
         let this = self.clone();
         let handing = tokio::spawn(async move {
             let _one = this.handing_over.lock().await;
             match this.holds.any() && this.node.is_primary() {
                 true => Ok(None),
-                false => this.hand_over_now(to).await.map(Some),
+                false => this.hand_over_now(to, pace).await.map(Some),
             }
         });
         handing.await?
     }
 
     /// The caller holds `handing_over`.
-    async fn hand_over_now(self: &Arc<Self>, to: Option<NodeId>) -> anyhow::Result<Peer> {
+    async fn hand_over_now(
+        self: &Arc<Self>,
+        to: Option<NodeId>,
+        pace: Pace,
+    ) -> anyhow::Result<Peer> {
         let (node, turn) = (&self.node, self.roles.turn());
         anyhow::ensure!(node.is_primary(), "this node is not the primary");
         if !self.ports.condition().has_ill_disk() {
             // Lost counts only delay a move of the home.
             let _ = tokio::time::timeout(HANDOFF_PATIENCE, self.voters.home.save()).await;
         }
-        let to = match (to, self.ports.ledger.release()) {
-            (None, Some(_)) => fittest::find(self).await.map(|it| it.0),
-            _ => to,
+        let to = match to {
+            None => fittest::find(self).await.map(|(id, _)| id),
+            to => to,
         };
         let _review = self.give_vote(to).await?;
         let view = self.cluster.view();
@@ -109,7 +115,11 @@ impl Handoff {
         // The other node may still be connecting, after a recent change of the primary.
         let mut wait = self.wait_for_replicas(epoch, FENCE_PATIENCE);
         let to = loop {
-            match self.choose(&view, to) {
+            let reached = async {
+                let to = self.choose(&view, to)?;
+                self.check_reached(to).await.map(|()| to)
+            };
+            match reached.await {
                 Ok(to) => break to,
                 Err(error) => wait.next().await.map_err(|_| error)?,
             }
@@ -118,7 +128,11 @@ impl Handoff {
         // Programs go on writing while a new stream gets going. A node that stays behind may need
         // the pause to catch up, so the handoff is tried all the same.
         let is_close = self.until_close_behind(to).await.is_ok();
-        let _stopped = self.roles.programs.stop_for_handoff().await;
+        let _stopped = self
+            .roles
+            .programs
+            .stop_for_handoff(pace, &self.ports)
+            .await;
         let began = Instant::now();
         node.role.is_draining.store(true, Ordering::Release);
         let drained = self.drain(epoch, to, is_close).await;
@@ -147,6 +161,25 @@ impl Handoff {
             "handed the primary's role over"
         );
         Ok(peer(to, member))
+    }
+
+    /// Fails unless this node and a majority reach a member at its address. The member's stream is
+    /// no proof, because the member has opened it.
+    pub(super) async fn check_reached(&self, id: NodeId) -> anyhow::Result<()> {
+        let view = self.election.view_with_addresses();
+        let member = view.member(id).context("the node is no member yet")?;
+        let (name, url) = (&member.hostname, &member.url);
+        let overview = self.peers.overview(url).await;
+        let overview = overview.with_context(|| format!("{name} cannot be reached"))?;
+        anyhow::ensure!(
+            overview.node.id == show_id(id),
+            "another node answers at {url}, the address of {name}"
+        );
+        anyhow::ensure!(
+            !overview.is_unreached,
+            "no majority has reached {name} at {url}"
+        );
+        Ok(())
     }
 
     /// Gives the role to a voter that stays: this node was elected while it was being removed, and

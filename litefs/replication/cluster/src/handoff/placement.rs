@@ -1,4 +1,12 @@
 //! Moves the primary's role to a better voter, unless a command holds it here.
+//!
+//! A move ends the entries with `if-primary`, which may cost a job, or cost visitors a boot. So a
+//! cluster with such entries goes home only as a part of a deploy or a restart:
+//!
+//! ```text
+//! the node at home starts ─▶ it could serve ─▶ the workers end ─▶ handoff ─▶ the node is ready
+//! ```
+//! At other times only the user's preference moves its role.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -8,12 +16,43 @@ use std::time::{Duration, Instant};
 use litefs_consensus::NodeId;
 
 use super::{Handoff, fittest};
+use crate::election::{Arrival, Election, LOOK};
+use crate::primary_programs::Pace;
+use litefs_base::wait::Wait;
 use litefs_protocol::placement::{Move, Voter, choose};
 use litefs_protocol::timing::HANDOFF_PATIENCE;
-use litefs_rpc::cluster::show_id;
+use litefs_rpc::cluster::{Overview, show_id};
+use litefs_rpc::deploys::Fitness;
 
 /// An attempt to move the role delays forwarded writes, so the pause doubles with each that fails.
 const MAX_PAUSE: Duration = Duration::from_secs(300);
+/// How long a node that has started waits for the role, before it is ready without it.
+const WELCOME: Duration = Duration::from_secs(5);
+
+/// Takes this node through the stages of its [`Arrival`]. Its program may boot for `patience`.
+pub(crate) async fn arrive(election: Arc<Election>, patience: Duration) {
+    if *election.start.arrival.lock() == Arrival::Over {
+        return;
+    }
+    let (ports, ledger) = (&election.ports, &election.ports.ledger);
+    let mut changes = ledger.changes();
+    // The ports own the senders, so these waits cannot fail.
+    let _ = ports.ready.subscribe().wait_for(|is| *is).await;
+    while ledger.fitness() < Fitness::Booting && changes.changed().await.is_ok() {}
+    let wait = || Wait::on([&ports.node.hooks.role_changed]).recheck(LOOK);
+    let has_role = || ports.node.is_primary();
+    let could_serve = || {
+        ledger.fitness() > Fitness::Booting && ledger.own().fault.is_none() && election.is_reached()
+    };
+    let booted = wait()
+        .within(patience)
+        .until(|| has_role() || could_serve());
+    if booted.await.is_ok() {
+        *election.start.arrival.lock() = Arrival::Due;
+        let _ = wait().within(WELCOME).until(has_role).await;
+    }
+    *election.start.arrival.lock() = Arrival::Over;
+}
 
 /// Hands the role to a voter that has been the better one for a while. Runs until the process ends.
 pub(crate) async fn run(handoff: Arc<Handoff>) {
@@ -47,6 +86,13 @@ pub(crate) async fn run(handoff: Arc<Handoff>) {
             }
             (now, _) => now.map(|now| (now, turn, Instant::now())),
         };
+        if handoff.roles.programs.has_entries()
+            && let Some((to, ..)) = planned
+        {
+            welcome(&handoff, to, founded_in == Some(turn)).await;
+            let has_moved = !handoff.node.is_primary();
+            planned.take_if(|(to, ..)| has_moved || !matches!(to, Move::Preferred(_)));
+        }
         let pause =
             (failed.filter(|(of, _)| *of == turn)).map_or(Duration::ZERO, |(_, pause)| pause);
         let delay = |to: Move| match to {
@@ -67,6 +113,34 @@ pub(crate) async fn run(handoff: Arc<Handoff>) {
                 tracing::warn!(to, error, "the preferred node does not take the role");
             }
         }
+    }
+}
+
+/// Gives the role to a better voter that is just starting. The workers finish their jobs first.
+async fn welcome(handoff: &Arc<Handoff>, to: Move, is_first_home: bool) {
+    let view = handoff.election.view_with_addresses();
+    let is_wanted = match to {
+        Move::Preferred(_) => true,
+        // Nobody has asked for a failover, or for the start that follows it.
+        Move::Home(_) => is_first_home || handoff.cluster.was_handed(view.epoch),
+        Move::Nearer(_) => false,
+    };
+    let Some(member) = view.voters.get(&to.voter()).filter(|_| is_wanted) else {
+        return;
+    };
+    let is_due = |node: Overview| {
+        node.is_arriving && node.is_willing() && node.illness.is_none() && suits(handoff, to, &node)
+    };
+    if !handoff.peers.overview(&member.url).await.is_ok_and(is_due) {
+        return;
+    }
+    let moved = match handoff.roles.programs.spare_jobs().await {
+        Some(_rest) => carry_out(handoff, to).await.map(drop),
+        None => Err(anyhow::anyhow!("a job is still running here")),
+    };
+    if let Err(error) = moved {
+        let (to, error) = (&member.hostname, format!("{error:#}"));
+        tracing::warn!(to, error, "the preferred node does not take the role");
     }
 }
 
@@ -110,6 +184,17 @@ fn better_voter(handoff: &Handoff, others: impl Iterator<Item = NodeId>) -> Opti
         .filter(|to| view.state.home.is_none() || !matches!(to, Move::Nearer(_)))
 }
 
+/// Returns whether a voter would serve as well as this node.
+fn suits(handoff: &Handoff, to: Move, overview: &Overview) -> bool {
+    // After a deploy that has not ended, the node at home may have old code, or another home.
+    let ours = &handoff.voters.identity.deployment;
+    let theirs = overview.process.as_ref().map(|process| &process.deployment);
+    let is_alike =
+        theirs.is_some_and(|theirs| theirs.release == ours.release && theirs.home == ours.home);
+    fittest::rank(handoff, overview.fitness) >= handoff.ports.ledger.fitness()
+        && (is_alike || !matches!(to, Move::Home(_)))
+}
+
 /// Returns whether the voter may have the role. It may have been restarted with another setting.
 async fn carry_out(handoff: &Arc<Handoff>, to: Move) -> anyhow::Result<bool> {
     let view = handoff.election.view_with_addresses();
@@ -117,16 +202,10 @@ async fn carry_out(handoff: &Arc<Handoff>, to: Move) -> anyhow::Result<bool> {
         return Ok(false);
     };
     let overview = handoff.peers.overview(&member.url).await?;
-    // After a deploy that has not ended, the node at home may have old code, or another home.
-    let ours = &handoff.voters.identity.deployment;
-    let theirs = overview.process.as_ref().map(|it| &it.deployment);
-    let is_alike = theirs.is_some_and(|it| it.release == ours.release && it.home == ours.home);
     if !overview.candidate {
         return Ok(false);
     }
-    if fittest::rank(handoff, overview.fitness) < handoff.ports.ledger.fitness()
-        || matches!(to, Move::Home(_)) && !is_alike
-    {
+    if overview.is_unreached || !suits(handoff, to, &overview) {
         return Ok(true); // the move is planned again
     }
     if let Some(illness) = overview.illness {
@@ -136,7 +215,7 @@ async fn carry_out(handoff: &Arc<Handoff>, to: Move) -> anyhow::Result<bool> {
     anyhow::ensure!(!overview.lacks_files, "it lacks the section `files`");
     // Programs cannot write while a handoff waits for a voter that is far behind.
     handoff.until_close_behind(to.voter()).await?;
-    let _rest = handoff.roles.programs.finish_jobs().await;
+    let _rest = handoff.roles.programs.finish_work(Pace::Patient).await;
     handoff.roles.stops_lending.store(true, Ordering::Release);
     let moved = move_unless_lent(handoff, to, &member.hostname).await;
     (handoff.roles.stops_lending).store(false, Ordering::Release);
@@ -157,6 +236,8 @@ async fn move_unless_lent(handoff: &Arc<Handoff>, to: Move, name: &str) -> anyho
         Move::Nearer(_) => "it reaches a majority sooner",
     };
     tracing::info!(to = name, why, "moving the primary's role");
-    handoff.hand_over_unless_held(Some(to.voter())).await?;
+    handoff
+        .hand_over_unless_held(Some(to.voter()), Pace::Patient)
+        .await?;
     Ok(())
 }

@@ -60,6 +60,7 @@ async fn ask(election: &Election, programs: &PrimaryPrograms) -> anyhow::Result<
     let (me, peers) = (election.node_id(), &election.peers);
     let view = election.view_with_addresses();
     anyhow::ensure!(view.is_member(me), "this node has no vote");
+    anyhow::ensure!(election.is_reached(), "no majority has reached this node");
     let (id, leader) = view.leader.context("no primary is known")?;
     if id == me {
         return Ok(Answer::Coming);

@@ -38,6 +38,7 @@ use litefs_rpc::Protection;
 use litefs_rpc::cluster::{
     Invitation, JoinRequest, NamedPeer, Overview, Peer, parse_id, show_id, two_clusters,
 };
+use litefs_rpc::deploys::ReleaseState;
 
 const LOOK: Duration = Duration::from_millis(200);
 /// How often a node without a vote asks its primary for the voters.
@@ -358,7 +359,10 @@ impl Members {
         if listed.is_some() || !election.wants_vote() {
             self.settled();
         }
-        if listed.is_some() && has_final_voters(&election.cluster.view(), own_word) {
+        if listed.is_some()
+            && has_final_voters(&election.cluster.view(), own_word)
+            && has_seated_release(&election, own_word)
+        {
             election.note_seated();
         }
         let remembered = self.remember_voters(own_word).await;
@@ -394,6 +398,8 @@ impl Members {
         if election.peers.may_return(url, election.node_id()).await? {
             return Ok(());
         }
+        // No member calls a node that was removed, and it may serve its users all the same.
+        election.start.is_reached.store(true, Ordering::Release);
         let fate = match Protection::of(&self.ports.dialer) {
             Protection::Tls => format!("{hostname} sends it nothing"),
             _ => format!("it follows {hostname} without a vote"),
@@ -517,6 +523,16 @@ fn has_final_voters(view: &View, primary: &Overview) -> bool {
     view.voter_sets == [voters.collect()]
         && !primary.is_changing
         && !primary.newcomers.contains(&show_id(view.node_id))
+}
+
+/// Returns whether the primary has chosen the voters since this node's release became current.
+fn has_seated_release(election: &Election, primary: &Overview) -> bool {
+    match election.own_release_state() {
+        Some(ReleaseState::Unknown) => false,
+        Some(ReleaseState::Current) => (primary.seated_release.as_deref())
+            .is_none_or(|seated| Some(seated) == election.ports.ledger.release()),
+        _ => true,
+    }
 }
 
 fn named((url, overview): &Answer) -> NamedPeer {

@@ -14,13 +14,15 @@ use litefs_rpc::cluster::{Invitation, JoinReply, JoinRequest, NamedPeer, Peer, p
 /// A request to join is forgotten unless the node repeats it within this time.
 const FORGET: Duration = Duration::from_secs(10);
 
-/// The three mutexes are leaf locks.
+/// The mutexes are leaf locks.
 #[derive(Debug, Default)]
 pub(crate) struct Joining {
     asked: Mutex<HashMap<NodeId, (Member, Instant)>>,
     pub(crate) invitation: Mutex<Option<Invitation>>,
     /// The nodes that `lease.peers` names, with their ids if known.
     pub(crate) named: Mutex<Vec<NamedPeer>>,
+    /// See `Overview::seated_release`.
+    pub(crate) seated_release: Mutex<String>,
     /// Announces a request or an invitation to the loop.
     pub(crate) arrived: tokio::sync::Notify,
 }

@@ -28,9 +28,10 @@ use crate::ports::Ports;
 use litefs_base::timeouts::VOTER_SILENCE;
 use litefs_db::NodeContext;
 use litefs_protocol::voter_selection::{
-    self, Fitness, Layout, Machine, MemberKind, Node, Selection,
+    self, Fitness, Layout, Machine, MemberKind, Node, Selection, Standing,
 };
 use litefs_rpc::cluster::{Overview, Process, show_id};
+use litefs_rpc::deploys::{self, ReleaseState};
 use litefs_stream::replicas::Replicas;
 
 /// How soon the members are asked again while one of them is doubtful, or a change has failed.
@@ -41,6 +42,7 @@ const UNKNOWN: Machine = Machine {
     age: Duration::MAX,
     uptime: Duration::ZERO,
     release: None,
+    standing: Standing::Untold,
 };
 
 /// What the primary remembers between two reviews.
@@ -64,6 +66,7 @@ struct Situation {
     standbys: BTreeMap<NodeId, Member>,
     preferred_region: String,
     home: String,
+    release: String,
     /// A member that has restarted quickly may have another release.
     connected: BTreeSet<NodeId>,
     absent: BTreeSet<NodeId>,
@@ -180,7 +183,11 @@ impl Voters {
             Some(_) => Layout::Near,
             None => Layout::All,
         };
+        let releases = self.ports.ledger.releases();
+        let release =
+            (releases.current()).map_or_else(String::new, |deploy| deploy.release.clone());
         let situation = Situation {
+            release: release.clone(),
             epoch: view.epoch,
             voters: view.voters.clone(),
             standbys: view.learners.clone(),
@@ -195,6 +202,8 @@ impl Voters {
             reverted: review.reverted.clone(),
         };
         let has_choice = view.voters.len() > 3
+            // The second voter may be a new machine whose release has failed.
+            || view.voters.len() == 2 && !release.is_empty()
             || !(view.learners.is_empty() && newcomers.is_empty() && review.reverted.is_empty());
         let is_due = review.situation.as_ref() != Some(&situation)
             || review.again_at.is_some_and(|at| at <= Instant::now())
@@ -215,6 +224,9 @@ impl Voters {
                 review.again_at = None;
                 review.surveyed = (layout == Layout::Near).then(|| (Instant::now(), nodes));
             }
+        }
+        if !has_choice || review.again_at.is_none() {
+            *self.joining.seated_release.lock() = release;
         }
         let is_ours = occasion == Occasion::Routine;
         anyhow::ensure!(failures.is_empty() || !is_ours, "{}", failures.join("; "));
@@ -307,7 +319,7 @@ impl Voters {
     }
 
     fn note_reverted(&self, review: &mut Review, view: &View) {
-        let noticed = self.cluster.take_reverted().into_iter();
+        let noticed = self.cluster.noticed().take_reverted().into_iter();
         for id in noticed.chain(self.replicas.take_reverted()) {
             if let Some(member) = view.member(id)
                 && review.reverted.insert(id)
@@ -368,6 +380,8 @@ impl Voters {
                 _ => Fitness::Doubtful,
             };
             let own = (id == me).then(|| self.identity.process());
+            let told = overview.map_or_else(|| self.ports.ledger.fitness(), |node| node.fitness);
+            let describe = |process| machine(process, self.standing(process, told), now_ms);
             Node {
                 id,
                 kind: match () {
@@ -381,12 +395,30 @@ impl Voters {
                 preference: view.state.preference(member),
                 region: member.region.clone(),
                 round_trip: trips.get(&id).copied(),
-                machine: (own.as_ref().or(process)).map_or(UNKNOWN, |it| machine(it, now_ms)),
+                machine: (own.as_ref().or(process)).map_or(UNKNOWN, describe),
                 is_well: overview.is_none_or(|it| it.illness.is_none() && !it.is_draining),
                 silence: self.silence_of(id),
             }
         };
         all.map(node).collect()
+    }
+
+    /// Says how a node's release stands. `told` shows whether the node takes part in deploys.
+    fn standing(&self, process: &Process, told: deploys::Fitness) -> Standing {
+        let (ledger, releases) = (&self.ports.ledger, self.ports.ledger.releases());
+        let release = process.deployment.release.as_deref();
+        // The nodes of a new cluster need their votes before any release has served.
+        let is_any_serving = releases.current().is_some() || ledger.release().is_none();
+        match (release.map(|release| releases.release_state(release)), told) {
+            (Some(ReleaseState::Unknown), deploys::Fitness::Barred) if is_any_serving => {
+                Standing::Untried
+            }
+            (None | Some(ReleaseState::Unknown), _) | (_, deploys::Fitness::Untold) => {
+                Standing::Untold
+            }
+            (Some(ReleaseState::Current), _) => Standing::Current,
+            (Some(ReleaseState::Former | ReleaseState::Outdated), _) => Standing::Former,
+        }
     }
 
     /// Makes the members those of a plan.
@@ -429,7 +461,7 @@ impl Voters {
 }
 
 /// A node of version 0.4.0 does not tell its age, and counts as old.
-fn machine(process: &Process, now_ms: i64) -> Machine {
+fn machine(process: &Process, standing: Standing, now_ms: i64) -> Machine {
     let deployment = &process.deployment;
     let age_ms = now_ms.saturating_sub(deployment.created_ms.unwrap_or(0));
     let age = Duration::from_millis(age_ms.try_into().unwrap_or(0));
@@ -440,6 +472,7 @@ fn machine(process: &Process, now_ms: i64) -> Machine {
             false => Duration::from_millis(process.uptime_ms),
         },
         release: deployment.release.clone(),
+        standing,
     }
 }
 
