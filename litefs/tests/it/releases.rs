@@ -141,11 +141,11 @@ fn a_migration_is_shown_without_alarm_and_its_failure_with_a_remedy_that_works()
     let failed = [
         "degraded: 1 problem",
         "v2 on node2 has failed",
-        "deploy/undone",
+        "litefs lost list",
         "failed and undone",
     ];
     let text = until_status(old, &failed);
-    assert!(new.data().join("deploy/undone/a.db").exists());
+    assert!(succeeds(new, &["lost", "list"]).contains("a.db"));
     let found = json_of(old, &["doctor"])["findings"].to_string();
     assert!(
         found.contains("failed-release") && !found.contains("\"program-"),

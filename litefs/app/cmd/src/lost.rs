@@ -290,7 +290,7 @@ fn table(lost: &[Summary]) -> String {
             entry.id.clone(),
             dash(&entry.database),
             rfc3339(entry.when_ms),
-            entry.reason.to_string(),
+            entry.show_reason(),
             lost_count(summary),
             entry.fork.as_deref().unwrap_or("?").to_owned(),
             dash(&entry.last),
@@ -323,7 +323,7 @@ fn describe(detail: &Detail) -> String {
         ("id", entry.id.clone()),
         ("database", dash(&entry.database)),
         ("when", rfc3339(entry.when_ms)),
-        ("reason", entry.reason.to_string()),
+        ("reason", entry.show_reason()),
         (
             "node",
             format!("{} {}", dash(&entry.hostname), entry.node_id),

@@ -148,10 +148,6 @@ impl Checker {
         });
         let report = self.ports.ledger.report();
         let has_release = report.release.is_some();
-        let may_deploy = has_release && self.config.is_candidate();
-        let copied = lens
-            .clone()
-            .filter(|(name, _)| may_deploy && !name.is_files());
         let load = Load {
             database_count: databases.len() as u64,
             largest_len: lens
@@ -159,7 +155,6 @@ impl Checker {
                 .map(|(_, len)| len)
                 .max()
                 .unwrap_or(0),
-            copied_len: copied.map(|(_, len)| len).sum(),
         };
         let databases = databases.iter().map(|(db, _)| db);
         let in_mount = Vec::from_iter(databases.clone().copied());

@@ -2,6 +2,7 @@
 //!
 //! A thread reads the entries once, at the start. After that the node reports each entry that it
 //! saves or discards. An entry that was deleted by hand is forgotten at the next `litefs lost list`.
+//! An undone migration is no loss, and is left out.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -38,7 +39,7 @@ impl DivergedIndex {
     }
 
     pub(super) fn add(&self, entry: &Entry) {
-        if litefs_rpc::behaviour::is_probe(&entry.database) {
+        if entry.is_undone || litefs_rpc::behaviour::is_probe(&entry.database) {
             return;
         }
         let one = DbDiverged {

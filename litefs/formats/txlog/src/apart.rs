@@ -49,61 +49,102 @@ pub fn write_apart(
     max_len: u64,
     step: Step,
 ) -> io::Result<Apart> {
-    let disk: &dyn Disk = &*log.disk;
-    let mut apart = Apart {
-        is_all_there_is: true,
-        is_from_there: after >= log.base(),
-        ..Apart::default()
-    };
-    let mut at = after.max(log.base());
-    let mut file = None;
-    let key = log.options.key;
-    let mut offset = SEGMENT_HEADER_LEN as u64;
-    let mut is_full = false;
-    while !is_full {
+    let mut writer = ApartWriter::new(log, path, step);
+    let (mut at, mut is_all_there_is) = (after.max(log.base()), true);
+    while is_all_there_is {
         let records = match log.read_after(at, CHUNK) {
             Ok(ReadAfter::Records(records)) => records,
             Ok(ReadAfter::CaughtUp) => break,
             Ok(ReadAfter::NotAvailable { .. }) | Err(_) => {
-                apart.is_all_there_is = false;
+                is_all_there_is = false;
                 break;
             }
         };
         for record in &records {
-            let end = apart.len + (RECORD_HEADER_LEN + record.ltx.len()) as u64;
-            if end > max_len {
-                is_full = true;
+            if writer.apart.len + (RECORD_HEADER_LEN + record.ltx.len()) as u64 > max_len {
+                is_all_there_is = false;
                 break;
             }
-            let file = match &file {
-                Some(file) => file,
-                None => {
-                    let new = disk.open(step, path, OpenMode::Truncate)?;
-                    let head = segment::encode_header(record.meta.min_txid, &record.meta, key);
-                    disk.write_all_at(step, &new, &head, 0)?;
-                    apart.len = SEGMENT_HEADER_LEN as u64;
-                    apart.first = record.meta.min_txid;
-                    file.insert(new)
-                }
-            };
-            let stored = encrypted::encrypt(key, &record.meta, &record.ltx)?;
-            let head = record::encode_header(&record.meta, Kind::Transactions, &stored);
-            for part in [&head[..], &stored] {
-                disk.write_all_at(step, file, part, offset)?;
-                offset += part.len() as u64;
-            }
-            apart.len += (head.len() + record.ltx.len()) as u64;
-            apart.record_count += 1;
-            apart.tx_count += record.meta.max_txid.0 - record.meta.min_txid.0 + 1;
-            apart.last = record.meta.max_txid;
+            writer.push(record)?;
             at = record.meta.max_txid;
         }
     }
-    apart.is_all_there_is &= !is_full;
-    if let Some(file) = &file {
-        disk.sync_data(step, file)?;
+    Ok(Apart {
+        is_all_there_is,
+        is_from_there: after >= log.base(),
+        ..writer.finish()?
+    })
+}
+
+/// Writes records into a file that [`read_apart`] reads. The first record creates it.
+pub struct ApartWriter<'a> {
+    log: &'a Log,
+    path: &'a Path,
+    step: Step,
+    file: Option<File>,
+    offset: u64,
+    apart: Apart,
+}
+
+impl<'a> ApartWriter<'a> {
+    /// Makes a writer with the disk and the key of a log.
+    #[must_use]
+    pub fn new(log: &'a Log, path: &'a Path, step: Step) -> ApartWriter<'a> {
+        ApartWriter {
+            log,
+            path,
+            step,
+            file: None,
+            offset: SEGMENT_HEADER_LEN as u64,
+            apart: Apart {
+                is_all_there_is: true,
+                is_from_there: true,
+                ..Apart::default()
+            },
+        }
     }
-    Ok(apart)
+
+    /// Appends a record, which must begin where the one before it ends.
+    ///
+    /// # Errors
+    /// The disk fails.
+    pub fn push(&mut self, record: &Record) -> io::Result<()> {
+        let (disk, key): (&dyn Disk, _) = (&*self.log.disk, self.log.options.key);
+        let (step, apart) = (self.step, &mut self.apart);
+        let file = match &self.file {
+            Some(file) => file,
+            None => {
+                let new = disk.open(step, self.path, OpenMode::Truncate)?;
+                let head = segment::encode_header(record.meta.min_txid, &record.meta, key);
+                disk.write_all_at(step, &new, &head, 0)?;
+                apart.len = SEGMENT_HEADER_LEN as u64;
+                apart.first = record.meta.min_txid;
+                self.file.insert(new)
+            }
+        };
+        let stored = encrypted::encrypt(key, &record.meta, &record.ltx)?;
+        let head = record::encode_header(&record.meta, Kind::Transactions, &stored);
+        for part in [&head[..], &stored] {
+            disk.write_all_at(step, file, part, self.offset)?;
+            self.offset += part.len() as u64;
+        }
+        apart.len += (head.len() + record.ltx.len()) as u64;
+        apart.record_count += 1;
+        apart.tx_count += record.meta.max_txid.0 - record.meta.min_txid.0 + 1;
+        apart.last = record.meta.max_txid;
+        Ok(())
+    }
+
+    /// Syncs the file, and describes it.
+    ///
+    /// # Errors
+    /// The disk fails.
+    pub fn finish(self) -> io::Result<Apart> {
+        if let Some(file) = &self.file {
+            self.log.disk.sync_data(self.step, file)?;
+        }
+        Ok(self.apart)
+    }
 }
 
 /// Reads a file of [`write_apart`] record by record, oldest first; `each` says whether to go on.

@@ -54,7 +54,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
-pub use apart::{Apart, read_apart, write_apart};
+pub use apart::{Apart, ApartWriter, read_apart, write_apart};
 pub use encrypted::{rekey_segment, segment_key};
 pub use error::{BoxError, Error};
 pub use maintain::{Compact, Maintained};

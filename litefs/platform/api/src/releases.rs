@@ -137,8 +137,8 @@ pub fn show_aftermath(record: &Record) -> String {
         Outcome::Restored => "A restore has taken its changes back".to_owned(),
         _ if !record.has_migrated => "Nothing was migrated".to_owned(),
         _ => format!(
-            "Its changes are undone. {} keeps the databases of its last failed migration in \
-             deploy/undone of its data.dir, until a new release serves",
+            "Its changes are undone. {} keeps them until you discard them, and `litefs lost list` \
+             shows them there",
             plain(&record.node)
         ),
     }

@@ -90,8 +90,6 @@ checks! {
     LOW_DISK "low-disk" Warning
         "A migration, a VACUUM or a snapshot needs room for a second copy of the database. \
          Without it, commits fail or a replica stays behind.";
-    NO_ROOM_TO_UNDO "no-room-to-undo" Warning
-        "litefs copies the databases before a migration, and writes them back if it fails.";
     LOW_MEMORY "low-memory" Warning
         "The kernel kills litefs or the program when both are busy.";
     FEW_FILES "few-open-files" Warning

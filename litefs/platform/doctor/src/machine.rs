@@ -11,8 +11,6 @@ use litefs_config::{Resolved, Role, SecretSource};
 /// Solid-state disks and network volumes sync within a few milliseconds.
 pub(super) const SLOW_SYNC: Duration = Duration::from_millis(20);
 const LEAST_FREE_LEN: u64 = 100 << 20;
-/// The undo of a migration needs so many times the size of the databases.
-const UNDO_FACTOR: u64 = 3;
 /// The least budget of litefs is a quarter of this.
 const LEAST_MEMORY_LEN: u64 = 128 << 20;
 /// The descriptors of a node without databases and with a few hundred clients.
@@ -56,8 +54,6 @@ pub(super) enum FileSystem {
 pub struct Load {
     pub database_count: u64,
     pub largest_len: u64,
-    /// The bytes that a deploy on this node copies. Zero if it cannot deploy.
-    pub copied_len: u64,
 }
 
 pub fn check(config: &Resolved, machine: &Machine, load: Load) -> Vec<Finding> {
@@ -66,7 +62,6 @@ pub fn check(config: &Resolved, machine: &Machine, load: Load) -> Vec<Finding> {
         file_system(config, machine),
         slow_syncs(machine),
         low_disk(config, machine, load),
-        no_room_to_undo(config, machine, load),
         low_memory(config, machine),
         few_files(machine, load),
         readable_secret(config, machine),
@@ -129,17 +124,6 @@ fn low_disk(config: &Resolved, machine: &Machine, load: Load) -> Option<Finding>
     Some(checks::LOW_DISK.found(
         format!("{dir} has {free} free, and needs {needed}"),
         format!("Grow the volume by {lacking} or more."),
-    ))
-}
-
-fn no_room_to_undo(config: &Resolved, machine: &Machine, load: Load) -> Option<Finding> {
-    let needed = load.copied_len.saturating_mul(UNDO_FACTOR);
-    let free = machine.free_len.filter(|free| *free < needed)?;
-    let (dir, lacking) = (config.data.dir.display(), HumanBytes(needed - free));
-    let (free, needed) = (HumanBytes(free), HumanBytes(needed));
-    Some(checks::NO_ROOM_TO_UNDO.found(
-        format!("{dir} has {free} free, and needs {needed} to undo a migration"),
-        format!("Grow the volume by {lacking} or more before the next deploy."),
     ))
 }
 
@@ -210,22 +194,11 @@ mod tests {
         let load = |database_count, largest_mib: u64| Load {
             database_count,
             largest_len: largest_mib << 20,
-            copied_len: 0,
         };
         assert_eq!(check(&config, &machine, load(1000, 300)), []);
         let outgrown = check(&config, &machine, load(2000, 500));
         assert_eq!(ids(&outgrown), ["low-disk", "few-open-files"]);
         assert_eq!(outgrown[0].fix, "Grow the volume by 100.00 MiB or more.");
-
-        let deploying = |mib: u64| Load {
-            copied_len: mib << 20,
-            ..Load::default()
-        };
-        assert_eq!(check(&config, &machine, deploying(133)), []);
-        assert_eq!(
-            ids(&check(&config, &machine, deploying(134))),
-            ["no-room-to-undo"]
-        );
 
         let slow = Machine {
             sync_time: Some(Duration::from_millis(40)),

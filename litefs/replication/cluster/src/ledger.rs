@@ -470,6 +470,11 @@ impl ReleaseLedger {
         withheld.filter(|it| it.epoch == self.epoch())
     }
 
+    /// Returns where the streams of a database end, if they do.
+    pub fn withheld_after(&self, db: &DbName) -> Option<Pos> {
+        Some(self.withheld()?.end_of(db))
+    }
+
     /// Keeps all further commits of this epoch from the replicas.
     pub fn withhold(&self) {
         self.store.is_withheld.store(true, Ordering::Release);

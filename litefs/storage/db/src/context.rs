@@ -211,6 +211,8 @@ pub struct Hooks {
     pub in_use: super::in_use::InUse,
     /// The evidence that databases without pages have none on the primary either.
     pub emptiness: super::emptiness::Emptiness,
+    /// Gets the former version of each page that changes, while a deploy may be undone.
+    pub savepoint: super::Savepoint,
     /// Takes observations for the records of incidents.
     pub observations: litefs_base::observations::Observations,
 }

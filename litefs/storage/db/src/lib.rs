@@ -13,6 +13,7 @@
 //!
 //! | module | job |
 //! |---|---|
+//! | `undo` | takes the database back to the savepoint |
 //! | `snapshot` | copies pages to a node that the log cannot bring up to date |
 //! | `snapshot_file` | gives the file for incoming pages to one snapshot at a time |
 //! | `tap_reader` | gives ranges and old pages to the feed of changes |
@@ -32,6 +33,7 @@
 //! | `uncaptured` | writes that cannot be captured, until they are named as a problem |
 //! | `files` | paths, markers, and reads of the files |
 //! | `context` | the state that a node's databases share |
+//! | `savepoint`, `former_pages` | a state to go back to; the pages that have changed since |
 //! | `gating` | the marks for which the output of programs waits |
 //! | `in_use` | the databases that marks and tokens have to look at |
 //! | `emptiness` | the evidence that a database has no pages on the primary either |
@@ -68,6 +70,7 @@ mod drop;
 pub mod emptiness;
 mod error;
 pub mod files;
+pub mod former_pages;
 mod gate;
 pub mod gating;
 pub mod history;
@@ -83,6 +86,7 @@ mod recovery;
 pub mod repair;
 mod replica;
 mod role_lock;
+mod savepoint;
 mod snapshot;
 mod snapshot_file;
 mod state;
@@ -92,6 +96,7 @@ mod tap;
 mod tap_reader;
 mod tap_recorder;
 mod uncaptured;
+pub mod undo;
 pub mod write_access;
 
 use files::{content::Content, markers::Marker, stamp::Stamp, view::View};
@@ -120,13 +125,14 @@ pub use litefs_txlog as log;
 pub use maintenance::{LogLimit, Maintenance};
 pub use placed::PlacedFiles;
 pub use primary::pending::is_same_file;
-pub use primary::{Primary, full_scan::Scanned};
+pub use primary::{Primary, full_scan::Scanned, keeper::Keeper};
 pub use programs::Programs;
 pub use range::Published;
 pub use range::from_log as record_from_log;
 pub use recovery::Trust;
 pub use repair::Repair;
 pub use replica::Replica;
+pub use savepoint::{Savepoint, Shortcut};
 pub use snapshot::{IncomingSnapshot, OutgoingSnapshot, copy_state};
 pub use status::{Attention, Status};
 pub use tap::{TapRoom, TappedRange};

@@ -3,6 +3,9 @@
 //! ```text
 //! <data>/lost-files/files-<ms since 1970>/<path in the mount>
 //! ```
+//!
+//! `undone-files` has the versions of a failed migration in the same way. They are listed, but
+//! raise no alarm.
 
 use std::fs;
 use std::io;
@@ -12,6 +15,7 @@ use std::path::{Path, PathBuf};
 use litefs_base::clock::wall_ms;
 
 const DIR: &str = "lost-files";
+const UNDONE_DIR: &str = "undone-files";
 const PREFIX: &str = "files-";
 /// Files that are moved within this time share a directory.
 const TOGETHER_MS: i64 = 60_000;
@@ -44,6 +48,11 @@ pub(crate) struct Keeper {
 impl Keeper {
     pub(crate) fn new(data_dir: &Path) -> Keeper {
         let dir = data_dir.join(DIR);
+        Keeper { dir, began_ms: 0 }
+    }
+
+    pub(crate) fn of_undone(data_dir: &Path) -> Keeper {
+        let dir = data_dir.join(UNDONE_DIR);
         Keeper { dir, began_ms: 0 }
     }
 
@@ -100,8 +109,10 @@ pub(crate) fn has_room(data_dir: &Path, len: u64) -> bool {
 /// Lists the files that a node has moved aside, oldest first. It reads all their names.
 #[must_use]
 pub fn list(data_dir: &Path) -> Vec<Kept> {
-    let dirs = fs::read_dir(data_dir.join(DIR))
+    let dirs = [DIR, UNDONE_DIR]
+        .map(|dir| fs::read_dir(data_dir.join(dir)))
         .into_iter()
+        .flatten()
         .flatten()
         .flatten();
     let describe = |dir: fs::DirEntry| {
@@ -146,10 +157,10 @@ pub fn list(data_dir: &Path) -> Vec<Kept> {
 /// # Errors
 /// The disk fails.
 pub fn discard(data_dir: &Path, id: &str) -> io::Result<bool> {
-    let dir = data_dir.join(DIR).join(id);
-    match when_of(id).is_some() && dir.is_dir() {
-        true => fs::remove_dir_all(dir).map(|()| true),
-        false => Ok(false),
+    let dirs = [DIR, UNDONE_DIR].map(|dir| data_dir.join(dir).join(id));
+    match (dirs.iter()).find(|dir| when_of(id).is_some() && dir.is_dir()) {
+        Some(dir) => fs::remove_dir_all(dir).map(|()| true),
+        None => Ok(false),
     }
 }
 

@@ -93,6 +93,7 @@ pub use self::error::Error;
 pub use self::extract::{Extracted, check_output, extract};
 pub use self::local::remove as forget_placed;
 pub use self::past::Past;
+pub use self::restore::undo_files;
 pub use self::sql_helper::run_sql_helper;
 use self::{
     claims::Claims, error::Result, local::Local, sql::Session, sql_helper::SqlHelper, tree::Tree,

@@ -4,10 +4,14 @@
 //! table's history goes on, so no node moves a file aside. A name that a program changes meanwhile
 //! stays.
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
+
+use parking_lot::Mutex;
 
 use crate::entry::{Entry, Named, PIECE_LEN};
 use crate::error::{Error, Result};
+use crate::kept::Keeper;
 use crate::sql::Session;
 use crate::table::Below;
 use crate::upload::{Part, Upload};
@@ -55,15 +59,22 @@ impl Files {
         past: &mut Past,
         save_present: &mut dyn FnMut() -> std::io::Result<bool>,
     ) -> Result<()> {
-        let (past, writer) = (
-            &mut Session::new(&mut past.0),
-            Writer::new(self, Author::Restore),
-        );
-        let mut steps = self.differences(past)?;
+        let past = &mut Session::new(&mut past.0);
+        let steps = differences(self, past, &everything())?;
         let is_tight = self.check_room(&steps)?;
         if !save_present()? {
-            self.keep_replaced(&steps)?;
+            self.keep_replaced(&steps, &self.keeper)?;
         }
+        self.take_steps(past, steps, is_tight)
+    }
+
+    fn take_steps(
+        &self,
+        past: &mut Session<'_>,
+        mut steps: Vec<Step>,
+        is_tight: bool,
+    ) -> Result<()> {
+        let writer = Writer::new(self, Author::Restore);
         let goes_first = |it: &&mut Step| {
             let [now, then] =
                 [&it.now, &it.then].map(|it| it.as_ref().map(|it| it.attributes.kind()));
@@ -96,52 +107,6 @@ impl Files {
             writer.bring_back(past, &some)?;
         }
         Ok(())
-    }
-
-    /// Returns the names that differ, parents first.
-    fn differences(&self, past: &mut Session<'_>) -> Result<Vec<Step>> {
-        let (mut steps, has_tables) = (Vec::new(), past.has_tables()?);
-        let section = has_tables
-            .then(|| past.setting(crate::state::SECTION))
-            .transpose()?;
-        let then = section.and_then(|it| crate::state::section_in(it.bytes()));
-        // A file that was not replicated then may have existed all the same.
-        let was_covered = |it: &Named| {
-            then.as_ref()
-                .is_some_and(|then| it.entry.attributes.is_dir() || then.covers(&it.path))
-        };
-        let mut all = Below::new(Path::new(""));
-        while let Some(it) = all.next(|dir, after| self.read(|it| it.below(dir, after)))? {
-            if it.removal.is_none() && was_covered(&it) && past.live(&it.path)?.is_none() {
-                steps.push(Step {
-                    path: it.path,
-                    now: Some(it.entry),
-                    then: None,
-                });
-            }
-        }
-        let mut all = Below::new(Path::new(""));
-        while has_tables
-            && let Some(Named {
-                path,
-                entry,
-                removal,
-            }) = all.next(|dir, after| past.below(dir, after))?
-        {
-            let now = self.read(|table| table.live(&path))?;
-            let is_same =
-                |it: &Entry| it.attributes == entry.attributes && it.has_contents_of(&entry);
-            let is_wanted = removal.is_none() && (entry.attributes.is_dir() || self.covers(&path));
-            if is_wanted && !now.as_ref().is_some_and(is_same) {
-                steps.push(Step {
-                    path,
-                    now,
-                    then: Some(entry),
-                });
-            }
-        }
-        steps.sort_by(|a, b| a.path.cmp(&b.path));
-        Ok(steps)
     }
 
     /// Refuses a state that does not fit. Returns whether it fits only once the old versions are
@@ -178,18 +143,111 @@ impl Files {
         Ok(is_tight)
     }
 
-    fn keep_replaced(&self, steps: &[Step]) -> Result<()> {
+    fn keep_replaced(&self, steps: &[Step], keeper: &Mutex<Keeper>) -> Result<()> {
         Writer::new(self, Author::Restore).until_placed(None)?;
         for step in steps.iter().filter(|it| !it.keeps_contents()) {
             if step.now.as_ref().is_some_and(|it| it.attributes.len > 0)
                 && !self.is_database(&step.path)
             {
-                let kept = self.keeper.lock().place_for(&step.path)?;
+                let kept = keeper.lock().place_for(&step.path)?;
                 self.tree.existing(&step.path)?.link(&kept)?;
             }
         }
         self.tree.sync()
     }
+}
+
+/// Takes the files back to an earlier state of this table, and keeps the versions that it replaces.
+/// It compares only the names that have changed since.
+///
+/// # Errors
+/// As [`Files::restore`].
+pub fn undo_files(files: &Files, past: &mut Past) -> Result<()> {
+    let past = &mut Session::new(&mut past.0);
+    let names = changed_since(files, past)?.unwrap_or_else(everything);
+    let steps = differences(files, past, &names)?;
+    let is_tight = files.check_room(&steps)?;
+    let keeper = Mutex::new(Keeper::of_undone(&files.settings.data_dir));
+    files.keep_replaced(&steps, &keeper)?;
+    files.take_steps(past, steps, is_tight)
+}
+
+/// Names to compare, each with whether all names below it count too.
+type Names = BTreeMap<PathBuf, bool>;
+
+fn everything() -> Names {
+    Names::from([(PathBuf::new(), true)])
+}
+
+/// Returns the names that have changed since a state, if the list of changes reaches back to it.
+fn changed_since(files: &Files, past: &mut Session<'_>) -> Result<Option<Names>> {
+    if !past.has_tables()? {
+        return Ok(None);
+    }
+    let (mut cursor, mut names) = (past.last_change()?, Names::new());
+    while let Some(changes) = files.read(|table| table.changes_after(cursor))? {
+        let Some(last) = changes.last() else {
+            return Ok(Some(names));
+        };
+        cursor = last.cursor;
+        for change in changes {
+            *names.entry(change.path).or_default() |= change.is_tree;
+        }
+    }
+    Ok(None)
+}
+
+/// Returns the names that differ, parents first.
+fn differences(files: &Files, past: &mut Session<'_>, names: &Names) -> Result<Vec<Step>> {
+    let (mut steps, has_tables) = (BTreeMap::new(), past.has_tables()?);
+    let section = has_tables
+        .then(|| past.setting(crate::state::SECTION))
+        .transpose()?;
+    let patterns = section.and_then(|section| crate::state::section_in(section.bytes()));
+    // A file that was not replicated then may have existed all the same.
+    let was_covered = |path: &Path, entry: &Entry| {
+        (patterns.as_ref()).is_some_and(|then| entry.attributes.is_dir() || then.covers(path))
+    };
+    let mut compare = |path: PathBuf, now: Option<Entry>, then: Option<Entry>| {
+        let differs = match (&now, &then) {
+            (Some(now), None) => was_covered(&path, now),
+            (now, Some(then)) => {
+                let is_same =
+                    |now: &Entry| now.attributes == then.attributes && now.has_contents_of(then);
+                (then.attributes.is_dir() || files.covers(&path)) && !now.iter().any(is_same)
+            }
+            (None, None) => false,
+        };
+        if differs {
+            steps.insert(path.clone(), Step { path, now, then });
+        }
+    };
+    let present = |path: &Path| files.read(|table| table.live(path));
+    for (name, is_tree) in names.iter().filter(|_| has_tables) {
+        let (now, then) = (present(name)?, past.live(name)?);
+        let is_dir = |entry: &Option<Entry>| entry.iter().any(|entry| entry.attributes.is_dir());
+        let is_tree = *is_tree || is_dir(&now) != is_dir(&then);
+        if name.file_name().is_some() {
+            compare(name.clone(), now, then);
+        }
+        if !is_tree {
+            continue;
+        }
+        let mut all = Below::new(name);
+        while let Some(now) = all.next(|dir, after| files.read(|table| table.below(dir, after)))? {
+            if now.removal.is_none() && past.live(&now.path)?.is_none() {
+                compare(now.path, Some(now.entry), None);
+            }
+        }
+        let mut all = Below::new(name);
+        while let Some(then) = all.next(|dir, after| past.below(dir, after))? {
+            if then.removal.is_none() {
+                let now = present(&then.path)?;
+                compare(then.path, now, Some(then.entry));
+            }
+        }
+    }
+    Ok(steps.into_values().collect())
 }
 
 fn remove(table: &mut Session<'_>, step: &Step) -> Result<()> {

@@ -8,7 +8,7 @@ use litefs_fuse::{Caller, Errno, Flow, Op};
 use litefs_sqlite_format::journal;
 
 use super::names::Role;
-use super::{BY_SQLITE, LiteVolume, refuse, replacing, report};
+use super::{BY_SQLITE, LiteVolume, keeping, refuse, replacing, report};
 use crate::watcher::may_become_database;
 use litefs_base::chain;
 use litefs_db::{Db, DbError};
@@ -20,6 +20,7 @@ impl LiteVolume {
     /// Prepares an operation on the files of writable databases.
     pub(super) fn before_on_primary(&self, op: &Op<'_>, caller: Caller) -> Result<Flow, Errno> {
         let flow = self.capture_before(op, caller)?;
+        keeping::before(self, op);
         if let Op::Rename { from, to, exchange } = *op {
             self.keep_databases(from, to)?;
             if exchange {

@@ -23,7 +23,7 @@ const RESERVED: LockRange = LockRange {
 pub(super) struct Intents<'a>(pub(super) &'a LiteVolume);
 
 /// A replica may give readers a WAL in a rollback mode too, which ends with its role.
-fn is_in_wal_mode(db: &Db) -> bool {
+pub(super) fn is_in_wal_mode(db: &Db) -> bool {
     let bytes = db.files().header_bytes().ok().flatten().unwrap_or_default();
     let head = bytes.first_chunk::<DB_HEADER_LEN>();
     head.and_then(|head| DbHeader::parse(head))

@@ -19,6 +19,7 @@
 //! | `among_files` | the first open of a replicated file that contains a database |
 //! | `bound_files` | finds programs that have a database as a mount of its own |
 //! | `deploying` | tells a deploy what its programs are about to do |
+//! | `keeping` | the hooks that keep former pages, for the undo of a deploy |
 //! | `names` | tells databases, their companions and virtual files apart |
 //!
 //! This crate knows `db`, `store`, `files` and `writer-fencing`, but no connection.
@@ -29,6 +30,7 @@ mod changes;
 mod commits;
 mod deploying;
 mod first_opens;
+mod keeping;
 mod names;
 mod new_database;
 mod open;

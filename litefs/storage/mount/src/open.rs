@@ -10,7 +10,8 @@ use litefs_sqlite_format::journal;
 
 use super::names::Role;
 use super::{
-    LiteVolume, MARK_INDEX, MARK_JOURNAL, MARK_OWN, MARK_PLAIN, MARK_READER, refuse, report,
+    LiteVolume, MARK_INDEX, MARK_JOURNAL, MARK_OWN, MARK_PLAIN, MARK_READER, keeping, refuse,
+    report,
 };
 use litefs_db::Db;
 
@@ -69,6 +70,9 @@ impl LiteVolume {
                 _ => MARK_PLAIN,
             };
             let mut serve = self.open_on_primary(request, own);
+            if request.writable && !own && keeping::needs_writes_of(self, request.path) {
+                serve = Serve::Direct;
+            }
             if let (MARK_JOURNAL, Role::Journal(main)) = (mark, Role::of(request.path))
                 && let Some(db) = self.owner(&main)
             {

@@ -170,6 +170,10 @@ pub struct Entry {
     /// This node made the records as the primary, and has not compacted them.
     #[serde(default)]
     pub is_original: bool,
+    /// The transactions are a failed migration, which litefs has undone. The cluster has lost
+    /// nothing. This is no [`Reason`], because older releases refuse one that they do not know.
+    #[serde(default)]
+    pub is_undone: bool,
     /// The transactions that the log had.
     pub transactions: Logged,
     /// The database; none if there were too many copies already, too little room, or no pages.
@@ -187,6 +191,15 @@ impl Entry {
     pub fn is_count_exact(&self) -> bool {
         (self.lost_count)
             .is_some_and(|count| self.is_original || count == self.transactions.record_count)
+    }
+
+    /// Returns the reason in words.
+    #[must_use]
+    pub fn show_reason(&self) -> String {
+        match self.is_undone {
+            true => "undone migration".to_owned(),
+            false => self.reason.to_string(),
+        }
     }
 
     /// Describes the entry for the records of incidents.

@@ -80,12 +80,15 @@ fn name_in(meta: &Path) -> String {
     super::read_name(&meta.join("name")).map_or_else(|_| String::new(), |name| name.to_string())
 }
 
-/// Returns how many entries there are of one database, by its directory. Files without an entry do
-/// not count.
+/// Returns how many entries there are of one database, by its directory. Files without an entry
+/// and undone migrations do not count.
 #[must_use]
 pub fn count(meta: &Path) -> usize {
     let paths = dirs(&meta.join(DIR)).unwrap_or_default();
-    paths.iter().filter(|path| is_finished(path)).count()
+    let is_loss = |path: &&PathBuf| !Entry::read(path).is_ok_and(|entry| entry.is_undone);
+    (paths.iter().filter(|path| is_finished(path)))
+        .filter(is_loss)
+        .count()
 }
 
 /// Finds an entry by its id, or by the first digits of it.

@@ -24,6 +24,10 @@ pub trait WriteGuard: Send + Sync {
     /// Returns whether the program may go on. It may block for seconds. `thread` is the id of the
     /// program's thread, if a request to the mount names it.
     fn admit(&self, intent: WriteIntent, thread: Option<u32>) -> bool;
+    /// Returns whether the entry of `exec` that runs is a migration. It is quick.
+    fn runs_migration(&self) -> bool {
+        false
+    }
     /// Ends the programs that only the role of a replica keeps from writing. Returns whether they
     /// are gone, so that this node may become the primary. It may block for seconds.
     fn prepare_for_role(&self) -> bool {

@@ -1,6 +1,7 @@
 //! Deploys of good and bad releases. `release.py` says what the words of their names do.
 
 mod orders;
+mod undo;
 mod writers;
 
 use std::net::TcpStream;
@@ -359,11 +360,13 @@ fn are_undone(mut site: Site, first: &str, releases: &[&str]) {
         site.replace(last, release);
         site.until_stage(last, "failed");
         assert_eq!(site.get(last, "/up").status, 503);
-        let kept = site.cluster.nodes[last].data().join("deploy/undone/app.db");
-        rusqlite::Connection::open(kept)
-            .unwrap()
-            .prepare("select text from notes")
-            .unwrap();
+        let lost = site.cluster.nodes[last].meta("app.db").join("lost");
+        let has_migration = |entry: &std::fs::DirEntry| {
+            let kept = rusqlite::Connection::open(entry.path().join("database.db")).unwrap();
+            kept.prepare("select text from notes").is_ok()
+        };
+        let entries = std::fs::read_dir(lost).unwrap().flatten();
+        assert!(entries.filter(has_migration).count() >= count - 1);
         if last == 0 {
             site.replace(0, first);
             site.until_healthy(0);

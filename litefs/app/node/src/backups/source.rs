@@ -89,6 +89,7 @@ impl Node for Source {
         Some(match self.ports.store.get(name.as_str()) {
             Some(db) => Box::new(Open {
                 db,
+                ports: self.ports.clone(),
                 epoch: self.me.epoch,
             }),
             None => Box::new(Removed(self.ports.store.ended(&name)?)),
@@ -173,6 +174,7 @@ fn if_private(found: Permissions) -> Option<Private> {
 
 struct Open {
     db: Arc<Db>,
+    ports: Arc<Ports>,
     /// The epoch in which this node is the primary.
     epoch: u64,
 }
@@ -189,7 +191,10 @@ impl Database for Open {
     }
 
     fn confirmed(&self) -> Result<Txid, Error> {
-        self.db.capture_and_confirm().map_err(local)
+        let confirmed = self.db.capture_and_confirm().map_err(local)?;
+        // The next primary may never have withheld commits, and could not go on from them.
+        let end = self.ports.ledger.withheld_after(self.db.name());
+        Ok(end.map_or(confirmed, |end| confirmed.min(end.txid)))
     }
 
     fn private(&self, last: Option<Private>) -> Option<Private> {

@@ -1,38 +1,44 @@
-//! Copies the databases before a migration, and writes them back after a failure. All calls block.
+//! Sets the savepoint before a migration, and goes back to it after a failure. All calls block.
+//!
+//! `litefs_db::Savepoint` keeps the former pages. This module decides whether the commits since are
+//! the deploy's own, and takes the databases back one after the other.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs::{self, File};
-use std::os::unix::fs::FileExt;
-use std::path::{Path, PathBuf};
+use std::fs;
+use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::Duration;
 
 use anyhow::{Context, ensure};
-use litefs_ltx::Txid;
-use litefs_sqlite_format::header::{DB_HEADER_LEN, DbHeader};
+use litefs_ltx::{Pos, Txid};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
-use super::data;
-use crate::api::{Api, open_alone};
+use super::data::{self, Positions};
+use crate::api::Api;
 use crate::backups::private;
 use crate::replacement::keep_private;
-use litefs_base::DbName;
-use litefs_base::files::{free_len, if_found, with_suffix};
-use litefs_db::{Db, copy_state};
+use crate::sqlite_locks::BUSY_TIMEOUT;
+use litefs_base::files::if_found;
+use litefs_base::wait::Wait;
+use litefs_base::{DbName, chain};
+use litefs_cluster::roles::Roles;
+use litefs_db::undo::{Undo, note_shortcut, save_undone};
+use litefs_db::{Db, DbError};
+use litefs_files::{Files, Past};
 use litefs_rpc::NodeError;
 
 const INDEX: &str = "index";
+/// Release 0.5.0 has copied whole databases into this directory.
 const COPIES: &str = "copies";
-const UNDONE: &str = "undone";
-/// An undo needs room for the copy, for the state that it keeps, and for its own WAL.
-const ROOM_FACTOR: u64 = 3;
-/// Databases of more bytes are first copied while the old release still writes.
-const QUICK_LEN: u64 = 32 << 20;
+/// One try to revoke writes takes so long at most. The role cannot change meanwhile.
+const REVOKE_TRY: Duration = Duration::from_millis(20);
 
 /// A database before the deploy.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 struct Before {
     txid: u64,
+    /// It is in `COPIES`, and not in the savepoint.
     has_copy: bool,
     private: Option<litefs_backup::Private>,
 }
@@ -47,50 +53,26 @@ struct Index {
     /// A program has changed a file. Until then the commits of that database are litefs's
     /// maintenance.
     has_changed_files: bool,
-    /// The failed state is in `undone`.
+    /// Release 0.5.0 reads no index without this field.
     is_kept: bool,
 }
 
 pub(super) struct Copies {
     api: Arc<Api>,
+    roles: Arc<Roles>,
     /// A leaf lock.
     index: Mutex<Option<Index>>,
-    /// Held while the database of files is copied. Order: before the locks of a database.
-    copying_files: Mutex<()>,
-}
-
-fn copy(db: &Arc<Db>, dir: &Path) -> anyhow::Result<()> {
-    let path = dir.join(db.name().as_str());
-    let write = || {
-        fs::create_dir_all(path.parent().unwrap_or(dir))?;
-        let file = (File::options()
-            .read(true)
-            .write(true)
-            .create(true)
-            .truncate(false))
-        .open(&path)?;
-        copy_state(db, &file, &|_| true)?.context("the copy has another checksum")?;
-        file.sync_all()?;
-        for dir in path
-            .ancestors()
-            .skip(1)
-            .take_while(|it| it.starts_with(dir))
-        {
-            File::open(dir)?.sync_all()?;
-        }
-        anyhow::Ok(())
-    };
-    write()
-        .inspect_err(|_| drop(fs::remove_file(&path)))
-        .with_context(|| format!("copy {}", db.name()))
+    /// Held while the first change of a file is noted. Order: before the locks of a database.
+    adding_files: Mutex<()>,
 }
 
 impl Copies {
-    pub(super) fn open(api: Arc<Api>) -> Copies {
+    pub(super) fn open(api: Arc<Api>, roles: Arc<Roles>) -> Copies {
         Copies {
             index: Mutex::new(api.ports.data_dir.deploy_note(INDEX)),
-            copying_files: Mutex::default(),
+            adding_files: Mutex::default(),
             api,
+            roles,
         }
     }
 
@@ -113,58 +95,24 @@ impl Copies {
         Ok(())
     }
 
-    fn databases(&self) -> Vec<Arc<Db>> {
-        let all = data::all(&self.api.ports.store).into_iter();
-        all.filter(|db| data::len(db) > 0 && !db.name().is_files())
-            .collect()
-    }
-
-    /// Copies databases if the volume has the room, and returns whether it did.
-    fn copy_all(&self, dbs: &[Arc<Db>]) -> bool {
-        let dir = self.path(COPIES);
-        let copied_len = |db: &Db| {
-            dir.join(db.name().as_str())
-                .metadata()
-                .map_or(0, |it| it.len())
-        };
-        let needs = |db: &Arc<Db>| (data::len(db) * ROOM_FACTOR).saturating_sub(copied_len(db));
-        let needed: u64 = dbs.iter().map(needs).sum();
-        let copied: anyhow::Result<()> = match free_len(&self.path("")) {
-            Some(free) if free < needed => Err(anyhow::anyhow!(
-                "it needs {needed} free bytes in data.dir, which has {free}: enlarge the volume"
-            )),
-            _ => litefs_base::parallel::map(dbs, |db| copy(db, &dir))
-                .into_iter()
-                .collect(),
-        };
-        if let Err(error) = &copied {
-            tracing::warn!("litefs cannot undo this migration if it fails: {error:#}");
-        }
-        copied.is_ok()
-    }
-
-    /// Copies large databases while others still write. `make` then writes only what differs.
-    pub(super) fn begin_early(&self) {
-        let dbs = self.databases();
-        if dbs.iter().map(|db| data::len(db)).sum::<u64>() > QUICK_LEN
-            && !self.path(COPIES).exists()
-        {
-            self.copy_all(&dbs);
+    fn before(&self, name: &DbName, pos: Pos) -> Before {
+        Before {
+            txid: pos.txid.0,
+            has_copy: false,
+            private: (self.api.ports.store.get(name.as_str())).and_then(|db| private(&db)),
         }
     }
 
-    /// Copies the databases. No program may write meanwhile.
+    /// Sets the savepoint. No program may write meanwhile.
     pub(super) fn make(&self, deploy: (u64, i64), epoch: u64) -> anyhow::Result<()> {
-        let (store, has_copies) = (&self.api.ports.store, self.copy_all(&self.databases()));
-        let live = data::all(store).into_iter().filter(|db| data::len(db) > 0);
-        let databases = live.map(|db| {
-            let before = Before {
-                txid: db.pos().txid.0,
-                has_copy: has_copies && !db.name().is_files(),
-                private: private(&db),
-            };
-            (db.name().to_string(), before)
-        });
+        let (node, store) = (&self.api.ports.node, &self.api.ports.store);
+        let positions = data::positions(store);
+        let set = node.hooks.savepoint.set(&*node.disk, &positions);
+        set.context("set the savepoint in data.dir/deploy")?;
+        let databases =
+            (positions.iter()).map(|(name, pos)| (name.to_string(), self.before(name, *pos)));
+        // The maintenance of the files may have committed before its pages were kept.
+        ensure!(data::positions(store) == positions, "a database is written");
         self.store(&Index {
             deploy,
             databases: databases.collect(),
@@ -181,20 +129,20 @@ impl Copies {
             .is_none_or(|it| it.has_changed_files)
     }
 
-    /// Copies the database of files, before a program's first change of a file.
+    /// Notes that the undo includes the files, before a program's first change of one.
     pub(super) fn add_files(&self) -> anyhow::Result<()> {
-        let _one = self.copying_files.lock();
+        let _one = self.adding_files.lock();
         if self.has_files() {
             return Ok(());
         }
-        let mut index = self.index();
-        if let Some(db) = self.api.ports.store.files_db() {
-            let before = Before {
-                txid: db.pos().txid.0,
-                private: private(&db),
-                has_copy: self.copy_all(&[db]),
-            };
-            index.databases.insert(DbName::files().to_string(), before);
+        let (mut index, node) = (self.index(), &self.api.ports.node);
+        let is_new = |db: &Arc<Db>| !index.databases.contains_key(db.name().as_str());
+        if let Some(db) = self.api.ports.store.files_db().filter(is_new) {
+            let (name, pos) = (db.name(), db.pos());
+            (node.hooks.savepoint).add(&*node.disk, &Positions::from([(name.clone(), pos)]))?;
+            index
+                .databases
+                .insert(name.to_string(), self.before(name, pos));
         }
         index.has_changed_files = true;
         self.store(&index)
@@ -245,46 +193,70 @@ impl Copies {
         epochs.any(|epoch| epoch == 0 || index.epochs.contains(&epoch))
     }
 
-    /// Writes the copies back, as commits of an epoch. `is_only_voter` says that no other node can
-    /// have been the primary.
-    pub(super) fn undo(&self, epoch: u64, is_only_voter: bool) -> anyhow::Result<()> {
+    /// Takes the databases back, by commits of an epoch. `is_only_voter` says that no other node
+    /// can have been the primary. A database that is not back yet must be as in `expected`.
+    pub(super) fn undo(
+        &self,
+        epoch: u64,
+        is_only_voter: bool,
+        expected: &Positions,
+    ) -> anyhow::Result<()> {
         self.check_epoch(epoch)?;
         let (mut index, store) = (self.index(), &self.api.ports.store);
         let changed = self.changed(&index);
         index.epochs.insert(epoch);
+        let mut dbs = Vec::new();
         for (name, epochs) in &changed {
             // INV-DEPLOY-4. Each primary does the maintenance of the files.
             let is_own = is_only_voter
                 || name.is_files()
                 || epochs.iter().all(|it| index.epochs.contains(it));
             ensure!(is_own, "another primary may have written to {name} since");
-            let has_copy = index
-                .databases
-                .get(name.as_str())
-                .is_none_or(|it| it.has_copy);
-            ensure!(has_copy, "there was no room for a copy of {name}");
-        }
-        let undone = self.path(UNDONE);
-        if !std::mem::replace(&mut index.is_kept, true) {
-            if_found(fs::remove_dir_all(&undone))?;
-            let dbs = changed.keys().filter_map(|name| store.get(name.as_str()));
-            if let Err(error) =
-                (dbs.filter(|db| data::len(db) > 0)).try_for_each(|db| copy(&db, &undone))
-            {
-                // No client has seen that state, and the site must not stay down for it.
-                tracing::warn!("cannot keep all that the migration has left: {error:#}");
-            }
+            let (db, before) = (
+                store.get_or_create(name)?,
+                index.databases.get(name.as_str()),
+            );
+            // No database goes back unless all can.
+            (before.map_or(Ok(()), |before| self.find_savepoint(name, before)))
+                .and_then(|()| plan(&db, expected))
+                .with_context(|| format!("{name} cannot go back"))?;
+            dbs.push((db, before.and_then(|before| before.private)));
         }
         self.store(&index)?;
         // INV-FILES-2: the files come before their rows.
-        let (files, others): (Vec<_>, Vec<_>) = changed.into_keys().partition(DbName::is_files);
-        for name in files.iter().chain(&others) {
+        dbs.sort_by_key(|(db, _)| !db.name().is_files());
+        for (db, private) in dbs {
             // Each write would wait in vain, while the next primary waits for this node.
             self.check_epoch(epoch)?;
-            let written = self.write_back(name, index.databases.get(name.as_str()), epoch);
-            written.with_context(|| format!("{name} cannot be written"))?;
+            let name = db.name();
+            let undone = match crate::restored_files::in_use(&self.api, name) {
+                Some(files) => undo_files(&db, files),
+                None => (keep_private(&self.api, name, private).map_err(Into::into))
+                    .and_then(|()| self.undo_database(&db, epoch, expected)),
+            };
+            self.api.ports.ledger.end_generation();
+            undone.with_context(|| format!("{name} cannot be written"))?;
+            ensure!(
+                !name.is_files() || store.await_own_files(None),
+                "the files are not in place"
+            );
+            note_shortcut(&db, epoch);
         }
-        tracing::warn!(kept = %undone.display(), "the migration is undone; the databases as it left them are kept");
+        tracing::warn!("the migration is undone; `litefs lost list` on this node has its changes");
+        Ok(())
+    }
+
+    /// Checks that the savepoint has a database as it was before the deploy.
+    fn find_savepoint(&self, name: &DbName, before: &Before) -> anyhow::Result<()> {
+        let (node, txid) = (&self.api.ports.node, Txid(before.txid));
+        let savepoint = &node.hooks.savepoint;
+        let is_there = || savepoint.pos_of(name).is_some_and(|pos| pos.txid == txid);
+        if before.has_copy && !is_there() {
+            let copy = self.path(COPIES).join(name.as_str());
+            let added = savepoint.add_copy(&node.disk, name, txid, &copy);
+            added.with_context(|| format!("read {}", copy.display()))?;
+        }
+        ensure!(is_there(), "its state before the migration was not kept");
         Ok(())
     }
 
@@ -296,40 +268,95 @@ impl Copies {
         }
     }
 
-    fn write_back(&self, name: &DbName, before: Option<&Before>, epoch: u64) -> anyhow::Result<()> {
-        let Some(before) = before else {
-            let main = self.api.mount.join(name.as_str());
-            for suffix in ["", "-wal", "-shm", "-journal"] {
-                if_found(fs::remove_file(with_suffix(&main, suffix)))?;
-            }
-            return Ok(());
-        };
-        let (path, mut head) = (self.path(COPIES).join(name.as_str()), [0; DB_HEADER_LEN]);
-        File::open(&path)?.read_exact_at(&mut head, 0)?;
-        let header = DbHeader::parse(&head).context("it is encrypted, or its copy is damaged")?;
-        let from = open_alone(name, &path, &header)?;
-        if let Some(files) = crate::restored_files::in_use(&self.api, name) {
-            // `undone` has the versions that this replaces.
-            files.restore(&mut litefs_files::Past::new(from), &mut || Ok(true))?;
-        } else {
-            keep_private(&self.api, name, before.private)?;
-            // The wait for the write lock can outlast a re-election.
-            (self.api).write_over(name, &from, &header, epoch, &mut || self.check_epoch(epoch))?;
+    /// Takes one database back. Its writes are revoked meanwhile, as for a loan.
+    fn undo_database(&self, db: &Arc<Db>, epoch: u64, expected: &Positions) -> anyhow::Result<()> {
+        let undone = (self.revoke(db, epoch)).and_then(|()| self.commit(db, epoch, expected));
+        let leased_epoch = || self.api.writing_epoch().ok();
+        // A lease that is being renewed comes back within the epoch.
+        let mut wait = Wait::poll(REVOKE_TRY).within(BUSY_TIMEOUT);
+        while !self.roles.reopen(epoch, leased_epoch, [db])? {
+            self.check_epoch(epoch)?;
+            wait.block().context("this node has no lease")?;
         }
-        ensure!(
-            !name.is_files() || self.api.ports.store.await_own_files(None),
-            "the files are not in place"
-        );
-        Ok(())
+        undone
     }
 
-    /// Removes the copies. A new current release also ends the need for what was undone before it.
-    pub(super) fn discard(&self, with_undone: bool) -> std::io::Result<()> {
+    fn revoke(&self, db: &Db, epoch: u64) -> anyhow::Result<()> {
+        let mut wait = Wait::poll(REVOKE_TRY).within(BUSY_TIMEOUT);
+        loop {
+            let changing = self.roles.changing.lock();
+            self.check_epoch(epoch)?;
+            let revoked = db.write_access().lend(REVOKE_TRY);
+            drop(changing);
+            match revoked {
+                Err(DbError::Locked { .. }) if wait.block().is_ok() => {}
+                revoked => return Ok(revoked?),
+            }
+        }
+    }
+
+    fn commit(&self, db: &Arc<Db>, epoch: u64, expected: &Positions) -> anyhow::Result<()> {
+        let (api, name) = (&self.api, db.name());
+        if let Some(hidden) = db.hidden_pos() {
+            decide(db, hidden)?;
+        }
+        let Some(undo) = plan(db, expected)? else {
+            return Ok(());
+        };
+        if let Err(error) = save_undone(db) {
+            // No client has seen that state, and the site must not stay down for it.
+            tracing::warn!(db = %name, error = chain(&error), "cannot keep what the migration has written");
+        }
+        let prepared = undo.prepare(epoch)?;
+        // Keep this lock until the commit is logged. A fenced node has reported its positions.
+        let seen = api.ports.epochs.seen.read();
+        ensure!(
+            (api.leased_epoch)(*seen) == Some(epoch),
+            "this node has no lease"
+        );
+        let wait = api.ports.node.commit_wait_of(name);
+        let end = prepared.commit(wait.is_some_and(|wait| wait.hides(name)))?;
+        drop(seen);
+        decide(db, end)
+    }
+
+    /// Ends the savepoint. What an undo has taken back stays.
+    pub(super) fn discard(&self) -> std::io::Result<()> {
+        let node = &self.api.ports.node;
         if_found(fs::remove_file(self.path(INDEX)))?;
         *self.index.lock() = None;
-        for name in [COPIES].into_iter().chain(with_undone.then_some(UNDONE)) {
-            if_found(fs::remove_dir_all(self.path(name)))?;
-        }
-        Ok(())
+        if_found(fs::remove_dir_all(self.path(COPIES)))?;
+        node.hooks.savepoint.clear(&*node.disk)
     }
+}
+
+/// Plans the way back of a database, unless it is back already.
+fn plan(db: &Arc<Db>, expected: &Positions) -> anyhow::Result<Option<Undo>> {
+    let undo = Undo::plan(db)?;
+    let pos = (data::len(db) > 0).then(|| db.pos());
+    ensure!(
+        undo.is_none() || db.name().is_files() || pos.as_ref() == expected.get(db.name()),
+        "another program has written to it since the migration"
+    );
+    Ok(undo)
+}
+
+/// Shows the last commit once a majority has it, where commits wait for that.
+fn decide(db: &Db, last: Pos) -> anyhow::Result<()> {
+    let has_majority = db.wait_for_majority(last) != Some(false);
+    ensure!(has_majority, "no majority has its last commit");
+    db.replica().decided(last, true, None)?;
+    Ok(())
+}
+
+/// Takes the files back by ordinary changes, so that each node places them as it does any other.
+fn undo_files(db: &Arc<Db>, files: &Files) -> anyhow::Result<()> {
+    let undo = Undo::plan(db)?;
+    if let Some(former) = undo.as_ref().and_then(Undo::former) {
+        let mut read = |to: &mut [u8], offset| former.read_at(to, offset);
+        Past::read(former.file_len(), &mut read, |past| {
+            litefs_files::undo_files(files, past)
+        })?;
+    }
+    Ok(())
 }

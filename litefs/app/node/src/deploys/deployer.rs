@@ -91,11 +91,11 @@ impl<'a> Deployer<'a> {
             section: config.lease.election.deploy.as_ref()?,
             site,
             supervisor,
-            copies: Arc::new(Copies::open(site.api.clone())),
             prover: Arc::new(Prover::open(site.api.ports.clone())),
             began: Instant::now(),
             vacancy: Vacancy::default(),
             commanded: None,
+            copies: Arc::new(Copies::open(site.api.clone(), site.roles.clone())),
             run: None,
             trial: None,
             turn: PrimaryTurn::default(),
@@ -355,8 +355,6 @@ impl<'a> Deployer<'a> {
         }
         self.turn.done = Done::Nothing;
         self.site.ledger().share();
-        let last = releases.records.last();
-        let is_mended = last.is_some_and(|it| it.outcome == Outcome::Served && !it.is_rollback);
         // After a refused undo, the copies are all that an operator without a backup has.
         let mut since = releases
             .records
@@ -365,7 +363,7 @@ impl<'a> Deployer<'a> {
             .take_while(|it| it.outcome != Outcome::Served);
         if since.all(|it| it.outcome != Outcome::Unfinished) {
             let copies = self.copies.clone();
-            if let Ok(Err(error)) = spawn_blocking(move || copies.discard(is_mended)).await {
+            if let Ok(Err(error)) = spawn_blocking(move || copies.discard()).await {
                 tracing::warn!(%error, "cannot remove the copies in data.dir/deploy");
             }
         }
@@ -458,9 +456,6 @@ impl<'a> Deployer<'a> {
                         .run
                         .as_ref()
                         .is_none_or(|it| it.progress != Progress::Answers);
-                if will_migrate {
-                    spawn_blocking(move || copies.begin_early()).await?;
-                }
                 self.take_role(will_migrate).await?;
             }
             Step::Prepare(no) => self.turn.done = self.prepare(*no).await?,
@@ -476,7 +471,9 @@ impl<'a> Deployer<'a> {
                 let view = site.elected()?.election.cluster.view();
                 let (epoch, is_only_voter) = (site.api.writing_epoch()?, view.voters.len() == 1);
                 let (prover, deploy) = (self.prover.clone(), copies.deploy().unwrap_or_default());
-                let undo = move || copies.undo(epoch, is_only_voter);
+                self.capture().await?;
+                let expected = data::positions(&site.api.ports.store);
+                let undo = move || copies.undo(epoch, is_only_voter, &expected);
                 let again = move || {
                     ensure!(
                         prover.remains(deploy)? == Remains::Migration,

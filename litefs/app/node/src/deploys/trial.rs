@@ -499,6 +499,10 @@ impl WriteGuard for Trial {
         self.prove(intent, origin).inspect_err(complain).is_ok()
     }
 
+    fn runs_migration(&self) -> bool {
+        self.rules.migrations[self.state.lock().entry_index]
+    }
+
     /// INV-DEPLOY-1: while the kernel has the locks, the mount cannot refuse a write on a primary.
     /// An election can bring the role at any moment, and a kill takes time.
     fn prepare_for_role(&self) -> bool {

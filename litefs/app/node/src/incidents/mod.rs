@@ -225,7 +225,7 @@ impl Recorder {
                 What::Diverged { entries, .. } => entries.iter().any(|it| it.entry == entry.id),
                 _ => false,
             });
-            if entry.when_ms >= since_ms - UNSAVED_MS && !is_reported {
+            if entry.when_ms >= since_ms - UNSAVED_MS && !is_reported && !entry.is_undone {
                 node.hooks.observations.note_lost(entry.as_lost());
             }
         }

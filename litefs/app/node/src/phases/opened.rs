@@ -224,6 +224,9 @@ fn make_context(
     if let Ok(real_mount) = real_mount {
         plain.dirs.real_mount = real_mount;
     }
+    if config.lease.election.deploy.is_some() {
+        (plain.hooks.savepoint).open(data_dir.deploy().join("savepoint"));
+    }
     if let Some(section) = &config.fuse.files {
         let _ = plain.hooks.section.set(section.clone());
     }

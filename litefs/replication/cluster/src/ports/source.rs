@@ -12,10 +12,10 @@ use parking_lot::Mutex;
 use super::Ports;
 use litefs_base::files::is_empty_file;
 use litefs_base::{Changes, DbName, Permissions, chain};
-use litefs_db::log::ReadAfter;
+use litefs_db::log::{ReadAfter, Record};
 use litefs_db::packed::Packing;
 use litefs_db::range::{LtxRange, Origin, Wants};
-use litefs_db::{Db, DbError, NodeContext, OutgoingSnapshot};
+use litefs_db::{Db, DbError, NodeContext, OutgoingSnapshot, Shortcut};
 use litefs_protocol::epoch_table::EpochTable;
 use litefs_protocol::history::{self, Lead};
 use litefs_store::Store;
@@ -87,9 +87,24 @@ impl StoreSource {
                 "replica is at {after}, which is not in the history that ends at {end}"
             ));
         }
+        // INV-UNDO-3: a replica skips the commits that a deploy has undone.
+        let epoch = self.node.role.epoch.load(Ordering::Acquire);
+        let skipped_after = match self.node.hooks.savepoint.shortcut(name, epoch) {
+            Some(Shortcut { from, range, .. }) if from == after => {
+                return match range {
+                    Some(range) => Ok(Fetch::Records(vec![range])),
+                    None => snapshot("the commits that follow are undone".to_owned()),
+                };
+            }
+            shortcut => shortcut.map(|shortcut| shortcut.from.txid),
+        };
         let read = db.log().read_after(after.txid, max_bytes);
         match read.map_err(|e| SourceError::Corrupt(format!("{name}: {}", chain(&e))))? {
-            ReadAfter::Records(records) => {
+            ReadAfter::Records(mut records) => {
+                let is_at_shortcut = |record: &Record| Some(record.meta.max_txid) == skipped_after;
+                if let Some(index) = records.iter().position(is_at_shortcut) {
+                    records.truncate(index + 1);
+                }
                 let Some(first) = records.first() else {
                     return Ok(Fetch::UpToDate);
                 };

@@ -38,7 +38,7 @@ use std::sync::atomic::Ordering;
 
 use litefs_ltx::{Checksum, Pos, Txid};
 
-use crate::log::{Log, Milestone, Older, write_apart};
+use crate::log::{ApartWriter, Log, Milestone, Older, Record, write_apart};
 use crate::{Content, DbError, DbFiles, Marker, View};
 use litefs_base::disk::{Disk, OpenMode, crash_point};
 
@@ -79,6 +79,8 @@ pub const UNFINISHED: &str = "tmp";
 /// Each database keeps this many whole copies, and more while they fit into `KEPT_BYTES`.
 const KEPT_COPIES: usize = 3;
 const KEPT_BYTES: u64 = 256 << 20;
+/// Writes wait for an undo, so its entry has a whole copy only of a database up to this length.
+const UNDONE_COPY_LEN: u64 = 4 << 20;
 /// The most bytes of the log that an entry holds. The rest stays in `quarantine`.
 const MAX_LOG_LEN: u64 = 256 << 20;
 /// The most local positions that are compared with the primary's.
@@ -331,14 +333,7 @@ impl Diverged<'_> {
         id: &str,
         tmp: &Path,
     ) -> Result<(Entry, Older), DbError> {
-        let disk = self.disk();
-        disk.remove_tree(steps::DIR, tmp)
-            .map_err(DbError::io("remove", tmp))?;
-        disk.create_dir_all(steps::DIR, tmp)
-            .map_err(DbError::io("create directory", tmp))?;
-        // The rename makes the entry durable. This sync does the same for its parent.
-        disk.sync_dir(steps::DIR, &self.files.paths.meta)
-            .map_err(DbError::io("sync", &self.files.paths.meta))?;
+        self.begin_entry(tmp)?;
         let path = tmp.join(TRANSACTIONS);
         let after = divergence.fork.map_or(Txid::ZERO, |fork| fork.txid);
         let apart = write_apart(self.log, after, &path, MAX_LOG_LEN, steps::TRANSACTIONS)
@@ -384,6 +379,7 @@ impl Diverged<'_> {
                 epoch,
                 pos: pos.to_string(),
             }),
+            is_undone: false,
             is_original: (divergence.fork)
                 .is_some_and(|fork| !self.log.is_compacted_after(fork.txid))
                 && self.files.node.role.was_primary.load(Ordering::Acquire),
@@ -399,11 +395,77 @@ impl Diverged<'_> {
             copy,
             note,
         };
-        let path = tmp.join(METADATA);
+        self.describe(&entry, tmp)?;
+        Ok((entry, older(apart.is_all_there_is)))
+    }
+
+    fn begin_entry(&self, tmp: &Path) -> Result<(), DbError> {
+        let disk = self.disk();
+        disk.remove_tree(steps::DIR, tmp)
+            .map_err(DbError::io("remove", tmp))?;
+        disk.create_dir_all(steps::DIR, tmp)
+            .map_err(DbError::io("create directory", tmp))?;
+        // The rename makes the entry durable. This sync does the same for its parent.
+        disk.sync_dir(steps::DIR, &self.files.paths.meta)
+            .map_err(DbError::io("sync", &self.files.paths.meta))
+    }
+
+    fn describe(&self, entry: &Entry, tmp: &Path) -> Result<(), DbError> {
+        let (disk, path) = (self.disk(), tmp.join(METADATA));
         disk.write_synced(steps::METADATA, &path, &entry.to_bytes())
             .and_then(|()| disk.sync_dir(steps::METADATA, tmp))
-            .map_err(DbError::io("write", &path))?;
-        Ok((entry, older(apart.is_all_there_is)))
+            .map_err(DbError::io("write", &path))
+    }
+
+    /// Saves the commits that an undo is about to take back. `records` lead from `fork`, or from no
+    /// pages, to the state `inner`. The cluster loses nothing, so no hook hears of the entry.
+    pub(super) fn save_undone(
+        &self,
+        inner: &Content,
+        fork: Option<Pos>,
+        mut records: impl Iterator<Item = std::io::Result<Record>>,
+    ) -> Result<(), DbError> {
+        let (node, dir) = (&self.files.node, self.diverged_dir());
+        let id = entry_id(self.files.name.as_str(), &inner.pos.to_string());
+        let (path, tmp) = (dir.join(&id), dir.join(format!("{id}.{UNFINISHED}")));
+        if path.exists() {
+            return Ok(());
+        }
+        let mut save = || {
+            self.begin_entry(&tmp)?;
+            let segment = tmp.join(TRANSACTIONS);
+            let mut writer = ApartWriter::new(self.log, &segment, steps::TRANSACTIONS);
+            let written = records.try_for_each(|record| writer.push(&record?));
+            let apart = written.and_then(|()| writer.finish());
+            let apart = apart.map_err(DbError::io("write", &segment))?;
+            let len = inner.checksums.page_size().len_of(inner.page_count);
+            let (copy, note) = match len <= UNDONE_COPY_LEN {
+                true => self.copy_database(&tmp.join(DATABASE), Need::IfRoom)?,
+                false => (None, Some("only the changed pages are kept".to_owned())),
+            };
+            let entry = Entry {
+                version: 1,
+                id: id.clone(),
+                database: self.files.name.to_string(),
+                when_ms: litefs_base::clock::wall_ms(),
+                reason: Reason::Replaced,
+                node_id: format!("{:016X}", node.node_id),
+                hostname: node.hostname.clone(),
+                last: inner.pos.to_string(),
+                epoch: self.log.end().map_or(0, |end| end.epoch),
+                fork: fork.map(|fork| fork.to_string()),
+                winner: None,
+                lost_count: fork.map(|fork| inner.pos.txid.0.saturating_sub(fork.txid.0)),
+                is_original: true,
+                is_undone: true,
+                transactions: apart.into(),
+                copy,
+                note,
+            };
+            self.describe(&entry, &tmp)?;
+            (self.disk().rename(steps::RENAME, &tmp, &path)).map_err(DbError::io("rename", &path))
+        };
+        save().inspect_err(|_| drop(self.disk().remove_tree(steps::CLEAN, &tmp)))
     }
 
     /// Copies the database as its readers see it. Returns a note instead if the copy would take
@@ -542,6 +604,7 @@ mod tests {
             winner: None,
             lost_count: Some(2),
             is_original: false,
+            is_undone: false,
             transactions: Logged::default(),
             copy: None,
             note: None,

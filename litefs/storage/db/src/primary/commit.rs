@@ -5,6 +5,7 @@ use std::sync::atomic::Ordering;
 use litefs_ltx::{Checksum, PageSize, Pgno, Pos, Txid, page_checksum};
 
 use super::forwarded::ForwardedCommit;
+use super::keeper::Keeper;
 use super::page_buffer::PageList;
 use super::writable::LastCommit;
 use crate::log::{Older, RecordMeta, WalCursor};
@@ -55,6 +56,10 @@ impl Primary<'_> {
                 return Err(self.files.not_forwardable("changes the page size"));
             }
             return self.restart_with_page_size(inner, &range, &sums);
+        }
+        if let Some(keeper) = Keeper::of(self) {
+            let changed = sums.iter().map(|(pgno, _)| *pgno);
+            keeper.before_range(inner, changed, range.page_count, range.cursor.is_some());
         }
         let post = inner.checksums.total_after(range.page_count, &sums);
         let max_txid = Txid(pre.txid.0 + range.tx_count);
@@ -223,6 +228,10 @@ impl Primary<'_> {
             wal: cursor,
             ..RecordMeta::at(pos, page_size, page_count)
         };
+        if let Some(keeper) = Keeper::of(self) {
+            let changed = inner.checksums.differing_pages(&sums);
+            keeper.before_range(inner, changed, page_count, cursor.is_some());
+        }
         self.history.spare_for_backup(meta.timestamp_ms);
         self.note_epoch(inner.pos.txid, &meta);
         self.history

@@ -19,6 +19,7 @@
 //! | `oversized` | the same for a transaction that is too large for memory |
 //! | `inspected` | spares the watcher its checks of a WAL whose commits wait |
 //! | `forwarded` | a borrower's COMMIT, which waits for the primary |
+//! | `keeper` | keeps the former versions of pages, for an undo |
 //! | `writable` | the state of this role |
 //! | `sqlite_model`, `tests` | a model of SQLite's writes, and the tests that use it |
 
@@ -29,6 +30,7 @@ mod frames;
 pub(super) mod full_scan;
 mod inspected;
 mod journal;
+pub(super) mod keeper;
 mod oversized;
 mod page_buffer;
 pub(super) mod pending;
