@@ -53,6 +53,10 @@ struct Index {
     /// A program has changed a file. Until then the commits of that database are litefs's
     /// maintenance.
     has_changed_files: bool,
+    /// The deploy repeats a failed one by itself, so its undo keeps nothing. The first try's pages
+    /// are kept, and one more copy a minute would fill the volume.
+    #[serde(default)]
+    is_repeat: bool,
     /// Release 0.5.0 reads no index without this field.
     is_kept: bool,
 }
@@ -104,7 +108,12 @@ impl Copies {
     }
 
     /// Sets the savepoint. No program may write meanwhile.
-    pub(super) fn make(&self, deploy: (u64, i64), epoch: u64) -> anyhow::Result<()> {
+    pub(super) fn make(
+        &self,
+        deploy: (u64, i64),
+        epoch: u64,
+        is_repeat: bool,
+    ) -> anyhow::Result<()> {
         let (node, store) = (&self.api.ports.node, &self.api.ports.store);
         let positions = data::positions(store);
         let set = node.hooks.savepoint.set(&*node.disk, &positions);
@@ -117,6 +126,7 @@ impl Copies {
             deploy,
             databases: databases.collect(),
             epochs: BTreeSet::from([epoch]),
+            is_repeat,
             ..Index::default()
         })
     }
@@ -303,7 +313,9 @@ impl Copies {
         let Some(undo) = plan(db, expected)? else {
             return Ok(());
         };
-        if let Err(error) = save_undone(db) {
+        if !self.index().is_repeat
+            && let Err(error) = save_undone(db)
+        {
             // No client has seen that state, and the site must not stay down for it.
             tracing::warn!(db = %name, error = chain(&error), "cannot keep what the migration has written");
         }

@@ -68,6 +68,8 @@ pub(super) struct Deployer<'a> {
     vacancy: Vacancy,
     /// The revision at which `litefs deploy` has given the present order.
     commanded: Option<u64>,
+    /// It has tried a failed release again by itself, and the last try was undone.
+    has_retried: bool,
     run: Option<Run>,
     trial: Option<Arc<Trial>>,
     turn: PrimaryTurn,
@@ -95,6 +97,7 @@ impl<'a> Deployer<'a> {
             began: Instant::now(),
             vacancy: Vacancy::default(),
             commanded: None,
+            has_retried: false,
             copies: Arc::new(Copies::open(site.api.clone(), site.roles.clone())),
             run: None,
             trial: None,
@@ -199,6 +202,8 @@ impl<'a> Deployer<'a> {
         arrival.follow(&releases, &mut self.vacancy);
         if arrival.try_revision != before.try_revision {
             tracing::warn!("no release serves, so this node tries its failed one again");
+            let last = releases.last_of(&arrival.release);
+            self.has_retried = last.is_some_and(|old| old.has_migrated && !old.has_changed_data());
         }
         if *arrival != before {
             self.store(arrival.clone()).await;
@@ -618,6 +623,7 @@ impl<'a> Deployer<'a> {
             .max();
         let began_ms = wall_ms().max(newest.unwrap_or(0));
         let prover = self.prover.clone();
+        let is_repeat = self.has_retried && self.commanded.is_none();
         let has_company = self.site.traced.is_some() && self.has_other_writers();
         spawn_blocking(move || {
             let mut first = Proof::new((no, began_ms), prover.states()?);
@@ -625,7 +631,7 @@ impl<'a> Deployer<'a> {
                 first.close(prover.states()?);
             }
             prover.change(|proof| *proof = first)?;
-            copies.make((no, began_ms), epoch)
+            copies.make((no, began_ms), epoch, is_repeat)
         })
         .await??;
         let ahead_ms = (began_ms + 1 - wall_ms()).clamp(0, 1000);
