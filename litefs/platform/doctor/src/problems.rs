@@ -138,7 +138,7 @@ pub(crate) fn problems(status: &Status) -> Vec<Found<'_>> {
     found.extend(crate::program::outside(status).map(crate::program::problem));
     found.extend(backup(status));
     found.extend(other_clusters(status));
-    found.extend(seats(status));
+    found.extend(voter_selection(status));
     found.extend(short_lease(status));
     found.extend((!status.unheld.is_empty()).then(|| unheld(&status.unheld)));
     found.extend(notes(status));
@@ -481,7 +481,7 @@ fn other_clusters(status: &Status) -> impl Iterator<Item = Found<'_>> {
 }
 
 /// Finds what keeps the cluster from surviving the failure of a node, although its voters respond.
-fn seats(status: &Status) -> Vec<Found<'_>> {
+fn voter_selection(status: &Status) -> Vec<Found<'_>> {
     let (voter_count, _) = voters(status);
     let candidates = rows(status, |row| {
         row.candidate && row.role == NodeRole::Follower && !row.stands_by

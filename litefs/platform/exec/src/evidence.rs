@@ -106,10 +106,13 @@ impl Evidence {
         });
         match quote(&lines, &secrets(variables)).as_str() {
             "" => text,
-            quoted => format!("{text}; its last lines: \"{quoted}\""),
+            quoted => format!("{text}{LAST_LINES}\"{quoted}\""),
         }
     }
 }
+
+/// Stands between the description of a failure and the program's lines.
+pub const LAST_LINES: &str = "; its last lines: ";
 
 /// The killed process may be a worker of the program, so this claims no more than is known.
 pub(super) const OUT_OF_MEMORY: &str = "after the kernel killed a process for lack of memory";

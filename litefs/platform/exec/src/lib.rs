@@ -49,6 +49,7 @@ use litefs_base::timeouts::EXEC_GRACE;
 use litefs_config::ExecCommand;
 
 pub use background::Rest;
+pub use evidence::LAST_LINES;
 pub use limits::raise_file_limit;
 pub use reap::reap_if_first_process;
 pub use runs::{Order, Origin};

@@ -214,8 +214,16 @@ impl Election {
         {
             return false;
         }
-        let View { leader, state, .. } = self.cluster.view();
-        leader.is_some_and(|(_, leader)| state.preference(&leader) < state.preference(&self.me))
+        let View {
+            leader,
+            state,
+            node_id,
+            ..
+        } = self.cluster.view();
+        // In the handoff no node leads, and then this one does before it has taken over.
+        leader.is_none_or(|(id, leader)| {
+            id == node_id || state.preference(&leader) < state.preference(&self.me)
+        })
     }
 
     /// Notes that the change of the members which has admitted this node is complete.

@@ -17,7 +17,7 @@ use tokio::sync::{Mutex, MutexGuard, Notify, watch};
 
 use super::ports::Ports;
 use litefs_base::output::InFlight;
-use litefs_base::timeouts::{HANDOFF_GRACE, RUNNING_REQUESTS};
+use litefs_base::timeouts::{HANDOFF_GRACE, LONG_HOLD, RUNNING_REQUESTS};
 use litefs_base::wait::{Signal, Wait};
 use litefs_config::Resolved;
 
@@ -238,7 +238,7 @@ impl PrimaryPrograms {
     /// Does the same for a node that stops, and leaves time for its handoff and its web server.
     pub async fn finish_work_for_stop(&self, ports: &Ports) -> Option<PausedWorkers> {
         let grace = HANDOFF_GRACE.max(self.grace.saturating_sub(AFTER_JOBS));
-        let until = Instant::now() + grace;
+        let until = Instant::now() + self.grace.saturating_sub(AFTER_JOBS);
         let rest = self.finish_jobs(grace).await;
         // A server on the primary only has ended before the role moves.
         if self.writes_need_role && !self.is_primary_only && ports.node.is_primary() {
@@ -278,10 +278,11 @@ impl PrimaryPrograms {
         }
     }
 
-    /// Makes the proxy hold new requests, and waits for the writing ones that run.
+    /// Makes the proxy hold new requests, and waits for the writing ones that run. A long poll
+    /// must not make the held ones fail.
     async fn drain_writes(&self) {
         self.holds_requests.send_replace(true);
-        self.outlast_writes().await;
+        let _ = tokio::time::timeout(LONG_HOLD, self.outlast_writes()).await;
     }
 
     /// Has the proxy hold new requests for the primary for so long, from now on.

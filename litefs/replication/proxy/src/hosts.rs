@@ -264,7 +264,10 @@ impl Hosts {
         let (known, is_stale) = {
             let state = self.state.lock();
             let is_stale = state.proven_at.is_none_or(|at| at.elapsed() >= PROOF);
-            let is_valid = |status: &u16| is_success(*status) || !is_stale;
+            // Django mails its administrators about each request that it refuses for its host.
+            let is_final =
+                |status: u16| is_success(status) || status < 500 && !state.hosts.is_empty();
+            let is_valid = |status: &u16| is_final(*status) || !is_stale;
             (state.own_status.filter(is_valid), is_stale)
         };
         let own = match known {

@@ -100,6 +100,7 @@ pub(crate) fn has_room(data_dir: &Path, len: u64) -> bool {
         // Each file and each directory takes a block at least.
         let taken = list(data_dir)
             .into_iter()
+            .filter(|kept| kept.dir.starts_with(data_dir.join(DIR)))
             .map(|it| it.len + (it.count + 2) * 4096);
         taken.sum::<u64>() + len <= room.volume_bytes / 16
             && len + room.floor() / 2 <= room.free_bytes

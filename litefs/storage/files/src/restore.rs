@@ -157,18 +157,18 @@ impl Files {
     }
 }
 
-/// Takes the files back to an earlier state of this table, and keeps the versions that it replaces.
-/// It compares only the names that have changed since.
+/// Takes the files back to an earlier state of this table. It compares only the names that have
+/// changed since. With `keeps`, it keeps the versions that it replaces.
 ///
 /// # Errors
 /// As [`Files::restore`].
-pub fn undo_files(files: &Files, past: &mut Past) -> Result<()> {
+pub fn undo_files(files: &Files, past: &mut Past, keeps: bool) -> Result<()> {
     let past = &mut Session::new(&mut past.0);
     let names = changed_since(files, past)?.unwrap_or_else(everything);
     let steps = differences(files, past, &names)?;
     let is_tight = files.check_room(&steps)?;
     let keeper = Mutex::new(Keeper::of_undone(&files.settings.data_dir));
-    files.keep_replaced(&steps, &keeper)?;
+    files.keep_replaced(if keeps { &steps } else { &[] }, &keeper)?;
     files.take_steps(past, steps, is_tight)
 }
 

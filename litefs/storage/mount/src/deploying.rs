@@ -19,6 +19,12 @@ const RESERVED: LockRange = LockRange {
     end: 0x4000_0001,
 };
 
+/// SQLite's locks for readers, in a wal-index.
+const READ_MARKS: LockRange = LockRange {
+    start: 123,
+    end: 127,
+};
+
 /// The requests of the mount, as wishes.
 pub(super) struct Intents<'a>(pub(super) &'a LiteVolume);
 
@@ -81,12 +87,23 @@ impl Intents<'_> {
             || write_guard.is_some_and(|it| it.ignores(Role::of(path).main(path)))
     }
 
+    /// A transaction reads before it takes the write lock (`sqlite3WalBeginWriteTransaction` in
+    /// wal.c). Without a read lock, SQLite only rebuilds the wal-index or makes a checkpoint. On a
+    /// replica that too needs the role.
+    fn cannot_commit(&self, shm: &Path, request: &LockRequest) -> bool {
+        let invalidator = self.0.node.mount.invalidator.lock().clone();
+        let readers = invalidator.map(|mount| mount.lock_holders(shm, READ_MARKS));
+        self.0.node.is_primary()
+            && readers.is_some_and(|all| all.iter().all(|holder| holder.owner != request.owner))
+    }
+
     pub(super) fn of_lock(&self, path: &Path, request: &LockRequest) -> Option<WriteIntent> {
         let role = Role::of(path);
         let db = self.0.store.at(role.main(path))?;
         let takes = |range| request.kind == LockKind::Exclusive && request.range.overlaps(range);
         match role {
             _ if request.pid == std::process::id() || self.is_own(path, request.caller) => None,
+            Role::Shm(_) if takes(WRITE) && self.cannot_commit(path, request) => None,
             Role::Shm(_) if takes(WRITE) && is_in_wal_mode(&db) => Some(WriteIntent::Lock),
             Role::Shm(_) if takes(WRITE) => Some(WriteIntent::Write),
             Role::Main if takes(RESERVED) => Some(WriteIntent::Write),

@@ -491,7 +491,9 @@ fn a_file_that_a_migration_closes_after_the_loss_of_its_role_is_taken_back() {
 #[test]
 fn an_undo_ends_with_the_role() {
     let dir = litefs_testkit::fixture!();
-    let mut site = Site::start(dir.path(), 3, USUAL, "v1");
+    // The mount refuses a shell's write lock if it serves the locks.
+    let keys = "durability: gated\nwrite-forwarding: sqlite-immediate";
+    let mut site = Site::start(dir.path(), 3, keys, "v1");
     site.replace(2, "renames-stalls-fails");
     site.until_at("stalls");
     let node = &site.cluster.nodes[2];

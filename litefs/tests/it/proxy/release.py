@@ -91,6 +91,13 @@ def send_mails() -> None:
             log.write("x")
 
 
+def send_report() -> None:
+    """Runs a job that stores a file, and then has an effect outside."""
+    (top / "reports").touch()
+    (mount / "media/report").write_text("report")
+    (top / "mails").touch()
+
+
 def status_of(path: str) -> int:
     if "500" in release or ("needs" in release and (top / "outage").exists()):
         return 500
@@ -155,4 +162,6 @@ else:
     server = http.server.ThreadingHTTPServer(("127.0.0.1", port), Page)
     if "mails" in release:
         threading.Thread(target=send_mails, daemon=True).start()
+    if "reports" in release:
+        threading.Thread(target=send_report, daemon=True).start()
     server.serve_forever()

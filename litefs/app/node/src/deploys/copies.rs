@@ -9,7 +9,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Context, ensure};
+use anyhow::{Context, bail, ensure};
 use litefs_ltx::{Pos, Txid};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -121,7 +121,10 @@ impl Copies {
         let databases =
             (positions.iter()).map(|(name, pos)| (name.to_string(), self.before(name, *pos)));
         // The maintenance of the files may have committed before its pages were kept.
-        ensure!(data::positions(store) == positions, "a database is written");
+        if data::positions(store) != positions {
+            node.hooks.savepoint.clear(&*node.disk)?;
+            bail!("a database is written");
+        }
         self.store(&Index {
             deploy,
             databases: databases.collect(),
@@ -240,19 +243,20 @@ impl Copies {
             self.check_epoch(epoch)?;
             let name = db.name();
             let undone = match crate::restored_files::in_use(&self.api, name) {
-                Some(files) => undo_files(&db, files),
+                Some(files) => undo_files(&db, files, !index.is_repeat),
                 None => (keep_private(&self.api, name, private).map_err(Into::into))
                     .and_then(|()| self.undo_database(&db, epoch, expected)),
             };
             self.api.ports.ledger.end_generation();
-            undone.with_context(|| format!("{name} cannot be written"))?;
+            let partly = || format!("{name} cannot be written, and the others may be back already");
+            undone.with_context(partly)?;
             ensure!(
                 !name.is_files() || store.await_own_files(None),
                 "the files are not in place"
             );
             note_shortcut(&db, epoch);
         }
-        tracing::warn!("the migration is undone; `litefs lost list` on this node has its changes");
+        tracing::warn!("the migration is undone; see `litefs lost list` on this node");
         Ok(())
     }
 
@@ -333,11 +337,14 @@ impl Copies {
     }
 
     /// Ends the savepoint. What an undo has taken back stays.
-    pub(super) fn discard(&self) -> std::io::Result<()> {
+    pub(super) fn discard(&self, is_refused: bool) -> std::io::Result<()> {
         let node = &self.api.ports.node;
         if_found(fs::remove_file(self.path(INDEX)))?;
         *self.index.lock() = None;
-        if_found(fs::remove_dir_all(self.path(COPIES)))?;
+        // After a refused undo, those are all that an operator without a backup has.
+        if !is_refused {
+            if_found(fs::remove_dir_all(self.path(COPIES)))?;
+        }
         node.hooks.savepoint.clear(&*node.disk)
     }
 }
@@ -362,12 +369,12 @@ fn decide(db: &Db, last: Pos) -> anyhow::Result<()> {
 }
 
 /// Takes the files back by ordinary changes, so that each node places them as it does any other.
-fn undo_files(db: &Arc<Db>, files: &Files) -> anyhow::Result<()> {
+fn undo_files(db: &Arc<Db>, files: &Files, keeps: bool) -> anyhow::Result<()> {
     let undo = Undo::plan(db)?;
     if let Some(former) = undo.as_ref().and_then(Undo::former) {
         let mut read = |to: &mut [u8], offset| former.read_at(to, offset);
         Past::read(former.file_len(), &mut read, |past| {
-            litefs_files::undo_files(files, past)
+            litefs_files::undo_files(files, past, keeps)
         })?;
     }
     Ok(())

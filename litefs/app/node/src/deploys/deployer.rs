@@ -23,13 +23,13 @@ use litefs_base::timeouts::{LOAN_TTL, RUNNING_REQUESTS};
 use litefs_base::wait::{HeldRole, Wait};
 use litefs_cluster::handoff::fittest;
 use litefs_config::{Deploy, Resolved};
-use litefs_exec::{Order, Origin, Supervisor};
+use litefs_exec::{LAST_LINES, Order, Origin, Supervisor};
 use litefs_protocol::deploys::plan::{Arrival, Plan, Vacancy};
 use litefs_protocol::deploys::proof::{Proof, Remains};
 use litefs_protocol::deploys::serving::stage;
 use litefs_protocol::deploys::steps::{Done, Facts, Flags, Mode, Progress, Run, Step, next};
 use litefs_rpc::behaviour::PROBE_DB;
-use litefs_rpc::deploys::{DeployStep, Fitness, Open, Outcome, ReleaseState, Releases, Stage};
+use litefs_rpc::deploys::{DeployStep, Fitness, Open, ReleaseState, Releases, Stage};
 
 const ARRIVAL: &str = "arrival";
 /// How often the loop looks at the programs of a trial.
@@ -360,17 +360,13 @@ impl<'a> Deployer<'a> {
         }
         self.turn.done = Done::Nothing;
         self.site.ledger().share();
-        // After a refused undo, the copies are all that an operator without a backup has.
-        let mut since = releases
-            .records
-            .iter()
-            .rev()
-            .take_while(|it| it.outcome != Outcome::Served);
-        if since.all(|it| it.outcome != Outcome::Unfinished) {
-            let copies = self.copies.clone();
-            if let Ok(Err(error)) = spawn_blocking(move || copies.discard()).await {
-                tracing::warn!(%error, "cannot remove the copies in data.dir/deploy");
-            }
+        let mut failures = (releases.records.iter().rev()).take_while(|old| !old.has_served());
+        let (copies, is_refused) = (
+            self.copies.clone(),
+            failures.any(|old| old.has_changed_data()),
+        );
+        if let Ok(Err(error)) = spawn_blocking(move || copies.discard(is_refused)).await {
+            tracing::warn!(%error, "cannot remove the savepoint in data.dir/deploy");
         }
     }
 
@@ -392,7 +388,10 @@ impl<'a> Deployer<'a> {
                 } else {
                     "There was no migration to undo. Deploy a fix or the former release, or restart this node to try again"
                 };
-                tracing::error!(release, "the release has failed: {}. {remedy}", last.why);
+                // A log that is searched or counted must have each line of a program once.
+                let (why, quoted) = last.why.split_once(LAST_LINES).unwrap_or((&last.why, ""));
+                let rest = quoted.rsplit('"').next().unwrap_or_default();
+                tracing::error!(release, "the release has failed: {why}{rest}. {remedy}");
             }
             (Stage::Current, _) => tracing::info!(release, "this node has the current release"),
             (Stage::Deploying, _)
@@ -452,7 +451,12 @@ impl<'a> Deployer<'a> {
                     .await
                     .map(|_| Some((releases.revision, Instant::now())))?
             }
-            Step::Start(mode) => self.start(*mode, launch),
+            Step::Start(mode) => {
+                if *mode != Mode::Plain {
+                    self.vacancy.count_try();
+                }
+                self.start(*mode, launch);
+            }
             Step::Allow(mode) => self.allow(*mode, launch).await?,
             Step::Stop => self.stop().await?,
             Step::TakeRole => {

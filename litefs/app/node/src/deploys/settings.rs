@@ -54,14 +54,14 @@ fn is_passing(name: &OsStr, value: &OsStr) -> bool {
         || ["tcp", "udp", "sctp"].into_iter().any(has_protocol)
 }
 
-/// Returns the sum of a digest for each variable, entry of `exec`, and the check.
+/// Returns the sum of a digest for each variable, each word of `exec`, and the check.
 pub(super) fn sum(config: &Resolved) -> u32 {
     let variables = std::env::vars_os()
         .filter(|(name, value)| !is_passing(name, value))
         .map(|(name, value)| digest([name.as_bytes(), value.as_bytes()]));
-    let entries = config.exec.iter().map(|entry| {
+    let entries = config.exec.iter().flat_map(|entry| {
         let flags = [entry.migrate, entry.if_primary, entry.background].map(u8::from);
-        digest((entry.argv.iter().map(|word| word.as_bytes())).chain([&flags[..]]))
+        (entry.argv.iter()).map(move |word| digest([&flags[..], word.as_bytes()]))
     });
     let check = config.proxy.iter().flat_map(|proxy| &proxy.routing.check);
     let check = check.map(|page| digest([page.to_string().as_bytes()]));

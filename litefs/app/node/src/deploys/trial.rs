@@ -35,10 +35,10 @@ const LISTEN_LOOK: Duration = Duration::from_millis(20);
 /// A longer time between two such looks may have had jobs.
 const PROMPT: Duration = Duration::from_millis(100);
 
-/// How long the write of a server that listens waits for the verdict.
+/// How long a change of a file by a server that listens waits for the verdict.
 const VERDICT_PATIENCE: Duration = Duration::from_secs(5);
 /// A check that takes longer may itself be waiting for that write.
-const SLOW_CHECK: Duration = Duration::from_millis(300);
+const SLOW_CHECK: Duration = Duration::from_secs(1);
 
 /// What happens to a write.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -401,12 +401,16 @@ impl Trial {
         remains == Some(Remains::Migration)
     }
 
-    /// Holds a write that would end the right to undo. Returns whether it may go on.
-    fn await_verdict(&self) -> bool {
+    /// Holds a change of a file that would end the right to undo. Returns whether it may go on.
+    ///
+    /// A lock cannot wait. SQLite holds a mutex of the database meanwhile (`unixShmLock` in
+    /// os_unix.c), so the check would wait too.
+    fn await_verdict(&self, intent: WriteIntent) -> bool {
         // The first test spares a server's own migration a change of the proof at each commit.
         let may_listen = || self.deaf_at.lock().is_none() || self.listens();
         let has_listened = self.is_set_up() && may_listen() && self.has_listened();
-        if !has_listened || self.state.lock().verdict == Progress::Answers || !self.may_undo() {
+        let may_wait = has_listened && intent == WriteIntent::File;
+        if !may_wait || self.state.lock().verdict == Progress::Answers || !self.may_undo() {
             return true;
         }
         let wait = Wait::on([&self.decided]).within(VERDICT_PATIENCE);
@@ -483,8 +487,8 @@ impl WriteGuard for Trial {
                 ROLE_PATIENCE,
             );
         }
-        let has_failed =
-            state.door == Door::Open && !MutexGuard::unlocked(&mut state, || self.await_verdict());
+        let has_failed = state.door == Door::Open
+            && !MutexGuard::unlocked(&mut state, || self.await_verdict(intent));
         if state.door != Door::Open || has_failed {
             self.shut(&mut state);
             drop(state);

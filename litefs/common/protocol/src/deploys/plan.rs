@@ -207,9 +207,9 @@ pub struct Vacancy {
     /// Times by a monotonic clock: the present, and since when no node has the current release.
     now_ms: i64,
     since_ms: Option<i64>,
-    /// When a failed release gets its next try, and how many it has had.
+    /// When a failed release gets its next try, and how many it has had on this node.
     retry_at_ms: Option<i64>,
-    retry_count: u32,
+    try_count: u32,
 }
 
 impl Vacancy {
@@ -255,13 +255,19 @@ impl Vacancy {
         has_lasted && self.best < Some(Fitness::Booting)
     }
 
+    /// Notes that this node starts its programs on trial.
+    pub fn count_try(&mut self) {
+        self.try_count += 1;
+    }
+
     /// Returns whether a failed release is to be tried again now, because nothing serves.
     pub(super) fn take_retry(&mut self, plan: Plan) -> bool {
-        let pause_ms = (RETRY_MS << self.retry_count.min(8)).min(LONGEST_RETRY_MS);
+        // The failure may have been that of another machine alone.
+        let doublings = self.try_count.checked_sub(1);
+        let pause_ms =
+            doublings.map_or(0, |count| (RETRY_MS << count.min(8)).min(LONGEST_RETRY_MS));
         let is_down = plan == Plan::Refuse && self.site == Some(Fitness::Barred);
         self.retry_at_ms = is_down.then(|| self.retry_at_ms.unwrap_or(self.now_ms + pause_ms));
-        let is_due = self.retry_at_ms.take_if(|ms| *ms <= self.now_ms).is_some();
-        self.retry_count += u32::from(is_due);
-        is_due
+        self.retry_at_ms.take_if(|ms| *ms <= self.now_ms).is_some()
     }
 }

@@ -51,7 +51,7 @@ pub fn stage(facts: &Facts<'_>) -> (Stage, Option<&'static str>) {
             (Stage::Failed, Some(why))
         }
         _ if is_trying => DEPLOYS,
-        Plan::Join if is.primary_only && !is.primary && !vacancy.has_site_served() => {
+        Plan::Join if is.primary_only && !vacancy.has_site_served() => {
             let why = "the primary's program has not answered yet";
             (Stage::Current, Some(why))
         }

@@ -56,7 +56,7 @@ pub enum Done {
     /// There is none.
     #[default]
     Nothing,
-    /// [`Step::Prepare`] has copied the data for the deploy with this number, at this time.
+    /// [`Step::Prepare`] has set the savepoint of the deploy with this number, at this time.
     Prepared(u64, Baseline, i64),
     /// [`Step::Share`] has ended. Says whether the release has changed data.
     Shared(bool),
@@ -85,7 +85,7 @@ pub struct Facts<'a> {
     pub run: Option<&'a Run>,
     /// It is reset when the node's turn as the primary ends, and when a deploy ends.
     pub done: &'a Done,
-    /// The number of the deploy whose copies are on its volume.
+    /// The number of the deploy whose savepoint is on its volume.
     pub copies: Option<u64>,
     /// The other facts.
     pub is: Flags,
@@ -129,7 +129,7 @@ pub enum Step {
     Stop,
     /// Ask the primary for its role.
     TakeRole,
-    /// End all loans, copy the databases durably, and keep further commits from the replicas.
+    /// End all loans, set the savepoint, and keep further commits from the replicas.
     Prepare(u64),
     /// Send all commits to the replicas, and wait until a majority has them.
     Share,

@@ -255,14 +255,15 @@ fn a_start_is_an_order_if_the_current_release_has_been_away_ever_since() {
 #[test]
 fn a_failed_release_is_tried_ever_more_seldom_while_nothing_serves() {
     for (site, wanted) in [
-        (Fitness::Barred, &[5, 16, 37, 78, 139][..]),
+        (Fitness::Barred, &[0, 6, 17, 38, 79, 140][..]),
         (Fitness::Former, &[]),
         (Fitness::Booting, &[]),
     ] {
         let mut vacancy = Vacancy::default();
         let is_due = |second: &i64| {
             vacancy.hear(&history("a"), Some(site), second * 1000);
-            vacancy.take_retry(Plan::Refuse)
+            let is_due = vacancy.take_retry(Plan::Refuse);
+            is_due.then(|| vacancy.count_try()).is_some()
         };
         assert_eq!(Vec::from_iter((0..150).filter(is_due)), wanted);
     }

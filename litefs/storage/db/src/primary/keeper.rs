@@ -110,14 +110,13 @@ impl<'a> Keeper<'a> {
         });
     }
 
-    /// Keeps all pages that end after `len` bytes, before the file loses them. Their room in the
-    /// file becomes free, so programs lose none.
+    /// Keeps all pages that end after `len` bytes, before the file loses them.
     pub fn before_cut(&self, len: u64) {
         self.locked(|pages, old| {
             let (size, page_count) = (pages.sums().page_size(), pages.sums().page_count());
             let first = u32::try_from(len / u64::from(size.get())).unwrap_or(u32::MAX);
             let pgnos = (first..page_count).filter_map(|index| Pgno::new(index + 1));
-            pages.keep(&Vec::from_iter(pgnos), old);
+            keep(pages, pgnos.collect(), old);
             pages.sync();
         });
     }

@@ -19,6 +19,12 @@ const RESERVED: Range<usize> = 72..92;
 /// The types of the schema's root page: an interior page or a leaf of a table.
 const TABLE_TYPES: [u8; 2] = [5, 13];
 
+/// Returns whether a first page is not encrypted. SQLCipher may leave only its first bytes plain.
+pub(crate) fn is_plain(first_page: &[u8]) -> bool {
+    first_page[RESERVED].iter().all(|byte| *byte == 0)
+        && TABLE_TYPES.contains(&first_page[DB_HEADER_LEN])
+}
+
 impl Repair<'_> {
     /// Counts the pages whose first byte is inverted. An encrypted database tells nothing.
     ///
@@ -30,9 +36,7 @@ impl Repair<'_> {
             return Ok(0);
         };
         let mut page = view.first_page()?;
-        let is_plain = page[RESERVED].iter().all(|byte| *byte == 0)
-            && TABLE_TYPES.contains(&page[DB_HEADER_LEN]);
-        if !is_plain || view.page_count >= 1 << 31 {
+        if !is_plain(&page) || view.page_count >= 1 << 31 {
             return Ok(0);
         }
         let mut count = 0;

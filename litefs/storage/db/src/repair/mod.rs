@@ -11,6 +11,8 @@ mod check;
 mod inverted;
 mod mend;
 
+pub(crate) use inverted::is_plain;
+
 use parking_lot::RwLock;
 
 use crate::log::Log;

@@ -31,6 +31,7 @@ use crate::log::{Milestone, RecordMeta};
 use crate::old_pages::{OldPages, WalFrames};
 use crate::primary::full_scan::MAX_RANGE_LEN;
 use crate::range::{LtxRange, SnapshotStart, Upstream, Wants, from_log};
+use crate::repair::is_plain;
 use crate::savepoint::Saved;
 use crate::{Content, Db, DbError, IncomingSnapshot, PageChecksums};
 use litefs_base::disk::crash_point;
@@ -59,6 +60,9 @@ pub enum UndoError {
          journal_mode OFF or MEMORY, with synchronous=OFF, or after a power cut"
     )]
     PageLost(Pgno),
+    /// The counters in its first page cannot be changed.
+    #[error("its program encrypts it")]
+    Encrypted,
     /// The disk or the log fails.
     #[error(transparent)]
     Db(#[from] DbError),
@@ -220,7 +224,13 @@ impl Undo {
         let mut sums = former.sums().clone();
         let (page_size, page_count) = (sums.page_size(), sums.page_count());
         let mut pgnos = changed_pages(&inner.checksums, &sums);
-        keep_from_log(db, &mut former, &pgnos);
+        let mut wanted = Vec::from_iter(pgnos.iter().copied().filter(|pgno| former.lacks(*pgno)));
+        if !wanted.is_empty() && former.fault().is_none() {
+            // The log seldom has a free page, and the search for one would read all of it.
+            let free = former.free_leaves(present);
+            wanted.retain(|pgno| !free.contains(pgno));
+            keep_from_log(db, &mut former, &wanted);
+        }
         let lost = |former: &FormerPages, pgno| {
             let fault = former.fault().map(str::to_owned);
             fault.map_or(UndoError::PageLost(pgno), UndoError::NotKept)
@@ -242,6 +252,9 @@ impl Undo {
         let has_first_page = |now: &Vec<u8>| with_counters(&page, counters(now)) == *now;
         if pgnos.is_empty() && page_count == inner.page_count && now.iter().any(has_first_page) {
             return Ok(None);
+        }
+        if !is_plain(&page) {
+            return Err(UndoError::Encrypted);
         }
         let first_page = counted_on(&page, now.as_deref());
         sums.set(Pgno::ONE, page_checksum(Pgno::ONE, &first_page));

@@ -260,6 +260,28 @@ fn no_database_goes_back_if_a_former_page_of_one_is_damaged() {
 }
 
 #[test]
+fn the_first_page_of_an_encrypted_database_is_not_changed() {
+    let dir = litefs_testkit::fixture!();
+    let mut site = start(dir.path(), 1, GATED);
+    let plain = dir.path().join("plain.db");
+    let db = rusqlite::Connection::open(&plain).unwrap();
+    db.execute_batch("create table t(x)").unwrap();
+    // SQLite ignores these bytes, and SQLCipher encrypts them also behind a plain header.
+    let mut bytes = fs::read(plain).unwrap();
+    bytes[72..92].fill(0x5a);
+    fs::write(site.cluster.nodes[0].path("secret.db"), bytes).unwrap();
+    wait_for("the copy", || {
+        site.cluster.nodes[0].pos("secret.db").is_some()
+    });
+    let script = "sql('secret.db', 'insert into t values(1)')";
+    deploy(&mut site, "scripted-fails", script);
+    wait_for("the refusal", || {
+        let releases = site.cluster.nodes[0].ask("GET", "/v1/releases");
+        (releases.unwrap_or_default()).contains("secret.db cannot go back: its program encrypts it")
+    });
+}
+
+#[test]
 fn a_deploy_that_an_older_litefs_has_left_open_is_undone_from_its_whole_copies() {
     let dir = litefs_testkit::fixture!();
     let mut site = start(dir.path(), 1, GATED);

@@ -15,9 +15,11 @@ fn mail_count(site: &Site) -> usize {
 fn until_outcome(site: &Site, i: usize, outcome: &str) {
     wait_for(outcome, || {
         let report = site.cluster.nodes[i].ask("GET", "/v1/releases");
-        let report: serde_json::Value =
-            serde_json::from_str(&report.unwrap_or_default()).unwrap_or_default();
-        report["releases"]["records"][1]["outcome"] == outcome
+        let body = report.as_ref().and_then(|text| text.split_once("\r\n\r\n"));
+        let report = body.and_then(|(_, body)| serde_json::from_str(body).ok());
+        report.is_some_and(|all: serde_json::Value| {
+            all["releases"]["records"][1]["outcome"] == outcome
+        })
     });
 }
 
@@ -31,13 +33,13 @@ fn the_jobs_of_a_failed_server_stay_and_the_old_release_goes_on() {
 }
 
 #[test]
-fn a_job_waits_for_the_verdict_so_that_the_migration_can_be_undone() {
+fn the_file_of_a_job_waits_for_the_verdict_so_that_the_migration_can_be_undone() {
     let dir = litefs_testkit::fixture!();
     let mut site = Site::start(dir.path(), 3, USUAL, "v1");
-    site.replace(2, "renames-mails-500");
+    site.replace(2, "renames-reports-500");
     until_outcome(&site, 2, "failed");
     assert_eq!(site.post(0), "v1 2");
-    assert!(!dir.path().join("mails").exists());
+    assert!(dir.path().join("reports").exists() && !dir.path().join("mails").exists());
 }
 
 #[test]

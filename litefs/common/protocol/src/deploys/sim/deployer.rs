@@ -91,9 +91,9 @@ impl World {
             self.primary() == Some(me),
             self.nodes[me].ledger.releases.clone(),
         );
-        if let Some((step, migrates, (stage, fault))) = self.decide(me) {
+        if let Some((step, migrates, stage, has_fault)) = self.decide(me) {
             let own = &mut self.nodes[me].deployer;
-            own.has_fault = fault.is_some();
+            own.has_fault = has_fault;
             (own.stage, own.holds_role) =
                 (stage, stage == Stage::Deploying || step == Step::TakeRole);
             if self.take(me, &step, migrates, &releases).is_some() {
@@ -223,7 +223,8 @@ impl World {
         copies.filter(|it| it.deploy == (open.record.no, open.record.began_ms))
     }
 
-    fn decide(&self, me: usize) -> Option<(Step, bool, (Stage, Option<&'static str>))> {
+    /// Also says whether a deploy migrates, and whether the node has a fault.
+    fn decide(&self, me: usize) -> Option<(Step, bool, Stage, bool)> {
         let node = &self.nodes[me];
         let (own, releases) = (&node.deployer, &*node.ledger.releases);
         let arrival = node
@@ -277,7 +278,8 @@ impl World {
             step => step,
         };
         let migrates = facts.migrates() || is_on(Mutant::OlderReleaseMigrates);
-        Some((step, migrates, stage(&facts)))
+        let (stage, fault) = stage(&facts);
+        Some((step, migrates, stage, fault.is_some()))
     }
 
     /// Returns `None` if the step has to be repeated.
@@ -298,6 +300,9 @@ impl World {
             Step::Start(mode) => {
                 let node = &mut self.nodes[me];
                 let try_revision = node.volume.arrival.as_ref()?.try_revision;
+                if *mode != Mode::Plain {
+                    node.deployer.vacancy.count_try();
+                }
                 node.deployer.program = Some(Program::new(*mode, try_revision, migrates));
             }
             Step::Allow(mode) => self.allow(me, *mode),
