@@ -60,7 +60,9 @@ fn a_migration_stays_once_its_server_has_run_a_job() {
     std::fs::write(dir.path().join("outage"), "").unwrap();
     site.replace(2, "renames-mails-needs");
     until_outcome(&site, 2, "unfinished");
-    assert!(site.cluster.nodes[2].log().contains("has written too"));
+    wait_for("the reason", || {
+        site.cluster.nodes[2].log().contains("has written too")
+    });
     wait_for("the fault", || site.get(0, "/litefs/health").status == 503);
     std::fs::remove_file(dir.path().join("outage")).unwrap();
     site.until_healthy(2);
