@@ -29,7 +29,7 @@ const SECRET_NAMES: [&str; 7] = [
 const MIN_SECRET_LEN: usize = 6;
 const HIDDEN: &str = "***";
 
-/// What is known of one start of a program.
+/// The evidence from one start of a program.
 #[derive(Debug)]
 pub(super) struct Evidence {
     /// The keeper puts this before each line.

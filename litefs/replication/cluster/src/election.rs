@@ -49,7 +49,7 @@ pub struct Election {
     pub(crate) start: Start,
 }
 
-/// What a node goes through before it is ready.
+/// The steps that a node takes before it is ready.
 pub(crate) struct Start {
     /// A leaf lock.
     admission: Mutex<Admission>,

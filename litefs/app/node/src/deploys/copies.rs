@@ -336,7 +336,7 @@ impl Copies {
         decide(db, end)
     }
 
-    /// Ends the savepoint. What an undo has taken back stays.
+    /// Ends the savepoint. The undone pages stay among the diverged transactions.
     pub(super) fn discard(&self, is_refused: bool) -> std::io::Result<()> {
         let node = &self.api.ports.node;
         if_found(fs::remove_file(self.path(INDEX)))?;

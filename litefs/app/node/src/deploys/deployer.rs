@@ -315,7 +315,7 @@ impl<'a> Deployer<'a> {
         }
     }
 
-    /// Keeps old programs from a newer schema, and all programs from a migration that may be undone.
+    /// Keeps old programs from a newer schema, and others from a migration that may be undone.
     /// A trial does that itself.
     fn guard(&self, releases: &Releases) {
         let (ports, is_open) = (&self.site.api.ports, releases.open.is_some());
@@ -540,7 +540,7 @@ impl<'a> Deployer<'a> {
                 *self.site.api.ports.store.write_guard.write() = None;
                 self.trial.take().inspect(|it| it.end());
                 self.start(mode, launch);
-                // It has passed its trial, and must not pass the role on for lack of a second answer.
+                // It has passed its trial, and keeps the role without a second answer.
                 self.site.ledger().change_own(|own| own.is_booting = false);
             }
             (_, Some(trial)) if opening(trial.clone()).await?? => {

@@ -4,7 +4,7 @@
 //! |---|---|
 //! | `deployer` | the loop: it collects the facts, and takes the next step |
 //! | `trial` | the programs of a release that has not served: their guard, and the verdict |
-//! | `copies` | the data from before a migration, and the undo |
+//! | `copies` | the savepoint before a migration, and the undo |
 //! | `prover` | which commits are the migration |
 //! | `settings` | the digest of the variables and settings |
 //! | `data` | questions about the databases, and waits for a majority |

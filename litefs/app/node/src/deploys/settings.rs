@@ -6,7 +6,7 @@ use std::os::unix::ffi::OsStrExt;
 use litefs_config::Resolved;
 use litefs_rpc::behaviour::digest;
 
-/// A shell, a terminal, or systemd (systemd.exec(5), "Environment Variables") sets these at a start.
+/// A shell, a terminal or systemd (systemd.exec(5)) sets these at each start.
 const OF_A_START: [&str; 16] = [
     "_",
     "COLUMNS",

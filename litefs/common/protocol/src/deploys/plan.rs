@@ -129,7 +129,7 @@ impl Arrival {
         next
     }
 
-    /// Returns it with the order of `litefs deploy`. The end of an open deploy does not settle that.
+    /// Returns it with the order of `litefs deploy`. That outlasts an open deploy.
     #[must_use]
     pub fn commanded(self, all: &Releases, now_ms: i64) -> Arrival {
         let mut next = self.ordered(all, now_ms);
@@ -198,7 +198,7 @@ impl Arrival {
     }
 }
 
-/// What a node has heard, since its start, of the program that serves on the primary.
+/// The primary's reports about its program, since this node's start.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Vacancy {
     /// The last news, and the best so far.

@@ -24,18 +24,18 @@ pub struct State {
 /// The states of all databases that have pages, by their names.
 pub type States = BTreeMap<String, State>;
 
-/// What a failed release has left.
+/// The commits that a failed release has left.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Remains {
     /// Only its migration, which is undone.
     Migration,
-    /// Commits of the server or of others, and no sign of a migration. They stay, and the current release goes on.
+    /// Commits without a sign of a migration. They stay, and the current release goes on.
     Others,
     /// Both. They stay, and no earlier release suits them.
     Both,
 }
 
-/// What is known of the commits of an open deploy.
+/// The evidence of which commits in an open deploy are its migration.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Proof {
@@ -87,7 +87,7 @@ impl Proof {
         }
     }
 
-    /// Notes that the server has begun to listen a moment ago. A server that migrates by itself does
+    /// Notes that the server has just begun to listen. A server that migrates by itself does
     /// so until just before that.
     pub fn note_listening(&mut self, now: States) {
         if !has_schemas(&now, &self.at_server) {

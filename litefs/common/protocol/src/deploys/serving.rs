@@ -148,7 +148,7 @@ impl Fitness {
         }
     }
 
-    /// Returns what a primary of this fitness tells its replicas, if it keeps the role. `best` is the
+    /// Returns the report of a primary of this fitness that keeps the role. `best` is the
     /// fittest other node.
     #[must_use]
     pub fn of_site(self, best: Option<Fitness>) -> Fitness {

@@ -75,7 +75,7 @@ pub struct Facts<'a> {
     pub arrival: &'a Arrival,
     /// The result of [`Arrival::plan`].
     pub plan: Plan,
-    /// What it has heard of the primary's program.
+    /// The primary's reports about its program.
     pub vacancy: &'a Vacancy,
     /// Its host name.
     pub node: &'a str,
@@ -133,7 +133,7 @@ pub enum Step {
     Prepare(u64),
     /// Send all commits to the replicas, and wait until a majority has them.
     Share,
-    /// Look for a migration of the open deploy. If there is none, wait until a majority has accepted
+    /// Look for the open deploy's migration. Without one, wait until a majority has accepted
     /// this epoch, so that no takeover can bring it back, and has the commits of other writers.
     Inspect,
     /// Take the migration back unless anything else has committed since, and share the result.

@@ -322,7 +322,7 @@ fn the_arrival_of_version_0_5_orders_only_a_release_that_has_never_served() {
 
 /// Returns what remains after events. `s` is a commit that changes the schema, `d` one that changes
 /// data, and `n` one that changes nothing. The server starts at `|`, is seen without its port at
-/// `.`, and with it at `L`. At `x` another process opens the database, and at `f` it changes a file.
+/// `.`, and with it at `L`. Another process opens the database at `x`, and a file at `f`.
 fn remains(events: &str) -> Remains {
     let mut now = State {
         schema: Some(0),

@@ -1,4 +1,4 @@
-//! What an operator deploys runs, and no node is ready unless a release serves.
+//! Each deployed release runs, and no node is ready unless a release serves.
 
 use super::*;
 
