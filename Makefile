@@ -13,8 +13,8 @@ make jepsen SUITE=name  a suite of chaos runs: $(SUITES)
                         SQLITE=newest gives their programs that release of SQLite
 make e2e PART=name      a check with real programs:
                         $(PARTS)
-make bench [BENCH=...]  the tables of docs/reference/benchmarks.md, or some: BENCH='peers -n 1'
-                        BENCH='all --write' PROFILE=shipped writes the figures into that page
+make bench              measures all tables of docs/reference/benchmarks.md, and writes that page
+                        BENCH='peers -n 1' only prints one part of scripts/bench
 make fuzz               every parser under libFuzzer, for FUZZ_SECONDS
 make audit              licences, sources and advisories of dependencies; needs the network
 make dist [TRAINED=1]   the binary, a deb, an rpm and a container image in target/dist;
@@ -237,13 +237,14 @@ e2e-openapi e2e-traces: setup $(MONITORING)
 
 # Benchmarks. Only `all` and `peers` need the other systems.
 
-BENCH := all --floor
+BENCH := all --write
 HAS_PEERS = $(filter all peers,$(BENCH))
 IS_SHIPPED = $(filter shipped,$(PROFILE))
 bench: PACKAGES += nginx-light wrk linux-perf iproute2 e2fsprogs $(if $(HAS_PEERS),libdqlite-dev pkg-config)
+bench: PACKAGES += $(if $(filter all site,$(BENCH)),podman runc netavark binutils)
 bench: TRAINED := 1
 bench: PACKAGES += $(if $(IS_SHIPPED),binutils buildah rpm)
-bench: setup $(LITESTREAM) $(APPS)/python $(if $(IS_SHIPPED),dist)
+bench: setup $(LITESTREAM) $(STORES) $(APPS)/python $(if $(IS_SHIPPED),dist)
 	$(BUILD) -p litefs-wan $(if $(IS_SHIPPED),,-p litefs)
 	$(if $(IS_SHIPPED),ln -f $(BIN)/wan $(dir $(SHIPPED)))
 	$(if $(HAS_PEERS),cargo build --release --locked --manifest-path benches/hiqlite/Cargo.toml --target-dir target/hiqlite)

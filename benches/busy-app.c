@@ -63,7 +63,7 @@ static int respond(int fd) {
     watch(EPOLL_CTL_MOD, fd, EPOLLOUT);
   } else if (!strncmp(text, "POST /", 6)) {
     for (int count = atoi(text + 6); count > 0 && is_good; count--)
-      is_good = run(&insert, "INSERT INTO notes(body) VALUES (zeroblob(100))");
+      is_good = run(&insert, "INSERT INTO notes(body) VALUES (randomblob(100))");
   } else {
     is_good = run(&select, "SELECT max(id) FROM notes");
   }

@@ -9,5 +9,6 @@
 | `proxy`, `tls`, `changes`, `slow_failover` | one command each: see benches/README.md |
 | `directories`, `systems` | the contenders of `speed` and `requests`; those of `peers` |
 | `sites`, `outages` | for `regions`: nodes far apart, and their faults |
+| `clients` | nodes with benches/busy-app.c, and their HTTP clients |
 | `sqlbench` | runs one workload of benches/sqlbench.c |
 """

@@ -1,10 +1,11 @@
-"""Runs the benchmarks of `litefs bench`, and prints their figures as tables."""
+"""Runs the benchmarks that `litefs bench` and the checks have, and prints them as tables."""
 
 import re
 import subprocess
 
 from litefs_tools.harness import report
 from litefs_tools.harness.errors import Failure
+from litefs_tools.harness.paths import TOP
 from litefs_tools.harness.processes import disk
 from litefs_tools.harness.report import number
 
@@ -46,3 +47,9 @@ def start(options: Options) -> None:
     labels = ["the first response, from the primary's program", "the first from its own program"]
     printed = bench(options, "start", "--starts", options.rounds)
     print_times("From the start of an empty node until", labels, printed)
+
+
+def site(options: Options) -> None:
+    """That check has a process of its own, because it enters a mount namespace."""
+    command = [str(TOP / "scripts/check-deploys"), str(options.litefs), "--figures"]
+    subprocess.run(command, check=True)

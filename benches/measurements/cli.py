@@ -53,6 +53,7 @@ PARTS = {
     "regions": regions.run,
     "gated": gated.run,
     "deploys": deploys.run,
+    "site": built_in.site,
     "voters": voters.run,
     "sleep": sleep.run,
     "visitors": visitors.run,

@@ -25,11 +25,9 @@ from litefs_tools.harness.report import number
 from litefs_tools.harness.waiting import LONG_PATIENCE, SHORT_PAUSE, wait_for
 
 from . import directories
-from .gated import PRIMARY, SCHEMA, WRITE, Clients, Site, busy_app, command, together
+from .clients import CHOSEN, PRIMARY, SCHEMA, WRITE, Clients, Site, busy_app, command, together
 from .options import Options
 
-# What `litefs init` chooses. `sqlite` would mean another kind of forwarding to 0.4.
-CHOSEN: Settings = {"durability": "gated", "write-forwarding": "sqlite-blocking"}
 PACES = [10, 100]
 CROWDS = [1, 8, 64]
 # The first requests of a node also show it what its program has open.

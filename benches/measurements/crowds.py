@@ -15,8 +15,8 @@ from litefs_tools.harness.report import number
 from litefs_tools.harness.waiting import LONG_PATIENCE, SHORT_PAUSE, wait_for
 
 from .capped import MEMORY_MB, ROWS, anonymous_mb, peak_mb
+from .clients import LARGE, PRIMARY, READ, WRITE, Clients, Site, together
 from .cpu import WARM_COUNT, WARM_SECONDS, ask_at_pace, connect, shares, site_of
-from .gated import LARGE, PRIMARY, READ, WRITE, Clients, Site, together
 from .options import Options
 
 PACE = 500

@@ -21,8 +21,9 @@ from litefs_tools.harness.errors import Failure
 
 from . import outages
 from .options import Options
-from .regions import NOTES, spread
+from .regions import spread
 from .sites import Layout, Response, Site, running
+from .voters import PROGRAM
 
 REGIONS = ["iad", "fra", "sin"]
 # Each region has so many addresses, which its machines use in turn.
@@ -147,7 +148,8 @@ def run(options: Options) -> None:
         (f"{BLUE_GREEN_COUNT} blue-green deploys", [REGIONS] * BLUE_GREEN_COUNT),
         (f"then {ROLLING_COUNT} rolling replacements", rolling),
     ]
-    with running(options, Layout("deploys", REGIONS, spares=spares), NOTES) as site:
+    layout = Layout("deploys", REGIONS, spares=spares, is_near=True)
+    with running(options, layout, PROGRAM) as site:
         platform = Platform(site)
         for title, steps in plan:
             try:

@@ -7,14 +7,14 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from litefs_tools.harness.errors import Failure
-from litefs_tools.harness.nodes import WITHOUT_PASSTHROUGH, Cluster
+from litefs_tools.harness.nodes import WITHOUT_PASSTHROUGH, Cluster, Settings
 from litefs_tools.harness.processes import Process, scratch, unmount
 from litefs_tools.harness.programs import compiled
 from litefs_tools.harness.waiting import LONG_PATIENCE, SHORT_PAUSE, wait_for
 
 # What `--floor` adds: `floor-` and the arguments of benches/fuse_floor.c.
 FLOORS = ["floor-passthrough", "floor-writeback"]
-MODES = {
+MODES: dict[str, Settings] = {
     "off": WITHOUT_PASSTHROUGH,
     "forwarding": {"write-forwarding": "sqlite-immediate"},
     "preload": {"write-forwarding": "sqlite-preload"},
@@ -75,7 +75,10 @@ def opened(
 
 def primary(cluster: Cluster, name: str, has_replica: bool) -> Directory:
     has_passthrough = "passthrough=true" in cluster.primary.process.log.read_text()
-    title = f"{name} ({'with' if has_passthrough else 'no'} passthrough)"
+    program, _, mode = name.partition("-")
+    kind = MODES.get(mode, {}).get("write-forwarding")
+    title = ("other, " if program == "other" else "") + (f"`{kind}`" if kind else "no forwarding")
+    title += "" if has_passthrough else ", no passthrough"
     words = (str(cluster.litefs), "run", "--url", cluster.primary.url, "--")
     runner = words if name.endswith("-preload") else ()
     if not has_replica:

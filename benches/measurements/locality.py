@@ -17,8 +17,9 @@ from litefs_tools.harness.paths import BENCHES
 from litefs_tools.harness.processes import scratch, stop
 
 from .options import Options
-from .regions import NOTES, THREE, good
+from .regions import good
 from .sites import Site, running
+from .voters import PROGRAM, WORLD
 
 DAY_COUNT, REQUEST_COUNT = 3, 300
 # So many visits end with a POST.
@@ -27,7 +28,6 @@ POST_SHARE = 0.1
 PAUSE = 0.15
 # Seconds without visitors before a deploy. Nodes store what they have learned every three.
 NIGHT = 7
-CLUSTER_COUNT = 5  # at once
 
 WORDS = ["".join(word) for word in itertools.product("bdklmnrst", "aeiou", "lnrs", "aio")]
 random.Random(0).shuffle(WORDS)
@@ -75,7 +75,7 @@ KINDS = {
 
 def visits(kind: Kind, day: int) -> Iterator[tuple[str, list[str], bool]]:
     """Yields the region and the pages of each visit, and whether it ends with a POST."""
-    dice, left = random.Random(day), dict.fromkeys(THREE.voters, REQUEST_COUNT)
+    dice, left = random.Random(day), dict.fromkeys(WORLD.voters, REQUEST_COUNT)
     while regions := [region for region, count in left.items() if count > 0]:
         region, prefix = dice.choice(regions), popular(dice, kind.prefixes)
         pages = [prefix + kind.page(dice) for _ in range(dice.randint(1, 9))]
@@ -86,7 +86,7 @@ def visits(kind: Kind, day: int) -> Iterator[tuple[str, list[str], bool]]:
         yield region, pages, posts
 
 
-def pass_day(site: Site, kind: Kind, day: int) -> str:
+def pass_day(site: Site, kind: Kind, day: int) -> list[str]:
     """Returns the share of far views without a trip: of all, and of those after a visit's first."""
     views: list[tuple[int, bool]] = []
     for visit_no, (region, pages, posts) in enumerate(visits(kind, day)):
@@ -103,23 +103,22 @@ def pass_day(site: Site, kind: Kind, day: int) -> str:
             time.sleep(PAUSE)
             good(site.ask(region, "/comments", b"text"))
     shares = [[is_local for index, is_local in views if index >= first] for first in (0, 1)]
-    return "; ".join(f"{100 * sum(share) / len(share):.0f}" for share in shares)
+    return [f"{100 * sum(share) / len(share):.0f}" for share in shares]
 
 
-def measure(options: Options, kind: Kind, has_deploys: bool) -> str:
+def measure(options: Options, kind: Kind) -> list[str]:
     with scratch() as top:
         (release := top / "release").write_text("0")
         deploy = {"check": "/up", "sources": [str(release)]}
         program = replace(
-            NOTES,
+            PROGRAM,
             command=[sys.executable, BENCHES / "small_site.py", "{db}", "{port}", "{node}"],
-            durability="gated",
-            more={"write-forwarding": "sqlite", "deploy": deploy},
+            more={**PROGRAM.more, "deploy": deploy},
         )
-        with running(options, THREE, program) as site:
-            shares = ""
+        with running(options, WORLD, program) as site:
+            shares: list[str] = []
             for day in range(DAY_COUNT):
-                if day and has_deploys:
+                if day:
                     time.sleep(NIGHT)
                     release.write_text(str(day))
                     replace_nodes(site)
@@ -142,14 +141,9 @@ def replace_nodes(site: Site) -> None:
 
 
 def run(options: Options) -> None:
-    columns = {"a deploy each day": (options, True), "no deploys": (options, False)}
-    if options.other:
-        columns["the other version, with deploys"] = (replace(options, litefs=options.other), True)
-    with ThreadPoolExecutor(CLUSTER_COUNT) as pool:
-        rows = {
-            name: [pool.submit(measure, chosen, kind, flag) for chosen, flag in columns.values()]
-            for name, kind in KINDS.items()
-        }
-        report.table("Far views without a trip", "% on day 3: all; after a visit's first", *columns)
-        for name, cells in rows.items():
-            report.row(name, *(cell.result() for cell in cells))
+    """Each day ends with a deploy."""
+    with ThreadPoolExecutor(len(KINDS)) as pool:
+        rows = {name: pool.submit(measure, options, kind) for name, kind in KINDS.items()}
+        report.table("Far views without a trip", "site", "all views, %", "after a visit's first, %")
+        for name, shares in rows.items():
+            report.row(name, *shares.result())

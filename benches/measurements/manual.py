@@ -20,7 +20,7 @@ from litefs_tools.harness.errors import Failure
 from litefs_tools.harness.paths import TOP
 from litefs_tools.harness.programs import output
 
-PAGES = ["docs/reference/benchmarks.md", "docs/internals/performance.md"]
+PAGE = TOP / "docs/reference/benchmarks.md"
 CAPTION = re.compile(r"`scripts/bench ([^`]+)` \([^)]*\):")
 
 
@@ -85,9 +85,9 @@ def measure(words: str, litefs: Path, is_trained: bool) -> tuple[str, list[Figur
     return conditions, figures(done.stdout)
 
 
-def fill(page: Path, litefs: Path, parts: Sequence[str], is_trained: bool) -> None:
+def run(litefs: Path, parts: Sequence[str], is_trained: bool) -> None:
     """Runs the captions of these parts. The page is saved after each."""
-    lines = page.read_text().splitlines()
+    lines = PAGE.read_text().splitlines()
     ends = [no for no, line in enumerate(lines) if line.startswith("#") or CAPTION.fullmatch(line)]
     for start, end in zip(ends, [*ends[1:], len(lines)], strict=True):
         caption = CAPTION.fullmatch(lines[start])
@@ -97,12 +97,7 @@ def fill(page: Path, litefs: Path, parts: Sequence[str], is_trained: bool) -> No
             conditions, measured = measure(caption[1], litefs, is_trained)
             lines[start:end] = filled(lines[start:end], measured)
         except Failure as failure:
-            report.failed(f"{page.name}:{start + 1}", failure)
+            report.failed(f"{PAGE.name}:{start + 1}", failure)
             continue
         lines[start] = f"`scripts/bench {caption[1]}` ({conditions}):"
-        page.write_text("\n".join(lines) + "\n")
-
-
-def run(litefs: Path, parts: Sequence[str], is_trained: bool) -> None:
-    for page in PAGES:
-        fill(TOP / page, litefs, parts, is_trained)
+        PAGE.write_text("\n".join(lines) + "\n")

@@ -10,7 +10,7 @@ from . import directories, sqlbench, systems
 
 TABLES = ["speed", "account", "peers", "failover", "start", "growth", "small", "capped", "volume"]
 TABLES += ["hour", "requests", "regions", "gated", "deploys", "backups", "cost", "files", "cpu"]
-TABLES += ["voters", "sleep", "visitors", "locality", "watching", "forwarding"]
+TABLES += ["site", "voters", "sleep", "visitors", "locality", "watching", "forwarding"]
 # The rows of `regions`, and the layouts in which each is measured.
 ROWS = {
     "kill": ["three", "six"],
@@ -28,8 +28,10 @@ FILE_ROWS = ["reads", "many", "large", "far"]
 CPU_ROWS = ["writes", "sixteenth", "sizes", "proxy", "tenants", "stalled", "sockets"]
 LINKS = ["clean", "lossy", "narrow"]
 OWN_ROWS = {"backups": BACKUP_ROWS, "files": FILE_ROWS, "cpu": CPU_ROWS, "visitors": LINKS}
+OWN_ROWS["gated"] = ["far", "loopback"]
 USAGE = """\
-Prints the tables of docs/reference/benchmarks.md. `make bench` builds and installs what they need.
+Prints tables of figures. `make bench` builds and installs what they need, and runs `all --write`:
+that measures the tables of docs/reference/benchmarks.md, and no others.
 
 parts (default: speed):
   speed         SQLite in a mount, as a ratio to a plain directory
@@ -45,7 +47,8 @@ parts (default: speed):
   requests      FUSE requests for each operation; this also runs in scripts/vm
   regions       failover, round trips and bytes with real distances between the nodes; needs root
   gated         many writers through the proxy, with async, gated and quorum; needs root
-  voters        writes, a kill and a cut with the layout of `litefs init`; needs root
+  site          a Django site in three containers, with the files of `litefs init`; needs root
+  voters        writes, kills and cuts with the settings of `litefs init`; needs root
   sleep         the first write after a sleep; needs root
   visitors      how long far visitors wait, also on lossy and narrow links; needs root
   locality      the far views of small sites that need no trip to the primary; needs root
@@ -79,6 +82,8 @@ rows of files:
   {", ".join(FILE_ROWS)}
 rows of visitors:
   {", ".join(LINKS)}; each request is made ten times in a round
+rows of gated:
+  {", ".join(OWN_ROWS["gated"])}
 rows of cpu:
   {", ".join(CPU_ROWS)}"""
 
@@ -148,12 +153,12 @@ def parser() -> argparse.ArgumentParser:
     add("-c", type=words, default=[], metavar="CONTENDER,...", help="only these; see below")
     add("--litefs", type=Path, default=TARGET / "measure/litefs", metavar="PROGRAM")
     add("--other", type=Path, metavar="PROGRAM", help="adds another version: scripts/other-version")
-    add("--write", action="store_true", help="fills the captioned tables of the manual")
+    add("--write", action="store_true", help="fills the tables of benchmarks.md")
     add("--trained", action="store_true", help="has --write say that the binary is trained")
     add("--floor", action="store_true", help="adds the least that a FUSE daemon can do")
     add("--awake", action="store_true", help="keeps idle cores from sleeping; steadier figures")
     add("--replica", action="store_true", help="speed: each primary has a replica; adds the lag")
-    add("--loads", type=loads, default="1x1,1x8,100x1", help="peers: ROWSxCONNECTIONS,...")
+    add("--loads", type=loads, default="1x1,1x8,1x64", help="peers: ROWSxCONNECTIONS,...")
     add("--sizes", type=steps, default="10,100,1000,10000", help="growth, capped: MB,...; or 0")
     add("--databases", type=steps, default="1,10,100,1000", help="growth, small: COUNT,...; or 0")
     add("--replicas", type=steps, default="1,2,5,10,20", help="growth: COUNT,...; 0 for none")
@@ -208,7 +213,7 @@ def parse() -> Options:
         replica_counts=args.replicas,
         restore_mib=args.restore_size,
         counted_seconds=args.seconds,
-        rows=args.rows or [*ROWS, *BACKUP_ROWS, *FILE_ROWS, *CPU_ROWS, *LINKS],
+        rows=args.rows or [*ROWS, *(row for rows in OWN_ROWS.values() for row in rows)],
         file_mib=args.file_size,
         ttl=args.ttl,
         logs=args.logs,

@@ -31,7 +31,7 @@ def run(options: Options) -> None:
                 report.failed(name, failure)
     versions = sorted({version(name) for name in results} - {""})
     headings = [heading(load) for load in options.loads]
-    report.table("Commits a second", "", "when `COMMIT` returns, the data is", *headings)
+    report.table("Commits a second", "", "when the client hears of it, the data is", *headings)
     for name in options.systems:
         cells = (rate(results[name][load], options.rounds) for load in options.loads)
         report.row(SYSTEMS[name].title, SYSTEMS[name].promise, *cells)

@@ -14,7 +14,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
-from litefs_tools.harness.distance import Distance, Network
+from litefs_tools.harness.distance import Distance, Network, region_of
 from litefs_tools.harness.errors import Failure
 from litefs_tools.harness.nodes import Node
 from litefs_tools.harness.paths import TARGET
@@ -91,7 +91,7 @@ class Site:
         lease["candidate"] = region not in self.layout.followers
         lease |= {"ttl": self.options.ttl} if self.options.ttl else {}
         if self.layout.is_near:
-            lease |= {"layout": "near", "region": region, "home": self.home}
+            lease |= {"layout": "near", "region": region_of(region), "home": self.home}
         values = {"db": self.mount(region) / "app.db", "port": PROGRAM, "node": region}
         line = shlex.join(str(word).format(**values) for word in self.program.command)
         proxy = {"addr": f":{PROXY}", "target": f"127.0.0.1:{PROGRAM}", "db": "app.db"}

@@ -11,8 +11,8 @@ from litefs_tools.harness.errors import Failure
 from litefs_tools.harness.machines import Machine
 from litefs_tools.harness.report import number
 
+from .clients import PRIMARY, READ, REPLICA, WRITE, Clients, together
 from .cpu import REST_SECONDS, SIXTEENTH, Site, ask_at_pace, connect, shares, site_of
-from .gated import PRIMARY, READ, REPLICA, WRITE, Clients, together
 from .options import Options
 
 # Three nodes with greater shares would not fit on two cores beside their clients.
@@ -52,6 +52,7 @@ def figures(litefs: Path, parts: int, seconds: int) -> dict[str, float]:
             "writes a second, 1 client": rate(site, seconds, Clients(PRIMARY, WRITE)),
             "writes a second, 64 clients": rate(site, seconds, Clients(PRIMARY, WRITE, 64)),
         }
+        found["the primary's memory after that, MB"] = site.primary.process.memory_mb("RssAnon")
         if site.lost_role_count:
             raise Failure("the primary has lost its role")
         return found

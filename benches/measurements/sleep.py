@@ -12,11 +12,10 @@ from litefs_tools.harness.processes import stop
 from .options import Options
 from .regions import good, spread
 from .sites import Layout, Site, running
-from .voters import PROGRAM
+from .voters import PROGRAM, WORLD
 
 WAKE = 9000
 ALONE = Layout("alone", ["iad"], is_near=True)
-WORLD = Layout("world", ["iad", "fra", "sin"], is_near=True)
 NEAR = Layout("near", ["iad", "ord", "yyz"], is_near=True)
 FAR = Layout("far", ["iad", "ord", "yyz", "sin"], is_near=True)
 

@@ -16,9 +16,9 @@ from litefs_tools.harness.programs import output
 from litefs_tools.harness.report import number
 
 from .capped import MEMORY_MB, anonymous_mb, peak_mb
+from .clients import PRIMARY, Site
 from .cpu import CHOSEN, connect
 from .crowds import allow_many_files
-from .gated import PRIMARY, Site
 from .options import Options
 
 PATIENCE = 30  # seconds

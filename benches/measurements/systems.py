@@ -13,16 +13,22 @@ from functools import partial
 from pathlib import Path
 from typing import NamedTuple
 
+from litefs_tools.harness.errors import Failure
 from litefs_tools.harness.nodes import WITHOUT_PASSTHROUGH, Cluster, Settings
 from litefs_tools.harness.paths import BENCHES, LITESTREAM
 from litefs_tools.harness.processes import Process, free_ports, scratch
 from litefs_tools.harness.programs import HIQLITE, compiled, need, output
 
 from . import sqlbench
+from .clients import CHOSEN, PRIMARY, WRITE, Clients, Site, busy_app, together
 from .directories import floor
 from .sqlbench import Result
 
 NODE_COUNT = 3
+# sqlbench's table, under the names of busy-app.c.
+INDEXED_NOTES = """PRAGMA journal_mode = WAL;
+CREATE TABLE notes(id INTEGER PRIMARY KEY, k INT DEFAULT (abs(random()) % 100000), body BLOB);
+CREATE INDEX notes_by_k ON notes(k)"""
 
 
 class Load(NamedTuple):
@@ -62,6 +68,24 @@ def litefs(durability: str, settings: Settings, program: Path, top: Path) -> Ite
             for node in cluster.nodes:
                 node.catch_up(cluster.primary, dbs[-1])
             return result
+
+        yield commit
+
+
+@contextmanager
+def gated(program: Path, top: Path) -> Iterator[Commit]:
+    """The gate holds responses, so each connection is an HTTP client of the primary's proxy."""
+    with Site(program, top, NODE_COUNT, CHOSEN, own=busy_app) as site:
+        site.create_tables(INDEXED_NOTES)
+
+        def commit(load: Load, seconds: float) -> Result:
+            if load.rows != 1:
+                raise Failure("busy-app commits only single rows")
+            clients = together(site.load_target(seconds), Clients(PRIMARY, WRITE, load.connections))
+            if clients.errors:
+                raise Failure(f"{clients.errors} writes have failed")
+            site.catch_up()
+            return Result(clients.rate, 1000 * clients.ms(0.5), 1000 * clients.ms(0.99))
 
         yield commit
 
@@ -148,10 +172,11 @@ def with_and_without_passthrough(durability: str, promise: str) -> dict[str, Sys
     }
 
 
-# The sources of the promises are in docs/reference/benchmarks.md.
+# The sources of the promises are in docs/internals/performance.md.
 UNSYNCED = "in one node's page cache"
 MAJORITY = "**on the disks of a majority**"
 SYSTEMS = {
+    "gated": System("litefs, `gated`, through the proxy", MAJORITY, gated),
     "sqlite-normal": System("SQLite, `synchronous=NORMAL`", UNSYNCED, partial(sqlite, "normal")),
     "sqlite-full": System("SQLite, `synchronous=FULL`", "on one disk", partial(sqlite, "full")),
     "litestream": System("SQLite and Litestream", f"{UNSYNCED}; copied each second", litestream),

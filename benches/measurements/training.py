@@ -16,8 +16,8 @@ from litefs_tools.harness.processes import scratch
 from litefs_tools.harness.programs import output
 
 from .backup_nodes import command as backup
+from .clients import LARGE, PRIMARY, READ, REPLICA, WRITE, Clients, Site, together
 from .cpu import CHOSEN, ask_at_pace, connect, site_of
-from .gated import LARGE, PRIMARY, READ, REPLICA, WRITE, Clients, Site, together
 from .options import Options
 
 # A browser's headers behind a balancer.

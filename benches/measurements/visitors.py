@@ -16,8 +16,9 @@ from litefs_tools.harness import report
 from litefs_tools.harness.errors import Failure
 
 from .options import Options
-from .regions import NOTES, THREE, good
+from .regions import good
 from .sites import Program, Site, running
+from .voters import PROGRAM, WORLD
 
 # The title of each kind of link, and its keys for `wan`.
 LINKS = {
@@ -26,8 +27,8 @@ LINKS = {
     "narrow": ("20 Mbit/s, beside uploads of 20 MB", "mbit=20"),
 }
 KEYS = {"memory": "64MiB", "files": {"paths": ["uploads/**"]}}
-EVERYWHERE = replace(NOTES, durability="gated", more={**KEYS, "write-forwarding": "sqlite"})
-ON_PRIMARY = replace(NOTES, durability="gated", more=KEYS, is_primary_only=True)
+EVERYWHERE = replace(PROGRAM, more={**KEYS, **PROGRAM.more})
+ON_PRIMARY = replace(PROGRAM, more=KEYS, proxy={"cache": True}, is_primary_only=True)
 # Seconds before each visit, in which Linux would shrink the window of a connection.
 QUIET = 1.5
 
@@ -98,7 +99,7 @@ def measure(
 ) -> dict[str, list[float]]:
     """Returns the seconds of each visit. Fails if a request does, or if the role moves."""
     times = defaultdict(list)
-    with running(options, THREE, program) as site:
+    with running(options, WORLD, program) as site:
         (site.mount(site.home) / "uploads").mkdir(exist_ok=True)
         epoch = site.api(site.home, "/v1/cluster")["epoch"]
         with links(site, kind):
@@ -117,21 +118,14 @@ def cell(seconds: list[float] | None) -> str:
     return f"{1000 * median(seconds):,.0f}; {1000 * slow:,.0f}"
 
 
-def table(title: str, options: Options, on_primary: Program) -> None:
+def run(options: Options) -> None:
     found: dict[str, dict[str, list[float]]] = {it: {} for it in LINKS if it in options.rows}
     for kind, times in found.items():
-        for program, visits in (EVERYWHERE, WRITES), (on_primary, READS):
+        for program, visits in (EVERYWHERE, WRITES), (ON_PRIMARY, READS):
             try:
                 times.update(measure(options, kind, program, visits))
             except Failure as failure:
-                report.failed(f"{title}, {kind}", failure)
-    report.table(title, "ms: median; 99 %", *(LINKS[kind][0] for kind in found))
+                report.failed(kind, failure)
+    report.table("Far visitors", "ms: median; 99 %", *(LINKS[kind][0] for kind in found))
     for name in WRITES | READS:
         report.row(name, *(cell(times.get(name)) for times in found.values()))
-
-
-def run(options: Options) -> None:
-    table("Far visitors", options, replace(ON_PRIMARY, proxy={"cache": True}))
-    if options.other:
-        other = replace(options, litefs=options.other)
-        table("The other version, without `proxy.cache`", other, ON_PRIMARY)

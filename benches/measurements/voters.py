@@ -1,7 +1,8 @@
-"""The layout that `litefs init` writes: all nodes are candidates, and three near ones vote."""
+"""Writes and outages with the settings of `litefs init`, under which three near nodes vote."""
 
 import time
-from collections import Counter
+from collections import Counter, defaultdict
+from collections.abc import Iterator
 from dataclasses import replace
 from statistics import median
 
@@ -10,13 +11,13 @@ from litefs_tools.harness import report
 from . import outages
 from .options import Options
 from .outages import Outage
-from .regions import NOTES, beside, errors_of, good, spread
+from .regions import NOTES, USERS, errors_of, good, spread
 from .sites import Layout, Site, running
 
-PROGRAM = replace(NOTES, durability="gated", more={"write-forwarding": "sqlite"})
+# What `litefs init` chooses for a Python program.
+PROGRAM = replace(NOTES, durability="gated", more={"write-forwarding": "sqlite-preload"})
 # The first three of each are to vote.
-LONDON = Layout("london", ["lhr", "fra", "iad", "ord", "yyz"], is_near=True)
-WORLD = Layout("world", ["iad", "ord", "lhr", "fra", "sin", "syd"], is_near=True)
+WORLD = Layout("world", ["iad", "fra", "sin"], is_near=True)
 NEIGHBOURS = Layout("neighbours", ["iad", "ord", "yyz", "fra", "sin", "syd"], is_near=True)
 # A successor keeps the lease of the former primary for so many seconds.
 INHERITED = 15
@@ -34,15 +35,9 @@ def settle(site: Site) -> None:
     site.distance.voters = sorted(voters(site))
 
 
-def write(site: Site, user: str) -> None:
-    posts = [good(site.ask(user, "/notes", b"note")) for _ in range(7 * site.options.rounds)]
-    took = beside(median(post.seconds for post in posts), site.distance.write(user, site.home))
-    report.row(", ".join(site.regions), f"a write from {user}", f"{took} ms", "none")
-
-
-def kill(site: Site) -> Outage:
+def failover(site: Site, is_cut: bool) -> Outage:
     settle(site)
-    return outages.failover(site, is_cut=False)
+    return outages.failover(site, is_cut)
 
 
 def cut_voter(site: Site) -> Outage:
@@ -59,16 +54,29 @@ def cut_voter(site: Site) -> Outage:
     return Outage(seconds, 0, Counter(outages.name(it) for it in responses if it.status != 200))
 
 
+def figures(site: Site) -> Iterator[tuple[str, str]]:
+    rounds = range(site.options.rounds)
+    settle(site)
+    for user in USERS:
+        posts = [good(site.ask(user, "/notes", b"note")) for _ in range(7 * len(rounds))]
+        yield f"a write from {user}", f"{1000 * median(it.seconds for it in posts):.0f} ms"
+    for fault, is_cut in ("kill", False), ("cut", True):
+        measured = [failover(site, is_cut) for _ in rounds]
+        yield f"write pause after a {fault}", spread([it.seconds for it in measured])
+        yield f"failed writes in all {fault}s", errors_of(measured)
+    if site.layout is NEIGHBOURS:
+        measured = [cut_voter(site) for _ in rounds]
+        yield "a standby replaces a cut-off voter", spread([it.seconds for it in measured])
+        yield "failed writes meanwhile", errors_of(measured)
+
+
 def run(options: Options) -> None:
-    report.table("Three near voters", "regions", "what", "time", "failed writes")
-    for layout, users in (LONDON, ["lhr"]), (WORLD, ["iad", "sin"]):
+    found: dict[str, dict[str, str]] = defaultdict(dict)
+    titles = [", ".join(it.voters) for it in (WORLD, NEIGHBOURS)]
+    for title, layout in zip(titles, (WORLD, NEIGHBOURS), strict=True):
         with running(options, layout, PROGRAM) as site:
-            settle(site)
-            for user in users:
-                write(site, user)
-    with running(options, NEIGHBOURS, PROGRAM) as site:
-        rows = {"write pause after a kill": kill, "a cut-off voter is replaced": cut_voter}
-        for what, measure in rows.items():
-            measured = [measure(site) for _ in range(options.rounds)]
-            times = spread([it.seconds for it in measured])
-            report.row(", ".join(site.regions), what, times, errors_of(measured))
+            for name, text in figures(site):
+                found[name][title] = text
+    report.table("Three voters, with the primary in iad", "regions", *titles)
+    for name, cells in found.items():
+        report.row(name, *(cells.get(title, "–") for title in titles))

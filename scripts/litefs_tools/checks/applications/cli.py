@@ -24,7 +24,9 @@ from .catalog import APPLICATIONS
 from .cluster import Setup, allow_user_mounts, only_loopback, running
 from .visit import Twins, Visit
 
-HEAD = "| application | language | flags | uploads | most extra round trips | pause at the kill |\n"
+HEAD = ["application", "language", "flags", "uploads"]
+# The manual leaves these out: only its page of benchmarks has times.
+TIMES = ["most extra round trips", "pause at the kill"]
 MOST_ROUND_TRIPS = 2
 MANUAL = TOP / "docs/develop/applications.md"
 
@@ -82,6 +84,11 @@ def check(
         raise Failure("\n  ".join([head, *slow]))
 
 
+def table(head: list[str], rows: list[list[str]]) -> str:
+    first, *others = (f"| {' | '.join(row[: len(head)])} |\n" for row in [head, *rows])
+    return first + "|---" * len(head) + "|\n" + "".join(others)
+
+
 def check_all(setup: Setup, names: list[str], tries: int, rewrites_manual: bool) -> int:
     rows: list[list[str]] = []
     outcomes = Outcomes()
@@ -95,13 +102,12 @@ def check_all(setup: Setup, names: list[str], tries: int, rewrites_manual: bool)
             check(setup, name, application, tries, rows)
             if application.lines and setup.has_line:
                 check_line(setup, name, application)
-    table = HEAD + "|---" * 6 + "|\n" + "".join(f"| {' | '.join(it)} |\n" for it in rows)
     if rewrites_manual and len(rows) == len(APPLICATIONS):
-        text = MANUAL.read_text()
-        MANUAL.write_text(re.sub(r"\| application \| language .*\n(\|.*\n)*", table, text))
+        text, new = MANUAL.read_text(), table(HEAD, rows)
+        MANUAL.write_text(re.sub(r"\| application \| language .*\n(\|.*\n)*", new, text))
     elif rewrites_manual:
         print(f"{MANUAL} stays as it is, because not every application has a row")
-    print(f"\n{table}\nlogs: {setup.logs}")
+    print(f"\n{table(HEAD + TIMES, rows)}\nlogs: {setup.logs}")
     return outcomes.finish()
 
 

@@ -86,7 +86,7 @@ def measure(site: Site, seed: str) -> None:
         timed(site, "sin", "/", 0)
     state.visitors.audit()
     trips = site.network.round_trips
-    report.table("With the files of `litefs init`", "", "litefs", "the distance alone")
+    report.table("With the files of `litefs init`", "", "litefs", "one round trip")
     for name, node, path, size in [
         ("a page in sin", "sin", "/", 0),
         *((f"a write from {it}", it, "/comment", 16) for it in site.nodes),
