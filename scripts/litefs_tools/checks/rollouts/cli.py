@@ -82,7 +82,7 @@ def main() -> int:
     slack = "for a busy machine: seconds to add to each limit; also sets a lease of 10 s"
     parser.add_argument("--slack", type=float, default=0, help=slack)
     parser.add_argument("--gap", type=float, default=2, help="the most seconds between machines")
-    endure = "run small machines in six regions for so long instead, with scaling and faults"
+    endure = "run small machines in six regions for so long instead, with sleeps and faults"
     parser.add_argument("--endure", type=float, metavar="MINUTES", help=endure)
     parser.add_argument("--figures", action="store_true", help="measure the README's table instead")
     older = "upgrade clusters that this older litefs has made instead"

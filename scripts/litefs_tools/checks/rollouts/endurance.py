@@ -1,8 +1,8 @@
 """Runs the files of `litefs init` for long, on small machines in six regions.
 
-The first third has deploys, scaling and faults. A restart would hide a leak, so the rest has no
-deploys, and kills only one node. The other five must use no more at its end than in its middle.
-An audit of all rows and uploads follows each step.
+The first third has deploys, sleeps, scaling and faults. A restart would hide a leak, so the rest
+has no deploys or sleeps, and kills only one node. The other five must use no more at its end than
+in its middle. An audit of all rows and uploads follows each step.
 """
 
 import itertools
@@ -24,6 +24,7 @@ from .apps import APPS
 from .site import PATHS, Engine, Site
 from .steps import Steps
 from .usage import BLOCK_BYTES, Usage, expect_no_growth, usage_of
+from .waking import WakingSite
 
 REGIONS, ADDED = ["iad", "ord", "lhr", "fra", "sin", "syd"], ["sjc", "nrt"]
 MORTAL, *LASTING = REGIONS
@@ -32,11 +33,14 @@ CAPS = ["--memory=256m", f"--cpu-period={PERIOD_US}", f"--cpu-quota={PERIOD_US /
 VOLUME = "1000MB"
 # In seconds: between two visitors; of a calm or a fault; the longest wait for a write.
 PAUSE, SPELL, PATIENCE = 1, 15, 30
+IDLE = 20  # `sleep.after`, in seconds
 RETENTION = 600  # the default of `data.retention`: a log grows for so many seconds
 
 
 class Endurance(Steps):
-    def __init__(self, site: Site, chance: random.Random, slack: float, gap: float) -> None:
+    site: WakingSite
+
+    def __init__(self, site: WakingSite, chance: random.Random, slack: float, gap: float) -> None:
         super().__init__(site, chance, PATIENCE + slack, gap)
         self.visitors.pause = PAUSE
         self.names = (f"v{no}" for no in itertools.count(2))
@@ -53,6 +57,20 @@ class Endurance(Steps):
 
     def a_good_release(self) -> str:
         return self.judge(*self.roll(self.site.release.then(next(self.names))))
+
+    def all_sleep_until_a_visitor_comes(self) -> str:
+        """No request may fail. After a deploy, the voters stay for three times `after`."""
+        site, patience = self.site, 5 * IDLE + self.slack
+        wait_for("all to sleep", lambda: all(map(site.is_asleep, REGIONS)), patience, pause=0.2)
+        first = self.visitors.visit(self.chance.choice(REGIONS), True)
+        with self.visitors.coming() as visits:
+            time.sleep(SPELL)
+        said = self.judge([first, *visits], 0)
+        return f"{first.node} took the first write in {first.seconds:.1f} s, {said}"
+
+    def a_release_that_sleeps_only_after_a_day(self) -> str:
+        self.site.let_sleep("24h")
+        return self.a_good_release()
 
     def two_machines_come_and_go(self) -> str:
         with ExitStack() as stack, self.visitors.coming() as visits:
@@ -131,6 +149,8 @@ WITH_DEPLOYS: list[Step] = [
     Endurance.two_machines_come_and_go,
     Endurance.a_bad_release,
     Endurance.a_good_release,
+    Endurance.all_sleep_until_a_visitor_comes,
+    Endurance.all_sleep_until_a_visitor_comes,
 ]
 WITHOUT_DEPLOYS: list[Step] = [
     Endurance.the_primary_is_cut_off,
@@ -177,7 +197,9 @@ def check(engine: Engine, seconds: float, seed: str, slack: float, gap: float) -
     network = Network(engine.litefs.with_name("wan"), hosts, logs / "wan.log")
     with network.process, ExitStack() as stack:
         flags = [*PATHS, f"--regions={','.join(hosts)}", "--runs-on=all"]
-        site = Site(engine, network, APPS["knex"], flags, logs)
+        site = WakingSite(engine, network, APPS["knex"], flags, logs)
+        site.let_sleep(f"{IDLE}s")
+        stack.enter_context(site.taking_wakes())
         site.nodes, site.caps = REGIONS, CAPS
         if slack:
             site.lengthen_lease()
@@ -187,6 +209,7 @@ def check(engine: Engine, seconds: float, seed: str, slack: float, gap: float) -
         state, began = Endurance(site, random.Random(seed), slack, gap), time.monotonic()
         repeat(state, FIRST, 0, outcomes)
         repeat(state, WITH_DEPLOYS, began + seconds / 3 - time.monotonic(), outcomes)
+        repeat(state, [Endurance.a_release_that_sleeps_only_after_a_day], 0, outcomes)
         deployed = time.monotonic()
         repeat(state, WITHOUT_DEPLOYS, began + seconds - deployed, outcomes)
         with outcomes.check("memory, descriptors and disk level off") as figures:
