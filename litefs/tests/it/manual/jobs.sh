@@ -1,5 +1,5 @@
 # shellcheck shell=bash
-# Migrations, jobs under the halt lock, and waiting for a position.
+# Commands on the primary, jobs under the halt lock, and waiting for a position.
 start_cluster
 litefs promote --url "$(url 1)"
 
@@ -11,18 +11,18 @@ for name in ("app", "my"):
         "pragma journal_mode=wal; create table notes(text)")
 PY
 echo 'create table items(name);' >schema.sql
-cat >migrate <<'SH'
+cat >job <<'SH'
 #!/bin/sh
 sqlite3 -cmd '.timeout 30000' litefs/my.db "insert into notes values('from a replica')"
 SH
-chmod +x migrate
+chmod +x job
 
-block use-cases.md 'manage.py migrate'
+block use-cases.md 'manage.py loaddata'
 litefs wait -db shop.db -consistency strong -url "$(url 3)"
 prints items sql mnt3/shop.db .tables
 
 litefs handoff --to node1
-block write-forwarding.md './migrate'
+block write-forwarding.md './job'
 eventually prints 'from a replica' sql mnt1/my.db 'select * from notes'
 block clients.md 'litefs wait'
 
