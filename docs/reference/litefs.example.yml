@@ -6,7 +6,7 @@
 # The last one keeps running.
 exec:
   - cmd: "myapp migrate"
-    if-candidate: true # only on a node that may be the primary
+    migrate: true # on the primary; with the section deploy, once for each release
   - cmd: "myapp serve"
 
 data:
