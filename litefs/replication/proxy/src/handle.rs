@@ -106,7 +106,7 @@ pub(super) struct Proxy {
     pub(super) health: Health,
     pub(super) requests: requests::Counter,
     pub(super) pages: pages::Pages,
-    /// A write holds a receiver of this channel until the primary has responded. A leaf lock.
+    /// A request that may write holds a receiver of this channel until its response. A leaf lock.
     pub(super) writes: parking_lot::Mutex<tokio::sync::watch::Sender<()>>,
     have_programs_started: AtomicBool,
     /// Whether this node's program has answered a request since the node's start.
@@ -223,6 +223,8 @@ impl Proxy {
             spans::begin(&mut inbound);
             self.requests.run(&mut inbound)
         });
+        let may_write = !inbound.method.is_safe() || why.page() == Page::Unknown;
+        let _write = (why != Why::Health && may_write).then(|| self.writes.lock().subscribe());
         let has_memory = why == Why::Health || inbound.take_memory(&self.budget()).await;
         let mut answer = match why {
             _ if !has_memory => no_memory(),
@@ -508,7 +510,6 @@ impl Proxy {
 
     /// Has the primary answer, whoever that is.
     async fn forward(&self, inbound: &mut Inbound) -> Answer {
-        let _write = (!inbound.method.is_safe()).then(|| self.writes.lock().subscribe());
         let is_behind = inbound.routed.why.place() != RunsOn::Primary;
         let mut deadline = Instant::now() + self.config.timeouts.primary_redirect;
         loop {

@@ -205,7 +205,7 @@ impl Front {
         }
     }
 
-    /// Waits for the responses to the writes that the proxy has now.
+    /// Waits for the responses to the requests that the proxy has now, and that may write.
     pub async fn outlast_writes(&self) {
         if let Some(proxy) = &self.proxy {
             let writes = std::mem::take(&mut *proxy.writes.lock());

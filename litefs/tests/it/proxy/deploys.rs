@@ -541,6 +541,17 @@ fn an_undo_ends_with_the_role() {
 }
 
 #[test]
+fn a_replica_that_stops_waits_for_a_slow_page_that_may_write() {
+    let dir = litefs_testkit::fixture!();
+    let mut site = Site::start(dir.path(), 3, USUAL, "v1");
+    let port = site.ports[4];
+    let page = std::thread::spawn(move || get(port, "/slow?pay=1", "").body);
+    site.until_at("runs");
+    site.cluster.nodes[1].stop();
+    assert_eq!(page.join().unwrap(), "v1 1");
+}
+
+#[test]
 fn a_replica_that_stops_waits_for_the_slow_write_that_it_has_forwarded() {
     let dir = litefs_testkit::fixture!();
     let mut site = Site::start(dir.path(), 3, USUAL, "v1");

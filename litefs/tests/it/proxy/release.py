@@ -131,7 +131,7 @@ class Page(http.server.BaseHTTPRequestHandler):
             with (top / "runs").open("a") as log:
                 log.write("x")
             stop_at("dawdles")
-            time.sleep(8 if self.command == "POST" else 0.6)
+            time.sleep(8 if self.command == "POST" or "pay" in self.path else 0.6)
         with contextlib.closing(connect()) as db:
             if self.command == "POST":
                 db.execute(f"insert into notes({column}) values('x')")
