@@ -226,6 +226,12 @@ impl RequestPort for Proxied {
     fn write_attempts(&self) -> WriteAttempts {
         self.refusals.latest()
     }
+
+    fn is_borrowing(&self, filter: &DatabaseFilter) -> bool {
+        let names = self.borrower.names().into_iter();
+        (names.filter(|name| !litefs_deploy::is_probe(name)))
+            .any(|name| name.parse().is_ok_and(|name| filter.matches(&name)))
+    }
 }
 
 impl HealthPort for Proxied {

@@ -170,6 +170,10 @@ impl RequestPort for FakeNode {
     fn write_attempts(&self) -> WriteAttempts {
         WriteAttempts::default()
     }
+
+    fn is_borrowing(&self, _: &DatabaseFilter) -> bool {
+        false
+    }
 }
 
 impl HealthPort for FakeNode {

@@ -125,6 +125,8 @@ pub trait RequestPort: Send + Sync + 'static {
     fn commit_count(&self) -> u64;
     /// Returns the attempts up to this moment.
     fn write_attempts(&self) -> WriteAttempts;
+    /// Returns whether this node has borrowed one of the program's databases that a filter takes.
+    fn is_borrowing(&self, filter: &DatabaseFilter) -> bool;
 }
 
 /// Tells whether this node and its release can serve clients.

@@ -37,6 +37,7 @@ pub(super) struct Facts {
     /// The method is safe, the request asks for no upgrade, and its body can be sent again.
     pub(super) is_read: bool,
     pub(super) page: Page,
+    /// This includes an earlier write lock that a program on this replica may still hold.
     pub(super) has_asked_to_write: bool,
     pub(super) has_committed: bool,
 }

@@ -77,6 +77,22 @@ fn a_read_that_has_written_on_the_primary_is_not_repeated_when_its_program_break
     assert_eq!(rows(&primary.node, "SELECT count(*) FROM t"), 4);
 }
 
+/// A handler on a shared connection writes into such a transaction, and asks for no lock.
+#[test]
+fn a_read_is_not_repeated_while_an_earlier_transaction_is_open_on_its_replica() {
+    let dir = litefs_testkit::fixture!();
+    let (primary, _relay, replica) =
+        pair(dir.path(), &format!(", local: [/in-memory]{FORWARDING}"));
+    let db = replica.node.open("app.db");
+    db.execute_batch("BEGIN IMMEDIATE").unwrap();
+    assert_eq!(get(replica.proxy, "/in-memory", "").status, 404);
+    assert_eq!(requests(&primary.app), 0);
+    db.execute_batch("COMMIT").unwrap();
+    wait_for("a repetition after the loan", || {
+        get(replica.proxy, "/in-memory", "").status == 200
+    });
+}
+
 #[test]
 fn a_link_that_works_once_stays_on_the_primary_although_most_such_links_only_read() {
     let dir = litefs_testkit::fixture!();

@@ -219,6 +219,9 @@ impl Proxy {
     /// Returns whether a request may run again. This node sees only its own program's writes.
     pub(super) async fn may_repeat(&self, inbound: &mut Inbound, cause: Cause) -> bool {
         let (ran_at, requests) = (inbound.via.ran_at, &self.node.requests);
+        // A run may have joined an open transaction, which needs no lock. Look before the capture,
+        // because the loan ends only after that transaction's commit.
+        let may_have_joined = ran_at.is_some() && requests.is_borrowing(&self.config.databases);
         if ran_at.is_some() {
             let (filter, only) = (&self.config.databases, self.config.only.as_ref());
             let names = self.positions.in_use(filter, only);
@@ -229,8 +232,8 @@ impl Proxy {
                 && inbound.upgrade.is_none()
                 && inbound.body.is_whole(),
             page: inbound.routed.page,
-            has_asked_to_write: ran_at
-                .is_some_and(|start| requests.write_attempts().began_at > Some(start.at)),
+            has_asked_to_write: may_have_joined
+                || ran_at.is_some_and(|start| requests.write_attempts().began_at > Some(start.at)),
             has_committed: ran_at.is_some_and(|start| requests.commit_count() != start.count),
         };
         repeat::is_allowed(facts, cause)
