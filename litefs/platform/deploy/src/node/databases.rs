@@ -41,7 +41,11 @@ impl Databases {
         Databases {
             site: site.clone(),
             supervisor: supervisor.clone(),
-            undoer: Undoer::open(site.clone(), config.fuse.dir.clone()),
+            undoer: Undoer::open(
+                site.clone(),
+                config.fuse.dir.clone(),
+                config.data.dir.clone(),
+            ),
             prover: Prover::open(site.ports().clone()),
         }
     }

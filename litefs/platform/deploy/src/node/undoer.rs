@@ -18,13 +18,14 @@ use super::data::{self, Positions};
 use super::site::Site;
 use crate::host::Cluster;
 use litefs_backup::Private;
-use litefs_base::files::if_found;
+use litefs_base::files::{free_len, if_found};
 use litefs_base::wait::Wait;
 use litefs_base::{DbName, chain};
 use litefs_db::undo::{Undo, note_shortcut, save_undone};
 use litefs_db::{Db, DbError};
-use litefs_files::{Files, Past};
+use litefs_files::{Files, Past, kept};
 use litefs_rpc::NodeError;
+use litefs_store::diverged;
 use litefs_store::privacy::restrict;
 
 const INDEX: &str = "index";
@@ -65,6 +66,8 @@ struct Index {
 pub(super) struct Undoer {
     site: Arc<Site>,
     mount: PathBuf,
+    /// The path `data.dir`.
+    data: PathBuf,
     /// A leaf lock.
     index: Mutex<Option<Index>>,
     /// Held while the first change of a file is noted. Order: before the locks of a database.
@@ -72,12 +75,13 @@ pub(super) struct Undoer {
 }
 
 impl Undoer {
-    pub(super) fn open(site: Arc<Site>, mount: PathBuf) -> Undoer {
+    pub(super) fn open(site: Arc<Site>, mount: PathBuf, data: PathBuf) -> Undoer {
         Undoer {
             index: Mutex::new(site.ports().data_dir.deploy_note(INDEX)),
             adding_files: Mutex::default(),
             site,
             mount,
+            data,
         }
     }
 
@@ -244,6 +248,7 @@ impl Undoer {
             dbs.push((db, before.and_then(|before| before.private)));
         }
         self.store(&index)?;
+        let keeps = !index.is_repeat && self.has_room_to_keep();
         // INV-FILES-2: the files come before their rows.
         dbs.sort_by_key(|(db, _)| !db.name().is_files());
         for (db, private) in dbs {
@@ -252,13 +257,13 @@ impl Undoer {
             let name = db.name();
             let (files, main) = (self.site.files.as_deref(), self.mount.join(name.as_str()));
             let undone = match files.filter(|files| name.is_files() && files.can_restore()) {
-                Some(files) => undo_files(&db, files, !index.is_repeat),
+                Some(files) => undo_files(&db, files, keeps),
                 None => private
                     .map_or(Ok(()), |Private { mode, owner }| {
                         restrict(&main, mode, owner)
                     })
                     .with_context(|| format!("make {name} private"))
-                    .and_then(|()| self.undo_database(&db, epoch, expected)),
+                    .and_then(|()| self.undo_database(&db, epoch, expected, keeps)),
             };
             self.site.ledger.end_generation();
             let partly = || format!("{name} cannot be written, and the others may be back already");
@@ -271,6 +276,21 @@ impl Undoer {
         }
         tracing::warn!("the migration is undone; see `litefs lost list` on this node");
         Ok(())
+    }
+
+    /// Returns whether the entries of `litefs lost list` take less than the volume has free.
+    /// Without that bound, many failed deploys would fill it.
+    fn has_room_to_keep(&self) -> bool {
+        let entries = diverged::list(&self.site.ports().data_dir.metas()).unwrap_or_default();
+        let files = kept::list(&self.data);
+        let lens = (entries.iter().map(|entry| entry.bytes)).chain(files.iter().map(|dir| dir.len));
+        let has_room = free_len(&self.data).is_none_or(|free| lens.sum::<u64>() < free);
+        if !has_room {
+            tracing::warn!(
+                "no room to keep what the migration has written; `litefs lost discard` makes room"
+            );
+        }
+        has_room
     }
 
     /// Checks that the savepoint has a database as it was before the deploy.
@@ -296,8 +316,15 @@ impl Undoer {
     }
 
     /// Takes one database back. Its writes are revoked meanwhile, as for a loan.
-    fn undo_database(&self, db: &Arc<Db>, epoch: u64, expected: &Positions) -> anyhow::Result<()> {
-        let undone = (self.revoke(db, epoch)).and_then(|()| self.commit(db, epoch, expected));
+    fn undo_database(
+        &self,
+        db: &Arc<Db>,
+        epoch: u64,
+        expected: &Positions,
+        keeps: bool,
+    ) -> anyhow::Result<()> {
+        let undone =
+            (self.revoke(db, epoch)).and_then(|()| self.commit(db, epoch, expected, keeps));
         let leased_epoch = || self.site.writing_epoch().ok();
         // A lease that is being renewed comes back within the epoch.
         let mut wait = Wait::poll(REVOKE_TRY).within(BUSY_TIMEOUT);
@@ -322,7 +349,13 @@ impl Undoer {
         }
     }
 
-    fn commit(&self, db: &Arc<Db>, epoch: u64, expected: &Positions) -> anyhow::Result<()> {
+    fn commit(
+        &self,
+        db: &Arc<Db>,
+        epoch: u64,
+        expected: &Positions,
+        keeps: bool,
+    ) -> anyhow::Result<()> {
         let (site, name) = (&self.site, db.name());
         if let Some(hidden) = db.hidden_pos() {
             decide(db, hidden)?;
@@ -330,9 +363,7 @@ impl Undoer {
         let Some(undo) = plan(db, expected)? else {
             return Ok(());
         };
-        if !self.index().is_repeat
-            && let Err(error) = save_undone(db)
-        {
+        if keeps && let Err(error) = save_undone(db) {
             // No client has seen that state, and the site must not stay down for it.
             tracing::warn!(db = %name, error = chain(&error), "cannot keep what the migration has written");
         }

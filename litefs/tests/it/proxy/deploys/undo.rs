@@ -247,6 +247,29 @@ fn a_failed_migration_costs_its_pages_reaches_no_replica_and_stays_until_it_is_d
 }
 
 #[test]
+fn an_undo_keeps_nothing_more_once_earlier_ones_take_half_of_the_room() {
+    let dir = litefs_testkit::fixture!();
+    let mut site = start(dir.path(), 1, GATED);
+    let earlier = site.cluster.nodes[0].data().join("undone-files/files-1");
+    fs::create_dir_all(&earlier).unwrap();
+    // The file is a hole. Other tests change the free space meanwhile.
+    let len = 2 * litefs_base::files::free_len(&earlier).unwrap();
+    let film = fs::File::create(earlier.join("film")).unwrap();
+    film.set_len(len).unwrap();
+
+    site.replace(0, "renames-fails");
+    let node = &site.cluster.nodes[0];
+    wait_for("the undo", || {
+        node.log().contains("the migration is undone")
+    });
+    let listing = succeeds(node, &["lost", "list", "--json"]);
+    let listing: serde_json::Value = serde_json::from_str(&listing).unwrap();
+    let counts = ["lost", "files"].map(|kind| listing[kind].as_array().unwrap().len());
+    assert_eq!(counts, [0, 1], "{listing}");
+    assert!(node.log().contains("`litefs lost discard`"));
+}
+
+#[test]
 fn an_undo_goes_on_after_a_kill_at_any_of_its_steps() {
     let dir = litefs_testkit::fixture!();
     let mut site = start(dir.path(), 1, GATED);
