@@ -540,9 +540,11 @@ fn a_burst_of_forwarded_transactions_costs_a_round_trip_each_and_one_more() {
         // This waits until the database is back.
         (primary.open("a.db").execute_batch("BEGIN IMMEDIATE")).unwrap();
     }
-    litefs_testkit::note_repeat(&format!(
-        "the quickest first and later write of {bursts:.0?}"
-    ));
+    if bursts.len() > 1 {
+        litefs_testkit::note_repeat(&format!(
+            "the quickest first and later write of {bursts:.0?}"
+        ));
+    }
     assert!(bursts[0][0] >= ROUND_TRIP * 2, "{bursts:?}");
     let next = bursts.iter().flat_map(|took| &took[1..]).min().unwrap();
     assert!((ROUND_TRIP..ROUND_TRIP * 2).contains(next), "{bursts:?}");

@@ -157,6 +157,9 @@ fn pages_and_uploads_have_no_slow_start_after_a_quiet_time() {
         litefs_testkit::skip!("the kernel has no BBR");
     }
     let (world, _apps) = far_pair(dir.path());
+    // Padding opens the window only for 128 KiB. The first longer upload has a slow start.
+    let first = "x".repeat(2_000_000);
+    world.inside("sin", |_| ask(PROXY, "POST", "/upload", "", &first));
     // Slow start needs three, four and nine round trips.
     for (path, len, most) in [
         ("/page", 1, 2),

@@ -151,7 +151,6 @@ fn cheapest(node: &Node, mut request: impl FnMut()) -> Cost {
         let cost = [open_count(), more(0), more(1), more(2)];
         least = std::array::from_fn(|index| least[index].min(cost[index]));
     }
-    litefs_testkit::note_repeat("each count is the least of 20 requests");
     let [opens, reads, writes, sleeps] = least;
     Cost {
         opens,
