@@ -216,6 +216,8 @@ pub struct Faults {
     pub clones: Vec<(usize, Micros, Micros)>,
     /// When most volumes were restored.
     pub lost_majority: Option<Micros>,
+    /// When the last node of an older version ended, or 0.
+    pub upgraded: Micros,
     /// Times in which a majority was there.
     pub windows: Vec<Window>,
     /// How the machines fared within their limits, if they are small.

@@ -8,7 +8,8 @@
 //! | a row that a response has shown | is on all nodes at the end | the same |
 //!
 //! After a fault the next worker may repeat a job. A seldom write may fail even without a fault:
-//! see [`Visit::has_met_commit`].
+//! see [`Visit::has_met_commit`]. Release 0.5.0 may run a `GET` twice, and may hide the row of a
+//! streamed response from its client. Only those two are excused, until its last node has ended.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -117,9 +118,13 @@ pub fn site(evidence: &Evidence) -> Vec<Anomaly> {
     };
     let (visits, is_healthy) = (&site.cluster.all, evidence.faults.is_healthy);
     let plain = BTreeMap::from_iter(site.plain.all.iter().map(|it| (it.id, it)));
-    let mut all = wrong_effects(site, is_healthy);
+    let is_early = |visit: &&Visit| visit.begin < evidence.faults.upgraded;
+    let early = BTreeSet::from_iter(visits.iter().filter(is_early).map(|visit| visit.id));
+    let mut all = wrong_effects(site, is_healthy, &early);
     for visit in visits {
-        all.extend(compare(visit, plain.get(&visit.id).copied(), is_healthy));
+        if visit.kind != "stream" || !early.contains(&visit.id) {
+            all.extend(compare(visit, plain.get(&visit.id).copied(), is_healthy));
+        }
         all.extend(lost_rows(visit, evidence));
     }
     for (kind, node) in not_resumed(visits, evidence.healed) {
@@ -158,12 +163,16 @@ fn compare(visit: &Visit, plain: Option<&Visit>, is_healthy: bool) -> Option<Ano
     Some(anomaly(GUARANTEE, "", text))
 }
 
-fn wrong_effects(site: &Site, is_healthy: bool) -> Vec<Anomaly> {
+/// `early` has the visits that may have met an older version. A cause ends with its visit's number.
+fn wrong_effects(site: &Site, is_healthy: bool, early: &BTreeSet<i64>) -> Vec<Anomaly> {
     let both = [&site.cluster.effects, &site.plain.effects];
     let causes = BTreeSet::from_iter(both.into_iter().flat_map(BTreeMap::keys));
     let judge = |cause: &String| {
         let [count, plain] = both.map(|it| it.get(cause).copied().unwrap_or(0));
-        let is_wrong = is_healthy && count != plain || !cause.starts_with("job ") && count > plain;
+        let id = cause.rsplit(['/', '=', ' ']).next()?.parse();
+        let may_repeat = cause.starts_with("job ")
+            || cause.starts_with("GET ") && id.is_ok_and(|id| early.contains(&id));
+        let is_wrong = is_healthy && count != plain || !may_repeat && count > plain;
         let text = format!("{cause} sent {count} mails, and on one machine {plain}");
         is_wrong.then(|| anomaly(GUARANTEE, "", text))
     };
@@ -194,6 +203,10 @@ mod tests {
     /// Changes a good run with one visit before healing and one after it. Returns the violated
     /// guarantees without faults, and with them.
     fn verdicts(change: impl Fn(&mut Site)) -> [String; 2] {
+        verdicts_with_upgrade(0, change)
+    }
+
+    fn verdicts_with_upgrade(upgraded: Micros, change: impl Fn(&mut Site)) -> [String; 2] {
         let visit = |id: i64| Visit {
             kind: "note",
             id,
@@ -210,6 +223,7 @@ mod tests {
         [true, false].map(|is_healthy| {
             let mut run = evidence(Vec::new(), vec![holding(&[1, 2]), holding(&[1])]);
             (run.healed, run.faults.is_healthy) = (2, is_healthy);
+            run.faults.upgraded = upgraded;
             change(run.watched.receipts.site.insert(Site {
                 cluster: visits.clone(),
                 plain: visits.clone(),
@@ -285,6 +299,18 @@ mod tests {
         ] {
             let found = verdicts(|it| it.cluster.effects.extend([(cause.into(), count)]));
             assert_eq!(found, [GUARANTEE, with_faults], "{cause} {count}");
+        }
+    }
+
+    #[test]
+    fn an_older_version_excuses_only_the_second_mail_of_a_get_that_began_beside_it() {
+        for (cause, verdict) in [
+            ("GET /verify?code=1", ""),
+            ("GET /verify?code=2", GUARANTEE),
+            ("POST /notes/1", GUARANTEE),
+        ] {
+            let mail = |site: &mut Site| site.cluster.effects.extend([(cause.into(), 2)]);
+            assert_eq!(verdicts_with_upgrade(2, mail)[1], verdict, "{cause}");
         }
     }
 

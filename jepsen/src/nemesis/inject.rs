@@ -301,6 +301,7 @@ fn in_operations(
             dice.shuffle(&mut order);
             for index in order {
                 let runs_other = &mut cluster.nodes[index].runs_other;
+                let is_upgrade = fault.name == "upgrade" && *runs_other;
                 match fault.name {
                     "versions" => *runs_other ^= true,
                     "upgrade" => *runs_other = false,
@@ -314,6 +315,9 @@ fn in_operations(
                     }
                     Ok(_) => {}
                     Err(error) => cluster.troubles.push(format!("{error:#}")),
+                }
+                if is_upgrade {
+                    cluster.injected.upgraded = now();
                 }
                 cluster.start_node(index)?;
                 if !cluster.settled(fault.name)? {
