@@ -83,12 +83,22 @@ pub(super) fn run(args: &Args) -> anyhow::Result<i32> {
 /// Asks a node that sleeps at times to stay until the program has ended. Others have no such route.
 async fn keep_awake(args: &Args) -> anyhow::Result<Option<Upgraded>> {
     let client = Client::new(args.node.url.clone());
-    match tokio::time::timeout(LAST_LOOK, client.upgrade(AWAKE_PATH, HOLD_PROTOCOL)).await {
-        Ok(Err(error @ ClientError::Status { status, .. })) if status == StatusCode::CONFLICT => {
-            Err(error.into())
-        }
-        response => Ok(response.ok().and_then(Result::ok)),
-    }
+    let asking = client.upgrade(AWAKE_PATH, HOLD_PROTOCOL);
+    let cause = match tokio::time::timeout(LAST_LOOK, asking).await {
+        Ok(Ok(hold)) => return Ok(Some(hold)),
+        Ok(Err(error @ ClientError::Status { status, .. })) => match status {
+            StatusCode::CONFLICT => return Err(error.into()),
+            StatusCode::NOT_FOUND => return Ok(None),
+            _ => error.to_string(),
+        },
+        Ok(Err(error)) => error.to_string(),
+        Err(_) => format!("no response within {LAST_LOOK:?}"),
+    };
+    eprintln!(
+        "litefs: cannot keep this node awake ({cause}). With `sleep` in litefs.yml, it may end \
+         before the program: check that the program finishes"
+    );
+    Ok(None)
 }
 
 /// Says so if a failover has ended the role while the program ran.
