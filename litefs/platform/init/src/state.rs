@@ -44,6 +44,8 @@ pub struct State {
     pub unused: Vec<String>,
     /// Whether all programs had the library of `sqlite-preload`, if that was tried.
     pub takes_library: Option<bool>,
+    /// Paths with state that were still outside the mount at the end of a run.
+    pub outside: Vec<String>,
 }
 
 impl State {

@@ -72,6 +72,8 @@ pub(super) fn watch(nodes: Vec<Client>) -> Receiver<Option<Status>> {
 pub(super) struct Findings {
     /// The open findings, by their check and their subject.
     open: BTreeMap<(String, String), Finding>,
+    /// The places with state that the nodes last reported outside the mount.
+    outside: Vec<String>,
     /// The places that a key can move into the mount.
     pub(super) movable: BTreeMap<String, Written>,
     /// The places that a key has moved. No node has a finding of them from before.
@@ -97,6 +99,7 @@ impl Findings {
         self.has_default_database = status.databases.iter().any(|it| it.name == "app.db");
         self.movable.retain(|_, _| !is_whole);
         let outside = Vec::from_iter(program::outside(status));
+        self.outside = Vec::from_iter(outside.iter().map(|(place, ..)| (*place).clone()));
         let mut now = BTreeMap::new();
         for mut finding in all {
             let state =
@@ -188,6 +191,12 @@ impl Findings {
     pub(super) fn has_state_outside(&self) -> bool {
         let mut open = self.open.keys().filter(|it| !self.moved.contains(&it.1));
         open.any(|(id, _)| OF_STATE.contains(&id.as_str()))
+    }
+
+    /// Returns the places that the last check has found outside the mount.
+    pub(super) fn places_outside(&self) -> Vec<String> {
+        let is_open = |place: &&String| self.open.keys().any(|key| key.1 == **place);
+        self.outside.iter().filter(is_open).cloned().collect()
     }
 
     pub(super) fn in_full(&self) -> String {

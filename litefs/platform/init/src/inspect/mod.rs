@@ -80,6 +80,7 @@ pub(crate) fn app(inputs: &Inputs<'_>, reasons: &mut Reasons) -> Option<App> {
         reasons.warn_of_first_deploy("after an import, run `litefs deploy` to migrate that data.");
     }
     let file_dirs = uploads::find(inputs, reasons);
+    uploads::warn_of_the_rest(inputs, &file_dirs, &databases, reasons);
     let mut placement = placement::find(inputs, program.as_ref(), reasons);
     let durability = durability::choose(inputs, &regions, reasons);
     if inputs

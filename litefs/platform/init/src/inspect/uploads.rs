@@ -5,7 +5,7 @@
 
 use std::path::{Component, Path};
 
-use super::{DATA_DIR, MOUNT, data_dir};
+use super::{DATA_DIR, Databases, MOUNT, data_dir};
 use crate::plan::{Fact, Reasons};
 use crate::quote;
 use crate::read::Inputs;
@@ -170,6 +170,27 @@ pub(super) fn find(inputs: &Inputs<'_>, reasons: &mut Reasons) -> Vec<Dir> {
         }
     }
     dirs
+}
+
+/// Names the state that `litefs dev` has found, and that neither the user nor a guess has moved.
+pub(super) fn warn_of_the_rest(
+    inputs: &Inputs<'_>,
+    dirs: &[Dir],
+    databases: &Databases,
+    reasons: &mut Reasons,
+) {
+    let seen = &inputs.memory.seen;
+    let links = databases.links.iter().map(|link| &link.1);
+    let settled = dirs.iter().map(|dir| &dir.path).chain(links);
+    let settled = Vec::from_iter(settled.chain(&seen.local).map(|path| whole(inputs, path)));
+    for path in &seen.outside {
+        if !(settled.iter()).any(|top| whole(inputs, path).starts_with(top)) {
+            reasons.warn(format!(
+                "`litefs dev` has seen the program write {path} outside the mount, where a deploy \
+                 or a failover loses it. Run `litefs dev` again, and follow its fix."
+            ));
+        }
+    }
 }
 
 pub(super) fn whole(inputs: &Inputs<'_>, path: &str) -> std::path::PathBuf {

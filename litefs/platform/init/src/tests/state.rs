@@ -32,6 +32,15 @@ fn what_dev_has_seen_needs_no_flag() {
 }
 
 #[test]
+fn state_that_dev_has_left_outside_the_mount_is_named_until_it_is_replicated() {
+    let seen = r#"{"outside": ["sessions/", "thumbs/"], "local": ["thumbs"]}"#;
+    let dir = Dir::with(&[PLAIN, (STATE_PATH, seen)]);
+    let report = dir.init("--database a.db");
+    assert!(report.says("write sessions/ outside") && !report.says("write thumbs/"));
+    assert!(!dir.init("--files sessions").says("outside the mount"));
+}
+
+#[test]
 fn a_directory_that_dev_has_seen_lacks_only_the_logs_that_its_program_writes() {
     let seen = r#"{"directories": ["share", "~/.shop"], "databases": ["a.db"],
         "left-out": ["~/.shop/logs/**"]}"#;
