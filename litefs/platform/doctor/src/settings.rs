@@ -235,8 +235,8 @@ fn migration_on_replicas(config: &Resolved) -> Option<Finding> {
     (!config.lease.election.promote && !config.write_forwarding.is_on()).then(|| {
         checks::MIGRATION_ON_REPLICAS.found(
             format!("{program} migrates the database on every node"),
-            "Make the migration an entry of its own with `if-candidate: true`, and add \
-             `promote: true` under lease.",
+            "Make the migration an entry of its own with `migrate: true`. With the section \
+             `deploy`, it runs once and can be undone (docs/operate/deploys.md).",
         )
     })
 }

@@ -92,9 +92,11 @@ fn remarks(status: &Status) -> String {
         .filter_map(|row| Some((row, row.files.as_ref()?)));
     if let Some((_, files)) = files.clone().find(|(_, it)| it.is_on) {
         let (count, len) = (files.count, HumanBytes(files.bytes));
-        out.push_str(&format!(
-            "files: {count} files and directories are replicated, {len}\n"
-        ));
+        let what = match count {
+            1 => "file or directory is",
+            _ => "files and directories are",
+        };
+        out.push_str(&format!("files: {count} {what} replicated, {len}\n"));
     }
     for (row, _) in files.filter(|(_, it)| it.is_joining) {
         out.push_str(&format!(
