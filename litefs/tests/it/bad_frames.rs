@@ -98,6 +98,30 @@ fn a_primary_with_a_damaged_frame_can_give_its_role_away() {
 }
 
 #[test]
+fn with_write_forwarding_no_commit_follows_a_damaged_frame_for_a_loan_to_drop() {
+    let dir = litefs_testkit::fixture!();
+    let options = patient(Options {
+        keys: "write-forwarding: sqlite\n".into(),
+        ..Options::default()
+    });
+    let cluster = Cluster::start(dir.path(), 3, &options);
+    let primary = cluster.primary();
+    let [node, replica] = [primary, cluster.others(primary)[0]].map(|index| &cluster.nodes[index]);
+    let db = write_first_row(node);
+    cluster.assert_same("a.db");
+    commit_damaged(node, &db);
+    let wal_len = || node.path("a.db-wal").metadata().unwrap().len();
+    let len_before = wal_len();
+    assert!(insert(&db, "afterwards").is_err());
+    assert_eq!((wal_len(), count(&db)), (len_before, 2));
+    insert(&replica.open("a.db"), "borrowed").unwrap();
+    insert(&db, "next").unwrap();
+    cluster.assert_same("a.db");
+    assert_eq!(count(&db), 3);
+    assert!(is_kept(node, "damaged"));
+}
+
+#[test]
 fn a_write_into_a_committed_frame_is_refused() {
     let dir = litefs_testkit::fixture!();
     let options = patient(Options {

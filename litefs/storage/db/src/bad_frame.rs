@@ -7,6 +7,8 @@
 //! bad frame is captured either. The database is named as a problem, and its checkpoints fail. When
 //! writes are revoked, or no program uses the wal-index, the WAL ends before the bad frame.
 //! The dropped commits stay in a copy of the WAL in `quarantine`.
+//!
+//! Further writes to that WAL fail, if litefs serves them. Those that the kernel serves go on.
 
 use std::fs::File;
 use std::path::PathBuf;

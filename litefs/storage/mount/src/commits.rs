@@ -45,6 +45,11 @@ impl LiteVolume {
         };
         db.primary().attach_index();
         if !db.commits_wait() {
+            if db.status().has_bad_frame() {
+                // A commit behind that frame would be dropped with it (INV-DB-9).
+                let captured = db.primary().capture_wal();
+                captured.map_err(|e| refuse(&db, "write the wal", &e))?;
+            }
             db.programs().note_wal_write(offset + data.len() as u64);
             return Ok(());
         }
