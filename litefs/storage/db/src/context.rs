@@ -85,6 +85,8 @@ pub struct NodeContext {
     pub log_options: log::LogOptions,
     /// The memory that the node allows itself.
     pub memory: Budget,
+    /// The bytes of records that all databases keep in memory for the backup, after log resets.
+    pub spared_len: Arc<std::sync::atomic::AtomicUsize>,
 }
 
 /// The directories of a node.
@@ -259,6 +261,7 @@ impl NodeContext {
             packed: Default::default(),
             log_options: log::LogOptions::new(log::ltx_meta),
             memory: Budget::default(),
+            spared_len: Arc::default(),
         }
     }
 

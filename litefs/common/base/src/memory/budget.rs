@@ -7,6 +7,7 @@
 //! | half | clients: their connections, requests and held responses | `net::memory_budget` |
 //! | a quarter | the bytes on their way to a replica | the primary waits for the replica |
 //! | a quarter | the feeds of changes | events name tables, or everything, in place of rows |
+//! | an eighth | records that a log's reset keeps for the backup | the backup lacks those states |
 //! | half | everything that stays between two transactions | the caches of all databases are freed |
 
 use std::ops::RangeInclusive;

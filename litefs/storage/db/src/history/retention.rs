@@ -8,9 +8,10 @@
 //! weaker hold: [`History::hold_for_backup`]. Both are kept only in memory, so a node with a
 //! backup holds all its logs when it starts.
 
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
 
+use bytes::Bytes;
 use litefs_ltx::Txid;
 use parking_lot::Mutex;
 
@@ -101,6 +102,24 @@ pub(super) struct Spared {
     resets: Vec<(Txid, i64)>,
 }
 
+/// The bytes of a spared record. They count in `NodeContext::spared_len` until they are freed.
+struct SparedBytes {
+    ltx: Bytes,
+    node_len: Arc<AtomicUsize>,
+}
+
+impl AsRef<[u8]> for SparedBytes {
+    fn as_ref(&self) -> &[u8] {
+        &self.ltx
+    }
+}
+
+impl Drop for SparedBytes {
+    fn drop(&mut self) {
+        self.node_len.fetch_sub(self.ltx.len(), Ordering::Relaxed);
+    }
+}
+
 impl History {
     /// Adds a reader that needs the records after `txid`.
     pub fn add_reader(&self, txid: Txid) -> ReadPosition {
@@ -138,20 +157,24 @@ impl History {
         }
         // The backup may also be before an earlier reset. Its records then come first.
         let (hold, base) = (self.backup_at.load(Ordering::Acquire), self.log.base());
-        let earlier_len: usize = {
+        {
             let mut spared = self.spared.lock();
             (spared.records).retain(|record| record.meta.max_txid <= base);
             (spared.resets).retain(|(before, _)| (hold..base.0).contains(&before.0));
-            spared.records.iter().map(|record| record.ltx.len()).sum()
-        };
-        let mut room = (self.files.node.memory.for_transaction() / 2).saturating_sub(earlier_len);
+        }
+        let node = &self.files.node;
+        let earlier_len = node.spared_len.load(Ordering::Relaxed);
+        let mut room = (node.memory.for_transaction() / 2).saturating_sub(earlier_len);
         let mut later = Vec::new();
         while room > 0
             && let Ok(ReadAfter::Records(records)) = self.log.read_after(txid, room)
         {
-            for record in records {
-                (txid, room) = (record.meta.max_txid, room.saturating_sub(record.ltx.len()));
-                later.push(record);
+            for Record { meta, ltx } in records {
+                (txid, room) = (meta.max_txid, room.saturating_sub(ltx.len()));
+                let node_len = node.spared_len.clone();
+                node_len.fetch_add(ltx.len(), Ordering::Relaxed);
+                let ltx = Bytes::from_owner(SparedBytes { ltx, node_len });
+                later.push(Record { meta, ltx });
             }
         }
         let mut spared = self.spared.lock();

@@ -562,6 +562,34 @@ fn the_backup_gets_its_records_on_each_side_of_an_earlier_reset() {
 }
 
 #[test]
+fn all_databases_of_a_node_share_the_memory_for_the_records_before_a_reset() {
+    use std::sync::atomic::Ordering::Relaxed;
+    let dir = tempfile::tempdir().unwrap();
+    let mut writer = Writer::new(dir.path(), PLAIN);
+    let node = writer.db.files().node.clone();
+    writer.db.history().hold_all_for_backup();
+    let mut spare = |pgno| {
+        let (start, pages) = (writer.db.pos().txid, made(&[(pgno, 2)]));
+        writer.frames(&mut writer.begin(), &pages, true).unwrap();
+        let primary = writer.db.primary();
+        let inner = &mut *primary.lock_if_writable().unwrap();
+        let (sums, size) = (inner.checksums.clone(), inner.page_size.unwrap());
+        let (count, cursor) = (inner.page_count, inner.cursor);
+        (primary.restart_at(inner, 1, sums, size, count, cursor)).unwrap();
+        writer.db.history().spared_after(start).len()
+    };
+    assert_eq!(spare(2), 1);
+    let own_len = node.spared_len.load(Relaxed);
+    assert!(own_len > 0);
+    // Other databases take the rest of the share.
+    let others_len = node.memory.for_transaction() / 2 - own_len;
+    node.spared_len.fetch_add(others_len, Relaxed);
+    assert_eq!(spare(3), 0);
+    (writer.db.history()).hold_for_backup(Some(writer.db.pos().txid));
+    assert_eq!(node.spared_len.load(Relaxed), others_len);
+}
+
+#[test]
 fn a_compaction_that_begins_late_joins_no_commits_that_the_backup_lacks() {
     let dir = tempfile::tempdir().unwrap();
     let db = Writer::new(dir.path(), PLAIN).db;
