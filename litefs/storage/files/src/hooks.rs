@@ -233,7 +233,7 @@ impl Files {
                 continue; // it was renamed meanwhile
             }
             let is_released = matches!(how, Finish::Released | Finish::Unmapped);
-            if is_released && self.state.lock().is_unstored(&path) {
+            if is_released && self.state.lock().has_failed(&path) {
                 break; // the close has failed
             }
             // A mapping cannot change the length, but the next writer may have done so.

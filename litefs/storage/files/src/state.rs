@@ -246,6 +246,12 @@ impl State {
         !self.faults.unstored.is_empty() && named.any(|it| self.faults.unstored.contains_key(it))
     }
 
+    /// Returns whether a change of this very path has failed. The maintenance stores such a file
+    /// once it is closed. It leaves any other open file to its close.
+    pub(crate) fn has_failed(&self, path: &Path) -> bool {
+        (self.faults.unstored.get(path)).is_some_and(|unstored| unstored.has_failed)
+    }
+
     /// A failure stays one: the maintenance leaves other open files to their close, which is over
     /// here.
     pub(crate) fn note_unstored(&mut self, path: &Path, mut new: Unstored) {
@@ -334,6 +340,22 @@ mod tests {
         assert_eq!(state.placed, Txid::ZERO);
         state.note_placed(Txid(7), state.generation);
         assert_eq!(state.placed, Txid(7));
+    }
+
+    #[test]
+    fn a_release_leaves_its_file_to_the_maintenance_only_after_a_failure_of_that_file() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut state = State::load(&Local::open(dir.path()).unwrap(), Trust::CleanEnd).unwrap();
+        let [parent, file] = ["up", "up/cat"].map(Path::new);
+        let failure = Unstored {
+            has_failed: true,
+            ..Unstored::new("closed")
+        };
+        state.note_unstored(parent, failure.clone());
+        state.note_unstored(file, Unstored::new("renamed"));
+        assert!(!state.has_failed(file));
+        state.note_unstored(file, failure);
+        assert!(state.has_failed(file));
     }
 
     #[test]
