@@ -74,8 +74,13 @@ fn write(node: &Node, rot: Rot) -> File {
 
 /// Changes the file as a disk does, which leaves its time alone.
 fn damage(node: &Node, rot: Rot) {
+    // A node that looks between the two steps sees the time go back to that of the last commit. It
+    // then expects a program that keeps its lock, and takes later damage for a commit.
+    let running = node.child.as_ref().map(|_| node);
+    running.inspect(|node| node.suspend());
     let time = fs::metadata(file(node)).unwrap().modified().unwrap();
     write(node, rot).set_modified(time).unwrap();
+    running.inspect(|node| node.resume());
 }
 
 fn end(node: &mut Node, how: End) {
