@@ -98,14 +98,10 @@ impl Search {
                 false => Ok(()),
             };
         }
-        // A proxy has kept the program from that port.
-        let is_running = |port| {
-            cluster
-                .nodes
-                .iter()
-                .any(|it| it.ports.proxy == port && it.process.is_started())
-        };
-        if asked.iter().any(|it| is_running(it.port)) {
+        // A proxy has kept the program from that port. The first node may have ended of that.
+        let others = cluster.nodes.iter().filter(|it| it.process.is_started());
+        let taken = Vec::from_iter(others.chain([first]).map(|it| it.ports.proxy));
+        if asked.iter().any(|it| taken.contains(&it.port)) {
             return Err(restart(None));
         }
         for port in asked.iter().map(|it| it.port) {
