@@ -122,9 +122,11 @@ pub fn site(evidence: &Evidence) -> Vec<Anomaly> {
     let early = BTreeSet::from_iter(visits.iter().filter(is_early).map(|visit| visit.id));
     let mut all = wrong_effects(site, is_healthy, &early);
     for visit in visits {
-        if visit.kind != "stream" || !early.contains(&visit.id) {
-            all.extend(compare(visit, plain.get(&visit.id).copied(), is_healthy));
+        let mut judged = visit.clone();
+        if visit.kind == "stream" && early.contains(&visit.id) {
+            (judged.responses).pop_if(|last| last.ends_with(": 200 missing"));
         }
+        all.extend(compare(&judged, plain.get(&visit.id).copied(), is_healthy));
         all.extend(lost_rows(visit, evidence));
     }
     for (kind, node) in not_resumed(visits, evidence.healed) {
@@ -170,8 +172,8 @@ fn wrong_effects(site: &Site, is_healthy: bool, early: &BTreeSet<i64>) -> Vec<An
     let judge = |cause: &String| {
         let [count, plain] = both.map(|it| it.get(cause).copied().unwrap_or(0));
         let id = cause.rsplit(['/', '=', ' ']).next()?.parse();
-        let may_repeat = cause.starts_with("job ")
-            || cause.starts_with("GET ") && id.is_ok_and(|id| early.contains(&id));
+        let is_early_get = cause.starts_with("GET ") && id.is_ok_and(|id| early.contains(&id));
+        let may_repeat = cause.starts_with("job ") || is_early_get && count <= 2 * plain;
         let is_wrong = is_healthy && count != plain || !may_repeat && count > plain;
         let text = format!("{cause} sent {count} mails, and on one machine {plain}");
         is_wrong.then(|| anomaly(GUARANTEE, "", text))
@@ -304,13 +306,32 @@ mod tests {
 
     #[test]
     fn an_older_version_excuses_only_the_second_mail_of_a_get_that_began_beside_it() {
-        for (cause, verdict) in [
-            ("GET /verify?code=1", ""),
-            ("GET /verify?code=2", GUARANTEE),
-            ("POST /notes/1", GUARANTEE),
+        for (cause, count, verdict) in [
+            ("GET /verify?code=1", 2, ""),
+            ("GET /verify?code=1", 3, GUARANTEE),
+            ("GET /verify?code=2", 2, GUARANTEE),
+            ("POST /notes/1", 2, GUARANTEE),
         ] {
-            let mail = |site: &mut Site| site.cluster.effects.extend([(cause.into(), 2)]);
+            let mail = |site: &mut Site| {
+                site.cluster.effects.insert(cause.into(), count);
+                site.plain.effects.insert(cause.into(), 1);
+            };
             assert_eq!(verdicts_with_upgrade(2, mail)[1], verdict, "{cause}");
+        }
+    }
+
+    #[test]
+    fn an_older_version_excuses_only_the_missing_row_of_a_stream_that_began_beside_it() {
+        for (index, response, verdict) in [
+            (0, "GET /notes/1: 200 missing", ""),
+            (0, "GET /notes/1: 200 other", GUARANTEE),
+            (1, "GET /notes/2: 200 missing", GUARANTEE),
+        ] {
+            let found = verdicts_with_upgrade(2, |site| {
+                (site.cluster.all.iter_mut()).for_each(|visit| visit.kind = "stream");
+                site.cluster.all[index].responses[1] = response.into();
+            });
+            assert_eq!(found[1], verdict, "{response}");
         }
     }
 
