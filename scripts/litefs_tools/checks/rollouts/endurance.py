@@ -69,8 +69,11 @@ class Endurance(Steps):
         return f"{first.node} took the first write in {first.seconds:.1f} s, {said}"
 
     def a_release_that_sleeps_only_after_a_day(self) -> str:
+        """Afterwards a node that ends fails the run."""
         self.site.let_sleep("24h")
-        return self.a_good_release()
+        said = self.a_good_release()
+        self.site.may_wake = False
+        return said
 
     def two_machines_come_and_go(self) -> str:
         with ExitStack() as stack, self.visitors.coming() as visits:
