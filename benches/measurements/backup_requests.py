@@ -39,6 +39,8 @@ DAY_SECONDS = 86400
 MONTH_DAYS = 30
 # Litestream merges its first uploads within 30 s. That work must not count as that of each day.
 SETTLING_SECONDS = 30
+# `backup.interval`: what `litefs init` writes for one database on three machines, and the default.
+INTERVALS = ["20s", "1s"]
 
 
 class Case(NamedTuple):
@@ -68,8 +70,11 @@ def run(options: Options, s3: stores.S3) -> None:
     with ExitStack() as stack:
         theirs = [stack.enter_context(litestream(s3, case)) for case in cases]
         settled_at = time.monotonic() + min(SETTLING_SECONDS, options.counted_seconds / 10)
-        ours = [stack.enter_context(litefs(options.litefs, s3, case)) for case in cases]
-        contenders = [one for pair in zip(ours, theirs, strict=True) for one in pair]
+        ours = (
+            [stack.enter_context(litefs(options.litefs, s3, case, interval)) for case in cases]
+            for interval in INTERVALS
+        )
+        contenders = [one for row in zip(*ours, theirs, strict=True) for one in row]
         time.sleep(max(settled_at - time.monotonic(), 0))
         results = count_all(contenders, options.counted_seconds)
         print_tables(contenders, results, options.counted_seconds)
@@ -87,20 +92,21 @@ def print_tables(
         report.row(f"{case.title}: {system}", f"{commit_count:,}", *cells)
         dollars = sum(daily[kind] * PRICES[kind] / 1000 for kind in PRICES) * MONTH_DAYS
         totals[case].append(f"{number(sum(daily.values()))} ({dollars:,.2f})")
-    report.table("All requests a day (dollars a month)", "", "litefs", "Litestream")
-    for case, both in totals.items():
-        report.row(case.title, *both)
+    systems = dict.fromkeys(contender.system for contender in contenders)
+    report.table("All requests a day (dollars a month)", "", *systems)
+    for case, row in totals.items():
+        report.row(case.title, *row)
 
 
 @contextmanager
-def litefs(program: Path, s3: stores.S3, case: Case) -> Iterator[Contender]:
+def litefs(program: Path, s3: stores.S3, case: Case, interval: str) -> Iterator[Contender]:
     with scratch() as top, Relay(s3.port) as relay:
-        settings = {"backup": {"url": stores.url(relay.port, top.name)}}
+        settings = {"backup": {"url": stores.url(relay.port, top.name), "interval": interval}}
         with Cluster(program, top, settings=settings) as cluster:
             node = cluster.primary
             create(node.mount, case)
             command(node, "now")
-            yield Contender("litefs", case, node.mount, relay)
+            yield Contender(f"litefs, `interval: {interval}`", case, node.mount, relay)
             # A backup that has stopped would look cheap.
             if (last := metrics(node))["problem"] or last["lag_seconds"] > SETTLING_SECONDS:
                 report.failed(case.title, node.process.failure("has a backup that is behind"))
