@@ -540,7 +540,6 @@ impl Plan {
                     .collect(),
                 clones: cluster.injected.clones.clone(),
                 lost_majority: cluster.injected.lost_majority,
-                upgraded: cluster.injected.upgraded,
                 lost_disks: cluster.injected.lost_disks.clone(),
                 damaged_disks: cluster.injected.damaged_disks.clone(),
                 windows,

@@ -216,8 +216,6 @@ pub struct Faults {
     pub clones: Vec<(usize, Micros, Micros)>,
     /// When most volumes were restored.
     pub lost_majority: Option<Micros>,
-    /// When the last node of release 0.5 ended, or 0.
-    pub upgraded: Micros,
     /// Times in which a majority was there.
     pub windows: Vec<Window>,
     /// How the machines fared within their limits, if they are small.

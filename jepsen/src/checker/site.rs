@@ -77,6 +77,8 @@ pub struct Site {
     pub replica_write_count: usize,
     /// The releases that were deployed meanwhile.
     pub deploys: Deploys,
+    /// When the last node of release 0.5 ended, or 0.
+    pub upgraded: Micros,
 }
 
 impl std::fmt::Display for Site {
@@ -118,7 +120,7 @@ pub fn site(evidence: &Evidence) -> Vec<Anomaly> {
     };
     let (visits, is_healthy) = (&site.cluster.all, evidence.faults.is_healthy);
     let plain = BTreeMap::from_iter(site.plain.all.iter().map(|it| (it.id, it)));
-    let is_early = |visit: &&Visit| visit.begin < evidence.faults.upgraded;
+    let is_early = |visit: &&Visit| visit.begin < site.upgraded;
     let early = BTreeSet::from_iter(visits.iter().filter(is_early).map(|visit| visit.id));
     let mut all = wrong_effects(site, is_healthy, &early);
     for visit in visits {
@@ -225,13 +227,13 @@ mod tests {
         [true, false].map(|is_healthy| {
             let mut run = evidence(Vec::new(), vec![holding(&[1, 2]), holding(&[1])]);
             (run.healed, run.faults.is_healthy) = (2, is_healthy);
-            run.faults.upgraded = upgraded;
             change(run.watched.receipts.site.insert(Site {
                 cluster: visits.clone(),
                 plain: visits.clone(),
                 is_primary_only: false,
                 replica_write_count: 1,
                 deploys: Deploys::default(),
+                upgraded,
             }));
             Vec::from_iter(site(&run).iter().map(|it| it.guarantee)).join(", ")
         })

@@ -79,14 +79,21 @@ pub struct NodeContext {
 
     /// Whether a replica may need what the logs hold.
     pub history: Arc<History>,
-    /// The newest ranges, packed for far replicas.
-    pub packed: super::packed::PackedRanges,
+    /// The records that stay in memory.
+    pub in_memory: RecordsInMemory,
     /// Settings of logs.
     pub log_options: log::LogOptions,
     /// The memory that the node allows itself.
     pub memory: Budget,
-    /// The bytes of records that all databases keep in memory for the backup, after log resets.
-    pub spared_len: Arc<std::sync::atomic::AtomicUsize>,
+}
+
+/// The records that all databases of a node keep in memory.
+#[derive(Default)]
+pub struct RecordsInMemory {
+    /// The newest ranges, packed for far replicas.
+    pub packed: super::packed::PackedRanges,
+    /// The bytes of those that log resets have spared for the backup.
+    pub(crate) spared_len: Arc<std::sync::atomic::AtomicUsize>,
 }
 
 /// The directories of a node.
@@ -258,10 +265,9 @@ impl NodeContext {
             hub: ChangeHub::new(),
 
             history: Arc::new(History::new(None, None)),
-            packed: Default::default(),
+            in_memory: RecordsInMemory::default(),
             log_options: log::LogOptions::new(log::ltx_meta),
             memory: Budget::default(),
-            spared_len: Arc::default(),
         }
     }
 

@@ -69,7 +69,8 @@ impl<'a> OldPages<'a> {
     /// Makes the delta of a range that is about to be logged, if the cluster has a far node.
     pub(super) fn keep_delta(mut self, meta: &RangeMeta, ltx: &[u8]) {
         let DbFiles { name, node, .. } = self.files;
-        node.packed
+        node.in_memory
+            .packed
             .keep_delta(name, meta, ltx, &mut |pgno, page| self.read(pgno, page));
     }
 

@@ -54,7 +54,7 @@ impl Db {
     ) -> Result<(), DbError> {
         while records.iter().any(|record| is_packed(&record.ltx)) {
             // This node may become the primary, and has a far node then.
-            self.node.packed.want();
+            self.node.in_memory.packed.want();
             let step = self.unpack_step(records)?;
             self.apply(&step, sender_epoch, wants)?;
             records = &records[step.len()..];

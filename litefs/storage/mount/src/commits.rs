@@ -86,7 +86,7 @@ impl LiteVolume {
     /// Captures the commits of a WAL that is about to be synced, while the file still has the old
     /// pages for their deltas. SQLite syncs the WAL before it copies (`walCheckpoint` in wal.c).
     pub(super) fn capture_before_checkpoint(&self, main: &Path) {
-        if self.node.packed.is_wanted()
+        if self.node.in_memory.packed.is_wanted()
             && let Some(db) = self.owner(main).filter(|db| !db.commits_wait())
         {
             report(&db, "capture before a sync", db.primary().capture_wal());

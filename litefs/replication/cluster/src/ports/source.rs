@@ -216,11 +216,11 @@ impl Source for StoreSource {
     }
 
     fn pack(&self, name: &DbName, record: &LtxRange, packing: Packing) -> Bytes {
-        self.node.packed.shortest(name, record, packing)
+        self.node.in_memory.packed.shortest(name, record, packing)
     }
 
     fn note_far_replica(&self) {
-        self.node.packed.want();
+        self.node.in_memory.packed.want();
     }
 
     fn open_snapshot(
@@ -387,7 +387,7 @@ impl SnapshotReader for Reader {
 
     fn finish(&mut self) -> Result<Pos, SourceError> {
         let end = (self.reader.end()).map_err(|e| source_error(&self.name, e))?;
-        let until = match self.node.packed.is_wanted() {
+        let until = match self.node.in_memory.packed.is_wanted() {
             true => Instant::now() + FAR_DECIDED_WAIT,
             false => Instant::now() + DECIDED_WAIT,
         };

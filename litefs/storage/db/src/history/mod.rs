@@ -136,7 +136,7 @@ impl History {
         buf.clear();
         buf.reserve(pages.len() * (meta.page_size.len() / 32 * 35));
         let mut encoder = Encoder::new(header, buf).map_err(self.files.ltx_error())?;
-        let travels_far = self.status.is_borrowed() && self.files.node.packed.is_wanted();
+        let travels_far = self.status.is_borrowed() && self.files.node.in_memory.packed.is_wanted();
         if !travels_far && (meta.wal.is_none() || pages.len() > COMPRESS_PAGES) {
             // Skip compression, because a program is waiting. It waits at each commit in a rollback
             // mode, and at each checkpoint when it writes at full speed.

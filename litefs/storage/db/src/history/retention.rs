@@ -102,7 +102,7 @@ pub(super) struct Spared {
     resets: Vec<(Txid, i64)>,
 }
 
-/// The bytes of a spared record. They count in `NodeContext::spared_len` until they are freed.
+/// The bytes of a spared record. They count in `RecordsInMemory::spared_len` until they are freed.
 struct SparedBytes {
     ltx: Bytes,
     node_len: Arc<AtomicUsize>,
@@ -163,7 +163,7 @@ impl History {
             (spared.resets).retain(|(before, _)| (hold..base.0).contains(&before.0));
         }
         let node = &self.files.node;
-        let earlier_len = node.spared_len.load(Ordering::Relaxed);
+        let earlier_len = node.in_memory.spared_len.load(Ordering::Relaxed);
         let mut room = (node.memory.for_transaction() / 2).saturating_sub(earlier_len);
         let mut later = Vec::new();
         while room > 0
@@ -171,7 +171,7 @@ impl History {
         {
             for Record { meta, ltx } in records {
                 (txid, room) = (meta.max_txid, room.saturating_sub(ltx.len()));
-                let node_len = node.spared_len.clone();
+                let node_len = node.in_memory.spared_len.clone();
                 node_len.fetch_add(ltx.len(), Ordering::Relaxed);
                 let ltx = Bytes::from_owner(SparedBytes { ltx, node_len });
                 later.push(Record { meta, ltx });

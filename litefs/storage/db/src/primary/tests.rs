@@ -579,14 +579,14 @@ fn all_databases_of_a_node_share_the_memory_for_the_records_before_a_reset() {
         writer.db.history().spared_after(start).len()
     };
     assert_eq!(spare(2), 1);
-    let own_len = node.spared_len.load(Relaxed);
+    let own_len = node.in_memory.spared_len.load(Relaxed);
     assert!(own_len > 0);
     // Other databases take the rest of the share.
     let others_len = node.memory.for_transaction() / 2 - own_len;
-    node.spared_len.fetch_add(others_len, Relaxed);
+    node.in_memory.spared_len.fetch_add(others_len, Relaxed);
     assert_eq!(spare(3), 0);
     (writer.db.history()).hold_for_backup(Some(writer.db.pos().txid));
-    assert_eq!(node.spared_len.load(Relaxed), others_len);
+    assert_eq!(node.in_memory.spared_len.load(Relaxed), others_len);
 }
 
 #[test]
