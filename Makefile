@@ -241,7 +241,7 @@ BENCH := all --write
 HAS_PEERS = $(filter all peers,$(BENCH))
 IS_SHIPPED = $(filter shipped,$(PROFILE))
 bench: PACKAGES += nginx-light wrk linux-perf iproute2 e2fsprogs $(if $(HAS_PEERS),libdqlite-dev pkg-config)
-bench: PACKAGES += $(if $(filter all site,$(BENCH)),podman runc netavark binutils npm)
+bench: PACKAGES += $(if $(filter all site,$(BENCH)),podman runc netavark binutils $(if $(shell command -v npm),,npm))
 bench: TRAINED := 1
 bench: PACKAGES += $(if $(IS_SHIPPED),binutils buildah rpm)
 bench: setup $(LITESTREAM) $(STORES) $(APPS)/python $(if $(IS_SHIPPED),dist)
