@@ -1,4 +1,5 @@
-//! Guarantees about single requests of the site. No fault excuses a violation.
+//! Guarantees about single requests of the site. No fault excuses a violation. Only a node of
+//! release 0.5 does, as in `site`.
 //!
 //! | guarantee | |
 //! |---|---|
@@ -14,7 +15,8 @@ use super::{Anomaly, Evidence, Visit, Visits, anomaly};
 /// Checks the requests, if the run has any visits.
 #[must_use]
 pub fn requests(evidence: &Evidence) -> Vec<Anomaly> {
-    (evidence.watched.receipts.site.as_ref()).map_or_else(Vec::new, |site| faults(&site.cluster))
+    (evidence.watched.receipts.site.as_ref())
+        .map_or_else(Vec::new, |site| faults(&site.without_old_faults()))
 }
 
 fn faults(visits: &Visits) -> Vec<Anomaly> {

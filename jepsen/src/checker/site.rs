@@ -81,6 +81,28 @@ pub struct Site {
     pub upgraded: Micros,
 }
 
+impl Site {
+    /// Returns the cluster's visits without the two faults of release 0.5, where it may have
+    /// caused them.
+    pub(super) fn without_old_faults(&self) -> Visits {
+        let (mut visits, mut early) = (self.cluster.clone(), BTreeSet::new());
+        for visit in (visits.all.iter_mut()).filter(|visit| visit.begin < self.upgraded) {
+            early.insert(visit.id.to_string());
+            if visit.kind == "stream" {
+                (visit.responses).pop_if(|last| last.ends_with(": 200 missing"));
+            }
+        }
+        for (cause, count) in &mut visits.effects {
+            // A cause ends with its visit's number.
+            let id = cause.rsplit(['/', '=', ' ']).next().unwrap_or_default();
+            if *count == 2 && cause.starts_with("GET ") && early.contains(id) {
+                *count = 1;
+            }
+        }
+        visits
+    }
+}
+
 impl std::fmt::Display for Site {
     /// Says how much was compared.
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
@@ -118,17 +140,12 @@ pub fn site(evidence: &Evidence) -> Vec<Anomaly> {
     let Some(site) = &evidence.watched.receipts.site else {
         return Vec::new();
     };
-    let (visits, is_healthy) = (&site.cluster.all, evidence.faults.is_healthy);
+    let judged = site.without_old_faults();
+    let (visits, is_healthy) = (&judged.all, evidence.faults.is_healthy);
     let plain = BTreeMap::from_iter(site.plain.all.iter().map(|it| (it.id, it)));
-    let is_early = |visit: &&Visit| visit.begin < site.upgraded;
-    let early = BTreeSet::from_iter(visits.iter().filter(is_early).map(|visit| visit.id));
-    let mut all = wrong_effects(site, is_healthy, &early);
+    let mut all = wrong_effects([&judged.effects, &site.plain.effects], is_healthy);
     for visit in visits {
-        let mut judged = visit.clone();
-        if visit.kind == "stream" && early.contains(&visit.id) {
-            (judged.responses).pop_if(|last| last.ends_with(": 200 missing"));
-        }
-        all.extend(compare(&judged, plain.get(&visit.id).copied(), is_healthy));
+        all.extend(compare(visit, plain.get(&visit.id).copied(), is_healthy));
         all.extend(lost_rows(visit, evidence));
     }
     for (kind, node) in not_resumed(visits, evidence.healed) {
@@ -167,16 +184,11 @@ fn compare(visit: &Visit, plain: Option<&Visit>, is_healthy: bool) -> Option<Ano
     Some(anomaly(GUARANTEE, "", text))
 }
 
-/// `early` has the visits that may have met an older version. A cause ends with its visit's number.
-fn wrong_effects(site: &Site, is_healthy: bool, early: &BTreeSet<i64>) -> Vec<Anomaly> {
-    let both = [&site.cluster.effects, &site.plain.effects];
+fn wrong_effects(both: [&BTreeMap<String, usize>; 2], is_healthy: bool) -> Vec<Anomaly> {
     let causes = BTreeSet::from_iter(both.into_iter().flat_map(BTreeMap::keys));
     let judge = |cause: &String| {
         let [count, plain] = both.map(|it| it.get(cause).copied().unwrap_or(0));
-        let id = cause.rsplit(['/', '=', ' ']).next()?.parse();
-        let is_early_get = cause.starts_with("GET ") && id.is_ok_and(|id| early.contains(&id));
-        let may_repeat = cause.starts_with("job ") || is_early_get && count <= 2 * plain;
-        let is_wrong = is_healthy && count != plain || !may_repeat && count > plain;
+        let is_wrong = is_healthy && count != plain || !cause.starts_with("job ") && count > plain;
         let text = format!("{cause} sent {count} mails, and on one machine {plain}");
         is_wrong.then(|| anomaly(GUARANTEE, "", text))
     };
