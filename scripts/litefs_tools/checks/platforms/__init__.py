@@ -9,4 +9,5 @@
 | `compose`, `kubernetes` | what a user does on each platform |
 | `control_plane`, `worker` | the servers of Kubernetes |
 | `engine_only` | `dev` and `init` for a user who has only a container engine |
+| `quick_start` | the commands of the quick start |
 """

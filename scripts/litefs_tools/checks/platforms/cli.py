@@ -3,6 +3,7 @@
   compose      the Compose client, with Podman's service as its engine
   kubernetes   a control plane, a kubelet and containerd, with three pods on one worker
   engine-only  the manual's commands for a Mac: `dev` and `init` with only a container engine
+  quick-start  the manual's quick start, with Compose
 
 Each runs in a sandbox of its own, which needs root. apt and micromamba install the programs.
 The logs stay in target/platforms. The last line is "N passed, N failed, N skipped".
@@ -21,7 +22,7 @@ from litefs_tools.harness.paths import TARGET
 from litefs_tools.harness.processes import scratch
 from litefs_tools.harness.sandbox import furnish, run_sandboxed
 
-from . import compose, engine_only, kubernetes, tools
+from . import compose, engine_only, kubernetes, quick_start, tools
 from .container_logs import keeping_logs
 from .engine import start_engine
 from .images import build_base
@@ -30,7 +31,8 @@ from .scenario import FIRST, Scenario
 from .worker import EXPECTED_SETTINGS
 
 PLATFORMS = {"compose": compose, "kubernetes": kubernetes}
-NAMES = [*PLATFORMS, "engine-only"]
+PAGES = {"engine-only": engine_only.check, "quick-start": quick_start.check}
+NAMES = [*PLATFORMS, *PAGES]
 LOGS = TARGET / "platforms"
 
 
@@ -39,8 +41,8 @@ def check_inside(name: str, top: Path, outcomes: Outcomes) -> None:
     furnish(top, logs)
     os.environ["PATH"] = ":".join([*map(str, tools.folders(name)), os.environ["PATH"]])
     with start_engine(logs), keeping_logs(logs):
-        if name == "engine-only":
-            return engine_only.check(top, logs, litefs, outcomes)
+        if name in PAGES:
+            return PAGES[name](top, logs, litefs, outcomes)
         build_base(top / "base", litefs, packages())
         project = Project(top, logs)
         project.write(FIRST)
@@ -61,6 +63,7 @@ def check(name: str, litefs: Path, outcomes: Outcomes) -> None:
         tools.install_system()
         tools.folders(name)
         packages()
+        quick_start.wheels()
         shutil.rmtree(LOGS / name, ignore_errors=True)
         (LOGS / name).mkdir(parents=True)
         settings = machine_settings()
