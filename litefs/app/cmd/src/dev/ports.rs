@@ -98,7 +98,7 @@ impl Search {
                 false => Ok(()),
             };
         }
-        // A proxy has kept the program from that port. The first node may have ended of that.
+        // A proxy has kept the program from that port. The first node may have ended since.
         let others = cluster.nodes.iter().filter(|it| it.process.is_started());
         let taken = Vec::from_iter(others.chain([first]).map(|it| it.ports.proxy));
         if asked.iter().any(|it| taken.contains(&it.port)) {
