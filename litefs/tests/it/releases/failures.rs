@@ -109,6 +109,8 @@ fn an_earlier_deploy_is_taken_back_only_by_name_and_other_restores_name_the_migr
     steer(dir.path(), "v3-crashes");
     run(&mut cluster.nodes[1], "v3", &keys);
     until_status(&cluster.nodes[0], &["verdict degraded", "failed v3"]);
+    // A handoff interrupts a restore. One follows a failed release, and one may follow a restore.
+    wait_for("a primary with v2", || cluster.primary() != 1);
     let node = &cluster.nodes[cluster.primary()];
     succeeds(node, &["backup", "now"]);
 
@@ -120,6 +122,10 @@ fn an_earlier_deploy_is_taken_back_only_by_name_and_other_restores_name_the_migr
     assert_eq!(tables(node), "v1,v2");
     succeeds(node, &["restore", "--before-deploy", "--release", "v2"]);
     wait_for("the restore", || tables(node) == "v1");
+    wait_for("a primary that stands in for v1", || {
+        let stands_in = r#"so this one serves release="v2" current="v1""#;
+        cluster.nodes[cluster.primary()].log().contains(stands_in)
+    });
     assert!(fails(node, &["restore", "--before-deploy"]).contains("--yes"));
     succeeds(node, &["restore", "--before-deploy", "--yes"]);
 
