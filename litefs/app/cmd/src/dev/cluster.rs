@@ -385,6 +385,7 @@ impl Cluster {
                 "The program starts once its data is in the mount. Thousands of files take minutes.",
             );
         }
+        ensure!(!is_interrupted(), "interrupted");
         let script = self.setup_script(&done)?;
         let before = self.before_setup();
         // A first run that has failed leaves only the first node's data.
