@@ -64,6 +64,27 @@ pub(super) fn add_place(state: &mut State, place: &str, files: &Written) {
     }
 }
 
+/// Adds places that are outside the mount. Returns whether the list has changed.
+///
+/// An earlier place stays until it is moved or local: this run may not have used that part of the
+/// program.
+pub(super) fn note_outside(state: &mut State, places: &[String]) -> bool {
+    let before = state.outside.clone();
+    let settled = [
+        &state.databases,
+        &state.directories,
+        &state.files,
+        &state.local,
+    ];
+    let is_settled =
+        |place: &Path| (settled.into_iter().flatten()).any(|top| place.starts_with(top));
+    state.outside.retain(|place| !is_settled(place.as_ref()));
+    for place in places {
+        add(&mut state.outside, place);
+    }
+    state.outside != before
+}
+
 /// Returns the flag that does the same.
 pub(super) fn flag_for(place: &str, files: &Written) -> String {
     let (name, path) = match place.strip_suffix('/') {
@@ -147,4 +168,24 @@ fn portable(origin: &'static str, text: &str) -> Result<String, ConfigError> {
         ));
     }
     Ok(short.display().to_string())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_place_stays_outside_until_it_is_moved_or_local() {
+        let mut state = State::default();
+        let places = ["media/a/", "keys.pem", "cache/"].map(String::from);
+        assert!(note_outside(&mut state, &places));
+        assert!(!note_outside(&mut state, &[]));
+        assert!(!note_outside(&mut state, &places[..1]));
+        assert_eq!(state.outside, places);
+
+        state.directories = vec!["media".into(), "keys".into()];
+        state.local = vec!["cache".into()];
+        assert!(note_outside(&mut state, &[]));
+        assert_eq!(state.outside, ["keys.pem"]);
+    }
 }

@@ -337,10 +337,8 @@ fn conclude(
     left_out::warning(cluster).into_iter().for_each(say);
     let doubt = has_doubt.then(|| cluster.port_hint()).flatten();
     let lack = cluster.evidence.lack(cluster.plan.has_proxy());
-    // A run in which the program was not used proves no mend.
-    let outside = findings.places_outside();
-    if !outside.is_empty() || lack.is_none() && unchecked.is_none() {
-        cluster.plan.program.state.outside = outside;
+    let state = &mut cluster.plan.program.state;
+    if learned::note_outside(state, &findings.places_outside()) {
         remember(cluster);
     }
     let mut lines = outlook::lines(cluster, project);

@@ -7,8 +7,8 @@ use std::path::{Component, Path};
 
 use super::{DATA_DIR, Databases, MOUNT, data_dir};
 use crate::plan::{Fact, Reasons};
-use crate::quote;
 use crate::read::Inputs;
+use crate::{STATE_PATH, quote};
 
 /// Where the memory has the directories of earlier runs.
 const REMEMBERED: &str = "files-in-the-mount";
@@ -187,7 +187,8 @@ pub(super) fn warn_of_the_rest(
         if !(settled.iter()).any(|top| whole(inputs, path).starts_with(top)) {
             reasons.warn(format!(
                 "`litefs dev` has seen the program write {path} outside the mount, where a deploy \
-                 or a failover loses it. Run `litefs dev` again, and follow its fix."
+                 or a failover loses it. Run `litefs dev` again, and follow its fix. If the program \
+                 no longer writes there, remove the path from `outside` in {STATE_PATH}."
             ));
         }
     }
