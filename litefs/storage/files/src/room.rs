@@ -141,15 +141,17 @@ impl Files {
 
     /// Returns whether this node can take a table of `len` bytes. No writer minds a node without a
     /// vote, so that has to stop by itself, while it has room to receive removals.
-    pub(crate) fn can_hold(&self, len: u64) -> bool {
+    pub(crate) fn can_hold(&self, len: u64, is_logged: bool) -> bool {
         let growth = len.saturating_sub(self.table_len());
+        // Until its checkpoint, a record is also in the log and in the WAL.
+        let peak = if is_logged { 3 * growth } else { growth };
         let is_short = |room: &Room| {
             let least = room.floor() / if growth > NAMES_LEN { 2 } else { 8 };
             // Something else has filled such a disk. The record is tried again, as for any
             // database.
             let is_full =
                 || Room::of(&self.settings.data_dir).is_some_and(|it| it.free_bytes < NAMES_LEN);
-            (room.left() < least + 2 * growth || room.free_bytes < least / 2 + growth) && !is_full()
+            (room.left() < least + 2 * growth || room.free_bytes < least / 2 + peak) && !is_full()
         };
         let short = (growth > 0)
             .then(|| self.own_room())

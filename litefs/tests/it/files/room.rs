@@ -137,6 +137,25 @@ fn a_follower_that_is_too_small_keeps_room_for_its_checkpoint() {
 }
 
 #[test]
+fn a_small_follower_that_lags_refuses_a_batch_that_would_fill_its_disk() {
+    let dir = litefs_testkit::fixture!();
+    let primary = Node::primary_with(dir.path(), options(""));
+    let disk = SmallDisk::mount(&dir.path().join("disk"), c"size=20m");
+    let mut follower = Node::replica_with(dir.path(), "follower", &primary, on(&disk, ""));
+    upload(&primary, 0, 10).unwrap();
+    assert_same_files(&primary, &follower);
+    follower.stop();
+    // The disk has room for two copies of these, and not for three.
+    (1..8).for_each(|no| upload(&primary, no, 1_000_000).unwrap());
+    follower.spawn();
+    wait_for("the files, or its word", || {
+        follower.path("up/7").exists() || litefs(&follower, &["status"]).1.contains("too small")
+    });
+    let log = follower.log();
+    assert!(!log.contains("cannot checkpoint"), "{log}");
+}
+
+#[test]
 fn a_full_volume_takes_a_restore_of_other_files_and_its_undoing() {
     let dir = litefs_testkit::fixture!();
     let disk = SmallDisk::mount(&dir.path().join("disk"), c"size=32m");

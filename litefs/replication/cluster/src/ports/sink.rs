@@ -127,8 +127,9 @@ impl StoreSink {
     }
 
     /// Returns whether the volume can hold a database of this length, and the files made of it.
-    fn admits(&self, name: &DbName, len: u64) -> bool {
-        !name.is_files() || (self.node.placed_files()).is_none_or(|files| files.admit_table(len))
+    fn admits(&self, name: &DbName, len: u64, is_logged: bool) -> bool {
+        !name.is_files()
+            || (self.node.placed_files()).is_none_or(|files| files.admit_table(len, is_logged))
     }
 
     /// Returns a sink for the fetch of a takeover. Its sender is no primary.
@@ -358,10 +359,8 @@ impl Sink for StoreSink {
             .last()
             .map_or(Pos::ZERO, |last| last.meta.post_pos());
         let page_count = batch.records.iter().map(|it| it.meta.commit).max();
-        if !self.admits(
-            name,
-            u64::from(page_count.unwrap_or(0)) * u64::from(db.published().page_size),
-        ) {
+        let len = u64::from(page_count.unwrap_or(0)) * u64::from(db.published().page_size);
+        if !self.admits(name, len, true) {
             // The log leads through a state that does not fit. A snapshot skips it, once files
             // have been removed.
             return Err(SinkError::PosMismatch {
@@ -490,7 +489,8 @@ impl Sink for StoreSink {
         let epoch = self.epochs.check(s.sender_epoch)?;
         let db = self.db(name)?;
         drop(epoch);
-        if !self.admits(name, u64::from(s.page_count) * u64::from(s.page_size)) {
+        let len = u64::from(s.page_count) * u64::from(s.page_size);
+        if !self.admits(name, len, false) {
             return Err(SinkError::Io {
                 what: "the volume is too small for the replicated files".to_owned(),
                 source: std::io::ErrorKind::StorageFull.into(),
