@@ -186,6 +186,34 @@ fn a_silent_voter_loses_its_vote_to_a_new_node_and_returns_unless_it_is_removed(
 }
 
 #[test]
+fn a_node_that_returns_to_another_primary_counts_for_commits() {
+    let dir = litefs_testkit::fixture!();
+    let mut cluster = Cluster::start(dir.path(), 3, &quorum());
+    let former = cluster.primary();
+    write(&cluster.nodes[former], 1);
+    add_node(&mut cluster, dir.path(), quorum());
+    let away = standby_beside(&cluster, 3);
+    let others = Vec::from_iter(cluster.others(former).into_iter().filter(|it| *it != away));
+    let [next, leaving] = others[..] else {
+        panic!("four nodes")
+    };
+    let all_but = |but| Vec::from_iter((0..4).filter(|it| *it != but));
+    // It remembers the former leader, and that one still responds.
+    cluster.nodes[away].stop();
+    wait_for_voters(&cluster, &all_but(away));
+    cluster.promote(next);
+    cluster.nodes[away].launch();
+    wait_for("its return", || {
+        members(&cluster).is_some_and(|all| all.concat().contains(&away))
+    });
+    cluster.nodes[leaving].stop();
+    wait_for_voters(&cluster, &all_but(leaving));
+    cluster.nodes[former].kill();
+    write(&cluster.nodes[next], 1);
+    assert_eq!(rows(&cluster), 2);
+}
+
+#[test]
 fn a_standby_can_be_promoted() {
     let dir = litefs_testkit::fixture!();
     let mut cluster = Cluster::start(dir.path(), 3, &quorum());

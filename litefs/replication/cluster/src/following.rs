@@ -87,7 +87,9 @@ pub(crate) async fn tell_accepted(election: Arc<Election>) {
                 break;
             }
             let request = election.request(epoch);
-            if let Some((_, leader)) = view.leader
+            // A node that was away still has an earlier leader. That one would take the news, and
+            // the primary would never count this node (INV-QUORUM-1).
+            if let Some((_, leader)) = view.leader.filter(|_| view.epoch == epoch)
                 && peers.accepted(&leader.url, &request).await.is_ok()
             {
                 break;
