@@ -217,6 +217,12 @@ fn dev_finds_the_port_of_a_site_among_others_and_a_404_is_no_page() {
 }
 
 #[test]
+#[ignore = "nightly"]
+fn uploads_outside_the_mount_are_remembered_after_a_kill_and_a_run_without_any() {
+    follow("dev_left_outside", &["python3", "curl"]);
+}
+
+#[test]
 fn dev_finishes_a_move_that_was_interrupted() {
     follow("dev_interrupted_move", &["python3", "curl"]);
 }

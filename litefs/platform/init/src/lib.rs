@@ -36,7 +36,7 @@ use plan::Plan;
 use project::Project;
 use report::Outcome;
 use state::SEEN;
-pub use state::{Draft, STATE_PATH, State};
+pub use state::{Draft, STATE_PATH, State, left_outside};
 
 /// What this crate needs from litefs.
 pub trait Product {

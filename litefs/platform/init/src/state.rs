@@ -48,6 +48,16 @@ pub struct State {
     pub outside: Vec<String>,
 }
 
+/// Returns the warning for an entry of [`State::outside`].
+#[must_use]
+pub fn left_outside(path: &str) -> String {
+    format!(
+        "`litefs dev` has seen the program write {path} outside the mount, where a deploy or a \
+         failover loses it. Let the program write there in `litefs dev`, and follow the fix. If it \
+         no longer writes there, remove the path from `outside` in {STATE_PATH}."
+    )
+}
+
 impl State {
     /// Reads the file's text, if there is one.
     pub fn parse(text: Option<&str>) -> Result<State, Error> {

@@ -1,6 +1,6 @@
 //! Keeps the findings of `litefs doctor` in sight until they are mended, each with its fix here.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::mpsc::{self, Receiver};
 use std::time::Duration;
 
@@ -72,8 +72,8 @@ pub(super) fn watch(nodes: Vec<Client>) -> Receiver<Option<Status>> {
 pub(super) struct Findings {
     /// The open findings, by their check and their subject.
     open: BTreeMap<(String, String), Finding>,
-    /// The places with state that the nodes last reported outside the mount.
-    outside: Vec<String>,
+    /// The places with state that any node has reported outside the mount.
+    outside: BTreeSet<String>,
     /// The places that a key can move into the mount.
     pub(super) movable: BTreeMap<String, Written>,
     /// The places that a key has moved. No node has a finding of them from before.
@@ -99,7 +99,7 @@ impl Findings {
         self.has_default_database = status.databases.iter().any(|it| it.name == "app.db");
         self.movable.retain(|_, _| !is_whole);
         let outside = Vec::from_iter(program::outside(status));
-        self.outside = Vec::from_iter(outside.iter().map(|(place, ..)| (*place).clone()));
+        (self.outside).extend(outside.iter().map(|(place, ..)| (*place).clone()));
         let mut now = BTreeMap::new();
         for mut finding in all {
             let state =
@@ -193,7 +193,7 @@ impl Findings {
         open.any(|(id, _)| OF_STATE.contains(&id.as_str()))
     }
 
-    /// Returns the places that the last check has found outside the mount.
+    /// Returns the places outside the mount whose findings are open, also those of a killed node.
     pub(super) fn places_outside(&self) -> Vec<String> {
         let is_open = |place: &&String| self.open.keys().any(|key| key.1 == **place);
         self.outside.iter().filter(is_open).cloned().collect()

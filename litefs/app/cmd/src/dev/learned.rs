@@ -76,9 +76,10 @@ pub(super) fn note_outside(state: &mut State, places: &[String]) -> bool {
         &state.files,
         &state.local,
     ];
-    let is_settled =
-        |place: &Path| (settled.into_iter().flatten()).any(|top| place.starts_with(top));
-    state.outside.retain(|place| !is_settled(place.as_ref()));
+    state.outside.retain(|place| {
+        let place = Path::new(place.trim_start_matches("./"));
+        !(settled.into_iter().flatten()).any(|top| place.starts_with(top))
+    });
     for place in places {
         add(&mut state.outside, place);
     }
@@ -177,7 +178,7 @@ mod tests {
     #[test]
     fn a_place_stays_outside_until_it_is_moved_or_local() {
         let mut state = State::default();
-        let places = ["media/a/", "keys.pem", "cache/"].map(String::from);
+        let places = ["media/a/", "keys.pem", "./cache/*"].map(String::from);
         assert!(note_outside(&mut state, &places));
         assert!(!note_outside(&mut state, &[]));
         assert!(!note_outside(&mut state, &places[..1]));

@@ -337,11 +337,13 @@ fn conclude(
     left_out::warning(cluster).into_iter().for_each(say);
     let doubt = has_doubt.then(|| cluster.port_hint()).flatten();
     let lack = cluster.evidence.lack(cluster.plan.has_proxy());
-    let state = &mut cluster.plan.program.state;
-    if learned::note_outside(state, &findings.places_outside()) {
+    let places = findings.places_outside();
+    if learned::note_outside(&mut cluster.plan.program.state, &places) {
         remember(cluster);
     }
     let mut lines = outlook::lines(cluster, project);
+    let earlier = (cluster.plan.program.state.outside.iter()).filter(|it| !places.contains(it));
+    lines.extend(earlier.map(|it| format!("WARNING: {}", litefs_init::left_outside(it))));
     lines.push(findings.conclusion(doubt.or(unchecked), lack));
     lines
 }

@@ -30,8 +30,8 @@ pub(super) fn lines(cluster: &Cluster, project: &Project) -> Vec<String> {
     let is_once = |it: &Line| it.topic == "runs-on" && it.value.as_deref() == Some("primary");
     let has_copies = cluster.nodes.len() > 1 && !program.is_primary_only();
     let of_memory = (has_copies && !plan.iter().any(is_once)).then(|| {
-        "A copy ran in each region, and litefs cannot see what each keeps in memory. If a saved \
-         setting was old after k, deploy with `--runs-on primary`."
+        "A copy ran in each region, and litefs cannot see what each keeps in memory. If another \
+         region shows an old value after you have saved a setting, deploy with `--runs-on primary`."
             .to_owned()
     });
     let given = [program.command().join(" ")]

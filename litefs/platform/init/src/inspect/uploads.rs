@@ -8,7 +8,7 @@ use std::path::{Component, Path};
 use super::{DATA_DIR, Databases, MOUNT, data_dir};
 use crate::plan::{Fact, Reasons};
 use crate::read::Inputs;
-use crate::{STATE_PATH, quote};
+use crate::{left_outside, quote};
 
 /// Where the memory has the directories of earlier runs.
 const REMEMBERED: &str = "files-in-the-mount";
@@ -185,11 +185,7 @@ pub(super) fn warn_of_the_rest(
     let settled = Vec::from_iter(settled.chain(&seen.local).map(|path| whole(inputs, path)));
     for path in &seen.outside {
         if !(settled.iter()).any(|top| whole(inputs, path).starts_with(top)) {
-            reasons.warn(format!(
-                "`litefs dev` has seen the program write {path} outside the mount, where a deploy \
-                 or a failover loses it. Run `litefs dev` again, and follow its fix. If the program \
-                 no longer writes there, remove the path from `outside` in {STATE_PATH}."
-            ));
+            reasons.warn(left_outside(path));
         }
     }
 }
