@@ -7,7 +7,6 @@ An HTTP client takes the place of the browser.
 import os
 import re
 import shutil
-import time
 import urllib.parse
 import urllib.request
 from collections.abc import Callable, Sequence
@@ -150,8 +149,6 @@ class Reader:
             browser = logged_in(8081)
             browser.add_group(8081, "editors")
             browser.expect_group(8082, "editors")
-            second = int(time.time())
-            wait_for("the next second, which `date` gives", lambda: time.time() >= second + 1)
         elif " flush" in line:
             expect(not Browser().logs_in(8080), "the login outlives the flush")
         elif " restore" in line:
