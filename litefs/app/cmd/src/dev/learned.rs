@@ -67,8 +67,8 @@ pub(super) fn add_place(state: &mut State, place: &str, files: &Written) {
 /// Adds places that are outside the mount. Returns whether the list has changed.
 ///
 /// An earlier place stays until it is moved or local: this run may not have used that part of the
-/// program.
-pub(super) fn note_outside(state: &mut State, places: &[String]) -> bool {
+/// program. `linked` has the paths that lead into the mount, also by litefs.yml or the image.
+pub(super) fn note_outside(state: &mut State, places: &[String], linked: &[&Path]) -> bool {
     let before = state.outside.clone();
     let settled = [
         &state.databases,
@@ -78,7 +78,8 @@ pub(super) fn note_outside(state: &mut State, places: &[String]) -> bool {
     ];
     state.outside.retain(|place| {
         let place = Path::new(place.trim_start_matches("./"));
-        !(settled.into_iter().flatten()).any(|top| place.starts_with(top))
+        let named = settled.into_iter().flatten().map(Path::new);
+        !(named.chain(linked.iter().copied())).any(|top| place.starts_with(top))
     });
     for place in places {
         add(&mut state.outside, place);
@@ -179,14 +180,17 @@ mod tests {
     fn a_place_stays_outside_until_it_is_moved_or_local() {
         let mut state = State::default();
         let places = ["media/a/", "keys.pem", "./cache/*"].map(String::from);
-        assert!(note_outside(&mut state, &places));
-        assert!(!note_outside(&mut state, &[]));
-        assert!(!note_outside(&mut state, &places[..1]));
+        assert!(note_outside(&mut state, &places, &[]));
+        assert!(!note_outside(&mut state, &[], &[]));
+        assert!(!note_outside(&mut state, &places[..1], &[]));
         assert_eq!(state.outside, places);
 
         state.directories = vec!["media".into(), "keys".into()];
         state.local = vec!["cache".into()];
-        assert!(note_outside(&mut state, &[]));
+        assert!(note_outside(&mut state, &[], &[]));
         assert_eq!(state.outside, ["keys.pem"]);
+
+        assert!(note_outside(&mut state, &[], &[Path::new("keys.pem")]));
+        assert!(state.outside.is_empty());
     }
 }

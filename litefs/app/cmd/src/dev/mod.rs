@@ -338,7 +338,9 @@ fn conclude(
     let doubt = has_doubt.then(|| cluster.port_hint()).flatten();
     let lack = cluster.evidence.lack(cluster.plan.has_proxy());
     let places = findings.places_outside();
-    if learned::note_outside(&mut cluster.plan.program.state, &places) {
+    let program = &mut cluster.plan.program;
+    let linked = Vec::from_iter((program.links.iter().chain(&program.dirs)).map(|it| &*it.0));
+    if learned::note_outside(&mut program.state, &places, &linked) {
         remember(cluster);
     }
     let mut lines = outlook::lines(cluster, project);
