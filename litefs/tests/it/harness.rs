@@ -162,12 +162,20 @@ impl Node {
 
     /// What the node answers to a request, as text; nothing if there is no answer.
     pub(crate) fn ask(&self, method: &str, path: &str) -> Option<String> {
+        self.ask_with(method, path, None)
+    }
+
+    /// Does the same with a body of JSON.
+    pub(crate) fn ask_with(&self, method: &str, path: &str, json: Option<&str>) -> Option<String> {
         use std::io::{Read, Write};
         let address = std::net::SocketAddr::from(([127, 0, 0, 1], self.port));
         let mut tcp = std::net::TcpStream::connect_timeout(&address, ANSWER).ok()?;
         tcp.set_read_timeout(Some(ANSWER)).ok()?;
+        let kind = json.map_or("", |_| "Content-Type: application/json\r\n");
+        let body = json.unwrap_or_default();
         let request = format!(
-            "{method} {path} HTTP/1.1\r\nHost: node\r\nContent-Length: 0\r\nConnection: close\r\n\r\n"
+            "{method} {path} HTTP/1.1\r\nHost: node\r\n{kind}Content-Length: {}\r\nConnection: close\r\n\r\n{body}",
+            body.len()
         );
         tcp.write_all(request.as_bytes()).ok()?;
         let mut answer = String::new();

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use crate::cli_cluster::{fails, succeeds, write};
 use crate::election::{count, signal};
@@ -211,6 +211,27 @@ fn a_node_that_returns_to_another_primary_counts_for_commits() {
     cluster.nodes[former].kill();
     write(&cluster.nodes[next], 1);
     assert_eq!(rows(&cluster), 2);
+}
+
+#[test]
+fn only_the_leader_of_an_epoch_takes_its_acceptance() {
+    let dir = litefs_testkit::fixture!();
+    let cluster = Cluster::start(dir.path(), 3, &quorum());
+    let primary = cluster.primary();
+    write(&cluster.nodes[primary], 1);
+    let status_for = |at: usize, epochs_ahead: u64| {
+        let node = &cluster.nodes[at];
+        let answer = node.ask("GET", "/v1/cluster").unwrap();
+        let overview: Value =
+            serde_json::from_str(answer.split_once("\r\n\r\n").unwrap().1).unwrap();
+        let epoch = overview["epoch"].as_u64().unwrap() + epochs_ahead;
+        let body = json!({ "clusterID": overview["clusterID"], "epoch": epoch, "node": "00000000000000AB" });
+        let answer = node.ask_with("POST", "/v1/cluster/accepted", Some(&body.to_string()));
+        answer.unwrap().split(' ').nth(1).unwrap().to_owned()
+    };
+    assert_eq!(status_for(cluster.others(primary)[0], 0), "409");
+    assert_eq!(status_for(primary, 1), "409");
+    assert_eq!(status_for(primary, 0), "200");
 }
 
 #[test]

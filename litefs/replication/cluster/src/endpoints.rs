@@ -540,12 +540,23 @@ impl Endpoints {
     }
 
     /// Hears that a node has all that an epoch began with.
-    pub(crate) fn accepted(&self, request: FenceRequest) {
-        if let Ok(id) = parse_id(&request.node)
-            && self.check(&request.cluster_id).is_ok()
-        {
+    ///
+    /// The caller says it until one node takes it, so only the leader of that epoch may. A caller
+    /// with an old address, or of version 0.5 with an old leader, would otherwise never count.
+    pub(crate) fn accepted(&self, request: FenceRequest) -> Result<(), NodeError> {
+        self.check(&request.cluster_id)?;
+        let view = self.cluster.view();
+        let leads = view.leader.is_some_and(|(id, _)| id == view.node_id);
+        if !leads || view.epoch != request.epoch {
+            return Err(NodeError::conflict(
+                format!("this node does not lead epoch {}", request.epoch),
+                "tell the primary",
+            ));
+        }
+        if let Ok(id) = parse_id(&request.node) {
             self.election.quorum.accepted(id, request.epoch);
         }
+        Ok(())
     }
 
     /// Sets when commits return, of one database or of all that have no setting of their own.

@@ -87,8 +87,8 @@ pub(crate) async fn tell_accepted(election: Arc<Election>) {
                 break;
             }
             let request = election.request(epoch);
-            // A node that was away still has an earlier leader. That one would take the news, and
-            // the primary would never count this node (INV-QUORUM-1).
+            // A node that was away still has an earlier leader. One of version 0.5 would take the
+            // news, and the primary would never count this node (INV-QUORUM-1).
             if let Some((_, leader)) = view.leader.filter(|_| view.epoch == epoch)
                 && peers.accepted(&leader.url, &request).await.is_ok()
             {

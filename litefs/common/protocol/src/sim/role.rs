@@ -385,10 +385,10 @@ impl World {
         let Some(leader) = leader.filter(|leader| *leader != id) else {
             return;
         };
-        let is_over = raft.term > epoch && !is_old;
+        let is_of_another_epoch = raft.term != epoch && !is_old;
         if epoch == 0
             || process.accept.told >= epoch
-            || is_over
+            || is_of_another_epoch
             || self.now < process.accept.tell_at
         {
             return;

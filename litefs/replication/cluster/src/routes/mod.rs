@@ -95,6 +95,7 @@ fn routes_of_each_node(node: Option<Arc<Endpoints>>) -> Table {
             .does("reports that the caller has stored all that the epoch began with")
             .takes(Content::Json)
             .returns(Content::Empty)
+            .may_fail(409, "this node does not lead that epoch")
             .to(accepted),
         Route::post("/v1/raft", Need::NodeOrRemoved, Kind::Election)
             .does("carries a message of Raft")
@@ -267,8 +268,11 @@ async fn opened(State(node): State<Arc<Endpoints>>, Json(request): Json<FenceReq
     node.opened(request);
 }
 
-async fn accepted(State(node): State<Arc<Endpoints>>, Json(request): Json<FenceRequest>) {
-    node.accepted(request);
+async fn accepted(
+    State(node): State<Arc<Endpoints>>,
+    Json(request): Json<FenceRequest>,
+) -> Result<(), NodeError> {
+    node.accepted(request)
 }
 
 #[derive(Deserialize)]
