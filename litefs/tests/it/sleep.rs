@@ -282,7 +282,10 @@ fn all_sleep_after_their_job_and_their_upload_and_a_follower_wakes_them() {
             2
         );
 
+        // While the follower's server boots, the voters may stop their worker for the next sleep.
+        std::fs::write(dir.path().join("hold"), "").unwrap();
         assert_eq!(platform.visit(voter_count, "GET"), "v1 2");
+        std::fs::remove_file(dir.path().join("hold")).unwrap();
         let _socket = platform.socket(voter_count);
         platform.assert_is_healthy(0);
         assert_eq!(platform.migrations(), "v1\n");
