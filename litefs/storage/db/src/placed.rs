@@ -38,8 +38,9 @@ pub trait PlacedFiles: Send + Sync {
     /// Measures this node's volume, unless it has no limit.
     fn room(&self) -> Option<litefs_base::room::Room>;
     /// Returns whether the volume can hold a table of this length, and its files. The status
-    /// reports a refusal. With `is_logged`, the new pages come as records, not as a snapshot.
-    fn admit_table(&self, len: u64, is_logged: bool) -> bool;
+    /// reports a refusal. With `logged_to`, the new pages come as records that end there, not as a
+    /// snapshot.
+    fn admit_table(&self, len: u64, logged_to: Option<Txid>) -> bool;
     /// Tells the operator that the newest rows of some databases may name lost files.
     fn report_rows(&self, dbs: &[litefs_base::DbName]);
 }

@@ -510,8 +510,8 @@ impl PlacedFiles for Files {
         self.own_room()
     }
 
-    fn admit_table(&self, len: u64, is_logged: bool) -> bool {
-        self.can_hold(len, is_logged)
+    fn admit_table(&self, len: u64, logged_to: Option<Txid>) -> bool {
+        self.can_hold(len, logged_to)
     }
 
     fn report_rows(&self, dbs: &[DbName]) {

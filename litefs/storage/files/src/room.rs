@@ -12,6 +12,7 @@ use crate::writing::{Author, Scope, Writer};
 use crate::{Files, Rooms};
 use litefs_base::complaint::is_news;
 use litefs_base::room::Room;
+use litefs_ltx::Txid;
 
 /// How long a close waits for room. Logs are compacted, and platforms enlarge volumes.
 pub(crate) const ROOM_PATIENCE: Duration = Duration::from_secs(30);
@@ -131,9 +132,14 @@ impl Files {
             .map_or(Ok(()), |(name, _)| Err(Error::NoRoom(name)))
     }
 
-    /// Fails before the placer takes the room that the removal of a file needs.
+    /// Fails before the placer takes the room that the removal of a file needs, or that admitted
+    /// records were promised.
     pub(crate) fn admit_piece(&self) -> Result<()> {
-        match after_checkpoint(self).is_some_and(|it| it.free_bytes < it.floor() / 4) {
+        let (end, peak) = self.state.lock().work.promised_room;
+        let is_coming = (self.store.files_db()).is_some_and(|db| db.pos().txid < end);
+        let promised_len = u64::from(is_coming) * peak;
+        match after_checkpoint(self).is_some_and(|it| it.free_bytes < it.floor() / 4 + promised_len)
+        {
             true => Err(rustix::io::Errno::NOSPC.into()),
             false => Ok(()),
         }
@@ -141,10 +147,10 @@ impl Files {
 
     /// Returns whether this node can take a table of `len` bytes. No writer minds a node without a
     /// vote, so that has to stop by itself, while it has room to receive removals.
-    pub(crate) fn can_hold(&self, len: u64, is_logged: bool) -> bool {
+    pub(crate) fn can_hold(&self, len: u64, logged_to: Option<Txid>) -> bool {
         let growth = len.saturating_sub(self.table_len());
         // Until its checkpoint, a record is also in the log and in the WAL.
-        let peak = if is_logged { 3 * growth } else { growth };
+        let peak = logged_to.map_or(growth, |_| 3 * growth);
         let is_short = |room: &Room| {
             let least = room.floor() / if growth > NAMES_LEN { 2 } else { 8 };
             // Something else has filled such a disk. The record is tried again, as for any
@@ -159,6 +165,8 @@ impl Files {
             .filter(is_short);
         let pos = self.store.files_db().map(|db| db.pos());
         let mut state = self.state.lock();
+        let promise = logged_to.filter(|_| short.is_none()).map(|end| (end, peak));
+        state.work.promised_room = promise.unwrap_or_default();
         let refused_count = std::mem::take(&mut state.faults.refused_count);
         if short.is_some() {
             state.faults.refused_count = refused_count.saturating_add(1);

@@ -98,6 +98,8 @@ pub(crate) struct Work {
     pub(crate) earlier: crate::earlier::Earlier,
     /// The room that a snapshot of the table needs, and the position that it replaces.
     pub(crate) wanted_room: Option<(u64, Option<Pos>)>,
+    /// The end of the records that were admitted last, and the room that they take.
+    pub(crate) promised_room: (Txid, u64),
     /// The setting [`ROOMS`].
     pub(crate) rooms: (u64, crate::Rooms),
 }

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Instant;
 
 use bytes::Bytes;
-use litefs_ltx::{PageSize, Pgno, Pos};
+use litefs_ltx::{PageSize, Pgno, Pos, Txid};
 use litefs_mutation::mutated;
 use parking_lot::Mutex;
 
@@ -127,9 +127,9 @@ impl StoreSink {
     }
 
     /// Returns whether the volume can hold a database of this length, and the files made of it.
-    fn admits(&self, name: &DbName, len: u64, is_logged: bool) -> bool {
+    fn admits(&self, name: &DbName, len: u64, logged_to: Option<Txid>) -> bool {
         !name.is_files()
-            || (self.node.placed_files()).is_none_or(|files| files.admit_table(len, is_logged))
+            || (self.node.placed_files()).is_none_or(|files| files.admit_table(len, logged_to))
     }
 
     /// Returns a sink for the fetch of a takeover. Its sender is no primary.
@@ -360,7 +360,7 @@ impl Sink for StoreSink {
             .map_or(Pos::ZERO, |last| last.meta.post_pos());
         let page_count = batch.records.iter().map(|it| it.meta.commit).max();
         let len = u64::from(page_count.unwrap_or(0)) * u64::from(db.published().page_size);
-        if !self.admits(name, len, true) {
+        if !self.admits(name, len, Some(end.txid)) {
             // The log leads through a state that does not fit. A snapshot skips it, once files
             // have been removed.
             return Err(SinkError::PosMismatch {
@@ -490,7 +490,7 @@ impl Sink for StoreSink {
         let db = self.db(name)?;
         drop(epoch);
         let len = u64::from(s.page_count) * u64::from(s.page_size);
-        if !self.admits(name, len, false) {
+        if !self.admits(name, len, None) {
             return Err(SinkError::Io {
                 what: "the volume is too small for the replicated files".to_owned(),
                 source: std::io::ErrorKind::StorageFull.into(),
