@@ -462,7 +462,7 @@ impl Proxy {
         {
             return answer;
         }
-        match self.to_target(inbound, Reason::Passthrough).await {
+        match self.to_target(inbound, Reason::Passthrough, None).await {
             Local::Answered(answer) => {
                 (self.classifier.begin(inbound.routed.clone())).note_head(answer.status());
                 upgrade::pass(inbound, answer)
@@ -559,8 +559,13 @@ impl Proxy {
         self.answer(inbound, leased_epoch).await
     }
 
+    /// Returns whether a read has an epoch, and this node no longer has its lease.
+    fn is_over(&self, leased_epoch: Option<u64>) -> bool {
+        leased_epoch.is_some() && self.node.cluster.leased_epoch() != leased_epoch
+    }
+
     /// Has this node's program answer. Nothing if a write came after this node was primary, or if a
-    /// read's epoch is over: another may have been primary when the program looked.
+    /// read's epoch is over and the read may run elsewhere.
     async fn answer(&self, inbound: &mut Inbound, leased_epoch: Option<u64>) -> Option<Answer> {
         let (class, level) = (inbound.routed.why.class(), inbound.options.level);
         let before = (class == Class::Read && level == Consistency::Eventual)
@@ -586,18 +591,16 @@ impl Proxy {
         let was_held = class == Class::Write && self.node.health.deploy_age() < 2 * TAKEOVER;
         let place = OptionFuture::from(was_held.then(|| self.program.queue())).await;
         let mut run = self.classifier.begin(inbound.routed.clone());
-        let mut answer = match self.to_target(inbound, reason).await {
+        let mut answer = match self.to_target(inbound, reason, leased_epoch).await {
             Local::NotPrimary => return None,
             Local::Failed(answer) => return Some(answer),
             Local::Answered(answer) => answer,
         };
         drop(place);
-        if leased_epoch.is_some() && self.node.cluster.leased_epoch() != leased_epoch {
-            match level {
-                _ if self.may_repeat(inbound, Cause::Lost).await => return None,
-                Consistency::Eventual | Consistency::Session => {}
-                _ => return Some(outcome_unknown("the program", "the primary has changed")),
-            }
+        // The lease held after the request had come, so this response meets every level. A
+        // repetition is only newer.
+        if self.is_over(leased_epoch) && self.may_repeat(inbound, Cause::Lost).await {
+            return None;
         }
         self.pages
             .note(inbound, answer.status(), self.node.health.lag_ms());
@@ -655,8 +658,8 @@ impl Proxy {
         Some(answer)
     }
 
-    /// Hands a request to this node's program.
-    async fn to_target(&self, inbound: &mut Inbound, reason: Reason) -> Local {
+    /// Hands a request to this node's program. A read with an epoch begins only within it.
+    async fn to_target(&self, inbound: &mut Inbound, reason: Reason, epoch: Option<u64>) -> Local {
         let target = self.config.target.authority();
         let deadline = Instant::now() + TARGET_PATIENCE;
         // A handoff waits for these requests, because the next primary must not repeat them.
@@ -669,7 +672,8 @@ impl Proxy {
             if reason == Reason::Current && !self.may_read()
                 || reason == Reason::Primary
                     && (!self.node.cluster.confirm_lease().await
-                        || self.node.cluster.primary() != Primary::Here)
+                        || self.node.cluster.primary() != Primary::Here
+                        || self.is_over(epoch))
             {
                 return Local::NotPrimary;
             }

@@ -51,15 +51,19 @@ fn a_get_whose_worker_dies_runs_once_unless_it_is_known_to_read() {
 
 #[test]
 fn a_get_runs_once_although_its_node_loses_the_role_meanwhile() {
-    let site = site(
-        |config| config.is_primary_only = true,
-        |node, tcp| {
-            node.set_primary(Primary::Unknown);
-            say(tcp, "302 Found");
-        },
-    );
-    let head = site.ask("GET /return?token=a HTTP/1.1");
-    assert!(head.contains(" 302 "), "{head}");
+    for level in ["session", "bounded=1s", "strong"] {
+        let site = site(
+            |config| config.is_primary_only = true,
+            |node, tcp| {
+                node.set_primary(Primary::Unknown);
+                say(tcp, "302 Found");
+            },
+        );
+        let head = site.ask(&format!(
+            "GET /return?token=a HTTP/1.1\r\nLitefs-Consistency: {level}"
+        ));
+        assert!(head.contains(" 302 "), "{level}: {head}");
+    }
 }
 
 #[test]
