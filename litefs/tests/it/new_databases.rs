@@ -10,8 +10,12 @@ use crate::harness::{Cluster, Node, Options, PATIENCE, assert_same, free_ports, 
 
 const TABLE: &str = "CREATE TABLE IF NOT EXISTS t(id INTEGER PRIMARY KEY, v)";
 
+fn is_locked(error: &rusqlite::Error) -> bool {
+    error.sqlite_error_code() == Some(ErrorCode::DatabaseBusy)
+}
+
 fn is_busy(result: rusqlite::Result<()>) -> bool {
-    result.is_err_and(|e| e.sqlite_error_code() == Some(ErrorCode::DatabaseBusy))
+    result.is_err_and(|error| is_locked(&error))
 }
 
 /// An application that starts on all nodes, and makes its tables where they are missing.
@@ -215,6 +219,14 @@ fn databases_are_made_throughout_handoffs() {
                     let db = node.open(&format!("{i}-{n}.db"));
                     let mode = ["PRAGMA journal_mode=wal", "PRAGMA journal_mode=delete"][n % 2];
                     let done = db.query_row(mode, [], |_| Ok(()));
+                    // If the turn takes seconds, the database reads as empty, and this pragma no
+                    // longer waits (docs/internals/rare-cases.md).
+                    if n % 2 == 0 && done.as_ref().is_err_and(is_locked) {
+                        wait_for("its turn", || {
+                            node.is_primary() || stop.load(Ordering::Acquire)
+                        });
+                        continue;
+                    }
                     match done.and_then(|()| db.execute_batch(TABLE)) {
                         Ok(()) => made.store(n + 1, Ordering::Release),
                         // On a machine that is slow now and then, a lease may end in the middle of a commit.

@@ -55,7 +55,8 @@ stop 0 || true
 
 printf 'FROM python\nWORKDIR /app\nCOPY . .\nEXPOSE 8000\nCMD ["python3", "/app/app.py"]\n' >Dockerfile
 litefs init --yes --target compose --image litefs --runs-on all --migrate 'python3 app.py migrate'
-before=$(find . -printf '%p %s %T@\n')
+untouched() { find . -type f ! -name state.json -printf '%p %s %T@\n'; }
+before=$(untouched)
 litefs dev --regions fra,ams,lhr <../keys >../out &
 started 0
 says '^Ready'
@@ -79,4 +80,6 @@ if { litefs status && litefs incidents --json; } | grep litefs-dev.db; then exit
 echo q >&3
 ended 0
 [ "$(grep -c '^DANGER *regions-differ' ../out)" = 1 ]
-[ "$before" = "$(find . -printf '%p %s %T@\n')" ]
+[ "$before" = "$(untouched)" ]
+[ ! -e media ]
+grep media/ .litefs/state.json
