@@ -9,7 +9,8 @@
 //!   warning. It votes only as the primary, or in one of three seats that no other node can fill.
 //! - With [`Layout::All`], a new node gets a vote, and the node that has run longest stands by.
 //!   Platforms replace old machines by new ones, so the new ones are then a majority before the old
-//!   ones stop, if they have as many regions. `near` has the rules of the other layout.
+//!   ones stop, if they have as many regions and none had to stand by before the others came.
+//!   `near` has the rules of the other layout.
 //!
 //! INV-ELECT-5: while candidates in three regions may vote, no region has a majority of the votes.
 

@@ -187,14 +187,26 @@ impl Chaos {
 
     /// Starts machines of a new release, and destroys all others once the new ones have joined.
     fn deploy(&mut self) -> Option<()> {
-        let (old, fleet) = (self.world.ids(), self.world.fleet());
+        let (mut old, fleet) = (self.world.ids(), self.world.fleet());
         fleet.release += 1;
         let mut regions = Vec::from_iter(old.iter().map(|id| fleet.region(*id)));
         if fleet.layout == Layout::Near && self.world.one_in(3) {
             regions = self.world.some_regions();
         }
-        self.start_machines(regions);
-        self.come_to_rest()?;
+        let is_of_all = self.world.fleet().layout == Layout::All;
+        let new = self.start_machines(regions);
+        let primary = self.come_to_rest()?;
+        // A machine beside the primary stands by if it joins before the far ones. `may go` then
+        // leaves the old machines out, so they go one at a time (docs/operate/operations.md).
+        let voters = self.world.nodes[&primary].raft.voters();
+        let is_left_out = |id: &Id| new.contains(id) && !voters.contains(id);
+        if is_of_all && self.nodes_beside(primary).iter().any(is_left_out) {
+            while let [_, .., last] = old[..] {
+                old.pop();
+                self.destroy(&[last]);
+                self.come_to_rest()?;
+            }
+        }
         self.destroy(&old);
         self.expect_writes("writes go on after a blue-green deploy", &[])
     }
