@@ -96,12 +96,18 @@ pub(crate) struct Work {
     /// The same, once the placer has given them to the invalidator. Each has the time of that.
     pub(crate) untold: VecDeque<(PathBuf, Instant)>,
     pub(crate) earlier: crate::earlier::Earlier,
-    /// The room that a snapshot of the table needs, and the position that it replaces.
-    pub(crate) wanted_room: Option<(u64, Option<Pos>)>,
-    /// The end of the records that were admitted last, and the room that they take.
-    pub(crate) promised_room: (Txid, u64),
+    pub(crate) needs: Needs,
     /// The setting [`ROOMS`].
     pub(crate) rooms: (u64, crate::Rooms),
+}
+
+/// The room that the placer must leave for the table.
+#[derive(Debug, Default)]
+pub(crate) struct Needs {
+    /// The room that a snapshot of the table needs, and the position that it replaces.
+    pub(crate) of_snapshot: Option<(u64, Option<Pos>)>,
+    /// The end of the records that were admitted last, and the room that they take.
+    pub(crate) of_records: (Txid, u64),
 }
 
 /// What `status` reports.
