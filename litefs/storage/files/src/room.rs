@@ -135,7 +135,7 @@ impl Files {
     /// Fails before the placer takes the room that the removal of a file needs, or that admitted
     /// records were promised.
     pub(crate) fn admit_piece(&self) -> Result<()> {
-        let (end, peak) = self.state.lock().work.needs.of_records;
+        let (end, peak) = self.state.lock().work.reserved.of_records;
         let is_coming = (self.store.files_db()).is_some_and(|db| db.pos().txid < end);
         let promised_len = u64::from(is_coming) * peak;
         match after_checkpoint(self).is_some_and(|it| it.free_bytes < it.floor() / 4 + promised_len)
@@ -166,12 +166,13 @@ impl Files {
         let pos = self.store.files_db().map(|db| db.pos());
         let mut state = self.state.lock();
         let promise = logged_to.filter(|_| short.is_none()).map(|end| (end, peak));
-        state.work.needs.of_records = promise.unwrap_or_default();
+        state.work.reserved.of_records = promise.unwrap_or_default();
         let refused_count = std::mem::take(&mut state.faults.refused_count);
         if short.is_some() {
             state.faults.refused_count = refused_count.saturating_add(1);
         } else if refused_count > RECORD_TRY_COUNT {
-            (state.work.needs.of_snapshot, state.work.is_due) = (Some((len + len / 4, pos)), true);
+            (state.work.reserved.of_snapshot, state.work.is_due) =
+                (Some((len + len / 4, pos)), true);
             self.place.notify_one();
         }
         state.faults.too_small = short.map(|room| {

@@ -96,14 +96,14 @@ pub(crate) struct Work {
     /// The same, once the placer has given them to the invalidator. Each has the time of that.
     pub(crate) untold: VecDeque<(PathBuf, Instant)>,
     pub(crate) earlier: crate::earlier::Earlier,
-    pub(crate) needs: Needs,
+    pub(crate) reserved: Reserved,
     /// The setting [`ROOMS`].
     pub(crate) rooms: (u64, crate::Rooms),
 }
 
 /// The room that the placer must leave for the table.
 #[derive(Debug, Default)]
-pub(crate) struct Needs {
+pub(crate) struct Reserved {
     /// The room that a snapshot of the table needs, and the position that it replaces.
     pub(crate) of_snapshot: Option<(u64, Option<Pos>)>,
     /// The end of the records that were admitted last, and the room that they take.

@@ -35,7 +35,7 @@ impl Follower<'_> {
     pub(super) fn give_way(&mut self) -> Result<()> {
         let files = self.files;
         let pos = || files.store.files_db().map(|db| db.pos());
-        let wanted = files.state.lock().work.needs.of_snapshot.take();
+        let wanted = files.state.lock().work.reserved.of_snapshot.take();
         // A small snapshot may be in place already.
         let Some((len, before)) = wanted.filter(|(_, before)| *before == pos()) else {
             return Ok(());
