@@ -420,6 +420,7 @@ impl<C: Cluster, P: Programs, D: Data> Driver<'_, C, P, D> {
         self.run = Some(Run {
             mode,
             try_revision: self.arrival.try_revision,
+            migrates: !launch.skips_migration,
             progress: Progress::Starting,
             is_set_up: false,
         });

@@ -152,6 +152,12 @@ impl Releases {
         all.take_while(|record| !record.has_served())
     }
 
+    /// Returns the deploys after this revision that have failed, and have left their changes.
+    pub(crate) fn left_since(&self, revision: u64) -> impl Iterator<Item = &Record> {
+        let later = self.records.iter().filter(move |it| it.no > revision);
+        later.filter(|it| it.outcome == Outcome::Unfinished && it.has_migrated)
+    }
+
     /// Returns whether a newer release has come to the data. Such a release never migrates: a tool
     /// that syncs its schema would drop the newer columns.
     #[must_use]
@@ -169,12 +175,14 @@ impl Releases {
             && (own_no.is_none() || all().any(|record| first_no(&record.release) > own_no))
     }
 
-    /// Returns the release whose place the current one holds as a stopgap.
+    /// Returns the release whose place the current one holds as a stopgap, unless a failed deploy
+    /// has outdated it.
     #[must_use]
     pub fn displaced(&self) -> Option<&String> {
         let mut served = (self.records.iter()).filter(|record| record.outcome == Outcome::Served);
         let (current, ordered) = (self.current()?, served.rfind(|record| !record.is_stopgap)?);
-        (ordered.release != current.release).then_some(&ordered.release)
+        let fits = self.left_since(ordered.no).next().is_none();
+        (fits && ordered.release != current.release).then_some(&ordered.release)
     }
 
     /// Returns the time of the last order of a release that has served, or of the last restore.

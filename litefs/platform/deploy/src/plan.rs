@@ -8,7 +8,8 @@
 //! | from a sleep in which its release was deployed, or before which it failed | no new order |
 //! | while no node has the current release | an order that holds until such a node returns |
 //!
-//! An order ends when its release has served, or when a later order has.
+//! An order ends when its release has served, or when a later order has. If a later order fails and
+//! leaves its changes, the earlier one rests until its node starts again.
 
 use litefs_mutation::mutated;
 use litefs_store::admission::Fitness;
@@ -121,7 +122,8 @@ impl Arrival {
                     .and_then(|saved| saved.left);
                 let digests = left.filter(|(id, _)| id == release).zip(digest);
                 let change = digests.map_or(0, |((_, then), now)| now.wrapping_sub(then));
-                let against = all.open.as_ref().map(|open| open.record.no);
+                let open = all.open.as_ref().map(|open| &open.record);
+                let against = open.filter(|it| it.arrived_ms <= now_ms).map(|it| it.no);
                 match change == 0 || current.is_some_and(|tried| tried.change == change) {
                     true => Arrival { against, ..plain },
                     false => Arrival {
@@ -208,7 +210,14 @@ impl Arrival {
         let is_open = self.since.ms > all.last_order_ms() && !self.deploys(all).any(fulfils);
         let goes_back =
             (all.failures()).any(|old| Some(old.no) == self.against && old.has_changed_data());
-        is_open || goes_back || all.displaced() == Some(&self.release)
+        is_open && !self.is_overtaken(all) || goes_back || all.displaced() == Some(&self.release)
+    }
+
+    /// Returns whether a later order has left its changes since this node's last try began. A tool
+    /// that syncs its schema would drop them, and on one machine this release would be gone.
+    fn is_overtaken(&self, all: &Releases) -> bool {
+        all.left_since(self.try_revision)
+            .any(|record| record.release != self.release && record.arrived_ms > self.since.ms)
     }
 
     /// Returns the deploys of its release since its order, newest first.
@@ -220,7 +229,7 @@ impl Arrival {
     /// Notes a failure, and begins the next try when that is due.
     pub(crate) fn follow(&mut self, all: &Releases, vacancy: &mut Vacancy) {
         let plan = self.plan(all, vacancy);
-        self.has_failed = plan == Plan::Refuse;
+        self.has_failed = plan == Plan::Refuse || self.has_failed && self.is_overtaken(all);
         if vacancy.take_retry(plan) {
             *self = std::mem::take(self).tried_again(all);
         }
@@ -255,6 +264,8 @@ pub(crate) struct Vacancy {
     /// Times by a monotonic clock: the present, and since when no node has the current release.
     now_ms: i64,
     since_ms: Option<i64>,
+    /// The number of that release's deploy.
+    current_no: Option<u64>,
     /// When a failed release gets its next try, and how many it has had on this node.
     retry_at_ms: Option<i64>,
     try_count: u32,
@@ -268,12 +279,16 @@ impl Vacancy {
         if state == Some(ReleaseState::Outdated) {
             site = Some(Fitness::Barred);
         }
+        let current_no = all.current().map(|current| current.no);
+        if std::mem::replace(&mut self.current_no, current_no) != current_no {
+            self.since_ms = None;
+        }
+        // A try that fails ends no vacancy. Two failed nodes leave no pause that is long enough.
         if all.open.is_none() {
             self.best = self.best.max(site);
+            let is_vacant = site.is_some_and(|fitness| fitness < Fitness::Booting);
+            self.since_ms = is_vacant.then(|| self.since_ms.unwrap_or(now_ms));
         }
-        let is_vacant =
-            all.open.is_none() && site.is_some_and(|fitness| fitness < Fitness::Booting);
-        self.since_ms = is_vacant.then(|| self.since_ms.unwrap_or(now_ms));
         (self.site, self.now_ms) = (site, now_ms);
     }
 

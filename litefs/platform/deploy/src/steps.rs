@@ -46,6 +46,8 @@ pub(crate) struct Run {
     pub(crate) mode: Mode,
     /// The node's [`Arrival::try_revision`] at their start.
     pub(crate) try_revision: u64,
+    /// They were started with the migration.
+    pub(crate) migrates: bool,
     /// How far they are.
     pub(crate) progress: Progress,
     /// All entries before the last one have succeeded.
@@ -168,6 +170,8 @@ pub(crate) fn next(facts: &Facts<'_>) -> Step {
         (Plan::Join, Some(run)) if run.progress == Progress::Answers => Step::Allow(Mode::Plain),
         // A failed server stays, so that its operator can ask it.
         (Plan::Refuse, Some(run)) if run.mode == Mode::Guarded && !is.primary => Step::Wait,
+        // A newer release has served since their start, so their migration must not go on.
+        (Plan::Deploy, Some(run)) if run.migrates && !facts.migrates() => Step::Stop,
         (Plan::Deploy, Some(run))
             if run.mode == Mode::Guarded && run.try_revision == facts.arrival.try_revision =>
         {

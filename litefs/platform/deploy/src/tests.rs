@@ -213,10 +213,16 @@ fn a_start_is_an_order_if_the_release_the_settings_or_the_data_have_changed() {
             "a +b bO +a bmI",
             Join,
         ),
+        ("a stopgap for an outdated release", "+a a bmU zrg", Forward),
+        ("a stopgap revives no order", "a +b cmU arg", Forward),
         ("a later rollout has won", "a +b c", Forward),
         ("it has won after a failure", "a +b bF c +b", Forward),
         ("an earlier rollout has got ahead", "a +b ce", Deploy),
         ("a later rollout has failed", "a +b cF", Deploy),
+        ("it has left its changes", "a +b cmU", Forward),
+        ("it has left them after a failure", "a +b bF cmU", Forward),
+        ("a restart after that", "a +b bF cmU +b", Deploy),
+        ("an earlier rollout has left changes", "a +b cemU", Deploy),
         ("a failure", "a +b bmF", Refuse),
         ("a failure without a migration", "a +b bF", Refuse),
         ("a restart after a failure", "a +b bmF +b", Deploy),
@@ -275,12 +281,38 @@ fn a_start_is_an_order_if_the_release_the_settings_or_the_data_have_changed() {
 }
 
 #[test]
+fn a_start_before_a_deploy_is_no_rollback_although_the_node_hears_of_both_at_once() {
+    for (started_ms, wanted) in [(14, Plan::Forward), (16, Plan::Deploy)] {
+        let (saved, _) = arrival("+z");
+        let open = history("a bO");
+        let arrival = Arrival::after(Some(saved), "a", Some(0), &open, started_ms);
+        let plan = arrival.plan(&history("a bmU"), &Vacancy::default());
+        assert_eq!(plan, wanted, "{started_ms}");
+    }
+}
+
+#[test]
 fn the_start_after_a_refusal_forgives_three_interruptions() {
     let (mut saved, all) = arrival("a +b bI bI bI");
     saved.follow(&all, &mut Vacancy::default());
     assert_eq!(saved.plan(&all, &Vacancy::default()), Plan::Refuse);
     let restarted = Arrival::after(Some(saved), "b", Some(0), &all, 100);
     assert_eq!(restarted.plan(&all, &Vacancy::default()), Plan::Deploy);
+}
+
+#[test]
+fn a_failed_release_is_not_tried_again_over_the_changes_of_a_later_one() {
+    for (later, wanted) in [("cmF", Plan::Deploy), ("cmU", Plan::Forward)] {
+        let (mut failed, all) = arrival("a +b bF");
+        failed.follow(&all, &mut Vacancy::default());
+        let all = history(&format!("a bF {later}"));
+        let mut down = vacancy(&[(Fitness::Barred, 0)]);
+        failed.follow(&all, &mut down);
+        assert_eq!(failed.plan(&all, &down), wanted, "{later}");
+        let woken = failed.after_sleep("b", Some(0), &all, 99);
+        let woken = woken.unwrap_or(Arrival::after(Some(failed), "b", Some(0), &all, 99));
+        assert_eq!(woken.plan(&all, &down), wanted, "{later}, after a sleep");
+    }
 }
 
 #[test]
@@ -294,6 +326,18 @@ fn a_start_is_an_order_if_the_current_release_has_been_away_ever_since() {
         (&[(Serving, 0), (Barred, 1), (Barred, 300)], Plan::Forward),
     ] {
         assert_eq!(plan("+a a bm +a", &vacancy(news)), wanted, "{news:?}");
+    }
+}
+
+#[test]
+fn only_a_deploy_that_serves_ends_the_absence_of_the_current_release() {
+    for (end, wanted) in [("cmF", Plan::Deploy), ("cm", Plan::Forward)] {
+        let mut vacancy = Vacancy::default();
+        for (last, second) in [("", 0), ("cO", 20), (end, 30)] {
+            let all = history(&format!("a bm {last}"));
+            vacancy.hear(&all, Some(Fitness::Barred), second * 1000);
+        }
+        assert_eq!(plan(&format!("+a a bm +a {end}"), &vacancy), wanted);
     }
 }
 

@@ -207,7 +207,7 @@ impl Programs for Host {
     fn run_plainly(&self) {
         let mut world = self.world();
         let program = &mut world.nodes[self.me].life.program;
-        (program.get_or_insert_with(|| Program::new(Mode::Plain, false))).mode = Mode::Plain;
+        (program.get_or_insert_with(|| Program::new(Mode::Plain, false, 0))).mode = Mode::Plain;
         world.step(self.me, format_args!("runs its programs"));
     }
 
@@ -217,7 +217,9 @@ impl Programs for Host {
             true => world.alone(self.me),
             false => Mode::Guarded,
         };
-        world.nodes[self.me].life.program = Some(Program::new(mode, !launch.skips_migration));
+        let node = &mut world.nodes[self.me];
+        let revision = node.ledger.releases().revision;
+        node.life.program = Some(Program::new(mode, !launch.skips_migration, revision));
         world.step(self.me, format_args!("starts {mode:?}"));
     }
 

@@ -50,17 +50,20 @@ pub(super) struct Program {
     /// The migration rebuilds the table from the data that it has read.
     read: Option<Data>,
     migrates: bool,
+    /// Its node knew this revision at its start.
+    revision: u64,
     has_listened: bool,
 }
 
 impl Program {
-    pub(super) fn new(mode: Mode, migrates: bool) -> Program {
+    pub(super) fn new(mode: Mode, migrates: bool, revision: u64) -> Program {
         Program {
             mode,
             progress: Progress::Starting,
             is_set_up: false,
             read: None,
             migrates,
+            revision,
             has_listened: false,
         }
     }
@@ -112,6 +115,9 @@ impl World {
             program.progress = Progress::Starting;
         }
         let program = program.clone();
+        if program.migrates && !program.is_set_up {
+            self.check_migration(me, &program, false);
+        }
         self.prove(me, &program);
         true
     }
@@ -168,7 +174,7 @@ impl World {
             let runs = program.migrates && self.has_migration(release);
             program.is_set_up = !runs || self.has_schema_of(self.data(me), release);
             if runs {
-                self.check_migration(me, program.is_set_up);
+                self.check_migration(me, program, program.is_set_up);
             }
             return program.read = Some(self.data(me));
         };
@@ -192,8 +198,8 @@ impl World {
         }
     }
 
-    /// Checks that a migration which begins has a reason.
-    fn check_migration(&mut self, me: usize, has_no_work: bool) {
+    /// Checks that a migration which begins, or which may write now, has a reason.
+    fn check_migration(&mut self, me: usize, program: &Program, has_no_work: bool) {
         let (release, records) = (self.nodes[me].release, &self.raft.releases.records);
         let has_trouble = (records.iter()).any(|record| {
             record.is_stopgap || matches!(record.outcome, Outcome::Unfinished | Outcome::Restored)
@@ -201,7 +207,8 @@ impl World {
         let served = &self.visitors.served;
         let is_older = served.contains(&release) && served.last() != Some(&release);
         // A node may not have heard yet that another one has done the work.
-        let is_informed = *self.nodes[me].ledger.releases() == *self.raft.releases;
+        let is_informed = *self.nodes[me].ledger.releases() == *self.raft.releases
+            && (program.mode != Mode::Guarded || program.revision == self.raft.releases.revision);
         let is_ordered_again = self.story.has_repeats || self.platform.is_forced[release];
         let may_repeat = has_trouble || is_ordered_again || !is_informed;
         self.check(

@@ -339,6 +339,8 @@ impl World {
                 usize::from(self.act(Replace(me, release)))
             }
             _ if stage == Some(Failed) && !is_sound => return true,
+            // The health check times out at a machine whose order of that release has ended.
+            _ if stage == Some(Forwarding) && !is_sound && is_late && !is_ready => return true,
             // A fault has made a sound release fail, so the operator deploys it again.
             _ if stage == Some(Failed) => {
                 self.platform.step_count -= 2;

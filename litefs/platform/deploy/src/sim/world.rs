@@ -198,8 +198,14 @@ impl World {
         let is_in_time = self.tick < self.platform.began_at + MAX_TICKS;
         self.check(is_in_time, "the site does not serve again");
         self.agenda.extend([(Part::Raft, 0), (Part::Platform, 0)]);
+        let newest = self.nodes.iter().map(|node| node.release).max();
         for (me, node) in self.nodes.iter_mut().enumerate() {
             if node.is_wanted && !node.is_up && node.down_until <= self.tick {
+                // A machine that wakes with an untried release orders it, also after a newer one.
+                let id = IDS[node.release];
+                let is_new = (node.volume.arrival.as_ref()).is_some_and(|it| it.release != id);
+                let is_untried = is_new && self.raft.releases.served(id).is_none();
+                self.platform.is_forced[node.release] |= is_untried && Some(node.release) < newest;
                 node.machine = Machine {
                     saved: node.volume.ledger.clone(),
                     ..Machine::default()
