@@ -176,12 +176,12 @@ impl Releases {
     }
 
     /// Returns the release whose place the current one holds as a stopgap, unless a failed deploy
-    /// has outdated it.
+    /// of another release has outdated it.
     #[must_use]
     pub fn displaced(&self) -> Option<&String> {
         let mut served = (self.records.iter()).filter(|record| record.outcome == Outcome::Served);
         let (current, ordered) = (self.current()?, served.rfind(|record| !record.is_stopgap)?);
-        let fits = self.left_since(ordered.no).next().is_none();
+        let fits = (self.left_since(ordered.no)).all(|it| it.release == ordered.release);
         (fits && ordered.release != current.release).then_some(&ordered.release)
     }
 

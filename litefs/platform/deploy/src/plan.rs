@@ -153,7 +153,8 @@ impl Arrival {
         slept_ms: i64,
     ) -> Option<Arrival> {
         if self.release == release && self.digest == digest {
-            return self.has_failed.then(|| self.clone());
+            let rests = self.since.ms > all.last_order_ms() && self.is_overtaken(all);
+            return (self.has_failed || rests).then(|| self.clone());
         }
         let (last, revision) = (all.last_of(release)?, all.settled_revision());
         // Its rollout may have been under way when this node fell asleep.

@@ -214,6 +214,7 @@ fn a_start_is_an_order_if_the_release_the_settings_or_the_data_have_changed() {
             Join,
         ),
         ("a stopgap for an outdated release", "+a a bmU zrg", Forward),
+        ("a return from a stopgap fails", "a bm arg +b bmU", Refuse),
         ("a stopgap revives no order", "a +b cmU arg", Forward),
         ("a later rollout has won", "a +b c", Forward),
         ("it has won after a failure", "a +b bF c +b", Forward),
@@ -313,6 +314,14 @@ fn a_failed_release_is_not_tried_again_over_the_changes_of_a_later_one() {
         let woken = woken.unwrap_or(Arrival::after(Some(failed), "b", Some(0), &all, 99));
         assert_eq!(woken.plan(&all, &down), wanted, "{later}, after a sleep");
     }
+}
+
+#[test]
+fn a_wake_revives_no_order_that_a_later_one_has_overtaken() {
+    let (saved, all) = arrival("a +b cmU");
+    let woken = saved.after_sleep("b", Some(0), &all, 99);
+    let woken = woken.unwrap_or(Arrival::after(Some(saved), "b", Some(0), &all, 99));
+    assert_eq!(woken.plan(&all, &Vacancy::default()), Plan::Forward);
 }
 
 #[test]
