@@ -136,7 +136,8 @@ impl Files {
     /// records were promised.
     pub(crate) fn admit_piece(&self) -> Result<()> {
         let (end, peak) = self.state.lock().work.reserved.of_records;
-        let is_coming = (self.store.files_db()).is_some_and(|db| db.pos().txid < end);
+        let is_coming = !self.node.is_primary()
+            && (self.store.files_db()).is_some_and(|db| db.pos().txid < end);
         let promised_len = u64::from(is_coming) * peak;
         match after_checkpoint(self).is_some_and(|it| it.free_bytes < it.floor() / 4 + promised_len)
         {
