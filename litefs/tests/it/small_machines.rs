@@ -127,6 +127,22 @@ fn a_transaction_beyond_the_budget_goes_from_disk_to_disk() {
     }
 }
 
+/// glibc reserves an aligned range of 64 MiB for each arena but the first (`new_heap` in arena.c).
+#[test]
+fn a_node_has_at_most_two_arenas_for_each_processor() {
+    let dir = litefs_testkit::fixture!();
+    let primary = Node::primary(dir.path(), "");
+    write(&create(&primary, "a.db", "wal"), 1, 1, 10);
+    let maps = fs::read_to_string(format!("/proc/{}/maps", primary.pid())).unwrap();
+    let ranges = (maps.lines()).filter_map(|line| line.split_once(" ---p")?.0.split_once('-'));
+    let address = |text| u64::from_str_radix(text, 16).unwrap();
+    let reserved = ranges.filter(|(start, end)| {
+        address(end) % (64 << 20) == 0 && address(end) - address(start) > 32 << 20
+    });
+    let cpu_count = std::thread::available_parallelism().unwrap().get();
+    assert!(reserved.count() < 2 * cpu_count, "{maps}");
+}
+
 #[test]
 #[ignore = "nightly"]
 fn busy_databases_give_their_caches_back_when_memory_is_short() {

@@ -11,12 +11,22 @@ pub use budget::Budget;
 /// A block of this many bytes or more is a mapping of its own, which `free` removes.
 pub const MAPPED_LEN: usize = 2 << 20;
 
-/// Fixes the allocator's thresholds. Call it before other threads run.
+/// Fixes the allocator's thresholds, and its number of arenas. Call it before other threads run.
+///
+/// Each arena keeps up to `MAPPED_LEN` free bytes at its end, which `malloc_trim(3)` does not
+/// return. glibc makes eight arenas for each processor of the host, whatever a container's quota.
 pub fn tune_allocator() {
     #[cfg(target_env = "gnu")]
-    for option in [libc::M_MMAP_THRESHOLD, libc::M_TRIM_THRESHOLD] {
-        // SAFETY: sets a number of the allocator, by value.
-        unsafe { libc::mallopt(option, i32::try_from(MAPPED_LEN).unwrap_or(i32::MAX)) };
+    {
+        let cpu_count = std::thread::available_parallelism().map_or(1, usize::from);
+        for (option, value) in [
+            (libc::M_MMAP_THRESHOLD, MAPPED_LEN),
+            (libc::M_TRIM_THRESHOLD, MAPPED_LEN),
+            (libc::M_ARENA_MAX, 2 * cpu_count),
+        ] {
+            // SAFETY: sets a number of the allocator, by value.
+            unsafe { libc::mallopt(option, i32::try_from(value).unwrap_or(i32::MAX)) };
+        }
     }
 }
 
