@@ -68,6 +68,9 @@ pub enum Command {
     /// Replaces the releases of the user's application, unless the state has this revision or a
     /// later one. Their form is the caller's.
     SetReleases(u64, Value),
+    /// Notes the durability that the voters' files ask for. It changes no setting, so an older
+    /// version may do it late.
+    NoteFileDurability(Durability),
 }
 
 /// How many departed members are remembered. An older one counts as removed.
@@ -83,6 +86,9 @@ pub struct ClusterState {
     /// Whether a command has set `durability` to `async`, which is also the default.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_async_chosen: bool,
+    /// The durability that the voters' files asked for last. Version 0.6.0 noted none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub file_durability: Option<Durability>,
     /// Settings of single databases.
     pub databases: BTreeMap<String, Durability>,
     /// The region whose voters are to lead, if one is preferred.
@@ -117,6 +123,19 @@ impl ClusterState {
     #[must_use]
     pub fn durability_of(&self, db: &str) -> Durability {
         self.databases.get(db).copied().unwrap_or(self.durability)
+    }
+
+    /// Returns the cluster's durability once all voters' files ask for `file`.
+    ///
+    /// An operator's command holds until the files change. Without a note of the files, each value
+    /// counts as chosen but the `async` that no command has set.
+    #[must_use]
+    pub fn durability_with_file(&self, file: Durability) -> Durability {
+        let is_chosen = match self.file_durability {
+            Some(noted) => noted == file,
+            None => self.durability != Durability::Async || self.is_async_chosen,
+        };
+        if is_chosen { self.durability } else { file }
     }
 
     /// Returns how much a member is wanted as leader: by the preferred region, by its priority, and
@@ -196,6 +215,7 @@ impl ClusterState {
             Command::Expel(nodes) => self.expelled.extend(nodes),
             Command::SetOrigin(cluster) => self.origin = cluster,
             Command::SetHome(home) => self.home = home,
+            Command::NoteFileDurability(value) => self.file_durability = Some(value),
             Command::SetReleases(revision, value) => {
                 if self.releases.as_ref().is_none_or(|it| it.0 < revision) {
                     self.releases = Some((revision, value));
@@ -206,7 +226,7 @@ impl ClusterState {
 }
 
 /// Newest version of commands that is known here; grows when one is added or changes its meaning.
-pub(crate) const COMMAND_VERSION: u32 = 8;
+pub(crate) const COMMAND_VERSION: u32 = 9;
 
 /// A command as it is in the log: any version can carry it, also one that does not know it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -220,6 +240,7 @@ impl Proposal {
         Ok(Proposal {
             // Older nodes must go on doing the commands that they know.
             version: match command {
+                Command::NoteFileDurability(_) => 9,
                 Command::SetReleases(..) => 8,
                 Command::SetHome(_) => 7,
                 Command::SetOrigin(_) => 6,
@@ -307,6 +328,29 @@ mod tests {
     }
 
     #[test]
+    fn a_changed_file_counts_and_an_unchanged_one_undoes_no_command() {
+        use Durability::{Async, Gated, Quorum};
+        for (noted, commanded, file, expected) in [
+            (None, None, Gated, Gated),
+            (None, None, Async, Async),
+            (None, Some(Async), Gated, Async),
+            (None, Some(Gated), Async, Gated),
+            (Some(Gated), Some(Async), Gated, Async),
+            (Some(Gated), Some(Async), Quorum, Quorum),
+            (Some(Gated), Some(Gated), Async, Async),
+        ] {
+            let mut state = ClusterState::default();
+            let (db, value) = (None, commanded);
+            apply(&mut state, &Command::SetDurability { db, value });
+            if let Some(noted) = noted {
+                apply(&mut state, &Command::NoteFileDurability(noted));
+            }
+            let found = state.durability_with_file(file);
+            assert_eq!(found, expected, "{noted:?} {commanded:?} {file:?}");
+        }
+    }
+
+    #[test]
     fn a_departed_member_may_return_until_it_is_removed_or_forgotten() {
         let mut state = ClusterState::default();
         for node in (0..=100).chain([1]) {
@@ -348,10 +392,10 @@ mod tests {
             version: COMMAND_VERSION,
             command: serde_json::json!({ "grow_wings": 2 }),
         };
-        assert_eq!(state.apply(later), Outcome::Unknown { version: 9 });
+        assert_eq!(state.apply(later), Outcome::Unknown { version: 10 });
         assert_eq!(
             state.apply(strange.clone()),
-            Outcome::Unknown { version: 8 }
+            Outcome::Unknown { version: 9 }
         );
         assert_eq!((state.cluster_id.as_str(), state.unknown.len()), ("", 2));
 

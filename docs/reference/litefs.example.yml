@@ -29,12 +29,11 @@ lease:
   candidate: true
   advertise-url: "http://${HOSTNAME}:20202" # the primary's; required on replicas
 
-# Or let three nodes elect the primary. Choose gated for a program behind the proxy, and
-# quorum for others. Without durability, a failover can lose the last commits.
+# Or let three nodes elect the primary. One machine needs no section lease.
 # lease:
 #   type: raft
 #   peers: ["http://node1:20202", "http://node2:20202", "http://node3:20202"]
-# durability: gated
+# durability: gated # the default with a proxy; without one it is quorum
 
 # An HTTP port in front of the program: any node takes any request.
 # proxy:

@@ -19,8 +19,5 @@ lease:
   advertise-url: "http://${HOSTNAME}:20202"
   # peers: ["http://node1:20202", "http://node2:20202", "http://node3:20202"]
 
-# A commit returns once a majority has it on disk. This costs a round trip for each commit.
-# durability: gated
-
 # litefs starts this program once the node has caught up.
 # exec: "setpriv --reuid myapp --regid myapp --init-groups myapp --database /litefs/app.db"

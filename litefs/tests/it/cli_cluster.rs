@@ -37,7 +37,7 @@ pub(crate) fn fails(at: &Node, words: &[&str]) -> String {
     err
 }
 
-fn status(at: &Node) -> Value {
+pub(crate) fn status(at: &Node) -> Value {
     serde_json::from_str(&succeeds(at, &["status", "--json"])).unwrap()
 }
 

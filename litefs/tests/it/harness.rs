@@ -64,7 +64,8 @@ pub(crate) struct Options {
     pub(crate) lease_keys: String,
     /// The whole section `lease`, instead of that of a static one.
     pub(crate) lease: Option<String>,
-    /// More sections.
+    /// More sections. The durability is `async`, unless they have that key. Without a value, it has
+    /// the default.
     pub(crate) keys: String,
     /// The data directory; `data` beside the mount if there is none.
     pub(crate) data: Option<PathBuf>,
@@ -234,7 +235,7 @@ impl Node {
         };
         let config = format!(
             "data: {{dir: {data}{more_data}}}\nfuse: {{dir: {dir}/mnt{more_fuse}}}\nhttp: {{addr: \"127.0.0.1:{port}\"}}\n\
-             lease: {lease}\n{more}",
+             lease: {lease}\n{durability}{more}",
             dir = self.dir.display(),
             data = self.data().display(),
             port = self.port,
@@ -247,6 +248,10 @@ impl Node {
                     self.options.lease_keys
                 )
             }),
+            durability = match self.options.keys.contains("durability:") {
+                true => "",
+                false => "durability: async\n",
+            },
             more = self.options.keys,
         );
         let config = self.options.config.clone().unwrap_or(config);

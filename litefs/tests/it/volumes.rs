@@ -9,7 +9,7 @@ use crate::election::count;
 use crate::harness::{Cluster, Node, free_ports, wait_for};
 use crate::voters::{quorum, wait_for_voters};
 
-fn copy_dir(from: &Path, to: &Path) {
+pub(crate) fn copy_dir(from: &Path, to: &Path) {
     let copied = Command::new("cp").arg("-a").arg(from).arg(to).status();
     assert!(copied.unwrap().success());
 }

@@ -80,6 +80,7 @@ class Node:
             "data": {"dir": str(self.data)},
             "fuse": {"dir": str(self.mount)},
             "http": {"addr": f"127.0.0.1:{self.port}"},
+            "durability": "async",
         }
         for name, value in (item for more in settings for item in more.items()):
             config[name] = config.get(name, {}) | value if isinstance(value, dict) else value

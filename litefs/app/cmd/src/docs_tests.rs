@@ -222,12 +222,7 @@ fn every_configuration_in_the_manual_is_valid() {
                 continue;
             }
             count += 1;
-            let lease = if text.contains("lease:") {
-                ""
-            } else {
-                "lease: {type: raft}\n"
-            };
-            if let Err(error) = parse(&format!("{text}{lease}"), &Overrides::default(), &env) {
+            if let Err(error) = parse(&text, &Overrides::default(), &env) {
                 panic!("{}: {error}\n{text}", page.path.display());
             }
         }

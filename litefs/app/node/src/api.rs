@@ -370,7 +370,8 @@ fn restore_header(copy: &File, header: &[u8]) -> std::io::Result<()> {
 impl Api {
     /// Says who this node is. Does not block.
     pub(crate) fn info(&self) -> NodeInfo {
-        let is_primary = self.is_primary();
+        let has_begun = self.ports.node.mount.start.is_open();
+        let is_primary = has_begun && self.is_primary();
         NodeInfo {
             cluster_id: self.ports.cluster_id(),
             is_primary,
@@ -379,7 +380,7 @@ impl Api {
             primary: self
                 .primary_hostname()
                 .map(|hostname| PrimaryInfo { hostname }),
-            ready: is_primary || *self.ports.ready.borrow(),
+            ready: is_primary || has_begun && *self.ports.ready.borrow(),
             preloads: (self.deploys.traced.iter()).any(|it| it.has_library()),
         }
     }

@@ -14,7 +14,7 @@ use litefs_api::findings::Checkup;
 use litefs_api::releases::is_serving;
 use litefs_base::{clock, files};
 use litefs_cluster::ports::Ports;
-use litefs_config::{Resolved, show_durability};
+use litefs_config::{Resolved, Role, show_durability};
 use litefs_db::Db;
 use litefs_deploy::{PROBE_DB, is_probe};
 use litefs_doctor::machine::{self, Load};
@@ -79,11 +79,9 @@ impl Checker {
         tokio::task::spawn_blocking(move || {
             let found = first.of_node(None, Load::default());
             let found = doctor::arrange(found, &first.config.log.ignored_checks);
-            let mut certain = found.clone();
-            certain.retain(|finding| !doctor::cluster::needs_cluster(finding));
-            if !certain.is_empty() {
-                let ids = Vec::from_iter(certain.iter().map(|finding| finding.id.as_str()));
-                let count = doctor::count_in_words(&certain);
+            if !found.is_empty() {
+                let ids = Vec::from_iter(found.iter().map(|finding| finding.id.as_str()));
+                let count = doctor::count_in_words(&found);
                 tracing::warn!(
                     "`litefs doctor` has {count} for this node: {}",
                     ids.join(", ")
@@ -222,7 +220,8 @@ impl Checker {
             findings: doctor::arrange(findings, &ignored),
             ignored,
             behaviour: Some(behaviour),
-            durability: self.config.durability.map(show_durability),
+            durability: matches!(self.config.lease.role, Role::Candidate | Role::Witness)
+                .then(|| show_durability(self.config.file_durability())),
             write_forwarding: (self.config.write_forwarding.is_on()).then(|| kind.to_owned()),
             has_backup: Some(
                 exported_ms.is_some_and(|ms| clock::wall_ms() - ms < BACKUP_MS)

@@ -22,6 +22,7 @@ mod encryption;
 mod feed;
 mod files;
 mod first_sync;
+mod fixed_primary;
 mod incidents;
 mod locks;
 mod logs;
@@ -29,6 +30,7 @@ mod maintenance;
 mod metrics;
 mod output_watch;
 mod phases;
+mod places;
 mod privileges;
 mod programs;
 mod proxied;
@@ -151,7 +153,13 @@ async fn run_joined(
 ) -> anyhow::Result<i32> {
     let exporter = traces::start(config, joined)?;
     let serving = Serving::start(config, joined, listeners);
+    let deposed = fixed_primary::Deposed::default();
     let running = async {
+        tokio::select! {
+            biased;
+            checked = fixed_primary::check(config, joined, &deposed) => checked?,
+            () = signals.until_stop() => return Ok(0),
+        }
         joined.run(config)?;
         tokio::spawn(announcer::serve_manager(joined.roles.ports.clone()));
         let lock = claimed.programs_lock.take();
@@ -164,7 +172,8 @@ async fn run_joined(
     if let Some(exporter) = exporter {
         exporter.stop().await;
     }
-    match joined.elected.as_ref().and_then(|e| e.identity.barred()) {
+    let barred = joined.elected.as_ref().and_then(|e| e.identity.barred());
+    match barred.or_else(|| deposed.get().cloned()) {
         Some(why) => Err(anyhow::anyhow!(why)),
         None => code,
     }

@@ -31,8 +31,8 @@ use litefs_cluster::election::{Election, peer};
 use litefs_cluster::peers::Peers;
 use litefs_cluster::ports::Ports;
 use litefs_config::{NodeUrl, Resolved, Role, show_durability};
+use litefs_doctor as doctor;
 use litefs_doctor::verdict::verdict;
-use litefs_doctor::{self as doctor, Finding};
 use litefs_protocol::voter_selection::margin;
 use litefs_proxy::Front;
 use litefs_rpc::cluster::{DbPosition, Peer, parse_id, show_id, two_clusters};
@@ -256,6 +256,7 @@ impl Desk {
                 .map(|(db, value)| (db.clone(), show_durability(*value)))
                 .collect(),
             is_async_chosen: state.is_some_and(|s| s.is_async_chosen),
+            file_durability: state.and_then(|s| s.file_durability.map(show_durability)),
             history: Some(self.ports.node.gates().history()),
             preferred_region: state
                 .map(|s| s.preferred_region.clone())
@@ -295,33 +296,6 @@ fn standing(db: &litefs_db::Db) -> Option<DbPosition> {
 }
 
 impl Desk {
-    /// Tells a web program in the log which line it lacks, once the cluster's durability is known.
-    pub(super) fn advise_on_durability(
-        self: Arc<Self>,
-        config: &Resolved,
-    ) -> impl Future<Output = ()> + use<> {
-        let is_wanted = |finding: &Finding| !config.log.ignored_checks.contains(&finding.id);
-        let advice = doctor::settings::default_async(config).filter(is_wanted);
-        async move {
-            let Some(advice) = advice else { return };
-            let (mut role, mut ready) = (self.ports.role.subscribe(), self.ports.ready.subscribe());
-            tokio::select! {
-                _ = role.wait_for(|_| self.ports.node.is_primary()) => {}
-                _ = ready.wait_for(|is_ready| *is_ready) => {}
-            }
-            let own = self.own_status(Detail::Nodes, None);
-            // A node that is no member does not know the cluster's settings by itself.
-            let primary = self.target.borrow().clone().filter(|_| !own.is_primary);
-            let known = match primary {
-                Some(url) => ask::status(&self.peers, &url, Detail::Nodes).await.ok(),
-                None => Some(own),
-            };
-            if known.is_some_and(|known| doctor::cluster::has_default_durability(&known)) {
-                tracing::warn!("{}. {} {}", advice.problem, advice.reason, advice.fix);
-            }
-        }
-    }
-
     /// Returns this node's status with its findings.
     pub(crate) async fn checked_status(&self, detail: Detail, pick: Option<&Pick>) -> NodeStatus {
         let checkup = match detail.has_findings() {

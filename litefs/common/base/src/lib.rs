@@ -15,6 +15,7 @@ pub mod files;
 pub mod history;
 pub mod illness;
 pub mod lag;
+pub mod latch;
 mod listed_locks;
 pub mod memory;
 pub mod mounts;

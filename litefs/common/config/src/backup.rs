@@ -23,10 +23,21 @@ pub struct Backup {
     pub retention: Option<Duration>,
     /// The databases to back up.
     pub databases: DatabaseFilter,
-    /// Whether a new cluster is filled from the backup (`restore: if-empty`).
-    pub fills_new_cluster: bool,
+    /// What a new cluster without data does about the backup.
+    pub restore: Restore,
     /// Whether new files are encrypted with the first key of `data.encryption-key-file`.
     pub encrypts: bool,
+}
+
+/// The key `backup.restore`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Restore {
+    /// The cluster begins only if there is no backup. It may be a staging copy, so it restores none.
+    Unset,
+    /// The cluster is filled from the backup.
+    IfEmpty,
+    /// The cluster begins empty.
+    Never,
 }
 
 impl Backup {
@@ -35,9 +46,10 @@ impl Backup {
         has_key: bool,
     ) -> Result<Option<Backup>, ConfigError> {
         let restore = file.restore.map(|text| text.trim().to_ascii_lowercase());
-        let fills_new_cluster = match restore.as_deref() {
-            None | Some("" | "never") => false,
-            Some("if-empty") => true,
+        let restore = match restore.as_deref() {
+            None | Some("") => Restore::Unset,
+            Some("never") => Restore::Never,
+            Some("if-empty") => Restore::IfEmpty,
             Some(other) => {
                 let problem = format!("`{other}` is not a choice");
                 return Err(ConfigError::setting(
@@ -83,7 +95,7 @@ impl Backup {
             interval,
             retention: (file.retention).map_or(Some(DEFAULT_RETENTION), |time| time.positive()),
             databases,
-            fills_new_cluster,
+            restore,
             encrypts,
         }))
     }
@@ -122,7 +134,8 @@ mod tests {
                 .unwrap()
                 .retention
         );
-        assert!(!backup.fills_new_cluster && !backup.encrypts && backup.databases.takes_all());
+        assert_eq!(backup.restore, Restore::Unset);
+        assert!(!backup.encrypts && backup.databases.takes_all());
         assert_eq!(parse("url: '', restore: If-Empty"), Ok(None));
     }
 

@@ -39,7 +39,7 @@ mod write_forwarding;
 
 use std::path::{Path, PathBuf};
 
-pub use self::backup::Backup;
+pub use self::backup::{Backup, Restore};
 pub use addr::{AddrError, ListenAddr, NodeUrl};
 pub use consistency::{Consistency, ConsistencyError};
 pub use deploy::Deploy;

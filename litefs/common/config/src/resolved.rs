@@ -49,7 +49,7 @@ pub struct Resolved {
     pub security: Option<super::Security>,
     /// Who is primary.
     pub lease: Lease,
-    /// When commits return, in a cluster that this node begins. Without the key, that is `async`.
+    /// The key `durability`. [`Resolved::file_durability`] adds its default.
     pub durability: Option<Durability>,
     /// How programs write databases on this node while another is the primary.
     pub write_forwarding: WriteForwarding,
@@ -159,6 +159,9 @@ pub struct Lease {
     pub hostname: String,
     /// Of a static lease the primary's API; else this node's.
     pub advertise_url: NodeUrl,
+    /// Whether the node is the fixed primary only because its file lacks `candidate`, and
+    /// `advertise-url` may name another machine.
+    pub is_presumed_primary: bool,
     /// How this node meets the others that elect a primary.
     pub election: Election,
     /// Pause before a lost stream is opened again.
@@ -315,6 +318,7 @@ impl Resolved {
             backup.check_is_outside(&resolved.fuse.dir)?;
         }
         if resolved.lease.role == Role::Witness {
+            durability.ok_or_else(witness_without_durability)?;
             resolved.data.backup = None;
             // A witness may share its file, and its machine, with a node that has a mount.
             resolved.exec.clear();
@@ -322,6 +326,17 @@ impl Resolved {
             resolved.fuse.dir = resolved.data.dir.join("no-mount");
         }
         Ok(resolved)
+    }
+
+    /// Returns the durability that this file asks for. The default loses nothing in a failover. A
+    /// fixed primary has no failover.
+    #[must_use]
+    pub fn file_durability(&self) -> Durability {
+        self.durability.unwrap_or(match &self.proxy {
+            _ if !self.lease.role.is_elected() => Durability::Async,
+            Some(_) => Durability::Gated,
+            None => Durability::Quorum,
+        })
     }
 
     /// Whether commands with `if-candidate` run here.
@@ -482,6 +497,8 @@ impl Lease {
         };
         let hostname = file.hostname.filter(|hostname| !hostname.is_empty());
         let url = file.advertise_url.filter(|url| !url.is_empty());
+        let is_presumed_primary =
+            role == Role::Primary && file.candidate.is_none() && url.is_some();
         let url = url.map(|url| node_url("lease.advertise-url", &url));
         let (hostname, advertise_url) = match (role, hostname, url.transpose()?) {
             (_, Some(hostname), Some(url)) => (hostname, url),
@@ -499,6 +516,7 @@ impl Lease {
             role,
             hostname,
             advertise_url,
+            is_presumed_primary,
             election,
             reconnect_delay: file
                 .reconnect_delay
@@ -595,9 +613,10 @@ const LEASE_REMEDY: &str = "write these three lines instead\n  \
 fn is_elected(lease_type: Option<&str>) -> Result<bool, ConfigError> {
     let problem = match lease_type {
         Some("static") => return Ok(false),
-        Some("raft") => return Ok(true),
+        None | Some("raft") => return Ok(true),
         Some("consul") => "Consul is neither needed nor supported".to_owned(),
-        None | Some("") => "a type is required".to_owned(),
+        // A variable that is not set must not turn a fixed primary's replica into a cluster.
+        Some("") => "it is empty".to_owned(),
         Some(other) => format!("`{other}` is not a type of lease"),
     };
     Err(ConfigError::setting("lease.type", problem, LEASE_REMEDY))
@@ -615,8 +634,8 @@ fn durability(
         Ok(durability) => durability,
         Err(error) => return refuse(error.to_string(), DURABILITY_REMEDY),
     };
-    let is_elected = lease.and_then(|lease| lease.r#type.as_deref()) == Some("raft");
-    if durability != Durability::Async && !is_elected {
+    let is_fixed = lease.and_then(|lease| lease.r#type.as_deref()) == Some("static");
+    if durability != Durability::Async && is_fixed {
         let problem = format!("`{text}` needs nodes that vote");
         return refuse(
             problem,
@@ -624,6 +643,14 @@ fn durability(
         );
     }
     Ok(Some(durability))
+}
+
+fn witness_without_durability() -> ConfigError {
+    let problem = "a cluster with a witness must name one, because a witness confirms no commit";
+    let remedy = "write the same line on all nodes. With `durability: async`, writes go on while \
+                  one node is down, and a failover can lose the last commits. `gated` and `quorum` \
+                  lose nothing, and stop writes while a node with data is down";
+    ConfigError::setting("durability", problem, remedy)
 }
 
 fn primary_unnamed() -> ConfigError {

@@ -28,6 +28,25 @@ fn refusal(text: &str) -> String {
 }
 
 #[test]
+fn a_file_without_a_durability_loses_nothing_in_a_failover() {
+    use litefs_types::Durability::{Async, Gated, Quorum};
+    const PROXY: &str = "proxy: {addr: ':80', target: 'localhost:81', db: a.db}\n";
+    for (text, role, durability) in [
+        (String::new(), Role::Candidate, Quorum),
+        (PROXY.to_owned(), Role::Candidate, Gated),
+        (format!("{PROXY}durability: async"), Role::Candidate, Async),
+        ("durability: gated".to_owned(), Role::Candidate, Gated),
+        (format!("{PROXY}{STATIC}"), Role::Primary, Async),
+    ] {
+        let config = ok(&text);
+        let found = (config.lease.role, config.file_durability());
+        assert_eq!(found, (role, durability), "{text}");
+    }
+    let witness = refusal("lease: {witness: true, peers: ['http://a:1']}");
+    assert!(witness.starts_with("durability: a cluster with a witness must name one"));
+}
+
+#[test]
 fn defaults_are_those_of_litefs() {
     let config = ok(STATIC);
     assert_eq!((config.exit_on_error, config.skip_sync), (true, false));
@@ -202,7 +221,10 @@ fn refusals_say_what_where_and_what_to_do() {
         advertise-url: \"http://THIS-NODE:20202\"\n    \
         peers: [\"http://NODE-1:20202\", \"http://NODE-2:20202\", \"http://NODE-3:20202\"]    # the same on every node";
     let table = [
-        ("", format!("lease.type: a type is required: {lease}")),
+        (
+            "lease: {type: ''}",
+            format!("lease.type: it is empty: {lease}"),
+        ),
         (
             "lease: {type: consul, consul: {url: 'http://c:8500'}}\nbackup: {type: file}",
             format!(

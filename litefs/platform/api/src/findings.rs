@@ -51,7 +51,7 @@ pub struct Checkup {
     pub ignored: Vec<String>,
     /// Whether it has seen a backup being made, if it has looked.
     pub has_backup: Option<bool>,
-    /// The `durability` of its litefs.yml, if the file has the key.
+    /// The durability that its litefs.yml asks for, if the node may vote.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub durability: Option<String>,
     /// The kind of write forwarding that is in use: `sqlite-preload`, `sqlite-blocking` or

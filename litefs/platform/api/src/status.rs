@@ -81,6 +81,9 @@ pub struct NodeStatus {
     /// Whether a command has set the cluster's durability to `async`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_async_chosen: bool,
+    /// The durability that the voters' files asked for last. Version 0.6.0 does not tell.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub file_durability: Option<String>,
     /// The history number, for `/v1/wait?confirmed=true`. Release 0d54981 does not tell.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub history: Option<u64>,

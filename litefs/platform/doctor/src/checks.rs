@@ -73,14 +73,12 @@ checks! {
     VITAL_REGION "vital-region" Warning
         "The nodes in the other regions cannot elect a primary without it, and may lack its last \
          commits.";
-    DEFAULT_ASYNC "default-async" Warning
-        "A failover can lose commits that clients have been told of.";
 
     NO_FUSE "no-fuse" Danger
         "litefs cannot mount its directory, and does not start.";
     NO_PASSTHROUGH "no-passthrough" Warning
-        "Commits that sync run at about two thirds of their speed with passthrough. A kill for \
-         lack of memory can lose commits that were not synced.";
+        "Commits that sync run at about two thirds of their speed with passthrough. With \
+         `durability: async`, a kill for lack of memory can lose commits that were not synced.";
     VOLATILE_DATA "volatile-data-dir" Danger
         "The node comes back empty. If all nodes restart together, every database is gone.";
     NETWORK_DATA "network-data-dir" Danger
@@ -195,7 +193,7 @@ checks! {
     NOT_WAITING "commits-do-not-wait" Danger
         "A failover can lose these commits, whatever the durability says.";
     UNUSED_DURABILITY "durability-not-in-force" Warning
-        "The key counts only for a new cluster, so a failover can still lose the last commits.";
+        "An upgrade or a change of the files is half done. The former durability still counts.";
     MIXED_VERSIONS "mixed-versions" Warning
         "Mixed versions are for the time of an upgrade. Older nodes lack fixes and checks.";
     FAR_QUORUM "far-quorum" Warning

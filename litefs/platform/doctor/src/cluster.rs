@@ -47,19 +47,17 @@ pub fn check(status: &Status, heard: &[&NodeStatus]) -> Vec<Finding> {
              Fly.io can lose recent uploads (docs/operate/backups.md).",
         ));
     }
-    let is_default = primary.is_some_and(|primary| has_default_durability(primary));
-    let has_witness = status.nodes.iter().any(|row| row.is_witness && row.votes);
     for (node, checkup) in checkups {
-        let unused = checkup.durability.as_deref().filter(|_| is_default);
-        found.extend(unused_durability(unused).map(|it| it.on(&node.node.hostname)));
-        // A node guesses the voters and the durability from its file. The cluster knows them.
+        let file = primary.zip(checkup.durability.as_deref());
+        let unused = file.and_then(|(primary, file)| unused_durability(primary, file));
+        found.extend(unused.map(|it| it.on(&node.node.hostname)));
+        // A node guesses the voters from its file. The cluster knows them.
         let own = checkup
             .findings
             .iter()
             .filter(|one| !checks::TWO_VOTERS.is_of(one))
             // A node's own finding counts only until its status lists the diverged transactions.
-            .filter(|one| !checks::DIVERGED.is_of(one) || node.diverged.is_none())
-            .filter(|one| !needs_cluster(one) || is_default && !has_witness);
+            .filter(|one| !checks::DIVERGED.is_of(one) || node.diverged.is_none());
         found.extend(own.map(|finding| finding.clone().on(&node.node.hostname)));
     }
     let asked = heard.first().and_then(|node| node.checkup.as_ref());
@@ -75,24 +73,20 @@ fn vital_region(status: &Status) -> Option<Finding> {
     (!regions.is_empty()).then(|| checks::VITAL_REGION.found(problem, fix))
 }
 
-/// Returns whether only the cluster can tell if this finding of a node's file is true.
-pub fn needs_cluster(finding: &Finding) -> bool {
-    checks::DEFAULT_ASYNC.is_of(finding)
-}
-
-/// Returns whether the cluster has `async`, and no command has ever chosen a durability.
-pub fn has_default_durability(primary: &NodeStatus) -> bool {
-    primary.durability.as_deref() == Some("async")
-        && !primary.is_async_chosen
-        && primary.database_durability.is_empty()
-}
-
-fn unused_durability(of_file: Option<&str>) -> Option<Finding> {
-    let level = of_file.filter(|level| *level != "async")?;
-    Some(checks::UNUSED_DURABILITY.found(
-        format!("litefs.yml says `durability: {level}`, and the cluster has `async`"),
-        format!("Run `litefs cluster durability {level}`."),
-    ))
+/// Finds a file whose durability waits for the other voters (`ClusterState::durability_with_file`).
+fn unused_durability(primary: &NodeStatus, file: &str) -> Option<Finding> {
+    let now = primary.durability.as_deref().filter(|now| *now != file)?;
+    let is_pending = match &primary.file_durability {
+        Some(noted) => noted != file,
+        None => now == "async" && !primary.is_async_chosen,
+    };
+    is_pending.then(|| {
+        checks::UNUSED_DURABILITY.found(
+            format!("litefs.yml asks for the durability `{file}`, and the cluster has `{now}`"),
+            "Restart the other voters with this version of litefs and the same `durability`. The \
+             cluster then switches by itself.",
+        )
+    })
 }
 
 /// Finds what the distance between the voters costs, with either durability.

@@ -76,6 +76,42 @@ pub fn unusable_files(config: &Resolved) -> Vec<Finding> {
     files.into_iter().filter_map(check).collect()
 }
 
+/// Says why `data.dir` seems to end with its container, and what to do.
+///
+/// A tmpfs, the temporary directory and `doctor.ignore` show that the user expects the loss.
+pub fn volatile_place(config: &Resolved) -> Option<String> {
+    let (data, mount) = (existing(&config.data.dir), &config.fuse.dir);
+    let device = |path: &Path| path.metadata().ok().map(|it| it.dev());
+    let is_overlay = file_system_of(data) == FileSystem::Overlay;
+    // The mount of a killed daemon answers no statfs(2), but may still have a device.
+    let is_mount_volume = rustix::fs::statfs(mount).is_ok()
+        && file_system_of(mount) == FileSystem::Local
+        && device(mount) != mount.parent().and_then(device)
+        && device(mount) != device(data);
+    let is_on_root =
+        file_system_of(data) == FileSystem::Local && device(data) == device("/".as_ref());
+    let (id, dir) = (checks::VOLATILE_DATA.id, config.data.dir.display());
+    let (place, fix) = match () {
+        () if config.log.ignored_checks.iter().any(|it| it == id) => return None,
+        () if is_mount_volume && (is_overlay || is_on_root) => (
+            format!(
+                "not on the volume at {} (fuse.dir), where litefs stores nothing",
+                mount.display()
+            ),
+            "Mount that volume",
+        ),
+        () if is_overlay && !config.data.dir.starts_with(std::env::temp_dir()) => {
+            ("on the container's own disk".to_owned(), "Mount a volume")
+        }
+        () => return None,
+    };
+    Some(format!(
+        "data.dir, {dir}, is {place}, so a new container would begin empty. {fix} at {dir}, as \
+         with `docker run -v VOLUME:{dir}`, and copy that directory's files into it first. If \
+         this disk lasts, or its data need not, write `doctor: {{ignore: [{id}]}}`"
+    ))
+}
+
 /// Returns the directory, or the nearest one above it that exists.
 fn existing(dir: &Path) -> &Path {
     dir.ancestors().find(|dir| dir.exists()).unwrap_or(dir)

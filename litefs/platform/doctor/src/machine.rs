@@ -85,8 +85,7 @@ fn mount(machine: &Machine) -> Option<Finding> {
         ),
         NoPassthrough::Kernel(release) => (
             format!("Linux {release} does not offer it here"),
-            "Use Linux 6.9 or later with CONFIG_FUSE_PASSTHROUGH. If you cannot, set \
-             `PRAGMA synchronous = FULL`, and leave memory to spare.",
+            "Use Linux 6.9 or later with CONFIG_FUSE_PASSTHROUGH.",
         ),
     };
     Some(checks::NO_PASSTHROUGH.found(format!("no FUSE passthrough: {why}"), fix))

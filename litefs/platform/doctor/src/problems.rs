@@ -516,7 +516,7 @@ fn voter_selection(status: &Status) -> Vec<Found<'_>> {
         2 => Found::new(
             "two-voters",
             "this cluster has two voters, so writes stop whenever either is down",
-            "add a third candidate, or a witness (lease.witness: true)",
+            "add a third candidate",
         ),
         _ => return found,
     };

@@ -53,7 +53,6 @@ pub fn check(config: &Resolved, around: &Surroundings) -> Vec<Finding> {
         other_user(config),
         short_lease(config),
         two_voters(config),
-        default_async(config),
         backup_in_data(config),
     ];
     found
@@ -304,21 +303,7 @@ fn two_voters(config: &Resolved) -> Option<Finding> {
     is_pair.then(|| checks::TWO_VOTERS.found("lease.peers names two nodes", THIRD_VOTER))
 }
 
-/// Finds a web program that could have `gated`, and whose file names no durability.
-pub fn default_async(config: &Resolved) -> Option<Finding> {
-    let is_elected = !matches!(config.lease.role, Role::Primary | Role::Replica);
-    (is_elected && config.proxy.is_some() && config.durability.is_none()).then(|| {
-        checks::DEFAULT_ASYNC.found(
-            "litefs.yml names no durability, so the program behind the proxy has `async`",
-            "Add `durability: gated`, and in a running cluster also run `litefs cluster durability \
-             gated`. A response then waits one round trip to a majority. With two nodes and a \
-             witness, or to accept the loss, add `durability: async`.",
-        )
-    })
-}
-
-const THIRD_VOTER: &str =
-    "Add a third node. On a machine without room for the data, give it `lease.witness: true`.";
+const THIRD_VOTER: &str = "Add a third node, or run one node alone with a backup.";
 
 /// Finds the keys that are for debugging.
 fn switches(config: &Resolved) -> [Option<Finding>; 3] {
@@ -415,16 +400,6 @@ mod tests {
         ] {
             assert_eq!(found(lease, &rest, &[]), [], "{lease}\n{rest}");
         }
-    }
-
-    #[test]
-    fn only_a_web_program_that_could_be_gated_is_told_the_line_to_add() {
-        let proxy = PROXY.replace("durability: gated", "");
-        let told = found(LEASE, &proxy, &[]);
-        assert_eq!(ids(&told), ["default-async"]);
-        assert!(told[0].fix.starts_with("Add `durability: gated`"));
-        assert_eq!(found("type: static, candidate: true", &proxy, &[]), []);
-        assert_eq!(found(LEASE, "", &[]), []);
     }
 
     #[test]

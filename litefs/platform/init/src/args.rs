@@ -38,7 +38,7 @@ pub struct Args {
     /// Fly's regions, Compose's services, or the host names of systemd's machines.
     #[arg(long, value_name = "A,B,C", value_delimiter = ',', value_parser = host)]
     regions: Vec<String>,
-    /// The durability of a new cluster. The default is gated, where the layout allows it.
+    /// The durability. The default is gated, or quorum for a litefs.yml without a proxy.
     #[arg(long, value_parser = ["async", "gated", "quorum"])]
     durability: Option<String>,
     /// Where the backup goes, such as s3://BUCKET/app, or "none". It holds no credentials.

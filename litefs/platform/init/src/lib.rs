@@ -143,10 +143,8 @@ fn make_plan(flags: Vec<(&'static str, String)>, project: &Project<'_>) -> Resul
     if let Some(app) = inspect::app(&inputs, &mut plan.reasons) {
         let (outputs, commands) = render::all(&inputs, &app, &mut plan.reasons)?;
         plan.commands = commands;
-        let config = inputs.config.map_or("litefs.yml".into(), |own| own.path);
         memory.keep(&plan.reasons);
         plan.changes = changes::compare(project, outputs, memory);
-        inspect::durability::show_edited(project, &config, &mut plan);
     }
     project.check_reads()?;
     Ok(plan)

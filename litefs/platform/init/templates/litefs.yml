@@ -4,7 +4,7 @@ data:
 fuse:
   dir: @mount@ # the program opens its databases here
   allow-other: @allow_other@
-@security@@lease@durability: @durability@ # later: litefs cluster durability VALUE
+@security@@lease@durability: @durability@ # what a commit or a response waits for
 proxy:
   addr: ":@proxy_port@" # clients connect here
   target: "localhost:@port@"

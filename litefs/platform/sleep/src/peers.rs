@@ -17,6 +17,14 @@ fn is_fly_app(peer: &NodeUrl) -> bool {
     (host.split_once('.')).is_some_and(|(_, domain)| domain == "internal")
 }
 
+/// Returns whether `own` is the address of a Machine of a Fly app among `peers`, and there is a
+/// name server to ask for the others.
+#[must_use]
+pub fn is_machine_of(own: &NodeUrl, peers: &[NodeUrl]) -> bool {
+    let is_own = |app: &NodeUrl| own.host().ends_with(&format!(".vm.{}", app.host()));
+    peers.iter().any(|app| is_fly_app(app) && is_own(app)) && TokioResolver::builder_tokio().is_ok()
+}
+
 /// Returns the Machines in the text of that record.
 fn listed(text: &str, app: &NodeUrl) -> Vec<NodeUrl> {
     let ids = (text.split(',')).filter_map(|entry| entry.split_whitespace().next());

@@ -87,7 +87,7 @@ impl Election {
         peers: &Peers,
         replicas: &Replicas,
     ) -> Arc<Election> {
-        let quorum = Quorum::new(ports, cluster.clone());
+        let quorum = Quorum::new(ports, cluster.clone(), config);
         replicas.set_listener(quorum.clone());
         let _ = ports.node.hooks.commit_wait.set(quorum.clone());
         if ports.node.role.was_primary.load(Ordering::Acquire) {

@@ -54,8 +54,8 @@ pub struct Endpoints {
     pub(crate) joining: Arc<Joining>,
     pub(crate) voters: Arc<Voters>,
     pub(crate) handoff: Arc<Handoff>,
-    /// The durability of a cluster that a recovery begins.
-    pub(crate) first_durability: Durability,
+    /// The durability that litefs.yml asks for.
+    pub(crate) file_durability: Durability,
 }
 
 fn failed(what: &'static str) -> impl Fn(anyhow::Error) -> NodeError {
@@ -309,6 +309,7 @@ impl Endpoints {
             newcomers: self.voters.newcomers().into_iter().map(show_id).collect(),
             may_return: false,
             knows_gated: true,
+            file_durability: Some(litefs_config::show_durability(self.file_durability)),
             fitness: self.ports.candidacy().fitness,
             files: self.ports.node.placed_files().map(|files| files.section()),
             lacks_files: self.ports.store.lacks_section(),
@@ -347,7 +348,7 @@ impl Endpoints {
         is_forced: bool,
     ) -> Result<(), NodeError> {
         let recovered = async {
-            let (own, durability) = (self.overview(), self.first_durability);
+            let (own, durability) = (self.overview(), self.file_durability);
             let agreed = (&survivors[..], is_forced);
             match recover(&self.election, own, agreed, &self.joining, durability).await? {
                 Some(url) => self.peers.recover(&url, &survivors, is_forced).await,

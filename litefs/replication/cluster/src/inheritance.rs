@@ -14,6 +14,8 @@ use litefs_store::seed::Origin;
 #[serde(rename_all = "camelCase", default)]
 struct Settings {
     durability: Durability,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    file_durability: Option<Durability>,
     databases: BTreeMap<String, Durability>,
     preferred_region: String,
 }
@@ -22,17 +24,18 @@ struct Settings {
 pub fn settings(state: &ClusterState) -> Option<Value> {
     let settings = Settings {
         durability: state.durability,
+        file_durability: state.file_durability,
         databases: state.databases.clone(),
         preferred_region: state.preferred_region.clone(),
     };
     serde_json::to_value(settings).ok()
 }
 
-/// Returns the first commands of a cluster. `durability` is that of litefs.yml, which counts unless
-/// the backup has the settings of `origin`.
+/// Returns the first commands of a cluster. `file` is the durability of litefs.yml. It counts as it
+/// would have in the cluster `origin`.
 pub(super) fn first_commands(
     origin: Option<Origin>,
-    durability: Durability,
+    file: Durability,
 ) -> anyhow::Result<Vec<Command>> {
     let (cluster, kept) = origin.map(|it| (it.cluster, it.settings)).unzip();
     let settings = match kept.flatten() {
@@ -40,12 +43,11 @@ pub(super) fn first_commands(
             "this release does not know the settings in the backup, so the cluster does not \
              begin: upgrade litefs",
         )?,
-        None => Settings {
-            durability,
-            ..Settings::default()
-        },
+        None => Settings::default(),
     };
-    let of_all = Some((None, settings.durability)).filter(|(_, it)| *it != Durability::Async);
+    let mut former = ClusterState::default();
+    (former.durability, former.file_durability) = (settings.durability, settings.file_durability);
+    let of_all = [(None, former.durability_with_file(file))];
     let of_some = (settings.databases.into_iter()).map(|(db, value)| (Some(db), value));
     let set = |(db, value)| Command::SetDurability {
         db,
@@ -55,6 +57,7 @@ pub(super) fn first_commands(
     let durabilities = of_all.into_iter().chain(of_some).map(set);
     Ok((durabilities.chain(cluster.map(Command::SetOrigin)))
         .chain(region.map(Command::SetPreferredRegion))
+        .chain([Command::NoteFileDurability(file)])
         .collect())
 }
 

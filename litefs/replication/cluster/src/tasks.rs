@@ -171,10 +171,10 @@ impl Elected {
             part! { Handoff: election cluster peers ports node store roles
             replicas voters; handing_over: <_>::default(), holds: <_>::default() },
         );
-        let first_durability = config.durability.unwrap_or_default();
+        let file_durability = config.file_durability();
         let api = Arc::new(
             part! { Endpoints: election cluster peers ports node identity follower
-            joining voters handoff; first_durability },
+            joining voters handoff; file_durability },
         );
         let has_setup = wants_role(config) && config.exec.len() > 1;
         let setup = Arc::new(Mutex::new(has_setup.then(|| handoff.holds.take())));
@@ -243,10 +243,10 @@ impl Elected {
         if election.is_witness() {
             spawn(witness::keep_notes(election.clone()));
         }
-        let first_durability = self.config.durability.unwrap_or_default();
+        let file_durability = self.config.file_durability();
         let times = Times::new(Instant::now());
         let members = part! { Members: election ports node identity follower joining voters handoff
-        peers; first_durability, resolver: Resolver::default(), times };
+        peers; file_durability, resolver: Resolver::default(), times };
         spawn(members.run());
         Ok(Guard { calls, thread })
     }

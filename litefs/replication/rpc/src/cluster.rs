@@ -94,6 +94,9 @@ pub struct Overview {
     /// Whether its version knows `durability: gated`.
     #[serde(default)]
     pub knows_gated: bool,
+    /// The durability that its litefs.yml asks for. Version 0.6.0 does not tell.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub file_durability: Option<String>,
     /// Its section `files`, if it has one and its version knows it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub files: Option<String>,

@@ -37,6 +37,10 @@ use litefs_base::{DbName, chain};
 /// An acknowledgement that no commit waits for also waits this long for the next one.
 const LINGER: Duration = Duration::from_millis(200);
 
+/// The pause between two calls grows up to this, or stays at the first pause if that is longer. An
+/// empty fixed primary listens for only two such pauses.
+const LONGEST_BACKOFF: Duration = Duration::from_millis(200);
+
 /// A lane that waits for files also looks this often, because their stream may have ended.
 const FILES_LOOK: Duration = Duration::from_millis(250);
 
@@ -428,13 +432,13 @@ async fn read_message<R: tokio::io::AsyncRead + Unpin>(
 }
 
 /// Returns how long to wait before connecting for the `attempt`th time again: doubling from
-/// `initial` to ten times that, the upper half of it jittered by `random` so that replicas do not
+/// `initial` to 200 ms, the upper half of it jittered by `random` so that replicas do not
 /// come back all at once.
 #[must_use]
 pub fn backoff(attempt: u32, initial: Duration, random: u32) -> Duration {
     let full = initial
         .saturating_mul(1 << attempt.min(4))
-        .min(initial * 10);
+        .min(initial.max(LONGEST_BACKOFF));
     let half = full / 2;
     half + half.mul_f64(f64::from(random) / f64::from(u32::MAX))
 }
@@ -445,7 +449,9 @@ mod tests {
 
     #[test]
     fn backoff_is_bounded_and_jittered() {
-        let initial = Duration::from_secs(1);
+        let long = Duration::from_secs(1);
+        assert_eq!(backoff(9, long, u32::MAX), long);
+        let initial = Duration::from_millis(20);
         assert_eq!(backoff(0, initial, 0), initial / 2);
         assert_eq!(backoff(0, initial, u32::MAX), initial);
         assert_eq!(backoff(2, initial, u32::MAX), initial * 4);

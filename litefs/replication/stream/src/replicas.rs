@@ -7,6 +7,7 @@
 //! refused while the first is heard from.
 
 use std::collections::{BTreeSet, HashMap};
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
@@ -37,6 +38,15 @@ pub trait AckListener: Send + Sync + 'static {
     fn sent(&self, _node_id: u64, _db: &DbName, _len: u64) {}
 }
 
+/// What a fixed primary without databases hears before it begins.
+#[derive(Debug, Default)]
+pub struct Newcomer {
+    /// Refuses all replicas. None must take this node's cluster id, or its lack of databases.
+    pub is_listening: AtomicBool,
+    /// Announces the host name of each replica that calls with another cluster's databases.
+    pub stranger: watch::Sender<Option<String>>,
+}
+
 /// All replicas of this node.
 pub struct Replicas {
     history: Arc<History>,
@@ -48,6 +58,8 @@ pub struct Replicas {
     pub changed: Signal,
     /// Is cancelled when this primary falls asleep. A node that wakes must wait for the next one.
     pub closed: CancellationToken,
+    /// The start of a fixed primary.
+    pub newcomer: Newcomer,
     /// The replicas that came back with less than they had acknowledged. Order: after `entries`.
     reverted: Mutex<BTreeSet<u64>>,
 }
@@ -120,6 +132,7 @@ impl Replicas {
             acks: watch::Sender::new(()),
             changed: Signal::default(),
             closed: CancellationToken::new(),
+            newcomer: Newcomer::default(),
             reverted: Mutex::default(),
         })
     }

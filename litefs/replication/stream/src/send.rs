@@ -258,6 +258,17 @@ impl Sender {
         let Some(epoch) = self.source.epoch() else {
             return refuse("this node is not the primary".to_owned());
         };
+        if hello.position_count > 0 && hello.cluster_id.as_ref() != Some(&cluster_id) {
+            (self.replicas.newcomer.stranger).send_replace(Some(hello.hostname.clone()));
+        }
+        if self
+            .replicas
+            .newcomer
+            .is_listening
+            .load(std::sync::atomic::Ordering::Acquire)
+        {
+            return refuse("this primary is starting".to_owned());
+        }
         if let Some(theirs) = hello.cluster_id.as_ref().filter(|id| **id != cluster_id) {
             return refuse(format!(
                 "this primary belongs to cluster {cluster_id}, the replica {:?} to {theirs}; \

@@ -35,6 +35,15 @@ pub trait LoggedDb {
 pub trait CommitWait: Send + Sync {
     /// Returns whether commits of a database wait for other nodes. Does not block.
     fn waits(&self, db: &DbName) -> bool;
+    /// Returns whether they do, or will once the cluster follows litefs.yml. Does not block.
+    fn may_wait(&self, db: &DbName) -> bool {
+        self.waits(db)
+    }
+    /// Returns whether this node is one plain machine, whose commits need neither another node nor
+    /// a sync. Does not block.
+    fn is_alone(&self) -> bool {
+        false
+    }
     /// Waits until other nodes have `pos` as durably as promised. After `false` the commit is in
     /// doubt.
     fn wait(&self, db: &dyn LoggedDb, pos: Pos) -> bool;
@@ -192,6 +201,11 @@ pub struct MountState {
     pub bare: OnceLock<litefs_fuse::BareDir>,
     /// Is set if a deploy is to hear of each commit to a WAL, since a program may hide its locks.
     pub guards_wals: OnceLock<()>,
+    /// Whether writes to a WAL must stay out of the kernel's cache, which a kill can lose. No
+    /// majority has the commits of a fixed primary.
+    pub keeps_wals_uncached: bool,
+    /// Holds the writes of programs while a fixed primary checks that it may begin.
+    pub start: litefs_base::latch::Latch,
     /// Threads of litefs whose requests the mount lets through. A leaf lock.
     pub own_threads: Mutex<HashSet<u32>>,
     /// Tells the next start that programs wrote to the kernel's cache. The guard holds its lock.

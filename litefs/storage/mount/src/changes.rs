@@ -8,7 +8,7 @@ use litefs_fuse::{Caller, Errno, Flow, Op};
 use litefs_sqlite_format::journal;
 
 use super::names::Role;
-use super::{BY_SQLITE, LiteVolume, keeping, refuse, replacing, report};
+use super::{BY_SQLITE, LiteVolume, commits, keeping, refuse, replacing, report};
 use crate::watcher::may_become_database;
 use litefs_base::chain;
 use litefs_db::{Db, DbError};
@@ -67,7 +67,14 @@ impl LiteVolume {
                     self.before_wal_write(&main, file, *offset, data)?;
                 }
             }
-            Op::Fsync { path, .. } => {
+            Op::Fsync { path, mark } => {
+                // Another program may sync a file in the middle of a transaction.
+                if mark & BY_SQLITE != 0
+                    && let Some(db) = commits::waits_at_sync(self, path)
+                    && !self.is_own(caller)
+                {
+                    commits::before_file_sync(&db)?;
+                }
                 if let Role::Wal(main) = Role::of(path) {
                     match self.owner(&main) {
                         Some(db) if db.is_borrowed() => self.before_wal_sync(&db)?,

@@ -235,3 +235,32 @@ impl LiteVolume {
         }
     }
 }
+
+/// Returns the database at `path`, if a sync of that file may have to wait for other nodes.
+pub(super) fn waits_at_sync(volume: &LiteVolume, path: &Path) -> Option<Arc<Db>> {
+    let db = volume.owner(path).filter(|db| !db.is_borrowed())?;
+    let wait = volume.node.commit_wait_of(db.name())?;
+    (!wait.is_alone()).then_some(db)
+}
+
+/// Delays the sync of a database file that completes a commit without a journal file.
+///
+/// After a failure the commit stays in the file and in the log, because `journal_mode=OFF`
+/// cannot take it back. The rollback of a journal in memory is a further commit.
+pub(super) fn before_file_sync(db: &Arc<Db>) -> Result<(), Errno> {
+    let before = db.pos();
+    let is_commit = (db.primary().capture_unjournaled())
+        .map_err(|e| refuse(db, "capture a commit without a journal", &e))?;
+    let pos = db.pos();
+    // The watcher may have captured the commit of a program without locks.
+    let is_open = is_commit && (pos != before || db.confirmed() < pos.txid);
+    if !is_open || db.wait_for_majority(pos) != Some(false) {
+        return Ok(());
+    }
+    tracing::error!(
+        db = %db.name(), %pos,
+        "no quorum has this commit in time: the program gets an I/O error, and the outcome is \
+         unknown"
+    );
+    Err(Errno::EIO)
+}

@@ -77,6 +77,8 @@ const MARK_LOCK: u8 = 4;
 const MARK_JOURNAL: u8 = 5;
 /// A bit beside any of these marks: SQLite has opened the handle, for writing.
 const BY_SQLITE: u8 = 0x80;
+/// The longest wait for the checks of a fixed primary's start.
+const START_PATIENCE: Duration = Duration::from_secs(30);
 /// SQLite's lock for writers, in a wal-index (`litefs_sqlite_format::locks`).
 const WRITE: LockRange = LockRange {
     start: 120,
@@ -514,12 +516,16 @@ impl litefs_fuse::Volume for LiteVolume {
     fn may_wait(&self, path: &Path) -> bool {
         let (Role::Wal(main) | Role::Journal(main)) = Role::of(path) else {
             let several = self.databases_of(path);
-            return several.iter().any(|db| db.commits_wait());
+            return several.iter().any(|db| db.commits_wait())
+                || commits::waits_at_sync(self, path).is_some();
         };
         Intents(self).hears_wal_commits() || self.owner(&main).is_some_and(|db| db.commits_wait())
     }
 
     fn open(&self, request: &OpenRequest<'_>) -> Result<OpenAnswer, Errno> {
+        if request.writable {
+            await_start(self, request.caller)?;
+        }
         Intents(self).admit(request.caller, |it| it.of_first_read(request))?;
         Intents(self).admit(request.caller, |it| it.of_open(request))?;
         if let Some(files) = &self.files {
@@ -645,6 +651,7 @@ impl litefs_fuse::Volume for LiteVolume {
     }
 
     fn before(&self, op: &Op<'_>, caller: Caller) -> Result<Flow, Errno> {
+        await_start(self, caller)?;
         Intents(self).admit(caller, |it| it.of_op(op, caller))?;
         match (&self.files, op) {
             (
@@ -794,6 +801,15 @@ impl litefs_fuse::Volume for LiteVolume {
 
     fn before_cached_write(&self, path: &Path, is_first: bool) {
         self.follow_cached_writes(path, is_first);
+    }
+}
+
+/// Holds a program's write until the node knows that it may begin.
+fn await_start(volume: &LiteVolume, caller: Caller) -> Result<(), Errno> {
+    let start = &volume.node.mount.start;
+    match start.is_open() || volume.is_own(caller) || start.pass(START_PATIENCE) {
+        true => Ok(()),
+        false => Err(Errno::EIO),
     }
 }
 

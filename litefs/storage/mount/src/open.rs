@@ -160,6 +160,9 @@ impl LiteVolume {
             Role::Wal(main) if self.may_be_borrowed(path) || self.may_wait_for_quorum(&main) => {
                 Serve::Direct
             }
+            Role::Wal(_) if self.node.mount.keeps_wals_uncached && !self.node.has_passthrough() => {
+                Serve::Direct
+            }
             Role::Shm(main) if self.has_main(&main) => Serve::SharedMemory,
             // litefs reads a journal in the hooks of that journal, when the kernel cannot write it
             // back. The cache would save no request either: SQLite syncs after a few writes.
@@ -174,8 +177,7 @@ impl LiteVolume {
         let name = main.to_str().and_then(|name| name.parse().ok());
         self.node.role.is_candidate
             && name.is_some_and(|name| {
-                self.node.hooks.commit_wait.get().is_none()
-                    || self.node.commit_wait_of(&name).is_some()
+                (self.node.hooks.commit_wait.get()).is_none_or(|wait| wait.may_wait(&name))
             })
     }
 

@@ -13,7 +13,10 @@ fn another_cluster_is_refused_and_says_so() {
     // The primary's disk is lost: what comes up under its address knows nothing, and belongs to nobody.
     primary.stop();
     fs::remove_dir_all(primary.data()).unwrap();
+    // A replica that calls during the start would prevent it.
+    replica.suspend();
     primary.launch();
+    replica.resume();
     add(&create(&primary, "a.db"), 50, 100);
     wait_for("a refusal", || {
         replica

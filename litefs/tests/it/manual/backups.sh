@@ -10,7 +10,7 @@ data: {$2}
 fuse: {dir: $mount}
 http: {addr: "127.0.0.1:2020$1"}
 lease: {type: raft, ttl: 3s, hostname: node$1, advertise-url: "$(url "$1")"}
-$(text backups.md "$3")
+$(text backups.md "$3" | sed "${4-}")
 YML
   launch "$1" "node$1.yml"
   litefs run -url "$(url "$1")" -promote -- true
@@ -71,7 +71,7 @@ litefs backup now
 
 # A second cluster is refused until it takes the backup over. It encrypts its uploads.
 litefs secret new etc/litefs.key
-node 3 'dir: data3, encryption-key-file: etc/litefs.key' '/app"}'
+node 3 'dir: data3, encryption-key-file: etc/litefs.key' '/app"}' 's/}$/, restore: never}/'
 on_node3="s#\$# --url $(url 3)#"
 block backups.md 'app --into-cluster' "$on_node3"
 has mnt3/app.db later,saved

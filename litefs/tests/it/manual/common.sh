@@ -51,6 +51,7 @@ data: {dir: data$1}
 fuse: {dir: $mount}
 http: {addr: "127.0.0.1:2020$1"}
 lease: {hostname: node$1, $2}
+durability: async
 YML
   launch "$1" "node$1.yml"
 }

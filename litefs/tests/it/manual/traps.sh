@@ -29,7 +29,7 @@ file_has stays-up-after-error 'exit-on-error: false'
 file_has debug-log 'fuse: {dir: /litefs, debug: true}'
 file_has short-lease "lease: {$lease, ttl: 300ms}"
 file_has two-voters "lease: {type: raft, advertise-url: 'http://a:1', peers: ['http://a:1', 'http://b:1']}"
-file_has default-async 'durability:'
+file_has '' 'durability:'
 file_has '' 'durability: async'
 file_has '' $'skip-sync: true\ndoctor: {ignore: [skip-sync]}'
 

@@ -390,32 +390,6 @@ fn a_node_that_holds_its_output_says_so_everywhere_until_a_majority_is_back() {
 }
 
 #[test]
-fn a_web_program_without_the_key_is_told_the_line_until_a_command_chooses() {
-    let dir = litefs_testkit::fixture!();
-    let ports = free_ports(3);
-    let (proxy, program) = (ports[1], ports[2]);
-    let options = Options {
-        keys: format!(
-            "proxy: {{addr: '127.0.0.1:{proxy}', target: '127.0.0.1:{program}', db: a.db}}\n"
-        ),
-        ..Options::default()
-    };
-    let mut node = Node::elector(dir.path(), 0, &ports[..1], options);
-    node.spawn();
-    node.wait_until_ready();
-    let is_told = || {
-        get(node.port, "/v1/status", "")
-            .body
-            .contains("default-async")
-    };
-    wait_for("the log", || node.log().contains("Add `durability: gated`"));
-    wait_for("the finding", is_told);
-    let answer = node.ask("POST", "/v1/cluster/durability?value=async");
-    assert!(answer.unwrap().starts_with("HTTP/1.1 200"));
-    wait_for("the finding to end", || !is_told());
-}
-
-#[test]
 fn a_database_that_comes_back_after_its_retention_is_gated_on_replicas() {
     let dir = litefs_testkit::fixture!();
     let mut world = Gated::start(dir.path(), 3, "", "");

@@ -88,7 +88,8 @@ class BackupFixture(contextlib.ExitStack):
         **settings: Any,
     ) -> Cluster:
         """Returns new nodes that do not run yet."""
-        settings["backup"] = {"url": self.url, "interval": "200ms", **(backup or {})}
+        usual = {"url": self.url, "interval": "200ms", "restore": "never"}
+        settings["backup"] = {**usual, **(backup or {})}
         self.cluster_count += 1
         top = self.top / f"cluster{self.cluster_count}"
         return cluster_of(self.litefs, top, voter_count, settings, env=env)

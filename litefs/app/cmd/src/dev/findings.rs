@@ -27,9 +27,8 @@ const OF_STATE: [&str; 2] = ["database-outside-mount", "files-on-one-node"];
 /// These warnings forbid a deploy, as dangers do.
 const GRAVE: [&str; 3] = ["no-database", "store-on-each-node", "writes-not-watched"];
 /// The first lines or the line of a key say these already, or they pass by themselves.
-const UNSAID: [&str; 10] = [
+const UNSAID: [&str; 9] = [
     "async-loss",
-    "default-async",
     "far-quorum",
     "held-output",
     "lagging-replica",

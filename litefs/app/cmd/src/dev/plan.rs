@@ -67,9 +67,7 @@ pub(super) struct Plan {
 enum Origin {
     /// The flag, or the project's file.
     User,
-    /// The project's file lacks the key, so its deployment has `async`.
-    MissingKey,
-    /// `litefs dev` has chosen it.
+    /// It is the default.
     Dev,
 }
 
@@ -134,7 +132,6 @@ impl Plan {
         let named = (args.durability.as_deref()).or(file["durability"].as_str());
         let (durability, origin) = match named {
             Some(named) => (named, Origin::User),
-            None if project.file.is_some() => ("async", Origin::MissingKey),
             // Without a program there is no proxy.
             None if !has_proxy => ("quorum", Origin::Dev),
             None => ("gated", Origin::Dev),
@@ -278,11 +275,7 @@ impl Plan {
     /// Says what a durability costs that the user has not named.
     fn durability_note(&self) -> Option<&'static str> {
         Some(match (self.origin, self.has_proxy()) {
-            (Origin::User, _) | (Origin::MissingKey, false) => return None,
-            (Origin::MissingKey, true) => {
-                "A failover can lose commits that clients have seen. Add `durability: gated` to \
-                 litefs.yml: a response then waits one round trip to a majority."
-            }
+            (Origin::User, _) => return None,
             (Origin::Dev, true) => {
                 "A response waits one round trip to a majority, so a failover loses nothing that a \
                  client saw."
@@ -709,12 +702,7 @@ mod tests {
         for (words, project, level, note) in [
             (&["--", "app"][..], None, "gated", "round trip"),
             (&[], None, "quorum", "round trip"),
-            (
-                &["--", "app"],
-                Some("exec: app"),
-                "async",
-                "`durability: gated`",
-            ),
+            (&["--", "app"], Some("exec: app"), "gated", "round trip"),
             (&["--", "app"], Some("durability: async"), "async", ""),
             (&["--durability", "quorum"], None, "quorum", ""),
         ] {
@@ -744,7 +732,7 @@ mod tests {
         let proxy = config.proxy.unwrap();
         assert_eq!(
             (plan.db.as_str(), plan.durability.as_str()),
-            ("x.db", "async")
+            ("x.db", "gated")
         );
         assert_eq!(
             (proxy.addr.port(), proxy.redirect),

@@ -5,7 +5,8 @@
 //! cluster has taken that backup over.
 //!
 //! INV-FILL-1: a cluster begins with all databases of its backup, or does not begin. Each keeps its
-//! position, so the backup continues without a new snapshot.
+//! position, so the backup continues without a new snapshot. Only `restore: never` lets a cluster
+//! begin empty beside a backup.
 
 use std::fs;
 use std::path::Path;
@@ -19,7 +20,7 @@ use parking_lot::Mutex;
 
 use litefs_base::files::{if_found, read_small_text};
 use litefs_base::{DbName, parallel};
-use litefs_config as config;
+use litefs_config::{self as config, Restore};
 use litefs_db::{Db, Ended};
 use litefs_security::encryption::Keys;
 use litefs_store::Store;
@@ -45,6 +46,8 @@ pub(crate) struct Destination {
     is_candidate: bool,
     /// Why the last filling has failed. A leaf lock.
     filling_failure: Mutex<Option<String>>,
+    /// Whether a new cluster has found a backup. It then makes no further request.
+    is_found: AtomicBool,
 }
 
 impl std::fmt::Debug for Destination {
@@ -69,6 +72,7 @@ impl Destination {
             is_seen: is_seen.into(),
             is_candidate: false,
             filling_failure: Mutex::default(),
+            is_found: false.into(),
         }
     }
 
@@ -122,34 +126,72 @@ impl Destination {
         }
     }
 
-    /// Notes that the cluster is to be filled, if it is set up so and this node has no past. The
-    /// caller knows of no other node with data.
+    /// Does what `backup.restore` asks of a node without a past: notes that the cluster is to be
+    /// filled, or fails unless it may begin empty. The caller knows of no other node with data.
+    /// Blocks.
     pub(crate) fn plan_filling(&self) -> anyhow::Result<()> {
-        let (dir, is_wanted) = (&self.data_dir, self.settings.fills_new_cluster);
+        let dir = &self.data_dir;
         let is_new = dir.cluster_id()?.is_none()
             && fs::read_dir(dir.metas())?.next().is_none()
             && !has_database(&dir.files());
-        match is_wanted && is_new {
-            true => dir.write_durably(&dir.file(MARKER), b""),
-            false => Ok(()),
+        match self.settings.restore {
+            Restore::IfEmpty if is_new => dir.write_durably(&dir.file(MARKER), b""),
+            Restore::Unset if is_new && self.settings.location.is_ok() => {
+                self.note_failure(self.check_has_no_backup())
+            }
+            _ => Ok(()),
         }
+    }
+
+    fn check_has_no_backup(&self) -> anyhow::Result<()> {
+        let url = self.url();
+        let look = || {
+            let files = &**self.store()?;
+            match Contents::read(files)? {
+                Some(contents) => Ok(!contents.databases.is_empty()),
+                None => litefs_backup::check_is_empty(files).map(|()| false),
+            }
+        };
+        let is_found = self.is_found.load(Ordering::Relaxed)
+            || look().with_context(|| {
+                format!(
+                    "this node has no data, and cannot tell whether {url} has a backup, so no \
+                     cluster begins. Correct backup.url or its credentials, or write `restore: \
+                     never` under backup to begin empty"
+                )
+            })?;
+        self.is_found.store(is_found, Ordering::Relaxed);
+        anyhow::ensure!(
+            !is_found,
+            "this node has no data, and {url} has a backup, so no cluster begins. Mount the volume \
+             of data.dir, or start the other nodes. If the data is lost, write `restore: if-empty` \
+             under backup, and restart this node. A staging copy needs a backup.url of its own"
+        );
+        Ok(())
+    }
+
+    /// Keeps a failure for `litefs status`.
+    fn note_failure(&self, result: anyhow::Result<()>) -> anyhow::Result<()> {
+        *self.filling_failure.lock() = result.as_ref().err().map(|error| format!("{error:#}"));
+        result
     }
 
     /// Returns whether [`fill`](Destination::fill) has work to do.
     pub(crate) fn is_filling(&self) -> bool {
-        self.settings.fills_new_cluster && self.marker().is_some_and(|text| text.is_empty())
+        self.settings.restore == Restore::IfEmpty
+            && self.marker().is_some_and(|text| text.is_empty())
     }
 
     /// Returns why the new cluster does not begin, if it cannot be filled.
     pub(crate) fn filling_failure(&self) -> Option<String> {
-        self.filling_failure.lock().clone()
+        let failure = self.filling_failure.lock().clone();
+        // The node may have joined a cluster since.
+        failure.filter(|_| !matches!(self.data_dir.cluster_id(), Ok(Some(_))))
     }
 
     /// Restores the databases that the node lacks. Blocks.
     pub(crate) fn fill(&self, store: &Store) -> anyhow::Result<()> {
-        let filled = self.try_fill(store);
-        *self.filling_failure.lock() = filled.as_ref().err().map(|error| format!("{error:#}"));
-        filled
+        self.note_failure(self.try_fill(store))
     }
 
     fn try_fill(&self, store: &Store) -> anyhow::Result<()> {

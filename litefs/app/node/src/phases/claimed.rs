@@ -53,6 +53,8 @@ impl Claimed {
             former.push(stale);
         }
         prepare_mount_point(config)?;
+        crate::places::check_data_dir(config)?;
+        crate::places::check_mount_point(config, &data_dir)?;
         let outlived = cut_off_survivors(config, &data_dir, former, signals).await?;
         Ok(outlived.map(|outlived| Claimed {
             data_dir,

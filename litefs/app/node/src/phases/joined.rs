@@ -1,5 +1,6 @@
 //! The fourth phase: the node has a role in its cluster, with the threads and tasks that keep it.
 
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
@@ -21,7 +22,7 @@ use litefs_cluster::tasks::{Elected, Guard};
 use litefs_config::{Resolved, Role};
 use litefs_rpc::HttpDial;
 use litefs_stream::receive::{ReceiveConfig, Receiver};
-use litefs_stream::replicas::Replicas;
+use litefs_stream::replicas::{Newcomer, Replicas};
 use litefs_write_forwarding::{Borrower, LeasedEpoch, Lender, Refusals, Served, Source};
 use litefs_writer_fencing::lock_holders::Holders;
 
@@ -112,6 +113,9 @@ impl Joined {
         let ledger = litefs_deploy::node::open_ledger(config, &ports);
         let (events, _) = broadcast::channel(1024);
         let replicas = Replicas::new(node.history.clone());
+        let is_empty = || ports.positions().iter().all(|(name, _)| name.is_files());
+        let is_listening = config.lease.role == Role::Primary && is_empty();
+        (replicas.newcomer.is_listening).store(is_listening, Ordering::Release);
         let diverged = Arc::<DivergedIndex>::default();
         let teller = diverged::teller(events.clone(), diverged.clone());
         let _ = node.hooks.on_diverged.set(teller);
@@ -180,6 +184,10 @@ impl Joined {
 
     pub(crate) fn election(&self) -> Option<Arc<Election>> {
         self.elected.as_ref().map(|it| it.election.clone())
+    }
+
+    pub(crate) fn newcomer(&self) -> &Newcomer {
+        &self.replicas.newcomer
     }
 
     pub(super) fn ledger(&self) -> Arc<litefs_deploy::Ledger> {

@@ -114,6 +114,7 @@ impl Mounted {
             data_dir,
             ..
         } = opened;
+        node.mount.start.decide(false);
         let files_stopped = (opened.files.as_ref()).map_or(Ok(()), |files| files.stop());
         if let Some(watching) = self.watching {
             watching.stop();
@@ -162,24 +163,7 @@ fn clear_mount_point(config: &Resolved) -> anyhow::Result<litefs_fuse::BareDir> 
     {
         tracing::warn!(mount = %dir.display(), "removed the mount of a daemon that was killed");
     }
-    let hidden: Vec<_> = std::fs::read_dir(dir)
-        .into_iter()
-        .flatten()
-        .filter_map(Result::ok)
-        .collect();
-    let databases: Vec<String> = hidden
-        .iter()
-        .filter(|entry| litefs_base::files::is_database(&entry.path()))
-        .map(|entry| entry.file_name().to_string_lossy().into_owned())
-        .collect();
-    if !databases.is_empty() {
-        tracing::error!(
-            mount = %dir.display(), databases = databases.join(", "),
-            "databases were made in the mount point while nothing was mounted, and are hidden \
-             now: stop litefs, move them away, and restore their contents with `litefs import` or \
-             by hand"
-        );
-    } else if !hidden.is_empty() {
+    if std::fs::read_dir(dir).is_ok_and(|mut entries| entries.next().is_some()) {
         tracing::warn!(mount = %dir.display(), "the mount point is not empty; its contents are hidden while litefs runs");
     }
     Ok(bare)

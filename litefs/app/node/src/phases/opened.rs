@@ -33,7 +33,7 @@ pub(crate) struct Opened {
     pub(super) files: Option<Arc<litefs_files::Files>>,
 }
 
-/// Makes no request. A fixed primary notes here whether it has to be filled.
+/// A new fixed primary finds out here whether it may begin, and whether it has to be filled. Blocks.
 fn open_backup(
     config: &Resolved,
     keys: &Keys,
@@ -72,7 +72,7 @@ impl Opened {
             )?;
         }
         let keys = encryption::start(config.data.encryption_key_file.as_deref(), &data_dir)?;
-        let backup = open_backup(config, &keys, &data_dir)?;
+        let backup = tokio::task::block_in_place(|| open_backup(config, &keys, &data_dir))?;
         let listener = listen(&config.http.addr, "http.addr").await?;
         tracing::info!(addr = %listener.local_addr()?, "http api");
 
@@ -248,6 +248,8 @@ fn make_context(
             passthrough: AtomicBool::new(config.fuse.passthrough == Passthrough::Auto),
             replica_wal: config.fuse.replica_wal,
             cache_note: Some(claimed.cache_note.clone()),
+            keeps_wals_uncached: role == Role::Primary && config.durability.is_none(),
+            start: litefs_base::latch::Latch::new(role == Role::Primary),
             ..MountState::default()
         },
         node_id: match role.is_elected() {

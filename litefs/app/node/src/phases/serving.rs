@@ -18,12 +18,14 @@ use crate::routes::{Handlers, Life, Reports, table};
 use crate::sleep::{self, Sleeper};
 use crate::{diverged, output_watch, proxied, status, verify};
 use litefs_base::timeouts::LAST_UPLOAD;
+use litefs_base::wait::Wait;
 use litefs_cluster::fetch::FetchSource;
 use litefs_cluster::gating::marks::Marks;
 use litefs_cluster::handoff::fittest;
 use litefs_cluster::ports::Ports;
 use litefs_cluster::routes::Member;
 use litefs_config::{Resolved, Role};
+use litefs_db::NodeContext;
 use litefs_deploy::node::Site;
 use litefs_net::LocalClients;
 use litefs_net::memory_budget::MemoryBudget;
@@ -173,6 +175,14 @@ fn linger(config: &Resolved) -> Duration {
     (config.lease.election.sleep.as_ref()).map_or(Duration::ZERO, |_| LINGER * 2)
 }
 
+/// Runs a task unless the node's start is refused. A refused node must not claim the backup.
+async fn once_begun(node: Arc<NodeContext>, task: impl Future<Output = ()>) {
+    let wait = Wait::on([&node.hooks.role_changed]);
+    if wait.until(|| node.mount.start.is_open()).await.is_ok() {
+        task.await;
+    }
+}
+
 impl Serving {
     pub(crate) fn start(config: &Resolved, joined: &Joined, listeners: Listeners) -> Serving {
         let (elected, replicas, target) = (&joined.elected, &joined.replicas, &joined.target);
@@ -215,7 +225,6 @@ impl Serving {
         );
         let sender = &server.streams.for_replicas;
         let feeds = Feeds::new(store.clone(), node.memory.for_feeds());
-        let advising = desk.clone().advise_on_durability(config);
         let reading = desk.clone().keep_reading();
         let drain = Drain::new(ports, &desk, &front, &joined.borrower);
         let handlers = Handlers {
@@ -252,10 +261,10 @@ impl Serving {
         let stopped = http_stopped.map(drop);
         let http = tokio::spawn(async move { server.serve(listeners.port, table, stopped).await });
         let mut tasks = verifier.start();
-        tasks.spawn(backups.clone().follow_role(context(config, joined)));
+        let backing_up = backups.clone().follow_role(context(config, joined));
+        tasks.spawn(once_begun(node.clone(), backing_up));
         let condition = ports.condition().clone();
         tasks.spawn(output_watch::run(front.clone(), store.clone(), condition));
-        tasks.spawn(advising);
         tasks.spawn(reading);
         tasks.spawn(recorder.clone().watch_pages(front.clone()));
         tasks.spawn(sleeper.clone().run());

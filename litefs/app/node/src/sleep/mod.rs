@@ -76,9 +76,14 @@ pub(crate) fn read_note(config: &Resolved) -> Note {
 /// Adds the stopped machines to the peers of a node without a cluster. It then begins none beside
 /// them.
 pub(crate) async fn with_stopped_peers(config: &Resolved) -> Resolved {
+    let is_on_fly = peers::is_machine_of(&config.lease.advertise_url, &config.lease.election.peers);
     let (mut config, own) = (config.clone(), &config.lease.hostname);
     let election = &mut config.lease.election;
-    while election.sleep.as_ref().is_some_and(|it| it.wake.is_some()) {
+    let wakes = election.sleep.as_ref().is_some_and(|it| it.wake.is_some());
+    if !wakes && !is_on_fly {
+        return config;
+    }
+    loop {
         match peers::on_fly(&election.peers).await {
             Ok(mut found) => {
                 found.retain(|peer| peers::hostname(peer) != Some(own));
@@ -88,7 +93,7 @@ pub(crate) async fn with_stopped_peers(config: &Resolved) -> Resolved {
             Err(error) if is_news("list the machines", &error) => {
                 tracing::warn!(
                     error,
-                    "waiting for DNS to tell whether other machines sleep"
+                    "waiting for DNS to tell whether the app has stopped machines"
                 );
             }
             Err(_) => {}

@@ -32,6 +32,7 @@ fn node(n: u64, databases: &[(&str, u64, i64)]) -> NodeStatus {
         missing: Vec::new(),
         sleepers: Vec::new(),
         is_async_chosen: false,
+        file_durability: None,
         durability: Some("quorum".to_owned()),
         history: None,
         preferred_region: String::new(),
@@ -240,41 +241,22 @@ fn a_follower_that_left_the_former_primary_for_the_new_one_is_a_follower() {
 }
 
 #[test]
-fn a_web_program_is_told_of_gated_only_while_no_durability_was_chosen() {
-    use litefs_api::findings::Checkup;
-    type Change = fn(&mut NodeStatus);
-    fn file_says(node: &mut NodeStatus, level: &str) {
-        let checkup = node.checkup.insert(Checkup::default());
-        checkup.durability = Some(level.to_owned());
-    }
-    let text = "lease: {type: raft}\nproxy: {addr: ':80', target: 'localhost:81', db: a.db}";
-    let env = litefs_config::Env::new([], "a".to_owned());
-    let config = litefs_config::parse(text, &Default::default(), &env).unwrap();
-    #[rustfmt::skip]
-    let cases: [(Change, bool, &str); 8] = [
-        (|_| {}, false, "default-async"),
-        (|_| {}, true, ""),
-        (|n| n.durability = Some("gated".into()), false, ""),
-        (|n| n.is_async_chosen = true, false, ""),
-        (|n| n.database_durability = [("a.db".into(), "gated".into())].into(), false, ""),
-        (|n| file_says(n, "async"), false, ""),
-        (|n| file_says(n, "gated"), false, "durability-not-in-force"),
-        (|n| { file_says(n, "gated"); n.is_async_chosen = true }, false, ""),
-    ];
-    for (index, (change, is_witness, expected)) in cases.into_iter().enumerate() {
+fn a_file_that_is_not_in_force_yet_is_named_and_a_command_is_not() {
+    for (file, noted, is_async_chosen, expected) in [
+        ("gated", None, false, "durability-not-in-force"),
+        ("gated", Some("async"), true, "durability-not-in-force"),
+        ("gated", None, true, ""),
+        ("gated", Some("gated"), true, ""),
+        ("async", Some("gated"), true, ""),
+    ] {
         let mut own = primary(1, &[]);
         (own.durability, own.database_durability) = (Some("async".into()), BTreeMap::new());
-        own.checkup = Some(Checkup {
-            findings: Vec::from_iter(doctor::settings::default_async(&config)),
-            ..Checkup::default()
-        });
-        change(&mut own);
-        let mut third = node(3, &[]);
-        third.facts.is_witness = is_witness;
-        let others = [node(2, &[]), third].map(|it| (it.node.url.clone(), Ok(it)));
+        (own.file_durability, own.is_async_chosen) = (noted.map(str::to_owned), is_async_chosen);
+        own.checkup.get_or_insert_default().durability = Some(file.to_owned());
+        let others = [node(2, &[]), node(3, &[])].map(|it| (it.node.url.clone(), Ok(it)));
         let findings = put_together(own, others.into()).findings.unwrap();
         let ids = Vec::from_iter(findings.iter().map(|it| it.id.as_str()));
-        assert_eq!(ids.join(" "), expected, "case {index}");
+        assert_eq!(ids.join(" "), expected, "{file} {noted:?}");
     }
 }
 

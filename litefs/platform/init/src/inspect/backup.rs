@@ -82,7 +82,10 @@ pub(super) fn choose(
         reasons.warn(step);
     }
     let url = quote::yaml(&url);
-    Some(format!("backup: {{url: {url}, interval: {seconds}s}}\n"))
+    // The backup is this app's own, so a cluster that has lost all disks may fill itself from it.
+    Some(format!(
+        "backup: {{url: {url}, restore: if-empty, interval: {seconds}s}}\n"
+    ))
 }
 
 /// Returns what the store and its credentials need. docs/operate/backups.md has the reasons.

@@ -3,7 +3,7 @@
 pub(crate) mod backup;
 mod database;
 pub(crate) mod deploy;
-pub(crate) mod durability;
+mod durability;
 mod forwarding;
 mod mentions;
 mod placement;

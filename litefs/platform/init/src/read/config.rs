@@ -53,7 +53,10 @@ impl OwnConfig {
 
     /// Tells whether the file is one of LiteFS 0.5, or has a fixed primary.
     pub(crate) fn needs_election(&self) -> bool {
-        self.get("lease", "type").as_deref() != Some("raft")
+        match self.get("lease", "type") {
+            Some(kind) => kind != "raft",
+            None => !self.has_key("lease", "peers"),
+        }
     }
 
     /// Replaces a section and the comment above it by `lines`. A new section goes to the end.

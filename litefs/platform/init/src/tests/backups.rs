@@ -25,7 +25,9 @@ fn only_three_machines_that_keep_each_seen_commit_get_the_longer_interval() {
     ] {
         let dir = Dir::with(&NODE);
         dir.init(&format!("--backup 's3://${{BUCKET}}/app' {flags}"));
-        let line = format!("backup: {{url: \"s3://${{BUCKET}}/app\", interval: {interval}}}\n");
+        let line = format!(
+            "backup: {{url: \"s3://${{BUCKET}}/app\", restore: if-empty, interval: {interval}}}\n"
+        );
         dir.assert_has("litefs.yml", &[&line]);
         assert_eq!(dir.init("").0["outcome"], "up-to-date");
     }

@@ -73,7 +73,7 @@ fn a_program_that_reads_its_port_gets_it() {
 }
 
 #[test]
-fn a_web_program_is_gated_unless_two_machines_or_a_flag_forbid_it() {
+fn a_web_program_is_gated_unless_a_flag_says_otherwise() {
     for (flags, level, reason) in [
         ("", "gated", "one round trip"),
         (
@@ -82,7 +82,11 @@ fn a_web_program_is_gated_unless_two_machines_or_a_flag_forbid_it() {
             "one round trip",
         ),
         ("--target fly --regions fra,ams", "gated", "one round trip"),
-        ("--target systemd --regions a,b", "async", "witness"),
+        (
+            "--target systemd --regions a,b",
+            "gated",
+            "writes stop while",
+        ),
         (
             "--regions a,b --durability gated",
             "gated",
@@ -99,23 +103,23 @@ fn a_web_program_is_gated_unless_two_machines_or_a_flag_forbid_it() {
 }
 
 #[test]
-fn a_projects_own_file_gets_gated_only_with_a_proxy_and_without_a_durability() {
+fn a_projects_own_file_gets_a_durability_that_loses_nothing_unless_it_names_one() {
     let proxy = "proxy: {addr: ':8080', target: 'localhost:3000', db: a.db}\n";
-    for (keys, is_gated) in [
-        (format!("{proxy}lease: {{type: consul}}\n"), true),
-        (format!("{proxy}lease: {{type: raft}}\n"), true),
+    for (keys, level) in [
+        (format!("{proxy}lease: {{type: consul}}\n"), "gated"),
+        (format!("{proxy}lease: {{type: raft}}\n"), "gated"),
         (
             format!("{proxy}lease: {{type: raft, witness: '${{W}}'}}\n"),
-            false,
+            "gated",
         ),
-        (format!("{proxy}durability: async\n"), false),
-        ("lease: {type: raft}\n".to_owned(), false),
+        (format!("{proxy}durability: async\n"), "async"),
+        ("lease: {type: raft}\n".to_owned(), "quorum"),
     ] {
         let dir = Dir::with(&NODE);
         dir.write("litefs.yml", format!("exec: app\n{keys}"));
         assert_eq!(dir.init("").0["outcome"], "written", "{keys}");
         let text = dir.read("litefs.yml");
-        assert_eq!(text.contains("durability: gated"), is_gated, "{text}");
+        assert!(text.contains(&format!("durability: {level}")), "{text}");
         assert_eq!(dir.init("").0["outcome"], "up-to-date", "{keys}");
     }
 }
@@ -123,7 +127,7 @@ fn a_projects_own_file_gets_gated_only_with_a_proxy_and_without_a_durability() {
 #[test]
 fn the_plan_shows_the_durability_of_an_edited_file() {
     for (edited, level) in [
-        ("# durability: gated", "async"),
+        ("# durability: gated", "gated"),
         ("durability: quorum", "quorum"),
     ] {
         let dir = Dir::with(&NODE);
@@ -131,7 +135,6 @@ fn the_plan_shows_the_durability_of_an_edited_file() {
         dir.replace("litefs.yml", "durability: gated", edited);
         let report = dir.init("");
         assert_eq!(report.value("durability"), level);
-        assert!(report.says("init would write `durability: gated`"));
     }
 }
 

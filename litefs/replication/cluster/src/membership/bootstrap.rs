@@ -65,7 +65,7 @@ impl Members {
                 let witness_count = found.values().filter(|node| node.is_witness).count();
                 let voter_count = first_voter_count(candidate_count, witness_count);
                 let seen = seen.unwrap_or_default();
-                begin_cluster(election, seen, voter_count, self.first_durability).await
+                begin_cluster(election, seen, voter_count, self.file_durability).await
             }
             Beginner::Other(_) => Ok(()),
             Beginner::Behind { node, db } => anyhow::bail!(

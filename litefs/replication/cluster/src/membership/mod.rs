@@ -10,6 +10,7 @@
 //! never joins a cluster other than its own, even when invited.
 
 pub(crate) mod bootstrap;
+mod durability;
 mod founding;
 pub(crate) mod neighbours;
 pub(crate) mod recovery;
@@ -67,8 +68,8 @@ pub(crate) struct Members {
     pub(crate) joining: Arc<Joining>,
     pub(crate) voters: Arc<Voters>,
     pub(crate) handoff: Arc<Handoff>,
-    /// The durability of a cluster that this node begins.
-    pub(crate) first_durability: Durability,
+    /// The durability that litefs.yml asks for.
+    pub(crate) file_durability: Durability,
     pub(crate) peers: Vec<NodeUrl>,
     pub(crate) resolver: Resolver,
     pub(crate) times: Times,
@@ -84,6 +85,8 @@ pub(crate) struct Times {
     asked_at: Instant,
     /// When this node last asked to lose its vote.
     resigned_at: Option<Instant>,
+    /// When this node last asked the voters for the durability of their files.
+    compared_at: Option<Instant>,
 }
 
 impl Times {
@@ -93,6 +96,7 @@ impl Times {
             followed_at: now,
             asked_at: now,
             resigned_at: None,
+            compared_at: None,
         }
     }
 }
@@ -163,7 +167,8 @@ impl Members {
             self.settled();
             election.note_seated();
             let reviewed = self.look_after_members().await;
-            self.look_after_founding().await.and(reviewed)?;
+            let founded = self.look_after_founding().await;
+            self.follow_files().await.and(founded).and(reviewed)?;
             return self.remember_own_voters(&view).await;
         }
         if view.voters.keys().eq([&view.node_id]) && view.epoch < self.ports.newest_epoch() {

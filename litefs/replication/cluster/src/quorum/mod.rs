@@ -3,7 +3,8 @@
 //!
 //! Invariants:
 //! - INV-QUORUM-1: `protocol::acks` defines which acknowledgements count.
-//! - INV-QUORUM-2: this node counts towards the majority once its own log is on disk.
+//! - INV-QUORUM-2: this node counts towards the majority once its own log is on disk. The only
+//!   voter needs no sync, unless its litefs.yml names the durability: it is one plain machine.
 //! - INV-QUORUM-3: commits wait while the node does not know the cluster's settings.
 //! - INV-QUORUM-4: while the voters change, a commit needs a majority of both the old and the new
 //!   voters. Earlier commits reach both majorities before the change begins (`voters`), because a
@@ -27,6 +28,7 @@ use self::metrics::WaitMetrics;
 use crate::ports::Ports;
 use litefs_base::DbName;
 use litefs_base::timeouts::{ADMISSION, COMMIT_PATIENCE, snapshot_time};
+use litefs_config::Resolved;
 use litefs_db::range::Applied;
 use litefs_db::{CommitWait, Db, LoggedDb, NodeContext};
 use litefs_protocol::acks::Acks;
@@ -75,6 +77,10 @@ pub struct Quorum {
     cluster: Cluster,
     data_dir: DataDir,
     view: watch::Receiver<View>,
+    /// The durability that litefs.yml asks for.
+    file: Durability,
+    /// Whether litefs.yml lacks the key.
+    is_default: bool,
     /// Order: after the locks of the databases and of their gates, before `coming`.
     known: Mutex<Known>,
     changed: Wakeups,
@@ -93,13 +99,15 @@ pub struct Quorum {
 }
 
 impl Quorum {
-    pub(crate) fn new(ports: &Ports, cluster: Cluster) -> Arc<Quorum> {
+    pub(crate) fn new(ports: &Ports, cluster: Cluster, config: &Resolved) -> Arc<Quorum> {
         Arc::new(Quorum {
             node: ports.node.clone(),
             store: Arc::downgrade(&ports.store),
             data_dir: ports.data_dir.clone(),
             view: cluster.watch(),
             cluster,
+            file: config.file_durability(),
+            is_default: config.durability.is_none(),
             known: Mutex::default(),
             changed: Wakeups::default(),
             arrivals: Mutex::default(),
@@ -262,6 +270,10 @@ impl Quorum {
             Durability::Bounded { ms, transactions } => Some((ms, transactions)),
             Durability::Quorum => None,
         };
+        // A change of the voters that begins later finds this commit in the log (INV-QUORUM-4).
+        if self.knows_settings.load(Ordering::Acquire) && self.is_alone() {
+            return true;
+        }
         // The commit is already on its way to the replicas. A bound needs no sync here.
         let here = bound.is_some() || self.is_synced(db);
         let mut wait = Wait::new(COMMIT_PATIENCE, self.begin.elapsed());
@@ -364,6 +376,19 @@ impl CommitWait for Quorum {
             durability_of(&view, db),
             Durability::Async | Durability::Gated
         ) || !self.knows_settings.load(Ordering::Acquire)
+    }
+
+    fn may_wait(&self, db: &DbName) -> bool {
+        let is_coming = || {
+            let state = &self.view.borrow().state;
+            matches!(self.file, Durability::Quorum | Durability::Bounded { .. })
+                && state.durability_with_file(self.file) != state.durability
+        };
+        self.waits(db) || is_coming()
+    }
+
+    fn is_alone(&self) -> bool {
+        self.is_default && self.is_majority(&BTreeSet::from([self.node.node_id]))
     }
 
     fn wait(&self, db: &dyn LoggedDb, pos: Pos) -> bool {

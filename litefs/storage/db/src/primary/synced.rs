@@ -97,6 +97,25 @@ impl Primary<'_> {
         self.capture_if_overdue()
     }
 
+    /// Captures the commit of a program without a journal file, which is about to sync the database
+    /// file. Returns `false` if the sync belongs to a journal's transaction or to a checkpoint.
+    ///
+    /// With `journal_mode` MEMORY or OFF, this sync is the only request that can delay the commit
+    /// or fail it (`sqlite3PagerCommitPhaseOne` in pager.c).
+    ///
+    /// # Errors
+    /// The disk or the log fails, writes are revoked, or a commit is in doubt.
+    pub fn capture_unjournaled(&self) -> Result<bool, DbError> {
+        if self.files.has_begun_journal() || self.files.has_wal_bytes() {
+            return Ok(false);
+        }
+        let mut inner = self.lock_if_writable().ok_or(DbError::WritesRevoked)?;
+        self.check_not_in_doubt(&inner)?;
+        self.programs.expect_uncounted_writes();
+        self.note_kept_lock()?;
+        self.capture_view(&mut inner, false).map(|_| true)
+    }
+
     /// Captures a synced transaction before a truncation changes its stamp. SQLite shrinks the file
     /// after the sync (`pager_end_transaction` in pager.c).
     ///

@@ -1,0 +1,70 @@
+//! Refuses a start whose directories would hide data, or lose it.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use anyhow::bail;
+
+use litefs_base::files::is_database;
+use litefs_base::shell::word;
+use litefs_config::{Resolved, Role};
+use litefs_store::data_dir::DataDir;
+
+/// A mount point is usually empty. The search ends after so many names.
+const MAX_ENTRY_COUNT: usize = 100_000;
+
+/// Fails if the mount would hide a database of which this node has no copy. Programs would begin an
+/// empty one in its place.
+pub(crate) fn check_mount_point(config: &Resolved, data_dir: &DataDir) -> anyhow::Result<()> {
+    let dir = &config.fuse.dir;
+    if config.lease.role == Role::Witness || DataDir::describe_mount(dir, 0).is_some() {
+        return Ok(());
+    }
+    let mut hidden = databases_below(dir);
+    hidden.retain(|name| !data_dir.files().join(name).exists());
+    let Some(name) = hidden.first() else {
+        return Ok(());
+    };
+    let names = Vec::from_iter(hidden.iter().map(|name| name.display().to_string()));
+    let aside = config.data.dir.join("former");
+    let moved = aside.join(name.file_name().unwrap_or_default());
+    let (from, aside, moved) = (word(dir.join(name)), word(&aside), word(&moved));
+    bail!(
+        "the mount would hide {} in {} (fuse.dir), and programs would begin empty. Stop those \
+         programs, move each database out, and import it:\n  \
+         mkdir -p {aside} && mv {from}* {aside}/\n  \
+         litefs mount -- litefs import --name {} {moved}\n\
+         If the cluster has the data already, moving is enough",
+        names.join(", "),
+        dir.display(),
+        word(name),
+    )
+}
+
+/// Returns the paths of the databases below a directory, relative to it. It follows no link.
+fn databases_below(top: &Path) -> Vec<PathBuf> {
+    let (mut found, mut open, mut left) = (Vec::new(), vec![PathBuf::new()], MAX_ENTRY_COUNT);
+    while let Some(dir) = open.pop() {
+        let entries = fs::read_dir(top.join(&dir)).into_iter().flatten().flatten();
+        for entry in entries.take(left) {
+            left -= 1;
+            match entry.file_type() {
+                Ok(kind) if kind.is_dir() => open.push(dir.join(entry.file_name())),
+                Ok(kind) if kind.is_file() && is_database(&entry.path()) => {
+                    found.push(dir.join(entry.file_name()));
+                }
+                _ => {}
+            }
+        }
+    }
+    found.sort();
+    found
+}
+
+/// Fails if a node that may be the primary would lose its `data.dir` with its container.
+pub(crate) fn check_data_dir(config: &Resolved) -> anyhow::Result<()> {
+    match litefs_doctor::host::volatile_place(config).filter(|_| config.is_candidate()) {
+        Some(refusal) => bail!(refusal),
+        None => Ok(()),
+    }
+}
