@@ -33,7 +33,7 @@ BIN = target/$(PROFILE)
 SHIPPED := target/$(shell uname -m)-unknown-linux-gnu/shipped/litefs
 BUILD = cargo build --profile $(PROFILE)
 export PATH := $(PATH):$(abspath target/tools/nextest/bin)
-SUITES := matrix init regions gated forwarding uploads backups upgrade incidents platform sleep small sqlite
+SUITES := matrix defaults init regions gated forwarding uploads backups upgrade incidents platform sleep small sqlite
 PARTS := applications arm64 backup board commits conformance dashboard deploy kernels monitoring openapi platforms rollouts sleep starters traces
 
 NEXTEST := $(if $(shell command -v cargo-nextest),,target/tools/nextest/bin/cargo-nextest)
@@ -120,6 +120,7 @@ dist: setup
 SUITE := matrix
 JEPSEN = $(JEPSEN_$(SUITE))
 JEPSEN_matrix := --seconds 60
+JEPSEN_defaults := --seconds 60 --jobs 5 --pace-ms 100
 JEPSEN_init := --seconds 60 --jobs 6 --pace-ms 300
 JEPSEN_regions := --seconds 60 --jobs 4 --pace-ms 40
 JEPSEN_gated := --seconds 60 --jobs 5 --pace-ms 100

@@ -76,6 +76,9 @@ struct Common {
     /// Gives each node with its programs 128 MiB of memory, 5 ms of CPU in 80, and a disk of 256 MiB.
     #[arg(long)]
     small: bool,
+    /// Leaves all keys out of litefs.yml that have a default, and allows one or two nodes.
+    #[arg(long)]
+    defaults: bool,
     /// Sets lease.ttl, as 2s.
     #[arg(long, value_name = "DURATION")]
     lease_ttl: Option<String>,
@@ -172,6 +175,16 @@ enum Command {
     /// Commits that wait for another node: half with write forwarding, and half with `quorum`.
     /// `scripts/link-suite` gives the programs another release of SQLite.
     Sqlite {
+        /// How many runs; 30 are each once.
+        #[arg(long, default_value_t = 30)]
+        runs: usize,
+        #[command(flatten)]
+        jobs: Jobs,
+        #[command(flatten)]
+        common: Common,
+    },
+    /// One, two and three machines whose litefs.yml has only the keys that it needs.
+    Defaults {
         /// How many runs; 30 are each once.
         #[arg(long, default_value_t = 30)]
         runs: usize,
@@ -370,6 +383,7 @@ fn go(cli: Cli) -> anyhow::Result<bool> {
             runs, jobs, common, ..
         }
         | Command::Sqlite { runs, jobs, common }
+        | Command::Defaults { runs, jobs, common }
         | Command::Slice { runs, jobs, common }
         | Command::Uploads { runs, jobs, common }
         | Command::Backups { runs, jobs, common }
@@ -408,6 +422,7 @@ fn run_list(command: &Command, base: Plan, runs: usize, jobs: u8) -> anyhow::Res
     match command {
         Command::Init { only, .. } => matrix::init(&base, runs, only.as_deref(), jobs),
         Command::Sqlite { .. } => matrix::sqlite(&base, runs, jobs),
+        Command::Defaults { .. } => matrix::defaults(base, runs, jobs),
         Command::Slice { .. } => matrix::slice(&base, runs, jobs),
         Command::Regions { .. } => matrix::regions(&base, runs, jobs),
         Command::Gated { .. } => matrix::gated(&base, runs, jobs),
@@ -498,6 +513,7 @@ fn plan(cli: &Cli, common: &Common) -> anyhow::Result<Plan> {
             regions: common.regions.clone(),
             links: common.links,
             is_small: common.small,
+            has_defaults: common.defaults,
             gap_tolerance_ms: common.gap_tolerance_ms,
             sleep_count: common.sleeps,
         },

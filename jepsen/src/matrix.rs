@@ -1,5 +1,6 @@
 //! Every workload under every fault, and a table.
 
+mod defaults;
 mod init;
 mod sleep;
 mod sqlite;
@@ -385,6 +386,8 @@ struct Cell {
     passthrough: Option<Passthrough>,
     /// Whether programs write on replicas, unless the command line says so.
     forwarding: Option<bool>,
+    /// The number of nodes, in place of that on the command line.
+    node_count: Option<usize>,
 }
 
 const fn cell(workload: &'static str, fault: &'static str, durability: Durability) -> Cell {
@@ -396,6 +399,7 @@ const fn cell(workload: &'static str, fault: &'static str, durability: Durabilit
         is_small: false,
         passthrough: None,
         forwarding: None,
+        node_count: None,
     }
 }
 
@@ -456,6 +460,7 @@ impl Cell {
             workload: self.workload.parse().map_err(anyhow::Error::msg)?,
             fault: self.fault.into(),
             durability: self.durability,
+            nodes: self.node_count.unwrap_or(base.nodes),
             seed: base.seed + number,
             ..base.clone()
         };
@@ -698,6 +703,14 @@ pub(crate) fn sqlite(base: &Plan, runs: usize, jobs: u8) -> Result<bool> {
     run_all(base, (0..).zip(cells).collect(), jobs, true)
 }
 
+/// Runs so many with the defaults of litefs.yml, and repeats a run as the slice does. Returns
+/// whether all was well.
+pub(crate) fn defaults(mut base: Plan, runs: usize, jobs: u8) -> Result<bool> {
+    base.asked.has_defaults = true;
+    let cells = defaults::cells().cycle().take(runs);
+    run_all(&base, (0..).zip(cells).collect(), jobs, true)
+}
+
 /// Runs so many with replicated files, and repeats a run as the slice does. Returns whether all was
 /// well.
 pub(crate) fn uploads(base: &Plan, runs: usize, jobs: u8) -> Result<bool> {
@@ -784,8 +797,9 @@ mod tests {
     #[test]
     fn every_workload_meets_every_fault() {
         let cells = cells();
-        // The site has its own runs.
-        for workload in workload::ALL.iter().filter(|it| it.stem() != "site") {
+        // The site has its own runs, and a kill damages a database without a journal.
+        let meets_all = |stem| !["site", "unjournaled"].contains(&stem);
+        for workload in workload::ALL.iter().filter(|it| meets_all(it.stem())) {
             let is_new = workload.name() == "uploads";
             for fault in FAULTS.iter().filter(|it| !(is_new && it.mixes_versions())) {
                 let is_it = |cell: &&Cell| {
@@ -815,6 +829,7 @@ mod tests {
             .chain(sleep::CELLS)
             .chain(init::cells().take(init::ROUND_LEN))
             .chain(sqlite::cells())
+            .chain(defaults::cells())
         {
             let mut regions = cell.distance.iter().flat_map(|(names, _)| names.split(' '));
             assert!(regions.all(|name| name.parse::<litefs_wan::Region>().is_ok()));
@@ -835,7 +850,7 @@ mod tests {
 
     #[test]
     fn the_slice_meets_every_workload_that_shares_its_databases() {
-        let has_own_runs = |name| ["exclusive", "uploads", "site"].contains(&name);
+        let has_own_runs = |name| ["exclusive", "unjournaled", "uploads", "site"].contains(&name);
         for workload in workload::ALL.iter().filter(|w| !has_own_runs(w.stem())) {
             let first = SLICE[..11].iter().map(|(names, _)| *names);
             let all = first.chain(SLICE_GATED.map(|cell| cell.workload));

@@ -31,6 +31,8 @@ pub(crate) struct Asked {
     pub(crate) regions: Vec<Region>,
     pub(crate) links: Option<Links>,
     pub(crate) is_small: bool,
+    /// litefs.yml has only the keys that it needs.
+    pub(crate) has_defaults: bool,
     /// Makes the checkers judge the times in the records of incidents.
     pub(crate) gap_tolerance_ms: Option<u64>,
     /// How often all machines sleep, with a fault that lets them.
@@ -52,6 +54,8 @@ pub(crate) struct Options {
     pub(crate) distance: Option<Distance>,
     /// Each machine has a control group (`group`), and a small disk.
     pub(crate) is_small: bool,
+    /// litefs.yml names no durability and no type of lease.
+    pub(crate) has_defaults: bool,
     /// The cluster begins with the other version.
     pub(crate) begins_with_other: bool,
     /// The value of `sleep.after`, if the nodes sleep.
@@ -81,6 +85,7 @@ impl Options {
                 links: asked.links.unwrap_or_else(|| Links::draw(&mut dice)),
             }),
             is_small: asked.is_small || faults.iter().any(|f| f.is_busy),
+            has_defaults: asked.has_defaults,
             begins_with_other: faults.iter().any(|f| f.name == "upgrade"),
             sleep_after: (faults.iter().any(Fault::needs_sleep))
                 .then(|| Duration::from_secs(1 + seed % 2)),
@@ -129,6 +134,9 @@ impl std::fmt::Display for Options {
         )?;
         if self.is_small {
             write!(f, " --small")?;
+        }
+        if self.has_defaults {
+            write!(f, " --defaults")?;
         }
         self.distance
             .iter()

@@ -92,12 +92,19 @@ pub(crate) struct Outcomes {
 
 impl Plan {
     pub(crate) fn faults(&self) -> Result<Vec<Fault>> {
-        nemesis::faults(&self.fault)
+        let mut faults = nemesis::faults(&self.fault)?;
+        // One or two nodes have no majority without one of them.
+        for fault in faults.iter_mut().filter(|it| !it.breaks_nothing()) {
+            fault.leaves_majority &= self.nodes > 2;
+        }
+        Ok(faults)
     }
 
-    /// Adds nodes until the faults have enough, and each region has one.
+    /// Adds nodes until the faults have enough, and each region has one. A run with the defaults
+    /// may have too few for a failover.
     pub(crate) fn add_nodes(&mut self) -> Result<()> {
         let least = self.faults()?.iter().map(|f| f.min_nodes).max();
+        let least = least.filter(|_| !self.asked.has_defaults);
         self.nodes = self
             .nodes
             .max(least.unwrap_or(0))
@@ -122,6 +129,10 @@ impl Plan {
     fn options(&self) -> Result<Options> {
         let faults = self.faults()?;
         let mut asked = self.asked.clone();
+        if asked.has_defaults {
+            asked.backup.get_or_insert(Backup::Off);
+            asked.forwarding.get_or_insert(false);
+        }
         // A restore into the cluster needs a backup.
         if self.workload.has(&workload::shop::OPERATOR) {
             asked.backup.get_or_insert(Backup::On);
@@ -163,6 +174,15 @@ impl Plan {
                 "site runs litefs.yml as `init` writes it: with --durability gated, and without \
                  --write-forwarding off, --backup s3 and the faults {}",
                 NOT_FOR_SITE.join(", ")
+            ));
+        }
+        let default = match self.workload.is_http() {
+            true => Durability::Gated,
+            false => Durability::Quorum,
+        };
+        if self.asked.has_defaults && self.durability != default {
+            return Some(format!(
+                "with --defaults, this workload has --durability {default}"
             ));
         }
         let needs_site = LOSSES.iter().chain(DEPLOYS).any(|it| it.name == self.fault);

@@ -284,9 +284,9 @@ impl Node {
         };
         // A retry would hide the errors of replicas.
         let no_retry = ", retry-on-primary: []";
-        let served_by = match settings.durability == Durability::Gated {
-            true => ", served-by: true",
-            false => "",
+        let served_by = match settings.durability {
+            Durability::Gated if !settings.options.has_defaults => ", served-by: true",
+            _ => "",
         };
         // The least budget, so that a report is a large transaction.
         let memory = match settings.workload.has(&workload::shop::LARGE_REPORTS) {
@@ -321,14 +321,20 @@ impl Node {
         let backup = backup.unwrap_or_default();
         let ttl = settings.daemon.lease_ttl.as_ref();
         let ttl = ttl.map(|ttl| format!(", ttl: {ttl}")).unwrap_or_default();
+        let (durability, kind) = match settings.options.has_defaults {
+            true => (String::new(), ""),
+            false => (
+                format!("durability: {}\n", settings.durability),
+                "type: raft, ",
+            ),
+        };
         format!(
             "{security}{proxy}{backup}{memory}{files}data: {{dir: {data}}}\nfuse: {{dir: {mount}{fuse}}}\n{top}http: {{addr: \":{PORT}\"}}\nlog: {{timestamp: true}}\n\
-             durability: {durability}\nlease: {{type: raft, hostname: n{i}, advertise-url: {me}, peers: [{peers}]{ttl}{promote}}}\n",
+             {durability}lease: {{{kind}hostname: n{i}, advertise-url: {me}, peers: [{peers}]{ttl}{promote}}}\n",
             data = self.data().display(),
             mount = self.mount().display(),
             fuse = settings.options.fuse(),
             top = settings.options.top(),
-            durability = settings.durability,
             i = self.host,
             me = url(self.host),
             peers = peers.join(", "),

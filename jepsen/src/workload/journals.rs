@@ -1,25 +1,39 @@
-//! The rollback modes that the other workloads do not have: TRUNCATE and PERSIST.
-//!
-//! MEMORY and OFF are left out: a program that dies in a transaction damages its database then, in
-//! any directory.
+//! The rollback modes that the other workloads do not have.
 
 use rusqlite::Connection;
 
 use super::Workload;
 
-pub(super) struct Journals;
+pub(super) enum Journals {
+    /// TRUNCATE and PERSIST.
+    Kept,
+    /// MEMORY and OFF. A program that dies in a commit damages such a database in any directory, so
+    /// these meet no fault that kills.
+    Without,
+}
 
 impl Workload for Journals {
     fn name(&self) -> &'static str {
-        "journals"
+        match self {
+            Journals::Kept => "journals",
+            Journals::Without => "unjournaled",
+        }
     }
 
     fn says(&self) -> &'static str {
-        "rows, by rollback journals that stay (journal_mode TRUNCATE and PERSIST)"
+        match self {
+            Journals::Kept => {
+                "rows, by rollback journals that stay (journal_mode TRUNCATE and PERSIST)"
+            }
+            Journals::Without => "rows, without a journal file (journal_mode MEMORY and OFF)",
+        }
     }
 
     fn journals(&self) -> &'static [&'static str] {
-        &["truncate", "persist"]
+        match self {
+            Journals::Kept => &["truncate", "persist"],
+            Journals::Without => &["memory", "off"],
+        }
     }
 
     fn prepare(&self, db: &Connection, journal: &str, writes: bool) -> rusqlite::Result<()> {

@@ -125,7 +125,7 @@ impl std::fmt::Debug for dyn Workload {
 }
 
 /// All workloads.
-pub(crate) const ALL: [&dyn Workload; 24] = [
+pub(crate) const ALL: [&dyn Workload; 25] = [
     &set::Set,
     &bank::Bank,
     &register::Register,
@@ -140,7 +140,8 @@ pub(crate) const ALL: [&dyn Workload; 24] = [
     &exclusive::Exclusive,
     &lockless::Lockless,
     &mapped::Mapped,
-    &journals::Journals,
+    &journals::Journals::Kept,
+    &journals::Journals::Without,
     &feed::Feed,
     &http::Http,
     &shop::NUMBERS,

@@ -199,6 +199,7 @@ def chaos(run: Run) -> None:
         other = ["--other", older] if older else []
         suite(CHAOS_SUITE, "init --runs 39 --jobs 3 --pace-ms 300", *other)
         suite(linked, "sqlite --runs 30 --jobs 3 --pace-ms 100")
+        suite(CHAOS_SUITE, "defaults --jobs 3 --pace-ms 100")
         suite(CHAOS_SUITE, "sleep --jobs 3")
     else:
         # A run without a fault allows no failed request. Its lease is long, so that a stall of the
