@@ -441,6 +441,11 @@ pub trait Volume: Send + Sync + 'static {
     /// `invalidator`. Do not use the mount here.
     fn mounted(&self, _invalidator: Invalidator, _passthrough: bool) {}
 
+    /// Learns that the connection has ended, although this process has not unmounted. The kernel
+    /// ends it at `umount`, through sysfs, and after `fs.fuse.max_request_timeout` (`fuse_abort_conn`
+    /// in fs/fuse/dev.c). No request comes any more.
+    fn disconnected(&self) {}
+
     /// Learns what has happened.
     fn after(&self, op: &Op<'_>, caller: Caller);
 }

@@ -89,6 +89,10 @@ impl<V: Volume> Filesystem for MirrorFs<V> {
 
     fn destroy(&self) {
         self.shared.end_lock_waits();
+        // `Mounted::unmount` takes the device away first.
+        if self.shared.kernel.device().is_some() {
+            self.shared.volume.disconnected();
+        }
     }
 
     fn interrupt(&self, _req: &Request, request: RequestId) -> Res<()> {

@@ -16,6 +16,7 @@ mod confinement;
 mod crash;
 mod damaged_files;
 mod damaged_pages;
+mod dead_mounts;
 mod defaults;
 mod doubts;
 mod election;

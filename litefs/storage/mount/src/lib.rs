@@ -786,6 +786,18 @@ impl litefs_fuse::Volume for LiteVolume {
         }
     }
 
+    /// Ends the process as a kill does. An orderly stop needs the mount to revoke writes, and would
+    /// record a clean end although the kernel may have dropped its cache.
+    fn disconnected(&self) {
+        tracing::error!(
+            mount = %self.node.dirs.mount.display(),
+            "the mount has ended, by `umount` or because the kernel has aborted its connection, so \
+             this node ends too: start it again"
+        );
+        // SAFETY: `_exit` runs no code of this process.
+        unsafe { libc::_exit(1) }
+    }
+
     fn may_write_cached(&self, path: &Path, file: &File) -> Result<(), Errno> {
         let is_replicated =
             self.replica_at(path).is_some() && is_same_file(file, &self.node.dirs.files.join(path));
