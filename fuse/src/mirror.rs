@@ -58,7 +58,6 @@ pub(crate) struct Shared<V: Volume> {
     /// `None` with passthrough.
     cache: Option<Arc<Cache>>,
     is_root: bool,
-    allow_other: bool,
     umask: u32,
     /// How many more session threads may wait for other nodes.
     spare_threads: AtomicUsize,
@@ -114,7 +113,6 @@ impl<V: Volume> MirrorFs<V> {
                 kernel,
                 cache,
                 is_root,
-                allow_other: options.allow_other,
                 umask,
                 spare_threads: AtomicUsize::new(thread_count.saturating_sub(KEPT_THREADS)),
                 user_space_locks: options.user_space_locks,

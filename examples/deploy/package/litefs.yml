@@ -10,7 +10,7 @@ data:
 fuse:
   dir: /litefs # programs open their databases here
   # Programs that are not root need this key. Once the node runs, give them the directory:
-  # `chown myapp /litefs && chmod 755 /litefs`.
+  # `chown -R myapp /litefs && chmod 755 /litefs`.
   # allow-other: true
 security:
   secret-file: /etc/litefs.secret

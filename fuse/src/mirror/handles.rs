@@ -195,7 +195,7 @@ impl<V: Volume> Shared<V> {
     fn make_only(&self, request: &OpenRequest<'_>, mode: u32) -> Res<()> {
         let how = libc::O_CREAT | libc::O_EXCL | libc::O_RDWR;
         match self.open_backing_file(request.path, how, mode & 0o7777) {
-            Ok(_) => self.give_as(request.path, mode, request.caller, false, true)?,
+            Ok(_) => self.give(request.path, mode, request.caller, false)?,
             Err(e) if e.code() == libc::EEXIST => return Ok(()),
             Err(e) => return Err(e),
         }

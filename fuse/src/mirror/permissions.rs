@@ -4,7 +4,6 @@ use std::os::fd::AsRawFd;
 use std::path::Path;
 
 use fuser::{AccessFlags, Errno};
-use rustix::fs::Stat;
 
 use super::Shared;
 use super::sys::{Res, check, cstr, is_dir};
@@ -12,33 +11,8 @@ use crate::inode::Node;
 use crate::volume::{Caller, OpenRequest, Volume};
 
 impl<V: Volume> Shared<V> {
-    /// Returns the mode of a new file. In a mount that is open to all users (mode 0777), a file
-    /// that all may read is one that all may write. They could replace it anyway.
-    fn shared_mode(&self, mode: u32, parent: &Stat) -> Res<u32> {
-        let is_open = |dir: &Stat| dir.st_mode & 0o7777 == 0o777;
-        let is_ordinary = mode & 0o7644 == 0o644;
-        let is_shared = self.allow_other
-            && is_ordinary
-            && is_open(parent)
-            && is_open(&self.stat_path(Path::new(""))?);
-        Ok(if is_shared { mode | 0o022 } else { mode })
-    }
-
-    /// Gives a new file or directory to the caller, as a file system would. A watched file keeps
-    /// the mode that the caller has asked for, because that mode leaves this machine.
+    /// Gives a new file or directory to the caller, as a file system would.
     pub(super) fn give(&self, path: &Path, mode: u32, caller: Caller, is_link: bool) -> Res<()> {
-        let may_share = self.allow_other && !self.volume.watches(path);
-        self.give_as(path, mode, caller, is_link, may_share)
-    }
-
-    pub(super) fn give_as(
-        &self,
-        path: &Path,
-        asked: u32,
-        caller: Caller,
-        is_link: bool,
-        may_share: bool,
-    ) -> Res<()> {
         let c = cstr(path)?;
         let root = self.root.as_raw_fd();
         // The file has already inherited the group of a directory with the setgid bit.
@@ -51,11 +25,7 @@ impl<V: Volume> Shared<V> {
                 libc::fchownat(root, c.as_ptr(), caller.uid, gid, libc::AT_SYMLINK_NOFOLLOW)
             })?;
         }
-        let mode = match may_share {
-            true => self.shared_mode(asked, &parent)?,
-            false => asked,
-        };
-        if !is_link && (mode != asked || mode & self.umask != 0) {
+        if !is_link && mode & self.umask != 0 {
             let made = self.stat_path(path)?;
             let inherited = if is_dir(&made) {
                 made.st_mode & libc::S_ISGID

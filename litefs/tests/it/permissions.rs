@@ -1,4 +1,4 @@
-//! Private databases on replicas, and access control lists.
+//! Owners and modes on all nodes, and access control lists.
 
 use std::fs;
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
@@ -9,6 +9,7 @@ use std::process::{Command, Output};
 use rustix::fs::XattrFlags;
 use rustix::io::Errno;
 
+use crate::cli_cluster::succeeds;
 use crate::faults::{LITTLE_LOG, oldest_in_log};
 use crate::find_program;
 use crate::harness::{Cluster, NOBODY, Node, Options, assert_same, wait_for};
@@ -216,5 +217,68 @@ fn the_export_of_a_private_database_is_private() {
         export.args(["export", "-name", "a.db", "-url", &url]);
         assert!(export.arg(&copy).output().unwrap().status.success());
         assert_eq!(mode(&copy), expected);
+    }
+}
+
+#[test]
+fn only_its_user_changes_a_database_on_every_node_also_after_a_failover() {
+    let dir = litefs_testkit::fixture!();
+    if find_program("sqlite3", "").is_none() || !rustix::process::geteuid().is_root() {
+        litefs_testkit::skip!("needs root and sqlite3");
+    }
+    chmod(dir.path(), 0o755);
+    let options = Options {
+        fuse_keys: ", allow-other: true".into(),
+        lease_keys: ", ttl: 1s".into(),
+        ..Options::default()
+    };
+    let mut cluster = Cluster::start(dir.path(), 3, &options);
+    let first = cluster.primary();
+    let (node, file) = (&cluster.nodes[first], dir.path().join("file"));
+    let source = rusqlite::Connection::open(&file).unwrap();
+    (source.execute_batch("PRAGMA journal_mode=wal; CREATE TABLE t(x)")).unwrap();
+    drop(source);
+    let import = ["import", "--name", "in/imported.db", file.to_str().unwrap()];
+    succeeds(node, &import);
+    let setup = format!("chown -R {NOBODY}:{NOBODY} in");
+    assert!(shell(node, 0, &setup).status.success());
+    let setup = "umask 022; mkdir -m 700 vault; mkdir vault/open";
+    assert!(shell(node, NOBODY, setup).status.success());
+    for rows in ["1\n", "2\n"] {
+        for name in ["own.db", "vault/open/a.db", "in/imported.db"] {
+            let write = format!(
+                "umask 022; sqlite3 {name} '.timeout 30000' 'CREATE TABLE IF NOT EXISTS t(x)' \
+                 'INSERT INTO t VALUES(1); SELECT count(*) FROM t'"
+            );
+            let output = shell(&cluster.nodes[cluster.primary()], NOBODY, &write);
+            assert_eq!(output.stdout, rows.as_bytes(), "{name}: {output:?}");
+            cluster.wait_until_level(name);
+            for node in cluster.nodes.iter().filter(|it| it.child.is_some()) {
+                let found = node.path(name).metadata().unwrap();
+                assert_eq!((found.uid(), found.mode() & 0o777), (NOBODY, 0o644));
+                for harm in [": >>$f", "rm -f $f", "mv $f moved", ": >$f-journal"] {
+                    let output = shell(node, NOBODY - 1, &format!("f={name}; {harm}"));
+                    assert!(!output.status.success(), "{name}: {harm}");
+                }
+                let read = shell(node, NOBODY - 1, &format!("cat {name}"));
+                assert_eq!(read.status.success(), !name.starts_with("vault"), "{name}");
+            }
+        }
+        cluster.nodes[first].kill();
+    }
+}
+
+#[test]
+fn a_chmod_of_a_directory_reaches_replicas() {
+    let dir = litefs_testkit::fixture!();
+    let primary = Node::primary(dir.path(), "");
+    let replica = Node::replica(dir.path(), "replica", &primary, "");
+    fs::create_dir_all(primary.path("a/b")).unwrap();
+    let db = primary.open("a/b/c.db");
+    db.execute_batch("CREATE TABLE t(v)").unwrap();
+    assert_same(&primary, &replica, "a/b/c.db");
+    for (name, wanted) in [("a", 0o700), ("a/b", 0o750), ("a", 0o755)] {
+        chmod(&primary.path(name), wanted);
+        wait_for(name, || mode(&replica.path(name)) == Some(wanted));
     }
 }

@@ -120,12 +120,12 @@ fn make_parents(path: &Path) -> std::io::Result<()> {
     })
 }
 
-/// The program may run as any user, as in the mount's own directory.
+/// The program may run as any user. The sticky bit keeps other users from replacing its files.
 fn make_open_dir(dir: &Path) -> std::io::Result<()> {
     match dir.exists() {
         true => Ok(()),
         false => fs::create_dir_all(dir)
-            .and_then(|()| fs::set_permissions(dir, Permissions::from_mode(0o777))),
+            .and_then(|()| fs::set_permissions(dir, Permissions::from_mode(0o1777))),
     }
 }
 

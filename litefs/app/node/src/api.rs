@@ -175,15 +175,15 @@ impl Api {
         };
         let io = |source| NodeError::io(what(), source);
         let target = self.mount.join(name.as_str());
-        if let Some(dir) = target.parent() {
-            std::fs::create_dir_all(dir).map_err(io)?;
-        }
+        let dir = target.parent().unwrap_or(&self.mount);
+        // The owner must be the user of the programs, not the daemon.
+        let permissions = owner::for_new_database(dir).map_err(io)?;
+        owner::create_dirs(dir, Some(permissions.1)).map_err(io)?;
         self.register_unseen(name)?;
         let existed = target.metadata().is_ok_and(|m| m.len() > 0);
-        if let (false, Some(dir)) = (target.exists(), target.parent()) {
-            // The owner must be the user of the programs, not the daemon.
+        if !target.exists() {
             let made = File::create(&target).map_err(io)?;
-            owner::as_directory(&made, dir).map_err(io)?;
+            owner::as_copy(&made, dir, Some(permissions)).map_err(io)?;
         }
         let mut to = Connection::open(&target).map_err(sqlite)?;
         let ports = self.ports.clone();

@@ -73,6 +73,8 @@ struct Copy {
     is_diverged: bool,
     /// The permissions of its database, if that is private.
     private: Option<litefs_backup::Private>,
+    /// The mode and the owner that its database has now, if this node has that.
+    current: Option<(u32, (u32, u32))>,
 }
 
 impl Copy {
@@ -129,6 +131,7 @@ impl Restores {
             found => found?,
         };
         let mut private = db.as_deref().and_then(private);
+        let current = (db.as_deref()).and_then(|db| db.files().permissions(db.published()));
         let (state, source, is_diverged) = match (from_log, destination) {
             (Some(state), _) => (state, "log", false),
             (None, Err(_)) if db.is_none() => return Err(NodeError::NotFound(name.clone()).into()),
@@ -165,6 +168,7 @@ impl Restores {
             source,
             is_diverged,
             private,
+            current: current.map(|it| (it.mode, it.owner)),
         })
     }
 
@@ -287,8 +291,10 @@ impl Restores {
         let node = &self.api.ports.node;
         let main = node.dirs.files.join(new.as_str());
         let dir = main.parent().unwrap_or(&main);
-        owner::create_like_parent(dir)?;
-        owner::as_copy(&copy.file, dir, copy.private.map(|it| (it.mode, it.owner)))?;
+        let known = copy.private.map(|it| (it.mode, it.owner)).or(copy.current);
+        let permissions = known.map_or_else(|| owner::for_new_database(dir), Ok)?;
+        owner::create_dirs(dir, Some(permissions.1))?;
+        owner::as_copy(&copy.file, dir, Some(permissions))?;
         copy.file.sync_all()?;
         renameat_with(CWD, &copy.path.0, CWD, &main, RenameFlags::NOREPLACE)?;
         (Path::new(new.as_str()).ancestors()).for_each(|path| node.invalidate_name(path));

@@ -41,6 +41,6 @@ pub use error_text::chain;
 pub use file_patterns::{FILES_DB, FILES_DIR, FilePatterns, GIVEN_DIR};
 pub use listed_locks::ListedLock;
 pub use litefs_disk as disk;
-pub use permissions::Permissions;
+pub use permissions::{Directory, Permissions};
 pub use process_stat::ProcessStat;
 pub use wal_policy::WalPolicy;

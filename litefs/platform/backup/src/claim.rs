@@ -66,7 +66,7 @@ pub(crate) struct Listed {
     /// The id of the key with which `line` was begun. Empty without encryption.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub(crate) key: String,
-    /// The permissions of a database that is private.
+    /// The permissions of the database. Releases up to 0.6.0 write them only if it is private.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) private: Option<Private>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -95,7 +95,8 @@ pub(crate) struct Listed {
 impl Listed {
     /// Notes the permissions of the database, whose last transaction is `end`.
     pub(crate) fn set_private(&mut self, now: Option<Private>, end: Txid) {
-        if let (Some(private), None) = (std::mem::replace(&mut self.private, now), now) {
+        let before = std::mem::replace(&mut self.private, now).filter(Private::denies_others);
+        if let (Some(private), None) = (before, now.filter(Private::denies_others)) {
             let txid = end.0.max(self.was_private.map_or(0, |it| it.txid));
             self.was_private = Some(WasPrivate { private, txid });
         }
@@ -143,13 +144,20 @@ impl Lost {
     }
 }
 
-/// The permissions of a database that not everybody may use.
+/// The permissions of a database, which keep it as private as it was.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Private {
     /// The nine permission bits.
     pub mode: u32,
     /// User id and group id of the file.
     pub owner: (u32, u32),
+}
+
+impl Private {
+    /// Returns whether some users may not read the database.
+    pub(crate) fn denies_others(&self) -> bool {
+        self.mode & 0o004 == 0
+    }
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -18,6 +18,12 @@ if [ "$user" != "${user#*:}" ]; then
     if [ "$name" = "$gid" ]; then gid=$id; fi
   done </etc/group
 fi
+# All users may write a new mount. It becomes this user's alone.
+mount=@mount@
+if [ "$(stat -c %u:%a "$mount" 2>/dev/null)" = 0:777 ]; then
+  chown "$uid:$gid" "$mount"
+  chmod 755 "$mount"
+fi
 case ${HOME:-/} in / | /root) export HOME="$home" ;; esac
 # Programs that log to /dev/stdout open it again, which only its owner may do.
 for stream in /proc/$$/fd/1 /proc/$$/fd/2; do

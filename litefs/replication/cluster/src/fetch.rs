@@ -77,7 +77,7 @@ impl Source for FetchSource {
         self.0.origin(db, pos)
     }
 
-    fn permissions(&self, name: &DbName) -> Option<Permissions> {
+    fn permissions(&self, name: &DbName) -> Vec<Permissions> {
         self.0.permissions(name)
     }
 

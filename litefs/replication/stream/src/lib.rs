@@ -207,9 +207,10 @@ pub trait Source: Send + Sync + 'static {
         None
     }
 
-    /// Returns the mode and the owner of a database; `None` if its file is gone.
-    fn permissions(&self, _db: &DbName) -> Option<Permissions> {
-        None
+    /// Returns the mode and the owner of a database, once with each directory above it. The list
+    /// is empty if its file is gone.
+    fn permissions(&self, _db: &DbName) -> Vec<Permissions> {
+        Vec::new()
     }
 
     /// Returns where the files are, if there are any. Rows that were read before need them.

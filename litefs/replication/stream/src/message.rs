@@ -482,7 +482,7 @@ impl Message {
             Message::Permissions {
                 sender_epoch,
                 permissions: p,
-            } => body(&(*sender_epoch, p.mode, p.owner, p.directory_owner)),
+            } => body(&(*sender_epoch, p.word(), p.owner, p.directory_owner)),
             Message::Confirmed { sender_epoch, pos } => body(&(*sender_epoch, pos.map(pos_out))),
             Message::Origin(it) => body(&(pos_out(it.pos), it.epoch, it.timestamp_ms)),
             Message::Epochs(table) => epochs_body(table),
@@ -602,11 +602,7 @@ fn decode_control(kind: Kind, flags: u8, f: &mut Fields<'_>) -> Result<Message, 
         },
         Kind::Permissions => Message::Permissions {
             sender_epoch: f.read()?,
-            permissions: Permissions {
-                mode: f.read()?,
-                owner: f.read()?,
-                directory_owner: f.read()?,
-            },
+            permissions: Permissions::of_word(f.read()?, f.read()?, f.read()?),
         },
         Kind::Decided => Message::Decided {
             generation: f.read()?,

@@ -144,11 +144,7 @@ fn one_of_each() -> Vec<Message> {
         },
         Message::Permissions {
             sender_epoch: 4,
-            permissions: Permissions {
-                mode: 0o600,
-                owner: (1, 2),
-                directory_owner: (3, 4),
-            },
+            permissions: Permissions::of_word(0o600, (1, 2), (3, 4)),
         },
         PagePacker::default().pack(PageBatch {
             generation: 2,

@@ -7,7 +7,7 @@ use litefs_base::Permissions;
 
 /// The permissions that one replica has, by stream id.
 #[derive(Debug, Default)]
-pub(super) struct SentPermissions(HashMap<u16, Permissions>);
+pub(super) struct SentPermissions(HashMap<u16, Vec<Permissions>>);
 
 impl SentPermissions {
     /// Returns the permissions to send before the result of a fetch, given the file's current ones.
@@ -15,20 +15,24 @@ impl SentPermissions {
         &mut self,
         stream: u16,
         fetch: &Fetch,
-        current: Option<Permissions>,
-    ) -> Option<Permissions> {
-        let due = match (fetch, current) {
-            (Fetch::Dropped { .. } | Fetch::Unknown, _) => {
+        current: Vec<Permissions>,
+    ) -> Vec<Permissions> {
+        let due = match fetch {
+            Fetch::Dropped { .. } | Fetch::Unknown => {
                 self.0.remove(&stream);
-                return None;
+                return Vec::new();
             }
-            (_, Some(current)) => current,
-            (Fetch::UpToDate, None) => return None,
-            (_, None) if self.0.contains_key(&stream) => return None,
+            _ if !current.is_empty() => current,
+            Fetch::UpToDate => return Vec::new(),
+            _ if self.0.contains_key(&stream) => return Vec::new(),
             // The file was renamed or removed a moment ago, and may have been private.
-            (_, None) => Permissions::with_mode(0o600),
+            _ => vec![Permissions::with_mode(0o600)],
         };
-        (self.0.insert(stream, due) != Some(due)).then_some(due)
+        if self.0.get(&stream) == Some(&due) {
+            return Vec::new();
+        }
+        self.0.insert(stream, due.clone());
+        due
     }
 }
 
@@ -55,7 +59,7 @@ mod tests {
             (&dropped, None, None),
             (&pages, public, public),
         ] {
-            assert_eq!(sent.due(1, fetch, current), due);
+            assert_eq!(sent.due(1, fetch, Vec::from_iter(current)), Vec::from_iter(due));
         }
     }
 }

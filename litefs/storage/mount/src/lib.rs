@@ -48,7 +48,7 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, UNIX_EPOCH};
 
 use litefs_fuse::{
-    Caller, Errno, Flow, LockKind, LockRange, LockRequest, Op, OpenAnswer, OpenRequest, VirtualFile,
+    Caller, Change, Errno, Flow, LockKind, LockRange, LockRequest, Op, OpenAnswer, OpenRequest, VirtualFile,
 };
 
 use crate::watcher::Watcher;
@@ -632,13 +632,21 @@ impl litefs_fuse::Volume for LiteVolume {
 
     fn changing(
         &self,
-        change: &litefs_fuse::Change<'_>,
+        change: &Change<'_>,
         caller: Caller,
         act: &mut dyn FnMut() -> Result<(), Errno>,
     ) -> Result<(), Errno> {
+        match *change {
+            Change::Remove(path) => self.refuse_other_user(path, caller)?,
+            Change::Rename(from, to) | Change::Exchange(from, to) => {
+                self.refuse_other_user(from, caller)?;
+                self.refuse_other_user(to, caller)?;
+            }
+            _ => {}
+        }
         Intents(self).admit(caller, |it| it.of_change(change))?;
         match &self.files {
-            Some(_) if matches!(change, litefs_fuse::Change::Open(..)) && self.is_own(caller) => {
+            Some(_) if matches!(change, Change::Open(..)) && self.is_own(caller) => {
                 act()
             }
             Some(files) => files.changing(change, caller, act),
@@ -652,6 +660,16 @@ impl litefs_fuse::Volume for LiteVolume {
 
     fn before(&self, op: &Op<'_>, caller: Caller) -> Result<Flow, Errno> {
         await_start(self, caller)?;
+        match *op {
+            Op::Create { path } | Op::Unlink { path } | Op::Link { to: path, .. } => {
+                self.refuse_other_user(path, caller)?;
+            }
+            Op::Rename { from, to, .. } => {
+                self.refuse_other_user(from, caller)?;
+                self.refuse_other_user(to, caller)?;
+            }
+            _ => {}
+        }
         Intents(self).admit(caller, |it| it.of_op(op, caller))?;
         match (&self.files, op) {
             (

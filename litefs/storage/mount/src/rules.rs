@@ -3,7 +3,7 @@
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
-use litefs_fuse::{Errno, OpenRequest};
+use litefs_fuse::{Caller, Errno, OpenRequest};
 
 use super::LiteVolume;
 use super::names::Role;
@@ -49,9 +49,34 @@ impl LiteVolume {
         }
     }
 
-    /// Wakes the streams, which send a database's new permissions to the replicas.
+    /// Refuses to remove or replace another user's file in the top directory, if all users may
+    /// write there. A WAL or a journal counts as its database, also when it is created.
+    ///
+    /// The sticky bit would do most of that. But with `fs.protected_regular` it also refuses root
+    /// an open with `O_CREAT`, as SQLite's (`may_create_in_sticky` in fs/namei.c).
+    pub(super) fn refuse_other_user(&self, path: &Path, caller: Caller) -> Result<(), Errno> {
+        if caller.uid == 0 || path.parent() != Some(Path::new("")) {
+            return Ok(());
+        }
+        let top = &self.node.dirs.files;
+        let main = top.join(Role::of(path).main(path)).symlink_metadata();
+        let file = main.or_else(|_| top.join(path).symlink_metadata());
+        let (Ok(top), Ok(file)) = (top.metadata(), file) else {
+            return Ok(());
+        };
+        let is_open = top.mode() & libc::S_IWOTH != 0 && top.uid() != caller.uid;
+        // A request does not name the caller's further groups.
+        let is_shared = !file.is_symlink() && file.mode() & (libc::S_IWGRP | libc::S_IWOTH) != 0;
+        match is_open && !is_shared && file.uid() != caller.uid {
+            true => Err(Errno::EACCES),
+            false => Ok(()),
+        }
+    }
+
+    /// Wakes the streams, which send the new permissions of a database or a directory to the
+    /// replicas.
     pub(super) fn publish_permissions(&self, path: &Path) {
-        if let Some(db) = self.store.at(path) {
+        for db in self.store.below(path) {
             self.node.hub.publish(db.name());
         }
     }

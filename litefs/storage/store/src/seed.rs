@@ -41,8 +41,8 @@ pub struct RestoredState {
     pub time_ms: i64,
     pub page_size: PageSize,
     pub page_count: u32,
-    /// The mode, the user and the group of a database that other users may not read.
-    pub private: Option<(u32, (u32, u32))>,
+    /// The mode, the user and the group of the database, if the backup has them.
+    pub permissions: Option<(u32, (u32, u32))>,
 }
 
 impl Store {
@@ -59,8 +59,8 @@ impl Store {
         let place = || {
             let (file, dir) = (File::open(from)?, main.parent().unwrap_or(&main));
             let sums = PageChecksums::scan(&file, state.page_size, state.page_count, 1)?;
-            owner::create_like_parent(dir)?;
-            owner::as_copy(&file, dir, state.private)?;
+            owner::create_dirs(dir, state.permissions.map(|(_, owner)| owner))?;
+            owner::as_copy(&file, dir, state.permissions)?;
             node.disk
                 .rename(steps::ADOPT_RENAME, from, &main)
                 .map(|()| sums)

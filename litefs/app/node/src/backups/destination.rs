@@ -284,7 +284,7 @@ impl Destination {
             time_ms: state.time_ms,
             page_size: state.page_size,
             page_count: state.page_count,
-            private: member.private.map(|private| (private.mode, private.owner)),
+            permissions: member.permissions.map(|it| (it.mode, it.owner)),
         };
         store.take_in(name, &path, &restored)?;
         let (pos, time) = (state.pos, show_time(state.time_ms));

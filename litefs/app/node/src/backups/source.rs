@@ -164,12 +164,12 @@ fn local(error: DbError) -> Error {
 
 /// Returns the permissions of a database that is private.
 pub(crate) fn private(db: &Db) -> Option<Private> {
-    if_private(db.files().permissions(db.published())?)
+    let found = db.files().permissions(db.published());
+    found.filter(|it| it.is_private()).map(recorded)
 }
 
-fn if_private(found: Permissions) -> Option<Private> {
-    let Permissions { mode, owner, .. } = found;
-    found.is_private().then_some(Private { mode, owner })
+fn recorded(Permissions { mode, owner, .. }: Permissions) -> Private {
+    Private { mode, owner }
 }
 
 struct Open {
@@ -203,7 +203,7 @@ impl Database for Open {
         let at = self.db.published();
         let found = self.db.files().permissions(at);
         match found.filter(|_| at.page_count > 0 || at.hidden.is_some()) {
-            Some(found) => if_private(found),
+            Some(found) => Some(recorded(found)),
             None => last,
         }
     }

@@ -26,8 +26,8 @@ pub struct Contents {
 pub struct Member {
     /// Its path in the mount.
     pub name: String,
-    /// Its permissions, if it is private.
-    pub private: Option<Private>,
+    /// Its permissions, if the backup has them.
+    pub permissions: Option<Private>,
     listed: Listed,
 }
 
@@ -39,7 +39,7 @@ impl Contents {
     pub fn read(files: &dyn Files) -> Result<Option<Contents>, Error> {
         let member = |(name, listed): (String, Listed)| Member {
             name,
-            private: listed.private,
+            permissions: listed.private,
             listed,
         };
         Ok(claim::read(files)?.map(|(_, claim)| Contents {
@@ -65,7 +65,7 @@ impl Lineage {
     pub(crate) fn of(listed: &Listed) -> Lineage {
         Lineage {
             has_forked: listed.has_forked,
-            private: listed.private,
+            private: listed.private.filter(Private::denies_others),
             was_private: listed.was_private,
         }
     }

@@ -127,7 +127,8 @@ impl Context<'_> {
         } else {
             ""
         };
-        let values = [("user", &*user), ("migrate", migrate)];
+        let mount = quote::shell(&self.app.mount);
+        let values = [("user", &*user), ("migrate", migrate), ("mount", &*mount)];
         let text = quote::fill(include_str!("../../templates/exec.sh"), &values);
         let is_needed = program.user.is_some() || self.config_keeps(INSTALLED_SCRIPT);
         is_needed.then(|| Output::new(SCRIPT, text, "sets the program's user"))

@@ -429,9 +429,6 @@ impl Sink for StoreSink {
         permissions: Permissions,
     ) -> Result<(), SinkError> {
         let _epoch = self.epochs.check(sender_epoch)?;
-        if !permissions.is_private() && self.store.get(name.as_str()).is_none() {
-            return Ok(());
-        }
         let db = self.db(name)?;
         (db.files()
             .set_permissions(permissions, db.published().page_count > 0))

@@ -314,9 +314,9 @@ impl Source for StoreSource {
         Some(self.node.gates().news.subscribe())
     }
 
-    fn permissions(&self, name: &DbName) -> Option<Permissions> {
-        let db = self.store.get(name.as_str())?;
-        db.files().permissions(db.published())
+    fn permissions(&self, name: &DbName) -> Vec<Permissions> {
+        let db = self.store.get(name.as_str());
+        db.map_or_else(Vec::new, |db| db.files().permissions_to_send(db.published()))
     }
 
     fn files_needed(&self) -> Option<litefs_stream::FilesNeeded> {

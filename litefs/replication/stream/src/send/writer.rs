@@ -506,9 +506,10 @@ impl Writer {
     }
 
     fn send_permissions(&mut self, stream: u16, db: &DbName, fetch: &Fetch) {
-        if let Some(sent) = &mut self.permissions
-            && let Some(permissions) = sent.due(stream, fetch, self.sender.source.permissions(db))
-        {
+        let Some(sent) = &mut self.permissions else {
+            return;
+        };
+        for permissions in sent.due(stream, fetch, self.sender.source.permissions(db)) {
             self.encode_frames(); // `Open` comes first
             let message = Message::Permissions {
                 sender_epoch: self.epoch,

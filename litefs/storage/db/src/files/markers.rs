@@ -31,7 +31,7 @@ pub(crate) enum Marker {
     Traced,
     /// Some users may not read the database. The marker file stores the permissions that the
     /// primary sent.
-    Private,
+    Permissions,
     /// Programs may see commits that are not confirmed. Holds a confirmed position, or nothing.
     Gated,
     /// A program has committed through a journal that it keeps open and that the kernel serves. Its
@@ -48,7 +48,7 @@ const FILES: [(Marker, &str); 10] = [
     (Marker::Installing, "replacing"),
     (Marker::DivergedSaved, "giving-way"),
     (Marker::Traced, "traced"),
-    (Marker::Private, "permissions"),
+    (Marker::Permissions, "permissions"),
     (Marker::Gated, "gated"),
     (Marker::Uncounted, "uncounted"),
 ];

@@ -129,7 +129,15 @@ impl DbFiles {
             let file = self
                 .node
                 .disk
-                .open(steps::FILES_CREATE, &path, OpenMode::Create)?;
+                .open(steps::FILES_CREATE, &path, OpenMode::Create)
+                .or_else(|error| match error.kind() {
+                    // `fs.protected_regular` refuses `O_CREAT` in a sticky directory, also to root.
+                    std::io::ErrorKind::PermissionDenied => {
+                        let opened = File::options().read(true).write(true).open(&path);
+                        opened.map_err(|_| error)
+                    }
+                    _ => Err(error),
+                })?;
             owner::as_database(&file, &self.paths.main).map(|()| file)
         };
         self.node.in_mount(open).map_err(DbError::io("open", &path))

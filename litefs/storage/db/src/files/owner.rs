@@ -7,8 +7,8 @@ use std::io;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt, fchown};
 use std::path::Path;
 
-/// Creates the directory that the mount shows. With `is_shared` every user may write there, as in
-/// LiteFS. A directory that exists keeps the mode that its operator chose.
+/// Creates the directory that the mount shows. With `is_shared` every user may create files there,
+/// and `mount::rules` protects those of other users. A directory that exists keeps the mode that its operator chose.
 pub fn create_root(files: &Path, is_shared: bool) -> io::Result<()> {
     let is_new = !files.exists();
     std::fs::create_dir_all(files)?;
@@ -37,7 +37,7 @@ pub(crate) fn as_database(companion: &File, main: &Path) -> io::Result<()> {
 }
 
 /// Gives a new database, built in the directory of its log, the owner and mode of the file that it
-/// replaces. The first file gets those of its directory, or the primary's if it is private.
+/// replaces. The first file gets the primary's, or else those of its directory.
 pub(crate) fn as_in_its_place(made: &Path, main: &Path) -> io::Result<()> {
     let (file, replaced) = (File::open(made)?, main.metadata());
     match &replaced {
@@ -50,29 +50,49 @@ pub(crate) fn as_in_its_place(made: &Path, main: &Path) -> io::Result<()> {
     }
 }
 
-/// Gives a new file the owner of its directory, and the directory's rights to read and write.
-pub fn as_directory(made: &File, dir: &Path) -> io::Result<()> {
-    let dir = dir.metadata()?;
-    give(made, ids(&dir), dir.mode() & 0o666)
+/// Returns the owner of a directory, and its rights to read and write.
+pub(super) fn inherited(dir: &Metadata) -> ((u32, u32), u32) {
+    (ids(dir), dir.mode() & 0o666)
 }
 
-/// Gives a copy of a database the mode and owner of its original if that is private, and else those
-/// of its directory.
-pub fn as_copy(made: &File, dir: &Path, private: Option<(u32, (u32, u32))>) -> io::Result<()> {
-    match private {
+/// Gives a database of an unknown user the owner and the rights of its directory. LiteFS records no
+/// owner, and releases up to 0.6.0 only that of a private database.
+pub fn as_directory(made: &File, dir: &Path) -> io::Result<()> {
+    let (owner, mode) = inherited(&dir.metadata()?);
+    give(made, owner, mode)
+}
+
+/// Returns the mode and the owner for a database that a command creates in `dir`, which may be
+/// missing. They are the directory's, but other users may never write.
+pub fn for_new_database(dir: &Path) -> io::Result<(u32, (u32, u32))> {
+    let nearest = dir.ancestors().find(|it| it.is_dir()).unwrap_or(dir);
+    let (owner, mode) = inherited(&nearest.metadata()?);
+    Ok((mode & if mode & libc::S_IWOTH == 0 { 0o666 } else { 0o644 }, owner))
+}
+
+/// Gives a copy of a database the mode and owner of its original, if they are known.
+pub fn as_copy(made: &File, dir: &Path, original: Option<(u32, (u32, u32))>) -> io::Result<()> {
+    match original {
         Some((mode, owner)) => give(made, owner, mode & 0o777),
         None => as_directory(made, dir),
     }
 }
 
-/// Creates a directory and its parents, each with the owner and mode of the one that it is in.
-pub fn create_like_parent(dir: &Path) -> io::Result<()> {
+/// Creates a directory and its parents for a database. Each gets the owner and mode of the one that
+/// it is in. Where all users may write, it goes to the database's owner instead, if that is known.
+pub fn create_dirs(dir: &Path, owner: Option<(u32, u32)>) -> io::Result<()> {
     let Some(parent) = dir.parent().filter(|_| !dir.is_dir()) else {
         return Ok(());
     };
-    create_like_parent(parent)?;
-    std::fs::create_dir(dir)?;
-    as_parent(dir)?;
+    create_dirs(parent, owner)?;
+    match std::fs::create_dir(dir) {
+        Err(error) if error.kind() == io::ErrorKind::AlreadyExists && dir.is_dir() => return Ok(()),
+        made => made?,
+    }
+    match (owner, parent.metadata()?.mode() & libc::S_IWOTH != 0) {
+        (Some(owner), true) => give(&File::open(dir)?, owner, 0o755)?,
+        _ => as_parent(dir)?,
+    }
     File::open(parent)?.sync_all()
 }
 

@@ -1,21 +1,22 @@
-//! Keeps a private database private on replicas. It is private if its mode denies others reading.
+//! Gives a replica's database, and the directories above it, the primary's modes and owners.
 //!
-//! The primary sends a database's permissions before its pages. A replica stores those of a private
-//! database beside the log. So the file never appears with a wider mode, even after a crash.
+//! The primary sends them before a database's pages. A replica creates the directories at once, and
+//! stores the file's permissions beside the log. So the file never appears with a wider mode, even
+//! after a crash. A database is *private* if its mode denies others reading.
 
 use std::fs::{File, Metadata};
 use std::io;
-use std::os::unix::fs::MetadataExt;
-use std::path::Path;
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
+use std::path::{Path, PathBuf};
 
-use super::owner::{give, ids};
+use super::owner::{give, ids, inherited};
 use crate::{DbError, DbFiles, Marker, Published, steps};
-use litefs_base::Permissions;
+use litefs_base::{Directory, Permissions};
 use litefs_base::files::{if_found, open_regular, read_small, with_suffix};
 
 /// Returns the stored permissions. A damaged file counts as missing.
 fn stored(meta: &Path) -> io::Result<Option<Permissions>> {
-    let bytes = if_found(read_small(meta.join(Marker::Private.file_name())))?;
+    let bytes = if_found(read_small(meta.join(Marker::Permissions.file_name())))?;
     Ok(bytes.and_then(|bytes| serde_json::from_slice(&bytes).ok()))
 }
 
@@ -28,79 +29,162 @@ pub(super) fn restrict(file: &File, meta: &Path, main: &Path) -> io::Result<()> 
     stored(meta)?.map_or(Ok(()), |permissions| apply(file, permissions, main))
 }
 
-fn apply(file: &File, permissions: Permissions, main: &Path) -> io::Result<()> {
+/// Returns the owner and the mode that a database gets in a directory of this node.
+fn wanted(permissions: Permissions, dir: &Metadata) -> ((u32, u32), u32) {
     // A daemon that is not root must still be able to write the file.
     let mode = (permissions.mode & 0o777) | 0o600;
-    if permissions.is_private() {
-        let wanted = permissions.owner_in(ids(&directory_of(main)?));
-        give(file, wanted, mode)?;
-        let actual = ids(&file.metadata()?);
-        if actual.0 != wanted.0 {
-            tracing::warn!(
-                path = %main.display(), wanted = wanted.0, actual = actual.0,
-                "cannot give a private database to its user, whose programs cannot open it here: \
-                 run litefs as root or as that user"
-            );
-        }
-    } else if file.metadata()?.mode() & libc::S_IROTH == 0 {
-        // A public database gets its owner and rights from its directory.
-        let dir = directory_of(main)?;
-        give(file, ids(&dir), (dir.mode() & 0o666) | mode)?;
+    match permissions.is_private() || permissions.directory.is_some() {
+        true => (permissions.owner_in(ids(dir)), mode),
+        // The primary has not named the owner.
+        false => (ids(dir), inherited(dir).1 | mode),
+    }
+}
+
+fn apply(file: &File, permissions: Permissions, main: &Path) -> io::Result<()> {
+    let (owner, mode) = wanted(permissions, &directory_of(main)?);
+    give(file, owner, mode)?;
+    let actual = file.metadata()?.uid();
+    if actual != owner.0 && permissions.is_private() {
+        tracing::warn!(
+            path = %main.display(), wanted = owner.0, actual,
+            "cannot give a private database to its user, whose programs cannot open it here: \
+             run litefs as root or as that user"
+        );
     }
     Ok(())
 }
 
 impl DbFiles {
-    /// Returns the permissions to send to other nodes; `None` if the file is gone.
+    /// Returns the permissions for a copy of the database; `None` if the file is gone. The mode
+    /// denies what a directory above the file denies, because a copy lies elsewhere.
     #[must_use]
     pub fn permissions(&self, published: Published) -> Option<Permissions> {
-        if published.page_count == 0 && published.hidden.is_some() {
-            // The first commit is only in the log so far.
-            let stored = stored(&self.paths.meta).ok()?;
-            return Some(stored.unwrap_or(Permissions::with_mode(0o644)));
+        let all = self.permissions_to_send(published);
+        let mut permissions = *all.last()?;
+        for dir in all.iter().filter_map(|it| it.directory) {
+            if dir.depth > 0 && dir.mode & libc::S_IXOTH == 0 {
+                permissions.mode &= !libc::S_IRWXO;
+            }
         }
-        let file = self
-            .paths
-            .main
-            .symlink_metadata()
-            .ok()
-            .filter(Metadata::is_file)?;
-        let mut permissions = Permissions::with_mode(file.mode() & 0o777);
-        if permissions.is_private() {
-            permissions.owner = ids(&file);
-            permissions.directory_owner = ids(&directory_of(&self.paths.main).ok()?);
+        let is_users_alone = |it: &Permissions| {
+            it.directory_owner.0 == it.owner.0
+                && (it.directory).is_some_and(|dir| dir.depth > 0 && dir.mode & 0o011 == 0)
+        };
+        if all.iter().any(is_users_alone) {
+            permissions.mode &= libc::S_IRWXU;
         }
         Some(permissions)
     }
 
-    /// Adopts the permissions that the database has on the primary. `has_file` is whether the
-    /// database has any pages on this node.
+    /// Returns the permissions to send to other nodes, once with each directory from the mount
+    /// down to the file. The list is empty if the file is gone.
+    #[must_use]
+    pub fn permissions_to_send(&self, published: Published) -> Vec<Permissions> {
+        if published.page_count == 0 && published.hidden.is_some() {
+            // The first commit is only in the log so far.
+            let stored = stored(&self.paths.meta).ok();
+            return Vec::from_iter(stored.map(|it| it.unwrap_or(Permissions::with_mode(0o644))));
+        }
+        self.read_permissions().unwrap_or_default()
+    }
+
+    fn read_permissions(&self) -> Option<Vec<Permissions>> {
+        let file = self.paths.main.symlink_metadata().ok();
+        let file = file.filter(Metadata::is_file)?;
+        let (mut path, mut all) = (self.node.dirs.files.clone(), Vec::<Permissions>::new());
+        for (depth, name) in (0..).zip(&self.paths.relative) {
+            let dir = path.metadata().ok()?;
+            let above = all.last().map(|it| it.directory_owner);
+            all.push(Permissions {
+                mode: file.mode() & 0o777,
+                owner: ids(&file),
+                directory_owner: ids(&dir),
+                directory: Some(Directory {
+                    depth,
+                    mode: dir.mode() & 0o7777,
+                    has_parents_owner: above == Some(ids(&dir)),
+                }),
+            });
+            path.push(name);
+        }
+        Some(all)
+    }
+
+    /// Adopts one entry of the primary's [list](Self::permissions_to_send). `has_file` is whether
+    /// the database has any pages on this node.
     ///
     /// # Errors
     /// They cannot be stored. A file that cannot be changed is only logged: it must not stop
     /// replication.
     pub fn set_permissions(&self, permissions: Permissions, has_file: bool) -> Result<(), DbError> {
-        if !permissions.is_private() && has_file && self.stays_as_it_is() {
+        let report = |path: &Path, error: &dyn std::error::Error| {
+            tracing::error!(
+                path = %path.display(), %error,
+                "cannot give it the primary's mode and owner: run chmod and chown on this node"
+            );
+        };
+        if let Some(directory) = permissions.directory {
+            let names = self.paths.relative.iter();
+            let dir = PathBuf::from_iter(names.take(directory.depth as usize));
+            if dir == self.paths.relative {
+                return Ok(()); // no primary sends this depth
+            }
+            if let Err(error) = self.follow_directory(&dir, directory, permissions.directory_owner)
+            {
+                report(&dir, &error);
+            }
+            if Some(&*dir) != self.paths.relative.parent() {
+                return Ok(());
+            }
+        }
+        let io = || DbError::io("store permissions in", &self.paths.meta);
+        let before = stored(&self.paths.meta).map_err(io())?;
+        if has_file && self.stays_as_it_is(permissions, before) {
             return Ok(());
         }
-        self.store_permissions(permissions, has_file)
-            .map_err(DbError::io("store permissions in", &self.paths.meta))?;
+        self.store_permissions(permissions, before, has_file)
+            .map_err(io())?;
         if has_file
             && self.refuse_special_files().is_ok()
             && let Err(error) = self.apply_permissions(permissions)
         {
-            tracing::error!(
-                db = %self.name, mode = format!("{:o}", permissions.mode), %error,
-                "cannot give the database the primary's mode: run chmod on this node"
-            );
+            report(&self.paths.relative, &error);
         }
         Ok(())
     }
 
-    /// Returns when the primary last announced this database as private, in ms since 1970.
+    /// Creates a directory if need be, and gives it the primary's mode and owner. The mount itself
+    /// is each node's own, and a replicated directory follows the table of the files.
+    fn follow_directory(
+        &self,
+        relative: &Path,
+        theirs: Directory,
+        owner: (u32, u32),
+    ) -> Result<(), DbError> {
+        let dir = self.node.dirs.files.join(relative);
+        if theirs.depth == 0 || self.node.is_among_files(relative) && dir.is_dir() {
+            return Ok(());
+        }
+        self.refuse_special_files()?;
+        self.make_dirs(&dir)?;
+        let follow = || {
+            // One user may have different ids on different machines (`Permissions::owner_in`).
+            let above = ids(&directory_of(&dir)?);
+            let is_mapped = theirs.has_parents_owner && above.0 != 0;
+            let flags = libc::O_DIRECTORY | libc::O_NOFOLLOW;
+            let opened = File::options().read(true).custom_flags(flags).open(&dir)?;
+            // A daemon that is not root must still be able to write there.
+            give(&opened, if is_mapped { above } else { owner }, theirs.mode | 0o700)
+        };
+        follow().map_err(DbError::io("change the owner of", &dir))?;
+        self.node.invalidate(|inv| inv.attributes(relative));
+        Ok(())
+    }
+
+    /// Returns when the primary last sent permissions that had to be stored, in ms since 1970.
     #[must_use]
     pub fn announced_ms(&self) -> Option<i64> {
-        let file = self.marker_path(Marker::Private).metadata().ok()?;
+        let file = self.marker_path(Marker::Permissions).metadata().ok()?;
         Some(file.mtime().saturating_add(1).saturating_mul(1000))
     }
 
@@ -115,41 +199,43 @@ impl DbFiles {
         Ok(())
     }
 
-    /// Returns whether the file of a public database keeps its mode. It does if it is public already,
-    /// or if a program or an operator made it private on this node.
-    fn stays_as_it_is(&self) -> bool {
-        let Ok(file) = self.paths.main.metadata() else {
-            return false;
-        };
-        let is_restricted_here = || {
-            directory_of(&self.paths.main)
-                .is_ok_and(|dir| file.mode() & 0o666 != dir.mode() & 0o666)
-        };
-        (file.mode() & libc::S_IROTH != 0 || is_restricted_here())
-            && !self.is_marked(Marker::Private)
+    /// Returns whether the file keeps its permissions. It does if a program or an operator has made
+    /// it private on this node alone, or if the primary has named no owner.
+    fn stays_as_it_is(&self, now: Permissions, before: Option<Permissions>) -> bool {
+        let is_private = |file: Metadata| file.mode() & libc::S_IROTH == 0;
+        !now.is_private()
+            && !before.is_some_and(Permissions::is_private)
+            && (now.directory.is_none() || self.paths.main.metadata().is_ok_and(is_private))
     }
 
-    fn store_permissions(&self, permissions: Permissions, has_file: bool) -> io::Result<()> {
-        let (disk, meta) = (&self.node.disk, &self.paths.meta);
-        match (stored(meta)?, permissions.is_private()) {
-            (None, false) => return Ok(()),
+    fn store_permissions(
+        &self,
+        now: Permissions,
+        before: Option<Permissions>,
+        has_file: bool,
+    ) -> io::Result<()> {
+        let is_inherited = |dir: Metadata| wanted(now, &dir) == inherited(&dir);
+        let is_needed = match before {
             // Without a file they are written again, for `announced_ms`.
-            (Some(stored), true) if stored == permissions && has_file => return Ok(()),
-            (Some(_), false) => {
-                disk.remove_file(steps::PERMISSIONS, &self.marker_path(Marker::Private))?;
-            }
-            (_, true) => {
-                let path = self.begin_marker(Marker::Private);
-                let tmp = path.with_extension("tmp");
-                disk.write_synced(steps::PERMISSIONS, &tmp, &serde_json::to_vec(&permissions)?)?;
-                return disk.rename(steps::PERMISSIONS, &tmp, &path);
-            }
+            Some(before) => before != now || !has_file,
+            None if now.is_private() => true,
+            None => !has_file && !directory_of(&self.paths.main).is_ok_and(is_inherited),
+        };
+        if !is_needed {
+            return Ok(());
         }
-        disk.sync_dir(steps::PERMISSIONS, meta)
+        let (disk, path) = (&self.node.disk, self.begin_marker(Marker::Permissions));
+        let tmp = path.with_extension("tmp");
+        disk.write_synced(steps::PERMISSIONS, &tmp, &serde_json::to_vec(&now)?)?;
+        disk.rename(steps::PERMISSIONS, &tmp, &path)
     }
 
     fn apply_permissions(&self, permissions: Permissions) -> io::Result<()> {
-        for suffix in ["", "-wal", "-shm", "-journal"] {
+        let (main, dir) = (self.paths.main.metadata()?, directory_of(&self.paths.main)?);
+        if (ids(&main), main.mode() & 0o777) == wanted(permissions, &dir) {
+            return Ok(());
+        }
+        for suffix in ["-wal", "-shm", "-journal", ""] {
             let file = match open_regular(&with_suffix(&self.paths.main, suffix)) {
                 Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
                 file => file?,
