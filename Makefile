@@ -27,7 +27,7 @@ docs/internals/testing.md says what each target runs.
 endef
 
 SHELL := /bin/bash
-PACKAGES := sqlite3 libsqlite3-dev fuse3 gcc python3-venv
+PACKAGES := sqlite3 sqlcipher libsqlite3-dev fuse3 gcc python3-venv
 PROFILE := measure
 BIN = target/$(PROFILE)
 SHIPPED := target/$(shell uname -m)-unknown-linux-gnu/shipped/litefs

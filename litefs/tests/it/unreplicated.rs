@@ -5,9 +5,12 @@ use std::fs;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::symlink;
 use std::path::Path;
+use std::process::Command;
 
 use crate::cli_cluster::succeeds;
+use crate::find_program;
 use crate::harness::{Cluster, Node, Options, assert_same, wait_for};
+use crate::old_kernels::BOTH_PATHS;
 
 fn create(path: &Path) -> rusqlite::Result<()> {
     rusqlite::Connection::open(path)?.execute_batch("CREATE TABLE t(v)")
@@ -32,7 +35,10 @@ fn the_log_and_the_status_name_unreplicated_data_until_it_is_mended() {
     let primary = Node::primary(dir.path(), "");
     let replica = Node::replica(dir.path(), "replica", &primary, "");
     let latin = primary.path("").join(OsStr::from_bytes(b"caf\xe9.db"));
-    create(&latin).unwrap();
+    create(&latin).unwrap_err();
+    assert!(primary.log().contains("give it another name"));
+    create(&dir.path().join("source.db")).unwrap();
+    fs::copy(dir.path().join("source.db"), &latin).unwrap();
     for name in ["outside", "shared"] {
         fs::create_dir(dir.path().join(name)).unwrap();
         symlink(dir.path().join(name), primary.path(name)).unwrap();
@@ -132,5 +138,61 @@ fn a_file_with_two_names_becomes_a_database_only_when_one_is_left() {
 
         fs::write(&a, "").unwrap();
         assert!(fs::hard_link(&a, &b).is_err());
+    }
+}
+
+#[test]
+fn a_database_without_a_header_takes_no_commit_and_stays_readable() {
+    let Some(sqlcipher) = find_program("sqlcipher", "SQLCIPHER") else {
+        return;
+    };
+    let run = |path: &Path, sql: &str| {
+        let mut tool = Command::new(&sqlcipher);
+        let output = (tool.arg("-bail").arg(path).arg(format!("PRAGMA key='a key'; {sql}"))).output().unwrap();
+        (output.status.success()).then(|| String::from_utf8(output.stdout).unwrap())
+    };
+    for keys in BOTH_PATHS {
+        let dir = litefs_testkit::fixture!();
+        let node = Node::primary(dir.path(), keys);
+        for mode in ["delete", "truncate", "wal"] {
+            let (outside, path) = (dir.path().join(mode), node.path(mode));
+            let setup = format!("PRAGMA journal_mode={mode}; CREATE TABLE t(v); INSERT INTO t VALUES('old')");
+            assert_eq!(run(&path, &setup), None, "{mode}{keys}");
+            assert_eq!(run(&path, "SELECT * FROM t"), None, "{mode}{keys}");
+            run(&outside, &setup).unwrap();
+            let path = path.with_extension("copy");
+            fs::copy(&outside, &path).unwrap();
+            assert_eq!(run(&path, "UPDATE t SET v='new'"), None, "{mode}{keys}");
+            assert!(run(&path, "SELECT * FROM t").unwrap().ends_with("old\n"));
+        }
+        assert!(node.log().contains("cipher_plaintext_header_size"));
+    }
+}
+
+#[test]
+fn other_programs_use_the_suffixes_of_sqlite_freely() {
+    let dir = litefs_testkit::fixture!();
+    let node = Node::primary(dir.path(), "");
+    for name in ["queue", "queue-wal", "queue-journal"] {
+        fs::write(node.path(name), [7; 4096]).unwrap();
+        assert_eq!(fs::read(node.path(name)).unwrap(), [7; 4096]);
+    }
+}
+
+#[test]
+fn a_replica_refuses_the_copy_of_a_database_and_takes_other_files() {
+    for keys in BOTH_PATHS {
+        let dir = litefs_testkit::fixture!();
+        let primary = Node::primary(dir.path(), keys);
+        let replica = Node::replica(dir.path(), "replica", &primary, keys);
+        let source = dir.path().join("source.db");
+        create(&source).unwrap();
+        let error = fs::copy(&source, replica.path("a.db")).unwrap_err();
+        assert_eq!(error.kind(), std::io::ErrorKind::ReadOnlyFilesystem);
+        assert!(replica.log().contains("litefs import"));
+        fs::write(replica.path("notes"), "text").unwrap();
+        assert_eq!(fs::read(replica.path("notes")).unwrap(), b"text");
+        fs::copy(&source, primary.path("a.db")).unwrap();
+        assert_same(&primary, &replica, "a.db");
     }
 }

@@ -165,6 +165,12 @@ pub enum DbError {
         /// The file.
         path: PathBuf,
     },
+    /// A transaction would leave the file without a SQLite header.
+    #[error("{}: {NO_HEADER_ADVICE}", path.display())]
+    NoHeader {
+        /// The file.
+        path: PathBuf,
+    },
     /// The first page is damaged, and no good copy has arrived.
     #[error(
         "{}: its header is damaged on this disk, and no other node has sent it: start the other \
@@ -215,6 +221,10 @@ pub enum DbError {
 pub(crate) const BAD_FRAME_ADVICE: &str = "a commit in its WAL fails SQLite's checksum, so that \
     commit and all later ones stay on this node; restart the node to go on without them, run \
     `litefs verify`, and check the disk; `litefs lost list` names a copy of the WAL";
+
+/// The cause and the remedy, for every refusal of a commit to a file without a header.
+pub const NO_HEADER_ADVICE: &str = "the file has no SQLite header, so other nodes cannot get its \
+    commits; with SQLCipher, set `PRAGMA cipher_plaintext_header_size=32`";
 
 /// Why a database is [`Locked`](DbError::Locked).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]

@@ -114,7 +114,7 @@ pub use context::{
 pub use damage::Damage;
 pub use database::Db;
 pub use drop::Ended;
-pub use error::{Busy, DbError};
+pub use error::{Busy, DbError, NO_HEADER_ADVICE};
 pub use files::stamp::COARSE_TICK;
 pub use files::{DbFiles, paths::DbPaths};
 pub use gate::Gate;

@@ -13,6 +13,7 @@
 //! | `watcher` | notices a COMMIT in WAL mode, and calls `db::primary` |
 //! | `commits` | a COMMIT in a rollback mode, or one that waits for other nodes |
 //! | `open`, `rules` | which opens and names are allowed, and how the kernel serves a file |
+//! | `unfit` | refuses writes to a database that cannot be replicated |
 //! | `changes` | the hooks before and after each change to a file |
 //! | `replacing` | the databases whose files a request replaces or empties |
 //! | `new_database` | the first open of an empty file or a wal-index |
@@ -37,6 +38,7 @@ mod open;
 mod replacing;
 mod rules;
 mod told_locks;
+mod unfit;
 pub mod watcher;
 
 use std::ffi::OsString;
@@ -48,7 +50,7 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, UNIX_EPOCH};
 
 use litefs_fuse::{
-    Caller, Change, Errno, Flow, LockKind, LockRange, LockRequest, Op, OpenAnswer, OpenRequest, VirtualFile,
+    Caller, Change, Errno, Flow, LockKind, LockRange, LockRequest, Op, OpenAnswer, OpenRequest, Serve, VirtualFile,
 };
 
 use crate::watcher::Watcher;
@@ -526,6 +528,7 @@ impl litefs_fuse::Volume for LiteVolume {
         if request.writable {
             await_start(self, request.caller)?;
         }
+        self.refuse_unfit_name(request)?;
         Intents(self).admit(request.caller, |it| it.of_first_read(request))?;
         Intents(self).admit(request.caller, |it| it.of_open(request))?;
         if let Some(files) = &self.files {
@@ -547,6 +550,9 @@ impl litefs_fuse::Volume for LiteVolume {
             db.replica().end_orphans();
         }
         let mut answer = self.open_in_role(request)?;
+        if answer.mark != MARK_OWN && self.may_write_unfit(request) {
+            answer.serve = Serve::Direct;
+        }
         if answer.mark != MARK_OWN
             && let Some(db) = self.store.at(request.path)
             && self.bound_files.has(request.caller.pid, request.path)
@@ -668,6 +674,7 @@ impl litefs_fuse::Volume for LiteVolume {
                 self.refuse_other_user(from, caller)?;
                 self.refuse_other_user(to, caller)?;
             }
+            Op::Write { path, file, offset, data } => self.refuse_unfit_write(path, file, offset, data)?,
             _ => {}
         }
         Intents(self).admit(caller, |it| it.of_op(op, caller))?;

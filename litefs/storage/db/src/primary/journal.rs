@@ -83,7 +83,9 @@ impl Primary<'_> {
         let n = read_full(&main, &mut head, 0).map_err(io())?;
         let stamp = Stamp::of(&main).map_err(io())?;
         let Some(header) = DbHeader::parse(&head[..n]) else {
-            return Ok(());
+            // SQLite rolls the transaction back after this error, and must then end its journal.
+            let path = self.paths.main.clone();
+            return (n == 0 || self.files.is_rolled_back()?).then_some(()).ok_or(DbError::NoHeader { path });
         };
         let page_count = header::page_count(&header, stamp.size);
         if inner.page_size != Some(header.page_size) || journal_header.page_size != header.page_size

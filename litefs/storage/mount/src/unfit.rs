@@ -1,0 +1,155 @@
+//! Refuses the writes that would put data into a database which no other node gets.
+//!
+//! | the database | is refused |
+//! |---|---|
+//! | has no SQLite header, as with SQLCipher's default | a write to its journal or WAL. `db::primary::journal` refuses the commit that would take the header away |
+//! | has a name that litefs cannot replicate | the open of its journal or WAL |
+//! | is being copied to a node that is not the primary | the write of its header |
+//!
+//! Other programs use SQLite's suffixes too. So the written bytes decide, and not the name.
+
+use std::ffi::OsStr;
+use std::fs::File;
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::FileExt;
+use std::path::Path;
+
+use litefs_fuse::{Errno, OpenRequest};
+use litefs_sqlite_format::header::{DB_HEADER_LEN, DbHeader};
+use litefs_sqlite_format::journal::{JOURNAL_HEADER_LEN, JOURNAL_MAGIC, JournalHeader};
+use litefs_sqlite_format::wal::{WAL_HEADER_LEN, WalHeader};
+
+use super::LiteVolume;
+use super::names::Role;
+use crate::watcher::may_become_database;
+use litefs_base::DbName;
+use litefs_base::complaint::is_news;
+use litefs_base::files::current_len;
+use litefs_db::NO_HEADER_ADVICE;
+
+/// The length of each database is a multiple of this.
+const MIN_PAGE_LEN: u64 = 512;
+
+/// Returns whether bytes begin a journal. SQLite leaves the magic out until it has synced the
+/// journal (`writeJournalHdr` in pager.c).
+fn begins_journal(data: &[u8]) -> bool {
+    let Some(mut head) = data.first_chunk::<JOURNAL_HEADER_LEN>().copied() else {
+        return false;
+    };
+    if head.starts_with(&[0; JOURNAL_MAGIC.len()]) {
+        head[..JOURNAL_MAGIC.len()].copy_from_slice(&JOURNAL_MAGIC);
+    }
+    JournalHeader::parse(&head).is_ok()
+}
+
+/// Returns whether a write goes to a file that is SQLite's WAL, or makes it one.
+fn writes_wal(file: &File, offset: u64, data: &[u8]) -> bool {
+    let mut head = [0; WAL_HEADER_LEN];
+    match data.first_chunk().filter(|_| offset == 0) {
+        Some(new) => head = *new,
+        None if file.read_exact_at(&mut head, 0).is_err() => return false,
+        None => {}
+    }
+    WalHeader::decode(&head).is_ok()
+}
+
+fn refuse(path: &Path, why: &str, errno: Errno) -> Result<(), Errno> {
+    if is_news(format_args!("write {}", path.display()), why) {
+        tracing::error!(file = %path.display(), "refused a write that would not be replicated: {why}");
+    }
+    Err(errno)
+}
+
+impl LiteVolume {
+    /// Returns whether a file could be a database, and has no SQLite header.
+    fn lacks_header(&self, main: &Path) -> bool {
+        if self.has_pages(main) {
+            return false;
+        }
+        let file = self.node.dirs.files.join(main);
+        let len = current_len(&file);
+        len > 0 && len.is_multiple_of(MIN_PAGE_LEN) && file.is_file() && !may_become_database(&file)
+    }
+
+    /// Returns whether a database at this path would stay on this node by mistake.
+    fn would_stay_local(&self, path: &Path) -> bool {
+        !self.is_primary_at(path)
+            && !self.node.is_primary()
+            && !self.has_pages(path)
+            && !self.store.is_accounted(path)
+    }
+
+    /// Returns whether [`refuse_unfit_write`](Self::refuse_unfit_write) must see the writes of a
+    /// handle. Programs copy through a handle that only writes, and cannot map that.
+    pub(super) fn may_write_unfit(&self, request: &OpenRequest<'_>) -> bool {
+        let is_copy = request.flags & (libc::O_ACCMODE | libc::O_APPEND) == libc::O_WRONLY;
+        match Role::of(request.path) {
+            Role::Wal(main) | Role::Journal(main) => request.writable && self.lacks_header(&main),
+            Role::Main => is_copy && request.create && self.would_stay_local(request.path),
+            Role::Shm(_) => false,
+        }
+    }
+
+    /// Refuses a write of SQLite beside a file without a header, and the copy of a database to a
+    /// replica.
+    pub(super) fn refuse_unfit_write(
+        &self,
+        path: &Path,
+        file: &File,
+        offset: u64,
+        data: &[u8],
+    ) -> Result<(), Errno> {
+        let begins_database = || data.first_chunk::<DB_HEADER_LEN>().is_some_and(|it| DbHeader::parse(it).is_some());
+        match Role::of(path) {
+            Role::Journal(main)
+                if offset == 0 && begins_journal(data) && self.lacks_header(&main) =>
+            {
+                refuse(&main, NO_HEADER_ADVICE, Errno::EIO)
+            }
+            Role::Wal(main) if self.lacks_header(&main) && writes_wal(file, offset, data) => {
+                refuse(&main, NO_HEADER_ADVICE, Errno::EIO)
+            }
+            Role::Main if offset == 0 && begins_database() && self.would_stay_local(path) => {
+                let why = "this node is not the primary; copy the database there, or use `litefs \
+                           import` on any node";
+                refuse(path, why, Errno::EROFS)
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Refuses to open the journal or the WAL of a database whose path is no [`DbName`].
+    pub(super) fn refuse_unfit_name(&self, request: &OpenRequest<'_>) -> Result<(), Errno> {
+        let name = request.path.as_os_str().as_bytes();
+        let main = (name.strip_suffix(b"-journal")).or_else(|| name.strip_suffix(b"-wal"));
+        let Some(main) = main.map(|it| Path::new(OsStr::from_bytes(it))) else {
+            return Ok(());
+        };
+        if !request.writable
+            || main.to_str().is_some_and(|it| it.parse::<DbName>().is_ok())
+            || !may_become_database(&self.node.dirs.files.join(main))
+        {
+            return Ok(());
+        }
+        let why = "the database's path is not UTF-8, or is too long; give it another name";
+        refuse(main, why, Errno::EINVAL)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_journal_is_told_by_its_sizes_with_or_without_its_magic() {
+        let mut head = [0; JOURNAL_HEADER_LEN];
+        assert!(!begins_journal(&head), "the end of a kept journal");
+        head[20..24].copy_from_slice(&512_u32.to_be_bytes());
+        head[24..28].copy_from_slice(&4096_u32.to_be_bytes());
+        assert!(begins_journal(&head) && !begins_journal(&head[..27]));
+        head[..8].copy_from_slice(&JOURNAL_MAGIC);
+        assert!(begins_journal(&head));
+        head[0] = b'x';
+        assert!(!begins_journal(&head));
+    }
+}
