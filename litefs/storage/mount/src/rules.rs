@@ -76,7 +76,11 @@ impl LiteVolume {
     /// Wakes the streams, which send the new permissions of a database or a directory to the
     /// replicas.
     pub(super) fn publish_permissions(&self, path: &Path) {
-        for db in self.store.below(path) {
+        let all = match self.node.dirs.files.join(path).is_dir() {
+            true => self.store.below(path),
+            false => Vec::from_iter(self.store.at(path)),
+        };
+        for db in all {
             self.node.hub.publish(db.name());
         }
     }

@@ -29,8 +29,8 @@ pub(crate) enum Marker {
     DivergedSaved,
     /// litefs serves the journal that programs keep, so it sees each of their commits.
     Traced,
-    /// Some users may not read the database. The marker file stores the permissions that the
-    /// primary sent.
+    /// The database is private, or differs from its directory. The marker file stores the
+    /// permissions that the primary sent.
     Permissions,
     /// Programs may see commits that are not confirmed. Holds a confirmed position, or nothing.
     Gated,
