@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
+use crate::mirror::locks::flocks_of;
 use crate::notify::{Invalidator, KnownFile};
 use crate::volume::LockRange;
 
@@ -93,6 +94,7 @@ impl Invalidator {
     #[must_use]
     pub fn serves_lock_on(&self, file: &KnownFile) -> bool {
         let locks = self.locks.lock();
-        !locks.table.holders(file.ino(), LockRange::ALL).is_empty()
+        let is_locked = |file| !locks.table.holders(file, LockRange::ALL).is_empty();
+        is_locked(file.ino()) || is_locked(flocks_of(file.ino()))
     }
 }

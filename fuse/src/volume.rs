@@ -395,7 +395,7 @@ pub trait Volume: Send + Sync + 'static {
     fn before_cached_write(&self, _path: &Path, _is_first: bool) {}
 
     /// Returns whether the calls from here to `hides` are made. The answer must never change.
-    /// Closes of writers are requests then, and without passthrough all closes.
+    /// Each `flock` and the closes of writers are requests then, and without passthrough all closes.
     fn watches_files(&self) -> bool {
         false
     }
@@ -429,6 +429,16 @@ pub trait Volume: Send + Sync + 'static {
         act: &mut dyn FnMut() -> Result<(), Errno>,
     ) -> Result<(), Errno> {
         act()
+    }
+
+    /// Says whether an exclusive `flock`, or such a record lock that the mount serves, keeps its
+    /// promise. It must be quick, and must not use the mount.
+    ///
+    /// # Errors
+    /// The errno for the program. The lock is taken all the same, until an unlock or the close: some
+    /// programs ignore the error, as PHP's sessions do, and still need to exclude each other.
+    fn may_lock(&self, _path: &Path, _request: &LockRequest) -> Result<(), Errno> {
+        Ok(())
     }
 
     /// Returns whether listings of the root leave a name out.

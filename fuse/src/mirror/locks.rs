@@ -8,7 +8,7 @@
 //! | `F_OFD_SETLK`, `F_OFD_SETLKW` | the same | the open file description |
 //! | closes a descriptor, or ends | FLUSH | as for `F_SETLK`, for all kinds of locks |
 //! | has closed the last descriptor | RELEASE, later | none, for all kinds of locks |
-//! | `flock` | nothing: it stays in the kernel | |
+//! | `flock`, with `FUSE_FLOCK_LOCKS` | SETLK, SETLKW with a flag | the open file description |
 //!
 //! So FLUSH ends the locks of a process, and RELEASE those of an open file description, which we
 //! know by the handle. RELEASE comes in the background: for a moment after `close` the lock is
@@ -28,12 +28,18 @@ use fuser::{
 use super::{Shared, caller};
 use crate::inode::Node;
 use crate::lock_table::{Lock, LockTable};
-use crate::volume::{LockKind, LockRange, LockRequest, Volume};
+use crate::volume::{LockHolder, LockKind, LockRange, LockRequest, Volume};
 
 /// The argument of the `ioctl` [`TELL`]: a byte, whether its lock is exclusive, and the descriptor.
 type Told = [[u8; 4]; 3];
 /// `_IOW('l', 0xf5, Told)`. The kernel copies the argument by that size (fs/fuse/ioctl.c).
 pub(super) const TELL: u32 = 0x400c_6cf5;
+
+/// Returns the number under which the table has the `flock`s of a file. They never conflict with
+/// record locks (flock(2)).
+pub(crate) fn flocks_of(ino: u64) -> u64 {
+    ino | 1 << 63
+}
 
 /// The locks of a mount. No reply is sent, and the volume is not called, under its mutex.
 #[derive(Debug, Default)]
@@ -48,6 +54,17 @@ pub(crate) struct Locks {
 pub(crate) struct Waiter {
     reply: ReplyEmpty,
     id: RequestId,
+    /// The error that the program gets although it has the lock ([`Volume::may_lock`]).
+    error: Option<Errno>,
+}
+
+impl Waiter {
+    fn granted(self) {
+        match self.error {
+            Some(error) => self.reply.error(error),
+            None => self.reply.ok(),
+        }
+    }
 }
 
 /// A lock request through one handle.
@@ -128,17 +145,48 @@ impl<V: Volume> Shared<V> {
     /// Takes a lock, once the volume allows it.
     pub(super) fn lock(self: &Arc<Self>, node: Arc<Node>, asked: Asked, reply: ReplyEmpty) {
         let volume = &self.volume;
+        if let Err(error) = self.may_lock(&node, &asked) {
+            return self.take_lock(node.ino, &asked, Some(error), reply);
+        }
         if node.is_virtual || !node.with_path(|path| volume.lock_may_wait(path, &asked.request)) {
-            return self.take_lock(node.ino, &asked, reply);
+            return self.take_lock(node.ino, &asked, None, reply);
         }
         self.locks.lock().arriving.push(asked.id);
         self.do_waiting(move |s| {
             match s.volume.before_lock(&node.path(), &asked.request) {
-                Ok(()) => s.take_lock(node.ino, &asked, reply),
+                Ok(()) => s.take_lock(node.ino, &asked, None, reply),
                 Err(e) => reply.error(e),
             }
             s.locks.lock().arriving.retain(|id| *id != asked.id);
         });
+    }
+
+    fn may_lock(&self, node: &Node, asked: &Asked) -> Result<(), Errno> {
+        if !self.watches_files || node.is_virtual || asked.request.kind == LockKind::Shared {
+            return Ok(());
+        }
+        (node.live_path()).map_or(Ok(()), |path| self.volume.may_lock(&path, &asked.request))
+    }
+
+    /// Takes, converts or ends a `flock`. A conversion ends the old lock first, as in the kernel
+    /// (`flock_lock_inode` in fs/locks.c).
+    pub(super) fn flock(&self, node: &Node, owner: LockOwner, asked: Option<Asked>, reply: ReplyEmpty) {
+        let file = flocks_of(node.ino);
+        let mut locks = self.locks.lock();
+        let is_same = |held: LockHolder| {
+            let kind = asked.as_ref().map(|it| it.request.kind);
+            held.owner == owner.0 && !held.is_waiting && Some(held.kind) == kind
+        };
+        let granted = match locks.table.holders(file, LockRange::ALL).into_iter().any(is_same) {
+            true => Vec::new(),
+            false => locks.table.unlock(file, owner.0, LockRange::ALL),
+        };
+        drop(locks);
+        answer(granted);
+        match asked {
+            Some(asked) => self.take_lock(file, &asked, self.may_lock(node, &asked).err(), reply),
+            None => reply.ok(),
+        }
     }
 
     /// Lets the volume delay or refuse a lock for which the program is about to ask the kernel.
@@ -177,22 +225,22 @@ impl<V: Volume> Shared<V> {
         );
     }
 
-    fn take_lock(&self, ino: u64, asked: &Asked, reply: ReplyEmpty) {
-        let lock = asked.lock();
+    fn take_lock(&self, ino: u64, asked: &Asked, error: Option<Errno>, reply: ReplyEmpty) {
+        let (lock, id) = (asked.lock(), asked.id);
+        let waiter = Waiter { reply, id, error };
         let mut locks = self.locks.lock();
         if let Some(granted) = locks.table.try_lock(ino, lock) {
             drop(locks);
             answer(granted);
-            return reply.ok();
+            return waiter.granted();
         }
         let (reply, errno) = if asked.request.is_blocking {
-            let id = asked.id;
-            match locks.table.wait(ino, lock, Waiter { reply, id }) {
+            match locks.table.wait(ino, lock, waiter) {
                 Ok(()) => return,
                 Err(waiter) => (waiter.reply, Errno::EDEADLK),
             }
         } else {
-            (reply, Errno::EAGAIN)
+            (waiter.reply, Errno::EAGAIN)
         };
         drop(locks);
         reply.error(errno);
@@ -206,8 +254,10 @@ impl<V: Volume> Shared<V> {
 
     /// Releases the locks that were taken through this file handle.
     pub(super) fn release_locks(&self, node: &Node, handle: FileHandle) {
-        let granted = self.locks.lock().table.release(node.ino, handle.0);
-        answer(granted);
+        for file in [node.ino, flocks_of(node.ino)] {
+            let granted = self.locks.lock().table.release(file, handle.0);
+            answer(granted);
+        }
     }
 
     /// Ends a request that waits for a lock. All other requests have a bound, and go on.
@@ -241,6 +291,6 @@ fn refuse(gone: Vec<Waiter>, errno: Errno) {
 /// table.
 fn answer(granted: Vec<Waiter>) {
     for waiter in granted {
-        waiter.reply.ok();
+        waiter.granted();
     }
 }

@@ -84,6 +84,10 @@ impl<V: Volume> Filesystem for MirrorFs<V> {
                     io::Error::new(io::ErrorKind::Unsupported, what)
                 })?;
         }
+        if self.shared.watches_files {
+            // Every Linux since 3.1 has it.
+            let _ = config.add_capabilities(InitFlags::FUSE_FLOCK_LOCKS);
+        }
         Ok(())
     }
 
@@ -526,6 +530,24 @@ impl<V: Volume> Filesystem for MirrorFs<V> {
         }
     }
 
+    fn flock(
+        &self,
+        req: &Request,
+        ino: INodeNo,
+        fh: FileHandle,
+        lock_owner: LockOwner,
+        typ: i32,
+        pid: u32,
+        sleep: bool,
+        reply: ReplyEmpty,
+    ) {
+        let asked = Asked::new(req, fh, lock_owner, LockRange::ALL, typ, pid);
+        match self.shared.any_node(ino) {
+            Ok(node) => self.shared.flock(&node, lock_owner, asked.map(|it| it.blocking(sleep)), reply),
+            Err(e) => reply.error(e),
+        }
+    }
+
     fn ioctl(
         &self,
         req: &Request,
@@ -562,9 +584,9 @@ impl<V: Volume> Filesystem for MirrorFs<V> {
             self.shared.drop_handle(&node, fh, flags.0);
             return reply.ok();
         }
+        self.shared.release_locks(&node, fh);
         let is_watched = self.shared.watches(&node, fh);
         self.shared.do_hooked(is_watched, move |s| {
-            s.release_locks(&node, fh);
             if is_watched {
                 s.released(&node, fh, flags.0);
             }

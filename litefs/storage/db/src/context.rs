@@ -144,6 +144,8 @@ pub struct NodeRole {
     pub has_new_damage: AtomicBool,
     /// Counts the commits of programs on this node, in all databases. A borrower's count too.
     pub commit_count: AtomicU64,
+    /// Counts the requests for exclusive locks on replicated files, which only the primary grants.
+    pub lock_count: AtomicU64,
     /// A time after the last write to a gated database that could not be captured
     /// (`db::uncaptured`). Order: after `Status::uncaptured`.
     pub uncaptured_at: Mutex<Option<std::time::Instant>>,

@@ -1,9 +1,12 @@
-//! File locks of programs: `flock`, and both kinds of record locks. They count on one node.
+//! File locks of programs: `flock`, and both kinds of record locks. They count on one node, so only
+//! the primary grants an exclusive one.
 //!
 //! A lock belongs to an inode, and another node's version of a file is a new inode. So the placer
 //! puts that version off while a program here has locked the file, or may be about to
-//! (INV-FILES-12). Two nodes can hold one file's lock. This module finds the updates that they lose
-//! without a visible conflict, so that the other version goes to `lost-files` (INV-FILES-9):
+//! (INV-FILES-12). Two nodes can still hold one file's lock: the kernel grants record locks by
+//! itself, a lock outlasts a change of the primary, and some programs ignore a refusal. This module
+//! finds the updates that they lose without a visible conflict, so that the other version goes to
+//! `lost-files` (INV-FILES-9):
 //!
 //! | a program here | while another node |
 //! |---|---|
@@ -12,14 +15,16 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use litefs_fuse::{KnownFile, OpenRequest, Opener};
+use litefs_fuse::{Errno, KnownFile, OpenRequest, Opener};
 use rustix::fs::{AtFlags, CWD, StatxFlags, makedev, statx};
 
 use crate::Files;
 use crate::error::{Error, Result};
 use litefs_base::ListedLock;
+use litefs_base::complaint::is_news;
 
 /// A program that has opened a file for writing gets so long to lock it.
 const LOCKING_TIME: Duration = Duration::from_secs(1);
@@ -43,6 +48,30 @@ pub(crate) struct Notes {
     unread: BTreeMap<PathBuf, Instant>,
     /// Files that were open, and not locked, when another node's version took their names.
     replaced: Vec<(PathBuf, KnownFile)>,
+}
+
+impl Files {
+    /// Refuses an exclusive lock on a replicated file, unless this node is the primary.
+    ///
+    /// # Errors
+    /// The errno for the program.
+    pub fn may_lock(&self, path: &Path) -> Result<(), Errno> {
+        if !self.watches(path) {
+            return Ok(());
+        }
+        self.node.role.lock_count.fetch_add(1, Ordering::AcqRel);
+        if self.node.is_primary() {
+            return Ok(());
+        }
+        if is_news("lock a file", "not the primary") {
+            tracing::warn!(
+                file = %path.display(),
+                "refused an exclusive lock: it would not exclude other nodes; take it on the \
+                 primary, or list the file in files.except if each node may have its own"
+            );
+        }
+        Err(Errno::ENOLCK)
+    }
 }
 
 /// The locks of one node's programs.

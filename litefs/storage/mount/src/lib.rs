@@ -660,6 +660,13 @@ impl litefs_fuse::Volume for LiteVolume {
         }
     }
 
+    fn may_lock(&self, path: &Path, request: &LockRequest) -> Result<(), Errno> {
+        match &self.files {
+            Some(files) if request.pid != std::process::id() => files.may_lock(path),
+            _ => Ok(()),
+        }
+    }
+
     fn hides(&self, name: &std::ffi::OsStr) -> bool {
         name == litefs_base::FILES_DIR || name == litefs_base::GIVEN_DIR
     }

@@ -1,6 +1,6 @@
 //! Programs lock replicated files, or use names as locks.
 
-use std::fs::{self, File};
+use std::fs::{self, File, TryLockError};
 use std::io::{self, Write};
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::{FileExt, symlink};
@@ -53,6 +53,61 @@ fn try_record_lock(file: &File, command: i32, kind: i32) -> bool {
     unsafe { libc::fcntl(file.as_raw_fd(), command, &raw mut lock) == 0 }
 }
 
+/// Locks as PHP's sessions do, which ignore a failure.
+fn lock_like_php(file: &File) {
+    let _ = file.lock();
+}
+
+#[test]
+fn only_the_primary_grants_an_exclusive_lock_on_a_replicated_file() {
+    on_both_paths(FORWARDING, |nodes @ [primary, replica]| {
+        write(primary, "up/job", "");
+        settle(nodes);
+        let [here, there] = nodes.each_ref().map(|it| to_update(it, "up/job"));
+        here.lock().unwrap();
+        assert_eq!(there.lock().unwrap_err().raw_os_error(), Some(libc::ENOLCK));
+        assert!(!try_record_lock(&there, libc::F_OFD_SETLK, libc::F_WRLCK));
+        assert!(replica.log().contains("refused an exclusive lock"));
+        // A program that ignores the error still excludes those of its own node.
+        let second = to_update(replica, "up/job");
+        assert!(matches!(second.try_lock_shared(), Err(TryLockError::WouldBlock)));
+        drop(there);
+        second.lock_shared().unwrap();
+        File::create(replica.path("own.lock")).unwrap().lock().unwrap();
+    });
+}
+
+#[test]
+fn flock_on_the_primary_behaves_as_in_a_plain_directory() {
+    let dir = litefs_testkit::fixture!();
+    let (primary, _replica) = pair(dir.path(), &options(FORWARDING));
+    write(&primary, "up/job", "");
+    fs::write(dir.path().join("job"), "").unwrap();
+    let [plain, mounted] = [dir.path().join("job"), primary.path("up/job")].map(|path| {
+        let open = || File::options().read(true).write(true).open(&path).unwrap();
+        let (a, b) = (open(), open());
+        let mut seen = vec![
+            a.try_lock_shared().is_ok(),
+            b.try_lock_shared().is_ok(),
+            a.try_lock().is_ok(),
+            b.try_lock().is_ok(),
+            b.try_lock().is_ok(),
+            try_record_lock(&a, libc::F_OFD_SETLK, libc::F_WRLCK),
+        ];
+        drop(b.try_clone());
+        seen.push(a.try_lock_shared().is_ok());
+        std::thread::scope(|scope| {
+            scope.spawn(|| a.lock().unwrap());
+            drop(b);
+        });
+        seen.push(open().try_lock_shared().is_ok());
+        a.unlock().unwrap();
+        seen.push(open().try_lock().is_ok());
+        seen
+    });
+    assert_eq!(mounted, plain);
+}
+
 #[test]
 fn a_program_that_has_taken_a_name_sees_all_earlier_changes() {
     let calls: [fn(&Path, &Path) -> io::Result<()>; 5] = [
@@ -100,14 +155,14 @@ fn exclude_during_a_write([primary, replica]: &[Node; 2]) {
         let first = File::open(replica.path(name)).unwrap();
         assert!(match command {
             Some(command) => try_record_lock(&first, command, libc::F_RDLCK),
-            None => first.try_lock().is_ok(),
+            None => first.try_lock_shared().is_ok(),
         });
         write(primary, name, "newer");
         follow(primary, replica);
         let second = to_update(replica, name);
         let has_lock = match command {
             Some(_) => try_record_lock(&second, libc::F_OFD_SETLK, libc::F_WRLCK),
-            None => second.try_lock().is_ok(),
+            None => !matches!(second.try_lock(), Err(TryLockError::WouldBlock)),
         };
         assert!(!has_lock, "{command:?}");
         drop((first, second));
@@ -138,7 +193,8 @@ fn a_lock_excludes_through_a_handoff() {
     cluster.promote(next);
     write(new, "up/job", "newer");
     follow(new, old);
-    assert!(File::open(old.path("up/job")).unwrap().try_lock().is_err());
+    let second = File::open(old.path("up/job")).unwrap().try_lock();
+    assert!(matches!(second, Err(TryLockError::WouldBlock)));
     drop(first);
     assert_same_files(new, old);
 }
@@ -150,7 +206,7 @@ fn a_reader_without_a_lock_does_not_keep_a_file_old_that_was_locked_before() {
     write(&primary, "up/log", "old");
     follow(&primary, &replica);
     let [_reader, holder] = [(); 2].map(|()| File::open(replica.path("up/log")).unwrap());
-    holder.try_lock().unwrap();
+    holder.try_lock_shared().unwrap();
     write(&primary, "up/log", "newer");
     follow(&primary, &replica);
     assert_eq!(replica.path("up/log").metadata().unwrap().len(), 3);
@@ -172,7 +228,7 @@ fn a_lock_on_a_replaced_version_is_a_named_problem() {
     assert_eq!(text(&replica, "up/job"), "newer");
     let is_named = || doctor(&replica).contains("missing-files");
     assert!(!is_named());
-    old.try_lock().unwrap();
+    old.try_lock_shared().unwrap();
     wait_for("the problem", is_named);
     drop(old);
     wait_for("its end", || !is_named());
@@ -185,7 +241,7 @@ fn two_updates_that_give_the_same_bytes_are_a_named_problem() {
         names.iter().for_each(|it| write(primary, it, "0"));
         settle(nodes);
         for file in nodes.each_ref().map(|it| to_update(it, names[0])) {
-            file.try_lock().unwrap();
+            lock_like_php(&file);
             file.write_all_at(b"1", 0).unwrap();
             file.unlock().and(close(file)).unwrap();
         }
@@ -213,7 +269,7 @@ fn an_update_that_is_lost_under_a_lock_on_another_file_is_kept() {
         write(primary, "up/lock", "");
         settle(nodes);
         let locks = (nodes.each_ref()).map(|it| File::open(it.path("up/lock")).unwrap());
-        locks.iter().for_each(|it| it.try_lock().unwrap());
+        locks.iter().for_each(lock_like_php);
         for name in names {
             assert_eq!(text(replica, name), "0");
             write(primary, name, "1");
