@@ -137,6 +137,9 @@ impl Plan {
         if self.workload.has(&workload::shop::OPERATOR) {
             asked.backup.get_or_insert(Backup::On);
         }
+        if self.workload.has(&workload::attached::WITH_SUPER_JOURNAL) {
+            asked.forwarding.get_or_insert(false);
+        }
         if self.workload.is_site() {
             asked.backup.get_or_insert(Backup::On);
             asked.forwarding = Some(true);
@@ -184,6 +187,9 @@ impl Plan {
             return Some(format!(
                 "with --defaults, this workload has --durability {default}"
             ));
+        }
+        if self.workload.has(&workload::attached::WITH_SUPER_JOURNAL) && self.asked.forwarding == Some(true) {
+            return Some("nodes with write forwarding refuse the workload super-journal".into());
         }
         let needs_site = LOSSES.iter().chain(DEPLOYS).any(|it| it.name == self.fault);
         if needs_site && (!self.workload.is_site() || self.asked.regions.len() < 3) {

@@ -36,7 +36,7 @@ const QUORUM: [(&str, &str); 15] = [
     ("schema+vacuum", "kill-primary"),
     ("set+bank", "client-kill"),
     ("exclusive+mapped+journals", "kill-primary"),
-    ("counter+unique-ids+attached", "power-all"),
+    ("counter+unique-ids+attached+super-journal", "power-all"),
     ("http", "suspend-primary"),
     ("mapped+journals", "client-kill"),
     ("lockless", "handoff"),

@@ -8,15 +8,36 @@ use rusqlite::Connection;
 use super::Workload;
 use crate::dice::Dice;
 
-pub(super) struct Attached;
+pub(crate) struct Attached {
+    name: &'static str,
+    says: &'static str,
+    journals: &'static [&'static str],
+}
+
+pub(super) const IN_WAL_MODE: Attached = Attached {
+    name: "attached",
+    says: "transactions on two databases (ATTACH) in WAL mode",
+    journals: &["wal"],
+};
+
+/// Nodes with write forwarding refuse these transactions.
+pub(crate) const WITH_SUPER_JOURNAL: Attached = Attached {
+    name: "super-journal",
+    says: "transactions on two databases (ATTACH) in a rollback mode",
+    journals: &["delete"],
+};
 
 impl Workload for Attached {
     fn name(&self) -> &'static str {
-        "attached"
+        self.name
     }
 
     fn says(&self) -> &'static str {
-        "transactions on two databases (ATTACH)"
+        self.says
+    }
+
+    fn journals(&self) -> &'static [&'static str] {
+        self.journals
     }
 
     fn within(&self, db: &Connection, id: i64, _: &mut Dice) -> rusqlite::Result<()> {

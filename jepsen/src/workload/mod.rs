@@ -4,7 +4,7 @@
 //! transaction does is either in its steps (`history::Step`), which checkers read, or its own business, like a transfer.
 
 mod append;
-mod attached;
+pub(crate) mod attached;
 mod bank;
 mod counter;
 mod exclusive;
@@ -133,7 +133,8 @@ pub(crate) const ALL: [&dyn Workload; 25] = [
     &long_fork::LongFork,
     &counter::Counter,
     &unique_ids::UniqueIds,
-    &attached::Attached,
+    &attached::IN_WAL_MODE,
+    &attached::WITH_SUPER_JOURNAL,
     &large::Large,
     &schema::Schema,
     &vacuum::Vacuum,

@@ -196,3 +196,37 @@ fn a_replica_refuses_the_copy_of_a_database_and_takes_other_files() {
         assert_same(&primary, &replica, "a.db");
     }
 }
+
+#[test]
+fn a_transaction_over_two_databases_is_refused_once_programs_read_on_a_replica() {
+    for (keys, mode) in BOTH_PATHS.into_iter().zip(["delete", "persist"]) {
+        let dir = litefs_testkit::fixture!();
+        let options = Options {
+            fuse_keys: keys.into(),
+            keys: "write-forwarding: sqlite\n".into(),
+            ..Options::default()
+        };
+        let primary = Node::primary_with(dir.path(), options.clone());
+        let db = primary.open("a.db");
+        for (name, path) in [("b", primary.path("b.db")), ("outside", dir.path().join("c.db"))] {
+            db.execute("ATTACH ? AS ?", [path.to_str().unwrap(), name]).unwrap();
+        }
+        let tables = "CREATE TABLE t(v); CREATE TABLE b.t(v); CREATE TABLE outside.t(v)";
+        (db.execute_batch(&format!("PRAGMA journal_mode={mode}; {tables}"))).unwrap();
+        let write = |other: &str| {
+            db.execute_batch(&format!(
+                "BEGIN; INSERT INTO main.t VALUES(1); INSERT INTO {other}.t VALUES(1); COMMIT"
+            ))
+        };
+        write("b").unwrap();
+        let replica = Node::replica_with(dir.path(), "replica", &primary, options);
+        assert_same(&primary, &replica, "a.db");
+        write("b").unwrap_err();
+        assert!(primary.log().contains("would see half"));
+        write("outside").unwrap();
+        for (name, row_count) in [("a.db", 2), ("b.db", 1)] {
+            assert_same(&primary, &replica, name);
+            assert_eq!(crate::loans::count(&replica.open(name)), row_count);
+        }
+    }
+}

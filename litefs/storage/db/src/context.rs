@@ -125,6 +125,8 @@ pub struct NodeRole {
     pub is_candidate: bool,
     /// The node borrows a database as soon as a program wants to write it.
     pub forwards_writes: bool,
+    /// The settings run programs on replicas too, once there are any.
+    pub has_programs_on_replicas: bool,
     /// The current epoch.
     pub epoch: AtomicU64,
     /// Whether this node is the primary. Each database becomes writable or read-only separately,

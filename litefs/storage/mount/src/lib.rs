@@ -705,6 +705,7 @@ impl litefs_fuse::Volume for LiteVolume {
         }
         self.touch_for(op, caller);
         if let Op::Unlink { path } = op {
+            self.refuse_visible_halves(path)?;
             self.commit_super_journal(path)?;
         }
         if self.is_primary_for(op) {

@@ -1,10 +1,11 @@
-//! Refuses the writes that would put data into a database which no other node gets.
+//! Refuses the writes that other nodes would not get, or not get whole.
 //!
 //! | the database | is refused |
 //! |---|---|
 //! | has no SQLite header, as with SQLCipher's default | a write to its journal or WAL. `db::primary::journal` refuses the commit that would take the header away |
 //! | has a name that litefs cannot replicate | the open of its journal or WAL |
 //! | is being copied to a node that is not the primary | the write of its header |
+//! | shares a transaction with another, while programs read on replicas | the removal of the super-journal |
 //!
 //! Other programs use SQLite's suffixes too. So the written bytes decide, and not the name.
 
@@ -116,6 +117,25 @@ impl LiteVolume {
             }
             _ => Ok(()),
         }
+    }
+
+    /// Refuses to commit a transaction over several databases while programs read on replicas.
+    /// Those get each database's part separately, and SQLite promises that none is seen alone.
+    pub(super) fn refuse_visible_halves(&self, super_journal: &Path) -> Result<(), Errno> {
+        let has_replicas = || !self.node.is_primary() || self.node.history.seen_ms().is_some();
+        if !self.node.role.has_programs_on_replicas
+            || self.databases_of(super_journal).len() < 2
+            || !has_replicas()
+        {
+            return Ok(());
+        }
+        let why = "programs on replicas would see half of this transaction over several databases \
+                   (ATTACH); put its tables into one database, run the program with `if-primary`, \
+                   or use WAL mode, in which SQLite commits each database by itself";
+        if is_news("commit several databases", why) {
+            tracing::error!(file = %super_journal.display(), "refused a commit: {why}");
+        }
+        Err(Errno::EIO)
     }
 
     /// Refuses to open the journal or the WAL of a database whose path is no [`DbName`].

@@ -239,6 +239,10 @@ fn make_context(
             kind,
             is_candidate: role == Role::Candidate,
             forwards_writes: config.write_forwarding.is_on(),
+            has_programs_on_replicas: match config.exec.last() {
+                Some(program) => !program.if_primary,
+                None => config.proxy.is_some() || config.write_forwarding.is_on(),
+            },
             was_primary: AtomicBool::new(data_dir.was_primary()),
             was_replica: AtomicBool::new(was_replica),
             epoch: AtomicU64::new(data_dir.epoch()),
