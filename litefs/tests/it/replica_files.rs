@@ -13,32 +13,62 @@ use crate::loans::{count, insert};
 
 const PATHS: [&str; 2] = ["", ", passthrough: \"off\""];
 
+/// Copies `a.db` by another process: closing the file here would release this one's locks. Returns
+/// the rows of the copy, unless the tool fails.
+fn copied_rows(node: &Node, flag: &str) -> Option<i64> {
+    let copy = node.dir.join("copy.db");
+    let mut cp = Command::new("cp");
+    let status = cp.arg(flag).arg(node.path("a.db")).arg(&copy).status();
+    (status.unwrap().success()).then(|| count(&Connection::open(copy).unwrap()))
+}
+
 #[test]
-fn a_copy_of_a_quiet_database_file_on_a_replica_has_all_commits() {
-    for (keys, mode) in PATHS.into_iter().zip(["delete", "wal"]) {
+fn a_copy_of_a_database_file_on_a_replica_has_all_commits() {
+    for (keys, mode) in PATHS.into_iter().flat_map(|it| [(it, "delete"), (it, "wal")]) {
         let dir = litefs_testkit::fixture!();
         let primary = Node::primary(dir.path(), keys);
-        let replica = Node::replica(dir.path(), "replica", &primary, keys);
+        let keys = format!("{keys}, replica-wal: always");
+        let replica = Node::replica(dir.path(), "replica", &primary, &keys);
         let writer = create(&primary, "a.db", mode);
         assert_same(&primary, &replica, "a.db");
         let reader = replica.open("a.db");
-        for _ in 0..2 {
-            let rows = count(&reader) + 1;
+        for (rows, flag) in (1..).zip(["-f", "-a", "-f"]) {
             insert(&writer, "new").unwrap();
-            wait_for("the file to have the row", || {
-                // By another process: closing the file here would release the reader's locks.
-                let (from, to) = (replica.path("a.db"), dir.path().join("copy.db"));
-                assert!(
-                    Command::new("cp")
-                        .args([&from, &to])
-                        .status()
-                        .unwrap()
-                        .success()
-                );
-                count(&Connection::open(to).unwrap()) == rows
-            });
+            wait_for("the row", || replica.pos("a.db") == primary.pos("a.db"));
+            assert_eq!(count(&reader), rows);
+            assert_eq!(copied_rows(&replica, flag), Some(rows), "{mode}{keys}");
         }
     }
+}
+
+#[test]
+fn a_copy_fails_while_commits_are_only_in_an_added_wal_and_sqlite_reads_on() {
+    let dir = litefs_testkit::fixture!();
+    let options = Options {
+        fuse_keys: ", replica-wal: always".into(),
+        ..Options::default()
+    };
+    let cluster = Cluster::start(dir.path(), 2, &options);
+    let next = cluster.others(cluster.primary())[0];
+    let (primary, replica) = (&cluster.nodes[cluster.primary()], &cluster.nodes[next]);
+    let writer = create(primary, "a.db", "delete");
+    cluster.wait_until_level("a.db");
+    let reader = replica.open("a.db");
+    reader.execute_batch("BEGIN; SELECT * FROM t").unwrap();
+    insert(&writer, "new").unwrap();
+    cluster.wait_until_level("a.db");
+    assert_eq!(copied_rows(replica, "-a"), None);
+    let flags = rusqlite::OpenFlags::SQLITE_OPEN_READ_ONLY;
+    let only_reads = Connection::open_with_flags(replica.path("a.db"), flags);
+    assert_eq!(count(&only_reads.unwrap()), 1);
+    reader.execute_batch("COMMIT").unwrap();
+    assert_eq!(copied_rows(replica, "-a"), Some(1));
+
+    cluster.promote(next);
+    insert(&reader, "on the new primary").unwrap();
+    assert_eq!(copied_rows(replica, "-f"), None);
+    (reader.execute_batch("PRAGMA wal_checkpoint(TRUNCATE)")).unwrap();
+    assert_eq!(copied_rows(replica, "-f"), Some(2));
 }
 
 #[test]

@@ -14,6 +14,7 @@
 //! | `commits` | a COMMIT in a rollback mode, or one that waits for other nodes |
 //! | `open`, `rules` | which opens and names are allowed, and how the kernel serves a file |
 //! | `unfit` | refuses writes to a database that cannot be replicated |
+//! | `copies` | an open of a database by `cp` and the like |
 //! | `changes` | the hooks before and after each change to a file |
 //! | `replacing` | the databases whose files a request replaces or empties |
 //! | `new_database` | the first open of an empty file or a wal-index |
@@ -29,6 +30,7 @@ mod among_files;
 mod bound_files;
 mod changes;
 mod commits;
+mod copies;
 mod first_opens;
 mod intents;
 mod keeping;

@@ -32,6 +32,9 @@ impl LiteVolume {
         if let Some(db) = self.damaged_at(request) {
             (db.damage().wait_until_mended()).map_err(|e| refuse(&db, "open", &e))?;
         }
+        if let Some(db) = self.store.at(request.path).filter(|_| !own) {
+            self.complete_file(&db, request)?;
+        }
         if self.is_primary_at(request.path) {
             let mark = match Role::of(request.path) {
                 _ if own => MARK_OWN,

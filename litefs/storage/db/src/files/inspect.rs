@@ -6,6 +6,7 @@ use std::os::unix::fs::{FileExt, MetadataExt};
 use litefs_fuse::{Current, CurrentMetadata};
 use litefs_sqlite_format::header::{DB_HEADER_LEN, DbHeader};
 use litefs_sqlite_format::journal;
+use litefs_sqlite_format::wal::WAL_HEADER_LEN;
 
 use crate::error::open_if_found;
 use crate::{DbError, DbFiles, Stamp};
@@ -35,6 +36,19 @@ impl DbFiles {
     #[must_use]
     pub fn has_wal_bytes(&self) -> bool {
         current_len(&self.paths.wal) > 0
+    }
+
+    /// Returns whether the WAL has more than its header.
+    #[must_use]
+    pub fn has_wal_frames(&self) -> bool {
+        current_len(&self.paths.wal) > WAL_HEADER_LEN as u64
+    }
+
+    /// Returns whether the file's header names a rollback mode.
+    #[must_use]
+    pub fn is_in_rollback_mode(&self) -> bool {
+        let main = Current::open(&self.paths.main).ok();
+        (main.and_then(|main| read_header(&main))).is_some_and(|header| !header.is_wal())
     }
 
     /// Returns how many handles the mount has on the file with this suffix, including litefs's own.

@@ -18,6 +18,9 @@ const PATIENCE_AT_START: Duration = Duration::from_secs(15);
 /// How long after the start an open waits for pages from the primary.
 const RESTORE_WAIT: Duration = Duration::from_secs(3);
 
+/// How long an open for reading waits for a range that is being applied.
+const APPLY_WAIT: Duration = Duration::from_millis(10);
+
 /// How programs read a database that litefs writes. Each value holds the SQLite locks that keep
 /// them from writing.
 #[derive(Debug, Default)]
@@ -195,6 +198,24 @@ impl Replica<'_> {
         let copied = wal.checkpoint(self.paths);
         inner.synced = None;
         copied.map(drop)
+    }
+
+    /// Copies a replica's commits into its database file now. Returns whether the file has them
+    /// all, which readers or a busy database may prevent.
+    ///
+    /// # Errors
+    /// The disk fails.
+    pub fn complete_file(&self) -> Result<bool, DbError> {
+        let locked = self.state.try_lock_for(APPLY_WAIT);
+        let Some(mut inner) = locked.and_then(Locked::into_role) else {
+            return Ok(false);
+        };
+        let Some(wal) = inner.replica_wal().filter(|wal| !wal.is_in_file()) else {
+            return Ok(true);
+        };
+        let copied = wal.checkpoint(self.paths);
+        inner.synced = None;
+        copied
     }
 
     /// Stops serving readers if no program has the database open. Returns whether it has stopped.
