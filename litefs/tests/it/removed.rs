@@ -161,3 +161,38 @@ fn a_node_killed_while_it_forgets_a_database_knows_where_it_ended() {
         node.launch();
     }
 }
+
+#[test]
+fn a_connection_on_a_replica_never_reads_the_database_from_before_a_restore() {
+    for keys in crate::old_kernels::BOTH_PATHS {
+        for more in ["", "write-forwarding: sqlite\n"] {
+            let dir = litefs_testkit::fixture!();
+            let options = Options {
+                fuse_keys: keys.into(),
+                keys: more.into(),
+                ..Options::default()
+            };
+            let primary = Node::primary_with(dir.path(), options.clone());
+            let replica = Node::replica_with(dir.path(), "replica", &primary, options);
+            for name in ["wal", "delete"] {
+                let make = |value: &str| {
+                    let table = format!("CREATE TABLE t AS SELECT '{value}' AS v");
+                    let sql = format!("PRAGMA journal_mode={name}; {table}");
+                    primary.open(name).execute_batch(&sql).unwrap();
+                    assert_same(&primary, &replica, name);
+                };
+                let read = |db: &Connection| db.query_row("SELECT v FROM t", [], |row| row.get::<_, String>(0));
+                make("old");
+                let old = replica.open(name);
+                assert_eq!(read(&old).unwrap(), "old");
+                fs::remove_file(primary.path(name)).unwrap();
+                wait_for("the removal", || !replica.path(name).exists());
+                make("new");
+                let error = read(&old).unwrap_err().sqlite_error_code();
+                assert_eq!(error, Some(rusqlite::ErrorCode::SystemIoFailure));
+                drop(old);
+                assert_eq!(read(&replica.open(name)).unwrap(), "new");
+            }
+        }
+    }
+}

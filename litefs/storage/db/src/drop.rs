@@ -51,9 +51,7 @@ impl Db {
                 && !self.replica().serves_readers();
             let is_open = {
                 let handles = self.reader_state.handles.lock();
-                handles.count > 0
-                    || !handles.left_behind.is_empty()
-                    || handles.orphans.iter().any(|file| file.removed().is_some())
+                handles.count > 0 || !handles.left_behind.is_empty()
             };
             if !is_at_rest || is_open || self.history.log_readers.slowest().is_some() {
                 return None;

@@ -546,11 +546,6 @@ impl litefs_fuse::Volume for LiteVolume {
         if request.writable {
             self.note_written(request.path);
         }
-        if let Role::Wal(main) | Role::Journal(main) = Role::of(request.path)
-            && let Some(db) = self.owner(&main)
-        {
-            db.replica().end_orphans();
-        }
         let mut answer = self.open_in_role(request)?;
         if answer.mark != MARK_OWN && self.may_write_unfit(request) {
             answer.serve = Serve::Direct;

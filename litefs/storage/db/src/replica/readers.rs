@@ -10,6 +10,7 @@ use super::wal_writer::ReplicaWal;
 use crate::files::content::Lifecycle;
 use crate::role_lock::Locked;
 use crate::{DbError, DbFiles, ReadOnly, Replica, steps};
+use litefs_base::files::with_suffix;
 use litefs_base::wait::Wait;
 
 /// How long after a start programs wait for a hidden commit. Then they read the state before
@@ -55,8 +56,6 @@ pub(crate) struct Handles {
     pub(crate) has_bound_reader: bool,
     /// Earlier files that the database did not arrive in. Their locks keep programs out.
     pub(crate) left_behind: Vec<File>,
-    /// Removed files that programs may still read without a WAL.
-    pub(crate) orphans: Vec<litefs_fuse::KnownFile>,
 }
 
 impl Readers {
@@ -254,30 +253,33 @@ impl Replica<'_> {
         Ok(true)
     }
 
-    /// Leaves the programs that have the database open with the files as they are.
+    /// Stops serving a file that is removed or replaced. Its connections get an I/O error at their
+    /// next transaction. They would otherwise read the old rows for ever, or take the WAL of the
+    /// next database for their own.
     pub(crate) fn abandon_readers(&self, inner: &mut ReadOnly) -> Result<(), DbError> {
-        let old_file = self.reader_state.old_file.lock().take();
-        if old_file.is_some() || matches!(inner.readers, Readers::File(_)) {
-            self.node.invalidate(|inv| {
-                let file = inv.file(&self.paths.relative);
-                let orphans = &mut self.reader_state.handles.lock().orphans;
-                orphans.retain(|file| file.removed().is_some());
-                orphans.extend(file);
-            });
+        if inner.has_readers() && self.handles_in_mount() > 0 {
+            tracing::warn!(
+                db = %self.name,
+                "the primary has removed or replaced this database: programs that have it open \
+                 here get I/O errors until they open it again"
+            );
         }
+        let old_file = self.reader_state.old_file.lock().take();
+        drop(old_file);
         if inner.has_readers() {
-            self.set_readers(inner, Readers::None);
+            // A transaction asks for the length of the file. With a WAL it does so only to rebuild
+            // the wal-index (`walIndexRecover` in wal.c).
+            let files = ["", "-wal"].map(|suffix| with_suffix(&self.paths.relative, suffix));
+            self.node.invalidate(|inv| {
+                (files.iter().filter_map(|path| inv.file(path))).for_each(|it| inv.cut_off(&it));
+            });
+            if let Readers::Wal(mut wal) = self.set_readers(inner, Readers::None) {
+                wal.invalidate_index();
+            }
+            self.files.end_connections();
+            self.node.invalidate_name(&self.paths.relative);
         }
         self.files.remove_wal(steps::APPLY_REMOVE)
-    }
-
-    /// Ends the connections to removed databases of this name. A WAL or journal is being opened, and
-    /// they would take it for their own.
-    pub fn end_orphans(&self) {
-        let orphans = std::mem::take(&mut self.reader_state.handles.lock().orphans);
-        for file in orphans.iter().filter(|file| file.removed().is_some()) {
-            self.node.invalidate(|inv| inv.cut_off(file));
-        }
     }
 
     /// Closes litefs's files in the mount, which would keep it busy. Nothing is applied afterwards

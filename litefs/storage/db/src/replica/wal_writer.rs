@@ -384,6 +384,11 @@ impl ReplicaWal {
         self.index.backfill() == self.header.mx_frame
     }
 
+    /// Makes each reader rebuild the wal-index before its next transaction.
+    pub(crate) fn invalidate_index(&mut self) {
+        self.index.invalidate();
+    }
+
     /// A reader that may not write the wal-index needs a read mark that is set. Any mark up to the
     /// last frame will do (`walTryBeginRead` in wal.c).
     fn offer_read_mark(&mut self) -> io::Result<()> {
