@@ -188,7 +188,9 @@ impl Plan {
                 "with --defaults, this workload has --durability {default}"
             ));
         }
-        if self.workload.has(&workload::attached::WITH_SUPER_JOURNAL) && self.asked.forwarding == Some(true) {
+        if self.workload.has(&workload::attached::WITH_SUPER_JOURNAL)
+            && self.asked.forwarding == Some(true)
+        {
             return Some("nodes with write forwarding refuse the workload super-journal".into());
         }
         let needs_site = LOSSES.iter().chain(DEPLOYS).any(|it| it.name == self.fault);

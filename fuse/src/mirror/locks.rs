@@ -170,14 +170,25 @@ impl<V: Volume> Shared<V> {
 
     /// Takes, converts or ends a `flock`. A conversion ends the old lock first, as in the kernel
     /// (`flock_lock_inode` in fs/locks.c).
-    pub(super) fn flock(&self, node: &Node, owner: LockOwner, asked: Option<Asked>, reply: ReplyEmpty) {
+    pub(super) fn flock(
+        &self,
+        node: &Node,
+        owner: LockOwner,
+        asked: Option<Asked>,
+        reply: ReplyEmpty,
+    ) {
         let file = flocks_of(node.ino);
         let mut locks = self.locks.lock();
         let is_same = |held: LockHolder| {
             let kind = asked.as_ref().map(|it| it.request.kind);
             held.owner == owner.0 && !held.is_waiting && Some(held.kind) == kind
         };
-        let granted = match locks.table.holders(file, LockRange::ALL).into_iter().any(is_same) {
+        let granted = match locks
+            .table
+            .holders(file, LockRange::ALL)
+            .into_iter()
+            .any(is_same)
+        {
             true => Vec::new(),
             false => locks.table.unlock(file, owner.0, LockRange::ALL),
         };

@@ -543,7 +543,10 @@ impl<V: Volume> Filesystem for MirrorFs<V> {
     ) {
         let asked = Asked::new(req, fh, lock_owner, LockRange::ALL, typ, pid);
         match self.shared.any_node(ino) {
-            Ok(node) => self.shared.flock(&node, lock_owner, asked.map(|it| it.blocking(sleep)), reply),
+            Ok(node) => {
+                self.shared
+                    .flock(&node, lock_owner, asked.map(|it| it.blocking(sleep)), reply)
+            }
             Err(e) => reply.error(e),
         }
     }

@@ -2,8 +2,6 @@
 
 use std::fs;
 use std::io::{BufRead, BufReader, Write};
-use std::os::unix::fs::PermissionsExt;
-use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::Command;
 
@@ -11,7 +9,7 @@ use serde_json::Value;
 
 use crate::cli_cluster::succeeds;
 use crate::find_program;
-use crate::harness::{Cluster, NOBODY, Node, Options, PATIENCE, assert_same, wait_for};
+use crate::harness::{Cluster, Node, Options, PATIENCE, assert_same, wait_for};
 
 const LITEFS: &str = env!("CARGO_BIN_EXE_litefs");
 
@@ -200,4 +198,3 @@ fn with_promote_each_node_is_the_primary_throughout_its_migration() {
     let db = cluster.nodes[cluster.primary()].open("a.db");
     assert_eq!(db.execute("DELETE FROM t", []), Ok(3));
 }
-

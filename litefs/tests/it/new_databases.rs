@@ -270,7 +270,12 @@ fn databases_are_made_throughout_handoffs() {
 /// Copies as Go's `os.Create` does. litefs does not see the writes, so no node refuses them.
 fn cp(from: &std::path::Path, to: &std::path::Path) {
     let mut how = std::fs::File::options();
-    let mut to = how.read(true).write(true).create_new(true).open(to).unwrap();
+    let mut to = how
+        .read(true)
+        .write(true)
+        .create_new(true)
+        .open(to)
+        .unwrap();
     std::io::copy(&mut std::fs::File::open(from).unwrap(), &mut to).unwrap();
 }
 

@@ -181,7 +181,9 @@ fn a_connection_on_a_replica_never_reads_the_database_from_before_a_restore() {
                     primary.open(name).execute_batch(&sql).unwrap();
                     assert_same(&primary, &replica, name);
                 };
-                let read = |db: &Connection| db.query_row("SELECT v FROM t", [], |row| row.get::<_, String>(0));
+                let read = |db: &Connection| {
+                    db.query_row("SELECT v FROM t", [], |row| row.get::<_, String>(0))
+                };
                 make("old");
                 let old = replica.open(name);
                 assert_eq!(read(&old).unwrap(), "old");

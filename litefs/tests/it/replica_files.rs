@@ -24,7 +24,10 @@ fn copied_rows(node: &Node, flag: &str) -> Option<i64> {
 
 #[test]
 fn a_copy_of_a_database_file_on_a_replica_has_all_commits() {
-    for (keys, mode) in PATHS.into_iter().flat_map(|it| [(it, "delete"), (it, "wal")]) {
+    for (keys, mode) in PATHS
+        .into_iter()
+        .flat_map(|it| [(it, "delete"), (it, "wal")])
+    {
         let dir = litefs_testkit::fixture!();
         let primary = Node::primary(dir.path(), keys);
         let keys = format!("{keys}, replica-wal: always");

@@ -148,7 +148,12 @@ fn a_database_without_a_header_takes_no_commit_and_stays_readable() {
     };
     let run = |path: &Path, sql: &str| {
         let mut tool = Command::new(&sqlcipher);
-        let output = (tool.arg("-bail").arg(path).arg(format!("PRAGMA key='a key'; {sql}"))).output().unwrap();
+        let output = (tool
+            .arg("-bail")
+            .arg(path)
+            .arg(format!("PRAGMA key='a key'; {sql}")))
+        .output()
+        .unwrap();
         (output.status.success()).then(|| String::from_utf8(output.stdout).unwrap())
     };
     for keys in BOTH_PATHS {
@@ -156,7 +161,9 @@ fn a_database_without_a_header_takes_no_commit_and_stays_readable() {
         let node = Node::primary(dir.path(), keys);
         for mode in ["delete", "truncate", "wal"] {
             let (outside, path) = (dir.path().join(mode), node.path(mode));
-            let setup = format!("PRAGMA journal_mode={mode}; CREATE TABLE t(v); INSERT INTO t VALUES('old')");
+            let setup = format!(
+                "PRAGMA journal_mode={mode}; CREATE TABLE t(v); INSERT INTO t VALUES('old')"
+            );
             assert_eq!(run(&path, &setup), None, "{mode}{keys}");
             assert_eq!(run(&path, "SELECT * FROM t"), None, "{mode}{keys}");
             run(&outside, &setup).unwrap();
@@ -208,8 +215,12 @@ fn a_transaction_over_two_databases_is_refused_once_programs_read_on_a_replica()
         };
         let primary = Node::primary_with(dir.path(), options.clone());
         let db = primary.open("a.db");
-        for (name, path) in [("b", primary.path("b.db")), ("outside", dir.path().join("c.db"))] {
-            db.execute("ATTACH ? AS ?", [path.to_str().unwrap(), name]).unwrap();
+        for (name, path) in [
+            ("b", primary.path("b.db")),
+            ("outside", dir.path().join("c.db")),
+        ] {
+            db.execute("ATTACH ? AS ?", [path.to_str().unwrap(), name])
+                .unwrap();
         }
         let tables = "CREATE TABLE t(v); CREATE TABLE b.t(v); CREATE TABLE outside.t(v)";
         (db.execute_batch(&format!("PRAGMA journal_mode={mode}; {tables}"))).unwrap();

@@ -111,7 +111,10 @@ mod tests {
 
     #[test]
     fn each_bit_of_a_word_has_its_own_place() {
-        for word in (0..31).map(|bit| 1 << 31 | 1 << bit).chain([0o644, u32::MAX]) {
+        for word in (0..31)
+            .map(|bit| 1 << 31 | 1 << bit)
+            .chain([0o644, u32::MAX])
+        {
             let permissions = Permissions::of_word(word, (1, 2), (3, 4));
             assert_eq!((permissions.word(), permissions.mode), (word, word & 0o777));
         }

@@ -59,7 +59,10 @@ mod tests {
             (&dropped, None, None),
             (&pages, public, public),
         ] {
-            assert_eq!(sent.due(1, fetch, Vec::from_iter(current)), Vec::from_iter(due));
+            assert_eq!(
+                sent.due(1, fetch, Vec::from_iter(current)),
+                Vec::from_iter(due)
+            );
         }
     }
 }

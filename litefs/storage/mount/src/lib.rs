@@ -52,7 +52,8 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, UNIX_EPOCH};
 
 use litefs_fuse::{
-    Caller, Change, Errno, Flow, LockKind, LockRange, LockRequest, Op, OpenAnswer, OpenRequest, Serve, VirtualFile,
+    Caller, Change, Errno, Flow, LockKind, LockRange, LockRequest, Op, OpenAnswer, OpenRequest,
+    Serve, VirtualFile,
 };
 
 use crate::watcher::Watcher;
@@ -649,9 +650,7 @@ impl litefs_fuse::Volume for LiteVolume {
         }
         Intents(self).admit(caller, |it| it.of_change(change))?;
         match &self.files {
-            Some(_) if matches!(change, Change::Open(..)) && self.is_own(caller) => {
-                act()
-            }
+            Some(_) if matches!(change, Change::Open(..)) && self.is_own(caller) => act(),
             Some(files) => files.changing(change, caller, act),
             None => act(),
         }
@@ -678,7 +677,12 @@ impl litefs_fuse::Volume for LiteVolume {
                 self.refuse_other_user(from, caller)?;
                 self.refuse_other_user(to, caller)?;
             }
-            Op::Write { path, file, offset, data } => self.refuse_unfit_write(path, file, offset, data)?,
+            Op::Write {
+                path,
+                file,
+                offset,
+                data,
+            } => self.refuse_unfit_write(path, file, offset, data)?,
             _ => {}
         }
         Intents(self).admit(caller, |it| it.of_op(op, caller))?;

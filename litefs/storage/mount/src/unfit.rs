@@ -100,7 +100,10 @@ impl LiteVolume {
         offset: u64,
         data: &[u8],
     ) -> Result<(), Errno> {
-        let begins_database = || data.first_chunk::<DB_HEADER_LEN>().is_some_and(|it| DbHeader::parse(it).is_some());
+        let begins_database = || {
+            data.first_chunk::<DB_HEADER_LEN>()
+                .is_some_and(|it| DbHeader::parse(it).is_some())
+        };
         match Role::of(path) {
             Role::Journal(main)
                 if offset == 0 && begins_journal(data) && self.lacks_header(&main) =>

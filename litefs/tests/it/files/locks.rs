@@ -70,10 +70,16 @@ fn only_the_primary_grants_an_exclusive_lock_on_a_replicated_file() {
         assert!(replica.log().contains("refused an exclusive lock"));
         // A program that ignores the error still excludes those of its own node.
         let second = to_update(replica, "up/job");
-        assert!(matches!(second.try_lock_shared(), Err(TryLockError::WouldBlock)));
+        assert!(matches!(
+            second.try_lock_shared(),
+            Err(TryLockError::WouldBlock)
+        ));
         drop(there);
         second.lock_shared().unwrap();
-        File::create(replica.path("own.lock")).unwrap().lock().unwrap();
+        File::create(replica.path("own.lock"))
+            .unwrap()
+            .lock()
+            .unwrap();
     });
 }
 

@@ -316,7 +316,9 @@ impl Source for StoreSource {
 
     fn permissions(&self, name: &DbName) -> Vec<Permissions> {
         let db = self.store.get(name.as_str());
-        db.map_or_else(Vec::new, |db| db.files().permissions_to_send(db.published()))
+        db.map_or_else(Vec::new, |db| {
+            db.files().permissions_to_send(db.published())
+        })
     }
 
     fn files_needed(&self) -> Option<litefs_stream::FilesNeeded> {

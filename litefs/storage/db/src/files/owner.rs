@@ -67,7 +67,14 @@ pub fn as_directory(made: &File, dir: &Path) -> io::Result<()> {
 pub fn for_new_database(dir: &Path) -> io::Result<(u32, (u32, u32))> {
     let nearest = dir.ancestors().find(|it| it.is_dir()).unwrap_or(dir);
     let (owner, mode) = inherited(&nearest.metadata()?);
-    Ok((mode & if mode & libc::S_IWOTH == 0 { 0o666 } else { 0o644 }, owner))
+    Ok((
+        mode & if mode & libc::S_IWOTH == 0 {
+            0o666
+        } else {
+            0o644
+        },
+        owner,
+    ))
 }
 
 /// Gives a copy of a database the mode and owner of its original, if they are known.

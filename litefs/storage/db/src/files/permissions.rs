@@ -11,8 +11,8 @@ use std::path::{Path, PathBuf};
 
 use super::owner::{give, ids, inherited};
 use crate::{DbError, DbFiles, Marker, Published, steps};
-use litefs_base::{Directory, Permissions};
 use litefs_base::files::{if_found, open_regular, read_small, with_suffix};
+use litefs_base::{Directory, Permissions};
 
 /// Returns the stored permissions. A damaged file counts as missing.
 fn stored(meta: &Path) -> io::Result<Option<Permissions>> {
@@ -174,7 +174,11 @@ impl DbFiles {
             let flags = libc::O_DIRECTORY | libc::O_NOFOLLOW;
             let opened = File::options().read(true).custom_flags(flags).open(&dir)?;
             // A daemon that is not root must still be able to write there.
-            give(&opened, if is_mapped { above } else { owner }, theirs.mode | 0o700)
+            give(
+                &opened,
+                if is_mapped { above } else { owner },
+                theirs.mode | 0o700,
+            )
         };
         follow().map_err(DbError::io("change the owner of", &dir))?;
         self.node.invalidate(|inv| inv.attributes(relative));

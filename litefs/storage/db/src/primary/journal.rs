@@ -85,7 +85,9 @@ impl Primary<'_> {
         let Some(header) = DbHeader::parse(&head[..n]) else {
             // SQLite rolls the transaction back after this error, and must then end its journal.
             let path = self.paths.main.clone();
-            return (n == 0 || self.files.is_rolled_back()?).then_some(()).ok_or(DbError::NoHeader { path });
+            return (n == 0 || self.files.is_rolled_back()?)
+                .then_some(())
+                .ok_or(DbError::NoHeader { path });
         };
         let page_count = header::page_count(&header, stamp.size);
         if inner.page_size != Some(header.page_size) || journal_header.page_size != header.page_size
