@@ -91,3 +91,38 @@ fn a_handoff_under_a_busy_writer_without_locks_keeps_exactly_its_acknowledged_ro
         }
     }
 }
+
+#[test]
+fn a_transaction_without_locks_that_read_on_a_replica_writes_no_outdated_pages() {
+    litefs_testkit::require_mount!();
+    for keys in BOTH_PATHS {
+        let dir = tempfile::tempdir().unwrap();
+        let cluster = start(dir.path(), keys);
+        let old = cluster.primary();
+        let next = cluster.others(old)[0];
+        let writer = create(&cluster, "a.db", "delete", "full");
+        let open = || {
+            let path = cluster.nodes[next].path("a.db");
+            Connection::open_with_flags_and_vfs(path, OpenFlags::default(), c"unix-none").unwrap()
+        };
+        let (outrun, locking) = (open(), cluster.nodes[next].open("a.db"));
+        outrun.execute_batch("BEGIN").unwrap();
+        assert_eq!(rows(&outrun), ["before"]);
+        insert(&writer, "unseen").unwrap();
+        drop(writer);
+        cluster.wait_until_level("a.db");
+        cluster.promote(next);
+        insert(&outrun, "outdated").unwrap_err();
+        insert(&locking, "with locks").unwrap();
+        drop((outrun, locking));
+        // The kernel tells of a close in the background.
+        wait_for("a new connection to write", || {
+            insert(&open(), "reopened").is_ok()
+        });
+        cluster.assert_same("a.db");
+        assert_eq!(
+            rows(&open()),
+            ["before", "unseen", "with locks", "reopened"]
+        );
+    }
+}

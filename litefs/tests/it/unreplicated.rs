@@ -159,7 +159,7 @@ fn a_database_without_a_header_takes_no_commit_and_stays_readable() {
     for keys in BOTH_PATHS {
         let dir = litefs_testkit::fixture!();
         let node = Node::primary(dir.path(), keys);
-        for mode in ["delete", "truncate", "wal"] {
+        for mode in ["delete", "truncate", "wal", "memory"] {
             let (outside, path) = (dir.path().join(mode), node.path(mode));
             let setup = format!(
                 "PRAGMA journal_mode={mode}; CREATE TABLE t(v); INSERT INTO t VALUES('old')"
@@ -169,7 +169,14 @@ fn a_database_without_a_header_takes_no_commit_and_stays_readable() {
             run(&outside, &setup).unwrap();
             let path = path.with_extension("copy");
             fs::copy(&outside, &path).unwrap();
-            assert_eq!(run(&path, "UPDATE t SET v='new'"), None, "{mode}{keys}");
+            assert_eq!(
+                run(
+                    &path,
+                    &format!("PRAGMA journal_mode={mode}; UPDATE t SET v='new'")
+                ),
+                None,
+                "{mode}{keys}"
+            );
             assert!(run(&path, "SELECT * FROM t").unwrap().ends_with("old\n"));
         }
         assert!(node.log().contains("cipher_plaintext_header_size"));

@@ -15,6 +15,7 @@
 //! | `open`, `rules` | which opens and names are allowed, and how the kernel serves a file |
 //! | `unfit` | refuses writes to a database that cannot be replicated |
 //! | `copies` | an open of a database by `cp` and the like |
+//! | `lockless` | programs that take none of SQLite's locks |
 //! | `changes` | the hooks before and after each change to a file |
 //! | `replacing` | the databases whose files a request replaces or empties |
 //! | `new_database` | the first open of an empty file or a wal-index |
@@ -34,6 +35,7 @@ mod copies;
 mod first_opens;
 mod intents;
 mod keeping;
+mod lockless;
 mod names;
 mod new_database;
 mod open;
@@ -532,6 +534,7 @@ impl litefs_fuse::Volume for LiteVolume {
             await_start(self, request.caller)?;
         }
         self.refuse_unfit_name(request)?;
+        self.refuse_outrun_writer(request)?;
         Intents(self).admit(request.caller, |it| it.of_first_read(request))?;
         Intents(self).admit(request.caller, |it| it.of_open(request))?;
         if let Some(files) = &self.files {
@@ -683,6 +686,7 @@ impl litefs_fuse::Volume for LiteVolume {
                 offset,
                 data,
             } => self.refuse_unfit_write(path, file, offset, data)?,
+            Op::Fsync { path, .. } => self.refuse_unfit_sync(path, caller)?,
             _ => {}
         }
         Intents(self).admit(caller, |it| it.of_op(op, caller))?;

@@ -2,7 +2,7 @@
 //!
 //! | the database | is refused |
 //! |---|---|
-//! | has no SQLite header, as with SQLCipher's default | a write to its journal or WAL. `db::primary::journal` refuses the commit that would take the header away |
+//! | has no SQLite header, as with SQLCipher's default | a write to its journal or WAL, or else its sync. `db::primary::journal` refuses the commit that would take the header away |
 //! | has a name that litefs cannot replicate | the open of its journal or WAL |
 //! | is being copied to a node that is not the primary | the write of its header |
 //! | shares a transaction with another, while programs read on replicas | the removal of the super-journal |
@@ -15,8 +15,8 @@ use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
-use litefs_fuse::{Errno, OpenRequest};
-use litefs_sqlite_format::header::{DB_HEADER_LEN, DbHeader};
+use litefs_fuse::{Caller, Errno, OpenRequest};
+use litefs_sqlite_format::header::{DB_HEADER_LEN, DB_MAGIC, DbHeader};
 use litefs_sqlite_format::journal::{JOURNAL_HEADER_LEN, JOURNAL_MAGIC, JournalHeader};
 use litefs_sqlite_format::wal::{WAL_HEADER_LEN, WalHeader};
 
@@ -25,7 +25,7 @@ use super::names::Role;
 use crate::watcher::may_become_database;
 use litefs_base::DbName;
 use litefs_base::complaint::is_news;
-use litefs_base::files::current_len;
+use litefs_base::files::{current_len, open_regular, with_suffix};
 use litefs_db::NO_HEADER_ADVICE;
 
 /// The length of each database is a multiple of this.
@@ -119,6 +119,35 @@ impl LiteVolume {
                 refuse(path, why, Errno::EROFS)
             }
             _ => Ok(()),
+        }
+    }
+
+    /// Refuses the commit of a file without a header that has no journal, as with `journal_mode`
+    /// MEMORY. With a journal or a WAL, a sync belongs to a rollback or a checkpoint.
+    pub(super) fn refuse_unfit_sync(&self, path: &Path, caller: Caller) -> Result<(), Errno> {
+        if Role::of(path) != Role::Main || self.has_pages(path) {
+            return Ok(());
+        }
+        // A hook of the file must not read it through the mount. The kernel has written it back.
+        let main = self.node.dirs.files.join(path);
+        let is_foreign = |file: File| {
+            let mut head = [0; DB_MAGIC.len()];
+            file.metadata()
+                .is_ok_and(|it| it.len().is_multiple_of(MIN_PAGE_LEN))
+                && file.read_exact_at(&mut head, 0).is_ok()
+                && head[..] != DB_MAGIC[..]
+        };
+        let has_bytes = |suffix| {
+            with_suffix(&main, suffix)
+                .metadata()
+                .is_ok_and(|it| it.len() > 0)
+        };
+        match open_regular(&main).is_ok_and(is_foreign)
+            && !["-journal", "-wal"].into_iter().any(has_bytes)
+            && self.has_sqlite_lock(path, caller) == Some(true)
+        {
+            true => refuse(path, NO_HEADER_ADVICE, Errno::EIO),
+            false => Ok(()),
         }
     }
 

@@ -23,7 +23,8 @@ pub(crate) enum JournalState {
 
 impl DbFiles {
     /// Returns whether the lock of `unix-dotfile` exists. Some WebAssembly builds use it too.
-    pub(crate) fn is_dotfile_locked(&self) -> bool {
+    #[must_use]
+    pub fn is_dotfile_locked(&self) -> bool {
         with_suffix(&self.paths.main, ".lock").is_dir()
     }
 

@@ -1,11 +1,12 @@
 //! Keeps a replica's database safe from programs that take no POSIX locks.
 //!
 //! litefs revokes writes by taking SQLite's locks (`revoke`). Programs with `nolock=1` or
-//! `unix-dotfile` do not see those locks. Four other measures apply to them:
+//! `unix-dotfile` do not see those locks. Other measures apply to them:
 //!
 //! | the program | litefs |
 //! |---|---|
 //! | has a journal open | waits for the transaction, and lets no new journal be opened meanwhile |
+//! | has read on a replica, and writes after a promotion | refuses its journal (`mount::lockless`) |
 //! | writes through the daemon | refuses the write |
 //! | writes by passthrough, and syncs | refuses the sync, so that the commit fails |
 //! | writes by passthrough, and does not sync | keeps a copy, and fetches the pages again |
@@ -40,6 +41,20 @@ impl Replica<'_> {
                         .role()
                         .is_some_and(|inner| !inner.readers.is_sealed())
             })
+    }
+
+    /// Returns whether a connection may be open that was so while litefs wrote the file. Without
+    /// locks, its transaction may have lasted since then, with outdated pages in its cache.
+    #[must_use]
+    pub fn has_outrun_readers(&self) -> bool {
+        self.reader_state.has_outrun_readers.load(Ordering::Acquire)
+    }
+
+    /// Forgets those connections if all are closed. Call it before a program opens the database.
+    pub fn forget_closed_readers(&self) {
+        if self.has_outrun_readers() && self.reader_count() == 0 {
+            (self.reader_state.has_outrun_readers).store(false, Ordering::Release);
+        }
     }
 
     /// Compares all pages if a program has written this replica's database file. If pages differ,
