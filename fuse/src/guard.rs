@@ -325,6 +325,8 @@ mod tests {
 
     struct Plain;
 
+    impl crate::LockHooks for Plain {}
+
     impl Volume for Plain {
         fn virtual_file(&self, _path: &Path) -> Option<VirtualFile> {
             None

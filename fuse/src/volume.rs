@@ -252,12 +252,43 @@ pub struct LockHolder {
     pub is_waiting: bool,
 }
 
+/// The calls from the mount to its owner about file locks.
+pub trait LockHooks {
+    /// Returns whether [`before_lock`](Self::before_lock) is to be asked about a lock. This is
+    /// called for each lock that is served or [told](LockRequest::told_on): it must be quick, and
+    /// must not use the mount.
+    fn lock_may_wait(&self, _path: &Path, _request: &LockRequest) -> bool {
+        false
+    }
+
+    /// Learns that a program wants a lock, before the check for conflicts. It may wait for other
+    /// nodes and use the mount, its locks too. The program cannot be killed meanwhile, so each wait
+    /// needs a bound.
+    ///
+    /// # Errors
+    /// The errno for the program, which does not get the lock.
+    fn before_lock(&self, _path: &Path, _request: &LockRequest) -> Result<(), Errno> {
+        Ok(())
+    }
+
+    /// Says whether an exclusive `flock`, or such a record lock that the mount serves, keeps its
+    /// promise. Only a volume that watches files is asked. It must be quick, and must not use the
+    /// mount.
+    ///
+    /// # Errors
+    /// The errno for the program. The lock is taken all the same, until an unlock or the close: some
+    /// programs ignore the error, as PHP's sessions do, and still need to exclude each other.
+    fn may_lock(&self, _path: &Path, _request: &LockRequest) -> Result<(), Errno> {
+        Ok(())
+    }
+}
+
 /// The calls from the mount to its owner.
 ///
 /// `before` may refuse an operation by an errno and may block for as long as the operation may
 /// take. It runs on a session thread (see `may_wait`), so it must not touch the mount, except
 /// through [`Current`](crate::Current). `open` may touch the mount if `open_may_block` said so.
-pub trait Volume: Send + Sync + 'static {
+pub trait Volume: LockHooks + Send + Sync + 'static {
     /// Returns a virtual file's content, if the path names one.
     fn virtual_file(&self, path: &Path) -> Option<VirtualFile>;
 
@@ -356,23 +387,6 @@ pub trait Volume: Send + Sync + 'static {
         None
     }
 
-    /// Returns whether [`before_lock`](Volume::before_lock) is to be asked about a lock. This is
-    /// called for each lock that is served or [told](LockRequest::told_on): it must be quick, and
-    /// must not use the mount.
-    fn lock_may_wait(&self, _path: &Path, _request: &LockRequest) -> bool {
-        false
-    }
-
-    /// Learns that a program wants a lock, before the check for conflicts. It may wait for other
-    /// nodes and use the mount, its locks too. The program cannot be killed meanwhile, so each wait
-    /// needs a bound.
-    ///
-    /// # Errors
-    /// The errno for the program, which does not get the lock.
-    fn before_lock(&self, _path: &Path, _request: &LockRequest) -> Result<(), Errno> {
-        Ok(())
-    }
-
     /// Says whether programs may write a file in the writeback cache. `file` is its backing file.
     /// This must be quick, and must not use the mount.
     ///
@@ -429,16 +443,6 @@ pub trait Volume: Send + Sync + 'static {
         act: &mut dyn FnMut() -> Result<(), Errno>,
     ) -> Result<(), Errno> {
         act()
-    }
-
-    /// Says whether an exclusive `flock`, or such a record lock that the mount serves, keeps its
-    /// promise. It must be quick, and must not use the mount.
-    ///
-    /// # Errors
-    /// The errno for the program. The lock is taken all the same, until an unlock or the close: some
-    /// programs ignore the error, as PHP's sessions do, and still need to exclude each other.
-    fn may_lock(&self, _path: &Path, _request: &LockRequest) -> Result<(), Errno> {
-        Ok(())
     }
 
     /// Returns whether listings of the root leave a name out.

@@ -18,6 +18,8 @@ struct Lengths {
     seen: Mutex<Vec<u64>>,
 }
 
+impl litefs_fuse::LockHooks for Lengths {}
+
 impl Volume for Lengths {
     fn virtual_file(&self, _path: &Path) -> Option<VirtualFile> {
         None

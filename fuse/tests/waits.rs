@@ -60,6 +60,8 @@ fn is_held(path: &Path) -> bool {
     path.to_string_lossy().starts_with("held")
 }
 
+impl litefs_fuse::LockHooks for Holding {}
+
 impl Volume for Holding {
     fn mounted(&self, _invalidator: Invalidator, _passthrough: bool) {
         let Some(path) = self.asked_at_once.clone() else {

@@ -89,7 +89,9 @@ impl Volume for Hooked {
         Ok(Flow::Proceed)
     }
     fn after(&self, _op: &Op<'_>, _caller: Caller) {}
+}
 
+impl litefs_fuse::LockHooks for Hooked {
     fn lock_may_wait(&self, path: &Path, request: &LockRequest) -> bool {
         let is_own = self.own().is_some() && request.pid == std::process::id();
         path == Path::new("file")

@@ -23,6 +23,8 @@ pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
 /// A volume without any meaning of files.
 pub(crate) struct Plain;
 
+impl litefs_fuse::LockHooks for Plain {}
+
 impl Volume for Plain {
     fn virtual_file(&self, _path: &Path) -> Option<VirtualFile> {
         None

@@ -220,10 +220,10 @@ impl RequestPort for Proxied {
         // `litefs dev` writes its probe all the time.
         let probe = PROBE_DB.get().and_then(|name| self.ports.store.get(name));
         let of_probe = probe.map_or(0, |db| db.activity().commit_count.load(Ordering::Acquire));
-        let role = &self.ports.node.role;
         // A page that locks a replicated file needs the primary as much as one that writes.
-        let lock_count = role.lock_count.load(Ordering::Acquire);
-        (role.commit_count.load(Ordering::Acquire)).saturating_sub(of_probe) + lock_count
+        let lock_count = self.ports.node.mount.lock_count.load(Ordering::Acquire);
+        lock_count
+            + (self.ports.node.role.commit_count.load(Ordering::Acquire)).saturating_sub(of_probe)
     }
 
     fn write_attempts(&self) -> WriteAttempts {

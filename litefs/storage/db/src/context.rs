@@ -125,8 +125,6 @@ pub struct NodeRole {
     pub is_candidate: bool,
     /// The node borrows a database as soon as a program wants to write it.
     pub forwards_writes: bool,
-    /// The settings run programs on replicas too, once there are any.
-    pub has_programs_on_replicas: bool,
     /// The current epoch.
     pub epoch: AtomicU64,
     /// Whether this node is the primary. Each database becomes writable or read-only separately,
@@ -146,8 +144,6 @@ pub struct NodeRole {
     pub has_new_damage: AtomicBool,
     /// Counts the commits of programs on this node, in all databases. A borrower's count too.
     pub commit_count: AtomicU64,
-    /// Counts the requests for exclusive locks on replicated files, which only the primary grants.
-    pub lock_count: AtomicU64,
     /// A time after the last write to a gated database that could not be captured
     /// (`db::uncaptured`). Order: after `Status::uncaptured`.
     pub uncaptured_at: Mutex<Option<std::time::Instant>>,
@@ -195,6 +191,10 @@ impl AtomicRoleKind {
 pub struct MountState {
     /// When a read-only database in a rollback mode gets a WAL.
     pub replica_wal: litefs_base::WalPolicy,
+    /// The settings run programs on replicas too, once there are any.
+    pub has_programs_on_replicas: bool,
+    /// Counts the requests for exclusive locks on replicated files, which only the primary grants.
+    pub lock_count: AtomicU64,
     /// The kernel serves files straight from the backing directory, and not from its cache.
     pub passthrough: AtomicBool,
     /// Tells the kernel of changes, once mounted. A leaf lock: clone the value to use it.

@@ -15,16 +15,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
-use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use litefs_fuse::{Errno, KnownFile, OpenRequest, Opener};
+use litefs_fuse::{KnownFile, OpenRequest, Opener};
 use rustix::fs::{AtFlags, CWD, StatxFlags, makedev, statx};
 
 use crate::Files;
 use crate::error::{Error, Result};
 use litefs_base::ListedLock;
-use litefs_base::complaint::is_news;
 
 /// A program that has opened a file for writing gets so long to lock it.
 const LOCKING_TIME: Duration = Duration::from_secs(1);
@@ -48,30 +46,6 @@ pub(crate) struct Notes {
     unread: BTreeMap<PathBuf, Instant>,
     /// Files that were open, and not locked, when another node's version took their names.
     replaced: Vec<(PathBuf, KnownFile)>,
-}
-
-impl Files {
-    /// Refuses an exclusive lock on a replicated file, unless this node is the primary.
-    ///
-    /// # Errors
-    /// The errno for the program.
-    pub fn may_lock(&self, path: &Path) -> Result<(), Errno> {
-        if !self.watches(path) {
-            return Ok(());
-        }
-        self.node.role.lock_count.fetch_add(1, Ordering::AcqRel);
-        if self.node.is_primary() {
-            return Ok(());
-        }
-        if is_news("lock a file", "not the primary") {
-            tracing::warn!(
-                file = %path.display(),
-                "refused an exclusive lock: it would not exclude other nodes; take it on the \
-                 primary, or list the file in files.except if each node may have its own"
-            );
-        }
-        Err(Errno::ENOLCK)
-    }
 }
 
 /// The locks of one node's programs.

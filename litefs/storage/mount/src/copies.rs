@@ -32,31 +32,33 @@ fn is_copy(request: &OpenRequest<'_>) -> bool {
     !is_sqlite(request) || request.flags & libc::O_NONBLOCK != 0 || lacks_cloexec() == Some(true)
 }
 
-impl LiteVolume {
-    /// Prepares a program's open of a database's file. On a replica it may wait for seconds.
-    pub(super) fn complete_file(&self, db: &Db, request: &OpenRequest<'_>) -> Result<(), Errno> {
-        if request.writable || request.create || !db.files().has_wal_bytes() {
-            return Ok(());
-        }
-        let is_complete = || match db.is_writable() {
-            true => Ok(!db.files().has_wal_frames()),
-            false => (db.replica().complete_file()).map_err(|e| refuse(db, "checkpoint", &e)),
-        };
-        // The file of a database in WAL mode may lack commits in any directory.
-        if is_complete()? || !is_copy(request) || !db.files().is_in_rollback_mode() {
-            return Ok(());
-        }
-        let mut wait = Wait::poll(POLL).within(PATIENCE);
-        while !db.is_writable() && wait.block().is_ok() {
-            if is_complete()? {
-                return Ok(());
-            }
-        }
-        tracing::error!(
-            db = %db.name(),
-            "refused to open the file for a copy: its last commits are only in the WAL; copy it \
-             with `litefs export`, `VACUUM INTO` or `.backup`"
-        );
-        Err(Errno::EBUSY)
+/// Prepares a program's open of a database's file. On a replica it may wait for seconds.
+pub(super) fn complete_file(
+    volume: &LiteVolume,
+    db: &Db,
+    request: &OpenRequest<'_>,
+) -> Result<(), Errno> {
+    if request.writable || request.create || !db.files().has_wal_bytes() {
+        return Ok(());
     }
+    let is_complete = || match db.is_writable() {
+        true => Ok(!db.files().has_wal_frames()),
+        false => (db.replica().complete_file()).map_err(|e| refuse(db, "checkpoint", &e)),
+    };
+    // The file of a database in WAL mode may lack commits in any directory.
+    if is_complete()? || !is_copy(request) || !db.files().is_in_rollback_mode() {
+        return Ok(());
+    }
+    let mut wait = Wait::poll(POLL).within(PATIENCE);
+    while !db.is_writable() && wait.block().is_ok() {
+        if is_complete()? {
+            return Ok(());
+        }
+    }
+    tracing::error!(
+        db = %db.name(),
+        "refused to open the file for a copy: its last commits are only in the WAL; copy it \
+         with `litefs export`, `VACUUM INTO` or `.backup`"
+    );
+    Err(Errno::EBUSY)
 }

@@ -295,6 +295,55 @@ impl LiteVolume {
     }
 }
 
+impl litefs_fuse::LockHooks for LiteVolume {
+    fn lock_may_wait(&self, path: &Path, request: &LockRequest) -> bool {
+        let is_minded = match request.told_on {
+            Some(_) => told_locks::hear(self, request),
+            None => {
+                litefs_base::page_locks::count_lock();
+                Intents(self).may_wait(request.caller, |it| it.of_lock(path, request))
+            }
+        };
+        if is_minded {
+            return true;
+        }
+        let wants_to_write = request.kind == LockKind::Exclusive && request.range.overlaps(WRITE);
+        wants_to_write
+            && request.pid != std::process::id()
+            && (self.owner_by(path, "-shm")).is_some_and(|db| {
+                !db.is_writable()
+                    || (self.store.loans.get()).is_some_and(|it| it.follows_writers(&db))
+            })
+    }
+
+    fn before_lock(&self, path: &Path, request: &LockRequest) -> Result<(), Errno> {
+        // SQLite tries again until its busy timeout has passed.
+        let admit = || {
+            Intents(self)
+                .admit(request.caller, |it| it.of_lock(path, request))
+                .map_err(|_| Errno::EAGAIN)
+        };
+        admit()?;
+        if let Some(descriptor) = request.told_on {
+            return told_locks::obtain(self, path, request, descriptor).and_then(|()| admit());
+        }
+        if let (Some(db), Some(loans)) = (self.owner_by(path, "-shm"), self.store.loans.get())
+            && request.range.overlaps(WRITE)
+        {
+            loans.wanted(&db, request.pid, request.caller.pid);
+            // The role may have come during that wait, and an old release must not write then.
+            admit()?;
+        }
+        // The lock itself decides whether the program may write. litefs holds it while writes are
+        // revoked.
+        Ok(())
+    }
+
+    fn may_lock(&self, path: &Path, request: &LockRequest) -> Result<(), Errno> {
+        rules::refuse_local_lock(self, path, request)
+    }
+}
+
 impl litefs_fuse::Volume for LiteVolume {
     fn virtual_file(&self, path: &Path) -> Option<VirtualFile> {
         let text = |data: String, ms: i64| {
@@ -464,49 +513,6 @@ impl litefs_fuse::Volume for LiteVolume {
         self.begins_database(request)
     }
 
-    fn lock_may_wait(&self, path: &Path, request: &LockRequest) -> bool {
-        let is_minded = match request.told_on {
-            Some(_) => told_locks::hear(self, request),
-            None => {
-                litefs_base::page_locks::count_lock();
-                Intents(self).may_wait(request.caller, |it| it.of_lock(path, request))
-            }
-        };
-        if is_minded {
-            return true;
-        }
-        let wants_to_write = request.kind == LockKind::Exclusive && request.range.overlaps(WRITE);
-        wants_to_write
-            && request.pid != std::process::id()
-            && (self.owner_by(path, "-shm")).is_some_and(|db| {
-                !db.is_writable()
-                    || (self.store.loans.get()).is_some_and(|it| it.follows_writers(&db))
-            })
-    }
-
-    fn before_lock(&self, path: &Path, request: &LockRequest) -> Result<(), Errno> {
-        // SQLite tries again until its busy timeout has passed.
-        let admit = || {
-            Intents(self)
-                .admit(request.caller, |it| it.of_lock(path, request))
-                .map_err(|_| Errno::EAGAIN)
-        };
-        admit()?;
-        if let Some(descriptor) = request.told_on {
-            return told_locks::obtain(self, path, request, descriptor).and_then(|()| admit());
-        }
-        if let (Some(db), Some(loans)) = (self.owner_by(path, "-shm"), self.store.loans.get())
-            && request.range.overlaps(WRITE)
-        {
-            loans.wanted(&db, request.pid, request.caller.pid);
-            // The role may have come during that wait, and an old release must not write then.
-            admit()?;
-        }
-        // The lock itself decides whether the program may write. litefs holds it while writes are
-        // revoked.
-        Ok(())
-    }
-
     fn failed(&self, op: &Op<'_>) -> Option<Errno> {
         self.end_replacing();
         let db = self.committing_db(op)?;
@@ -533,8 +539,8 @@ impl litefs_fuse::Volume for LiteVolume {
         if request.writable {
             await_start(self, request.caller)?;
         }
-        self.refuse_unfit_name(request)?;
-        self.refuse_outrun_writer(request)?;
+        unfit::refuse_name(self, request)?;
+        lockless::refuse_outrun_writer(self, request)?;
         Intents(self).admit(request.caller, |it| it.of_first_read(request))?;
         Intents(self).admit(request.caller, |it| it.of_open(request))?;
         if let Some(files) = &self.files {
@@ -551,7 +557,7 @@ impl litefs_fuse::Volume for LiteVolume {
             self.note_written(request.path);
         }
         let mut answer = self.open_in_role(request)?;
-        if answer.mark != MARK_OWN && self.may_write_unfit(request) {
+        if answer.mark != MARK_OWN && unfit::must_see_writes(self, request) {
             answer.serve = Serve::Direct;
         }
         if answer.mark != MARK_OWN
@@ -644,10 +650,10 @@ impl litefs_fuse::Volume for LiteVolume {
         act: &mut dyn FnMut() -> Result<(), Errno>,
     ) -> Result<(), Errno> {
         match *change {
-            Change::Remove(path) => self.refuse_other_user(path, caller)?,
+            Change::Remove(path) => rules::refuse_other_user(self, path, caller)?,
             Change::Rename(from, to) | Change::Exchange(from, to) => {
-                self.refuse_other_user(from, caller)?;
-                self.refuse_other_user(to, caller)?;
+                rules::refuse_other_user(self, from, caller)?;
+                rules::refuse_other_user(self, to, caller)?;
             }
             _ => {}
         }
@@ -659,13 +665,6 @@ impl litefs_fuse::Volume for LiteVolume {
         }
     }
 
-    fn may_lock(&self, path: &Path, request: &LockRequest) -> Result<(), Errno> {
-        match &self.files {
-            Some(files) if request.pid != std::process::id() => files.may_lock(path),
-            _ => Ok(()),
-        }
-    }
-
     fn hides(&self, name: &std::ffi::OsStr) -> bool {
         name == litefs_base::FILES_DIR || name == litefs_base::GIVEN_DIR
     }
@@ -674,19 +673,19 @@ impl litefs_fuse::Volume for LiteVolume {
         await_start(self, caller)?;
         match *op {
             Op::Create { path } | Op::Unlink { path } | Op::Link { to: path, .. } => {
-                self.refuse_other_user(path, caller)?;
+                rules::refuse_other_user(self, path, caller)?;
             }
             Op::Rename { from, to, .. } => {
-                self.refuse_other_user(from, caller)?;
-                self.refuse_other_user(to, caller)?;
+                rules::refuse_other_user(self, from, caller)?;
+                rules::refuse_other_user(self, to, caller)?;
             }
             Op::Write {
                 path,
                 file,
                 offset,
                 data,
-            } => self.refuse_unfit_write(path, file, offset, data)?,
-            Op::Fsync { path, .. } => self.refuse_unfit_sync(path, caller)?,
+            } => unfit::refuse_write(self, path, file, offset, data)?,
+            Op::Fsync { path, .. } => unfit::refuse_sync(self, path, caller)?,
             _ => {}
         }
         Intents(self).admit(caller, |it| it.of_op(op, caller))?;
@@ -710,7 +709,7 @@ impl litefs_fuse::Volume for LiteVolume {
         }
         self.touch_for(op, caller);
         if let Op::Unlink { path } = op {
-            self.refuse_visible_halves(path)?;
+            unfit::refuse_visible_halves(self, path)?;
             self.commit_super_journal(path)?;
         }
         if self.is_primary_for(op) {

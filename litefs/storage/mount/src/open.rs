@@ -10,8 +10,8 @@ use litefs_sqlite_format::journal;
 
 use super::names::Role;
 use super::{
-    LiteVolume, MARK_INDEX, MARK_JOURNAL, MARK_OWN, MARK_PLAIN, MARK_READER, keeping, refuse,
-    report,
+    LiteVolume, MARK_INDEX, MARK_JOURNAL, MARK_OWN, MARK_PLAIN, MARK_READER, copies, keeping,
+    refuse, report,
 };
 use litefs_db::Db;
 
@@ -33,7 +33,7 @@ impl LiteVolume {
             (db.damage().wait_until_mended()).map_err(|e| refuse(&db, "open", &e))?;
         }
         if let Some(db) = self.store.at(request.path).filter(|_| !own) {
-            self.complete_file(&db, request)?;
+            copies::complete_file(self, &db, request)?;
         }
         if self.is_primary_at(request.path) {
             let mark = match Role::of(request.path) {

@@ -1,12 +1,14 @@
-//! Rules for the names and the modes of databases.
+//! Rules for the names and the modes of databases, and for the locks of replicated files.
 
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
+use std::sync::atomic::Ordering;
 
-use litefs_fuse::{Caller, Errno, OpenRequest};
+use litefs_fuse::{Caller, Errno, LockRequest, OpenRequest, Volume as _};
 
 use super::LiteVolume;
 use super::names::Role;
+use litefs_base::complaint::is_news;
 
 impl LiteVolume {
     /// Refuses to make a database of a file with two names. Replicas would get two databases.
@@ -49,30 +51,6 @@ impl LiteVolume {
         }
     }
 
-    /// Refuses to remove or replace another user's file in the top directory, if all users may
-    /// write there. A WAL or a journal counts as its database, also when it is created.
-    ///
-    /// The sticky bit would do most of that. But with `fs.protected_regular` it also refuses root
-    /// an open with `O_CREAT`, as SQLite's (`may_create_in_sticky` in fs/namei.c).
-    pub(super) fn refuse_other_user(&self, path: &Path, caller: Caller) -> Result<(), Errno> {
-        if caller.uid == 0 || path.parent() != Some(Path::new("")) {
-            return Ok(());
-        }
-        let top = &self.node.dirs.files;
-        let main = top.join(Role::of(path).main(path)).symlink_metadata();
-        let file = main.or_else(|_| top.join(path).symlink_metadata());
-        let (Ok(top), Ok(file)) = (top.metadata(), file) else {
-            return Ok(());
-        };
-        let is_open = top.mode() & libc::S_IWOTH != 0 && top.uid() != caller.uid;
-        // A request does not name the caller's further groups.
-        let is_shared = !file.is_symlink() && file.mode() & (libc::S_IWGRP | libc::S_IWOTH) != 0;
-        match is_open && !is_shared && file.uid() != caller.uid {
-            true => Err(Errno::EACCES),
-            false => Ok(()),
-        }
-    }
-
     /// Wakes the streams, which send the new permissions of a database or a directory to the
     /// replicas.
     pub(super) fn publish_permissions(&self, path: &Path) {
@@ -84,4 +62,55 @@ impl LiteVolume {
             self.node.hub.publish(db.name());
         }
     }
+}
+
+/// Refuses to remove or replace another user's file in the top directory, if all users may
+/// write there. A WAL or a journal counts as its database, also when it is created.
+///
+/// The sticky bit would do most of that. But with `fs.protected_regular` it also refuses root
+/// an open with `O_CREAT`, as SQLite's (`may_create_in_sticky` in fs/namei.c).
+pub(super) fn refuse_other_user(
+    volume: &LiteVolume,
+    path: &Path,
+    caller: Caller,
+) -> Result<(), Errno> {
+    if caller.uid == 0 || path.parent() != Some(Path::new("")) {
+        return Ok(());
+    }
+    let top = &volume.node.dirs.files;
+    let main = top.join(Role::of(path).main(path)).symlink_metadata();
+    let file = main.or_else(|_| top.join(path).symlink_metadata());
+    let (Ok(top), Ok(file)) = (top.metadata(), file) else {
+        return Ok(());
+    };
+    let is_open = top.mode() & libc::S_IWOTH != 0 && top.uid() != caller.uid;
+    // A request does not name the caller's further groups.
+    let is_shared = !file.is_symlink() && file.mode() & (libc::S_IWGRP | libc::S_IWOTH) != 0;
+    match is_open && !is_shared && file.uid() != caller.uid {
+        true => Err(Errno::EACCES),
+        false => Ok(()),
+    }
+}
+
+/// Refuses an exclusive lock on a replicated file, unless this node is the primary.
+pub(super) fn refuse_local_lock(
+    volume: &LiteVolume,
+    path: &Path,
+    request: &LockRequest,
+) -> Result<(), Errno> {
+    if request.pid == std::process::id() || !volume.watches(path) {
+        return Ok(());
+    }
+    volume.node.mount.lock_count.fetch_add(1, Ordering::AcqRel);
+    if volume.node.is_primary() {
+        return Ok(());
+    }
+    if is_news("lock a file", "not the primary") {
+        tracing::warn!(
+            file = %path.display(),
+            "refused an exclusive lock: it would not exclude other nodes; take it on the primary, \
+             or list the file in files.except if each node may have its own"
+        );
+    }
+    Err(Errno::ENOLCK)
 }

@@ -20,8 +20,8 @@ use litefs_sqlite_format::header::{DB_HEADER_LEN, DB_MAGIC, DbHeader};
 use litefs_sqlite_format::journal::{JOURNAL_HEADER_LEN, JOURNAL_MAGIC, JournalHeader};
 use litefs_sqlite_format::wal::{WAL_HEADER_LEN, WalHeader};
 
-use super::LiteVolume;
 use super::names::Role;
+use super::{LiteVolume, lockless};
 use crate::watcher::may_become_database;
 use litefs_base::DbName;
 use litefs_base::complaint::is_news;
@@ -61,131 +61,132 @@ fn refuse(path: &Path, why: &str, errno: Errno) -> Result<(), Errno> {
     Err(errno)
 }
 
-impl LiteVolume {
-    /// Returns whether a file could be a database, and has no SQLite header.
-    fn lacks_header(&self, main: &Path) -> bool {
-        if self.has_pages(main) {
-            return false;
-        }
-        let file = self.node.dirs.files.join(main);
-        let len = current_len(&file);
-        len > 0 && len.is_multiple_of(MIN_PAGE_LEN) && file.is_file() && !may_become_database(&file)
+/// Returns whether a file could be a database, and has no SQLite header.
+fn lacks_header(volume: &LiteVolume, main: &Path) -> bool {
+    if volume.has_pages(main) {
+        return false;
     }
+    let file = volume.node.dirs.files.join(main);
+    let len = current_len(&file);
+    len > 0 && len.is_multiple_of(MIN_PAGE_LEN) && file.is_file() && !may_become_database(&file)
+}
 
-    /// Returns whether a database at this path would stay on this node by mistake.
-    fn would_stay_local(&self, path: &Path) -> bool {
-        !self.is_primary_at(path)
-            && !self.node.is_primary()
-            && !self.has_pages(path)
-            && !self.store.is_accounted(path)
+/// Returns whether a database at this path would stay on this node by mistake.
+fn would_stay_local(volume: &LiteVolume, path: &Path) -> bool {
+    !volume.is_primary_at(path)
+        && !volume.node.is_primary()
+        && !volume.has_pages(path)
+        && !(volume.files.as_ref()).is_some_and(|it| it.accounts_for(path))
+}
+
+/// Returns whether [`refuse_write`](refuse_write) must see the writes of a
+/// handle. Programs copy through a handle that only writes, and cannot map that.
+pub(super) fn must_see_writes(volume: &LiteVolume, request: &OpenRequest<'_>) -> bool {
+    let is_copy = request.flags & (libc::O_ACCMODE | libc::O_APPEND) == libc::O_WRONLY;
+    match Role::of(request.path) {
+        Role::Wal(main) | Role::Journal(main) => request.writable && lacks_header(volume, &main),
+        Role::Main => is_copy && request.create && would_stay_local(volume, request.path),
+        Role::Shm(_) => false,
     }
+}
 
-    /// Returns whether [`refuse_unfit_write`](Self::refuse_unfit_write) must see the writes of a
-    /// handle. Programs copy through a handle that only writes, and cannot map that.
-    pub(super) fn may_write_unfit(&self, request: &OpenRequest<'_>) -> bool {
-        let is_copy = request.flags & (libc::O_ACCMODE | libc::O_APPEND) == libc::O_WRONLY;
-        match Role::of(request.path) {
-            Role::Wal(main) | Role::Journal(main) => request.writable && self.lacks_header(&main),
-            Role::Main => is_copy && request.create && self.would_stay_local(request.path),
-            Role::Shm(_) => false,
-        }
-    }
-
-    /// Refuses a write of SQLite beside a file without a header, and the copy of a database to a
-    /// replica.
-    pub(super) fn refuse_unfit_write(
-        &self,
-        path: &Path,
-        file: &File,
-        offset: u64,
-        data: &[u8],
-    ) -> Result<(), Errno> {
-        let begins_database = || {
-            data.first_chunk::<DB_HEADER_LEN>()
-                .is_some_and(|it| DbHeader::parse(it).is_some())
-        };
-        match Role::of(path) {
-            Role::Journal(main)
-                if offset == 0 && begins_journal(data) && self.lacks_header(&main) =>
-            {
-                refuse(&main, NO_HEADER_ADVICE, Errno::EIO)
-            }
-            Role::Wal(main) if self.lacks_header(&main) && writes_wal(file, offset, data) => {
-                refuse(&main, NO_HEADER_ADVICE, Errno::EIO)
-            }
-            Role::Main if offset == 0 && begins_database() && self.would_stay_local(path) => {
-                let why = "this node is not the primary; copy the database there, or use `litefs \
-                           import` on any node";
-                refuse(path, why, Errno::EROFS)
-            }
-            _ => Ok(()),
-        }
-    }
-
-    /// Refuses the commit of a file without a header that has no journal, as with `journal_mode`
-    /// MEMORY. With a journal or a WAL, a sync belongs to a rollback or a checkpoint.
-    pub(super) fn refuse_unfit_sync(&self, path: &Path, caller: Caller) -> Result<(), Errno> {
-        if Role::of(path) != Role::Main || self.has_pages(path) {
-            return Ok(());
-        }
-        // A hook of the file must not read it through the mount. The kernel has written it back.
-        let main = self.node.dirs.files.join(path);
-        let is_foreign = |file: File| {
-            let mut head = [0; DB_MAGIC.len()];
-            file.metadata()
-                .is_ok_and(|it| it.len().is_multiple_of(MIN_PAGE_LEN))
-                && file.read_exact_at(&mut head, 0).is_ok()
-                && head[..] != DB_MAGIC[..]
-        };
-        let has_bytes = |suffix| {
-            with_suffix(&main, suffix)
-                .metadata()
-                .is_ok_and(|it| it.len() > 0)
-        };
-        match open_regular(&main).is_ok_and(is_foreign)
-            && !["-journal", "-wal"].into_iter().any(has_bytes)
-            && self.has_sqlite_lock(path, caller) == Some(true)
+/// Refuses a write of SQLite beside a file without a header, and the copy of a database to a
+/// replica.
+pub(super) fn refuse_write(
+    volume: &LiteVolume,
+    path: &Path,
+    file: &File,
+    offset: u64,
+    data: &[u8],
+) -> Result<(), Errno> {
+    let begins_database = || {
+        data.first_chunk::<DB_HEADER_LEN>()
+            .is_some_and(|it| DbHeader::parse(it).is_some())
+    };
+    match Role::of(path) {
+        Role::Journal(main)
+            if offset == 0 && begins_journal(data) && lacks_header(volume, &main) =>
         {
-            true => refuse(path, NO_HEADER_ADVICE, Errno::EIO),
-            false => Ok(()),
+            refuse(&main, NO_HEADER_ADVICE, Errno::EIO)
         }
+        Role::Wal(main) if lacks_header(volume, &main) && writes_wal(file, offset, data) => {
+            refuse(&main, NO_HEADER_ADVICE, Errno::EIO)
+        }
+        Role::Main if offset == 0 && begins_database() && would_stay_local(volume, path) => {
+            let why = "this node is not the primary; copy the database there, or use `litefs \
+                       import` on any node";
+            refuse(path, why, Errno::EROFS)
+        }
+        _ => Ok(()),
     }
+}
 
-    /// Refuses to commit a transaction over several databases while programs read on replicas.
-    /// Those get each database's part separately, and SQLite promises that none is seen alone.
-    pub(super) fn refuse_visible_halves(&self, super_journal: &Path) -> Result<(), Errno> {
-        let has_replicas = || !self.node.is_primary() || self.node.history.seen_ms().is_some();
-        if !self.node.role.has_programs_on_replicas
-            || self.databases_of(super_journal).len() < 2
-            || !has_replicas()
-        {
-            return Ok(());
-        }
-        let why = "programs on replicas would see half of this transaction over several databases \
-                   (ATTACH); put its tables into one database, run the program with `if-primary`, \
-                   or use WAL mode, in which SQLite commits each database by itself";
-        if is_news("commit several databases", why) {
-            tracing::error!(file = %super_journal.display(), "refused a commit: {why}");
-        }
-        Err(Errno::EIO)
+/// Refuses the commit of a file without a header that has no journal, as with `journal_mode`
+/// MEMORY. With a journal or a WAL, a sync belongs to a rollback or a checkpoint.
+pub(super) fn refuse_sync(volume: &LiteVolume, path: &Path, caller: Caller) -> Result<(), Errno> {
+    if Role::of(path) != Role::Main || volume.has_pages(path) {
+        return Ok(());
     }
+    // A hook of the file must not read it through the mount. The kernel has written it back.
+    let main = volume.node.dirs.files.join(path);
+    let is_foreign = |file: File| {
+        let mut head = [0; DB_MAGIC.len()];
+        file.metadata()
+            .is_ok_and(|it| it.len().is_multiple_of(MIN_PAGE_LEN))
+            && file.read_exact_at(&mut head, 0).is_ok()
+            && head[..] != DB_MAGIC[..]
+    };
+    let has_bytes = |suffix| {
+        with_suffix(&main, suffix)
+            .metadata()
+            .is_ok_and(|it| it.len() > 0)
+    };
+    match open_regular(&main).is_ok_and(is_foreign)
+        && !["-journal", "-wal"].into_iter().any(has_bytes)
+        && lockless::has_sqlite_lock(volume, path, caller) == Some(true)
+    {
+        true => refuse(path, NO_HEADER_ADVICE, Errno::EIO),
+        false => Ok(()),
+    }
+}
 
-    /// Refuses to open the journal or the WAL of a database whose path is no [`DbName`].
-    pub(super) fn refuse_unfit_name(&self, request: &OpenRequest<'_>) -> Result<(), Errno> {
-        let name = request.path.as_os_str().as_bytes();
-        let main = (name.strip_suffix(b"-journal")).or_else(|| name.strip_suffix(b"-wal"));
-        let Some(main) = main.map(|it| Path::new(OsStr::from_bytes(it))) else {
-            return Ok(());
-        };
-        if !request.writable
-            || main.to_str().is_some_and(|it| it.parse::<DbName>().is_ok())
-            || !may_become_database(&self.node.dirs.files.join(main))
-        {
-            return Ok(());
-        }
-        let why = "the database's path is not UTF-8, or is too long; give it another name";
-        refuse(main, why, Errno::EINVAL)
+/// Refuses to commit a transaction over several databases while programs read on replicas.
+/// Those get each database's part separately, and SQLite promises that none is seen alone.
+pub(super) fn refuse_visible_halves(
+    volume: &LiteVolume,
+    super_journal: &Path,
+) -> Result<(), Errno> {
+    let has_replicas = || !volume.node.is_primary() || volume.node.history.seen_ms().is_some();
+    if !volume.node.mount.has_programs_on_replicas
+        || volume.databases_of(super_journal).len() < 2
+        || !has_replicas()
+    {
+        return Ok(());
     }
+    let why = "programs on replicas would see half of this transaction over several databases \
+               (ATTACH); put its tables into one database, run the program with `if-primary`, \
+               or use WAL mode, in which SQLite commits each database by itself";
+    if is_news("commit several databases", why) {
+        tracing::error!(file = %super_journal.display(), "refused a commit: {why}");
+    }
+    Err(Errno::EIO)
+}
+
+/// Refuses to open the journal or the WAL of a database whose path is no [`DbName`].
+pub(super) fn refuse_name(volume: &LiteVolume, request: &OpenRequest<'_>) -> Result<(), Errno> {
+    let name = request.path.as_os_str().as_bytes();
+    let main = (name.strip_suffix(b"-journal")).or_else(|| name.strip_suffix(b"-wal"));
+    let Some(main) = main.map(|it| Path::new(OsStr::from_bytes(it))) else {
+        return Ok(());
+    };
+    if !request.writable
+        || main.to_str().is_some_and(|it| it.parse::<DbName>().is_ok())
+        || !may_become_database(&volume.node.dirs.files.join(main))
+    {
+        return Ok(());
+    }
+    let why = "the database's path is not UTF-8, or is too long; give it another name";
+    refuse(main, why, Errno::EINVAL)
 }
 
 #[cfg(test)]

@@ -86,12 +86,6 @@ impl Store {
         let _ = self.accounted.set(Accounted(is_accounted));
     }
 
-    /// Returns whether a path is replicated as an ordinary file, or left out on purpose.
-    #[must_use]
-    pub fn is_accounted(&self, path: &Path) -> bool {
-        self.accounted.get().is_some_and(|it| it.0(path))
-    }
-
     /// Starts the thread `survey`, which ends after the store is dropped.
     pub fn start_survey(self: &Arc<Self>) {
         let store = Arc::downgrade(self);
@@ -256,7 +250,7 @@ impl Walk<'_> {
                     None if self.is_engine_log(&path, &entry) => {
                         self.found.insert(path, Cause::EngineLog);
                     }
-                    None if self.store.is_accounted(&path) => {}
+                    None if self.is_accounted(&path) => {}
                     None if file_count >= MANY_FILES || is_database(&entry.path()) => {}
                     None if is_upload(self.store, &path, &entry) => file_count += MANY_FILES,
                     None => file_count += 1,
@@ -264,6 +258,10 @@ impl Walk<'_> {
             }
         }
         file_count
+    }
+
+    fn is_accounted(&self, path: &Path) -> bool {
+        self.store.accounted.get().is_some_and(|it| it.0(path))
     }
 
     /// Returns whether a file may have commits that its database lacks.
@@ -274,7 +272,7 @@ impl Walk<'_> {
         let Some(main) = path.to_str().and_then(|name| name.strip_suffix("-log")) else {
             return false;
         };
-        (main.ends_with(".db") || self.store.get(main).is_some() && !self.store.is_accounted(path))
+        (main.ends_with(".db") || self.store.get(main).is_some() && !self.is_accounted(path))
             && entry.metadata().is_ok_and(|file| file.len() > 0)
     }
 

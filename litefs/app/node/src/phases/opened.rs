@@ -239,10 +239,6 @@ fn make_context(
             kind,
             is_candidate: role == Role::Candidate,
             forwards_writes: config.write_forwarding.is_on(),
-            has_programs_on_replicas: match config.exec.last() {
-                Some(program) => !program.if_primary,
-                None => config.proxy.is_some() || config.write_forwarding.is_on(),
-            },
             was_primary: AtomicBool::new(data_dir.was_primary()),
             was_replica: AtomicBool::new(was_replica),
             epoch: AtomicU64::new(data_dir.epoch()),
@@ -250,6 +246,10 @@ fn make_context(
         },
         mount: MountState {
             passthrough: AtomicBool::new(config.fuse.passthrough == Passthrough::Auto),
+            has_programs_on_replicas: match config.exec.last() {
+                Some(program) => !program.if_primary,
+                None => config.proxy.is_some() || config.write_forwarding.is_on(),
+            },
             replica_wal: config.fuse.replica_wal,
             cache_note: Some(claimed.cache_note.clone()),
             keeps_wals_uncached: role == Role::Primary && config.durability.is_none(),

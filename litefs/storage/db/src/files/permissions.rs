@@ -85,29 +85,7 @@ impl DbFiles {
             let stored = stored(&self.paths.meta).ok();
             return Vec::from_iter(stored.map(|it| it.unwrap_or(Permissions::with_mode(0o644))));
         }
-        self.read_permissions().unwrap_or_default()
-    }
-
-    fn read_permissions(&self) -> Option<Vec<Permissions>> {
-        let file = self.paths.main.symlink_metadata().ok();
-        let file = file.filter(Metadata::is_file)?;
-        let (mut path, mut all) = (self.node.dirs.files.clone(), Vec::<Permissions>::new());
-        for (depth, name) in (0..).zip(&self.paths.relative) {
-            let dir = path.metadata().ok()?;
-            let above = all.last().map(|it| it.directory_owner);
-            all.push(Permissions {
-                mode: file.mode() & 0o777,
-                owner: ids(&file),
-                directory_owner: ids(&dir),
-                directory: Some(Directory {
-                    depth,
-                    mode: dir.mode() & 0o7777,
-                    has_parents_owner: above == Some(ids(&dir)),
-                }),
-            });
-            path.push(name);
-        }
-        Some(all)
+        read_permissions(self).unwrap_or_default()
     }
 
     /// Adopts one entry of the primary's [list](Self::permissions_to_send). `has_file` is whether
@@ -129,7 +107,7 @@ impl DbFiles {
             if dir == self.paths.relative {
                 return Ok(()); // no primary sends this depth
             }
-            if let Err(error) = self.follow_directory(&dir, directory, permissions.directory_owner)
+            if let Err(error) = follow_directory(self, &dir, directory, permissions.directory_owner)
             {
                 report(&dir, &error);
             }
@@ -139,49 +117,16 @@ impl DbFiles {
         }
         let io = || DbError::io("store permissions in", &self.paths.meta);
         let before = stored(&self.paths.meta).map_err(io())?;
-        if has_file && self.stays_as_it_is(permissions, before) {
+        if has_file && stays_as_it_is(self, permissions, before) {
             return Ok(());
         }
-        self.store_permissions(permissions, before, has_file)
-            .map_err(io())?;
+        store_permissions(self, permissions, before, has_file).map_err(io())?;
         if has_file
             && self.refuse_special_files().is_ok()
-            && let Err(error) = self.apply_permissions(permissions)
+            && let Err(error) = apply_permissions(self, permissions)
         {
             report(&self.paths.relative, &error);
         }
-        Ok(())
-    }
-
-    /// Creates a directory if need be, and gives it the primary's mode and owner. The mount itself
-    /// is each node's own, and a replicated directory follows the table of the files.
-    fn follow_directory(
-        &self,
-        relative: &Path,
-        theirs: Directory,
-        owner: (u32, u32),
-    ) -> Result<(), DbError> {
-        let dir = self.node.dirs.files.join(relative);
-        if theirs.depth == 0 || self.node.is_among_files(relative) && dir.is_dir() {
-            return Ok(());
-        }
-        self.refuse_special_files()?;
-        self.make_dirs(&dir)?;
-        let follow = || {
-            // One user may have different ids on different machines (`Permissions::owner_in`).
-            let above = ids(&directory_of(&dir)?);
-            let is_mapped = theirs.has_parents_owner && above.0 != 0;
-            let flags = libc::O_DIRECTORY | libc::O_NOFOLLOW;
-            let opened = File::options().read(true).custom_flags(flags).open(&dir)?;
-            // A daemon that is not root must still be able to write there.
-            give(
-                &opened,
-                if is_mapped { above } else { owner },
-                theirs.mode | 0o700,
-            )
-        };
-        follow().map_err(DbError::io("change the owner of", &dir))?;
-        self.node.invalidate(|inv| inv.attributes(relative));
         Ok(())
     }
 
@@ -202,55 +147,112 @@ impl DbFiles {
         }
         Ok(())
     }
+}
 
-    /// Returns whether the file keeps its permissions. It does if a program or an operator has made
-    /// it private on this node alone, or if the primary has named no owner.
-    fn stays_as_it_is(&self, now: Permissions, before: Option<Permissions>) -> bool {
-        let is_private = |file: Metadata| file.mode() & libc::S_IROTH == 0;
-        !now.is_private()
-            && !before.is_some_and(Permissions::is_private)
-            && (now.directory.is_none() || self.paths.main.metadata().is_ok_and(is_private))
+fn read_permissions(files: &DbFiles) -> Option<Vec<Permissions>> {
+    let file = files.paths.main.symlink_metadata().ok();
+    let file = file.filter(Metadata::is_file)?;
+    let (mut path, mut all) = (files.node.dirs.files.clone(), Vec::<Permissions>::new());
+    for (depth, name) in (0..).zip(&files.paths.relative) {
+        let dir = path.metadata().ok()?;
+        let above = all.last().map(|it| it.directory_owner);
+        all.push(Permissions {
+            mode: file.mode() & 0o777,
+            owner: ids(&file),
+            directory_owner: ids(&dir),
+            directory: Some(Directory {
+                depth,
+                mode: dir.mode() & 0o7777,
+                has_parents_owner: above == Some(ids(&dir)),
+            }),
+        });
+        path.push(name);
     }
+    Some(all)
+}
 
-    fn store_permissions(
-        &self,
-        now: Permissions,
-        before: Option<Permissions>,
-        has_file: bool,
-    ) -> io::Result<()> {
-        let is_inherited = |dir: Metadata| wanted(now, &dir) == inherited(&dir);
-        let is_needed = match before {
-            // Without a file they are written again, for `announced_ms`.
-            Some(before) => before != now || !has_file,
-            None if now.is_private() => true,
-            None => !has_file && !directory_of(&self.paths.main).is_ok_and(is_inherited),
+/// Creates a directory if need be, and gives it the primary's mode and owner. The mount itself
+/// is each node's own, and a replicated directory follows the table of the files.
+fn follow_directory(
+    files: &DbFiles,
+    relative: &Path,
+    theirs: Directory,
+    owner: (u32, u32),
+) -> Result<(), DbError> {
+    let dir = files.node.dirs.files.join(relative);
+    if theirs.depth == 0 || files.node.is_among_files(relative) && dir.is_dir() {
+        return Ok(());
+    }
+    files.refuse_special_files()?;
+    files.make_dirs(&dir)?;
+    let follow = || {
+        // One user may have different ids on different machines (`Permissions::owner_in`).
+        let above = ids(&directory_of(&dir)?);
+        let is_mapped = theirs.has_parents_owner && above.0 != 0;
+        let flags = libc::O_DIRECTORY | libc::O_NOFOLLOW;
+        let opened = File::options().read(true).custom_flags(flags).open(&dir)?;
+        // A daemon that is not root must still be able to write there.
+        give(
+            &opened,
+            if is_mapped { above } else { owner },
+            theirs.mode | 0o700,
+        )
+    };
+    follow().map_err(DbError::io("change the owner of", &dir))?;
+    files.node.invalidate(|inv| inv.attributes(relative));
+    Ok(())
+}
+
+/// Returns whether the file keeps its permissions. It does if a program or an operator has made
+/// it private on this node alone, or if the primary has named no owner.
+fn stays_as_it_is(files: &DbFiles, now: Permissions, before: Option<Permissions>) -> bool {
+    let is_private = |file: Metadata| file.mode() & libc::S_IROTH == 0;
+    !now.is_private()
+        && !before.is_some_and(Permissions::is_private)
+        && (now.directory.is_none() || files.paths.main.metadata().is_ok_and(is_private))
+}
+
+fn store_permissions(
+    files: &DbFiles,
+    now: Permissions,
+    before: Option<Permissions>,
+    has_file: bool,
+) -> io::Result<()> {
+    let is_inherited = |dir: Metadata| wanted(now, &dir) == inherited(&dir);
+    let is_needed = match before {
+        // Without a file they are written again, for `announced_ms`.
+        Some(before) => before != now || !has_file,
+        None if now.is_private() => true,
+        None => !has_file && !directory_of(&files.paths.main).is_ok_and(is_inherited),
+    };
+    if !is_needed {
+        return Ok(());
+    }
+    let (disk, path) = (&files.node.disk, files.begin_marker(Marker::Permissions));
+    let tmp = path.with_extension("tmp");
+    disk.write_synced(steps::PERMISSIONS, &tmp, &serde_json::to_vec(&now)?)?;
+    disk.rename(steps::PERMISSIONS, &tmp, &path)
+}
+
+fn apply_permissions(files: &DbFiles, permissions: Permissions) -> io::Result<()> {
+    let (main, dir) = (
+        files.paths.main.metadata()?,
+        directory_of(&files.paths.main)?,
+    );
+    if (ids(&main), main.mode() & 0o777) == wanted(permissions, &dir) {
+        return Ok(());
+    }
+    for suffix in ["-wal", "-shm", "-journal", ""] {
+        let file = match open_regular(&with_suffix(&files.paths.main, suffix)) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
+            file => file?,
         };
-        if !is_needed {
-            return Ok(());
+        // A companion with a second name may be another user's file.
+        if suffix.is_empty() || file.metadata()?.nlink() == 1 {
+            apply(&file, permissions, &files.paths.main)?;
         }
-        let (disk, path) = (&self.node.disk, self.begin_marker(Marker::Permissions));
-        let tmp = path.with_extension("tmp");
-        disk.write_synced(steps::PERMISSIONS, &tmp, &serde_json::to_vec(&now)?)?;
-        disk.rename(steps::PERMISSIONS, &tmp, &path)
+        let relative = with_suffix(&files.paths.relative, suffix);
+        files.node.invalidate(|inv| inv.attributes(&relative));
     }
-
-    fn apply_permissions(&self, permissions: Permissions) -> io::Result<()> {
-        let (main, dir) = (self.paths.main.metadata()?, directory_of(&self.paths.main)?);
-        if (ids(&main), main.mode() & 0o777) == wanted(permissions, &dir) {
-            return Ok(());
-        }
-        for suffix in ["-wal", "-shm", "-journal", ""] {
-            let file = match open_regular(&with_suffix(&self.paths.main, suffix)) {
-                Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
-                file => file?,
-            };
-            // A companion with a second name may be another user's file.
-            if suffix.is_empty() || file.metadata()?.nlink() == 1 {
-                apply(&file, permissions, &self.paths.main)?;
-            }
-            let relative = with_suffix(&self.paths.relative, suffix);
-            self.node.invalidate(|inv| inv.attributes(&relative));
-        }
-        Ok(())
-    }
+    Ok(())
 }

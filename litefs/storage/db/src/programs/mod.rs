@@ -40,6 +40,8 @@ pub struct Programs {
     /// A program may change the database file without updating SQLite's change counter (see
     /// `primary::uncounted`).
     pub(super) has_uncounted_writer: AtomicBool,
+    /// A connection may be open that was so while litefs wrote the file on a replica.
+    are_outrun: AtomicBool,
     /// How many requests of programs are about to replace or empty the files (INV-FILE-3).
     pub(super) replacing_count: AtomicU32,
     /// [`Marker::Traced`] exists. SQLite's write lock guards it.
@@ -67,6 +69,7 @@ impl Programs {
             wal_users: AtomicU32::new(0),
             is_index_unreadable: AtomicBool::new(false),
             has_uncounted_writer: AtomicBool::new(false),
+            are_outrun: AtomicBool::new(false),
             replacing_count: AtomicU32::new(0),
             is_traced: files.is_marked(Marker::Traced).into(),
             is_journal_served: AtomicBool::new(false),
@@ -75,6 +78,18 @@ impl Programs {
             removed: Mutex::default(),
             wal_writes: Mutex::default(),
         }
+    }
+
+    /// Returns whether a connection may be open that was so while litefs wrote the file. Without
+    /// locks, its transaction may have lasted since then, with outdated pages in its cache.
+    #[must_use]
+    pub fn are_outrun(&self) -> bool {
+        self.are_outrun.load(Ordering::Acquire)
+    }
+
+    /// Notes that litefs has written the file, or that all connections have been closed since.
+    pub fn set_outrun(&self, are_outrun: bool) {
+        self.are_outrun.store(are_outrun, Ordering::Release);
     }
 
     /// Counts a program that opens the WAL for writing, as each connection of SQLite does.

@@ -43,20 +43,6 @@ impl Replica<'_> {
             })
     }
 
-    /// Returns whether a connection may be open that was so while litefs wrote the file. Without
-    /// locks, its transaction may have lasted since then, with outdated pages in its cache.
-    #[must_use]
-    pub fn has_outrun_readers(&self) -> bool {
-        self.reader_state.has_outrun_readers.load(Ordering::Acquire)
-    }
-
-    /// Forgets those connections if all are closed. Call it before a program opens the database.
-    pub fn forget_closed_readers(&self) {
-        if self.has_outrun_readers() && self.reader_count() == 0 {
-            (self.reader_state.has_outrun_readers).store(false, Ordering::Release);
-        }
-    }
-
     /// Compares all pages if a program has written this replica's database file. If pages differ,
     /// the node keeps a copy of the file and asks its primary for them.
     ///

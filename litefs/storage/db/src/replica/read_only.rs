@@ -86,8 +86,6 @@ pub(crate) struct ReaderState {
     pub(crate) is_hiding_noted: AtomicBool,
     /// A program without POSIX locks has written the database while it was read-only.
     pub(crate) has_lockless_writer: AtomicBool,
-    /// litefs has written pages into the file under its readers, and some may still have it open.
-    pub(crate) has_outrun_readers: AtomicBool,
     /// The commit that was hidden when the database was opened.
     pub(crate) hidden_at_start: OnceLock<(Instant, Pos)>,
     /// The position of files that a start could not restore. No reader may see them.

@@ -6,7 +6,6 @@
 //! A connection that has seen a WAL uses it until it closes, so there is no other way back.
 
 use std::fs::File;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use litefs_ltx::Pgno;
@@ -119,7 +118,7 @@ impl Replica<'_> {
             Some(header) if header.is_wal() => Cause::WalMode,
             Some(header) if file.is_noticed(&header) => match file.write(pages, locks_out)? {
                 Written::All => {
-                    (self.reader_state.has_outrun_readers).store(true, Ordering::Release);
+                    self.programs.set_outrun(true);
                     return Ok(true);
                 }
                 Written::Nothing if !file.is_sealed() => Cause::ForeignWrite,
