@@ -201,8 +201,11 @@ fn a_replica_refuses_the_copy_of_a_database_and_takes_other_files() {
         let replica = Node::replica(dir.path(), "replica", &primary, keys);
         let source = dir.path().join("source.db");
         create(&source).unwrap();
-        let error = fs::copy(&source, replica.path("a.db")).unwrap_err();
-        assert_eq!(error.kind(), std::io::ErrorKind::ReadOnlyFilesystem);
+        // The second attempt finds the empty file of the first.
+        for _ in 0..2 {
+            let error = fs::copy(&source, replica.path("a.db")).unwrap_err();
+            assert_eq!(error.kind(), std::io::ErrorKind::ReadOnlyFilesystem);
+        }
         assert!(replica.log().contains("litefs import"));
         fs::write(replica.path("notes"), "text").unwrap();
         assert_eq!(fs::read(replica.path("notes")).unwrap(), b"text");

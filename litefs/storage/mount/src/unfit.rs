@@ -85,7 +85,7 @@ pub(super) fn must_see_writes(volume: &LiteVolume, request: &OpenRequest<'_>) ->
     let is_copy = request.flags & (libc::O_ACCMODE | libc::O_APPEND) == libc::O_WRONLY;
     match Role::of(request.path) {
         Role::Wal(main) | Role::Journal(main) => request.writable && lacks_header(volume, &main),
-        Role::Main => is_copy && request.create && would_stay_local(volume, request.path),
+        Role::Main => is_copy && would_stay_local(volume, request.path),
         Role::Shm(_) => false,
     }
 }
