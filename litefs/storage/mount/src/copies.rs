@@ -9,7 +9,7 @@ use std::time::Duration;
 use litefs_fuse::{Errno, OpenRequest};
 
 use super::open::is_sqlite;
-use super::{LiteVolume, refuse};
+use super::refuse;
 use litefs_base::wait::Wait;
 use litefs_db::Db;
 
@@ -33,11 +33,7 @@ fn is_copy(request: &OpenRequest<'_>) -> bool {
 }
 
 /// Prepares a program's open of a database's file. On a replica it may wait for seconds.
-pub(super) fn complete_file(
-    volume: &LiteVolume,
-    db: &Db,
-    request: &OpenRequest<'_>,
-) -> Result<(), Errno> {
+pub(super) fn complete_file(db: &Db, request: &OpenRequest<'_>) -> Result<(), Errno> {
     if request.writable || request.create || !db.files().has_wal_bytes() {
         return Ok(());
     }

@@ -33,7 +33,7 @@ impl LiteVolume {
             (db.damage().wait_until_mended()).map_err(|e| refuse(&db, "open", &e))?;
         }
         if let Some(db) = self.store.at(request.path).filter(|_| !own) {
-            copies::complete_file(self, &db, request)?;
+            copies::complete_file(&db, request)?;
         }
         if self.is_primary_at(request.path) {
             let mark = match Role::of(request.path) {

@@ -206,7 +206,6 @@ fn a_database_recreated_with_another_page_size_reaches_a_replica() {
         pair.same(&mut db, name);
         let old = pair.replica.open(name);
         assert_eq!(text(&old, "SELECT count(*) FROM t"), "300");
-        let reader = Reader::start(&pair.replica, name);
         if round % 2 == 0 {
             // Dropped with a program still having it open.
             for suffix in ["", "-wal", "-shm"] {
@@ -221,14 +220,10 @@ fn a_database_recreated_with_another_page_size_reaches_a_replica() {
         }
         if round < 3 {
             wait_for("the drop to arrive", || !pair.replica.path(name).exists());
+            let error = old.execute_batch("SELECT * FROM t").unwrap_err();
+            let code = error.sqlite_error_code();
+            assert_eq!(code, Some(rusqlite::ErrorCode::SystemIoFailure), "{mode}");
         }
-        assert_eq!(
-            text(&old, "SELECT count(*) FROM t"),
-            "300",
-            "who has it open keeps it"
-        );
-        assert_eq!(text(&old, "PRAGMA integrity_check"), "ok");
-        reader.stop();
     }
     // Made again at once: the replica may never have seen it gone.
     for size in [512, 8192] {

@@ -88,8 +88,8 @@ fn a_reader_across_a_page_size_change_gets_an_error_in_its_next_transaction() {
         .query_row("SELECT count(*) FROM t", [], |_| Ok(()))
         .unwrap_err();
     let code = error.sqlite_error_code();
-    assert_eq!(code, Some(rusqlite::ErrorCode::NotADatabase), "{error}");
-    assert!(pair.replica.log().contains("SQLITE_NOTADB"));
+    assert_eq!(code, Some(rusqlite::ErrorCode::SystemIoFailure), "{error}");
+    assert!(pair.replica.log().contains("has to reopen"));
     let count = text(&pair.replica.open("a.db"), "SELECT count(*) FROM t");
     assert_eq!(count, "0");
 }

@@ -482,10 +482,10 @@ impl IncomingSnapshot {
                 return true;
             }
             Ok(false) => {
-                tracing::warn!(db = %db.name, "the page size changed during a reader's transaction: the reader gets SQLITE_NOTADB in its next transaction, and has to reopen the database");
+                tracing::warn!(db = %db.name, "the page size changed during a reader's transaction: the reader gets an error in its next transaction, and has to reopen the database");
             }
             Err(error) => {
-                tracing::error!(db = %db.name, %error, "readers that have the database open get SQLITE_NOTADB, and have to open it again");
+                tracing::error!(db = %db.name, %error, "readers that have the database open get an error, and have to open it again");
             }
         }
         wal.end_readers(&db.paths);
@@ -525,7 +525,7 @@ impl IncomingSnapshot {
             return Ok(());
         };
         db.status.published.lock().arriving = None;
-        tracing::error!(db = %db.name, %error, "readers that have the database open get SQLITE_NOTADB, and have to open it again");
+        tracing::error!(db = %db.name, %error, "readers that have the database open get an error, and have to open it again");
         wal.end_readers(&db.paths);
         inner.trouble = Some(error.to_string());
         db.replica().abandon_readers(inner).and(Err(error))

@@ -145,7 +145,7 @@ impl ReplicaWal {
     }
 
     /// Stops serving files that were replaced. A reader finishes its transaction, and gets
-    /// `SQLITE_NOTADB` at the next. Otherwise it would see the old state for ever.
+    /// an error at the next. Otherwise it would see the old state for ever.
     pub(crate) fn end_readers(&mut self, paths: &DbPaths) {
         let header = self.empty_index(self.header.n_page);
         let nothing = vec![0; self.wal_header.page_size.len()];
