@@ -125,7 +125,7 @@ impl std::fmt::Debug for dyn Workload {
 }
 
 /// All workloads.
-pub(crate) const ALL: [&dyn Workload; 25] = [
+pub(crate) const ALL: [&dyn Workload; 26] = [
     &set::Set,
     &bank::Bank,
     &register::Register,
