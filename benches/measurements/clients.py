@@ -95,7 +95,8 @@ class Client:
     def __init__(self, group: Clients, load_target: LoadTarget) -> None:
         self.group, self.sent, self.head, self.unread = group, 0.0, b"", 0
         self.socket = load_target.connect(group.node)
-        self.request = f"{group.request} HTTP/1.1\r\nHost: a\r\nContent-Length: 0\r\n\r\n".encode()
+        headers = "Host: a\r\nSec-Fetch-Site: same-origin\r\nContent-Length: 0"
+        self.request = f"{group.request} HTTP/1.1\r\n{headers}\r\n\r\n".encode()
 
     def send(self) -> None:
         self.sent, self.head, self.unread = time.monotonic(), b"", 0

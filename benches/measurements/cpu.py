@@ -114,7 +114,7 @@ def connect(port: int) -> http.client.HTTPConnection:
 def ask_at_pace(link: http.client.HTTPConnection, method: str, count: int, seconds: float) -> None:
     began = time.monotonic()
     for no in range(1, count + 1):
-        link.request(method, "/1")
+        link.request(method, "/1", headers={"Sec-Fetch-Site": "same-origin"})
         if (response := link.getresponse()).read() != b"ok" or response.status != 200:
             raise Failure(f"a {method} got {response.status}")
         time.sleep(max(0, began + seconds * no / count - time.monotonic()))
@@ -188,7 +188,8 @@ def sixteenth(options: Options) -> None:
 
 
 def read_rate(port: int, seconds: float) -> float:
-    text = output("wrk", "-t1", "-c32", f"-d{round(seconds)}s", f"http://127.0.0.1:{port}/")
+    load = ["-t1", "-c32", f"-d{round(seconds)}s", "-H", "Sec-Fetch-Site: same-origin"]
+    text = output("wrk", *load, f"http://127.0.0.1:{port}/")
     found = re.search(r"Requests/sec:\s*([\d.]+)", text)
     if not found or "Non-2xx" in text:
         raise Failure(f"reads have failed:\n{text}")

@@ -36,7 +36,7 @@ TITLES = {"far": "a majority 95 ms away", "loopback": "on one machine"}
 
 @contextmanager
 def across_regions(options: Options, level: str) -> Iterator[LoadTarget]:
-    # With write forwarding, a page that is not known yet would run on the primary.
+    # A page that is not known yet would run on the primary.
     proxy = {"local": ["/", "/large"]}
     program = Program(command("{db}", "{port}"), SCHEMA, proxy, level, SERVED_LOCKS)
     with running(options, FAR, program) as site:

@@ -135,7 +135,7 @@ class Site:
     def ask(
         self, user: str, path: str, body: bytes | None = None, port: int = PROXY, **headers: str
     ) -> Response:
-        """Sends a request from next to a node: a POST if it has a body."""
+        """Sends a browser's request from next to a node: a POST if it has a body."""
         sent = time.monotonic()
         with closing(http.client.HTTPConnection("127.0.0.1", port, timeout=40)) as client:
             try:
@@ -143,6 +143,7 @@ class Site:
                     client.connect()
                 sent = time.monotonic()
                 named = {name.replace("_", "-"): value for name, value in headers.items()}
+                named.setdefault("Sec-Fetch-Site", "same-origin")
                 client.request("GET" if body is None else "POST", path, body, named)
                 response = client.getresponse()
                 status, text = response.status, response.read().decode()

@@ -39,9 +39,8 @@ lease:
 # proxy:
 #   addr: ":8080"
 #   target: "localhost:3000"
-#   db: "app.db" # or ["app.db", "tenants/*"]
 
-# write-forwarding: sqlite # programs may write on any node
+# write-forwarding: sqlite-preload # faster than the default with a proxy, sqlite
 
 # files:
 #   paths: ["uploads/**"] # ordinary files in the mount that are replicated

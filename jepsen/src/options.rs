@@ -105,8 +105,10 @@ impl Options {
     pub(crate) fn top(&self) -> &'static str {
         if self.forwards_writes {
             "write-forwarding: sqlite\n"
-        } else {
+        } else if self.has_defaults {
             ""
+        } else {
+            "write-forwarding: \"off\"\n"
         }
     }
 }

@@ -10,6 +10,5 @@ durability: quorum
 proxy:
   addr: ":8080"
   target: "localhost:3000"
-  db: "chat.db"
-  always-forward: ["/live/*"] # WebSockets whose handlers write
+  local: ["/watch/*"] # WebSockets that only pass on the changes of the database
 exec: "python3 chat.py /litefs/chat.db 3000"

@@ -10,5 +10,4 @@ durability: gated
 proxy:
   addr: ":8080"
   target: "localhost:8000"
-  db: "guestbook.db"
 exec: "gunicorn --bind localhost:8000 --threads 8 guestbook.wsgi"

@@ -10,5 +10,4 @@ durability: gated
 proxy:
   addr: ":8080"
   target: "localhost:3000"
-  db: "shop.db"
 exec: "node shop.mjs /litefs/shop.db 3000"

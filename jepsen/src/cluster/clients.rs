@@ -75,6 +75,7 @@ impl Cluster {
         let mut command = node.command(&std::env::current_exe()?);
         if settings.workload.is_http() {
             command.args(["program", "--dir"]).arg(node.mount());
+            command.args(["--node", &index.to_string()]);
             command.arg("--template").arg(settings.template());
         } else {
             command

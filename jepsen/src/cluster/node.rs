@@ -282,8 +282,14 @@ impl Node {
             Peers::Hosts(hosts) => (hosts.iter().copied().map(url).collect(), ""),
             Peers::Staging => (vec![url(self.host)], ", promote: true"),
         };
-        // A retry would hide the errors of replicas.
-        let no_retry = ", retry-on-primary: []";
+        // Reads, streams and errors are to come from replicas too. Version 0.6.0 needs `db`.
+        let local = match settings.options.has_defaults {
+            true => String::new(),
+            false => format!(
+                ", db: \"{}\", local: [/, /error, /stream, /socket, /large]",
+                settings.proxy_db()
+            ),
+        };
         let served_by = match settings.durability {
             Durability::Gated if !settings.options.has_defaults => ", served-by: true",
             _ => "",
@@ -299,10 +305,9 @@ impl Node {
         };
         let proxy = match settings.workload.is_http() {
             true => format!(
-                "proxy: {{addr: \":{}\", target: \"localhost:{}\", db: \"{}\"{no_retry}{served_by}}}\n",
+                "proxy: {{addr: \":{}\", target: \"localhost:{}\"{local}{served_by}}}\n",
                 http::PROXY_PORT,
                 http::PROGRAM_PORT,
-                settings.proxy_db()
             ),
             false => String::new(),
         };

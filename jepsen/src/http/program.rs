@@ -22,7 +22,7 @@ use std::time::{Duration, Instant};
 use rusqlite::Connection;
 
 use super::PROGRAM_PORT;
-use super::wire::{Message, frame};
+use super::wire::{Message, SERVED_BY, frame};
 use crate::dice::Dice;
 use crate::history::Step;
 use crate::workload::{self, Database, Workloads, turns};
@@ -39,6 +39,9 @@ const FAILED: &str = "500 Internal Server Error";
 pub(crate) struct Args {
     #[arg(long)]
     pub(crate) dir: PathBuf,
+    /// The number of its node.
+    #[arg(long)]
+    pub(crate) node: usize,
     /// The database of which each tenant gets a copy.
     #[arg(long)]
     pub(crate) template: PathBuf,
@@ -104,7 +107,8 @@ impl Program {
             let mut to = stream;
             write!(
                 to,
-                "HTTP/1.1 {status}\r\n{cookie}Content-Length: {}\r\n\r\n{body}",
+                "HTTP/1.1 {status}\r\n{cookie}{SERVED_BY}: n{}\r\nContent-Length: {}\r\n\r\n{body}",
+                self.args.node,
                 body.len()
             )?;
         }

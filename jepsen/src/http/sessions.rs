@@ -1,7 +1,10 @@
 //! Clients of the proxy: each has a level and a token, and goes to another node every few requests.
 //!
-//! Half of them carry the token as a cookie, half in the header. While they work, the stream of ranges to one node after the other
-//! is late, so that nodes differ; the network between clients and nodes is never broken.
+//! Half of them carry the token as a cookie, half in the header. Further clients name no level and
+//! carry nothing, as curl does. They count as `session`, and so must read their own writes.
+//!
+//! While they work, the stream of ranges to one node after the other is late, so that nodes differ.
+//! The network between clients and nodes is never broken.
 
 use std::collections::{BTreeMap, HashMap};
 use std::io::{self, BufReader, Write as _};
@@ -13,7 +16,7 @@ use std::time::Duration;
 use litefs_wan::Namespace;
 
 use super::PROXY_PORT;
-use super::wire::Message;
+use super::wire::{Message, SERVED_BY};
 use crate::cluster::{Events, Front};
 use crate::dice::Dice;
 use crate::history::{Event, Level, Op, Outcome, Seen, Step, now};
@@ -27,6 +30,9 @@ const LEVELS: [Level; 4] = [
 ];
 /// Clients of each level.
 const EACH: u64 = 4;
+/// The clients with a level come first. Those that carry nothing follow, and then the newcomers.
+const LEVELED_COUNT: u64 = EACH * LEVELS.len() as u64;
+const CLIENT_COUNT: u64 = LEVELED_COUNT + EACH;
 /// Longer than the proxy waits for anything.
 const PATIENCE: Duration = Duration::from_secs(6);
 /// One of so many requests writes.
@@ -68,7 +74,15 @@ struct Client {
     node: usize,
     token: Option<String>,
     cookies: BTreeMap<String, String>,
-    is_cookie: bool,
+    carries: Carries,
+}
+
+/// Where a client keeps its token.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Carries {
+    Cookie,
+    Header,
+    Nothing,
 }
 
 /// How a request went wrong.
@@ -98,7 +112,7 @@ impl Sessions {
     pub(crate) fn start(setup: &Setup, net: &Namespace, delays: Arc<Delays>) -> Sessions {
         let stop = Arc::new(AtomicBool::new(false));
         let mut threads = Vec::new();
-        for number in 0..EACH * LEVELS.len() as u64 {
+        for number in 0..CLIENT_COUNT {
             let mut client = Client::new(setup, &stop, number);
             threads.push(net.spawn(move || client.run()));
         }
@@ -137,7 +151,7 @@ fn send_newcomers(setup: &Setup, stop: &Arc<AtomicBool>) {
             recent.any(|it| it.outcome == Some(Outcome::Ok) && it.op != Op::Read)
         })
     };
-    let turns = (EACH * LEVELS.len() as u64..).zip((0..setup.node_count).cycle());
+    let turns = (CLIENT_COUNT..).zip((0..setup.node_count).cycle());
     std::thread::scope(|scope| {
         for (number, node) in turns.take_while(|_| !stop.load(Ordering::Acquire)) {
             let since = now();
@@ -171,10 +185,16 @@ fn begin_session(connection: &mut BufReader<TcpStream>, id: i64) -> io::Result<S
 impl Client {
     fn new(setup: &Setup, stop: &Arc<AtomicBool>, number: u64) -> Client {
         let mut dice = Dice::new(setup.seed ^ (number + 1) << 32);
+        let level = LEVELS[usize::try_from(number).unwrap_or(0) % LEVELS.len()];
+        let (level, carries) = match number {
+            LEVELED_COUNT..CLIENT_COUNT => (Level::Session, Carries::Nothing),
+            _ if (number / LEVELS.len() as u64).is_multiple_of(2) => (level, Carries::Cookie),
+            _ => (level, Carries::Header),
+        };
         Client {
             setup: setup.clone(),
             stop: stop.clone(),
-            level: LEVELS[usize::try_from(number).unwrap_or(0) % LEVELS.len()],
+            level,
             name: format!("c{number}"),
             number,
             node: usize::try_from(dice.below(setup.node_count as u64)).unwrap_or(0),
@@ -182,7 +202,7 @@ impl Client {
             open: HashMap::new(),
             token: None,
             cookies: BTreeMap::new(),
-            is_cookie: (number / LEVELS.len() as u64).is_multiple_of(2),
+            carries,
         }
     }
 
@@ -251,10 +271,9 @@ impl Client {
     }
 
     /// Moves to the node that has served a read at `eventual`, which the checker `monotonic` takes
-    /// for that node's state. With `gated`, the primary answers in place of a node whose commits
-    /// are not confirmed.
+    /// for that node's state. The primary serves the page until it has shown that it only reads.
     fn follow_detour(&mut self, op: Op, answer: &Message) {
-        let name = answer.header("litefs-node");
+        let name = answer.header(SERVED_BY);
         let node = name.and_then(|name| name.strip_prefix('n')?.parse().ok());
         if op == Op::Read && self.level == Level::Eventual {
             self.node = node.unwrap_or(self.node);
@@ -283,6 +302,10 @@ impl Client {
             Level::Bounded => "bounded=500ms",
             Level::Strong => "strong",
         };
+        let level = match self.carries {
+            Carries::Nothing => String::new(),
+            _ => format!("Litefs-Consistency: {level}\r\n"),
+        };
         let token = match &self.token {
             Some(token) => format!("Litefs-Position: {token}\r\n"),
             None if self.cookies.is_empty() => String::new(),
@@ -293,7 +316,7 @@ impl Client {
             }
         };
         let request = format!(
-            "{head} HTTP/1.1\r\nHost: app\r\nLitefs-Consistency: {level}\r\n{token}{session}Content-Length: 0\r\n\r\n"
+            "{head} HTTP/1.1\r\nHost: app\r\n{level}{token}{session}Content-Length: 0\r\n\r\n"
         );
         connection
             .get_ref()
@@ -310,7 +333,10 @@ impl Client {
 
     /// Does what browsers do with cookies, and what docs/develop/proxy.md says of the header.
     fn remember(&mut self, answer: &Message) {
-        if !self.is_cookie {
+        if self.carries == Carries::Nothing {
+            return;
+        }
+        if self.carries == Carries::Header {
             if let Some(new) = answer.header("litefs-position") {
                 self.token = Some(new.to_owned());
             }

@@ -6,6 +6,12 @@ use std::io::{self, BufRead, Read as _};
 pub(crate) const UPGRADE: &str = "Connection: Upgrade\r\nUpgrade: websocket\r\nSec-WebSocket-Version: 13\r\n\
                        Sec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n";
 
+/// The header by which the proxy knows a browser.
+pub(crate) const BROWSER: &str = "Sec-Fetch-Site: same-origin\r\n";
+
+/// The header that names the node of the program, such as `n0`.
+pub(super) const SERVED_BY: &str = "x-node";
+
 /// The first byte of a whole text frame, and a flag in the second.
 const TEXT: u8 = 0x81;
 const MASKED: u8 = 0x80;

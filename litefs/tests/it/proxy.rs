@@ -42,21 +42,23 @@ struct Site {
     proxy: u16,
 }
 
+/// Lists all pages as local, unless `more` has a list of its own, or names `write-forwarding`.
 fn options(app: &App, proxy: u16, more: &str) -> Options {
-    let db = if more.contains(" db:") {
-        ""
-    } else {
-        ", db: app.db"
+    let local = match more.contains(" local:") || more.contains("write-forwarding") {
+        true => "",
+        false => ", local: ['*']",
     };
     Options {
         keys: format!(
-            "proxy: {{addr: '127.0.0.1:{proxy}', target: '127.0.0.1:{}'{db}{more}}}",
+            "proxy: {{addr: '127.0.0.1:{proxy}', target: '127.0.0.1:{}'{local}{more}}}",
             app.port
         ),
         ..Options::default()
     }
 }
 
+/// Leaves the place of each page to the proxy.
+const UNLISTED: &str = ", local: []";
 const PRIMARY_ONLY: &str = ", always-forward: ['/ws', '/slow', '/also-forwarded', '/events-of-primary'], passthrough: ['/pass*']";
 
 impl Site {

@@ -14,7 +14,7 @@ use super::tables::MAIN;
 use crate::checker::Visit;
 use crate::history::{Event, Level, Op, Outcome, now};
 use crate::http::Setup;
-use crate::http::wire::{Message, UPGRADE, masked_frame, read_frame};
+use crate::http::wire::{BROWSER, Message, UPGRADE, masked_frame, read_frame};
 
 /// Longer than the proxy waits for a primary.
 const PATIENCE: Duration = Duration::from_secs(15);
@@ -180,7 +180,7 @@ impl<'a> Browser<'a> {
     }
 
     fn send(&self, line: &str, headers: &str, body: &[u8]) -> Result<Socket> {
-        let mut head = format!("{line} HTTP/1.1\r\nHost: site\r\n{headers}");
+        let mut head = format!("{line} HTTP/1.1\r\nHost: site\r\n{BROWSER}{headers}");
         if !self.cookies.is_empty() {
             let pairs = (self.cookies.iter()).map(|(name, value)| format!("{name}={value}"));
             head += &format!("Cookie: {}\r\n", Vec::from_iter(pairs).join("; "));

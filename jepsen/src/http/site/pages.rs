@@ -175,16 +175,15 @@ impl Pages {
         Ok(Response::new(200, "saved"))
     }
 
-    /// Sends its mail even if the write fails, so that a repetition counts. The mail comes last,
-    /// because the proxy may repeat a local page that has not asked to write yet.
+    /// Sends its mail before it asks to write, so that any repetition counts.
     fn welcome_back(&self, line: &str, id: i64) -> Result<Response> {
         let (first, name) = match id % 2 {
             0 => (First::Read, "read"),
             _ => (First::Write, "write"),
         };
         let place = if is_replica() { "replica" } else { "primary" };
-        let added = self.rows.add(id, first);
         send_mail(&format!("{line} for {id}"))?;
+        let added = self.rows.add(id, first);
         added.with_context(|| format!("{name} first on a {place}"))?;
         Ok(Response::new(200, "welcome back"))
     }
@@ -200,7 +199,7 @@ fn photo(id: i64) -> Result<Response> {
     })
 }
 
-/// Has the status 200 also without the row, because the proxy's retry would hide a stale 404.
+/// Has the status 200 also without the row, so that the visit goes on and is compared.
 fn look_up(table: &Table, id: i64) -> Result<Response> {
     Ok(match table.has(id)? {
         true => Response::new(200, "found").showing(table, id),

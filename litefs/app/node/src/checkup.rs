@@ -167,18 +167,14 @@ impl Checker {
         let seen = self.front.observations();
         let usage = Usage {
             in_rollback_mode: in_rollback_mode.map(|db| db.name().clone()).collect(),
-            databases: databases.map(|db| db.name().clone()).collect(),
             diverged: diverged.map(|db| db.name().clone()).collect(),
             is_program_silent: seen
                 .unheard_target
                 .filter(|_| !has_release || is_serving(report.stage))
                 .is_some_and(|target| !host::listens(&target)),
-            writing_paths: seen.writing_paths,
             challenge_pages: seen.challenge_pages,
-            differing: seen.differing,
             failed_write: self.refusals.failed_write().map(|it| (it.db, it.program)),
-            socket_path: seen.socket_path,
-            has_strangers_as_local: seen.has_strangers_as_local,
+            has_only_loopback: seen.has_only_loopback,
         };
         let mut findings = self.of_node(sync_time, load);
         findings.extend(usage::check(&self.config, &usage));
@@ -209,7 +205,7 @@ impl Checker {
         let is_database = |file: &std::path::Path| {
             let mounts = [&self.config.fuse.dir, &self.ports.node.dirs.real_mount];
             let mut names = mounts.iter().filter_map(|dir| file.strip_prefix(dir).ok());
-            names.any(|name| (usage.databases.iter()).any(|db| name.as_os_str() == db.as_str()))
+            names.any(|name| (databases.clone()).any(|db| name.as_os_str() == db.name().as_str()))
         };
         let kind = match self.refusals.is_tracing() {
             true => "sqlite-immediate",

@@ -8,7 +8,7 @@ use futures_util::future::BoxFuture;
 use tokio::sync::watch;
 
 use litefs_base::illness::Condition;
-use litefs_base::{Changes, DatabaseFilter, DbName, chain};
+use litefs_base::{Changes, DbName, chain};
 use litefs_cluster::election::Election;
 use litefs_cluster::gating::early;
 use litefs_cluster::ports::Ports;
@@ -230,10 +230,11 @@ impl RequestPort for Proxied {
         self.refusals.latest()
     }
 
-    fn is_borrowing(&self, filter: &DatabaseFilter) -> bool {
-        let names = self.borrower.names().into_iter();
-        (names.filter(|name| !litefs_deploy::is_probe(name)))
-            .any(|name| name.parse().is_ok_and(|name| filter.matches(&name)))
+    fn is_borrowing(&self) -> bool {
+        let is_programs = |name: &String| {
+            !litefs_deploy::is_probe(name) && name.parse().is_ok_and(|db: DbName| !db.is_files())
+        };
+        self.borrower.names().iter().any(is_programs)
     }
 }
 
@@ -285,12 +286,6 @@ impl DatabasePort for Proxied {
     fn databases(&self) -> Vec<DbName> {
         let all = self.ports.store.all();
         all.iter().map(|db| db.name().clone()).collect()
-    }
-
-    fn any_database(&self, filter: &DatabaseFilter) -> Option<DbName> {
-        let store = &self.ports.store;
-        let found = store.some_matching(1, |db| filter.matches(db.name()) && !db.name().is_files());
-        found.first().map(|db| db.name().clone())
     }
 
     fn in_use(&self) -> Vec<DbName> {

@@ -11,7 +11,7 @@ pub type Marking = BoxFuture<'static, Confirming>;
 /// Counts a request as being in the program, until it is dropped.
 pub type InFlight = std::sync::Arc<dyn Send + Sync>;
 
-/// The latest attempts of the proxy's program to write the databases of `proxy.db` on a replica.
+/// The latest attempts of the proxy's program to write its databases on a replica.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct WriteAttempts {
     /// When a thread last began to ask for a write lock.

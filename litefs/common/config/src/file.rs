@@ -173,14 +173,15 @@ pub(crate) struct Incidents {
 pub(crate) struct Proxy {
     pub addr: Option<String>,
     pub target: Option<String>,
-    pub db: Option<Names>,
+    /// Files of LiteFS and of 0.6.0 have it. A token covers all databases.
+    #[serde(rename = "db")]
+    _db: Option<Names>,
     pub max_lag: Option<GoDuration>,
     pub debug: Option<Flag>,
     pub passthrough: Option<Vec<String>>,
     pub always_forward: Option<Vec<String>>,
     pub local: Option<Vec<String>>,
     pub session_cookies: Option<Vec<String>>,
-    pub retry_on_primary: Option<Vec<Number<u16>>>,
     pub(crate) primary_redirect_timeout: Option<GoDuration>,
     pub(crate) read_timeout: Option<GoDuration>,
     pub(crate) write_timeout: Option<GoDuration>,
@@ -292,6 +293,13 @@ fn explain(text: &str, error: &yaml_serde::Error) -> ConfigError {
     let Some(key) = keys::first_unknown(&document) else {
         return yaml(error);
     };
+    if key == "proxy.retry-on-primary" {
+        return ConfigError::setting(
+            "proxy.retry-on-primary",
+            "this key is gone, because no status makes a request run again",
+            "remove it, and list the pages that only the primary can serve in proxy.always-forward",
+        );
+    }
     // The reader stops at the first mistake, which need not be this key.
     let is_this_key = error.to_string().contains("unknown field");
     let line = error

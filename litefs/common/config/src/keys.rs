@@ -83,7 +83,6 @@ pub const KEYS: &[&str] = &[
     "proxy.always-forward",
     "proxy.local",
     "proxy.session-cookies",
-    "proxy.retry-on-primary",
     "proxy.primary-redirect-timeout",
     "proxy.read-timeout",
     "proxy.write-timeout",

@@ -111,12 +111,8 @@ mod tests {
 
     #[test]
     fn a_number_in_quotes_is_that_number() {
-        let text = "lease: {type: raft, priority: '7'}\nfuse: {threads: \"2\"}\n\
-            proxy: {addr: ':1', target: ':2', db: a, retry-on-primary: ['404']}";
-        let plain = text
-            .replace("'7'", "7")
-            .replace("\"2\"", "0x2")
-            .replace("'404'", "404");
+        let text = "lease: {type: raft, priority: '7'}\nfuse: {threads: \"2\"}";
+        let plain = text.replace("'7'", "7").replace("\"2\"", "0x2");
         assert_eq!(parsed(text).unwrap(), parsed(&plain).unwrap());
         let error = parsed(&text.replace("'7'", "high")).unwrap_err();
         assert_eq!(

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use super::{ConfigError, DatabaseFilter, ListenAddr, file};
 use crate::{Consistency, PathPattern};
-use litefs_base::{DbName, DbPattern};
+use litefs_base::DbPattern;
 
 const DEFAULT_MAX_LAG: Duration = Duration::from_secs(10);
 /// Between regions, a failover that needs a second election can take more than five seconds.
@@ -24,8 +24,6 @@ const DEFAULT_SESSION_COOKIES: [&str; 4] = [
     "connect.sid",
     ".AspNetCore.Session",
 ];
-/// Programs answer so to an unknown session, a missing upload, or a write that failed.
-const DEFAULT_RETRY_ON_PRIMARY: [u16; 5] = [400, 401, 403, 404, 500];
 
 /// Section `proxy`, where `proxy.target` is set.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -34,10 +32,6 @@ pub struct Proxy {
     pub addr: ListenAddr,
     /// The program.
     pub target: ProxyTarget,
-    /// Databases whose positions clients carry along.
-    pub databases: DatabaseFilter,
-    /// The one database, if exactly one is named: LiteFS's cookie is about it.
-    pub only: Option<DbName>,
     /// Lag above which `/litefs/health` says so; `None` for any.
     pub max_lag: Option<Duration>,
     /// Whether each request is logged.
@@ -67,14 +61,10 @@ pub struct ProxyRouting {
     pub local: Vec<PathPattern>,
     /// Cookies whose sessions live in one node's program.
     pub session_cookies: Vec<PathPattern>,
-    /// Statuses of a replica's program after which the primary gets the read.
-    pub retry_on_primary: Vec<u16>,
     /// Whether a replica keeps the public responses of a program on the primary only.
     pub has_cache: bool,
     /// Paths whose responses that cache keeps although they are not `public` and `immutable`.
     pub cache_paths: Vec<PathPattern>,
-    /// Whether the program sees its clients as it would without the proxy, as far as possible.
-    pub is_transparent: bool,
     /// `deploy.check`: the page that shows whether the program serves. Without it, a connection
     /// does.
     pub check: Option<hyper::Uri>,
@@ -164,9 +154,13 @@ impl Proxy {
         }
         let cache_paths = patterns("proxy.cache-paths", file.cache_paths)?;
         let session_cookies = session_cookies(file.session_cookies)?;
-        let retry_on_primary = statuses(
-            (file.retry_on_primary).map(|list| list.iter().map(|number| number.0).collect()),
-        )?;
+        if file.transparent.is_some_and(|flag| !flag.0) {
+            return Err(ConfigError::setting(
+                "proxy.transparent",
+                "`false` would show each visitor to the program as a local client",
+                "remove the key, and have the program trust its own machine and one proxy less",
+            ));
+        }
         let Some(target) = file.target.filter(|text| !text.is_empty()) else {
             return Ok(None);
         };
@@ -191,7 +185,6 @@ impl Proxy {
                 "name where clients connect",
             )
         })?;
-        let (databases, only) = databases(file.db)?;
         let or = |value: Option<super::duration::GoDuration>, default| {
             value.map_or(Some(default), |value| value.positive())
         };
@@ -202,8 +195,6 @@ impl Proxy {
         Ok(Some(Self {
             addr,
             target,
-            databases,
-            only,
             max_lag: or(file.max_lag, DEFAULT_MAX_LAG),
             debug: file.debug.is_some_and(|flag| flag.0),
             shows_served_by: file.served_by.is_some_and(|flag| flag.0),
@@ -212,10 +203,8 @@ impl Proxy {
                 always_forward,
                 local,
                 session_cookies,
-                retry_on_primary,
                 has_cache: is_primary_only && file.cache.is_some_and(|flag| flag.0),
                 cache_paths,
-                is_transparent: file.transparent.is_some_and(|flag| flag.0),
                 check: None,
             },
             is_primary_only,
@@ -290,35 +279,6 @@ fn session_cookies(names: Option<Vec<String>>) -> Result<Vec<PathPattern>, Confi
     }
 }
 
-fn statuses(statuses: Option<Vec<u16>>) -> Result<Vec<u16>, ConfigError> {
-    let statuses = statuses.unwrap_or_else(|| DEFAULT_RETRY_ON_PRIMARY.to_vec());
-    match statuses.iter().find(|status| !(300..600).contains(*status)) {
-        None => Ok(statuses),
-        Some(status) => Err(ConfigError::setting(
-            "proxy.retry-on-primary",
-            format!("{status} is not the status of an error or a redirect"),
-            "write numbers from 300 to 599, or [] for none",
-        )),
-    }
-}
-
-fn databases(names: Option<file::Names>) -> Result<(DatabaseFilter, Option<DbName>), ConfigError> {
-    let names = names.map(|names| names.0).unwrap_or_default();
-    if names.is_empty() {
-        return Err(ConfigError::setting(
-            "proxy.db",
-            "the proxy must know which databases its clients read and write",
-            "name one as in the mount (app.db), or several ([app.db, \"tenants/*\"])",
-        ));
-    }
-    let filter = database_filter("proxy.db", &names)?;
-    let only = match names.as_slice() {
-        [name] if !name.contains(['*', '?']) => name.parse().ok(),
-        _ => None,
-    };
-    Ok((filter, only))
-}
-
 /// Parses the database name patterns that are listed under the configuration key `key`.
 pub(super) fn database_filter(
     key: &'static str,
@@ -356,7 +316,6 @@ mod tests {
         let proxy = proxy.unwrap().unwrap();
         assert_eq!(proxy.addr, ListenAddr::any(8080));
         assert_eq!(proxy.target.to_string(), "localhost:3000");
-        assert_eq!(proxy.only.as_ref().map(DbName::as_str), Some("app.db"));
         assert_eq!(proxy.max_lag, Some(Duration::from_secs(10)));
         assert_eq!(proxy.timeouts.primary_redirect, Duration::from_secs(10));
         assert_eq!((proxy.timeouts.read, proxy.timeouts.write), (None, None));
@@ -369,17 +328,13 @@ mod tests {
     }
 
     #[test]
-    fn the_proxy_accepts_a_list_of_databases() {
-        let several = section("addr: ':1', target: ':3000', db: [app.db, 'tenants/*']");
-        let several = several.unwrap().unwrap();
-        assert!(several.only.is_none());
-        assert_eq!(several.target.to_string(), "localhost:3000");
-        assert!(several.databases.matches(&"tenants/7.db".parse().unwrap()));
-        assert!(!several.databases.matches(&"other.db".parse().unwrap()));
-        let glob = section("addr: ':1', target: 'a:3000', db: '*.db'")
-            .unwrap()
-            .unwrap();
-        assert!(glob.only.is_none());
+    fn the_keys_that_earlier_files_have_change_nothing() {
+        let short = "addr: ':1', target: ':3000'";
+        let proxy = section(short).unwrap().unwrap();
+        assert_eq!(proxy.target.to_string(), "localhost:3000");
+        for key in ["db: app.db", "db: [a, 'tenants/*']", "transparent: true"] {
+            assert_eq!(section(&format!("{short}, {key}")), section(short), "{key}");
+        }
     }
 
     #[test]
@@ -399,15 +354,6 @@ mod tests {
                 "proxy.addr: `80` is not an address",
             ),
             (
-                "target: 'a:1', addr: ':80'",
-                "proxy.db: the proxy must know which databases",
-            ),
-            ("target: 'a:1', addr: ':80', db: []", "proxy.db: "),
-            (
-                "target: 'a:1', addr: ':80', db: /app.db",
-                "proxy.db: \"/app.db\" is empty, too long, or not relative",
-            ),
-            (
                 "consistency: sometimes",
                 "proxy.consistency: `sometimes` is not a level: write eventual",
             ),
@@ -425,8 +371,12 @@ mod tests {
                 "proxy.session-cookies: \"a=b\" is not",
             ),
             (
-                "retry-on-primary: [200]",
-                "proxy.retry-on-primary: 200 is not",
+                "transparent: false",
+                "proxy.transparent: `false` would show",
+            ),
+            (
+                "retry-on-primary: [404]",
+                "proxy.retry-on-primary: this key is gone",
             ),
         ] {
             let error = section(text).unwrap_err();

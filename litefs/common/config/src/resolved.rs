@@ -286,9 +286,13 @@ impl Resolved {
         let is_primary_only = exec.last().is_some_and(|command| command.if_primary);
         let proxy = file.proxy.unwrap_or_default();
         let has_hold = proxy.primary_redirect_timeout.is_some();
+        let serves_pages = !is_primary_only && proxy.target.iter().any(|text| !text.is_empty());
         let mut resolved = Self {
             durability,
-            write_forwarding: WriteForwarding::parse(file.write_forwarding.as_deref())?,
+            write_forwarding: WriteForwarding::parse(
+                file.write_forwarding.as_deref(),
+                serves_pages,
+            )?,
             exec,
             exit_on_error: flag(file.exit_on_error, true),
             skip_sync: flag(file.skip_sync, false),

@@ -18,8 +18,14 @@ pub enum WriteForwarding {
 }
 
 impl WriteForwarding {
-    pub(crate) fn parse(text: Option<&str>) -> Result<WriteForwarding, ConfigError> {
+    /// `serves_pages` says that the proxy gives pages to a program on replicas. Any page may write,
+    /// and only `sqlite` carries the writes of every program.
+    pub(crate) fn parse(
+        text: Option<&str>,
+        serves_pages: bool,
+    ) -> Result<WriteForwarding, ConfigError> {
         match text.map(str::to_ascii_lowercase).as_deref() {
+            None if serves_pages => Ok(WriteForwarding::Blocking),
             // YAML readers take a bare `off` for a boolean.
             None | Some("off" | "false") => Ok(WriteForwarding::Off),
             Some("sqlite-immediate") => Ok(WriteForwarding::Immediate),

@@ -27,8 +27,11 @@ const SILENCE: Duration = Duration::from_secs(10);
 /// of `litefs dev` tell the regions apart by it.
 pub static SOURCE: OnceLock<IpAddr> = OnceLock::new();
 
-/// Set once a connector [without loopback](Connector::without_loopback) has found no other way.
-pub static HAS_USED_LOOPBACK: AtomicBool = AtomicBool::new(false);
+/// Set while connectors [without loopback](Connector::without_loopback) find no other way.
+pub static HAS_ONLY_LOOPBACK: AtomicBool = AtomicBool::new(false);
+
+const ONLY_LOOPBACK: &str = "it would take this visitor for a local client, because only loopback \
+    reaches it; have it listen on 127.0.0.1, or on all addresses";
 
 /// Returns this machine's first addresses of IPv4 and IPv6, other than loopback and link-local.
 #[must_use]
@@ -195,15 +198,15 @@ impl Connector {
             return Ok(tcp);
         }
         // The host is 0.0.0.0 or a name for loopback, or the server has just begun to listen.
-        Ok(self.open_from_outside(uri).await.unwrap_or_else(|| {
-            HAS_USED_LOOPBACK.store(true, Ordering::Relaxed);
-            tcp
-        }))
+        let outside = self.open_from_outside(uri).await;
+        HAS_ONLY_LOOPBACK.store(outside.is_none(), Ordering::Relaxed);
+        outside.ok_or_else(|| io::Error::other(ONLY_LOOPBACK))
     }
 
     async fn open_from_outside(&self, uri: &Uri) -> Option<Tcp> {
         for source in own_addresses().into_iter().flatten() {
             if let Ok(tcp) = self.open_from(Some(source), uri).await {
+                HAS_ONLY_LOOPBACK.store(false, Ordering::Relaxed);
                 return Some(tcp);
             }
         }

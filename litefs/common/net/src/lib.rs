@@ -25,7 +25,7 @@ mod stream;
 pub use admit::{Admitted, Origin, admit, admit_local, as_last, begins_with_http2};
 pub use client::{NODE_IDLE, Pool, pool_builder, read_body, send_once};
 pub use congestion::has_bbr;
-pub use dial::{ANOTHER_SECRET, Connector, Dialer, HAS_USED_LOOPBACK, own_addresses};
+pub use dial::{ANOTHER_SECRET, Connector, Dialer, HAS_ONLY_LOOPBACK, own_addresses};
 pub use dial::{SOURCE, use_builtin_resolvers};
 pub use listen::{Clients, Slot, listen};
 pub use lobby::{Lobby, LobbySlot};

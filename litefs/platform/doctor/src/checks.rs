@@ -105,18 +105,12 @@ checks! {
     NO_RELEASE_ID "no-release-id" Danger
         "The migration runs at each start, old code meets the new schema, and a release that fails \
          is not undone.";
-    WRONG_PROXY_DB "wrong-proxy-db" Danger
-        "The proxy waits for the wrong database, so clients do not see their own writes.";
     SILENT_PROGRAM "program-not-listening" Danger
         "This node's program serves no request.";
-    WRITING_READS "gets-that-write" Warning
-        "Until the proxy has learned such a path, its visitors get an error on replicas.";
     FAR_PAGES "pages-stay-far" Warning
         "Each visitor in another region waits for a round trip to the primary.";
     CHALLENGES "challenge-in-memory" Warning
         "A POST runs on the primary, whose program lacks what a replica's has in memory.";
-    LOCAL_VISITORS "visitors-look-local" Warning
-        "A page for local clients opens to strangers, and one rate limit may hit all visitors.";
     FAILED_WRITE "failed-write" Danger
         "The write did not take place. A visitor may have got a page that looks right.";
     NO_LIBRARY "program-without-library" Warning
@@ -128,9 +122,6 @@ checks! {
     SLOW_QUERIES "slow-write-forwarding" Warning
         "Each of SQLite's locks then passes through litefs. The smallest queries take up to 20 \
          times as long.";
-    REPLICA_SOCKETS "websockets-on-replicas" Danger
-        "A handler on a replica cannot write, and does not share its memory with other nodes. The \
-         app looks healthy, and loses edits.";
     NOT_CHECKED "not-checked" Warning
         "Its disk is slow or hangs, or its machine is busy. It may have further findings.";
 

@@ -12,7 +12,7 @@ const LEAST_SHARE: u64 = 10;
 const UNCLEAR_COUNT: u64 = 100;
 
 /// The reason in `litefs pages`, the problem and the fix.
-const CAUSES: [(&str, &str, &str); 4] = [
+const CAUSES: [(&str, &str, &str); 5] = [
     (
         why::UNCLEAR,
         "each run meets a commit",
@@ -29,6 +29,12 @@ const CAUSES: [(&str, &str, &str); 4] = [
         "they have a session cookie",
         "If the sessions are in the database, or in a store that all nodes read, add \
          `session-cookies: []` under proxy.",
+    ),
+    (
+        why::TOKENLESS,
+        "their clients have no token",
+        "Have these clients keep cookies, or send the header Litefs-Position back. If they need \
+         not read their own writes at once, have them send `Litefs-Consistency: bounded=1s`.",
     ),
     (
         why::PRIMARY_ONLY,
@@ -52,11 +58,15 @@ pub(super) fn check(rows: &[BusyPage], has_regions: bool) -> Option<Finding> {
     }
     // With one copy, a query by GET would travel too.
     let is_mendable = |row: &BusyPage| is_lasting(row) && !(has_one_copy && row.why == why::QUERY);
+    // A replica serves a client without a token itself. Its question costs only between regions.
+    let far_count = |row: &BusyPage| match row.why == why::TOKENLESS {
+        true => row.count * u64::from(has_regions),
+        false => row.forwarded_count,
+    };
     let causes = CAUSES.map(|(why, problem, fix)| {
-        let is_far =
-            |row: &&BusyPage| row.why == why && row.forwarded_count > 0 && is_mendable(row);
+        let is_far = |row: &&BusyPage| row.why == why && far_count(row) > 0 && is_mendable(row);
         let far = Vec::from_iter(rows.iter().filter(is_far));
-        let count = sum(&mut far.iter().map(|row| row.forwarded_count));
+        let count = sum(&mut far.iter().map(|row| far_count(row)));
         (count, far, problem, fix)
     });
     let (count, far, problem, fix) = causes.into_iter().max_by_key(|cause| cause.0)?;
@@ -96,6 +106,7 @@ mod tests {
                 "proxy.local",
             ),
             (&[("a", why::UNCLEAR, 100), ("a", bound, 1)], ""),
+            (&[("a", why::TOKENLESS, 20)], "keep cookies"),
             (&[("a", why::QUERY, 19)], ""),
             (&[("a", why::QUERY, 50), ("b", local, 500)], ""),
             (&[], ""),
@@ -107,7 +118,7 @@ mod tests {
                 forwarded_count: if why == local { 0 } else { count },
                 ..BusyPage::default()
             }));
-            let is_named_nearby = !words.is_empty() && words != "state in memory";
+            let is_named_nearby = !["", "state in memory", "keep cookies"].contains(&words);
             assert_eq!(check(&rows, false).is_some(), is_named_nearby, "{rows:?}");
             let text = check(&rows, true).map(|found| found.problem + &found.fix);
             assert_eq!(text.is_some(), !words.is_empty(), "{rows:?}");

@@ -155,7 +155,7 @@ fn pair<'a>(
     (own.iter()).find_map(|a| Some((a, other.iter().find(|b| fits(a, b))?)))
 }
 
-pub(super) fn regions_differ(problem: String) -> Finding {
+fn regions_differ(problem: String) -> Finding {
     checks::REGIONS_DIFFER.found(
         problem,
         "If the program keeps settings or sessions in memory, switch that cache off, or add \

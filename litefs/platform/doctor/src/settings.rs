@@ -206,8 +206,8 @@ fn replica_writes(config: &Resolved) -> Option<Finding> {
     (config.proxy.is_none() && !config.write_forwarding.is_on()).then(|| {
         checks::REPLICA_WRITES.found(
             format!("{program} runs on every node, and nothing takes its writes to the primary"),
-            "For a web program, add `proxy: {addr: \":8080\", target: \"localhost:PORT\", db: \
-             NAME}`. For others, add `write-forwarding: sqlite`, or `if-primary: true` to the entry.",
+            "For a web program, add `proxy: {addr: \":8080\", target: \"localhost:PORT\"}`. For \
+             others, add `write-forwarding: sqlite`, or `if-primary: true` to the entry.",
         )
     })
 }

@@ -1,7 +1,5 @@
 //! Finds the traps that show only once programs use a node.
 
-use std::collections::BTreeSet;
-
 use super::{Finding, checks, some_of};
 use litefs_base::DbName;
 use litefs_config::{Proxy, Resolved};
@@ -11,26 +9,18 @@ use litefs_rpc::pages::is_words;
 /// What a running node has seen of its databases and its program.
 #[derive(Debug, Default)]
 pub struct Usage {
-    pub databases: Vec<DbName>,
     /// On the primary: those of the recently written databases that have a rollback journal.
     pub in_rollback_mode: Vec<DbName>,
     /// The databases with diverged transactions on this node.
     pub diverged: Vec<DbName>,
     /// The program should listen at `proxy.target` by now, and does not.
     pub is_program_silent: bool,
-    /// Paths whose reads have failed on this replica, and seem to write.
-    pub writing_paths: Vec<String>,
     /// The names of this replica's pages after which the primary's program refuses each `POST`.
     pub challenge_pages: Vec<String>,
     /// The database and the program of a write that has failed on this node, as far as known.
     pub failed_write: Option<(Option<DbName>, Option<String>)>,
-    /// How many reads have failed here and worked on the primary with equal databases, and the path
-    /// and the status of the last one.
-    pub differing: Option<(u32, String, u16)>,
-    /// A path at which this replica's program has accepted a WebSocket.
-    pub socket_path: Option<String>,
-    /// Clients of other machines have reached the program from a loopback address.
-    pub has_strangers_as_local: bool,
+    /// The proxy refuses clients of other machines, because only loopback reaches the program.
+    pub has_only_loopback: bool,
 }
 
 pub fn check(config: &Resolved, usage: &Usage) -> Vec<Finding> {
@@ -59,14 +49,7 @@ pub fn check(config: &Resolved, usage: &Usage) -> Vec<Finding> {
     let of_proxy = config.proxy.iter().flat_map(|proxy| proxied(proxy, usage));
     let failed = (usage.failed_write.as_ref())
         .map(|(db, program)| super::writes::failed(config, db.as_ref(), program.as_deref()));
-    let local = (config
-        .proxy
-        .as_ref()
-        .filter(|_| usage.has_strangers_as_local))
-    .map(local_visitors);
-    let found = [rollback, diverged, failed, local]
-        .into_iter()
-        .chain(of_proxy);
+    let found = [rollback, diverged, failed].into_iter().chain(of_proxy);
     found.flatten().collect()
 }
 
@@ -82,31 +65,12 @@ fn names(databases: &[DbName]) -> String {
     some_of(databases.iter().map(DbName::as_str))
 }
 
-fn proxied(proxy: &Proxy, usage: &Usage) -> [Option<Finding>; 6] {
-    let names_one = usage.databases.iter().any(|db| proxy.databases.matches(db));
-    let wrong_db = usage.databases.first().filter(|_| !names_one).map(|first| {
-        checks::WRONG_PROXY_DB.found(
-            format!(
-                "proxy.db names none of the databases: {}",
-                names(&usage.databases)
-            ),
-            format!("Write `db: {:?}` under proxy.", first.as_str()),
-        )
-    });
+fn proxied(proxy: &Proxy, usage: &Usage) -> [Option<Finding>; 3] {
     let silent = usage.is_program_silent.then(|| {
         checks::SILENT_PROGRAM.found(
             format!("nothing listens at proxy.target, {}", proxy.target),
             "If the program is still starting, wait. Otherwise correct proxy.target, or see the \
              program's errors in the node's log.",
-        )
-    });
-    let patterns = BTreeSet::from_iter(usage.writing_paths.iter().map(|path| pattern(path)));
-    let patterns = Vec::from_iter(patterns);
-    let writing = (!patterns.is_empty()).then(|| {
-        let paths = patterns.join(", ");
-        checks::WRITING_READS.found(
-            format!("a GET of {paths} failed on a replica, and may have tried to write"),
-            forward(&patterns) + " If any page may write, add `write-forwarding: sqlite`.",
         )
     });
     let challenges = (!usage.challenge_pages.is_empty()).then(|| {
@@ -117,48 +81,16 @@ fn proxied(proxy: &Proxy, usage: &Usage) -> [Option<Finding>; 6] {
              proxy.always-forward.",
         )
     });
-    let sockets =
-        usage.socket_path.as_deref().map(|path| {
-            checks::REPLICA_SOCKETS.found(
-            format!("the program on a replica serves WebSockets at {}", pattern(path)),
-            forward(&[pattern(path)])
-                + " If the program keeps documents in memory, add `if-primary: true` to its entry \
-                   in exec. If these sockets only listen, add their path to proxy.local.",
-        )
-        });
-    // One such read may have run just before a commit arrived.
-    let differing = (usage.differing.as_ref().filter(|it| it.0 > 1)).map(|(_, path, status)| {
-        super::program::regions_differ(format!(
-            "a GET of {} got {status} on a replica and worked on the primary, although their \
-             databases are equal",
-            pattern(path)
-        ))
-    });
-    [wrong_db, silent, writing, challenges, sockets, differing]
-}
-
-fn local_visitors(proxy: &Proxy) -> Finding {
-    let (problem, fix) = match proxy.routing.is_transparent {
-        true => (
-            "the program sees visitors as localhost, because it listens in no family in which this \
-             machine has another address",
+    let only_loopback = usage.has_only_loopback.then(|| {
+        checks::SILENT_PROGRAM.found(
+            format!(
+                "visitors get 502, because only loopback reaches {}",
+                proxy.target
+            ),
             "Have the program listen on 127.0.0.1, or on all addresses.",
-        ),
-        false => (
-            "the program sees each visitor as its proxy, and one more hop in X-Forwarded-For",
-            "Add `transparent: true` under proxy, and have the program trust as many proxies as \
-             without litefs.",
-        ),
-    };
-    checks::LOCAL_VISITORS.found(problem, fix)
-}
-
-/// Advises to forward these patterns, but never the whole site.
-fn forward(patterns: &[String]) -> String {
-    match patterns.iter().any(|pattern| pattern == "/*") {
-        true => "Add the paths to proxy.always-forward.".to_owned(),
-        false => format!("Add `always-forward: {patterns:?}` under proxy."),
-    }
+        )
+    });
+    [silent, only_loopback, challenges]
 }
 
 /// Returns a pattern for a path. A path may hold a key, so only the words of its first segment stay.

@@ -29,6 +29,7 @@ use std::io::{IsTerminal as _, Write};
 pub use args::Args;
 pub use error::Error;
 use inspect::backup;
+pub use inspect::database::planned_databases;
 pub use inspect::uploads::{in_release, is_single_file, local_files, mount_name};
 use memory::Memory;
 pub use plan::Line;

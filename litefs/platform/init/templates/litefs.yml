@@ -1,4 +1,5 @@
 @header@ You may edit it: a later run keeps your changes.
+# databases: [@databases@]
 data:
   dir: @data@ # litefs's own files, on a disk that survives restarts
 fuse:
@@ -8,6 +9,4 @@ fuse:
 proxy:
   addr: ":@proxy_port@" # clients connect here
   target: "localhost:@port@"
-  db: [@databases@]
-  transparent: true # visitors do not look like local clients
 @more@@exec@

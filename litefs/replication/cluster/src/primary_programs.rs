@@ -220,7 +220,7 @@ impl PrimaryPrograms {
         self.holds_requests.send_replace(true);
         // A stream of events never ends by itself.
         let _ = tokio::time::timeout(RUNNING_REQUESTS, self.holds_requests.closed()).await;
-        // Local pages go on, and the proxy repeats one whose seldom write is refused. It cannot do
+        // Local pages go on, and the proxy repeats a listed one whose write is refused. It cannot do
         // that for a page that ran beside a commit, which may have been the page's own.
         let pages = std::mem::take(&mut *self.pages.lock());
         let _ = tokio::time::timeout(RUNNING_PAGES, pages.closed()).await;

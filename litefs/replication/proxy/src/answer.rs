@@ -139,7 +139,7 @@ pub(super) fn no_primary(is_read: bool) -> Answer {
     match is_read {
         true => say(
             StatusCode::GATEWAY_TIMEOUT,
-            "this node is behind this client's position, and knows no primary that has it",
+            "this node may lack what this client has written or seen, and knows no primary",
             "try again; or ask for less with the header Litefs-Consistency: eventual",
         ),
         false => say(

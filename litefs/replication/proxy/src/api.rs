@@ -73,11 +73,6 @@ pub fn routes(front: Option<&Front>) -> Table {
             .does("shows the databases' positions (primary only)")
             .optional("db", "only these databases")
             .optional(
-                "or_all",
-                "if `true`, a missing database in `db` makes the response list all databases",
-            )
-            .of(Form::Flag)
-            .optional(
                 "since",
                 "copy the field `list` from the last response, to get only what has changed",
             )
@@ -98,9 +93,6 @@ pub fn routes(front: Option<&Front>) -> Table {
 #[derive(Deserialize)]
 struct PositionsQuery {
     db: Option<String>,
-    /// Asks for all databases if `db` names one that does not exist.
-    #[serde(default)]
-    or_all: bool,
     since: Option<String>,
 }
 
@@ -117,11 +109,7 @@ async fn positions_route(
         [name] if !name.as_str().contains(['*', '?']) => name.as_str().parse().ok(),
         _ => None,
     };
-    let wanted = Wanted {
-        filter,
-        only,
-        or_all: query.or_all,
-    };
+    let wanted = Wanted { filter, only };
     let own = freshness::own(&desk.positions, &wanted, query.since.as_deref()).await;
     let list = own.ok_or_else(|| NodeError::NotPrimary {
         primary: desk.positions.node.cluster.primary_hostname(),
@@ -296,7 +284,7 @@ impl Desk {
                 loop {
                     let changed = positions.node.cluster.primary_changed();
                     if let Some(evidence) = confirm.ask(asked).await {
-                        return positions.reach_and_show(&evidence.token).await;
+                        return positions.reach_and_show(&evidence.lacking).await;
                     }
                     let pause = match positions.node.cluster.primary() {
                         Primary::Unknown => Duration::from_secs(1),

@@ -16,6 +16,7 @@ use tokio::time::{Instant, Sleep};
 
 use super::activity::Busy;
 use super::hold::{self, Held};
+use super::learning::Run;
 use super::outflow::Outflow;
 use super::port::InFlight;
 use super::requests::Running;
@@ -319,7 +320,7 @@ pub(super) struct AnswerBody {
     /// Keeps databases on this node: a program may write until its response ends.
     pub(super) databases: Option<super::port::LoanPause>,
     /// The classifier watches the request until this is dropped.
-    pub(super) run: Option<Box<dyn Send + Sync>>,
+    pub(super) run: Option<Box<Run>>,
     /// The stream that its token names is open until this is dropped.
     pub(super) stream: Option<Arc<super::moment::Moment>>,
     /// Its request counts as running until it has gone out.
@@ -435,6 +436,12 @@ impl Body for AnswerBody {
             Kind::Flowing(body) => return Pin::new(body).poll_frame(cx),
         };
         let is_frame = matches!(polled, Poll::Ready(Some(Ok(_))));
+        let has_ended = this.run.is_some()
+            && (matches!(polled, Poll::Ready(None)) || is_frame && this.is_end_stream());
+        if let Some(run) = &mut this.run {
+            run.body
+                .note_poll(polled.is_pending(), has_ended, std::time::Instant::now());
+        }
         if std::mem::replace(&mut this.is_unflushed, is_frame)
             && let Poll::Ready(Some(Err(error))) = polled
         {

@@ -191,7 +191,7 @@ impl<'a> Page<'a> {
         let mut request = request.body(String::new()).ok()?;
         if *origin != self.own_origin() {
             // Programs read the host and the scheme from any of the headers that visitors get.
-            let client = forwarded::Client::new(IpAddr::from(Ipv4Addr::LOCALHOST), false);
+            let client = forwarded::Client::new(IpAddr::from(Ipv4Addr::LOCALHOST));
             forwarded::add_client(request.headers_mut(), &client);
         }
         let shaken = links::http1(MAX_HEADERS).handshake(TokioIo::new(tcp.ok()?));

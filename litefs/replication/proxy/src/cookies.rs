@@ -10,6 +10,7 @@ use hyper::header::{self, HeaderValue};
 
 use super::headers;
 use super::sessions::HOME;
+use super::streams::COOKIE_PREFIX;
 use super::token::{ISSUED_LEN, Token};
 
 /// LiteFS's cookie, and what the names of ours begin with.
@@ -27,7 +28,7 @@ const HEAD_ROOM: usize = 765;
 
 /// Returns whether a cookie of this name carries a token.
 pub(super) fn has_token(name: &str) -> bool {
-    name.starts_with(NAME)
+    name.starts_with(NAME) && !name.starts_with(COOKIE_PREFIX)
 }
 
 /// Takes the proxy's cookies out of a request for the program.

@@ -15,7 +15,7 @@ use super::port::{
 };
 use super::token::DbProgress;
 use litefs_base::illness::Condition;
-use litefs_base::{ChangeHub, Changes, DatabaseFilter, DbName};
+use litefs_base::{ChangeHub, Changes, DbName};
 use litefs_net::memory_budget::MemoryBudget;
 
 /// The memory of the clients.
@@ -171,7 +171,7 @@ impl RequestPort for FakeNode {
         WriteAttempts::default()
     }
 
-    fn is_borrowing(&self, _: &DatabaseFilter) -> bool {
+    fn is_borrowing(&self) -> bool {
         false
     }
 }
@@ -211,11 +211,6 @@ impl DatabasePort for FakeNode {
         let dbs = self.dbs.lock();
         self.look_count.fetch_add(dbs.len(), Ordering::Relaxed);
         dbs.keys().cloned().collect()
-    }
-
-    fn any_database(&self, filter: &DatabaseFilter) -> Option<DbName> {
-        let is_wanted = |db: &&DbName| filter.matches(db) && !db.is_files();
-        self.dbs.lock().keys().find(is_wanted).cloned()
     }
 
     fn in_use(&self) -> Vec<DbName> {

@@ -5,8 +5,8 @@
 //! the address that connected to this proxy. A `Forwarded` that cannot be read is dropped, because
 //! an open quote in it would swallow that last element.
 //!
-//! With `proxy.transparent`, the lists of a balancer get no further element. A program that trusts
-//! one proxy takes the last one for the visitor. Only a private address counts as a balancer's: a
+//! The lists of a balancer get no further element, because a program that trusts one proxy
+//! takes the last one for the visitor. Only a private address counts as a balancer's: a
 //! program that trusts such addresses would otherwise believe any stranger's list.
 
 use std::fmt::Write as _;
@@ -35,7 +35,7 @@ pub(super) struct Client {
 }
 
 impl Client {
-    pub(super) fn new(address: IpAddr, is_transparent: bool) -> Client {
+    pub(super) fn new(address: IpAddr) -> Client {
         let address = address.to_canonical();
         let is_private = match address {
             // 100.64.0.0/10 is the shared space of RFC 6598.
@@ -46,7 +46,7 @@ impl Client {
         Client {
             text: text.unwrap_or(HeaderValue::from_static("unknown")),
             is_loopback: address.is_loopback(),
-            is_balancer: is_transparent && (is_private || address.is_loopback()),
+            is_balancer: is_private || address.is_loopback(),
         }
     }
 }
@@ -277,13 +277,13 @@ mod tests {
     fn seen(sent: &[(&str, &str)]) -> HeaderMap {
         let mut map = headers(sent);
         map.insert(HOST, HeaderValue::from_static("inner:80"));
-        let address: IpAddr = "::ffff:10.0.0.1".parse().unwrap();
-        add_client(&mut map, &Client::new(address, false));
+        let address: IpAddr = "::ffff:203.0.113.9".parse().unwrap();
+        add_client(&mut map, &Client::new(address));
         map
     }
 
     #[test]
-    fn a_transparent_proxy_adds_no_hop_to_the_list_of_a_private_balancer() {
+    fn the_proxy_adds_no_hop_to_the_list_of_a_private_balancer() {
         let (of_x, of_standard) = (
             ("x-forwarded-for", "192.0.2.1"),
             ("forwarded", "for=192.0.2.1"),
@@ -297,7 +297,7 @@ mod tests {
             ("203.0.113.9", &[of_x], "192.0.2.1, 203.0.113.9"),
         ] {
             let mut map = headers(sent);
-            add_client(&mut map, &Client::new(peer.parse().unwrap(), true));
+            add_client(&mut map, &Client::new(peer.parse().unwrap()));
             assert_eq!(
                 map[X_FORWARDED_FOR]
                     .to_str()
@@ -316,8 +316,11 @@ mod tests {
     #[test]
     fn without_a_balancer_both_forms_name_the_peer() {
         let map = seen(&[]);
-        assert_eq!(map[FORWARDED], "for=10.0.0.1;host=\"inner:80\";proto=http");
-        assert_eq!(map[X_FORWARDED_FOR], "10.0.0.1");
+        assert_eq!(
+            map[FORWARDED],
+            "for=203.0.113.9;host=\"inner:80\";proto=http"
+        );
+        assert_eq!(map[X_FORWARDED_FOR], "203.0.113.9");
         assert_eq!(map[X_FORWARDED_HOST], "inner:80");
         assert_eq!(map[X_FORWARDED_PROTO], "http");
     }
@@ -334,7 +337,7 @@ mod tests {
             assert_eq!(
                 map[FORWARDED],
                 "for=\"[2001:db8::1]\";host=shop;proto=https, for=192.0.2.1, \
-                 for=10.0.0.1;host=shop;proto=https"
+                 for=203.0.113.9;host=shop;proto=https"
             );
             assert_eq!(map[X_FORWARDED_PROTO], "https");
         }
@@ -342,7 +345,7 @@ mod tests {
 
     #[test]
     fn a_malformed_forwarded_is_replaced_and_a_sloppy_one_mended() {
-        let ours = "for=10.0.0.1;host=\"inner:80\";proto=http";
+        let ours = "for=203.0.113.9;host=\"inner:80\";proto=http";
         for bad in [
             "for=192.0.2.7;by=\"",
             "for=\"a\\\"",
@@ -353,14 +356,14 @@ mod tests {
         ] {
             let map = seen(&[("forwarded", bad)]);
             assert_eq!(map[FORWARDED], ours, "{bad}");
-            assert_eq!(map[X_FORWARDED_FOR], "10.0.0.1", "{bad}");
+            assert_eq!(map[X_FORWARDED_FOR], "203.0.113.9", "{bad}");
         }
         let map = seen(&[("forwarded", "for=192.0.2.7:80; by=\"a,for=b\",,")]);
         assert_eq!(
             map[FORWARDED],
             format!("for=\"192.0.2.7:80\";by=\"a,for=b\", {ours}")
         );
-        assert_eq!(map[X_FORWARDED_FOR], "192.0.2.7, 10.0.0.1");
+        assert_eq!(map[X_FORWARDED_FOR], "192.0.2.7, 203.0.113.9");
     }
 
     proptest::proptest! {
@@ -371,7 +374,7 @@ mod tests {
         #[test]
         fn the_last_element_is_always_the_proxys_own(said in "(for=|by=|host=|[\"\\\\,; a:=]){0,12}") {
             let elements = read(&seen(&[("forwarded", &said)])).unwrap();
-            assert_eq!(elements.last().unwrap()[0], ("for".into(), "10.0.0.1".into()));
+            assert_eq!(elements.last().unwrap()[0], ("for".into(), "203.0.113.9".into()));
         }
     }
 
@@ -379,10 +382,10 @@ mod tests {
     fn x_forwarded_repeats_what_forwarded_said() {
         let said = "For=\"[2001:db8::1]:4711\", for=192.0.2.1;proto=https;host=\"shop:8\"";
         let map = seen(&[("forwarded", said)]);
-        assert_eq!(map[X_FORWARDED_FOR], "2001:db8::1, 192.0.2.1, 10.0.0.1");
+        assert_eq!(map[X_FORWARDED_FOR], "2001:db8::1, 192.0.2.1, 203.0.113.9");
         assert_eq!(map[X_FORWARDED_HOST], "shop:8");
         assert_eq!(map[X_FORWARDED_PROTO], "https");
-        let ours = "for=10.0.0.1;host=\"shop:8\";proto=https";
+        let ours = "for=203.0.113.9;host=\"shop:8\";proto=https";
         assert_eq!(map[FORWARDED], format!("{said}, {ours}"));
     }
 }

@@ -74,6 +74,9 @@ impl From<List> for PositionsReply {
 pub(super) struct Evidence {
     pub(super) asked_at: Instant,
     pub(super) token: Arc<Token>,
+    /// The positions that this node did not show when the answer came. A read looks only at these,
+    /// so idle databases cost it nothing.
+    pub(super) lacking: Arc<Token>,
     moment: Option<Moment>,
     /// The primary's name for this list.
     list: Option<String>,
@@ -81,7 +84,21 @@ pub(super) struct Evidence {
 
 impl Evidence {
     /// Completes a list by the one after which it was asked for.
-    fn of(list: List, base: Option<Evidence>, asked_at: Instant) -> Option<Evidence> {
+    fn of(
+        list: List,
+        base: Option<Evidence>,
+        asked_at: Instant,
+        positions: &Positions,
+    ) -> Option<Evidence> {
+        let earlier = base.iter().filter(|_| list.is_partial);
+        let mut lacking = Token::default();
+        let earlier = earlier.flat_map(|base| base.lacking.iter());
+        let unmoved = earlier.filter(|(db, _)| list.token.get(db).is_none());
+        for (db, seen) in unmoved.chain(list.token.iter()) {
+            if !positions.shows(db, seen) {
+                lacking.set(db.clone(), *seen);
+            }
+        }
         let token = match list.is_partial {
             false => Arc::new(list.token),
             true => {
@@ -97,6 +114,7 @@ impl Evidence {
         Some(Evidence {
             asked_at,
             token,
+            lacking: Arc::new(lacking),
             moment: list.moment,
             list: list.name,
         })
@@ -181,7 +199,7 @@ impl Proof {
     }
 
     fn settle(&mut self, positions: &Positions) {
-        let reached = self.open.iter().rposition(|e| positions.has(&e.token));
+        let reached = self.open.iter().rposition(|e| positions.has(&e.lacking));
         if let Some(at) = reached {
             self.caught_up_at = self.caught_up_at.max(Some(self.open[at].asked_at));
             self.reached = self.open[at].moment;
@@ -208,11 +226,7 @@ impl Confirm {
             positions,
             nodes,
             path: path_with_query(PATH, "db", &list),
-            wanted: Wanted {
-                filter,
-                only,
-                or_all: false,
-            },
+            wanted: Wanted { filter, only },
             last: tokio::sync::Mutex::default(),
             open: Arc::new(Semaphore::new(OVERLAP as usize)),
             proof: Mutex::default(),
@@ -220,13 +234,17 @@ impl Confirm {
         }
     }
 
-    /// Asks about all databases whenever the primary finds the filter misnamed, and passes the
-    /// version of its table of pages on.
-    pub(super) fn for_proxy(mut self, classifier: Arc<PageClassifier>) -> Confirm {
-        self.classifier = Some(classifier);
-        self.path.push_str("&or_all=true");
-        self.wanted.or_all = true;
-        self
+    /// Asks about all databases, and passes the version of the primary's table of pages on.
+    pub(super) fn of_proxy(
+        positions: Arc<Positions>,
+        nodes: Arc<Nodes>,
+        classifier: Arc<PageClassifier>,
+    ) -> Confirm {
+        Confirm {
+            path: path_with_query(PATH, "db", "**"),
+            classifier: Some(classifier),
+            ..Confirm::new(positions, nodes, DatabaseFilter::default(), None)
+        }
     }
 
     /// Returns the answer to a question that was asked since a moment, and asks one if needed.
@@ -268,7 +286,8 @@ impl Confirm {
         };
         let since = base.as_ref().and_then(|base| base.list.as_deref());
         let listed = self.list(since).await;
-        let evidence = listed.and_then(|listed| Evidence::of(listed, base, asked_at));
+        let evidence =
+            listed.and_then(|listed| Evidence::of(listed, base, asked_at, &self.positions));
         let mut proof = self.proof.lock();
         // A later question may have been answered first.
         if proof.last_asked_at <= Some(asked_at) {
@@ -360,9 +379,6 @@ impl Confirm {
         for text in &reply.positions {
             token.merge(Token::parse(text, None).ok()?);
         }
-        token.retain(|db, _| {
-            self.wanted.filter.matches(db) || self.positions.node.databases.may_come(db)
-        });
         Some(List {
             moment: reply.moment,
             token,
@@ -427,14 +443,14 @@ mod tests {
         assert!(confirm.ask(Instant::now()).await.unwrap().asked_at > evidence.asked_at);
         // Late: what was proved stays so, and ages.
         let proved = confirm.ask(Instant::now()).await.unwrap().asked_at;
+        let at = FakeNode::progress_at(2, 1).into();
+        let token = Arc::new(Token::of("app.db".parse().unwrap(), at));
         let ahead = Evidence {
             asked_at: proved + bound,
             moment: None,
             list: None,
-            token: Arc::new(Token::of(
-                "app.db".parse().unwrap(),
-                FakeNode::progress_at(2, 1).into(),
-            )),
+            lacking: token.clone(),
+            token,
         };
         for _ in 0..100 {
             confirm.proof.lock().add(ahead.clone());
@@ -452,8 +468,7 @@ mod tests {
         let nodes = Nodes::new(&litefs_net::Dialer::Plain, &Arc::default());
         let filter = DatabaseFilter::new(vec![pattern.parse().unwrap()]);
         let positions = Positions::new(crate::NodePorts::of(node));
-        let classifier = PageClassifier::new(positions.clone());
-        Arc::new(Confirm::new(positions, nodes, filter, None).for_proxy(classifier))
+        Arc::new(Confirm::new(positions, nodes, filter, None))
     }
 
     #[tokio::test]
@@ -488,6 +503,25 @@ mod tests {
         );
     }
 
+    #[test]
+    fn a_read_waits_only_for_the_databases_that_its_node_lacks() {
+        let [primary, replica] = [(); 2].map(|()| FakeNode::new());
+        for node in [&primary, &replica] {
+            (0..100).for_each(|no| node.put(&format!("t/{no}"), 1, 1));
+        }
+        let [there, here] = [&primary, &replica].map(|it| Positions::new(crate::NodePorts::of(it)));
+        let mut last: Option<Evidence> = None;
+        for (moved, arrived, want) in [("t/1", "t/0", 1), ("t/2", "t/0", 2), ("t/2", "t/1", 1)] {
+            primary.put(moved, 2, 1);
+            replica.put(arrived, 2, 1);
+            let since = last.as_ref().and_then(|last| last.list.as_deref());
+            let list = there.list(1, &Wanted::default(), since);
+            last = Evidence::of(list, last, Instant::now(), &here);
+            let evidence = last.as_ref().unwrap();
+            assert_eq!((evidence.token.len(), evidence.lacking.len()), (100, want));
+        }
+    }
+
     proptest::proptest! {
         #![proptest_config(proptest::test_runner::Config {
             rng_seed: proptest::test_runner::RngSeed::Fixed(55),
@@ -502,7 +536,6 @@ mod tests {
             let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap();
             for (txid, step) in (1..).zip(steps) {
                 match step {
-                    // Without a tenant the filter is misnamed, and the list has this one.
                     0 => node.put("other", txid, 1),
                     1..6 => node.put(&format!("t/{step}"), txid, 1),
                     6..8 => node.remove(&format!("t/{}", step - 5)),

@@ -34,7 +34,7 @@ pub fn check_headers(request: Vec<(HeaderName, HeaderValue)>) -> bool {
     assert_eq!(passed.get(header::HOST), request.get(header::HOST));
     forwarded::add_client(
         &mut passed,
-        &forwarded::Client::new(IpAddr::from([192, 0, 2, 1]), true),
+        &forwarded::Client::new(IpAddr::from([192, 0, 2, 1])),
     );
     let elements = forwarded::read(&passed).unwrap_or_default();
     assert_eq!(elements.last().map(|pairs| &*pairs[0].1), Some("192.0.2.1"));

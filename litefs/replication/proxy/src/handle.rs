@@ -1,5 +1,4 @@
-//! Routes a request to the local program or to another node. A forwarded request goes no further,
-//! except a failed read from the home of its session to the primary.
+//! Routes a request to the local program or to another node. A forwarded request goes no further.
 //!
 //! ```text
 //! passthrough ─────────────────────────────────────────────▶ program
@@ -15,13 +14,14 @@
 //! Invariants:
 //! - INV-PROXY-1: a request that may change something reaches a program at most once. The proxy
 //!   resends it only if nothing was listening, or if a node marks it as not seen by its program.
-//!   `repeat` says which requests change nothing.
 //! - INV-PROXY-2: the position in a response covers everything that the program had committed or
 //!   read when it answered.
 //! - INV-PROXY-3: only the primary lowers a token, and only in an epoch at least as new as the
 //!   token's, or once a majority has confirmed that the token's epoch never began.
 //! - INV-PROXY-4: a response never removes a position from a browser unless its own position covers
 //!   it. This holds for any order of arrival.
+//! - INV-PROXY-7: a read that may have reached a program runs again only if the user has listed its
+//!   path, and its first run has not written. Clean runs are no evidence: a page may mail seldom.
 
 mod challenges;
 mod current;
@@ -29,6 +29,7 @@ mod detour;
 mod held;
 mod issue;
 mod observations;
+mod options;
 mod pages;
 mod relay;
 mod start;
@@ -53,7 +54,7 @@ use super::body::AnswerBody;
 use super::cookies::Issued;
 use super::forwarded::Client;
 use super::freshness::Confirm;
-use super::headers::{self, CONSISTENCY, CONSISTENCY_COOKIE, POSITION};
+use super::headers;
 use super::health::Health;
 use super::hold::Hold;
 use super::hosts::Hosts;
@@ -65,13 +66,11 @@ use super::nodes::Nodes;
 use super::port::{Identity, NodePorts, Primary, Service};
 use super::positions::Positions;
 use super::program::Program;
-use super::recent::{Newest, Recent};
-use super::repeat::{Cause, Page};
 use super::routing::{self, Asked, Class, RunsOn, Why};
 use super::sessions::Session;
 use super::streams::Streams;
 use super::token::Token;
-use super::{cookies, cors, grpc, requests, sessions, spans, upgrade};
+use super::{cors, grpc, requests, sessions, spans, upgrade};
 use litefs_base::DbName;
 use litefs_base::timeouts::TARGET_PATIENCE;
 use litefs_base::wait::RECHECK;
@@ -106,7 +105,7 @@ pub(super) struct Proxy {
     pub(super) health: Health,
     pub(super) requests: requests::Counter,
     pub(super) pages: pages::Pages,
-    /// A request that may write holds a receiver of this channel until its response. A leaf lock.
+    /// A request that may not run again holds a receiver of this channel until its response. A leaf lock.
     pub(super) writes: parking_lot::Mutex<tokio::sync::watch::Sender<()>>,
     have_programs_started: AtomicBool,
     /// Whether this node's program has answered a request since the node's start.
@@ -155,26 +154,13 @@ impl Proxy {
         Proxy {
             node: positions.node.clone(),
             observer: observations::Observer::default(),
-            streams: Arc::new(Streams {
-                positions: positions.clone(),
-                recent: Recent::new(positions.node.databases.clone(), config.databases.clone()),
-                config: config.clone(),
-                open: parking_lot::Mutex::default(),
-            }),
-            confirm: Arc::new(
-                Confirm::new(
-                    positions.clone(),
-                    nodes.clone(),
-                    config.databases.clone(),
-                    config.only.clone(),
-                )
-                .for_proxy(classifier.clone()),
-            ),
-            program: Program::new(
-                config.target.authority(),
-                config.routing.is_transparent,
-                &budget,
-            ),
+            streams: Streams::new(positions.clone(), &config),
+            confirm: Arc::new(Confirm::of_proxy(
+                positions.clone(),
+                nodes.clone(),
+                classifier.clone(),
+            )),
+            program: Program::new(config.target.authority(), &budget),
             config,
             positions,
             nodes,
@@ -219,11 +205,10 @@ impl Proxy {
         let why = if is_check { Why::Health } else { why };
         let unanswered = (why != Why::Health).then(|| self.requests.note_client(started));
         let running = (why != Why::Health).then(|| {
-            (self.observer.has_strangers).fetch_or(!client.is_loopback, Ordering::Relaxed);
             spans::begin(&mut inbound);
             self.requests.run(&mut inbound)
         });
-        let may_write = !inbound.method.is_safe() || why.page() == Page::Unknown;
+        let may_write = !inbound.method.is_safe() || !why.is_listed();
         let _write = (why != Why::Health && may_write).then(|| self.writes.lock().subscribe());
         let has_memory = why == Why::Health || inbound.take_memory(&self.budget()).await;
         let mut answer = match why {
@@ -331,12 +316,10 @@ impl Proxy {
         let (method, url) = (&inbound.method, &inbound.path);
         let shapes = matches!(*method, Method::GET | Method::HEAD).then(|| {
             let mut shapes = Shapes::of(url, sessions::has_credentials(&inbound.headers));
-            shapes.begins_visit =
-                self.me.forwards_writes && sessions::begins_visit(&inbound.headers);
+            shapes.begins_visit = sessions::begins_visit(&inbound.headers);
             shapes
         });
-        let (is_local, has_refused_write) =
-            (shapes.as_ref()).map_or((None, false), |it| self.classifier.visit(it));
+        let is_local = (shapes.as_ref()).and_then(|shapes| self.classifier.visit(shapes));
         let asked = Asked {
             method,
             path: url.path(),
@@ -344,27 +327,24 @@ impl Proxy {
             is_forwarded,
             is_endless: inbound.is_endless(),
             is_paired: sessions::is_paired(url, &inbound.headers),
-            is_local,
-            forwards_writes: self.me.forwards_writes,
-            has_refused_write,
+            is_local: is_local == Some(true),
         };
         let may_write = matches!(inbound.via.detour, Some(Detour::Unproven | Detour::Write));
         let why = routing::route(&asked, &self.config);
-        let page = if may_write { Page::Unknown } else { why.page() };
+        let is_listed = why.is_listed() && !may_write;
         let why = match why {
             _ if !is_forwarded || why.place() != RunsOn::Local => why,
             _ if may_write => Why::Unproven,
             _ => Why::StandIn,
         };
         // A handler may leave out its write for a HEAD.
-        let teaches = matches!(why, Why::Proven | Why::Presumed | Why::Unproven)
-            && method == Method::GET
-            && !asked.is_endless;
+        let teaches = matches!(why, Why::Proven | Why::Unproven) && method == Method::GET;
         let may_work_once = shapes.as_ref().is_some_and(Shapes::may_work_once);
         inbound.routed = Routed {
             name: litefs_rpc::pages::name(method.as_str(), url.path(), url.query()),
             why,
-            page,
+            is_listed,
+            has_asked_primary: false,
             is_forwarded,
             is_writer: is_local.map_or(may_work_once, |is_local| !is_local),
             shapes: shapes.filter(|_| teaches),
@@ -412,50 +392,6 @@ impl Proxy {
         }
     }
 
-    /// Notes what the client has seen, and which consistency it wants.
-    async fn read_options(&self, inbound: &mut Inbound) -> Result<(), String> {
-        let only = self.config.only.as_ref();
-        let (mut token, mut cookie_level) = (Token::default(), None);
-        let mut streams = Vec::new();
-        // A cookie is a browser's, whose user cannot help what is in it.
-        for (name, text) in headers::cookies(&inbound.headers) {
-            cookie_level = cookie_level.or((name == CONSISTENCY_COOKIE).then_some(text));
-            if cookies::has_token(name)
-                && let Ok(seen) = Token::parse(text, only)
-            {
-                streams.extend(seen.rest.filter(|rest| rest.is_open()));
-                token.merge(seen);
-            }
-        }
-        if streams.len() > 1
-            && let Some(open) = self.streams.join(&streams)
-            && !token.is_newer_than(open.epoch)
-        {
-            token.rest = Some(open);
-        }
-        for value in inbound.headers.get_all(POSITION) {
-            let seen = Token::parse(value.to_str().unwrap_or("?"), only);
-            token.merge(seen.map_err(|error| format!("Litefs-Position: {error}"))?);
-        }
-        // Databases that are no business of this proxy's can make nobody wait.
-        token.retain(|db, _| match only {
-            _ if db.is_files() => self.node.databases.has_files(),
-            Some(only) => db == only,
-            None => self.config.databases.matches(db),
-        });
-        inbound.options.level = match inbound.headers.get(CONSISTENCY) {
-            Some(value) => (value.to_str().unwrap_or("?").trim().parse())
-                .map_err(|error| format!("Litefs-Consistency: {error}"))?,
-            // Preflights and the checks of balancers must not depend on a primary.
-            None if inbound.method == Method::OPTIONS => Consistency::Eventual,
-            None => cookie_level
-                .and_then(|text| text.parse().ok())
-                .unwrap_or(self.config.consistency),
-        };
-        inbound.options.token = self.without_other_clusters(token).await;
-        Ok(())
-    }
-
     async fn pass_through(&self, inbound: &mut Inbound) -> Answer {
         if inbound.is_safe()
             && let Some(answer) = self.answer_while_starting(inbound).await
@@ -498,6 +434,8 @@ impl Proxy {
                 Current::InEpoch(epoch) => Some(epoch),
                 Current::No => return self.forward(inbound).await,
             };
+            inbound.routed.has_asked_primary =
+                inbound.options.is_tokenless && leased_epoch.is_none();
             if let Some(answer) = self.answer(inbound, leased_epoch).await {
                 return answer;
             }
@@ -510,7 +448,7 @@ impl Proxy {
 
     /// Has the primary answer, whoever that is.
     async fn forward(&self, inbound: &mut Inbound) -> Answer {
-        let is_behind = inbound.routed.why.place() != RunsOn::Primary;
+        let is_behind = inbound.routed.why.place() != RunsOn::Primary && !inbound.may_write();
         let mut deadline = Instant::now() + self.config.timeouts.primary_redirect;
         loop {
             let (changed, began) = (self.node.cluster.primary_changed(), Instant::now());
@@ -569,14 +507,14 @@ impl Proxy {
     async fn answer(&self, inbound: &mut Inbound, leased_epoch: Option<u64>) -> Option<Answer> {
         let (class, level) = (inbound.routed.why.class(), inbound.options.level);
         let before = (class == Class::Read && level == Consistency::Eventual)
-            .then(|| self.here(&inbound.options.token, self.newest().names));
+            .then(|| self.here(&inbound.options.token, self.streams.recent.newest().names));
         let reason = match class == Class::Write || leased_epoch.is_some() {
             true => Reason::Primary,
             false => Reason::Current,
         };
         let primary = self.node.cluster.primary();
         // A transaction that reads first would not wait for a lent database. Even a local page may
-        // write, and the primary has nowhere to repeat it.
+        // write.
         if self.me.forwards_writes
             && !matches!(inbound.routed.why, Why::ListedLocal | Why::Options)
             && primary == Primary::Here
@@ -599,32 +537,24 @@ impl Proxy {
         drop(place);
         // The lease held after the request had come, so this response meets every level. A
         // repetition is only newer.
-        if self.is_over(leased_epoch) && self.may_repeat(inbound, Cause::Lost).await {
+        if self.is_over(leased_epoch) && self.may_repeat(inbound).await {
             return None;
+        }
+        if answer.status().is_server_error() && self.has_met_handoff(inbound, &primary).await {
+            // Its repetition may wait for the handoff, which must not wait for it.
+            drop((answer, run, inbound.kept.databases.take()));
+            return Some(match self.detour(inbound).await {
+                Some(answer) => answer,
+                None => Box::pin(self.forward(inbound)).await,
+            });
         }
         self.pages
             .note(inbound, answer.status(), self.node.health.lag_ms());
         (self.health).note_visit(&self.config, inbound, answer.status());
         let content = answer.headers().get(CONTENT_TYPE);
         run.is_bound = self.begins_session(inbound, answer.headers())
-            || self.me.forwards_writes
-                && content.is_some_and(|it| it.as_bytes().starts_with(b"text/event-stream"));
+            || content.is_some_and(|it| it.as_bytes().starts_with(b"text/event-stream"));
         let is_replicas = reason == Reason::Current && self.node.cluster.leased_epoch().is_none();
-        // Local pages go on during a handoff, which may have refused a seldom write.
-        let met_handoff =
-            answer.status().is_server_error() && inbound.is_safe() && self.has_role_moved(&primary);
-        if met_handoff || is_replicas && answer.status().is_server_error() {
-            // Its repetition may wait for a handoff or a deploy, which must not wait for it.
-            answer.extensions_mut().remove::<super::InFlight>();
-            inbound.kept.databases = None;
-        }
-        if (is_replicas || met_handoff)
-            && let Some(second) = self
-                .second_answer(inbound, &answer, &mut run, met_handoff)
-                .await
-        {
-            return Some(second);
-        }
         if is_replicas {
             self.note_home(inbound, answer.headers_mut());
             if headers::names_in(answer.headers(), &CACHE_CONTROL, "no-store") {
@@ -689,16 +619,15 @@ impl Proxy {
             let error = match sent {
                 Ok(mut answer) => {
                     if reason != Reason::Passthrough {
-                        let streams = (inbound.via.can_show
-                            && upgrade::is_lasting(inbound, &answer))
-                        .then(|| self.streams.clone());
+                        let is_shown =
+                            inbound.via.can_show && upgrade::is_lasting(inbound, &answer);
                         answer.extensions_mut().insert(Hold {
                             node: self.node.gate.clone(),
                             history,
                             asked_at: inbound.started,
                             claim: inbound.claim().cloned(),
                             is_early: inbound.via.can_hold,
-                            streams,
+                            streams: is_shown.then(|| self.streams.clone()),
                         });
                     }
                     if reason == Reason::Primary {
@@ -749,22 +678,11 @@ impl Proxy {
                         return Local::Failed(bad_body(fault));
                     }
                     broken += 1;
-                    if broken >= SAFE_TRIES || !self.may_repeat(inbound, Cause::Lost).await {
+                    if broken >= SAFE_TRIES || !self.may_repeat(inbound).await {
                         return Local::Failed(outcome_unknown("the program", why));
                     }
                 }
             }
-        }
-    }
-
-    /// Returns the databases of `proxy.db` that a token may have room for.
-    fn newest(&self) -> Newest {
-        match &self.config.only {
-            Some(db) => Newest {
-                names: vec![db.clone()],
-                has_more: false,
-            },
-            None => self.streams.recent.newest(),
         }
     }
 
@@ -773,11 +691,9 @@ impl Proxy {
         if self.node.databases.has_files() && !names.iter().any(DbName::is_files) {
             names.push(DbName::files());
         }
-        if self.config.only.is_none() {
-            for (db, _) in caller.iter() {
-                if !names.contains(db) {
-                    names.push(db.clone());
-                }
+        for (db, _) in caller.iter() {
+            if !names.contains(db) {
+                names.push(db.clone());
             }
         }
         self.positions.token(&names)

@@ -13,6 +13,8 @@ pub(super) const FORWARDED_BY_NODE: HeaderName = HeaderName::from_static("litefs
 pub(super) const CAN_HOLD: HeaderValue = HeaderValue::from_static("early");
 /// A further value, which asks for the primary's positions between events (INV-PROXY-12).
 pub(super) const CAN_SHOW: HeaderValue = HeaderValue::from_static("shown");
+/// Begins a further value, which has the id of the node that asks for those positions.
+pub(super) const ENTRY_ID: &str = "node=";
 /// A further value, which says that the client came to its node from a loopback address.
 pub(super) const LOOPBACK: HeaderValue = HeaderValue::from_static("loopback");
 /// Marks an answer of a node that did not give the request to its program, with the reason.

@@ -177,6 +177,11 @@ impl<B: Body<Data = Bytes, Error: Into<BodyError>> + Unpin> Held<B> {
         self.source.is_none()
     }
 
+    /// Sends the primary's positions along with each frame that is read from now on.
+    pub(super) fn show(&mut self, streams: Option<Arc<Streams>>) {
+        self.hold.streams = streams;
+    }
+
     /// Takes the mark of the response's head. The commits that it covers are captured afterwards.
     pub(super) async fn mark_head(&mut self) -> Option<Leaving> {
         // A short body arrives with its head, and needs no mark of its own.

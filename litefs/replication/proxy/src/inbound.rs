@@ -15,9 +15,11 @@ use super::answer::{Answer, bad_request, say};
 use super::body::{AttemptBody, KEPT_LEN, Pause, RequestBody};
 use super::headers::{self, Hop};
 use super::learning::{Routed, Sample};
+use super::moment::Moment;
 use super::port::LoanPause;
 use super::program::Way;
 use super::sessions::Session;
+use super::streams::StreamCookie;
 use super::token::Token;
 use super::{cookies, cors, forwarded, grpc, hops, links, routing};
 use litefs_config::Consistency;
@@ -91,7 +93,11 @@ pub(super) struct ReadOptions {
     pub(super) session: Session,
     /// The positions that the client has seen.
     pub(super) token: Token,
+    /// The streams through which the client may hear of further commits.
+    pub(super) streams: Vec<StreamCookie>,
     pub(super) level: Consistency,
+    /// The level is `strong` only for lack of a usable token.
+    pub(super) is_tokenless: bool,
 }
 
 /// The way of a request so far.
@@ -112,6 +118,8 @@ pub(super) struct Via {
     pub(super) can_hold: bool,
     /// That node holds events until it shows their commits.
     pub(super) can_show: bool,
+    /// The id of that node. Version 0.6.0 does not tell it.
+    pub(super) entry_id: Option<u64>,
 }
 
 /// The resources that a request holds, and passes on to its response.
@@ -125,6 +133,8 @@ pub(super) struct Kept {
     pub(super) counted: Option<Arc<()>>,
     /// A WebSocket is a client until this is dropped.
     pub(super) endless: Option<Arc<()>>,
+    /// The stream of a WebSocket is open until this is dropped.
+    pub(super) stream: Option<Arc<Moment>>,
 }
 
 impl Inbound {
@@ -239,6 +249,10 @@ impl Inbound {
         inbound.via.can_hold = values.iter().any(|it| it == headers::CAN_HOLD);
         inbound.via.is_loopback = values.iter().any(|value| value == headers::LOOPBACK);
         inbound.via.can_show = values.iter().any(|value| value == headers::CAN_SHOW);
+        inbound.via.entry_id = values.iter().find_map(|value| {
+            let id = value.to_str().ok()?.strip_prefix(headers::ENTRY_ID)?;
+            u64::from_str_radix(id, 16).ok()
+        });
         let mark = inbound.headers.remove(headers::FORWARDED_BY_NODE);
         let mark = mark
             .as_ref()
@@ -334,7 +348,9 @@ impl Inbound {
             options: ReadOptions {
                 session: Session::default(),
                 token: Token::default(),
+                streams: Vec::new(),
                 level: Consistency::Eventual,
+                is_tokenless: false,
             },
             via: Via::default(),
             kept: Kept::default(),

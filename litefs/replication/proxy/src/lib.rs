@@ -19,6 +19,7 @@ mod activity;
 mod answer;
 mod api;
 mod body;
+mod browsers;
 mod cache;
 mod caching;
 mod check;
@@ -52,7 +53,6 @@ mod port;
 mod positions;
 mod program;
 mod recent;
-mod repeat;
 mod requests;
 mod room;
 mod routing;
@@ -205,7 +205,7 @@ impl Front {
         }
     }
 
-    /// Waits for the responses to the requests that the proxy has now, and that may write.
+    /// Waits for the responses to the requests that the proxy has now, and that may not run again.
     pub async fn outlast_writes(&self) {
         if let Some(proxy) = &self.proxy {
             let writes = std::mem::take(&mut *proxy.writes.lock());

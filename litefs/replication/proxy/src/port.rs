@@ -7,7 +7,7 @@ use futures_util::future::BoxFuture;
 use super::token::DbProgress;
 use litefs_base::illness::Condition;
 pub use litefs_base::output::{Confirming, InFlight, Marking, WriteAttempts};
-use litefs_base::{Changes, DatabaseFilter, DbName};
+use litefs_base::{Changes, DbName};
 pub use litefs_protocol::admission::Service;
 use litefs_rpc::early;
 
@@ -125,8 +125,8 @@ pub trait RequestPort: Send + Sync + 'static {
     fn commit_count(&self) -> u64;
     /// Returns the attempts up to this moment.
     fn write_attempts(&self) -> WriteAttempts;
-    /// Returns whether this node has borrowed one of the program's databases that a filter takes.
-    fn is_borrowing(&self, filter: &DatabaseFilter) -> bool;
+    /// Returns whether this node has borrowed one of the program's databases.
+    fn is_borrowing(&self) -> bool;
 }
 
 /// Tells whether this node and its release can serve clients.
@@ -160,8 +160,6 @@ pub trait HealthPort: Send + Sync + 'static {
 pub trait DatabasePort: Send + Sync + 'static {
     /// Databases that there are.
     fn databases(&self) -> Vec<DbName>;
-    /// Returns one of the program's databases that a filter takes.
-    fn any_database(&self, filter: &DatabaseFilter) -> Option<DbName>;
     /// Returns the databases for which [`is_captured`](Self::is_captured) or
     /// [`is_seen`](Self::is_seen) may be false. Idle databases cost nothing.
     fn in_use(&self) -> Vec<DbName>;

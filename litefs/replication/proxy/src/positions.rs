@@ -30,12 +30,11 @@ pub(super) struct Positions {
 }
 
 /// The databases of a list.
+#[derive(Default)]
 pub(super) struct Wanted {
     pub(super) filter: DatabaseFilter,
     /// The one database that the filter is about.
     pub(super) only: Option<DbName>,
-    /// All databases count while the filter is misnamed.
-    pub(super) or_all: bool,
 }
 
 /// The primary's positions.
@@ -68,16 +67,37 @@ impl Positions {
 
     /// Whether this node has all of a token that is left.
     pub(super) fn has(&self, token: &Token) -> bool {
-        let is_shown =
-            |db: &DbName, seen: &Seen| !db.is_files() || self.node.databases.shows_files(seen.txid);
-        (token.iter()).all(|(db, seen)| self.has_one(db, seen) && is_shown(db, seen))
+        token.iter().all(|(db, seen)| self.has_placed(db, seen))
     }
 
-    pub(super) fn has_one(&self, db: &DbName, seen: &Seen) -> bool {
-        match self.node.databases.progress(db) {
-            Some(at) => seen.is_in(&at),
-            None => seen.txid.0 == 0,
+    fn has_placed(&self, db: &DbName, seen: &Seen) -> bool {
+        let databases = &self.node.databases;
+        match db.is_files() {
+            true if !databases.has_files() => true,
+            true => self.has_one(db, seen) && databases.shows_files(seen.txid),
+            false => self.has_one(db, seen),
         }
+    }
+
+    /// No position of a database that this node does not follow can make a read wait.
+    pub(super) fn has_one(&self, db: &DbName, seen: &Seen) -> bool {
+        let databases = &self.node.databases;
+        let is_here = (databases.progress(db)).map_or(seen.txid.0 == 0, |at| seen.is_in(&at));
+        is_here || !databases.may_come(db)
+    }
+
+    /// Returns whether programs here see a position.
+    pub(super) fn shows(&self, db: &DbName, seen: &Seen) -> bool {
+        self.has_placed(db, seen) && self.is_one_shown(db, seen) && self.has_one(db, seen)
+    }
+
+    /// Returns whether a token is ahead of a later epoch. A restore or a failover has then taken
+    /// its commits back.
+    pub(super) fn has_lost(&self, token: &Token) -> bool {
+        token.iter().any(|(db, seen)| {
+            (self.node.databases.progress(db).zip(seen.epoch))
+                .is_some_and(|(at, epoch)| epoch < at.epoch && seen.txid > at.pos.txid)
+        })
     }
 
     /// Makes the positions of databases those of their last commits here, where this node is
@@ -93,48 +113,11 @@ impl Positions {
         }
     }
 
-    /// Returns the databases in use that a filter takes, or that one if it is about one.
-    pub(super) fn in_use(&self, filter: &DatabaseFilter, only: Option<&DbName>) -> Vec<DbName> {
-        let mut names = self.node.databases.in_use();
-        names.retain(|db| only.map_or_else(|| filter.matches(db), |only| db == only));
-        names
-    }
-
-    /// Returns all databases if a list has to have them, because its filter is misnamed.
-    fn all_if_wanted(&self, wanted: &Wanted) -> Option<Vec<DbName>> {
-        if !wanted.or_all {
-            return None;
-        }
-        let found =
-            (wanted.only.clone()).or_else(|| self.node.databases.any_database(&wanted.filter));
-        self.all_if_misnamed(&wanted.filter, found.as_slice())
-    }
-
     /// Returns the databases in use that a list has.
     pub(super) fn wanted_in_use(&self, wanted: &Wanted) -> Vec<DbName> {
         let mut names = self.node.databases.in_use();
-        if !names.iter().all(|db| wanted.has(db)) && self.all_if_wanted(wanted).is_none() {
-            names.retain(|db| wanted.has(db));
-        }
+        names.retain(|db| wanted.has(db));
         names
-    }
-
-    /// Returns all databases if the program may use one that the filter misses, by a typo or
-    /// a link. That is so if the filter finds nothing, or names a database that does not exist.
-    pub(super) fn all_if_misnamed(
-        &self,
-        filter: &DatabaseFilter,
-        found: &[DbName],
-    ) -> Option<Vec<DbName>> {
-        let mut named = (filter.patterns().iter())
-            .filter(|pattern| !pattern.as_str().contains(['*', '?']))
-            .filter_map(|pattern| pattern.as_str().parse().ok());
-        let is_missing = found.iter().all(DbName::is_files)
-            || named.any(|db| self.node.databases.progress(&db).is_none());
-        let all = is_missing.then(|| self.node.databases.databases())?;
-        all.iter()
-            .any(|db| !filter.matches(db) && !db.is_files())
-            .then_some(all)
     }
 
     /// Lists the primary's positions. `since` names the last list that the asker has.
@@ -144,10 +127,9 @@ impl Positions {
             moment: Some(Moment::now(epoch)),
             ..List::default()
         };
-        let names = match (self.all_if_wanted(wanted), &wanted.only) {
-            (Some(all), _) => all,
-            (None, Some(only)) => vec![only.clone(), DbName::files()],
-            (None, None) => {
+        let names = match &wanted.only {
+            Some(only) => vec![only.clone(), DbName::files()],
+            None => {
                 moves.take_if(|moves| !moves.goes_on_in(epoch));
                 let moves =
                     moves.get_or_insert_with(|| Moves::new(epoch, self.node.databases.changes()));
@@ -178,13 +160,16 @@ impl Positions {
         list
     }
 
-    /// Returns the positions of these databases; of several, only the recent ones.
+    /// Returns the positions of these databases; of several, only the recent ones and the newest.
+    /// An empty token would make the next read `strong`.
     pub(super) fn token(&self, dbs: &[DbName]) -> Token {
         let here = |db: &DbName| Some((db.clone(), self.node.databases.newest_visible(db)?));
         let mut found: Vec<(DbName, DbProgress)> = dbs.iter().filter_map(here).collect();
         if found.iter().filter(|(db, _)| !db.is_files()).count() > 1 {
             let since = super::recent::since_ms();
-            found.retain(|(_, at)| at.timestamp_ms >= since);
+            let newest = found.iter().max_by_key(|(db, at)| (at.timestamp_ms, db));
+            let newest = newest.map(|(db, _)| db.clone());
+            found.retain(|(db, at)| at.timestamp_ms >= since || Some(db) == newest.as_ref());
         }
         let mut token = Token::default();
         for (db, at) in found {
@@ -223,11 +208,12 @@ impl Positions {
 
     /// Returns whether [`show`](Self::show) would end at once.
     pub(super) fn is_shown(&self, token: &Token) -> bool {
-        !token.iter().any(|(db, seen)| {
-            let at = self.node.databases.progress(db);
-            let is_last = at.is_some_and(|at| seen.txid >= at.pos.txid);
-            is_last && !self.node.databases.is_seen(db)
-        })
+        token.iter().all(|(db, seen)| self.is_one_shown(db, seen))
+    }
+
+    fn is_one_shown(&self, db: &DbName, seen: &Seen) -> bool {
+        let at = self.node.databases.progress(db);
+        at.is_none_or(|at| seen.txid < at.pos.txid) || self.node.databases.is_seen(db)
     }
 
     /// Waits until this node has reached the positions in `token`, and its readers can see those
@@ -337,5 +323,7 @@ mod tests {
         node.age("07.db");
         assert_eq!(positions.token(&[one]).len(), 1);
         assert_eq!(positions.token(&names[..]).len(), 59);
+        names.iter().for_each(|db| node.age(db.as_str()));
+        assert_eq!(positions.token(&names).len(), 1);
     }
 }

@@ -9,9 +9,9 @@ use std::time::Duration;
 
 use hyper::body::Incoming;
 use hyper::client::conn::http1::SendRequest;
-use hyper::header::{HOST, HeaderValue};
+use hyper::header::{AUTHORIZATION, HOST, HeaderValue};
 use hyper::http::uri::{Authority, PathAndQuery};
-use hyper::{Request, Response};
+use hyper::{HeaderMap, Request, Response};
 use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
 use tokio::sync::{Semaphore, oneshot};
@@ -71,7 +71,7 @@ pub(super) struct Program {
     /// A leaf lock.
     kept: Arc<Mutex<Kept>>,
     places: Arc<Semaphore>,
-    /// With `proxy.transparent`: the connections for clients of other machines.
+    /// The connections for clients of other machines.
     for_strangers: Option<Box<Program>>,
 }
 
@@ -83,16 +83,11 @@ struct Kept {
 }
 
 impl Program {
-    pub(super) fn new(
-        authority: &Authority,
-        is_transparent: bool,
-        budget: &Arc<MemoryBudget>,
-    ) -> Program {
+    pub(super) fn new(authority: &Authority, budget: &Arc<MemoryBudget>) -> Program {
         let connector = Dialer::Plain.within(CONNECT);
         let with = |connector| Program::with(authority.clone(), connector, budget);
         Program {
-            for_strangers: is_transparent
-                .then(|| Box::new(with(connector.clone().without_loopback()))),
+            for_strangers: Some(Box::new(with(connector.clone().without_loopback()))),
             ..with(connector)
         }
     }
@@ -143,6 +138,7 @@ impl Program {
         {
             request.headers_mut().insert(HOST, host);
         }
+        let is_reusable = way == Way::Plain && !logs_connection_in(request.headers());
         loop {
             let (mut sender, is_new) = match (way == Way::Plain).then(|| self.take()).flatten() {
                 Some(sender) => (sender, false),
@@ -166,7 +162,7 @@ impl Program {
             };
             match sent {
                 Ok(response) => {
-                    if way == Way::Plain {
+                    if is_reusable {
                         self.keep(sender);
                     }
                     return Ok(Sent::Answered(match recording {
@@ -245,6 +241,17 @@ impl Program {
     }
 }
 
+/// Returns whether a request's login may hold for all later requests on its connection, which would
+/// be those of other visitors (RFC 4559, 6).
+fn logs_connection_in(request: &HeaderMap) -> bool {
+    request.get_all(AUTHORIZATION).iter().any(|value| {
+        let value = value.as_bytes().trim_ascii_start();
+        ["NTLM", "Negotiate", "Kerberos"].iter().any(|scheme| {
+            (value.get(..scheme.len())).is_some_and(|it| it.eq_ignore_ascii_case(scheme.as_bytes()))
+        })
+    })
+}
+
 /// Closes connections as they get old, until none is left. A response on its way goes on.
 async fn close_old(kept: Weak<Mutex<Kept>>) {
     let next_end = || {
@@ -271,7 +278,7 @@ mod tests {
     async fn a_connection_with_large_buffers_finishes_its_response_and_closes() {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap().to_string();
-        let program = Program::new(&address.parse().unwrap(), false, &Arc::default());
+        let program = Program::new(&address.parse().unwrap(), &Arc::default());
         let mut sender = program.connect(Way::Plain).await.unwrap();
         sender.http.ready().await.unwrap();
         let _buffers = sender.claim.add(Use::Speed, KEPT_BUFFERS_LEN + 1);

@@ -1,5 +1,5 @@
-//! Keeps the databases of `proxy.db` in the order of their last commits, so that a token costs the
-//! same with any number of them.
+//! Keeps the databases in the order of their last commits, so that a token costs the same with
+//! any number of them.
 //!
 //! No task follows the commits. Each response first takes the names that have moved since the last.
 
@@ -11,7 +11,7 @@ use parking_lot::{MappedMutexGuard, Mutex, MutexGuard};
 
 use super::port::DatabasePort;
 use super::token::{MAX_ISSUED_COUNT, Seen, Token};
-use litefs_base::{Changes, DatabaseFilter, DbName};
+use litefs_base::{Changes, DbName};
 
 /// Of several databases, those go into a token whose last commit is younger; a client's cookie is
 /// kept no longer.
@@ -22,10 +22,9 @@ pub(super) fn since_ms() -> i64 {
     litefs_base::clock::wall_ms() - i64::try_from(RECENT.as_millis()).unwrap_or(0)
 }
 
-/// The databases that a filter takes.
+/// The program's databases.
 pub(super) struct Recent {
     node: Arc<dyn DatabasePort>,
-    filter: DatabaseFilter,
     /// `None` until its first use. Order: after `Confirm::proof`, before the locks of the databases.
     index: Mutex<Option<Index>>,
 }
@@ -76,10 +75,9 @@ impl Index {
 }
 
 impl Recent {
-    pub(super) fn new(node: Arc<dyn DatabasePort>, filter: DatabaseFilter) -> Recent {
+    pub(super) fn new(node: Arc<dyn DatabasePort>) -> Recent {
         Recent {
             node,
-            filter,
             index: Mutex::default(),
         }
     }
@@ -103,7 +101,7 @@ impl Recent {
         });
         moved.extend(index.moves.iter_mut().flat_map(Changes::take));
         for db in moved {
-            if index.commits.contains_key(&db) || self.filter.matches(&db) && !db.is_files() {
+            if !db.is_files() {
                 let at = self.node.newest_visible(&db);
                 index.put(db, at.map_or((0, 0), |at| (at.timestamp_ms, at.epoch)));
             }
@@ -157,9 +155,7 @@ mod tests {
     fn tenants(count: usize) -> (Arc<FakeNode>, Recent) {
         let node = FakeNode::new();
         (0..count).for_each(|no| node.put(&format!("{no:03}.db"), 1, 1));
-        node.put("other", 1, 1);
-        let filter = DatabaseFilter::new(vec!["*.db".parse().unwrap()]);
-        (node.clone(), Recent::new(node, filter))
+        (node.clone(), Recent::new(node))
     }
 
     #[test]

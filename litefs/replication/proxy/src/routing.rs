@@ -2,7 +2,6 @@
 
 use hyper::Method;
 
-use super::repeat::Page;
 use super::sessions::Session;
 use litefs_config::{self as config, PathPattern, Redirect};
 use litefs_rpc::pages::why;
@@ -30,7 +29,7 @@ pub(super) enum Why {
     ListedLocal,
     Options,
     Proven,
-    Presumed,
+    Tokenless,
     NoPrimary,
     Home,
     Session,
@@ -66,7 +65,7 @@ impl Why {
             Why::ListedLocal => (Local, "is in proxy.local"),
             Why::Options => (Local, "only asks for options"),
             Why::Proven => (Local, "has shown that it only reads"),
-            Why::Presumed => (Local, "is a read, and write forwarding is off"),
+            Why::Tokenless => (Local, why::TOKENLESS),
             Why::NoPrimary => (Local, "could not reach the primary's program"),
             Why::Home => (Home, "has a session that began on a replica"),
             Why::Session => (PrimaryIfAny, why::SESSION),
@@ -91,12 +90,9 @@ impl Why {
         self.row().1
     }
 
-    pub(super) fn page(self) -> Page {
-        match self {
-            Why::Proven => Page::Proven,
-            Why::Passthrough | Why::ListedLocal | Why::Options => Page::Listed,
-            _ => Page::Unknown,
-        }
+    /// Returns whether the user has said that the page only reads.
+    pub(super) fn is_listed(self) -> bool {
+        matches!(self, Why::Passthrough | Why::ListedLocal)
     }
 
     pub(super) fn class(self) -> Class {
@@ -128,11 +124,8 @@ pub(super) struct Asked<'a> {
     pub(super) is_endless: bool,
     /// Its protocol pairs `GET`s with `POST`s.
     pub(super) is_paired: bool,
-    /// Whether its shape is local, if the table of pages knows.
-    pub(super) is_local: Option<bool>,
-    pub(super) forwards_writes: bool,
-    /// A replica has refused a write during a read.
-    pub(super) has_refused_write: bool,
+    /// The table of pages has its shape as local.
+    pub(super) is_local: bool,
 }
 
 /// Says why a request runs where. The first rule that fits decides.
@@ -147,15 +140,14 @@ pub(super) fn route(asked: &Asked<'_>, config: &config::Proxy) -> Why {
         _ if asked.path == HEALTH => Why::Health,
         _ if is_in(&lists.always_forward) => Why::ListedForward,
         _ if !config.is_primary_only && is_in(&lists.local) => Why::ListedLocal,
-        _ if asked.is_paired || asked.is_endless && asked.forwards_writes => Why::Lasting,
+        _ if asked.is_paired => Why::Lasting,
         _ if config.is_primary_only => Why::PrimaryOnly,
+        _ if asked.is_endless => Why::Lasting,
         _ if has_cookie && forwards && home.is_some() => Why::Home,
-        _ if has_cookie && (forwards || asked.forwards_writes) => Why::Session,
+        _ if has_cookie => Why::Session,
         _ if asked.method == Method::OPTIONS => Why::Options,
-        _ if asked.is_endless || !forwards && !asked.forwards_writes => Why::Presumed,
-        Some(true) => Why::Proven,
-        None if !asked.forwards_writes && !asked.has_refused_write => Why::Presumed,
-        _ => Why::Unproven,
+        true => Why::Proven,
+        false => Why::Unproven,
     }
 }
 
@@ -201,7 +193,6 @@ mod tests {
         config.routing.passthrough = list("*.png");
         config.routing.always_forward = list("/admin/* /feed/own");
         config.routing.local = list("/feed*");
-        config.routing.retry_on_primary = vec![404, 500];
         config.is_primary_only = facts.contains("primary-only");
         if facts.contains("replay") {
             config.redirect = Redirect::FlyReplay;
@@ -210,58 +201,51 @@ mod tests {
     }
 
     #[test]
-    fn each_request_has_its_place_with_write_forwarding_and_without() {
+    fn each_request_has_its_place() {
         use Why::*;
-        for (method, path, facts, with, without) in [
-            ("GET", "/", "", Unproven, Presumed),
-            ("HEAD", "/", "", Unproven, Presumed),
-            ("GET", "/", "refused", Unproven, Unproven),
-            ("GET", "/", "proven refused", Proven, Proven),
-            ("GET", "/", "demoted", Unproven, Unproven),
-            ("GET", "/", "replay demoted", Unproven, Presumed),
-            ("OPTIONS", "/", "", Options, Options),
-            ("POST", "/", "proven", Method, Method),
-            ("PROPFIND", "/", "", Method, Method),
-            ("GET", "/", "proven session", Session, Session),
-            ("GET", "/", "replay session", Session, Presumed),
-            ("GET", "/", "session home", Home, Home),
-            ("GET", "/", "proven home", Proven, Proven),
-            ("POST", "/", "session home", Method, Method),
-            ("GET", "/", "endless proven", Lasting, Presumed),
-            ("GET", "/", "endless refused", Lasting, Presumed),
-            ("GET", "/", "endless session home", Lasting, Home),
-            ("GET", "/", "paired proven", Lasting, Lasting),
-            ("GET", "/admin/x", "proven", ListedForward, ListedForward),
-            ("OPTIONS", "/admin/x", "", ListedForward, ListedForward),
-            ("GET", "/feed", "endless session", ListedLocal, ListedLocal),
-            ("GET", "/feed", "demoted", ListedLocal, ListedLocal),
-            ("POST", "/feed", "", Method, Method),
-            ("GET", "/feed/own", "", ListedForward, ListedForward),
-            ("GET", "/feed", "primary-only", PrimaryOnly, PrimaryOnly),
-            ("POST", "/x.png", "", Passthrough, Passthrough),
-            ("POST", "/x.png", "forwarded", Method, Method),
-            ("GET", "/x.png", "primary-only", PrimaryOnly, PrimaryOnly),
-            ("OPTIONS", HEALTH, "primary-only", Health, Health),
-            ("POST", HEALTH, "", Method, Method),
+        for (method, path, facts, want) in [
+            ("GET", "/", "", Unproven),
+            ("HEAD", "/", "", Unproven),
+            ("GET", "/", "proven", Proven),
+            ("GET", "/", "replay", Unproven),
+            ("OPTIONS", "/", "", Options),
+            ("POST", "/", "proven", Method),
+            ("PROPFIND", "/", "", Method),
+            ("GET", "/", "proven session", Session),
+            ("GET", "/", "replay session home", Session),
+            ("GET", "/", "session home", Home),
+            ("GET", "/", "proven home", Proven),
+            ("POST", "/", "session home", Method),
+            ("GET", "/", "endless proven", Lasting),
+            ("GET", "/", "endless session home", Lasting),
+            ("GET", "/", "paired proven", Lasting),
+            ("GET", "/admin/x", "proven", ListedForward),
+            ("OPTIONS", "/admin/x", "", ListedForward),
+            ("GET", "/feed", "endless session", ListedLocal),
+            ("GET", "/feed", "", ListedLocal),
+            ("POST", "/feed", "", Method),
+            ("GET", "/feed/own", "", ListedForward),
+            ("GET", "/feed", "primary-only", PrimaryOnly),
+            ("POST", "/x.png", "", Passthrough),
+            ("POST", "/x.png", "forwarded", Method),
+            ("GET", "/x.png", "primary-only", PrimaryOnly),
+            ("OPTIONS", HEALTH, "primary-only", Health),
+            ("POST", HEALTH, "", Method),
         ] {
             let has = |fact| facts.contains(fact);
-            for (forwards_writes, want) in [(true, with), (false, without)] {
-                let asked = Asked {
-                    method: &method.parse().unwrap(),
-                    path,
-                    session: crate::sessions::Session {
-                        has_cookie: has("session"),
-                        home: has("home").then_some(7),
-                    },
-                    is_forwarded: has("forwarded"),
-                    is_endless: has("endless"),
-                    is_paired: has("paired"),
-                    is_local: (has("proven") || has("demoted")).then_some(has("proven")),
-                    forwards_writes,
-                    has_refused_write: has("refused"),
-                };
-                assert_eq!(route(&asked, &config(facts)), want, "{asked:?}");
-            }
+            let asked = Asked {
+                method: &method.parse().unwrap(),
+                path,
+                session: crate::sessions::Session {
+                    has_cookie: has("session"),
+                    home: has("home").then_some(7),
+                },
+                is_forwarded: has("forwarded"),
+                is_endless: has("endless"),
+                is_paired: has("paired"),
+                is_local: has("proven"),
+            };
+            assert_eq!(route(&asked, &config(facts)), want, "{asked:?}");
         }
     }
 }

@@ -163,10 +163,7 @@ async fn connection(
     let activity = Arc::new(Activity::new(is_http2, claim.clone()));
     let io = TokioIo::new(Socket::new(tcp, activity.clone(), (slot, memory)));
     let service = service_fn({
-        let (activity, client) = (
-            activity.clone(),
-            Client::new(client, proxy.config.routing.is_transparent),
-        );
+        let (activity, client) = (activity.clone(), Client::new(client));
         move |request: Request<Incoming>| {
             let busy = Busy::new(activity.clone(), request.method().is_safe());
             let lacks_chunks = request.version() == Version::HTTP_10;

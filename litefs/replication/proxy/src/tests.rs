@@ -22,7 +22,6 @@ use super::port::{Primary, RequestPort as _};
 use super::positions::Positions;
 use super::server;
 use super::token::Token;
-use litefs_base::DatabaseFilter;
 use litefs_config::{
     self as config, Consistency, ListenAddr, ProxyRouting, ProxyTimeouts, Redirect,
 };
@@ -41,21 +40,17 @@ pub(crate) fn config(target: &str) -> config::Proxy {
     config::Proxy {
         addr: ListenAddr::any(0),
         target: target.parse().unwrap(),
-        databases: DatabaseFilter::new(vec!["*".parse().unwrap()]),
-        only: None,
         max_lag: None,
         debug: false,
         shows_served_by: false,
         routing: ProxyRouting {
             has_cache: false,
             cache_paths: Vec::new(),
-            is_transparent: false,
             check: None,
             passthrough: Vec::new(),
             always_forward: Vec::new(),
             local: Vec::new(),
             session_cookies: Vec::new(),
-            retry_on_primary: Vec::new(),
         },
         is_primary_only: false,
         timeouts: ProxyTimeouts {
@@ -79,6 +74,7 @@ fn site(
 ) -> Site {
     let target = TcpListener::bind("127.0.0.1:0").unwrap();
     let mut config = config(&target.local_addr().unwrap().to_string());
+    config.routing.local = vec![config::PathPattern::new("*".into())];
     change(&mut config);
     let node = FakeNode::new();
     node.set_primary(Primary::Here);
@@ -135,7 +131,8 @@ impl Site {
     fn connect(&self, request: &str) -> TcpStream {
         let mut tcp = TcpStream::connect(("127.0.0.1", self.port)).unwrap();
         tcp.set_read_timeout(Some(PATIENCE)).unwrap();
-        write!(tcp, "{request}\r\nHost: a\r\nConnection: close\r\n\r\n").unwrap();
+        let of_browser = "Host: a\r\nSec-Fetch-Site: same-origin\r\nConnection: close";
+        write!(tcp, "{request}\r\n{of_browser}\r\n\r\n").unwrap();
         tcp
     }
 
@@ -254,6 +251,37 @@ fn a_primary_that_loses_its_role_does_not_answer_without_the_commit_that_a_clien
     assert!(answer.starts_with("HTTP/1.1 50"), "{answer}");
     site.node.put("app.db", 5, 1);
     assert!(site.ask(&session).starts_with("HTTP/1.1 200 "));
+}
+
+#[test]
+fn a_replica_without_a_primary_serves_only_clients_whose_writes_it_can_know() {
+    let site = site(|_| {}, |_, tcp| say(tcp, "200 OK"));
+    site.node.put("app.db", 5, 2);
+    site.node.set_primary(Primary::Unknown);
+    let position = |txid, epoch| {
+        let at = FakeNode::progress_at(txid, epoch);
+        let token = Token::of("app.db".parse().unwrap(), at.into());
+        format!("Litefs-Position: {}", token.to_text())
+    };
+    for (header, status) in [
+        ("Authorization: Bearer 1", " 504 "),
+        ("Litefs-Consistency: session", " 504 "),
+        ("Litefs-Consistency: eventual", " 200 "),
+        ("Sec-Fetch-Site: same-origin", " 200 "),
+        (
+            "Sec-Fetch-Site: none\r\nCookie: __txid=0000000000000005",
+            " 504 ",
+        ),
+        (&position(5, 2), " 200 "),
+        (&position(4, 1), " 200 "),
+        // This client keeps its greatest position, which is from before a restore.
+        (&position(9, 1), " 504 "),
+    ] {
+        let mut tcp = TcpStream::connect(("127.0.0.1", site.port)).unwrap();
+        write!(tcp, "GET / HTTP/1.1\r\nHost: a\r\n{header}\r\n\r\n").unwrap();
+        let head = read_head(&mut tcp).unwrap();
+        assert!(head.contains(status), "{header}: {head}");
+    }
 }
 
 #[test]

@@ -192,8 +192,7 @@ impl Token {
                     )
                 }
                 None => {
-                    let why =
-                        "without a name, it can only be used where the proxy has one database";
+                    let why = "a part of it lacks the name of its database";
                     (only.ok_or_else(|| error(why))?.clone(), part)
                 }
             };
@@ -328,6 +327,11 @@ impl Token {
         let lens = parts.chain(self.rest.map(|_| REST_LEN));
         lens.map(|len| len + 1).sum::<usize>().saturating_sub(1)
     }
+}
+
+/// Returns whether a text is a position without the name of its database, as LiteFS writes it.
+pub(super) fn is_nameless(text: &str) -> bool {
+    Seen::parse(text).is_some()
 }
 
 /// Returns the length of the part for one database.

@@ -99,7 +99,8 @@ pub(super) fn pass(inbound: &mut Inbound, mut answer: Response<Incoming>) -> Ans
     let claim = inbound.claim().cloned();
     let memory = (claim.as_ref()).map(|claim| claim.add(Use::Lasting, IDLE_LEN));
     inbound.kept.memory.clear();
-    let counted = (inbound.kept.counted.take(), inbound.kept.endless.take());
+    let kept = &mut inbound.kept;
+    let counted = (kept.counted.take(), kept.endless.take(), kept.stream.take());
     runtime::handle().spawn(async move {
         match tokio::try_join!(client, server) {
             Ok((client, server)) => relay(client, server, hold, pieces, claim, ending).await,

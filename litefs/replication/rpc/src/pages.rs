@@ -21,6 +21,8 @@ pub mod why {
     pub const QUERY: &str = "is a POST that committed nothing";
     /// The session may be in the memory of the primary's program.
     pub const SESSION: &str = "has a cookie of proxy.session-cookies";
+    /// A replica has served it as a `strong` read.
+    pub const TOKENLESS: &str = "asked the primary first, because its client has no token";
     /// No replica has a program.
     pub const PRIMARY_ONLY: &str = "its program runs on the primary only";
 }

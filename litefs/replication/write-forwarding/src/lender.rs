@@ -13,7 +13,7 @@ use super::halt_lock::Locks;
 use litefs_base::complaint::is_news;
 use litefs_base::timeouts::LOAN_TTL;
 use litefs_base::wait::{Signal, Wait};
-use litefs_base::{DatabaseFilter, DbName, chain};
+use litefs_base::{DbName, chain};
 use litefs_cluster::ports::Epochs;
 use litefs_cluster::roles::{Roles, is_undecided};
 use litefs_db::log::ltx_meta;
@@ -63,8 +63,8 @@ pub struct Lender {
     pub(super) locks: Arc<Locks>,
     /// When this node last began to revoke writes, as lender or as borrower. A leaf lock.
     pub(super) revoked_at: Mutex<Option<Instant>>,
-    /// `proxy.db`.
-    pub(super) proxied: OnceLock<DatabaseFilter>,
+    /// Set if this node has a proxy.
+    pub(super) proxied: OnceLock<()>,
 }
 
 impl Lender {
@@ -163,7 +163,7 @@ impl Lender {
 
     /// Returns whether a loan could fail a request. A write of a file waits by itself.
     fn is_proxied(&self, name: &DbName) -> bool {
-        self.proxied.get().is_some_and(|all| all.matches(name))
+        self.proxied.get().is_some()
             && !name.is_files()
             && !self.roles.ports.admission().ignores(name.as_str().as_ref())
     }

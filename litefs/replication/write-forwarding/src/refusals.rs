@@ -22,10 +22,10 @@ use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use crate::attempts::{Attempt, Attempts, Outcome, TICK};
 use crate::library::Openers;
 use crate::{Borrower, processes};
+use litefs_base::DbName;
 use litefs_base::complaint::is_news;
 use litefs_base::files::with_suffix;
 use litefs_base::output::WriteAttempts;
-use litefs_base::{DatabaseFilter, DbName};
 use litefs_db::Db;
 
 /// The locks of this time are taken together. That bounds the work for programs that spin.
@@ -60,8 +60,6 @@ pub enum Source<'a> {
 /// The program behind the proxy.
 #[derive(Debug)]
 pub struct Served {
-    /// `proxy.db`.
-    pub databases: DatabaseFilter,
     /// `exec` runs it, so a process that does not descend from the node serves no request.
     pub is_in_exec: bool,
 }
@@ -108,8 +106,8 @@ impl Refusals {
             Source::Library(None, no) => (None, Some(no)),
             Source::None | Source::Mount => (None, None),
         };
-        if let Some(served) = &served {
-            let _ = borrower.lender.proxied.set(served.databases.clone());
+        if served.is_some() {
+            let _ = borrower.lender.proxied.set(());
         }
         let refusals = Arc::new(Refusals {
             borrower: Arc::downgrade(borrower),
@@ -241,11 +239,7 @@ impl Refusals {
     }
 
     fn note_beginning(&self, state: &mut State, db: &Db, pid: u32) {
-        if let Some(served) = self
-            .served
-            .as_ref()
-            .filter(|it| it.databases.matches(db.name()))
-        {
+        if let Some(served) = self.served.as_ref().filter(|_| !db.name().is_files()) {
             state.latest.is_outsiders_turn = served.is_in_exec && processes::is_outsider(pid);
             if !state.latest.is_outsiders_turn {
                 state.latest.began_at = Some(Instant::now());

@@ -54,7 +54,7 @@ for difference in 'One copy' 'no migration is known' 'never.db is not replicated
 
 litefs init --yes --regions a,b,c --backup s3://bucket/shop >../out
 [ "$(grep -c guess ../out)" = 0 ]
-for part in 'python3 app.py' s3://bucket/shop localhost:5173 'db: ["store"]' 'link --file cookie_secret'; do grep -F "$part" litefs.yml; done
+for part in 'python3 app.py' s3://bucket/shop localhost:5173 'databases: ["store"]' 'link --file cookie_secret'; do grep -F "$part" litefs.yml; done
 [ "$(cat litefs.yml .litefs/state.json | grep -cE 'deploy_key|sesame')" = 0 ]
 grep -F 'STORE_URL=file:data/store' .litefs/litefs.conf
 grep -F 'link /litefs/store data/store' .litefs/install.sh

@@ -2,19 +2,18 @@
 # A healthy cluster has no finding. Then the traps of docs/operate/doctor.md are staged in it.
 litefs secret new secret
 cat >app.py <<'PY'
-import http.server, os, sys
+import http.server, sys
 class App(http.server.BaseHTTPRequestHandler):
     protocol_version = "HTTP/1.1"
     def do_GET(self):
-        fails = self.path.startswith("/visit") and os.path.exists(sys.argv[2] + "/.primary")
-        self.send_response(101 if self.path == "/socket" else 500 if fails else 200)
-        self.send_header(*(("Upgrade", "websocket") if self.path == "/socket" else ("Content-Length", "0")))
-        self.send_header("Connection", "upgrade" if self.path == "/socket" else "close")
+        self.send_response(200)
+        self.send_header("Content-Length", "0")
+        self.send_header("Connection", "close")
         self.end_headers()
         self.close_connection = True
 http.server.ThreadingHTTPServer(("127.0.0.1", int(sys.argv[1])), App).serve_forever()
 PY
-# node N [DB [TARGET]]: starts a node with a proxy and the program.
+# node N [TARGET]: starts a node with a proxy and the program.
 node() {
   cat >"node$1.yml" <<YML
 data: {dir: data$1}
@@ -23,8 +22,8 @@ http: {addr: "127.0.0.1:2020$1"}
 security: {secret-file: secret}
 lease: {type: raft, ttl: 4s, hostname: node$1, advertise-url: "$(url "$1")", peers: ["$(url 1)", "$(url 2)", "$(url 3)"]}
 durability: quorum
-proxy: {addr: "127.0.0.1:808$1", target: "127.0.0.1:${3-300$1}", db: ${2-app.db}}
-exec: python3 app.py 300$1 mnt$1
+proxy: {addr: "127.0.0.1:808$1", target: "127.0.0.1:${2-300$1}"}
+exec: python3 app.py 300$1
 $(accept_this_machine)
 YML
   launch "$1" "node$1.yml"
@@ -45,15 +44,10 @@ prints '^doctor +no findings' litefs status
 prints 'node1.*: no findings' litefs doctor
 
 eventually curl -sf http://127.0.0.1:8081/litefs/health
-eventually curl -sf http://127.0.0.1:8081/visit/7
-curl -s -H 'Connection: upgrade' -H 'Upgrade: websocket' http://127.0.0.1:8081/socket || true
-has 'gets-that-write websockets-on-replicas'
-prints '^doctor +2 findings' litefs status
-{ litefs doctor || true; } | grep -F 'always-forward: ["/visit/*"]'
-
 stop 1 || true
-node 1 shop.db 9
-has 'program-not-listening wrong-proxy-db'
+node 1 9
+has program-not-listening
+prints '^doctor +1 finding' litefs status
 stop 1 || true
 node 1
 has ''

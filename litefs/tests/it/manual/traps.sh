@@ -21,7 +21,7 @@ file_has unreachable-address "http: {addr: '127.0.0.1:20202'}"
 file_has proxy-loop "proxy: {addr: ':8080', target: 'localhost:8080', db: app.db}"
 file_has database-outside-mount 'exec: app --database=/data/app.db'
 file_has writes-fail-on-replicas 'proxy:'
-file_has migration-on-replicas 'exec: [{cmd: python3 manage.py migrate}, {cmd: gunicorn}]'
+file_has migration-on-replicas $'exec: [{cmd: python3 manage.py migrate}, {cmd: gunicorn}]\nwrite-forwarding: off'
 file_has state-in-memory 'exec: npx y-websocket'
 file_has other-user 'exec: gosu app app'
 file_has skip-sync 'skip-sync: true'

@@ -185,6 +185,12 @@ async fn answer(state: &Arc<State>, request: Request<Incoming>) -> Response<Body
         let _ = state.insert("before the break".into()).await;
         std::panic::resume_unwind(Box::new(()));
     }
+    if request.headers().contains_key("x-die") {
+        std::panic::resume_unwind(Box::new(()));
+    }
+    if request.headers().contains_key("x-refuse") {
+        return text(StatusCode::UNAUTHORIZED, "wrong password");
+    }
     if request.headers().contains_key("x-hasty") {
         state.insert_hastily().await;
     }
@@ -315,7 +321,6 @@ async fn route(
             Ok(text(StatusCode::INTERNAL_SERVER_ERROR, name))
         }
         "/in-memory" if name == "primary" => Ok(text(StatusCode::OK, name)),
-        "/limited" if name == "primary" => Ok(text(StatusCode::TOO_MANY_REQUESTS, name)),
         "/public" => {
             let mut response = text(StatusCode::OK, name);
             let headers = response.headers_mut();

@@ -6,10 +6,10 @@ use super::*;
 
 /// The cookies of a browser.
 #[derive(Default)]
-struct Jar(BTreeMap<String, String>);
+pub(super) struct Jar(pub(super) BTreeMap<String, String>);
 
 impl Jar {
-    fn take(&mut self, answer: &Answer) {
+    pub(super) fn take(&mut self, answer: &Answer) {
         for line in answer.head.lines() {
             let Some(cookie) = line.strip_prefix("set-cookie: ") else {
                 continue;
@@ -23,14 +23,14 @@ impl Jar {
         }
     }
 
-    fn header(&self) -> String {
+    pub(super) fn header(&self) -> String {
         let pairs: Vec<String> = self.0.iter().map(|(n, v)| format!("{n}={v}")).collect();
         format!("Cookie: {}\r\n", pairs.join("; "))
     }
 }
 
 /// A read on the replica ends only once that has come level.
-fn waits(relay: &Relay, replica: &Site, jar: &Jar, want: &str) {
+pub(super) fn waits(relay: &Relay, replica: &Site, jar: &Jar, want: &str) {
     std::thread::scope(|scope| {
         let reading = scope.spawn(|| get(replica.proxy, "/count", &jar.header()));
         std::thread::sleep(Duration::from_millis(300));

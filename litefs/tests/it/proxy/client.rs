@@ -94,18 +94,22 @@ fn dechunk(mut body: &str) -> String {
     out
 }
 
+/// Marks the requests of `ask` and `get` as those of a browser.
+const BROWSER: &str = "Sec-Fetch-Site: same-origin\r\n";
+
 /// Makes a request of its own connection. `headers` end with CRLF each.
 pub(super) fn ask(port: u16, method: &str, path: &str, headers: &str, body: &str) -> Answer {
     let request = format!(
-        "{method} {path} HTTP/1.1\r\nHost: app.example\r\nConnection: close\r\nContent-Length: {}\r\n{headers}\r\n{body}",
+        "{method} {path} HTTP/1.1\r\nHost: app.example\r\nConnection: close\r\nContent-Length: {}\r\n{BROWSER}{headers}\r\n{body}",
         body.len()
     );
     raw(port, request.as_bytes()).unwrap_or_else(|| panic!("no answer to {method} {path}"))
 }
 
 pub(super) fn get(port: u16, path: &str, headers: &str) -> Answer {
-    let request =
-        format!("GET {path} HTTP/1.1\r\nHost: app.example\r\nConnection: close\r\n{headers}\r\n");
+    let request = format!(
+        "GET {path} HTTP/1.1\r\nHost: app.example\r\nConnection: close\r\n{BROWSER}{headers}\r\n"
+    );
     raw(port, request.as_bytes()).unwrap_or_else(|| panic!("no answer to GET {path}"))
 }
 

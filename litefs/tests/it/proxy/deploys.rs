@@ -72,7 +72,7 @@ impl Site {
         node.options.keys = format!(
             "{}\nrelease: {id}\ndeploy: {{check: /up}}\nfiles: {{paths: ['media/**']}}\n\
              exec: [{{{}, migrate: true}}, {{{}}}]\n\
-             proxy: {{addr: '127.0.0.1:{proxy}', target: '127.0.0.1:{web}', db: app.db, local: ['/local/*']}}",
+             proxy: {{addr: '127.0.0.1:{proxy}', target: '127.0.0.1:{web}', db: app.db, local: ['/local/*', '/static/*']}}",
             self.keys,
             entry("migrate"),
             entry("serve"),

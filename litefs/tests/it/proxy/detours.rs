@@ -8,40 +8,34 @@ fn requests(site: &Site) -> usize {
 }
 
 #[test]
-fn a_get_that_fails_to_write_is_not_repeated_and_then_goes_straight_to_the_primary() {
+fn a_new_page_and_a_socket_run_on_the_primary_even_without_write_forwarding() {
     let dir = litefs_testkit::fixture!();
-    let (primary, _relay, replica) = pair(dir.path(), "");
-    assert_eq!(get(replica.proxy, "/add-by-get", "").status, 500);
-    assert_eq!((requests(&replica), requests(&primary)), (1, 0));
-    for path in ["/add-by-get", "/add-by-get?other"] {
+    let (primary, _relay, replica) = pair(dir.path(), &FORWARDING.replace("sqlite", "off"));
+    for path in ["/add-by-get", "/hasty/1"] {
         let added = get(replica.proxy, path, "");
-        assert_eq!(added.body, "primary added");
-        assert!(added.cookie().is_some());
+        assert!(added.body.starts_with("primary") && added.cookie().is_some());
     }
-    assert_eq!((requests(&replica), requests(&primary)), (1, 2));
+    let mut tcp = connect(replica.proxy);
+    let upgrade = "Connection: upgrade\r\nUpgrade: websocket";
+    write!(tcp, "GET /ws-here HTTP/1.1\r\nHost: a\r\n{upgrade}\r\n\r\n").unwrap();
+    super::streams::read_until(&mut tcp, "\r\n\r\nprimary");
+    assert_eq!((requests(&replica), requests(&primary)), (0, 3));
     assert_eq!(rows(&primary.node, "SELECT count(*) FROM t"), 3);
-    assert!(replica.node.log().contains("proxy.always-forward"));
 }
 
 #[test]
-fn sessions_and_missing_files_go_to_the_primary_while_there_is_one() {
+fn sessions_go_to_the_primary_while_there_is_one() {
     let dir = litefs_testkit::fixture!();
-    let (mut primary, _relay, replica) = pair(dir.path(), "");
-    let off = ", session-cookies: [], retry-on-primary: []";
-    let off = Site::replica(dir.path(), "off", primary.node.port, off);
-    let answered_by = |site: &Site, name: &str| {
-        let session = "Cookie: a=b; PHPSESSID=1\r\n";
-        for (path, headers) in [("/session", ""), ("/count", session), ("/upload.png", "")] {
-            let answer = get(site.proxy, path, headers);
-            assert!(answer.body.starts_with(name), "{path}: {answer:?}");
-        }
-    };
-    answered_by(&replica, "primary");
-    answered_by(&off, "off");
-    assert_eq!(
-        get(replica.proxy, "/count", "Cookie: sessionid=1\r\n").body,
-        "replica 1"
-    );
+    let keys = format!("{UNLISTED}, primary-redirect-timeout: 1s");
+    let (mut primary, _relay, replica) = pair(dir.path(), &keys);
+    let off = format!("{UNLISTED}, session-cookies: []");
+    let off = Site::replica(dir.path(), "off", primary.node.port, &off);
+    let served = |site: &Site, cookie| get(site.proxy, "/count", &format!("Cookie: {cookie}\r\n"));
+    wait_for("local pages", || {
+        served(&replica, "sessionid=1").body == "replica 1"
+            && served(&off, "PHPSESSID=1").body == "off 1"
+    });
+    assert_eq!(served(&replica, "a=b; PHPSESSID=1").body, "primary 1");
     assert_eq!(
         get(replica.proxy, "/count?EIO=4&transport=polling", "").body,
         "primary 1"
@@ -54,11 +48,14 @@ fn sessions_and_missing_files_go_to_the_primary_while_there_is_one() {
     primary.node.kill();
     // The relay still accepts connections, so the first reads may have reached a program.
     wait_for("the replica to serve a session", || {
-        get(replica.proxy, "/count", "Cookie: PHPSESSID=1\r\n").status == 200
+        served(&replica, "PHPSESSID=1").body == "replica 1"
     });
-    answered_by(&replica, "replica");
     let renewed = get(replica.proxy, "/session", "Cookie: PHPSESSID=1\r\n");
     assert!(!renewed.head.contains("__litefs_node"), "{renewed:?}");
+    // Its write would fail here, and its handler would hide that.
+    let before = requests(&replica);
+    assert!(get(replica.proxy, "/hasty/1?user=7", "").status >= 502);
+    assert_eq!(requests(&replica), before);
 }
 
 #[test]
@@ -84,7 +81,7 @@ fn session_of(answer: &Answer) -> String {
 #[test]
 fn a_session_that_begins_with_a_redirect_stays_on_its_node_until_it_writes() {
     let dir = litefs_testkit::fixture!();
-    let sites = three(dir.path(), "");
+    let sites = three(dir.path(), ", local: [/login]");
     let primary = sites.cluster.primary();
     let home = sites.cluster.others(primary)[0];
     let login = get(sites.proxies[home], "/login?next=a", "");
@@ -101,25 +98,18 @@ fn a_session_that_begins_with_a_redirect_stays_on_its_node_until_it_writes() {
         );
         assert!(!get(*proxy, "/headers", &session).body.contains("__litefs"));
         assert_eq!(session_of(&get(*proxy, "/session", &session)), session);
-        let second = get(*proxy, "/upload.png", &session);
-        assert_eq!(second.body, format!("node{primary} no /upload.png"));
+        let missing = get(*proxy, "/upload.png", &session);
+        assert_eq!(missing.body, format!("node{home} no /upload.png"));
         let failed = get(*proxy, "/fails-on-replicas", &session);
         assert_eq!((failed.status, failed.body), (500, format!("node{home}")));
     }
     let written = ask(sites.proxies[home], "POST", "/add", &session, "x");
     assert_eq!(written.body, format!("node{primary} added"));
     assert!(written.head.contains("__litefs_node=; "), "{written:?}");
-    for node in [primary, home] {
-        let failed = get(sites.proxies[node], "/fails-on-replicas", &session);
-        assert!(failed.head.contains("__litefs_node=; "), "{failed:?}");
-    }
-    let next_visitor = get(sites.proxies[home], "/login?next=b", "");
-    assert_eq!(next_visitor.body, format!("node{primary}"));
-    assert!(!next_visitor.head.contains("__litefs_node"));
 }
 
 #[test]
-fn with_write_forwarding_a_session_begins_on_the_primary_and_each_handler_runs_once() {
+fn a_session_begins_on_the_primary_and_each_handler_runs_once() {
     let dir = litefs_testkit::fixture!();
     let (primary, _relay, replica) = pair(dir.path(), FORWARDING);
     for path in ["/wrong-password", "/session", "/login"].repeat(10) {
@@ -146,25 +136,31 @@ fn a_get_that_committed_at_its_home_runs_nowhere_else() {
 }
 
 #[test]
-fn a_replica_keeps_its_own_response_while_the_primarys_program_is_in_trouble() {
+fn no_status_and_no_broken_connection_makes_a_local_page_run_again() {
+    for (header, status) in [("x-refuse: 1\r\n", 401), ("x-die: 1\r\n", 502)] {
+        let dir = litefs_testkit::fixture!();
+        let (primary, _relay, replica) = pair(dir.path(), UNLISTED);
+        super::writing_reads::earn(replica.proxy, "/count", "replica");
+        let before = (requests(&replica), requests(&primary));
+        assert_eq!(get(replica.proxy, "/count", header).status, status);
+        assert_eq!(
+            (requests(&replica), requests(&primary)),
+            (before.0 + 1, before.1)
+        );
+    }
+}
+
+#[test]
+fn a_replica_serves_new_pages_while_the_primarys_program_is_down() {
     let dir = litefs_testkit::fixture!();
-    let (primary, _relay, replica) = pair(dir.path(), ", served-by: true");
-    let served = |path: &str, headers: &str| {
-        let answer = get(replica.proxy, path, headers);
-        (
-            answer.status,
-            answer.header("litefs-node").unwrap().to_owned(),
-        )
-    };
-    let here = served("/count", "").1;
-    assert_ne!(served("/missing", "").1, here);
-    assert_eq!(served("/limited", ""), (404, here.clone()));
+    let (primary, _relay, replica) = pair(dir.path(), UNLISTED);
     drop(primary.app);
     wait_for("the program to end", || {
         get(primary.proxy, "/litefs/health", "").status == 503
     });
     let began = Instant::now();
-    assert_eq!(served("/missing", ""), (404, here.clone()));
-    assert_eq!(served("/count", "Cookie: PHPSESSID=1\r\n"), (200, here));
+    for headers in ["", "Cookie: PHPSESSID=1\r\n"] {
+        assert_eq!(get(replica.proxy, "/count", headers).body, "replica 1");
+    }
     assert!(began.elapsed() < Duration::from_secs(9));
 }

@@ -20,6 +20,16 @@ impl Gated {
         Gated::start_with(dir, count, fuse_keys, keys, |_| {})
     }
 
+    /// The same, but each node serves all pages itself, and forwards no write.
+    fn start_local(dir: &Path, count: usize, keys: &str) -> Gated {
+        let keys = format!("{keys}write-forwarding: off\n");
+        Gated::start_with(dir, count, "", &keys, |nodes| {
+            for keys in nodes.iter_mut().map(|node| &mut node.options.keys) {
+                *keys = keys.replace("proxy: {", "proxy: {local: ['*'], ");
+            }
+        })
+    }
+
     /// The same, with a last change to the nodes before they start.
     fn start_with(
         dir: &Path,
@@ -165,7 +175,7 @@ fn a_commit_returns_at_once_and_all_output_waits_for_a_majority() {
     for (name, fuse_keys) in [("default", ""), ("cached", ", passthrough: \"off\"")] {
         let world = Gated::start(&dir.path().join(name), 3, fuse_keys, "");
         let primary = world.cluster.primary();
-        // `proxy.db` names only the first. The second has a journal, and the third has none.
+        // The second has a journal, and the third has none.
         for db in ["a.db", "journal.db", "memory.db"] {
             let listeners = (db == "a.db").then(|| world.listen(primary));
             world.suspend(&world.cluster.others(primary));
@@ -240,7 +250,7 @@ fn no_client_learns_of_a_lost_commit_and_the_program_forgets_it() {
 #[test]
 fn a_replica_hides_what_is_not_confirmed_and_keeps_it_for_the_next_primary() {
     let dir = litefs_testkit::fixture!();
-    let mut world = Gated::start(dir.path(), 5, "", "");
+    let mut world = Gated::start_local(dir.path(), 5, "");
     let old = world.cluster.primary();
     let others = world.cluster.others(old);
     let (replica, away) = (others[0], &others[1..]);
@@ -333,7 +343,7 @@ fn every_kind_of_change_is_confirmed_and_restarts_no_program() {
 #[test]
 fn a_node_that_restarts_alone_answers_only_if_it_shows_nothing_unconfirmed() {
     let dir = litefs_testkit::fixture!();
-    let mut world = Gated::start(dir.path(), 3, "", "skip-sync: true\n");
+    let mut world = Gated::start_local(dir.path(), 3, "skip-sync: true\n");
     let old = world.cluster.primary();
     let others = world.cluster.others(old);
     assert_eq!(world.wait(others[0], ""), 200);
@@ -347,7 +357,7 @@ fn a_node_that_restarts_alone_answers_only_if_it_shows_nothing_unconfirmed() {
     world.wait_for_row(old, "a.db", "unconfirmed");
     world.cluster.nodes[old].kill();
 
-    for (node, status) in [(old, 502), (others[0], 200)] {
+    for (node, status) in [(old, 503), (others[0], 200)] {
         world.cluster.nodes[node].launch();
         wait_for_proxy(world.proxies[node]);
         let answer = get(world.proxies[node], "/?a.db", "");

@@ -10,7 +10,7 @@ use crate::loans::insert;
 /// Starts two nodes whose program has many databases.
 fn sites(dir: &Path, kind: &str) -> (Site, Relay, Site) {
     // The closing brace ends the section `proxy`.
-    let keys = format!(", db: '*.db'}}\nwrite-forwarding: {kind}\nlog: {{debug: false");
+    let keys = format!("}}\nwrite-forwarding: {kind}\nlog: {{debug: false");
     let sites = pair(dir, &keys);
     for no in 0..20 {
         crate::election::create(&sites.0.node, &format!("{no}.db"), "wal");

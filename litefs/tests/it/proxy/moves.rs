@@ -165,7 +165,8 @@ fn a_write_that_begins_while_a_migration_waits_for_the_role_finishes_before_it()
 #[test]
 fn a_primary_without_write_forwarding_finishes_its_writes_before_it_stops() {
     let dir = litefs_testkit::fixture!();
-    let shop = Shop::start(dir.path(), 3, Programs::Server, "deploy: {check: /up}");
+    let keys = "write-forwarding: off\ndeploy: {check: /up}";
+    let shop = Shop::start(dir.path(), 3, Programs::Server, keys);
     std::thread::scope(|scope| {
         let write = scope.spawn(|| shop.post(1, "slow"));
         shop.until_file("slow.begun");

@@ -13,10 +13,10 @@ fn requests_arrive_unchanged_except_for_hop_by_hop_headers() {
         assert_eq!(lines[0], format!("{method} /headers?a=1&b=%2F"));
         for want in [
             "host: app.example",
-            "x-forwarded-for: 9.9.9.9, 127.0.0.1",
+            "x-forwarded-for: 9.9.9.9",
             "x-forwarded-host: app.example",
             "x-forwarded-proto: http",
-            "forwarded: for=9.9.9.9;host=app.example;proto=http, for=127.0.0.1;host=app.example;proto=http",
+            "forwarded: for=9.9.9.9;host=app.example;proto=http",
             "via: 1.1 litefs",
             "x-own: a",
             "x-own: b",

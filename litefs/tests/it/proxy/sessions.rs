@@ -129,7 +129,6 @@ fn a_token_of_a_diverged_transaction_does_not_lock_its_client_out() {
     for lost in [
         "app.db:00000000000fffff/8000000000000001@1",
         "app.db:00000000000fffff",
-        "00000000000fffff",
     ] {
         for site in [&primary, &replica] {
             let began = Instant::now();

@@ -2,10 +2,11 @@
 
 use std::net::TcpStream;
 
+use super::browser::Jar;
 use super::writing_reads::FORWARDING;
 use super::*;
 
-fn read_until(tcp: &mut TcpStream, end: &str) -> Vec<u8> {
+pub(super) fn read_until(tcp: &mut TcpStream, end: &str) -> Vec<u8> {
     let (mut got, mut byte) = (Vec::new(), [0]);
     while !got.ends_with(end.as_bytes()) {
         tcp.read_exact(&mut byte).unwrap();
@@ -62,6 +63,49 @@ fn a_stream_stays_covered_when_a_later_one_of_its_browser_ends() {
     primary.app.release();
     assert!(std::io::read_to_string(tcp).unwrap().contains("saved"));
     assert_eq!(get(replica.proxy, "/count", &with(token)).body, "primary 2");
+}
+
+#[test]
+fn a_browser_reads_the_write_of_its_socket_on_each_node_and_stays_local_on_that_of_the_socket() {
+    let dir = litefs_testkit::fixture!();
+    let keys = ", local: [/count]";
+    let (primary, relay, late) = pair(dir.path(), keys);
+    let own = Site::replica(dir.path(), "own", primary.node.port, keys);
+    wait_for("the node", || get(own.proxy, "/count", "").body == "own 1");
+    let (mut jar, mut tcp) = (Jar::default(), connect(own.proxy));
+    let upgrade = "Connection: upgrade\r\nUpgrade: websocket";
+    write!(tcp, "GET /ws-here HTTP/1.1\r\nHost: a\r\n{upgrade}\r\n\r\n").unwrap();
+    jar.take(&parse(&read_until(&mut tcp, "\r\n\r\nprimary")).unwrap());
+    let mut read = |site: &Site| {
+        let answer = get(site.proxy, "/count", &jar.header());
+        jar.take(&answer);
+        answer.body
+    };
+    relay.close();
+    for count in [2, 3] {
+        tcp.write_all(b"hasty").unwrap();
+        read_until(&mut tcp, "hasty");
+        assert_eq!(read(&late), format!("primary {count}"));
+        assert_eq!(read(&own), format!("own {count}"));
+    }
+    drop(tcp);
+    relay.open();
+    wait_for("a local read", || read(&late) == "replica 3");
+    assert_eq!(jar.0.len(), 1, "{:?}", jar.0);
+}
+
+#[test]
+fn a_page_without_a_length_keeps_its_visitor_local_and_its_late_commit_is_read() {
+    let dir = litefs_testkit::fixture!();
+    let (primary, relay, replica) = pair(dir.path(), ", local: [/count], wait-timeout: 10s");
+    let (mut jar, mut tcp) = (Jar::default(), connect(replica.proxy));
+    let head = "HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n";
+    write!(tcp, "GET /writes-later {head}").unwrap();
+    jar.take(&parse(&read_until(&mut tcp, "begun ")).unwrap());
+    relay.close();
+    primary.app.release();
+    assert!(std::io::read_to_string(tcp).unwrap().contains("saved"));
+    super::browser::waits(&relay, &replica, &jar, "replica 2");
 }
 
 #[test]

@@ -2,11 +2,6 @@
 
 use super::*;
 
-/// Starts two nodes with this `proxy.db`. Their programs use `app.db`.
-fn pair_with_db(dir: &Path, db: &str) -> (Site, Relay, Site) {
-    pair(dir, &format!(", db: {db}, wait-timeout: 500ms"))
-}
-
 /// Checks that the replica answers this client only once it has the second row.
 fn assert_reads_its_write(relay: &Relay, replica: &Site, token: &str) {
     assert!(!token.contains("app.db"), "{token}");
@@ -37,8 +32,8 @@ fn moment(answer: &Answer) -> String {
 #[test]
 fn a_write_that_other_tenants_push_out_of_the_token_is_still_read() {
     let dir = litefs_testkit::fixture!();
-    let (mut primary, relay, late) = pair_with_db(dir.path(), "'*.db'");
-    let current = Site::replica(dir.path(), "current", primary.node.port, ", db: '*.db'");
+    let (mut primary, relay, late) = pair(dir.path(), ", wait-timeout: 500ms");
+    let current = Site::replica(dir.path(), "current", primary.node.port, "");
     relay.close();
     let written = ask(late.proxy, "POST", "/add", "", "x").cookie().unwrap();
     for i in 0..8 {
@@ -72,17 +67,35 @@ fn a_write_that_other_tenants_push_out_of_the_token_is_still_read() {
 }
 
 #[test]
-fn a_wrong_name_in_proxy_db_is_logged_and_clients_still_read_their_writes() {
-    for db in ["ap.db", "'tennants/*'"] {
-        let dir = litefs_testkit::fixture!();
-        let (primary, relay, replica) = pair_with_db(dir.path(), db);
-        relay.close();
-        let token = ask(replica.proxy, "POST", "/add", "", "x")
-            .cookie()
-            .unwrap();
-        assert_reads_its_write(&relay, &replica, &token);
-        assert_eq!(primary.node.log().matches("proxy.db names").count(), 1);
-    }
+fn a_client_reads_its_write_in_a_database_that_proxy_db_does_not_name() {
+    let dir = litefs_testkit::fixture!();
+    let (_primary, relay, replica) = pair(dir.path(), ", db: other.db, wait-timeout: 500ms");
+    relay.close();
+    let token = ask(replica.proxy, "POST", "/add", "", "x")
+        .cookie()
+        .unwrap();
+    assert_eq!(get(replica.proxy, "/count", "").body, "replica 1");
+    assert_eq!(
+        get(replica.proxy, "/count", &with(&token)).body,
+        "primary 2"
+    );
+}
+
+#[test]
+fn a_client_without_cookies_reads_its_write_and_is_served_by_a_current_replica() {
+    let dir = litefs_testkit::fixture!();
+    let (_primary, relay, replica) = pair(dir.path(), ", wait-timeout: 500ms");
+    let read = || {
+        let request = "GET /count HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n";
+        raw(replica.proxy, request.as_bytes()).unwrap().body
+    };
+    relay.close();
+    assert_eq!(ask(replica.proxy, "POST", "/add", "", "x").status, 201);
+    assert_eq!(read(), "primary 2");
+    relay.open();
+    wait_for("the replica to answer", || read() == "replica 2");
+    let pages = super::writing_reads::pages(&replica.node);
+    assert!(pages.contains("its client has no token"), "{pages}");
 }
 
 #[test]

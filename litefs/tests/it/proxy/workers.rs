@@ -28,7 +28,7 @@ fn start(dir: &Path, before: &str) -> (Cluster, Vec<u16>) {
         let options = Options {
             keys: format!(
                 "exec: [{before}{{cmd: python3 {at}/web.py {web} {at}/node{i}}}]\n\
-                 proxy: {{addr: '127.0.0.1:{proxy}', target: '127.0.0.1:{web}', db: app.db, \
+                 proxy: {{addr: '127.0.0.1:{proxy}', target: '127.0.0.1:{web}', \
                  passthrough: ['/static/*']}}"
             ),
             lease_keys: ", ttl: 2s".into(),

@@ -1,7 +1,7 @@
 //! Reads that write: a page runs on the primary until it has shown that it only reads.
 
 use super::*;
-use crate::refused_locks::{doctor, require_tracing};
+use crate::refused_locks::doctor;
 
 /// The closing brace ends the section `proxy`.
 pub(super) const FORWARDING: &str = "}\nwrite-forwarding: sqlite\nlog: {debug: false";
@@ -10,8 +10,20 @@ fn requests(app: &App) -> usize {
     app.state.requests.load(Ordering::Acquire)
 }
 
+/// Returns the output of `litefs pages`, with single blanks.
+pub(super) fn pages(node: &Node) -> String {
+    let url = format!("http://127.0.0.1:{}", node.port);
+    let mut command = std::process::Command::new(env!("CARGO_BIN_EXE_litefs"));
+    let text = command
+        .args(["pages", "--url", &url])
+        .output()
+        .unwrap()
+        .stdout;
+    Vec::from_iter(std::str::from_utf8(&text).unwrap().split_whitespace()).join(" ")
+}
+
 /// Asks for a page until the node with this name serves it. A star becomes a new number each time.
-fn earn(proxy: u16, path: &str, name: &str) {
+pub(super) fn earn(proxy: u16, path: &str, name: &str) {
     let mut no = 0;
     wait_for("the page to be local", || {
         no += 1;
@@ -28,40 +40,15 @@ fn earn(proxy: u16, path: &str, name: &str) {
 }
 
 #[test]
-fn without_write_forwarding_one_refused_write_sends_unknown_pages_to_the_primary() {
-    for first in ["/visit/1", "/hasty/1", "/hasty-at-the-end/1"] {
-        let dir = litefs_testkit::fixture!();
-        require_tracing!();
-        let sites = three(dir.path(), "");
-        let primary = sites.cluster.primary();
-        let others = sites.cluster.others(primary);
-        let proxy = sites.proxies[others[0]];
-        // Only the first of these pages shows its error.
-        let fails = first == "/visit/1";
-        assert_eq!(get(proxy, first, "").status, if fails { 500 } else { 200 });
-        assert_eq!(requests(&sites.apps[primary]), 0);
-        for path in [first, "/visit/a-slug", "/hasty/2"] {
-            let answer = get(proxy, path, "");
-            assert!(
-                answer.body.contains(&format!("node{primary}")),
-                "{first} {path}"
-            );
-        }
-        earn(
-            sites.proxies[others[1]],
-            "/blog/*",
-            &format!("node{primary}"),
-        );
-        earn(proxy, "/count", &format!("node{}", others[0]));
-        let advice = if fails {
-            "always-forward: [\"/visit/*\"]"
-        } else {
-            "failed-write"
-        };
-        wait_for("the advice", || {
-            doctor(&sites.cluster.nodes[primary]).contains(advice)
-        });
-    }
+fn by_default_the_seldom_write_of_a_local_page_arrives() {
+    let dir = litefs_testkit::fixture!();
+    let (primary, _relay, replica) = pair(dir.path(), UNLISTED);
+    earn(replica.proxy, "/count", "replica");
+    assert_eq!(
+        get(replica.proxy, "/count", "x-hasty: 1\r\n").body,
+        "replica 2"
+    );
+    assert_eq!(rows(&primary.node, "SELECT count(*) FROM t"), 2);
 }
 
 #[test]
@@ -81,16 +68,17 @@ fn a_read_that_has_written_on_the_primary_is_not_repeated_when_its_program_break
 #[test]
 fn a_read_is_not_repeated_while_an_earlier_transaction_is_open_on_its_replica() {
     let dir = litefs_testkit::fixture!();
-    let (primary, _relay, replica) =
-        pair(dir.path(), &format!(", local: [/in-memory]{FORWARDING}"));
+    let (_primary, _relay, replica) = pair(dir.path(), "");
     let db = replica.node.open("app.db");
+    let run_count = || {
+        let before = requests(&replica.app);
+        assert_eq!(get(replica.proxy, "/count", "x-die: 1\r\n").status, 502);
+        requests(&replica.app) - before
+    };
     db.execute_batch("BEGIN IMMEDIATE").unwrap();
-    assert_eq!(get(replica.proxy, "/in-memory", "").status, 404);
-    assert_eq!(requests(&primary.app), 0);
+    assert_eq!(run_count(), 1);
     db.execute_batch("COMMIT").unwrap();
-    wait_for("a repetition after the loan", || {
-        get(replica.proxy, "/in-memory", "").status == 200
-    });
+    wait_for("a repetition after the loan", || run_count() > 1);
 }
 
 #[test]
@@ -223,14 +211,7 @@ fn the_command_pages_says_where_each_page_runs_and_shows_no_key() {
     let (_primary, _relay, replica) = pair(dir.path(), FORWARDING);
     earn(replica.proxy, "/blog/k7Qx2LmZ?code=hidden", "replica");
     ask(replica.proxy, "POST", "/add", "", "x");
-    let url = format!("http://127.0.0.1:{}", replica.node.port);
-    let mut command = std::process::Command::new(env!("CARGO_BIN_EXE_litefs"));
-    let text = command
-        .args(["pages", "--url", &url])
-        .output()
-        .unwrap()
-        .stdout;
-    let text = Vec::from_iter(std::str::from_utf8(&text).unwrap().split_whitespace()).join(" ");
+    let text = pages(&replica.node);
     for row in [
         "GET /blog/*?code 1 0 local has shown that it only reads",
         "primary had yet to show",
@@ -330,14 +311,33 @@ fn a_loan_fails_neither_a_local_page_nor_a_message_on_the_primary() {
 }
 
 #[test]
-fn a_page_that_fails_only_on_a_current_replica_is_named() {
+fn a_local_page_that_fails_on_a_replica_goes_back_to_the_primary() {
     let dir = litefs_testkit::fixture!();
-    let (_primary, _relay, replica) = pair(dir.path(), "");
-    for _ in 0..2 {
-        assert!(!doctor(&replica.node).contains("regions-differ"));
-        assert_eq!(get(replica.proxy, "/in-memory", "").status, 200);
+    let (_primary, _relay, replica) = pair(dir.path(), UNLISTED);
+    earn(replica.proxy, "/in-memory", "replica");
+    assert_eq!(get(replica.proxy, "/in-memory", "").body, "primary");
+}
+
+#[test]
+fn a_stream_that_its_clients_leave_never_becomes_local() {
+    let dir = litefs_testkit::fixture!();
+    let (primary, _relay, replica) = pair(dir.path(), UNLISTED);
+    for no in 0..12 {
+        let mut tcp = connect(replica.proxy);
+        write!(tcp, "GET /writes-later HTTP/1.1\r\nHost: a\r\n\r\n").unwrap();
+        super::streams::read_until(&mut tcp, "begun ");
+        drop(tcp);
+        // The verdicts of the earlier runs arrive with this one.
+        earn(replica.proxy, &format!("/count?page={no}"), "replica");
     }
-    assert!(doctor(&replica.node).contains("/in-memory got 404 on a replica"));
+    let before = requests(&primary.app);
+    let mut tcp = connect(replica.proxy);
+    write!(tcp, "GET /writes-later HTTP/1.1\r\nHost: a\r\n\r\n").unwrap();
+    super::streams::read_until(&mut tcp, "begun ");
+    assert_eq!(requests(&primary.app), before + 1);
+    wait_for("the verdict", || {
+        pages(&primary.node).contains("was a long poll")
+    });
 }
 
 /// Returns a primary and a replica that run `waiting.py`, and the port of the replica's proxy.

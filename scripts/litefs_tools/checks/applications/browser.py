@@ -89,7 +89,7 @@ class Browser:
         self.requests: list[Request] = []  # a redirect counts by itself
 
     def exchange(self, method: str, path: str, body: bytes | None, kind: str) -> Page:
-        headers = self.headers | {"Host": HOST}
+        headers = self.headers | {"Host": HOST, "Sec-Fetch-Site": "same-origin"}
         if body is not None:
             headers |= {"Content-Type": kind, "Origin": SITE}
         request = urllib.request.Request(SITE + path, headers=headers)

@@ -1,4 +1,4 @@
-"""The rate of one page at a replica, with `write-forwarding: sqlite` and without the key.
+"""The rate of one page at a replica, with `write-forwarding: sqlite` and with `off`.
 
 Two clusters run side by side, and one client asks them in turns. A change of the machine's speed
 so reaches both sides of a ratio.
@@ -39,10 +39,10 @@ def pages_per_second(browser: Browser, item: Item) -> float:
 def measure(setup: Setup, name: str, application: Application) -> None:
     with only_loopback(), ExitStack() as stack:
         sides = []
-        for label, key in (("with", KEY), ("without", "")):
+        for label, key in (("with", KEY), ("without", 'write-forwarding: "off"')):
             config = f"durability: gated\n{key}\n"
             cluster = stack.enter_context(running(setup, name, application, label, config))
-            if (KEY in cluster.config(FAR)) != bool(key):
+            if (KEY in cluster.config(FAR)) != (key == KEY):
                 raise Failure(f"litefs dev has not started {FAR} {label} `{KEY}`")
             visit = Visit(application, cluster)
             browser = visit.warm_up()
@@ -58,6 +58,6 @@ def measure(setup: Setup, name: str, application: Application) -> None:
     low, median, high = statistics.quantiles(a / b for a, b in zip(*rates, strict=True))
     print(
         f"{name}, GET {item.path} in {FAR}: {statistics.median(rates[0]):.1f} pages a second with"
-        f" `{KEY}`, {statistics.median(rates[1]):.1f} without the key.\n"
+        f" `{KEY}`, {statistics.median(rates[1]):.1f} with `off`.\n"
         f"Ratio: median {median:.2f} of {ROUND_COUNT} rounds, quartiles {low:.2f} and {high:.2f}."
     )

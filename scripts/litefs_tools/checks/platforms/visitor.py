@@ -34,7 +34,8 @@ class Visit(NamedTuple):
 
 def request(address: Address, path: str, word: str = "", timeout: float = 60) -> Response:
     """Posts the word, if there is one."""
-    headers = {"Host": "shop.test"} | ({"Litefs-Consistency": "strong"} if path == "/all" else {})
+    headers = {"Host": "shop.test", "Sec-Fetch-Site": "same-origin"}
+    headers |= {"Litefs-Consistency": "strong"} if path == "/all" else {}
     try:
         with closing(http.client.HTTPConnection(*address, timeout=timeout)) as connection:
             connection.request("POST" if word else "GET", path, word or None, headers)

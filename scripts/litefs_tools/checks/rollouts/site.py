@@ -142,6 +142,7 @@ class Containers:
     def request(self, node: str, path: str, word: str = "", port: int = 8080) -> tuple[int, str]:
         """Posts the word, if there is one. The status is 0 if no response came."""
         headers = {"Host": "shop.test" if port == 8080 else "localhost"}
+        headers |= {"Sec-Fetch-Site": "same-origin"}
         headers |= {"Litefs-Consistency": "strong"} if path == "/all" else {}
         try:
             with closing(self.connect(node, port)) as connection:

@@ -104,7 +104,7 @@ pub(super) struct Args {
     /// Keep the data in this directory. Without it, the data is removed at the end.
     #[arg(long, value_name = "DIR")]
     dir: Option<PathBuf>,
-    /// The name of the program's database. The default is proxy.db of litefs.yml, or app.db.
+    /// The name of the program's database. The default is that of litefs.yml, or app.db.
     #[arg(long, value_name = "NAME", overrides_with = "db")]
     db: Option<DbName>,
     /// Begin with a copy of this database. Without --setup or a migration, the regions also get

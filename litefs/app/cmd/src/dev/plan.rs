@@ -116,19 +116,14 @@ impl Plan {
             proxy.entry("cache").or_insert(true.into());
         }
         let names = &file["proxy"]["db"];
-        let named = (names.as_str().or(names[0].as_str())).filter(|db| !db.contains(['*', '?']));
+        let planned = project.databases.first().map(String::as_str);
+        let named = (names.as_str().or(names[0].as_str()).or(planned))
+            .filter(|db| !db.contains(['*', '?']));
         let linked = linked_database(args, project, &program);
         let db = args
             .db
             .clone()
             .or_else(|| named.or(linked.as_deref())?.parse().ok());
-        if !program.is_from_file
-            || args.db.is_some()
-            || program.state != litefs_init::State::default()
-        {
-            // Clients see their own writes in every database, whatever the program calls it.
-            proxy.insert("db".to_owned(), json!(["**"]));
-        }
         let named = (args.durability.as_deref()).or(file["durability"].as_str());
         let (durability, origin) = match named {
             Some(named) => (named, Origin::User),
@@ -141,7 +136,9 @@ impl Plan {
             .or(
                 (project.file.is_none() || args.is_primary_only() == Some(false))
                     .then(|| usual_forwarding(project)),
-            );
+            )
+            .filter(|kind| *kind != "none")
+            .or((has_proxy && !program.is_primary_only()).then_some("sqlite"));
         let passed = PASSED_KEYS.into_iter().filter_map(|key| {
             let value = key.split('.').fold(file, |value, name| &value[name]);
             (!value.is_null()).then(|| Ok((key.to_owned(), value.clone())))
@@ -155,7 +152,7 @@ impl Plan {
             durability: durability.to_owned(),
             origin,
             proxy: has_proxy.then_some(proxy),
-            write_forwarding: (forwarding.filter(|it| *it != "none")).map(str::to_owned),
+            write_forwarding: forwarding.map(str::to_owned),
             deploy: match file["deploy"].as_object() {
                 _ if !has_proxy => None,
                 Some(section) => Some(section.clone()),
@@ -774,6 +771,8 @@ mod tests {
         for (words, project, forwards) in [
             (&["--", "app"][..], None, true),
             (&["--write-forwarding", "none"], None, false),
+            (&["--write-forwarding", "off", "--", "app"], None, false),
+            (&["--", "app"], Some("exec: app"), true),
             (&[], Some("exec: app"), false),
             (&[], Some("write-forwarding: sqlite"), true),
             (&["--write-forwarding", "sqlite"], Some("exec: app"), true),

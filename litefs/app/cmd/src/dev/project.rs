@@ -22,6 +22,8 @@ const STAND_INS: [(&str, &str, &str); 5] = [
 pub(super) struct Project {
     pub(super) file: Option<PathBuf>,
     pub(super) settings: Value,
+    /// The databases for which `litefs init` has written that file.
+    pub(super) databases: Vec<String>,
     /// The variables that `exec` uses, and that have no value here.
     pub(super) unset: Vec<String>,
     pub(super) image: Image,
@@ -91,6 +93,7 @@ impl Project {
         Ok(Project {
             file: Some(path.to_owned()),
             settings,
+            databases: litefs_init::planned_databases(text),
             unset,
             image,
             ..Project::default()

@@ -64,8 +64,7 @@ fn watch_refusals(
     borrower: &Arc<Borrower>,
 ) -> anyhow::Result<Arc<Refusals>> {
     let start = |source: Source<'_>| {
-        let served = config.proxy.as_ref().map(|proxy| Served {
-            databases: proxy.databases.clone(),
+        let served = config.proxy.as_ref().map(|_| Served {
             is_in_exec: !config.exec.is_empty(),
         });
         Refusals::start(borrower, source, served).map_err(anyhow::Error::from)

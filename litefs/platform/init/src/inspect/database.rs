@@ -20,6 +20,15 @@ pub(crate) struct Databases {
     pub(crate) links: Vec<(String, String)>,
 }
 
+/// Returns the databases of the run that has written a litefs.yml. A comment lists them, and
+/// `proxy.db` did so in 0.6.0.
+#[must_use]
+pub fn planned_databases(config: &str) -> Vec<String> {
+    let mut lists = (config.lines())
+        .filter_map(|line| (line.strip_prefix("# databases: ")).or(line.strip_prefix("  db: ")));
+    (lists.find_map(|list| yaml_serde::from_str(list).ok())).unwrap_or_default()
+}
+
 pub(super) fn find(
     inputs: &Inputs<'_>,
     program: Option<&Program>,
@@ -42,9 +51,8 @@ pub(super) fn find(
     let mut patterns = seen.databases_in_paths.clone();
     patterns.retain(|it| mentions::is_also_deployed(inputs, &guesses, it));
     let is_known = !found.is_empty() || !patterns.is_empty();
-    let earlier = inputs.earlier();
-    let earlier = earlier["proxy"]["db"].as_sequence().into_iter().flatten();
-    let earlier = Vec::from_iter(earlier.filter_map(|it| it.as_str()));
+    let earlier = planned_databases(&inputs.project.text("litefs.yml").unwrap_or_default());
+    let earlier = Vec::from_iter(earlier.iter().map(String::as_str));
     let is_chosen = inputs.list("database").iter().any(|it| it.value == "none");
     for fact in guesses.into_iter().take(if is_chosen { 0 } else { 8 }) {
         let (new, name) = (&fact.value, fact.value.location.name());

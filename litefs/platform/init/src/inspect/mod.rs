@@ -1,7 +1,7 @@
 //! Finds out what the project runs. A fact comes from a flag, or from the first file that has it.
 
 pub(crate) mod backup;
-mod database;
+pub(crate) mod database;
 pub(crate) mod deploy;
 mod durability;
 mod forwarding;

@@ -46,7 +46,7 @@ const SOCKETS: [(&str, &str); 2] = [("phoenix_live_view", "/live/*"), ("rails", 
 #[derive(Debug, Default)]
 pub(crate) struct Placement {
     pub(crate) is_primary_only: bool,
-    /// The value of the key, unless it is `off`.
+    /// The value of the key. A program on the primary only needs none.
     pub(crate) write_forwarding: Option<String>,
     pub(crate) always_forward: Option<&'static str>,
     pub(crate) sleep: Option<super::Sleep>,
@@ -119,13 +119,12 @@ pub(super) fn find(
         (new, _) => new,
     };
     let Fact { value, reason, .. } = inputs.flag("write-forwarding").unwrap_or_else(usual);
-    let write_forwarding = Some(value).filter(|kind| kind != "off");
-    match &write_forwarding {
-        Some(kind) => reasons.say("writes", "on any node", &format!("{kind}: {reason}")),
-        None => reasons.warn(
+    match value.as_str() {
+        "off" => reasons.warn(
             "Writes outside of requests fail on replicas, such as those of each start. If the \
              program has such writes, use --runs-on primary, or --write-forwarding sqlite.",
         ),
+        kind => reasons.say("writes", "on any node", &format!("{kind}: {reason}")),
     }
     warn_of_sessions(inputs, reasons);
     if inputs.framework.uses("solid_cache") {
@@ -133,7 +132,7 @@ pub(super) fn find(
     }
     Placement {
         is_primary_only,
-        write_forwarding,
+        write_forwarding: Some(value),
         always_forward,
         sleep: None,
     }

@@ -58,7 +58,12 @@ fn new(cx: &Context<'_>) -> String {
         );
     }
     if let Some(kind) = &app.placement.write_forwarding {
-        more += &format!("write-forwarding: {kind} # the program may write on any node\n");
+        let place = if kind == "off" {
+            "the primary"
+        } else {
+            "any node"
+        };
+        more += &format!("write-forwarding: {kind} # the program may write on {place}\n");
     }
     more += &files(cx);
     more += app.safety.backup.as_deref().unwrap_or_default();

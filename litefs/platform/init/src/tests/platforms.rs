@@ -143,7 +143,7 @@ fn a_uri_names_the_file_that_sqlite_opens() {
     dir.assert_has("Dockerfile", &["'/litefs/my shop.db' 'data/my shop.db'"]);
     dir.init("--database-env URL");
     dir.assert_has("Dockerfile", &["file:/litefs/my%20shop.db?mode=rwc"]);
-    dir.assert_has("litefs.yml", &["db: [\"my shop.db\"]"]);
+    dir.assert_has("litefs.yml", &["# databases: [\"my shop.db\"]"]);
     assert_eq!(
         dir.init("--database none --database sqlite:a%20b.db")
             .value("database"),

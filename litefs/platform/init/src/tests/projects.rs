@@ -12,7 +12,7 @@ fn a_variable_keeps_its_scheme_and_its_query() {
         "Dockerfile",
         &["ENV DATABASE_URL='file:/litefs/shop.db?mode=rwc'"],
     );
-    dir.assert_has("litefs.yml", &["db: [\"shop.db\"]"]);
+    dir.assert_has("litefs.yml", &["# databases: [\"shop.db\"]"]);
 }
 
 #[test]

@@ -299,7 +299,18 @@ fn a_program_on_all_nodes_may_write_there_unless_that_is_refused() {
     dir.init("--runs-on all");
     dir.assert_has("litefs.yml", &["write-forwarding: sqlite-preload "]);
     assert!(dir.init("--write-forwarding off").says("fail on replicas"));
-    assert!(!dir.read("litefs.yml").contains("write-forwarding"));
+    dir.assert_has("litefs.yml", &["write-forwarding: off "]);
+}
+
+#[test]
+fn the_databases_of_an_earlier_run_are_known_from_its_file() {
+    let of_0_6_0 = "proxy:\n  db: [\"a b.db\", \"t/*\"]\n";
+    assert_eq!(crate::planned_databases(of_0_6_0), ["a b.db", "t/*"]);
+    let dir = Dir::with(&NODE);
+    dir.init("");
+    let file = dir.read("litefs.yml");
+    assert_eq!(crate::planned_databases(&file).len(), 1, "{file}");
+    assert!(!file.contains(" db:") && !file.contains("transparent"));
 }
 
 #[test]

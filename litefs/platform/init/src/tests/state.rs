@@ -17,7 +17,7 @@ fn what_dev_has_seen_needs_no_flag() {
         &[
             link,
             "link --file version /litefs/version",
-            "db: [\"home/.shop/**\"]",
+            "# databases: [\"home/.shop/**\"]",
             "state:thumbs",
         ],
     );

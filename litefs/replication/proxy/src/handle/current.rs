@@ -27,6 +27,12 @@ impl Proxy {
     /// Brings this node to where a read may be answered by it.
     pub(super) async fn make_current(&self, started: Instant, options: &ReadOptions) -> Current {
         let (token, level) = (&options.token, options.level);
+        if level == Consistency::Session
+            && (options.streams.iter()).any(|stream| stream.node_id != Some(self.me.id))
+            && self.node.cluster.leased_epoch().is_none()
+        {
+            return Current::No; // INV-PROXY-11
+        }
         // This is `reach_session` without its waits, and in the same order (INV-PROXY-5).
         let positions = &self.positions;
         if level == Consistency::Session
@@ -62,7 +68,7 @@ impl Proxy {
                     match self.confirm.ask(started).await {
                         _ if self.confirm.is_within(bound, Instant::now()) => Current::Yes,
                         Some(evidence) => {
-                            let reached = self.positions.reach_and_show(&evidence.token);
+                            let reached = self.positions.reach_and_show(&evidence.lacking);
                             match tokio::time::timeout(bound, reached).await {
                                 Ok(()) => Current::Yes,
                                 Err(_) => Current::No,
@@ -71,13 +77,7 @@ impl Proxy {
                         None => Current::No,
                     }
                 }
-                Consistency::Strong => match self.confirm.ask(started).await {
-                    Some(evidence) => {
-                        self.positions.reach_and_show(&evidence.token).await;
-                        Current::Yes
-                    }
-                    None => Current::No,
-                },
+                Consistency::Strong => self.reach_primary(started).await,
             }
         };
         tokio::select! {
@@ -85,6 +85,20 @@ impl Proxy {
             current = tokio::time::timeout_at(deadline.into(), wait) => current.unwrap_or(Current::No),
             () = self.far_behind() => Current::No,
         }
+    }
+
+    /// Waits until programs here see all that the primary has now. The read stays here while no
+    /// primary responds, because one that was sent to a lost primary could not run again.
+    async fn reach_primary(&self, started: Instant) -> Current {
+        while self.node.cluster.primary() != Primary::Here {
+            let changed = self.node.cluster.primary_changed();
+            if let Some(evidence) = self.confirm.ask(started).await {
+                self.positions.reach_and_show(&evidence.lacking).await;
+                return Current::Yes;
+            }
+            let _ = tokio::time::timeout(DOUBT, changed).await;
+        }
+        Current::No
     }
 
     /// Waits until programs here see all that a client has seen.
@@ -144,7 +158,7 @@ impl Proxy {
         let Some(evidence) = self.confirm.ask(started).await else {
             return false;
         };
-        self.positions.reach_and_show(&evidence.token).await;
+        self.positions.reach_and_show(&evidence.lacking).await;
         true
     }
 
@@ -164,10 +178,7 @@ impl Proxy {
     /// any client, may have seen. A commit in doubt from the last epoch stays hidden for
     /// longer than any bound.
     fn must_show(&self, token: &Token, level: Consistency) -> Token {
-        let all = || match &self.config.only {
-            Some(db) => self.here(token, vec![db.clone()]),
-            None => self.here(token, self.positions.in_use(&self.config.databases, None)),
-        };
+        let all = || self.here(token, self.node.databases.in_use());
         match level {
             Consistency::Strong | Consistency::Bounded(_) => all(),
             Consistency::Session if token.rest.is_some() => all(),

@@ -1,26 +1,22 @@
 //! Sends a request to another node because this node's program is the wrong one to answer it.
 //!
-//! `routing` decides, and this module acts. A detour waits for no election and for no program.
+//! `routing` decides, and this module acts. A detour waits for no program, and only a page that
+//! seems to write waits for an election.
 
 use std::time::{Duration, Instant};
 
-use hyper::body::Incoming;
-use hyper::{HeaderMap, Method, Response, StatusCode};
+use hyper::{HeaderMap, Method, StatusCode};
 
 use super::{Proxy, RETRY, TAKEOVER};
 use crate::answer::{Answer, body_lost};
 use crate::headers::{COMMITTED, PAGES};
 use crate::inbound::{Detour, Inbound};
-use crate::learning::{Outcome, Run, outcome_of};
+use crate::learning::{Outcome, outcome_of};
 use crate::port::{NodePorts, Primary, Service};
-use crate::repeat::{self, Cause, Facts};
 use crate::routing::{self, Class, Why};
 use crate::sessions;
-use crate::token::Token;
 use litefs_config::Redirect;
 
-/// How long the primary may take to better a response that this node already has.
-const SECOND_ANSWER: Duration = Duration::from_secs(10);
 pub(super) const NO_PROGRAM: &str = "its program does not listen";
 
 /// The time without a primary counts as lag. So only a handoff is waited for.
@@ -29,10 +25,17 @@ fn has_recent_primary(node: &NodePorts) -> bool {
 }
 
 impl Proxy {
-    /// Returns whether the role has changed hands since `before`, or was on its way then.
-    pub(super) fn has_role_moved(&self, before: &Primary) -> bool {
-        (*before != self.node.cluster.primary() || *before == Primary::Unknown)
-            && (*before == Primary::Here || has_recent_primary(&self.node))
+    /// Returns whether a listed page has run while the role moved, and has committed nothing. Such
+    /// pages go on during a handoff, which may refuse their writes. `before` was the primary.
+    pub(super) async fn has_met_handoff(&self, inbound: &mut Inbound, before: &Primary) -> bool {
+        let has_moved = (*before != self.node.cluster.primary() || *before == Primary::Unknown)
+            && (*before == Primary::Here || has_recent_primary(&self.node));
+        let is_read = inbound.is_safe() && inbound.body.is_whole() && !inbound.via.had_detour;
+        if !(inbound.routed.is_listed && is_read && has_moved) {
+            return false;
+        }
+        self.positions.capture(&self.node.databases.in_use()).await;
+        (inbound.via.ran_at).is_some_and(|start| start.count == self.node.requests.commit_count())
     }
 
     fn sets_session(&self, answer: &HeaderMap) -> bool {
@@ -91,6 +94,10 @@ impl Proxy {
                 }
                 _ => return Some(self.answer_from_current(inbound).await),
             };
+            // Without a primary its write would fail here, and its handler may hide that.
+            if is_over && why == Why::Unproven && inbound.routed.is_writer {
+                return Some(self.forward(inbound).await);
+            }
             if is_over {
                 break;
             }
@@ -128,67 +135,6 @@ impl Proxy {
         Ok(answer)
     }
 
-    /// Returns the primary's response, if it is to replace the one of this replica's program.
-    pub(super) async fn second_answer(
-        &self,
-        inbound: &mut Inbound,
-        first: &Response<Incoming>,
-        run: &mut Run,
-        met_handoff: bool,
-    ) -> Option<Answer> {
-        let status = first.status();
-        let is_listed = (self.config.routing.retry_on_primary).contains(&status.as_u16());
-        // Its form will need the session on the primary. A redirect or a query may use up a code.
-        let moves_session = status == StatusCode::OK
-            && !self.me.forwards_writes
-            && inbound.path.query().is_none()
-            && self.begins_session(inbound, first.headers());
-        if inbound.method == Method::OPTIONS || !(is_listed || moves_session) {
-            return None;
-        }
-        let cause = match status.is_server_error() {
-            true if met_handoff => Cause::Handoff,
-            true => Cause::Failed,
-            false => Cause::Missed,
-        };
-        if !self.may_repeat(inbound, cause).await {
-            if cause == Cause::Failed && inbound.routed.why == Why::Presumed {
-                run.note_presumed_write();
-                self.observer.note_writing(inbound.path.path());
-            }
-            return None;
-        }
-        // The run may have met a deploy or a handoff. The next primary will do better.
-        let may_wait = status.is_server_error()
-            && !inbound.via.had_detour
-            && (self.node.health.service() != Service::All
-                || met_handoff
-                || self.node.health.deploy_age() < inbound.started.elapsed());
-        let had = self.here(&Token::default(), self.newest().names);
-        let second = tokio::time::timeout(SECOND_ANSWER, self.detour(inbound));
-        let second = match second.await.ok()? {
-            None if may_wait => Box::pin(self.forward(inbound)).await,
-            second => second?,
-        };
-        if moves_session {
-            return Some(second).filter(|it| it.status() == status);
-        }
-        if status.is_server_error() && second.status() < StatusCode::BAD_REQUEST {
-            run.is_bound = true;
-            if !self.me.forwards_writes {
-                self.observer.note_writing(inbound.path.path());
-            }
-        }
-        if second.status().is_success() && !met_handoff {
-            (self.observer).note_difference(inbound, status, &had, &second);
-        }
-        let is_trouble =
-            |it: StatusCode| it.is_server_error() || it == StatusCode::TOO_MANY_REQUESTS;
-        let replaces_session =
-            inbound.routed.why == Why::Home && self.sets_session(second.headers());
-        (is_trouble(status) || !(is_trouble(second.status()) || replaces_session)).then_some(second)
-    }
-
     /// Makes this replica the home of a session that began here. A session that began elsewhere
     /// does not move when its cookie is renewed.
     pub(super) fn note_home(&self, inbound: &Inbound, answer: &mut HeaderMap) {
@@ -216,27 +162,23 @@ impl Proxy {
         }
     }
 
-    /// Returns whether a request may run again. This node sees only its own program's writes.
-    pub(super) async fn may_repeat(&self, inbound: &mut Inbound, cause: Cause) -> bool {
-        let (ran_at, requests) = (inbound.via.ran_at, &self.node.requests);
+    /// Returns whether a request may run again (INV-PROXY-7). Locks and commits do not name their
+    /// request, so any on this node counts.
+    pub(super) async fn may_repeat(&self, inbound: &mut Inbound) -> bool {
+        let is_read = routing::is_safe(&inbound.method) && inbound.upgrade.is_none();
+        if !(inbound.routed.is_listed && is_read && inbound.body.is_whole()) {
+            return false;
+        }
+        let (Some(start), requests) = (inbound.via.ran_at, &self.node.requests) else {
+            return true;
+        };
         // A run may have joined an open transaction, which needs no lock. Look before the capture,
         // because the loan ends only after that transaction's commit.
-        let may_have_joined = ran_at.is_some() && requests.is_borrowing(&self.config.databases);
-        if ran_at.is_some() {
-            let (filter, only) = (&self.config.databases, self.config.only.as_ref());
-            let names = self.positions.in_use(filter, only);
-            self.positions.capture(&names).await;
-        }
-        let facts = Facts {
-            is_read: routing::is_safe(&inbound.method)
-                && inbound.upgrade.is_none()
-                && inbound.body.is_whole(),
-            page: inbound.routed.page,
-            has_asked_to_write: may_have_joined
-                || ran_at.is_some_and(|start| requests.write_attempts().began_at > Some(start.at)),
-            has_committed: ran_at.is_some_and(|start| requests.commit_count() != start.count),
-        };
-        repeat::is_allowed(facts, cause)
+        let may_have_joined = requests.is_borrowing();
+        self.positions.capture(&self.node.databases.in_use()).await;
+        !may_have_joined
+            && requests.write_attempts().began_at <= Some(start.at)
+            && requests.commit_count() == start.count
     }
 
     /// Has the primary's program answer a read, if that is possible now.

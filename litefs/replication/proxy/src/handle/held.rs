@@ -1,5 +1,7 @@
 //! Makes the head of a response wait for its mark, and answers in its place if it may not leave.
 
+use std::sync::Arc;
+
 use hyper::StatusCode;
 use hyper::body::Body as _;
 use hyper::header::HeaderValue;
@@ -10,7 +12,7 @@ use crate::body::Theirs;
 use crate::headers::HISTORY;
 use crate::hold::{Held, Hold};
 use crate::inbound::Inbound;
-use crate::repeat::Cause;
+use crate::streams::Streams;
 use litefs_rpc::early::{self, Leaving};
 use litefs_traces::Kind;
 
@@ -24,12 +26,19 @@ pub(super) struct HeldAnswer {
 
 impl HeldAnswer {
     /// Takes the body out of a response of the program, and marks its head. `may_commit` says that
-    /// the program may write until the body ends.
-    pub(super) async fn mark(answer: &mut Answer, may_commit: bool) -> Option<HeldAnswer> {
+    /// the program may write until the body ends. `streams` then marks the later frames.
+    pub(super) async fn mark(
+        answer: &mut Answer,
+        may_commit: bool,
+        streams: Option<Arc<Streams>>,
+    ) -> Option<HeldAnswer> {
         let hold = answer.extensions_mut().remove::<Hold>()?;
         let mut body = answer.body_mut().hold(hold);
         let is_open = may_commit && !body.ends_soon().await;
         let head = body.mark_head().await;
+        if is_open {
+            body.show(streams);
+        }
         Some(HeldAnswer {
             body,
             head,
@@ -89,7 +98,7 @@ impl Proxy {
     }
 
     async fn answer_for_unconfirmed(&self, inbound: &mut Inbound) -> Answer {
-        if !self.may_repeat(inbound, Cause::Lost).await {
+        if !self.may_repeat(inbound).await {
             return unconfirmed();
         }
         self.detour(inbound).await.unwrap_or_else(|| {

@@ -5,6 +5,7 @@
 use std::sync::Arc;
 
 use hyper::body::{Body as _, Incoming};
+use hyper::header::{HeaderValue, SET_COOKIE};
 use hyper::{Response, StatusCode};
 
 use super::Proxy;
@@ -15,12 +16,15 @@ use crate::headers::POSITION;
 use crate::inbound::Inbound;
 use crate::learning::Run;
 use crate::moment::Moment;
-use crate::port::Primary;
 use crate::recent::Newest;
-use crate::routing::{Class, RunsOn, Why};
+use crate::routing::{Class, RunsOn};
+use crate::streams::StreamCookie;
 use crate::token::{Seen, Token};
 use crate::{caching, upgrade};
 use litefs_base::DbName;
+
+/// A response deletes so many cookies of streams at most. Later responses delete the others.
+const ENDED_COUNT: usize = 2;
 
 impl Proxy {
     /// Gives the client the position with which this node answered (INV-PROXY-2).
@@ -35,13 +39,6 @@ impl Proxy {
         mut run: Box<Run>,
     ) -> Answer {
         let is_socket = answer.status() == StatusCode::SWITCHING_PROTOCOLS;
-        if is_socket
-            && matches!(self.node.cluster.primary(), Primary::At(_))
-            && inbound.routed.why != Why::ListedLocal
-            && !self.me.forwards_writes
-        {
-            self.observer.observations.lock().socket_path = Some(inbound.path.path().to_owned());
-        }
         let is_write = inbound.routed.why.class() == Class::Write;
         let now_ms = litefs_base::clock::wall_ms();
         let is_shared = !is_write && caching::is_shared(&inbound.headers, answer.headers(), now_ms);
@@ -53,21 +50,27 @@ impl Proxy {
             && !answer
                 .headers()
                 .contains_key(hyper::header::TRANSFER_ENCODING);
+        let is_lasting = upgrade::is_lasting(inbound, &answer);
+        let is_followed = !(is_shared || inbound.is_grpc || self.config.is_primary_only);
         let may_commit = (is_write || inbound.may_write())
             && (answer.body().size_hint().exact().is_none() || !inbound.method.is_safe())
-            && !(is_shared || inbound.is_grpc || upgrade::is_lasting(inbound, &answer))
-            && !self.config.is_primary_only;
+            && is_followed
+            && !is_lasting;
+        let lasting = (is_lasting && is_followed).then(|| self.begin_stream(inbound));
+        inbound.kept.stream = lasting.clone().flatten().filter(|_| is_socket);
         let mut answer = upgrade::pass(inbound, answer);
         if is_shared && is_unframed && inbound.routed.is_forwarded && self.config.is_primary_only {
             answer
                 .headers_mut()
                 .insert(crate::headers::UNFRAMED, 1.into());
         }
-        let held = HeldAnswer::mark(&mut answer, may_commit).await;
-        let stream = (self.node.cluster.leased_epoch())
-            .filter(|_| held.as_ref().is_some_and(|held| held.is_open))
-            .map(|epoch| self.streams.begin(&inbound.options.token, epoch));
-        answer.body_mut().stream = stream;
+        // A node of 0.6.0 would hold each piece until it shows its positions.
+        let streams = (inbound.via.entry_id).map(|_| self.streams.clone());
+        let held = HeldAnswer::mark(&mut answer, may_commit, streams).await;
+        answer.body_mut().stream = match held.as_ref().is_some_and(|held| held.is_open) {
+            true => self.begin_stream(inbound),
+            false => lasting.flatten(),
+        };
         if !is_shared {
             // Before the wait: a later position would make the client's next read wait longer.
             self.add_token(inbound, &mut answer, before).await;
@@ -79,7 +82,7 @@ impl Proxy {
         }
         // The wait for a majority is no part of the run. A program that has stated a length has
         // made its page, but PHP saves a session just before it ends a response without one.
-        answer.body_mut().run = is_streamed.then_some(run as _);
+        answer.body_mut().run = is_streamed.then_some(run);
         if !is_streamed && !is_write {
             // A slow download must not delay a loan.
             inbound.kept.databases = None;
@@ -98,48 +101,70 @@ impl Proxy {
         self.node.requests.count_entry(region, is_write)
     }
 
+    /// Returns the node that learns of all commits before the pieces of a stream (INV-PROXY-12).
+    fn showing_node(&self, inbound: &Inbound) -> Option<u64> {
+        match inbound.routed.is_forwarded {
+            true => inbound.via.entry_id.filter(|_| self.streams.marks_all()),
+            false => Some(self.me.id),
+        }
+    }
+
+    /// On the primary: opens a stream until the result is dropped.
+    fn begin_stream(&self, inbound: &Inbound) -> Option<Arc<Moment>> {
+        let (epoch, options) = (self.node.cluster.leased_epoch()?, &inbound.options);
+        let node_id = self.showing_node(inbound);
+        let alike = (options.streams.iter()).filter(|stream| stream.node_id == node_id);
+        let others = (options.token.rest.into_iter()).chain(alike.map(|stream| stream.moment));
+        Some(self.streams.begin(others, epoch))
+    }
+
     async fn add_token(&self, inbound: &mut Inbound, answer: &mut Answer, before: Option<Token>) {
         let is_write = inbound.routed.why.class() == Class::Write;
         let leased_epoch = self.node.cluster.leased_epoch();
         // A stream that has ended by now has its commits in the positions below.
-        let stream =
-            (answer.body().stream.clone()).or_else(|| self.streams.find(&inbound.options.token));
-        let mut is_misnamed = false;
+        let stream = (inbound.options.token.rest).and_then(|rest| self.streams.find(rest));
+        let has_ended = |stream: &StreamCookie| {
+            leased_epoch.is_some() && self.streams.find(stream.moment).is_none()
+        };
+        let ended = inbound.options.streams.iter().copied().filter(has_ended);
+        let ended = Vec::from_iter(ended.take(ENDED_COUNT));
         if leased_epoch.is_some() || is_write {
-            let (filter, only) = (&self.config.databases, self.config.only.as_ref());
-            let misnamed = || self.positions.all_if_misnamed(filter, &self.newest().names);
-            let mut names = match is_write.then(misnamed).flatten() {
-                Some(all) => {
-                    self.warn_of_wrong_name(&all);
-                    is_misnamed = true;
-                    self.node.databases.in_use()
-                }
-                None if only.is_some_and(|db| self.node.gate.is_gated(db)) => Vec::new(),
-                None => self.positions.in_use(filter, only),
-            };
+            let mut names = self.node.databases.in_use();
             names.retain(|db| !self.node.gate.is_gated(db));
             self.positions.capture(&names).await;
         }
-        let Newest { names, has_more } = self.newest();
+        let Newest { names, has_more } = self.streams.recent.newest();
         let caller = &inbound.options.token;
         let here = self.here(caller, names);
         let is_unmoved = before.as_ref() == Some(&here);
         let mut token = self.advanced(caller, here, leased_epoch);
-        if is_misnamed {
-            token.rest = token.rest.max(leased_epoch.map(Moment::now));
-        }
         token.rest = token.rest.max(stream.as_deref().copied()); // INV-PROXY-11
+        let own = answer.body().stream.as_deref().copied();
+        let of_stream = own.and_then(|moment| {
+            let mut token = token.clone();
+            token.rest = token.rest.max(Some(moment));
+            HeaderValue::try_from(self.shortened(token, has_more, true)?.to_text()).ok()
+        });
         let token = self.shortened(token, has_more, is_write);
         let token = token.unwrap_or_else(|| caller.clone());
-        let needs_cookie = is_write || !is_unmoved && token != *caller;
+        let needs_cookie = is_write || !ended.is_empty() || !is_unmoved && token != *caller;
         let issued = (self.texts.issued).get((token, is_write), |(token, is_write)| {
             Arc::new(Issued::new(token, *is_write))
         });
-        if needs_cookie {
-            issued.replace_cookies(&inbound.headers, answer.headers_mut());
+        let headers = answer.headers_mut();
+        let begun = own.map(|moment| StreamCookie {
+            moment,
+            node_id: self.showing_node(inbound),
+        });
+        let deletions = ended.into_iter().filter_map(StreamCookie::deletion);
+        for cookie in deletions.chain(begun.and_then(StreamCookie::setting)) {
+            headers.append(SET_COOKIE, cookie);
         }
-        if let Some(position) = &issued.position {
-            answer.headers_mut().insert(POSITION, position.clone());
+        if needs_cookie {
+            issued.replace_cookies(&inbound.headers, headers);
+        }
+        if let Some(position) = of_stream.or_else(|| issued.position.clone()) {
+            headers.insert(POSITION, position);
         }
     }
 
@@ -201,17 +226,5 @@ impl Proxy {
         };
         token.rest = token.rest.max(Some(moment));
         Some(token)
-    }
-
-    fn warn_of_wrong_name(&self, all: &[DbName]) {
-        self.observer.wrong_name_warning.get_or_init(|| {
-            let some: Vec<&str> = all.iter().take(10).map(DbName::as_str).collect();
-            tracing::warn!(
-                named = %self.config.databases,
-                found = some.join(", "),
-                "proxy.db names a database that does not exist, so reads after a write wait for \
-                 all databases; write the file's own name in the mount, not that of a link"
-            );
-        });
     }
 }

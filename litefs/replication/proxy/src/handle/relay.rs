@@ -15,7 +15,6 @@ use crate::inbound::{Detour, Inbound};
 use crate::links::SendError;
 use crate::peer::Peer;
 use crate::port::{ClusterPort, Primary, replaced};
-use crate::repeat::Cause;
 use crate::routing::Why;
 use crate::upgrade::LAST_WORDS;
 use crate::{grpc, headers, room, spans, upgrade};
@@ -42,10 +41,11 @@ impl Proxy {
             && inbound.method == Method::GET
             && inbound.body.is_empty()
             && !inbound.is_endless()
-            && matches!(
-                inbound.options.level,
-                Consistency::Eventual | Consistency::Session
-            )
+            && (inbound.options.is_tokenless
+                || matches!(
+                    inbound.options.level,
+                    Consistency::Eventual | Consistency::Session
+                ))
             && matches!(self.node.cluster.primary(), Primary::At(_));
         let (cache, generation) = (
             &self.nodes.cache,
@@ -108,7 +108,7 @@ impl Proxy {
         detour: Option<Detour>,
     ) -> Result<Answer, String> {
         (inbound.kept.databases, inbound.via.ran_at) = (None, None);
-        let may_repeat = self.may_repeat(inbound, Cause::Lost).await;
+        let may_repeat = self.may_repeat(inbound).await;
         // A new node learns the id from its stream.
         let cluster = self
             .node
@@ -135,10 +135,12 @@ impl Proxy {
         if holder.is_some() {
             (request.headers_mut()).append(headers::FORWARDED_BY_NODE, headers::CAN_HOLD);
         }
-        if !self.config.is_primary_only && inbound.method == Method::GET {
+        if !self.config.is_primary_only
+            && let Ok(id) = format!("{}{:x}", headers::ENTRY_ID, self.me.id).try_into()
+        {
             (request.headers_mut()).append(headers::FORWARDED_BY_NODE, headers::CAN_SHOW);
+            (request.headers_mut()).append(headers::FORWARDED_BY_NODE, id);
         }
-        let holder = Some(self.streams.clone().holder(holder));
         let mut span = inbound.span.child("forward", Kind::Client);
         span.text("server.address", peer.authority.host());
         span.add_to(request.headers_mut());
@@ -175,6 +177,8 @@ impl Proxy {
             None => {
                 self.warn_of_split_session(inbound, answer.status());
                 drop(span);
+                let is_lasting = upgrade::is_lasting(inbound, &answer);
+                let holder = Some(self.streams.clone().holder(holder, is_lasting));
                 if !receive(inbound, &mut answer, is_mux, holder).await {
                     return match may_repeat && inbound.body.is_whole() {
                         true => Err("no majority has confirmed its response".to_owned()),

@@ -12,7 +12,6 @@ use crate::answer::{Answer, body_lost, still_starting};
 use crate::health::{Check, State};
 use crate::inbound::Inbound;
 use crate::port::{Primary, Service};
-use crate::repeat::Cause;
 use crate::{headers, spans, upgrade};
 use litefs_config::{Consistency, Redirect};
 
@@ -23,15 +22,10 @@ impl Proxy {
     pub(crate) fn observations(&self) -> ProgramObservations {
         let is_unheard =
             self.check().should_run() && !self.has_program_answered.load(Ordering::Acquire);
-        let has_strangers_as_local = match self.config.routing.is_transparent {
-            true => litefs_net::HAS_USED_LOOPBACK.load(Ordering::Relaxed),
-            false => self.observer.has_strangers.load(Ordering::Relaxed),
-        };
         ProgramObservations {
-            has_strangers_as_local,
+            has_only_loopback: litefs_net::HAS_ONLY_LOOPBACK.load(Ordering::Relaxed),
             unheard_target: is_unheard.then(|| self.config.target.to_string()),
             challenge_pages: self.observer.challenges.lock().pages(),
-            ..self.observer.observations.lock().clone()
         }
     }
 
@@ -91,16 +85,13 @@ impl Proxy {
     }
 
     /// Has the current release answer a read. A page of the former release may still ask for its
-    /// assets, which only this node's program has.
+    /// assets, which only this node's program has. It gets those whose paths the user has listed.
     pub(super) async fn answer_from_current(&self, inbound: &mut Inbound) -> Answer {
-        inbound.set_may_write(
-            self.me.forwards_writes && inbound.routed.why.place() != super::RunsOn::Local,
-        );
+        inbound.set_may_write(inbound.routed.why.place() != super::RunsOn::Local);
         let answer = self.forward(inbound).await;
         if answer.status() != StatusCode::NOT_FOUND
             || inbound.method != Method::GET
-            || inbound.routed.is_writer
-            || !self.may_repeat(inbound, Cause::Missed).await
+            || !self.may_repeat(inbound).await
             || headers::names_in(&inbound.headers, &header::ACCEPT, "text/html")
             || self.node.health.readiness() != crate::Readiness::Excused
             || self.node.gate.mark().is_some()

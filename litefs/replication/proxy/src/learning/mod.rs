@@ -1,8 +1,8 @@
 //! Learns which pages only read, by watching requests run.
 //!
 //! If nothing was committed on the primary while a request ran, that request did not write. So the
-//! primary promotes pages (`commits`), and a replica demotes those that ran beside a write. `table`
-//! has the verdicts for the `shape`s of URLs, and `sharing` gives them to all nodes.
+//! primary promotes pages (`commits`), and a replica demotes those that fail or run beside a write.
+//! `table` has the verdicts for the `shape`s of URLs, and `sharing` gives them to all nodes.
 
 mod commits;
 mod shape;
@@ -11,6 +11,7 @@ mod table;
 mod tally;
 #[cfg(test)]
 mod tests;
+mod waits;
 
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
@@ -24,7 +25,6 @@ pub(crate) use self::shape::Shapes;
 pub(crate) use self::table::{Outcome, Report, Verdicts};
 use crate::port::{Identity, NodePorts};
 use crate::positions::Positions;
-use crate::repeat::Page;
 use crate::routing::{RunsOn, Why};
 use litefs_base::clock::wall_ms;
 
@@ -50,7 +50,10 @@ pub(crate) struct PageClassifier {
 pub(crate) struct Routed {
     pub(crate) name: String,
     pub(crate) why: Why,
-    pub(crate) page: Page,
+    /// The user has listed its path as one that only reads.
+    pub(crate) is_listed: bool,
+    /// It has waited for the primary's positions, because its client has no token.
+    pub(crate) has_asked_primary: bool,
     pub(crate) is_forwarded: bool,
     /// It seems to write, or its address may have a code that works once.
     pub(crate) is_writer: bool,
@@ -68,6 +71,7 @@ pub(crate) struct Run {
     head: Option<(Sample, StatusCode)>,
     /// The response has shown that the page belongs on the primary.
     pub(crate) is_bound: bool,
+    pub(crate) body: waits::Waits,
 }
 
 impl PageClassifier {
@@ -86,17 +90,16 @@ impl PageClassifier {
         })
     }
 
-    /// Returns whether a read is local, if that is known, and whether a read's write was refused.
-    pub(crate) fn visit(&self, shapes: &Shapes) -> (Option<bool>, bool) {
+    /// Returns whether a read is local, if that is known.
+    pub(crate) fn visit(&self, shapes: &Shapes) -> Option<bool> {
         let last = self.last.lock().take();
         if let Some((last, end)) = last
             && (self.node.requests.write_attempts().began_at)
                 .is_some_and(|at| end < at && at < end + LONGEST_TAIL)
         {
-            self.demote(&last, Some(end), true);
+            self.demote(&last, Some(end).filter(|_| self.me.forwards_writes));
         }
-        let mut table = self.table.lock();
-        (table.visit(shapes), table.has_refused_write)
+        self.table.lock().visit(shapes)
     }
 
     /// Begins to watch a request, just before the program gets it.
@@ -110,6 +113,7 @@ impl PageClassifier {
             on_primary: epoch.map(|epoch| (epoch, self.commits.lock().quiet(start))),
             head: None,
             is_bound: false,
+            body: waits::Waits::default(),
         })
     }
 
@@ -117,11 +121,9 @@ impl PageClassifier {
         self.table.lock().note_run(shapes, outcome, wall_ms());
     }
 
-    fn demote(&self, shapes: &Shapes, began: Option<Instant>, has_asked_to_write: bool) {
-        let (mut table, is_carried) = (self.table.lock(), self.me.forwards_writes);
-        table.has_refused_write |= has_asked_to_write && !is_carried;
-        let began = began.filter(|_| is_carried);
-        table.note_misplaced(shapes, began, (Instant::now(), wall_ms()));
+    /// `began` is the start of the run, if the page's credit may pay for it.
+    fn demote(&self, shapes: &Shapes, began: Option<Instant>) {
+        (self.table.lock()).note_misplaced(shapes, began, (Instant::now(), wall_ms()));
         self.sharing.is_due.notify_one();
     }
 
@@ -149,7 +151,7 @@ impl Run {
         // Servers such as Gunicorn listen before they load the program. That wait is no long poll.
         let loaded_at = *self.classifier.first_head_at.get_or_init(|| head.at);
         let waited = head.at - self.start.at.max(loaded_at);
-        self.is_bound |= self.classifier.me.forwards_writes && waited > LONG_POLL;
+        self.is_bound |= waited > LONG_POLL;
         if self.routed.why == Why::Method && status < StatusCode::BAD_REQUEST {
             (self.classifier.commits.lock()).note_write(&self.routed.name, self.start, head);
         }
@@ -160,25 +162,18 @@ impl Run {
         self.classifier.node.requests.write_attempts().began_at > Some(self.start.at)
     }
 
-    /// Notes a server error of a page that was presumed to read. Not every node sees a refused
-    /// write, so the error counts as one.
-    pub(crate) fn note_presumed_write(&mut self) {
-        self.is_bound = true;
-        self.classifier.table.lock().has_refused_write = true;
-    }
-
     fn end_on_replica(&self, shapes: Shapes) {
         let (classifier, end) = (&self.classifier, self.classifier.sample());
-        let has_asked = self.has_asked_to_write();
         // A file needs no lock, and neither does a database that is still borrowed.
         let has_committed = end.count != self.start.count
             && !classifier.node.requests.write_attempts().is_outsiders_turn;
-        if self.is_bound || has_asked || has_committed {
-            classifier.demote(
-                &shapes,
-                (!self.is_bound).then_some(self.start.at),
-                has_asked,
-            );
+        let has_written = has_committed || self.has_asked_to_write();
+        // The page may need a session or a file that only the primary's program has.
+        let has_failed = (self.head).is_some_and(|(_, status)| status >= StatusCode::BAD_REQUEST);
+        if self.is_bound || has_written && !classifier.me.forwards_writes {
+            classifier.demote(&shapes, None);
+        } else if has_written || has_failed || self.body.is_stream() {
+            classifier.demote(&shapes, Some(self.start.at));
         } else {
             *classifier.last.lock() = Some((shapes, end.at));
         }
@@ -188,7 +183,8 @@ impl Run {
     fn end_on_primary(&self, name: String, shapes: Shapes) -> Option<()> {
         let ((epoch, quiet), (head, status)) = self.on_primary.zip(self.head)?;
         let (classifier, start) = (self.classifier.clone(), self.start);
-        let (outcome, is_forwarded) = (outcome_of(status, self.is_bound), self.routed.is_forwarded);
+        let outcome = outcome_of(status, self.is_bound || self.body.is_stream());
+        let is_forwarded = self.routed.is_forwarded;
         let runtime = tokio::runtime::Handle::try_current().ok()?;
         runtime.spawn(async move {
             let mut outcome = outcome;
@@ -235,7 +231,11 @@ impl Drop for Run {
             let is_query = name.starts_with("POST ")
                 && status == StatusCode::OK
                 && self.classifier.sample().count == self.start.count;
-            let why = if is_query { Why::Query } else { why };
+            let why = match why {
+                _ if is_query => Why::Query,
+                Why::Proven | Why::ListedLocal if self.routed.has_asked_primary => Why::Tokenless,
+                why => why,
+            };
             (self.classifier.tally.lock()).note(name, why, self.routed.is_forwarded, wall_ms());
         }
     }

@@ -3,7 +3,7 @@
 //! ```text
 //!             five clean runs on the primary
 //! unknown ───────────────────────────────────▶ local
-//!    ▲ │ it wrote, or was never clean           ▲ │ it ran beside a write on a replica
+//!    ▲ │ it wrote, or was never clean           ▲ │ it wrote or failed on a replica
 //!    │ ▼                                        │ ▼
 //! exception                                    demoted: needs 5, 40, 320 or 2560 clean runs
 //! ```
@@ -111,6 +111,8 @@ impl Entry {
 pub(crate) struct Verdicts {
     format: u32,
     version: u64,
+    /// Version 0.6.0 needs this. Without it being true, that version serves unknown pages locally.
+    #[serde(default)]
     has_refused_write: bool,
     /// The key, whether it is local, whether it is varied, its demotions, and the last one's time.
     shapes: Vec<(u64, bool, bool, u8, i64)>,
@@ -123,7 +125,6 @@ pub(crate) struct Verdicts {
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub(crate) struct Report {
-    has_refused_write: bool,
     demoted: Vec<u64>,
     runs: Vec<(u64, u32)>,
 }
@@ -133,8 +134,6 @@ pub(crate) struct Table {
     entries: HashMap<u64, Entry>,
     /// Changes whenever a request would go elsewhere, and soon after new clean runs.
     pub(crate) version: u64,
-    /// A replica without write forwarding has refused a write during a read.
-    pub(crate) has_refused_write: bool,
     /// Clean runs were counted, or an exception was found, since the version changed.
     has_new_counts: bool,
     /// The demotions that the primary has yet to hear of.
@@ -223,8 +222,8 @@ impl Table {
         self.evict();
     }
 
-    /// Learns from a run on this replica that belonged on the primary. `began` is its start, if it
-    /// only ran beside a write that write forwarding carried.
+    /// Learns from a run on this replica that belonged on the primary. `began` is its start, if
+    /// credit may pay for it.
     pub(super) fn note_misplaced(
         &mut self,
         shapes: &Shapes,
@@ -316,7 +315,7 @@ impl Table {
         Verdicts {
             format: FORMAT_VERSION,
             version: self.version,
-            has_refused_write: self.has_refused_write,
+            has_refused_write: true,
             shapes: shapes.collect(),
             counts: counts.collect(),
         }
@@ -344,7 +343,6 @@ impl Table {
             (entry.variety, entry.heat) = (variety, entry.heat.max(count.into()));
         }
         (self.version, self.has_new_counts) = (verdicts.version, false);
-        self.has_refused_write |= verdicts.has_refused_write;
         self.unreported.retain(|key| !report.demoted.contains(key));
         for key in self.unreported.clone() {
             self.demote(key, now_ms);
@@ -359,7 +357,6 @@ impl Table {
         let runs = (used.into_iter().rev().take(REPORTED_COUNT))
             .map(|(key, it)| (*key, std::mem::take(&mut it.unreported_count)));
         Report {
-            has_refused_write: self.has_refused_write,
             demoted: self.unreported.iter().copied().collect(),
             runs: runs.collect(),
         }
@@ -367,7 +364,6 @@ impl Table {
 
     /// On the primary: takes a replica's report.
     pub(super) fn hear(&mut self, report: &Report, now_ms: i64) {
-        self.has_refused_write |= report.has_refused_write;
         for (key, count) in &report.runs {
             if let Some(entry) = self.entries.get_mut(key).filter(|it| it.is_local) {
                 entry.add_local_runs(*count);

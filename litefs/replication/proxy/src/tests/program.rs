@@ -120,30 +120,54 @@ fn a_request_that_meets_a_full_backlog_takes_the_next_idle_connection() {
 }
 
 #[test]
-fn with_the_key_transparent_only_a_local_client_comes_from_loopback() {
+fn only_a_local_client_comes_from_loopback() {
     let [Some(own), _] = litefs_net::own_addresses() else {
         return println!("skipped: this machine has only loopback");
     };
     let loopback = std::net::IpAddr::from([127, 0, 0, 1]);
-    for is_transparent in [true, false] {
-        let site = site(
-            |config| config.routing.is_transparent = is_transparent,
-            |_, tcp| {
-                let peer = tcp.peer_addr().unwrap().ip();
-                say(tcp, &format!("200 OK\r\nPeer: {peer}"));
-            },
+    let site = site(
+        |_| {},
+        |_, tcp| {
+            let peer = tcp.peer_addr().unwrap().ip();
+            say(tcp, &format!("200 OK\r\nPeer: {peer}"));
+        },
+    );
+    for source in [loopback, own] {
+        let head = ask_from(source, &site);
+        assert!(head.contains(&format!("Peer: {source}\r")), "{head}");
+    }
+}
+
+#[test]
+fn a_stranger_is_refused_if_only_loopback_reaches_the_program() {
+    let ([Some(own), None], Ok(program)) =
+        (litefs_net::own_addresses(), TcpListener::bind("[::1]:0"))
+    else {
+        return println!("skipped: it needs ::1, and no other address of IPv6");
+    };
+    let head = ask_from(own, &site_at(&program));
+    assert!(head.starts_with("HTTP/1.1 502 "), "{head}");
+    assert_eq!(read_head(&mut program.accept().unwrap().0), None);
+}
+
+fn ask_from(source: std::net::IpAddr, site: &Site) -> String {
+    let socket = socket2::Socket::new(socket2::Domain::IPV4, socket2::Type::STREAM, None).unwrap();
+    let address = |ip, port| std::net::SocketAddr::new(ip, port).into();
+    socket.bind(&address(source, 0)).unwrap();
+    (socket.connect(&address([127, 0, 0, 1].into(), site.port))).unwrap();
+    let mut tcp = TcpStream::from(socket);
+    write!(tcp, "GET / HTTP/1.1\r\nHost: a\r\n\r\n").unwrap();
+    read_head(&mut tcp).unwrap()
+}
+
+#[test]
+fn a_connection_that_has_carried_a_login_of_its_own_serves_no_further_request() {
+    let site = site(|_| {}, |_, tcp| name_port(tcp));
+    for scheme in ["NTLM", "negotiate"] {
+        let login = port_of(
+            &site,
+            &format!("GET / HTTP/1.1\r\nAuthorization: {scheme} YQ=="),
         );
-        for source in [loopback, own] {
-            let socket =
-                socket2::Socket::new(socket2::Domain::IPV4, socket2::Type::STREAM, None).unwrap();
-            let address = |ip, port| std::net::SocketAddr::new(ip, port).into();
-            socket.bind(&address(source, 0)).unwrap();
-            socket.connect(&address(loopback, site.port)).unwrap();
-            let mut tcp = TcpStream::from(socket);
-            write!(tcp, "GET / HTTP/1.1\r\nHost: a\r\n\r\n").unwrap();
-            let want = if is_transparent { source } else { loopback };
-            let head = read_head(&mut tcp).unwrap();
-            assert!(head.contains(&format!("Peer: {want}\r")), "{head}");
-        }
+        assert_ne!(port_of(&site, "GET / HTTP/1.1"), login);
     }
 }

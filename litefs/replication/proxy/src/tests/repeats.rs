@@ -6,11 +6,10 @@ use super::*;
 
 fn list_as_local(config: &mut config::Proxy) {
     config.routing.local = vec![config::PathPattern::new("/local".into())];
-    config.routing.retry_on_primary = vec![500];
 }
 
 #[test]
-fn a_page_that_fails_while_the_role_moves_is_repeated_only_if_it_is_known_to_read() {
+fn a_page_that_fails_while_the_role_moves_is_repeated_only_if_its_path_is_listed() {
     for (before, path, status) in [
         (Primary::Unknown, "/local", " 200 "),
         (Primary::Unknown, "/new", " 500 "),
@@ -30,7 +29,7 @@ fn a_page_that_fails_while_the_role_moves_is_repeated_only_if_it_is_known_to_rea
 }
 
 #[test]
-fn a_get_whose_worker_dies_runs_once_unless_it_is_known_to_read() {
+fn a_get_whose_worker_dies_runs_once_unless_its_path_is_listed() {
     for (is_primary_only, path, want) in [
         (true, "/new", 1),
         (true, "/local", 1),

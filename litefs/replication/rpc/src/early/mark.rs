@@ -50,6 +50,16 @@ impl Mark {
         }
     }
 
+    /// Returns whether [`to_show`](Mark::to_show) has room for all these databases.
+    pub fn can_show(dbs: impl Iterator<Item = DbName>) -> bool {
+        let mark = Mark {
+            epoch: 0,
+            snapshot_ms: TO_SHOW,
+            ends: dbs.map(|db| (db, Txid(u64::MAX))).collect(),
+        };
+        mark.ends.len() <= MAX_ENDS && mark.to_text().is_some()
+    }
+
     /// Returns whether [`to_show`](Mark::to_show) has made it.
     #[must_use]
     pub fn is_to_show(&self) -> bool {

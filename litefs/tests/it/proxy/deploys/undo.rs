@@ -143,7 +143,11 @@ fn undoes_every_kind_of_change(dir: &Path, count: usize, keys: &'static str) {
 #[test]
 fn one_machine_without_write_forwarding_undoes_every_kind_of_change() {
     let dir = litefs_testkit::fixture!();
-    undoes_every_kind_of_change(dir.path(), 1, "durability: async\nmemory: 32MiB");
+    undoes_every_kind_of_change(
+        dir.path(),
+        1,
+        "durability: async\nmemory: 32MiB\nwrite-forwarding: off",
+    );
 }
 
 #[test]

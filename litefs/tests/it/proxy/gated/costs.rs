@@ -163,7 +163,7 @@ fn cheapest(node: &Node, mut request: impl FnMut()) -> Cost {
 #[test]
 fn a_read_and_a_write_take_few_calls_and_wake_ups() {
     let dir = litefs_testkit::fixture!();
-    let world = Gated::start(dir.path(), 3, "", "");
+    let world = Gated::start_local(dir.path(), 3, "");
     let primary = world.cluster.primary();
     let node = &world.cluster.nodes[primary];
     let db = node.open("a.db");
@@ -171,7 +171,11 @@ fn a_read_and_a_write_take_few_calls_and_wake_ups() {
     let tcp = std::cell::RefCell::new(connect(world.proxies[primary]));
     let respond = || {
         let tcp = &mut *tcp.borrow_mut();
-        (tcp.write_all(b"GET /memory HTTP/1.1\r\nHost: a\r\n\r\n")).unwrap();
+        write!(
+            tcp,
+            "GET /memory HTTP/1.1\r\nHost: a\r\nAccept: text/html\r\n\r\n"
+        )
+        .unwrap();
         read_until(tcp, "\r\n\r\n");
     };
     let commit = || {
