@@ -44,16 +44,13 @@ http {{ access_log off; upstream app {{ server 127.0.0.1:{target}; keepalive 64;
 @contextmanager
 def site_of(
     litefs: Path,
-    has_tls: bool = False,
     machine: Machine | None = None,
     db: str = "app.db",
     settings: Settings = CHOSEN,
 ) -> Iterator[Site]:
     with scratch() as top:
-        output(litefs, "secret", "new", top / "secret")
-        tls = {"security": {"secret-file": str(top / "secret")}} if has_tls else {}
         own = partial(busy_app, db=db)
-        with Site(litefs, top, 3, {**settings, **tls}, machine=machine, own=own) as site:
+        with Site(litefs, top, 3, settings, machine=machine, own=own) as site:
             site.create_tables()
             yield site
 
@@ -70,8 +67,8 @@ class Payers:
 
 
 @contextmanager
-def with_litefs(litefs: Path, has_tls: bool) -> Iterator[Payers]:
-    with site_of(litefs, has_tls) as site:
+def with_litefs(litefs: Path) -> Iterator[Payers]:
+    with site_of(litefs) as site:
         primary, replica = (node.process.child.pid for node in site.in_order[:2])
         program = shlex.join(command(site.primary.mount / "app.db", site.primary.program_port))
         # Afterwards both programs run, and have the database open.
@@ -146,8 +143,8 @@ def writes(options: Options) -> None:
     with ExitStack() as stack, ThreadPoolExecutor() as pool:
         floors = {"floor": compiled("write_floor"), "floor with hyper": need(HYPER_FLOOR)}
         everyone = {name: stack.enter_context(with_floor(it)) for name, it in floors.items()}
-        for (name, litefs), has_tls in product(versions(options).items(), (False, True)):
-            everyone[name + ", TLS" * has_tls] = stack.enter_context(with_litefs(litefs, has_tls))
+        for name, litefs in versions(options).items():
+            everyone[name] = stack.enter_context(with_litefs(litefs))
         warm = partial(ask_at_pace, method="POST", count=WARM_COUNT, seconds=WARM_SECONDS)
         list(pool.map(warm, (it.link for it in everyone.values())))
         time.sleep(REST_SECONDS)
@@ -163,9 +160,9 @@ def writes(options: Options) -> None:
         report.row(f"{pace} a second, {name}", *cells)
 
 
-def small_rate(litefs: Path, has_tls: bool, seconds: float) -> list[float]:
+def small_rate(litefs: Path, seconds: float) -> list[float]:
     """Returns the rates of some clients, and the count of errors and lost roles."""
-    with site_of(litefs, has_tls, SIXTEENTH) as site:
+    with site_of(litefs, SIXTEENTH) as site:
         ask_at_pace(connect(site.port(PRIMARY)), "POST", WARM_COUNT // 5, WARM_SECONDS / 2)
         runs = [
             together(site.load_target(seconds), Clients(PRIMARY, WRITE, count)) for count in CROWDS
@@ -176,9 +173,7 @@ def small_rate(litefs: Path, has_tls: bool, seconds: float) -> list[float]:
 def sixteenth(options: Options) -> None:
     found: dict[str, list[list[float]]] = defaultdict(list)
     for name, litefs in list(versions(options).items()) * options.rounds:
-        for has_tls in (False, True):
-            figures = small_rate(litefs, has_tls, max(5, options.seconds))
-            found[name + ", TLS" * has_tls].append(figures)
+        found[name].append(small_rate(litefs, max(5, options.seconds)))
     title = "Writes per second, on a sixteenth of a core for each node and its program"
     crowds = (f"{count} client{'s' * (count > 1)}" for count in CROWDS)
     report.table(title, "", *crowds, "errors", "lost roles")

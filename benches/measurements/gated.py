@@ -52,7 +52,7 @@ def across_regions(options: Options, level: str) -> Iterator[LoadTarget]:
 
 @contextmanager
 def on_one_machine(options: Options, level: str) -> Iterator[LoadTarget]:
-    """The nodes talk over loopback without TLS."""
+    """The nodes talk over loopback."""
     settings = {"durability": level}
     with scratch() as top, Site(options.litefs, top, 3, settings, own=busy_app) as site:
         site.create_tables()

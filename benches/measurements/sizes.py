@@ -37,7 +37,7 @@ def rate(site: Site, seconds: int, clients: Clients) -> float:
 
 def figures(litefs: Path, parts: int, seconds: int) -> dict[str, float]:
     machine = Machine(SIXTEENTH.memory_mb, core_share=1 / parts)
-    with site_of(litefs, has_tls=True, machine=machine) as site:
+    with site_of(litefs, machine=machine) as site:
         ask_at_pace(connect(site.port(REPLICA)), "GET", WARM_COUNT, 0)
         ask_at_pace(connect(site.port(PRIMARY)), "POST", WARM_COUNT, WARM_SECONDS)
         time.sleep(REST_SECONDS)

@@ -40,10 +40,8 @@ class Tabs(Site):
     """This process plays the program. Only the first node has the budget of a small machine."""
 
     def __init__(self, litefs: Path, top: Path, program: socket.socket) -> None:
-        output(litefs, "secret", "new", top / "secret")
-        settings = {**CHOSEN, "security": {"secret-file": str(top / "secret")}}
         self.program = program
-        super().__init__(litefs, top, 3, settings, own=self._own)
+        super().__init__(litefs, top, 3, CHOSEN, own=self._own)
         self.requests: queue.Queue[socket.socket] = queue.Queue()
         threading.Thread(target=self._serve, daemon=True).start()
 

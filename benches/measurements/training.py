@@ -85,11 +85,11 @@ def move_much(site: Site, backup_url: str) -> None:
     site.add_replica().catch_up(primary, "wal.db")
 
 
-def train(litefs: Path, has_tls: bool, settings: Settings, moves_much: bool) -> None:
+def train(litefs: Path, settings: Settings, moves_much: bool) -> None:
     with scratch() as store:
         url = f"file://{store}/backup"
         more = {"files": {"paths": ["up/**"]}, "backup": {"url": url}} if moves_much else {}
-        with site_of(litefs, has_tls, settings={**settings, **more}) as site:
+        with site_of(litefs, settings={**settings, **more}) as site:
             serve(site)
             if moves_much:
                 move_much(site, url)
@@ -100,8 +100,8 @@ def train(litefs: Path, has_tls: bool, settings: Settings, moves_much: bool) -> 
 
 
 def run(options: Options) -> None:
-    train(options.litefs, False, CHOSEN, False)
-    train(options.litefs, False, {"durability": "async"}, True)
+    train(options.litefs, CHOSEN, False)
+    train(options.litefs, {"durability": "async"}, True)
     os.environ["LITEFS_ALL_FAR"] = "1"
-    train(options.litefs, True, {**CHOSEN, **WITHOUT_PASSTHROUGH}, False)
-    train(options.litefs, False, {"durability": "quorum"}, True)
+    train(options.litefs, {**CHOSEN, **WITHOUT_PASSTHROUGH}, False)
+    train(options.litefs, {"durability": "quorum"}, True)

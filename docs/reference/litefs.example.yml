@@ -17,11 +17,7 @@ fuse:
   allow-other: false # true: programs of other users too
 
 http:
-  addr: ":20202" # for other nodes and the litefs command
-
-# Without a secret, that port is open to everybody who reaches it.
-security:
-  secret-file: "/etc/litefs.secret" # made by `litefs secret new`; the same on every node
+  addr: ":20202" # for other nodes, which need the same litefs.secret beside this file
 
 # A fixed primary: the one node with candidate: true.
 lease:

@@ -179,7 +179,7 @@ pub(crate) fn ask(
     path: &str,
     patience: Duration,
 ) -> Result<(u16, String)> {
-    // A node that has a secret takes commands on its Unix socket.
+    // A node takes commands on its Unix socket.
     let name = std::os::unix::net::SocketAddr::from_abstract_name(format!("litefs/:{port}"))?;
     if method != "GET"
         && let Ok(unix) = UnixStream::connect_addr(&name)

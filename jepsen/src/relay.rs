@@ -3,15 +3,18 @@
 //!
 //! On each node a relay listens at the port that is advertised to the others, and passes on to the daemon. What comes from a node, and
 //! what goes to it, is as late as its link is. The stream of ranges can be late by itself, so that a replica is behind while elections
-//! are not disturbed.
+//! are not disturbed. The relay has the cluster's secret, so that it can tell the stream from other connections.
 
 use std::io::{self, Read as _, Write as _};
 use std::net::{IpAddr, Shutdown, TcpListener, TcpStream};
+use std::os::unix::net::UnixStream;
+use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, mpsc};
 use std::time::{Duration, Instant};
 
 use litefs_wan::Namespace;
+use litefs_wiretap::Wiretap;
 
 /// Chunks that wait on a link: 16 KiB each.
 const WAITING: usize = 1024;
@@ -69,6 +72,7 @@ pub(crate) fn start(
     net: &Namespace,
     node: usize,
     [port, daemon]: [u16; 2],
+    secret_file: PathBuf,
     delays: Arc<Delays>,
     is_over: Arc<AtomicBool>,
 ) -> io::Result<()> {
@@ -87,7 +91,7 @@ pub(crate) fn start(
                 std::thread::sleep(Duration::from_millis(2));
                 continue;
             };
-            let delays = delays.clone();
+            let (delays, secret_file) = (delays.clone(), secret_file.clone());
             // The addresses of nodes end with their number, from one.
             let peer = match peer.ip() {
                 IpAddr::V4(ip) => usize::from(ip.octets()[3]).wrapping_sub(1),
@@ -95,7 +99,7 @@ pub(crate) fn start(
             };
             // In the same network: a thread is where the one was that made it.
             std::thread::spawn(move || {
-                let _ = pass_on(stream, daemon, [peer, node], &delays);
+                let _ = pass_on(stream, (daemon, &secret_file), [peer, node], &delays);
             });
         }
     });
@@ -104,19 +108,18 @@ pub(crate) fn start(
 
 fn pass_on(
     peer: TcpStream,
-    port: u16,
+    (port, secret_file): (u16, &Path),
     [from, to]: [usize; 2],
     delays: &Arc<Delays>,
 ) -> io::Result<()> {
-    peer.set_nonblocking(false)?;
-    peer.set_nodelay(true)?;
-    let daemon = TcpStream::connect(("127.0.0.1", port))?;
-    daemon.set_nodelay(true)?;
+    let wiretap = Wiretap::new(&std::fs::read_to_string(secret_file)?)?;
+    let daemon = wiretap.connect(TcpStream::connect(("127.0.0.1", port))?)?;
+    let mut peer = wiretap.accept(peer)?;
     let mut first = [0; 12];
-    let len = peer.peek(&mut first)?;
-    let is_stream = first
-        .get(..len)
-        .is_some_and(|bytes| bytes.starts_with(b"POST /stream"));
+    peer.read_exact(&mut first)?;
+    let is_stream = &first == b"POST /stream";
+    // Their request is late all the same, because its remainder is.
+    (&daemon).write_all(&first)?;
     let back = (daemon.try_clone()?, peer.try_clone()?);
     let late = delays.clone();
     std::thread::spawn(move || pump(back.0, back.1, &move || late.of([to, from], is_stream)));
@@ -125,7 +128,7 @@ fn pass_on(
 }
 
 /// Moves bytes, each as late as links were when it came. The end of one side is the end of the other.
-fn pump(mut from: TcpStream, mut to: TcpStream, delay: &dyn Fn() -> Duration) {
+fn pump(mut from: UnixStream, mut to: UnixStream, delay: &dyn Fn() -> Duration) {
     let (send, receive) = mpsc::sync_channel::<(Instant, Vec<u8>)>(WAITING);
     let writer = std::thread::spawn(move || {
         while let Ok((due, bytes)) = receive.recv() {

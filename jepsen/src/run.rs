@@ -263,7 +263,7 @@ impl Plan {
             dir.as_mut_os_string().push("-again");
         }
         fs::create_dir_all(&dir)?;
-        // Across regions, nodes have a secret as in the README, and distance makes replicas late.
+        // Across regions, distance makes replicas late.
         let is_far = !self.asked.regions.is_empty();
         let settings = Settings {
             daemon: self.daemon.clone(),
@@ -277,7 +277,6 @@ impl Plan {
                 || faults.iter().any(|f| f.name.contains("slow-link")),
             fake_clocks: faults.iter().any(|f| f.name == "clock-jump"),
             has_slow_disks: faults.iter().any(|f| f.name.contains("slow-disk")),
-            has_secret: is_far || faults.iter().any(|f| f.name == "secrets"),
             options: self.options()?,
         };
         let result = self.run_in(&dir, settings, &faults);

@@ -136,6 +136,10 @@ impl Cluster {
         let (roles, is_over) = (Roles::default(), Arc::new(AtomicBool::new(false)));
         // Otherwise these questions would outnumber the requests of the site's visitors.
         let pause = roles::EVERY * if settings.workload.is_site() { 5 } else { 1 };
+        fs::write(
+            settings.relays_secret_file(),
+            crate::nemesis::secrets::FIRST,
+        )?;
         let mut nodes = Vec::new();
         for (host, net) in nets.iter().enumerate() {
             if settings.has_relays {
@@ -143,6 +147,7 @@ impl Cluster {
                     net,
                     host % settings.nodes,
                     [RELAY_PORT, PORT],
+                    settings.relays_secret_file(),
                     delays.clone(),
                     is_over.clone(),
                 )

@@ -189,7 +189,7 @@ impl Node {
     }
 
     pub(crate) fn secret_file(&self) -> PathBuf {
-        self.dir.join("secret")
+        self.dir.join("litefs.secret")
     }
 
     fn clock_file(&self) -> PathBuf {
@@ -311,12 +311,13 @@ impl Node {
             ),
             false => String::new(),
         };
-        let security = match settings.has_secret {
-            true => format!(
+        // 0.6.0 does not look for the secret beside litefs.yml.
+        let security = match settings.daemon.other {
+            Some(_) => format!(
                 "security: {{secret-file: {}}}\n",
                 self.secret_file().display()
             ),
-            false => String::new(),
+            None => String::new(),
         };
         let backup = settings.options.backup_interval.map(|interval| {
             let url = settings.backup_url("");

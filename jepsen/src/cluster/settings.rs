@@ -47,12 +47,15 @@ pub(crate) struct Settings {
     pub(crate) fake_clocks: bool,
     /// Syncs can be slow.
     pub(crate) has_slow_disks: bool,
-    /// Nodes use TLS.
-    pub(crate) has_secret: bool,
     pub(crate) options: Options,
 }
 
 impl Settings {
+    /// Returns the file from which the relays take the cluster's secrets.
+    pub(crate) fn relays_secret_file(&self) -> PathBuf {
+        self.dir.join("relays.secret")
+    }
+
     /// Returns what distance, reports and small machines may add to a failover and the next commit.
     pub(crate) fn allowance(&self) -> Duration {
         let largest = if self.is_large() {

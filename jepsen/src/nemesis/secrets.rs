@@ -28,15 +28,19 @@ pub(super) fn change(cluster: &mut Cluster, dice: &mut Dice) -> Result<String> {
     Ok("all nodes have a new authority".to_owned())
 }
 
+fn replace(file: &std::path::Path, secrets: &str) -> std::io::Result<()> {
+    fs::write(file.with_extension("new"), secrets)?;
+    fs::rename(file.with_extension("new"), file)
+}
+
 fn give_to_all(cluster: &mut Cluster, secrets: &str, dice: &mut Dice) -> Result<()> {
     let certificates = |node: &Node| node.logs().matches("made a certificate").count();
     let mut order: Vec<usize> = (0..cluster.nodes.len()).collect();
     dice.shuffle(&mut order);
+    replace(&cluster.settings.relays_secret_file(), secrets)?;
     for index in order {
         let before = certificates(&cluster.nodes[index]);
-        let file = cluster.nodes[index].secret_file();
-        fs::write(file.with_extension("new"), secrets)?;
-        fs::rename(file.with_extension("new"), file)?;
+        replace(&cluster.nodes[index].secret_file(), secrets)?;
         cluster.wait("a new certificate", READY, |cluster| {
             let node = &cluster.nodes[index];
             !node.is_running() || node.is_stopped || certificates(node) > before

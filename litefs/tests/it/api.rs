@@ -1,13 +1,14 @@
 //! The routes that also exist in LiteFS 0.5, over a plain socket.
 
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
-use std::net::TcpStream;
+use std::os::unix::net::UnixStream;
 use std::time::{Duration, Instant};
 
+use crate::callers::as_node;
 use crate::harness::{Cluster, Node, Options, PATIENCE, assert_same, dump, wait_for};
 
-fn send(node: &Node, route: &str, body: &[u8]) -> TcpStream {
-    let mut tcp = TcpStream::connect(("127.0.0.1", node.port)).unwrap();
+fn send(node: &Node, route: &str, body: &[u8]) -> UnixStream {
+    let mut tcp = as_node(node.port).unwrap();
     tcp.set_read_timeout(Some(PATIENCE)).unwrap();
     let len = body.len();
     let head = format!(
@@ -91,7 +92,8 @@ fn responses_and_refusals_name_the_node_and_its_cluster() {
         ("POST", "/stream", 426, "upgrade: litefs-stream/1"),
         ("GET", "/v1/cluster", 404, "no such endpoint"),
     ] {
-        let response = primary.ask(method, path).unwrap();
+        let (head, body) = ask(&primary, &format!("{method} {path}"), b"");
+        let response = head + &String::from_utf8(body).unwrap();
         let status = format!("HTTP/1.1 {status}");
         for part in [&status, "\nlitefs-id: ", "\nlitefs-cluster-id: LFSC", text] {
             assert!(response.contains(part), "{path}: {part} in {response}");

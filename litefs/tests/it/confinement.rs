@@ -162,9 +162,11 @@ fn a_web_page_can_neither_replace_nor_read_a_database() {
     let node = Node::primary(dir.path(), "");
     create(&node, "a.db");
     for (route, headers, status) in [
-        ("POST /import", "Host: localhost\r\nOrigin: null", "403"),
-        ("GET /export", "Host: other.example", "403"),
-        ("GET /export", "Host: localhost", "200"),
+        ("POST /import", "Host: localhost\r\nOrigin: null", "401"),
+        ("GET /export", "Host: localhost", "401"),
+        ("GET /info", "Host: localhost\r\nOrigin: null", "403"),
+        ("GET /info", "Host: other.example", "403"),
+        ("GET /info", "Host: localhost", "200"),
     ] {
         let mut tcp = std::net::TcpStream::connect(("127.0.0.1", node.port)).unwrap();
         let head = format!("{route}?name=a.db HTTP/1.1\r\nAccept: */*\r\n{headers}\r\n\r\n");

@@ -149,7 +149,8 @@ fn a_missing_or_wrong_key_refuses_the_start_and_changes_nothing() {
     let before = files(&node.data());
     for (lines, more, why) in [
         (&[][..], "", "it is not set, but"),
-        (&[], ", encryption-key-file: $NOT_SET", "it is empty"),
+        (&[], ", encryption-key-file: $NOT_SET", "variable NOT_SET"),
+        (&[], ", encryption-key-file: ''", "it is empty"),
         (&[], ", encryption-key-file: no-such-key", "No such file"),
         (&[NEW], "", "which is not in"),
         (&["none"], "", "which is not in"),

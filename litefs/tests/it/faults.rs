@@ -9,6 +9,7 @@ use std::fs;
 use std::io::{Read, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};
 use std::os::unix::fs::FileExt;
+use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -16,6 +17,7 @@ use std::time::Duration;
 
 use rusqlite::Connection;
 
+use crate::callers::{WIRETAP, as_node};
 use crate::harness::{Node, Options, assert_same, wait_for};
 
 /// Small enough that a second of writing leaves a stopped replica behind.
@@ -169,7 +171,7 @@ enum Fate {
     Slow(Duration),
 }
 
-/// Stands between a replica and its primary.
+/// Stands between a replica and its primary, inside their TLS.
 struct Relay {
     port: u16,
     is_open: Arc<AtomicBool>,
@@ -191,7 +193,7 @@ impl Relay {
                 if !is_open.load(Ordering::SeqCst) {
                     continue;
                 }
-                let Ok(primary) = TcpStream::connect(("127.0.0.1", to)) else {
+                let (Ok(replica), Ok(primary)) = (WIRETAP.accept(replica), as_node(to)) else {
                     continue;
                 };
                 let fate = fate(connections.fetch_add(1, Ordering::SeqCst));
@@ -217,7 +219,7 @@ impl Relay {
 }
 
 /// Copies until either side ends; then both do.
-fn pass(mut from: TcpStream, mut into: TcpStream, fate: Fate) {
+fn pass(mut from: UnixStream, mut into: UnixStream, fate: Fate) {
     let mut buffer = vec![0; 64 << 10];
     let mut done = 0;
     while let Ok(n @ 1..) = from.read(&mut buffer) {

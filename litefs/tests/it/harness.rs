@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::net::SocketAddr;
+use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
@@ -10,6 +11,8 @@ use litefs_ltx::{Checksum, PageSize, Pgno, page_checksum};
 use rusqlite::Connection;
 use rusqlite::types::ValueRef;
 use socket2::{Domain, Socket, Type};
+
+use crate::callers::{SECRET, as_node, as_owner};
 
 pub(crate) use litefs_testkit::cannot_mount;
 
@@ -41,6 +44,20 @@ fn with_chosen_path(keys: &str) -> String {
 /// Returns the program of the nodes. `LITEFS_TEST_PROGRAM` names another build, as for arm64.
 fn chosen_program() -> String {
     std::env::var("LITEFS_TEST_PROGRAM").unwrap_or(env!("CARGO_BIN_EXE_litefs").into())
+}
+
+fn request(method: &str, path: &str, json: Option<&str>) -> String {
+    let kind = json.map_or("", |_| "Content-Type: application/json\r\n");
+    let body = json.unwrap_or_default();
+    format!(
+        "{method} {path} HTTP/1.1\r\nHost: node\r\n{kind}Content-Length: {}\r\nConnection: close\r\n\r\n{body}",
+        body.len()
+    )
+}
+
+fn exchange(mut node: impl std::io::Read + std::io::Write, request: &str) -> Option<String> {
+    node.write_all(request.as_bytes()).ok()?;
+    std::io::read_to_string(node).ok()
 }
 
 /// A running node; ended and unmounted when dropped.
@@ -127,8 +144,11 @@ impl Node {
 
     fn prepare(dir: PathBuf, options: Options, primary: Option<u16>) -> Node {
         fs::create_dir_all(dir.join("mnt")).unwrap();
+        let secret = dir.join("litefs.secret");
+        fs::write(&secret, SECRET).unwrap();
+        fs::set_permissions(&secret, fs::Permissions::from_mode(0o600)).unwrap();
         if !options.as_nobody_by.is_empty() {
-            for dir in [&dir, &dir.join("mnt")] {
+            for dir in [&dir, &dir.join("mnt"), &secret] {
                 std::os::unix::fs::chown(dir, Some(NOBODY), Some(NOBODY)).unwrap();
             }
         }
@@ -161,27 +181,25 @@ impl Node {
         self.port = ports[index];
     }
 
-    /// What the node answers to a request, as text; nothing if there is no answer.
+    /// What the node answers to a request of its user, as text; nothing if there is no answer.
     pub(crate) fn ask(&self, method: &str, path: &str) -> Option<String> {
-        self.ask_with(method, path, None)
+        let request = request(method, path, None);
+        if let Ok(socket) = as_owner(self.port) {
+            socket.set_read_timeout(Some(ANSWER)).ok()?;
+            return exchange(socket, &request);
+        }
+        // A node of 0.6.0 without a secret has only its port.
+        self.options.program.as_ref()?;
+        let tcp = std::net::TcpStream::connect(("127.0.0.1", self.port)).ok()?;
+        tcp.set_read_timeout(Some(ANSWER)).ok()?;
+        exchange(tcp, &request)
     }
 
-    /// Does the same with a body of JSON.
-    pub(crate) fn ask_with(&self, method: &str, path: &str, json: Option<&str>) -> Option<String> {
-        use std::io::{Read, Write};
-        let address = std::net::SocketAddr::from(([127, 0, 0, 1], self.port));
-        let mut tcp = std::net::TcpStream::connect_timeout(&address, ANSWER).ok()?;
-        tcp.set_read_timeout(Some(ANSWER)).ok()?;
-        let kind = json.map_or("", |_| "Content-Type: application/json\r\n");
-        let body = json.unwrap_or_default();
-        let request = format!(
-            "{method} {path} HTTP/1.1\r\nHost: node\r\n{kind}Content-Length: {}\r\nConnection: close\r\n\r\n{body}",
-            body.len()
-        );
-        tcp.write_all(request.as_bytes()).ok()?;
-        let mut answer = String::new();
-        tcp.read_to_string(&mut answer).ok()?;
-        Some(answer)
+    /// Does the same as another node, perhaps with a body of JSON.
+    pub(crate) fn ask_as_node(&self, method: &str, path: &str, json: Option<&str>) -> Option<String> {
+        let socket = as_node(self.port).ok()?;
+        socket.set_read_timeout(Some(ANSWER)).ok()?;
+        exchange(socket, &request(method, path, json))
     }
 
     /// Whether the node takes writes, as it says itself.

@@ -1,8 +1,10 @@
 //! A whole node against clients that send without end, read nothing, or come in thousands.
 
-use std::io::{Read as _, Write as _};
+use std::io::{Read, Write};
 use std::net::TcpStream;
+use std::os::unix::net::UnixStream;
 
+use crate::callers::{as_node, as_owner};
 use crate::harness::{Cluster, Node, Options, PATIENCE, assert_same, wait_for};
 
 fn begin(node: &Node, text: &str) -> TcpStream {
@@ -13,14 +15,23 @@ fn begin(node: &Node, text: &str) -> TcpStream {
     tcp
 }
 
-fn status(mut tcp: &TcpStream) -> u16 {
+/// Does the same on a connection that has rights.
+fn begin_on(socket: std::io::Result<UnixStream>, text: &str) -> UnixStream {
+    let mut socket = socket.unwrap();
+    socket.set_read_timeout(Some(PATIENCE)).unwrap();
+    socket.set_write_timeout(Some(PATIENCE)).unwrap();
+    socket.write_all(text.as_bytes()).unwrap();
+    socket
+}
+
+fn status(mut tcp: impl Read) -> u16 {
     let mut line = [0; 12];
     tcp.read_exact(&mut line).unwrap();
     String::from_utf8_lossy(&line[9..]).parse().unwrap()
 }
 
 /// Sends `piece` until the node ends the connection. Returns the status of its answer.
-fn flood(mut tcp: &TcpStream, piece: &[u8]) -> u16 {
+fn flood(mut tcp: impl Read + Write, piece: &[u8]) -> u16 {
     let pieces = (1 << 30) / piece.len();
     assert!(
         (0..pieces).any(|_| tcp.write_all(piece).is_err()),
@@ -55,13 +66,13 @@ fn requests_without_end_are_refused_in_bounded_memory() {
     for (path, want) in [("/tx", 413), ("/promote", 413), ("/import?name=b.db", 400)] {
         let head = format!("POST {path} HTTP/1.1\r\nTransfer-Encoding: chunked\r\n\r\n");
         assert_eq!(
-            flood(&begin(&node, &head), chunk.as_bytes()),
+            flood(begin_on(as_node(node.port), &head), chunk.as_bytes()),
             want,
             "{path}"
         );
     }
     assert_eq!(
-        flood(&begin(&node, "GET /info HTTP/1.1\r\nA: "), &[b'x'; 4096]),
+        flood(begin(&node, "GET /info HTTP/1.1\r\nA: "), &[b'x'; 4096]),
         431
     );
     fill(&node, 1);
@@ -70,7 +81,7 @@ fn requests_without_end_are_refused_in_bounded_memory() {
     huge[16..18].copy_from_slice(&[0, 1]);
     huge[28..32].fill(0xfe);
     let head = "POST /import?name=b.db HTTP/1.1\r\nContent-Length: 99999999999\r\n\r\n";
-    assert_eq!(flood(&begin(&node, head), &huge), 507);
+    assert_eq!(flood(begin_on(as_owner(node.port), head), &huge), 507);
     assert_eq!(
         std::fs::read_dir(node.data().join("tmp")).unwrap().count(),
         0
@@ -98,13 +109,22 @@ fn replication_goes_on_beside_thousands_of_clients_that_read_nothing() {
     litefs::exec::raise_file_limit();
     let node = Node::primary(dir.path(), "");
     fill(&node, 4 << 20);
-    let mut stuck = Vec::new();
-    for (path, limit) in [("/events", 2048), ("/export?name=a.db", 64)] {
-        let head = format!("GET {path} HTTP/1.1\r\n\r\n");
-        for _ in 0..limit {
-            stuck.push(begin(&node, &head));
-            assert_eq!(status(stuck.last().unwrap()), 200);
-        }
+    let export = || {
+        begin_on(
+            as_owner(node.port),
+            "GET /export?name=a.db HTTP/1.1\r\n\r\n",
+        )
+    };
+    let mut stuck = Vec::from_iter((0..2048).map(|_| begin(&node, "GET /events HTTP/1.1\r\n\r\n")));
+    let exports = Vec::from_iter((0..64).map(|_| export()));
+    assert!(
+        stuck
+            .iter()
+            .map(status)
+            .chain(exports.iter().map(status))
+            .all(|it| it == 200)
+    );
+    for path in ["/events", "/export?name=a.db"] {
         let refusal = node.ask("GET", path).unwrap();
         assert!(
             refusal.starts_with("HTTP/1.1 429") && refusal.contains("retry-after"),
@@ -116,8 +136,6 @@ fn replication_goes_on_beside_thousands_of_clients_that_read_nothing() {
     fill(&node, 1);
     assert_same(&node, &replica, "a.db");
     assert_peak_memory_below(&node, 384);
-    drop(stuck);
-    wait_for("an export to be taken again", || {
-        status(&begin(&node, "GET /export?name=a.db HTTP/1.1\r\n\r\n")) == 200
-    });
+    drop((stuck, exports));
+    wait_for("an export to be taken again", || status(export()) == 200);
 }

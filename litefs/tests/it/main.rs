@@ -9,6 +9,7 @@ mod apps;
 mod backups;
 mod bad_frames;
 mod beside_data;
+mod callers;
 mod changes;
 mod cli_cluster;
 mod clients;

@@ -1,11 +1,14 @@
-//! Whole nodes that have a secret, and the procedures of docs/operate/security.md.
+//! The secret of whole nodes, and the procedures of docs/operate/security.md.
 
 use std::fs;
+use std::io::{Write as _, read_to_string};
+use std::net::TcpStream;
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::os::unix::process::CommandExt as _;
 use std::path::Path;
 use std::process::Command;
 
+use crate::callers::SECRET;
 use crate::harness::{Cluster, NOBODY, Node, Options, assert_same, wait_for};
 
 fn litefs(dir: &Path, line: &str) -> Command {
@@ -65,34 +68,89 @@ fn replicates(primary: &Node, replica: &Node) {
 }
 
 #[test]
-fn tls_is_switched_on_node_by_node_and_an_open_port_is_reported_until_then() {
+fn one_machine_makes_its_secret_and_another_needs_a_copy() {
     let dir = litefs_testkit::fixture!();
-    works(&mut litefs(dir.path(), "secret new secret"));
-    let primary = Node::primary(dir.path(), "");
-    let replica = Node::replica(dir.path(), "replica", &primary, "");
-    let mut nodes = [replica, primary];
-    for (warning, next) in [
-        ("add `security: {secret-file", ", allow-plaintext: true"),
-        ("remove security.allow-plaintext", ""),
-    ] {
-        for index in 0..2 {
-            assert!(works(&mut on(&nodes[0], "status")).contains(warning));
-            assert!(nodes[index].log().contains(warning));
-            nodes[index].stop();
-            nodes[index].options.keys = section(dir.path(), next);
-            nodes[index].launch();
-            replicates(&nodes[1], &nodes[0]);
-        }
-    }
-    assert!(!works(&mut on(&nodes[0], "status")).contains("open port"));
-    assert!(!nodes[1].log().contains("open port"));
-    let mut stranger =
-        Node::replica_of_port(dir.path(), "other", nodes[1].port, Options::default());
+    let file_of = |node: &Node| node.dir.join("litefs.secret");
+    let mut primary = Node::primary(dir.path(), "");
+    primary.stop();
+    fs::remove_file(file_of(&primary)).unwrap();
+    primary.launch();
+    write(&primary);
+    assert_eq!(file_of(&primary).metadata().unwrap().mode() & 0o777, 0o600);
+    let mut stranger = TcpStream::connect(("127.0.0.1", primary.port)).unwrap();
+    write!(stranger, "GET /export?name=a.db HTTP/1.0\r\n\r\n").unwrap();
+    assert!(
+        read_to_string(stranger)
+            .unwrap()
+            .starts_with("HTTP/1.0 401")
+    );
+
+    // For the configuration, 127.1 is another machine.
+    let lease = format!(
+        "{{type: static, candidate: no, advertise-url: 'http://127.1:{}'}}",
+        primary.port
+    );
+    let options = Options {
+        lease: Some(lease),
+        ..Options::default()
+    };
+    let mut replica = Node::replica_of_port(dir.path(), "replica", primary.port, options);
+    fs::remove_file(file_of(&replica)).unwrap();
+    replica.spawn();
+    assert!(!replica.wait_until_ready_or_ended());
+    let step = format!("litefs secret new {}\n", file_of(&replica).display());
+    assert!(replica.log().contains(&step), "{}", replica.log());
+    assert!(!file_of(&replica).exists() && !replica.data().exists());
+    fs::copy(file_of(&primary), file_of(&replica)).unwrap();
+    replica.launch();
+    replicates(&primary, &replica);
+}
+
+#[test]
+fn a_node_that_cannot_store_its_secret_still_guards_its_port() {
+    let dir = litefs_testkit::fixture!();
+    let mut node = Node::primary(dir.path(), "");
+    node.stop();
+    // No file can be made beside a configuration that comes through a descriptor.
+    let mut mount = litefs(dir.path(), "mount --config /proc/self/fd/0");
+    mount.stdin(fs::File::open(node.dir.join("litefs.yml")).unwrap());
+    mount.stderr(fs::File::create(node.dir.join("log")).unwrap());
+    node.child = Some(mount.env("NO_COLOR", "1").spawn().unwrap());
+    node.wait_until_ready();
+    assert!(node.log().contains("the secret lasts only until"));
+    write(&node);
+    works(&mut on(&node, "export -name a.db copy.db"));
+    let mut stranger = Node::replica_of_port(dir.path(), "other", node.port, Options::default());
     stranger.spawn();
     wait_for("the refusal", || {
-        stranger.log().contains("a node needs security.secret-file")
+        stranger.log().contains("has another secret")
     });
     assert_eq!(stranger.pos("a.db"), None);
+}
+
+#[test]
+fn programs_inherit_neither_the_secret_nor_the_credentials_of_the_backup() {
+    let dir = litefs_testkit::fixture!();
+    let names = [
+        "LITEFS_SECRET",
+        "LITEFS_BACKUP_AWS_SECRET_ACCESS_KEY",
+        "AWS_SECRET_ACCESS_KEY",
+    ];
+    let env = names.map(|name| (name.to_owned(), SECRET.to_owned()));
+    let options = Options {
+        keys: "exec: sh -c 'env; echo listed; exec sleep 600'".into(),
+        env: env.to_vec(),
+        ..Options::default()
+    };
+    let node = Node::primary_with(dir.path(), options);
+    wait_for("the program", || node.log().contains("\nlisted"));
+    for listed in [
+        node.log(),
+        works(on(&node, "run").args(["--", "env"]).envs(env)),
+    ] {
+        let inherited = Vec::from_iter(listed.lines().filter(|line| line.contains(SECRET)));
+        assert_eq!(inherited, [format!("AWS_SECRET_ACCESS_KEY={SECRET}")]);
+    }
 }
 
 #[test]
@@ -253,11 +311,6 @@ fn other_users_of_the_machine_see_the_status_and_no_database() {
         &format!("http://127.1:{}", node.port),
     ]);
     works(member.uid(NOBODY).current_dir(&machine).env("OURS", secret));
-    assert!(
-        node.ask("GET", "/export?name=a.db")
-            .unwrap()
-            .starts_with("HTTP/1.1 401")
-    );
 }
 
 #[test]
@@ -273,7 +326,8 @@ fn a_node_whose_secret_is_missing_or_weak_does_not_start() {
         ("secret-file: short", "line 1: a secret has at least 32"),
         ("secret-file: utf16", "not text in UTF-8"),
         ("secret-file: .", "not a regular file"),
-        ("secret-file: ${NOT_SET}", "names no secret"),
+        ("secret-file: ${NOT_SET}", "needs the variable NOT_SET"),
+        ("allow-plaintext: true", "remove the key once"),
         ("secret-env: NOT_SET", "there is no secret in it"),
         ("secret-file: secret, secret-env: A", "is set too"),
         ("secret-file: secret, tokens-file: short", "three words"),

@@ -226,7 +226,7 @@ fn only_the_leader_of_an_epoch_takes_its_acceptance() {
             serde_json::from_str(answer.split_once("\r\n\r\n").unwrap().1).unwrap();
         let epoch = overview["epoch"].as_u64().unwrap() + epochs_ahead;
         let body = json!({ "clusterID": overview["clusterID"], "epoch": epoch, "node": "00000000000000AB" });
-        let answer = node.ask_with("POST", "/v1/cluster/accepted", Some(&body.to_string()));
+        let answer = node.ask_as_node("POST", "/v1/cluster/accepted", Some(&body.to_string()));
         answer.unwrap().split(' ').nth(1).unwrap().to_owned()
     };
     assert_eq!(status_for(cluster.others(primary)[0], 0), "409");

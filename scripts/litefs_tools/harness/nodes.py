@@ -25,6 +25,7 @@ from .waiting import LONG_PATIENCE, SHORT_PAUSE, wait_for
 
 Settings = Mapping[str, Any]
 WITHOUT_PASSTHROUGH: Settings = {"fuse": {"passthrough": "off"}}
+SECRET = "the-same-secret-on-every-node-of-this-check"
 # Nodes are on this machine, whatever `http_proxy` says.
 HTTP = urllib.request.build_opener(urllib.request.ProxyHandler({}))
 
@@ -48,6 +49,9 @@ class Node:
         self.url = f"http://127.0.0.1:{self.port}"
         self.mount.mkdir(parents=True)
         self.data, self.is_paused = home / "data", False
+        self.secret = home / "litefs.secret"
+        self.secret.touch(0o600)
+        self.secret.write_text(SECRET)
 
     @cached_property
     def proxy_port(self) -> int:
@@ -84,6 +88,8 @@ class Node:
         }
         for name, value in (item for more in settings for item in more.items()):
             config[name] = config.get(name, {}) | value if isinstance(value, dict) else value
+        # Named, so that a node of 0.6.0 finds it too.
+        config.setdefault("security", {"secret-file": str(self.secret)})
         (self.home / "litefs.yml").write_text(json.dumps(config))  # JSON is YAML
 
     def start(self) -> None:

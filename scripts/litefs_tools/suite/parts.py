@@ -1,5 +1,6 @@
 """What each part of the tests runs. All parts use the debug build, in the checkout's root."""
 
+import os
 import re
 import subprocess
 from collections.abc import Callable
@@ -103,10 +104,13 @@ def applications(run: Run) -> None:
 
 @part
 def rollouts(run: Run) -> None:
-    """Good and bad releases of Django and knex in containers, and an upgrade."""
+    """Good and bad releases of Django and knex in containers; upgrades of two clusters."""
     run.script("scripts/check-deploys", LITEFS)
     if older := path_from("scripts/other-version"):
         run.script("scripts/check-deploys", LITEFS, "--upgrade-from", older)
+        os.environ["LITEFS_OLD_BIN"] = str(older)
+        nextest(run.results, run.part, *TARGETS, "proxy::rolling::")
+        del os.environ["LITEFS_OLD_BIN"]
     else:
         run.add("skipped", "no older version to upgrade from")
 

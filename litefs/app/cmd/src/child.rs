@@ -32,7 +32,7 @@ pub(super) fn run(command: &[OsString]) -> Result<i32, ExecError> {
     let (signals, before) = take_signals().map_err(failed)?;
     let parent = rustix::process::getpid();
     let mut starting = Command::new(program);
-    litefs_exec::preload::give(starting.args(args));
+    litefs_exec::prepare_environment(starting.args(args));
     // SAFETY: between fork and exec only system calls are made; nothing allocates or locks.
     unsafe {
         starting.pre_exec(move || {

@@ -13,7 +13,6 @@ use super::output::Output;
 use super::status::{self, label};
 use litefs_api::status::{NodeRole, NodeRow, Status};
 use litefs_config::NodeUrl;
-use litefs_rpc::Protection;
 use litefs_rpc::client::{Client, ClientError, path_with_queries, path_with_query};
 use litefs_rpc::cluster::{Added, Peer};
 
@@ -232,10 +231,7 @@ async fn remove(args: &RemoveArgs) -> anyhow::Result<i32> {
     };
     let path = path_with_query("/v1/cluster/remove", "node", &node.id);
     let _: serde_json::Value = post(&client, &path).await?;
-    let fate = match status::primary(&before).and_then(|row| row.protection) {
-        Some(Protection::Tls) => "it gets no more data, but it still knows the cluster's secret",
-        _ => "if it runs, it follows without a vote until it is stopped or added again",
-    };
+    let fate = "it gets no more data, but it still knows the cluster's secret";
     let text = format!("{} was removed; {fate}", label(node));
     Ok(args.output.done(text, &json!({"removed": node})))
 }

@@ -7,7 +7,7 @@ use anyhow::Context as _;
 
 use crate::exit;
 use litefs_api::status::Detail;
-use litefs_config::{self as config, ConfigError, Env, NodeUrl, Overrides, Resolved};
+use litefs_config::{self as config, ConfigError, NodeUrl, Resolved};
 use litefs_doctor::machine::{self, Load};
 use litefs_doctor::{self as doctor, Finding, Severity, host, settings};
 use litefs_rpc::client::ClientError;
@@ -52,9 +52,17 @@ pub(super) fn run(args: &Args) -> anyhow::Result<i32> {
         check_cluster(url, &mut report)?;
     }
     if wants_file {
-        check_file(&load(args)?, args, &mut report);
+        check_file(
+            &config::load_for_command(args.config.as_deref())?,
+            args,
+            &mut report,
+        );
     } else if args.url.is_none() {
-        check_whatever_is_here(load(args), args, &mut report)?;
+        check_whatever_is_here(
+            config::load_for_command(args.config.as_deref()),
+            args,
+            &mut report,
+        )?;
     }
     match args.json {
         true => println!("{}", serde_json::to_string_pretty(&report)?),
@@ -65,13 +73,6 @@ pub(super) fn run(args: &Args) -> anyhow::Result<i32> {
     } else {
         exit::RUNTIME
     })
-}
-
-/// Loads the file. A variable that only its platform sets, such as a host name, gets a stand-in.
-fn load(args: &Args) -> Result<Resolved, ConfigError> {
-    let load = |env: &Env| config::load(args.config.as_deref(), &Overrides::default(), env);
-    let env = Env::from_process();
-    load(&env).or_else(|error| load(&env.with_unset_as("1")).map_err(|_| error))
 }
 
 /// Asks the node at the port of this machine's litefs.yml. Checks the file if none listens there.

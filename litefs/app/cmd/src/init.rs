@@ -21,7 +21,7 @@ impl litefs_init::Product for Litefs {
 
     fn check_config(&self, text: &str, env: &[(&str, &str)]) -> Result<(), String> {
         let variables = env.iter().map(|(k, v)| ((*k).to_owned(), (*v).to_owned()));
-        let env = Env::new(variables, "node1".to_owned());
+        let env = Env::new(variables, "node1".to_owned()).with_unset_as("");
         let parsed = config::parse(text, &Overrides::default(), &env);
         parsed.map(drop).map_err(|error| chain(&error))
     }

@@ -6,7 +6,7 @@
 use std::net::IpAddr;
 use std::sync::OnceLock;
 
-use litefs_config::{self as config, Env, NodeUrl, Overrides, SecretSource};
+use litefs_config::{self as config, NodeUrl, SecretSource};
 use litefs_net::Dialer;
 use litefs_rpc::client::Client;
 use litefs_security::{Identity, Keys, Secrets, Security, Tokens, read_text};
@@ -30,7 +30,7 @@ pub(crate) fn client(url: NodeUrl) -> Client {
     }
 }
 
-/// Such a node may answer a command without a secret. The caller may be inside a runtime.
+/// Such a node may be on this machine, and know its user. The caller may be inside a runtime.
 fn is_of_another_cluster(url: &NodeUrl, dialer: &Dialer) -> bool {
     let client = Client::with_dialer(url.clone(), dialer);
     let ask = || {
@@ -42,20 +42,14 @@ fn is_of_another_cluster(url: &NodeUrl, dialer: &Dialer) -> bool {
 
 /// Returns a dialer with the secret of this machine's litefs.yml.
 fn member() -> Option<Dialer> {
-    let load = |env: &Env| config::load(None, &Overrides::default(), env).ok();
-    let env = Env::from_process();
-    let config = load(&env).or_else(|| load(&env.with_unset_as("1")))?;
-    let text = match &config.security.as_ref()?.secret {
-        SecretSource::File(path) => read_text(path).ok()?,
+    let text = match config::load_for_command(None).ok()?.security.secret {
+        SecretSource::File(path) | SecretSource::Beside(path) => read_text(&path).ok()?,
         SecretSource::Variable(name) => std::env::var(name).ok()?,
     };
     let identity = Identity {
         node_id: COMMAND_ID,
         hosts: Vec::new(),
     };
-    let now_ms = litefs_base::clock::wall_ms();
-    let keys = Keys::new(&Secrets::parse(&text).ok()?, &identity, now_ms).ok()?;
-    // The other node may have no secret yet. A command without one would ask it in plaintext too.
-    let security = Security::new(keys, Tokens::default(), true);
-    Some(Dialer::Node(security))
+    let keys = Keys::new(&Secrets::parse(&text).ok()?, &identity).ok()?;
+    Some(Dialer::Node(Security::new(keys, Tokens::default())))
 }

@@ -1,15 +1,13 @@
 //! `litefs secret`: makes the cluster's secret, and shows the authority that it stands for.
 
-use std::fs::File;
-use std::io::{ErrorKind, Write as _};
-use std::os::unix::fs::OpenOptionsExt as _;
+use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, bail};
 
-use litefs_security::{Authority, Secrets, random_text, read_text};
+use litefs_security::{Authority, Secrets, create_secret_file, random_text, read_text};
 
-/// Make the secret that switches on TLS between nodes.
+/// Make the secret by which the nodes of a cluster know each other.
 #[derive(Debug, clap::Args)]
 pub(super) struct Args {
     #[command(subcommand)]
@@ -25,7 +23,7 @@ enum Command {
     },
     /// Print the public certificates by which clients recognise the nodes.
     Authority {
-        /// File with the secrets, as in `security.secret-file`.
+        /// File with the secrets, such as litefs.secret.
         file: PathBuf,
     },
 }
@@ -43,21 +41,14 @@ pub(super) fn run(args: &Args) -> anyhow::Result<i32> {
 }
 
 pub(super) fn create(path: &Path) -> anyhow::Result<()> {
-    let mut file = match File::options()
-        .write(true)
-        .create_new(true)
-        .mode(0o600)
-        .open(path)
-    {
+    match create_secret_file(path) {
         Err(error) if error.kind() == ErrorKind::AlreadyExists => {
             bail!(
                 "it exists, and is left as it is: docs/operate/security.md says how to change a secret"
             )
         }
-        file => file?,
-    };
-    writeln!(file, "{}", random_text()?)?;
-    Ok(file.sync_all()?)
+        created => Ok(created?),
+    }
 }
 
 fn authorities(path: &Path) -> anyhow::Result<String> {

@@ -9,7 +9,7 @@ use anyhow::{Context as _, ensure};
 
 use litefs_security::{Role, Token, Tokens, random_text, read_text};
 
-/// Make tokens for the API of nodes that have a secret.
+/// Make tokens with which other machines call the API.
 #[derive(Debug, clap::Args)]
 pub(super) struct Args {
     #[command(subcommand)]

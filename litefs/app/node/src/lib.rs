@@ -89,10 +89,7 @@ pub fn run(mut config: Resolved) -> anyhow::Result<i32> {
     result
 }
 
-async fn run_node(
-    config: Resolved,
-    secrets: Option<litefs_security::Files>,
-) -> anyhow::Result<i32> {
+async fn run_node(config: Resolved, secrets: litefs_security::Files) -> anyhow::Result<i32> {
     let mut signals = Signals::install().context("install signal handlers")?;
     let Some(mut claimed) = Claimed::start(&config, &mut signals).await? else {
         return Ok(0);
@@ -104,7 +101,7 @@ async fn run_node(
 
 async fn run_claimed(
     config: &Resolved,
-    secrets: Option<litefs_security::Files>,
+    secrets: litefs_security::Files,
     signals: &mut Signals,
     claimed: &mut Claimed,
 ) -> anyhow::Result<i32> {

@@ -1,33 +1,31 @@
 //! Connects the node's security to its configuration and to its members.
 
+use std::sync::Arc;
+
 use litefs_config::{ConfigError, Resolved, Role, SecretSource};
 use litefs_db::NodeContext;
-use litefs_net::Dialer;
-use litefs_rpc::Protection;
-use litefs_security::{Files, Identity};
+use litefs_security::{Files, Identity, Security, check_is_given};
 
 /// Reads the secrets and the tokens. Programs do not inherit the variable that holds the secrets.
 ///
 /// # Safety
 /// No other thread uses the environment.
-pub(super) unsafe fn read(config: &Resolved) -> Result<Option<Files>, ConfigError> {
-    let Some(security) = &config.security else {
-        return Ok(None);
-    };
-    let files = Files::open(security)?;
-    if let SecretSource::Variable(name) = &security.secret {
+pub(super) unsafe fn read(config: &Resolved) -> Result<Files, ConfigError> {
+    check_is_given(config)?;
+    let files = Files::open(&config.security)?;
+    if let SecretSource::Variable(name) = &config.security.secret {
         // SAFETY: the caller's promise.
         unsafe { std::env::remove_var(name) };
     }
-    Ok(Some(files))
+    Ok(files)
 }
 
-/// Makes the node's certificate, and warns if its port is open.
+/// Makes the node's certificate.
 pub(super) fn start(
-    files: Option<Files>,
+    files: Files,
     config: &Resolved,
     node: &NodeContext,
-) -> anyhow::Result<Dialer> {
+) -> anyhow::Result<Arc<Security>> {
     let mut hosts = vec!["localhost", "127.0.0.1", "::1", &node.hostname];
     if config.lease.role != Role::Replica {
         hosts.push(config.lease.advertise_url.host());
@@ -36,9 +34,5 @@ pub(super) fn start(
         node_id: node.node_id,
         hosts: hosts.into_iter().map(str::to_owned).collect(),
     };
-    let dialer = Dialer::of_node(files.map(|files| files.follow(identity)).transpose()?);
-    if let Some(warning) = Protection::of(&dialer).warning() {
-        tracing::warn!("open port {}: {warning}", config.http.addr);
-    }
-    Ok(dialer)
+    Ok(files.follow(identity)?)
 }

@@ -245,7 +245,7 @@ impl Desk {
             cluster_id: self.ports.cluster_id(),
             node: self.me.clone(),
             version: litefs_base::version::text().to_owned(),
-            protection: litefs_rpc::Protection::of(&self.ports.dialer),
+            protection: litefs_rpc::Protection::Tls,
             is_primary,
             epoch: self.known_epoch(view.as_ref().map(|view| view.epoch), is_primary),
             releases: self.releases_if(is_primary && detail.has_databases()),

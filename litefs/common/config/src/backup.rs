@@ -7,6 +7,9 @@ use litefs_types::location::Location;
 use super::proxy::database_filter;
 use super::{ConfigError, DatabaseFilter, file};
 
+/// The backup's own variables begin so, and go on with their usual names. Programs get none.
+pub const BACKUP_VARIABLES: &str = "LITEFS_BACKUP_";
+
 const DEFAULT_INTERVAL: Duration = Duration::from_secs(1);
 const DEFAULT_RETENTION: Duration = Duration::from_secs(30 * 24 * 3600);
 const MAX_INTERVAL: Duration = Duration::from_secs(24 * 3600);

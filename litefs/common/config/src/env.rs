@@ -2,7 +2,8 @@
 //!
 //! | written | becomes |
 //! |---|---|
-//! | `$NAME`, `${NAME}` | its value; nothing when unset |
+//! | `$NAME`, `${NAME}` | its value; nothing when unset, where `unset.rs` allows that |
+//! | `${NAME:-text}` | its value; the text when unset or empty |
 //! | `${A == 'text'}`, `${A == "text"}`, `${A == B}` | `true` or `false`; `!=` likewise |
 //! | `$$` | `$` |
 //! | any other `$` | itself (so regular expressions and `$?` survive) |
@@ -17,8 +18,8 @@ use std::collections::HashMap;
 pub struct Env {
     vars: HashMap<String, String>,
     os_hostname: String,
-    /// The value of variables that are not set.
-    unset: &'static str,
+    /// Stands in for variables that are not set, because only a node has them.
+    stand_in: Option<&'static str>,
 }
 
 impl Env {
@@ -41,14 +42,22 @@ impl Env {
         Self {
             vars,
             os_hostname,
-            unset: "",
+            stand_in: None,
         }
     }
 
     /// Gives a value to all variables that are not set.
     #[must_use]
     pub fn with_unset_as(self, unset: &'static str) -> Self {
-        Self { unset, ..self }
+        Self {
+            stand_in: Some(unset),
+            ..self
+        }
+    }
+
+    /// Returns whether a variable has neither a value nor a stand-in.
+    pub(crate) fn lacks(&self, name: &str) -> bool {
+        self.stand_in.is_none() && self.value(name).trim().is_empty()
     }
 
     /// The value of a variable, if it is set.
@@ -67,8 +76,8 @@ impl Env {
         (self.vars.iter()).map(|(name, value)| (name.as_str(), value.as_str()))
     }
 
-    fn value(&self, name: &str) -> &str {
-        self.get(name).unwrap_or(self.unset)
+    pub(crate) fn value(&self, name: &str) -> &str {
+        self.get(name).or(self.stand_in).unwrap_or_default()
     }
 }
 
@@ -83,12 +92,24 @@ pub fn os_hostname() -> String {
 /// # Errors
 /// [`ConfigError::Expand`] for a `${` that is not closed on its line or not understood.
 pub fn expand(text: &str, env: &Env) -> Result<String, ConfigError> {
+    expand_with(text, env, &|_, name| env.value(name).to_owned())
+}
+
+/// Takes a line and the name of a variable in it, and returns the text in the variable's place.
+type Replace<'a> = &'a dyn Fn(&str, &str) -> String;
+
+/// Does the same, and asks `replace` for each variable that has no default and is not compared.
+pub(crate) fn expand_with(
+    text: &str,
+    env: &Env,
+    replace: Replace<'_>,
+) -> Result<String, ConfigError> {
     let mut out = String::with_capacity(text.len());
     for (index, line) in text.split_inclusive('\n').enumerate() {
         if line.trim_start().starts_with('#') {
             out.push_str(line);
         } else {
-            expand_line(line, env, &mut out).map_err(|expr| ConfigError::Expand {
+            expand_line(line, env, replace, &mut out).map_err(|expr| ConfigError::Expand {
                 line: index + 1,
                 expr: expr.to_owned(),
             })?;
@@ -98,25 +119,33 @@ pub fn expand(text: &str, env: &Env) -> Result<String, ConfigError> {
 }
 
 /// Expands one line; the error is the text that is not understood.
-fn expand_line<'a>(line: &'a str, env: &Env, out: &mut String) -> Result<(), &'a str> {
+fn expand_line<'a>(
+    line: &'a str,
+    env: &Env,
+    replace: Replace<'_>,
+    out: &mut String,
+) -> Result<(), &'a str> {
     let mut rest = line;
     while let Some(at) = rest.find('$') {
         out.push_str(&rest[..at]);
         let tail = &rest[at + 1..];
         rest = if let Some(braced) = tail.strip_prefix('{') {
             let end = closing_brace(braced).ok_or_else(|| rest[at..].trim_end())?;
-            out.push_str(&evaluate(braced[..end].trim(), env).ok_or(&rest[at..at + end + 3])?);
+            let expr = braced[..end].trim();
+            out.push_str(&match is_name(expr) {
+                true => replace(line, expr),
+                false => evaluate(expr, env).ok_or(&rest[at..at + end + 3])?,
+            });
             &braced[end + 1..]
         } else if let Some(after) = tail.strip_prefix('$') {
             out.push('$');
             after
         } else {
             let name_len = name_len(tail);
-            out.push_str(if name_len == 0 {
-                "$"
-            } else {
-                env.value(&tail[..name_len])
-            });
+            match name_len {
+                0 => out.push('$'),
+                _ => out.push_str(&replace(line, &tail[..name_len])),
+            }
             &tail[name_len..]
         };
     }
@@ -138,7 +167,7 @@ fn closing_brace(text: &str) -> Option<usize> {
     None
 }
 
-/// Evaluates what stands between the braces.
+/// Evaluates a default or a comparison between the braces.
 fn evaluate(expr: &str, env: &Env) -> Option<String> {
     let name_len = name_len(expr);
     let (name, rest) = expr.split_at(name_len);
@@ -146,8 +175,10 @@ fn evaluate(expr: &str, env: &Env) -> Option<String> {
     if name.is_empty() {
         return None;
     }
-    if rest.is_empty() {
-        return Some(env.value(name).to_owned());
+    // A default is plain text. One with a variable in it would end at that variable's brace.
+    if let Some(default) = rest.strip_prefix(":-").filter(|text| !text.contains('$')) {
+        let value = env.get(name).filter(|value| !value.is_empty());
+        return Some(value.unwrap_or(default).to_owned());
     }
     let (want_equal, operand) = match rest.split_at_checked(2)? {
         ("==", operand) => (true, operand),
@@ -167,8 +198,11 @@ fn operand_value<'a>(operand: &'a str, env: &'a Env) -> Option<&'a str> {
                 .filter(|literal| !literal.contains(quote));
         }
     }
-    let whole = !operand.is_empty() && name_len(operand) == operand.len();
-    whole.then(|| env.value(operand))
+    is_name(operand).then(|| env.value(operand))
+}
+
+fn is_name(text: &str) -> bool {
+    !text.is_empty() && name_len(text) == text.len()
 }
 
 /// Length of the variable name `text` starts with; zero if it starts with none.
@@ -207,6 +241,11 @@ mod tests {
         assert_eq!(ok("${FOO}x"), "foo1x");
         assert_eq!(ok("${ FOO }"), "foo1");
         assert_eq!(ok("[${UNSET}]"), "[]");
+    }
+
+    #[test]
+    fn a_default_counts_only_without_a_value() {
+        assert_eq!(ok("${FOO:-a} ${UNSET:-/a/b} [${UNSET:-}]"), "foo1 /a/b []");
     }
 
     #[test]
@@ -256,7 +295,8 @@ mod tests {
     fn what_is_not_understood_is_an_error_with_its_line() {
         for (text, expr) in [
             ("a: 1\nb: ${FOO\n", "${FOO"),
-            ("a: 1\nb: ${FOO:-bar} c", "${FOO:-bar}"),
+            ("a: 1\nb: ${FOO:=bar} c", "${FOO:=bar}"),
+            ("\n${FOO:-${BAR}}", "${FOO:-${BAR}"),
             ("\n${}", "${}"),
             ("\n${FOO = 'a'}", "${FOO = 'a'}"),
             ("\n${FOO == }", "${FOO == }"),

@@ -54,8 +54,8 @@ pub enum ConfigError {
     },
     /// A `${...}` that is not one of the known forms.
     #[error(
-        "line {line}: cannot expand `{expr}`: write $NAME, ${{NAME}}, ${{NAME == 'text'}} or \
-         ${{NAME == OTHER}} (!= works too), $$ for a dollar sign, or use -no-expand-env"
+        "line {line}: cannot expand `{expr}`: write $NAME, ${{NAME}}, ${{NAME:-default}}, \
+         ${{NAME == 'text'}} or ${{NAME == OTHER}} (!= works too), $$ for a dollar sign, or use -no-expand-env"
     )]
     Expand {
         /// Line in the file, from 1.

@@ -98,7 +98,6 @@ pub(crate) struct Security {
     pub(crate) secret_file: Option<String>,
     pub(crate) secret_env: Option<String>,
     pub(crate) tokens_file: Option<String>,
-    pub(crate) allow_plaintext: Option<Flag>,
 }
 
 #[derive(Debug, Default, Deserialize)]
@@ -306,6 +305,9 @@ fn explain(text: &str, error: &yaml_serde::Error) -> ConfigError {
         .location()
         .filter(|_| is_this_key)
         .map(|location| location.line());
+    if let Some(error) = keys::removal(&key) {
+        return error;
+    }
     let nearest = keys::nearest(&key);
     ConfigError::UnknownKey { key, line, nearest }
 }

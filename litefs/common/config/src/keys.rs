@@ -40,7 +40,6 @@ pub const KEYS: &[&str] = &[
     "security.secret-file",
     "security.secret-env",
     "security.tokens-file",
-    "security.allow-plaintext",
     "lease.type",
     "lease.hostname",
     "lease.advertise-url",
@@ -111,6 +110,20 @@ pub const KEYS: &[&str] = &[
     "tracing.max-count",
     "tracing.compress",
 ];
+
+/// Keys of the last release that are gone, each with the reason and the upgrade step.
+const REMOVED: [(&str, &str, &str); 1] = [(
+    "security.allow-plaintext",
+    "nodes always use TLS",
+    "remove the key once every node has the secret; \"Upgrade notes\" in CHANGELOG.md has the steps",
+)];
+
+/// Returns the error for a key that is gone.
+pub(crate) fn removal(path: &str) -> Option<super::ConfigError> {
+    let (key, reason, step) = REMOVED.into_iter().find(|(key, ..)| *key == path)?;
+    let problem = format!("this key is gone, because {reason}");
+    Some(super::ConfigError::setting(key, problem, step))
+}
 
 /// Finds the first key of `document`, in its order, that is not in [`KEYS`]; gives its dotted path.
 pub(crate) fn first_unknown(document: &yaml_serde::Value) -> Option<String> {

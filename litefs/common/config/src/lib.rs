@@ -35,11 +35,12 @@ mod scalar;
 mod security;
 mod size;
 mod sleep;
+mod unset;
 mod write_forwarding;
 
 use std::path::{Path, PathBuf};
 
-pub use self::backup::{Backup, Restore};
+pub use self::backup::{BACKUP_VARIABLES, Backup, Restore};
 pub use addr::{AddrError, ListenAddr, NodeUrl};
 pub use consistency::{Consistency, ConsistencyError};
 pub use deploy::Deploy;
@@ -61,7 +62,7 @@ pub use resolved::TTL_RANGE;
 pub use resolved::{
     Data, ExecCommand, Fuse, Http, Lease, Log, LogFormat, LogLevel, Passthrough, Resolved, Role,
 };
-pub use security::{SecretSource, Security};
+pub use security::{SECRET_VARIABLE, SecretSource, Security};
 pub use size::ByteSize;
 pub use sleep::Sleep;
 pub use write_forwarding::WriteForwarding;
@@ -103,10 +104,25 @@ pub fn load(
         Some(path) => (path.to_owned(), read(path)?),
         None => find(&search_paths(env))?,
     };
-    parse(&text, overrides, env).map_err(|source| ConfigError::InFile {
-        path,
+    let mut config = parse(&text, overrides, env).map_err(|source| ConfigError::InFile {
+        path: path.clone(),
         source: source.into(),
-    })
+    })?;
+    config.security.locate(&path);
+    Ok(config)
+}
+
+/// Loads the file for a command, which may lack the variables that the platform gives a node.
+/// Those get stand-ins.
+///
+/// # Errors
+/// As [`load`].
+pub fn load_for_command(path: Option<&Path>) -> Result<Resolved, ConfigError> {
+    let load = |unset| {
+        let env = Env::from_process().with_unset_as(unset);
+        load(path, &Overrides::default(), &env)
+    };
+    load("").or_else(|error| load("1").map_err(|_| error))
 }
 
 /// Turns the text of a config file into a [`Resolved`]; [`load`] without the disk.
@@ -117,14 +133,14 @@ pub fn parse(text: &str, overrides: &Overrides, env: &Env) -> Result<Resolved, C
     pasted::parse_or_blame(text, |text| {
         let expanded = match overrides.no_expand_env {
             true => text.to_owned(),
-            false => expand(text, env)?,
+            false => unset::check(text, env).and_then(|()| expand(text, env))?,
         };
         let mut file = file::File::parse(&expanded)?;
         if let Some(deploy) = &mut file.deploy {
             deploy.is_named = file.release.as_ref().is_some_and(|it| !it.is_empty());
         }
         file.release = layout::release(file.release, env.get("FLY_IMAGE_REF"));
-        Resolved::from_file(file, overrides, env.os_hostname())
+        Resolved::from_file(file, overrides, env)
     })
     .map_err(|mut error| {
         error.hide(text, env);

@@ -45,8 +45,8 @@ pub struct Resolved {
     pub fuse: Fuse,
     /// The node's API.
     pub http: Http,
-    /// What guards the node's port; without it the port is open.
-    pub security: Option<super::Security>,
+    /// What guards the node's port.
+    pub security: super::Security,
     /// Who is primary.
     pub lease: Lease,
     /// The key `durability`. [`Resolved::file_durability`] adds its default.
@@ -107,8 +107,6 @@ pub struct Data {
     pub memory_bytes: Option<u64>,
     /// Section `backup`.
     pub backup: Option<super::Backup>,
-    /// Whether `backup.url` is written and empty, perhaps because a variable is not set.
-    pub has_empty_backup_url: bool,
 }
 
 /// Section `fuse`.
@@ -272,13 +270,13 @@ impl Resolved {
     pub(super) fn from_file(
         file: file::File,
         overrides: &Overrides,
-        os_hostname: &str,
+        env: &super::Env,
     ) -> Result<Self, ConfigError> {
+        let os_hostname = env.os_hostname();
         refuse_what_is_missing(&file)?;
         let mut data = Data::from_file(file.data.unwrap_or_default(), file.memory)?;
         let has_key = data.encryption_key_file.is_some();
         let backup = file.backup.unwrap_or_default();
-        data.has_empty_backup_url = backup.url.as_ref().is_some_and(|url| url.trim().is_empty());
         data.backup = super::Backup::from_file(backup, has_key)?;
         let http = Http::from_file(file.http.unwrap_or_default())?;
         let durability = durability(file.durability.as_deref(), file.lease.as_ref())?;
@@ -301,7 +299,7 @@ impl Resolved {
             lease: Lease::from_file(file.lease.unwrap_or_default(), os_hostname, &http.addr)?,
             log: Log::from_file(&file.log.unwrap_or_default(), file.doctor, overrides)?,
             proxy: super::Proxy::from_file(proxy, is_primary_only)?,
-            security: file.security.map(super::Security::from_file).transpose()?,
+            security: super::Security::from_file(file.security.unwrap_or_default(), env)?,
             data,
             http,
         };
@@ -393,7 +391,6 @@ impl Data {
             retain_without_replicas: flag(file.retain_without_replicas, false),
             segment_size_bytes,
             backup: None,
-            has_empty_backup_url: false,
             memory_bytes: memory.map(|size| memory_bytes(size.0)).transpose()?,
         })
     }

@@ -380,7 +380,6 @@ fn the_sample_file_is_valid_and_says_the_defaults() {
     ));
     let mut defaults = ok("lease: {type: static, advertise-url: 'http://box:20202'}");
     defaults.exec.clone_from(&sample.exec);
-    defaults.security.clone_from(&sample.security);
     assert_eq!(sample, defaults);
 }
 

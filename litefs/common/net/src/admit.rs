@@ -52,16 +52,12 @@ pub struct Admitted {
 ///
 /// # Errors
 /// The connection broke, or the client's certificate is not valid here.
-pub async fn admit(
-    tcp: TcpStream,
-    from: IpAddr,
-    security: Option<&Arc<Security>>,
-) -> io::Result<Admitted> {
+pub async fn admit(tcp: TcpStream, from: IpAddr, security: &Arc<Security>) -> io::Result<Admitted> {
     let tcp = Tcp::counted(tcp, from);
     tune(&tcp);
     let mut first = [0];
     tcp.peek(&mut first).await?;
-    if let Some(security) = security.filter(|_| first == [HANDSHAKE]) {
+    if first == [HANDSHAKE] {
         let keys = security.keys();
         let tls = ServerTls::accept(tcp, keys.server.clone()).await?;
         let session = Session::new(security, &keys, &tls.tls)?;
@@ -72,10 +68,9 @@ pub async fn admit(
         });
     }
     let is_here = from.to_canonical().is_loopback();
-    // A refusal ends a connection of HTTP/1.1. One of HTTP/2 would stay open.
-    let is_welcome = is_here || security.is_none_or(|security| security.allows_plaintext());
     Ok(Admitted {
-        is_http2: is_welcome && begins_with_http2(&tcp).await?,
+        // A refusal ends a connection of HTTP/1.1. One of HTTP/2 would stay open.
+        is_http2: is_here && begins_with_http2(&tcp).await?,
         stream: Stream::Plain(tcp),
         origin: match is_here {
             true => Origin::Machine,

@@ -68,7 +68,7 @@ pub fn own_addresses() -> [Option<IpAddr>; 2] {
 /// How this process presents itself to the other end.
 #[derive(Debug, Clone, Default)]
 pub enum Dialer {
-    /// Without TLS.
+    /// Without TLS, as to a program.
     #[default]
     Plain,
     /// As a node, with its certificate.
@@ -80,13 +80,7 @@ pub enum Dialer {
 }
 
 impl Dialer {
-    /// Returns the dialer of a node.
-    #[must_use]
-    pub fn of_node(security: Option<Arc<Security>>) -> Dialer {
-        security.map_or(Dialer::Plain, Dialer::Node)
-    }
-
-    /// Returns the node's security, if this is the dialer of a node that has a secret.
+    /// Returns the node's security, if this is the dialer of a node.
     #[must_use]
     pub fn security(&self) -> Option<&Arc<Security>> {
         match self {
@@ -169,16 +163,9 @@ impl Connector {
             }
             Dialer::Node(security) => {
                 let keys = security.keys();
-                match self.shake_hands(&keys.client, tcp).await {
-                    Ok(tls) => {
-                        let session = Session::new(security, &keys, tls.get_ref().1)?;
-                        Ok(Stream::Tls(Box::new(tls.into()), Some(session)))
-                    }
-                    Err(error) if security.allows_plaintext() && is_without_tls(&error) => {
-                        self.open_tcp(uri).await.map(Stream::Plain)
-                    }
-                    Err(error) => Err(explain(error)),
-                }
+                let tls = self.shake_hands(&keys.client, tcp).await.map_err(explain)?;
+                let session = Session::new(security, &keys, tls.get_ref().1)?;
+                Ok(Stream::Tls(Box::new(tls.into()), Some(session)))
             }
         }
     }
@@ -263,22 +250,21 @@ fn tls_error(error: &io::Error) -> Option<&rustls::Error> {
     error.get_ref()?.downcast_ref()
 }
 
-/// A node without a secret answers a handshake with `HTTP/1.1 400`, which is no record of TLS.
-fn is_without_tls(error: &io::Error) -> bool {
-    matches!(tls_error(error), Some(rustls::Error::InvalidMessage(_)))
-}
-
 /// A handshake with a node of another cluster fails with this text.
-pub const ANOTHER_SECRET: &str = "the node there has another secret: compare `litefs secret \
-    authority` on both sides; a client needs that output in its LITEFS_CA_FILE";
+pub const ANOTHER_SECRET: &str = "the node there has another secret: give all nodes the same \
+    litefs.secret or LITEFS_SECRET; a client needs the output of `litefs secret authority` in its \
+    LITEFS_CA_FILE";
 
 /// Adds the remedy to a failed handshake.
 fn explain(error: io::Error) -> io::Error {
     use CertificateError::{ExpiredContext, NotValidYetContext};
     let why = match tls_error(&error) {
-        _ if is_without_tls(&error) => {
-            "the node there has no secret: give it security.secret-file, see docs/operate/security.md"
+        // A server without TLS responds with `HTTP/1.1 400`, which is no record of TLS.
+        Some(rustls::Error::InvalidMessage(_)) => {
+            "the server there has no secret: check the port. If it is LiteFS or an older litefs, \
+             see \"Upgrade notes\" in CHANGELOG.md"
         }
+        // The certificates of 0.6.0 last 30 days.
         Some(rustls::Error::InvalidCertificate(
             ExpiredContext { .. } | NotValidYetContext { .. },
         )) => "the clock of the node there is weeks apart from this machine's: set both clocks",

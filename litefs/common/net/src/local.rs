@@ -1,4 +1,4 @@
-//! The Unix socket by which commands reach a node that has a secret, on the same machine.
+//! The Unix socket by which commands reach a node on the same machine.
 //!
 //! The socket is abstract (unix(7)) and named after the node's port: `litefs/:20202` for all
 //! interfaces, or `litefs/127.0.0.1:20202`. So a command finds it by the node's URL alone, and a
@@ -11,7 +11,6 @@ use anyhow::Context as _;
 use tokio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
 use tokio::sync::Semaphore;
 
-use super::Dialer;
 use super::listen::{RETRY, Slot};
 
 /// Connections at a time. They are counted apart from the port's, which strangers can use up.
@@ -32,22 +31,19 @@ pub struct LocalClients {
 }
 
 impl LocalClients {
-    /// Opens the socket that goes with a node's port, if the node has a secret.
+    /// Opens the socket that goes with a node's port.
     ///
     /// # Errors
     /// Another process has the name.
-    pub fn beside(port: &TcpListener, dialer: &Dialer) -> anyhow::Result<Option<LocalClients>> {
-        if dialer.security().is_none() {
-            return Ok(None);
-        }
+    pub fn beside(port: &TcpListener) -> anyhow::Result<LocalClients> {
         let name = name(port.local_addr()?);
         let listener = UnixListener::bind(format!("\0{name}")).with_context(|| {
             format!("listen on the Unix socket @{name} (`ss -xlp` shows the process that has it)")
         })?;
-        Ok(Some(LocalClients {
+        Ok(LocalClients {
             listener: Arc::new(listener),
             slots: Arc::new(Semaphore::new(MAX_CONNECTIONS)),
-        }))
+        })
     }
 
     /// Waits for the next client; no error ends that. Safe to cancel.

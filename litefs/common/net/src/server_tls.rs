@@ -244,8 +244,7 @@ mod tests {
             node_id: 1,
             hosts: Vec::new(),
         };
-        let now_ms = std::time::UNIX_EPOCH.elapsed().unwrap().as_millis();
-        Keys::new(&secrets, &identity, now_ms.try_into().unwrap()).unwrap()
+        Keys::new(&secrets, &identity).unwrap()
     }
 
     /// The wire carries `len` bytes at a time, and the client's records are short.

@@ -12,9 +12,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::{Identity, Keys, Secrets, Security, SecurityError, Tokens};
-use litefs_base::clock::wall_ms;
-use litefs_config::{self as config, ConfigError, SecretSource};
+use super::{Identity, Keys, Secrets, Security, SecurityError, Tokens, first_secret, random_text};
+use litefs_config::{self as config, ConfigError, SECRET_VARIABLE, SecretSource};
 
 /// How often the files are read.
 const POLL: Duration = Duration::from_millis(500);
@@ -83,7 +82,6 @@ pub struct Files {
     secrets: Secrets,
     secret_file: Option<Followed<Secrets>>,
     tokens_file: Option<Followed<Tokens>>,
-    allows_plaintext: bool,
 }
 
 impl Files {
@@ -93,15 +91,23 @@ impl Files {
     /// A file or the variable is missing or wrong.
     pub fn open(config: &config::Security) -> Result<Files, ConfigError> {
         let (key, secrets, secret_file) = match &config.secret {
-            SecretSource::File(path) => {
+            SecretSource::Beside(path) if !first_secret::provide(path) => {
+                let text = random_text().map_err(SecurityError::from);
+                let secrets = text.and_then(|text| Secrets::parse(&text));
+                ("security", secrets.map_err(|error| error.to_string()), None)
+            }
+            SecretSource::File(path) | SecretSource::Beside(path) => {
                 warn_if_public(path);
                 let file = Followed::open(path, Secrets::parse);
                 ("security.secret-file", file.reported.clone(), Some(file))
             }
             SecretSource::Variable(name) => {
                 let text = std::env::var(name).unwrap_or_default();
-                // The name is not quoted: `${NAME}` in its place would be the secret.
-                let problem = |error| format!("the variable that it names (without $): {error}");
+                // Another name is not quoted: `${NAME}` in its place would be the secret.
+                let problem = |error| match name == SECRET_VARIABLE {
+                    true => format!("the variable {SECRET_VARIABLE}: {error}"),
+                    false => format!("the variable that it names (without $): {error}"),
+                };
                 (
                     "security.secret-env",
                     Secrets::parse(&text).map_err(problem),
@@ -126,7 +132,6 @@ impl Files {
             secrets,
             secret_file,
             tokens_file,
-            allows_plaintext: config.allows_plaintext,
         })
     }
 
@@ -135,13 +140,13 @@ impl Files {
     /// # Errors
     /// The certificate or the thread cannot be made.
     pub fn follow(mut self, identity: Identity) -> Result<Arc<Security>, SecurityError> {
-        let security = self.begin(&identity, wall_ms())?;
+        let security = self.begin(&identity)?;
         let weak = Arc::downgrade(&security);
         std::thread::Builder::new()
             .name("security".into())
             .spawn(move || {
                 while let Some(security) = weak.upgrade() {
-                    self.refresh(&security, &identity, wall_ms());
+                    self.refresh(&security, &identity);
                     #[expect(clippy::disallowed_methods, reason = "periodic work")]
                     std::thread::sleep(POLL);
                 }
@@ -149,36 +154,28 @@ impl Files {
         Ok(security)
     }
 
-    fn begin(&self, identity: &Identity, now_ms: i64) -> Result<Arc<Security>, SecurityError> {
+    fn begin(&self, identity: &Identity) -> Result<Arc<Security>, SecurityError> {
         let tokens = self
             .tokens_file
             .as_ref()
             .and_then(|file| file.reported.clone().ok());
-        let keys = Keys::new(&self.secrets, identity, now_ms)?;
-        let security = Security::new(keys, tokens.unwrap_or_default(), self.allows_plaintext);
+        let keys = Keys::new(&self.secrets, identity)?;
+        let security = Security::new(keys, tokens.unwrap_or_default());
         log_keys(&security);
         Ok(security)
     }
 
-    fn refresh(&mut self, security: &Security, identity: &Identity, now_ms: i64) {
-        let mut is_due = security.keys().is_due(now_ms);
-        match self.secret_file.as_mut().and_then(Followed::poll) {
-            Some(Ok(secrets)) => (self.secrets, is_due) = (secrets, true),
-            Some(Err(error)) => {
-                tracing::error!(
-                    error,
-                    "the node keeps its secrets: correct security.secret-file"
-                );
-            }
-            None => {}
-        }
-        if is_due {
-            match Keys::new(&self.secrets, identity, now_ms) {
+    fn refresh(&mut self, security: &Security, identity: &Identity) {
+        if let Some(secrets) = self.secret_file.as_mut().and_then(Followed::poll) {
+            let keys = |secrets| Keys::new(&secrets, identity).map_err(|error| error.to_string());
+            match secrets.and_then(keys) {
                 Ok(keys) => {
                     security.set_keys(keys);
                     log_keys(security);
                 }
-                Err(error) => tracing::error!(%error, "the node keeps its old certificate"),
+                Err(error) => {
+                    tracing::error!(error, "the node keeps its secrets: correct the file")
+                }
             }
         }
         if let Some(tokens) = self.tokens_file.as_mut().and_then(Followed::poll) {
@@ -215,10 +212,8 @@ mod tests {
     use super::*;
     use crate::{Role, Token};
 
-    const DAY_MS: i64 = 86_400_000;
-
-    /// Returns a node's security, made on day 100, and what refreshes it on a given day.
-    fn start(dir: &Path) -> (Arc<Security>, impl FnMut(i64)) {
+    /// Returns a node's security, and what refreshes it.
+    fn start(dir: &Path) -> (Arc<Security>, impl FnMut()) {
         std::fs::write(dir.join("secret"), "a".repeat(32)).unwrap();
         std::fs::write(
             dir.join("tokens"),
@@ -228,32 +223,16 @@ mod tests {
         let config = config::Security {
             secret: SecretSource::File(dir.join("secret")),
             tokens_file: Some(dir.join("tokens")),
-            allows_plaintext: false,
         };
         let identity = Identity {
             node_id: 1,
             hosts: vec!["no näme".to_owned()],
         };
         let mut files = Files::open(&config).unwrap();
-        let security = files.begin(&identity, 100 * DAY_MS).unwrap();
-        (security.clone(), move |day| {
-            files.refresh(&security, &identity, day * DAY_MS)
+        let security = files.begin(&identity).unwrap();
+        (security.clone(), move || {
+            files.refresh(&security, &identity)
         })
-    }
-
-    #[test]
-    fn a_certificate_is_renewed_after_a_day_and_when_the_clock_is_set_back() {
-        let dir = tempfile::tempdir().unwrap();
-        let (security, mut refresh) = start(dir.path());
-        for (day, is_renewed) in [(100, false), (101, true), (101, false), (0, true)] {
-            let before = security.keys();
-            refresh(day);
-            assert_eq!(
-                !Arc::ptr_eq(&before, &security.keys()),
-                is_renewed,
-                "day {day}"
-            );
-        }
     }
 
     #[test]
@@ -264,13 +243,13 @@ mod tests {
         for file in ["secret", "tokens"] {
             std::fs::write(dir.path().join(file), "oops").unwrap();
         }
-        refresh(100);
+        refresh();
         assert_eq!(
             security.tokens.read().names(),
             ["ci"],
             "it may be half written"
         );
-        refresh(100);
+        refresh();
         assert!(security.tokens.read().names().is_empty());
         assert!(Arc::ptr_eq(&before, &security.keys()));
     }

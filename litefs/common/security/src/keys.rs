@@ -1,7 +1,6 @@
 //! A node's certificate, and the settings of TLS that go with it. Its key is never on a disk.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use rcgen::{CertificateParams, DnType, ExtendedKeyUsagePurpose, KeyPair, PKCS_ED25519};
 use rustls::client::{Resumption, WantsClientCert};
@@ -18,9 +17,6 @@ use super::{Authority, Secrets, SecurityError};
 const SERVER_NAME: &str = "litefs";
 /// Follows the node's id in another name of its certificate.
 pub(super) const NODE_SUFFIX: &str = ".node.litefs";
-/// A certificate is valid for so long before and after it is made: clocks need not be in sync.
-const VALID: Duration = Duration::from_hours(30 * 24);
-const RENEW_AFTER: Duration = Duration::from_hours(24);
 
 /// What a node's certificate says.
 #[derive(Debug, Clone)]
@@ -41,17 +37,16 @@ pub struct Keys {
     pub(super) names: Vec<String>,
     /// Their subjects, as certificates name their issuer.
     pub(super) subjects: Vec<Vec<u8>>,
-    made_ms: i64,
 }
 
 impl Keys {
-    /// Makes a new key and its certificate, at a time of the wall clock.
+    /// Makes a new key and its certificate.
     ///
     /// # Errors
     /// A certificate cannot be made.
-    pub fn new(secrets: &Secrets, identity: &Identity, now_ms: i64) -> Result<Keys, SecurityError> {
+    pub fn new(secrets: &Secrets, identity: &Identity) -> Result<Keys, SecurityError> {
         let authorities = secrets.authorities()?;
-        let (certificate, key) = issue(&authorities[0], identity, now_ms)?;
+        let (certificate, key) = issue(&authorities[0], identity)?;
         let mut roots = RootCertStore::empty();
         for authority in &authorities {
             roots.add(authority.certificate.clone())?;
@@ -81,13 +76,7 @@ impl Keys {
                 .iter()
                 .map(|root| root.subject.to_vec())
                 .collect(),
-            made_ms: now_ms,
         })
-    }
-
-    /// Says whether it is time for a new certificate; also after the clock was set back.
-    pub(super) fn is_due(&self, now_ms: i64) -> bool {
-        Duration::from_millis(now_ms.abs_diff(self.made_ms)) >= RENEW_AFTER
     }
 }
 
@@ -102,7 +91,6 @@ fn provider() -> Arc<CryptoProvider> {
 fn issue(
     authority: &Authority,
     identity: &Identity,
-    now_ms: i64,
 ) -> Result<(CertificateDer<'static>, PrivateKeyDer<'static>), SecurityError> {
     let node = format!("{:016x}{NODE_SUFFIX}", identity.node_id);
     let mut names = vec![node.clone(), SERVER_NAME.to_owned()];
@@ -112,9 +100,10 @@ fn issue(
     names.extend(hosts.map(|host| host.trim_end_matches('.').to_owned()));
     let mut params = CertificateParams::new(names)?;
     params.distinguished_name.push(DnType::CommonName, node);
-    let now = Duration::from_millis(now_ms.try_into().unwrap_or(0));
-    params.not_before = rcgen::date_time_ymd(1970, 1, 1) + now.saturating_sub(VALID);
-    params.not_after = rcgen::date_time_ymd(1970, 1, 1) + now + VALID;
+    // The certificate never expires (RFC 5280, 4.1.2.5), so a wrong clock cuts no node off. Its key
+    // is only in memory, beside the secret, and is worthless once that secret is withdrawn.
+    params.not_before = rcgen::date_time_ymd(1970, 1, 1);
+    params.not_after = rcgen::date_time_ymd(9999, 12, 31) + std::time::Duration::from_secs(86_399);
     params.use_authority_key_identifier_extension = true;
     params.extended_key_usages = vec![
         ExtendedKeyUsagePurpose::ServerAuth,

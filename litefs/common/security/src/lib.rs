@@ -13,6 +13,7 @@
 mod authority;
 pub mod encryption;
 mod files;
+mod first_secret;
 mod keys;
 mod secret;
 mod session;
@@ -25,8 +26,9 @@ use parking_lot::RwLock;
 
 pub use authority::Authority;
 pub use files::{Files, read_text};
+pub use first_secret::check_is_given;
 pub use keys::{Identity, Keys, server_name, trusting};
-pub use secret::{Secrets, random_text};
+pub use secret::{Secrets, create_secret_file, random_text};
 pub use session::Session;
 pub use tokens::{Role, Token, Tokens};
 
@@ -58,9 +60,8 @@ pub enum SecurityError {
     Tls(#[from] rustls::Error),
 }
 
-/// What a node that has a secret trusts at this moment. No other lock is taken under its locks.
+/// What a node trusts at this moment. No other lock is taken under its locks.
 pub struct Security {
-    allows_plaintext: bool,
     keys: RwLock<Arc<Keys>>,
     tokens: RwLock<Tokens>,
     removed: RwLock<BTreeSet<u64>>,
@@ -75,19 +76,12 @@ impl std::fmt::Debug for Security {
 impl Security {
     /// Begins with no node removed.
     #[must_use]
-    pub fn new(keys: Keys, tokens: Tokens, allows_plaintext: bool) -> Arc<Security> {
+    pub fn new(keys: Keys, tokens: Tokens) -> Arc<Security> {
         Arc::new(Security {
-            allows_plaintext,
             keys: RwLock::new(Arc::new(keys)),
             tokens: RwLock::new(tokens),
             removed: RwLock::default(),
         })
-    }
-
-    /// Says whether the node still works with nodes that have no secret, and so refuses nobody.
-    #[must_use]
-    pub fn allows_plaintext(&self) -> bool {
-        self.allows_plaintext
     }
 
     /// Returns the keys for a new connection.

@@ -1,5 +1,8 @@
 //! The cluster's secrets, as they stand in a file or a variable: one a line.
 
+use std::io::{self, Write as _};
+use std::path::Path;
+
 use data_encoding::HEXLOWER;
 use ring::rand::{SecureRandom as _, SystemRandom};
 
@@ -53,6 +56,20 @@ pub fn random_text() -> std::io::Result<String> {
     let filled = SystemRandom::new().fill(&mut bytes);
     filled.map_err(|_| std::io::Error::other("the kernel gives no random bytes"))?;
     Ok(HEXLOWER.encode(&bytes))
+}
+
+/// Writes a new secret into a new file of mode 600. The file appears whole or not at all.
+///
+/// # Errors
+/// The file exists, or cannot be written.
+pub fn create_secret_file(path: &Path) -> io::Result<()> {
+    let path = std::path::absolute(path)?;
+    let dir = path.parent().unwrap_or(&path);
+    let mut file = tempfile::NamedTempFile::new_in(dir)?;
+    writeln!(file, "{}", random_text()?)?;
+    file.as_file().sync_all()?;
+    file.persist_noclobber(&path)?;
+    std::fs::File::open(dir)?.sync_all()
 }
 
 #[cfg(test)]

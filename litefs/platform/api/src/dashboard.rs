@@ -106,7 +106,7 @@ async fn file(Path(name): Path<String>) -> Result<Response, NodeError> {
     Ok(with_guards(media_type, text))
 }
 
-/// Nodes, and all callers of an open port, may do everything.
+/// Nodes may do everything.
 async fn role(granted: Option<Extension<Granted>>) -> Json<Value> {
     let role = granted.map_or(Some(Role::Admin), |Extension(Granted(role))| role);
     Json(json!({ "role": role.map_or_else(|| "local".to_owned(), |role| role.to_string()) }))

@@ -10,28 +10,26 @@ use crate::transfer::SQLITE;
 use litefs_rpc::routes::{Content, Form, Kind, Need, Route, Table};
 
 /// Adds `GET /v1/openapi.json` to `table`. The document that it serves describes every route,
-/// including this new route. Unless the node `is_guarded`, no route needs credentials.
-pub fn describe(table: Table, is_guarded: bool) -> Table {
+/// including this new route.
+pub fn describe(table: Table) -> Table {
     let own = Route::get("/v1/openapi.json", Need::Observer, Kind::Report)
         .does("describes all routes in OpenAPI 3.1");
     let all: Arc<[Route]> = table.routes.iter().chain([&own]).cloned().collect();
-    let handler =
-        move |State(all): State<Arc<[Route]>>| async move { Json(document(&all, is_guarded)) };
+    let handler = move |State(all): State<Arc<[Route]>>| async move { Json(document(&all)) };
     table.merge(Table::new(Some(all), [own.to(handler)]))
 }
 
-pub fn document(routes: &[Route], is_guarded: bool) -> Value {
+pub fn document(routes: &[Route]) -> Value {
     let mut document: Value =
         serde_json::from_str(include_str!("openapi.json")).expect("a test reads it");
     document["info"]["version"] = env!("CARGO_PKG_VERSION").into();
     for route in routes {
-        document["paths"][route.path][route.method.as_str().to_lowercase()] =
-            operation(route, is_guarded);
+        document["paths"][route.path][route.method.as_str().to_lowercase()] = operation(route);
     }
     document
 }
 
-fn operation(route: &Route, is_guarded: bool) -> Value {
+fn operation(route: &Route) -> Value {
     let parameters = route.parameters.iter().map(|parameter| {
         let is_in_path = route.path.contains(&format!("{{{}}}", parameter.name));
         json!({
@@ -51,7 +49,6 @@ fn operation(route: &Route, is_guarded: bool) -> Value {
         _ => ("200", "Success.".to_owned()),
     };
     let security = match route.need {
-        _ if !is_guarded => json!([]),
         Need::Observer | Need::ObserverOrRemoved => json!([{}, { "token": [] }, { "node": [] }]),
         Need::Role(role) => json!([{ "token": [role.to_string()] }, { "node": [] }]),
         Need::Node | Need::NodeOrRemoved => json!([{ "node": [] }]),

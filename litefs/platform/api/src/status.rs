@@ -67,7 +67,6 @@ pub struct NodeStatus {
     /// Of its program.
     pub version: String,
     /// How it guards its port.
-    #[serde(default)]
     pub protection: Protection,
     /// Whether it takes writes.
     pub is_primary: bool,

@@ -37,7 +37,7 @@ const OF_A_PLATFORM: [&str; 8] = [
     "XDG_SESSION_",
 ];
 
-/// Returns whether a variable may change without an operator's wish.
+/// Returns whether a variable may change without an operator's wish, or reaches no program.
 fn is_passing(name: &OsStr, value: &OsStr) -> bool {
     let (name, value) = (name.to_string_lossy(), value.to_string_lossy());
     // The kubelet adds these for each service of the namespace (`FromServices` in
@@ -48,6 +48,7 @@ fn is_passing(name: &OsStr, value: &OsStr) -> bool {
             || name.contains("_PORT_") && name.contains(&format!("_{}", protocol.to_uppercase()))
     };
     OF_A_START.contains(&&*name)
+        || name.starts_with(litefs_config::BACKUP_VARIABLES)
         || OF_A_PLATFORM.iter().any(|start| name.starts_with(start))
         || name.ends_with("_SERVICE_HOST")
         || name.contains("_SERVICE_PORT")
@@ -78,6 +79,7 @@ mod tests {
         for (variable, wanted) in [
             ("FLY_MACHINE_VERSION=01H", true),
             ("OLDPWD=/", true),
+            ("LITEFS_BACKUP_AWS_REGION=eu", true),
             ("SYSTEMD_EXEC_PID=7", true),
             ("REDIS_SERVICE_HOST=10.0.0.11", true),
             ("REDIS_SERVICE_PORT_HTTP=80", true),

@@ -39,10 +39,6 @@ macro_rules! checks {
 }
 
 checks! {
-    NO_SECRET "no-secret" Danger
-        "Everybody who reaches the node's port can read and replace all databases.";
-    PLAINTEXT_ALLOWED "plaintext-allowed" Danger
-        "The node has a secret, but still serves everybody who comes without it.";
     UNREACHABLE_ADDRESS "unreachable-address" Danger
         "The other nodes cannot reach this one, so it never joins them.";
     PROXY_LOOP "proxy-loop" Danger

@@ -11,10 +11,10 @@ use rustix::fs::{Mode, OFlags};
 use rustix::process::{Resource, geteuid, getrlimit};
 use rustix::thread::{CapabilitySet, capabilities};
 
-use super::machine::{FileSystem, Machine, NoPassthrough, SLOW_SYNC, secret_file};
+use super::machine::{FileSystem, Machine, NoPassthrough, SLOW_SYNC};
 use super::settings::Surroundings;
 use super::{Finding, checks};
-use litefs_config::{Env, Passthrough, Resolved};
+use litefs_config::{ConfigError, Env, Passthrough, Resolved, SecretSource};
 use litefs_security::encryption::Keys;
 use litefs_security::{Secrets, Tokens, read_text};
 
@@ -30,7 +30,7 @@ pub fn measure(config: &Resolved, has_passthrough: Option<bool>) -> Machine {
     let has_passthrough = has_passthrough.unwrap_or_else(|| {
         config.fuse.passthrough == Passthrough::Auto && litefs_fuse::probe_passthrough(dir).is_ok()
     });
-    let secret = secret_file(config).and_then(|path| path.metadata().ok());
+    let secret = (config.security.secret.file()).and_then(|path| path.metadata().ok());
     Machine {
         mount_obstacle: mount_obstacle(),
         no_passthrough: (!has_passthrough).then(|| why_no_passthrough(config, file_system)),
@@ -47,11 +47,14 @@ pub fn measure(config: &Resolved, has_passthrough: Option<bool>) -> Machine {
 /// is not judged.
 pub fn unusable_files(config: &Resolved) -> Vec<Finding> {
     type Parse = fn(&str) -> Result<(), String>;
-    let security = config.security.as_ref();
-    let tokens = security.and_then(|security| security.tokens_file.as_ref());
+    let secret = match &config.security.secret {
+        SecretSource::Beside(path) if !path.exists() => None,
+        source => source.file(),
+    };
+    let tokens = config.security.tokens_file.as_ref();
     let keys = config.data.encryption_key_file.as_ref();
     let files: [(&str, _, Parse); 3] = [
-        ("security.secret-file", secret_file(config), |text| {
+        ("security.secret-file", secret, |text| {
             Secrets::parse(text).map(drop).map_err(|it| it.to_string())
         }),
         ("security.tokens-file", tokens, |text| {
@@ -73,7 +76,14 @@ pub fn unusable_files(config: &Resolved) -> Vec<Finding> {
             "Copy the file from another node, or correct the path.",
         ))
     };
-    files.into_iter().filter_map(check).collect()
+    let refusal = litefs_security::check_is_given(config).err();
+    let refusal = refusal.map(|error| match error {
+        ConfigError::Setting {
+            problem, remedy, ..
+        } => checks::UNUSABLE_FILE.found(problem, format!("To start it, {remedy}.")),
+        other => checks::UNUSABLE_FILE.found(other.to_string(), "Correct the section security."),
+    });
+    files.into_iter().filter_map(check).chain(refusal).collect()
 }
 
 /// Says why `data.dir` seems to end with its container, and what to do.

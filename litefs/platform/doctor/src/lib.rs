@@ -90,13 +90,13 @@ mod tests {
         let on = |node: &str, check: checks::Check| check.found("problem", "fix").on(node);
         let found = vec![
             on("b", checks::SLOW_SYNCS),
-            on("a", checks::NO_SECRET),
+            on("a", checks::PROXY_LOOP),
             on("a", checks::SLOW_SYNCS),
             on("b", checks::SLOW_SYNCS),
             on("a", checks::NO_BACKUP),
         ];
         let arranged = arrange(found, &["no-backup".to_owned()]);
-        assert_eq!(ids(&arranged), ["no-secret", "slow-syncs"]);
+        assert_eq!(ids(&arranged), ["proxy-loop", "slow-syncs"]);
         assert_eq!(arranged[1].nodes, ["a", "b"]);
     }
 

@@ -1,12 +1,11 @@
 //! Finds the traps of a machine: its kernel, its disk and its limits.
 
-use std::path::PathBuf;
 use std::time::Duration;
 
 use indicatif::HumanBytes;
 
 use super::{Finding, checks};
-use litefs_config::{Resolved, Role, SecretSource};
+use litefs_config::{Resolved, Role};
 
 /// Solid-state disks and network volumes sync within a few milliseconds.
 pub(super) const SLOW_SYNC: Duration = Duration::from_millis(20);
@@ -154,15 +153,8 @@ fn few_files(machine: &Machine, load: Load) -> Option<Finding> {
     ))
 }
 
-pub(super) fn secret_file(config: &Resolved) -> Option<&PathBuf> {
-    match &config.security.as_ref()?.secret {
-        SecretSource::File(path) => Some(path),
-        SecretSource::Variable(_) => None,
-    }
-}
-
 fn readable_secret(config: &Resolved, machine: &Machine) -> Option<Finding> {
-    let path = secret_file(config)?;
+    let path = config.security.secret.file()?;
     (machine.secret_mode? & libc::S_IROTH != 0).then(|| {
         let problem = format!("everybody can read {}", path.display());
         let path = litefs_base::shell::word(path);

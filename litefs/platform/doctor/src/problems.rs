@@ -591,11 +591,11 @@ fn notes(status: &Status) -> Vec<Found<'_>> {
         "Run `litefs lost list` there",
         rows(status, |row| is_untold(row) && !row.is_witness),
     );
-    // `litefs doctor` finds these in litefs.yml, also without a node.
-    for kind in [Protection::Open, Protection::Mixed] {
-        let open = rows(status, |row| row.protection == Some(kind));
-        let warning = kind.warning().unwrap_or_default();
-        note("open-port", "open port on", &warning, open);
-    }
+    note(
+        "open-port",
+        "everybody who reaches the port can read and replace all databases on",
+        "Go on with \"Upgrade notes\" in CHANGELOG.md",
+        rows(status, |row| row.protection == Some(Protection::Open)),
+    );
     found
 }

@@ -42,7 +42,6 @@ impl Default for Surroundings {
 
 pub fn check(config: &Resolved, around: &Surroundings) -> Vec<Finding> {
     let found = [
-        open_port(config),
         unreachable_address(config),
         proxy_loop(config),
         database_outside(config, around),
@@ -75,22 +74,6 @@ fn backup_in_data(config: &Resolved) -> Option<Finding> {
         let problem = format!("backup.url names {}, which is in data.dir", dir.display());
         checks::BACKUP_IN_DATA.found(problem, "Choose a bucket, or a directory on another disk.")
     })
-}
-
-fn open_port(config: &Resolved) -> Option<Finding> {
-    match &config.security {
-        None => Some(checks::NO_SECRET.found(
-            "the node has no secret",
-            "Run `litefs secret new /etc/litefs.secret`, copy the file to every node, and add \
-             `security: {secret-file: /etc/litefs.secret}`. docs/operate/security.md has the steps \
-             for a running cluster.",
-        )),
-        Some(security) if security.allows_plaintext => Some(checks::PLAINTEXT_ALLOWED.found(
-            "security.allow-plaintext is true",
-            "Remove that line once all nodes have the secret.",
-        )),
-        Some(_) => None,
-    }
 }
 
 fn is_loopback(host: &str) -> bool {

@@ -60,7 +60,7 @@ impl Kept {
         if std::env::var_os("HOSTNAME").is_none() {
             keeper.env("HOSTNAME", litefs_config::os_hostname());
         }
-        super::preload::give(&mut keeper);
+        super::prepare_environment(&mut keeper);
         let prepare = move || {
             for fd in inherited.into_iter().flatten() {
                 // SAFETY: by value; the descriptor is open until `exec`.

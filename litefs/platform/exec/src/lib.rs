@@ -16,6 +16,7 @@
 //! This crate knows only `base` and `config`.
 
 mod background;
+mod environment;
 mod evidence;
 pub mod keeper;
 mod kept;
@@ -49,6 +50,7 @@ use litefs_base::timeouts::EXEC_GRACE;
 use litefs_config::ExecCommand;
 
 pub use background::Rest;
+pub use environment::prepare_environment;
 pub use evidence::LAST_LINES;
 pub use limits::raise_file_limit;
 pub use reap::reap_if_first_process;

@@ -41,7 +41,7 @@ pub fn install() -> Result<(), String> {
 }
 
 /// Adds the library behind the user's own, if it is installed. An allocator must come first.
-pub fn give(command: &mut Command) {
+pub(crate) fn give(command: &mut Command) {
     let Some((path, _)) = INSTALLED.get() else {
         return;
     };

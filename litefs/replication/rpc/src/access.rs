@@ -1,4 +1,4 @@
-//! Which caller may use which route, on a node that has a secret.
+//! Which caller may use which route.
 //!
 //! This module checks the permissions of every request before a handler or the proxy sees it. A
 //! request that matches no route is refused unless it comes from a node.
@@ -30,7 +30,7 @@ impl Caller {
     fn of(origin: &Origin, headers: &HeaderMap) -> Caller {
         match origin {
             Origin::Network => {
-                Caller::Stranger("this node has a secret, and the request came without TLS")
+                Caller::Stranger("the request came from another machine without TLS")
             }
             Origin::Machine => Caller::Machine,
             Origin::Owner => Caller::Owner,
@@ -70,7 +70,7 @@ impl Caller {
                 Ok(())
             }
             (Caller::Machine, _) => Err(NodeError::Unauthorized(
-                "this node has a secret, and the request came neither by TLS nor from its user",
+                "the request came neither by TLS nor from the node's user",
             )),
             (Caller::Token(token), Need::Role(role)) if token.role >= role => Ok(()),
             (Caller::Token(token), Need::Role(role)) => forbidden(
@@ -102,7 +102,7 @@ pub(super) fn check<B>(
     request.extensions_mut().insert(Granted(caller.role()));
     let (method, uri) = (request.method(), request.uri());
     if matches!((&caller, uri.path()), (Caller::Stranger(_), "/")) {
-        let why = "this node has a secret, so a browser needs `litefs dashboard`";
+        let why = "a browser on another machine needs `litefs dashboard`";
         return Err(NodeError::Unauthorized(why));
     }
     let route = routes::find(routes, method, uri.path());

@@ -8,8 +8,7 @@
 //! | to the node's address | another `Origin` on a POST or DELETE, and `Sec-Fetch-Site` (Fetch standard) |
 //! | to its own name, which it has pointed at the node (DNS rebinding) | that name in `Host` |
 //!
-//! On a network, the node cannot know all names that lead to it. So there it checks the name only
-//! for clients that call themselves browsers.
+//! A request from the network needs TLS and a token, and a page has neither.
 
 use std::net::IpAddr;
 
@@ -48,21 +47,6 @@ impl OwnNames {
     }
 }
 
-/// Returns whether the dashboard sends such a request. Its page may be loaded under any name of a
-/// local network, which a neighbour can take over (mDNS). So a page gets no other change.
-fn is_of_dashboard<B>(request: &Request<B>) -> bool {
-    let path = request.uri().path();
-    let is_action = matches!(path, "/handoff" | "/v1/backup/now")
-        || path.starts_with("/v1/incidents/") && path.ends_with("/dismiss");
-    matches!(*request.method(), Method::GET | Method::HEAD)
-        || is_action && !may_take_over(request.uri())
-}
-
-/// Returns whether this is "back up now" with options. One of them takes a path from its writer.
-pub fn may_take_over(uri: &hyper::Uri) -> bool {
-    uri.path() == "/v1/backup/now" && uri.query().is_some_and(|query| !query.is_empty())
-}
-
 fn normalize(name: &str) -> String {
     name.trim_end_matches('.').to_ascii_lowercase()
 }
@@ -78,11 +62,10 @@ fn names_in(hosts: &str) -> impl Iterator<Item = &str> {
 pub fn check<B>(names: &OwnNames, origin: &Origin, request: &Request<B>) -> Result<(), NodeError> {
     let headers = request.headers();
     let text = |name: &str| headers.get(name).map(|v| v.to_str().unwrap_or_default());
-    let may_be_browser = match origin {
-        Origin::Tls(_) | Origin::Owner => return Ok(()),
-        Origin::Machine => OF_BROWSERS.iter().any(|name| headers.contains_key(name)),
-        Origin::Network => text("user-agent").is_some_and(|agent| agent.starts_with("Mozilla/")),
-    };
+    if matches!(origin, Origin::Tls(_) | Origin::Owner) {
+        return Ok(());
+    }
+    let may_be_browser = OF_BROWSERS.iter().any(|name| headers.contains_key(name));
     // HTTP/2 has the name in the URI.
     let called = (request.uri().authority().map(Authority::as_str)).or(text("host"));
     // An origin has the port too, so a page on another port of this host is foreign.
@@ -94,9 +77,7 @@ pub fn check<B>(names: &OwnNames, origin: &Origin, request: &Request<B>) -> Resu
     let is_link = (request.method(), request.uri().path()) == (&Method::GET, "/")
         && text("sec-fetch-dest") == Some("document");
     let is_of_another_site = matches!(text("sec-fetch-site"), Some("cross-site" | "same-site"));
-    if is_of_another_site && !is_link
-        || text("origin").is_some_and(|page| !is_own(page) || !is_of_dashboard(request))
-    {
+    if is_of_another_site && !is_link || text("origin").is_some_and(|page| !is_own(page)) {
         return Err(NodeError::Forbidden {
             what: "a web page sent this request".to_owned(),
             remedy: "send it from a server or a command line".to_owned(),
@@ -158,23 +139,6 @@ mod tests {
     }
 
     #[test]
-    fn the_nodes_own_page_may_change_only_what_the_dashboard_does() {
-        for (uri, expected) in [
-            ("/handoff?node=1", true),
-            ("/v1/backup/now", true),
-            ("/v1/backup/now?", true),
-            ("/v1/backup/now?take-over=true", false),
-            ("/import?name=a.db", false),
-            ("/v1/incidents/3fa90000/dismiss", true),
-        ] {
-            let request = Request::post(uri).header("host", "x.local");
-            let request = request.header("origin", "http://x.local").body(()).unwrap();
-            let verdict = check(&OwnNames::default(), &Origin::Machine, &request);
-            assert_eq!(verdict.is_ok(), expected, "{uri}");
-        }
-    }
-
-    #[test]
     fn another_site_may_link_to_the_dashboard_and_may_not_frame_it() {
         for (destination, expected) in [("document", true), ("iframe", false), ("empty", false)] {
             let site = ("sec-fetch-site", "cross-site");
@@ -205,11 +169,10 @@ mod tests {
     }
 
     #[test]
-    fn nodes_and_the_scrapers_of_a_network_may_use_any_name() {
+    fn a_client_that_is_no_browser_may_use_any_name() {
         let host = ("host", "balancer.example.com");
         assert!(is_allowed(&Origin::Machine, &[host]));
-        assert!(is_allowed(&Origin::Network, &[host, CURL]));
-        assert!(!is_allowed(&Origin::Network, &[host, BROWSER]));
+        assert!(!is_allowed(&Origin::Machine, &[host, BROWSER]));
     }
 
     #[test]

@@ -57,7 +57,7 @@ pub(super) struct Connections {
     pub(super) forwarded: Option<Arc<dyn Forwarded>>,
     /// Slots of the connections that carry forwarded requests.
     pub(super) forwarding: Arc<Semaphore>,
-    pub(super) security: Option<Arc<Security>>,
+    pub(super) security: Arc<Security>,
     pub(super) names: OwnNames,
     pub(super) lobby: Lobby,
     pub(super) guards: Guards,
@@ -122,7 +122,7 @@ impl Connections {
         if strangers.is_barred(from.ip(), Instant::now()) {
             return;
         }
-        let client = Client::new(slot, self.is_guarded().then_some(&self.lobby));
+        let client = Client::new(slot, Some(&self.lobby));
         // An idle connection keeps this future, so the parts that it does not need are boxed.
         let serving = || async {
             if let Some(admitted) = Box::pin(self.admit(tcp, from)).await {
@@ -150,15 +150,9 @@ impl Connections {
         runtime.unwrap_or_else(Handle::current)
     }
 
-    fn is_guarded(&self) -> bool {
-        self.security
-            .as_ref()
-            .is_some_and(|security| !security.allows_plaintext())
-    }
-
     #[expect(clippy::disallowed_methods, reason = "a deadline")]
     async fn admit(&self, tcp: TcpStream, from: SocketAddr) -> Option<Admitted> {
-        let admitting = admit(tcp, from.ip(), self.security.as_ref());
+        let admitting = admit(tcp, from.ip(), &self.security);
         let admitted = tokio::select! {
             admitted = admitting => admitted,
             () = tokio::time::sleep(HEADER_TIMEOUT) => return None,
@@ -177,9 +171,9 @@ impl Connections {
     /// Answers requests until the connection ends.
     async fn serve(self: &Arc<Self>, client: Arc<Client>, admitted: Admitted) {
         let origin = admitted.origin;
-        let max_head_len = match self.is_guarded() && !origin.is_node() {
-            true => MAX_CLIENT_HEAD_LEN,
-            false => MAX_HEAD_LEN,
+        let max_head_len = match origin.is_node() {
+            true => MAX_HEAD_LEN,
+            false => MAX_CLIENT_HEAD_LEN,
         };
         let service = || self.service(client.clone(), origin.clone());
         if admitted.is_http2 {
@@ -283,9 +277,7 @@ impl Connections {
         if let Some(response) = client.idle.take_response() {
             return end_if_outdated(origin, client.detach_events(response));
         }
-        if self.is_guarded()
-            && let Err(refusal) = access::check(&self.routes, origin, &mut request)
-        {
+        if let Err(refusal) = access::check(&self.routes, origin, &mut request) {
             return as_last(refusal.into_response());
         }
         *lobby_slot.lock() = None;

@@ -233,7 +233,7 @@ impl NodeError {
             NodeError::BadNodeId(_) => "take one from GET /v1/cluster: 16 hex digits".to_owned(),
             NodeError::Unauthorized(_) => {
                 "run the command on the node, as the user of `litefs mount`, or set LITEFS_TOKEN \
-                 and LITEFS_CA_FILE; a node needs security.secret-file; see docs/operate/security.md"
+                 and LITEFS_CA_FILE; a node needs the cluster's secret; see docs/operate/security.md"
                     .to_owned()
             }
             NodeError::BadValue { remedy, .. }

@@ -45,7 +45,7 @@ pub struct Source {
 }
 
 /// The remedy if other nodes run and refuse this one.
-pub const REFUSAL_REMEDY: &str = "give this node the secret that they have, and check its clock. \
+pub const REFUSAL_REMEDY: &str = "give this node the secret that they have. \
     A new secret takes several steps: see docs/operate/security.md";
 
 /// Returns whether the error of a request shows that a node runs at that address, and does not

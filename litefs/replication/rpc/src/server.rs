@@ -9,7 +9,6 @@ use std::time::Duration;
 use axum::extract::DefaultBodyLimit;
 use axum::http::HeaderMap;
 use axum::response::Response;
-use futures_util::future::OptionFuture;
 use hyper::body::Incoming;
 use tokio::net::TcpListener;
 use tokio::sync::Semaphore;
@@ -17,13 +16,13 @@ use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
 use super::OwnNames;
-use super::Protection;
 use super::connection::{Connections, Guards};
 use super::error::NodeError;
 use super::routes::Table;
 use super::stream::Streams;
 use litefs_net::memory_budget::MemoryBudget;
-use litefs_net::{Clients, Dialer, Lobby, LocalClients};
+use litefs_net::{Clients, Lobby, LocalClients};
+use litefs_security::Security;
 
 /// Connections at a time; more wait in the kernel's backlog.
 const MAX_CONNECTIONS: usize = 4096;
@@ -56,10 +55,10 @@ pub struct Server {
     pub streams: Streams,
     /// Gets the requests that other nodes forward for their clients.
     pub forwarded: Option<Arc<dyn Forwarded>>,
-    /// A node that has a secret guards its port.
-    pub dialer: Dialer,
+    /// The certificates and tokens that the port trusts.
+    pub security: Arc<Security>,
     /// The node's Unix socket.
-    pub local: Option<LocalClients>,
+    pub local: LocalClients,
     /// The host names by which clients may call the node.
     pub names: OwnNames,
     /// The memory of the node's clients.
@@ -74,12 +73,6 @@ pub struct Server {
 }
 
 impl Server {
-    /// Returns whether callers need credentials.
-    #[must_use]
-    pub fn is_guarded(&self) -> bool {
-        Protection::of(&self.dialer) == Protection::Tls
-    }
-
     /// Serves connections until `shutdown`, then ends streams and subscriptions, and gives requests
     /// a moment.
     pub async fn serve(
@@ -101,20 +94,19 @@ impl Server {
             router: router.layer(DefaultBodyLimit::disable()),
             forwarded: self.forwarded.clone(),
             forwarding: Arc::new(Semaphore::new(MAX_FORWARDING)),
-            security: self.dialer.security().cloned(),
+            security: self.security.clone(),
             retiring: self.retiring.clone(),
             retired: <_>::default(),
             closing: self.closing.clone(),
         });
         let mut connections = JoinSet::new();
         loop {
-            let local = OptionFuture::from(self.local.as_ref().map(LocalClients::next));
             tokio::select! {
                 () = &mut shutdown => break,
                 (slot, tcp, from) = clients.next() => {
                     connections.spawn(shared.clone().serve_tcp(slot, tcp, from));
                 }
-                Some((slot, unix)) = local => {
+                (slot, unix) = self.local.next() => {
                     connections.spawn(shared.clone().serve_local(slot, unix));
                 }
             }

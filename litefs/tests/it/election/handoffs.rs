@@ -221,7 +221,7 @@ fn a_handoff_completes_after_its_caller_has_gone() {
     cluster.wait_until_level("a.db");
     db.execute_batch("BEGIN IMMEDIATE; INSERT INTO t(v) VALUES(1)")
         .unwrap();
-    let mut asking = std::net::TcpStream::connect(("127.0.0.1", primary.port)).unwrap();
+    let mut asking = crate::callers::as_owner(primary.port).unwrap();
     let request = b"POST /handoff HTTP/1.1\r\nHost: a\r\nContent-Length: 0\r\n\r\n";
     std::io::Write::write_all(&mut asking, request).unwrap();
     // For as long as a program may take.

@@ -163,8 +163,9 @@ fn hostile_clients_harm_nothing() {
         for bytes in &attacks {
             for node in [&primary, &replica] {
                 let mut stream = TcpStream::connect(("127.0.0.1", node.port)).unwrap();
-                let _ = stream.write_all(bytes);
-                open.push(stream);
+                let mut of_node = as_node(node.port).unwrap();
+                let _ = (stream.write_all(bytes), of_node.write_all(bytes));
+                open.push((stream, of_node));
             }
             add(&db, 3, 100);
         }

@@ -8,7 +8,7 @@ lease: {type: static}
 YML
 block security.md 'litefs secret new' '/scp /d'
 block security.md 'litefs token new' >token
-sed -i 's#^security: {#&tokens-file: etc/litefs.tokens, #' etc/litefs.yml
+echo 'security: {tokens-file: etc/litefs.tokens}' >>etc/litefs.yml
 launch 2 etc/litefs.yml
 litefs run -- sqlite3 litefs/app.db 'create table notes(text)'
 

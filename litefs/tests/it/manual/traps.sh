@@ -14,8 +14,7 @@ configure() {
 file_has() { configure "$2"; finds "$1" litefs doctor --config litefs.yml --skip-machine; }
 
 file_has '' ''
-file_has no-secret 'security:'
-file_has plaintext-allowed 'security: {secret-file: secret, allow-plaintext: true}'
+file_has '' 'security:'
 file_has unreachable-address "lease: {$lease, advertise-url: 'http://localhost:20202'}"
 file_has unreachable-address "http: {addr: '127.0.0.1:20202'}"
 file_has proxy-loop "proxy: {addr: ':8080', target: 'localhost:8080', db: app.db}"

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use crate::callers::{WIRETAP, as_node};
 use crate::harness::PATIENCE;
 
 pub(super) fn connect(port: u16) -> TcpStream {
@@ -46,7 +47,7 @@ pub(super) fn raw(port: u16, bytes: &[u8]) -> Option<Answer> {
     read_answer(&mut tcp)
 }
 
-pub(super) fn read_answer(tcp: &mut TcpStream) -> Option<Answer> {
+pub(super) fn read_answer(tcp: &mut impl Read) -> Option<Answer> {
     let mut all = Vec::new();
     let mut buf = [0; 16 << 10];
     while let Ok(n @ 1..) = tcp.read(&mut buf) {
@@ -143,8 +144,8 @@ impl Relay {
     }
 }
 
-fn pass(mut from: TcpStream, to: u16, gate: &Arc<AtomicBool>) {
-    let Ok(mut node) = TcpStream::connect(("127.0.0.1", to)) else {
+fn pass(from: TcpStream, to: u16, gate: &Arc<AtomicBool>) {
+    let (Ok(mut from), Ok(mut node)) = (WIRETAP.accept(from), as_node(to)) else {
         return;
     };
     let mut buf = vec![0; 64 << 10];

@@ -148,7 +148,7 @@ fn a_migration_runs_once_while_reads_go_on_and_writes_wait() {
     site.replace(2, "renames-stalls");
     site.until_at("stalls");
     let loan = site.cluster.nodes[2]
-        .ask("POST", "/halt?name=app.db&id=1")
+        .ask_as_node("POST", "/halt?name=app.db&id=1", None)
         .unwrap();
     assert!(loan.contains("a deploy is under way"), "{loan}");
     std::thread::scope(|scope| {

@@ -161,10 +161,9 @@ fn read_until(tcp: &mut TcpStream, end: &str) {
     }
 }
 
-fn is_silent(tcp: &TcpStream) -> bool {
-    tcp.set_nonblocking(true).unwrap();
-    let peeked = tcp.peek(&mut [0]);
-    tcp.set_nonblocking(false).unwrap();
+fn is_silent(socket: &impl std::os::fd::AsFd) -> bool {
+    use rustix::net::{RecvFlags, recv};
+    let peeked = recv(socket, &mut [0], RecvFlags::PEEK | RecvFlags::DONTWAIT);
     peeked.is_err_and(|error| error.kind() == std::io::ErrorKind::WouldBlock)
 }
 

@@ -115,10 +115,9 @@ fn a_replica_keeps_an_asset_until_a_write_to_it_an_import_or_another_primary() {
          Content-Length: {}\r\n\r\n",
         bytes.len()
     );
-    let imported = raw(
-        site.cluster.nodes[primary].port,
-        &[head.as_bytes(), &bytes].concat(),
-    );
+    let mut socket = crate::callers::as_owner(site.cluster.nodes[primary].port).unwrap();
+    std::io::Write::write_all(&mut socket, &[head.as_bytes(), &bytes].concat()).unwrap();
+    let imported = read_answer(&mut socket);
     assert_eq!(imported.unwrap().status, 200);
     wait_until_kept("3");
 
@@ -158,7 +157,11 @@ fn a_program_for_the_primary_runs_again_after_a_failed_handoff_and_ends_with_the
     writer
         .execute_batch("BEGIN; INSERT INTO t VALUES(1)")
         .unwrap();
-    assert_eq!(ask(node.port, "POST", "/handoff", "", "").status, 409);
+    assert!(
+        node.ask("POST", "/handoff")
+            .unwrap()
+            .starts_with("HTTP/1.1 409")
+    );
     drop(writer);
     assert!(node.log().contains("program ended"));
     site.add(others[0], 2);

@@ -1,4 +1,4 @@
-//! A cluster switches TLS on node by node (docs/operate/security.md), while clients write through it.
+//! A cluster is restarted node by node, while clients write through it.
 //!
 //! With `LITEFS_OLD_BIN`, the nodes start as that earlier release.
 
@@ -6,7 +6,17 @@ use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 
 use super::*;
 
+/// 0.6.0 takes only a secret that its file names.
+fn security(dir: &Path, more: &str) -> String {
+    let file = dir.join("node0/litefs.secret");
+    format!("security: {{secret-file: {}{more}}}\n", file.display())
+}
+
 pub(super) fn start(dir: &Path) -> (Cluster, Vec<u16>) {
+    start_with(dir, &format!("durability: quorum\n{}", security(dir, "")))
+}
+
+fn start_with(dir: &Path, keys: &str) -> (Cluster, Vec<u16>) {
     let all = free_ports(9);
     let [ports, proxies, programs] = [0, 3, 6].map(|at| all[at..at + 3].to_vec());
     let script = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/it/proxy/rows.py");
@@ -14,7 +24,7 @@ pub(super) fn start(dir: &Path) -> (Cluster, Vec<u16>) {
         let (proxy, program, at) = (proxies[i], programs[i], dir.display());
         let options = Options {
             keys: format!(
-                "exec: python3 {script} {program} {at}/node{i}/mnt/app.db\ndurability: quorum\n\
+                "exec: python3 {script} {program} {at}/node{i}/mnt/app.db\n{keys}\
                  proxy: {{addr: '127.0.0.1:{proxy}', target: '127.0.0.1:{program}', db: app.db}}\n"
             ),
             lease_keys: ", ttl: 4s".into(),
@@ -60,12 +70,11 @@ fn under_load(proxies: &[u16], change: impl FnOnce() + Send) -> usize {
     rows.into_inner()
 }
 
+/// Follows the changelog's steps for a short file, which names no secret and no durability.
 #[test]
-fn restarts_that_switch_tls_on_and_a_handoff_refuse_no_write_and_lose_none() {
+fn a_rolling_upgrade_and_a_handoff_refuse_no_write_and_lose_none() {
     let dir = litefs_testkit::fixture!();
-    let (mut cluster, proxies) = start(dir.path());
-    let secret = dir.path().join("secret");
-    std::fs::write(&secret, "the-same-secret-on-every-node-of-this-test").unwrap();
+    let (mut cluster, proxies) = start_with(dir.path(), "");
     let first = cluster.primary();
     let before = crate::loans::count(&crate::election::create(
         &cluster.nodes[first],
@@ -78,18 +87,16 @@ fn restarts_that_switch_tls_on_and_a_handoff_refuse_no_write_and_lose_none() {
         .map(|node| node.options.keys.clone())
         .collect();
     let mut rows = 0;
-    for more in [", allow-plaintext: true", ""] {
+    let with_secret = |old| (Some(old), security(dir.path(), ", allow-plaintext: true"));
+    let first_step = std::env::var("LITEFS_OLD_BIN").ok().map(with_secret);
+    for (program, more) in first_step.into_iter().chain([(None, String::new())]) {
         let primary = cluster.primary();
         for index in cluster.others(primary).into_iter().chain([primary]) {
             // A balancer sends no client to the node that restarts.
             let others: Vec<u16> = cluster.others(index).iter().map(|i| proxies[*i]).collect();
             let node = &mut cluster.nodes[index];
-            node.options.program = None;
-            node.options.keys = format!(
-                "{}security: {{secret-file: {}{more}}}",
-                keys[index],
-                secret.display()
-            );
+            node.options.program.clone_from(&program);
+            node.options.keys = format!("{}{more}", keys[index]);
             rows += under_load(&others, || {
                 node.stop();
                 node.launch();

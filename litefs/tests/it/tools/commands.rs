@@ -230,7 +230,7 @@ fn databases_are_imported_and_exported_by_the_command_line() {
     }
     // A client that sends everything before it looks for an answer is told as well.
     for _ in 0..20 {
-        let mut client = std::net::TcpStream::connect(("127.0.0.1", primary.port)).unwrap();
+        let mut client = crate::callers::as_node(primary.port).unwrap();
         let body = vec![0; 512 << 10];
         write!(
             client,

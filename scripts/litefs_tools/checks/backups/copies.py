@@ -58,9 +58,8 @@ def a_restore_into_the_cluster_reaches_open_readers_and_can_be_undone(
 
 
 @quick
-def a_restore_into_a_cluster_with_a_secret_and_quorum_can_be_undone(fixture: BackupFixture) -> None:
-    run(fixture.litefs, "secret", "new", secret := fixture.top / "secret")
-    restore_and_undo(fixture, "delete", security={"secret-file": str(secret)}, durability="quorum")
+def a_restore_into_a_cluster_with_quorum_can_be_undone(fixture: BackupFixture) -> None:
+    restore_and_undo(fixture, "delete", durability="quorum")
 
 
 def expect_branch(cluster: Cluster, name: str, state: State, source: str, *at: str) -> None:
@@ -102,9 +101,8 @@ def branches_of_the_present_and_the_past_are_exact_on_all_nodes(fixture: BackupF
 
 
 @quick
-def branches_are_exact_with_a_secret_and_quorum(fixture: BackupFixture) -> None:
-    run(fixture.litefs, "secret", "new", secret := fixture.top / "secret")
-    branch_from_everywhere(fixture, security={"secret-file": str(secret)}, durability="quorum")
+def branches_are_exact_with_quorum(fixture: BackupFixture) -> None:
+    branch_from_everywhere(fixture, durability="quorum")
 
 
 @slow
@@ -159,8 +157,7 @@ def a_private_database_stays_private_in_a_restore_a_branch_and_a_staging_copy(
 
 @quick
 def only_the_feed_of_a_public_database_is_open_to_other_users(fixture: BackupFixture) -> None:
-    run(fixture.litefs, "secret", "new", secret := fixture.top / "secret")
-    node, db = fixture.single(security={"secret-file": str(secret)})
+    node, db = fixture.single()
     other = ("setpriv", "--reuid=65534", "--regid=65534", "--clear-groups")
     listen = (*other, "curl", "-sm2", "-w", "%{http_code}", f"{node.url}/v1/changes?db={DB}")
     expect(attempt(*listen).stdout.endswith("200"), "the feed of a public database is refused")

@@ -107,7 +107,7 @@ def a_command_keeps_the_backticks_and_blanks_of_its_names(dashboard: Dashboard) 
 
 def another_nodes_log_output_and_health_show_as_text(dashboard: Dashboard) -> None:
     asked, other = dashboard.cluster.nodes[:2]
-    page = dashboard.open(asked.url)
+    page = dashboard.open(dashboard.relay(asked))
     open_node(page, other)
     log = page.get_by_role("log")
     expect(log.locator(".program > :last-child")).to_have_text([MARKUP, "on stderr"])
@@ -168,12 +168,12 @@ def another_site_can_link_to_it_and_do_nothing_else(dashboard: Dashboard) -> Non
     page.evaluate("url => { location.href = url }", node.url)
     expect(part(page, "Primary").locator(".value")).to_have_text(node.name)
     assert page.goto(f"http://{REBOUND}:{node.port}/").status == 403
-    assert page.evaluate("() => fetch('/handoff', {method: 'POST'}).then(it => it.status)") == 403
+    assert page.evaluate("() => fetch('/handoff', {method: 'POST'}).then(it => it.status)") == 401
     assert dashboard.cluster.find_primary() is node
 
 
 def a_handoff_and_a_backup_need_a_confirmation(dashboard: Dashboard) -> None:
-    page = dashboard.open(dashboard.cluster.replicas()[0].url)
+    page = dashboard.open(dashboard.relay(dashboard.cluster.replicas()[0]))
     hand_over(dashboard, page)
     back_up(dashboard, page)
 
@@ -266,7 +266,7 @@ def the_relay_serves_only_the_page_and_only_with_its_key(dashboard: Dashboard) -
     wait_for("the relay to miss its node", lambda: code_of(f"{address}v1/status") == 502)
 
 
-WITHOUT_SECRET: list[Check] = [
+OF_THE_PAGE: list[Check] = [
     a_healthy_cluster_looks_as_in_the_status,
     the_charts_follow_the_commits,
     the_first_screen_shows_the_requests_from_before_it_opened,
@@ -280,7 +280,7 @@ WITHOUT_SECRET: list[Check] = [
     *output.CHECKS,
     an_ill_cluster_looks_as_in_the_status,
 ]
-WITH_SECRET: list[Check] = [
+OF_RIGHTS: list[Check] = [
     without_credentials_a_browser_sees_the_status_only,
     a_read_token_shows_logs_and_changes_nothing,
     an_admin_token_hands_over_and_the_nodes_user_backs_up,

@@ -1,4 +1,4 @@
-"""Checks the dashboard in a real Chromium, on a cluster with a secret and on one without.
+"""Checks the dashboard in a real Chromium, directly at a node and through `litefs dashboard`.
 
 It needs root, `chromium` and Playwright; `make e2e PART=dashboard` installs them.
 The last line is "N passed, N failed, N skipped".
@@ -18,8 +18,8 @@ def run_checks(litefs: Path) -> int:
 
     outcomes = Outcomes()
     with fixture.chromium() as browser:
-        for has_secret, listed in ((False, checks.WITHOUT_SECRET), (True, checks.WITH_SECRET)):
-            with fixture.start(litefs, browser, has_secret) as shared:
+        for listed in (checks.OF_THE_PAGE, checks.OF_RIGHTS):
+            with fixture.start(litefs, browser) as shared:
                 for check in listed:
                     with outcomes.check(check.__name__):
                         check(shared)

@@ -67,7 +67,7 @@ def chromium() -> Iterator[Browser]:
 
 
 @contextlib.contextmanager
-def start(litefs: Path, browser: Browser, has_secret: bool) -> Iterator[Dashboard]:
+def start(litefs: Path, browser: Browser) -> Iterator[Dashboard]:
     """Starts three voters in two regions, with a backup, and a program that never listens."""
     with contextlib.ExitStack() as stack:
         top = stack.enter_context(scratch())
@@ -75,9 +75,8 @@ def start(litefs: Path, browser: Browser, has_secret: bool) -> Iterator[Dashboar
         settings: dict[str, Any] = {
             "durability": "quorum",
             "backup": {"url": f"file://{top}/backup"},
+            "security": make_secret(litefs, top),
         }
-        if has_secret:
-            settings["security"] = make_secret(litefs, top)
 
         def own(node: Node) -> Settings:
             lease = {"region": "iad" if node.name == "c" else "fra"}

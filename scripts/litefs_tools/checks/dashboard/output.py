@@ -43,7 +43,7 @@ def a_program_keeps_its_terminal(dashboard: Dashboard) -> None:
         _,
     ):
         wait_for("the program to find its terminal", (node.home / "seen").exists)
-        with HTTP.open(f"{node.url}/v1/logs") as response:
+        with HTTP.open(f"{dashboard.relay(node)}v1/logs") as response:
             assert json.load(response)["isTerminal"]
 
 

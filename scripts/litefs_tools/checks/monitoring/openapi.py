@@ -1,6 +1,6 @@
 """Runs all checks of schemathesis against the OpenAPI document of a running node.
 
-It asks three throwaway clusters: a primary, a replica, and a primary with a secret. All run in a
+It asks a primary and a replica with an admin token, each in a throwaway cluster. All run in a
 network of their own, with only loopback and no resolver. hooks.py pins each address to
 the node that is asked. The check needs root. The last line is "N passed, N failed, N skipped".
 """
@@ -25,7 +25,7 @@ from litefs_tools.harness.processes import scratch
 
 HOOKS = Path(__file__).with_name("hooks.py")
 DB = "app.db"
-TARGETS = ["primary", "replica", "guarded"]
+TARGETS = ["primary", "replica"]
 FLAGS = ["--checks=all", "--continue-on-failure", "--seed=1", "--max-examples=25"]
 FLAGS += ["--generation-database=none", "--request-timeout=60"]
 ACCEPTED = ["2xx", "401", "403", "404", "409", "429"]  # the defaults, without 3xx and 5xx
@@ -77,15 +77,13 @@ def guard(litefs: Path, top: Path) -> tuple[dict[str, str], list[str]]:
 
 def check(litefs: Path, target: str, flags: list[str]) -> None:
     with scratch() as top:
-        config, scheme = {"backup": {"url": f"file://{top}/backup"}}, "http"
-        if target == "guarded":
-            (config["security"], credentials), scheme = guard(litefs, top), "https"
-            flags = credentials + flags
+        security, credentials = guard(litefs, top)
+        config = {"backup": {"url": f"file://{top}/backup"}, "security": security}
         with cluster_of(litefs, top, 3, config) as cluster:
             Database(cluster.find_primary(), DB).create().insert()
             cluster.catch_up(DB)
             node = cluster.replicas()[0] if target == "replica" else cluster.find_primary()
-            has_passed = passes(node, f"{scheme}://127.0.0.1:{node.port}", flags)
+            has_passed = passes(node, f"https://127.0.0.1:{node.port}", credentials + flags)
             for each in cluster.nodes:
                 each.process.check_is_running()
                 if "panicked" in each.process.logged():

@@ -70,6 +70,7 @@ impl Nodes {
             dir,
             nodes: Vec::new(),
         };
+        crate::secret::create(&nodes.dir.join("secret"))?;
         let ports = free_ports(2 * count)?;
         let (ports, proxy_ports) = ports.split_at(count);
         let urls: Vec<NodeUrl> = ports.iter().copied().map(local_url).collect();
@@ -206,6 +207,7 @@ impl Node {
             "data": { "dir": dir.join("data") },
             "fuse": { "dir": mount },
             "http": { "addr": urls[i].authority() },
+            "security": { "secret-file": parent.join("secret") },
             "lease": {
                 "type": "raft",
                 "candidate": !setup.is_follower,
@@ -262,7 +264,7 @@ impl Node {
         &self,
         ask: impl AsyncFnOnce(Client) -> Result<T, litefs_rpc::client::ClientError>,
     ) -> anyhow::Result<T> {
-        let client = Client::with_dialer(self.url.clone(), &litefs_net::Dialer::Plain);
+        let client = Client::with_dialer(self.url.clone(), &litefs_net::Dialer::Local);
         crate::block_on(async {
             match tokio::time::timeout(REQUEST, ask(client)).await {
                 Ok(answer) => Ok(answer?),

@@ -94,7 +94,9 @@ impl Shared {
         };
         *request.uri_mut() = uri;
         browsers::check(&OwnNames::default(), &Origin::Machine, &request)?;
-        let takes_over = browsers::may_take_over(request.uri());
+        // One option of "back up now" takes a path from its writer.
+        let has_options = request.uri().query().is_some_and(|query| !query.is_empty());
+        let takes_over = has_options && request.uri().path() == "/v1/backup/now";
         if takes_over || !is_of_dashboard(request.method(), request.uri().path()) {
             return Err(forbidden("the dashboard does not use this route"));
         }

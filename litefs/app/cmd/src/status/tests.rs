@@ -86,7 +86,7 @@ fn problems_stand_first_with_their_times_and_the_lines_that_scripts_read_stay() 
         (|s| silence(s, 0, None), "\nprimary     none answers\n"),
         (|s| s.nodes[1].diverged = Some(vec![kept("a.db", Some(2), 2 * NOW_MS)]), "since 1970-01-01T02:00:00Z\n"),
         (|s| s.nodes[1].local = vec!["b.db".into()], "\nonly on n2 (http://n2:20202): b.db, copied there"),
-        (|s| s.nodes[1].protection = Some(Protection::Open), "\nopen port on n2: everybody"),
+        (|s| s.nodes[1].protection = Some(Protection::Open), "replace all databases on n2"),
         (|s| s.nodes[1].protection = Some(Protection::Open), "verdict     healthy\ntime "),
         (|s| { s.asked = s.nodes[1].node.id.clone(); s.nodes[2].primary_round_trip_ms = Some(5) }, "  5 ms from the primary\n"),
     ];

@@ -46,11 +46,6 @@ fn open_backup(
     {
         backup.plan_filling()?;
     }
-    if config.data.has_empty_backup_url {
-        tracing::warn!(
-            "backup.url is empty, so this node makes no backup and restores none; if it names a variable, that is not set"
-        );
-    }
     Ok(backup)
 }
 
@@ -58,7 +53,7 @@ impl Opened {
     /// Also binds the node's port, so that a port in use is reported before a long recovery.
     pub(crate) async fn start(
         config: &Resolved,
-        secrets: Option<litefs_security::Files>,
+        secrets: litefs_security::Files,
         claimed: &Claimed,
     ) -> anyhow::Result<(Opened, Listeners)> {
         let (data_dir, outlived) = (claimed.data_dir.clone(), &claimed.outlived);
@@ -86,8 +81,8 @@ impl Opened {
         };
         let was_replica = opens_as_primary && last_session.is_dead_replica;
         let node = make_context(config, claimed, opens_as_primary, was_replica, keys.current)?;
-        let dialer = security::start(secrets, config, &node)?;
-        let local = LocalClients::beside(&listener, &dialer)?;
+        let security = security::start(secrets, config, &node)?;
+        let local = LocalClients::beside(&listener)?;
         let survivors = Arc::<Survivors>::default();
         survivors.remember(&outlived.mounts, &outlived.programs);
         let was_cached = claimed.cache_note.is_set() && last_session.trust != Trust::CleanEnd;
@@ -142,11 +137,12 @@ impl Opened {
                 node,
                 store,
                 data_dir,
-                dialer,
+                dialer: Dialer::Node(security.clone()),
             },
             Listeners {
                 port: listener,
                 local,
+                security,
             },
         ))
     }

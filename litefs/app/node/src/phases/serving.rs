@@ -42,7 +42,8 @@ const LINGER: Duration = Duration::from_millis(500);
 /// The node's sockets, bound but not served yet.
 pub(crate) struct Listeners {
     pub(super) port: tokio::net::TcpListener,
-    pub(super) local: Option<LocalClients>,
+    pub(super) local: LocalClients,
+    pub(super) security: Arc<litefs_security::Security>,
 }
 
 pub(crate) struct Serving {
@@ -208,7 +209,7 @@ impl Serving {
         let server = Server {
             streams: streams(joined, &api),
             forwarded: Some(front.clone()),
-            dialer: dialer.clone(),
+            security: listeners.security,
             local: listeners.local,
             names: litefs_rpc::OwnNames::new(config.lease.host_names()),
             budget,

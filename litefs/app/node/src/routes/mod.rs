@@ -126,7 +126,7 @@ pub(crate) fn table(node: Option<&Handlers<'_>>) -> Table {
         .merge(sleep::routes(node.map(|node| node.life.sleeper.clone())))
         .merge(standby::routes(node.and_then(|node| node.standby.clone())))
         .merge(heartbeats::routes(elected));
-    let table = openapi::describe(table, node.is_none_or(|node| node.server.is_guarded()));
+    let table = openapi::describe(table);
     let Some(api) = node.map(|node| node.api.clone()) else {
         return table;
     };

@@ -113,7 +113,7 @@ fn assert_is_written(path: &str, wanted: &str) {
 #[test]
 fn every_route_is_declared_once_and_described() {
     let routes = all();
-    let document = litefs_api::openapi::document(&routes, true);
+    let document = litefs_api::openapi::document(&routes);
     let mut seen = BTreeSet::new();
     for route in &routes {
         let Route { method, path, .. } = route;

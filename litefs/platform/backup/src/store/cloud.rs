@@ -10,7 +10,7 @@ use bytes::{Bytes, BytesMut};
 use futures_util::{StreamExt, TryStreamExt, stream};
 use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey, Checksum};
 use object_store::azure::{AzureConfigKey, MicrosoftAzureBuilder};
-use object_store::gcp::GoogleCloudStorageBuilder;
+use object_store::gcp::{GoogleCloudStorageBuilder, GoogleConfigKey};
 use object_store::path::Path;
 use object_store::{
     Attribute, Attributes, BackoffConfig, GetOptions, MultipartUpload, ObjectStore, PutMode,
@@ -18,6 +18,7 @@ use object_store::{
 };
 use tokio::runtime::Runtime;
 
+use self::variables::Variables;
 use super::http::Http;
 use super::{Entry, Files, PAGE_COUNT, Store, Traffic, Upload};
 use crate::error::chain;
@@ -74,13 +75,13 @@ fn runtime() -> Result<&'static Runtime, Error> {
     runtime.map_err(|error| Error::Local(format!("start a thread: {error}")))
 }
 
-/// Returns the settings among the variables with a prefix. An empty variable counts as not set.
-fn settings<K: std::str::FromStr>(prefix: &str) -> impl Iterator<Item = (K, String)> {
-    std::env::vars_os().filter_map(move |(name, value)| {
-        let (name, value) = (name.to_str()?, value.to_str()?.trim());
-        let key = name.to_ascii_lowercase().parse().ok()?;
-        (name.starts_with(prefix) && !value.is_empty()).then(|| (key, value.to_owned()))
-    })
+/// Returns the text of an error, without credentials.
+fn text_of(error: &object_store::Error) -> String {
+    Variables::of_process().hide(&chain(error))
+}
+
+fn settings<K: std::str::FromStr>(provider: &str) -> impl Iterator<Item = (K, String)> {
+    Variables::of_process().settings(provider).into_iter()
 }
 
 fn s3(bucket: &Bucket, base: AmazonS3Builder) -> Result<AmazonS3Builder, String> {
@@ -99,7 +100,10 @@ fn s3(bucket: &Bucket, base: AmazonS3Builder) -> Result<AmazonS3Builder, String>
     if let Some(server) = server {
         // Without keys the client asks the metadata service of Amazon's machines.
         if builder.get_config_value(&AccessKeyId).is_none() && !server.contains(".amazonaws.com") {
-            return Err("set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY".into());
+            return Err(
+                "set LITEFS_BACKUP_AWS_ACCESS_KEY_ID and LITEFS_BACKUP_AWS_SECRET_ACCESS_KEY"
+                    .into(),
+            );
         }
         builder = builder.with_config(S3Endpoint, endpoint(&server)?);
     }
@@ -128,13 +132,20 @@ fn azure(bucket: &Bucket) -> Result<MicrosoftAzureBuilder, String> {
         .iter()
         .any(|key| builder.get_config_value(key).is_some());
     if builder.get_config_value(&Endpoint).is_some_and(is_foreign) && !has_credentials {
-        return Err("set AZURE_STORAGE_ACCOUNT_KEY".into());
+        return Err("set LITEFS_BACKUP_AZURE_STORAGE_ACCOUNT_KEY".into());
     }
     Ok(builder.with_container_name(&bucket.name))
 }
 
 fn google(bucket: &Bucket) -> GoogleCloudStorageBuilder {
-    let set = |builder: GoogleCloudStorageBuilder, (key, value)| builder.with_config(key, value);
+    use GoogleConfigKey::{ApplicationCredentials, ServiceAccount, ServiceAccountKey};
+    let set = |builder: GoogleCloudStorageBuilder, (key, value): (_, String)| match key {
+        // These name a file. A platform's secrets can only hold that file's text.
+        ApplicationCredentials | ServiceAccount if value.starts_with('{') => {
+            builder.with_config(ServiceAccountKey, value)
+        }
+        _ => builder.with_config(key, value),
+    };
     let builder = settings("GOOGLE_").fold(GoogleCloudStorageBuilder::new(), set);
     builder.with_bucket_name(&bucket.name)
 }
@@ -156,7 +167,7 @@ impl Clients {
                 max_retries,
                 retry_timeout: Duration::from_secs(seconds),
             });
-            built.map_err(|error| Error::Refused(chain(&error)))
+            built.map_err(|error| Error::Refused(text_of(&error)))
         };
         Ok(Clients {
             quick: Arc::new(client(50, 5, 40)?),
@@ -270,7 +281,7 @@ fn is_archived(error: &object_store::Error) -> bool {
 
 /// Shortens the error of a request to its cause, and adds what to do where that is known.
 fn failed(error: &object_store::Error) -> Error {
-    let text = chain(error);
+    let text = text_of(error);
     let tag = |name: &str| {
         let (_, rest) = text.split_once(&format!("<{name}>"))?;
         rest.split(['<', '\n']).next()
@@ -295,7 +306,7 @@ fn failed(error: &object_store::Error) -> Error {
              delete in the bucket"
         }
         () if text.contains("redirect") || cause.contains("region") => {
-            "; set AWS_REGION to the bucket's region"
+            "; add ?region=REGION with the bucket's region to its URL"
         }
         () if text.contains("InvalidContentType") => {
             "; if the server has no TLS, begin the endpoint with http://"
@@ -505,3 +516,4 @@ impl Drop for Parts {
 
 #[cfg(test)]
 mod tests;
+mod variables;

@@ -97,12 +97,14 @@ fn steps(target: Target, name: &str, url: &str) -> Vec<String> {
         "file" => {
             return vec!["All nodes must share the backup's directory, on another disk.".into()];
         }
-        "gs" | "gcs" => &["GOOGLE_APPLICATION_CREDENTIALS"],
+        "gs" | "gcs" => &["GOOGLE_SERVICE_ACCOUNT_KEY"],
         "s3" if url.contains("region=") => &["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"],
         "s3" => &["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", "AWS_REGION"],
         _ => &["AZURE_STORAGE_ACCOUNT_KEY"],
     };
-    let each = |flag| String::from_iter(variables.iter().map(|it| format!(" {flag}{it}=VALUE")));
+    // The usual names stay free for the program's own bucket.
+    let one = |flag, name| format!(" {flag}LITEFS_BACKUP_{name}=VALUE");
+    let each = |flag| String::from_iter(variables.iter().map(|name| one(flag, name)));
     let place = match target {
         Target::Fly => format!("Fly's secrets: `fly secrets set --stage{}`", each("")),
         Target::Compose => format!(

@@ -186,8 +186,8 @@ fn adapted(cx: &Context<'_>, own: &OwnConfig, reasons: &mut Reasons) -> Output {
         new = new.with_section("security", security(cx.inputs.target));
         if !own.needs_election() {
             reasons.warn_of_first_deploy(
-                "nodes that run without a secret need `security.allow-plaintext: true` on the \
-                 new ones, until all have the secret.",
+                "nodes that run without a secret cannot talk to the new ones. Stop them all \
+                 first, or see \"Upgrade notes\" in the CHANGELOG.md of litefs.",
             );
         }
     } else if !own.text.contains(security(cx.inputs.target)) {

@@ -36,9 +36,15 @@ fn only_three_machines_that_keep_each_seen_commit_get_the_longer_interval() {
 #[test]
 fn each_target_has_a_place_for_the_credentials_that_is_not_committed() {
     for (target, place) in [
-        ("fly", "fly secrets set --stage AWS_ACCESS_KEY_ID"),
+        (
+            "fly",
+            "fly secrets set --stage LITEFS_BACKUP_AWS_ACCESS_KEY_ID",
+        ),
         ("compose", "litefs.env, which Git ignores"),
-        ("kubernetes", "--from-literal=AWS_ACCESS_KEY_ID"),
+        (
+            "kubernetes",
+            "--from-literal=LITEFS_BACKUP_AWS_ACCESS_KEY_ID",
+        ),
         ("systemd", "/etc/litefs.env, with mode 600"),
     ] {
         let dir = Dir::with(&NODE);

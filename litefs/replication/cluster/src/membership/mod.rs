@@ -36,7 +36,6 @@ use litefs_base::complaint::Complaint;
 use litefs_config::NodeUrl;
 use litefs_db::NodeContext;
 use litefs_protocol::voter_selection::Standing;
-use litefs_rpc::Protection;
 use litefs_rpc::cluster::{
     Invitation, JoinRequest, NamedPeer, Overview, Peer, parse_id, show_id, two_clusters,
 };
@@ -405,13 +404,9 @@ impl Members {
         }
         // No member calls a node that was removed, and it may serve its users all the same.
         election.start.is_reached.store(true, Ordering::Release);
-        let fate = match Protection::of(&self.ports.dialer) {
-            Protection::Tls => format!("{hostname} sends it nothing"),
-            _ => format!("it follows {hostname} without a vote"),
-        };
         anyhow::bail!(
-            "this node was removed from cluster {}: {fate}; stop it, or add it again \
-             (litefs cluster add {})",
+            "this node was removed from cluster {}: {hostname} sends it nothing; stop it, or add it \
+             again (litefs cluster add {})",
             primary.cluster_id.as_deref().unwrap_or_default(),
             election.me.url
         )

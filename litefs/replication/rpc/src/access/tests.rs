@@ -19,7 +19,6 @@ use super::*;
 use crate::Forwarded;
 use crate::connection::{Connections, Guards};
 use crate::routes::tests::all;
-use litefs_base::clock::wall_ms;
 use litefs_net::{Clients, Dialer, Lobby, LocalClients};
 use litefs_security::{Identity, Keys, Role, Secrets, Security, Tokens, trusting};
 
@@ -36,21 +35,16 @@ fn secrets(letters: &str) -> Secrets {
     Secrets::parse(&lines).unwrap()
 }
 
-fn keys(letters: &str, node_id: u64, age_days: i64) -> Keys {
+fn keys(letters: &str, node_id: u64) -> Keys {
     let identity = Identity {
         node_id,
         hosts: Vec::new(),
     };
-    Keys::new(
-        &secrets(letters),
-        &identity,
-        wall_ms() - age_days * 86_400_000,
-    )
-    .unwrap()
+    Keys::new(&secrets(letters), &identity).unwrap()
 }
 
 fn node(keys: Keys) -> Dialer {
-    Dialer::Node(Security::new(keys, Tokens::default(), false))
+    Dialer::Node(Security::new(keys, Tokens::default()))
 }
 
 fn without_certificate() -> Dialer {
@@ -61,7 +55,7 @@ fn without_certificate() -> Dialer {
 fn guarded() -> Arc<Security> {
     let line = |role: Role| Token::new("test", role, &role.to_string()).to_string();
     let tokens = [Role::Read, Role::Write, Role::Admin].map(line).join("\n");
-    let security = Security::new(keys("a", 1, 0), Tokens::parse(&tokens).unwrap(), false);
+    let security = Security::new(keys("a", 1), Tokens::parse(&tokens).unwrap());
     security.set_removed([REMOVED].into());
     security
 }
@@ -82,11 +76,11 @@ impl Forwarded for Program {
 }
 
 /// Starts a server whose routes all answer 200. With `is_far` it takes its clients for remote ones.
-async fn serve(security: Option<Arc<Security>>, is_far: bool) -> String {
+async fn serve(security: Arc<Security>, is_far: bool) -> String {
     litefs_testkit::survive_broken_pipes();
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let url = format!("http://{}", listener.local_addr().unwrap());
-    let local = LocalClients::beside(&listener, &Dialer::of_node(security.clone())).unwrap();
+    let local = LocalClients::beside(&listener).unwrap();
     let shared = Arc::new(Connections {
         lobby: Lobby::new(LOBBY),
         guards: Guards::new(Arc::default()),
@@ -102,7 +96,7 @@ async fn serve(security: Option<Arc<Security>>, is_far: bool) -> String {
     });
     let of_socket = shared.clone();
     tokio::spawn(async move {
-        while let Some(local) = &local {
+        loop {
             let (slot, unix) = local.next().await;
             tokio::spawn(of_socket.clone().serve_local(slot, unix));
         }
@@ -167,18 +161,15 @@ fn promised(needs: &str) -> [u16; 7] {
 
 #[tokio::test]
 async fn every_route_answers_every_caller_as_the_manual_says() {
-    let (near, far) = (
-        serve(Some(guarded()), false).await,
-        serve(Some(guarded()), true).await,
-    );
+    let (near, far) = (serve(guarded(), false).await, serve(guarded(), true).await);
     let columns = [
         ("local", &near, Dialer::Plain, ""),
         ("`read`", &far, without_certificate(), "Bearer read"),
         ("`write`", &far, without_certificate(), "Bearer write"),
         ("`admin`", &far, without_certificate(), "bearer admin"),
         ("owner", &near, Dialer::Local, ""),
-        ("node", &far, node(keys("a", 2, 0)), ""),
-        ("removed node", &far, node(keys("a", REMOVED, 0)), ""),
+        ("node", &far, node(keys("a", 2)), ""),
+        ("removed node", &far, node(keys("a", REMOVED)), ""),
     ];
     for route in all() {
         let needs = route.need.to_string();
@@ -197,7 +188,7 @@ async fn every_route_answers_every_caller_as_the_manual_says() {
 
 #[tokio::test]
 async fn every_route_refuses_every_stranger() {
-    let url = serve(Some(guarded()), true).await;
+    let url = serve(guarded(), true).await;
     for (stranger, dialer, token, want) in [
         ("no TLS", Dialer::Plain, None, Some(401)),
         (
@@ -213,9 +204,7 @@ async fn every_route_refuses_every_stranger() {
             Some("Bearer x"),
             Some(401),
         ),
-        ("another cluster", node(keys("ba", 2, 0)), None, None),
-        ("expired", node(keys("a", 2, 31)), None, None),
-        ("not valid yet", node(keys("a", 2, -31)), None, None),
+        ("another cluster", node(keys("ba", 2)), None, None),
     ] {
         let header = token.map(|token| ("authorization", token));
         let routes = all().into_iter();
@@ -238,12 +227,12 @@ async fn every_route_refuses_every_stranger() {
 
 #[tokio::test]
 async fn internal_headers_count_only_from_nodes() {
-    let url = serve(Some(guarded()), false).await;
+    let url = serve(guarded(), false).await;
     for name in ["litefs-forward", "litefs-relayed", "litefs-takeover"] {
         let headers = [(name, "1"), ("authorization", "Bearer admin")];
         for (dialer, listed, unlisted) in [
-            (node(keys("a", 2, 0)), 202, 202),
-            (node(keys("a", REMOVED, 0)), 200, 403),
+            (node(keys("a", 2)), 202, 202),
+            (node(keys("a", REMOVED)), 200, 403),
             (without_certificate(), 200, 404),
             (Dialer::Plain, 200, 404),
             (Dialer::Local, 200, 404),
@@ -261,7 +250,7 @@ async fn internal_headers_count_only_from_nodes() {
 async fn a_connection_outlives_a_renewal_and_ends_with_its_secret_on_either_side() {
     for is_withdrawn_by_server in [true, false] {
         let (server, client) = (guarded(), guarded());
-        let url = serve(Some(server.clone()), true).await;
+        let url = serve(server.clone(), true).await;
         let mut open = Open::to(&url, &Dialer::Node(client.clone())).await;
         let side = if is_withdrawn_by_server {
             server
@@ -269,7 +258,7 @@ async fn a_connection_outlives_a_renewal_and_ends_with_its_secret_on_either_side
             client
         };
         for (letters, want) in [("a", Some(200)), ("ab", Some(200)), ("b", None)] {
-            side.set_keys(keys(letters, 1, 0));
+            side.set_keys(keys(letters, 1));
             assert_eq!(open.ask("GET /info", &[]).await, want, "{letters}");
         }
     }
@@ -278,9 +267,9 @@ async fn a_connection_outlives_a_renewal_and_ends_with_its_secret_on_either_side
 #[tokio::test]
 async fn a_connection_of_a_secret_that_is_being_replaced_ends_between_two_requests() {
     let security = guarded();
-    let url = serve(Some(security.clone()), true).await;
-    let mut open = Open::to(&url, &node(keys("ab", 2, 0))).await;
-    security.set_keys(keys("ba", 1, 0));
+    let url = serve(security.clone(), true).await;
+    let mut open = Open::to(&url, &node(keys("ab", 2))).await;
+    security.set_keys(keys("ba", 1));
     let requests = async {
         while open.0.ready().await.is_ok() {
             assert_eq!(open.ask("POST /tx", &[]).await, Some(200));
@@ -293,7 +282,7 @@ async fn a_connection_of_a_secret_that_is_being_replaced_ends_between_two_reques
 #[tokio::test]
 async fn a_revoked_token_loses_its_open_connection() {
     let security = guarded();
-    let url = serve(Some(security.clone()), true).await;
+    let url = serve(security.clone(), true).await;
     let mut open = Open::to(&url, &without_certificate()).await;
     let token = [("authorization", "Bearer read")];
     assert_eq!(open.ask("GET /events", &token).await, Some(200));
@@ -303,47 +292,36 @@ async fn a_revoked_token_loses_its_open_connection() {
 
 #[tokio::test]
 async fn a_node_sends_nothing_to_a_server_without_a_valid_certificate_and_says_why() {
-    for (theirs, allows_plaintext, why) in [
-        (None, false, "has no secret"),
-        (Some(keys("ba", 1, 0)), false, "has another secret"),
-        (Some(keys("ba", 1, 0)), true, "has another secret"),
-        (Some(keys("a", 1, 31)), false, "set both clocks"),
+    let plain = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let without_tls = format!("http://{}", plain.local_addr().unwrap());
+    tokio::spawn(axum::serve(plain, axum::Router::new()).into_future());
+    let of_another = serve(Security::new(keys("ba", 1), Tokens::default()), true).await;
+    for (url, why) in [
+        (without_tls, "has no secret"),
+        (of_another, "has another secret"),
     ] {
-        let url = serve(
-            theirs.map(|keys| Security::new(keys, Tokens::default(), true)),
-            true,
-        )
-        .await;
-        let ours = Security::new(keys("a", 2, 0), Tokens::default(), allows_plaintext);
-        let error = Dialer::Node(ours)
-            .within(PATIENCE)
-            .connect(&url)
-            .await
-            .err()
-            .unwrap();
+        let connector = node(keys("a", 2)).within(PATIENCE);
+        let error = connector.connect(&url).await.err().unwrap();
         assert!(error.to_string().contains(why), "{error}");
     }
 }
 
 #[tokio::test]
 async fn http2_without_tls_is_answered_under_the_same_rules() {
-    for (security, want) in [(None, [200, 200]), (Some(guarded()), [200, 401])] {
-        let url = serve(security, false).await;
-        let io = TokioIo::new(Dialer::Plain.within(PATIENCE).connect(&url).await.unwrap());
-        let (mut sender, connection) = http2::handshake(TokioExecutor::new(), io).await.unwrap();
-        tokio::spawn(connection);
-        for (path, want) in ["/info", "/export"].into_iter().zip(want) {
-            let request = Request::get(format!("{url}{path}"))
-                .body(String::new())
-                .unwrap();
-            assert_eq!(sender.send_request(request).await.unwrap().status(), want);
-        }
+    let url = serve(guarded(), false).await;
+    let io = TokioIo::new(Dialer::Plain.within(PATIENCE).connect(&url).await.unwrap());
+    let (mut sender, connection) = http2::handshake(TokioExecutor::new(), io).await.unwrap();
+    tokio::spawn(connection);
+    for (path, want) in [("/info", 200), ("/export", 401)] {
+        let request = Request::get(format!("{url}{path}")).body(String::new());
+        let response = sender.send_request(request.unwrap()).await.unwrap();
+        assert_eq!(response.status(), want);
     }
 }
 
 #[tokio::test]
 async fn silent_strangers_make_room_and_clients_with_a_token_stay() {
-    let url = serve(Some(guarded()), true).await;
+    let url = serve(guarded(), true).await;
     let token = [("authorization", "Bearer read")];
     let mut known = Open::to(&url, &without_certificate()).await;
     assert_eq!(known.ask("GET /info", &token).await, Some(200));
@@ -353,6 +331,6 @@ async fn silent_strangers_make_room_and_clients_with_a_token_stay() {
     }
     assert_eq!(silent[0].ask("GET /info", &token).await, None);
     assert_eq!(known.ask("GET /info", &token).await, Some(200));
-    let mut late = Open::to(&url, &node(keys("a", 2, 0))).await;
+    let mut late = Open::to(&url, &node(keys("a", 2))).await;
     assert_eq!(late.ask("POST /v1/raft", &[]).await, Some(200));
 }

@@ -13,7 +13,6 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinHandle;
 
 use self::fake::*;
-use crate::server::Server;
 use crate::stream::{HttpDial, Streams};
 use litefs_ltx::{Pgno, Pos};
 use litefs_stream::frame::WireBuf;
@@ -48,27 +47,17 @@ impl Primary {
         };
         let port = Arc::new(SourcePort(Arc::clone(&source)));
         let sender = Sender::new(port, Arc::clone(&replicas), config);
-        let server = Server {
-            streams: Streams {
-                for_replicas: sender,
-                for_winner: None,
-                primary: Arc::new(|| Some("ams".to_owned())),
-            },
-            forwarded: None,
-            dialer: litefs_net::Dialer::Plain,
-            local: None,
-            names: <_>::default(),
-            budget: <_>::default(),
-            linger: <_>::default(),
-            retiring: <_>::default(),
-            closing: <_>::default(),
+        let streams = Streams {
+            for_replicas: sender,
+            for_winner: None,
+            primary: Arc::new(|| Some("ams".to_owned())),
         };
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
-        let serve = tokio::spawn(async move {
-            let table = crate::stream::routes(Some(server.streams.clone()));
-            server.serve(listener, table, std::future::pending()).await;
-        });
+        // Without the node's port and its TLS, so that a test can cut the stream at each byte.
+        let listener = axum::serve::ListenerExt::tap_io(listener, |tcp| litefs_net::tune(tcp));
+        let router = crate::stream::routes(Some(streams)).router;
+        let serve = tokio::spawn(async { axum::serve(listener, router).await.unwrap() });
         Primary {
             source,
             replicas,

@@ -14,8 +14,11 @@ fn template(dir: &Path, mode: &str) -> std::path::PathBuf {
 }
 
 /// Sends an import, and leaves its response unread.
-fn import(node: &Node, name: &str, from: &Path) -> TcpStream {
-    let (mut tcp, bytes) = (connect(node.port), fs::read(from).unwrap());
+fn import(node: &Node, name: &str, from: &Path) -> std::os::unix::net::UnixStream {
+    let (mut tcp, bytes) = (
+        crate::callers::as_owner(node.port).unwrap(),
+        fs::read(from).unwrap(),
+    );
     let head = format!("Host: localhost\r\nContent-Length: {}", bytes.len());
     write!(tcp, "POST /import?name={name} HTTP/1.1\r\n{head}\r\n\r\n").unwrap();
     tcp.write_all(&bytes).unwrap();

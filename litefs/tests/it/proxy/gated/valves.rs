@@ -1,9 +1,11 @@
 //! Relays between voters that stop one direction of a stream. Raft and forwarded requests go on.
 
 use std::io::{Read, Write};
-use std::net::{Shutdown, TcpListener, TcpStream};
+use std::net::{Shutdown, TcpListener};
+use std::os::unix::net::UnixStream;
 use std::sync::{Arc, Condvar, Mutex, OnceLock};
 
+use crate::callers::{WIRETAP, as_node};
 use crate::harness::Node;
 
 /// A direction of a stream.
@@ -49,7 +51,7 @@ impl Valves {
         let port = listener.local_addr().unwrap().port();
         std::thread::spawn(move || {
             for client in listener.incoming().map_while(Result::ok) {
-                let Ok(node) = TcpStream::connect(("127.0.0.1", to)) else {
+                let (Ok(client), Ok(node)) = (WIRETAP.accept(client), as_node(to)) else {
                     continue;
                 };
                 let this = self.clone();
@@ -67,13 +69,12 @@ impl Valves {
 
     fn pass(
         &self,
-        mut from: &TcpStream,
-        mut to: &TcpStream,
+        mut from: &UnixStream,
+        mut to: &UnixStream,
         node: usize,
         replica: &OnceLock<usize>,
         way: Way,
     ) {
-        let _ = to.set_nodelay(true);
         let mut buffer = vec![0; 64 << 10];
         while let Ok(len @ 1..) = from.read(&mut buffer) {
             // `Hello` has the host name, after its length.
