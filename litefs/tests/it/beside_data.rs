@@ -128,6 +128,11 @@ fn a_second_fixed_primary_ends_and_can_follow_the_first() {
     first.launch();
     first.open("a.db").execute_batch(SCHEMA).unwrap();
     assert!(refusal(&mut second).contains("`candidate: false`"));
+    // Without a copied file, each machine makes a secret of its own.
+    let secret = second.dir.join("litefs.secret");
+    std::fs::remove_file(&secret).unwrap();
+    assert!(refusal(&mut second).contains("`candidate: false`"));
+    std::fs::write(secret, crate::callers::SECRET).unwrap();
 
     second.options.lease = Some(format!("{{type: static, candidate: false, {keys}}}"));
     second.launch();

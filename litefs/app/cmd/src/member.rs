@@ -34,10 +34,10 @@ pub(crate) fn client(url: NodeUrl) -> Client {
 fn is_of_another_cluster(url: &NodeUrl, dialer: &Dialer) -> bool {
     let client = Client::with_dialer(url.clone(), dialer);
     let ask = || {
-        crate::block_on(async { Ok(tokio::time::timeout(PATIENCE, client.get("/info")).await??) })
+        crate::block_on(async { Ok(tokio::time::timeout(PATIENCE, client.get("/info")).await?) })
     };
-    let asked = std::thread::scope(|scope| scope.spawn(|| ask().map(drop)).join());
-    matches!(asked, Ok(Err(error)) if format!("{error:#}").contains(litefs_net::ANOTHER_SECRET))
+    let asked = std::thread::scope(|scope| scope.spawn(ask).join());
+    matches!(asked, Ok(Ok(Err(error))) if error.is_of_another_secret())
 }
 
 /// Returns a dialer with the secret of this machine's litefs.yml.

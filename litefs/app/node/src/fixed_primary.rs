@@ -144,6 +144,8 @@ async fn ask(url: &NodeUrl, ports: &Ports) -> Answer {
                 Some(_) => Answer::Another,
                 None => Answer::Nobody,
             },
+            // Two machines that name no other have each made a secret.
+            Ok(Err(error)) if error.is_of_another_secret() => Answer::Another,
             _ => Answer::Nobody,
         }
     }));

@@ -76,6 +76,15 @@ pub enum ClientError {
     },
 }
 
+impl ClientError {
+    /// Returns whether a node answers there, and has another secret.
+    #[must_use]
+    pub fn is_of_another_secret(&self) -> bool {
+        matches!(self, ClientError::Connect { source, .. }
+            if source.to_string().contains(litefs_net::ANOTHER_SECRET))
+    }
+}
+
 /// What a node said, in words: its own answers are `{"error", "action"}`, others are shown as they
 /// are.
 fn said(body: &str) -> String {
