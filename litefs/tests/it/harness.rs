@@ -196,7 +196,12 @@ impl Node {
     }
 
     /// Does the same as another node, perhaps with a body of JSON.
-    pub(crate) fn ask_as_node(&self, method: &str, path: &str, json: Option<&str>) -> Option<String> {
+    pub(crate) fn ask_as_node(
+        &self,
+        method: &str,
+        path: &str,
+        json: Option<&str>,
+    ) -> Option<String> {
         let socket = as_node(self.port).ok()?;
         socket.set_read_timeout(Some(ANSWER)).ok()?;
         exchange(socket, &request(method, path, json))

@@ -292,13 +292,6 @@ fn explain(text: &str, error: &yaml_serde::Error) -> ConfigError {
     let Some(key) = keys::first_unknown(&document) else {
         return yaml(error);
     };
-    if key == "proxy.retry-on-primary" {
-        return ConfigError::setting(
-            "proxy.retry-on-primary",
-            "this key is gone, because no status makes a request run again",
-            "remove it, and list the pages that only the primary can serve in proxy.always-forward",
-        );
-    }
     // The reader stops at the first mistake, which need not be this key.
     let is_this_key = error.to_string().contains("unknown field");
     let line = error

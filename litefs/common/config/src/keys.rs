@@ -112,11 +112,18 @@ pub const KEYS: &[&str] = &[
 ];
 
 /// Keys of the last release that are gone, each with the reason and the upgrade step.
-const REMOVED: [(&str, &str, &str); 1] = [(
-    "security.allow-plaintext",
-    "nodes always use TLS",
-    "remove the key once every node has the secret; \"Upgrade notes\" in CHANGELOG.md has the steps",
-)];
+const REMOVED: [(&str, &str, &str); 2] = [
+    (
+        "proxy.retry-on-primary",
+        "no status makes a request run again",
+        "remove it, and list the pages that only the primary can serve in proxy.always-forward",
+    ),
+    (
+        "security.allow-plaintext",
+        "nodes always use TLS",
+        "remove the key once every node has the secret; \"Upgrade notes\" in CHANGELOG.md has the steps",
+    ),
+];
 
 /// Returns the error for a key that is gone.
 pub(crate) fn removal(path: &str) -> Option<super::ConfigError> {
