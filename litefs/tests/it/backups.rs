@@ -174,6 +174,32 @@ fn a_branch_of_a_private_database_is_private_and_needs_no_backup_where_the_log_r
 }
 
 #[test]
+fn a_removed_database_is_restored_for_its_user() {
+    use std::os::unix::fs::{MetadataExt as _, chown};
+    let dir = litefs_testkit::fixture!();
+    let node = Node::primary_with(dir.path(), options(&dir.path().join("store"), ""));
+    let path = node.path("a.db");
+    node.open("a.db")
+        .execute_batch("CREATE TABLE t(x)")
+        .unwrap();
+    chown(&path, Some(1234), Some(1234)).unwrap();
+    node.open("a.db")
+        .execute_batch("INSERT INTO t VALUES(1)")
+        .unwrap();
+    ask(&node, "backup now");
+    let last = txid(&node, "a.db");
+    fs::remove_file(&path).unwrap();
+    ask(
+        &node,
+        &format!("restore --db a.db --txid {last} --into-cluster"),
+    );
+    assert_eq!(
+        (count(&node.open("a.db")), path.metadata().unwrap().uid()),
+        (1, 1234)
+    );
+}
+
+#[test]
 fn a_node_serves_no_other_files_of_the_backups_directory() {
     let dir = litefs_testkit::fixture!();
     let store = dir.path().join("store");

@@ -119,6 +119,54 @@ fn the_cluster_follows_its_files_once_all_voters_agree_and_holds_open_connection
 }
 
 #[test]
+fn voters_that_ask_for_different_safe_values_get_quorum() {
+    let dir = litefs_testkit::fixture!();
+    let mut cluster = Cluster::start(
+        dir.path(),
+        3,
+        &Options {
+            keys: "durability: async\n".into(),
+            ..unset("")
+        },
+    );
+    for (node, keys) in
+        cluster
+            .nodes
+            .iter_mut()
+            .zip(["durability: gated\n", "durability: gated\n", UNSET])
+    {
+        restart(node, keys);
+    }
+    wait_for("the switch", || durability(&cluster) == "quorum");
+}
+
+#[test]
+fn only_a_new_witness_must_name_a_durability() {
+    let dir = litefs_testkit::fixture!();
+    let ports = free_ports(3);
+    let node = |index| {
+        let options = Options {
+            lease_keys: format!(", witness: {}", index == 2),
+            ..Options::default()
+        };
+        Node::elector(dir.path(), index, &ports, options)
+    };
+    let mut cluster = Cluster {
+        nodes: (0..3).map(node).collect(),
+    };
+    let witness = &mut cluster.nodes[2];
+    witness.options.keys = UNSET.into();
+    witness.spawn();
+    assert!(!witness.wait_until_ready_or_ended());
+    assert!(witness.log().contains("a witness must name one"));
+    witness.options.keys.clear();
+    cluster.nodes.iter_mut().for_each(Node::spawn);
+    cluster.wait_until_all_vote();
+    restart(&mut cluster.nodes[2], UNSET);
+    assert_eq!(durability(&cluster), "async");
+}
+
+#[test]
 fn a_command_holds_until_the_files_change() {
     let dir = litefs_testkit::fixture!();
     let mut cluster = Cluster::start(dir.path(), 1, &unset(""));

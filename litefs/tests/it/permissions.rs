@@ -281,4 +281,11 @@ fn a_chmod_of_a_directory_reaches_replicas() {
         chmod(&primary.path(name), wanted);
         wait_for(name, || mode(&replica.path(name)) == Some(wanted));
     }
+    // A former replica of 0.6.0 sends this mode for a private directory.
+    chmod(&primary.path("a/b"), 0o777);
+    chmod(&primary.path("a/b/c.db"), 0o600);
+    wait_for("the file's mode", || {
+        mode(&replica.path("a/b/c.db")) == Some(0o600)
+    });
+    assert_eq!(mode(&replica.path("a/b")), Some(0o750));
 }

@@ -48,6 +48,18 @@ pub(super) struct Api {
     pub(super) target: watch::Receiver<Option<String>>,
 }
 
+/// Creates the file of a new database with a mode and an owner, or else with those that suit its
+/// directory. The owner must be the user of the programs, not the daemon.
+pub(super) fn create_empty(
+    target: &std::path::Path,
+    known: Option<(u32, (u32, u32))>,
+) -> std::io::Result<()> {
+    let dir = target.parent().unwrap_or(target);
+    let permissions = known.map_or_else(|| owner::for_new_database(dir), Ok)?;
+    owner::create_dirs(dir, Some(permissions.1))?;
+    owner::as_copy(&File::create(target)?, dir, Some(permissions))
+}
+
 impl Api {
     fn is_primary(&self) -> bool {
         self.ports.node.is_primary() && !self.ports.node.is_founding()
@@ -175,17 +187,14 @@ impl Api {
         };
         let io = |source| NodeError::io(what(), source);
         let target = self.mount.join(name.as_str());
-        let dir = target.parent().unwrap_or(&self.mount);
-        // The owner must be the user of the programs, not the daemon.
-        let permissions = owner::for_new_database(dir).map_err(io)?;
-        owner::create_dirs(dir, Some(permissions.1)).map_err(io)?;
         self.register_unseen(name)?;
         let existed = target.metadata().is_ok_and(|m| m.len() > 0);
         if !target.exists() {
-            let made = File::create(&target).map_err(io)?;
-            owner::as_copy(&made, dir, Some(permissions)).map_err(io)?;
+            create_empty(&target, None).map_err(io)?;
         }
-        let mut to = Connection::open(&target).map_err(sqlite)?;
+        // In a sticky directory, `O_CREAT` refuses another user's file even to root (fs/namei.c).
+        let flags = rusqlite::OpenFlags::default() - rusqlite::OpenFlags::SQLITE_OPEN_CREATE;
+        let mut to = Connection::open_with_flags(&target, flags).map_err(sqlite)?;
         let ports = self.ports.clone();
         let pause = move |deadline| {
             wait_for_lock(deadline)

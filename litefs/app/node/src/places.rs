@@ -1,4 +1,4 @@
-//! Refuses a start whose directories would hide data, or lose it.
+//! Refuses a start that would hide data, or lose it.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -7,7 +7,7 @@ use anyhow::bail;
 
 use litefs_base::files::is_database;
 use litefs_base::shell::word;
-use litefs_config::{Resolved, Role};
+use litefs_config::{ConfigError, Resolved, Role};
 use litefs_store::data_dir::DataDir;
 
 /// A mount point is usually empty. The search ends after so many names.
@@ -67,4 +67,17 @@ pub(crate) fn check_data_dir(config: &Resolved) -> anyhow::Result<()> {
         Some(refusal) => bail!(refusal),
         None => Ok(()),
     }
+}
+
+/// Fails if a new witness names no durability. One that has voted keeps its cluster as it is.
+pub(crate) fn check_witness(config: &Resolved, data_dir: &DataDir) -> Result<(), ConfigError> {
+    if config.lease.role != Role::Witness || config.durability.is_some() || data_dir.raft().exists()
+    {
+        return Ok(());
+    }
+    let problem = "a cluster with a witness must name one, because a witness confirms no commit";
+    let remedy = "write the same line on all nodes. With `durability: async`, writes go on while \
+                  one node is down, and a failover can lose the last commits. `gated` and `quorum` \
+                  lose nothing, and stop writes while a node with data is down";
+    Err(ConfigError::setting("durability", problem, remedy))
 }

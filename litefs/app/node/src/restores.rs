@@ -73,7 +73,7 @@ struct Copy {
     is_diverged: bool,
     /// The permissions of its database, if that is private.
     private: Option<litefs_backup::Private>,
-    /// The mode and the owner that its database has now, if this node has that.
+    /// The mode and the owner that its database has now, or had last.
     current: Option<(u32, (u32, u32))>,
 }
 
@@ -132,6 +132,7 @@ impl Restores {
         };
         let mut private = db.as_deref().and_then(private);
         let current = (db.as_deref()).and_then(|db| db.files().permissions(db.published()));
+        let mut current = current.map(|it| (it.mode, it.owner));
         let (state, source, is_diverged) = match (from_log, destination) {
             (Some(state), _) => (state, "log", false),
             (None, Err(_)) if db.is_none() => return Err(NodeError::NotFound(name.clone()).into()),
@@ -147,6 +148,10 @@ impl Restores {
                 };
                 if db.is_none() {
                     private = litefs_backup::private(files, name.as_str(), plan.state.pos.txid)?;
+                    current = self
+                        .lineage(name)?
+                        .permissions
+                        .map(|it| (it.mode, it.owner));
                 }
                 file.set_len(0)
                     .map_err(|error| NodeError::io("empty a file", error))?;
@@ -168,7 +173,7 @@ impl Restores {
             source,
             is_diverged,
             private,
-            current: current.map(|it| (it.mode, it.owner)),
+            current,
         })
     }
 
@@ -413,6 +418,12 @@ impl Restores {
         let is_new = store.get(name.as_str()).is_none() && store.ended(name).is_none();
         let from = open_alone(name, &copy.path.0, &header)?;
         keep_private(&self.api, name, copy.private)?;
+        // A removed database returns to its user.
+        let target = self.api.mount.join(name.as_str());
+        if !name.is_files() && !target.exists() {
+            super::api::create_empty(&target, copy.current)
+                .map_err(|error| NodeError::io(format!("create {name}"), error))?;
+        }
         let pos = (self.api).replace(name, &from, &header, epoch, &mut save_present)?;
         if name.is_files() {
             restored_files::await_placing(&self.api, pos.txid);

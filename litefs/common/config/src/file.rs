@@ -172,9 +172,7 @@ pub(crate) struct Incidents {
 pub(crate) struct Proxy {
     pub addr: Option<String>,
     pub target: Option<String>,
-    /// Files of LiteFS and of 0.6.0 have it. A token covers all databases.
-    #[serde(rename = "db")]
-    _db: Option<Names>,
+    pub db: Option<Names>,
     pub max_lag: Option<GoDuration>,
     pub debug: Option<Flag>,
     pub passthrough: Option<Vec<String>>,

@@ -32,6 +32,8 @@ pub struct Proxy {
     pub addr: ListenAddr,
     /// The program.
     pub target: ProxyTarget,
+    /// The databases whose names visitors may see in their tokens. A token covers the others too.
+    pub named: DatabaseFilter,
     /// Lag above which `/litefs/health` says so; `None` for any.
     pub max_lag: Option<Duration>,
     /// Whether each request is logged.
@@ -195,6 +197,10 @@ impl Proxy {
         Ok(Some(Self {
             addr,
             target,
+            named: database_filter(
+                "proxy.db",
+                &file.db.map(|names| names.0).unwrap_or_default(),
+            )?,
             max_lag: or(file.max_lag, DEFAULT_MAX_LAG),
             debug: file.debug.is_some_and(|flag| flag.0),
             shows_served_by: file.served_by.is_some_and(|flag| flag.0),
@@ -328,13 +334,14 @@ mod tests {
     }
 
     #[test]
-    fn the_keys_that_earlier_files_have_change_nothing() {
+    fn the_key_transparent_of_earlier_files_changes_nothing() {
         let short = "addr: ':1', target: ':3000'";
         let proxy = section(short).unwrap().unwrap();
         assert_eq!(proxy.target.to_string(), "localhost:3000");
-        for key in ["db: app.db", "db: [a, 'tenants/*']", "transparent: true"] {
-            assert_eq!(section(&format!("{short}, {key}")), section(short), "{key}");
-        }
+        assert_eq!(
+            section(&format!("{short}, transparent: true")),
+            section(short)
+        );
     }
 
     #[test]

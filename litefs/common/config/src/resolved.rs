@@ -320,7 +320,6 @@ impl Resolved {
             backup.check_is_outside(&resolved.fuse.dir)?;
         }
         if resolved.lease.role == Role::Witness {
-            durability.ok_or_else(witness_without_durability)?;
             resolved.data.backup = None;
             // A witness may share its file, and its machine, with a node that has a mount.
             resolved.exec.clear();
@@ -331,11 +330,11 @@ impl Resolved {
     }
 
     /// Returns the durability that this file asks for. The default loses nothing in a failover. A
-    /// fixed primary has no failover.
+    /// fixed primary has no failover, and a witness confirms no commit.
     #[must_use]
     pub fn file_durability(&self) -> Durability {
         self.durability.unwrap_or(match &self.proxy {
-            _ if !self.lease.role.is_elected() => Durability::Async,
+            _ if !matches!(self.lease.role, Role::Candidate | Role::Follower) => Durability::Async,
             Some(_) => Durability::Gated,
             None => Durability::Quorum,
         })
@@ -644,14 +643,6 @@ fn durability(
         );
     }
     Ok(Some(durability))
-}
-
-fn witness_without_durability() -> ConfigError {
-    let problem = "a cluster with a witness must name one, because a witness confirms no commit";
-    let remedy = "write the same line on all nodes. With `durability: async`, writes go on while \
-                  one node is down, and a failover can lose the last commits. `gated` and `quorum` \
-                  lose nothing, and stop writes while a node with data is down";
-    ConfigError::setting("durability", problem, remedy)
 }
 
 fn primary_unnamed() -> ConfigError {

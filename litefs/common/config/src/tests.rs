@@ -42,8 +42,6 @@ fn a_file_without_a_durability_loses_nothing_in_a_failover() {
         let found = (config.lease.role, config.file_durability());
         assert_eq!(found, (role, durability), "{text}");
     }
-    let witness = refusal("lease: {witness: true, peers: ['http://a:1']}");
-    assert!(witness.starts_with("durability: a cluster with a witness must name one"));
 }
 
 #[test]

@@ -506,8 +506,12 @@ impl Proxy {
     /// read's epoch is over and the read may run elsewhere.
     async fn answer(&self, inbound: &mut Inbound, leased_epoch: Option<u64>) -> Option<Answer> {
         let (class, level) = (inbound.routed.why.class(), inbound.options.level);
-        let before = (class == Class::Read && level == Consistency::Eventual)
-            .then(|| self.here(&inbound.options.token, self.streams.recent.newest().names));
+        let before = (class == Class::Read && level == Consistency::Eventual).then(|| {
+            self.here(
+                &inbound.options.token,
+                self.streams.recent.newest(&self.config.named).names,
+            )
+        });
         let reason = match class == Class::Write || leased_epoch.is_some() {
             true => Reason::Primary,
             false => Reason::Current,

@@ -11,7 +11,7 @@ use parking_lot::{MappedMutexGuard, Mutex, MutexGuard};
 
 use super::port::DatabasePort;
 use super::token::{MAX_ISSUED_COUNT, Seen, Token};
-use litefs_base::{Changes, DbName};
+use litefs_base::{Changes, DatabaseFilter, DbName};
 
 /// Of several databases, those go into a token whose last commit is younger; a client's cookie is
 /// kept no longer.
@@ -35,6 +35,8 @@ pub(super) struct Newest {
     pub(super) names: Vec<DbName>,
     /// Whether further databases have recent commits.
     pub(super) has_more: bool,
+    /// Whether one is left out because visitors must not see its name.
+    pub(super) has_unnamed: bool,
 }
 
 struct Index {
@@ -110,12 +112,15 @@ impl Recent {
         index
     }
 
-    pub(super) fn newest(&self) -> Newest {
-        let index = self.index();
-        let mut names = index.by_time.iter().rev().map(|(_, db)| db.clone());
+    pub(super) fn newest(&self, named: &DatabaseFilter) -> Newest {
+        let (index, since) = (self.index(), since_ms());
+        let mut all = index.by_time.iter().rev();
+        let (shown, unnamed): (Vec<_>, Vec<_>) =
+            (all.by_ref().take(MAX_ISSUED_COUNT + 1)).partition(|(_, db)| named.matches(db));
         Newest {
-            names: names.by_ref().take(MAX_ISSUED_COUNT + 1).collect(),
-            has_more: names.next().is_some(),
+            names: shown.into_iter().map(|(_, db)| db.clone()).collect(),
+            has_more: all.next().is_some(),
+            has_unnamed: unnamed.iter().any(|(ms, _)| *ms >= since),
         }
     }
 
@@ -161,11 +166,11 @@ mod tests {
     #[test]
     fn only_recent_commits_count_as_more() {
         let (node, recent) = tenants(60);
-        let newest = recent.newest();
+        let newest = recent.newest(&<_>::default());
         assert!(newest.has_more && newest.names.len() == MAX_ISSUED_COUNT + 1);
         (0..60).for_each(|no| node.age(&format!("{no:03}.db")));
         node.put("007.db", 2, 1);
-        let newest = recent.newest();
+        let newest = recent.newest(&<_>::default());
         assert!(!newest.has_more && newest.names.len() == 2);
         assert_eq!(newest.names[0].as_str(), "007.db");
     }

@@ -118,7 +118,11 @@ impl Streams {
 
     /// On the primary: returns whether a mark has room for all databases with recent commits.
     pub(super) fn marks_all(&self) -> bool {
-        let names = self.recent.newest().names.into_iter();
+        let names = self
+            .recent
+            .newest(&litefs_base::DatabaseFilter::default())
+            .names
+            .into_iter();
         Mark::can_show(names.chain([litefs_base::DbName::files()]))
     }
 
@@ -134,7 +138,10 @@ impl Streams {
         Box::pin(async move {
             let positions = &self.positions;
             positions.capture(&positions.node.databases.in_use()).await;
-            let mut names = self.recent.newest().names;
+            let mut names = self
+                .recent
+                .newest(&litefs_base::DatabaseFilter::default())
+                .names;
             let databases = &positions.node.databases;
             if databases.has_files() {
                 names.insert(0, litefs_base::DbName::files());

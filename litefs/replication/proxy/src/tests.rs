@@ -38,6 +38,7 @@ struct Site {
 
 pub(crate) fn config(target: &str) -> config::Proxy {
     config::Proxy {
+        named: <_>::default(),
         addr: ListenAddr::any(0),
         target: target.parse().unwrap(),
         max_lag: None,

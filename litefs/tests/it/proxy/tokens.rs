@@ -74,11 +74,9 @@ fn a_client_reads_its_write_in_a_database_that_proxy_db_does_not_name() {
     let token = ask(replica.proxy, "POST", "/add", "", "x")
         .cookie()
         .unwrap();
-    assert_eq!(get(replica.proxy, "/count", "").body, "replica 1");
-    assert_eq!(
-        get(replica.proxy, "/count", &with(&token)).body,
-        "primary 2"
-    );
+    assert_reads_its_write(&relay, &replica, &token);
+    let stranger = get(replica.proxy, "/count", "");
+    assert!(!stranger.head.contains("app.db"), "{stranger:?}");
 }
 
 #[test]

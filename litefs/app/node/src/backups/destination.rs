@@ -164,8 +164,9 @@ impl Destination {
         anyhow::ensure!(
             !is_found,
             "this node has no data, and {url} has a backup, so no cluster begins. Mount the volume \
-             of data.dir, or start the other nodes. If the data is lost, write `restore: if-empty` \
-             under backup, and restart this node. A staging copy needs a backup.url of its own"
+             of data.dir, or start the other nodes. A fixed primary's replica may have newer data: \
+             copy its data.dir here. If all is lost, write `restore: if-empty` under backup, and \
+             restart this node. A staging copy needs a backup.url of its own"
         );
         Ok(())
     }

@@ -53,6 +53,7 @@ impl Claimed {
             former.push(stale);
         }
         prepare_mount_point(config)?;
+        crate::places::check_witness(config, &data_dir)?;
         crate::places::check_data_dir(config)?;
         crate::places::check_mount_point(config, &data_dir)?;
         let outlived = cut_off_survivors(config, &data_dir, former, signals).await?;

@@ -56,8 +56,8 @@ impl Contents {
 pub struct Lineage {
     /// The backup has states of it that the cluster has left.
     pub has_forked: bool,
-    /// Its permissions, if it is private now.
-    private: Option<Private>,
+    /// Its last mode and owner. A backup of 0.6.0 has them only for a private database.
+    pub permissions: Option<Private>,
     was_private: Option<WasPrivate>,
 }
 
@@ -65,7 +65,7 @@ impl Lineage {
     pub(crate) fn of(listed: &Listed) -> Lineage {
         Lineage {
             has_forked: listed.has_forked,
-            private: listed.private.filter(Private::denies_others),
+            permissions: listed.private,
             was_private: listed.was_private,
         }
     }
@@ -92,7 +92,10 @@ impl Lineage {
 /// As [`Contents::read`].
 pub fn private(files: &dyn Files, db: &str, txid: Txid) -> Result<Option<Private>, Error> {
     let lineage = Lineage::read(files, db)?;
-    Ok(lineage.private.or(lineage.was_private(txid)))
+    Ok(lineage
+        .permissions
+        .filter(Private::denies_others)
+        .or(lineage.was_private(txid)))
 }
 
 /// Checks that a URL without a claim has no databases either. A copy may have left `.litefs` out.

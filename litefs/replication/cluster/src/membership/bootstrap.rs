@@ -31,7 +31,8 @@ impl Members {
         for (url, overview) in overviews {
             let overview = overview.with_context(|| {
                 format!(
-                    "waiting for {url} before a cluster is begun: start it, or remove it from lease.peers"
+                    "waiting for {url} before a cluster is begun: start it, or remove it from \
+                     lease.peers. If it is a stopped Machine that you destroy, restart this node"
                 )
             })?;
             peers.push(overview);

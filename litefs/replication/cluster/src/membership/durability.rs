@@ -8,13 +8,25 @@ use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
 use litefs_base::complaint::is_news;
-use litefs_config::show_durability;
+use litefs_config::{parse_durability, show_durability};
 use litefs_consensus::{Command, View};
+use litefs_types::Durability;
 
 use super::Members;
 
 /// The least time between two questions to the voters.
 const PAUSE: Duration = Duration::from_millis(500);
+
+/// A voter that is not known to ask for this node's durability.
+struct Dissent {
+    /// What to do about it.
+    obstacle: String,
+    asks_for_safe: bool,
+}
+
+fn is_safe(durability: Durability) -> bool {
+    matches!(durability, Durability::Gated | Durability::Quorum)
+}
 
 impl Members {
     /// Switches to the durability of the files, if they have changed. Only the primary calls this.
@@ -28,12 +40,21 @@ impl Members {
         {
             return Ok(());
         }
-        let (obstacle, name) = (self.find_dissent(&view).await, show_durability(file));
+        let (dissent, name) = (self.find_dissent(&view).await, show_durability(file));
         self.times.compared_at = Some(Instant::now());
         let state = cluster.view().state;
         let is_change = state.durability_with_file(file) != state.durability;
-        if let Some(obstacle) = obstacle {
-            if is_change && is_news("switch the durability", &obstacle) {
+        if let Some(Dissent { obstacle, .. }) = dissent.first() {
+            // Voters with and without a proxy have different defaults. `quorum` serves both.
+            let all_are_safe = is_safe(file) && dissent.iter().all(|it| it.asks_for_safe);
+            if is_change && all_are_safe && state.durability == Durability::Async {
+                let (db, value) = (None, Some(Durability::Quorum));
+                cluster
+                    .propose(Command::SetDurability { db, value })
+                    .await?;
+                tracing::info!("the durability is now `quorum`: no voter's file asks for less");
+                self.ports.warn_of_unheld();
+            } else if is_change && is_news("switch the durability", obstacle) {
                 let now = show_durability(state.durability);
                 tracing::warn!(
                     "litefs.yml asks for the durability `{name}`, and the cluster keeps `{now}` \
@@ -54,8 +75,8 @@ impl Members {
         Ok(())
     }
 
-    /// Names a voter that is not known to ask for this node's durability, and what to do.
-    async fn find_dissent(&self, view: &View) -> Option<String> {
+    /// Lists the voters that are not known to ask for this node's durability.
+    async fn find_dissent(&self, view: &View) -> Vec<Dissent> {
         let own = &show_durability(self.file_durability);
         let lease = self.election.cluster.timing().lease;
         let others = view.voters.iter().filter(|(id, _)| **id != view.node_id);
@@ -66,16 +87,23 @@ impl Members {
                 true => self.election.peers.overview(&member.url).await.ok(),
                 false => None,
             };
-            match answer.map(|overview| overview.file_durability) {
-                None => Some(format!("start {name}, or remove it")),
-                Some(None) => Some(format!("upgrade litefs on {name}")),
-                Some(Some(other)) if other != *own => Some(format!(
+            let file = answer.map(|overview| overview.file_durability);
+            let obstacle = match &file {
+                None => format!("start {name}, or remove it"),
+                Some(None) => format!("upgrade litefs on {name}"),
+                Some(Some(other)) if other != own => format!(
                     "{name} asks for `{other}`. Write the same value on all nodes, and restart them"
-                )),
-                Some(Some(_)) => None,
-            }
+                ),
+                Some(Some(_)) => return None,
+            };
+            let asks_for_safe =
+                (file.flatten()).is_some_and(|it| parse_durability(&it).is_ok_and(is_safe));
+            Some(Dissent {
+                obstacle,
+                asks_for_safe,
+            })
         });
         let answers = join_all(Vec::from_iter(asked)).await;
-        answers.into_iter().flatten().next()
+        answers.into_iter().flatten().collect()
     }
 }

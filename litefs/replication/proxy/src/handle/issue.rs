@@ -73,7 +73,9 @@ impl Proxy {
         };
         if !is_shared {
             // Before the wait: a later position would make the client's next read wait longer.
-            self.add_token(inbound, &mut answer, before).await;
+            let has_committed = self.node.requests.commit_count() != run.start.count;
+            self.add_token(inbound, &mut answer, before, has_committed)
+                .await;
         }
         run.note_head(answer.status());
         // A scanner's requests fail, and must not move the home.
@@ -118,7 +120,13 @@ impl Proxy {
         Some(self.streams.begin(others, epoch))
     }
 
-    async fn add_token(&self, inbound: &mut Inbound, answer: &mut Answer, before: Option<Token>) {
+    async fn add_token(
+        &self,
+        inbound: &mut Inbound,
+        answer: &mut Answer,
+        before: Option<Token>,
+        has_committed: bool,
+    ) {
         let is_write = inbound.routed.why.class() == Class::Write;
         let leased_epoch = self.node.cluster.leased_epoch();
         // A stream that has ended by now has its commits in the positions below.
@@ -133,7 +141,14 @@ impl Proxy {
             names.retain(|db| !self.node.gate.is_gated(db));
             self.positions.capture(&names).await;
         }
-        let Newest { names, has_more } = self.streams.recent.newest();
+        let Newest {
+            names,
+            has_more,
+            has_unnamed,
+        } = self.streams.recent.newest(&self.config.named);
+        // A moment costs the next read a round trip. A local read that wrote nothing needs none.
+        let may_have_written = leased_epoch.is_some() || is_write || has_committed;
+        let has_more = has_more || has_unnamed && may_have_written;
         let caller = &inbound.options.token;
         let here = self.here(caller, names);
         let is_unmoved = before.as_ref() == Some(&here);

@@ -183,6 +183,11 @@ fn follow_directory(
     if theirs.depth == 0 || files.node.is_among_files(relative) && dir.is_dir() {
         return Ok(());
     }
+    // A former replica of 0.6.0 has mode 777 in place of a private directory's.
+    let is_private = |here: Metadata| here.mode() & libc::S_IXOTH == 0;
+    if theirs.mode == 0o777 && dir.metadata().is_ok_and(is_private) {
+        return Ok(());
+    }
     files.refuse_special_files()?;
     files.make_dirs(&dir)?;
     let follow = || {
