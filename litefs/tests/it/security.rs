@@ -112,7 +112,7 @@ fn a_node_that_cannot_store_its_secret_still_guards_its_port() {
     let mut node = Node::primary(dir.path(), "");
     node.stop();
     // No file can be made beside a configuration that comes through a descriptor.
-    let mut mount = litefs(dir.path(), "mount --config /proc/self/fd/0");
+    let mut mount = litefs(dir.path(), "mount --config /proc/thread-self/fd/0");
     mount.stdin(fs::File::open(node.dir.join("litefs.yml")).unwrap());
     mount.stderr(fs::File::create(node.dir.join("log")).unwrap());
     node.child = Some(mount.env("NO_COLOR", "1").spawn().unwrap());

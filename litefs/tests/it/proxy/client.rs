@@ -107,6 +107,19 @@ pub(super) fn ask(port: u16, method: &str, path: &str, headers: &str, body: &str
     raw(port, request.as_bytes()).unwrap_or_else(|| panic!("no answer to {method} {path}"))
 }
 
+/// Passes a `POST` on to a node, as another node of this cluster would.
+pub(super) fn forward(port: u16, cluster: &str) -> Answer {
+    let mut socket = as_node(port).unwrap();
+    socket.set_read_timeout(Some(PATIENCE)).unwrap();
+    let head = format!("Host: a\r\nConnection: close\r\nLitefs-Forward: {cluster}");
+    write!(
+        socket,
+        "POST /add HTTP/1.1\r\n{head}\r\nContent-Length: 1\r\n\r\nx"
+    )
+    .unwrap();
+    read_answer(&mut socket).unwrap()
+}
+
 pub(super) fn get(port: u16, path: &str, headers: &str) -> Answer {
     let request = format!(
         "GET {path} HTTP/1.1\r\nHost: app.example\r\nConnection: close\r\n{BROWSER}{headers}\r\n"

@@ -11,8 +11,7 @@ fn a_node_with_an_empty_disk_says_that_it_is_not_the_primary() {
     node.spawn();
     wait_for_proxy(ports[3]);
     wait_for_proxy(node.port);
-    let forwarded = "Litefs-Forward: LFSC0000000000000000\r\n";
-    let answer = ask(node.port, "POST", "/add", forwarded, "x");
+    let answer = client::forward(node.port, "LFSC0000000000000000");
     assert_eq!(answer.header("litefs-refused"), Some("not-primary"));
 }
 
@@ -89,15 +88,7 @@ fn nodes_without_a_program_say_so() {
     );
     assert_eq!(get(replica.proxy, "/litefs/health", "").status, 200);
     // Another node's word is only taken within a cluster, and never passed on.
-    let marked = |cluster: &str| {
-        ask(
-            replica.node.port,
-            "POST",
-            "/add",
-            &format!("Litefs-Forward: {cluster}\r\n"),
-            "x",
-        )
-    };
+    let marked = |cluster: &str| client::forward(replica.node.port, cluster);
     assert_eq!(
         marked("LFSC0000000000000000").header("litefs-refused"),
         Some("other-cluster")

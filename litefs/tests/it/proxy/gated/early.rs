@@ -1,6 +1,7 @@
 //! A far voter holds the primary's response until its own disk completes a majority. A response
 //! that arrives while the primary hears no acknowledgement has taken one round trip.
 
+use std::os::fd::OwnedFd;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize};
 
@@ -202,13 +203,18 @@ fn neither_a_client_nor_a_program_can_forge_an_early_response() {
     );
     let forged = format!("{of_node}Litefs-Forward: early\r\n");
     // The last is the request of a node that has not asked.
+    let as_client = |index: usize| OwnedFd::from(connect(world.proxies[index]));
     let senders = [
-        (world.proxies[primary], &forged, "a"),
-        (world.proxies[others[0]], &forged, "b"),
-        (node.port, &of_node, "c"),
+        (as_client(primary), &forged, "a"),
+        (as_client(others[0]), &forged, "b"),
+        (
+            crate::callers::as_node(node.port).unwrap().into(),
+            &of_node,
+            "c",
+        ),
     ];
-    let writes = senders.map(|(port, headers, value)| {
-        let mut tcp = connect(port);
+    let writes = senders.map(|(socket, headers, value)| {
+        let mut tcp = std::fs::File::from(socket);
         let head = "Host: a\r\nConnection: close\r\nContent-Length: 1";
         write!(
             tcp,
