@@ -201,6 +201,7 @@ fn every_configuration_in_the_manual_is_valid() {
     let env = Env::new(
         [
             ("N", "1"),
+            ("BACKUP_URL", "s3://bucket/app"),
             ("HOSTNAME", "node1"),
             ("FLY_MACHINE_ID", "m1"),
             ("FLY_APP_NAME", "app"),

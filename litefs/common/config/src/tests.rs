@@ -376,7 +376,8 @@ fn the_sample_file_is_valid_and_says_the_defaults() {
     let sample = ok(include_str!(
         "../../../../docs/reference/litefs.example.yml"
     ));
-    let mut defaults = ok("lease: {type: static, advertise-url: 'http://box:20202'}");
+    let mut defaults =
+        ok("lease: {type: static, candidate: true, advertise-url: 'http://box:20202'}");
     defaults.exec.clone_from(&sample.exec);
     assert_eq!(sample, defaults);
 }
