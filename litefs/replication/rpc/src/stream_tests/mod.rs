@@ -8,6 +8,10 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use hyper::server::conn::http1;
+use hyper_util::rt::TokioIo;
+use hyper_util::service::TowerToHyperService;
+use litefs_net::idle::Detachable;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinHandle;
@@ -55,9 +59,15 @@ impl Primary {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         // Without the node's port and its TLS, so that a test can cut the stream at each byte.
-        let listener = axum::serve::ListenerExt::tap_io(listener, |tcp| litefs_net::tune(tcp));
-        let router = crate::stream::routes(Some(streams)).router;
-        let serve = tokio::spawn(async { axum::serve(listener, router).await.unwrap() });
+        let router = TowerToHyperService::new(crate::stream::routes(Some(streams)).router);
+        let serve = tokio::spawn(async move {
+            while let Ok((tcp, _)) = listener.accept().await {
+                litefs_net::tune(&tcp);
+                let io = TokioIo::new(Detachable::new(litefs_net::Stream::Plain(tcp.into())));
+                let http = http1::Builder::new().serve_connection(io, router.clone());
+                tokio::spawn(http.with_upgrades());
+            }
+        });
         Primary {
             source,
             replicas,
