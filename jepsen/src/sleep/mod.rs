@@ -27,7 +27,7 @@ use crate::http::site::{self, Release};
 /// Parts of lines in a node's log.
 const ANY_FALLS_ASLEEP: &str = " asleep";
 const VOTERS_FALL_ASLEEP: &str = "the voters fall asleep";
-const WAITS_FOR_DNS: &str = "waiting for DNS to tell whether other machines sleep";
+const WAITS_FOR_DNS: &str = "waiting for DNS to tell whether the app has stopped machines";
 
 struct Run<'a> {
     platform: Platform<'a>,
