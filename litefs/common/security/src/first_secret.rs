@@ -26,9 +26,10 @@ pub fn check_is_given(config: &Resolved) -> Result<(), ConfigError> {
         (Err(error), Some(other)) if error.kind() == ErrorKind::NotFound => (
             format!("this node needs the same secret as {other}, and {shown} is missing"),
             format!(
-                "copy that file from a node that has it. If none has, make it once:\n  \
-                 litefs secret new {file}\n  \
-                 scp -p {file} OTHER-MACHINE:{file}\n\
+                "copy that file from a node that has it:\n  \
+                 scp -p OTHER-MACHINE:{file} {file}\n\
+                 If no node has one yet, make it here, and copy it to the others:\n  \
+                 litefs secret new {file}\n\
                  In containers, give all nodes the output of `litefs secret new` as the variable \
                  {SECRET_VARIABLE}. A running cluster of 0.6.0 without a secret first needs \
                  \"Upgrade notes\" in CHANGELOG.md"
