@@ -3,26 +3,17 @@
 //! ```text
 //! node ══TLS══▶ accept ──▶ the test's relay ──▶ connect ══TLS══▶ node
 //! ```
-//! Both ends act as a node of the cluster, so the test needs the cluster's secret. One thread
-//! moves the bytes of all connections.
+//! Both ends act as a node of the cluster, so the test needs the cluster's secret. Each end has
+//! a thread: on a busy machine, a shared one falls behind until the nodes' requests time out.
 
 use std::io;
 use std::net::TcpStream;
 use std::os::unix::net::UnixStream;
-use std::sync::LazyLock;
 
 use litefs_security::{Identity, Keys, Secrets, server_name};
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _};
-use tokio::runtime::{Builder, Runtime};
+use tokio::runtime::Builder;
 use tokio_rustls::{TlsAcceptor, TlsConnector};
-
-static RUNTIME: LazyLock<Runtime> = LazyLock::new(|| {
-    let runtime = Builder::new_multi_thread()
-        .worker_threads(1)
-        .enable_io()
-        .build();
-    runtime.expect("a test can start a thread")
-});
 
 /// Has the certificate of a node.
 pub struct Wiretap(Keys);
@@ -44,7 +35,7 @@ impl Wiretap {
     /// Takes a connection from a node, and returns its plain end. That ends if the handshake fails.
     ///
     /// # Errors
-    /// The process has no descriptor to spare.
+    /// The process has no descriptor or thread to spare.
     pub fn accept(&self, tcp: TcpStream) -> io::Result<UnixStream> {
         tap(tcp, |tcp| {
             TlsAcceptor::from(self.0.server.clone()).accept(tcp)
@@ -74,16 +65,19 @@ where
     tcp.set_nodelay(true)?;
     tcp.set_nonblocking(true)?;
     ours.set_nonblocking(true)?;
-    let _entered = RUNTIME.enter();
+    let runtime = Builder::new_current_thread().enable_io().build()?;
+    let entered = runtime.enter();
     let mut plain = tokio::net::UnixStream::from_std(ours)?;
     let handshake = shake(tokio::net::TcpStream::from_std(tcp)?);
-    RUNTIME.spawn(async move {
+    drop(entered);
+    let passing = async move {
         if let Ok(tls) = handshake.await {
             let ((from_node, to_node), (from_test, to_test)) =
                 (tokio::io::split(tls), plain.split());
             tokio::join!(pass(from_node, to_test), pass(from_test, to_node));
         }
-    });
+    };
+    std::thread::Builder::new().spawn(move || runtime.block_on(passing))?;
     Ok(theirs)
 }
 
