@@ -28,7 +28,7 @@ const AGAIN: Duration = Duration::from_secs(2);
 /// A longer `lease.reconnect-delay` would outlast the mount's hold of programs.
 const LONGEST_LISTEN: Duration = Duration::from_secs(20);
 
-/// Who answers at an address. The greatest of several addresses counts.
+/// The node that responds at an address. The greatest of several addresses counts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Answer {
     Nobody,

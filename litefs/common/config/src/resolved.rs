@@ -45,7 +45,7 @@ pub struct Resolved {
     pub fuse: Fuse,
     /// The node's API.
     pub http: Http,
-    /// What guards the node's port.
+    /// The secret and the tokens that guard the node's port.
     pub security: super::Security,
     /// Who is primary.
     pub lease: Lease,

@@ -19,7 +19,7 @@ const PAUSE: Duration = Duration::from_millis(500);
 
 /// A voter that is not known to ask for this node's durability.
 struct Dissent {
-    /// What to do about it.
+    /// The step that ends the dissent.
     obstacle: String,
     asks_for_safe: bool,
 }
