@@ -193,6 +193,34 @@ fn a_running_primary_makes_no_commit_of_a_flipped_bit_in_the_schema() {
 }
 
 #[test]
+fn a_commit_beside_a_kept_lock_does_not_spread_damage_that_a_scan_has_glimpsed() {
+    let dir = litefs_testkit::fixture!();
+    let options = crate::harness::Options {
+        keys: "durability: quorum\n".into(),
+        ..<_>::default()
+    };
+    let cluster = Cluster::start(dir.path(), 2, &options);
+    let primary = &cluster.nodes[cluster.primary()];
+    make(primary, "delete");
+    let db = primary.open(DB);
+    text(&db, "PRAGMA locking_mode=EXCLUSIVE");
+    (0..2).for_each(|_| _ = insert(&db).unwrap());
+    let time = fs::metadata(file(primary)).unwrap().modified().unwrap();
+    // The watcher begins a scan at each new time, and gives it up at the next.
+    let raw = File::options().write(true).open(file(primary)).unwrap();
+    let end = std::time::Instant::now() + std::time::Duration::from_millis(300);
+    while std::time::Instant::now() < end {
+        raw.set_modified(std::time::SystemTime::now()).unwrap();
+    }
+    raw.set_modified(time).unwrap();
+    damage(primary, Rot::Flip);
+    insert(&db).unwrap();
+    let replica = &cluster.nodes[cluster.others(cluster.primary())[0]];
+    wait_for("the commit", || replica.pos(DB) == primary.pos(DB));
+    assert_eq!(balance(replica), BALANCE);
+}
+
+#[test]
 #[ignore = "nightly"]
 fn a_journal_that_programs_keep_does_not_make_a_commit_of_damage_after_a_power_cut() {
     for mode in ["truncate", "persist"] {

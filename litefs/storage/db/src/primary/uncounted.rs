@@ -60,8 +60,12 @@ impl Primary<'_> {
     /// Notes a program that keeps its journal open between transactions, before a scan captures its
     /// first commit. If it dies in a transaction, the rollback removes that journal. The commits
     /// since the last scan would then look like damage.
+    ///
+    /// A journal that litefs serves needs no note, because each of its commits is captured. The note
+    /// would make the next commit compare all pages, and take damage for a part of it.
     pub(super) fn note_kept_journal(&self) -> Result<(), DbError> {
-        match self.files.is_journal_open() {
+        let is_served = self.programs.is_journal_served.load(Ordering::Acquire);
+        match self.files.is_journal_open() && !is_served {
             true => self.note_kept_lock(),
             false => Ok(()),
         }
