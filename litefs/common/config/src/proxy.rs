@@ -32,8 +32,6 @@ pub struct Proxy {
     pub addr: ListenAddr,
     /// The program.
     pub target: ProxyTarget,
-    /// The databases whose names visitors may see in their tokens. A token covers the others too.
-    pub named: DatabaseFilter,
     /// Lag above which `/litefs/health` says so; `None` for any.
     pub max_lag: Option<Duration>,
     /// Whether each request is logged.
@@ -197,10 +195,6 @@ impl Proxy {
         Ok(Some(Self {
             addr,
             target,
-            named: database_filter(
-                "proxy.db",
-                &file.db.map(|names| names.0).unwrap_or_default(),
-            )?,
             max_lag: or(file.max_lag, DEFAULT_MAX_LAG),
             debug: file.debug.is_some_and(|flag| flag.0),
             shows_served_by: file.served_by.is_some_and(|flag| flag.0),

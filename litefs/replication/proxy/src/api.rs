@@ -11,6 +11,7 @@ use axum::response::{IntoResponse as _, Response};
 use serde::{Deserialize, Serialize};
 
 use super::Front;
+use super::alias::Key;
 use super::confirmed;
 use super::freshness::{self, Confirm, PositionsReply};
 use super::hosts::{self, Hosts};
@@ -200,8 +201,9 @@ async fn wait(
         return Err(bad("history", "it needs confirmed=true"));
     }
     let db: DbName = required(query.db, "db")?.parse()?;
-    let goal = goal(&db, query.pos.as_deref(), query.consistency.as_deref())?;
     let positions = &desk.positions;
+    let key = Key::of(positions.node.cluster.cluster_id().as_deref());
+    let goal = goal(&db, key, query.pos.as_deref(), query.consistency.as_deref())?;
     if positions.node.databases.progress(&db).is_none() && !positions.node.databases.may_come(&db) {
         return Err(NodeError::NotFound(db));
     }
@@ -238,14 +240,20 @@ enum Goal {
     Level(Consistency),
 }
 
-fn goal(db: &DbName, pos: Option<&str>, consistency: Option<&str>) -> Result<Goal, NodeError> {
+fn goal(
+    db: &DbName,
+    key: Key,
+    pos: Option<&str>,
+    consistency: Option<&str>,
+) -> Result<Goal, NodeError> {
     let given = |text: Option<&str>| text.filter(|text| !text.is_empty()).map(str::to_owned);
     match (given(pos), given(consistency)) {
         (Some(_), Some(_)) => Err(bad("consistency", "it cannot be combined with pos")),
         (None, None) => Err(NodeError::MissingParameter("pos")),
         (Some(text), None) => {
             let token = Token::parse(text.trim(), Some(db)).map_err(|e| bad("pos", e))?;
-            match token.get(db) {
+            let aliased = token.iter().find(|(name, _)| key.is_alias(name, db));
+            match token.get(db).or(aliased.map(|(_, seen)| seen)) {
                 _ if token.rest.is_some() => Ok(Goal::Level(Consistency::Strong)),
                 Some(seen) => Ok(Goal::Seen(Token::of(db.clone(), *seen))),
                 None => Err(bad("pos", format!("it has no position for {db}"))),

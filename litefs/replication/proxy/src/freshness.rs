@@ -362,6 +362,14 @@ impl Confirm {
         Some(evidence.moment?.plus(age + age / DRIFT))
     }
 
+    /// Returns the moment of the primary's last list, if that was asked for at `since` or later.
+    pub(super) fn moment_since(&self, since: Instant) -> Option<Moment> {
+        match &self.proof.lock().last {
+            Heard::Answer { evidence, .. } if evidence.asked_at >= since => evidence.moment,
+            _ => None,
+        }
+    }
+
     /// Returns whether the last question got no answer.
     pub(super) fn is_primary_silent(&self) -> bool {
         matches!(self.proof.lock().last, Heard::Silence)

@@ -105,7 +105,8 @@ pub(super) struct Proxy {
     pub(super) health: Health,
     pub(super) requests: requests::Counter,
     pub(super) pages: pages::Pages,
-    /// A request that may not run again holds a receiver of this channel until its response. A leaf lock.
+    /// A request that may not run again holds a receiver of this channel until its response.
+    /// A leaf lock.
     pub(super) writes: parking_lot::Mutex<tokio::sync::watch::Sender<()>>,
     have_programs_started: AtomicBool,
     /// Whether this node's program has answered a request since the node's start.
@@ -119,8 +120,8 @@ pub(super) struct Proxy {
 #[derive(Default)]
 struct Texts {
     history: Last<u64, HeaderValue>,
-    /// By the token, and whether a write gets it.
-    issued: Last<(Token, bool), Arc<Issued>>,
+    /// By the token, whether a write gets it, and whether it shows names.
+    issued: Last<(Token, bool, bool), Arc<Issued>>,
 }
 
 /// What became of a request that this node's program should answer.
@@ -506,12 +507,8 @@ impl Proxy {
     /// read's epoch is over and the read may run elsewhere.
     async fn answer(&self, inbound: &mut Inbound, leased_epoch: Option<u64>) -> Option<Answer> {
         let (class, level) = (inbound.routed.why.class(), inbound.options.level);
-        let before = (class == Class::Read && level == Consistency::Eventual).then(|| {
-            self.here(
-                &inbound.options.token,
-                self.streams.recent.newest(&self.config.named).names,
-            )
-        });
+        let before = (class == Class::Read && level == Consistency::Eventual)
+            .then(|| self.here(&inbound.options.token, self.streams.recent.newest().names));
         let reason = match class == Class::Write || leased_epoch.is_some() {
             true => Reason::Primary,
             false => Reason::Current,

@@ -16,6 +16,7 @@
 //! This crate knows `rpc` and `net`, but no database. It reaches the node only through `port`.
 
 mod activity;
+mod alias;
 mod answer;
 mod api;
 mod body;

@@ -54,6 +54,19 @@ impl Moment {
         }
     }
 
+    /// Returns a moment that no list of its epoch covers. A list that is asked for later can take
+    /// its place, unlike that of a stream.
+    pub(super) fn undated(epoch: u64) -> Moment {
+        Moment {
+            epoch,
+            nanos: STREAM - 1,
+        }
+    }
+
+    pub(super) fn is_undated(self) -> bool {
+        self == Moment::undated(self.epoch)
+    }
+
     pub(super) fn plus(self, time: Duration) -> Moment {
         let more = u64::try_from(time.as_nanos()).unwrap_or(u64::MAX);
         let nanos = self.nanos.saturating_add(more).min(!FLAG);

@@ -9,9 +9,10 @@ use std::time::Duration;
 
 use parking_lot::{MappedMutexGuard, Mutex, MutexGuard};
 
-use super::port::DatabasePort;
+use super::alias::{Aliases, Key};
+use super::port::NodePorts;
 use super::token::{MAX_ISSUED_COUNT, Seen, Token};
-use litefs_base::{Changes, DatabaseFilter, DbName};
+use litefs_base::{Changes, DbName};
 
 /// Of several databases, those go into a token whose last commit is younger; a client's cookie is
 /// kept no longer.
@@ -24,7 +25,7 @@ pub(super) fn since_ms() -> i64 {
 
 /// The program's databases.
 pub(super) struct Recent {
-    node: Arc<dyn DatabasePort>,
+    node: Arc<NodePorts>,
     /// `None` until its first use. Order: after `Confirm::proof`, before the locks of the databases.
     index: Mutex<Option<Index>>,
 }
@@ -35,12 +36,12 @@ pub(super) struct Newest {
     pub(super) names: Vec<DbName>,
     /// Whether further databases have recent commits.
     pub(super) has_more: bool,
-    /// Whether one is left out because visitors must not see its name.
-    pub(super) has_unnamed: bool,
 }
 
 struct Index {
     moves: [Changes; 2],
+    /// Has the old databases too.
+    aliases: Aliases,
     /// The time and the epoch of each database's last commit.
     commits: HashMap<DbName, (i64, u64)>,
     by_time: BTreeSet<(i64, DbName)>,
@@ -77,7 +78,7 @@ impl Index {
 }
 
 impl Recent {
-    pub(super) fn new(node: Arc<dyn DatabasePort>) -> Recent {
+    pub(super) fn new(node: Arc<NodePorts>) -> Recent {
         Recent {
             node,
             index: Mutex::default(),
@@ -90,10 +91,14 @@ impl Recent {
         let mut index = MutexGuard::map(self.index.lock(), |index| {
             index.get_or_insert_with(|| {
                 // Subscribe first, and list after.
-                let moves = [self.node.changes(), self.node.arrivals()];
-                moved = self.node.databases();
+                let moves = [
+                    self.node.databases.changes(),
+                    self.node.databases.arrivals(),
+                ];
+                moved = self.node.databases.databases();
                 Index {
                     moves,
+                    aliases: Aliases::new(self.key(), []),
                     commits: HashMap::new(),
                     by_time: BTreeSet::new(),
                     list: None,
@@ -104,7 +109,8 @@ impl Recent {
         moved.extend(index.moves.iter_mut().flat_map(Changes::take));
         for db in moved {
             if !db.is_files() {
-                let at = self.node.newest_visible(&db);
+                let at = self.node.databases.newest_visible(&db);
+                index.aliases.note(&db, at.is_some());
                 index.put(db, at.map_or((0, 0), |at| (at.timestamp_ms, at.epoch)));
             }
         }
@@ -112,16 +118,31 @@ impl Recent {
         index
     }
 
-    pub(super) fn newest(&self, named: &DatabaseFilter) -> Newest {
-        let (index, since) = (self.index(), since_ms());
-        let mut all = index.by_time.iter().rev();
-        let (shown, unnamed): (Vec<_>, Vec<_>) =
-            (all.by_ref().take(MAX_ISSUED_COUNT + 1)).partition(|(_, db)| named.matches(db));
+    pub(super) fn newest(&self) -> Newest {
+        let index = self.index();
+        let mut all = index.by_time.iter().rev().map(|(_, db)| db);
         Newest {
-            names: shown.into_iter().map(|(_, db)| db.clone()).collect(),
+            names: all.by_ref().take(MAX_ISSUED_COUNT + 1).cloned().collect(),
             has_more: all.next().is_some(),
-            has_unnamed: unnamed.iter().any(|(ms, _)| *ms >= since),
         }
+    }
+
+    /// Returns the key of the aliases in visitors' tokens.
+    pub(super) fn key(&self) -> Key {
+        Key::of(self.node.cluster.cluster_id().as_deref())
+    }
+
+    /// Returns a visitor's token with the names of its databases.
+    pub(super) fn reveal(&self, token: Token) -> Token {
+        if token.iter().next().is_none() {
+            return token;
+        }
+        let aliases = &mut self.index().aliases;
+        // A new node learns its cluster's id when it joins.
+        if !aliases.knows(&token) && aliases.key() != self.key() {
+            *aliases = Aliases::new(self.key(), self.node.databases.databases());
+        }
+        aliases.reveal(&token)
     }
 
     /// Returns a recent position that neither the primary's `list` nor `named` has. It is one of the
@@ -135,7 +156,7 @@ impl Recent {
         }
         let (mut listed, mut found) = (Vec::new(), None);
         for entry @ (_, db) in index.unlisted.iter().rev() {
-            match self.node.newest_visible(db).map(Seen::from) {
+            match self.node.databases.newest_visible(db).map(Seen::from) {
                 Some(seen) if !list.has(db, &seen) => {
                     if named.get(db).is_none() {
                         found = Some((db.clone(), seen));
@@ -155,22 +176,23 @@ impl Recent {
 #[cfg(test)]
 mod tests {
     use super::super::fake::FakeNode;
+    use super::super::port::DatabasePort as _;
     use super::*;
 
     fn tenants(count: usize) -> (Arc<FakeNode>, Recent) {
         let node = FakeNode::new();
         (0..count).for_each(|no| node.put(&format!("{no:03}.db"), 1, 1));
-        (node.clone(), Recent::new(node))
+        (node.clone(), Recent::new(NodePorts::of(&node)))
     }
 
     #[test]
     fn only_recent_commits_count_as_more() {
         let (node, recent) = tenants(60);
-        let newest = recent.newest(&<_>::default());
+        let newest = recent.newest();
         assert!(newest.has_more && newest.names.len() == MAX_ISSUED_COUNT + 1);
         (0..60).for_each(|no| node.age(&format!("{no:03}.db")));
         node.put("007.db", 2, 1);
-        let newest = recent.newest(&<_>::default());
+        let newest = recent.newest();
         assert!(!newest.has_more && newest.names.len() == 2);
         assert_eq!(newest.names[0].as_str(), "007.db");
     }

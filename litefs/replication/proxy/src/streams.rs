@@ -79,7 +79,7 @@ pub(super) struct Streams {
 impl Streams {
     pub(super) fn new(positions: Arc<Positions>, config: &config::Proxy) -> Arc<Streams> {
         Arc::new(Streams {
-            recent: Recent::new(positions.node.databases.clone()),
+            recent: Recent::new(positions.node.clone()),
             positions,
             limit: config.max_lag.unwrap_or(config.timeouts.wait),
             open: Mutex::default(),
@@ -118,11 +118,7 @@ impl Streams {
 
     /// On the primary: returns whether a mark has room for all databases with recent commits.
     pub(super) fn marks_all(&self) -> bool {
-        let names = self
-            .recent
-            .newest(&litefs_base::DatabaseFilter::default())
-            .names
-            .into_iter();
+        let names = self.recent.newest().names.into_iter();
         Mark::can_show(names.chain([litefs_base::DbName::files()]))
     }
 
@@ -138,10 +134,7 @@ impl Streams {
         Box::pin(async move {
             let positions = &self.positions;
             positions.capture(&positions.node.databases.in_use()).await;
-            let mut names = self
-                .recent
-                .newest(&litefs_base::DatabaseFilter::default())
-                .names;
+            let mut names = self.recent.newest().names;
             let databases = &positions.node.databases;
             if databases.has_files() {
                 names.insert(0, litefs_base::DbName::files());

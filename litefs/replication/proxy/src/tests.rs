@@ -38,7 +38,6 @@ struct Site {
 
 pub(crate) fn config(target: &str) -> config::Proxy {
     config::Proxy {
-        named: <_>::default(),
         addr: ListenAddr::any(0),
         target: target.parse().unwrap(),
         max_lag: None,
@@ -182,7 +181,7 @@ fn the_token_of_a_write_has_what_was_written_however_many_databases_its_client_s
         "POST / HTTP/1.1\r\nCookie: __txid={}",
         seen.to_text()
     ));
-    let written = "d40:0000000000000007/";
+    let written = ":0000000000000007/";
     let lines: Vec<&str> = answer.lines().filter(|l| l.contains(written)).collect();
     assert!(
         lines.len() == 2

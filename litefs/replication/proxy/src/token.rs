@@ -6,6 +6,8 @@
 //! 000000000000001f                                              LiteFS's form, for one database
 //! *:0000000000000003/98f3a1c2d4e5f607~app.db:...                a moment, for all other databases
 //! ```
+//! A visitor's token has an alias in place of each name (`alias`).
+//!
 //! The epoch distinguishes histories. A transaction of an older epoch was lost if the newer epoch
 //! does not have it. If epoch and TXID are equal, the checksum decides.
 
@@ -16,6 +18,7 @@ use std::fmt::Write as _;
 use litefs_ltx::{Checksum, Pos, Txid};
 use percent_encoding::{percent_decode_str, utf8_percent_encode};
 
+use super::alias::ALIAS_LEN;
 use super::moment::Moment;
 use litefs_base::DbName;
 use litefs_rpc::client::ESCAPED;
@@ -28,8 +31,8 @@ pub const MAX_LEN: usize = 3500;
 pub const MAX_DATABASES: usize = 40;
 /// Longest text that a response carries.
 pub(super) const ISSUED_LEN: usize = 360;
-/// Most databases in such a text. A position with the shortest name has 38 bytes, and a separator.
-pub(super) const MAX_ISSUED_COUNT: usize = (ISSUED_LEN + 1) / 39;
+/// Most databases in such a text. Each has 37 bytes or more beside its alias.
+pub(super) const MAX_ISSUED_COUNT: usize = (ISSUED_LEN + 1) / (ALIAS_LEN + 37);
 /// Begins the part that holds a moment. In a database's name, a star is escaped.
 const REST: &str = "*:";
 /// That part has two numbers of 16 digits, and a separator.
@@ -307,7 +310,7 @@ impl Token {
             return left_out;
         }
         let part = |(db, seen): (&DbName, &Seen)| {
-            (Reverse(moved_at(db, seen)), db.clone(), part_len(db, seen))
+            (Reverse(moved_at(db, seen)), db.clone(), part_len(seen))
         };
         let mut parts = Vec::from_iter(self.named.iter().map(part));
         parts.sort_unstable();
@@ -321,9 +324,9 @@ impl Token {
         left_out
     }
 
-    /// Returns the length of its text.
+    /// Returns the length of its text, with aliases.
     fn text_len(&self) -> usize {
-        let parts = self.named.iter().map(|(db, seen)| part_len(db, seen));
+        let parts = self.named.values().map(part_len);
         let lens = parts.chain(self.rest.map(|_| REST_LEN));
         lens.map(|len| len + 1).sum::<usize>().saturating_sub(1)
     }
@@ -335,11 +338,10 @@ pub(super) fn is_nameless(text: &str) -> bool {
 }
 
 /// Returns the length of the part for one database.
-fn part_len(db: &DbName, seen: &Seen) -> usize {
-    let name = utf8_percent_encode(db.as_str(), ESCAPED).map(str::len);
+fn part_len(seen: &Seen) -> usize {
     let checksum_len = seen.checksum.map_or(0, |_| 1 + 16);
     let epoch_len = (seen.epoch).map_or(0, |epoch| 1 + hex_len(epoch) as usize);
-    name.sum::<usize>() + 1 + 16 + checksum_len + epoch_len
+    ALIAS_LEN + 1 + 16 + checksum_len + epoch_len
 }
 
 fn hex_len(number: u64) -> u32 {
@@ -369,6 +371,7 @@ pub(super) fn decode(text: &str) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::alias::Key;
     use proptest::prelude::*;
 
     fn db(name: &str) -> DbName {
@@ -526,7 +529,7 @@ mod tests {
 
     #[test]
     fn a_text_that_would_be_too_long_has_the_databases_that_moved_last() {
-        for (name_len, count) in [(1, 7), (200, 1)] {
+        for (name_len, count) in [(1, 6), (200, 6)] {
             let mut token = Token::default();
             for i in 0..60 {
                 token.set(
@@ -538,8 +541,8 @@ mod tests {
             let left_out = token.shorten(|_, seen| i64::try_from(seen.txid.0).unwrap());
             assert_eq!(left_out.len(), 60 - count);
             token.rest = Some(Moment::now(3));
+            assert!(Key::of(None).hide(&token).to_text().len() <= ISSUED_LEN);
             let text = token.to_text();
-            assert!(text.len() <= ISSUED_LEN);
             // An earlier release reads the moment as a database.
             assert!(Token::parse(&text.replace('*', "%2A"), None).is_ok());
             assert_eq!(Token::parse(&text, None).unwrap(), token);
@@ -573,7 +576,7 @@ mod tests {
                 let (checksum, epoch) = (sum.map(Checksum::new), epoch.map(|it| it >> shift));
                 token.set(db(&name), Seen { txid: Txid(txid), checksum, epoch });
             }
-            prop_assert_eq!(token.text_len(), token.to_text().len());
+            prop_assert_eq!(token.text_len(), Key::of(None).hide(&token).to_text().len());
         }
     }
 }

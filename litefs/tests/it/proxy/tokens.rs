@@ -22,10 +22,7 @@ fn assert_reads_its_write(relay: &Relay, replica: &Site, token: &str) {
 /// Returns the part of a token that stands for the databases that it leaves out.
 fn moment(answer: &Answer) -> String {
     let token = answer.cookie().unwrap();
-    assert!(
-        token.starts_with("*:") && !token.contains("app.db"),
-        "{token}"
-    );
+    assert!(token.starts_with("*:"), "{token}");
     token.split('~').next().unwrap().to_owned()
 }
 
@@ -67,7 +64,7 @@ fn a_write_that_other_tenants_push_out_of_the_token_is_still_read() {
 }
 
 #[test]
-fn a_client_reads_its_write_in_a_database_that_proxy_db_does_not_name() {
+fn a_token_names_no_database_and_covers_one_that_proxy_db_leaves_out() {
     let dir = litefs_testkit::fixture!();
     let (_primary, relay, replica) = pair(dir.path(), ", db: other.db, wait-timeout: 500ms");
     relay.close();
@@ -77,6 +74,26 @@ fn a_client_reads_its_write_in_a_database_that_proxy_db_does_not_name() {
     assert_reads_its_write(&relay, &replica, &token);
     let stranger = get(replica.proxy, "/count", "");
     assert!(!stranger.head.contains("app.db"), "{stranger:?}");
+    let wait = format!("/v1/wait?db=app.db&timeout=5s&pos={token}");
+    assert_eq!(get(replica.node.port, &wait, "").status, 200);
+}
+
+#[test]
+fn a_read_waits_for_a_new_tenant_that_its_node_does_not_know_yet() {
+    let dir = litefs_testkit::fixture!();
+    let (primary, relay, replica) = pair(dir.path(), ", wait-timeout: 500ms");
+    relay.close();
+    let tenant = primary.node.open("acme.db");
+    tenant.execute_batch("CREATE TABLE t(x)").unwrap();
+    let answer = ask(primary.proxy, "POST", "/headers", "", "");
+    assert!(!answer.head.contains("acme"), "{answer:?}");
+    let token = with(&answer.cookie().unwrap());
+    assert_eq!(get(replica.proxy, "/count", &token).body, "primary 1");
+    relay.open();
+    wait_for("the replica to answer", || {
+        get(replica.proxy, "/count", &token).body == "replica 1"
+    });
+    assert!(replica.node.pos("acme.db").is_some());
 }
 
 #[test]

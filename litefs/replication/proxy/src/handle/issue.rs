@@ -73,9 +73,7 @@ impl Proxy {
         };
         if !is_shared {
             // Before the wait: a later position would make the client's next read wait longer.
-            let has_committed = self.node.requests.commit_count() != run.start.count;
-            self.add_token(inbound, &mut answer, before, has_committed)
-                .await;
+            self.add_token(inbound, &mut answer, before).await;
         }
         run.note_head(answer.status());
         // A scanner's requests fail, and must not move the home.
@@ -120,13 +118,7 @@ impl Proxy {
         Some(self.streams.begin(others, epoch))
     }
 
-    async fn add_token(
-        &self,
-        inbound: &mut Inbound,
-        answer: &mut Answer,
-        before: Option<Token>,
-        has_committed: bool,
-    ) {
+    async fn add_token(&self, inbound: &mut Inbound, answer: &mut Answer, before: Option<Token>) {
         let is_write = inbound.routed.why.class() == Class::Write;
         let leased_epoch = self.node.cluster.leased_epoch();
         // A stream that has ended by now has its commits in the positions below.
@@ -141,30 +133,33 @@ impl Proxy {
             names.retain(|db| !self.node.gate.is_gated(db));
             self.positions.capture(&names).await;
         }
-        let Newest {
-            names,
-            has_more,
-            has_unnamed,
-        } = self.streams.recent.newest(&self.config.named);
-        // A moment costs the next read a round trip. A local read that wrote nothing needs none.
-        let may_have_written = leased_epoch.is_some() || is_write || has_committed;
-        let has_more = has_more || has_unnamed && may_have_written;
+        let Newest { names, has_more } = self.streams.recent.newest();
         let caller = &inbound.options.token;
         let here = self.here(caller, names);
         let is_unmoved = before.as_ref() == Some(&here);
         let mut token = self.advanced(caller, here, leased_epoch);
+        if token.rest.is_some_and(Moment::is_undated) {
+            token.rest = self.confirm.moment_since(inbound.started).or(token.rest);
+        }
         token.rest = token.rest.max(stream.as_deref().copied()); // INV-PROXY-11
+        // A node of 0.6.0 would wait for an alias as for a database that is still to come.
+        let shows_names = inbound.routed.is_forwarded && inbound.via.entry_id.is_none();
+        let for_client = |token: &Token| match shows_names {
+            true => token.clone(),
+            false => self.streams.recent.key().hide(token),
+        };
         let own = answer.body().stream.as_deref().copied();
         let of_stream = own.and_then(|moment| {
             let mut token = token.clone();
             token.rest = token.rest.max(Some(moment));
-            HeaderValue::try_from(self.shortened(token, has_more, true)?.to_text()).ok()
+            let token = for_client(&self.shortened(token, has_more, true)?);
+            HeaderValue::try_from(token.to_text()).ok()
         });
         let token = self.shortened(token, has_more, is_write);
         let token = token.unwrap_or_else(|| caller.clone());
         let needs_cookie = is_write || !ended.is_empty() || !is_unmoved && token != *caller;
-        let issued = (self.texts.issued).get((token, is_write), |(token, is_write)| {
-            Arc::new(Issued::new(token, *is_write))
+        let issued = (self.texts.issued).get((token, is_write, shows_names), |(token, ..)| {
+            Arc::new(Issued::new(&for_client(token), is_write))
         });
         let headers = answer.headers_mut();
         let begun = own.map(|moment| StreamCookie {

@@ -30,6 +30,7 @@ impl Proxy {
             let text = value.to_str().unwrap_or("?");
             match Token::parse(text, None) {
                 Ok(seen) => {
+                    let seen = self.streams.recent.reveal(seen);
                     // A client that keeps its greatest position ignores all those after a restore.
                     carried.is_doubtful |= self.positions.has_lost(&seen);
                     carried.token.merge(seen);
@@ -73,7 +74,7 @@ fn read_cookies(inbound: &Inbound, streams: &Streams) -> (Carried, Option<Consis
         } else if cookies::has_token(name) && !text.is_empty() {
             let seen = Token::parse(text, None);
             carried.is_doubtful |= seen.is_err();
-            let seen = seen.unwrap_or_default();
+            let seen = streams.recent.reveal(seen.unwrap_or_default());
             open.extend(seen.rest.filter(|rest| rest.is_open()));
             carried.token.merge(seen);
         }
