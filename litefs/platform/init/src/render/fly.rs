@@ -342,8 +342,11 @@ fn commands(cx: &Context<'_>, old: &FlyToml, reasons: &Reasons) -> Commands {
              {deploy}    # later: {later}"
         ),
         Some(_) => later,
-        // The first Machine must begin the cluster alone: the app's name lists only those that run.
-        None => format!("{deploy} --ha=false && {scale} --yes    # later: {later}"),
+        // A new cluster waits for each Machine, and autostop may have stopped the first.
+        None => format!(
+            "{deploy} --ha=false && fly machine start $(fly machine list -q) && {scale} --yes    \
+             # later: {later}"
+        ),
     });
     Commands {
         deploy: steps.join(" && "),
