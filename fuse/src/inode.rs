@@ -38,6 +38,8 @@ pub(crate) struct Node {
     pub(crate) is_virtual: bool,
     /// Every request of the kernel about the file is answered with an I/O error.
     pub(crate) is_cut_off: AtomicBool,
+    /// Unless it is 0, each `fstat` is up to `Volume::is_in_doubt`. Each doubt has a new number.
+    pub(crate) doubt_no: AtomicU64,
     /// The daemon has taken a name of the file, and no program has.
     pub(crate) is_outdated: AtomicBool,
     /// When a program last opened the file for reading. An open holds this lock until it has its
@@ -380,6 +382,7 @@ impl Tables {
             lookups: AtomicU64::new(1),
             is_virtual: key.is_none(),
             is_cut_off: AtomicBool::new(false),
+            doubt_no: AtomicU64::new(0),
             is_outdated: AtomicBool::new(false),
             admission: Mutex::default(),
             open: Mutex::default(),

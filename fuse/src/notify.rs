@@ -7,7 +7,7 @@ use std::io;
 use std::os::fd::{OwnedFd, RawFd};
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use fuser::{INodeNo, Notifier};
 use parking_lot::{Mutex, RwLock};
@@ -199,6 +199,16 @@ impl Invalidator {
     pub fn cut_off(&self, file: &KnownFile) {
         file.cut_off(true);
         self.kernel.forget_attributes(file.node.ino);
+    }
+
+    /// Leaves each `fstat` of a file to [`is_in_doubt`](crate::Volume::is_in_doubt), until that
+    /// denies it. This does not wait.
+    pub fn doubt(&self, path: &Path) {
+        static NEXT: AtomicU64 = AtomicU64::new(1);
+        if let Some(node) = self.node(path) {
+            (node.doubt_no).store(NEXT.fetch_add(1, Ordering::Relaxed), Ordering::Release);
+            self.kernel.forget_attributes(node.ino);
+        }
     }
 
     /// Puts a barrier at the path `name`, to change `file` behind it. Returns `None` if the kernel

@@ -396,6 +396,17 @@ pub trait Volume: LockHooks + Send + Sync + 'static {
         Ok(())
     }
 
+    /// Returns whether a file is still in [doubt](Invalidator::doubt). Its `fstat` fails then, unless
+    /// the daemon calls it. This must not use the mount.
+    fn is_in_doubt(&self, _path: &Path) -> bool {
+        false
+    }
+
+    /// Returns whether the caller is a thread of the daemon.
+    fn is_own(&self, _caller: Caller) -> bool {
+        false
+    }
+
     /// Returns whether a file that is opened for writing is likely to be written.
     fn expects_writes(&self, _request: &OpenRequest<'_>) -> bool {
         true

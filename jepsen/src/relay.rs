@@ -3,7 +3,8 @@
 //!
 //! On each node a relay listens at the port that is advertised to the others, and passes on to the daemon. What comes from a node, and
 //! what goes to it, is as late as its link is. The stream of ranges can be late by itself, so that a replica is behind while elections
-//! are not disturbed. The relay has the cluster's secret, so that it can tell the stream from other connections.
+//! are not disturbed. The relay has the cluster's secret, so that it can tell the stream from
+//! other connections.
 
 use std::io::{self, Read as _, Write as _};
 use std::net::{IpAddr, Shutdown, TcpListener, TcpStream};

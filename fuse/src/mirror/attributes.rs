@@ -47,6 +47,17 @@ impl Change {
 }
 
 impl<V: Volume> Shared<V> {
+    /// Returns whether a caller may not learn the attributes of a file, because it is in doubt.
+    pub(super) fn is_withheld(&self, node: &Node, caller: Caller) -> bool {
+        let no = node.doubt_no.load(Ordering::Acquire);
+        if no == 0 || self.volume.is_own(caller) {
+            return false;
+        }
+        let end = || (node.doubt_no).compare_exchange(no, 0, Ordering::AcqRel, Ordering::Acquire);
+        (node.live_path()).is_some_and(|path| self.volume.is_in_doubt(&path))
+            || end().is_err_and(|later| later != 0)
+    }
+
     /// Sets the time of the last write. The kernel also sends it for files that are removed or cut
     /// off, and an error would fail the writeback.
     ///

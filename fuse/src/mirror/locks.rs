@@ -54,7 +54,7 @@ pub(crate) struct Locks {
 pub(crate) struct Waiter {
     reply: ReplyEmpty,
     id: RequestId,
-    /// The error that the program gets although it has the lock ([`LockHooks::may_lock`](crate::LockHooks::may_lock)).
+    /// The error that the program gets although it has the lock (`LockHooks::may_lock`).
     error: Option<Errno>,
 }
 

@@ -138,6 +138,7 @@ impl<V: Volume> Filesystem for MirrorFs<V> {
                 Ok(a) => reply.attr(&NO_KEEP, &a),
                 Err(e) => reply.error(e),
             }),
+            _ if s.is_withheld(&node, caller) => reply.error(Errno::EIO),
             (Some(cache), Some(Kind::Leased)) => s.do_waiting(move |s| {
                 let admitted = s.admit_write(&cache, &node, caller);
                 s.reply_attr(reply, admitted.and_then(|()| s.attr(&node)));

@@ -9,6 +9,7 @@
 use std::fs::File;
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use fuser::{Errno, FileAttr, FileType};
@@ -32,8 +33,11 @@ impl<V: Volume> Shared<V> {
         if attr.kind != FileType::RegularFile {
             return KEEP;
         }
-        let node = self.cache.as_ref().zip(self.inodes.get(attr.ino.0));
-        let Some((cache, node)) = node else {
+        let node = self.inodes.get(attr.ino.0);
+        if (node.as_ref()).is_some_and(|it| it.doubt_no.load(Ordering::Acquire) != 0) {
+            return NO_KEEP;
+        }
+        let Some((cache, node)) = self.cache.as_ref().zip(node) else {
             return KEEP_FILE_ATTRIBUTES;
         };
         let is_leased = cache.renew_lease(&node);

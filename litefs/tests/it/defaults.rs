@@ -95,6 +95,29 @@ fn a_commit_without_a_journal_is_on_a_majority_when_it_returns() {
 }
 
 #[test]
+fn no_program_reads_a_failed_commit_without_a_journal_before_the_cluster_has_decided() {
+    litefs_testkit::require_mount!();
+    for (keys, mode) in BOTH_PATHS.into_iter().zip(["off", "memory"]) {
+        let dir = tempfile::tempdir().unwrap();
+        let mut cluster = Cluster::start(dir.path(), 3, &unset(keys));
+        let old = cluster.primary();
+        let (writer, others) = (create(&cluster.nodes[old], mode, mode), cluster.others(old));
+        let reader = cluster.nodes[old].open(mode);
+        let count = || reader.query_row("SELECT count(*) FROM t", [], |row| row.get::<_, i64>(0));
+        assert_eq!(count().unwrap(), 0);
+        others.iter().for_each(|it| cluster.nodes[*it].kill());
+        assert!(writer.execute(INSERT, []).is_err(), "{mode}");
+        assert!(count().is_err(), "{mode}");
+        others.iter().for_each(|it| cluster.nodes[*it].launch());
+        wait_for("the decision", || count().is_ok());
+        let new = &cluster.nodes[cluster.primary()];
+        assert_eq!(count().unwrap(), rows(new, mode), "{mode}");
+        new.open(mode).execute(INSERT, []).unwrap();
+        cluster.assert_same(mode);
+    }
+}
+
+#[test]
 fn the_cluster_follows_its_files_once_all_voters_agree_and_holds_open_connections_too() {
     let dir = litefs_testkit::fixture!();
     let options = Options {

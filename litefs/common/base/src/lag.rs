@@ -107,6 +107,13 @@ impl Lag {
         Some(clock::boot_ms() - self.times.lock().current_at_ms?)
     }
 
+    /// Returns whether this node has caught up with another after `at_ms`, by [`clock::boot_ms`].
+    #[must_use]
+    pub fn has_caught_up_since(&self, at_ms: i64) -> bool {
+        let times = self.times.lock();
+        times.current_primary_ms.is_some() && times.current_at_ms > Some(at_ms)
+    }
+
     /// Returns how long ago this node last heard a primary or was one, in milliseconds. The
     /// primary returns how long ago it heard its predecessor.
     #[must_use]

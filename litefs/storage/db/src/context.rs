@@ -395,7 +395,8 @@ impl NodeContext {
         self.mount.invalidator.lock().clone()
     }
 
-    pub(super) fn invalidate(&self, call: impl FnOnce(&litefs_fuse::Invalidator)) {
+    /// Tells the kernel of a change, if the mount is there.
+    pub fn invalidate(&self, call: impl FnOnce(&litefs_fuse::Invalidator)) {
         if let Some(inv) = self.invalidator() {
             call(&inv);
         }

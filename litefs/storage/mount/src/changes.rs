@@ -73,7 +73,7 @@ impl LiteVolume {
                     && let Some(db) = commits::waits_at_sync(self, path)
                     && !self.is_own(caller)
                 {
-                    commits::before_file_sync(&db)?;
+                    commits::before_file_sync(self, path, &db)?;
                 }
                 if let Role::Wal(main) = Role::of(path) {
                     match self.owner(&main) {

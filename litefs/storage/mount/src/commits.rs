@@ -245,9 +245,8 @@ pub(super) fn waits_at_sync(volume: &LiteVolume, path: &Path) -> Option<Arc<Db>>
 
 /// Delays the sync of a database file that completes a commit without a journal file.
 ///
-/// After a failure the commit stays in the file and in the log, because `journal_mode=OFF`
-/// cannot take it back. The rollback of a journal in memory is a further commit.
-pub(super) fn before_file_sync(db: &Arc<Db>) -> Result<(), Errno> {
+/// After a failure the commit stays in the file and in the log, and `doubts` hides it.
+pub(super) fn before_file_sync(volume: &LiteVolume, path: &Path, db: &Db) -> Result<(), Errno> {
     let before = db.pos();
     let is_commit = (db.primary().capture_unjournaled())
         .map_err(|e| refuse(db, "capture a commit without a journal", &e))?;
@@ -260,7 +259,8 @@ pub(super) fn before_file_sync(db: &Arc<Db>) -> Result<(), Errno> {
     tracing::error!(
         db = %db.name(), %pos,
         "no quorum has this commit in time: the program gets an I/O error, and the outcome is \
-         unknown"
+         unknown. Until the cluster has decided, transactions on this node fail too"
     );
+    super::doubts::begin(volume, path);
     Err(Errno::EIO)
 }

@@ -12,6 +12,7 @@
 //! | this one | closes, virtual files, and refusals on a replica |
 //! | `watcher` | notices a COMMIT in WAL mode, and calls `db::primary` |
 //! | `commits` | a COMMIT in a rollback mode, or one that waits for other nodes |
+//! | `doubts` | hides a failed commit that has no journal file |
 //! | `open`, `rules` | which opens and names are allowed, and how the kernel serves a file |
 //! | `unfit` | refuses writes to a database that cannot be replicated |
 //! | `copies` | an open of a database by `cp` and the like |
@@ -32,6 +33,7 @@ mod bound_files;
 mod changes;
 mod commits;
 mod copies;
+mod doubts;
 mod first_opens;
 mod intents;
 mod keeping;
@@ -105,6 +107,7 @@ pub struct LiteVolume {
     list_virtual: bool,
     first_opens: first_opens::FirstOpens,
     bound_files: bound_files::BoundFiles,
+    doubts: doubts::Doubts,
     /// With the section `files`.
     files: Option<Arc<Files>>,
 }
@@ -131,6 +134,7 @@ impl LiteVolume {
             list_virtual,
             first_opens: first_opens::FirstOpens::default(),
             bound_files: bound_files::BoundFiles::default(),
+            doubts: doubts::Doubts::default(),
             files: None,
         }
     }
@@ -842,6 +846,14 @@ impl litefs_fuse::Volume for LiteVolume {
             true => Err(Errno::EROFS),
             false => Ok(()),
         }
+    }
+
+    fn is_in_doubt(&self, path: &Path) -> bool {
+        doubts::lasts(self, path)
+    }
+
+    fn is_own(&self, caller: Caller) -> bool {
+        LiteVolume::is_own(self, caller)
     }
 
     fn expects_writes(&self, request: &OpenRequest<'_>) -> bool {

@@ -8,7 +8,8 @@ use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt, fchown};
 use std::path::Path;
 
 /// Creates the directory that the mount shows. With `is_shared` every user may create files there,
-/// and `mount::rules` protects those of other users. A directory that exists keeps the mode that its operator chose.
+/// and `mount::rules` protects those of other users. A directory that exists keeps the mode that
+/// its operator chose.
 pub fn create_root(files: &Path, is_shared: bool) -> io::Result<()> {
     let is_new = !files.exists();
     std::fs::create_dir_all(files)?;
