@@ -174,7 +174,7 @@ async fn decide(args: &Args) -> anyhow::Result<(Decision, Option<Upgraded>)> {
         return Ok((Decision::Skip, None));
     }
     if info.preloads
-        && let Err(why) = litefs_exec::preload::install()
+        && let Err(why) = litefs_exec::preload::install(info.preload_parent.as_deref())
     {
         eprintln!(
             "litefs: the program's writes may fail on a replica, as it lacks the library: {why}"

@@ -391,6 +391,7 @@ impl Api {
                 .map(|hostname| PrimaryInfo { hostname }),
             ready: is_primary || has_begun && *self.ports.ready.borrow(),
             preloads: (self.deploys.traced.iter()).any(|it| it.has_library()),
+            preload_parent: litefs_exec::preload::parent().map(PathBuf::from),
         }
     }
 

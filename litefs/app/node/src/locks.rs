@@ -26,10 +26,12 @@ impl Locks {
         match (config.write_forwarding, config.lease.role) {
             (_, Role::Witness) => Locks::Unseen,
             (WriteForwarding::Blocking, _) => Locks::Served { why: None },
-            (WriteForwarding::Preload, _) => match litefs_exec::preload::install() {
-                Ok(()) => Locks::Told(litefs_fuse::LockTracing::probe().ok()),
-                Err(why) => Locks::Served { why: Some(why) },
-            },
+            (WriteForwarding::Preload, _) => {
+                match litefs_exec::preload::install(Some(&config.data.dir)) {
+                    Ok(()) => Locks::Told(litefs_fuse::LockTracing::probe().ok()),
+                    Err(why) => Locks::Served { why: Some(why) },
+                }
+            }
             (WriteForwarding::Immediate, _) => match litefs_fuse::LockTracing::probe() {
                 Ok(tracing) => Locks::Traced(tracing),
                 // Only the nodes of `litefs dev` have a probe.

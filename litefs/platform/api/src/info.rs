@@ -26,6 +26,9 @@ pub struct NodeInfo {
     /// Whether programs are to get the library of `write-forwarding: sqlite-preload`.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub preloads: bool,
+    /// The directory below which the node keeps that library.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub preload_parent: Option<std::path::PathBuf>,
 }
 
 /// The primary, as another node knows it.
@@ -64,6 +67,7 @@ mod tests {
             }),
             ready: false,
             preloads: false,
+            preload_parent: None,
         };
         let json = serde_json::to_string(&info).unwrap();
         let want = concat!(

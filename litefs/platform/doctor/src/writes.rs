@@ -38,8 +38,8 @@ pub fn slow_queries(config: &Resolved, why: &str) -> Finding {
     if config.write_forwarding == WriteForwarding::Preload {
         return checks::SLOW_QUERIES.found(
             format!("litefs has no place for the library of `sqlite-preload`: {why}"),
-            "Mount one of those directories writable, and without noexec. To accept the cost, \
-             write `write-forwarding: sqlite`.",
+            "Let only this user write one of those directories, and mount it without noexec. To \
+             accept the cost, write `write-forwarding: sqlite`.",
         );
     }
     checks::SLOW_QUERIES.found(

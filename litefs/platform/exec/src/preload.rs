@@ -1,113 +1,159 @@
-//! Gives programs the library of `write-forwarding: sqlite-preload` (preload.c).
+//! Gives programs the library of `write-forwarding: sqlite-preload` (the crate `litefs-preload`).
 //!
-//! Each user must be able to map its file, and only this one to write it. `data.dir` is private, and
-//! a file of the mount would keep each program from outliving the daemon. So the file has a
-//! directory of its own among the machine's temporary ones.
+//! A program hands the file's path down to its children for as long as it runs. So no other user
+//! may be able to put a file there, even after a cleaning job has removed ours. That rules out /tmp.
+//! A file of the mount would keep each program from outliving the daemon.
 
-use std::fs::{self, File, Permissions};
+use std::ffi::{OsStr, OsString};
+use std::fs::{self, Permissions};
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::io;
+use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::OnceLock;
 
-use rustix::fs::{FlockOperation, Mode, OFlags, StatVfsMountFlags};
+use rustix::fs::StatVfsMountFlags;
 
 const LIBRARY: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/preload.so"));
-/// The first that this user can write, and that may have code, gets the directory.
-const PARENTS: [&str; 4] = ["/run", "/tmp", "/var/tmp", "/dev/shm"];
+/// The name of the file's directory.
+const DIR: &str = "litefs-preload";
+/// All users can read these, so root's programs may change their user. Debian's /run has `noexec`.
+/// In a read-only container, only /dev is writable.
+const SHARED_PARENTS: [&str; 3] = ["/run", "/var/cache", "/dev"];
+/// The loader splits `LD_PRELOAD` at these (ld.so(8)).
+const SEPARATORS: &[u8] = b": ";
 
-/// The file, and its locked directory. systemd-tmpfiles leaves such a directory alone (tmpfiles.d(5),
-/// "Age"), so no other user can make it again.
-static INSTALLED: OnceLock<(PathBuf, File)> = OnceLock::new();
+/// The parent of the file's directory.
+static PARENT: OnceLock<PathBuf> = OnceLock::new();
 
-/// Writes the file. All programs that this process starts from now on get it.
+/// Writes the file, unless it is there. All programs that this process starts from now on get it.
+///
+/// A user other than root takes root's file if there is one, and otherwise tries `private` and
+/// `~/.cache`.
 ///
 /// # Errors
 /// No directory is fit. The text names each with its cause.
-pub fn install() -> Result<(), String> {
+pub fn install(private: Option<&Path>) -> Result<(), String> {
+    let mut parents = SHARED_PARENTS.map(PathBuf::from).to_vec();
+    if root().is_ok_and(|root| root != user()) {
+        parents.extend(private.map(Path::to_owned));
+        parents.extend(std::env::home_dir().map(|home| home.join(".cache")));
+    }
     let mut causes = Vec::new();
-    for parent in PARENTS {
-        match write_below(parent.as_ref()) {
-            Ok(installed) => {
-                INSTALLED.get_or_init(|| installed);
+    for parent in parents {
+        match place_below(&parent) {
+            Ok(_) => {
+                PARENT.get_or_init(|| parent);
                 return Ok(());
             }
-            Err(error) => causes.push(format!("{parent}: {error}")),
+            Err(error) => causes.push(format!("{}: {error}", parent.display())),
         }
     }
     Err(causes.join("; "))
 }
 
-/// Adds the library behind the user's own, if it is installed. An allocator must come first.
-pub(crate) fn give(command: &mut Command) {
-    let Some((path, _)) = INSTALLED.get() else {
-        return;
-    };
-    let mut list = std::env::var_os("LD_PRELOAD").unwrap_or_default();
-    if !list.to_string_lossy().contains(&*path.to_string_lossy()) {
-        list.push(if list.is_empty() { "" } else { ":" });
-        list.push(path);
-    }
-    command.env("LD_PRELOAD", list);
+/// Returns the directory that [`install`] has chosen.
+#[must_use]
+pub fn parent() -> Option<&'static Path> {
+    PARENT.get().map(PathBuf::as_path)
 }
 
-fn write_below(parent: &Path) -> io::Result<(PathBuf, File)> {
-    if (rustix::fs::statvfs(parent)?.f_flag).contains(StatVfsMountFlags::NOEXEC) {
+/// Adds the library to a program's environment, if it is installed. A removed file is written again.
+pub(crate) fn give(command: &mut Command) {
+    match parent().map(place_below) {
+        Some(Ok(path)) => {
+            let list = std::env::var_os("LD_PRELOAD").unwrap_or_default();
+            command.env("LD_PRELOAD", add_to(&list, &path));
+        }
+        Some(Err(error)) => tracing::warn!(
+            dir = ?parent(), %error,
+            "a program starts without the library of `sqlite-preload`, so its writes may fail on a \
+             replica; restart the node, which then looks for another directory"
+        ),
+        None => {}
+    }
+}
+
+/// Puts the library behind the user's own, because an allocator must come first. It takes the place
+/// of a copy that another litefs has added.
+fn add_to(list: &OsStr, library: &Path) -> OsString {
+    let is_copy = |entry: &OsStr| {
+        let dir = Path::new(entry).parent().and_then(Path::file_name);
+        dir.is_some_and(|dir| dir.as_bytes().starts_with(DIR.as_bytes()))
+    };
+    let entries = list.as_bytes().split(|byte| SEPARATORS.contains(byte));
+    let kept =
+        (entries.map(OsStr::from_bytes)).filter(|entry| !entry.is_empty() && !is_copy(entry));
+    Vec::from_iter(kept.chain([library.as_os_str()])).join(OsStr::new(":"))
+}
+
+fn user() -> u32 {
+    rustix::process::geteuid().as_raw()
+}
+
+/// Returns the id of the machine's root, which is not 0 in some user namespaces.
+fn root() -> io::Result<u32> {
+    Ok(fs::metadata("/")?.uid())
+}
+
+/// Returns the path of the file, which it writes if that is necessary.
+fn place_below(parent: &Path) -> io::Result<PathBuf> {
+    make_dir(parent)?;
+    let parent = parent.canonicalize()?;
+    if (parent.as_os_str().as_bytes().iter()).any(|byte| SEPARATORS.contains(byte)) {
+        return Err(io::Error::other("its path has a colon or a space"));
+    }
+    if (rustix::fs::statvfs(&parent)?.f_flag).contains(StatVfsMountFlags::NOEXEC) {
         return Err(io::Error::other("it is mounted with noexec"));
     }
-    let user = rustix::process::geteuid().as_raw();
-    let dir = parent.join(format!("litefs-preload-{user}"));
-    match fs::DirBuilder::new().mode(0o755).create(&dir) {
-        Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return Err(error),
-        _ => {}
+    for above in parent.ancestors().skip(1) {
+        // In a sticky directory of root's, other users cannot move what is there (inode(7)).
+        let about = above.metadata()?;
+        if about.mode() & libc::S_ISVTX == 0 || about.uid() != root()? {
+            refuse_shared(above)?;
+        }
     }
-    let flags = OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
-    let held = File::from(rustix::fs::open(&dir, flags, Mode::empty())?);
-    let about = held.metadata()?;
-    if about.uid() != user || about.mode() & 0o022 != 0 {
-        return Err(io::Error::other(format!(
-            "another user can write {}",
-            dir.display()
-        )));
-    }
-    rustix::fs::flock(&held, FlockOperation::NonBlockingLockShared)?;
-    held.set_permissions(Permissions::from_mode(0o755))?;
+    refuse_shared(&parent)?;
+    let dir = parent.join(DIR);
+    make_dir(&dir)?;
+    refuse_shared(&dir)?;
     // Programs of another version of litefs may run beside ours.
     let mut version = DefaultHasher::new();
     LIBRARY.hash(&mut version);
     let path = dir.join(format!("{:016x}.so", version.finish()));
-    if fs::read(&path).ok().as_deref() != Some(LIBRARY) {
+    if refuse_shared(&path).is_err() || fs::read(&path)? != LIBRARY {
         let part = tempfile::NamedTempFile::new_in(&dir)?;
         fs::write(&part, LIBRARY)?;
         (part.as_file()).set_permissions(Permissions::from_mode(0o444))?;
+        // After a power cut, a job may start before litefs. The loader would map a torn file.
+        part.as_file().sync_all()?;
         part.persist(&path)?;
     }
-    Ok((path, held))
+    Ok(path)
+}
+
+/// Makes a directory that all users can read, whatever the umask, unless it is there.
+fn make_dir(dir: &Path) -> io::Result<()> {
+    match fs::DirBuilder::new().mode(0o755).create(dir) {
+        Ok(()) => fs::set_permissions(dir, Permissions::from_mode(0o755)),
+        Err(_) if dir.exists() => Ok(()),
+        Err(error) => Err(error),
+    }
+}
+
+/// Fails if a user other than root and this one can change a path. A link has the mode 777.
+fn refuse_shared(path: &Path) -> io::Result<()> {
+    let about = path.symlink_metadata()?;
+    match [root()?, user()].contains(&about.uid()) && about.mode() & 0o022 == 0 {
+        true => Ok(()),
+        false => Err(io::Error::other(format!(
+            "another user can write {}",
+            path.display()
+        ))),
+    }
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn all_users_can_read_the_file_and_a_directory_that_others_can_write_is_refused() {
-        let parent = tempfile::tempdir().unwrap();
-        let (path, _held) = write_below(parent.path()).unwrap();
-        let dir = path.parent().unwrap();
-        let mode = |path: &Path| path.metadata().unwrap().mode() & 0o777;
-        assert_eq!((mode(dir), mode(&path)), (0o755, 0o444));
-
-        fs::remove_file(&path).unwrap();
-        fs::write(&path, "torn").unwrap();
-        write_below(parent.path()).unwrap();
-        assert_eq!(fs::read(&path).unwrap(), LIBRARY);
-
-        fs::set_permissions(dir, Permissions::from_mode(0o777)).unwrap();
-        assert!(write_below(parent.path()).is_err());
-        fs::remove_dir_all(dir).unwrap();
-        std::os::unix::fs::symlink(parent.path(), dir).unwrap();
-        assert!(write_below(parent.path()).is_err());
-    }
-}
+mod tests;

@@ -1,0 +1,83 @@
+//! System calls without a C library. They leave the program's `errno` alone.
+
+use core::arch::asm;
+use core::ffi::c_int;
+
+/// An error number of Linux. Both processors have those of asm-generic/errno.h.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Errno(pub(crate) c_int);
+
+impl Errno {
+    pub(crate) const AGAIN: Errno = Errno(11);
+}
+
+/// The number of a system call (syscall_64.tbl for x86-64, asm-generic/unistd.h for arm64).
+#[derive(Clone, Copy)]
+pub(crate) struct Call(usize);
+
+impl Call {
+    pub(crate) const FCNTL: Call = Call::numbered(72, 25);
+    pub(crate) const IOCTL: Call = Call::numbered(16, 29);
+
+    const fn numbered(x86_64: usize, arm64: usize) -> Call {
+        match cfg!(target_arch = "x86_64") {
+            true => Call(x86_64),
+            false => Call(arm64),
+        }
+    }
+
+    /// Makes the call on a descriptor. The registers are those of syscall(2).
+    ///
+    /// # Safety
+    /// The arguments must be valid for this call.
+    pub(crate) unsafe fn on(self, fd: c_int, [a, b, c]: [usize; 3]) -> Result<usize, Errno> {
+        let result: isize;
+        // SAFETY: the caller vouches for the arguments.
+        unsafe {
+            #[cfg(target_arch = "x86_64")]
+            asm!(
+                "syscall",
+                inlateout("rax") self.0 => result,
+                in("rdi") fd as isize, in("rsi") a, in("rdx") b, in("r10") c,
+                lateout("rcx") _, lateout("r11") _,
+                options(nostack),
+            );
+            #[cfg(target_arch = "aarch64")]
+            asm!(
+                "svc 0",
+                in("x8") self.0,
+                inlateout("x0") fd as isize => result, in("x1") a, in("x2") b, in("x3") c,
+                options(nostack),
+            );
+        }
+        match c_int::try_from(result) {
+            Ok(error @ -4095..0) => Err(Errno(-error)),
+            _ => Ok(result.cast_unsigned()),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_numbers_are_those_of_the_c_library() {
+        for (call, number) in [
+            (Call::FCNTL, libc::SYS_fcntl),
+            (Call::IOCTL, libc::SYS_ioctl),
+        ] {
+            assert_eq!(Ok(call.0), number.try_into());
+        }
+        assert_eq!(Errno::AGAIN.0, libc::EAGAIN);
+    }
+
+    #[test]
+    fn a_failed_call_returns_its_error_and_leaves_errno_alone() {
+        crate::next::set_errno(Errno(libc::EDOM));
+        // SAFETY: the call takes no pointer.
+        let result = unsafe { Call::FCNTL.on(-1, [libc::F_GETFD as usize, 0, 0]) };
+        assert_eq!(result, Err(Errno(libc::EBADF)));
+        assert_eq!(crate::next::errno(), Errno(libc::EDOM));
+    }
+}
