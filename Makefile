@@ -73,7 +73,7 @@ TEST_IT = $(TEST) --nextest --workspace --test it
 
 test test-rest nightly smoke it: PACKAGES += curl iproute2 e2fsprogs
 test test-rest nightly it: PACKAGES += libfaketime
-test nightly: PACKAGES += musl-tools libcap2-bin
+test nightly: PACKAGES += musl-tools libcap2-bin php-cli php-sqlite3
 test: setup
 	@$(MAKE) -s -j3 python-tools $(NEXTEST)
 	@$(TEST) rust

@@ -16,7 +16,6 @@ from litefs_tools.harness.waiting import LONG_PATIENCE, SHORT_PAUSE, wait_for
 FLOORS = ["floor-passthrough", "floor-writeback"]
 MODES: dict[str, Settings] = {
     "off": WITHOUT_PASSTHROUGH,
-    "forwarding": {"write-forwarding": "sqlite-immediate"},
     "preload": {"write-forwarding": "sqlite-preload"},
     "blocking": {"write-forwarding": "sqlite"},
 }
@@ -41,7 +40,7 @@ def is_known(name: str) -> bool:
 def has_daemon(name: str) -> bool:
     return bool(
         re.fullmatch(
-            r"(litefs|other)(-off|-forwarding|-preload|-blocking)?"
+            r"(litefs|other)(-off|-preload|-blocking)?"
             r"|floor-(passthrough|writeback)(-spin|-locks|-watch)?",
             name,
         )

@@ -66,8 +66,8 @@ parts (default: speed):
 BENCH_DIR says on which disk (default: TMPDIR or /tmp)."""
 CONTENDERS = f"""\
 contenders of speed, account and requests:
-  plain, litefs, litefs-off (without passthrough), litefs-preload, litefs-forwarding and
-  litefs-blocking (sqlite-preload, sqlite-immediate and sqlite), other, other-off, floor-passthrough and
+  plain, litefs, litefs-off (without passthrough), litefs-preload and
+  litefs-blocking (sqlite-preload and sqlite), other, other-off, floor-passthrough and
   floor-writeback (benches/fuse_floor.c; add -spin for one that never sleeps, -locks for one that
   serves locks, or -watch for one that sees each write to a WAL),
   and NAME=DIR for a directory that is already there

@@ -6,7 +6,14 @@ use crate::harness::{Node, wait_for};
 use crate::loans::{HaltLock, count, insert};
 use crate::refused_locks::{doctor, impatient, pair, require_tracing};
 
-pub(crate) const KINDS: [&str; 2] = ["sqlite", "sqlite-immediate"];
+/// Returns the kinds of write forwarding that serve this process, which lacks the library.
+pub(crate) fn kinds() -> &'static [&'static str] {
+    let Err(why) = litefs_fuse::LockTracing::probe() else {
+        return &["sqlite", "sqlite-preload"];
+    };
+    litefs_testkit::note_skip(&format!("locks cannot be traced: {why}"));
+    &["sqlite"]
+}
 
 fn status(node: &Node) -> String {
     node.ask("GET", "/v1/status").unwrap()
@@ -37,7 +44,7 @@ fn assert_is_named<T>(primary: &Node, holder: T) {
 
 #[test]
 fn an_open_transaction_that_blocks_the_primary_is_named_with_node_and_process() {
-    for kind in KINDS {
+    for &kind in kinds() {
         let dir = litefs_testkit::fixture!();
         let (primary, replica) = pair(dir.path(), kind);
         let db = replica.open("a.db");
@@ -57,7 +64,7 @@ fn a_halt_lock_that_blocks_the_primary_is_named_with_node_and_process() {
 fn a_failed_write_is_named_although_another_thread_commits() {
     let dir = litefs_testkit::fixture!();
     require_tracing!();
-    let (primary, replica) = pair(dir.path(), "sqlite-immediate");
+    let (primary, replica) = pair(dir.path(), "sqlite-preload");
     let (hasty, patient, blocker) = (
         impatient(&replica),
         replica.open("a.db"),
@@ -98,7 +105,7 @@ fn a_transaction_that_has_read_and_waits_through_another_nodes_commit_is_named()
 
 #[test]
 fn writers_that_wait_for_their_turns_are_not_named() {
-    for kind in KINDS {
+    for &kind in kinds() {
         let dir = litefs_testkit::fixture!();
         let (primary, replica) = pair(dir.path(), kind);
         let writers = [&primary, &primary, &replica, &replica].map(|node| {

@@ -450,14 +450,16 @@ fn count_everywhere(lease: &str, mode: &str, kind: &str) {
 #[test]
 fn with_write_forwarding_any_program_writes_on_any_node() {
     litefs_testkit::require_mount!();
-    count_everywhere("static", "wal", "sqlite-blocking");
-    count_everywhere("static", "delete", "sqlite-immediate");
+    count_everywhere("static", "wal", "sqlite");
+    crate::refused_locks::require_tracing!();
+    count_everywhere("static", "delete", "sqlite-preload");
 }
 
 #[test]
 fn write_forwarding_works_with_an_elected_primary() {
     litefs_testkit::require_mount!();
-    count_everywhere("raft", "wal", "sqlite-immediate");
+    crate::refused_locks::require_tracing!();
+    count_everywhere("raft", "wal", "sqlite-preload");
 }
 
 /// The kernel serves what such a connection writes; SQLite syncs the WAL at each commit, which we see.
@@ -611,8 +613,7 @@ fn a_forwarded_transaction_may_last_longer_than_a_loan() {
 fn a_transaction_that_read_first_can_write_on_the_primary_right_after_a_loan() {
     litefs_testkit::require_mount!();
     for mode in ["wal", "delete"] {
-        let Nodes { _dir, nodes } =
-            Nodes::with("static", mode, "write-forwarding: sqlite-blocking\n");
+        let Nodes { _dir, nodes } = Nodes::with("static", mode, "write-forwarding: sqlite\n");
         for _ in 0..10 {
             assert_same(&nodes[0], &nodes[1], "a.db");
             insert(&nodes[1].open("a.db"), "forwarded").unwrap();

@@ -33,6 +33,14 @@ fn options(dir: &Path) -> Options {
     }
 }
 
+/// Other tests leave the file of `sqlite-preload` where all users can read it.
+fn hide_roots_library(options: &mut Options) {
+    let hide = "for dir in /run/litefs-preload /var/cache/litefs-preload; do \
+                [ ! -d $dir ] || mount -t tmpfs -o mode=755 tmpfs $dir; done";
+    let script = options.as_nobody_by.iter_mut().find(|it| *it == AS_NOBODY);
+    *script.unwrap() = format!("{hide}; {AS_NOBODY}");
+}
+
 /// Runs a shell as nobody where the node's mount is to be seen, in the mount; returns what it printed.
 fn sh(node: &Node, script: &str) -> String {
     let done = Command::new("nsenter")
@@ -55,7 +63,7 @@ fn sh(node: &Node, script: &str) -> String {
 }
 
 #[test]
-fn a_node_without_root_forwards_writes_in_the_slow_way_and_says_so() {
+fn a_node_without_a_place_for_the_library_forwards_writes_in_the_slow_way_and_says_so() {
     let dir = litefs_testkit::fixture!();
     if let Some(missing) = TOOLS.iter().find(|t| find_program(t, "").is_none()) {
         litefs_testkit::skip!("{missing} is not installed");
@@ -63,7 +71,10 @@ fn a_node_without_root_forwards_writes_in_the_slow_way_and_says_so() {
     fs::set_permissions(dir.path(), fs::Permissions::from_mode(0o755)).unwrap();
     fs::copy(env!("CARGO_BIN_EXE_litefs"), dir.path().join("litefs")).unwrap();
     let mut options = options(dir.path());
-    options.keys += "write-forwarding: sqlite-immediate\n";
+    options.keys += "write-forwarding: sqlite-preload\n";
+    // Other users could move data.dir, and root's file is out of sight.
+    fs::set_permissions(dir.path(), fs::Permissions::from_mode(0o777)).unwrap();
+    hide_roots_library(&mut options);
     let primary = Node::primary_with(dir.path(), options.clone());
     let replica = Node::replica_with(dir.path(), "replica", &primary, options);
     sh(&primary, "sqlite3 a.db 'CREATE TABLE t(v)'");
@@ -87,6 +98,7 @@ fn the_library_needs_neither_root_nor_the_tracepoint() {
     fs::copy(env!("CARGO_BIN_EXE_litefs"), &litefs).unwrap();
     let mut options = options(dir.path());
     options.keys += "write-forwarding: sqlite-preload\n";
+    hide_roots_library(&mut options);
     let primary = Node::primary_with(dir.path(), options.clone());
     let replica = Node::replica_with(dir.path(), "replica", &primary, options);
     sh(&primary, "sqlite3 a.db 'CREATE TABLE t(v)'");

@@ -56,6 +56,21 @@ fn a_program_without_a_busy_timeout_writes_on_a_replica_also_after_a_read() {
     assert!(!said.contains("failed-write"), "{said}");
 }
 
+/// PHP loads its extensions with `RTLD_DEEPBIND`.
+#[test]
+fn php_writes_on_a_replica_after_a_read_and_without_a_busy_timeout() {
+    let dir = litefs_testkit::fixture!();
+    let modules = Command::new("php").arg("-m").output();
+    if !modules.is_ok_and(|it| String::from_utf8_lossy(&it.stdout).contains("pdo_sqlite")) {
+        litefs_testkit::skip!("PHP with pdo_sqlite is not installed");
+    }
+    let (primary, replica) = pair(dir.path(), KIND);
+    let script = "(new PDO('sqlite:a.db', null, null, [PDO::ATTR_TIMEOUT => 0]))\
+                  ->exec('BEGIN; SELECT * FROM t; INSERT INTO t(v) VALUES(1); COMMIT');";
+    text(run(&replica, &["php", "-r", script]).output());
+    assert_eq!(count(&primary.open("a.db")), 1);
+}
+
 #[test]
 fn a_transaction_that_has_read_and_loses_to_another_nodes_commit_is_named() {
     let dir = litefs_testkit::fixture!();

@@ -1,4 +1,4 @@
-//! Write forwarding with locks in the kernel: the node hears only of the lock that it refuses.
+//! `sqlite-preload` with a program that lacks the library: the node hears only of the lock that it refuses.
 
 use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -49,7 +49,7 @@ pub(crate) fn impatient(node: &Node) -> Connection {
 fn queries_need_no_daemon_and_a_writer_gets_the_database() {
     let dir = litefs_testkit::fixture!();
     require_tracing!();
-    let (primary, replica) = pair(dir.path(), "sqlite-immediate");
+    let (primary, replica) = pair(dir.path(), "sqlite-preload");
     let db = replica.open("a.db");
     insert(&db, "row").unwrap();
     assert_eq!(count(&primary.open("a.db")), 1);
@@ -58,25 +58,26 @@ fn queries_need_no_daemon_and_a_writer_gets_the_database() {
     let ours = format!(" {} ", std::process::id());
     let is_ours = |line: &str| line.contains(&ours) && line.contains(&format!(":{inode} 128"));
     assert!(locks.lines().any(is_ours), "{locks}");
-    assert!(doctor(&replica).contains("is `sqlite-immediate`: "));
+    assert!(doctor(&replica).contains("is `sqlite-preload`: "));
 }
 
 #[test]
 fn a_program_that_gives_up_at_once_causes_no_loan_and_is_named() {
     let dir = litefs_testkit::fixture!();
     require_tracing!();
-    let (primary, replica) = pair(dir.path(), "sqlite-immediate");
+    let (primary, replica) = pair(dir.path(), "sqlite-preload");
     let refused = insert(&impatient(&replica), "row").unwrap_err();
     assert_eq!(refused.sqlite_error_code(), Some(ErrorCode::DatabaseBusy));
     wait_for("the finding", || doctor(&replica).contains("failed-write"));
-    assert!(doctor(&replica).contains("`write-forwarding: sqlite`"));
+    assert!(doctor(&replica).contains("Start a shell or a job with"));
     assert!(!primary.log().contains("lent to another node"));
 }
 
 #[test]
 fn a_program_with_a_loop_of_its_own_writes() {
     let dir = litefs_testkit::fixture!();
-    let (primary, replica) = pair(dir.path(), "sqlite-immediate");
+    require_tracing!();
+    let (primary, replica) = pair(dir.path(), "sqlite-preload");
     wait_for("a write", || {
         // The pause is longer than an idle loan, and is what is tested.
         std::thread::sleep(Duration::from_millis(400));
@@ -89,7 +90,7 @@ fn a_program_with_a_loop_of_its_own_writes() {
 fn a_loan_that_waits_for_a_slow_loop_gives_way_to_the_primary() {
     let dir = litefs_testkit::fixture!();
     require_tracing!();
-    let (primary, replica) = pair(dir.path(), "sqlite-immediate");
+    let (primary, replica) = pair(dir.path(), "sqlite-preload");
     let (slow, writer) = (impatient(&replica), primary.open("a.db"));
     writer.busy_timeout(Duration::from_millis(500)).unwrap();
     let is_lent = || {
@@ -125,7 +126,7 @@ fn the_blocking_kind_serves_a_program_without_a_busy_timeout() {
 fn a_busy_reader_is_not_taken_for_a_writer() {
     let dir = litefs_testkit::fixture!();
     require_tracing!();
-    let (primary, replica) = pair(dir.path(), "sqlite-immediate");
+    let (primary, replica) = pair(dir.path(), "sqlite-preload");
     let (reader, writer) = (replica.open("a.db"), primary.open("a.db"));
     std::thread::scope(|scope| {
         scope.spawn(move || while count(&reader) < 300 {});
@@ -140,7 +141,8 @@ fn a_busy_reader_is_not_taken_for_a_writer() {
 #[test]
 fn a_start_script_can_let_writes_fail_for_a_while() {
     let dir = litefs_testkit::fixture!();
-    let (primary, mut replica) = pair(dir.path(), "sqlite-immediate");
+    require_tracing!();
+    let (primary, mut replica) = pair(dir.path(), "sqlite-preload");
     std::fs::write(replica.path(".no-write-forwarding"), "").unwrap();
     let db = replica.open("a.db");
     db.execute_batch("BEGIN IMMEDIATE; COMMIT").unwrap();
@@ -157,7 +159,8 @@ fn a_start_script_can_let_writes_fail_for_a_while() {
 #[test]
 fn a_program_that_never_pauses_lets_other_nodes_write() {
     let dir = litefs_testkit::fixture!();
-    let (primary, replica) = pair(dir.path(), "sqlite-immediate");
+    require_tracing!();
+    let (primary, replica) = pair(dir.path(), "sqlite-preload");
     for (busy, other) in [(&replica, &primary), (&primary, &replica)] {
         let (is_over, db) = (AtomicBool::new(false), busy.open("a.db"));
         db.pragma_update(None, "synchronous", "off").unwrap();

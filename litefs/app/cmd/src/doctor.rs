@@ -181,10 +181,7 @@ fn show(report: &Report) -> String {
         let (kind, cost) = match kind.as_str() {
             "sqlite-blocking" => ("sqlite", "each lock passes through litefs"),
             "sqlite-preload" => ("sqlite-preload", "a write waits in a library of litefs"),
-            _ => (
-                "sqlite-immediate",
-                "a write waits in the program's busy timeout",
-            ),
+            other => (other, "the node runs another version of litefs"),
         };
         let names = names.join(", ");
         out += &format!("Write forwarding on {names} is `{kind}`: {cost}.\n");

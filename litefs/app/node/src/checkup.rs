@@ -207,9 +207,8 @@ impl Checker {
             let mut names = mounts.iter().filter_map(|dir| file.strip_prefix(dir).ok());
             names.any(|name| (databases.clone()).any(|db| name.as_os_str() == db.name().as_str()))
         };
-        let kind = match self.refusals.is_tracing() {
-            true => "sqlite-immediate",
-            false if self.refusals.has_library() => "sqlite-preload",
+        let kind = match self.refusals.has_library() {
+            true => "sqlite-preload",
             false => "sqlite-blocking",
         };
         Checkup {
@@ -248,7 +247,7 @@ impl Checker {
         let mut findings = settings::check(&self.config, &host::surroundings());
         findings.extend(machine::check(&self.config, &measured, load));
         if let Locks::Served { why: Some(why) } = &self.locks {
-            findings.push(litefs_doctor::writes::slow_queries(&self.config, why));
+            findings.push(litefs_doctor::writes::slow_queries(why));
         }
         findings
     }

@@ -11,8 +11,6 @@ pub(crate) enum Locks {
     Traced(Arc<litefs_fuse::LockTracing>),
     /// The daemon serves them all. `why` says what keeps them from the kernel, unless that was asked for.
     Served { why: Option<String> },
-    /// The daemon serves them all, and programs see what they would with `Traced`.
-    Imitated,
     /// They stay in the kernel. The library in the programs tells of their write locks, and the
     /// kernel of those that it refuses, if it can.
     Told(Option<Arc<litefs_fuse::LockTracing>>),
@@ -32,14 +30,6 @@ impl Locks {
                     Err(why) => Locks::Served { why: Some(why) },
                 }
             }
-            (WriteForwarding::Immediate, _) => match litefs_fuse::LockTracing::probe() {
-                Ok(tracing) => Locks::Traced(tracing),
-                // Only the nodes of `litefs dev` have a probe.
-                Err(_) if litefs_deploy::PROBE_DB.get().is_some() => Locks::Imitated,
-                Err(error) => Locks::Served {
-                    why: Some(error.to_string()),
-                },
-            },
             // Other nodes refuse a write before it takes a lock, or never.
             (WriteForwarding::Off, Role::Candidate) if has_proxy => {
                 litefs_fuse::LockTracing::probe().map_or(Locks::Unseen, Locks::Traced)
@@ -49,6 +39,6 @@ impl Locks {
     }
 
     pub(crate) fn are_served(&self) -> bool {
-        matches!(self, Locks::Served { .. } | Locks::Imitated)
+        matches!(self, Locks::Served { .. })
     }
 }

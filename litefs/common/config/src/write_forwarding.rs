@@ -7,9 +7,6 @@ use crate::ConfigError;
 pub enum WriteForwarding {
     /// Only with the halt lock.
     Off,
-    /// The node borrows the database while the program waits in its busy timeout. Locks stay in the
-    /// kernel, if the node can trace them. Otherwise this is `Blocking`.
-    Immediate,
     /// The daemon serves all locks, and grants a writer's once it has borrowed the database.
     Blocking,
     /// Locks stay in the kernel. A library in the program tells the daemon of a writer's, and
@@ -28,16 +25,16 @@ impl WriteForwarding {
             None if serves_pages => Ok(WriteForwarding::Blocking),
             // YAML readers take a bare `off` for a boolean.
             None | Some("off" | "false") => Ok(WriteForwarding::Off),
-            Some("sqlite-immediate") => Ok(WriteForwarding::Immediate),
+            // The second names are those that `litefs init` of 0.6.0 could write.
             Some("sqlite" | "sqlite-blocking") => Ok(WriteForwarding::Blocking),
-            Some("sqlite-preload") => Ok(WriteForwarding::Preload),
+            Some("sqlite-preload" | "sqlite-immediate") => Ok(WriteForwarding::Preload),
             Some(_) => Err(ConfigError::setting(
                 "write-forwarding",
                 format!(
                     "`{}` is not a way to forward writes",
                     text.unwrap_or_default()
                 ),
-                "write sqlite-preload, sqlite, sqlite-immediate or off",
+                "write sqlite-preload, sqlite or off",
             )),
         }
     }
@@ -46,5 +43,18 @@ impl WriteForwarding {
     #[must_use]
     pub fn is_on(self) -> bool {
         self != WriteForwarding::Off
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_value_that_an_earlier_init_has_written_means_the_kind_that_replaces_it() {
+        let parse = |text| WriteForwarding::parse(Some(text), false).ok();
+        assert_eq!(parse("sqlite-immediate"), Some(WriteForwarding::Preload));
+        assert_eq!(parse("sqlite-blocking"), Some(WriteForwarding::Blocking));
+        assert_eq!(parse("sqlite-other"), None);
     }
 }

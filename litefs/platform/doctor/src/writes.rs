@@ -19,8 +19,8 @@ pub fn slow_locks(pages: Pages, request_time: impl FnOnce() -> Duration) -> Opti
     (percent >= 10).then(|| {
         checks::SLOW_LOCKS.found(
             "locks take a tenth of a page's time, or more".to_owned(),
-            "Write `write-forwarding: sqlite-preload`, unless the program is static, or uses PHP \
-             or Prisma.",
+            "Write `write-forwarding: sqlite-preload`, unless the program is static, or in Go \
+             without cgo.",
         )
     })
 }
@@ -29,23 +29,16 @@ pub fn without_library(program: &str) -> Finding {
     checks::NO_LIBRARY.found(
         format!("{program} has opened a database without the library of `sqlite-preload`"),
         "Start a shell or a job with `litefs run -- CMD`, and keep LD_PRELOAD. For a static \
-         program, PHP or Prisma, write `write-forwarding: sqlite` on every node.",
+         program, or Go without cgo, write `write-forwarding: sqlite` on every node.",
     )
 }
 
 /// Returns the finding of a node that serves the locks, although its setting asks for the kernel's.
-pub fn slow_queries(config: &Resolved, why: &str) -> Finding {
-    if config.write_forwarding == WriteForwarding::Preload {
-        return checks::SLOW_QUERIES.found(
-            format!("litefs has no place for the library of `sqlite-preload`: {why}"),
-            "Let only this user write one of those directories, and mount it without noexec. To \
-             accept the cost, write `write-forwarding: sqlite`.",
-        );
-    }
+pub fn slow_queries(why: &str) -> Finding {
     checks::SLOW_QUERIES.found(
-        format!("the kernel does not tell litefs of refused locks: {why}"),
-        "Run litefs as root, in a container with SYS_ADMIN, on a kernel with CONFIG_EVENT_TRACING. \
-         To accept the cost, write `write-forwarding: sqlite`.",
+        format!("litefs has no place for the library of `sqlite-preload`: {why}"),
+        "Let only this user write one of those directories, and mount it without noexec. To accept \
+         the cost, write `write-forwarding: sqlite`.",
     )
 }
 
@@ -79,11 +72,6 @@ pub(super) fn failed(config: &Resolved, db: Option<&DbName>, program: Option<&st
                 "Give the program a busy timeout, and begin its transactions with BEGIN \
                  IMMEDIATE.{or}"
             ),
-        ),
-        WriteForwarding::Immediate => checks::FAILED_WRITE.found(
-            format!("{program} gave up a write of {db}, while another node had the database"),
-            "Write `write-forwarding: sqlite` on every node, which makes queries slower. \
-             Or give the program a busy timeout, and begin its transactions with BEGIN IMMEDIATE.",
         ),
     }
 }

@@ -83,8 +83,8 @@ pub struct Args {
     #[arg(long, value_parser = ["all", "primary"], help_heading = "The program")]
     runs_on: Option<String>,
     /// How the program writes on replicas. sqlite serves any program. sqlite-preload has faster
-    /// queries, and is the default for Python, Ruby, Node, Bun and Elixir.
-    #[arg(long, value_parser = ["off", "sqlite", "sqlite-preload", "sqlite-immediate", "sqlite-blocking"], help_heading = "The program")]
+    /// queries, and serves all but static programs and Go without cgo.
+    #[arg(long, value_parser = ["off", "sqlite", "sqlite-preload"], help_heading = "The program")]
     write_forwarding: Option<String>,
 
     /// The Dockerfile, relative to the project.

@@ -3,11 +3,15 @@
 //! Tests do not export them, so that they keep the C library's.
 #![cfg_attr(test, expect(dead_code, reason = "only the loader calls them"))]
 
-use core::ffi::c_int;
+use core::arch::naked_asm;
+use core::ffi::{c_char, c_int, c_void};
 
+use crate::deep_bind::{self, Replacement};
+use crate::elf::Object;
 use crate::locks::{self, F_SETLK, Flock};
 use crate::mount::Descriptor;
 use crate::next;
+use crate::sys::bytes_of;
 
 /// The C function is variadic. Linux passes such an argument like any other on both processors
 /// (System V ABI for AMD64, 3.5.7; AAPCS64, "Parameter passing").
@@ -28,4 +32,57 @@ unsafe extern "C" fn fcntl(fd: c_int, command: c_int, argument: usize) -> c_int 
 unsafe extern "C" fn fcntl64(fd: c_int, command: c_int, argument: usize) -> c_int {
     // SAFETY: with 64 bits, both names are one function.
     unsafe { fcntl(fd, command, argument) }
+}
+
+/// Jumps to the function that [`choose_dlopen`] returns, and so keeps the return address. No
+/// compiler promises such a tail call.
+#[cfg_attr(not(test), unsafe(no_mangle))]
+#[unsafe(naked)]
+unsafe extern "C" fn dlopen(path: *const c_char, flags: c_int) -> *mut c_void {
+    // The third push aligns the stack.
+    #[cfg(target_arch = "x86_64")]
+    naked_asm!(
+        "push rdi", "push rsi", "push rax",
+        "call {}",
+        "pop rcx", "pop rsi", "pop rdi",
+        "jmp rax",
+        sym choose_dlopen,
+    );
+    // A function with branch protection accepts a jump through x16.
+    #[cfg(target_arch = "aarch64")]
+    naked_asm!(
+        "stp x29, x30, [sp, -32]!", "stp x0, x1, [sp, 16]",
+        "bl {}",
+        "mov x16, x0",
+        "ldp x0, x1, [sp, 16]", "ldp x29, x30, [sp], 32",
+        "br x16",
+        sym choose_dlopen,
+    );
+}
+
+unsafe extern "C" fn choose_dlopen(path: *const c_char, flags: c_int) -> next::Dlopen {
+    // SAFETY: the program's path ends with a zero.
+    match !path.is_null() && deep_bind::is_ours_to_open(unsafe { bytes_of(path) }, flags) {
+        true => open_and_mend,
+        false => next::dlopen(),
+    }
+}
+
+unsafe extern "C" fn open_and_mend(path: *const c_char, flags: c_int) -> *mut c_void {
+    extern "C" fn mend(object: &Object, _: usize, _: *mut c_void) -> c_int {
+        let replacements = [(&next::FCNTL, fcntl as *const ())];
+        let replacements = replacements.map(|(next, ours)| Replacement {
+            next,
+            ours: ours as usize,
+        });
+        deep_bind::mend(object, &replacements);
+        0
+    }
+    // SAFETY: the arguments are the program's.
+    let handle = unsafe { next::dlopen()(path, flags) };
+    if !handle.is_null() {
+        // SQLite may be in a file that the loaded one needs.
+        next::visit_objects(mend);
+    }
+    handle
 }

@@ -8,6 +8,8 @@
 //! | `exports` | the functions that take the place of the C library's |
 //! | `locks` | decides what happens at a lock of SQLite |
 //! | `mount` | the requests to the mount |
+//! | `deep_bind` | reaches a SQLite that the loader has bound past this library |
+//! | `elf` | reads the objects that the loader has mapped |
 //! | `next` | finds the C library's own functions |
 //! | `sys` | system calls without a C library |
 //! | `runtime` | what compiled code needs in place of `std` |
@@ -16,6 +18,7 @@
 //! - It needs no symbol of another file. One file then serves glibc, musl, and programs without a C
 //!   library. The linker checks that.
 //! - It allocates nothing, and takes no mutex. So it may run in a signal handler, and after `vfork`.
+//!   Only `dlopen` may not, like the C library's.
 //! - It leaves no descriptor open, starts no thread, prints nothing, and does not panic.
 
 #![cfg_attr(not(test), no_std)]
@@ -27,6 +30,8 @@
 #[cfg(not(any(target_arch = "x86_64", target_arch = "aarch64")))]
 compile_error!("litefs runs on x86-64 and arm64");
 
+mod deep_bind;
+mod elf;
 mod exports;
 mod locks;
 mod mount;

@@ -6,6 +6,7 @@ use core::arch::global_asm;
 use core::ffi::{CStr, c_char, c_int, c_void};
 use core::sync::atomic::{AtomicUsize, Ordering};
 
+use crate::elf::Visitor;
 use crate::sys::{Call, Errno};
 
 /// The symbols that the library takes from the C library, if there is one. Before 2.34, glibc has
@@ -14,16 +15,17 @@ use crate::sys::{Call, Errno};
 struct Imports {
     dlsym: Option<unsafe extern "C" fn(isize, *const c_char) -> *mut c_void>,
     errno_location: Option<unsafe extern "C" fn() -> *mut c_int>,
+    dl_iterate_phdr: Option<unsafe extern "C" fn(Visitor, *mut c_void) -> c_int>,
 }
 
 // Stable Rust cannot declare a weak symbol. The loader leaves zero for one that it does not find.
 global_asm!(
-    ".weak dlsym, __errno_location",
+    ".weak dlsym, __errno_location, dl_iterate_phdr",
     ".pushsection .data.rel.ro.litefs_imports, \"aw\"",
     ".balign 8",
     ".globl litefs_imports",
     ".hidden litefs_imports",
-    "litefs_imports: .quad dlsym, __errno_location",
+    "litefs_imports: .quad dlsym, __errno_location, dl_iterate_phdr",
     ".popsection",
 );
 
@@ -42,19 +44,18 @@ pub(crate) struct Next {
     address: AtomicUsize,
 }
 
-/// With 64 bits, `fcntl64` is the same function.
-static FCNTL: Next = Next::named(c"fcntl");
+pub(crate) static FCNTL: Next = Next::named(c"fcntl");
+pub(crate) static DLOPEN: Next = Next::named(c"dlopen");
 
 /// `dlsym` must not run in a signal handler or after `vfork`, so the loader runs it beforehand. The
 /// constructors of other libraries may come first. Their calls go straight to the kernel.
 #[used]
 #[unsafe(link_section = ".init_array")]
-static CONSTRUCTOR: extern "C" fn() = {
-    extern "C" fn find_all() {
-        FCNTL.find();
-    }
-    find_all
-};
+static CONSTRUCTOR: extern "C" fn() = find_all;
+
+extern "C" fn find_all() {
+    [&FCNTL, &DLOPEN].into_iter().for_each(Next::find);
+}
 
 impl Next {
     const fn named(name: &'static CStr) -> Next {
@@ -70,7 +71,13 @@ impl Next {
         }
     }
 
-    fn address(&self) -> Option<usize> {
+    /// Returns whether a symbol is this function. With 64 bits, `fcntl64` is `fcntl`, and so on.
+    pub(crate) fn is_named<I: Iterator<Item = u8>>(&self, symbol: impl Fn() -> I) -> bool {
+        let name = || self.name.to_bytes().iter().copied();
+        symbol().eq(name()) || symbol().eq(name().chain(*b"64"))
+    }
+
+    pub(crate) fn address(&self) -> Option<usize> {
         Some(self.address.load(Ordering::Relaxed)).filter(|address| *address != 0)
     }
 }
@@ -90,6 +97,30 @@ pub(crate) unsafe fn fcntl(fd: c_int, command: c_int, argument: usize) -> c_int 
                 as_in_c(result).try_into().unwrap_or(-1)
             }
         }
+    }
+}
+
+pub(crate) type Dlopen = unsafe extern "C" fn(*const c_char, c_int) -> *mut c_void;
+
+/// Returns `dlopen`. Its caller may be a constructor that runs before ours.
+pub(crate) fn dlopen() -> Dlopen {
+    extern "C" fn fail(_: *const c_char, _: c_int) -> *mut c_void {
+        core::ptr::null_mut()
+    }
+    if DLOPEN.address().is_none() {
+        find_all();
+    }
+    // SAFETY: the address is that of `dlopen`.
+    (DLOPEN.address()).map_or(fail, |next| unsafe {
+        core::mem::transmute::<usize, Dlopen>(next)
+    })
+}
+
+/// Calls `visit` with each object that the loader has mapped.
+pub(crate) fn visit_objects(visit: Visitor) {
+    if let Some(iterate) = IMPORTS.dl_iterate_phdr {
+        // SAFETY: `visit` takes no data.
+        unsafe { iterate(visit, core::ptr::null_mut()) };
     }
 }
 
@@ -119,6 +150,13 @@ mod tests {
     fn the_constructor_has_found_the_c_librarys_function() {
         assert_eq!(FCNTL.address(), Some(libc::fcntl as *const () as usize));
         assert_eq!(RTLD_NEXT, libc::RTLD_NEXT as isize);
+    }
+
+    #[test]
+    fn a_function_has_two_names() {
+        let names = ["fcntl", "fcntl64", "fcnt", "fcntl6", "fcntl64_", "__fcntl"];
+        let found = names.map(|name| FCNTL.is_named(|| name.bytes()));
+        assert_eq!(found, [true, true, false, false, false, false]);
     }
 
     #[test]

@@ -1,7 +1,7 @@
 //! System calls without a C library. They leave the program's `errno` alone.
 
 use core::arch::asm;
-use core::ffi::c_int;
+use core::ffi::{c_char, c_int};
 
 /// An error number of Linux. Both processors have those of asm-generic/errno.h.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -55,6 +55,16 @@ impl Call {
             _ => Ok(result.cast_unsigned()),
         }
     }
+}
+
+/// Returns the bytes of a C string. `CStr` would need `strlen`.
+///
+/// # Safety
+/// The string must end with a zero, and outlive the result.
+pub(crate) unsafe fn bytes_of(text: *const c_char) -> impl Iterator<Item = u8> + Clone {
+    // SAFETY: no byte after the zero is read. A volatile read keeps the loop from becoming `strlen`.
+    let bytes = (0..).map(move |index| unsafe { text.cast::<u8>().add(index).read_volatile() });
+    bytes.take_while(|byte| *byte != 0)
 }
 
 #[cfg(test)]

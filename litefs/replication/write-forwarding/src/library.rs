@@ -2,7 +2,7 @@
 //!
 //! SQLite opens a wal-index, and then takes its DMS lock on the same thread
 //! (`unixOpenSharedMemory` in os_unix.c). The library tells the mount of that lock. So silence
-//! after an open also shows a library that is loaded and bypassed, as by PHP's extensions.
+//! after an open also shows a library that is loaded and bypassed, as by Go without cgo.
 
 use std::collections::HashMap;
 use std::time::{Duration, Instant};

@@ -49,9 +49,6 @@ pub enum Source<'a> {
     None,
     /// From the kernel, for the FUSE connection with this number.
     Kernel(&'a Arc<LockTracing>, u32),
-    /// From the mount, which serves its locks and refuses them as the kernel would. So a program
-    /// behaves under `litefs dev` without root as it will in production.
-    Mount,
     /// From the library in the programs, which then waits. The kernel tells of the other programs
     /// on this connection, if it can.
     Library(Option<&'a Arc<LockTracing>>, u32),
@@ -77,7 +74,6 @@ pub struct Refusals {
     state: Mutex<State>,
     /// Whether `state` follows any thread. The mount reads this at each write lock.
     has_waiters: AtomicBool,
-    is_tracing: bool,
     /// A byte wakes the thread, which ends when this is closed. A leaf lock.
     stop: Mutex<Option<io::PipeWriter>>,
 }
@@ -104,7 +100,7 @@ impl Refusals {
                 (Some(it.trace(no, shm::RECOVER.start)?), Some(no))
             }
             Source::Library(None, no) => (None, Some(no)),
-            Source::None | Source::Mount => (None, None),
+            Source::None => (None, None),
         };
         if served.is_some() {
             let _ = borrower.lender.proxied.set(());
@@ -114,7 +110,6 @@ impl Refusals {
             trace,
             connection,
             openers: matches!(source, Source::Library(..)).then(Mutex::default),
-            is_tracing: matches!(source, Source::Kernel(..) | Source::Mount),
             served,
             state: Mutex::default(),
             has_waiters: AtomicBool::new(false),
@@ -133,11 +128,6 @@ impl Refusals {
     /// Ends the thread.
     pub fn stop(&self) {
         self.stop.lock().take();
-    }
-
-    /// Returns whether this node refuses a writer's lock at once, and hears of that.
-    pub fn is_tracing(&self) -> bool {
-        self.is_tracing
     }
 
     /// Returns whether the programs of `exec` get the library.
@@ -174,7 +164,7 @@ impl Refusals {
     }
 
     /// Handles a write lock that the mount serves, or of which the library tells. It waits for the
-    /// database, unless the node imitates the kernel.
+    /// database.
     pub(crate) fn serve(&self, borrower: &Arc<Borrower>, db: &Arc<Db>, (pid, thread): (u32, u32)) {
         // A writer has a read lock by now, unlike a reader that mends the wal-index.
         let readers = LockRange {
@@ -193,7 +183,7 @@ impl Refusals {
         // The kernel may have refused the library's first try.
         let (mut state, had_work) = self.look_without(Some(thread));
         // SQLite counts only its own sleeps, so a wait at each try would multiply the busy timeout.
-        let waits = !self.is_tracing && !state.attempts.has_waited(thread, db.name());
+        let waits = !state.attempts.has_waited(thread, db.name());
         if waits || db.is_writable() {
             state.attempts.note_asking(pid, thread);
         }
@@ -264,7 +254,7 @@ impl Refusals {
         let Some(borrower) = self.borrower.upgrade() else {
             return;
         };
-        let is_known = self.is_tracing() && borrower.node.keeps_writers();
+        let is_known = self.trace.is_some() && borrower.node.keeps_writers();
         if is_known || borrower.node.role.forwards_writes || !borrower.follows_a_primary() {
             return;
         }

@@ -184,7 +184,7 @@ fn a_lock_in_the_mount_excludes_while_another_node_writes_the_file() {
 
 #[test]
 fn a_lock_in_the_kernel_excludes_while_another_node_writes_the_file() {
-    on_both_paths("write-forwarding: sqlite-immediate", exclude_during_a_write);
+    on_both_paths("write-forwarding: sqlite-preload", exclude_during_a_write);
 }
 
 #[test]

@@ -359,15 +359,10 @@ fn a_migration_with_served_locks_runs_once() {
 }
 
 #[test]
-fn a_migration_loses_no_row_with_traced_locks() {
-    let dir = litefs_testkit::fixture!();
-    loses_no_row_that_came_after_its_read(dir.path(), "write-forwarding: sqlite-immediate", "v1");
-}
-
-#[test]
 fn a_migration_with_traced_locks_does_not_write_when_the_role_comes_unasked() {
     let dir = litefs_testkit::fixture!();
-    let mut site = Site::start(dir.path(), 3, "write-forwarding: sqlite-immediate", "v1");
+    require_tracing!();
+    let mut site = Site::start(dir.path(), 3, BYPASSED, "v1");
     site.replace(2, "renames-reads-lurks");
     site.until_at("reads");
     assert_eq!(site.post(1), "v1 2");
@@ -519,8 +514,7 @@ fn a_file_that_a_migration_closes_after_the_loss_of_its_role_is_taken_back() {
 fn an_undo_ends_with_the_role() {
     let dir = litefs_testkit::fixture!();
     // The mount refuses a shell's write lock if it serves the locks.
-    let keys = "durability: gated\nwrite-forwarding: sqlite-immediate";
-    let mut site = Site::start(dir.path(), 3, keys, "v1");
+    let mut site = Site::start(dir.path(), 3, USUAL, "v1");
     site.replace(2, "renames-stalls-fails");
     site.until_at("stalls");
     let node = &site.cluster.nodes[2];

@@ -4,7 +4,7 @@ use std::sync::atomic::AtomicBool;
 
 use super::*;
 use crate::harness::PATIENCE;
-use crate::loan_reports::KINDS;
+use crate::loan_reports::kinds;
 use crate::loans::insert;
 
 /// Starts two nodes whose program has many databases.
@@ -20,7 +20,7 @@ fn sites(dir: &Path, kind: &str) -> (Site, Relay, Site) {
 
 #[test]
 fn a_worker_on_a_replica_and_a_steady_flow_of_slow_forms_all_write_beside_a_long_poll() {
-    for kind in KINDS {
+    for &kind in kinds() {
         let dir = litefs_testkit::fixture!();
         let (primary, _relay, replica) = sites(dir.path(), kind);
         let (port, is_over) = (primary.proxy, AtomicBool::new(false));
@@ -53,7 +53,7 @@ fn a_worker_on_a_replica_and_a_steady_flow_of_slow_forms_all_write_beside_a_long
 
 #[test]
 fn a_form_that_comes_during_a_loan_begins_after_the_borrowers_commit() {
-    for kind in KINDS {
+    for &kind in kinds() {
         let dir = litefs_testkit::fixture!();
         let (primary, _relay, replica) = sites(dir.path(), kind);
         let (port, db) = (primary.proxy, replica.node.open("app.db"));

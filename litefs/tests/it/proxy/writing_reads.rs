@@ -109,7 +109,7 @@ fn a_page_that_always_writes_never_runs_on_a_replica() {
 
 #[test]
 fn a_local_page_that_writes_runs_once_and_has_to_earn_its_place_again() {
-    for kind in ["sqlite", "sqlite-immediate"] {
+    for &kind in crate::loan_reports::kinds() {
         let dir = litefs_testkit::fixture!();
         let (primary, _relay, replica) = pair(dir.path(), &FORWARDING.replace("sqlite", kind));
         earn(replica.proxy, "/count", "replica");
@@ -280,11 +280,10 @@ fn a_request_waits_on_the_primary_until_a_lent_database_is_back() {
 #[test]
 fn a_loan_fails_neither_a_local_page_nor_a_message_on_the_primary() {
     let dir = litefs_testkit::fixture!();
-    // With this kind, a transaction that has read fails during any loan.
-    let (primary, _relay, replica) = pair(
-        dir.path(),
-        &FORWARDING.replace("sqlite", "sqlite-immediate"),
-    );
+    crate::refused_locks::require_tracing!();
+    // Without the library, a transaction that has read fails during any loan.
+    let (primary, _relay, replica) =
+        pair(dir.path(), &FORWARDING.replace("sqlite", "sqlite-preload"));
     earn(replica.proxy, "/count", "replica");
     let mut socket = connect(replica.proxy);
     let mut exchange = |sent: &str, end: &str| {
@@ -363,7 +362,7 @@ fn waiting(dir: &Path, kind: &str) -> (Node, Node, u16) {
 
 #[test]
 fn the_write_of_a_shell_does_not_count_against_a_read() {
-    for kind in ["sqlite", "sqlite-immediate"] {
+    for &kind in crate::loan_reports::kinds() {
         let dir = litefs_testkit::fixture!();
         let (_primary, replica, proxy) = waiting(dir.path(), kind);
         let first = std::thread::spawn(move || get(proxy, "/", "x-wait: 1\r\n"));

@@ -28,7 +28,7 @@ from . import program
 
 DURABILITIES = ["async", "bounded:500ms,100", "gated", "quorum"]
 # The values of `write-forwarding`, and what a node calls each once it is in use.
-FORWARDING = {"off": None, "sqlite": "sqlite-blocking", "sqlite-immediate": "sqlite-immediate"}
+FORWARDING = {"off": None, "sqlite": "sqlite-blocking", "sqlite-preload": "sqlite-preload"}
 PATHS = ["passthrough", "user-space"]
 # A replica gives a database a WAL, so a program there cannot choose among the rollback modes.
 REPLICA_MODES = ["wal", "wal-padded", "delete"]
@@ -77,9 +77,9 @@ class Release:
         wanted = Path(self.home).name
         expect(not is_apsw or wanted.startswith(f"{self.version}."), f"{wanted} has {self.version}")
 
-    def write(self, directory: Path, names: dict[str, str]) -> dict[str, Any]:
+    def write(self, directory: Path, names: dict[str, str], *runner: object) -> dict[str, Any]:
         tasks = (word for mode, name in names.items() for word in (mode, directory / name))
-        command = (sys.executable, "-B", program.__file__, self.driver, *tasks)
+        command = (*runner, sys.executable, "-B", program.__file__, self.driver, *tasks)
         done = attempt(*command, env={"PYTHONPATH": self.home})
         expect(done.returncode == 0, done.stderr.strip())
         return json.loads(done.stdout)
@@ -96,13 +96,17 @@ def start(litefs: Path, forwarding: str, path: str) -> Iterator[Cluster]:
 
 
 def expect_path(cluster: Cluster, forwarding: str, path: str) -> None:
-    """Skips a check whose nodes have fallen back to another FUSE path or kind of forwarding."""
+    """Skips a check whose nodes have fallen back to another FUSE path."""
     node = cluster.nodes[0]
     if path == "passthrough" and "passthrough=true" not in node.process.logged():
         raise Skip("the kernel has no passthrough")
-    if (kind := node.ask(STATUS)["checkup"].get("writeForwarding")) != FORWARDING[forwarding]:
-        expect(forwarding == "sqlite-immediate", f"the nodes use {kind}")
-        raise Skip("the nodes cannot trace locks")
+    kind = node.ask(STATUS)["checkup"].get("writeForwarding")
+    expect(kind == FORWARDING[forwarding], f"the nodes use {kind}")
+
+
+def runner(cluster: Cluster, node: Node) -> tuple[object, ...]:
+    """Returns the words before a program, which give it the library if the node has one."""
+    return (cluster.litefs, "run", "--url", node.url, "--")
 
 
 def set_durability(cluster: Cluster, durability: str) -> None:
@@ -118,7 +122,7 @@ def commit(cluster: Cluster, writer: Node, release: Release) -> None:
     names = create(cluster.primary.mount, list(program.MODES) if is_primary else REPLICA_MODES)
     for name in names.values():
         writer.catch_up(cluster.primary, name)
-    for mode, seen in release.write(writer.mount, names).items():
+    for mode, seen in release.write(writer.mount, names, *runner(cluster, writer)).items():
         plain = release.plain[mode]
         expect(seen["states"] == plain["states"], f"{mode}: saw {seen}, and not {plain}")
         expect(
@@ -166,7 +170,8 @@ def build_mptest(release: Release, home: Path) -> Path:
 def mptest(cluster: Cluster, command: list[object]) -> str:
     """Runs mptest on the primary, because it creates its database. Returns its summary."""
     name = f"mptest-{next(NUMBERS)}.db"
-    done = attempt(command[0], cluster.primary.mount / name, *command[1:], "--sync")
+    words = (*runner(cluster, cluster.primary), command[0], cluster.primary.mount / name)
+    done = attempt(*words, *command[1:], "--sync")
     summary = re.search(r"Summary: (0 errors out of [1-9]\d* tests)", done.stdout)
     if done.returncode or not summary:
         errors = re.findall(r".*(?:ERROR|FATAL).*", done.stdout)[:10]
@@ -186,15 +191,15 @@ def dump(db: sqlite3.Connection) -> str:
 def check_mptest(
     outcomes: Outcomes, litefs: Path, releases: list[Release], paths: list[str]
 ) -> None:
-    for release, path in itertools.product(releases, paths):
-        with scratch() as home, start(litefs, "sqlite", path) as cluster:
+    for release, kind, path in itertools.product(releases, ["sqlite", "sqlite-preload"], paths):
+        with scratch() as home, start(litefs, kind, path) as cluster:
             scripts = build_mptest(release, home)
             set_durability(cluster, "quorum")
             for script, journal in MPTESTS:
                 command = [home / "mptester", scripts / f"{script}.test", "--journalmode", journal]
-                name = f"mptest {script} with SQLite {release.version}, {journal}, {path}"
+                name = f"mptest {script} with SQLite {release.version}, {journal}, {kind}, {path}"
                 with outcomes.check(name) as figures:
-                    expect_path(cluster, "sqlite", path)
+                    expect_path(cluster, kind, path)
                     figures.append(mptest(cluster, command))
 
 

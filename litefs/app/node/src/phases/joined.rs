@@ -74,7 +74,6 @@ fn watch_refusals(
             .and_then(|connection| start(Source::Kernel(tracing, connection))),
         Locks::Told(tracing) => (mounted.connection.context("find the mount in /proc"))
             .and_then(|connection| start(Source::Library(tracing.as_ref(), connection))),
-        Locks::Imitated => start(Source::Mount),
         Locks::Served { .. } | Locks::Unseen => start(Source::None),
     };
     let refusals = match refusals {

@@ -170,6 +170,65 @@ fn a_program_with_musl_locks_as_without_the_library() {
     assert_is_silent(program(dir.path()).output());
 }
 
+/// Has a table like SQLite's. With `-DKIND=const`, it cannot be mended.
+const PLUGIN: &str = r#"
+#include <fcntl.h>
+#include <unistd.h>
+#ifndef KIND
+#define KIND
+#endif
+void *KIND table[] = {fcntl, getpid};
+"#;
+
+/// Opens plugins by a path, by its own `RUNPATH` and by its own `$ORIGIN`, also from a constructor.
+const OPENER: &str = r#"
+#define _GNU_SOURCE
+#include <assert.h>
+#include <dlfcn.h>
+#include <fcntl.h>
+#include <string.h>
+#include <unistd.h>
+static int has_library(const char *path, int flags) {
+  void *plugin = dlopen(path, RTLD_LAZY | flags);
+  assert(plugin && !dlerror());
+  void **table = dlsym(plugin, "table");
+  assert(table[1] == getpid);
+  int is_ours = table[0] == dlsym(RTLD_DEFAULT, "fcntl");
+  assert(((int (*)(int, int, ...))table[0])(1, F_GETFD) == 0 && dlclose(plugin) == 0);
+  return is_ours;
+}
+__attribute__((constructor)) static void run(void) {
+  assert(has_library("plugins/libtable.so", RTLD_DEEPBIND));
+  assert(has_library("plugins/libuser.so", RTLD_DEEPBIND));
+  assert(!has_library("plugins/libconstant.so", RTLD_DEEPBIND));
+  assert(has_library("libtable.so", 0) && has_library("$ORIGIN/plugins/libtable.so", 0));
+  assert(!has_library("libtable.so", RTLD_DEEPBIND));
+  assert(!has_library("$ORIGIN/plugins/libtable.so", RTLD_DEEPBIND));
+  assert(!dlopen("/missing.so", RTLD_LAZY | RTLD_DEEPBIND) && strstr(dlerror(), "/missing.so"));
+  assert(dlopen(0, RTLD_LAZY | RTLD_DEEPBIND));
+}
+"#;
+
+#[test]
+fn a_table_that_is_bound_deeply_is_mended_and_dlopen_keeps_its_caller() {
+    let top = directory();
+    let (dir, shared) = (top.path(), "cc -shared -fPIC -Wl,--no-as-needed");
+    fs::create_dir(dir.join("plugins")).unwrap();
+    let runpath = |path: &str| format!("-Wl,--enable-new-dtags,-rpath,'$ORIGIN{path}'");
+    let needs_table = format!("plugins/libuser.so -Lplugins -ltable {}", runpath(""));
+    for (output, source) in [
+        ("plugins/libtable.so", PLUGIN),
+        ("plugins/libconstant.so -DKIND=const -Wl,-z,relro", PLUGIN),
+        (&needs_table, ""),
+        (&format!("libopener.so {}", runpath("/plugins")), OPENER),
+    ] {
+        compile(dir, &format!("{shared} -o {output}"), source);
+    }
+    let main = "int main(void) { return 0; }";
+    compile(dir, "cc -Wl,--no-as-needed ./libopener.so", main);
+    assert_is_silent(program(dir).output());
+}
+
 /// Go makes such a file with `CGO_ENABLED=0` and `-buildmode=pie`.
 #[test]
 fn a_program_with_a_loader_and_no_c_library_starts() {

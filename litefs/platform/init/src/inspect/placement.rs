@@ -1,6 +1,7 @@
 //! Decides on which nodes the program runs, and which of its requests and writes need the primary.
 
 use super::Program;
+use super::forwarding::renamed;
 use crate::plan::{Fact, Reasons};
 use crate::read::Inputs;
 
@@ -109,16 +110,18 @@ pub(super) fn find(
         super::forwarding::choose(inputs),
         &inputs.earlier()["write-forwarding"],
     ) {
-        (new, yaml_serde::Value::String(old)) if *old != new.value => {
+        (new, yaml_serde::Value::String(old)) if renamed(old) != new.value => {
+            let old = renamed(old);
             let why = format!(
                 "an earlier run chose {old}; see --write-forwarding {}",
                 new.value
             );
-            Fact::new(old.clone(), why)
+            Fact::new(old.to_owned(), why)
         }
         (new, _) => new,
     };
     let Fact { value, reason, .. } = inputs.flag("write-forwarding").unwrap_or_else(usual);
+    let value = renamed(&value).to_owned();
     match value.as_str() {
         "off" => reasons.warn(
             "Writes outside of requests fail on replicas, such as those of each start. If the \

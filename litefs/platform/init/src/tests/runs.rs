@@ -344,21 +344,64 @@ fn the_library_does_not_switch_off_the_jemalloc_of_a_rails_image() {
 }
 
 #[test]
-fn the_library_is_chosen_where_it_is_known_or_seen_to_work() {
-    let seen = |is_so| (crate::STATE_PATH, format!("{{\"takes-library\": {is_so}}}"));
-    for (manifest, state, kind) in [
-        ("requirements.txt", None, "sqlite-preload"),
-        ("requirements.txt", Some(seen(false)), "sqlite"),
-        ("composer.json", None, "sqlite"),
-        ("go.mod", None, "sqlite"),
-        ("package.json", None, "sqlite"),
-        ("go.mod", Some(seen(true)), "sqlite-preload"),
+fn the_library_is_chosen_unless_the_program_may_be_static_or_go_without_cgo() {
+    let (library, served) = ("sqlite-preload", "sqlite");
+    let python = ("requirements.txt", "");
+    let prisma = (
+        "package.json",
+        r#"{"dependencies": {"@prisma/client": "6"}}"#,
+    );
+    let cgo = ("go.mod", "require github.com/mattn/go-sqlite3 v1.14.0");
+    let go = ("go.mod", "require modernc.org/sqlite v1.38.0");
+    let linked = "FROM debian\nRUN go build -ldflags '-extldflags \"-static\"'";
+    for (manifest, image, is_seen, kind) in [
+        (python, "FROM python:alpine", None, library),
+        (
+            python,
+            "FROM python\nRUN mv dist-static x\n# -static",
+            None,
+            library,
+        ),
+        (python, "FROM python", Some(false), served),
+        (("composer.json", ""), "FROM php", None, library),
+        (prisma, "FROM node", None, library),
+        (cgo, "FROM debian", None, library),
+        (cgo, linked, Some(true), served),
+        (cgo, "FROM scratch", None, served),
+        (cgo, "FROM gcr.io/distroless/static", None, served),
+        (go, "FROM debian", None, served),
+        (go, "FROM debian", Some(true), library),
+        (("Cargo.toml", ""), "FROM rust", None, library),
+        (
+            ("Cargo.toml", ""),
+            "FROM rust:alpine\nFROM debian",
+            None,
+            served,
+        ),
+        (("notes.txt", ""), "FROM debian", None, served),
+        (("notes.txt", ""), "FROM debian", Some(true), library),
     ] {
-        let text = r#"{"dependencies": {"@prisma/client": "6"}}"#;
-        let text = if manifest == "package.json" { text } else { "" };
-        let dir = Dir::with(&[NODE[0], (manifest, text)]);
-        state.inspect(|(path, text)| dir.write(path, text));
+        let dockerfile =
+            format!("{image}\nENV DATABASE_URL=file:/data/shop.db\nEXPOSE 3000\nCMD [\"/shop\"]\n");
+        let dir = Dir::with(&[("Dockerfile", &dockerfile), manifest]);
+        if let Some(is_so) = is_seen {
+            dir.write(crate::STATE_PATH, format!("{{\"takes-library\": {is_so}}}"));
+        }
         dir.init("--runs-on all");
+        dir.assert_has("litefs.yml", &[&format!("write-forwarding: {kind} ")]);
+    }
+}
+
+#[test]
+fn a_later_run_writes_the_kind_that_replaces_a_former_one() {
+    for (former, kind) in [
+        ("sqlite-immediate", "sqlite-preload"),
+        ("sqlite-blocking", "sqlite"),
+    ] {
+        let dir = Dir::with(&NODE);
+        dir.init("--runs-on all --write-forwarding off");
+        dir.replace(crate::memory::PATH, "\"off\"", &format!("\"{former}\""));
+        dir.init("");
         dir.assert_has("litefs.yml", &[&format!("write-forwarding: {kind} ")]);
     }
 }
