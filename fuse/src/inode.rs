@@ -59,6 +59,14 @@ struct Names {
     is_gone: bool,
 }
 
+/// A handle of a program with the library, and the ids of that program.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Teller {
+    pub(crate) handle: u64,
+    pub(crate) thread: u32,
+    pub(crate) process: u32,
+}
+
 /// The state that the open handles of an inode share (INV-FUSE-1).
 #[derive(Debug, Default)]
 pub(crate) struct OpenState {
@@ -75,6 +83,8 @@ pub(crate) struct OpenState {
     pub(crate) writers: Vec<(u64, u32)>,
     /// All handles of programs, if the volume watches files.
     pub(crate) openers: Vec<crate::Opener>,
+    /// The handles through which a library has told of a shared lock.
+    pub(crate) tellers: Vec<Teller>,
     pub(crate) serve: Option<Serve>,
     pub(crate) file: Option<Arc<File>>,
     pub(crate) file_writable: bool,

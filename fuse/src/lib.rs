@@ -12,7 +12,7 @@
 //!
 //! Invariants:
 //! - All opens of an inode are served one way ([`Serve`]) until its last handle is gone
-//!   (INV-FUSE-1); the kernel answers EIO otherwise.
+//!   (INV-FUSE-1); the kernel answers EIO otherwise. Only `Direct` may stand beside passthrough.
 //! - File locks stay in the kernel, on the FUSE inode, unless [`MountOptions::user_space_locks`]
 //!   asks for them. With that option, [`Volume::before_lock`] tells the volume about a lock
 //!   before the lock is granted. Without it, [`LockTrace`] tells of the locks that were refused.

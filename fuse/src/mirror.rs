@@ -8,6 +8,7 @@ mod listing;
 pub(crate) mod locks;
 mod names;
 mod permissions;
+mod relays;
 mod requests;
 pub(crate) mod sys;
 mod write_leases;

@@ -328,7 +328,7 @@ impl Invalidator {
         (self.cache.as_ref()).map_or(Ok(()), |cache| cache.follow_mapped(&file.node))
     }
 
-    fn node(&self, path: &Path) -> Option<Arc<Node>> {
+    pub(crate) fn node(&self, path: &Path) -> Option<Arc<Node>> {
         let st = stat_at(&self.root, path).ok()?;
         self.inodes.find_backing(attr::key(&st))
     }
@@ -384,7 +384,7 @@ impl Invalidator {
     }
 
     /// Returns whether the file behind a path is open, and programs may have handles whose writes
-    /// the daemon does not see.
+    /// the daemon does not see. Handles that relay their writes do not count.
     #[must_use]
     pub fn is_served_by_kernel(&self, path: &Path) -> bool {
         self.node(path).is_some_and(|node| {

@@ -18,6 +18,12 @@ pub enum Serve {
     SharedMemory,
     /// By this process, every read and write.
     Direct,
+    /// Like `Direct`, except for a program whose library *relays* the writes that the volume must
+    /// see. Its handle gets passthrough. Without passthrough, this is `Direct`.
+    Relayable {
+        /// Whether the caller is such a program.
+        has_library: bool,
+    },
 }
 
 /// The sender of a request.

@@ -41,6 +41,8 @@ pub(super) struct Opened {
 const WATCHED: u64 = 4 << 8;
 /// Another such bit: the handle was opened with `O_APPEND`.
 const APPENDS: u64 = 8 << 8;
+/// Another such bit: the handle may write by relays.
+const RELAYS: u64 = 16 << 8;
 
 impl Kind {
     pub(super) fn of(handle: FileHandle) -> Kind {
@@ -243,23 +245,33 @@ impl<V: Volume> Shared<V> {
         let writer = (may_watch.then(|| super::closes::process_of(request.caller.pid)))
             .filter(|process| *process != std::process::id());
         let is_watched = writer.is_some();
+        let (serve, relayed) = match answer.serve {
+            Serve::Relayable { has_library } => {
+                (Serve::Direct, self.cache.is_none().then_some(has_library))
+            }
+            serve => (serve, None),
+        };
         let mut state = node.open.lock();
         self.ensure_file(node, &mut state, request.writable)?;
         if state.handle_count == 0 {
-            state.backing = match (&self.cache, answer.serve, &state.file) {
+            state.backing = match (&self.cache, serve, &state.file) {
                 (None, Serve::Kernel | Serve::SharedMemory, Some(file)) => {
                     let id = register(file).map_err(|error| refused(node, error))?;
                     Some(Arc::new(id))
                 }
+                // A later handle may need it, and then all opens must name it (`fuse_file_io_open`
+                // in fs/fuse/iomode.c). Without it, the daemon serves them all.
+                (None, _, Some(file)) if relayed.is_some() => register(file).ok().map(Arc::new),
                 (Some(cache), Serve::Direct, _) => {
                     cache.take_over(node); // each close has written the cache back
                     None
                 }
                 _ => None,
             };
-            state.serve = Some(answer.serve);
+            state.serve = Some(serve);
         }
-        let kind = match (state.serve, answer.serve) {
+        let kind = match (state.serve, serve) {
+            _ if relayed == Some(true) && state.backing.is_some() => Kind::Kernel,
             // The kernel lets a handle that we serve be beside those that it serves.
             (Some(Serve::Direct), _) | (_, Serve::Direct) => Kind::Direct,
             (Some(Serve::Kernel), _) if self.cache.is_some() && request.writable => Kind::Leased,
@@ -274,6 +286,7 @@ impl<V: Volume> Shared<V> {
         let is_cached = self.cache.is_some() && state.serve != Some(Serve::Direct);
         flags.set(FopenFlags::FOPEN_KEEP_CACHE, is_cached);
         let mut handle = self.handle(kind, answer.mark);
+        handle.0 |= RELAYS * u64::from(relayed.is_some() && request.writable);
         if let Some(process) = writer {
             handle.0 |= WATCHED | (APPENDS * u64::from(request.flags & libc::O_APPEND != 0));
             state.writers.push((handle.0, process));
@@ -314,6 +327,7 @@ impl<V: Volume> Shared<V> {
         less(&mut state.write_only_count, is_write_only(flags));
         state.writers.retain(|(it, _)| *it != handle.0);
         state.openers.retain(|it| it.handle != handle.0);
+        state.tellers.retain(|it| it.handle != handle.0);
         let was_counted = kind != Kind::Own && is_following_writer(flags);
         less(&mut state.following_writer_count, was_counted);
         if state.handle_count > 0 {
@@ -340,6 +354,10 @@ fn refused(node: &Node, error: io::Error) -> Errno {
 
 pub(super) fn mark(fh: FileHandle) -> u8 {
     fh.0.to_le_bytes()[0]
+}
+
+pub(super) fn takes_relays(fh: FileHandle) -> bool {
+    fh.0 & RELAYS != 0
 }
 
 pub(super) fn is_watched(fh: FileHandle) -> bool {

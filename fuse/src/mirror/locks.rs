@@ -201,9 +201,12 @@ impl<V: Volume> Shared<V> {
     }
 
     /// Lets the volume delay or refuse a lock for which the program is about to ask the kernel.
+    ///
+    /// A shared lock introduces the library. The result is then 1 if the mount has passthrough.
     pub(super) fn tell(
         self: &Arc<Self>,
         node: Arc<Node>,
+        handle: FileHandle,
         req: &Request,
         bytes: &[u8],
         reply: ReplyIoctl,
@@ -212,20 +215,21 @@ impl<V: Volume> Shared<V> {
             return reply.error(Errno::EINVAL);
         };
         let [byte, is_exclusive, descriptor] = words.map(u32::from_ne_bytes);
+        if is_exclusive == 0 {
+            super::relays::note_teller(&node, handle, caller(req).pid);
+            return reply.ioctl(self.cache.is_none().into(), &[]);
+        }
         let start = u64::from(byte);
         let request = LockRequest {
             range: LockRange { start, end: start },
-            kind: match is_exclusive == 0 {
-                true => LockKind::Shared,
-                false => LockKind::Exclusive,
-            },
+            kind: LockKind::Exclusive,
             owner: 0,
             pid: 0,
             is_blocking: false,
             told_on: Some(descriptor),
             caller: caller(req),
         };
-        if node.is_virtual || !node.with_path(|path| self.volume.lock_may_wait(path, &request)) {
+        if node.is_virtual || !self.volume.lock_may_wait(&node.path(), &request) {
             return reply.ioctl(0, &[]);
         }
         self.do_waiting(

@@ -18,7 +18,7 @@ use super::attributes::Change;
 use super::handles::{Kind, mark, writable};
 use super::locks::{Asked, TELL};
 use super::sys::{Res, errno, sync};
-use super::{KEEP, MirrorFs, NO_KEEP, Shared, caller};
+use super::{KEEP, MirrorFs, NO_KEEP, Shared, caller, relays};
 use crate::attr;
 use crate::inode::Node;
 use crate::volume::{self, Caller, Finish, LockRange, OpenRequest, Volume};
@@ -380,13 +380,9 @@ impl<V: Volume> Filesystem for MirrorFs<V> {
             s.open_now(&node, &request_to_open(&node.path(), flags, caller), reply);
             drop(opening);
         };
-        if self.shared.volume.open_may_block(&request) {
-            let shared = self.shared.clone();
-            std::thread::spawn(move || open(&shared));
-        } else {
-            self.shared
-                .do_hooked(self.shared.watches_files && request.writable, open);
-        }
+        let s = &self.shared;
+        let may_wait = s.volume.open_may_block(&request) || s.watches_files && request.writable;
+        s.do_hooked(may_wait, open);
     }
 
     fn read(
@@ -556,16 +552,31 @@ impl<V: Volume> Filesystem for MirrorFs<V> {
         &self,
         req: &Request,
         ino: INodeNo,
-        _fh: FileHandle,
+        fh: FileHandle,
         _flags: IoctlFlags,
         cmd: u32,
         in_data: &[u8],
         _out_size: u32,
         reply: ReplyIoctl,
     ) {
+        if relays::is_relay(cmd, fh) {
+            let (s, caller, argument) = (&self.shared, caller(req), in_data.to_vec());
+            return match s.node(ino) {
+                Ok(node) => {
+                    s.do_hooked(
+                        s.volume.may_wait(&node.path()),
+                        move |s| match relays::write(s, &node, &argument, caller) {
+                            Ok(len) => reply.ioctl(len, &[]),
+                            Err(e) => reply.error(e),
+                        },
+                    )
+                }
+                Err(e) => reply.error(e),
+            };
+        }
         match self.shared.any_node(ino) {
             Ok(node) if cmd == TELL && !self.shared.user_space_locks => {
-                self.shared.tell(node, req, in_data, reply);
+                self.shared.tell(node, fh, req, in_data, reply);
             }
             _ => reply.error(Errno::ENOSYS),
         }

@@ -63,6 +63,7 @@ mod power;
 mod preload;
 mod programs;
 mod proxy;
+mod quiet_commits;
 mod recovery;
 mod refused_locks;
 mod regions;

@@ -172,8 +172,7 @@ fn the_helper_of_the_files_is_no_program_without_the_library() {
         ..Default::default()
     };
     let primary = Node::primary_with(dir.path(), options);
-    // The finding takes two seconds of silence.
-    text(run(&primary, &["sh", "-c", "echo a >a.txt && sleep 2.5"]).output());
+    text(run(&primary, &["sh", "-c", "echo a >a.txt"]).output());
     let said = doctor(&primary);
     assert!(said.contains("is `sqlite-preload`"), "{said}");
     assert!(!said.contains("program-without-library"), "{said}");

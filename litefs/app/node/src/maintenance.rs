@@ -14,8 +14,8 @@ use super::room;
 use litefs_base::{DbName, chain, files, memory};
 use litefs_db::{Attention, Db, LogLimit, NodeContext};
 use litefs_mount::watcher::Watcher;
-use litefs_store::Store;
 use litefs_store::data_dir::DataDir;
+use litefs_store::{Store, quiet};
 use litefs_stream::replicas::Replicas;
 
 /// How often logs are compacted and idle databases closed; as often as retention is enforced, if
@@ -117,6 +117,7 @@ pub(super) fn run(
         (tick, &mut || attendance.note()),
         (tick, &mut || store.settle_local()),
         (tick, &mut || _ = watcher.adopt_written(store)),
+        (tick, &mut || _ = quiet::end_outdated(store, Duration::ZERO)),
         (tick, &mut || below.look()),
         (tick, &mut || dbs.borrow_mut().run_round(watcher)),
         (tick, &mut || watcher.settle(store)),

@@ -41,6 +41,8 @@ pub(crate) trait Owner: Send + Sync {
     fn save(&self, saved: &Saved) -> anyhow::Result<()>;
     /// Has the streams look for a notice, and for the commits of all databases if it says so.
     fn wake_streams(&self, has_commits: bool);
+    /// Has the programs with the library tell of their next transactions.
+    fn erase_quiet_marks(&self) {}
 }
 
 /// The contents of the file `releases`.
@@ -343,7 +345,11 @@ impl Ledger {
     }
 
     pub(crate) fn set_guard(&self, guard: Option<Guard>) {
-        *self.guard.write() = guard;
+        let is_guarded = guard.is_some();
+        let before = std::mem::replace(&mut *self.guard.write(), guard);
+        if is_guarded && before.is_none() {
+            self.owner.erase_quiet_marks();
+        }
     }
 }
 

@@ -91,6 +91,10 @@ impl Owner for Arc<Ports> {
         self.data_dir.set_deploy_note(RELEASES, saved)
     }
 
+    fn erase_quiet_marks(&self) {
+        litefs_store::quiet::erase_all(&self.store);
+    }
+
     /// Any name wakes the streams.
     fn wake_streams(&self, has_commits: bool) {
         let dbs = match has_commits {

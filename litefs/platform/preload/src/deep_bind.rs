@@ -37,7 +37,7 @@ pub(crate) fn mend(object: &Object, replacements: &[Replacement]) {
     });
 }
 
-/// Mends all slots or none, since a SQLite that tells of its locks is trusted with the rest.
+/// Mends all slots or none, since a SQLite that tells of its locks must relay its writes too.
 ///
 /// A slot may change only if it holds the function to which ours passes its calls. So an object
 /// stays as it is if it is bound to another library, or another thread is still relocating it.

@@ -8,10 +8,13 @@ use core::ffi::{c_char, c_int, c_void};
 
 use crate::deep_bind::{self, Replacement};
 use crate::elf::Object;
+use crate::heard::Heard;
 use crate::locks::{self, F_SETLK, Flock};
 use crate::mount::Descriptor;
-use crate::next;
 use crate::sys::bytes_of;
+use crate::{next, writes};
+
+static HEARD: Heard = Heard::new();
 
 /// The C function is variadic. Linux passes such an argument like any other on both processors
 /// (System V ABI for AMD64, 3.5.7; AAPCS64, "Parameter passing").
@@ -20,7 +23,7 @@ unsafe extern "C" fn fcntl(fd: c_int, command: c_int, argument: usize) -> c_int 
     if command == F_SETLK && argument != 0 {
         // SAFETY: this command takes the address of a lock.
         let lock = unsafe { (argument as *const Flock).read_unaligned() };
-        if let Some(result) = locks::set(&Descriptor(fd), lock) {
+        if let Some(result) = locks::set(&Descriptor(fd), lock, &HEARD) {
             return result.map_err(next::set_errno).map_or(-1, |()| 0);
         }
     }
@@ -32,6 +35,41 @@ unsafe extern "C" fn fcntl(fd: c_int, command: c_int, argument: usize) -> c_int 
 unsafe extern "C" fn fcntl64(fd: c_int, command: c_int, argument: usize) -> c_int {
     // SAFETY: with 64 bits, both names are one function.
     unsafe { fcntl(fd, command, argument) }
+}
+
+#[cfg_attr(not(test), unsafe(no_mangle))]
+unsafe extern "C" fn pwrite(fd: c_int, data: *const u8, len: usize, offset: isize) -> isize {
+    // SAFETY: the arguments are the program's.
+    unsafe {
+        let relayed =
+            heard(data, len).and_then(|data| writes::at(fd, data, offset.try_into().ok()?));
+        relayed.map_or_else(|| next::pwrite(fd, data, len, offset), next::as_in_c)
+    }
+}
+
+#[cfg_attr(not(test), unsafe(no_mangle))]
+unsafe extern "C" fn pwrite64(fd: c_int, data: *const u8, len: usize, offset: isize) -> isize {
+    // SAFETY: with 64 bits, both names are one function.
+    unsafe { pwrite(fd, data, len, offset) }
+}
+
+#[cfg_attr(not(test), unsafe(no_mangle))]
+unsafe extern "C" fn write(fd: c_int, data: *const u8, len: usize) -> isize {
+    // SAFETY: the arguments are the program's.
+    unsafe {
+        let relayed = heard(data, len).and_then(|data| writes::at_position(fd, data));
+        relayed.map_or_else(|| next::write(fd, data, len), next::as_in_c)
+    }
+}
+
+/// Returns the bytes of a write that the mount may have to hear. Most calls end here.
+///
+/// # Safety
+/// `data` is null, or has `len` bytes.
+unsafe fn heard<'a>(data: *const u8, len: usize) -> Option<&'a [u8]> {
+    let is_heard = HEARD.is_any() && !data.is_null() && len.cast_signed() > 0;
+    // SAFETY: the caller vouches for the bytes.
+    is_heard.then(|| unsafe { core::slice::from_raw_parts(data, len) })
 }
 
 /// Jumps to the function that [`choose_dlopen`] returns, and so keeps the return address. No
@@ -70,7 +108,11 @@ unsafe extern "C" fn choose_dlopen(path: *const c_char, flags: c_int) -> next::D
 
 unsafe extern "C" fn open_and_mend(path: *const c_char, flags: c_int) -> *mut c_void {
     extern "C" fn mend(object: &Object, _: usize, _: *mut c_void) -> c_int {
-        let replacements = [(&next::FCNTL, fcntl as *const ())];
+        let replacements = [
+            (&next::PWRITE, pwrite as *const ()),
+            (&next::WRITE, write as *const ()),
+            (&next::FCNTL, fcntl as *const ()),
+        ];
         let replacements = replacements.map(|(next, ours)| Replacement {
             next,
             ours: ours as usize,

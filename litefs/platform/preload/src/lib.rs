@@ -7,6 +7,8 @@
 //! |---|---|
 //! | `exports` | the functions that take the place of the C library's |
 //! | `locks` | decides what happens at a lock of SQLite |
+//! | `writes` | hands the writes to a WAL to the mount, while it must hear them |
+//! | `heard` | remembers whether it must |
 //! | `mount` | the requests to the mount |
 //! | `deep_bind` | reaches a SQLite that the loader has bound past this library |
 //! | `elf` | reads the objects that the loader has mapped |
@@ -33,9 +35,11 @@ compile_error!("litefs runs on x86-64 and arm64");
 mod deep_bind;
 mod elf;
 mod exports;
+mod heard;
 mod locks;
 mod mount;
 mod next;
 #[cfg(not(test))]
 mod runtime;
 mod sys;
+mod writes;

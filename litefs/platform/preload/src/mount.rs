@@ -2,6 +2,7 @@
 //! needs no address. Other file systems refuse them with `ENOTTY`.
 
 use core::ffi::c_int;
+use core::mem::MaybeUninit;
 
 use crate::locks::{F_SETLK, F_WRLCK, Flock, LockedFile};
 use crate::next;
@@ -11,6 +12,24 @@ use crate::sys::{Call, Errno};
 type Told = [u32; 3];
 const TELL: usize = request(0xf5, size_of::<Told>());
 
+/// The argument of `RELAY` in fuse/src/mirror/relays.rs. The request's number has its length.
+#[repr(C)]
+struct Relay {
+    offset: u64,
+    data: [MaybeUninit<u8>; RELAY_LEN],
+}
+const RELAY_NO: usize = 0xf6;
+/// The usual size of a page. The mount takes a power of two for no frame header (`may_commit`).
+const RELAY_LEN: usize = 4096;
+
+const F_SETSIG: usize = 10;
+const F_GETSIG: usize = 11;
+/// The mount's response is kept as the signal of the open file, and so ends with that. No signal is
+/// sent without `O_ASYNC` or a lease (fcntl(2)). These are SIGURG and SIGWINCH, which do nothing by
+/// default.
+const WITH_PASSTHROUGH: usize = 23;
+const WITHOUT_PASSTHROUGH: usize = 28;
+
 /// Returns `_IOW('l', number, len)` of asm-generic/ioctl.h.
 const fn request(number: usize, len: usize) -> usize {
     1 << 30 | len << 16 | (b'l' as usize) << 8 | number
@@ -19,7 +38,63 @@ const fn request(number: usize, len: usize) -> usize {
 /// An open file of the program.
 pub(crate) struct Descriptor(pub(crate) c_int);
 
+impl Descriptor {
+    /// Has the mount write the first bytes of `data`. Returns their number.
+    #[inline(never)]
+    pub(crate) fn relay(&self, data: &[u8], offset: u64) -> Result<usize, Errno> {
+        let mut relay = Relay {
+            offset,
+            data: [MaybeUninit::uninit(); RELAY_LEN],
+        };
+        for (to, from) in relay.data.iter_mut().zip(data) {
+            to.write(*from);
+        }
+        let request = request(RELAY_NO, size_of::<u64>() + data.len().min(RELAY_LEN));
+        // SAFETY: the request reads the offset and the copied bytes.
+        unsafe { Call::IOCTL.on(self.0, [request, &raw const relay as usize, 0]) }
+    }
+
+    /// Returns whether the file may take relays, by a relay without bytes.
+    pub(crate) fn takes_relays(&self) -> bool {
+        let (request, offset) = (request(RELAY_NO, size_of::<u64>()), 0_u64);
+        // SAFETY: the request reads the offset.
+        let result = unsafe { Call::IOCTL.on(self.0, [request, &raw const offset as usize, 0]) };
+        !result.is_err_and(Errno::is_unknown_request)
+    }
+}
+
 impl LockedFile for Descriptor {
+    fn number(&self) -> c_int {
+        self.0
+    }
+
+    fn read_byte(&self, offset: usize) -> Option<u8> {
+        let mut byte = 0_u8;
+        // SAFETY: the call fills `byte`.
+        let len = unsafe { Call::PREAD.on(self.0, [&raw mut byte as usize, 1, offset]) };
+        (len == Ok(1)).then_some(byte)
+    }
+
+    fn introduce(&self, lock: Flock) -> bool {
+        // SAFETY: these commands take no pointer.
+        let signal = |command, value| unsafe { Call::FCNTL.on(self.0, [command, value, 0]) };
+        let kept = signal(F_GETSIG, 0);
+        if let Ok(kept @ (WITH_PASSTHROUGH | WITHOUT_PASSTHROUGH)) = kept {
+            return kept == WITH_PASSTHROUGH;
+        }
+        let has_passthrough = self.tell(lock) == Ok(1);
+        if kept == Ok(0) {
+            let value = if has_passthrough {
+                WITH_PASSTHROUGH
+            } else {
+                WITHOUT_PASSTHROUGH
+            };
+            // After a failure, the next lock asks again.
+            let _ = signal(F_SETSIG, value);
+        }
+        has_passthrough
+    }
+
     fn lock(&self, lock: Flock) -> Result<(), Errno> {
         // SAFETY: this command reads a lock.
         match unsafe { next::fcntl(self.0, F_SETLK, &raw const lock as usize) } {
@@ -45,6 +120,23 @@ mod tests {
     #[test]
     fn the_request_has_the_number_that_all_releases_of_the_mount_know() {
         assert_eq!(TELL, 0x400c_6cf5);
+    }
+
+    #[test]
+    fn the_response_to_an_introduction_is_kept_with_the_open_file() {
+        let file = tempfile::tempfile().unwrap();
+        let (fd, lock) = (file.as_raw_fd(), Flock::new(0, 0, 1));
+        // SAFETY: these commands take no pointer.
+        let signal = |command, value| unsafe { Call::FCNTL.on(fd, [command, value, 0]) }.unwrap();
+        for (before, has_passthrough, after) in [
+            (0, false, libc::SIGWINCH),
+            (libc::SIGURG, true, libc::SIGURG),
+            (libc::SIGUSR1, false, libc::SIGUSR1),
+        ] {
+            signal(F_SETSIG, before.try_into().unwrap());
+            assert_eq!(Descriptor(fd).introduce(lock), has_passthrough);
+            assert_eq!(Ok(signal(F_GETSIG, 0)), after.try_into());
+        }
     }
 
     #[test]

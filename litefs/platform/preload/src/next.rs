@@ -45,6 +45,8 @@ pub(crate) struct Next {
 }
 
 pub(crate) static FCNTL: Next = Next::named(c"fcntl");
+pub(crate) static PWRITE: Next = Next::named(c"pwrite");
+pub(crate) static WRITE: Next = Next::named(c"write");
 pub(crate) static DLOPEN: Next = Next::named(c"dlopen");
 
 /// `dlsym` must not run in a signal handler or after `vfork`, so the loader runs it beforehand. The
@@ -54,7 +56,9 @@ pub(crate) static DLOPEN: Next = Next::named(c"dlopen");
 static CONSTRUCTOR: extern "C" fn() = find_all;
 
 extern "C" fn find_all() {
-    [&FCNTL, &DLOPEN].into_iter().for_each(Next::find);
+    [&FCNTL, &PWRITE, &WRITE, &DLOPEN]
+        .into_iter()
+        .for_each(Next::find);
 }
 
 impl Next {
@@ -96,6 +100,36 @@ pub(crate) unsafe fn fcntl(fd: c_int, command: c_int, argument: usize) -> c_int 
                 let result = Call::FCNTL.on(fd, [command.cast_unsigned() as usize, argument, 0]);
                 as_in_c(result).try_into().unwrap_or(-1)
             }
+        }
+    }
+}
+
+/// Calls `pwrite`.
+///
+/// # Safety
+/// As for pwrite(2).
+pub(crate) unsafe fn pwrite(fd: c_int, data: *const u8, len: usize, offset: isize) -> isize {
+    type Pwrite = unsafe extern "C" fn(c_int, *const u8, usize, isize) -> isize;
+    // SAFETY: the address is that of `pwrite`, and the caller vouches for the arguments.
+    unsafe {
+        match PWRITE.address() {
+            Some(next) => core::mem::transmute::<usize, Pwrite>(next)(fd, data, len, offset),
+            None => as_in_c(Call::PWRITE.on(fd, [data as usize, len, offset.cast_unsigned()])),
+        }
+    }
+}
+
+/// Calls `write`.
+///
+/// # Safety
+/// As for write(2).
+pub(crate) unsafe fn write(fd: c_int, data: *const u8, len: usize) -> isize {
+    type Write = unsafe extern "C" fn(c_int, *const u8, usize) -> isize;
+    // SAFETY: the address is that of `write`, and the caller vouches for the arguments.
+    unsafe {
+        match WRITE.address() {
+            Some(next) => core::mem::transmute::<usize, Write>(next)(fd, data, len),
+            None => as_in_c(Call::WRITE.on(fd, [data as usize, len, 0])),
         }
     }
 }

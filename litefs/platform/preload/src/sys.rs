@@ -9,6 +9,12 @@ pub(crate) struct Errno(pub(crate) c_int);
 
 impl Errno {
     pub(crate) const AGAIN: Errno = Errno(11);
+
+    /// Returns whether a file does not know an `ioctl`: `EINVAL`, `ENOTTY`, `ENOSYS` or `EOPNOTSUPP`.
+    /// Any other error may be the mount's, or mean that its daemon has ended.
+    pub(crate) fn is_unknown_request(self) -> bool {
+        matches!(self.0, 22 | 25 | 38 | 95)
+    }
 }
 
 /// The number of a system call (syscall_64.tbl for x86-64, asm-generic/unistd.h for arm64).
@@ -18,6 +24,11 @@ pub(crate) struct Call(usize);
 impl Call {
     pub(crate) const FCNTL: Call = Call::numbered(72, 25);
     pub(crate) const IOCTL: Call = Call::numbered(16, 29);
+    pub(crate) const LSEEK: Call = Call::numbered(8, 62);
+    pub(crate) const PREAD: Call = Call::numbered(17, 67);
+    pub(crate) const PWRITE: Call = Call::numbered(18, 68);
+    pub(crate) const READLINKAT: Call = Call::numbered(267, 78);
+    pub(crate) const WRITE: Call = Call::numbered(1, 64);
 
     const fn numbered(x86_64: usize, arm64: usize) -> Call {
         match cfg!(target_arch = "x86_64") {
@@ -76,10 +87,20 @@ mod tests {
         for (call, number) in [
             (Call::FCNTL, libc::SYS_fcntl),
             (Call::IOCTL, libc::SYS_ioctl),
+            (Call::LSEEK, libc::SYS_lseek),
+            (Call::PREAD, libc::SYS_pread64),
+            (Call::PWRITE, libc::SYS_pwrite64),
+            (Call::READLINKAT, libc::SYS_readlinkat),
+            (Call::WRITE, libc::SYS_write),
         ] {
             assert_eq!(Ok(call.0), number.try_into());
         }
         assert_eq!(Errno::AGAIN.0, libc::EAGAIN);
+        let unknown = Vec::from_iter((1..200).filter(|no| Errno(*no).is_unknown_request()));
+        assert_eq!(
+            unknown,
+            [libc::EINVAL, libc::ENOTTY, libc::ENOSYS, libc::EOPNOTSUPP]
+        );
     }
 
     #[test]

@@ -586,7 +586,7 @@ impl Endpoints {
         if self.node.is_primary() {
             self.ports.switch_gates_on();
         }
-        self.ports.warn_of_unheld();
+        self.ports.hold_commits().await;
         Ok(self.ports.unheld())
     }
 

@@ -728,12 +728,6 @@ impl Loans for Borrower {
         }
     }
 
-    fn library_seen(&self, thread: u32) {
-        if let Some(openers) = self.refusals.get().and_then(|it| it.openers.as_ref()) {
-            openers.lock().note_library(thread);
-        }
-    }
-
     fn blocking(&self) -> Vec<BlockingLoan> {
         self.lender.state.lock().blocking(Instant::now()).collect()
     }

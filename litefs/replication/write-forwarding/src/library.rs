@@ -1,51 +1,46 @@
-//! Finds the programs that lack the library of `sqlite-preload`. It does no I/O.
+//! Remembers the last program that lacks the library of `sqlite-preload`. It does no I/O.
 //!
-//! SQLite opens a wal-index, and then takes its DMS lock on the same thread
-//! (`unixOpenSharedMemory` in os_unix.c). The library tells the mount of that lock. So silence
-//! after an open also shows a library that is loaded and bypassed, as by Go without cgo.
+//! SQLite locks a database before it opens the wal-index, and the library tells the mount of that
+//! lock. So the mount also notices a library that is loaded and bypassed, as by Go without cgo.
 
-use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
-/// A throttled machine may stand still for a while between the two.
-const SILENCE: Duration = Duration::from_secs(2);
 /// `doctor` names such a program for so long.
 const REMEMBERED: Duration = Duration::from_secs(3600);
-const MAX_THREAD_COUNT: usize = 64;
 
-#[derive(Debug, Default)]
-pub(crate) struct Openers {
-    /// When each thread has opened a wal-index, and the name of its program.
-    silent: HashMap<u32, (Instant, String)>,
+#[derive(Debug)]
+struct Open {
+    at: Instant,
+    thread: u32,
+    program: String,
 }
 
+/// The last open of a wal-index by such a program.
+#[derive(Debug, Default)]
+pub(crate) struct Openers(Option<Open>);
+
 impl Openers {
-    pub(crate) fn note_open(&mut self, thread: u32, program: String, now: Instant) {
-        if self.silent.len() >= MAX_THREAD_COUNT {
-            // One of them is enough for the finding.
-            let oldest = self.silent.iter().min_by_key(|it| it.1.0).map(|it| *it.0);
-            self.silent.remove(&oldest.unwrap_or_default());
-        }
-        let first = self.silent.entry(thread).or_insert((now, program));
-        if now - first.0 > REMEMBERED {
-            first.0 = now;
-        }
+    pub(crate) fn note_open(&mut self, thread: u32, program: String, at: Instant) {
+        self.0 = Some(Open {
+            at,
+            thread,
+            program,
+        });
     }
 
-    pub(crate) fn note_library(&mut self, thread: u32) {
-        self.silent.remove(&thread);
+    /// Notes a further open of the last thread, whose name is known. Returns whether it is that one.
+    pub(crate) fn note_repeat(&mut self, thread: u32, now: Instant) -> bool {
+        let last = self.0.as_mut().filter(|last| last.thread == thread);
+        last.map(|last| last.at = now).is_some()
     }
 
-    /// Returns whether a thread has opened a wal-index after a moment, and has not told since.
-    pub(crate) fn has_silence_after(&self, moment: Instant) -> bool {
-        self.silent.values().any(|it| it.0 > moment)
+    pub(crate) fn has_open_after(&self, moment: Instant) -> bool {
+        self.0.as_ref().is_some_and(|last| last.at > moment)
     }
 
-    /// Returns the last program that has stayed silent.
     pub(crate) fn without_library(&self, now: Instant) -> Option<&str> {
-        let all = self.silent.values();
-        let all = all.filter(|it| (SILENCE..REMEMBERED).contains(&(now - it.0)));
-        all.max().map(|it| it.1.as_str())
+        let last = self.0.as_ref().filter(|last| now - last.at < REMEMBERED);
+        last.map(|last| last.program.as_str())
     }
 }
 
@@ -54,15 +49,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_thread_that_stays_silent_after_its_open_is_named() {
+    fn a_program_is_named_for_an_hour_after_its_last_open() {
         let (mut all, begin) = (Openers::default(), Instant::now());
-        all.note_open(1, "node".into(), begin);
-        all.note_library(1);
-        assert_eq!(all.without_library(begin + SILENCE), None);
-        all.note_open(2, "php".into(), begin);
-        assert_eq!(all.without_library(begin), None);
-        all.note_open(2, "php".into(), begin + SILENCE);
-        assert_eq!(all.without_library(begin + SILENCE), Some("php"));
-        assert_eq!(all.without_library(begin + REMEMBERED), None);
+        assert!(!all.note_repeat(1, begin));
+        all.note_open(1, "shop".into(), begin);
+        assert_eq!(all.without_library(begin), Some("shop"));
+        let later = begin + REMEMBERED;
+        assert!(!all.note_repeat(2, later) && !all.has_open_after(begin));
+        assert_eq!(all.without_library(later), None);
+        assert!(all.note_repeat(1, later) && all.has_open_after(begin));
+        assert_eq!(all.without_library(later), Some("shop"));
     }
 }

@@ -68,7 +68,7 @@ pub struct Refusals {
     /// The number of the FUSE connection, if the kernel has the locks and the node hears of some.
     connection: Option<u32>,
     /// Nothing unless programs get the library. A leaf lock.
-    pub(crate) openers: Option<Mutex<Openers>>,
+    openers: Option<Mutex<Openers>>,
     served: Option<Served>,
     /// Order: before the locks of the borrower.
     state: Mutex<State>,
@@ -138,6 +138,7 @@ impl Refusals {
     /// A shell that looks at the primary's database is no news.
     pub(crate) fn note_opener(&self, thread: u32, is_primary: bool) {
         if let Some(openers) = &self.openers
+            && !openers.lock().note_repeat(thread, Instant::now())
             && let Some(pid) = processes::of_thread(thread)
             && !(is_primary && processes::is_outsider(pid))
             && let Some(program) = processes::name(pid)
@@ -153,10 +154,10 @@ impl Refusals {
     }
 
     /// Returns whether the kernel may have refused a write unheard, to a program that has opened a
-    /// database after a moment. A program that is just opening one counts too.
+    /// database after a moment.
     pub fn may_have_missed(&self, moment: Instant) -> bool {
         let mut openers = self.openers.iter();
-        self.trace.is_none() && openers.any(|it| it.lock().has_silence_after(moment))
+        self.trace.is_none() && openers.any(|it| it.lock().has_open_after(moment))
     }
 
     pub(crate) fn has_waiters(&self) -> bool {

@@ -8,7 +8,7 @@
 //! writes are revoked, or no program uses the wal-index, the WAL ends before the bad frame.
 //! The dropped commits stay in a copy of the WAL in `quarantine`.
 //!
-//! Further writes to that WAL fail, if litefs serves them. Those that the kernel serves go on.
+//! Further writes to that WAL fail, if litefs hears them. Those that only the kernel sees go on.
 
 use std::fs::File;
 use std::path::PathBuf;

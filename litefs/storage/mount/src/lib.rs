@@ -23,6 +23,7 @@
 //! | `among_files` | the first open of a replicated file that contains a database |
 //! | `bound_files` | finds programs that have a database as a mount of its own |
 //! | `intents` | tells `store::admission` what programs are about to do |
+//! | `told_locks` | the requests of the library in the programs |
 //! | `keeping` | the hooks that keep former pages, for the undo of a deploy |
 //! | `names` | tells databases, their companions and virtual files apart |
 //!
@@ -302,7 +303,7 @@ impl LiteVolume {
 impl litefs_fuse::LockHooks for LiteVolume {
     fn lock_may_wait(&self, path: &Path, request: &LockRequest) -> bool {
         let is_minded = match request.told_on {
-            Some(_) => told_locks::hear(self, request),
+            Some(_) => told_locks::hear(self, path),
             None => {
                 litefs_base::page_locks::count_lock();
                 Intents(self).may_wait(request.caller, |it| it.of_lock(path, request))
@@ -491,7 +492,7 @@ impl litefs_fuse::Volume for LiteVolume {
             return true;
         }
         // An open may block even if readers are served now. litefs may release an idle database
-        // before `open` runs. Serving it again uses the mount, which could deadlock a session
+        // before `open` runs. Serving it again uses the mount, which needs a free session
         // thread.
         if self.halt_lock_at(request.path).is_some() {
             return !self.is_own(request.caller);
@@ -561,6 +562,7 @@ impl litefs_fuse::Volume for LiteVolume {
             self.note_written(request.path);
         }
         let mut answer = self.open_in_role(request)?;
+        answer.serve = told_locks::allow_relays(self, request, answer.serve);
         if answer.mark != MARK_OWN && unfit::must_see_writes(self, request) {
             answer.serve = Serve::Direct;
         }
@@ -577,6 +579,7 @@ impl litefs_fuse::Volume for LiteVolume {
         if request.writable && open::is_sqlite(request) {
             if let Some(loans) = self.store.loans.get().filter(|_| answer.mark == MARK_INDEX)
                 && !Intents(self).is_own(request.path, request.caller)
+                && !told_locks::has_library(self, request.path, request.caller)
             {
                 loans.index_opened(request.caller.pid);
             }

@@ -21,6 +21,7 @@ mod local;
 pub mod original;
 mod placed;
 pub mod privacy;
+pub mod quiet;
 pub mod rekey;
 mod removed;
 mod retire;

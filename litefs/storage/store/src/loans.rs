@@ -18,10 +18,8 @@ pub trait Loans: Send + Sync {
     /// Returns whether [`Loans::wanted`] must hear of a write lock although the database is
     /// writable. It is quick, and does not use the mount.
     fn follows_writers(&self, db: &Db) -> bool;
-    /// Hears that a program's thread opens a wal-index. It is quick.
+    /// Hears that a thread without the library of `sqlite-preload` opens a wal-index. It is quick.
     fn index_opened(&self, thread: u32);
-    /// Hears that such a thread has the library of `sqlite-preload`. It is quick.
-    fn library_seen(&self, thread: u32);
     /// Returns the loans of this primary that have kept a writer out for too long.
     fn blocking(&self) -> Vec<BlockingLoan>;
     /// Borrows a database that a program is about to write. Returns once it is writable, or after a

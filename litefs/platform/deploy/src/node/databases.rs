@@ -11,9 +11,9 @@ use litefs_base::wait::Wait;
 use litefs_config::Resolved;
 use litefs_consensus::Durability;
 use litefs_exec::{Origin, Supervisor};
-use litefs_store::Store;
 use litefs_store::admission::StreamEnds;
 use litefs_store::admission::hears_commits;
+use litefs_store::{Store, quiet};
 
 use super::data;
 use super::prover::Prover;
@@ -62,8 +62,12 @@ impl Databases {
         tokio::task::spawn_blocking(move || work(&this)).await?
     }
 
-    /// Returns whether a process that is no part of the migration may commit unseen.
+    /// Returns whether a process that is no part of the migration may commit unseen. Blocks.
     fn has_other_writers(&self) -> bool {
+        // INV-QUIET-1: a transaction may have begun before the guard.
+        if !quiet::end_outdated(self.store(), quiet::PATIENCE) {
+            return true;
+        }
         let invalidator = self.site.ports().node.mount.invalidator.lock().clone();
         let Some(invalidator) = invalidator.filter(|_| self.site.traced.is_some()) else {
             return false;

@@ -125,7 +125,7 @@ static int lock(int on, int command, short kind) {
 }
 static void handle(int signal) {
   errno = EDOM;
-  assert(lock(fd, F_SETLK, F_WRLCK) == 0 && errno == EDOM);
+  assert(lock(fd, F_SETLK, F_WRLCK) == 0 && write(fd, "ab", 2) == 2 && errno == EDOM);
 }
 static void *wait_for_ever(void *unused) {
   lock(open("file", O_RDWR), F_OFD_SETLKW, F_WRLCK);
@@ -140,6 +140,8 @@ int main(void) {
   assert(fcntl(fd, F_SETLK, 0) == -1 && errno == EFAULT);
   signal(SIGUSR1, handle);
   raise(SIGUSR1);
+  assert(pwrite(fd, "c", 1, 7) == 1 && lseek(fd, 0, SEEK_CUR) == 2 && lseek(fd, 0, SEEK_END) == 8);
+  assert(write(-1, "a", 1) == -1 && errno == EBADF);
   if (vfork() == 0) _exit(lock(fd, F_SETLK, F_WRLCK) == -1 && errno == EAGAIN ? 0 : 1);
   int status;
   assert(wait(&status) > 0 && status == 0);
@@ -177,7 +179,7 @@ const PLUGIN: &str = r#"
 #ifndef KIND
 #define KIND
 #endif
-void *KIND table[] = {fcntl, getpid};
+void *KIND table[] = {fcntl, getpid, write, pwrite};
 "#;
 
 /// Opens plugins by a path, by its own `RUNPATH` and by its own `$ORIGIN`, also from a constructor.
@@ -194,6 +196,8 @@ static int has_library(const char *path, int flags) {
   void **table = dlsym(plugin, "table");
   assert(table[1] == getpid);
   int is_ours = table[0] == dlsym(RTLD_DEFAULT, "fcntl");
+  assert((table[2] == dlsym(RTLD_DEFAULT, "write")) == is_ours);
+  assert((table[3] == dlsym(RTLD_DEFAULT, "pwrite")) == is_ours);
   assert(((int (*)(int, int, ...))table[0])(1, F_GETFD) == 0 && dlclose(plugin) == 0);
   return is_ours;
 }

@@ -11,15 +11,37 @@ const NOTTY: Errno = Errno(libc::ENOTTY);
 enum Step {
     Tell(Result<usize, Errno>),
     Lock(Result<(), Errno>),
+    Unlock,
+    Mark(u8),
+    Introduce(bool),
 }
-use Step::{Lock, Tell};
+use Step::{Introduce, Lock, Mark, Tell, Unlock};
 
 struct Script(RefCell<VecDeque<Step>>);
 
 impl LockedFile for Script {
-    fn lock(&self, _: Flock) -> Result<(), Errno> {
+    fn number(&self) -> c_int {
+        3
+    }
+
+    fn read_byte(&self, offset: usize) -> Option<u8> {
         match self.0.borrow_mut().pop_front() {
-            Some(Lock(result)) => result,
+            Some(Mark(byte)) if offset == 120 => Some(byte),
+            step => panic!("it reads in place of {step:?}"),
+        }
+    }
+
+    fn introduce(&self, lock: Flock) -> bool {
+        match self.0.borrow_mut().pop_front() {
+            Some(Introduce(has_passthrough)) if lock.kind == F_RDLCK => has_passthrough,
+            step => panic!("it introduces itself in place of {step:?}"),
+        }
+    }
+
+    fn lock(&self, lock: Flock) -> Result<(), Errno> {
+        match self.0.borrow_mut().pop_front() {
+            Some(Lock(result)) if lock.kind == F_WRLCK => result,
+            Some(Unlock) if lock.kind == F_UNLCK => Ok(()),
             step => panic!("it locks in place of {step:?}"),
         }
     }
@@ -34,14 +56,19 @@ impl LockedFile for Script {
 
 /// Sets a lock, which must take exactly these steps.
 fn run(lock: Flock, steps: &[Step]) -> Option<Result<(), Errno>> {
+    run_in(&Heard::new(), lock, steps)
+}
+
+fn run_in(heard: &Heard, lock: Flock, steps: &[Step]) -> Option<Result<(), Errno>> {
     let script = Script(RefCell::new(steps.iter().copied().collect()));
-    let result = set(&script, lock);
+    let result = set(&script, lock, heard);
     assert!(script.0.borrow().is_empty(), "{:?} is left", script.0);
     result
 }
 
 #[test]
 fn a_lock_has_the_layout_and_the_numbers_of_the_c_library() {
+    assert_eq!(libc::F_UNLCK, F_UNLCK.into());
     assert_eq!(size_of::<Flock>(), size_of::<libc::flock>());
     assert_eq!(offset_of!(Flock, whence), offset_of!(libc::flock, l_whence));
     assert_eq!(offset_of!(Flock, start), offset_of!(libc::flock, l_start));
@@ -75,9 +102,53 @@ fn a_write_lock_follows_the_mount_and_then_the_kernel() {
 }
 
 #[test]
-fn a_new_connection_is_told_and_goes_on_whatever_the_mount_says() {
-    let lock = Flock::new(F_RDLCK, DMS, 1);
-    assert_eq!(run(lock, &[Tell(Err(Errno::AGAIN))]), None);
+fn writes_are_relayed_unless_the_mark_is_there_under_the_lock_or_the_file_is_elsewhere() {
+    let (told, locked, busy) = (Tell(Ok(0)), Lock(Ok(())), Lock(Err(Errno::AGAIN)));
+    let (quiet, loud) = (Mark(QUIET), Mark(0));
+    let cases: [(&[Step], bool); 7] = [
+        (&[quiet, locked, quiet], false),
+        (&[quiet, locked, loud, Unlock, told, locked, loud], true),
+        (&[quiet, busy, told, locked, quiet], false),
+        (&[loud, told, locked, loud], true),
+        (&[loud, told, locked, quiet], false),
+        (
+            &[loud, Tell(Err(Errno(libc::ENOTCONN))), locked, loud],
+            true,
+        ),
+        (&[loud, Tell(Err(NOTTY)), locked], false),
+    ];
+    for (steps, is_heard) in cases {
+        let heard = Heard::new();
+        let first = Flock::new(F_RDLCK, SHARED, SHARED_LEN);
+        assert_eq!(run_in(&heard, first, &[Introduce(true)]), None);
+        let result = run_in(&heard, Flock::new(F_WRLCK, WRITE, 1), steps);
+        assert_eq!(
+            (result, heard.is_any()),
+            (Some(Ok(())), is_heard),
+            "{steps:?}"
+        );
+        assert_eq!(run_in(&heard, Flock::new(F_UNLCK, WRITE, 1), &[]), None);
+        assert!(!heard.is_any());
+    }
+}
+
+#[test]
+fn writes_are_relayed_for_as_long_as_a_database_in_the_mount_is_locked_exclusively() {
+    let (heard, ours) = (Heard::new(), Introduce(true));
+    let [shared, exclusive] = [F_RDLCK, F_WRLCK].map(|kind| Flock::new(kind, SHARED, SHARED_LEN));
+    let calls: [(Flock, &[Step], bool); 7] = [
+        (exclusive, &[Introduce(false)], false),
+        (exclusive, &[ours, Lock(Err(Errno::AGAIN))], false),
+        (exclusive, &[ours, Lock(Ok(()))], true),
+        (shared, &[ours], false),
+        (exclusive, &[ours, Lock(Ok(()))], true),
+        (Flock::new(F_UNLCK, RESERVED - 1, 2), &[], true),
+        (Flock::new(F_UNLCK, 0, 0), &[], false),
+    ];
+    for (lock, steps, is_heard) in calls {
+        run_in(&heard, lock, steps);
+        assert_eq!(heard.is_any(), is_heard, "{lock:?}");
+    }
 }
 
 #[test]

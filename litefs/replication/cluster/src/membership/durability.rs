@@ -53,7 +53,7 @@ impl Members {
                     .propose(Command::SetDurability { db, value })
                     .await?;
                 tracing::info!("the durability is now `quorum`: no voter's file asks for less");
-                self.ports.warn_of_unheld();
+                self.ports.hold_commits().await;
             } else if is_change && is_news("switch the durability", obstacle) {
                 let now = show_durability(state.durability);
                 tracing::warn!(
@@ -71,7 +71,7 @@ impl Members {
             tracing::info!("the durability is now `{name}`, as the files of all voters ask");
         }
         cluster.propose(Command::NoteFileDurability(file)).await?;
-        self.ports.warn_of_unheld();
+        self.ports.hold_commits().await;
         Ok(())
     }
 

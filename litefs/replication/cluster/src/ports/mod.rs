@@ -26,9 +26,9 @@ use litefs_base::wait::HeldRole;
 use litefs_base::{DatabaseFilter, DbName};
 use litefs_db::NodeContext;
 use litefs_protocol::epochs::may_take;
-use litefs_store::Store;
 use litefs_store::admission::{Admission, Candidacy};
 use litefs_store::data_dir::DataDir;
+use litefs_store::{Store, quiet};
 use litefs_stream::SinkError;
 
 pub use self::{epochs::Epochs, last_sign::LastRun, sink::StoreSink, source::StoreSource};
@@ -232,7 +232,19 @@ impl Ports {
     /// Returns whether [`Ports::unheld`] has a database.
     pub(crate) fn is_unheld(&self, db: &DbName) -> bool {
         let wal = with_suffix(std::path::Path::new(db.as_str()), "-wal");
-        self.node.commit_wait_of(db).is_some() && self.node.is_served_by_kernel(&wal)
+        let is_quiet =
+            || (self.store.get(db.as_str())).is_some_and(|db| db.programs().quiet.is_on());
+        self.node.commit_wait_of(db).is_some()
+            && (self.node.is_served_by_kernel(&wal) || is_quiet())
+    }
+
+    /// Has the programs with the library follow a new durability, and logs the databases of others.
+    pub(crate) async fn hold_commits(&self) {
+        let store = self.store.clone();
+        // The maintenance ends the marks that are left.
+        let _ =
+            tokio::task::spawn_blocking(move || quiet::end_outdated(&store, quiet::PATIENCE)).await;
+        self.warn_of_unheld();
     }
 
     /// Returns how many databases have a transaction. It waits for none of them.

@@ -15,9 +15,9 @@
 //! - INV-LOAN-2: if the primary crashes or loses power during a loan, its log wins over its files.
 //!   A marker exists for as long as this applies.
 //!
-//! INV-LOAN-1 has one exception: programs that opened the WAL before the loan
-//! began. Their commits are captured first and sent afterwards. If they diverge, the borrower keeps
-//! them (`db::diverged`).
+//! INV-LOAN-1 has one exception: programs that opened the WAL before the loan began, and do not
+//! relay their writes (adr/0027). Their commits are captured first and sent afterwards. If they
+//! diverge, the borrower keeps them (`db::diverged`).
 
 use std::fs::OpenOptions;
 

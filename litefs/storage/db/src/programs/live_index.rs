@@ -48,6 +48,7 @@ impl Programs {
 
     /// Counts a program that opens the wal-index.
     pub fn index_opened(&self) {
+        self.quiet.before_open();
         self.index_replaced();
         self.index_users.fetch_add(1, Ordering::AcqRel);
         self.is_index_unreadable.store(false, Ordering::Release);

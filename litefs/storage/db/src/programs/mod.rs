@@ -5,12 +5,14 @@
 //! |---|---|
 //! | `live_index` | reads their wal-index, which says which frames are committed |
 //! | `journal_writers` | counts those that may write the journal |
+//! | `quiet_mark` | lets those with the library commit unheard |
 //! | `removed_wal` | notices those that write a WAL without a name |
 //! | `syncs` | remembers what their syncs have shown of their transactions |
 //! | `wal_writes` | remembers where they have written in the WAL |
 
 pub(super) mod journal_writers;
 pub(super) mod live_index;
+mod quiet_mark;
 pub(super) mod removed_wal;
 pub(super) mod syncs;
 pub(super) mod wal_writes;
@@ -21,6 +23,7 @@ use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use parking_lot::Mutex;
 
 use self::journal_writers::JournalWriters;
+pub use self::quiet_mark::QuietMark;
 use self::removed_wal::Removed;
 use self::syncs::Syncs;
 use self::wal_writes::WalWrites;
@@ -31,6 +34,8 @@ use crate::{DbFiles, Marker, Status};
 pub struct Programs {
     files: DbFiles,
     status: Arc<Status>,
+    /// Whether those with the library may commit unheard.
+    pub quiet: QuietMark,
     index_users: AtomicU32,
     /// Changes whenever the name of the wal-index may have got another file.
     index_no: AtomicU64,
@@ -64,6 +69,7 @@ impl Programs {
         Programs {
             files: files.clone(),
             status,
+            quiet: QuietMark::new(files),
             index_users: AtomicU32::new(0),
             index_no: AtomicU64::new(0),
             wal_users: AtomicU32::new(0),

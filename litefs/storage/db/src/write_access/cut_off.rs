@@ -90,6 +90,7 @@ impl WriteAccess<'_> {
             .iter()
             .map(|suffix| with_suffix(&self.paths.relative, suffix));
         self.node.has_passthrough() && names.any(|name| self.node.is_served_by_kernel(&name))
+            || self.programs.quiet.is_on()
     }
 
     /// Restores an unlinked WAL that programs still write, after `end_writes` has stopped them. If

@@ -93,6 +93,7 @@ impl WriteAccess<'_> {
         let Some(inner) = locked.read_only() else {
             return Ok(());
         };
+        self.programs.quiet.end_while_read_only()?; // INV-QUIET-1
         let was_hidden = inner.hidden_pos().is_some();
         if was_hidden {
             // This also retries a commit that a full disk kept from the files.

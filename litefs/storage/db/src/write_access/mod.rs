@@ -73,6 +73,8 @@ impl WriteAccess<'_> {
         handles.serving = serving;
         self.status.set_writable(false);
         drop(handles);
+        // INV-QUIET-1: a killed daemon loses its locks. A grant tries again, and reports a failure.
+        let _ = self.programs.quiet.end_while_read_only();
         self.files.take_over();
     }
 

@@ -11,7 +11,7 @@
 //! - INV-ROLE-2: litefs waits for a writer's SQLite lock before it takes `Db::state`, because that
 //!   writer may need `inner` in a hook. Under `inner` it only tries locks, for a limited time. It
 //!   opens files or invalidates names in the mount under `inner` only while the database is
-//!   read-only. The hooks that capture do not run then, and opens wait on threads of their own.
+//!   read-only. The hooks that capture do not run then, and opens leave session threads free.
 //!   docs/internals/concurrency.md has the details and the exceptions.
 //! - INV-ROLE-3: a program keeps its connection. Its writes get SQLITE_BUSY while the database is
 //!   read-only, and are allowed otherwise.
@@ -66,6 +66,8 @@ impl WriteAccess<'_> {
         if self.status.is_writable() && self.revoke_idle() {
             return Ok(());
         }
+        // Writers then ask first, and give way. The next grant reports a failure.
+        let _ = self.programs.quiet.erase();
         let deadline = Instant::now() + patience;
         let mut opened = None;
         let _revoking = self.revoking.read();
