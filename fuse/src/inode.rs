@@ -92,6 +92,11 @@ pub(crate) struct OpenState {
 }
 
 impl Node {
+    pub(crate) fn doubt(&self) {
+        static NEXT: AtomicU64 = AtomicU64::new(1);
+        (self.doubt_no).store(NEXT.fetch_add(1, Ordering::Relaxed), Ordering::Release);
+    }
+
     /// Returns the file's name, or its last one if it has none any more.
     pub(crate) fn path(&self) -> PathBuf {
         self.names.read().current.clone()

@@ -7,7 +7,7 @@ use std::io;
 use std::os::fd::{OwnedFd, RawFd};
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::Ordering;
 
 use fuser::{INodeNo, Notifier};
 use parking_lot::{Mutex, RwLock};
@@ -204,9 +204,8 @@ impl Invalidator {
     /// Leaves each `fstat` of a file to [`is_in_doubt`](crate::Volume::is_in_doubt), until that
     /// denies it. This does not wait.
     pub fn doubt(&self, path: &Path) {
-        static NEXT: AtomicU64 = AtomicU64::new(1);
         if let Some(node) = self.node(path) {
-            (node.doubt_no).store(NEXT.fetch_add(1, Ordering::Relaxed), Ordering::Release);
+            node.doubt();
             self.kernel.forget_attributes(node.ino);
         }
     }

@@ -402,8 +402,14 @@ pub trait Volume: LockHooks + Send + Sync + 'static {
         Ok(())
     }
 
-    /// Returns whether a file is still in [doubt](Invalidator::doubt). Its `fstat` fails then, unless
-    /// the daemon calls it. This must not use the mount.
+    /// Returns whether a [doubt](Invalidator::doubt) may last. The kernel may have forgotten the
+    /// file meanwhile. This must be quick.
+    fn may_be_in_doubt(&self, _path: &Path) -> bool {
+        false
+    }
+
+    /// Returns whether a file is still in doubt. Its `fstat` fails then, unless the daemon calls it.
+    /// This must not use the mount.
     fn is_in_doubt(&self, _path: &Path) -> bool {
         false
     }

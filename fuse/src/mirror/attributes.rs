@@ -53,9 +53,12 @@ impl<V: Volume> Shared<V> {
         if no == 0 || self.volume.is_own(caller) {
             return false;
         }
-        let end = || (node.doubt_no).compare_exchange(no, 0, Ordering::AcqRel, Ordering::Acquire);
-        (node.live_path()).is_some_and(|path| self.volume.is_in_doubt(&path))
-            || end().is_err_and(|later| later != 0)
+        let lasts = (node.live_path()).is_some_and(|path| self.volume.is_in_doubt(&path));
+        if !lasts {
+            // A doubt that has begun meanwhile stays.
+            let _ = (node.doubt_no).compare_exchange(no, 0, Ordering::AcqRel, Ordering::Acquire);
+        }
+        lasts
     }
 
     /// Sets the time of the last write. The kernel also sends it for files that are removed or cut

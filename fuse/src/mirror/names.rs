@@ -33,6 +33,9 @@ impl<V: Volume> Shared<V> {
         match self.stat_path(&path) {
             Ok(st) => {
                 let node = self.inodes.intern(&st, &path);
+                if self.volume.may_be_in_doubt(&path) {
+                    node.doubt();
+                }
                 // With the cache the kernel keeps the first length that it hears. The daemon may
                 // have changed the file before it could find the node to report that.
                 self.inodes.await_patch(attr::key(&st));

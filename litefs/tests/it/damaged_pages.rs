@@ -205,14 +205,15 @@ fn a_commit_beside_a_kept_lock_does_not_spread_damage_that_a_scan_has_glimpsed()
     let db = primary.open(DB);
     text(&db, "PRAGMA locking_mode=EXCLUSIVE");
     (0..2).for_each(|_| _ = insert(&db).unwrap());
-    let time = fs::metadata(file(primary)).unwrap().modified().unwrap();
     // The watcher begins a scan at each new time, and gives it up at the next.
     let raw = File::options().write(true).open(file(primary)).unwrap();
     let end = std::time::Instant::now() + std::time::Duration::from_millis(300);
     while std::time::Instant::now() < end {
         raw.set_modified(std::time::SystemTime::now()).unwrap();
     }
-    raw.set_modified(time).unwrap();
+    // With this marker, the next commit would compare all pages.
+    assert!(!primary.meta(DB).join("uncounted").exists());
+    insert(&db).unwrap();
     damage(primary, Rot::Flip);
     insert(&db).unwrap();
     let replica = &cluster.nodes[cluster.others(cluster.primary())[0]];

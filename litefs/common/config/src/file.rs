@@ -172,9 +172,7 @@ pub(crate) struct Incidents {
 pub(crate) struct Proxy {
     pub addr: Option<String>,
     pub target: Option<String>,
-    /// Ignored: a token covers all databases. LiteFS needs the key.
-    #[serde(rename = "db")]
-    pub _db: Option<Names>,
+    pub db: Option<Names>,
     pub max_lag: Option<GoDuration>,
     pub debug: Option<Flag>,
     pub passthrough: Option<Vec<String>>,

@@ -32,6 +32,8 @@ pub struct Proxy {
     pub addr: ListenAddr,
     /// The program.
     pub target: ProxyTarget,
+    /// `proxy.db`. A token shows the names in it, and has aliases for all other databases.
+    pub named: DatabaseFilter,
     /// Lag above which `/litefs/health` says so; `None` for any.
     pub max_lag: Option<Duration>,
     /// Whether each request is logged.
@@ -195,6 +197,10 @@ impl Proxy {
         Ok(Some(Self {
             addr,
             target,
+            named: database_filter(
+                "proxy.db",
+                &file.db.map(|names| names.0).unwrap_or_default(),
+            )?,
             max_lag: or(file.max_lag, DEFAULT_MAX_LAG),
             debug: file.debug.is_some_and(|flag| flag.0),
             shows_served_by: file.served_by.is_some_and(|flag| flag.0),

@@ -1,7 +1,7 @@
 //! Replaces the names of databases in the tokens that visitors get. A name may be a tenant's.
 //!
 //! An alias is a hash of the name, keyed by the cluster's id. So all nodes give the same one, and a
-//! visitor cannot test a guess.
+//! visitor cannot test a guess. Only the names that litefs.yml spells out in `proxy.db` stay.
 
 use std::collections::HashMap;
 use std::hash::Hasher as _;
@@ -10,12 +10,22 @@ use siphasher::sip::SipHasher24;
 
 use super::moment::Moment;
 use super::token::Token;
-use litefs_base::DbName;
+use litefs_base::{DatabaseFilter, DbName};
 
 const PREFIX: char = '_';
 const DIGIT_COUNT: usize = 12;
 /// The length of an alias in a token.
 pub(super) const ALIAS_LEN: usize = 1 + DIGIT_COUNT;
+
+/// Returns whether visitors see a database's name. `named` is `proxy.db`.
+pub(super) fn is_shown(named: &DatabaseFilter, db: &DbName) -> bool {
+    db.is_files() || (named.patterns().iter()).any(|name| name.as_str() == db.as_str())
+}
+
+/// Returns whether a node of 0.6.0 would wait for a database, and cannot know it by its alias.
+pub(super) fn is_lost_on_old_nodes(named: &DatabaseFilter, db: &DbName) -> bool {
+    !named.takes_all() && named.matches(db) && !is_shown(named, db)
+}
 
 /// The key of one cluster's aliases.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -37,14 +47,15 @@ impl Key {
         number_in(name) == Some(self.number(db))
     }
 
-    /// Returns the token with an alias for each name.
-    pub(super) fn hide(self, token: &Token) -> Token {
+    /// Returns the token with an alias for each name that is not shown.
+    pub(super) fn hide(self, token: &Token, named: &DatabaseFilter) -> Token {
         let mut hidden = Token::default();
         hidden.rest = token.rest;
         for (db, seen) in token.iter() {
-            let alias = format!("{PREFIX}{:0DIGIT_COUNT$x}", self.number(db));
-            if let Ok(alias) = alias.parse() {
-                hidden.advance(alias, *seen);
+            let alias = || format!("{PREFIX}{:0DIGIT_COUNT$x}", self.number(db)).parse();
+            match is_shown(named, db) {
+                true => hidden.advance(db.clone(), *seen),
+                false => alias().into_iter().for_each(|it| hidden.advance(it, *seen)),
             }
         }
         hidden
@@ -64,11 +75,9 @@ pub(super) struct Aliases {
 
 impl Aliases {
     pub(super) fn new(key: Key, names: impl IntoIterator<Item = DbName>) -> Aliases {
-        // A node knows this name before it has the database.
-        let names = names.into_iter().chain([DbName::files()]);
         Aliases {
             key,
-            names: names.map(|db| (key.number(&db), db)).collect(),
+            names: names.into_iter().map(|db| (key.number(&db), db)).collect(),
         }
     }
 
@@ -92,17 +101,21 @@ impl Aliases {
     }
 
     /// Returns the token with the name for each alias. An unknown alias may stand for a database
-    /// that is still to come, so it becomes a moment that only the primary can date.
-    pub(super) fn reveal(&self, token: &Token) -> Token {
-        let mut named = Token::default();
-        named.rest = token.rest;
+    /// that is still to come, so it becomes a moment that only the primary can date. So does a name
+    /// that is not shown, or the response would tell whether it exists.
+    pub(super) fn reveal(&self, token: &Token, named: &DatabaseFilter) -> Token {
+        let mut revealed = Token::default();
+        revealed.rest = token.rest;
         for (name, seen) in token.iter() {
-            match number_in(name).map_or(Some(name), |number| self.names.get(&number)) {
-                Some(db) => named.advance(db.clone(), *seen),
-                None => named.rest = named.rest.max(seen.epoch.map(Moment::undated)),
+            let shown = Some(name).filter(|name| is_shown(named, name));
+            if let Some(db) = shown.or_else(|| self.names.get(&number_in(name)?)) {
+                revealed.advance(db.clone(), *seen);
+            } else {
+                let moment = Moment::undated(seen.epoch.unwrap_or(u64::MAX));
+                revealed.rest = revealed.rest.max(Some(moment));
             }
         }
-        named
+        revealed
     }
 }
 
@@ -119,15 +132,17 @@ mod tests {
     #[test]
     fn each_cluster_has_aliases_of_its_own() {
         let token = token_of(&"app.db".parse().unwrap());
-        let [one, other] = ["LFSC1", "LFSC2"].map(|id| Key::of(Some(id)).hide(&token));
+        let [one, other] =
+            ["LFSC1", "LFSC2"].map(|id| Key::of(Some(id)).hide(&token, &<_>::default()));
         assert_ne!(one, other);
     }
 
     #[test]
     fn the_alias_of_a_database_that_is_not_here_becomes_a_moment() {
         let (key, db) = (Key::of(Some("LFSC1")), "new.db".parse().unwrap());
-        let (hidden, mut aliases) = (key.hide(&token_of(&db)), Aliases::new(key, []));
-        let read = aliases.reveal(&hidden);
+        let (named, mut aliases) = (DatabaseFilter::default(), Aliases::new(key, []));
+        let hidden = key.hide(&token_of(&db), &named);
+        let read = aliases.reveal(&hidden, &named);
         assert_eq!((read.len(), read.rest), (0, Some(Moment::undated(3))));
         aliases.note(&db, true);
         assert!(aliases.knows(&hidden));
@@ -135,14 +150,32 @@ mod tests {
         assert!(!aliases.knows(&hidden));
     }
 
+    #[test]
+    fn only_a_name_that_is_spelled_out_is_shown_or_understood() {
+        let named = DatabaseFilter::new(["app.db", "t/*"].map(|it| it.parse().unwrap()).into());
+        let key = Key::of(None);
+        for (name, is_plain, is_lost) in [
+            ("app.db", true, false),
+            ("t/acme.db", false, true),
+            ("other.db", false, false),
+        ] {
+            let db: DbName = name.parse().unwrap();
+            let (token, aliases) = (token_of(&db), Aliases::new(key, [db.clone()]));
+            assert_eq!(key.hide(&token, &named) == token, is_plain, "{name}");
+            assert_eq!(aliases.reveal(&token, &named) == token, is_plain, "{name}");
+            assert_eq!(is_lost_on_old_nodes(&named, &db), is_lost, "{name}");
+        }
+    }
+
     proptest! {
         #[test]
         fn a_name_comes_back_from_the_text_of_its_alias(name in "[^\u{0}/.]{1,40}", id: String) {
             let (key, db): (_, DbName) = (Key::of(Some(&id)), name.parse().unwrap());
-            let text = key.hide(&token_of(&db)).to_text();
+            let named = DatabaseFilter::default();
+            let text = key.hide(&token_of(&db), &named).to_text();
             prop_assert_eq!(text.find(':'), Some(ALIAS_LEN));
             let read = Token::parse(&text, None).unwrap();
-            prop_assert_eq!(Aliases::new(key, [db.clone()]).reveal(&read), token_of(&db));
+            prop_assert_eq!(Aliases::new(key, [db.clone()]).reveal(&read, &named), token_of(&db));
         }
     }
 }

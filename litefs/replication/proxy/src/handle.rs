@@ -120,8 +120,8 @@ pub(super) struct Proxy {
 #[derive(Default)]
 struct Texts {
     history: Last<u64, HeaderValue>,
-    /// By the token, whether a write gets it, and whether it shows names.
-    issued: Last<(Token, bool, bool), Arc<Issued>>,
+    /// By the token, and whether a write gets it.
+    issued: Last<(Token, bool), Arc<Issued>>,
 }
 
 /// What became of a request that this node's program should answer.

@@ -79,7 +79,7 @@ impl Positions {
         }
     }
 
-    /// No position of a database that this node does not follow can make a read wait.
+    /// The position of a database that this node does not follow counts as reached.
     pub(super) fn has_one(&self, db: &DbName, seen: &Seen) -> bool {
         let databases = &self.node.databases;
         let is_here = (databases.progress(db)).map_or(seen.txid.0 == 0, |at| seen.is_in(&at));
@@ -179,8 +179,8 @@ impl Positions {
     }
 
     /// Shortens a token to the positions that this node lacks, and the newest. Returns the others.
-    pub(super) fn shorten(&self, token: &mut Token) -> Token {
-        token.shorten(|db, seen| match self.node.databases.progress(db) {
+    pub(super) fn shorten(&self, token: &mut Token, named: &DatabaseFilter) -> Token {
+        token.shorten(named, |db, seen| match self.node.databases.progress(db) {
             Some(at) if seen.is_in(&at) => at.timestamp_ms,
             _ => i64::MAX,
         })

@@ -9,10 +9,10 @@ use std::time::Duration;
 
 use parking_lot::{MappedMutexGuard, Mutex, MutexGuard};
 
-use super::alias::{Aliases, Key};
+use super::alias::{Aliases, Key, is_shown};
 use super::port::NodePorts;
 use super::token::{MAX_ISSUED_COUNT, Seen, Token};
-use litefs_base::{Changes, DbName};
+use litefs_base::{Changes, DatabaseFilter, DbName};
 
 /// Of several databases, those go into a token whose last commit is younger; a client's cookie is
 /// kept no longer.
@@ -26,6 +26,8 @@ pub(super) fn since_ms() -> i64 {
 /// The program's databases.
 pub(super) struct Recent {
     node: Arc<NodePorts>,
+    /// `proxy.db`.
+    named: DatabaseFilter,
     /// `None` until its first use. Order: after `Confirm::proof`, before the locks of the databases.
     index: Mutex<Option<Index>>,
 }
@@ -78,9 +80,10 @@ impl Index {
 }
 
 impl Recent {
-    pub(super) fn new(node: Arc<NodePorts>) -> Recent {
+    pub(super) fn new(node: Arc<NodePorts>, named: DatabaseFilter) -> Recent {
         Recent {
             node,
+            named,
             index: Mutex::default(),
         }
     }
@@ -127,14 +130,18 @@ impl Recent {
         }
     }
 
-    /// Returns the key of the aliases in visitors' tokens.
-    pub(super) fn key(&self) -> Key {
+    /// Returns a token as visitors get it.
+    pub(super) fn hide(&self, token: &Token) -> Token {
+        self.key().hide(token, &self.named)
+    }
+
+    fn key(&self) -> Key {
         Key::of(self.node.cluster.cluster_id().as_deref())
     }
 
     /// Returns a visitor's token with the names of its databases.
     pub(super) fn reveal(&self, token: Token) -> Token {
-        if token.iter().next().is_none() {
+        if token.iter().all(|(db, _)| is_shown(&self.named, db)) {
             return token;
         }
         let aliases = &mut self.index().aliases;
@@ -142,7 +149,7 @@ impl Recent {
         if !aliases.knows(&token) && aliases.key() != self.key() {
             *aliases = Aliases::new(self.key(), self.node.databases.databases());
         }
-        aliases.reveal(&token)
+        aliases.reveal(&token, &self.named)
     }
 
     /// Returns a recent position that neither the primary's `list` nor `named` has. It is one of the
@@ -182,7 +189,10 @@ mod tests {
     fn tenants(count: usize) -> (Arc<FakeNode>, Recent) {
         let node = FakeNode::new();
         (0..count).for_each(|no| node.put(&format!("{no:03}.db"), 1, 1));
-        (node.clone(), Recent::new(NodePorts::of(&node)))
+        (
+            node.clone(),
+            Recent::new(NodePorts::of(&node), <_>::default()),
+        )
     }
 
     #[test]

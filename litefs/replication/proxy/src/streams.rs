@@ -79,7 +79,7 @@ pub(super) struct Streams {
 impl Streams {
     pub(super) fn new(positions: Arc<Positions>, config: &config::Proxy) -> Arc<Streams> {
         Arc::new(Streams {
-            recent: Recent::new(positions.node.clone()),
+            recent: Recent::new(positions.node.clone(), config.named.clone()),
             positions,
             limit: config.max_lag.unwrap_or(config.timeouts.wait),
             open: Mutex::default(),

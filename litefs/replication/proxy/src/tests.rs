@@ -38,6 +38,7 @@ struct Site {
 
 pub(crate) fn config(target: &str) -> config::Proxy {
     config::Proxy {
+        named: litefs_base::DatabaseFilter::new(vec!["app.db".parse().unwrap()]),
         addr: ListenAddr::any(0),
         target: target.parse().unwrap(),
         max_lag: None,
@@ -177,6 +178,7 @@ fn the_token_of_a_write_has_what_was_written_however_many_databases_its_client_s
         site.node.age(&db);
         seen.set(db.parse().unwrap(), FakeNode::progress_at(1, 1).into());
     }
+    let seen = crate::alias::Key::of(Some("LFSC0")).hide(&seen, &<_>::default());
     let answer = site.ask(&format!(
         "POST / HTTP/1.1\r\nCookie: __txid={}",
         seen.to_text()

@@ -18,9 +18,9 @@ use std::fmt::Write as _;
 use litefs_ltx::{Checksum, Pos, Txid};
 use percent_encoding::{percent_decode_str, utf8_percent_encode};
 
-use super::alias::ALIAS_LEN;
+use super::alias::{ALIAS_LEN, is_shown};
 use super::moment::Moment;
-use litefs_base::DbName;
+use litefs_base::{DatabaseFilter, DbName};
 use litefs_rpc::client::ESCAPED;
 
 /// Name of the header, both ways.
@@ -31,8 +31,8 @@ pub const MAX_LEN: usize = 3500;
 pub const MAX_DATABASES: usize = 40;
 /// Longest text that a response carries.
 pub(super) const ISSUED_LEN: usize = 360;
-/// Most databases in such a text. Each has 37 bytes or more beside its alias.
-pub(super) const MAX_ISSUED_COUNT: usize = (ISSUED_LEN + 1) / (ALIAS_LEN + 37);
+/// Most databases in such a text. A position with the shortest name has 38 bytes, and a separator.
+pub(super) const MAX_ISSUED_COUNT: usize = (ISSUED_LEN + 1) / 39;
 /// Begins the part that holds a moment. In a database's name, a star is escaped.
 const REST: &str = "*:";
 /// That part has two numbers of 16 digits, and a separator.
@@ -304,13 +304,21 @@ impl Token {
 
     /// Takes out the databases that moved longest ago, if the text would exceed [`ISSUED_LEN`].
     /// Returns them, and leaves room for the moment that has to cover them.
-    pub(super) fn shorten(&mut self, moved_at: impl Fn(&DbName, &Seen) -> i64) -> Token {
+    pub(super) fn shorten(
+        &mut self,
+        shown: &DatabaseFilter,
+        moved_at: impl Fn(&DbName, &Seen) -> i64,
+    ) -> Token {
         let mut left_out = Token::default();
-        if self.text_len() <= ISSUED_LEN {
+        if self.text_len(shown) <= ISSUED_LEN {
             return left_out;
         }
         let part = |(db, seen): (&DbName, &Seen)| {
-            (Reverse(moved_at(db, seen)), db.clone(), part_len(seen))
+            (
+                Reverse(moved_at(db, seen)),
+                db.clone(),
+                part_len(shown, db, seen),
+            )
         };
         let mut parts = Vec::from_iter(self.named.iter().map(part));
         parts.sort_unstable();
@@ -325,8 +333,11 @@ impl Token {
     }
 
     /// Returns the length of its text, with aliases.
-    fn text_len(&self) -> usize {
-        let parts = self.named.values().map(part_len);
+    fn text_len(&self, shown: &DatabaseFilter) -> usize {
+        let parts = self
+            .named
+            .iter()
+            .map(|(db, seen)| part_len(shown, db, seen));
         let lens = parts.chain(self.rest.map(|_| REST_LEN));
         lens.map(|len| len + 1).sum::<usize>().saturating_sub(1)
     }
@@ -338,10 +349,16 @@ pub(super) fn is_nameless(text: &str) -> bool {
 }
 
 /// Returns the length of the part for one database.
-fn part_len(seen: &Seen) -> usize {
+fn part_len(shown: &DatabaseFilter, db: &DbName, seen: &Seen) -> usize {
+    let name_len = match is_shown(shown, db) {
+        true => utf8_percent_encode(db.as_str(), ESCAPED)
+            .map(str::len)
+            .sum(),
+        false => ALIAS_LEN,
+    };
     let checksum_len = seen.checksum.map_or(0, |_| 1 + 16);
     let epoch_len = (seen.epoch).map_or(0, |epoch| 1 + hex_len(epoch) as usize);
-    ALIAS_LEN + 1 + 16 + checksum_len + epoch_len
+    name_len + 1 + 16 + checksum_len + epoch_len
 }
 
 fn hex_len(number: u64) -> u32 {
@@ -538,10 +555,11 @@ mod tests {
                 );
             }
             let all = token.clone();
-            let left_out = token.shorten(|_, seen| i64::try_from(seen.txid.0).unwrap());
+            let shown = DatabaseFilter::default();
+            let left_out = token.shorten(&shown, |_, seen| i64::try_from(seen.txid.0).unwrap());
             assert_eq!(left_out.len(), 60 - count);
             token.rest = Some(Moment::now(3));
-            assert!(Key::of(None).hide(&token).to_text().len() <= ISSUED_LEN);
+            assert!(Key::of(None).hide(&token, &shown).to_text().len() <= ISSUED_LEN);
             let text = token.to_text();
             // An earlier release reads the moment as a database.
             assert!(Token::parse(&text.replace('*', "%2A"), None).is_ok());
@@ -576,7 +594,10 @@ mod tests {
                 let (checksum, epoch) = (sum.map(Checksum::new), epoch.map(|it| it >> shift));
                 token.set(db(&name), Seen { txid: Txid(txid), checksum, epoch });
             }
-            prop_assert_eq!(token.text_len(), Key::of(None).hide(&token).to_text().len());
+            let first = token.iter().take(2).filter_map(|(db, _)| db.as_str().parse().ok());
+            let shown = DatabaseFilter::new(first.collect());
+            let text = Key::of(None).hide(&token, &shown).to_text();
+            prop_assert_eq!(token.text_len(&shown), text.len());
         }
     }
 }

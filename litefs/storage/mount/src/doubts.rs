@@ -23,14 +23,22 @@ pub(super) fn begin(volume: &LiteVolume, path: &Path) {
     volume.node.invalidate(|inv| inv.doubt(path));
 }
 
+/// Returns whether a commit has failed, and nobody has found it decided yet.
+pub(super) fn is_noted(volume: &LiteVolume, path: &Path) -> bool {
+    volume.doubts.0.lock().contains_key(path)
+}
+
 /// Returns whether the cluster has yet to decide on the failed commit.
 pub(super) fn lasts(volume: &LiteVolume, path: &Path) -> bool {
-    let since_ms = volume.doubts.0.lock().get(path).copied();
-    let Some((since_ms, db)) = since_ms.zip(volume.owner(path)) else {
+    let Some(since_ms) = volume.doubts.0.lock().get(path).copied() else {
         return false;
     };
-    match volume.node.is_primary() {
+    let lasts = (volume.owner(path)).is_some_and(|db| match volume.node.is_primary() {
         true => db.confirmed() < db.pos().txid,
         false => !volume.lag.has_caught_up_since(since_ms),
+    });
+    if !lasts {
+        (volume.doubts.0.lock()).retain(|it, at_ms| (it.as_path(), *at_ms) != (path, since_ms));
     }
+    lasts
 }

@@ -851,6 +851,17 @@ impl litefs_fuse::Volume for LiteVolume {
         }
     }
 
+<<<<<<< HEAD
+=======
+    fn terms(&self, caller: Caller) -> Option<Vec<u8>> {
+        self.terms.as_ref()?.of(caller.pid)
+    }
+
+    fn may_be_in_doubt(&self, path: &Path) -> bool {
+        doubts::is_noted(self, path)
+    }
+
+>>>>>>> 41fcfcc3 (Keep tokens right beside nodes of 0.6.0, and let no name be tested)
     fn is_in_doubt(&self, path: &Path) -> bool {
         doubts::lasts(self, path)
     }

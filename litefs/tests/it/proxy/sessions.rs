@@ -124,7 +124,7 @@ fn a_read_goes_to_the_primary_when_the_replica_does_not_catch_up() {
 #[test]
 fn a_token_of_a_diverged_transaction_does_not_lock_its_client_out() {
     let dir = litefs_testkit::fixture!();
-    let (primary, _relay, replica) = pair(dir.path(), "");
+    let (primary, _relay, replica) = pair(dir.path(), ", db: app.db");
     let here = get(primary.proxy, "/count", "").cookie().unwrap();
     for lost in [
         "app.db:00000000000fffff/8000000000000001@1",

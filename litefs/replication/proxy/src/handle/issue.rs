@@ -20,7 +20,7 @@ use crate::recent::Newest;
 use crate::routing::{Class, RunsOn};
 use crate::streams::StreamCookie;
 use crate::token::{Seen, Token};
-use crate::{caching, upgrade};
+use crate::{alias, caching, upgrade};
 use litefs_base::DbName;
 
 /// A response deletes so many cookies of streams at most. Later responses delete the others.
@@ -134,6 +134,10 @@ impl Proxy {
             self.positions.capture(&names).await;
         }
         let Newest { names, has_more } = self.streams.recent.newest();
+        // A node of 0.6.0 ignores an alias, and heeds a moment.
+        let is_lost = |db| alias::is_lost_on_old_nodes(&self.config.named, db);
+        let has_more =
+            has_more || (leased_epoch.is_some() || is_write) && names.iter().any(is_lost);
         let caller = &inbound.options.token;
         let here = self.here(caller, names);
         let is_unmoved = before.as_ref() == Some(&here);
@@ -142,12 +146,7 @@ impl Proxy {
             token.rest = self.confirm.moment_since(inbound.started).or(token.rest);
         }
         token.rest = token.rest.max(stream.as_deref().copied()); // INV-PROXY-11
-        // A node of 0.6.0 would wait for an alias as for a database that is still to come.
-        let shows_names = inbound.routed.is_forwarded && inbound.via.entry_id.is_none();
-        let for_client = |token: &Token| match shows_names {
-            true => token.clone(),
-            false => self.streams.recent.key().hide(token),
-        };
+        let for_client = |token: &Token| self.streams.recent.hide(token);
         let own = answer.body().stream.as_deref().copied();
         let of_stream = own.and_then(|moment| {
             let mut token = token.clone();
@@ -158,7 +157,7 @@ impl Proxy {
         let token = self.shortened(token, has_more, is_write);
         let token = token.unwrap_or_else(|| caller.clone());
         let needs_cookie = is_write || !ended.is_empty() || !is_unmoved && token != *caller;
-        let issued = (self.texts.issued).get((token, is_write, shows_names), |(token, ..)| {
+        let issued = (self.texts.issued).get((token, is_write), |(token, ..)| {
             Arc::new(Issued::new(&for_client(token), is_write))
         });
         let headers = answer.headers_mut();
@@ -212,7 +211,7 @@ impl Proxy {
     /// while no primary answers: no node could serve the client's next read. `has_more` says that
     /// the token lacks recent positions already.
     fn shortened(&self, mut token: Token, has_more: bool, is_write: bool) -> Option<Token> {
-        let mut left_out = self.positions.shorten(&mut token);
+        let mut left_out = self.positions.shorten(&mut token, &self.config.named);
         if left_out.is_empty() && !has_more {
             return Some(token);
         }

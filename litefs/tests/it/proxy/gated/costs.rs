@@ -18,6 +18,8 @@ const MODES: [&str; 5] = [
     "journal_mode=persist; PRAGMA synchronous=off",
     "journal_mode=memory; PRAGMA synchronous=off",
 ];
+/// Tokens show the names of these tenants.
+const NAMED: &str = ", db: [0.db, 1.db, 2.db, 3.db]";
 /// A read looks at the queue of inotify, and at no file.
 const READS_OF_A_READ: u64 = 2;
 
@@ -99,7 +101,7 @@ fn so_do_open_tenants_without_passthrough() {
 #[test]
 fn open_tenants_cost_a_token_nothing_and_their_next_commit_is_in_it() {
     let dir = litefs_testkit::fixture!();
-    let site = Site::primary(dir.path(), ", db: '*.db'");
+    let site = Site::primary(dir.path(), NAMED);
     let token = || {
         ask(site.proxy, "POST", "/headers", "", "")
             .cookie()
@@ -208,7 +210,7 @@ fn a_read_and_a_write_take_few_calls_and_wake_ups() {
 #[test]
 fn a_replica_learns_only_the_positions_that_have_moved_and_its_strong_reads_stay_fresh() {
     let dir = litefs_testkit::fixture!();
-    let (primary, _relay, replica) = pair(dir.path(), ", db: '*.db'");
+    let (primary, _relay, replica) = pair(dir.path(), NAMED);
     let tenants = tenants(&primary.node);
     let list = |query: &str| -> serde_json::Value {
         let answer = get(
