@@ -38,7 +38,7 @@ pub(crate) struct Node {
     pub(crate) is_virtual: bool,
     /// Every request of the kernel about the file is answered with an I/O error.
     pub(crate) is_cut_off: AtomicBool,
-    /// Unless it is 0, each `fstat` is up to `Volume::is_in_doubt`. Each doubt has a new number.
+    /// Unless it is 0, each `fstat` is up to `Volume::doubt`. Each doubt has a new number.
     pub(crate) doubt_no: AtomicU64,
     /// The daemon has taken a name of the file, and no program has.
     pub(crate) is_outdated: AtomicBool,

@@ -201,8 +201,8 @@ impl Invalidator {
         self.kernel.forget_attributes(file.node.ino);
     }
 
-    /// Leaves each `fstat` of a file to [`is_in_doubt`](crate::Volume::is_in_doubt), until that
-    /// denies it. This does not wait.
+    /// Leaves each `fstat` of a file to [`Volume::doubt`](crate::Volume::doubt), until the doubt is
+    /// over. This does not wait.
     pub fn doubt(&self, path: &Path) {
         if let Some(node) = self.node(path) {
             node.doubt();

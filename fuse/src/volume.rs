@@ -52,6 +52,17 @@ pub struct OpenRequest<'a> {
     pub caller: Caller,
 }
 
+/// The state of a doubt about a file's content.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Doubt {
+    /// There is none any more.
+    Over,
+    /// It may last, and the request goes on.
+    Noted,
+    /// It lasts, and the request fails.
+    Lasting,
+}
+
 /// The answer of a [`Volume`] to an open.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct OpenAnswer {
@@ -260,6 +271,11 @@ pub struct LockHolder {
 
 /// The calls from the mount to its owner about file locks.
 pub trait LockHooks {
+    /// Returns up to 256 bytes for a library in the caller's process, at its first lock. It may wait.
+    fn terms(&self, _caller: Caller) -> Option<Vec<u8>> {
+        None
+    }
+
     /// Returns whether [`before_lock`](Self::before_lock) is to be asked about a lock. This is
     /// called for each lock that is served or [told](LockRequest::told_on): it must be quick, and
     /// must not use the mount.
@@ -402,21 +418,10 @@ pub trait Volume: LockHooks + Send + Sync + 'static {
         Ok(())
     }
 
-    /// Returns whether a [doubt](Invalidator::doubt) may last. The kernel may have forgotten the
-    /// file meanwhile. This must be quick.
-    fn may_be_in_doubt(&self, _path: &Path) -> bool {
-        false
-    }
-
-    /// Returns whether a file is still in doubt. Its `fstat` fails then, unless the daemon calls it.
-    /// This must not use the mount.
-    fn is_in_doubt(&self, _path: &Path) -> bool {
-        false
-    }
-
-    /// Returns whether the caller is a thread of the daemon.
-    fn is_own(&self, _caller: Caller) -> bool {
-        false
+    /// Says whether a file's [doubt](Invalidator::doubt) lasts, for the caller of an `fstat`. A
+    /// lookup has no caller, and must be answered quickly. This must not use the mount.
+    fn doubt(&self, _path: &Path, _caller: Option<Caller>) -> Doubt {
+        Doubt::Over
     }
 
     /// Returns whether a file that is opened for writing is likely to be written.

@@ -12,7 +12,7 @@ use super::Shared;
 use super::sys::{Res, check, cstr};
 use crate::attr;
 use crate::inode::Node;
-use crate::volume::{Caller, Flow, Op, Volume};
+use crate::volume::{Caller, Doubt, Flow, Op, Volume};
 
 /// The attributes that a SETATTR sets.
 pub(super) struct Change {
@@ -46,21 +46,21 @@ impl Change {
     }
 }
 
-impl<V: Volume> Shared<V> {
-    /// Returns whether a caller may not learn the attributes of a file, because it is in doubt.
-    pub(super) fn is_withheld(&self, node: &Node, caller: Caller) -> bool {
-        let no = node.doubt_no.load(Ordering::Acquire);
-        if no == 0 || self.volume.is_own(caller) {
-            return false;
-        }
-        let lasts = (node.live_path()).is_some_and(|path| self.volume.is_in_doubt(&path));
-        if !lasts {
-            // A doubt that has begun meanwhile stays.
-            let _ = (node.doubt_no).compare_exchange(no, 0, Ordering::AcqRel, Ordering::Acquire);
-        }
-        lasts
+/// Returns whether a caller may not learn the attributes of a file, because it is in doubt.
+pub(super) fn is_withheld(volume: &impl Volume, node: &Node, caller: Caller) -> bool {
+    let no = node.doubt_no.load(Ordering::Acquire);
+    if no == 0 {
+        return false;
     }
+    let doubt = (node.live_path()).map_or(Doubt::Over, |path| volume.doubt(&path, Some(caller)));
+    if doubt == Doubt::Over {
+        // A doubt that has begun meanwhile stays.
+        let _ = (node.doubt_no).compare_exchange(no, 0, Ordering::AcqRel, Ordering::Acquire);
+    }
+    doubt == Doubt::Lasting
+}
 
+impl<V: Volume> Shared<V> {
     /// Sets the time of the last write. The kernel also sends it for files that are removed or cut
     /// off, and an error would fail the writeback.
     ///

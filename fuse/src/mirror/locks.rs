@@ -34,6 +34,8 @@ use crate::volume::{LockHolder, LockKind, LockRange, LockRequest, Volume};
 type Told = [[u8; 4]; 3];
 /// `_IOW('l', 0xf5, Told)`. The kernel copies the argument by that size (fs/fuse/ioctl.c).
 pub(super) const TELL: u32 = 0x400c_6cf5;
+/// `_IOR('l', 0xfa, [u8; 256])`, which returns `LockHooks::terms`.
+pub(super) const TERMS: u32 = 0x8100_6cfa;
 
 /// Returns the number under which the table has the `flock`s of a file. They never conflict with
 /// record locks (flock(2)).

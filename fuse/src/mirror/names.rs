@@ -33,7 +33,8 @@ impl<V: Volume> Shared<V> {
         match self.stat_path(&path) {
             Ok(st) => {
                 let node = self.inodes.intern(&st, &path);
-                if self.volume.may_be_in_doubt(&path) {
+                // The kernel may have forgotten the file during a doubt.
+                if self.volume.doubt(&path, None) != crate::Doubt::Over {
                     node.doubt();
                 }
                 // With the cache the kernel keeps the first length that it hears. The daemon may

@@ -16,7 +16,7 @@ use fuser::{
 
 use super::attributes::Change;
 use super::handles::{Kind, mark, writable};
-use super::locks::{Asked, TELL};
+use super::locks::{Asked, TELL, TERMS};
 use super::sys::{Res, errno, sync};
 use super::{KEEP, MirrorFs, NO_KEEP, Shared, caller, relays};
 use crate::attr;
@@ -138,7 +138,9 @@ impl<V: Volume> Filesystem for MirrorFs<V> {
                 Ok(a) => reply.attr(&NO_KEEP, &a),
                 Err(e) => reply.error(e),
             }),
-            _ if s.is_withheld(&node, caller) => reply.error(Errno::EIO),
+            _ if super::attributes::is_withheld(&*s.volume, &node, caller) => {
+                reply.error(Errno::EIO)
+            }
             (Some(cache), Some(Kind::Leased)) => s.do_waiting(move |s| {
                 let admitted = s.admit_write(&cache, &node, caller);
                 s.reply_attr(reply, admitted.and_then(|()| s.attr(&node)));
@@ -577,6 +579,14 @@ impl<V: Volume> Filesystem for MirrorFs<V> {
         match self.shared.any_node(ino) {
             Ok(node) if cmd == TELL && !self.shared.user_space_locks => {
                 self.shared.tell(node, fh, req, in_data, reply);
+            }
+            Ok(_) if cmd == TERMS => {
+                let caller = caller(req);
+                self.shared
+                    .do_waiting(move |s| match s.volume.terms(caller) {
+                        Some(terms) => reply.ioctl(0, &terms),
+                        None => reply.error(Errno::ENOSYS),
+                    });
             }
             _ => reply.error(Errno::ENOSYS),
         }

@@ -165,6 +165,8 @@ async fn decide(args: &Args) -> anyhow::Result<(Decision, Option<Upgraded>)> {
             () = wait_for_lock_file(with_suffix(db, "-lock")) => {}
             ready = wait_until_ready(&client, args.wait) => drop(ready?),
         }
+        // The mount tells the library whether it has a job. The lock works without it.
+        let _ = litefs_exec::preload::install(None);
         return Ok((Decision::Exec, None));
     }
     args.say("waiting for the node to be ready");
@@ -177,7 +179,8 @@ async fn decide(args: &Args) -> anyhow::Result<(Decision, Option<Upgraded>)> {
         && let Err(why) = litefs_exec::preload::install(info.preload_parent.as_deref())
     {
         eprintln!(
-            "litefs: the program's writes may fail on a replica, as it lacks the library: {why}"
+            "litefs: the program lacks the library, so its writes may fail on a replica, and its \
+             calls do not wait for its commits: {why}"
         );
     }
     let hold = match args.promote {

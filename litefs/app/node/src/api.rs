@@ -390,7 +390,7 @@ impl Api {
                 .primary_hostname()
                 .map(|hostname| PrimaryInfo { hostname }),
             ready: is_primary || has_begun && *self.ports.ready.borrow(),
-            preloads: (self.deploys.traced.iter()).any(|it| it.has_library()),
+            preloads: litefs_exec::preload::parent().is_some(),
             preload_parent: litefs_exec::preload::parent().map(PathBuf::from),
         }
     }

@@ -13,6 +13,7 @@ mod api;
 mod ask;
 mod backups;
 mod bare_dir;
+mod calls;
 mod checkup;
 mod disk_watch;
 mod diverged;

@@ -134,6 +134,7 @@ async fn supervise(
         None => Supervisor::start(programs),
     };
     let supervisor = Arc::new(supervisor.context("start programs")?);
+    let _ = joined.calls.supervisor.set(Arc::downgrade(&supervisor));
     let end = tokio::select! {
         end = run_programs(config, &supervisor, signals, joined, serving) => end,
         never = litefs_deploy::node::run(config, &serving.deploys, &supervisor) => match never {},

@@ -408,6 +408,10 @@ impl GatePort for Proxied {
         Some(all.find(|db| db.gate().is_on())?.name().clone())
     }
 
+    fn is_withholding(&self) -> bool {
+        self.ports.admission().stream_ends().is_some()
+    }
+
     fn is_program_outdated(&self) -> bool {
         self.ports.node.gates().are_programs_outdated()
     }

@@ -29,6 +29,7 @@ pub(crate) struct File {
     pub(crate) security: Option<Security>,
     pub(crate) lease: Option<Lease>,
     pub(crate) durability: Option<String>,
+    pub(crate) calls_wait: Option<Flag>,
     pub(crate) write_forwarding: Option<String>,
     pub(crate) files: Option<Files>,
     pub(crate) log: Option<Log>,

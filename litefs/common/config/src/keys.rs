@@ -61,6 +61,7 @@ pub const KEYS: &[&str] = &[
     "lease.consul.ttl",
     "lease.consul.lock-delay",
     "durability",
+    "calls-wait",
     "write-forwarding",
     "files.paths",
     "files.except",

@@ -51,6 +51,8 @@ pub struct Resolved {
     pub lease: Lease,
     /// The key `durability`. [`Resolved::file_durability`] adds its default.
     pub durability: Option<Durability>,
+    /// The key `calls-wait`.
+    calls_wait: bool,
     /// How programs write databases on this node while another is the primary.
     pub write_forwarding: WriteForwarding,
     /// What is logged, and how.
@@ -294,6 +296,7 @@ impl Resolved {
             exec,
             exit_on_error: flag(file.exit_on_error, true),
             skip_sync: flag(file.skip_sync, false),
+            calls_wait: flag(file.calls_wait, true),
 
             fuse: Fuse::from_file(file.fuse.unwrap_or_default(), overrides)?,
             lease: Lease::from_file(file.lease.unwrap_or_default(), os_hostname, &http.addr)?,
@@ -327,6 +330,13 @@ impl Resolved {
             resolved.fuse.dir = resolved.data.dir.join("no-mount");
         }
         Ok(resolved)
+    }
+
+    /// Returns whether the calls of a program wait until its commits are confirmed.
+    #[must_use]
+    pub fn calls_wait(&self) -> bool {
+        let has_programs = self.lease.role != Role::Witness;
+        self.calls_wait && has_programs && self.file_durability() == Durability::Gated
     }
 
     /// Returns the durability that this file asks for. The default loses nothing in a failover. A

@@ -28,6 +28,8 @@ fn name(addr: SocketAddr) -> String {
 pub struct LocalClients {
     listener: Arc<UnixListener>,
     slots: Arc<Semaphore>,
+    /// The socket's name, without its first zero.
+    pub name: String,
 }
 
 impl LocalClients {
@@ -43,6 +45,7 @@ impl LocalClients {
         Ok(LocalClients {
             listener: Arc::new(listener),
             slots: Arc::new(Semaphore::new(MAX_CONNECTIONS)),
+            name,
         })
     }
 

@@ -1,4 +1,4 @@
-//! Gives programs the library of `write-forwarding: sqlite-preload` (the crate `litefs-preload`).
+//! Gives programs the library of the crate `litefs-preload`.
 //!
 //! A program hands the file's path down to its children for as long as it runs. So no other user
 //! may be able to put a file there, even after a cleaning job has removed ours. That rules out /tmp.
@@ -66,11 +66,16 @@ pub(crate) fn give(command: &mut Command) {
         Some(Ok(path)) => {
             let list = std::env::var_os("LD_PRELOAD").unwrap_or_default();
             command.env("LD_PRELOAD", add_to(&list, &path));
+            // gcc's AddressSanitizer aborts unless its own library comes first. The last value of
+            // an option counts.
+            let mut options = OsString::from("verify_asan_link_order=0:");
+            options.extend(std::env::var_os("ASAN_OPTIONS"));
+            command.env("ASAN_OPTIONS", options);
         }
         Some(Err(error)) => tracing::warn!(
             dir = ?parent(), %error,
-            "a program starts without the library of `sqlite-preload`, so its writes may fail on a \
-             replica; restart the node, which then looks for another directory"
+            "a program starts without the library of litefs, so its writes may fail on a replica, \
+             and a failover may repeat its mails; restart the node, which then looks for another directory"
         ),
         None => {}
     }

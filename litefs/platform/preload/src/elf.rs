@@ -2,25 +2,34 @@
 
 use core::ffi::{c_char, c_int, c_void};
 use core::ops::Range;
-use core::sync::atomic::AtomicUsize;
+use core::sync::atomic::{AtomicUsize, Ordering};
 
-use crate::sys::bytes_of;
+use crate::sys::{Call, bytes_of};
 
 const PT_LOAD: u32 = 1;
 const PT_DYNAMIC: u32 = 2;
 const PT_GNU_RELRO: u32 = 0x6474_e552;
 const PF_W: u32 = 2;
-const DT_STRTAB: usize = 5;
-const DT_SYMTAB: usize = 6;
+pub(crate) const DT_STRTAB: usize = 5;
+pub(crate) const DT_SYMTAB: usize = 6;
 const DT_RELA: usize = 7;
 const DT_RELASZ: usize = 8;
+const DT_PLTRELSZ: usize = 2;
+const DT_JMPREL: usize = 23;
+/// The relocations of the global offset table: `GLOB_DAT` and `JUMP_SLOT`.
+const IMPORTS: [usize; 2] = match cfg!(target_arch = "x86_64") {
+    true => [6, 7],
+    false => [1025, 1026],
+};
+const PROT_READ: usize = 1;
+const PROT_WRITE: usize = 2;
 /// The relocation that stores a symbol's address: `R_X86_64_64`, or `R_AARCH64_ABS64`.
 const ABSOLUTE: usize = if cfg!(target_arch = "x86_64") { 1 } else { 257 };
 
 /// The first fields of `struct dl_phdr_info`. Only the loader makes one.
 #[repr(C)]
 pub(crate) struct Object {
-    base: usize,
+    pub(crate) base: usize,
     name: *const c_char,
     segments: *const Segment,
     segment_count: u16,
@@ -52,14 +61,20 @@ struct Relocation {
 
 /// `Elf64_Sym`.
 #[repr(C)]
-struct Symbol {
-    name_offset: u32,
-    rest: [u32; 5],
+pub(crate) struct Symbol {
+    pub(crate) name_offset: u32,
+    pub(crate) info: u8,
+    other: u8,
+    /// Zero if another object defines the symbol.
+    pub(crate) section: u16,
+    pub(crate) value: usize,
+    len: usize,
 }
 
 /// A variable that the loader fills with the address of a symbol.
 pub(crate) struct Slot<'a> {
     name: *const c_char,
+    offset: usize,
     /// Nothing if the variable cannot be written.
     pub(crate) value: Option<&'a AtomicUsize>,
 }
@@ -75,17 +90,59 @@ impl Slot<'_> {
 impl Object {
     /// Returns the variables that hold a symbol's address. Calls through the PLT have none.
     pub(crate) fn slots(&self) -> impl Iterator<Item = Slot<'_>> {
+        self.slots_of(self.relocations(DT_RELA, DT_RELASZ), &[ABSOLUTE])
+    }
+
+    /// Returns the entries through which the object calls the functions of others.
+    pub(crate) fn imports(&self) -> impl Iterator<Item = Slot<'_>> {
+        let tables = [(DT_RELA, DT_RELASZ), (DT_JMPREL, DT_PLTRELSZ)].into_iter();
+        tables.flat_map(|(table, len)| self.slots_of(self.relocations(table, len), &IMPORTS))
+    }
+
+    /// Sets one of the [`imports`](Self::imports). The loader protects the pages that end within
+    /// `PT_GNU_RELRO` (`_dl_protect_relro` in elf/dl-reloc.c).
+    pub(crate) fn rebind(&self, import: &Slot<'_>, function: usize) {
+        let Some(page_len) = crate::next::page_len() else {
+            return;
+        };
+        let page_of = |offset: usize| self.base.wrapping_add(offset) & !(page_len - 1);
+        let page = page_of(import.offset);
+        let is_protected = (self.segments(PT_GNU_RELRO, 0))
+            .any(|it| (page_of(it.start)..page_of(it.end)).contains(&page));
+        // SAFETY: the page has only data, which stays readable. The entry is an aligned word.
+        unsafe {
+            let protect = |how| !is_protected || Call::MPROTECT.with([page, page_len, how]).is_ok();
+            if protect(PROT_READ | PROT_WRITE) {
+                let entry = self.base.wrapping_add(import.offset) as *mut usize;
+                AtomicUsize::from_ptr(entry).store(function, Ordering::Release);
+                protect(PROT_READ);
+            }
+        }
+    }
+
+    fn slots_of<'a>(
+        &'a self,
+        relocations: &'a [Relocation],
+        kinds: &'a [usize],
+    ) -> impl Iterator<Item = Slot<'a>> {
         let tables = self.table(DT_SYMTAB).zip(self.table(DT_STRTAB));
-        self.relocations().iter().filter_map(move |relocation| {
-            let is_address = relocation.info & 0xffff_ffff == ABSOLUTE && relocation.addend == 0;
+        relocations.iter().filter_map(move |relocation| {
+            let kind = relocation.info & 0xffff_ffff;
+            let is_address = kinds.contains(&kind) && relocation.addend == 0;
             let (symbols, names) = tables.filter(|_| is_address)?;
             // SAFETY: the upper half of `info` is an index into the symbol table.
             let symbol = unsafe { &*(symbols as *const Symbol).add(relocation.info >> 32) };
             Some(Slot {
                 name: (names + symbol.name_offset as usize) as *const c_char,
+                offset: relocation.offset,
                 value: self.variable(relocation.offset),
             })
         })
+    }
+
+    pub(crate) fn contains(&self, address: usize) -> bool {
+        let offset = address.wrapping_sub(self.base);
+        self.segments(PT_LOAD, 0).any(|it| it.contains(&offset))
     }
 
     /// Returns the word at an offset, unless the loader makes it read-only.
@@ -105,8 +162,8 @@ impl Object {
             .map(|segment| segment.address..segment.address + segment.len)
     }
 
-    fn relocations(&self) -> &[Relocation] {
-        let Some((address, len)) = self.table(DT_RELA).zip(self.entry(DT_RELASZ)) else {
+    fn relocations(&self, table: usize, len: usize) -> &[Relocation] {
+        let Some((address, len)) = self.table(table).zip(self.entry(len)) else {
             return &[];
         };
         let count = len / size_of::<Relocation>();
@@ -116,12 +173,10 @@ impl Object {
 
     /// Returns the address of a table. glibc has added the base if the dynamic section is writable
     /// (`elf_get_dynamic_info` in elf/get-dynamic-info.h), and musl has not.
-    fn table(&self, tag: usize) -> Option<usize> {
+    pub(crate) fn table(&self, tag: usize) -> Option<usize> {
         let value = self.entry(tag).filter(|value| *value != 0)?;
-        let is_mapped = |offset| self.segments(PT_LOAD, 0).any(|it| it.contains(&offset));
-        let offsets = [value.wrapping_sub(self.base), value];
-        let offset = offsets.into_iter().find(|offset| is_mapped(*offset))?;
-        Some(self.base.wrapping_add(offset))
+        let addresses = [value, self.base.wrapping_add(value)];
+        addresses.into_iter().find(|it| self.contains(*it))
     }
 
     /// Returns a value of the dynamic section.
@@ -138,7 +193,6 @@ impl Object {
 #[cfg(test)]
 mod tests {
     use std::mem::offset_of;
-    use std::sync::atomic::Ordering;
 
     use super::*;
 
@@ -161,7 +215,7 @@ mod tests {
     #[test]
     fn a_slot_is_found_by_its_name_and_has_a_value_only_if_it_is_writable() {
         static FOUND: AtomicUsize = AtomicUsize::new(0);
-        extern "C" fn visit(object: &Object, _: usize, _: *mut c_void) -> c_int {
+        let mut visit = |object: &Object| {
             for slot in object.slots() {
                 let place = slot.value.map(|value| value.as_ptr().cast_const().cast());
                 let is_named = |name: &str| slot.name().eq(name.bytes());
@@ -170,10 +224,9 @@ mod tests {
                 let found = usize::from(is_writable) | usize::from(is_read_only) << 1;
                 FOUND.fetch_or(found, Ordering::Relaxed);
             }
-            0
-        }
+        };
         std::hint::black_box((&raw mut WRITABLE, &READ_ONLY));
-        crate::next::visit_objects(visit);
+        crate::next::visit_objects(&mut visit);
         assert_eq!(FOUND.load(Ordering::Relaxed), 0b11);
     }
 }

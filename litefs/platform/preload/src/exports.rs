@@ -6,15 +6,25 @@
 use core::arch::naked_asm;
 use core::ffi::{c_char, c_int, c_void};
 
+use crate::calls::wrappers;
 use crate::deep_bind::{self, Replacement};
 use crate::elf::Object;
-use crate::heard::Heard;
-use crate::locks::{self, F_SETLK, Flock};
+use crate::heard::HEARD;
+use crate::locks::{self, F_SETLK, Flock, LockedFile as _};
 use crate::mount::Descriptor;
-use crate::sys::bytes_of;
-use crate::{next, writes};
+use crate::sys::{Errno, bytes_of};
+use crate::{calls, next, terms, writes};
 
-static HEARD: Heard = Heard::new();
+/// The search takes a lock of the loader, so it must not run in a signal handler or after `fork`.
+/// Only the constructor of another library can call a function before this one.
+#[used]
+#[unsafe(link_section = ".init_array")]
+static CONSTRUCTOR: extern "C" fn() = find_all;
+
+extern "C" fn find_all() {
+    let wrapped = wrappers::ALL.iter().map(|wrapper| &wrapper.next);
+    next::find(wrapped.chain([&next::FCNTL, &next::PWRITE, &next::WRITE, &next::DLOPEN]));
+}
 
 /// The C function is variadic. Linux passes such an argument like any other on both processors
 /// (System V ABI for AMD64, 3.5.7; AAPCS64, "Parameter passing").
@@ -23,12 +33,25 @@ unsafe extern "C" fn fcntl(fd: c_int, command: c_int, argument: usize) -> c_int 
     if command == F_SETLK && argument != 0 {
         // SAFETY: this command takes the address of a lock.
         let lock = unsafe { (argument as *const Flock).read_unaligned() };
-        if let Some(result) = locks::set(&Descriptor(fd), lock, &HEARD) {
-            return result.map_err(next::set_errno).map_or(-1, |()| 0);
-        }
+        return set_lock(&Descriptor(fd), lock)
+            .map_err(next::set_errno)
+            .map_or(-1, |()| 0);
     }
     // SAFETY: the arguments are the program's.
     unsafe { next::fcntl(fd, command, argument) }
+}
+
+fn set_lock(file: &Descriptor, lock: Flock) -> Result<(), Errno> {
+    // Each connection begins with a lock there.
+    if lock.start == locks::SHARED
+        && terms::known().is_none()
+        && let Some(terms) = file.terms()
+    {
+        calls::accept(terms);
+    }
+    let tells = terms::known().is_none_or(|terms| terms.has(terms::TELLS));
+    let told = tells.then(|| locks::set(file, lock, &HEARD)).flatten();
+    (told.unwrap_or_else(|| file.lock(lock))).inspect(|()| calls::locked(file.0, lock))
 }
 
 #[cfg_attr(not(test), unsafe(no_mangle))]
@@ -42,7 +65,7 @@ unsafe extern "C" fn pwrite(fd: c_int, data: *const u8, len: usize, offset: isiz
     // SAFETY: the arguments are the program's.
     unsafe {
         let relayed =
-            heard(data, len).and_then(|data| writes::at(fd, data, offset.try_into().ok()?));
+            writes::heard(data, len).and_then(|data| writes::at(fd, data, offset.try_into().ok()?));
         relayed.map_or_else(|| next::pwrite(fd, data, len, offset), next::as_in_c)
     }
 }
@@ -51,25 +74,6 @@ unsafe extern "C" fn pwrite(fd: c_int, data: *const u8, len: usize, offset: isiz
 unsafe extern "C" fn pwrite64(fd: c_int, data: *const u8, len: usize, offset: isize) -> isize {
     // SAFETY: with 64 bits, both names are one function.
     unsafe { pwrite(fd, data, len, offset) }
-}
-
-#[cfg_attr(not(test), unsafe(no_mangle))]
-unsafe extern "C" fn write(fd: c_int, data: *const u8, len: usize) -> isize {
-    // SAFETY: the arguments are the program's.
-    unsafe {
-        let relayed = heard(data, len).and_then(|data| writes::at_position(fd, data));
-        relayed.map_or_else(|| next::write(fd, data, len), next::as_in_c)
-    }
-}
-
-/// Returns the bytes of a write that the mount may have to hear. Most calls end here.
-///
-/// # Safety
-/// `data` is null, or has `len` bytes.
-unsafe fn heard<'a>(data: *const u8, len: usize) -> Option<&'a [u8]> {
-    let is_heard = HEARD.is_any() && !data.is_null() && len.cast_signed() > 0;
-    // SAFETY: the caller vouches for the bytes.
-    is_heard.then(|| unsafe { core::slice::from_raw_parts(data, len) })
 }
 
 /// Jumps to the function that [`choose_dlopen`] returns, and so keeps the return address. No
@@ -107,10 +111,10 @@ unsafe extern "C" fn choose_dlopen(path: *const c_char, flags: c_int) -> next::D
 }
 
 unsafe extern "C" fn open_and_mend(path: *const c_char, flags: c_int) -> *mut c_void {
-    extern "C" fn mend(object: &Object, _: usize, _: *mut c_void) -> c_int {
+    fn mend(object: &Object) {
         let replacements = [
             (&next::PWRITE, pwrite as *const ()),
-            (&next::WRITE, write as *const ()),
+            (&wrappers::WRITE.next, wrappers::WRITE.ours as *const ()),
             (&next::FCNTL, fcntl as *const ()),
         ];
         let replacements = replacements.map(|(next, ours)| Replacement {
@@ -118,13 +122,19 @@ unsafe extern "C" fn open_and_mend(path: *const c_char, flags: c_int) -> *mut c_
             ours: ours as usize,
         });
         deep_bind::mend(object, &replacements);
-        0
     }
+    let old_count = calls::redirect::object_count();
     // SAFETY: the arguments are the program's.
     let handle = unsafe { next::dlopen()(path, flags) };
     if !handle.is_null() {
         // SQLite may be in a file that the loaded one needs.
-        next::visit_objects(mend);
+        next::visit_objects(&mut mend);
+        let new = old_count..calls::redirect::object_count();
+        // Another thread may be loading some of those. This call waits for it (`_dl_open` in
+        // elf/dl-open.c).
+        // SAFETY: a null path stands for the program.
+        unsafe { next::dlopen()(core::ptr::null(), flags) };
+        calls::redirect::redirect(&new);
     }
     handle
 }

@@ -17,19 +17,21 @@ use crate::heard::Heard;
 use crate::sys::Errno;
 
 pub(crate) const F_SETLK: c_int = 6;
-const F_RDLCK: c_short = 0;
+pub(crate) const F_RDLCK: c_short = 0;
 pub(crate) const F_WRLCK: c_short = 1;
-const F_UNLCK: c_short = 2;
+pub(crate) const F_UNLCK: c_short = 2;
 const SEEK_SET: c_short = 0;
 
 /// The writer's byte in a wal-index (os_unix.c).
-const WRITE: i64 = 120;
+pub(crate) const WRITE: i64 = 120;
 /// The value of that byte while the mount needs to hear of no writer.
 const QUIET: u8 = b'q';
+/// The byte of a database that keeps new readers out. SQLite releases it with each write lock.
+pub(crate) const PENDING: i64 = 0x4000_0000;
 /// The writer's byte in a database with a rollback journal (os.h).
 const RESERVED: i64 = 0x4000_0001;
 /// The bytes that all connections to a database share.
-const SHARED: i64 = 0x4000_0002;
+pub(crate) const SHARED: i64 = 0x4000_0002;
 const SHARED_LEN: i64 = 510;
 
 /// `struct flock` of asm-generic/fcntl.h.
@@ -39,7 +41,7 @@ pub(crate) struct Flock {
     pub(crate) kind: c_short,
     whence: c_short,
     pub(crate) start: i64,
-    len: i64,
+    pub(crate) len: i64,
     /// SQLite does not initialise it.
     pid: core::mem::MaybeUninit<c_int>,
 }

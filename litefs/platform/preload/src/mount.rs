@@ -7,10 +7,13 @@ use core::mem::MaybeUninit;
 use crate::locks::{F_SETLK, F_WRLCK, Flock, LockedFile};
 use crate::next;
 use crate::sys::{Call, Errno};
+use crate::terms::Terms;
 
 /// `Told` in fuse/src/mirror/locks.rs: a byte, whether its lock is exclusive, and the descriptor.
 type Told = [u32; 3];
 const TELL: usize = request(0xf5, size_of::<Told>());
+/// `_IOR('l', 0xfa, Terms)`.
+const TERMS: usize = 0x8100_6cfa;
 
 /// The argument of `RELAY` in fuse/src/mirror/relays.rs. The request's number has its length.
 #[repr(C)]
@@ -39,6 +42,14 @@ const fn request(number: usize, len: usize) -> usize {
 pub(crate) struct Descriptor(pub(crate) c_int);
 
 impl Descriptor {
+    /// Asks for this process's terms. Returns nothing for a file outside the mount.
+    pub(crate) fn terms(&self) -> Option<Terms> {
+        let mut terms = Terms::NONE;
+        // SAFETY: the request writes `terms`, for which any bytes are valid.
+        let asked = unsafe { Call::IOCTL.on(self.0, [TERMS, &raw mut terms as usize]) };
+        asked.is_ok().then_some(terms)
+    }
+
     /// Has the mount write the first bytes of `data`. Returns their number.
     #[inline(never)]
     pub(crate) fn relay(&self, data: &[u8], offset: u64) -> Result<usize, Errno> {

@@ -3,29 +3,29 @@
 //! They may be the C library's, or those of another preloaded library. A program may have neither.
 
 use core::arch::global_asm;
-use core::ffi::{CStr, c_char, c_int, c_void};
-use core::sync::atomic::{AtomicUsize, Ordering};
+use core::ffi::{c_char, c_int, c_void};
+use core::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
-use crate::elf::Visitor;
+use crate::elf::{Object, Visitor};
+use crate::symbols::Symbols;
 use crate::sys::{Call, Errno};
 
-/// The symbols that the library takes from the C library, if there is one. Before 2.34, glibc has
-/// `dlsym` in a file that a program may lack.
+/// The symbols that the library takes from the C library, if there is one.
 #[repr(C)]
 struct Imports {
-    dlsym: Option<unsafe extern "C" fn(isize, *const c_char) -> *mut c_void>,
     errno_location: Option<unsafe extern "C" fn() -> *mut c_int>,
     dl_iterate_phdr: Option<unsafe extern "C" fn(Visitor, *mut c_void) -> c_int>,
+    getauxval: Option<extern "C" fn(usize) -> usize>,
 }
 
 // Stable Rust cannot declare a weak symbol. The loader leaves zero for one that it does not find.
 global_asm!(
-    ".weak dlsym, __errno_location, dl_iterate_phdr",
+    ".weak __errno_location, dl_iterate_phdr, getauxval",
     ".pushsection .data.rel.ro.litefs_imports, \"aw\"",
     ".balign 8",
     ".globl litefs_imports",
     ".hidden litefs_imports",
-    "litefs_imports: .quad dlsym, __errno_location, dl_iterate_phdr",
+    "litefs_imports: .quad __errno_location, dl_iterate_phdr, getauxval",
     ".popsection",
 );
 
@@ -34,54 +34,63 @@ unsafe extern "C" {
     safe static IMPORTS: Imports;
 }
 
-/// The handle of `dlsym` for the files after this one, in glibc and in musl.
-const RTLD_NEXT: isize = -1;
-
 /// One function of the files that the loader searches after this one.
 pub(crate) struct Next {
-    name: &'static CStr,
+    pub(crate) name: &'static str,
     /// Zero until it is found.
     address: AtomicUsize,
+    is_searched: AtomicBool,
 }
 
-pub(crate) static FCNTL: Next = Next::named(c"fcntl");
-pub(crate) static PWRITE: Next = Next::named(c"pwrite");
-pub(crate) static WRITE: Next = Next::named(c"write");
-pub(crate) static DLOPEN: Next = Next::named(c"dlopen");
+pub(crate) static FCNTL: Next = Next::named("fcntl");
+pub(crate) static PWRITE: Next = Next::named("pwrite");
+pub(crate) static WRITE: Next = Next::named("write");
+pub(crate) static DLOPEN: Next = Next::named("dlopen");
 
-/// `dlsym` must not run in a signal handler or after `vfork`, so the loader runs it beforehand. The
-/// constructors of other libraries may come first. Their calls go straight to the kernel.
-#[used]
-#[unsafe(link_section = ".init_array")]
-static CONSTRUCTOR: extern "C" fn() = find_all;
-
-extern "C" fn find_all() {
-    [&FCNTL, &PWRITE, &WRITE, &DLOPEN]
-        .into_iter()
-        .for_each(Next::find);
+/// Looks functions up. The loader lists the objects in the order in which it searches them.
+pub(crate) fn find<'a>(all: impl Iterator<Item = &'a Next> + Clone) {
+    let mut is_after_ours = false;
+    visit_objects(&mut |object| {
+        if let Some(symbols) = is_after_ours.then(|| Symbols::of(object)).flatten() {
+            for next in all.clone().filter(|next| next.found().is_none()) {
+                if let Some(found) = symbols.function(next.name) {
+                    next.address.store(found, Ordering::Relaxed);
+                }
+            }
+        }
+        is_after_ours |= object.contains(&raw const FCNTL as usize);
+    });
+    all.for_each(|next| next.is_searched.store(true, Ordering::Release));
 }
 
 impl Next {
-    const fn named(name: &'static CStr) -> Next {
+    /// With 64 bits, `sendfile64` is `sendfile`, and musl has only the latter.
+    pub(crate) const fn named(mut name: &'static str) -> Next {
+        if let [.., b'6', b'4'] = name.as_bytes() {
+            name = name.split_at(name.len() - 2).0;
+        }
         let address = AtomicUsize::new(0);
-        Next { name, address }
-    }
-
-    fn find(&self) {
-        if let Some(dlsym) = IMPORTS.dlsym {
-            // SAFETY: the name ends with a zero.
-            let found = unsafe { dlsym(RTLD_NEXT, self.name.as_ptr()) };
-            self.address.store(found as usize, Ordering::Relaxed);
+        Next {
+            name,
+            address,
+            is_searched: AtomicBool::new(false),
         }
     }
 
     /// Returns whether a symbol is this function. With 64 bits, `fcntl64` is `fcntl`, and so on.
     pub(crate) fn is_named<I: Iterator<Item = u8>>(&self, symbol: impl Fn() -> I) -> bool {
-        let name = || self.name.to_bytes().iter().copied();
+        let name = || self.name.bytes();
         symbol().eq(name()) || symbol().eq(name().chain(*b"64"))
     }
 
     pub(crate) fn address(&self) -> Option<usize> {
+        if !self.is_searched.load(Ordering::Acquire) {
+            find([self].into_iter());
+        }
+        self.found()
+    }
+
+    fn found(&self) -> Option<usize> {
         Some(self.address.load(Ordering::Relaxed)).filter(|address| *address != 0)
     }
 }
@@ -129,20 +138,20 @@ pub(crate) unsafe fn write(fd: c_int, data: *const u8, len: usize) -> isize {
     unsafe {
         match WRITE.address() {
             Some(next) => core::mem::transmute::<usize, Write>(next)(fd, data, len),
-            None => as_in_c(Call::WRITE.on(fd, [data as usize, len, 0])),
+            None => as_in_c(Call::WRITE.on(fd, [data as usize, len])),
         }
     }
 }
 
 pub(crate) type Dlopen = unsafe extern "C" fn(*const c_char, c_int) -> *mut c_void;
 
-/// Returns `dlopen`. Its caller may be a constructor that runs before ours.
+/// Returns `dlopen`. Before glibc 2.34 it is in a file that may be loaded later.
 pub(crate) fn dlopen() -> Dlopen {
     extern "C" fn fail(_: *const c_char, _: c_int) -> *mut c_void {
         core::ptr::null_mut()
     }
     if DLOPEN.address().is_none() {
-        find_all();
+        find([&DLOPEN].into_iter());
     }
     // SAFETY: the address is that of `dlopen`.
     (DLOPEN.address()).map_or(fail, |next| unsafe {
@@ -151,11 +160,21 @@ pub(crate) fn dlopen() -> Dlopen {
 }
 
 /// Calls `visit` with each object that the loader has mapped.
-pub(crate) fn visit_objects(visit: Visitor) {
-    if let Some(iterate) = IMPORTS.dl_iterate_phdr {
-        // SAFETY: `visit` takes no data.
-        unsafe { iterate(visit, core::ptr::null_mut()) };
+pub(crate) fn visit_objects(mut visit: &mut dyn FnMut(&Object)) {
+    extern "C" fn call(object: &Object, _: usize, visit: *mut c_void) -> c_int {
+        // SAFETY: the data is the address of `visit`, which outlives the iteration.
+        unsafe { (*visit.cast::<&mut dyn FnMut(&Object)>())(object) };
+        0
     }
+    if let Some(iterate) = IMPORTS.dl_iterate_phdr {
+        // SAFETY: as above.
+        unsafe { iterate(call, (&raw mut visit).cast()) };
+    }
+}
+
+pub(crate) fn page_len() -> Option<usize> {
+    const AT_PAGESZ: usize = 6;
+    Some(IMPORTS.getauxval?(AT_PAGESZ)).filter(|len| *len != 0)
 }
 
 /// Returns a result as C does: an error is -1, with its number in `errno`.
@@ -181,9 +200,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_constructor_has_found_the_c_librarys_function() {
-        assert_eq!(FCNTL.address(), Some(libc::fcntl as *const () as usize));
-        assert_eq!(RTLD_NEXT, libc::RTLD_NEXT as isize);
+    fn each_function_is_the_one_that_dlsym_finds() {
+        // `posix_spawn` has two versions.
+        for name in ["fcntl", "write", "posix_spawn", "_exit", "no_such_function"] {
+            let next = Next::named(name);
+            let name = std::ffi::CString::new(next.name).unwrap();
+            // SAFETY: the name ends with a zero.
+            let found = unsafe { libc::dlsym(libc::RTLD_NEXT, name.as_ptr()) };
+            assert_eq!(next.address().unwrap_or(0), found as usize, "{name:?}");
+        }
     }
 
     #[test]

@@ -8,7 +8,12 @@ use core::ffi::{c_char, c_int};
 pub(crate) struct Errno(pub(crate) c_int);
 
 impl Errno {
+    pub(crate) const INTR: Errno = Errno(4);
     pub(crate) const AGAIN: Errno = Errno(11);
+    pub(crate) const MFILE: Errno = Errno(24);
+    pub(crate) const PIPE: Errno = Errno(32);
+    pub(crate) const NOSYS: Errno = Errno(38);
+    pub(crate) const CONNREFUSED: Errno = Errno(111);
 
     /// Returns whether a file does not know an `ioctl`: `EINVAL`, `ENOTTY`, `ENOSYS` or `EOPNOTSUPP`.
     /// Any other error may be the mount's, or mean that its daemon has ended.
@@ -24,11 +29,24 @@ pub(crate) struct Call(usize);
 impl Call {
     pub(crate) const FCNTL: Call = Call::numbered(72, 25);
     pub(crate) const IOCTL: Call = Call::numbered(16, 29);
+    pub(crate) const READ: Call = Call::numbered(0, 63);
+    pub(crate) const WRITE: Call = Call::numbered(1, 64);
+    pub(crate) const CLOSE: Call = Call::numbered(3, 57);
+    pub(crate) const MPROTECT: Call = Call::numbered(10, 226);
+    pub(crate) const NANOSLEEP: Call = Call::numbered(35, 101);
+    pub(crate) const GETPID: Call = Call::numbered(39, 172);
+    pub(crate) const SOCKET: Call = Call::numbered(41, 198);
+    pub(crate) const CONNECT: Call = Call::numbered(42, 203);
+    pub(crate) const SENDTO: Call = Call::numbered(44, 206);
+    pub(crate) const GETSOCKNAME: Call = Call::numbered(51, 204);
+    pub(crate) const GETPEERNAME: Call = Call::numbered(52, 205);
+    pub(crate) const GETSOCKOPT: Call = Call::numbered(55, 209);
+    pub(crate) const KILL: Call = Call::numbered(62, 129);
+    pub(crate) const EXIT_GROUP: Call = Call::numbered(231, 94);
     pub(crate) const LSEEK: Call = Call::numbered(8, 62);
     pub(crate) const PREAD: Call = Call::numbered(17, 67);
     pub(crate) const PWRITE: Call = Call::numbered(18, 68);
     pub(crate) const READLINKAT: Call = Call::numbered(267, 78);
-    pub(crate) const WRITE: Call = Call::numbered(1, 64);
 
     const fn numbered(x86_64: usize, arm64: usize) -> Call {
         match cfg!(target_arch = "x86_64") {
@@ -37,11 +55,27 @@ impl Call {
         }
     }
 
-    /// Makes the call on a descriptor. The registers are those of syscall(2).
+    /// Makes the call on a descriptor, or on another `int`.
     ///
     /// # Safety
     /// The arguments must be valid for this call.
-    pub(crate) unsafe fn on(self, fd: c_int, [a, b, c]: [usize; 3]) -> Result<usize, Errno> {
+    pub(crate) unsafe fn on<const N: usize>(
+        self,
+        fd: c_int,
+        arguments: [usize; N],
+    ) -> Result<usize, Errno> {
+        let at = |index| arguments.get(index).copied().unwrap_or(0);
+        let first = (fd as isize).cast_unsigned();
+        // SAFETY: the caller vouches for the arguments.
+        unsafe { self.with([first, at(0), at(1), at(2), at(3), at(4)]) }
+    }
+
+    /// Makes the call. Missing arguments are zero. The registers are those of syscall(2).
+    ///
+    /// # Safety
+    /// The arguments must be valid for this call.
+    pub(crate) unsafe fn with<const N: usize>(self, arguments: [usize; N]) -> Result<usize, Errno> {
+        let at = |index| arguments.get(index).copied().unwrap_or(0);
         let result: isize;
         // SAFETY: the caller vouches for the arguments.
         unsafe {
@@ -49,7 +83,8 @@ impl Call {
             asm!(
                 "syscall",
                 inlateout("rax") self.0 => result,
-                in("rdi") fd as isize, in("rsi") a, in("rdx") b, in("r10") c,
+                in("rdi") at(0), in("rsi") at(1), in("rdx") at(2),
+                in("r10") at(3), in("r8") at(4), in("r9") at(5),
                 lateout("rcx") _, lateout("r11") _,
                 options(nostack),
             );
@@ -57,7 +92,8 @@ impl Call {
             asm!(
                 "svc 0",
                 in("x8") self.0,
-                inlateout("x0") fd as isize => result, in("x1") a, in("x2") b, in("x3") c,
+                inlateout("x0") at(0) => result, in("x1") at(1), in("x2") at(2),
+                in("x3") at(3), in("x4") at(4), in("x5") at(5),
                 options(nostack),
             );
         }
@@ -87,15 +123,33 @@ mod tests {
         for (call, number) in [
             (Call::FCNTL, libc::SYS_fcntl),
             (Call::IOCTL, libc::SYS_ioctl),
+            (Call::READ, libc::SYS_read),
+            (Call::WRITE, libc::SYS_write),
+            (Call::CLOSE, libc::SYS_close),
+            (Call::MPROTECT, libc::SYS_mprotect),
+            (Call::NANOSLEEP, libc::SYS_nanosleep),
+            (Call::GETPID, libc::SYS_getpid),
+            (Call::SOCKET, libc::SYS_socket),
+            (Call::CONNECT, libc::SYS_connect),
+            (Call::SENDTO, libc::SYS_sendto),
+            (Call::GETSOCKNAME, libc::SYS_getsockname),
+            (Call::GETPEERNAME, libc::SYS_getpeername),
+            (Call::GETSOCKOPT, libc::SYS_getsockopt),
+            (Call::KILL, libc::SYS_kill),
+            (Call::EXIT_GROUP, libc::SYS_exit_group),
             (Call::LSEEK, libc::SYS_lseek),
             (Call::PREAD, libc::SYS_pread64),
             (Call::PWRITE, libc::SYS_pwrite64),
             (Call::READLINKAT, libc::SYS_readlinkat),
-            (Call::WRITE, libc::SYS_write),
         ] {
             assert_eq!(Ok(call.0), number.try_into());
         }
+        assert_eq!(Errno::INTR.0, libc::EINTR);
         assert_eq!(Errno::AGAIN.0, libc::EAGAIN);
+        assert_eq!(Errno::MFILE.0, libc::EMFILE);
+        assert_eq!(Errno::PIPE.0, libc::EPIPE);
+        assert_eq!(Errno::NOSYS.0, libc::ENOSYS);
+        assert_eq!(Errno::CONNREFUSED.0, libc::ECONNREFUSED);
         let unknown = Vec::from_iter((1..200).filter(|no| Errno(*no).is_unknown_request()));
         assert_eq!(
             unknown,

@@ -7,13 +7,34 @@
 use core::ffi::c_int;
 use core::mem::MaybeUninit;
 
+use crate::heard::HEARD;
 use crate::mount::Descriptor;
+use crate::next;
 use crate::sys::{Call, Errno};
 
 const SEEK_SET: usize = 0;
 const SEEK_CUR: usize = 1;
 /// SQLite's paths have at most 512 bytes (`MAX_PATHNAME`). A signal handler's stack may be small.
 const NAME_LEN: usize = 544;
+
+/// The wrapper of `write` leads here while [`HEARD`] has a lock.
+pub(crate) unsafe extern "C" fn relay_write(fd: c_int, data: *const u8, len: usize) -> isize {
+    // SAFETY: the arguments are the program's.
+    unsafe {
+        let relayed = heard(data, len).and_then(|data| at_position(fd, data));
+        relayed.map_or_else(|| next::write(fd, data, len), next::as_in_c)
+    }
+}
+
+/// Returns the bytes of a write that the mount may have to hear. Most calls end here.
+///
+/// # Safety
+/// `data` is null, or has `len` bytes.
+pub(crate) unsafe fn heard<'a>(data: *const u8, len: usize) -> Option<&'a [u8]> {
+    let is_heard = HEARD.is_any() && !data.is_null() && len.cast_signed() > 0;
+    // SAFETY: the caller vouches for the bytes.
+    is_heard.then(|| unsafe { core::slice::from_raw_parts(data, len) })
+}
 
 /// Handles `pwrite`. Returns nothing if the call is to go on as it is.
 #[inline(never)]
@@ -27,7 +48,7 @@ pub(crate) fn at(fd: c_int, data: &[u8], offset: u64) -> Option<Result<usize, Er
 
 /// Handles `write`. A SQLite that is built without `USE_PREAD` seeks, and then calls that.
 #[inline(never)]
-pub(crate) fn at_position(fd: c_int, data: &[u8]) -> Option<Result<usize, Errno>> {
+fn at_position(fd: c_int, data: &[u8]) -> Option<Result<usize, Errno>> {
     // SAFETY: the call takes no pointer.
     let seek = |offset, whence| unsafe { Call::LSEEK.on(fd, [offset, whence, 0]) };
     // Sockets and pipes end here.

@@ -64,6 +64,10 @@ pub fn routes(front: Option<&Front>) -> Table {
                 "the history number that you expect, with `confirmed`. If the node has another, \
                  the status is 409",
             )
+            .optional(
+                "program",
+                "for the preloaded library, which gets 202 where a program would wait for itself",
+            )
             .may_fail(
                 409,
                 "The node has lost commits since it had that history number.",
@@ -144,6 +148,7 @@ struct WaitQuery {
     #[serde(default)]
     confirmed: bool,
     history: Option<String>,
+    program: Option<confirmed::Program>,
 }
 
 /// What `GET /v1/wait` says.
@@ -195,7 +200,8 @@ async fn wait(
         }
         let why = "it is not a number: pass that of the header Litefs-History";
         let history = history.map(|text| text.parse().map_err(|_| bad("history", why)));
-        return confirmed::wait(&*desk.positions.node.gate, history.transpose()?, timeout).await;
+        let gate = &*desk.positions.node.gate;
+        return confirmed::wait(gate, history.transpose()?, query.program, timeout).await;
     }
     if history.is_some() {
         return Err(bad("history", "it needs confirmed=true"));

@@ -32,14 +32,45 @@ pub fn confirmed_path(history: Option<u64>, timeout: Duration) -> String {
     path_with_queries("/v1/wait", &query)
 }
 
+/// The program for whose call the preloaded library waits.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Program {
+    /// An entry of `exec` with `background`.
+    Worker,
+    /// A migration, the server, or a command.
+    Other,
+}
+
+impl Program {
+    /// Returns the path of the library's request.
+    #[must_use]
+    pub fn wait_path(self, history: u64) -> String {
+        let name = match self {
+            Program::Worker => "worker",
+            Program::Other => "other",
+        };
+        format!("/v1/wait?confirmed=true&history={history}&program={name}")
+    }
+}
+
 /// Takes a mark and waits for it (INV-GATE-3). Without `history`, only a loss during the call
 /// counts.
+///
+/// A `program` gets 202 where it would wait for itself. A deploy releases its commits only once its
+/// programs have ended or answered, and an operator may have to look at it meanwhile. A lock without
+/// a journal keeps commits from being captured.
 pub(super) async fn wait(
     node: &dyn GatePort,
     history: Option<u64>,
+    program: Option<Program>,
     timeout: Duration,
 ) -> Result<Response, NodeError> {
     let history = history.unwrap_or_else(|| node.history());
+    let excused = || Ok(StatusCode::ACCEPTED.into_response());
+    if program == Some(Program::Other) && node.is_withholding() && node.history() == history {
+        return excused();
+    }
     let uncaptured = node.uncaptured();
     let confirmed = match node.mark().filter(|_| node.history() == history) {
         Some(marking) => tokio::time::timeout(timeout, marking.flatten()).await,
@@ -52,6 +83,9 @@ pub(super) async fn wait(
         });
     }
     if let Some(db) = uncaptured.or_else(|| node.uncaptured()) {
+        if program.is_some() && confirmed.is_ok() {
+            return excused();
+        }
         let error = format!("{db} may have commits that no other node gets");
         return Ok(unconfirmed(&error, "see `litefs status`"));
     }

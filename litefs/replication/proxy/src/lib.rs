@@ -92,7 +92,7 @@ use server::Running;
 
 pub use api::{Waited, check_pos, routes, wait_path};
 pub use check::Checked;
-pub use confirmed::{Confirmed, confirmed_path};
+pub use confirmed::{Confirmed, Program, confirmed_path};
 pub use handle::ProgramObservations;
 pub use port::{
     ClusterPort, Confirming, DatabasePort, GatePort, HealthPort, Identity, InFlight, LoanPause,

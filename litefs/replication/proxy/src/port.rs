@@ -212,6 +212,10 @@ pub trait GatePort: Send + Sync + 'static {
     fn uncaptured_at(&self) -> Option<std::time::Instant>;
     /// Returns a gated database that has such writes now.
     fn uncaptured(&self) -> Option<DbName>;
+    /// Returns whether a deploy keeps commits from the other nodes until its release has passed.
+    fn is_withholding(&self) -> bool {
+        false
+    }
     /// Returns whether the program may remember a lost commit, and is about to restart.
     fn is_program_outdated(&self) -> bool;
     /// Returns how much longer than usual a mark may take now, because a snapshot may be on its

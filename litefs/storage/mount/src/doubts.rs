@@ -8,6 +8,7 @@
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
 
+use litefs_fuse::{Caller, Doubt};
 use parking_lot::Mutex;
 
 use super::LiteVolume;
@@ -23,22 +24,22 @@ pub(super) fn begin(volume: &LiteVolume, path: &Path) {
     volume.node.invalidate(|inv| inv.doubt(path));
 }
 
-/// Returns whether a commit has failed, and nobody has found it decided yet.
-pub(super) fn is_noted(volume: &LiteVolume, path: &Path) -> bool {
-    volume.doubts.0.lock().contains_key(path)
-}
-
-/// Returns whether the cluster has yet to decide on the failed commit.
-pub(super) fn lasts(volume: &LiteVolume, path: &Path) -> bool {
+/// Says whether the cluster has yet to decide on the failed commit. The daemon's own threads may
+/// hold the database's lock, and need the file.
+pub(super) fn state(volume: &LiteVolume, path: &Path, caller: Option<Caller>) -> Doubt {
     let Some(since_ms) = volume.doubts.0.lock().get(path).copied() else {
-        return false;
+        return Doubt::Over;
     };
+    if caller.is_none_or(|caller| volume.is_own(caller)) {
+        return Doubt::Noted;
+    }
     let lasts = (volume.owner(path)).is_some_and(|db| match volume.node.is_primary() {
         true => db.confirmed() < db.pos().txid,
         false => !volume.lag.has_caught_up_since(since_ms),
     });
-    if !lasts {
-        (volume.doubts.0.lock()).retain(|it, at_ms| (it.as_path(), *at_ms) != (path, since_ms));
+    if lasts {
+        return Doubt::Lasting;
     }
-    lasts
+    (volume.doubts.0.lock()).retain(|it, at_ms| (it.as_path(), *at_ms) != (path, since_ms));
+    Doubt::Over
 }

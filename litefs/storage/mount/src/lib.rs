@@ -95,6 +95,12 @@ const WRITE: LockRange = LockRange {
     end: 120,
 };
 
+/// Tells the preloaded library what it is to do in a process.
+pub trait LibraryTerms: std::fmt::Debug + Send + Sync {
+    /// Returns the terms for the process of a thread. It may wait.
+    fn of(&self, thread: u32) -> Option<Vec<u8>>;
+}
+
 /// The files of a node, as the mount shows them.
 #[derive(Debug)]
 pub struct LiteVolume {
@@ -111,6 +117,7 @@ pub struct LiteVolume {
     doubts: doubts::Doubts,
     /// With the section `files`.
     files: Option<Arc<Files>>,
+    terms: Option<Arc<dyn LibraryTerms>>,
 }
 
 impl LiteVolume {
@@ -137,13 +144,19 @@ impl LiteVolume {
             bound_files: bound_files::BoundFiles::default(),
             doubts: doubts::Doubts::default(),
             files: None,
+            terms: None,
         }
     }
 
-    /// Has ordinary files replicated too.
+    /// Has ordinary files replicated too, and gives the preloaded library its terms.
     #[must_use]
-    pub fn with_files(self, files: Option<Arc<Files>>) -> LiteVolume {
-        LiteVolume { files, ..self }
+    pub fn with(self, files: Option<Arc<Files>>, terms: Arc<dyn LibraryTerms>) -> LiteVolume {
+        let terms = Some(terms);
+        LiteVolume {
+            files,
+            terms,
+            ..self
+        }
     }
 
     fn is_own(&self, caller: Caller) -> bool {
@@ -301,6 +314,10 @@ impl LiteVolume {
 }
 
 impl litefs_fuse::LockHooks for LiteVolume {
+    fn terms(&self, caller: Caller) -> Option<Vec<u8>> {
+        self.terms.as_ref()?.of(caller.pid)
+    }
+
     fn lock_may_wait(&self, path: &Path, request: &LockRequest) -> bool {
         let is_minded = match request.told_on {
             Some(_) => told_locks::hear(self, path),
@@ -851,23 +868,8 @@ impl litefs_fuse::Volume for LiteVolume {
         }
     }
 
-<<<<<<< HEAD
-=======
-    fn terms(&self, caller: Caller) -> Option<Vec<u8>> {
-        self.terms.as_ref()?.of(caller.pid)
-    }
-
-    fn may_be_in_doubt(&self, path: &Path) -> bool {
-        doubts::is_noted(self, path)
-    }
-
->>>>>>> 41fcfcc3 (Keep tokens right beside nodes of 0.6.0, and let no name be tested)
-    fn is_in_doubt(&self, path: &Path) -> bool {
-        doubts::lasts(self, path)
-    }
-
-    fn is_own(&self, caller: Caller) -> bool {
-        LiteVolume::is_own(self, caller)
+    fn doubt(&self, path: &Path, caller: Option<Caller>) -> litefs_fuse::Doubt {
+        doubts::state(self, path, caller)
     }
 
     fn expects_writes(&self, request: &OpenRequest<'_>) -> bool {

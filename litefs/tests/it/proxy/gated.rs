@@ -1,5 +1,6 @@
 //! `durability: gated`: no client of the proxy learns of a commit that a failover can lose.
 
+mod calls;
 mod costs;
 mod early;
 mod features;

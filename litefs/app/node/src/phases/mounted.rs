@@ -5,6 +5,7 @@ use std::sync::Arc;
 use anyhow::Context;
 
 use super::{Claimed, Opened};
+use crate::calls::Calls;
 use crate::locks::Locks;
 use litefs_base::chain;
 use litefs_base::lag::Lag;
@@ -18,6 +19,7 @@ use litefs_writer_fencing::last_writers::LastWriters;
 
 pub(crate) struct Mounted {
     pub(super) locks: Locks,
+    pub(super) calls: Arc<Calls>,
     pub(super) lag: Arc<Lag>,
     pub(super) watcher: Arc<Watcher>,
     /// A witness has no mount.
@@ -42,6 +44,9 @@ impl Mounted {
         } = opened;
         let lag = Arc::new(Lag::default());
         let watcher = Watcher::new(node.clone());
+        let locks = Locks::choose(config);
+        let calls = Calls::new(config, &locks, node.clone(), opened.socket_name.clone());
+        let calls = Arc::new(calls);
         let volume = LiteVolume::new(
             node.clone(),
             store.clone(),
@@ -51,8 +56,7 @@ impl Mounted {
             data_dir.fenced(),
             config.fuse.list_virtual,
         )
-        .with_files(opened.files.clone());
-        let locks = Locks::choose(config);
+        .with(opened.files.clone(), calls.clone());
         // The kernel serves the WALs of a fixed primary.
         if matches!(locks, Locks::Told(_)) && node.role.is_candidate {
             let _ = node.mount.guards_wals.set(());
@@ -83,6 +87,7 @@ impl Mounted {
         mounts.extend(own);
         Ok(Mounted {
             locks,
+            calls,
             lag,
             watcher,
             mount,

@@ -30,6 +30,8 @@ pub(crate) struct Opened {
     pub(super) survivors: Arc<Survivors>,
     pub(super) backup: Option<Arc<Destination>>,
     pub(super) last_run: LastRun,
+    /// The name of the Unix socket of the API.
+    pub(super) socket_name: String,
     pub(super) files: Option<Arc<litefs_files::Files>>,
 }
 
@@ -134,6 +136,7 @@ impl Opened {
                 files,
                 survivors,
                 last_run,
+                socket_name: local.name.clone(),
                 node,
                 store,
                 data_dir,

@@ -101,7 +101,7 @@ fn desk(
     backups: &Arc<Backups>,
 ) -> Arc<status::Desk> {
     let ports = &joined.roles.ports;
-    let writes = (joined.locks.clone(), joined.refusals.clone());
+    let writes = (joined.calls.locks.clone(), joined.refusals.clone());
     let checker = Checker::start(
         config,
         ports.clone(),
@@ -160,7 +160,7 @@ fn deploys(
         target: joined.target.subscribe(),
         files: joined.files(),
         front: front.clone(),
-        traced: (!joined.locks.are_served()).then(|| joined.refusals.clone()),
+        traced: (!joined.calls.locks.are_served()).then(|| joined.refusals.clone()),
         is_candidate: config.is_candidate(),
         started_ms: litefs_base::clock::wall_ms(),
         slept_ms: note.slept_ms(),

@@ -233,6 +233,85 @@ fn a_table_that_is_bound_deeply_is_mended_and_dlopen_keeps_its_caller() {
     assert_is_silent(program(dir).output());
 }
 
+/// Takes the place of the C library's `system`, after the library.
+const SHIM: &str = "int system(const char *command) { return 42; }";
+
+const CALLER: &str = r#"
+#include <assert.h>
+#include <dlfcn.h>
+int main(int count, char **paths) {
+  while (--count) {
+    int (*call)(void) = dlsym(dlopen(paths[count], RTLD_LAZY | RTLD_DEEPBIND), "call");
+    assert(call() == (count == 1 ? 7 : 42));
+  }
+}
+"#;
+
+#[test]
+fn the_calls_of_a_plugin_that_is_bound_deeply_pass_the_library_unless_they_are_its_own() {
+    let top = directory();
+    let (dir, shared) = (top.path(), "cc -shared -fPIC -fno-builtin");
+    let plugin = "int system(const char *); int call(void) { return system(\"true\"); }";
+    let own = format!("{plugin} int system(const char *command) {{ return 7; }}");
+    let plugins = [
+        ("./own.so", "", own.as_str()),
+        ("./lazy.so", "-Wl,-z,lazy", plugin),
+        ("./now.so", "-Wl,-z,now,-z,relro", plugin),
+        ("./direct.so", "-fno-plt -Wl,-z,relro", plugin),
+    ];
+    for (name, flags, source) in plugins {
+        compile(dir, &format!("{shared} {flags} -o {name}"), source);
+    }
+    // This one has only the older table of symbols.
+    let shim = format!("{shared} -Wl,--hash-style=sysv -o shim.so");
+    compile(dir, &shim, SHIM);
+    compile(dir, "cc", CALLER);
+    let both = format!("{}:./shim.so", place_below(dir).unwrap().display());
+    let mut caller = program(dir);
+    caller.args(plugins.map(|it| it.0)).env("LD_PRELOAD", both);
+    assert_is_silent(caller.output());
+}
+
+/// Passes arguments on the stack, writes in a signal handler, and is cancelled in a `write`.
+const WRITER: &str = r#"
+#include <assert.h>
+#include <errno.h>
+#include <pthread.h>
+#include <signal.h>
+#include <sys/wait.h>
+#include <unistd.h>
+static int ends[2];
+static void handle(int signal) {
+  errno = EDOM;
+  assert(write(ends[1], "x", 1) == 1 && errno == EDOM);
+}
+static void *fill(void *unused) {
+  for (;;) write(ends[1], "x", 1);
+}
+int main(void) {
+  assert(pipe(ends) == 0 && write(-1, "x", 1) == -1 && errno == EBADF);
+  signal(SIGUSR1, handle);
+  raise(SIGUSR1);
+  if (vfork() == 0) execlp("sh", "sh", "-c", "exit $7", "0", "1", "2", "3", "4", "5", "6", "9", NULL);
+  int status;
+  assert(wait(&status) > 0 && WEXITSTATUS(status) == 9);
+  pthread_t thread;
+  void *result;
+  pthread_create(&thread, 0, fill, 0);
+  pthread_cancel(thread);
+  assert(pthread_join(thread, &result) == 0 && result == PTHREAD_CANCELED);
+}
+"#;
+
+#[test]
+fn a_program_writes_and_starts_others_as_without_the_library() {
+    for compiler in ["cc", "musl-gcc"].into_iter().filter(|it| is_installed(it)) {
+        let dir = directory();
+        compile(dir.path(), &format!("{compiler} -pthread"), WRITER);
+        assert_is_silent(program(dir.path()).output());
+    }
+}
+
 /// Go makes such a file with `CGO_ENABLED=0` and `-buildmode=pie`.
 #[test]
 fn a_program_with_a_loader_and_no_c_library_starts() {
