@@ -288,13 +288,13 @@ python-tools: setup $(LITESTREAM)
 	@$(MAKE) -s $(APPS)/python || echo "cannot install the Python packages of examples/apps; their tests will be skipped"
 
 tools: python-tools
-	@$(MAKE) -s $(APPS)/node || echo "cannot install the npm packages of examples/apps; their tests will be skipped"
+	@$(MAKE) -s $(APPS)/node || echo "cannot install the npm packages of examples/apps, which need Node.js 26; their tests will be skipped"
 
 $(APPS)/python: examples/apps/chat/requirements.txt examples/apps/django/requirements.txt
 	@rm -rf $@ && python3 -m venv $@ && $@/bin/pip -q install $(^:%=-r %) || { rm -rf $@; exit 1; }
 
 $(APPS)/node: examples/apps/node/package.json
-	@rm -rf $@ && mkdir -p $@ && cp $^ $@ && npm install --silent --no-package-lock --prefix $@ || { rm -rf $@; exit 1; }
+	@rm -rf $@ && mkdir -p $@ && cp $^ $@ && npm install --silent --engine-strict --no-package-lock --prefix $@ || { rm -rf $@; exit 1; }
 
 # mypy reads the types of aiohttp, which the chat example and the test clients use.
 $(LINTERS): scripts/lint-requirements.txt examples/apps/chat/requirements.txt | setup

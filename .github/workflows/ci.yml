@@ -23,6 +23,9 @@ jobs:
         with:
           persist-credentials: false
       - uses: mamba-org/setup-micromamba@v2
+      - uses: actions/setup-node@v4
+        with:
+          node-version: 26
       - run: git config --global --add safe.directory "$PWD"
       - run: chmod 1777 /tmp && rustup toolchain install && .ci/run
       - if: failure()

@@ -21,6 +21,9 @@ jobs:
           persist-credentials: false
           fetch-depth: 0 # upgrades start from an earlier commit
       - uses: mamba-org/setup-micromamba@v2
+      - uses: actions/setup-node@v4
+        with:
+          node-version: 26
       - run: git config --global --add safe.directory "$PWD"
       - run: chmod 1777 /tmp && rustup toolchain install && make nightly
         env:

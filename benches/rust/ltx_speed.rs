@@ -109,7 +109,7 @@ fn encode(pages: &[u8], out: Vec<u8>) -> Result<Vec<u8>> {
     let mut checksum = Checksum::EMPTY;
     for (pgno, page) in (1..)
         .filter_map(Pgno::new)
-        .zip(pages.chunks_exact(PAGE_SIZE))
+        .zip(pages.as_chunks::<PAGE_SIZE>().0)
     {
         encoder.page(pgno, page)?;
         checksum = checksum ^ page_checksum(pgno, page);

@@ -86,3 +86,21 @@ fn time(secs: i64, nanos: u64) -> SystemTime {
         Err(_) => UNIX_EPOCH - Duration::from_secs(secs.unsigned_abs()) + Duration::new(0, nanos),
     }
 }
+
+/// Returns the permissions as bits of `st_mode`.
+pub(crate) fn bits(mode: fuser::Mode) -> u32 {
+    mode.bits().into()
+}
+
+/// Returns the type as bits of `st_mode`.
+pub(crate) fn type_bits(kind: FileType) -> u32 {
+    match kind {
+        FileType::NamedPipe => libc::S_IFIFO,
+        FileType::CharDevice => libc::S_IFCHR,
+        FileType::BlockDevice => libc::S_IFBLK,
+        FileType::Directory => libc::S_IFDIR,
+        FileType::RegularFile => libc::S_IFREG,
+        FileType::Symlink => libc::S_IFLNK,
+        FileType::Socket => libc::S_IFSOCK,
+    }
+}

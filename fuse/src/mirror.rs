@@ -205,7 +205,7 @@ impl<V: Volume> Shared<V> {
         let (take, give) = (Ordering::Acquire, Ordering::Release);
         let is_spare = self
             .spare_threads
-            .fetch_update(take, take, |n| n.checked_sub(1))
+            .try_update(take, take, |n| n.checked_sub(1))
             .is_ok();
         if is_spare {
             job(self);

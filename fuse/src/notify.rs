@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use fuser::{INodeNo, Notifier};
-use parking_lot::{Mutex, RwLock};
+use parking_lot::{Mutex, RecursiveRwLock};
 use rustix::fs::{Mode, OFlags, Stat};
 
 use crate::attr;
@@ -23,7 +23,7 @@ use crate::volume::{LockHolder, LockRange, Serve};
 
 /// The connection to the kernel, while the mount is there.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Kernel(Arc<RwLock<Option<Connection>>>);
+pub(crate) struct Kernel(Arc<RecursiveRwLock<Option<Connection>>>);
 
 #[derive(Debug)]
 pub(crate) struct Connection {
@@ -45,11 +45,11 @@ impl Kernel {
     }
 
     pub(crate) fn device(&self) -> Option<RawFd> {
-        Some(self.0.read_recursive().as_ref()?.device)
+        Some(self.0.read().as_ref()?.device)
     }
 
     pub(crate) fn parked(&self) -> Option<Parked> {
-        self.0.read_recursive().as_ref()?.parked
+        self.0.read().as_ref()?.parked
     }
 
     /// Makes the kernel forget a file's attributes. Does not wait.
@@ -74,7 +74,7 @@ impl Kernel {
 
     fn send(&self, call: impl FnOnce(&Notifier) -> io::Result<()>) {
         // Recursive, because one message may wait for a request whose handler sends another.
-        if let Some(Connection { notifier, .. }) = &*self.0.read_recursive()
+        if let Some(Connection { notifier, .. }) = &*self.0.read()
             && let Err(error) = call(notifier)
         {
             tracing::debug!(%error, "kernel refused an invalidation");

@@ -308,7 +308,6 @@ enum Command {
 }
 
 /// Does what the command line says.
-#[must_use]
 pub fn main() -> ExitCode {
     match go(Cli::parse()) {
         Ok(true) => ExitCode::SUCCESS,

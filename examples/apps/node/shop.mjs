@@ -1,7 +1,7 @@
 // A shop as a JSON API: an order is taken once, however often it is sent, and nothing is sold that is not there.
 // usage: node shop.mjs DATABASE PORT
+import { DatabaseSync } from "node:sqlite";
 import express from "express";
-import { DatabaseSync } from "@photostructure/sqlite"; // from Node 22 on the same as "node:sqlite"
 
 const [database, port] = process.argv.slice(2);
 let db;

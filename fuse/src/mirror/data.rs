@@ -9,7 +9,7 @@ use std::sync::atomic::Ordering;
 use fuser::Errno;
 
 use super::Shared;
-use super::sys::{Res, check, last, sync};
+use super::sys::{Res, check, errno, sync};
 use crate::inode::Node;
 use crate::volume::{Caller, Op, Serve, Volume};
 
@@ -133,16 +133,19 @@ impl<V: Volume> Shared<V> {
     }
 
     /// Answers `lseek(2)` for the next hole or the next data.
-    pub(super) fn seek(&self, node: &Node, offset: i64, whence: i32) -> Res<i64> {
+    pub(super) fn seek(&self, node: &Node, offset: u64, whence: fuser::Whence) -> Res<u64> {
         let file = node.open_file().ok_or(Errno::EBADF)?;
         if self.cache.is_some() {
             // The backing file has holes where the cache has dirty pages. This writes them back.
             self.kernel.forget_pages(node.ino, 0, 0);
             node.cached.backlog.write_to(&file)?;
         }
-        // SAFETY: the descriptor is open, and no other code uses its offset.
-        let at = unsafe { libc::lseek(file.as_raw_fd(), offset, whence) };
-        if at < 0 { Err(last()) } else { Ok(at) }
+        let to = match whence {
+            fuser::Whence::Data => rustix::fs::SeekFrom::Data(offset),
+            fuser::Whence::Hole => rustix::fs::SeekFrom::Hole(offset),
+        };
+        // No other code uses the descriptor's offset.
+        rustix::fs::seek(&*file, to).map_err(errno)
     }
 
     /// Answers `fallocate(2)`. The volume sees it as a truncation.

@@ -22,7 +22,8 @@
 use std::sync::Arc;
 
 use fuser::{
-    Errno, FileHandle, INodeNo, LockOwner, ReplyEmpty, ReplyIoctl, ReplyLock, Request, RequestId,
+    Errno, FileHandle, INodeNo, LockOwner, LockType, ReplyEmpty, ReplyIoctl, ReplyLock, Request,
+    RequestId,
 };
 
 use super::{Shared, caller};
@@ -83,13 +84,13 @@ impl Asked {
         handle: FileHandle,
         owner: LockOwner,
         range: LockRange,
-        kind: i32,
+        kind: LockType,
         pid: u32,
     ) -> Option<Asked> {
         let kind = match kind {
-            libc::F_RDLCK => LockKind::Shared,
-            libc::F_WRLCK => LockKind::Exclusive,
-            _ => return None,
+            LockType::Read => LockKind::Shared,
+            LockType::Write => LockKind::Exclusive,
+            LockType::Unlock => return None,
         };
         let request = LockRequest {
             range,
@@ -101,7 +102,7 @@ impl Asked {
             caller: caller(req),
         };
         Some(Asked {
-            id: req.unique(),
+            id: req.request_id(),
             handle,
             request,
         })
@@ -131,13 +132,13 @@ impl<V: Volume> Shared<V> {
             locks.table.conflict(ino.0, &asked.lock()).copied()
         };
         match conflict {
-            None => reply.locked(0, 0, libc::F_UNLCK, 0),
+            None => reply.locked(0, 0, LockType::Unlock, 0),
             Some(Lock {
                 range, kind, pid, ..
             }) => {
                 let kind = match kind {
-                    LockKind::Shared => libc::F_RDLCK,
-                    LockKind::Exclusive => libc::F_WRLCK,
+                    LockKind::Shared => LockType::Read,
+                    LockKind::Exclusive => LockType::Write,
                 };
                 reply.locked(range.start, range.end, kind, pid);
             }

@@ -4,14 +4,14 @@ use std::ffi::OsStr;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::SystemTime;
 
 use fuser::{
-    AccessFlags, BsdFileFlags, CopyFileRangeFlags, Errno, FileAttr, FileHandle, Filesystem,
-    Generation, INodeNo, InitFlags, IoctlFlags, KernelConfig, LockOwner, OpenFlags, Owner,
-    RenameFlags, ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory, ReplyEmpty, ReplyEntry,
-    ReplyIoctl, ReplyLock, ReplyLseek, ReplyOpen, ReplyStatfs, ReplyWrite, ReplyXattr, Request,
-    RequestId, TimeOrNow, WriteFlags,
+    AccessFlags, CopyFileRangeFlags, Errno, FallocateFlags, FileAttr, FileHandle, FileType,
+    Filesystem, Generation, INodeNo, InitFlags, IoctlFlags, KernelConfig, LockOwner, LockType,
+    Mode, OpenFlags, Owner, RenameFlags, ReplyAttr, ReplyCopyFileRange, ReplyCreate, ReplyData,
+    ReplyDirectory, ReplyEmpty, ReplyEntry, ReplyIoctl, ReplyLock, ReplyLseek, ReplyOpen,
+    ReplyStatfs, ReplyWrite, ReplyXattr, Request, RequestId, SecurityContext, SetAttr, Whence,
+    WriteFlags, XattrFlags,
 };
 
 use super::attributes::Change;
@@ -19,7 +19,7 @@ use super::handles::{Kind, mark, writable};
 use super::locks::{Asked, TELL, TERMS};
 use super::sys::{Res, errno, sync};
 use super::{KEEP, MirrorFs, NO_KEEP, Shared, caller, relays};
-use crate::attr;
+use crate::attr::{self, bits, type_bits};
 use crate::inode::Node;
 use crate::volume::{self, Caller, Finish, LockRange, OpenRequest, Volume};
 
@@ -71,6 +71,8 @@ impl<V: Volume> Filesystem for MirrorFs<V> {
             // An older kernel lacks some; nothing depends on them but speed.
             let _ = config.add_capabilities(wanted);
         }
+        // The volume must see the pieces of a large write in their order.
+        config.remove_capabilities(InitFlags::FUSE_ASYNC_DIO);
         match self.shared.cache {
             None => crate::passthrough::ask_for(config)?,
             // Every Linux since 3.15 has it. Without it, each write would come as a request.
@@ -153,28 +155,18 @@ impl<V: Volume> Filesystem for MirrorFs<V> {
         &self,
         req: &Request,
         ino: INodeNo,
-        mode: Option<u32>,
-        uid: Option<u32>,
-        gid: Option<u32>,
-        size: Option<u64>,
-        atime: Option<TimeOrNow>,
-        mtime: Option<TimeOrNow>,
-        _ctime: Option<SystemTime>,
+        changes: SetAttr,
         fh: Option<FileHandle>,
-        _crtime: Option<SystemTime>,
-        _chgtime: Option<SystemTime>,
-        _bkuptime: Option<SystemTime>,
-        _flags: Option<BsdFileFlags>,
         _kill_suid_gid: bool,
         reply: ReplyAttr,
     ) {
         let change = Change {
-            mode,
-            uid,
-            gid,
-            size,
-            atime,
-            mtime,
+            mode: changes.mode.map(bits),
+            uid: changes.uid,
+            gid: changes.gid,
+            size: changes.size,
+            atime: changes.atime,
+            mtime: changes.mtime,
         };
         let (s, caller) = (&self.shared, caller(req));
         if s.is_own(caller) {
@@ -196,7 +188,7 @@ impl<V: Volume> Filesystem for MirrorFs<V> {
             Ok(node) => node,
             Err(e) => return reply.error(e),
         };
-        let may_wait = s.watches_files || size.is_some() && s.volume.may_wait(&node.path());
+        let may_wait = s.watches_files || change.size.is_some() && s.volume.may_wait(&node.path());
         s.do_hooked(may_wait, move |s| {
             s.reply_attr(reply, s.set_attributes(&node, &change, caller));
         });
@@ -218,13 +210,16 @@ impl<V: Volume> Filesystem for MirrorFs<V> {
         req: &Request,
         parent: INodeNo,
         name: &OsStr,
-        mode: u32,
-        _umask: u32,
+        kind: FileType,
+        mode: Mode,
+        _umask: Mode,
         rdev: u32,
         _owner: Owner,
+        _labels: &[SecurityContext<'_>],
         reply: ReplyEntry,
     ) {
         let (name, caller) = (name.to_owned(), caller(req));
+        let mode = type_bits(kind) | bits(mode);
         self.shared.do_hooked(self.shared.watches_files, move |s| {
             let make = |path: PathBuf| {
                 let make = || s.make_node(&path, mode, rdev, caller);
@@ -242,16 +237,17 @@ impl<V: Volume> Filesystem for MirrorFs<V> {
         req: &Request,
         parent: INodeNo,
         name: &OsStr,
-        mode: u32,
-        _umask: u32,
+        mode: Mode,
+        _umask: Mode,
         _owner: Owner,
+        _labels: &[SecurityContext<'_>],
         reply: ReplyEntry,
     ) {
         let (name, caller) = (name.to_owned(), caller(req));
         self.shared.do_hooked(self.shared.watches_files, move |s| {
             let make = |path: PathBuf| {
                 s.changing(&volume::Change::Make(&path), caller, || {
-                    s.make_dir(&path, mode, caller)
+                    s.make_dir(&path, bits(mode), caller)
                 })
             };
             s.reply_entry(reply, s.new_path(parent, &name).and_then(make));
@@ -292,6 +288,7 @@ impl<V: Volume> Filesystem for MirrorFs<V> {
         link_name: &OsStr,
         target: &Path,
         _owner: Owner,
+        _labels: &[SecurityContext<'_>],
         reply: ReplyEntry,
     ) {
         let (name, target, caller) = (link_name.to_owned(), target.to_owned(), caller(req));
@@ -491,12 +488,11 @@ impl<V: Volume> Filesystem for MirrorFs<V> {
         lock_owner: LockOwner,
         start: u64,
         end: u64,
-        typ: i32,
-        pid: u32,
+        typ: LockType,
         reply: ReplyLock,
     ) {
         let range = LockRange { start, end };
-        match Asked::new(req, fh, lock_owner, range, typ, pid) {
+        match Asked::new(req, fh, lock_owner, range, typ, 0) {
             Some(asked) => self.shared.test_lock(ino, &asked, reply),
             None => reply.error(Errno::EINVAL),
         }
@@ -510,7 +506,7 @@ impl<V: Volume> Filesystem for MirrorFs<V> {
         lock_owner: LockOwner,
         start: u64,
         end: u64,
-        typ: i32,
+        typ: LockType,
         pid: u32,
         sleep: bool,
         reply: ReplyEmpty,
@@ -535,7 +531,7 @@ impl<V: Volume> Filesystem for MirrorFs<V> {
         ino: INodeNo,
         fh: FileHandle,
         lock_owner: LockOwner,
-        typ: i32,
+        typ: LockType,
         pid: u32,
         sleep: bool,
         reply: ReplyEmpty,
@@ -710,14 +706,15 @@ impl<V: Volume> Filesystem for MirrorFs<V> {
         ino: INodeNo,
         name: &OsStr,
         value: &[u8],
-        flags: i32,
+        flags: XattrFlags,
         _position: u32,
+        _kill_sgid: bool,
         reply: ReplyEmpty,
     ) {
         let s = &self.shared;
         let result = s
             .node(ino)
-            .and_then(|node| s.set_xattr(&node, name, value, flags));
+            .and_then(|node| s.set_xattr(&node, name, value, flags.bits()));
         done(reply, result);
     }
 
@@ -754,17 +751,18 @@ impl<V: Volume> Filesystem for MirrorFs<V> {
         req: &Request,
         parent: INodeNo,
         name: &OsStr,
-        mode: u32,
-        _umask: u32,
-        flags: i32,
+        mode: Mode,
+        _umask: Mode,
+        flags: OpenFlags,
         _kill_suid_gid: bool,
         _owner: Owner,
+        _labels: &[SecurityContext<'_>],
         reply: ReplyCreate,
     ) {
         let (name, caller) = (name.to_owned(), caller(req));
         self.shared.do_hooked(self.shared.watches_files, move |s| {
             let _opening = s.openings.begin(None);
-            let create = |path| s.create(path, mode, flags, caller, &reply);
+            let create = |path| s.create(path, libc::S_IFREG | bits(mode), flags.0, caller, &reply);
             let (a, opened) = match s.new_path(parent, &name).and_then(create) {
                 Ok(made) => made,
                 Err(e) => return reply.error(e),
@@ -786,12 +784,12 @@ impl<V: Volume> Filesystem for MirrorFs<V> {
         _fh: FileHandle,
         offset: u64,
         length: u64,
-        mode: i32,
+        mode: FallocateFlags,
         reply: ReplyEmpty,
     ) {
         let caller = caller(req);
         self.shared.do_hooked(false, move |s| {
-            let allocate = |node: Arc<Node>| s.allocate(&node, offset, length, mode, caller);
+            let allocate = |node: Arc<Node>| s.allocate(&node, offset, length, mode.bits(), caller);
             done(reply, s.node(ino).and_then(allocate));
         });
     }
@@ -801,8 +799,8 @@ impl<V: Volume> Filesystem for MirrorFs<V> {
         _req: &Request,
         ino: INodeNo,
         _fh: FileHandle,
-        offset: i64,
-        whence: i32,
+        offset: u64,
+        whence: Whence,
         reply: ReplyLseek,
     ) {
         self.shared.do_hooked(false, move |s| {
@@ -824,7 +822,7 @@ impl<V: Volume> Filesystem for MirrorFs<V> {
         _offset_out: u64,
         _len: u64,
         _flags: CopyFileRangeFlags,
-        reply: ReplyWrite,
+        reply: ReplyCopyFileRange,
     ) {
         // The kernel then copies through the page cache, where writes are seen like any other.
         reply.error(Errno::EOPNOTSUPP);

@@ -19,13 +19,16 @@ struct Image<'a>(&'a [u8]);
 impl Pages for Image<'_> {
     fn page(&mut self, pgno: u32) -> Option<Page> {
         let index = (pgno as usize).checked_sub(1)?;
-        self.0.chunks_exact(PAGE_LEN).nth(index).map(Page::from)
+        Some(Page::from(
+            &self.0.as_chunks::<PAGE_LEN>().0.get(index)?[..],
+        ))
     }
 }
 
 /// Returns a commit that writes each page of `bytes`.
 fn writes_all(bytes: &[u8]) -> Commit {
-    let pages = (1..).zip(bytes.chunks_exact(PAGE_LEN).map(|page| Some(page.into())));
+    let pages = bytes.as_chunks::<PAGE_LEN>().0.iter();
+    let pages = (1..).zip(pages.map(|page| Some(page[..].into())));
     Commit {
         pages: pages.collect(),
         page_count: (bytes.len() / PAGE_LEN).try_into().unwrap(),

@@ -82,8 +82,7 @@ fn status_shows_all_nodes_and_those_that_do_not_answer() {
     let others = cluster.others(primary);
     write(&cluster.nodes[primary], 3);
     cluster.wait_until_level("a.db");
-    for asked in 0..3 {
-        let at = &cluster.nodes[asked];
+    for (asked, at) in cluster.nodes.iter().enumerate() {
         let now = status(at);
         for node in 0..3 {
             let want = if node == primary { "primary" } else { "voter" };

@@ -205,10 +205,8 @@ fn a_node_shows_no_older_state_after_a_power_cut_while_it_waits_for_its_peers() 
     // How long the others need.
     std::thread::sleep(Duration::from_secs(7));
     assert!(!reader.is_finished(), "it shows less than it did");
-    for other in 0..3 {
-        if other != first {
-            cluster.nodes[other].spawn();
-        }
+    for other in cluster.others(first) {
+        cluster.nodes[other].spawn();
     }
     assert_eq!(reader.join().unwrap(), 2);
     cluster.assert_same("a.db");

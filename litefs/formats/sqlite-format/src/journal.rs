@@ -609,7 +609,7 @@ pub fn super_journal(file: &(impl ReadAt + ?Sized)) -> Result<Option<Vec<u8>>, J
         s.wrapping_add_signed(i32::from(b.cast_signed()))
     });
     let unsigned = name.iter().fold(0u32, |s, b| s.wrapping_add(u32::from(*b)));
-    Ok(Some(name).filter(|_| sum == signed || sum == unsigned))
+    Ok((sum == signed || sum == unsigned).then_some(name))
 }
 
 /// Reads a segment's header, or gives nothing past the end of the file.

@@ -17,7 +17,7 @@ const LEN: usize = 8;
 
 fn sum_of(content: &[u8]) -> [u8; LEN] {
     let (mut even, mut odd) = (0u32, 0u32);
-    for pair in content.chunks_exact(LEN) {
+    for pair in content.as_chunks::<LEN>().0 {
         let (a, b) = pair.split_at(LEN / 2);
         let word = |bytes: &[u8]| bytes.first_chunk().map_or(0, |b| u32::from_le_bytes(*b));
         even = even.wrapping_add(word(a)).wrapping_add(odd);

@@ -222,8 +222,8 @@ impl WalHeader {
             self.page_size.get(),
             self.checkpoint_seq,
         ];
-        for (to, word) in bytes.chunks_exact_mut(4).zip(words) {
-            to.copy_from_slice(&word.to_be_bytes());
+        for (to, word) in bytes.as_chunks_mut().0.iter_mut().zip(words) {
+            *to = word.to_be_bytes();
         }
         bytes[16..24].copy_from_slice(&self.salts.encode());
         let sum = WalChecksum::default().update(self.order, &bytes[..SUMMED_WAL_HEADER_LEN]);

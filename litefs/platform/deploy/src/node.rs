@@ -134,7 +134,7 @@ pub fn open_ledger(config: &Resolved, ports: &Arc<Ports>) -> Arc<Ledger> {
 pub async fn run(config: &Resolved, site: &Arc<Site>, supervisor: &Arc<Supervisor>) -> Infallible {
     let election = &config.lease.election;
     let Some(section) = election.deploy.as_ref().filter(|_| takes_part(config)) else {
-        return site.watch_boots().await;
+        site.watch_boots().await
     };
     let is_primary_only = config.proxy.iter().any(|proxy| proxy.is_primary_only);
     // `litefs dev` migrates outside of deploys, and its variables are those of a shell.

@@ -144,7 +144,7 @@ pub(super) fn add_client(headers: &mut HeaderMap, peer: &Client) {
         addresses.extend_from_slice(client.as_bytes());
     }
     let host = host.filter(|_| !found.has_host);
-    let proto = Some(proto).filter(|_| !found.has_proto);
+    let proto = (!found.has_proto).then_some(proto);
     let added = [
         (FORWARDED, HeaderValue::try_from(elements).ok()),
         (X_FORWARDED_FOR, HeaderValue::try_from(addresses).ok()),

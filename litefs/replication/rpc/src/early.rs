@@ -39,7 +39,6 @@ pub type Taking = BoxFuture<'static, Leaving>;
 pub type Holder = Arc<dyn Fn(Mark) -> Confirming + Send + Sync>;
 
 /// Makes output wait for its whole mark on this node.
-#[must_use]
 pub fn held_here(marking: Marking) -> Taking {
     let leaving = |it: Confirming| it.map(|is_ok| is_ok.then(MarkText::default)).boxed();
     marking.map(leaving).boxed()

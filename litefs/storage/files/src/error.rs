@@ -196,7 +196,9 @@ impl From<rustix::io::Errno> for Error {
 impl From<rusqlite::Error> for Error {
     fn from(error: rusqlite::Error) -> Error {
         Error::Sql {
-            code: error.sqlite_error().map_or(0, |it| it.extended_code & 0xff),
+            code: error
+                .sqlite_error()
+                .map_or(0, |it| it.extended_code.get() & 0xff),
             message: error.to_string(),
         }
     }

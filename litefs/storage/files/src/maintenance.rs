@@ -454,7 +454,7 @@ impl Maintenance<'_> {
             }
         }
         files.state.lock().work.has_chores |= Instant::now() >= until;
-        self.clean_at = Some(pos.txid).filter(|_| !has_more && may_go_on() && db.pos() == pos);
+        self.clean_at = (!has_more && may_go_on() && db.pos() == pos).then_some(pos.txid);
         Ok(())
     }
 

@@ -4,7 +4,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 
 use rusqlite::Connection;
-use rusqlite::types::{ToSqlOutput, ValueRef};
+use rusqlite::types::{Assign, ToSql, ValueRef};
 use wincode::{SchemaRead, SchemaWrite};
 
 use crate::error::{Error, Result};
@@ -28,6 +28,16 @@ impl Value {
         match self {
             Value::Bytes(bytes) => bytes,
             _ => &[],
+        }
+    }
+}
+
+impl ToSql for Value {
+    fn to_sql(&self, parameter: Assign<'_>) -> rusqlite::Result<()> {
+        match self {
+            Value::Null => parameter.assign_null(),
+            Value::Int(number) => parameter.assign_int(*number),
+            Value::Bytes(bytes) => parameter.assign_transient_blob(bytes),
         }
     }
 }
@@ -76,16 +86,9 @@ impl Sql for Connection {
 }
 
 fn rows_of(connection: &Connection, statement: &Statement) -> rusqlite::Result<Vec<Row>> {
-    let values = statement.values.iter().map(|value| {
-        ToSqlOutput::Borrowed(match value {
-            Value::Null => ValueRef::Null,
-            Value::Int(number) => ValueRef::Integer(*number),
-            Value::Bytes(bytes) => ValueRef::Blob(bytes),
-        })
-    });
     let mut prepared = connection.prepare_cached(&statement.text)?;
     let column_count = prepared.column_count();
-    let rows = prepared.query_map(rusqlite::params_from_iter(values), |row| {
+    let rows = prepared.query_map(rusqlite::params_from_iter(&statement.values), |row| {
         let value = |index| {
             Ok(match row.get_ref(index)? {
                 ValueRef::Integer(number) => Value::Int(number),

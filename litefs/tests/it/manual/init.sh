@@ -3,7 +3,7 @@
 for target in fly compose kubernetes systemd; do
   cp -r "$TOP/examples/apps/node" $target
   rm $target/litefs.yml
-  printf 'FROM node:22\nCOPY . .\nENV DATABASE_PATH=/data/shop.db\nEXPOSE 3000\nCMD ["node", "shop.mjs"]\n' >$target/Dockerfile
+  printf 'FROM node:26\nCOPY . .\nENV DATABASE_PATH=/data/shop.db\nEXPOSE 3000\nCMD ["node", "shop.mjs"]\n' >$target/Dockerfile
   litefs init $target --target $target --migrate 'npm run migrate' --yes \
     --command 'node shop.mjs' --port 3000 --database-env DATABASE_PATH --database shop.db \
     --backup s3://shop/app

@@ -41,8 +41,8 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<i32> {
         fs::write("/proc/self/gid_map", format!("{group} {group} 1"))?;
     }
     mount_change("/", Spread::DOWNSTREAM | Spread::REC)?;
-    for pair in args.pairs.chunks_exact(2) {
-        mount_bind(&pair[1], &pair[0]).with_context(|| format!("cover {}", pair[0].display()))?;
+    for [place, cover] in args.pairs.as_chunks().0 {
+        mount_bind(cover, place).with_context(|| format!("cover {}", place.display()))?;
     }
     let error = Command::new(&args.command[0])
         .args(&args.command[1..])

@@ -102,8 +102,7 @@ impl Opened {
         };
         let started = std::time::Instant::now();
         // A former primary has accepted its own epoch last. It may have seen a later one since.
-        let own_epoch =
-            Some(data_dir.accepted_epoch()).filter(|_| opens_as_primary && role.is_elected());
+        let own_epoch = (opens_as_primary && role.is_elected()).then(|| data_dir.accepted_epoch());
         let store = open_store(&node, trust, own_epoch.filter(|epoch| *epoch > 0)).await?;
         let backup = backup.map(|backup| backup.attach(&store, config.is_candidate()));
         let is_primary = role == Role::Primary;

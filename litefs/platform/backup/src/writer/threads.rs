@@ -11,11 +11,10 @@ use super::term::Term;
 
 /// Returns whether the writer starts threads for its work.
 pub(super) fn are_used() -> bool {
-    #[cfg(test)]
-    if stepped::now().is_some() {
-        return false;
+    cfg_select! {
+        test => stepped::now().is_none(),
+        _ => true,
     }
-    true
 }
 
 pub(super) fn now() -> Instant {

@@ -26,7 +26,7 @@ fn a_framework_or_a_volume_names_the_uploads() {
             "d",
         ),
     ] {
-        let want = Some(format!("/litefs/{name}")).filter(|_| !name.is_empty());
+        let want = (!name.is_empty()).then(|| format!("/litefs/{name}"));
         let report = with(files).init("--migrate none");
         assert_eq!(
             report.value("files"),

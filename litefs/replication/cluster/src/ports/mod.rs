@@ -277,7 +277,7 @@ impl Ports {
     /// Returns the newest epoch that this node has seen. It does not wait for a thread that raises
     /// the epoch, which can take as long as installing a snapshot, or as a disk hangs.
     pub fn newest_epoch(&self) -> u64 {
-        let seen = self.epochs.seen.try_read_recursive();
+        let seen = self.epochs.seen.try_read();
         seen.map_or_else(|| self.role.borrow().epoch, |seen| *seen)
     }
 }

@@ -290,7 +290,7 @@ impl Source for StoreSource {
         match store.get(name.as_str()) {
             Some(db) => db.gate().confirmed_in(epoch),
             // A database leaves the store only once its removal is confirmed.
-            None => Some(store.ended(name)?.pos).filter(|_| self.node.is_gated(name)),
+            None => self.node.is_gated(name).then_some(store.ended(name)?.pos),
         }
     }
 

@@ -97,7 +97,7 @@ impl PageClassifier {
             && (self.node.requests.write_attempts().began_at)
                 .is_some_and(|at| end < at && at < end + LONGEST_TAIL)
         {
-            self.demote(&last, Some(end).filter(|_| self.me.forwards_writes));
+            self.demote(&last, self.me.forwards_writes.then_some(end));
         }
         self.table.lock().visit(shapes)
     }

@@ -99,7 +99,7 @@ pub(super) fn decode_bulk(frame: Frame) -> Result<Message, String> {
             if !b.len().is_multiple_of(8) {
                 return Err(format!("{} bytes are not whole checksums", b.len()));
             }
-            let sums = b.chunks_exact(8).map(|mut sum| sum.get_u64_le());
+            let sums = b.as_chunks().0.iter().copied().map(u64::from_le_bytes);
             Ok(Message::Checksums(sums.collect()))
         }
     }

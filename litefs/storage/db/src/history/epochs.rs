@@ -58,7 +58,7 @@ impl Epochs {
         };
         let is_true = log.end().is_some_and(|end| end.epoch <= covers);
         Epochs {
-            table: Some(table).filter(|_| is_true).unwrap_or_default(),
+            table: if is_true { table } else { <_>::default() },
             covers,
             is_unsaved: !is_true,
             ..Epochs::default()

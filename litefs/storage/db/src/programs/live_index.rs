@@ -64,7 +64,7 @@ impl Programs {
     /// Counts a program that closes the wal-index.
     pub fn index_closed(&self) {
         let users = &self.index_users;
-        let _ = users.fetch_update(Ordering::AcqRel, Ordering::Acquire, |n| n.checked_sub(1));
+        let _ = users.try_update(Ordering::AcqRel, Ordering::Acquire, |n| n.checked_sub(1));
     }
 
     /// Returns whether a program has the wal-index open.

@@ -107,7 +107,7 @@ impl Programs {
     pub fn wal_closed(&self) {
         let _ = self
             .wal_users
-            .fetch_update(Ordering::AcqRel, Ordering::Acquire, |n| n.checked_sub(1));
+            .try_update(Ordering::AcqRel, Ordering::Acquire, |n| n.checked_sub(1));
     }
 
     /// Notes a write to the WAL that ends at `end`, before litefs serves it (INV-HELD-4).

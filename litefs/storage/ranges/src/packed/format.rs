@@ -136,8 +136,8 @@ pub fn unpack(
         if !(1..=group_count(page_size)).contains(&count) || old_bits >> count != 0 {
             return Err(UnpackError::Malformed("a group has a wrong count of pages"));
         }
-        let numbers = take(&mut rest, 4 * count)?.chunks_exact(4);
-        let pgnos: Option<Vec<Pgno>> = numbers.map(|mut n| Pgno::new(n.get_u32_le())).collect();
+        let numbers = take(&mut rest, 4 * count)?.as_chunks().0.iter();
+        let pgnos: Option<Vec<Pgno>> = numbers.map(|n| Pgno::new(u32::from_le_bytes(*n))).collect();
         let pgnos = pgnos.ok_or(UnpackError::Malformed("page number 0"))?;
         old.clear();
         for (_, pgno) in (0..).zip(&pgnos).filter(|(i, _)| old_bits >> i & 1 == 1) {

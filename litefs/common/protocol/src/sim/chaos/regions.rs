@@ -63,7 +63,7 @@ impl Chaos {
             if primary.is_none() {
                 busy_at = world.now;
             }
-            Some(primary?.id).filter(|_| world.now > busy_at + 100 * MS)
+            (world.now > busy_at + 100 * MS).then_some(primary?.id)
         })
     }
 
