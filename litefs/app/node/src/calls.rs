@@ -45,7 +45,7 @@ impl Calls {
         node: Arc<NodeContext>,
         socket_name: String,
     ) -> Calls {
-        let waits = config.calls_wait();
+        let waits = config.calls_wait() == Some(true);
         if waits && let Err(why) = litefs_exec::preload::install(Some(&config.data.dir)) {
             tracing::warn!(
                 %why,

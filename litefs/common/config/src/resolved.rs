@@ -332,11 +332,12 @@ impl Resolved {
         Ok(resolved)
     }
 
-    /// Returns whether the calls of a program wait until its commits are confirmed.
+    /// Returns whether the calls of a program wait until its commits are confirmed. That question
+    /// arises only with `gated`.
     #[must_use]
-    pub fn calls_wait(&self) -> bool {
+    pub fn calls_wait(&self) -> Option<bool> {
         let has_programs = self.lease.role != Role::Witness;
-        self.calls_wait && has_programs && self.file_durability() == Durability::Gated
+        (has_programs && self.file_durability() == Durability::Gated).then_some(self.calls_wait)
     }
 
     /// Returns the durability that this file asks for. The default loses nothing in a failover. A

@@ -60,6 +60,8 @@ checks! {
         "The program may start on an old or missing database, and serve that.";
     STAYS_UP "stays-up-after-error" Warning
         "The platform does not restart a node that has failed, because its process still runs.";
+    HASTY_CALLS "calls-do-not-wait" Warning
+        "A failover can repeat a mail or a payment whose commit it has lost.";
     DEBUG_LOG "debug-log" Warning
         "A line for each request slows the program down, and fills the log.";
     SHORT_LEASE "short-lease" Warning

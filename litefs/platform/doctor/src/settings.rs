@@ -288,14 +288,16 @@ fn two_voters(config: &Resolved) -> Option<Finding> {
 
 const THIRD_VOTER: &str = "Add a third node, or run one node alone with a backup.";
 
-/// Finds the keys that are for debugging.
-fn switches(config: &Resolved) -> [Option<Finding>; 3] {
+/// Finds the keys that give up a protection, or are for debugging.
+fn switches(config: &Resolved) -> [Option<Finding>; 4] {
     let logs_requests = config.fuse.debug || config.log.level == LogLevel::Trace;
     let remove = "Remove that line.";
     [
         (config.skip_sync && !config.exec.is_empty())
             .then(|| checks::SKIP_SYNC.found("skip-sync is true", remove)),
         (!config.exit_on_error).then(|| checks::STAYS_UP.found("exit-on-error is false", remove)),
+        (config.calls_wait() == Some(false))
+            .then(|| checks::HASTY_CALLS.found("calls-wait is false", remove)),
         logs_requests.then(|| {
             let fix = "Remove fuse.debug, and the flags --fuse.debug and --tracing.";
             checks::DEBUG_LOG.found("every step is logged", fix)

@@ -25,6 +25,7 @@ file_has state-in-memory 'exec: npx y-websocket'
 file_has other-user 'exec: gosu app app'
 file_has skip-sync 'skip-sync: true'
 file_has stays-up-after-error 'exit-on-error: false'
+file_has calls-do-not-wait 'calls-wait: false'
 file_has debug-log 'fuse: {dir: /litefs, debug: true}'
 file_has short-lease "lease: {$lease, ttl: 300ms}"
 file_has two-voters "lease: {type: raft, advertise-url: 'http://a:1', peers: ['http://a:1', 'http://b:1']}"
