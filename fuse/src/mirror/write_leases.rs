@@ -94,7 +94,7 @@ impl<V: Volume> Shared<V> {
                 Ok(is_first) => is_first,
                 // The file has no name, or its mode lets no one read it. Its close writes it back.
                 Err(e) if matches!(e.kind(), NOT_FOUND | DENIED) => return Ok(true),
-                Err(e) => return Err(e.into()),
+                Err(e) => return Err(e.raw_os_error().map_or(Errno::EIO, Errno::from_i32)),
             }
         };
         self.volume.before_cached_write(&path, is_first);

@@ -27,7 +27,8 @@ impl Db {
         sender_epoch: u64,
         wants: Wants,
     ) -> Result<Pos, DbError> {
-        match &mut *self.state.lock() {
+        let mut state = self.state.lock();
+        let applied = match &mut *state {
             Inner::Writable(inner) if self.is_borrowed() => self
                 .primary()
                 .receive_own_commits(inner, records, wants.sync),
@@ -39,7 +40,10 @@ impl Db {
                 self.replica()
                     .apply_ranges(inner, records, sender_epoch, wants)
             }
-        }
+        };
+        // A replica that catches up takes the lock again at once. A program's open must get a turn.
+        parking_lot::MutexGuard::unlock_fair(state);
+        applied
     }
 
     /// Like [`Db::apply`], for records that may be packed.
