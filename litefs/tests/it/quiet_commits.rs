@@ -232,6 +232,34 @@ fn a_transaction_from_before_a_switch_to_quorum_is_named_until_it_ends() {
 }
 
 #[test]
+fn a_wal_index_that_loses_its_name_loses_its_mark() {
+    let dir = litefs_testkit::fixture!();
+    let (mut cluster, primary) = cluster!(dir);
+    let node = &cluster.nodes[primary];
+    std::fs::create_dir(node.path("old")).unwrap();
+    let mut programs = ["old/b.db", "c.db"].map(|name| {
+        let mut program = Program::start(dir.path(), node, &[name]);
+        program.must("PRAGMA journal_mode=wal; CREATE TABLE t(v)");
+        program.become_quiet(node, name);
+        program
+    });
+    let removed = std::fs::File::open(node.data().join("files/c.db-shm")).unwrap();
+    std::fs::rename(node.path("old"), node.path("new")).unwrap();
+    std::fs::remove_file(node.path("c.db-shm")).unwrap();
+    programs[1].must(INSERT);
+    let mut byte = [1];
+    std::os::unix::fs::FileExt::read_exact_at(&removed, &mut byte, 120).unwrap();
+    assert_eq!((byte, has_mark(node, "new/b.db")), ([0], false));
+    cluster.assert_same("new/b.db");
+    set_durability(node, "quorum");
+    programs[0].must(&format!("BEGIN; {INSERT}"));
+    for other in cluster.others(primary) {
+        cluster.nodes[other].kill();
+    }
+    assert_eq!(programs[0].run("COMMIT"), IOERR);
+}
+
+#[test]
 fn a_relayed_commit_fails_once_the_daemon_is_dead() {
     let dir = litefs_testkit::fixture!();
     let (mut cluster, primary) = cluster!(dir);

@@ -49,7 +49,9 @@ fn set_lock(file: &Descriptor, lock: Flock) -> Result<(), Errno> {
     {
         calls::accept(terms);
     }
-    let tells = terms::known().is_none_or(|terms| terms.has(terms::TELLS));
+    // A thread may have introduced itself while another was still keeping the terms.
+    let tells =
+        HEARD.has_passthrough() || terms::known().is_none_or(|terms| terms.has(terms::TELLS));
     let told = tells.then(|| locks::set(file, lock, &HEARD)).flatten();
     (told.unwrap_or_else(|| file.lock(lock))).inspect(|()| calls::locked(file.0, lock))
 }

@@ -16,6 +16,10 @@ use litefs_db::{Db, DbError};
 /// Length to which SQLite cuts a wal-index that it is the first to open.
 const FRESH_SHM_LEN: u64 = 3;
 
+fn abandon_mark(db: &Db) -> Result<(), Errno> {
+    (db.programs().quiet.abandon()).map_err(|e| refuse(db, "erase the quiet mark", &e))
+}
+
 impl LiteVolume {
     /// Prepares an operation on the files of writable databases.
     pub(super) fn before_on_primary(&self, op: &Op<'_>, caller: Caller) -> Result<Flow, Errno> {
@@ -206,7 +210,7 @@ impl LiteVolume {
             }
             // litefs is rolling the transaction back, so its commit must fail.
             Role::Journal(_) => return Err(Errno::EACCES),
-            Role::Shm(_) => {}
+            Role::Shm(_) => abandon_mark(&db)?,
         }
         Ok(())
     }
@@ -220,8 +224,12 @@ impl LiteVolume {
             db.primary()
                 .capture_wal()
                 .map_err(|e| refuse(&db, "capture before rename", &e))?;
+            abandon_mark(&db)?;
         }
-        Ok(())
+        let mut indexes = [from, to]
+            .into_iter()
+            .filter_map(|it| self.owner_by(it, "-shm"));
+        indexes.try_for_each(|db| abandon_mark(&db))
     }
 
     /// Registers an ordinary or empty file as a database, because SQLite is creating its journal or

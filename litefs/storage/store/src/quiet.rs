@@ -5,6 +5,7 @@
 //! | on a replica, and during a loan | `db::write_access`, which holds the write lock |
 //! | during a deploy | its guard, with [`erase_all`] |
 //! | while commits wait for other nodes | the change of the durability, with [`end_outdated`] |
+//! | once the wal-index has lost its name | the mount, before the rename or the removal |
 //! | after a bad frame, and for the report of a failed write | the maintenance, likewise |
 
 use std::sync::Arc;

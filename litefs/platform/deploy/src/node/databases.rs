@@ -108,6 +108,9 @@ impl Data for Arc<Databases> {
 
     async fn settle(&self) -> anyhow::Result<i64> {
         let is_quiet = |this: &Databases| {
+            // A transaction that began under a quiet mark must lie before the deploy's time. One
+            // that stays open is found again at the savepoint.
+            quiet::end_outdated(this.store(), quiet::PATIENCE);
             Ok(this.site.roles.await_loans(LOAN_TTL) && this.store().await_files(LOAN_TTL))
         };
         ensure!(

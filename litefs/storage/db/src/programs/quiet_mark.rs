@@ -14,7 +14,7 @@ use std::fs::File;
 use std::io;
 use std::os::fd::AsFd as _;
 use std::os::unix::fs::FileExt as _;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use litefs_sqlite_format::locks::{LockKind, OfdLocks, shm};
 use parking_lot::Mutex;
@@ -45,6 +45,8 @@ pub struct QuietMark {
     files: DbFiles,
     /// A leaf lock. The byte is written under it.
     state: Mutex<State>,
+    /// The wal-index of the programs may have lost its name, by which litefs would erase a mark.
+    is_abandoned: AtomicBool,
 }
 
 impl QuietMark {
@@ -52,6 +54,7 @@ impl QuietMark {
         QuietMark {
             files: files.clone(),
             state: Mutex::new(State::Unknown),
+            is_abandoned: AtomicBool::new(false),
         }
     }
 
@@ -63,7 +66,7 @@ impl QuietMark {
     pub fn set_if(&self, may: impl FnOnce() -> bool) -> Result<(), DbError> {
         let erasure_count = || ERASURE_COUNT.load(Ordering::SeqCst);
         let before = erasure_count();
-        if !may() {
+        if self.is_abandoned.load(Ordering::SeqCst) || !may() {
             return Ok(());
         }
         let mut state = self.state.lock();
@@ -91,6 +94,16 @@ impl QuietMark {
             *state = State::Erased(no);
         }
         Ok(())
+    }
+
+    /// Erases the mark before the wal-index loses its name. It is not set again until a program
+    /// opens that name. This does not use the mount.
+    ///
+    /// # Errors
+    /// The wal-index cannot be written. It must then keep its name.
+    pub fn abandon(&self) -> Result<(), DbError> {
+        self.is_abandoned.store(true, Ordering::SeqCst);
+        self.erase()
     }
 
     /// Erases the mark, and ends it if no transaction is open. Returns whether it has ended. Uses
@@ -122,6 +135,7 @@ impl QuietMark {
     /// Erases the mark of an earlier daemon, before the first program gets the wal-index. SQLite
     /// does not empty one that litefs has open (`unixLockSharedMemory` in os_unix.c).
     pub(super) fn before_open(&self) {
+        self.is_abandoned.store(false, Ordering::SeqCst);
         let mut state = self.state.lock();
         if *state == State::Unknown {
             // The next erasure tries again, and reports its error.
