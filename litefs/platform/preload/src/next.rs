@@ -21,16 +21,16 @@ struct Imports {
 // Stable Rust cannot declare a weak symbol. The loader leaves zero for one that it does not find.
 global_asm!(
     ".weak __errno_location, dl_iterate_phdr, getauxval",
-    ".pushsection .data.rel.ro.litefs_imports, \"aw\"",
+    ".pushsection .data.rel.ro.weak_imports, \"aw\"",
     ".balign 8",
-    ".globl litefs_imports",
-    ".hidden litefs_imports",
-    "litefs_imports: .quad __errno_location, dl_iterate_phdr, getauxval",
+    ".globl weak_imports",
+    ".hidden weak_imports",
+    "weak_imports: .quad __errno_location, dl_iterate_phdr, getauxval",
     ".popsection",
 );
 
 unsafe extern "C" {
-    #[link_name = "litefs_imports"]
+    #[link_name = "weak_imports"]
     safe static IMPORTS: Imports;
 }
 

@@ -8,6 +8,7 @@ use std::cell::RefCell;
 use std::ffi::{CStr, c_char, c_int, c_void};
 use std::fs::{File, OpenOptions};
 use std::io::IoSlice;
+use std::ops::Range;
 use std::os::unix::fs::OpenOptionsExt;
 use std::sync::{Once, OnceLock};
 
@@ -64,6 +65,8 @@ struct Writer {
     commit_page: Option<i64>,
     /// The last call read from there. SQLite does so before it rewrites a frame's header.
     read_at: Option<i64>,
+    /// The bytes of the last write to the WAL.
+    last: Range<i64>,
     is_synced: bool,
 }
 
@@ -94,6 +97,7 @@ pub(crate) fn choose(habit: Habit, seed: u64, syncs_commits: bool) {
         wal: None,
         commit_page: None,
         read_at: None,
+        last: 0..0,
         is_synced: false,
     }));
 }
@@ -144,6 +148,9 @@ impl Writer {
     fn flush(&mut self) -> c_int {
         let mut writes = std::mem::take(&mut self.writes);
         let is_header = |write: &Write| write.1.len() == FRAME_HEADER_LEN;
+        // The habits begin from the order of the file, whichever SQLite has chosen.
+        let is_page_first = |a: &Write, b: &Write| is_header(b) && end_of(b) == a.0;
+        writes.chunk_by_mut(is_page_first).for_each(<[_]>::reverse);
         match (self.habit, &self.wal) {
             (Habit::Vectored, Some((file, wal))) if *file == self.file => {
                 return write_vectored(wal, &writes);
@@ -207,8 +214,12 @@ impl Writer {
             self.commit_page = (is_header && bytes[4..8] != [0; 4]).then(|| end_of(write));
             self.is_synced = false;
         }
-        let is_whole = self.commit_page.is_some() && (!is_header || is_rewritten);
-        is_whole && (!self.syncs_commits || self.is_synced)
+        let last = std::mem::replace(&mut self.last, *offset..end_of(write));
+        let ends_frame = match is_header {
+            true => is_rewritten || last.start == end_of(write),
+            false => last.end == *offset,
+        };
+        self.commit_page.is_some() && ends_frame && (!self.syncs_commits || self.is_synced)
     }
 }
 
