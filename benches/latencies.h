@@ -1,4 +1,4 @@
-/* The clock, and the latencies of a run. sqlbench.c and dqlite-node.c share them. */
+/* The clock, and the latencies of a run. The C programs of the benchmarks share them. */
 #include <pthread.h>
 #include <stdio.h>
 #include <stdlib.h>

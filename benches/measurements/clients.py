@@ -14,9 +14,9 @@ from litefs_tools.harness.nodes import Cluster, Node, Settings
 from litefs_tools.harness.programs import compiled
 
 SCHEMA = "PRAGMA journal_mode = WAL; CREATE TABLE notes(id INTEGER PRIMARY KEY, body)"
-# The kind that `litefs init` chooses for a C program.
-SERVED_LOCKS: Settings = {"write-forwarding": "sqlite"}
-CHOSEN: Settings = {"durability": "gated", **SERVED_LOCKS}
+# `litefs init` chooses this kind for a program that is not static.
+PRELOADED: Settings = {"write-forwarding": "sqlite-preload"}
+CHOSEN: Settings = {"durability": "gated", **PRELOADED}
 WRITE, FIVE, READ, LARGE = "POST /1", "POST /5", "GET /", "GET /large"
 PRIMARY, REPLICA = 0, 1
 

@@ -13,11 +13,11 @@ from litefs_tools.harness.processes import scratch
 from .clients import (
     FIVE,
     LARGE,
+    PRELOADED,
     PRIMARY,
     READ,
     REPLICA,
     SCHEMA,
-    SERVED_LOCKS,
     WRITE,
     Clients,
     LoadTarget,
@@ -38,7 +38,7 @@ TITLES = {"far": "a majority 95 ms away", "loopback": "on one machine"}
 def across_regions(options: Options, level: str) -> Iterator[LoadTarget]:
     # A page that is not known yet would run on the primary.
     proxy = {"local": ["/", "/large"]}
-    program = Program(command("{db}", "{port}"), SCHEMA, proxy, level, SERVED_LOCKS)
+    program = Program(command("{db}", "{port}"), SCHEMA, proxy, level, PRELOADED)
     with running(options, FAR, program) as site:
 
         def connect(index: int) -> socket.socket:

@@ -20,7 +20,7 @@ from litefs_tools.harness.processes import Process, free_ports, scratch
 from litefs_tools.harness.programs import HIQLITE, compiled, need, output
 
 from . import sqlbench
-from .clients import CHOSEN, PRIMARY, WRITE, Clients, Site, busy_app, together
+from .clients import CHOSEN, PRIMARY, Site, busy_app
 from .directories import floor
 from .sqlbench import Result
 
@@ -81,11 +81,10 @@ def gated(program: Path, top: Path) -> Iterator[Commit]:
         def commit(load: Load, seconds: float) -> Result:
             if load.rows != 1:
                 raise Failure("busy-app commits only single rows")
-            clients = together(site.load_target(seconds), Clients(PRIMARY, WRITE, load.connections))
-            if clients.errors:
-                raise Failure(f"{clients.errors} writes have failed")
+            clients = compiled("busy-clients")
+            line = output(clients, site.port(PRIMARY), load.connections, seconds)
             site.catch_up()
-            return Result(clients.rate, 1000 * clients.ms(0.5), 1000 * clients.ms(0.99))
+            return sqlbench.parse(line)[1]
 
         yield commit
 
