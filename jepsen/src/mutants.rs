@@ -22,7 +22,7 @@ struct Mutant {
     node_count: usize,
 }
 
-const ALL: [Mutant; 5] = [
+const ALL: [Mutant; 6] = [
     Mutant {
         name: "SyncSkipped",
         says: "acknowledged before the sync",
@@ -61,6 +61,14 @@ const ALL: [Mutant; 5] = [
         says: "a replica shows rows before their files",
         workload: "uploads",
         fault: "none",
+        durability: Durability::Gated,
+        node_count: 3,
+    },
+    Mutant {
+        name: "CallsGoAtOnce",
+        says: "a call does not wait for its commit",
+        workload: "site",
+        fault: "partition-primary",
         durability: Durability::Gated,
         node_count: 3,
     },

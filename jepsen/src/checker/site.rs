@@ -71,6 +71,8 @@ pub struct Site {
     pub cluster: Visits,
     /// The same visits on one plain machine.
     pub plain: Visits,
+    /// The calls of the run to a server outside.
+    pub payments: Vec<super::Payment>,
     /// The server ran on the primary only.
     pub is_primary_only: bool,
     /// How many writes began on a replica.
@@ -110,12 +112,14 @@ impl std::fmt::Display for Site {
         write!(
             f,
             "{} visits, {} failed, {} of them as seldom writes; {} mails, {} on one machine; \
+             {} payments; \
              replicas served {} of {} requests, and began {} writes",
             self.cluster.all.len(),
             sum(|it| it.error.iter().len()),
             sum(|visit| visit.has_met_commit().into()),
             self.cluster.effects.values().sum::<usize>(),
             self.plain.effects.values().sum::<usize>(),
+            self.payments.len(),
             sum(|it| it.replica_count),
             sum(|it| it.request_count),
             self.replica_write_count,
@@ -242,6 +246,7 @@ mod tests {
             change(run.watched.receipts.site.insert(Site {
                 cluster: visits.clone(),
                 plain: visits.clone(),
+                payments: Vec::new(),
                 is_primary_only: false,
                 replica_write_count: 1,
                 deploys: Deploys::default(),

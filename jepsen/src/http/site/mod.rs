@@ -13,6 +13,7 @@ mod claims;
 mod oracle;
 mod outside;
 mod pages;
+mod payments;
 mod releases;
 mod reminders;
 mod server;

@@ -130,6 +130,7 @@ impl Pages {
             ("POST", "/orders/") => {
                 let response = self.save(line, id)?;
                 self.jobs.add(id, First::Write)?;
+                super::payments::pay(&self.jobs, crate::checker::Payer::Handler)?;
                 response.showing(&self.jobs, id)
             }
             ("GET", "/orders/") => look_up(&self.jobs, -id)?,

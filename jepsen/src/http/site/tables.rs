@@ -8,12 +8,13 @@
 
 use std::path::Path;
 use std::sync::{Mutex, PoisonError};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::Result;
 use rusqlite::{Connection, ErrorCode};
 
-use super::{outside, releases};
+use super::{outside, payments, releases};
+use crate::checker::Payer;
 use crate::http::shop::pictures;
 use crate::workload;
 
@@ -22,6 +23,8 @@ pub(super) const MAIN: &str = "site-wal.db";
 /// Has the row `ID` for each job, and `-ID` once that is done.
 pub(crate) const JOBS: &str = "jobs.db";
 pub(super) const POLL: Duration = Duration::from_millis(200);
+/// A primary that is cut off keeps its lease for longer.
+const BETWEEN_PAYMENTS: Duration = Duration::from_millis(500);
 
 /// The first statement of a transaction.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -46,7 +49,10 @@ impl Table {
         }
     }
 
-    fn with<T>(&self, work: impl FnOnce(&mut Connection) -> rusqlite::Result<T>) -> Result<T> {
+    pub(super) fn with<T>(
+        &self,
+        work: impl FnOnce(&mut Connection) -> rusqlite::Result<T>,
+    ) -> Result<T> {
         let idle = || self.idle.lock().unwrap_or_else(PoisonError::into_inner);
         let pooled = idle().pop();
         let mut connection = pooled.map_or_else(|| Connection::open(self.db), Ok)?;
@@ -99,7 +105,11 @@ pub(super) fn is_replica() -> bool {
 
 /// Creates the tables. It only reads if they exist.
 pub(super) fn migrate() -> Result<()> {
-    for (name, schema) in [(MAIN, ""), (JOBS, ""), (pictures::DB, pictures::SCHEMA)] {
+    for (name, schema) in [
+        (MAIN, ""),
+        (JOBS, payments::SCHEMA),
+        (pictures::DB, pictures::SCHEMA),
+    ] {
         if !Connection::open(name)?
             .prepare("SELECT 1 FROM sqlite_schema")?
             .exists([])?
@@ -110,7 +120,7 @@ pub(super) fn migrate() -> Result<()> {
     Ok(())
 }
 
-/// Sends a mail for each job, and then marks the job as done.
+/// Sends a mail for each job, and then marks the job as done. It also makes payments.
 pub(super) fn work() -> ! {
     const OPEN: &str = "SELECT id FROM t WHERE id > 0 AND -id NOT IN (SELECT id FROM t)";
     let jobs = Table::new(JOBS);
@@ -125,9 +135,16 @@ pub(super) fn work() -> ! {
             jobs.add(-id, First::Write)
         })
     };
+    let mut paid_at = Instant::now();
     loop {
         if let Err(error) = run_open_jobs() {
             eprintln!("worker: {error:#}");
+        }
+        if paid_at.elapsed() >= BETWEEN_PAYMENTS {
+            if let Err(error) = payments::pay(&jobs, Payer::Worker) {
+                eprintln!("worker's payment: {error:#}");
+            }
+            paid_at = Instant::now();
         }
         std::thread::sleep(POLL);
     }

@@ -5,10 +5,11 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread::{JoinHandle, Scope};
 use std::time::{Duration, Instant};
 
-use anyhow::Result;
+use anyhow::{Context as _, Result};
 
 use super::browser::Browser;
 use super::pages::{READING, SELDOM_WRITING};
+use super::payments::Bank;
 use super::visits::{self, Kind};
 use super::{oracle, outside, outside_dir, releases, reminders};
 use crate::checker::{Deploys, Sent, Site, Uploads, Visit, Visits, not_resumed};
@@ -86,6 +87,7 @@ pub(crate) struct Visitors {
     has_deploys: bool,
     shared: Arc<Shared>,
     threads: Vec<JoinHandle<()>>,
+    bank: Option<Result<Bank>>,
 }
 
 impl Visitors {
@@ -99,6 +101,7 @@ impl Visitors {
         if has_deploys {
             let _ = reminders::open(&outside_dir(&cluster.settings.dir));
         }
+        let bank = Some(Bank::open(&outside_dir(&cluster.settings.dir)));
         let shared = Arc::new(Shared {
             kinds: visits::kinds(cluster.settings.workload.is_primary_only()),
             ..Shared::default()
@@ -114,6 +117,7 @@ impl Visitors {
             has_deploys,
             shared,
             threads,
+            bank,
         }
     }
 
@@ -140,11 +144,13 @@ impl Visitors {
             true => reminders::close(&outside_dir(dir))?,
             false => Vec::new(),
         };
+        let payments = self.bank.take().context("the bank is closed")??.close()?;
         let plain = oracle::repeat(&all, &dir.join("plain"), &self.setup)?;
         let effects = outside::effects(&outside_dir(dir))?;
         Ok(Site {
             cluster: Visits { all, effects },
             plain,
+            payments,
             is_primary_only: cluster.settings.workload.is_primary_only(),
             replica_write_count: outside::replica_write_count(&outside_dir(dir))?,
             upgraded: cluster.injected.upgraded,

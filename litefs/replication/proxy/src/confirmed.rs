@@ -71,6 +71,9 @@ pub(super) async fn wait(
     if program == Some(Program::Other) && node.is_withholding() && node.history() == history {
         return excused();
     }
+    if program.is_some() && litefs_mutation::mutated!(CallsGoAtOnce) {
+        return excused();
+    }
     let uncaptured = node.uncaptured();
     let confirmed = match node.mark().filter(|_| node.history() == history) {
         Some(marking) => tokio::time::timeout(timeout, marking.flatten()).await,

@@ -397,4 +397,6 @@ async fn share_pages(proxy: &Proxy) -> Option<()> {
 litefs_mutation::mutants! {
     /// The proxy does not wait until this node has what its client saw.
     PositionIgnored,
+    /// A program's call does not wait for its commits.
+    CallsGoAtOnce,
 }
