@@ -23,7 +23,7 @@ const END: &str = "end";
 
 /// Returns a path that fits a socket's address, however long that of the directory is.
 fn socket_in(dir: &File) -> PathBuf {
-    format!("/proc/self/fd/{}/{SOCKET}", dir.as_raw_fd()).into()
+    format!("/proc/thread-self/fd/{}/{SOCKET}", dir.as_raw_fd()).into()
 }
 
 /// The server outside. It has a Unix socket, which no fault of the network cuts off.
