@@ -49,11 +49,14 @@ class PocketBase(Application):
         self.enter(browser, "users")
 
     def show_trap(self, far: Browser, near: Browser) -> None:
-        """Reads a note until its page is local. Replicas do not know the new collection."""
+        """Reads a note in two regions. Replicas do not know the new collection."""
         note = self.write(near, "trap")
-        for _ in range(16):
-            time.sleep(0.2)
-            far.get(note.path)
+        near.headers["Authorization"] = far.headers["Authorization"]
+        # PocketBase commits its log every few seconds, so only a lasting difference counts.
+        for _ in range(32):
+            time.sleep(0.5)
+            for browser in (far, near):
+                browser.exchange("GET", note.path, None, "")
 
     def write(self, browser: Browser, name: str) -> Item:
         note = browser.post_json(f"{API}/notes/records", {"text": text_of(name)}).json()
