@@ -67,7 +67,7 @@ const QUOTED = /(?<![\p{L}\d])(?:\$'(?:\\.|[^'\\])*'|'[^']*'|"(?:\\.|[^"\\])*")|
 
 /** Returns where the code that begins at `from` ends, or -1. @param {string} text @param {number} from */
 function endOfCode(text, from) {
-  for (let at = from; at < text.length; ) {
+  for (let at = from; at < text.length;) {
     if (text[at] === "`") return at;
     QUOTED.lastIndex = at;
     at += QUOTED.exec(text)?.[0].length ?? 1;
