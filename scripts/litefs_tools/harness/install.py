@@ -11,6 +11,7 @@ from .errors import Failure
 from .paths import TOP
 
 TOOLS = (TOP / "target/tools/applications").resolve()
+NODE_VERSION = 26
 
 
 def run(*argv: str | Path, cwd: Path | None = None, env: Mapping[str, str] | None = None) -> str:
@@ -41,6 +42,28 @@ def once(name: str, recipe: str, make: Callable[[Path], object]) -> Path:
         make(home)
         stamp.write_text(recipe)
     return home
+
+
+def built(source: Path, build: Callable[[Path], object], *flags: str, name: str = "") -> Path:
+    """Returns a directory that `build` has filled. A change of the source or flags repeats it."""
+
+    def make(home: Path) -> None:
+        home.mkdir()
+        build(home)
+
+    return once(name or source.name, " ".join([source.read_text(), *flags]), make)
+
+
+def go_program(go: str | Path, source: Path, name: str, *flags: str) -> Path:
+    """Builds a program with mattn/go-sqlite3 and SQLite, which both come from Debian."""
+    debian("golang-github-mattn-go-sqlite3-dev", "libsqlite3-dev", "gcc")
+
+    def build(home: Path) -> None:
+        env = {"GO111MODULE": "off", "GOPATH": "/usr/share/gocode", "GOCACHE": f"{TOOLS}/go-cache"}
+        env |= {"CGO_ENABLED": "1", "CC": "gcc"}
+        run(go, "build", "-tags", "libsqlite3", *flags, "-o", home / name, source, env=env)
+
+    return built(source, build, run(go, "version"), *flags, name=name) / name
 
 
 def pip(name: str, *packages: str) -> Path:
@@ -91,6 +114,14 @@ def unpacked(suite: str, *packages: str) -> Path:
             link.symlink_to(f"{home}{target}" if is_unpacked else target)
 
     return once(packages[0], " ".join([suite, *packages]), make)
+
+
+def node() -> str:
+    """Returns the command of the machine's Node.js, which must be new enough."""
+    version = run("node", "--version").strip()
+    if int(version[1:].partition(".")[0]) < NODE_VERSION:
+        raise Failure(f"`node` is {version}; put Node.js {NODE_VERSION} or later on the PATH")
+    return "node"
 
 
 def npm(name: str, version: str, build: Callable[[Path], object] | None = None) -> Path:

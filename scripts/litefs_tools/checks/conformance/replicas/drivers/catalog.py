@@ -5,7 +5,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import NamedTuple
 
-from litefs_tools.harness.install import conda, debian, npm, once, run
+from litefs_tools.harness.install import built, conda, debian, go_program, npm, run
 
 from .client import Command
 
@@ -17,14 +17,6 @@ class Driver(NamedTuple):
     install: Callable[[], Command]  # returns the command that starts a client
     ways: tuple[str, ...] = (*WITHOUT_URIS, "nolock")
     modes: tuple[str, ...] = ("delete", "wal")
-
-
-def built(source: Path, build: Callable[[Path], object]) -> Path:
-    def make(home: Path) -> None:
-        home.mkdir()
-        build(home)
-
-    return once(source.name, source.read_text(), make)
 
 
 def python() -> Command:
@@ -72,14 +64,8 @@ def java() -> Command:
 
 
 def go() -> Command:
-    debian("golang-go", "golang-github-mattn-go-sqlite3-dev", "gcc")
-    source = CLIENTS / "client.go"
-
-    def build(home: Path) -> None:
-        env = {"GO111MODULE": "off", "GOPATH": "/usr/share/gocode", "GOCACHE": f"{home}/cache"}
-        run("go", "build", "-tags", "libsqlite3", "-o", home / "client", source, env=env)
-
-    return [built(source, build) / "client"]
+    debian("golang-go")
+    return [go_program("go", CLIENTS / "client.go", "go-client")]
 
 
 def dotnet() -> Command:
