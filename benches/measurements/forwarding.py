@@ -9,7 +9,7 @@ from statistics import median
 
 from litefs_tools.harness import report
 from litefs_tools.harness.errors import Failure
-from litefs_tools.harness.install import conda
+from litefs_tools.harness.install import node
 from litefs_tools.harness.nodes import WITHOUT_PASSTHROUGH
 from litefs_tools.harness.paths import BENCHES
 
@@ -66,7 +66,7 @@ def time_ratios(sites: list[Site], region: str, path: str) -> list[float]:
 
 
 def run(options: Options) -> None:
-    command = [conda("nodejs", "24.16.0") / "node", BENCHES / "page.js", "{db}", "{port}"]
+    command = [node(), BENCHES / "page.js", "{db}", "{port}"]
     schema = "pragma journal_mode=wal; create table posts(id integer primary key, body)"
     with ExitStack() as stack:
         programs = (Program(command, schema, {}, "gated", more) for more in COLUMNS.values())
