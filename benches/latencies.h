@@ -13,7 +13,7 @@ static double now(void) {
 static double *latencies;
 static size_t latency_count, latency_room;
 
-static void record(double seconds) {
+static inline void record(double seconds) {
   static pthread_mutex_t lock = PTHREAD_MUTEX_INITIALIZER;
   pthread_mutex_lock(&lock);
   if (latency_count == latency_room) {
@@ -31,7 +31,7 @@ static int by_value(const void *a, const void *b) {
 }
 
 /* Prints the rate, and the microseconds of 50 %, 99 %, 90 %, 99.9 % and all. Forgets the latencies. */
-static void report(const char *workload, double ops, double seconds) {
+static inline void report(const char *workload, double ops, double seconds) {
   static const double parts[] = {.5, .99, .9, .999, 1};
   printf("%s %.1f", workload, ops / seconds);
   if (latency_count)

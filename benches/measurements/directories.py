@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from litefs_tools.harness.errors import Failure
-from litefs_tools.harness.nodes import WITHOUT_PASSTHROUGH, Cluster, Settings
+from litefs_tools.harness.nodes import WITHOUT_PASSTHROUGH, Cluster, Node, Settings
 from litefs_tools.harness.processes import Process, scratch, unmount
 from litefs_tools.harness.programs import compiled
 from litefs_tools.harness.waiting import LONG_PATIENCE, SHORT_PAUSE, wait_for
@@ -64,22 +64,33 @@ def opened(
             yield Directory(top, title)
         elif program == "floor":
             yield stack.enter_context(floor(top, mode, env))
-        elif path := {"litefs": litefs, "other": other}[program]:
-            settings = MODES.get(mode)
+        else:
+            path, settings = binary(program, litefs, other), MODES.get(mode)
             cluster = stack.enter_context(Cluster(path, top, settings=settings, env=env))
             yield primary(cluster, name, has_replica)
-        else:
-            raise Failure(f"{name} needs --other PROGRAM")
+
+
+def binary(program: str, litefs: Path, other: Path | None) -> Path:
+    if path := {"litefs": litefs, "other": other}[program]:
+        return path
+    raise Failure(f"the contender {program} needs --other PROGRAM")
+
+
+def titled(title: str, program: str, node: Node) -> str:
+    """Returns a column's heading, which says whether the kernel granted passthrough."""
+    has_passthrough = "passthrough=true" in node.process.log.read_text()
+    return "other, " * (program == "other") + title + ", no passthrough" * (not has_passthrough)
+
+
+def runner_of(node: Node) -> tuple[str, ...]:
+    return (str(node.litefs), "run", "--url", node.url, "--")
 
 
 def primary(cluster: Cluster, name: str, has_replica: bool) -> Directory:
-    has_passthrough = "passthrough=true" in cluster.primary.process.log.read_text()
     program, _, mode = name.partition("-")
     kind = MODES.get(mode, {}).get("write-forwarding")
-    title = ("other, " if program == "other" else "") + (f"`{kind}`" if kind else "no forwarding")
-    title += "" if has_passthrough else ", no passthrough"
-    words = (str(cluster.litefs), "run", "--url", cluster.primary.url, "--")
-    runner = words if name.endswith("-preload") else ()
+    title = titled(f"`{kind}`" if kind else "no forwarding", program, cluster.primary)
+    runner = runner_of(cluster.primary) if name.endswith("-preload") else ()
     if not has_replica:
         return Directory(cluster.primary.mount, title, runner=runner)
     replica = cluster.add_replica()

@@ -6,11 +6,11 @@ from pathlib import Path
 
 from litefs_tools.harness.paths import TARGET
 
-from . import directories, sqlbench, systems
+from . import directories, runtimes, sqlbench, systems
 
 TABLES = ["speed", "account", "peers", "failover", "start", "growth", "small", "capped", "volume"]
 TABLES += ["hour", "requests", "regions", "gated", "deploys", "backups", "cost", "files", "cpu"]
-TABLES += ["site", "voters", "sleep", "visitors", "locality", "watching", "forwarding"]
+TABLES += ["site", "voters", "sleep", "visitors", "locality", "watching", "forwarding", "drivers"]
 # The rows of `regions`, and the layouts in which each is measured.
 ROWS = {
     "kill": ["three", "six"],
@@ -29,6 +29,9 @@ CPU_ROWS = ["writes", "sixteenth", "sizes", "proxy", "tenants", "stalled", "sock
 LINKS = ["clean", "lossy", "narrow"]
 OWN_ROWS = {"backups": BACKUP_ROWS, "files": FILE_ROWS, "cpu": CPU_ROWS, "visitors": LINKS}
 OWN_ROWS["gated"] = ["far", "loopback"]
+OWN_ROWS["drivers"] = [*runtimes.DRIVERS, "write"]
+DRIVER_WORKLOADS = ["select", "commit"]
+MOUNTS = ["litefs", "litefs-off", "other", "other-off"]
 USAGE = """\
 Prints tables of figures. `make bench` builds and installs what they need, and runs `all --write`:
 that measures the tables of docs/reference/benchmarks.md, and no others.
@@ -54,6 +57,7 @@ parts (default: speed):
   locality      the far views of small sites that need no trip to the primary; needs root
   watching      what it costs that a node watches the writes of its programs; needs root
   forwarding    queries and writes of a Node program, with both kinds of forwarding; needs root
+  drivers       queries and commits in five languages, and what the library adds to a write
   deploys       writes lost or refused while all machines are replaced, across regions; needs root
   backups       restores and requests to S3 beside Litestream, and a writer's rate with a backup
   cost          `litefs cost` beside the bytes and requests that are counted outside; needs root
@@ -84,6 +88,10 @@ rows of visitors:
   {", ".join(LINKS)}; each request is made ten times in a round
 rows of gated:
   {", ".join(OWN_ROWS["gated"])}
+rows of drivers:
+  {", ".join(OWN_ROWS["drivers"])}
+  -w takes {" and ".join(DRIVER_WORKLOADS)}, -c takes {", ".join(MOUNTS)},
+  and --sizes is 1,1000 unless given
 rows of cpu:
   {", ".join(CPU_ROWS)}"""
 
@@ -102,6 +110,10 @@ class Options:
     workloads: list[str]
     directories: list[str]
     replica: bool
+    # Of `drivers`.
+    mounts: list[str]
+    driver_workloads: list[str]
+    driver_sizes_mb: list[int]
     # Of `peers`.
     loads: list[systems.Load]
     systems: list[str]
@@ -115,7 +127,7 @@ class Options:
     counted_seconds: float
     # Of `files`.
     file_mib: int
-    # Of `regions`, `backups`, `files`, `visitors` and `cpu`.
+    # Of `regions`, `backups`, `files`, `visitors`, `drivers` and `cpu`.
     rows: list[str]
     # Of `regions`.
     ttl: str | None
@@ -149,7 +161,7 @@ def parser() -> argparse.ArgumentParser:
     add("parts", nargs="*", metavar="PART")
     add("-n", type=int, default=3, metavar="ROUNDS", help="of all but growth and requests (3)")
     add("-s", type=float, default=2, metavar="SECONDS", help="of each run (2)")
-    add("-w", type=words, default=sqlbench.WORKLOADS, metavar="WORKLOAD,...", help="see sqlbench.c")
+    add("-w", type=words, metavar="WORKLOAD,...", help="see sqlbench.c")
     add("-c", type=words, default=[], metavar="CONTENDER,...", help="only these; see below")
     add("--litefs", type=Path, default=TARGET / "measure/litefs", metavar="PROGRAM")
     add("--other", type=Path, metavar="PROGRAM", help="adds another version: scripts/other-version")
@@ -159,7 +171,7 @@ def parser() -> argparse.ArgumentParser:
     add("--awake", action="store_true", help="keeps idle cores from sleeping; steadier figures")
     add("--replica", action="store_true", help="speed: each primary has a replica; adds the lag")
     add("--loads", type=loads, default="1x1,1x8,1x64", help="peers: ROWSxCONNECTIONS,...")
-    add("--sizes", type=steps, default="10,100,1000,10000", help="growth, capped: MB,...; or 0")
+    add("--sizes", type=steps, help="growth, capped, drivers: MB,...; or 0")
     add("--databases", type=steps, default="1,10,100,1000", help="growth, small: COUNT,...; or 0")
     add("--replicas", type=steps, default="1,2,5,10,20", help="growth: COUNT,...; 0 for none")
     add("--rows", type=words, metavar="ROW,...", help="only these; see below")
@@ -194,6 +206,9 @@ def parse() -> Options:
     dirs = dirs or ["plain", "litefs", "litefs-off"]
     dirs += directories.FLOORS if args.floor else []
     dirs += ["other"] if args.other else []
+    mounts = [name for name in dict.fromkeys(dirs) if name in MOUNTS]
+    if "drivers" in parts and not (mounts and set(args.w or []) <= set(DRIVER_WORKLOADS)):
+        command.error("drivers has its own contenders and workloads; see --help")
     return Options(
         parts=parts,
         rounds=args.n,
@@ -203,12 +218,15 @@ def parse() -> Options:
         is_awake=args.awake,
         writes_page=args.write,
         is_trained=args.trained,
-        workloads=args.w,
+        workloads=args.w or sqlbench.WORKLOADS,
         directories=list(dict.fromkeys(dirs)),
         replica=args.replica,
+        mounts=mounts,
+        driver_workloads=args.w or DRIVER_WORKLOADS,
+        driver_sizes_mb=[1, 1000] if args.sizes is None else args.sizes,
         loads=args.loads,
         systems=[name for name in args.c if name in systems.SYSTEMS] or list(systems.SYSTEMS),
-        sizes_mb=args.sizes,
+        sizes_mb=[10, 100, 1000, 10_000] if args.sizes is None else args.sizes,
         database_counts=args.databases,
         replica_counts=args.replicas,
         restore_mib=args.restore_size,
