@@ -34,7 +34,7 @@ SHIPPED := target/$(shell uname -m)-unknown-linux-gnu/shipped/litefs
 BUILD = cargo build --profile $(PROFILE)
 export PATH := $(PATH):$(abspath target/tools/nextest/bin)
 SUITES := matrix defaults init regions gated forwarding uploads backups upgrade incidents platform sleep small sqlite
-PARTS := applications arm64 backup board commits conformance dashboard deploy kernels monitoring openapi platforms rollouts sleep starters traces
+PARTS := applications arm64 backup board calls commits conformance dashboard deploy kernels monitoring openapi platforms rollouts sleep starters traces
 
 NEXTEST := $(if $(shell command -v cargo-nextest),,target/tools/nextest/bin/cargo-nextest)
 LITESTREAM := target/tools/bin/litestream
@@ -186,6 +186,13 @@ e2e-board: setup $(PLAYWRIGHT) $(APPS)/python
 e2e-dashboard: setup $(PLAYWRIGHT)
 	cargo build -p litefs
 	@target/tools/browser/bin/python scripts/check-dashboard target/debug/litefs $(if $(SCALE),--scale $(SCALE))
+
+# NAMES='ruby go' chooses some languages. The script installs them.
+e2e-calls: PACKAGES += iproute2 e2fsprogs
+e2e-calls: setup
+	$(BUILD) -p litefs -p litefs-wan
+	@scripts/check-calls $(BIN)/litefs $(NAMES) --control
+	@scripts/check-calls $(BIN)/litefs $(NAMES)
 
 # RELEASES='3.46.1.0 3.50.4.0' chooses versions of apsw.
 e2e-commits: setup

@@ -116,6 +116,13 @@ def rollouts(run: Run) -> None:
 
 
 @part
+def calls(run: Run) -> None:
+    """Workers in seven languages mail nothing twice in 40 failovers. Without the waits, all do."""
+    run.script("scripts/check-calls", LITEFS, "--control")
+    run.script("scripts/check-calls", LITEFS)
+
+
+@part
 def platforms(run: Run) -> None:
     """The commands that `litefs init` prints, with Compose and with a kubelet; those for a Mac."""
     run.script("scripts/check-platforms", LITEFS)
