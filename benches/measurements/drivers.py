@@ -51,7 +51,7 @@ class Workload(NamedTuple):
     step: int
     warm_count: int
     turns_in_round: int
-    # A turn in the plain directory takes at least this share of `-s`.
+    # A turn takes about this share of `-s`.
     turn_share: float
 
 
@@ -106,7 +106,7 @@ def run(options: Options) -> None:
             return
         databases = [Database(megabytes) for megabytes in options.driver_sizes_mb]
         for database in databases:
-            create(database, plain, primaries, replicas)
+            create(database, plain, primaries)
         places = {"select": [plain, *primaries, *replicas], "commit": [plain, *primaries]}
         for workload in WORKLOADS:
             if workload in options.driver_workloads:
@@ -118,8 +118,8 @@ def place(site: Site, node: Node, program: str) -> Place:
     return Place(title, node.mount, directories.runner_of(node), site)
 
 
-def create(database: Database, plain: Place, primaries: list[Place], replicas: list[Place]) -> None:
-    """Builds a database in the plain directory, imports it, and reads all copies into the cache."""
+def create(database: Database, plain: Place, primaries: list[Place]) -> None:
+    """Builds a database in the plain directory, and imports it."""
     source = plain.path / database.name
     with closing(sqlite3.connect(source, isolation_level=None)) as db:
         db.executescript(FILL.format(rows=ROWS.format(database.row_count)))
@@ -127,10 +127,13 @@ def create(database: Database, plain: Place, primaries: list[Place], replicas: l
         commands.output(site.primary.attempt("import", "--name", database.name, source))
         site.catch_up(database.name)
     os.sync()
-    for copy in [plain, *primaries, *replicas]:
-        with (copy.path / database.name).open("rb", buffering=0) as file:
-            while file.read(1 << 20):
-                pass
+
+
+def load_into_cache(path: Path) -> None:
+    """Each row repeats this, because a kernel may drop idle pages although it has free memory."""
+    with path.open("rb") as file, open(os.devnull, "wb") as null:
+        while os.sendfile(null.fileno(), file.fileno(), None, 1 << 30):
+            pass
 
 
 def rate_table(
@@ -162,6 +165,7 @@ def rates(
     with ExitStack() as stack:
         logs, programs = stack.enter_context(scratch()), []
         for index, place in enumerate(places):
+            load_into_cache(place.path / database.name)
             words = [*command, place.path / database.name, database.row_count, *STATEMENTS]
             process = Process([*place.runner, *words], logs / str(index))
             programs.append(stack.enter_context(process))
@@ -175,12 +179,13 @@ def rates(
             return rate
 
         indexes = range(len(places))
-        plain_rate, *_ = [turn(index, shape.warm_count) for index in indexes]
-        steps = math.ceil(plain_rate * options.seconds * shape.turn_share / shape.step)
+        warm_rates = [turn(index, shape.warm_count) for index in indexes]
+        seconds = options.seconds * shape.turn_share
+        counts = [math.ceil(rate * seconds / shape.step) * shape.step for rate in warm_rates]
         found: list[dict[int, float]] = [{} for _ in places]
         for number, offset in product(range(options.rounds * shape.turns_in_round), indexes):
             index = (number + offset) % len(places)
-            found[index][number] = turn(index, steps * shape.step)
+            found[index][number] = turn(index, counts[index])
         return found
 
 
