@@ -6,9 +6,14 @@ the other. After each, the databases that it left are the same, byte by byte in 
 the replica, and when they are rebuilt from nothing but what was captured
 (litefs/tests/tools/rebuild.rs).
 
-usage: scripts/conformance [--user-space] [--quorum | --init] [--log FILE] [--part K N]
+usage: scripts/conformance [--user-space] [--quorum | --init] [--one-copy]
+                           [--source DIR] [--log FILE] [--part K N]
                            [--slice short|long | --set veryquick|quick|full | PATTERN ...]
        PATTERN: a glob of test files, from any set; default: SQLite's "veryquick"
+       --init: in the mount, the tests run with the library that `litefs run` preloads
+       --one-copy: the settings run no program on replicas. Otherwise `--init` refuses each
+                   transaction over several databases in a rollback mode, and those cases differ
+       --source: a source tree of SQLite; default: Debian's source package
        --part: the Kth of every N files. The tests mostly wait, so N parts can run at once
        --slice: the files that `make test-rest` or `make nightly` runs
 It ends with "N cases, N equal, N different", and then with "N passed, N failed, N skipped".
@@ -26,12 +31,14 @@ import sys
 import tempfile
 import time
 import urllib.parse
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import TextIO
 
+from litefs_tools.harness import commands
 from litefs_tools.harness.checks import Outcomes, exit_on_sigterm, skip_all, why_no_mount
+from litefs_tools.harness.errors import Failure
 from litefs_tools.harness.nodes import WITHOUT_PASSTHROUGH, Node, Settings
 from litefs_tools.harness.paths import TOP
 from litefs_tools.harness.waiting import SHORT_PAUSE, TimedOut, wait_for
@@ -39,9 +46,12 @@ from litefs_tools.harness.waiting import SHORT_PAUSE, TimedOut, wait_for
 # The keys of `litefs init` that change what the mount does.
 OF_INIT: Settings = {
     "durability": "gated",
-    "write-forwarding": "sqlite",
+    "write-forwarding": "sqlite-preload",
     "files": {"paths": ["uploads/**"]},
 }
+# The last entry of `exec` tells a node where programs run. The node ends with its exit code.
+IDLE = "sh -c 'trap \"kill \\$!; exit 0\" TERM; sleep infinity & wait'"
+ONE_COPY: Settings = {"exec": [{"cmd": IDLE, "if-primary": True}]}
 # The files about logs, locks and crashes. The most valuable come first.
 SLICE = (
     "wal*",
@@ -79,6 +89,11 @@ LEFT_OUT = {
     "walcrash3.test": "over 120 s; walcrash, walcrash2 and walcrash4 are in",
     "walprotocol.test": "40 s of waiting; walprotocol2 is in",
     "walthread.test": "over 120 s, threads; threadtest3 of the programs does the same",
+}
+# `--init` leaves these out, because its lock bytes are at 1 GiB.
+NEED_MOVED_LOCK_BYTE = {
+    "backup.test": "creates tables until two databases reach the lock bytes",
+    "corrupt2.test": "extends a database past the lock bytes",
 }
 # What results are summed up by: the first group one of whose patterns fits the file's path.
 GROUPS = {
@@ -129,7 +144,8 @@ BYTES_A_SECOND = 20 << 20
 NOBODY = 65534
 # Nothing of a log goes while its test runs: databases are rebuilt from it.
 HISTORY = {"data": {"retain-without-replicas": True, "retention": "1h", "retention-size": 0}}
-LOCK_BYTE = 0x10000  # where testfixture has it, so that tests need no file of 1 GiB
+MOVED_LOCK_BYTE = 0x10000  # where tester.tcl puts it, so that tests need no file of 1 GiB
+STANDARD_LOCK_BYTE = 0x4000_0000  # the library recognises no other
 LARGE = 256 << 20  # bytes
 # Cases named after a number that is random by itself, in a plain directory too: of rows, or of
 # tries until a crash is missed. And after the number of a call that is made to fail, until one is
@@ -169,7 +185,11 @@ def test_set(name: str, testfixture: str, source: str) -> list[str]:
 
 
 def start(
-    nodes: list[Node], args: argparse.Namespace, top: str, elected: Settings | None = None
+    nodes: list[Node],
+    args: argparse.Namespace,
+    top: str,
+    elected: Settings | None = None,
+    more: Settings | None = None,
 ) -> list[Node]:
     """Starts a primary and a replica. Adds them to `nodes` first, so that `stop` finds them."""
     for name in ("primary", "replica"):
@@ -178,6 +198,7 @@ def start(
             {"fuse": {"allow-other": True}},
             WITHOUT_PASSTHROUGH if args.user_space else {},
             HISTORY if node is nodes[0] else {},
+            more or {},
         ]
         if elected:  # one that votes, and one that follows
             node.configure(nodes[:1], elected, *settings)
@@ -189,8 +210,25 @@ def start(
     return nodes
 
 
+def keep_standard_lock_byte(source: str) -> None:
+    """Edits a copy of the source. Two test files repeat tester.tcl's line for their children."""
+    command = b"sqlite3_test_control_pending_byte "
+    moved, standard = (command + b"0x%07x" % at for at in (MOVED_LOCK_BYTE, STANDARD_LOCK_BYTE))
+    for name in ("tester.tcl", "tkt4018.test", "trans.test"):
+        path = Path(source, "test", name)
+        if moved not in (text := path.read_bytes()):
+            raise Failure(f"{name} lacks `{moved.decode()}`: see how this SQLite moves its locks")
+        path.write_bytes(text.replace(moved, standard))
+
+
+def library_of(node: Node) -> dict[str, str]:
+    """Returns the variable with which `litefs run` preloads the library."""
+    value = commands.run(node.litefs, "run", "--url", node.url, "--", "printenv", "LD_PRELOAD")
+    return {"LD_PRELOAD": value.strip()}
+
+
 def run(
-    testfixture: str, script: str, cwd: str, tmp: str
+    testfixture: str, script: str, cwd: str, tmp: str, env: Mapping[str, str] | None = None
 ) -> tuple[dict[str, str], str, float, int, str]:
     """Runs one test file as nobody. Returns ({case: what}, how it ended, seconds, peak memory in
     KiB)."""
@@ -210,7 +248,7 @@ def run(
     with tempfile.TemporaryFile("w+", errors="replace") as out:
         # Names of temporary files come from a generator that has the same seed each time, and draws
         # again if one is taken.
-        environment = os.environ | {"SQLITE_TMPDIR": tmp}
+        environment = {**os.environ, "SQLITE_TMPDIR": tmp, **(env or {})}
         process = subprocess.Popen(
             [testfixture, script],
             cwd=cwd,
@@ -297,8 +335,11 @@ class Left:
     """Databases that a test left: what they are on the replica, and rebuilt from their captured
     logs."""
 
-    def __init__(self, primary: Node, replica: Node, rebuild: str, tmp: str) -> None:
+    def __init__(
+        self, primary: Node, replica: Node, rebuild: str, tmp: str, lock_byte: int = MOVED_LOCK_BYTE
+    ) -> None:
         self.primary, self.replica, self.rebuild, self.tmp = primary, replica, rebuild, tmp
+        self.lock_byte = lock_byte
         self.logs: dict[str | None, str] = {}  # by name
         self.count = 0
         self.how: dict[str, str] = {}  # they were rebuilt, by name
@@ -349,7 +390,7 @@ class Left:
         self, at: str, path: str, name: str, other: str, is_large: bool
     ) -> str | None:
         ours = None if is_large else pages_of(path)
-        if ours is not None and not same(ours, pages_of(other)):
+        if ours is not None and not same(ours, pages_of(other), self.lock_byte):
             return "other pages on the replica"
         found = self.rebuilt(name, at, ours)
         is_plain_to_see = (
@@ -377,7 +418,7 @@ class Left:
         if (log := self.log_of(name)) is None:
             return "has no log"
         done = subprocess.run(
-            [self.rebuild, log, at, original, str(LOCK_BYTE)],
+            [self.rebuild, log, at, original, str(self.lock_byte)],
             stdout=subprocess.PIPE,
             stderr=subprocess.STDOUT,
             text=True,
@@ -428,7 +469,7 @@ def databases(top: str) -> dict[str, str]:
     return found
 
 
-def unlike(here: str, there: str) -> set[str]:
+def unlike(here: str, there: str, lock_byte: int) -> set[str]:
     """Returns the names of databases that are not in both directories with the same pages."""
     ours, theirs = databases(here), databases(there)
     found = set(ours) ^ set(theirs)
@@ -441,18 +482,18 @@ def unlike(here: str, there: str) -> set[str]:
                     path, "rw"
                 )  # rolls back what a test left half written, as whoever opens it next would
         a, b = pages_of(ours[name]), pages_of(theirs[name])
-        if a != b and (a is None or not same(a, b)):
+        if a != b and (a is None or not same(a, b, lock_byte)):
             found.add(name)
     return found
 
 
-def same(ours: bytes, theirs: bytes | None) -> bool:
+def same(ours: bytes, theirs: bytes | None, lock_byte: int) -> bool:
     """Compares databases, but for the page that SQLite's lock bytes are in: it has no content, and
     testfixture moves them."""
     if ours == theirs or theirs is None or len(ours) != len(theirs):
         return ours == theirs
     page_size = {1: 65536}.get(size := int.from_bytes(ours[16:18], "big"), size)
-    start = LOCK_BYTE // page_size * page_size
+    start = lock_byte // page_size * page_size
     return (
         ours[:start] == theirs[:start] and ours[start + page_size :] == theirs[start + page_size :]
     )
@@ -492,8 +533,12 @@ def main() -> int:
         dest="elected",
         action="store_const",
         const=OF_INIT,
-        help="an elected primary with the settings of `litefs init`",
+        help="an elected primary with the settings of `litefs init`, and tests with its library",
     )
+    parser.add_argument(
+        "--one-copy", action="store_const", const=ONE_COPY, help="programs run on the primary only"
+    )
+    parser.add_argument("--source", metavar="DIR", help="default: Debian's source of SQLite")
     parser.add_argument("--slice", choices=("short", "long"), help="the files of CI")
     parser.add_argument(
         "--set",
@@ -514,17 +559,25 @@ def main() -> int:
     if reason := why_no_mount():
         return skip_all(reason)
     outcomes = Outcomes()  # one for each file
+    tree = ["--source", args.source] if args.source else []
     built = subprocess.run(
-        [os.path.join(TOP, "scripts", "sqlite-source")], stdout=subprocess.PIPE, text=True
+        [os.path.join(TOP, "scripts", "sqlite-source"), *tree], stdout=subprocess.PIPE, text=True
     )
     if built.returncode:
         outcomes.add(
-            "skipped" if args.slice else "failed", "SQLite's source cannot be fetched or built"
+            "skipped" if args.slice and not tree else "failed",
+            "SQLite's source cannot be fetched or built",
         )
         return outcomes.finish()
     home = built.stdout.strip()
     testfixture, source = os.path.join(home, "build", "testfixture"), os.path.join(home, "source")
     files = chosen(args, testfixture, source)[part_no - 1 :: part_count]
+    preloads = args.elected is OF_INIT
+    lock_byte = STANDARD_LOCK_BYTE if preloads else MOVED_LOCK_BYTE
+    for file in [f for f in files if preloads and matches(f, [*NEED_MOVED_LOCK_BYTE])]:
+        name = os.path.basename(file)
+        print(f"{name} is left out: it {NEED_MOVED_LOCK_BYTE[name]}")
+        files.remove(file)
     os.makedirs(os.path.dirname(args.log), exist_ok=True)
     log = open(args.log, "w")
     count = equal = 0
@@ -536,14 +589,19 @@ def main() -> int:
         os.chmod(top, 0o755)
         nodes: list[Node] = []
         try:
-            primary, replica = start(nodes, args, top, args.elected)
-            left = Left(primary, replica, args.rebuild or rebuild_beside(args.litefs), top)
+            primary, replica = start(nodes, args, top, args.elected, args.one_copy)
+            left = Left(
+                primary, replica, args.rebuild or rebuild_beside(args.litefs), top, lock_byte
+            )
+            library = library_of(primary) if preloads else {}
             # Readable by nobody wherever the checkout is.
             for program in ("testfixture", "sqlite3", "sqldiff"):
                 shutil.copy(os.path.join(home, "build", program), top)
             shutil.copytree(
                 source, os.path.join(top, "source"), ignore=shutil.ignore_patterns(".git", ".pc")
             )
+            if preloads:
+                keep_standard_lock_byte(os.path.join(top, "source"))
             os.makedirs(os.path.join(top, "plain", "equal"))
             os.makedirs(tmp := os.path.join(top, "tmp"))
             os.chmod(tmp, 0o1777)
@@ -559,6 +617,7 @@ def main() -> int:
                         os.path.join(top, "source", file),
                         os.path.join(base, name),
                         tmp,
+                        library if place == "mnt" else None,
                     )
                     spent[place] += results[place][2]
                     peaks[place] = max(peaks[place], results[place][3])
@@ -578,11 +637,15 @@ def main() -> int:
                 else:
                     bad.append(f"end: plain {theirs[1]}, mount {ours[1]}")
                 since = time.monotonic()
-                wrong = left.differing(name)
                 plain, again = (
                     os.path.join(top, "plain", which, name) for which in ("equal", "again")
                 )
-                if unlikes := unlike(os.path.join(primary.mount, name), plain):
+                try:
+                    wrong = left.differing(name)
+                    unlikes = unlike(os.path.join(primary.mount, name), plain, lock_byte)
+                except OSError as error:
+                    wrong, unlikes = [f"its databases cannot be read: {error}"], set()
+                if unlikes:
                     # Some tests write what is random, or the time: those databases are other ones
                     # in a plain directory too.
                     run(
@@ -593,7 +656,7 @@ def main() -> int:
                     )
                     wrong += [
                         f"{which}: not what a plain directory was left with"
-                        for which in sorted(unlikes - unlike(again, plain))
+                        for which in sorted(unlikes - unlike(again, plain, lock_byte))
                     ]
                     shutil.rmtree(again, ignore_errors=True)
                 count += 1
@@ -643,6 +706,7 @@ def main() -> int:
     for group, (of_files, of_cases, of_equal) in groups.items():
         if of_files:
             print(f"  {group}: {of_files} files, {of_cases} cases, {of_cases - of_equal} different")
+    print(f"SQLite {Path(source, 'VERSION').read_text().strip()}, {len(files)} files")
     print(f"{len(idle)} files run no case in this build: {' '.join(idle)}")
     print(f"{len(failing)} files fail in the plain directory too: {' '.join(failing)}")
     print(
