@@ -65,6 +65,7 @@ pub(crate) struct Teller {
     pub(crate) handle: u64,
     pub(crate) thread: u32,
     pub(crate) process: u32,
+    pub(crate) library: crate::Library,
 }
 
 /// The state that the open handles of an inode share (INV-FUSE-1).

@@ -55,6 +55,6 @@ pub use notify::{Invalidator, KnownFile};
 pub use openers::Opener;
 pub use passthrough::probe as probe_passthrough;
 pub use volume::{
-    Caller, Change, Doubt, Fields, Finish, Flow, LockHolder, LockHooks, LockKind, LockRange,
-    LockRequest, Op, OpenAnswer, OpenRequest, Serve, VirtualFile, Volume,
+    Caller, Change, Doubt, Fields, Finish, Flow, Library, LockHolder, LockHooks, LockKind,
+    LockRange, LockRequest, Op, OpenAnswer, OpenRequest, Serve, VirtualFile, Volume,
 };

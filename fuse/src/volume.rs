@@ -26,6 +26,15 @@ pub enum Serve {
     },
 }
 
+/// What the preloaded library does in a process.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Library {
+    /// It relays the writes to a WAL that the volume must see.
+    pub relays: bool,
+    /// It delays the calls of the process until its commits are confirmed.
+    pub waits: bool,
+}
+
 /// The sender of a request.
 #[derive(Debug, Clone, Copy)]
 pub struct Caller {

@@ -29,10 +29,14 @@ use fuser::{
 use super::{Shared, caller};
 use crate::inode::Node;
 use crate::lock_table::{Lock, LockTable};
-use crate::volume::{LockHolder, LockKind, LockRange, LockRequest, Volume};
+use crate::volume::{Library, LockHolder, LockKind, LockRange, LockRequest, Volume};
 
-/// The argument of the `ioctl` [`TELL`]: a byte, whether its lock is exclusive, and the descriptor.
+/// The argument of the `ioctl` [`TELL`]: a byte, flags, and the descriptor.
 type Told = [[u8; 4]; 3];
+/// The flags: the lock is exclusive; the fields of [`Library`].
+const EXCLUSIVE: u32 = 1;
+const RELAYS: u32 = 2;
+const WAITS: u32 = 4;
 /// `_IOW('l', 0xf5, Told)`. The kernel copies the argument by that size (fs/fuse/ioctl.c).
 pub(super) const TELL: u32 = 0x400c_6cf5;
 /// `_IOR('l', 0xfa, [u8; 256])`, which returns `LockHooks::terms`.
@@ -205,7 +209,7 @@ impl<V: Volume> Shared<V> {
 
     /// Lets the volume delay or refuse a lock for which the program is about to ask the kernel.
     ///
-    /// A shared lock introduces the library. The result is then 1 if the mount has passthrough.
+    /// A shared lock introduces the library. The result is then 1 if it may get WALs by passthrough.
     pub(super) fn tell(
         self: &Arc<Self>,
         node: Arc<Node>,
@@ -217,10 +221,17 @@ impl<V: Volume> Shared<V> {
         let Ok::<Told, _>(words) = bytes.as_chunks().0.try_into() else {
             return reply.error(Errno::EINVAL);
         };
-        let [byte, is_exclusive, descriptor] = words.map(u32::from_ne_bytes);
-        if is_exclusive == 0 {
-            super::relays::note_teller(&node, handle, caller(req).pid);
-            return reply.ioctl(self.cache.is_none().into(), &[]);
+        let [byte, flags, descriptor] = words.map(u32::from_ne_bytes);
+        if flags & EXCLUSIVE == 0 {
+            let library = Library {
+                relays: flags & RELAYS != 0 && !self.user_space_locks,
+                waits: flags & WAITS != 0,
+            };
+            super::relays::note_teller(&node, handle, caller(req).pid, library);
+            return reply.ioctl((library.relays && self.cache.is_none()).into(), &[]);
+        }
+        if self.user_space_locks {
+            return reply.error(Errno::ENOSYS);
         }
         let start = u64::from(byte);
         let request = LockRequest {

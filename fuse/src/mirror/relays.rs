@@ -14,7 +14,7 @@ use super::sys::Res;
 use super::{Shared, handles};
 use crate::inode::{Node, Teller};
 use crate::notify::Invalidator;
-use crate::volume::{Caller, Volume};
+use crate::volume::{Caller, Library, Volume};
 
 /// `_IOW('l', 0xf6, ...)` without its length. The argument is an offset of eight bytes, and then the
 /// bytes to write. The result is the number of written bytes.
@@ -52,7 +52,7 @@ pub(super) fn write<V: Volume>(
 
 /// Notes that a thread's process has the library, until the handle is released. SQLite closes its
 /// files at an `exec`, so the next program of that process is unknown again.
-pub(super) fn note_teller(node: &Node, handle: FileHandle, thread: u32) {
+pub(super) fn note_teller(node: &Node, handle: FileHandle, thread: u32, library: Library) {
     // The node sees no process of another PID namespace.
     if thread == 0 {
         return;
@@ -61,6 +61,7 @@ pub(super) fn note_teller(node: &Node, handle: FileHandle, thread: u32) {
         handle: handle.0,
         thread,
         process: process_of(thread),
+        library,
     };
     let tellers = &mut node.open.lock().tellers;
     tellers.retain(|other| other.handle != handle.0);
@@ -68,19 +69,16 @@ pub(super) fn note_teller(node: &Node, handle: FileHandle, thread: u32) {
 }
 
 impl Invalidator {
-    /// Returns whether a thread's process has [told](crate::LockRequest::told_on) of a shared lock
-    /// on a file, through a handle that is still open.
+    /// Returns what the library in a thread's process has [told](crate::LockRequest::told_on) with a
+    /// shared lock on a file, through a handle that is still open.
     #[must_use]
-    pub fn has_told(&self, path: &Path, thread: u32) -> bool {
-        let Some(node) = self.node(path) else {
-            return false;
+    pub fn library_of(&self, path: &Path, thread: u32) -> Library {
+        let tellers = (self.node(path)).map_or_else(Vec::new, |it| it.open.lock().tellers.clone());
+        let of_process = || {
+            let process = tellers.first().map(|_| process_of(thread))?;
+            tellers.iter().find(|teller| teller.process == process)
         };
-        let tellers = node.open.lock().tellers.clone();
-        let is_of_process = || {
-            let process = process_of(thread);
-            tellers.iter().any(|teller| teller.process == process)
-        };
-        tellers.iter().any(|teller| teller.thread == thread)
-            || !tellers.is_empty() && is_of_process()
+        let teller = (tellers.iter().find(|teller| teller.thread == thread)).or_else(of_process);
+        teller.map(|teller| teller.library).unwrap_or_default()
     }
 }

@@ -573,9 +573,7 @@ impl<V: Volume> Filesystem for MirrorFs<V> {
             };
         }
         match self.shared.any_node(ino) {
-            Ok(node) if cmd == TELL && !self.shared.user_space_locks => {
-                self.shared.tell(node, fh, req, in_data, reply);
-            }
+            Ok(node) if cmd == TELL => self.shared.tell(node, fh, req, in_data, reply),
             Ok(_) if cmd == TERMS => {
                 let caller = caller(req);
                 self.shared

@@ -155,6 +155,12 @@ fn the_doctor_says_what_far_voters_cost() {
 
 #[test]
 #[ignore = "nightly"]
+fn the_doctor_names_a_program_that_waits_much_for_far_voters() {
+    follow("waits", &["sqlite3"]);
+}
+
+#[test]
+#[ignore = "nightly"]
 fn a_local_cluster_runs_a_program_for_a_user_who_is_not_root() {
     follow(
         "dev",

@@ -1,20 +1,32 @@
-//! Gives each process the terms of the preloaded library: whether it tells of its write locks, and
-//! whether its calls wait for its commits (adr/0029).
+//! Makes each process wait for its commits before it calls anybody (adr/0029).
+//!
+//! A process with the preloaded library gets its terms here. Any other waits here in `COMMIT`.
+
+mod tally;
 
 use std::sync::{Arc, OnceLock, Weak};
+use std::time::Instant;
 
+use litefs_base::timeouts::{ADMISSION, COMMIT_PATIENCE, snapshot_time};
 use litefs_config::Resolved;
-use litefs_db::NodeContext;
+use litefs_db::{Db, LoggedDb as _, NodeContext};
+use litefs_doctor::calls::Place;
 use litefs_exec::{Origin, Supervisor};
+use litefs_protocol::timing::COMMIT_POLL;
 use litefs_proxy::Program;
+use litefs_store::Store;
+use litefs_stream::parker::Parker;
 
 use crate::locks::Locks;
+use tally::Tally;
 
 /// The flags and the layout of `Terms` in litefs/platform/preload/src/terms.rs.
 const TELLS: u8 = 1;
 const WAITS: u8 = 2;
 const WAITS_FOR_READS: u8 = 4;
 const REQUEST_OFFSET: usize = 74;
+/// The request has room for so much of a program's name.
+const NAME_LEN: usize = 32;
 
 /// The ports of connections that go out (ip(7)).
 const PORT_RANGE: &str = "/proc/sys/net/ipv4/ip_local_port_range";
@@ -22,6 +34,8 @@ const PORT_RANGE: &str = "/proc/sys/net/ipv4/ip_local_port_range";
 /// The parts of the terms that all processes share.
 pub(crate) struct Calls {
     node: Arc<NodeContext>,
+    store: Arc<Store>,
+    pub(crate) tally: Tally,
     pub(crate) locks: Locks,
     flags: u8,
     socket_name: String,
@@ -43,14 +57,15 @@ impl Calls {
         config: &Resolved,
         locks: &Locks,
         node: Arc<NodeContext>,
+        store: Arc<Store>,
         socket_name: String,
     ) -> Calls {
         let waits = config.calls_wait() == Some(true);
         if waits && let Err(why) = litefs_exec::preload::install(Some(&config.data.dir)) {
             tracing::warn!(
                 %why,
-                "programs get no library, so a failover can repeat a mail or a payment; make one \
-                 of these directories writable and executable, or use `durability: quorum`"
+                "programs get no library, so each commit that they sync waits for a majority; \
+                 make one of these directories writable and executable"
             );
         }
         let served = (config.proxy.as_ref()).and_then(|it| it.target.authority().port_u16());
@@ -58,6 +73,8 @@ impl Calls {
         let tells = matches!(locks, Locks::Told(_));
         Calls {
             node,
+            store,
+            tally: Tally::default(),
             locks: locks.clone(),
             flags: if tells { TELLS } else { 0 } | if waits { WAITS } else { 0 },
             socket_name,
@@ -65,6 +82,37 @@ impl Calls {
             supervisor: OnceLock::new(),
         }
     }
+
+    fn origin(&self, thread: u32) -> Origin {
+        let supervisor = self.supervisor.get().and_then(Weak::upgrade);
+        let supervisor = supervisor.filter(|_| self.flags & WAITS != 0);
+        supervisor.map_or(Origin::Outside, |it| it.origin(thread))
+    }
+
+    /// Returns whether a primary will confirm what this node commits to a database.
+    fn may_commit_to(&self, db: &Db) -> bool {
+        self.node.is_primary() || self.store.loans.get().is_some_and(|loans| loans.lasts(db))
+    }
+}
+
+/// Returns the name of a thread's process, by the characters that need no escape in a URL. A thread
+/// may have a name of its own, so this reads that of the program's file (proc_pid_cmdline(5)).
+fn name_of(thread: u32) -> String {
+    let words = std::fs::read(format!("/proc/{thread}/cmdline")).unwrap_or_default();
+    let first = words
+        .split(|byte| b"\0 ".contains(byte))
+        .next()
+        .unwrap_or_default();
+    let name = first
+        .rsplit(|byte| *byte == b'/')
+        .next()
+        .unwrap_or_default();
+    let is_plain = |byte: &&u8| byte.is_ascii_alphanumeric() || b"-._".contains(byte);
+    name.iter()
+        .filter(is_plain)
+        .take(NAME_LEN)
+        .map(|byte| char::from(*byte))
+        .collect()
 }
 
 fn outgoing_ports() -> Option<[u16; 2]> {
@@ -73,17 +121,15 @@ fn outgoing_ports() -> Option<[u16; 2]> {
     Some([first.parse().ok()?, last.parse().ok()?])
 }
 
-impl litefs_mount::LibraryTerms for Calls {
-    fn of(&self, thread: u32) -> Option<Vec<u8>> {
-        let supervisor = self.supervisor.get().and_then(Weak::upgrade);
-        let supervisor = supervisor.filter(|_| self.flags & WAITS != 0);
+impl litefs_mount::Waits for Calls {
+    fn terms_of(&self, thread: u32) -> Option<Vec<u8>> {
         // The proxy holds what a server has read. Nothing holds what others have read.
-        let (program, flags) = match supervisor.map(|it| it.origin(thread)) {
-            Some(Origin::List) => (Program::Other, self.flags),
-            Some(Origin::Worker) => (Program::Worker, self.flags | WAITS_FOR_READS),
-            Some(Origin::Outside) | None => (Program::Other, self.flags | WAITS_FOR_READS),
+        let (program, flags) = match self.origin(thread) {
+            Origin::List => (Program::Other, self.flags),
+            Origin::Worker => (Program::Worker, self.flags | WAITS_FOR_READS),
+            Origin::Outside => (Program::Other, self.flags | WAITS_FOR_READS),
         };
-        let path = program.wait_path(self.node.gates().history());
+        let path = program.wait_path(&name_of(thread), self.node.gates().history());
         let request =
             format!("GET {path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n");
         let len = |text: &str| u8::try_from(text.len()).ok();
@@ -93,5 +139,38 @@ impl litefs_mount::LibraryTerms for Calls {
         terms.resize(REQUEST_OFFSET, 0);
         terms.extend(request.bytes());
         Some(terms)
+    }
+
+    fn holds_commits(&self) -> bool {
+        self.flags & WAITS != 0
+    }
+
+    /// Waits as long as a response would. The program has SQLite's write lock, so the wait also
+    /// ends once writes are to be revoked.
+    fn confirm(&self, db: &Db, thread: u32) -> bool {
+        let (began, parker) = (Instant::now(), Parker::of_this_thread());
+        let patience = match self.node.is_founding() {
+            true => ADMISSION,
+            false => COMMIT_PATIENCE + snapshot_time(db.history().base_and_len().1),
+        };
+        let mut confirmed = std::pin::pin!(db.gate().own_mark().confirmed());
+        let is_confirmed = loop {
+            match parker.wait(Instant::now() + COMMIT_POLL, &mut confirmed) {
+                Some(is_confirmed) => break is_confirmed,
+                None if began.elapsed() >= patience || !self.may_commit_to(db) => break false,
+                None => {}
+            }
+        };
+        match is_confirmed {
+            true => self
+                .tally
+                .add(&name_of(thread), Place::Commit, began.elapsed()),
+            false => tracing::error!(
+                db = %db.name(), pos = %db.pos(), program = name_of(thread),
+                "no majority has this commit in time: the program gets an I/O error, and the \
+                 cluster decides later whether the commit took place"
+            ),
+        }
+        is_confirmed
     }
 }

@@ -23,6 +23,7 @@ use litefs_doctor::{self as doctor, Finding, host, settings};
 use litefs_proxy::Front;
 use litefs_write_forwarding::Refusals;
 
+use crate::calls::Calls;
 use crate::locks::Locks;
 
 /// `litefs status` takes a result that is younger than so many times the duration of its check. So
@@ -43,7 +44,7 @@ pub(super) struct Checker {
     config: Resolved,
     ports: Arc<Ports>,
     front: Arc<Front>,
-    locks: Locks,
+    calls: Arc<Calls>,
     refusals: Arc<Refusals>,
     pub(super) watcher: Arc<Watcher>,
     /// Held during a check. Has the time of a sync, which only thorough checks measure.
@@ -59,7 +60,7 @@ impl Checker {
         ports: Arc<Ports>,
         ledger: Arc<litefs_deploy::Ledger>,
         front: Arc<Front>,
-        (locks, refusals): (Locks, Arc<Refusals>),
+        (calls, refusals): (Arc<Calls>, Arc<Refusals>),
     ) -> Arc<Checker> {
         let data = &config.data.dir;
         let data = data.canonicalize().unwrap_or_else(|_| data.clone());
@@ -70,7 +71,7 @@ impl Checker {
             config: config.clone(),
             ports,
             front,
-            locks,
+            calls,
             refusals,
             running: Arc::default(),
             last: Mutex::default(),
@@ -181,7 +182,9 @@ impl Checker {
         findings.extend(settings::without_release(&self.config).filter(|_| !has_release));
         let unprepared = self.refusals.program_without_library();
         findings.extend(unprepared.as_deref().map(doctor::writes::without_library));
-        if matches!(self.locks, Locks::Served { why: None }) {
+        let costly = self.calls.tally.costly();
+        findings.extend(costly.map(|(program, place)| doctor::calls::costly(&program, place)));
+        if matches!(self.calls.locks, Locks::Served { why: None }) {
             let pages = litefs_base::page_locks::read();
             findings.extend(doctor::writes::slow_locks(pages, || self.request_time()));
         }
@@ -246,7 +249,7 @@ impl Checker {
         measured.sync_time = sync_time;
         let mut findings = settings::check(&self.config, &host::surroundings());
         findings.extend(machine::check(&self.config, &measured, load));
-        if let Locks::Served { why: Some(why) } = &self.locks {
+        if let Locks::Served { why: Some(why) } = &self.calls.locks {
             findings.push(litefs_doctor::writes::slow_queries(why));
         }
         findings

@@ -16,6 +16,7 @@ use litefs_cluster::roles::Roles;
 use litefs_db::{Db, Published};
 use litefs_deploy::PROBE_DB;
 use litefs_deploy::Stage;
+use litefs_doctor::calls::Place;
 use litefs_net::memory_budget::MemoryBudget;
 use litefs_proxy::token::DbProgress;
 use litefs_proxy::{
@@ -38,6 +39,7 @@ pub(super) struct Proxied {
     pub(super) roles: Arc<Roles>,
     pub(super) borrower: Arc<Borrower>,
     pub(super) refusals: Arc<Refusals>,
+    pub(super) calls: Arc<crate::calls::Calls>,
     pub(super) election: Option<Arc<Election>>,
     /// The address of the node that this one follows.
     pub(super) target: watch::Receiver<Option<String>>,
@@ -410,6 +412,10 @@ impl GatePort for Proxied {
 
     fn is_withholding(&self) -> bool {
         self.ports.admission().stream_ends().is_some()
+    }
+
+    fn note_call(&self, program: &str, waited: Duration) {
+        self.calls.tally.add(program, Place::Call, waited);
     }
 
     fn is_program_outdated(&self) -> bool {

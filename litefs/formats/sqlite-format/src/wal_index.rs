@@ -64,7 +64,8 @@ const BACKFILL_ATTEMPTED_AT: usize = 128;
 const PREFIX_LEN: usize = 136;
 const HASH_AT: usize = BLOCK_FRAMES as usize * 4;
 const HASH_FACTOR: u32 = 383;
-const SUMMED_HEADER_LEN: usize = 40;
+/// The bytes of a header before its checksum.
+pub const SUMMED_HEADER_LEN: usize = 40;
 
 const _: () = assert!(HASH_AT + HASH_SLOTS as usize * 2 == BLOCK_LEN);
 const _: () = assert!(2 * HEADER_LEN == BACKFILL_AT && BACKFILL_AT + 4 == READ_MARK_AT);
@@ -259,6 +260,24 @@ impl WalIndexHeader {
                 len: bytes.len() as u64,
             }),
         }
+    }
+}
+
+/// Returns the first copy of a header with a wrong checksum. SQLite takes that for the trace of a
+/// writer that has died, and rebuilds the wal-index from the frames (`walIndexReadHdr` in wal.c).
+/// A writer that lives replaces both copies, and reads neither (`walIndexWriteHdr`).
+#[must_use]
+pub fn spoiled(mut copy: [u8; HEADER_LEN]) -> [u8; HEADER_LEN] {
+    (copy[SUMMED_HEADER_LEN..].iter_mut()).for_each(|byte| *byte = !*byte);
+    copy
+}
+
+/// Returns the second copy of the header, if the first is that one and [`spoiled`].
+#[must_use]
+pub fn decode_spoiled(bytes: &[u8]) -> Option<WalIndexHeader> {
+    match bytes.as_chunks::<HEADER_LEN>().0 {
+        [first, second, ..] if *first == spoiled(*second) => WalIndexHeader::decode(second).ok(),
+        _ => None,
     }
 }
 

@@ -62,6 +62,8 @@ checks! {
         "The platform does not restart a node that has failed, because its process still runs.";
     HASTY_CALLS "calls-do-not-wait" Warning
         "A failover can repeat a mail or a payment whose commit it has lost.";
+    COSTLY_WAITS "costly-waits" Warning
+        "Each wait is a round trip to a majority, in which that thread does nothing else.";
     DEBUG_LOG "debug-log" Warning
         "A line for each request slows the program down, and fills the log.";
     SHORT_LEASE "short-lease" Warning

@@ -6,6 +6,7 @@
 //! | `machine` | the kernel, the disk and the limits, as `host` has measured them | yes |
 //! | `usage` | the databases of a node, and what its proxy has seen | no |
 //! | `writes` | the writes of programs on a replica | no |
+//! | `calls` | the time for which programs wait for their commits | no |
 //! | `program` | the databases, files and responses of the program, also across nodes | no |
 //! | `cluster` | the status of all nodes | no |
 //! | `far_views` | the busiest pages of all nodes | no |
@@ -19,6 +20,7 @@
 
 #![allow(missing_docs, reason = "only other parts of litefs use this crate")]
 
+pub mod calls;
 mod checks;
 pub mod cluster;
 mod far_views;

@@ -39,6 +39,11 @@ impl Descriptors {
         }
     }
 
+    pub(crate) fn has(&self, fd: c_int) -> bool {
+        let index = fd.cast_unsigned() as usize;
+        (self.bits.get(index / 64)).is_some_and(|word| word.load(SeqCst) & 1 << (index % 64) != 0)
+    }
+
     pub(crate) fn is_any(&self) -> bool {
         self.count.load(SeqCst) > 0
     }

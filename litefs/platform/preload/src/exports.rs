@@ -15,6 +15,9 @@ use crate::mount::Descriptor;
 use crate::sys::{Errno, bytes_of};
 use crate::{calls, next, terms, writes};
 
+const F_DUPFD: c_int = 0;
+const F_DUPFD_CLOEXEC: c_int = 1030;
+
 /// The search takes a lock of the loader, so it must not run in a signal handler or after `fork`.
 /// Only the constructor of another library can call a function before this one.
 #[used]
@@ -24,6 +27,7 @@ static CONSTRUCTOR: extern "C" fn() = find_all;
 extern "C" fn find_all() {
     let wrapped = wrappers::ALL.iter().map(|wrapper| &wrapper.next);
     next::find(wrapped.chain([&next::FCNTL, &next::PWRITE, &next::WRITE, &next::DLOPEN]));
+    calls::look_at_program();
 }
 
 /// The C function is variadic. Linux passes such an argument like any other on both processors
@@ -38,7 +42,18 @@ unsafe extern "C" fn fcntl(fd: c_int, command: c_int, argument: usize) -> c_int 
             .map_or(-1, |()| 0);
     }
     // SAFETY: the arguments are the program's.
-    unsafe { next::fcntl(fd, command, argument) }
+    let result = unsafe { next::fcntl(fd, command, argument) };
+    if matches!(command, F_DUPFD | F_DUPFD_CLOEXEC) {
+        calls::sockets::forget(result);
+    }
+    result
+}
+
+/// POSIX defines it so.
+#[cfg_attr(not(test), unsafe(no_mangle))]
+extern "C" fn dup(fd: c_int) -> c_int {
+    // SAFETY: this command takes no pointer.
+    unsafe { fcntl(fd, F_DUPFD, 0) }
 }
 
 fn set_lock(file: &Descriptor, lock: Flock) -> Result<(), Errno> {
@@ -52,6 +67,10 @@ fn set_lock(file: &Descriptor, lock: Flock) -> Result<(), Errno> {
     // A thread may have introduced itself while another was still keeping the terms.
     let tells =
         HEARD.has_passthrough() || terms::known().is_none_or(|terms| terms.has(terms::TELLS));
+    if !tells && (lock.kind, lock.start) == (locks::F_RDLCK, locks::SHARED) && calls::are_covered()
+    {
+        file.introduce(lock);
+    }
     let told = tells.then(|| locks::set(file, lock, &HEARD)).flatten();
     (told.unwrap_or_else(|| file.lock(lock))).inspect(|()| calls::locked(file.0, lock))
 }

@@ -7,10 +7,13 @@ use core::mem::MaybeUninit;
 use crate::locks::{F_SETLK, F_WRLCK, Flock, LockedFile};
 use crate::next;
 use crate::sys::{Call, Errno};
-use crate::terms::Terms;
+use crate::terms::{self, TELLS, Terms, WAITS};
 
-/// `Told` in fuse/src/mirror/locks.rs: a byte, whether its lock is exclusive, and the descriptor.
+/// `Told` in fuse/src/mirror/locks.rs: a byte, flags, and the descriptor.
 type Told = [u32; 3];
+const EXCLUSIVE: u32 = 1;
+const RELAYS: u32 = 2;
+const CALLS_WAIT: u32 = 4;
 const TELL: usize = request(0xf5, size_of::<Told>());
 /// `_IOR('l', 0xfa, Terms)`.
 const TERMS: usize = 0x8100_6cfa;
@@ -116,7 +119,11 @@ impl LockedFile for Descriptor {
 
     fn tell(&self, lock: Flock) -> Result<usize, Errno> {
         let byte = lock.start.try_into().unwrap_or(u32::MAX);
-        let told: Told = [byte, (lock.kind == F_WRLCK).into(), self.0.cast_unsigned()];
+        let flag = |is_set: bool, flag| if is_set { flag } else { 0 };
+        let flags = flag(lock.kind == F_WRLCK, EXCLUSIVE)
+            | flag(terms::known().is_none_or(|it| it.has(TELLS)), RELAYS)
+            | flag(terms::known().is_some_and(|it| it.has(WAITS)), CALLS_WAIT);
+        let told: Told = [byte, flags, self.0.cast_unsigned()];
         // SAFETY: the request reads `told`.
         unsafe { Call::IOCTL.on(self.0, [TELL, &raw const told as usize, 0]) }
     }

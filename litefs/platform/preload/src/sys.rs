@@ -9,10 +9,12 @@ pub(crate) struct Errno(pub(crate) c_int);
 
 impl Errno {
     pub(crate) const INTR: Errno = Errno(4);
+    pub(crate) const BADF: Errno = Errno(9);
     pub(crate) const AGAIN: Errno = Errno(11);
     pub(crate) const MFILE: Errno = Errno(24);
     pub(crate) const PIPE: Errno = Errno(32);
     pub(crate) const NOSYS: Errno = Errno(38);
+    pub(crate) const NOTSOCK: Errno = Errno(88);
     pub(crate) const CONNREFUSED: Errno = Errno(111);
 
     /// Returns whether a file does not know an `ioctl`: `EINVAL`, `ENOTTY`, `ENOSYS` or `EOPNOTSUPP`.

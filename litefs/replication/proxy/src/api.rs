@@ -68,6 +68,10 @@ pub fn routes(front: Option<&Front>) -> Table {
                 "program",
                 "for the preloaded library, which gets 202 where a program would wait for itself",
             )
+            .optional(
+                "name",
+                "the name under which `litefs doctor` counts the wait",
+            )
             .may_fail(
                 409,
                 "The node has lost commits since it had that history number.",
@@ -149,6 +153,7 @@ struct WaitQuery {
     confirmed: bool,
     history: Option<String>,
     program: Option<confirmed::Program>,
+    name: Option<String>,
 }
 
 /// What `GET /v1/wait` says.
@@ -200,8 +205,12 @@ async fn wait(
         }
         let why = "it is not a number: pass that of the header Litefs-History";
         let history = history.map(|text| text.parse().map_err(|_| bad("history", why)));
-        let gate = &*desk.positions.node.gate;
-        return confirmed::wait(gate, history.transpose()?, query.program, timeout).await;
+        let (gate, began) = (&*desk.positions.node.gate, std::time::Instant::now());
+        let response = confirmed::wait(gate, history.transpose()?, query.program, timeout).await?;
+        if let Some(name) = query.name.filter(|_| response.status().is_success()) {
+            gate.note_call(&name, began.elapsed());
+        }
+        return Ok(response);
     }
     if history.is_some() {
         return Err(bad("history", "it needs confirmed=true"));

@@ -43,14 +43,14 @@ pub enum Program {
 }
 
 impl Program {
-    /// Returns the path of the library's request.
+    /// Returns the path of the library's request. The name of the process must need no escape.
     #[must_use]
-    pub fn wait_path(self, history: u64) -> String {
-        let name = match self {
+    pub fn wait_path(self, name: &str, history: u64) -> String {
+        let kind = match self {
             Program::Worker => "worker",
             Program::Other => "other",
         };
-        format!("/v1/wait?confirmed=true&history={history}&program={name}")
+        format!("/v1/wait?confirmed=true&history={history}&program={kind}&name={name}")
     }
 }
 

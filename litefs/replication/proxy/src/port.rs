@@ -216,6 +216,8 @@ pub trait GatePort: Send + Sync + 'static {
     fn is_withholding(&self) -> bool {
         false
     }
+    /// Learns that a call of a program has waited for a confirmation.
+    fn note_call(&self, _program: &str, _waited: std::time::Duration) {}
     /// Returns whether the program may remember a lost commit, and is about to restart.
     fn is_program_outdated(&self) -> bool;
     /// Returns how much longer than usual a mark may take now, because a snapshot may be on its

@@ -757,6 +757,10 @@ impl Loans for Borrower {
         }
     }
 
+    fn lasts(&self, db: &Db) -> bool {
+        self.of(db).is_some_and(|borrowed| !borrowed.is_lost())
+    }
+
     fn commit(&self, db: &Arc<Db>, before: Pos) -> bool {
         let pos = db
             .primary()

@@ -11,7 +11,7 @@ use litefs_ltx::{Pos, Txid};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
-use super::gating::{Gates, Marked, Part};
+use super::gating::{Gates, Mark, Marked, Part};
 use crate::{DbError, DbFiles, Marker, steps};
 use litefs_base::disk::OpenMode;
 use litefs_protocol::confirmation::Confirmation;
@@ -140,6 +140,12 @@ impl Gate {
     #[must_use]
     pub fn is_ahead(&self) -> bool {
         self.read(|state| state.known.is_ahead()) == Some(true)
+    }
+
+    /// Takes a mark of this database alone. The caller has captured its commits.
+    #[must_use]
+    pub fn own_mark(&self) -> Mark {
+        Mark(Vec::from_iter(self.mark()))
     }
 
     /// Returns whether programs see commits, and no majority is known to have had any of them.

@@ -8,6 +8,7 @@ use litefs_fuse::{Caller, Errno, Flow, Op};
 use litefs_sqlite_format::journal;
 
 use super::names::Role;
+use super::uncovered::{self, Hold};
 use super::{BY_SQLITE, LiteVolume, commits, keeping, refuse, replacing, report};
 use crate::watcher::may_become_database;
 use litefs_base::chain;
@@ -51,7 +52,7 @@ impl LiteVolume {
                         .map_err(|e| refuse(&db, "capture before a journal", &e))?;
                 }
             }
-            Op::Truncate { path, size } => return self.before_truncate(path, *size),
+            Op::Truncate { path, size } => return self.before_truncate(path, *size, caller),
             Op::Unlink { path } => {
                 self.refuse_survivor(path, caller)?;
                 self.before_unlink(path, caller).inspect_err(|_| {
@@ -73,11 +74,9 @@ impl LiteVolume {
             }
             Op::Fsync { path, mark } => {
                 // Another program may sync a file in the middle of a transaction.
-                if mark & BY_SQLITE != 0
-                    && let Some(db) = commits::waits_at_sync(self, path)
-                    && !self.is_own(caller)
-                {
-                    commits::before_file_sync(self, path, &db)?;
+                let is_by_sqlite = mark & BY_SQLITE != 0 && !self.is_own(caller);
+                if is_by_sqlite {
+                    commits::before_file_sync(self, path, caller)?;
                 }
                 if let Role::Wal(main) = Role::of(path) {
                     match self.owner(&main) {
@@ -92,6 +91,15 @@ impl LiteVolume {
                             self.watcher.wal_sync_begins(&main);
                         }
                     }
+                    if let Some(db) = self.owner(&main).filter(|_| is_by_sqlite)
+                        && let Some(hold) = Hold::of(self, &db, caller)
+                    {
+                        // No `after` follows a failure.
+                        hold.before_wal_sync().inspect_err(|_| {
+                            uncovered::end_sync();
+                            self.watcher.wal_grew(main);
+                        })?;
+                    }
                 }
             }
             Op::Write {
@@ -105,7 +113,7 @@ impl LiteVolume {
                         refuse(&db, "follow a journal", &DbError::io("read", path)(e))
                     })?
                 {
-                    self.commit_journal(&db)?;
+                    self.commit_journal(&db, caller)?;
                 }
             }
             Op::Rename { from, to, .. } => self.before_rename(from, to)?,
@@ -151,7 +159,7 @@ impl LiteVolume {
         }
     }
 
-    fn before_truncate(&self, path: &Path, size: u64) -> Result<Flow, Errno> {
+    fn before_truncate(&self, path: &Path, size: u64, caller: Caller) -> Result<Flow, Errno> {
         let role = Role::of(path);
         let Some(db) = self.owner(role.main(path)) else {
             return Ok(Flow::Proceed);
@@ -178,7 +186,7 @@ impl LiteVolume {
                     is_done = emptied.map_err(|e| refuse(&db, "empty the wal", &e))?;
                 }
             }
-            Role::Journal(_) if size == 0 => self.commit_journal(&db)?,
+            Role::Journal(_) if size == 0 => self.commit_journal(&db, caller)?,
             Role::Shm(main) if size == FRESH_SHM_LEN => {
                 is_done = self.write_fresh_index(path, &main).unwrap_or(false);
             }
@@ -202,9 +210,9 @@ impl LiteVolume {
                 captured.map_err(|e| refuse(&db, "capture before wal removal", &e))?;
                 db.programs().wal_loses_name();
             }
-            Role::Journal(_) if self.is_own(caller) => self.commit_journal(&db)?,
+            Role::Journal(_) if self.is_own(caller) => self.commit_journal(&db, caller)?,
             Role::Journal(_) if db.programs().admit_journal_writer() => {
-                let committed = self.commit_journal(&db);
+                let committed = self.commit_journal(&db, caller);
                 db.programs().journal_writer_left();
                 committed?;
             }

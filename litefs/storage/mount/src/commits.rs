@@ -5,12 +5,14 @@ use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use litefs_fuse::{Errno, Op};
+use litefs_fuse::{Caller, Errno, Op};
 
 use super::names::Role;
+use super::uncovered::{self, Hold};
 use super::{LiteVolume, refuse, report};
 use litefs_db::Db;
 use litefs_db::files::super_journal::{Mark, is_super_journal};
+use litefs_ltx::Pos;
 
 impl LiteVolume {
     /// Returns whether a path names a WAL whose commits may have to be forwarded.
@@ -95,7 +97,7 @@ impl LiteVolume {
 
     /// Captures the transaction of a journal that is about to end, and waits until the commit may
     /// be acknowledged.
-    pub(super) fn commit_journal(&self, db: &Arc<Db>) -> Result<(), Errno> {
+    pub(super) fn commit_journal(&self, db: &Arc<Db>, caller: Caller) -> Result<(), Errno> {
         let (before, is_borrowed) = (db.pos(), db.is_borrowed());
         db.primary()
             .capture_journal()
@@ -104,13 +106,24 @@ impl LiteVolume {
             // A cut-off drops the commit that was to be forwarded.
             true if is_borrowed && !db.is_writable() => Err(Errno::EIO),
             true => Ok(()),
-            false => self.wait_for_others(db, before),
+            false => self.wait_at_journal(db, before, caller),
         }
+    }
+
+    fn wait_at_journal(&self, db: &Arc<Db>, before: Pos, caller: Caller) -> Result<(), Errno> {
+        self.wait_for_others(db, before)?;
+        if Hold::of(self, db, caller).is_none_or(|hold| hold.wait()) {
+            return Ok(());
+        }
+        // A borrower's commit was about to be written.
+        db.primary().written();
+        db.primary().leave_in_doubt(before);
+        Err(Errno::EIO)
     }
 
     /// Commits a transaction over several databases, before SQLite removes its super-journal
     /// (INV-SUPER-1).
-    pub(super) fn commit_super_journal(&self, path: &Path) -> Result<(), Errno> {
+    pub(super) fn commit_super_journal(&self, path: &Path, caller: Caller) -> Result<(), Errno> {
         let all = self.databases_of(path);
         if let Some(db) = all.iter().find(|db| !db.is_writable()) {
             tracing::warn!(db = %db.name(), "refused a transaction of several databases: this node may no longer write them all");
@@ -149,11 +162,13 @@ impl LiteVolume {
         };
         // All are captured before the first wait, so that they replicate together.
         let mut waiting = begun.iter();
-        let done = captured
-            .and_then(|()| waiting.try_for_each(|(db, before)| self.wait_for_others(db, *before)));
+        let done = captured.and_then(|()| {
+            waiting.try_for_each(|(db, before)| self.wait_at_journal(db, *before, caller))
+        });
         if done.is_err() {
             // The transaction has one outcome, so refuse it in all databases.
-            for (db, before) in begun.iter().filter(|(db, _)| db.commits_wait()) {
+            let waits = |db| Hold::of(self, db, caller).is_some() || db.commits_wait();
+            for (db, before) in begun.iter().filter(|(db, _)| waits(db)) {
                 db.primary().refuse_forwarded(*before);
             }
         }
@@ -181,11 +196,7 @@ impl LiteVolume {
         }
     }
 
-    pub(super) fn wait_for_others(
-        &self,
-        db: &Arc<Db>,
-        before: litefs_ltx::Pos,
-    ) -> Result<(), Errno> {
+    pub(super) fn wait_for_others(&self, db: &Arc<Db>, before: Pos) -> Result<(), Errno> {
         if db.is_borrowed() || db.primary().forwarded_commit().is_some() {
             if !self
                 .store
@@ -236,6 +247,11 @@ impl LiteVolume {
     }
 }
 
+/// Returns whether a commit to a database may have to wait for other nodes.
+pub(super) fn may_wait(volume: &LiteVolume, db: &Db) -> bool {
+    db.commits_wait() || uncovered::may_wait(volume, db)
+}
+
 /// Returns the database at `path`, if a sync of that file may have to wait for other nodes.
 pub(super) fn waits_at_sync(volume: &LiteVolume, path: &Path) -> Option<Arc<Db>> {
     let db = volume.owner(path).filter(|db| !db.is_borrowed())?;
@@ -246,14 +262,32 @@ pub(super) fn waits_at_sync(volume: &LiteVolume, path: &Path) -> Option<Arc<Db>>
 /// Delays the sync of a database file that completes a commit without a journal file.
 ///
 /// After a failure the commit stays in the file and in the log, and `doubts` hides it.
-pub(super) fn before_file_sync(volume: &LiteVolume, path: &Path, db: &Db) -> Result<(), Errno> {
+pub(super) fn before_file_sync(
+    volume: &LiteVolume,
+    path: &Path,
+    caller: Caller,
+) -> Result<(), Errno> {
+    let Some(db) = &volume.owner(path).filter(|db| !db.is_borrowed()) else {
+        return Ok(());
+    };
+    // The sync of a journal's transaction or of a checkpoint is spared the look at its process.
+    let is_unjournaled = || !db.files().has_begun_journal() && !db.files().has_wal_bytes();
+    let may_be_held = uncovered::may_wait(volume, db) && is_unjournaled();
+    let hold = may_be_held.then(|| Hold::of(volume, db, caller)).flatten();
+    if hold.is_none() && waits_at_sync(volume, path).is_none() {
+        return Ok(());
+    }
     let before = db.pos();
     let is_commit = (db.primary().capture_unjournaled())
         .map_err(|e| refuse(db, "capture a commit without a journal", &e))?;
     let pos = db.pos();
     // The watcher may have captured the commit of a program without locks.
     let is_open = is_commit && (pos != before || db.confirmed() < pos.txid);
-    if !is_open || db.wait_for_majority(pos) != Some(false) {
+    let wait = || {
+        hold.map(|hold| hold.wait())
+            .or_else(|| db.wait_for_majority(pos))
+    };
+    if !is_open || wait() != Some(false) {
         return Ok(());
     }
     tracing::error!(

@@ -12,6 +12,7 @@
 //! | this one | closes, virtual files, and refusals on a replica |
 //! | `watcher` | notices a COMMIT in WAL mode, and calls `db::primary` |
 //! | `commits` | a COMMIT in a rollback mode, or one that waits for other nodes |
+//! | `uncovered` | a gated COMMIT of a process whose calls do not wait |
 //! | `doubts` | hides a failed commit that has no journal file |
 //! | `open`, `rules` | which opens and names are allowed, and how the kernel serves a file |
 //! | `unfit` | refuses writes to a database that cannot be replicated |
@@ -45,6 +46,7 @@ mod open;
 mod replacing;
 mod rules;
 mod told_locks;
+mod uncovered;
 mod unfit;
 pub mod watcher;
 
@@ -95,10 +97,15 @@ const WRITE: LockRange = LockRange {
     end: 120,
 };
 
-/// Tells the preloaded library what it is to do in a process.
-pub trait LibraryTerms: std::fmt::Debug + Send + Sync {
-    /// Returns the terms for the process of a thread. It may wait.
-    fn of(&self, thread: u32) -> Option<Vec<u8>>;
+/// Makes a process wait for its commits: before its calls, or else in `COMMIT` (adr/0029).
+pub trait Waits: std::fmt::Debug + Send + Sync {
+    /// Returns the terms of the preloaded library in the process of a thread. It may wait.
+    fn terms_of(&self, thread: u32) -> Option<Vec<u8>>;
+    /// Returns whether a process waits in `COMMIT`, if its calls do not wait.
+    fn holds_commits(&self) -> bool;
+    /// Waits for the logged commits of a database, within a bound. Returns whether the thread's
+    /// `COMMIT` may succeed.
+    fn confirm(&self, db: &Db, thread: u32) -> bool;
 }
 
 /// The files of a node, as the mount shows them.
@@ -117,7 +124,7 @@ pub struct LiteVolume {
     doubts: doubts::Doubts,
     /// With the section `files`.
     files: Option<Arc<Files>>,
-    terms: Option<Arc<dyn LibraryTerms>>,
+    waits: Option<Arc<dyn Waits>>,
 }
 
 impl LiteVolume {
@@ -144,17 +151,17 @@ impl LiteVolume {
             bound_files: bound_files::BoundFiles::default(),
             doubts: doubts::Doubts::default(),
             files: None,
-            terms: None,
+            waits: None,
         }
     }
 
-    /// Has ordinary files replicated too, and gives the preloaded library its terms.
+    /// Has ordinary files replicated too, and has processes wait for their commits.
     #[must_use]
-    pub fn with(self, files: Option<Arc<Files>>, terms: Arc<dyn LibraryTerms>) -> LiteVolume {
-        let terms = Some(terms);
+    pub fn with(self, files: Option<Arc<Files>>, waits: Arc<dyn Waits>) -> LiteVolume {
+        let waits = Some(waits);
         LiteVolume {
             files,
-            terms,
+            waits,
             ..self
         }
     }
@@ -315,7 +322,7 @@ impl LiteVolume {
 
 impl litefs_fuse::LockHooks for LiteVolume {
     fn terms(&self, caller: Caller) -> Option<Vec<u8>> {
-        self.terms.as_ref()?.of(caller.pid)
+        self.waits.as_ref()?.terms_of(caller.pid)
     }
 
     fn lock_may_wait(&self, path: &Path, request: &LockRequest) -> bool {
@@ -536,6 +543,7 @@ impl litefs_fuse::Volume for LiteVolume {
     }
 
     fn failed(&self, op: &Op<'_>) -> Option<Errno> {
+        uncovered::end_sync();
         self.end_replacing();
         let db = self.committing_db(op)?;
         let before = db.primary().written()?;
@@ -551,10 +559,12 @@ impl litefs_fuse::Volume for LiteVolume {
     fn may_wait(&self, path: &Path) -> bool {
         let (Role::Wal(main) | Role::Journal(main)) = Role::of(path) else {
             let several = self.databases_of(path);
-            return several.iter().any(|db| db.commits_wait())
-                || commits::waits_at_sync(self, path).is_some();
+            return several.iter().any(|db| commits::may_wait(self, db))
+                || commits::waits_at_sync(self, path).is_some()
+                || (self.owner(path)).is_some_and(|db| uncovered::may_wait(self, &db));
         };
-        Intents(self).hears_wal_commits() || self.owner(&main).is_some_and(|db| db.commits_wait())
+        Intents(self).hears_wal_commits()
+            || (self.owner(&main)).is_some_and(|db| commits::may_wait(self, &db))
     }
 
     fn open(&self, request: &OpenRequest<'_>) -> Result<OpenAnswer, Errno> {
@@ -734,7 +744,7 @@ impl litefs_fuse::Volume for LiteVolume {
         self.touch_for(op, caller);
         if let Op::Unlink { path } = op {
             unfit::refuse_visible_halves(self, path)?;
-            self.commit_super_journal(path)?;
+            self.commit_super_journal(path, caller)?;
         }
         if self.is_primary_for(op) {
             self.refuse_if_borrowed(op)?;
@@ -781,6 +791,7 @@ impl litefs_fuse::Volume for LiteVolume {
     }
 
     fn after(&self, op: &Op<'_>, caller: Caller) {
+        uncovered::end_sync();
         self.touch_for(op, caller);
         match op {
             Op::Create { path } | Op::Truncate { path, .. } => self.note_written(path),
@@ -893,8 +904,12 @@ fn await_start(volume: &LiteVolume, caller: Caller) -> Result<(), Errno> {
 /// Records that a thread uses a database. Marks cover it from a program's first request on.
 fn touch(db: &Db, caller: Caller) {
     db.status().touch();
-    // An import writes through the mount, as a thread of this process (proc_pid_task(5)).
-    (db.gate()).note_use(|| !Path::new(&format!("/proc/self/task/{}", caller.pid)).exists());
+    db.gate().note_use(|| !is_own_thread(caller));
+}
+
+/// An import writes through the mount, as a thread of this process (proc_pid_task(5)).
+fn is_own_thread(caller: Caller) -> bool {
+    Path::new(&format!("/proc/self/task/{}", caller.pid)).exists()
 }
 
 /// Logs why something is refused, and returns the errno for it.

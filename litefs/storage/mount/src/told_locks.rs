@@ -34,7 +34,11 @@ pub(super) fn has_read_mark(request: &LockRequest, descriptor: u32) -> bool {
 /// Returns whether SQLite has the library in the caller's process, by the database of `path`.
 pub(super) fn has_library(volume: &LiteVolume, path: &Path, caller: Caller) -> bool {
     let kernel = volume.node.mount.invalidator.lock().clone();
-    kernel.is_some_and(|kernel| kernel.has_told(Role::of(path).main(path), caller.pid))
+    kernel.is_some_and(|kernel| {
+        kernel
+            .library_of(Role::of(path).main(path), caller.pid)
+            .relays
+    })
 }
 
 /// Lets the library relay the writes of a WAL that the daemon would serve.

@@ -37,6 +37,8 @@ pub trait Loans: Send + Sync {
     /// # Errors
     /// Why no primary has answered.
     fn adopt(&self, name: &DbName) -> Result<bool, String>;
+    /// Returns whether this node has a loan of a database, and has not lost it.
+    fn lasts(&self, db: &Db) -> bool;
     /// Sends the primary the commits that it lacks, and the pending commit that begins at `before`.
     ///
     /// Returns whether the primary accepted them. The pending commit is then logged here too.

@@ -4,11 +4,16 @@ mod calls;
 mod costs;
 mod early;
 mod features;
+mod uncovered;
 mod valves;
 
 use std::net::TcpStream;
 
 use super::*;
+
+/// Lets the commits of the tests' own process return without a majority, as those of a program with
+/// the library do.
+const HASTY: &str = "calls-wait: false\n";
 
 struct Gated {
     cluster: Cluster,

@@ -45,7 +45,13 @@ impl Mounted {
         let lag = Arc::new(Lag::default());
         let watcher = Watcher::new(node.clone());
         let locks = Locks::choose(config);
-        let calls = Calls::new(config, &locks, node.clone(), opened.socket_name.clone());
+        let calls = Calls::new(
+            config,
+            &locks,
+            node.clone(),
+            store.clone(),
+            opened.socket_name.clone(),
+        );
         let calls = Arc::new(calls);
         let volume = LiteVolume::new(
             node.clone(),

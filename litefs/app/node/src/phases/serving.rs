@@ -101,7 +101,7 @@ fn desk(
     backups: &Arc<Backups>,
 ) -> Arc<status::Desk> {
     let ports = &joined.roles.ports;
-    let writes = (joined.calls.locks.clone(), joined.refusals.clone());
+    let writes = (joined.calls.clone(), joined.refusals.clone());
     let checker = Checker::start(
         config,
         ports.clone(),
@@ -377,6 +377,7 @@ fn front(
         roles: joined.roles.clone(),
         borrower: joined.borrower.clone(),
         refusals: joined.refusals.clone(),
+        calls: joined.calls.clone(),
         ports: ports.clone(),
         election: joined.election(),
         target: joined.target.subscribe(),

@@ -11,18 +11,22 @@
 mod debts;
 mod node;
 pub(crate) mod redirect;
-mod sockets;
+pub(crate) mod sockets;
 pub(crate) mod wrappers;
 
 use core::ffi::c_int;
+use core::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use crate::locks::Flock;
+use crate::next;
+use crate::symbols::Symbols;
 use crate::sys::Call;
 use crate::terms::{self, Terms, WAITS, WAITS_FOR_READS};
 use debts::Debts;
 use node::Verdict;
 
 static DEBTS: Debts = Debts::new();
+static IS_GO: AtomicBool = AtomicBool::new(false);
 
 const WAITING: &[u8] = b"litefs: this process waits before a call or its exit, until a majority \
     has the commits that it could see; `litefs status` shows the nodes\n";
@@ -33,12 +37,31 @@ const UNASKED: &[u8] = b"litefs: this process was ended before a call or its exi
     could not ask its node whether its commits are safe; raise its limit of open files\n";
 
 /// Takes the mount's terms. A process that cannot reach its node, as from another network
-/// namespace or a sandbox, could never pay. Its calls do not wait.
+/// namespace or a sandbox, could never pay. Its calls do not wait, and so its commits do.
 pub(crate) fn accept(mut terms: Terms) {
-    if terms.has(WAITS) && !node::is_within_reach(&terms) {
+    if terms.has(WAITS) && (IS_GO.load(Relaxed) || !node::is_within_reach(&terms)) {
         terms.flags &= !WAITS;
     }
     terms::keep(&terms);
+}
+
+/// Notes whether the program is written in Go, which makes its system calls past the C library.
+/// With cgo it exports `crosscall2` (runtime/cgo/callbacks.go). The loader lists the program first.
+pub(crate) fn look_at_program() {
+    let mut is_first = true;
+    next::visit_objects(&mut |object| {
+        let symbols = core::mem::take(&mut is_first)
+            .then(|| Symbols::of(object))
+            .flatten();
+        if symbols.is_some_and(|it| it.function("crosscall2").is_some()) {
+            IS_GO.store(true, Relaxed);
+        }
+    });
+}
+
+/// Returns whether the calls of this process wait.
+pub(crate) fn are_covered() -> bool {
+    terms::known().is_some_and(|terms| terms.has(WAITS))
 }
 
 /// Learns that the kernel has set or released a lock.

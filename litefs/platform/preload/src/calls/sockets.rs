@@ -1,4 +1,4 @@
-//! Tells a call from other output. It asks the kernel, so `dup`, `fork` and `close` need no care.
+//! Tells a call from other output, by asking the kernel.
 //!
 //! | output | is a call |
 //! |---|---|
@@ -6,10 +6,16 @@
 //! | a stream that was accepted | no: the proxy holds responses |
 //! | a datagram, such as a metric or the look-up of a name | no |
 //! | a file, a pipe, a pair of sockets; standard output and error | no, or each line of a log would wait |
+//! | descriptors that go over a Unix socket | yes: Erlang has a helper start its children in this way |
+//!
+//! The answer "no call" is remembered, because a server is nearly always in debt. It is forgotten
+//! when the descriptor is closed, and again when it is connected or becomes a copy. So it does not
+//! matter that `fclose` and libuv close it unseen, unless its next socket arrives unseen too.
 
 use core::ffi::c_int;
 
-use crate::sys::Call;
+use crate::descriptors::Descriptors;
+use crate::sys::{Call, Errno};
 use crate::terms::Terms;
 
 pub(super) const AF_UNIX: u16 = 1;
@@ -20,6 +26,9 @@ const SOCK_SEQPACKET: usize = 5;
 const SOL_SOCKET: usize = 1;
 const SO_TYPE: usize = 3;
 
+/// The descriptors that are known to be no calls.
+static HARMLESS: Descriptors = Descriptors::new();
+
 /// The beginning of a socket's address, and its whole length. The kernel cuts the rest off.
 struct Address {
     family: u16,
@@ -27,13 +36,13 @@ struct Address {
     len: u32,
 }
 
-fn address(call: Call, fd: c_int) -> Option<Address> {
+fn address(call: Call, fd: c_int) -> Result<Address, Errno> {
     let (mut head, mut len) = ([0_u16; 2], 4_u32);
     // SAFETY: the call writes `len` bytes at most, and then `len`.
-    unsafe { call.on(fd, [&raw mut head as usize, &raw mut len as usize]) }.ok()?;
+    unsafe { call.on(fd, [&raw mut head as usize, &raw mut len as usize]) }?;
     let [family, port] = head;
     let port = u16::from_be(port);
-    Some(Address { family, port, len })
+    Ok(Address { family, port, len })
 }
 
 pub(super) fn is_stream(fd: c_int) -> bool {
@@ -44,17 +53,51 @@ pub(super) fn is_stream(fd: c_int) -> bool {
     asked.is_ok() && matches!(kind as usize, SOCK_STREAM | SOCK_SEQPACKET)
 }
 
-/// Returns whether a send on a descriptor is a call. A stream that was accepted at a port of
-/// `ip_local_port_range` looks like one, unless the proxy has opened it.
-pub(super) fn is_outgoing(fd: c_int, terms: &Terms) -> bool {
+/// Returns whether a send on a descriptor is a call.
+pub(super) fn is_call(fd: c_int, terms: &Terms) -> bool {
     // systemd gives a service a socket for its standard output.
-    let own = (!matches!(fd, 1 | 2)).then(|| address(Call::GETSOCKNAME, fd));
-    let Some(own) = own.flatten() else {
+    if matches!(fd, 1 | 2) || HARMLESS.has(fd) {
         return false;
+    }
+    let is_call = match address(Call::GETSOCKNAME, fd) {
+        Ok(own) => is_outgoing(fd, &own, terms),
+        Err(Errno::NOTSOCK) => false,
+        Err(error) => return error != Errno::BADF,
     };
+    if !is_call {
+        HARMLESS.set(fd, true);
+    }
+    is_call
+}
+
+/// Learns that a descriptor is about to stand for something else.
+pub(crate) fn forget(fd: c_int) {
+    if HARMLESS.has(fd) {
+        HARMLESS.set(fd, false);
+    }
+}
+
+/// Returns whether `sendmsg` hands descriptors to another process.
+///
+/// # Safety
+/// `message` is null, or the address of a `struct msghdr`.
+pub(super) unsafe fn hands_over(fd: c_int, message: usize) -> bool {
+    /// The offset of `msg_controllen`. musl has only its first four bytes.
+    const CONTROL_LEN_OFFSET: usize = 40;
+    // SAFETY: the caller vouches for the address.
+    let control_len = || unsafe { ((message + CONTROL_LEN_OFFSET) as *const u32).read_unaligned() };
+    message != 0
+        && control_len() != 0
+        && address(Call::GETSOCKNAME, fd).is_ok_and(|own| own.family == AF_UNIX)
+        && is_stream(fd)
+}
+
+/// A stream that was accepted at a port of `ip_local_port_range` looks outgoing, unless the proxy
+/// has opened it.
+fn is_outgoing(fd: c_int, own: &Address, terms: &Terms) -> bool {
     let has_opened = match own.family {
         // Only a listener has a name (unix(7)).
-        AF_UNIX => address(Call::GETPEERNAME, fd).is_some_and(|peer| peer.len > 2),
+        AF_UNIX => address(Call::GETPEERNAME, fd).is_ok_and(|peer| peer.len > 2),
         // With `MSG_FASTOPEN`, the first send connects.
         AF_INET | AF_INET6 if own.port == 0 => true,
         AF_INET | AF_INET6 => {
@@ -94,12 +137,14 @@ mod tests {
             &std::io::pipe().unwrap().1,
             &-1,
         ];
-        let is_call = |it: &dyn AsRawFd| is_outgoing(it.as_raw_fd(), &terms);
-        assert_eq!(outgoing.map(is_call), [true; 2]);
-        assert_eq!(others.map(is_call), [false; 7]);
+        let waits = |it: &dyn AsRawFd| is_call(it.as_raw_fd(), &terms);
+        assert_eq!(outgoing.map(waits), [true; 2]);
+        assert_eq!(others.map(waits), [false; 7]);
 
-        let fd = accepted.as_raw_fd();
-        assert!(is_outgoing(fd, &Terms::with("", "", [1024, u16::MAX])));
-        assert!(!is_outgoing(fd, &Terms::with("", "", [1, 1023])));
+        let (fd, any_port) = (accepted.as_raw_fd(), Terms::with("", "", [1024, u16::MAX]));
+        assert!(!is_call(fd, &any_port), "the first answer is remembered");
+        forget(fd);
+        assert!(is_call(fd, &any_port));
+        assert!(!is_call(fd, &Terms::with("", "", [1, 1023])));
     }
 }

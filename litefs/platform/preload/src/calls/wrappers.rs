@@ -1,4 +1,4 @@
-//! The functions of the C library by which a process calls somebody.
+//! The functions of the C library by which a process calls somebody, or changes a descriptor.
 //!
 //! Each one waits if it must, and then jumps to the C library's function. The jump keeps arguments
 //! on the stack, as those of `execl`, and leaves no frame that a cancelled thread would unwind.
@@ -20,8 +20,14 @@ enum When {
     Connecting,
     /// The first argument is an outgoing stream.
     Sending,
-    /// The third argument is.
+    /// That, or the second argument has descriptors.
+    SendingMessage,
+    /// The third argument is an outgoing stream.
     Splicing,
+    /// None. The first argument is closed.
+    Closing,
+    /// None. The second argument is replaced.
+    Replacing,
 }
 
 pub(crate) struct Wrapper {
@@ -63,7 +69,10 @@ macro_rules! wrap {
 
 wrap! {
     Connecting: connect;
-    Sending: write writev send sendto sendmsg sendmmsg sendfile sendfile64;
+    Sending: write writev send sendto sendmmsg sendfile sendfile64;
+    SendingMessage: sendmsg;
+    Closing: close;
+    Replacing: dup2 dup3;
     Splicing: splice;
     Always: execve execv execvp execvpe execl execlp execle fexecve execveat
         posix_spawn posix_spawnp system popen _exit _Exit;
@@ -110,17 +119,27 @@ unsafe extern "C" fn enter() {
 }
 
 /// Waits if it must, and returns the address of the function that is to run.
-extern "C" fn prepare(first: c_int, _: usize, third: c_int, wrapper: &Wrapper) -> usize {
+extern "C" fn prepare(first: c_int, second: usize, third: c_int, wrapper: &Wrapper) -> usize {
     /// A program can find a function here by `dlsym` although its C library lacks it.
     extern "C" fn missing() -> isize {
         next::as_in_c(Err(Errno::NOSYS))
     }
-    before(|terms| match wrapper.when {
-        When::Always => true,
-        When::Connecting => sockets::is_stream(first),
-        When::Sending => sockets::is_outgoing(first, terms),
-        When::Splicing => sockets::is_outgoing(third, terms),
-    });
+    match wrapper.when {
+        When::Always => before(|_| true),
+        When::Connecting => {
+            sockets::forget(first);
+            before(|_| sockets::is_stream(first));
+        }
+        When::Sending => before(|terms| sockets::is_call(first, terms)),
+        When::SendingMessage => before(|terms| {
+            // SAFETY: the message is the program's.
+            sockets::is_call(first, terms) || unsafe { sockets::hands_over(first, second) }
+        }),
+        When::Splicing => before(|terms| sockets::is_call(third, terms)),
+        When::Closing => sockets::forget(first),
+        #[expect(clippy::cast_possible_truncation, reason = "the register has an `int`")]
+        When::Replacing => sockets::forget((second as u32).cast_signed()),
+    }
     if core::ptr::eq(wrapper, &raw const WRITE) && HEARD.is_any() {
         return crate::writes::relay_write as *const () as usize;
     }

@@ -104,7 +104,9 @@ impl DbFiles {
         Ok(JournalState::Zeroed(stamp))
     }
 
-    pub(crate) fn has_begun_journal(&self) -> bool {
+    /// Returns whether a transaction has begun a rollback journal, and has not ended it.
+    #[must_use]
+    pub fn has_begun_journal(&self) -> bool {
         let mut head = [0; journal::JOURNAL_HEADER_LEN];
         File::open(&self.paths.journal)
             .and_then(|file| file.read_exact_at(&mut head, 0))

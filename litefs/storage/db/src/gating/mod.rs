@@ -69,7 +69,7 @@ pub(super) trait Marked: Send + Sync {
 
 /// Everything that programs could have seen at one moment.
 #[derive(Debug, Clone, Default)]
-pub struct Mark(Vec<Part>);
+pub struct Mark(pub(super) Vec<Part>);
 
 /// The last transaction of one database in a mark.
 #[derive(Debug, Clone)]

@@ -14,6 +14,7 @@
 //! | `wal_round`, `wal_removal` | the last capture before a WAL is reset or removed |
 //! | `replaced`, `stand_in` | other files that take the database's name |
 //! | `pending` | a COMMIT that waits for other nodes; the wait itself is in `cluster::quorum` |
+//! | `at_sync` | a COMMIT that waits at the sync of a WAL whose writes litefs may not see |
 //! | `completion` | the write that completes such a COMMIT in a WAL |
 //! | `frames`, `scan` | read and check the frames of a WAL |
 //! | `oversized` | the same for a transaction that is too large for memory |
@@ -23,6 +24,7 @@
 //! | `writable` | the state of this role |
 //! | `sqlite_model`, `tests` | a model of SQLite's writes, and the tests that use it |
 
+pub(super) mod at_sync;
 mod commit;
 mod completion;
 pub(super) mod forwarded;

@@ -28,7 +28,9 @@ use std::path::Path;
 use std::sync::atomic::Ordering;
 
 use litefs_ltx::Pos;
-use litefs_sqlite_format::wal::{WAL_FRAME_HEADER_LEN as FRAME_HEADER_LEN, frame_offset};
+use litefs_sqlite_format::wal::{
+    WAL_FRAME_HEADER_LEN as FRAME_HEADER_LEN, WalChecksum, frame_offset,
+};
 use litefs_sqlite_format::wal_index::WalIndexHeader;
 
 use super::completion::{Completed, WalWrite};
@@ -253,6 +255,7 @@ impl Primary<'_> {
             frame_no: commit.frame_no,
             salts,
             before: earlier.map_or(before, |earlier| earlier.before),
+            guard: Guard::Writes,
         }));
         let end = inner.pos;
         inner.inspected = Inspected::Commit;
@@ -286,13 +289,15 @@ impl Primary<'_> {
 
     /// Leaves the pending commit in doubt, if there is one. No program will show it any more.
     pub(crate) fn doubt_pending(&self, inner: &mut Writable) {
-        if let Some(pending) = inner.pending() {
-            inner.set_last_commit(LastCommit::InDoubt {
-                before: pending.before,
-            });
-            self.take_back(inner);
-            self.node.role.has_doubts.store(true, Ordering::Release);
+        let Some(PendingCommit { before, guard, .. }) = inner.pending() else {
+            return;
+        };
+        if let Guard::Index { .. } = guard {
+            return inner.give_up_synced_commit();
         }
+        inner.set_last_commit(LastCommit::InDoubt { before });
+        self.take_back(inner);
+        self.node.role.has_doubts.store(true, Ordering::Release);
     }
 
     /// Leaves a logged commit in doubt, because its quorum was late or its write failed. `before`
@@ -417,7 +422,22 @@ const MAX_RESETS: u32 = 1 << 12;
 pub(crate) struct PendingCommit {
     /// The commit frame, and the salts of its WAL.
     pub(crate) frame_no: u32,
-    salts: (u32, u32),
+    pub(super) salts: (u32, u32),
     /// The position before the commit.
     pub(crate) before: Pos,
+    pub(super) guard: Guard,
+}
+
+/// What keeps the next writer from overwriting a pending commit that its program has not shown.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Guard {
+    /// litefs sees each write to the WAL, and refuses that one (INV-HELD-2).
+    Writes,
+    /// litefs spoils the header of the wal-index (INV-HELD-5).
+    Index {
+        /// The checksum of the commit frame.
+        sum: WalChecksum,
+        /// The frames of this round before the commit.
+        shown_count: u32,
+    },
 }

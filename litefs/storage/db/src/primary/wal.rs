@@ -282,6 +282,9 @@ impl Primary<'_> {
         let Some(extent) = extent(&header) else {
             return Ok(Step::Done);
         };
+        if !self.follow_synced_commit(inner, wal, &header, &extent)? {
+            return Ok(Step::Done);
+        }
         self.begin_round(inner, wal, &header)?;
         let mut start = start_in(&header, inner.cursor);
         let last = match extent {
@@ -700,7 +703,7 @@ pub(super) fn start_in(header: &WalHeader, cursor: Option<WalCursor>) -> WalCurs
 }
 
 /// How far the WAL is committed.
-enum Extent {
+pub(super) enum Extent {
     /// As the wal-index says.
     Index(WalIndexHeader),
     /// As far as the frames themselves are valid.

@@ -13,12 +13,13 @@
 //! program.
 //!
 //! INV-DB-7: while programs use a wal-index, only commits that it shows are captured from the WAL.
+//! A commit that waits for other nodes is the exception (`primary::pending`, `primary::at_sync`).
 
 use std::fs::File;
 use std::sync::atomic::Ordering;
 
 use litefs_fuse::Current;
-use litefs_sqlite_format::wal_index::{HEADER_LEN, WalIndexHeader};
+use litefs_sqlite_format::wal_index::{self, HEADER_LEN, WalIndexHeader};
 
 use crate::Programs;
 use litefs_base::files::{read_full, with_suffix};
@@ -88,11 +89,7 @@ impl Programs {
 
     /// Reads the header of the wal-index that programs use.
     pub(crate) fn live_header(&self) -> LiveHeader {
-        match self.live_index().map(|index| read_header(&index)) {
-            None => LiveHeader::Absent,
-            Some(None) => LiveHeader::Invalid,
-            Some(Some(header)) => LiveHeader::Valid(header),
-        }
+        (self.live_index()).map_or(LiveHeader::Absent, |index| read_live_header(&index))
     }
 
     /// Does the same, and keeps the file open in `kept`. Without passthrough the file to read may
@@ -107,22 +104,35 @@ impl Programs {
             *kept = self.live_index().map(|index| KeptIndex(index, no));
         }
         match kept {
-            Some(KeptIndex(index, _)) => {
-                read_header(index).map_or(LiveHeader::Invalid, LiveHeader::Valid)
-            }
+            Some(KeptIndex(index, _)) => read_live_header(index),
             None => LiveHeader::Absent,
         }
     }
 }
 
+/// A header that litefs has spoiled still tells what readers have seen (`primary::at_sync`).
+fn read_live_header(shm: &File) -> LiveHeader {
+    let decode = |bytes: &[u8]| {
+        (WalIndexHeader::decode_copies(bytes).ok()).or_else(|| wal_index::decode_spoiled(bytes))
+    };
+    read_copies(shm, decode).map_or(LiveHeader::Invalid, LiveHeader::Valid)
+}
+
 /// Reads the header of a wal-index, if it has a valid one.
 pub(crate) fn read_header(shm: &File) -> Option<WalIndexHeader> {
+    read_copies(shm, |bytes| WalIndexHeader::decode_copies(bytes).ok())
+}
+
+fn read_copies(
+    shm: &File,
+    decode: impl Fn(&[u8]) -> Option<WalIndexHeader>,
+) -> Option<WalIndexHeader> {
     let mut bytes = [0; 2 * HEADER_LEN];
     for _ in 0..HEADER_TRY_COUNT {
         if read_full(shm, &mut bytes, 0).ok()? < bytes.len() {
             return None;
         }
-        if let Ok(header) = WalIndexHeader::decode_copies(&bytes) {
+        if let Some(header) = decode(&bytes) {
             return Some(header);
         }
         std::hint::spin_loop();

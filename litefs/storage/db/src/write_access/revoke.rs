@@ -172,8 +172,8 @@ impl WriteAccess<'_> {
         crash_point(steps::role::FENCE_LOCKED);
         let is_good = files.shm.as_ref().map(|shm| self.is_index_good(shm));
         if is_good.transpose()? != Some(true) {
-            // No reader uses this wal-index. A new reader must rebuild it first, and needs these
-            // locks.
+            // A new reader must rebuild this wal-index first, and needs these locks. Earlier
+            // readers must end.
             for range in shm::READ.into_iter().chain([shm::RECOVER]) {
                 if !index.try_write(range).map_err(io())? {
                     give_back();
@@ -216,7 +216,12 @@ impl WriteAccess<'_> {
 
     /// Returns whether readers can go on with a wal-index. litefs holds SQLite's write lock.
     fn is_index_good(&self, index: &File) -> Result<bool, DbError> {
-        if !ReplicaWal::index_is_good(index, self.paths) || self.is_index_stale(index)? {
+        let lacks_commit =
+            || (self.state.lock().writable()).is_ok_and(|it| self.primary.awaits_index(it));
+        if !ReplicaWal::index_is_good(index, self.paths)
+            || self.is_index_stale(index)?
+            || lacks_commit()
+        {
             return Ok(false);
         }
         // The capture also completes the copy of a WAL that has a bad frame (INV-DB-9).

@@ -13,7 +13,7 @@ name, pragmas, statement, output, port = sys.argv[1:]
 outside = ("127.0.0.1", int(port))
 db = sqlite3.connect(name, isolation_level=None, timeout=20)
 db.executescript(f"{pragmas}; SELECT * FROM t")
-is_kept = output in ("send", "write")
+is_kept = output in ("send", "write", "dup2", "reuse")
 kept = socket.create_connection(outside) if is_kept else socket.socket()
 print("ready", flush=True)
 input()
@@ -27,6 +27,20 @@ match output:
         kept.sendall(text)
     case "write":
         os.write(os.dup(kept.fileno()), text)
+    case "dup2" | "reuse":
+        # The library has learnt that this descriptor is no call.
+        fd = os.pipe()[1]
+        os.write(fd, text)
+        if output == "dup2":
+            os.dup2(kept.fileno(), fd)
+        else:
+            os.closerange(fd, fd + 1)
+            assert os.dup(kept.fileno()) == fd
+        os.write(fd, text)
+    case "descriptors":
+        pair = socket.socketpair()
+        socket.send_fds(pair[0], [text], [0])
+        print("ended with 0", flush=True)
     case "child":
         subprocess.run(
             ["bash", "-c", f"printf {text.decode()} >/dev/tcp/127.0.0.1/{port}"], check=True

@@ -98,7 +98,7 @@ impl Caller {
 }
 
 /// Returns after half a second in which no majority has had a node's commits.
-fn assert_is_unconfirmed(node: &Node) {
+pub(super) fn assert_is_unconfirmed(node: &Node) {
     let answer = get(node.port, "/v1/wait?confirmed=true&timeout=500ms", "");
     assert_eq!(answer.status, 504, "{answer:?}");
 }
@@ -116,8 +116,12 @@ fn connections_children_and_the_exit_wait_for_a_majority_and_other_output_does_n
             [SERVER, "a.db", WAL, INSERT, "others"],
             [SERVER, "1.db", WAL, INSERT, "connect"],
             [SERVER, "2.db", "PRAGMA journal_mode=delete", INSERT, "send"],
+            [SERVER, "a.db", "PRAGMA synchronous=full", INSERT, "exit"],
             [SERVER, "3.db", &exclusive, INSERT, "write"],
             [SERVER, "4.db", WAL, INSERT, "child"],
+            [SERVER, "5.db", WAL, INSERT, "dup2"],
+            [SERVER, "6.db", WAL, INSERT, "reuse"],
+            [SERVER, "a.db", WAL, INSERT, "descriptors"],
             [SERVER, "a.db", WAL, INSERT, "exit"],
             [SERVER, "a.db", WAL, INSERT, "_exit"],
             [WORKER, "1.db", WAL, SELECT, "send"],
@@ -135,9 +139,9 @@ fn connections_children_and_the_exit_wait_for_a_majority_and_other_output_does_n
         assert!(callers.iter_mut().all(Caller::is_silent), "{forwarding}");
         other.resume();
         callers.iter_mut().for_each(|it| it.expect("ended with 0"));
-        let mut texts = Vec::from_iter(outside.texts.iter().take(6));
+        let mut texts = Vec::from_iter(outside.texts.iter().take(8));
         texts.sort();
-        assert_eq!(texts, ["1.db", "1.db", "2.db", "2.db", "3.db", "4.db"]);
+        assert_eq!(texts.concat().replace(".db", ""), "11223456");
     }
 }
 

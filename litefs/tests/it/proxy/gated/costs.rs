@@ -73,7 +73,7 @@ fn tenants(node: &Node) -> Vec<(String, Connection)> {
 
 fn open_tenants_cost_nothing_and_their_next_commit_holds_responses(fuse_keys: &str) {
     let dir = litefs_testkit::fixture!();
-    let world = Gated::start(dir.path(), 2, fuse_keys, "");
+    let world = Gated::start(dir.path(), 2, fuse_keys, HASTY);
     let primary = world.cluster.primary();
     let (node, others) = (&world.cluster.nodes[primary], world.cluster.others(primary));
     for (name, db) in &tenants(node) {

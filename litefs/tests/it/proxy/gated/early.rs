@@ -14,7 +14,7 @@ const FORWARDING: &str = "write-forwarding: sqlite\n";
 /// Starts far voters. Returns the primary, and the others. The first of those has taken an offer.
 fn start(dir: &Path, count: usize, keys: &str) -> (Gated, Arc<Valves>, usize, Vec<usize>) {
     let valves = Arc::new(Valves::default());
-    let world = Gated::start_with(dir, count, "", keys, |nodes| {
+    let world = Gated::start_with(dir, count, "", &format!("{HASTY}{keys}"), |nodes| {
         valves.install(nodes);
         for node in nodes {
             node.options.env.push(("LITEFS_ALL_FAR".into(), "1".into()));

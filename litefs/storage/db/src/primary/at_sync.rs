@@ -1,0 +1,215 @@
+//! Logs a commit while its program syncs the WAL, so that it can wait there for other nodes.
+//!
+//! ```text
+//! frames ─▶ fsync: logged, waits, synced ─▶ header spoiled, reply ─▶ the program shows the commit
+//! ```
+//!
+//! This serves programs whose calls cannot wait (adr/0029). litefs may see no write to their WAL,
+//! so it cannot refuse the next writer, as `pending` does.
+//!
+//! INV-HELD-5: such a commit takes place, even if its program gets an error or is killed. Before it
+//! replies, litefs spoils the header of the wal-index. The next transaction then rebuilds the
+//! wal-index from the frames. If the frames are overwritten all the same, the files win: litefs
+//! compares all pages before it captures another frame. The connection that got the error can
+//! overwrite them, if it keeps a statement open (`sqlite3WalUndo` in wal.c).
+//!
+//! No write and no other sync of the WAL runs beside a sync, because each takes the inode's lock
+//! (`fuse_fsync` in fs/fuse/file.c). But a checkpoint's sync looks like a commit's, and may find the
+//! frames of another writer. So each later capture checks that the commit is still as it was logged.
+
+use std::fs::File;
+
+use litefs_ltx::{Pos, page_checksum};
+use litefs_sqlite_format::wal::{
+    WAL_FRAME_HEADER_LEN, WalChecksum, WalFrameHeader, WalHeader, frame_offset,
+};
+use litefs_sqlite_format::wal_index::{self, HEADER_LEN, SUMMED_HEADER_LEN};
+
+use super::pending::{Guard, PendingCommit};
+use super::wal::Extent;
+use super::writable::LastCommit;
+use crate::files::view::cursor_of;
+use crate::programs::live_index::LiveHeader;
+use crate::{DbError, Primary, View, Writable, steps};
+use litefs_base::files::{read_full, with_suffix};
+
+/// What a sync of a WAL completes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Synced {
+    /// No commit: the sync belongs to a checkpoint, or to the WAL's header.
+    Nothing,
+    /// A commit that the wal-index does not show yet.
+    Commit,
+    /// Perhaps a commit, of a program whose wal-index litefs cannot see. After an error, that
+    /// program would overwrite the commit unnoticed.
+    Private,
+}
+
+impl Primary<'_> {
+    /// Logs the commit that a sync of the WAL completes. After [`Synced::Commit`], call
+    /// [`insist_on_commit`](Self::insist_on_commit) before the program goes on.
+    ///
+    /// # Errors
+    /// The disk or the log fails, or a commit is in doubt. The sync must then fail.
+    pub fn log_at_sync(&self) -> Result<Synced, DbError> {
+        let Some(mut inner) = self.lock_if_writable() else {
+            return Ok(Synced::Nothing);
+        };
+        self.check_not_in_doubt(&inner)?;
+        self.capture_wal_locked(&mut inner)?;
+        if !self.programs.trusts_index() {
+            return Ok(Synced::Private);
+        }
+        if self.awaits_index(&inner) {
+            // This sync may belong to a shorter commit, which has left the last frame as it was.
+            let end = View::open(self.paths, true)?.as_ref().and_then(cursor_of);
+            if end != inner.cursor {
+                self.compare_after_overwrite(&mut inner)?;
+            }
+        } else if inner.pending().is_none() && !self.status.is_borrowed() {
+            let before = inner.pos;
+            self.capture_wal_by_frames(&mut inner)?;
+            // Otherwise the cursor may be one of an earlier WAL.
+            if inner.pos != before {
+                self.expect_unshown_frames(&mut inner, before);
+            }
+        }
+        Ok(match inner.pending().is_some_and(|it| !self.is_shown(it)) {
+            true => Synced::Commit,
+            false => Synced::Nothing,
+        })
+    }
+
+    /// Makes the captured frames that the wal-index does not show a pending commit.
+    fn expect_unshown_frames(&self, inner: &mut Writable, before: Pos) {
+        let Some(end) = inner.cursor else {
+            return;
+        };
+        let salts = (end.salt1, end.salt2);
+        let shown_count = match self.programs.live_header() {
+            LiveHeader::Absent => return,
+            LiveHeader::Valid(index) if (index.salts.0, index.salts.1) == salts => index.mx_frame,
+            LiveHeader::Valid(_) | LiveHeader::Invalid => 0,
+        };
+        if shown_count < end.frame_no {
+            let sum = WalChecksum(end.checksum1, end.checksum2);
+            inner.forget_index_change();
+            inner.set_last_commit(LastCommit::Pending(PendingCommit {
+                frame_no: end.frame_no,
+                salts,
+                before,
+                guard: Guard::Index { sum, shown_count },
+            }));
+        }
+    }
+
+    /// Returns whether a commit was logged at a sync, and the wal-index does not show it yet.
+    pub(crate) fn awaits_index(&self, inner: &Writable) -> bool {
+        (inner.pending())
+            .is_some_and(|it| matches!(it.guard, Guard::Index { .. }) && !self.is_shown(it))
+    }
+
+    /// Makes a commit that was logged at a sync take place, whatever its program does next
+    /// (INV-HELD-5). Readers wait from now on, until the program shows the commit or lets go.
+    ///
+    /// # Errors
+    /// The wal-index cannot be read or written.
+    pub fn insist_on_commit(&self) -> Result<(), DbError> {
+        let Some(mut inner) = self.lock_if_writable() else {
+            return Ok(());
+        };
+        self.capture_wal_locked(&mut inner)?;
+        let index = self
+            .awaits_index(&inner)
+            .then(|| self.programs.live_index());
+        let Some(index) = index.flatten() else {
+            return Ok(());
+        };
+        let (mut copies, path) = ([[0; HEADER_LEN]; 2], &self.paths.shm);
+        read_full(&index, copies.as_flattened_mut(), 0).map_err(DbError::io("read", path))?;
+        let [first, second] = copies;
+        if first != second {
+            return Ok(());
+        }
+        // A writer may be replacing the header. It must never find old fields there (`walFrames`).
+        let (offset, sum) = (
+            SUMMED_HEADER_LEN as u64,
+            &wal_index::spoiled(first)[SUMMED_HEADER_LEN..],
+        );
+        if self.node.has_passthrough() {
+            let (disk, step) = (&self.node.disk, steps::role::PENDING_WRITE);
+            return (File::options().write(true).open(path))
+                .and_then(|index| disk.write_all_at(step, &index, sum, offset))
+                .map_err(DbError::io("write", path));
+        }
+        self.node.invalidate(|inv| {
+            let index = inv.file(&with_suffix(&self.paths.relative, "-shm"));
+            (index.iter()).for_each(|index| inv.overwrite_cached(index, offset, sum));
+        });
+        Ok(())
+    }
+
+    /// Looks at a commit that was logged at a sync. Returns `false` if it had been overwritten: the
+    /// log then has all that the files have.
+    pub(super) fn follow_synced_commit(
+        &self,
+        inner: &mut Writable,
+        wal: &File,
+        header: &WalHeader,
+        extent: &Extent,
+    ) -> Result<bool, DbError> {
+        let Some(pending) = inner.pending() else {
+            return Ok(true);
+        };
+        let Guard::Index { sum, shown_count } = pending.guard else {
+            return Ok(true);
+        };
+        let mut frame = vec![0; WAL_FRAME_HEADER_LEN + header.page_size.len()];
+        let offset = frame_offset(header.page_size, pending.frame_no);
+        read_full(wal, &mut frame, offset).map_err(DbError::io("read", &self.paths.wal))?;
+        // The WAL's own checksum is weak (INV-HELD-3).
+        let is_logged = |head: WalFrameHeader| {
+            let page_sum = page_checksum(head.pgno, &frame[WAL_FRAME_HEADER_LEN..]);
+            head.checksum == sum
+                && inner
+                    .checksums
+                    .get(head.pgno)
+                    .is_none_or(|it| it == page_sum)
+        };
+        let within = shown_count + 1..pending.frame_no;
+        if (header.salts.0, header.salts.1) != pending.salts
+            || matches!(extent, Extent::Index(index) if within.contains(&index.mx_frame))
+            || !(frame.first_chunk().and_then(WalFrameHeader::decode)).is_some_and(is_logged)
+        {
+            return self.compare_after_overwrite(inner).map(|()| false);
+        }
+        if matches!(extent, Extent::Frames) {
+            // The next reader builds a wal-index from these frames.
+            inner.settle_pending();
+        }
+        Ok(true)
+    }
+
+    /// Logs the state of the files as one range. Their frames alone would mix two commits.
+    fn compare_after_overwrite(&self, inner: &mut Writable) -> Result<(), DbError> {
+        tracing::warn!(db = %self.name, "a commit that had waited for other nodes was overwritten, comparing all pages");
+        let before = inner.pos;
+        inner.cursor = None;
+        if !self.capture_view(inner, true)? {
+            inner.give_up_synced_commit();
+            return Ok(());
+        }
+        inner.settle_pending();
+        self.expect_unshown_frames(inner, before);
+        Ok(())
+    }
+}
+
+impl Writable {
+    /// Leaves a commit that was logged at a sync to the next full scan. Its WAL is of no use.
+    pub(super) fn give_up_synced_commit(&mut self) {
+        self.settle_pending();
+        self.cursor = None;
+        self.trouble = Some("a logged commit has not taken place".into());
+    }
+}
