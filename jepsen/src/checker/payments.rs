@@ -1,8 +1,7 @@
 //! Guarantee: a call that follows a commit is made once, whatever the fault (adr/0029).
 //!
 //! Each payment has the next number of a table. If a failover loses a number whose call has left,
-//! the next payment gets that number again. The guarantee rests on the preloaded library, so it does
-//! not cover a worker that the suite starts without it, nor a node of release 0.6.
+//! the next payment gets that number again. Only a node of release 0.6 is excused.
 
 use std::collections::BTreeMap;
 
@@ -16,8 +15,6 @@ use crate::history::Micros;
 pub enum Payer {
     /// The worker.
     Worker,
-    /// The worker, in a run that takes the library from it.
-    BareWorker,
     /// The server, within a request.
     Handler,
 }
@@ -45,15 +42,14 @@ fn faults(payments: &[Payment], upgraded: Micros) -> Vec<Anomaly> {
     for payment in payments {
         if let Some(first) = known.insert(payment.no, payment)
             && first.at >= upgraded
-            && first.payer != Payer::BareWorker
         {
             let text = format!("{first:?} was repeated by {payment:?}");
             all.push(anomaly("paid once", "", text));
         }
     }
-    for (name, is_handler) in [("worker", false), ("handler", true)] {
-        if !(payments.iter()).any(|it| (it.payer == Payer::Handler) == is_handler) {
-            all.push(anomaly(PROOF, "", format!("no {name} has paid")));
+    for payer in [Payer::Worker, Payer::Handler] {
+        if payments.iter().all(|it| it.payer != payer) {
+            all.push(anomaly(PROOF, "", format!("no {payer:?} has paid")));
         }
     }
     all
@@ -76,17 +72,5 @@ mod tests {
         assert_eq!(verdicts(&[1, 2, 2], 2), "paid once");
         assert_eq!(verdicts(&[1, 2, 2], 3), "");
         assert_eq!(verdicts(&[1], 0), PROOF);
-        let twice = |payers: [Payer; 2]| {
-            faults(
-                &payers.map(|payer| Payment {
-                    no: 1,
-                    payer,
-                    at: 1,
-                }),
-                0,
-            )
-        };
-        assert!(twice([Payer::BareWorker, Payer::Handler]).is_empty());
-        assert_eq!(twice([Payer::Handler, Payer::BareWorker]).len(), 1);
     }
 }

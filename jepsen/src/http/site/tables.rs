@@ -135,14 +135,13 @@ pub(super) fn work() -> ! {
             jobs.add(-id, First::Write)
         })
     };
-    let payer = std::env::var_os("LD_PRELOAD").map_or(Payer::BareWorker, |_| Payer::Worker);
     let mut paid_at = Instant::now();
     loop {
         if let Err(error) = run_open_jobs() {
             eprintln!("worker: {error:#}");
         }
         if paid_at.elapsed() >= BETWEEN_PAYMENTS {
-            if let Err(error) = payments::pay(&jobs, payer) {
+            if let Err(error) = payments::pay(&jobs, Payer::Worker) {
                 eprintln!("worker's payment: {error:#}");
             }
             paid_at = Instant::now();
