@@ -150,8 +150,9 @@ LARGE = 256 << 20  # bytes
 # Cases named after a number that is random by itself, in a plain directory too: of rows, or of
 # tries until a crash is missed. And after the number of a call that is made to fail, until one is
 # not reached: an open of an empty WAL takes fewer calls in the mount, which answers with a ready
-# wal-index.
+# wal-index. Two cases are named after the microseconds that they took.
 RANDOM_NAME = re.compile(
+    r"(?:(?<=walsetlk_recover-1\.3)|(?<=walsetlk_snapshot-1\.3))\.\(\d+\)$|"
     r"((?<=trans-9)\.\d+\.\d+)-\d+$|(?<=crash-4\.2)\.\d+(?=\.\d$)|"
     r"(-transient|-persistent|-full|-interrupt)\.\d+$"
 )
