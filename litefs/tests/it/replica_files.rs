@@ -45,6 +45,21 @@ fn a_copy_of_a_database_file_on_a_replica_has_all_commits() {
 }
 
 #[test]
+fn a_copy_succeeds_beside_a_wal_that_has_outlasted_its_mode() {
+    let dir = litefs_testkit::fixture!();
+    let node = Node::primary(dir.path(), "");
+    insert(&create(&node, "a.db", "wal"), "new").unwrap();
+    let mut shell = Command::new("sqlite3");
+    shell
+        .arg(node.path("a.db"))
+        .arg("INSERT INTO t(v) VALUES(2)");
+    shell.args([".filectrl persist_wal 1", "PRAGMA journal_mode=delete"]);
+    assert!(shell.output().unwrap().status.success());
+    assert!(fs::metadata(node.path("a.db-wal")).unwrap().len() > 32);
+    assert_eq!(copied_rows(&node, "-f"), Some(2));
+}
+
+#[test]
 fn a_copy_fails_while_commits_are_only_in_an_added_wal_and_sqlite_reads_on() {
     let dir = litefs_testkit::fixture!();
     let options = Options {

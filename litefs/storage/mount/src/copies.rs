@@ -37,12 +37,14 @@ pub(super) fn complete_file(db: &Db, request: &OpenRequest<'_>) -> Result<(), Er
     if request.writable || request.create || !db.files().has_wal_bytes() {
         return Ok(());
     }
+    // The file of a database in WAL mode may lack commits in any directory.
+    let may_lack_commits = || !is_copy(request) || !db.files().is_in_rollback_mode();
     let is_complete = || match db.is_writable() {
-        true => Ok(!db.files().has_wal_frames()),
+        true if may_lack_commits() => Ok(true),
+        true => (db.files().is_checkpointed()).map_err(|e| refuse(db, "read the wal", &e)),
         false => (db.replica().complete_file()).map_err(|e| refuse(db, "checkpoint", &e)),
     };
-    // The file of a database in WAL mode may lack commits in any directory.
-    if is_complete()? || !is_copy(request) || !db.files().is_in_rollback_mode() {
+    if is_complete()? || may_lack_commits() {
         return Ok(());
     }
     let mut wait = Wait::poll(POLL).within(PATIENCE);

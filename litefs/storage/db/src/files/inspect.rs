@@ -4,12 +4,13 @@ use std::fs::File;
 use std::os::unix::fs::{FileExt, MetadataExt};
 
 use litefs_fuse::{Current, CurrentMetadata};
+use litefs_ltx::Pgno;
 use litefs_sqlite_format::header::{DB_HEADER_LEN, DbHeader};
 use litefs_sqlite_format::journal;
 use litefs_sqlite_format::wal::WAL_HEADER_LEN;
 
 use crate::error::open_if_found;
-use crate::{DbError, DbFiles, Stamp};
+use crate::{DbError, DbFiles, Stamp, View};
 use litefs_base::files::{current_len, read_full, read_padded, with_suffix};
 
 /// What the rollback journal holds.
@@ -39,10 +40,35 @@ impl DbFiles {
         current_len(&self.paths.wal) > 0
     }
 
-    /// Returns whether the WAL has more than its header.
-    #[must_use]
-    pub fn has_wal_frames(&self) -> bool {
-        current_len(&self.paths.wal) > WAL_HEADER_LEN as u64
+    /// Returns whether the file has the last version of each page of the WAL. With
+    /// `SQLITE_FCNTL_PERSIST_WAL`, a WAL outlasts its last checkpoint and the WAL mode.
+    ///
+    /// # Errors
+    /// The disk fails.
+    pub fn is_checkpointed(&self) -> Result<bool, DbError> {
+        if current_len(&self.paths.wal) <= WAL_HEADER_LEN as u64 {
+            return Ok(true);
+        }
+        let Some(view) = View::open(&self.paths, true)? else {
+            return Ok(false);
+        };
+        let [mut last, mut in_file] = [(); 2].map(|()| vec![0; view.page_size.len()]);
+        for pgno in view.wal_pages().filter(|it| it.get() <= view.page_count) {
+            (view.page(pgno, &mut last))
+                .and_then(|()| view.page_in_file(pgno, &mut in_file))
+                .map_err(DbError::io("read", &self.paths.main))?;
+            if pgno == Pgno::ONE {
+                // Leaving the WAL mode changes these in the file alone: the versions, and the
+                // change counter with its copy ("The Database Header" in SQLite's file format).
+                for field in [18..20, 24..28, 92..100] {
+                    last[field.clone()].copy_from_slice(&in_file[field]);
+                }
+            }
+            if last != in_file {
+                return Ok(false);
+            }
+        }
+        Ok(true)
     }
 
     /// Returns whether the file's header names a rollback mode.
