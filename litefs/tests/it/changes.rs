@@ -253,7 +253,7 @@ fn a_transaction_beyond_the_memory_of_the_feed_is_not_missed() {
 fn with_gated_a_commit_is_announced_only_once_it_is_confirmed() {
     let dir = litefs_testkit::fixture!();
     let options = Options {
-        keys: "durability: gated\n".into(),
+        keys: "durability: gated\ncalls-wait: false\n".into(),
         lease_keys: ", ttl: 4s".into(),
         ..Options::default()
     };

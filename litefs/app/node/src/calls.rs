@@ -95,24 +95,25 @@ impl Calls {
     }
 }
 
-/// Returns the name of a thread's process, by the characters that need no escape in a URL. A thread
-/// may have a name of its own, so this reads that of the program's file (proc_pid_cmdline(5)).
+/// Returns the name of a thread's process. A thread may have a name of its own, so this reads the
+/// command (proc_pid_cmdline(5)).
 fn name_of(thread: u32) -> String {
-    let words = std::fs::read(format!("/proc/{thread}/cmdline")).unwrap_or_default();
-    let first = words
-        .split(|byte| b"\0 ".contains(byte))
+    name_in(&std::fs::read(format!("/proc/{thread}/cmdline")).unwrap_or_default())
+}
+
+/// Returns the program's file, and that of its script. Other arguments may be secrets. Only the
+/// space needs an escape in a URL.
+fn name_in(command: &[u8]) -> String {
+    const SCRIPTS: [&str; 8] = [".py", ".rb", ".js", ".mjs", ".ts", ".php", ".exs", ".sh"];
+    let command = String::from_utf8_lossy(command);
+    let mut files = (command.split(['\0', ' '])).filter_map(|word| word.rsplit('/').next());
+    let program = files.next().unwrap_or_default();
+    let script = files
         .next()
-        .unwrap_or_default();
-    let name = first
-        .rsplit(|byte| *byte == b'/')
-        .next()
-        .unwrap_or_default();
-    let is_plain = |byte: &&u8| byte.is_ascii_alphanumeric() || b"-._".contains(byte);
-    name.iter()
-        .filter(is_plain)
-        .take(NAME_LEN)
-        .map(|byte| char::from(*byte))
-        .collect()
+        .filter(|file| SCRIPTS.iter().any(|end| file.ends_with(end)));
+    let name = Vec::from_iter([program].into_iter().chain(script)).join(" ");
+    let is_plain = |sign: &char| sign.is_ascii_alphanumeric() || "-._ ".contains(*sign);
+    name.chars().filter(is_plain).take(NAME_LEN).collect()
 }
 
 fn outgoing_ports() -> Option<[u16; 2]> {
@@ -129,7 +130,10 @@ impl litefs_mount::Waits for Calls {
             Origin::Worker => (Program::Worker, self.flags | WAITS_FOR_READS),
             Origin::Outside => (Program::Other, self.flags | WAITS_FOR_READS),
         };
-        let path = program.wait_path(&name_of(thread), self.node.gates().history());
+        let path = program.wait_path(
+            &name_of(thread).replace(' ', "+"),
+            self.node.gates().history(),
+        );
         let request =
             format!("GET {path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n");
         let len = |text: &str| u8::try_from(text.len()).ok();
@@ -172,5 +176,27 @@ impl litefs_mount::Waits for Calls {
             ),
         }
         is_confirmed
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_name_has_the_program_and_its_script_and_no_other_argument() {
+        for (command, name) in [
+            (
+                "/usr/bin/python3\0jobs/mail.py\0--key\0a\0",
+                "python3 mail.py",
+            ),
+            ("sqlite3\0app.db\0", "sqlite3"),
+            ("puma 6.4 (tcp://0.0.0.0:3000)", "puma"),
+            ("a&b=\r\nc", "abc"),
+            ("", ""),
+        ] {
+            assert_eq!(name_in(command.as_bytes()), name);
+        }
+        assert_eq!(name_in(&[b'a'; 999]).len(), NAME_LEN);
     }
 }

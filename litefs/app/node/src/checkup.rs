@@ -182,7 +182,7 @@ impl Checker {
         findings.extend(settings::without_release(&self.config).filter(|_| !has_release));
         let unprepared = self.refusals.program_without_library();
         findings.extend(unprepared.as_deref().map(doctor::writes::without_library));
-        let costly = self.calls.tally.costly();
+        let costly = self.calls.tally.costly().into_iter();
         findings.extend(costly.map(|(program, place)| doctor::calls::costly(&program, place)));
         if matches!(self.calls.locks, Locks::Served { why: None }) {
             let pages = litefs_base::page_locks::read();

@@ -35,14 +35,19 @@ pub(super) struct Proxied {
     pub(super) region: String,
     pub(super) home: Option<Arc<litefs_cluster::home::Keeper>>,
     pub(super) files: Option<Arc<litefs_files::Files>>,
-    pub(super) marks: Arc<litefs_cluster::gating::marks::Marks>,
+    pub(super) output: Output,
     pub(super) roles: Arc<Roles>,
     pub(super) borrower: Arc<Borrower>,
     pub(super) refusals: Arc<Refusals>,
-    pub(super) calls: Arc<crate::calls::Calls>,
     pub(super) election: Option<Arc<Election>>,
     /// The address of the node that this one follows.
     pub(super) target: watch::Receiver<Option<String>>,
+}
+
+/// The parts that hold the output of programs.
+pub(super) struct Output {
+    pub(super) marks: Arc<litefs_cluster::gating::marks::Marks>,
+    pub(super) calls: Arc<crate::calls::Calls>,
 }
 
 impl Proxied {
@@ -385,11 +390,11 @@ impl GatePort for Proxied {
     }
 
     fn mark(&self) -> Option<litefs_proxy::Marking> {
-        self.marks.take()
+        self.output.marks.take()
     }
 
     fn mark_for_voter(&self) -> Option<litefs_rpc::early::Taking> {
-        early::take_mark(&self.ports, &self.marks)
+        early::take_mark(&self.ports, &self.output.marks)
     }
 
     fn holder(&self) -> Option<litefs_rpc::early::Holder> {
@@ -415,7 +420,7 @@ impl GatePort for Proxied {
     }
 
     fn note_call(&self, program: &str, waited: Duration) {
-        self.calls.tally.add(program, Place::Call, waited);
+        self.output.calls.tally.add(program, Place::Call, waited);
     }
 
     fn is_program_outdated(&self) -> bool {
@@ -424,6 +429,6 @@ impl GatePort for Proxied {
 
     fn snapshot_time(&self) -> Duration {
         // Without a lease there is no majority to wait for.
-        (self.leased_epoch()).map_or(Duration::ZERO, |_| self.marks.snapshot_time())
+        (self.leased_epoch()).map_or(Duration::ZERO, |_| self.output.marks.snapshot_time())
     }
 }

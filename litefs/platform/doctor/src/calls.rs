@@ -12,7 +12,7 @@ const LONGEST_TRIP: Duration = Duration::from_millis(500);
 const SHORTEST_TRIP: Duration = Duration::from_millis(5);
 
 /// Where a program waits.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Place {
     /// Before a connection, a send, a child or its exit.
     Call,
@@ -55,16 +55,17 @@ pub fn costly(program: &str, place: Place) -> Finding {
             "More threads or processes let the waits overlap.",
         ),
         Place::Commit => (
-            "in COMMIT, because the library does not reach its calls",
-            "Start a shell or a job with `litefs run -- CMD`. In Go or a static program, WAL with \
-             synchronous=NORMAL does not wait, but a failover can then repeat a mail.",
+            "in COMMIT",
+            "Only Go programs, static programs and those outside exec wait there. Start the last \
+             kind with `litefs run -- CMD`. For the others, WAL with synchronous=NORMAL ends the \
+             waits, but a failover can then send a mail twice.",
         ),
     };
     checks::COSTLY_WAITS.found(
-        format!("{program} has waited for a majority for a tenth of a minute, or more, {when}"),
+        format!("{program} has spent over 10 % of a minute waiting for a majority {when}"),
         format!(
-            "Run three nodes in neighbouring regions, such as iad, ord and yyz, and make them the \
-             voters with `lease.layout: near`. {or}"
+            "Have three nodes in neighbouring regions, such as iad, ord and yyz. With lease.layout \
+             near, which init writes, they are the voters. {or}"
         ),
     )
 }

@@ -62,8 +62,6 @@ checks! {
         "The platform does not restart a node that has failed, because its process still runs.";
     HASTY_CALLS "calls-do-not-wait" Warning
         "A failover can repeat a mail or a payment whose commit it has lost.";
-    COSTLY_WAITS "costly-waits" Warning
-        "Each wait is a round trip to a majority, in which that thread does nothing else.";
     DEBUG_LOG "debug-log" Warning
         "A line for each request slows the program down, and fills the log.";
     SHORT_LEASE "short-lease" Warning
@@ -116,6 +114,8 @@ checks! {
     NO_LIBRARY "program-without-library" Warning
         "Its writes on a replica need a busy timeout and BEGIN IMMEDIATE. They fail in any case \
          unless litefs runs as root, on a kernel with CONFIG_EVENT_TRACING.";
+    COSTLY_WAITS "costly-waits" Warning
+        "Each wait is a round trip to a majority, in which that thread does nothing else.";
     SLOW_LOCKS "slow-locks" Warning
         "With `write-forwarding: sqlite`, each of SQLite's locks passes through litefs. That slows \
          a page with many small queries.";

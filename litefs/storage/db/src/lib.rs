@@ -125,7 +125,12 @@ pub use litefs_txlog as log;
 pub use maintenance::{LogLimit, Maintenance};
 pub use placed::PlacedFiles;
 pub use primary::pending::is_same_file;
-pub use primary::{Primary, at_sync::Synced, full_scan::Scanned, keeper::Keeper};
+pub use primary::{
+    Primary,
+    at_sync::{AtSync, Synced},
+    full_scan::Scanned,
+    keeper::Keeper,
+};
 pub use programs::{Programs, QuietMark};
 pub use range::Published;
 pub use range::from_log as record_from_log;

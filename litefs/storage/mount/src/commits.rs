@@ -106,19 +106,8 @@ impl LiteVolume {
             // A cut-off drops the commit that was to be forwarded.
             true if is_borrowed && !db.is_writable() => Err(Errno::EIO),
             true => Ok(()),
-            false => self.wait_at_journal(db, before, caller),
+            false => wait_at_journal(self, db, before, caller),
         }
-    }
-
-    fn wait_at_journal(&self, db: &Arc<Db>, before: Pos, caller: Caller) -> Result<(), Errno> {
-        self.wait_for_others(db, before)?;
-        if Hold::of(self, db, caller).is_none_or(|hold| hold.wait()) {
-            return Ok(());
-        }
-        // A borrower's commit was about to be written.
-        db.primary().written();
-        db.primary().leave_in_doubt(before);
-        Err(Errno::EIO)
     }
 
     /// Commits a transaction over several databases, before SQLite removes its super-journal
@@ -163,7 +152,7 @@ impl LiteVolume {
         // All are captured before the first wait, so that they replicate together.
         let mut waiting = begun.iter();
         let done = captured.and_then(|()| {
-            waiting.try_for_each(|(db, before)| self.wait_at_journal(db, *before, caller))
+            waiting.try_for_each(|(db, before)| wait_at_journal(self, db, *before, caller))
         });
         if done.is_err() {
             // The transaction has one outcome, so refuse it in all databases.
@@ -245,6 +234,23 @@ impl LiteVolume {
             false => Ok(()),
         }
     }
+}
+
+/// Delays the end of a journal whose transaction is captured.
+fn wait_at_journal(
+    volume: &LiteVolume,
+    db: &Arc<Db>,
+    before: Pos,
+    caller: Caller,
+) -> Result<(), Errno> {
+    volume.wait_for_others(db, before)?;
+    if Hold::of(volume, db, caller).is_none_or(|hold| hold.wait()) {
+        return Ok(());
+    }
+    // A borrower's commit was about to be written.
+    db.primary().written();
+    db.primary().leave_in_doubt(before);
+    Err(Errno::EIO)
 }
 
 /// Returns whether a commit to a database may have to wait for other nodes.

@@ -12,7 +12,7 @@
 use std::cell::Cell;
 use std::sync::Arc;
 
-use litefs_db::{Db, Synced};
+use litefs_db::{AtSync, Db, Synced};
 use litefs_fuse::{Caller, Errno};
 use rustix::process::{Pid, Signal, kill_process};
 
@@ -68,7 +68,8 @@ impl<'a> Hold<'a> {
     /// Delays a sync of the WAL. Call [`end_sync`] before the reply.
     pub(super) fn before_wal_sync(&self) -> Result<(), Errno> {
         let db = self.db;
-        let synced = (db.primary().log_at_sync()).map_err(|e| refuse(db, "hold a commit", &e))?;
+        let synced =
+            (AtSync(&db.primary()).log_at_sync()).map_err(|e| refuse(db, "hold a commit", &e))?;
         if synced == Synced::Commit {
             HELD.set(Some(db.clone()));
         }
@@ -99,6 +100,10 @@ impl<'a> Hold<'a> {
 /// Ends this thread's sync of a WAL, whatever its result.
 pub(super) fn end_sync() {
     if let Some(db) = HELD.take() {
-        report(&db, "keep a held commit", db.primary().insist_on_commit());
+        report(
+            &db,
+            "keep a held commit",
+            AtSync(&db.primary()).insist_on_commit(),
+        );
     }
 }

@@ -5,7 +5,7 @@ started 0
 eventually grep '^Ready' out
 db=cluster/fra/jobs.db
 eventually sql "$db" 'PRAGMA journal_mode=wal; CREATE TABLE IF NOT EXISTS jobs(v)'
-names() { { litefs doctor || true; } | tr -s '\n ' ' ' | grep -E "sqlite3 has waited for a majority[^.]*$1"; }
+names() { { litefs doctor || true; } | tr -s '\n ' ' ' | grep -E "sqlite3 has spent .* waiting for a majority $1"; }
 jobs() { for _ in {1..30}; do printf 'INSERT INTO jobs VALUES(1);\n%s\n' "$1"; done; }
 
 until names 'before its calls'; do jobs '.system true' | litefs run -- sqlite3 -cmd '.timeout 30000' "$db"; done

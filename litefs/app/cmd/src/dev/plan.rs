@@ -22,7 +22,8 @@ const PLATFORM_KEYS: [&str; 3] = ["addr", "target", "redirect"];
 /// These checks of `litefs doctor` would be about `litefs dev`, and not about the program.
 const IGNORED_CHECKS: [&str; 3] = ["no-backup", "no-passthrough", "volatile-data-dir"];
 /// These keys of the project's file are passed on as they are.
-const PASSED_KEYS: [&str; 4] = [
+const PASSED_KEYS: [&str; 5] = [
+    "calls-wait",
     "memory",
     "fuse.list-virtual",
     "fuse.replica-wal",

@@ -1,6 +1,6 @@
 //! Adds up how long each program waits for its commits, for `litefs doctor`.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::time::{Duration, Instant};
 
 use litefs_doctor::calls::{Place, SPAN, Waits};
@@ -19,7 +19,8 @@ pub(crate) struct Tally(Mutex<Spans>);
 struct Spans {
     /// The waits of each program, since the beginning of its span.
     open: HashMap<(String, Place), (Instant, Waits)>,
-    last_costly: Option<(Instant, (String, Place))>,
+    /// When each program last lost much time.
+    costly: BTreeMap<(String, Place), Instant>,
 }
 
 impl Tally {
@@ -27,8 +28,8 @@ impl Tally {
         self.0.lock().add(program, place, time, Instant::now());
     }
 
-    /// Returns the program that has last lost much time.
-    pub(crate) fn costly(&self) -> Option<(String, Place)> {
+    /// Returns the programs that have lately lost much time.
+    pub(crate) fn costly(&self) -> Vec<(String, Place)> {
         self.0.lock().costly(Instant::now())
     }
 }
@@ -42,14 +43,16 @@ impl Spans {
         }
         let (_, waits) = (self.open.entry(key.clone())).or_insert((now, Waits::default()));
         waits.add(time);
-        if waits.are_costly() {
-            self.last_costly = Some((now, key));
+        self.costly.retain(|_, at| now - *at < MEMORY);
+        let has_room = self.costly.len() < MAX_PROGRAM_COUNT || self.costly.contains_key(&key);
+        if waits.are_costly() && has_room {
+            self.costly.insert(key, now);
         }
     }
 
-    fn costly(&self, now: Instant) -> Option<(String, Place)> {
-        let (at, program) = self.last_costly.as_ref()?;
-        (now - *at < MEMORY).then(|| program.clone())
+    fn costly(&self, now: Instant) -> Vec<(String, Place)> {
+        let lately = self.costly.iter().filter(|(_, at)| now - **at < MEMORY);
+        lately.map(|(program, _)| program.clone()).collect()
     }
 }
 
@@ -73,13 +76,15 @@ mod tests {
             );
         }
         let now = began + Duration::from_secs(600);
-        assert_eq!(spans.costly(now), None);
-        (0..60).for_each(|_| spans.add("c", Place::Commit, TRIP, now));
+        assert_eq!(spans.costly(now), []);
+        for name in ["d", "c"] {
+            (0..60).for_each(|_| spans.add(name, Place::Commit, TRIP, now));
+        }
         assert_eq!(
             spans.costly(now + MEMORY / 2),
-            Some(("c".into(), Place::Commit))
+            ["c", "d"].map(|name| (name.into(), Place::Commit))
         );
-        assert_eq!(spans.costly(now + MEMORY), None);
+        assert_eq!(spans.costly(now + MEMORY), []);
     }
 
     #[test]

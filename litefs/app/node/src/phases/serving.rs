@@ -372,12 +372,14 @@ fn front(
                 .all(|it| it.redirect == litefs_config::Redirect::Forward)
         }),
         files: joined.files(),
-        marks: Marks::new(node.clone(), store.clone(), joined.roles.watcher.clone()),
+        output: proxied::Output {
+            marks: Marks::new(node.clone(), store.clone(), joined.roles.watcher.clone()),
+            calls: joined.calls.clone(),
+        },
         budget,
         roles: joined.roles.clone(),
         borrower: joined.borrower.clone(),
         refusals: joined.refusals.clone(),
-        calls: joined.calls.clone(),
         ports: ports.clone(),
         election: joined.election(),
         target: joined.target.subscribe(),

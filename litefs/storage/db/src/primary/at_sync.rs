@@ -45,39 +45,44 @@ pub enum Synced {
     Private,
 }
 
-impl Primary<'_> {
+/// Handles the commits that are logged at a sync.
+pub struct AtSync<'a>(pub &'a Primary<'a>);
+
+impl AtSync<'_> {
     /// Logs the commit that a sync of the WAL completes. After [`Synced::Commit`], call
     /// [`insist_on_commit`](Self::insist_on_commit) before the program goes on.
     ///
     /// # Errors
     /// The disk or the log fails, or a commit is in doubt. The sync must then fail.
     pub fn log_at_sync(&self) -> Result<Synced, DbError> {
-        let Some(mut inner) = self.lock_if_writable() else {
+        let Some(mut inner) = self.0.lock_if_writable() else {
             return Ok(Synced::Nothing);
         };
-        self.check_not_in_doubt(&inner)?;
-        self.capture_wal_locked(&mut inner)?;
-        if !self.programs.trusts_index() {
+        self.0.check_not_in_doubt(&inner)?;
+        self.0.capture_wal_locked(&mut inner)?;
+        if !self.0.programs.trusts_index() {
             return Ok(Synced::Private);
         }
         if self.awaits_index(&inner) {
             // This sync may belong to a shorter commit, which has left the last frame as it was.
-            let end = View::open(self.paths, true)?.as_ref().and_then(cursor_of);
+            let end = View::open(self.0.paths, true)?.as_ref().and_then(cursor_of);
             if end != inner.cursor {
                 self.compare_after_overwrite(&mut inner)?;
             }
-        } else if inner.pending().is_none() && !self.status.is_borrowed() {
+        } else if inner.pending().is_none() && !self.0.status.is_borrowed() {
             let before = inner.pos;
-            self.capture_wal_by_frames(&mut inner)?;
+            self.0.capture_wal_by_frames(&mut inner)?;
             // Otherwise the cursor may be one of an earlier WAL.
             if inner.pos != before {
                 self.expect_unshown_frames(&mut inner, before);
             }
         }
-        Ok(match inner.pending().is_some_and(|it| !self.is_shown(it)) {
-            true => Synced::Commit,
-            false => Synced::Nothing,
-        })
+        Ok(
+            match inner.pending().is_some_and(|it| !self.0.is_shown(it)) {
+                true => Synced::Commit,
+                false => Synced::Nothing,
+            },
+        )
     }
 
     /// Makes the captured frames that the wal-index does not show a pending commit.
@@ -86,7 +91,7 @@ impl Primary<'_> {
             return;
         };
         let salts = (end.salt1, end.salt2);
-        let shown_count = match self.programs.live_header() {
+        let shown_count = match self.0.programs.live_header() {
             LiveHeader::Absent => return,
             LiveHeader::Valid(index) if (index.salts.0, index.salts.1) == salts => index.mx_frame,
             LiveHeader::Valid(_) | LiveHeader::Invalid => 0,
@@ -106,7 +111,7 @@ impl Primary<'_> {
     /// Returns whether a commit was logged at a sync, and the wal-index does not show it yet.
     pub(crate) fn awaits_index(&self, inner: &Writable) -> bool {
         (inner.pending())
-            .is_some_and(|it| matches!(it.guard, Guard::Index { .. }) && !self.is_shown(it))
+            .is_some_and(|it| matches!(it.guard, Guard::Index { .. }) && !self.0.is_shown(it))
     }
 
     /// Makes a commit that was logged at a sync take place, whatever its program does next
@@ -115,17 +120,17 @@ impl Primary<'_> {
     /// # Errors
     /// The wal-index cannot be read or written.
     pub fn insist_on_commit(&self) -> Result<(), DbError> {
-        let Some(mut inner) = self.lock_if_writable() else {
+        let Some(mut inner) = self.0.lock_if_writable() else {
             return Ok(());
         };
-        self.capture_wal_locked(&mut inner)?;
+        self.0.capture_wal_locked(&mut inner)?;
         let index = self
             .awaits_index(&inner)
-            .then(|| self.programs.live_index());
+            .then(|| self.0.programs.live_index());
         let Some(index) = index.flatten() else {
             return Ok(());
         };
-        let (mut copies, path) = ([[0; HEADER_LEN]; 2], &self.paths.shm);
+        let (mut copies, path) = ([[0; HEADER_LEN]; 2], &self.0.paths.shm);
         read_full(&index, copies.as_flattened_mut(), 0).map_err(DbError::io("read", path))?;
         let [first, second] = copies;
         if first != second {
@@ -136,14 +141,14 @@ impl Primary<'_> {
             SUMMED_HEADER_LEN as u64,
             &wal_index::spoiled(first)[SUMMED_HEADER_LEN..],
         );
-        if self.node.has_passthrough() {
-            let (disk, step) = (&self.node.disk, steps::role::PENDING_WRITE);
+        if self.0.node.has_passthrough() {
+            let (disk, step) = (&self.0.node.disk, steps::role::PENDING_WRITE);
             return (File::options().write(true).open(path))
                 .and_then(|index| disk.write_all_at(step, &index, sum, offset))
                 .map_err(DbError::io("write", path));
         }
-        self.node.invalidate(|inv| {
-            let index = inv.file(&with_suffix(&self.paths.relative, "-shm"));
+        self.0.node.invalidate(|inv| {
+            let index = inv.file(&with_suffix(&self.0.paths.relative, "-shm"));
             (index.iter()).for_each(|index| inv.overwrite_cached(index, offset, sum));
         });
         Ok(())
@@ -166,7 +171,7 @@ impl Primary<'_> {
         };
         let mut frame = vec![0; WAL_FRAME_HEADER_LEN + header.page_size.len()];
         let offset = frame_offset(header.page_size, pending.frame_no);
-        read_full(wal, &mut frame, offset).map_err(DbError::io("read", &self.paths.wal))?;
+        read_full(wal, &mut frame, offset).map_err(DbError::io("read", &self.0.paths.wal))?;
         // The WAL's own checksum is weak (INV-HELD-3).
         let is_logged = |head: WalFrameHeader| {
             let page_sum = page_checksum(head.pgno, &frame[WAL_FRAME_HEADER_LEN..]);
@@ -192,10 +197,10 @@ impl Primary<'_> {
 
     /// Logs the state of the files as one range. Their frames alone would mix two commits.
     fn compare_after_overwrite(&self, inner: &mut Writable) -> Result<(), DbError> {
-        tracing::warn!(db = %self.name, "a commit that had waited for other nodes was overwritten, comparing all pages");
+        tracing::warn!(db = %self.0.name, "a commit that had waited for other nodes was overwritten, comparing all pages");
         let before = inner.pos;
         inner.cursor = None;
-        if !self.capture_view(inner, true)? {
+        if !self.0.capture_view(inner, true)? {
             inner.give_up_synced_commit();
             return Ok(());
         }

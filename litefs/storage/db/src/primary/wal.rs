@@ -20,6 +20,7 @@ use litefs_sqlite_format::wal::{
 };
 use litefs_sqlite_format::wal_index::{self, WalIndexHeader};
 
+use super::at_sync::AtSync;
 use super::commit::{KEEP_BUFFER, Range};
 use super::frames::{Frames, UNSIGNED};
 use super::page_buffer::{PageBuffer, PageData, PageList};
@@ -282,7 +283,7 @@ impl Primary<'_> {
         let Some(extent) = extent(&header) else {
             return Ok(Step::Done);
         };
-        if !self.follow_synced_commit(inner, wal, &header, &extent)? {
+        if !AtSync(self).follow_synced_commit(inner, wal, &header, &extent)? {
             return Ok(Step::Done);
         }
         self.begin_round(inner, wal, &header)?;

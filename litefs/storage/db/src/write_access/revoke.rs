@@ -34,7 +34,7 @@ use crate::replica::old_file::OldFile;
 use crate::replica::readers::Readers;
 use crate::replica::wal_writer::ReplicaWal;
 use crate::status::CutOff;
-use crate::{Busy, DbError, Inner, View, Writable, WriteAccess, steps};
+use crate::{AtSync, Busy, DbError, Inner, View, Writable, WriteAccess, steps};
 use litefs_base::disk::crash_point;
 
 /// How long to wait between two rounds of tries.
@@ -216,8 +216,9 @@ impl WriteAccess<'_> {
 
     /// Returns whether readers can go on with a wal-index. litefs holds SQLite's write lock.
     fn is_index_good(&self, index: &File) -> Result<bool, DbError> {
-        let lacks_commit =
-            || (self.state.lock().writable()).is_ok_and(|it| self.primary.awaits_index(it));
+        let lacks_commit = || {
+            (self.state.lock().writable()).is_ok_and(|it| AtSync(&self.primary).awaits_index(it))
+        };
         if !ReplicaWal::index_is_good(index, self.paths)
             || self.is_index_stale(index)?
             || lacks_commit()

@@ -207,11 +207,12 @@ fn a_commit_on_a_replica_waits_for_a_majority_too() {
     let others = site.cluster.others(primary);
     let (borrower, rest) = (&site.cluster.nodes[others[0]], &others[1..]);
     let begin = prepare(borrower, "a.db", FULL);
+    // A reader there that met a half-written header would ask for the write lock, and so wait.
+    let lenders_pos = || site.cluster.nodes[primary].pos("a.db");
+    let before = lenders_pos();
     site.suspend(rest);
     let commit = begin();
-    wait_for("the commit on the primary", || {
-        rows(&site.cluster.nodes[primary]) == "old,claim"
-    });
+    wait_for("the commit on the primary", || lenders_pos() != before);
     assert_is_unconfirmed(borrower);
     assert_eq!(commit.try_recv().ok(), None);
     site.resume(rest);
