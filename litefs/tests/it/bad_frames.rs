@@ -28,7 +28,7 @@ fn try_damaged(node: &Node, db: &Connection) -> rusqlite::Result<()> {
     db.execute_batch("COMMIT")
 }
 
-fn commit_damaged(node: &Node, db: &Connection) {
+pub(crate) fn commit_damaged(node: &Node, db: &Connection) {
     try_damaged(node, db).unwrap();
     wait_for("the status to name the database", || {
         succeeds(node, &["status"]).contains("fails SQLite's checksum")

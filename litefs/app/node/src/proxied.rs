@@ -415,6 +415,11 @@ impl GatePort for Proxied {
         Some(all.find(|db| db.gate().is_on())?.name().clone())
     }
 
+    fn is_bound_to_lose(&self) -> bool {
+        let is_damaged = |db: &Db| db.status().has_bad_frame() && db.gate().is_on();
+        !self.ports.store.matching(is_damaged).is_empty()
+    }
+
     fn is_withholding(&self) -> bool {
         self.ports.admission().stream_ends().is_some()
     }

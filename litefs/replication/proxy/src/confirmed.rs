@@ -60,6 +60,9 @@ impl Program {
 /// A `program` gets 202 where it would wait for itself. A deploy releases its commits only once its
 /// programs have ended or answered, and an operator may have to look at it meanwhile. A lock without
 /// a journal keeps commits from being captured.
+///
+/// After a damaged commit it gets 409. The history changes only once the program has closed that
+/// database (INV-DB-9), so it would wait for itself too.
 pub(super) async fn wait(
     node: &dyn GatePort,
     history: Option<u64>,
@@ -79,7 +82,8 @@ pub(super) async fn wait(
         Some(marking) => tokio::time::timeout(timeout, marking.flatten()).await,
         None => Ok(true),
     };
-    if confirmed == Ok(false) || node.history() != history {
+    let is_hopeless = confirmed.is_err() && program.is_some() && node.is_bound_to_lose();
+    if confirmed == Ok(false) || node.history() != history || is_hopeless {
         return Err(NodeError::Conflict {
             what: "this node has restarted or has lost commits since the work began".to_owned(),
             remedy: "do not act on what was read or written: read it again".to_owned(),

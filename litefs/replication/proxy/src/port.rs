@@ -212,6 +212,10 @@ pub trait GatePort: Send + Sync + 'static {
     fn uncaptured_at(&self) -> Option<std::time::Instant>;
     /// Returns a gated database that has such writes now.
     fn uncaptured(&self) -> Option<DbName>;
+    /// Returns whether a gated database has commits behind a damaged one, which it will lose.
+    fn is_bound_to_lose(&self) -> bool {
+        false
+    }
     /// Returns whether a deploy keeps commits from the other nodes until its release has passed.
     fn is_withholding(&self) -> bool {
         false

@@ -1,4 +1,4 @@
-//! A frame that the wal-index shows as committed, and that fails SQLite's checksum.
+//! A frame that the wal-index shows as committed, and that is cut off or fails SQLite's checksum.
 //!
 //! SQLite checks frames only when it rebuilds the wal-index, and then drops the bad frame and all
 //! after it (`walIndexRecover` in wal.c). Until then its readers take the frame as it is.

@@ -16,7 +16,7 @@
 //! | `pending` | a COMMIT that waits for other nodes; the wait itself is in `cluster::quorum` |
 //! | `at_sync` | a COMMIT that waits at the sync of a WAL whose writes litefs may not see |
 //! | `completion` | the write that completes such a COMMIT in a WAL |
-//! | `frames`, `scan` | read and check the frames of a WAL |
+//! | `frames`, `scan`, `padding` | read and check the frames of a WAL |
 //! | `oversized` | the same for a transaction that is too large for memory |
 //! | `inspected` | spares the watcher its checks of a WAL whose commits wait |
 //! | `forwarded` | a borrower's COMMIT, which waits for the primary |
@@ -34,6 +34,7 @@ mod inspected;
 mod journal;
 pub(super) mod keeper;
 mod oversized;
+mod padding;
 mod page_buffer;
 pub(super) mod pending;
 mod replaced;

@@ -40,7 +40,6 @@ pub(super) struct Scan<'a> {
     pub(super) ends_at_commit: bool,
     /// The program has written all the frames of the walk, and is about to show them.
     pub(super) is_written: bool,
-    has_met_invalid_frame: bool,
     running: WalChecksum,
     pub(super) pgnos: Vec<Pgno>,
     tx_count: u64,
@@ -57,7 +56,6 @@ impl<'a> Scan<'a> {
             ends_unsigned: false,
             ends_at_commit: false,
             is_written: false,
-            has_met_invalid_frame: false,
             running,
             pgnos: Vec::new(),
             tx_count: 0,
@@ -71,7 +69,6 @@ impl<'a> Scan<'a> {
             let head = frame.first_chunk().and_then(WalFrameHeader::decode);
             let Some(head) = head.filter(|head| self.counts(head, &frame[FRAME_HEADER_LEN..]))
             else {
-                self.has_met_invalid_frame = true;
                 return false;
             };
             self.running = head.checksum;
@@ -118,14 +115,14 @@ impl<'a> Scan<'a> {
         (self.start.frame_no.saturating_add(valid_count)).saturating_add(1)
     }
 
-    /// Fails if the walk has ended at a bad frame that is known to be committed.
+    /// Fails if the walk has ended at a committed frame, because that is bad or missing.
     pub(super) fn check(
         &self,
         status: &Status,
         files: &DbFiles,
         wal: &File,
     ) -> Result<(), DbError> {
-        let Some(last) = self.last.filter(|_| self.has_met_invalid_frame) else {
+        let Some(last) = self.last.filter(|last| self.next_frame_no() <= *last) else {
             return Ok(());
         };
         let end = frame_offset(self.header.page_size, last + 1);

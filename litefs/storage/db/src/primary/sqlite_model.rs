@@ -497,6 +497,12 @@ impl Writer {
         self.wal.write_all_at(&[byte], at as u64).unwrap();
     }
 
+    /// Cuts the last byte off the WAL behind the back of litefs.
+    pub(crate) fn tear(&self) {
+        let len = self.wal.metadata().unwrap().len();
+        self.wal.set_len(len - 1).unwrap();
+    }
+
     /// Requires that litefs has captured a state that readers saw, and none older than before.
     pub(crate) fn assert_not_older(&mut self) {
         let (pos, captured) = self.db.checksums();

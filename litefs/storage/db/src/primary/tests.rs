@@ -292,6 +292,27 @@ fn a_first_commit_without_checksums_waits_after_a_savepoint_at_its_start() {
 }
 
 #[test]
+fn a_torn_last_frame_is_a_bad_frame_unless_it_repeats_the_commit_before() {
+    for (last, is_padding) in [((3, 2), true), ((3, 0), false), ((4, 2), false)] {
+        let dir = tempfile::tempdir().unwrap();
+        let is_held = false;
+        let mut writer = Writer::new(dir.path(), Kind { is_held, ..PLAIN });
+        for page in [(2, 2), (3, 2), last] {
+            let pages = made(&[page]);
+            writer.frames(&mut writer.begin(), &pages, true).unwrap();
+        }
+        writer.tear();
+        let captured = writer.db.primary().capture_wal();
+        assert_eq!(writer.db.status().has_bad_frame(), !is_padding);
+        match captured {
+            Ok(()) => writer.assert_captured(),
+            Err(DbError::BadFrame { frame_no: 3, .. }) => writer.assert_not_older(),
+            Err(error) => panic!("{error}"),
+        }
+    }
+}
+
+#[test]
 fn no_commit_that_would_wait_follows_a_bad_frame() {
     let dir = tempfile::tempdir().unwrap();
     let mut writer = Writer::new(dir.path(), PLAIN);

@@ -23,6 +23,7 @@ use litefs_sqlite_format::wal_index::{self, WalIndexHeader};
 use super::at_sync::AtSync;
 use super::commit::{KEEP_BUFFER, Range};
 use super::frames::{Frames, UNSIGNED};
+use super::padding;
 use super::page_buffer::{PageBuffer, PageData, PageList};
 use super::scan::{Commit, Scan, is_intact};
 use crate::error::open_if_found;
@@ -326,6 +327,13 @@ impl Primary<'_> {
                 inner.cursor = Some(start);
             }
             inner.wal.index_change = Some((start, index.change));
+            return Ok(Step::Done);
+        }
+        // The capture before this one may have ended short of the wal-index.
+        if inner.wal.index_change.is_none()
+            && padding::is_all_that_is_torn(wal, &header, start.frame_no, &index)
+                .map_err(DbError::io("read", &self.paths.wal))?
+        {
             return Ok(Step::Done);
         }
         if let Some(step) = self.read_latest(inner, wal, &header, start, &index)? {
@@ -663,7 +671,7 @@ fn with_stored_sum(wal: &File, header: &WalHeader, at: WalCursor) -> std::io::Re
 }
 
 /// Reads a committed frame into `frame`. Returns its header, if the frame is whole and intact.
-fn read_intact(
+pub(super) fn read_intact(
     wal: &File,
     header: &WalHeader,
     frame_no: u32,

@@ -175,6 +175,24 @@ fn a_command_whose_commit_is_lost_ends_before_its_call() {
 }
 
 #[test]
+fn a_process_whose_commit_is_damaged_ends_before_its_call() {
+    let dir = litefs_testkit::fixture!();
+    let (site, outside) = start(dir.path(), 2, "");
+    let node = &site.cluster.nodes[site.cluster.primary()];
+    let mut caller = Caller::start(node, &outside, [WORKER, "a.db", WAL, SELECT, "send"]);
+    let db = node.open("a.db");
+    db.execute_batch(WAL).unwrap();
+    crate::bad_frames::commit_damaged(node, &db);
+    drop(db);
+    caller.go();
+    let mut said = String::new();
+    caller.0.read_to_string(&mut said).unwrap();
+    assert!(said.contains("has lost commits"), "{said}");
+    assert!(said.ends_with("ended with -9\n"), "{said}");
+    assert_eq!(outside.texts.try_recv().ok(), None);
+}
+
+#[test]
 fn a_key_lets_calls_go_on_at_once() {
     let dir = litefs_testkit::fixture!();
     let keys = "calls-wait: false\nwrite-forwarding: sqlite-preload\n";
