@@ -29,6 +29,7 @@ from .clients import CHOSEN, PRIMARY, SCHEMA, WRITE, Clients, Site, busy_app, co
 from .options import Options
 
 PACES = [10, 100]
+KINDS = ["sqlite-preload", "sqlite"]
 CROWDS = [1, 8, 64]
 # The first requests of a node also show it what its program has open.
 WARM_COUNT, WARM_SECONDS = 250, 25
@@ -67,8 +68,8 @@ class Payers:
 
 
 @contextmanager
-def with_litefs(litefs: Path) -> Iterator[Payers]:
-    with site_of(litefs) as site:
+def with_litefs(litefs: Path, kind: str) -> Iterator[Payers]:
+    with site_of(litefs, settings={**CHOSEN, "write-forwarding": kind}) as site:
         primary, replica = (node.process.child.pid for node in site.in_order[:2])
         program = shlex.join(command(site.primary.mount / "app.db", site.primary.program_port))
         # Afterwards both programs run, and have the database open.
@@ -143,8 +144,8 @@ def writes(options: Options) -> None:
     with ExitStack() as stack, ThreadPoolExecutor() as pool:
         floors = {"floor": compiled("write_floor"), "floor with hyper": need(HYPER_FLOOR)}
         everyone = {name: stack.enter_context(with_floor(it)) for name, it in floors.items()}
-        for name, litefs in versions(options).items():
-            everyone[name] = stack.enter_context(with_litefs(litefs))
+        for (name, litefs), kind in product(versions(options).items(), KINDS):
+            everyone[f"{name}, {kind}"] = stack.enter_context(with_litefs(litefs, kind))
         warm = partial(ask_at_pace, method="POST", count=WARM_COUNT, seconds=WARM_SECONDS)
         list(pool.map(warm, (it.link for it in everyone.values())))
         time.sleep(REST_SECONDS)
