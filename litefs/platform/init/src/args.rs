@@ -8,12 +8,13 @@ Examples:
   litefs init --target fly --regions fra,ams,cdg --yes
   litefs init --port 3000 --database data/app.db --dry-run
 
-Exit codes: 0 done, 1 not confirmed or failed, 2 a flag is wrong or missing.";
+Exit codes: 0 done, 1 not confirmed or failed, 2 a flag is wrong or missing, or your
+edits conflict.";
 
 /// Look at a project, and write the files that deploy it.
 ///
 /// Shows a plan with a reason for each line, and asks once. A file of yours is copied to
-/// .litefs/backup before it changes. A later run remembers the flags, and keeps your edits.
+/// .litefs/backup before it changes. A later run remembers the flags, and merges your edits.
 #[derive(clap::Args, Debug)]
 #[command(after_help = EXAMPLES)]
 pub struct Args {
@@ -32,6 +33,12 @@ pub struct Args {
     /// Print the plan as JSON, and do not ask.
     #[arg(long)]
     pub(crate) json: bool,
+    /// Leave a generated file as it is, because you have resolved its conflict. May be repeated.
+    #[arg(long, value_name = "PATH")]
+    pub(crate) keep: Vec<String>,
+    /// Take init's files and edits out of the project. This moves no data.
+    #[arg(long)]
+    pub(crate) remove: bool,
     /// Name of the app on the platform.
     #[arg(long, value_parser = name)]
     name: Option<String>,
@@ -90,6 +97,9 @@ pub struct Args {
     /// The Dockerfile, relative to the project.
     #[arg(long, value_name = "PATH", help_heading = "Files and images", value_parser = line)]
     dockerfile: Option<String>,
+    /// The Dockerfile's stage for production. By default the platform's file decides.
+    #[arg(long, value_name = "NAME", help_heading = "Files and images", value_parser = line)]
+    stage: Option<String>,
     /// A litefs.yml that the project already has, relative to the project.
     #[arg(long, value_name = "PATH", help_heading = "Files and images", value_parser = line)]
     config: Option<String>,
@@ -152,6 +162,7 @@ impl Args {
             ("runs-on", self.runs_on.clone()),
             ("write-forwarding", self.write_forwarding.clone()),
             ("dockerfile", self.dockerfile.clone()),
+            ("stage", self.stage.clone()),
             ("config", self.config.clone()),
             ("image", self.image.clone()),
             ("binary", self.binary.clone()),

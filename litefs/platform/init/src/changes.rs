@@ -6,7 +6,7 @@
 //! | has the right content | | none |
 //! | is as init wrote it | something else | update |
 //! | was edited | the same | keep |
-//! | was edited | something else | keep, and write `PATH.new` |
+//! | was edited | something else | merge. After a conflict, no file is written |
 //! | is the user's | | copy to `.litefs/backup`, then change |
 
 use std::fs::{self, OpenOptions};
@@ -17,6 +17,7 @@ use std::path::Path;
 use crate::Error;
 use crate::memory::{self, Memory, digest};
 use crate::project::Project;
+use crate::{merge, removal};
 
 pub(crate) const BACKUPS: &str = ".litefs/backup";
 
@@ -65,6 +66,35 @@ impl Output {
         Self { share, ..self }
     }
 
+    /// Returns the text that is all init's own.
+    fn generated(&self) -> Option<&str> {
+        match &self.share {
+            Share::Text => str::from_utf8(&self.content).ok(),
+            Share::Block { wanted, .. } => Some(wanted),
+            _ => None,
+        }
+    }
+
+    /// Adds the user's edits. `found` is the whole file.
+    fn merge(&mut self, outline: Option<&str>, found: &[u8]) -> Action {
+        let (whole, wanted) = (String::from_utf8_lossy(found), self.generated());
+        let edited = match &self.share {
+            Share::Block { found, .. } => found.as_deref().unwrap_or_default(),
+            _ => &whole,
+        };
+        match merge::merge(&self.path, outline, edited, wanted.unwrap_or_default()) {
+            Ok(merged) if merged == edited => Action::Keep,
+            Ok(merged) => {
+                self.content = whole.replacen(edited, &merged, 1).into_bytes();
+                Action::Merge
+            }
+            Err(difference) => {
+                self.content = difference.into_bytes();
+                Action::Conflict
+            }
+        }
+    }
+
     fn digest(&self) -> String {
         match &self.share {
             Share::Text | Share::Executable => digest(&self.content),
@@ -83,8 +113,12 @@ pub(crate) enum Action {
     Unchanged,
     Update,
     Keep,
+    Merge,
+    /// The output's content is the difference that the user has to bring in.
     Conflict,
     Edit,
+    /// The file moves to [`BACKUPS`].
+    Remove,
 }
 
 /// What happens to one file.
@@ -92,16 +126,33 @@ pub(crate) enum Action {
 pub(crate) struct Change {
     pub(crate) action: Action,
     pub(crate) output: Output,
+    /// An earlier run has seen to this file.
+    pub(crate) is_known: bool,
 }
 
 impl Change {
+    pub(crate) fn new(action: Action, output: Output) -> Self {
+        let is_known = true;
+        Self {
+            action,
+            output,
+            is_known,
+        }
+    }
+
     pub(crate) fn writes(&self) -> bool {
         !matches!(self.action, Action::Unchanged | Action::Keep)
     }
 }
 
-/// Compares the outputs with the project. The last change records this run.
-pub(crate) fn compare(project: &Project<'_>, all: Vec<Output>, mut memory: Memory) -> Vec<Change> {
+/// Compares the outputs with the project. The last change records this run. The user has merged
+/// the files in `kept` by hand.
+pub(crate) fn compare(
+    project: &Project<'_>,
+    all: Vec<Output>,
+    mut memory: Memory,
+    kept: &[String],
+) -> Vec<Change> {
     let mut changes = Vec::new();
     for mut output in all {
         let found = match output.share {
@@ -109,16 +160,28 @@ pub(crate) fn compare(project: &Project<'_>, all: Vec<Output>, mut memory: Memor
             _ => project.text(&output.path).map(String::into_bytes),
         };
         let last = memory.digests.insert(output.path.clone(), output.digest());
-        let action = decide(&output, found.as_deref(), last.as_deref());
+        let outline = (output.generated())
+            .and_then(|text| (memory.outlines).insert(output.path.clone(), merge::outline(text)));
+        let is_kept = |path: &String| crate::project::inside(path) == Some(&output.path);
+        let action = match decide(&output, found.as_deref(), last.as_deref()) {
+            Action::Merge if kept.iter().any(is_kept) => Action::Keep,
+            Action::Merge => output.merge(outline.as_deref(), &found.unwrap_or_default()),
+            action => action,
+        };
         let is_shared = !matches!(
             output.share,
             Share::Text | Share::Executable | Share::Secret
         );
-        if is_shared && project.has_crlf(&output.path) {
+        if is_shared && action != Action::Conflict && project.has_crlf(&output.path) {
             let text = String::from_utf8_lossy(&output.content);
             output.content = text.replace('\n', "\r\n").into_bytes();
         }
-        changes.push(Change { action, output });
+        let is_known = last.is_some();
+        changes.push(Change {
+            action,
+            output,
+            is_known,
+        });
     }
     let text = memory.to_text();
     let action = match project.text(memory::PATH) {
@@ -131,7 +194,7 @@ pub(crate) fn compare(project: &Project<'_>, all: Vec<Output>, mut memory: Memor
         text,
         "the flags of this run, for the next one",
     );
-    changes.push(Change { action, output });
+    changes.push(Change::new(action, output));
     changes
 }
 
@@ -158,21 +221,32 @@ fn decide(output: &Output, found: Option<&[u8]>, last: Option<&str>) -> Action {
     match last {
         None => Action::Edit,
         Some(last) if last == digest(generated) => Action::Update,
-        Some(_) => Action::Conflict,
+        Some(_) => Action::Merge,
     }
 }
 
 /// Writes the changes in their order. A run that fails halfway can be repeated.
 pub(crate) fn apply(dir: &Path, changes: &[Change]) -> Result<(), Error> {
-    for Change { action, output } in changes.iter().filter(|change| change.writes()) {
-        let path = match action {
-            Action::Conflict => format!("{}.new", output.path),
-            _ => output.path.clone(),
-        };
-        if matches!(action, Action::Edit | Action::Conflict) && dir.join(&path).exists() {
-            back_up(dir, &path).map_err(Error::io("write", dir.join(BACKUPS)))?;
+    for Change {
+        action,
+        output,
+        is_known,
+    } in changes.iter().filter(|change| change.writes())
+    {
+        let (path, to_backups) = (dir.join(&output.path), || {
+            Error::io("write", dir.join(BACKUPS))
+        });
+        let is_users = matches!(action, Action::Edit | Action::Merge | Action::Remove);
+        if is_users && path.exists() && !matches!(output.share, Share::Executable) {
+            back_up(dir, &output.path).map_err(to_backups())?;
         }
-        let path = dir.join(path);
+        if *action == Action::Remove {
+            fs::remove_file(&path).map_err(Error::io("remove", &path))?;
+            continue;
+        }
+        if *action == Action::Edit && !matches!(output.share, Share::Block { .. }) {
+            removal::note_edit(dir, output, *is_known).map_err(to_backups())?;
+        }
         write(&path, output).map_err(Error::io("write", &path))?;
     }
     Ok(())
@@ -192,7 +266,7 @@ fn back_up(dir: &Path, path: &str) -> std::io::Result<()> {
 }
 
 /// Replaces a file in one step, so that a full disk leaves it as it was. A link keeps its target.
-fn write(path: &Path, output: &Output) -> std::io::Result<()> {
+pub(crate) fn write(path: &Path, output: &Output) -> std::io::Result<()> {
     fs::create_dir_all(path.parent().unwrap_or(path))?;
     let create = |path: &Path, mode| {
         let mut file = OpenOptions::new()

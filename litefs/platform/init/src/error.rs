@@ -23,7 +23,7 @@ pub enum Error {
     /// A file cannot be read or written.
     #[error("{action} {}", path.display())]
     Io {
-        /// `read` or `write`.
+        /// `read`, `write` or `remove`.
         action: &'static str,
         /// The file.
         path: PathBuf,

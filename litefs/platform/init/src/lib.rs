@@ -5,19 +5,22 @@
 //! | read | `project`, `read` | parses the project's files |
 //! | inspect | `inspect` | finds the program, its port and its databases, each with a reason |
 //! | render | `render` | makes the text of each file, and the commands that deploy |
-//! | compare | `changes` | decides what happens to each file, and does it after the question |
+//! | compare | `changes`, `merge` | decides what happens to each file, and does it after the question |
 //!
-//! Only `changes` writes. `memory` holds what a later run needs to know about this one.
+//! Only `changes` writes. `memory` holds what a later run needs to know about this one. `removal`
+//! takes the edits out again.
 
 mod args;
 mod changes;
 mod error;
 mod inspect;
 mod memory;
+mod merge;
 mod plan;
 mod project;
 mod quote;
 mod read;
+mod removal;
 mod render;
 mod report;
 mod state;
@@ -27,6 +30,7 @@ mod tests;
 use std::io::{IsTerminal as _, Write};
 
 pub use args::Args;
+use changes::Action;
 pub use error::Error;
 use inspect::backup;
 pub use inspect::database::planned_databases;
@@ -59,7 +63,7 @@ pub trait Product {
 
 /// Runs the command, and returns its exit code.
 ///
-/// The code is 1 if the plan was not confirmed, and 2 if the plan lacks a fact.
+/// The code is 1 if the plan was not confirmed, and 2 if it lacks a fact or has a conflict.
 pub fn run(args: &Args, product: &dyn Product) -> Result<i32, Error> {
     let (input, mut out) = (std::io::stdin(), std::io::stdout());
     let has_terminal = input.is_terminal() && out.is_terminal();
@@ -80,12 +84,15 @@ fn converse(
 ) -> Result<i32, Error> {
     let project = Project::open(&args.dir, product)?;
     let mut flags = args.flags();
-    let mut plan = make_plan(flags.clone(), &project)?;
+    let mut plan = match args.remove {
+        true => removal::plan(&project)?,
+        false => make_plan(flags.clone(), &args.keep, &project)?,
+    };
     // A closed pipe must not stop the command between two files.
     let mut say = |text: &str| drop(out.write_all(text.as_bytes()).and_then(|()| out.flush()));
     let is_yes = |reply: String| matches!(reply.to_lowercase().as_str(), "y" | "yes");
     let has = |plan: &Plan, reason| plan.reasons.lines.iter().any(|it| it.reason == reason);
-    let is_asked = !(args.json || args.yes || args.dry_run);
+    let is_asked = !(args.json || args.yes || args.dry_run || args.remove);
     if let Some(ask) = ask.filter(|_| is_asked && !plan.reasons.has_gaps()) {
         if has(&plan, inspect::UNKNOWN) {
             say("Does your program work as several processes that share no memory? [y/N] ");
@@ -101,13 +108,14 @@ fn converse(
                 Err(error) => say(&format!("The plan has no backup. {error}\n")),
             }
         }
-        plan = make_plan(flags, &project)?;
+        plan = make_plan(flags, &args.keep, &project)?;
     }
     if !args.json {
         say(&report::plan(&plan));
     }
     let outcome = match ask {
         _ if plan.reasons.has_gaps() => Outcome::Incomplete,
+        _ if (plan.changes.iter()).any(|it| it.action == Action::Conflict) => Outcome::Conflict,
         _ if args.dry_run => Outcome::DryRun,
         _ if !plan.changes.iter().any(changes::Change::writes) => Outcome::UpToDate,
         _ if args.yes => Outcome::Written,
@@ -130,7 +138,11 @@ fn converse(
     Ok(outcome.exit_code())
 }
 
-fn make_plan(flags: Vec<(&'static str, String)>, project: &Project<'_>) -> Result<Plan, Error> {
+fn make_plan(
+    flags: Vec<(&'static str, String)>,
+    kept: &[String],
+    project: &Project<'_>,
+) -> Result<Plan, Error> {
     let mut memory = Memory::parse(project.text(memory::PATH).as_deref())?;
     memory.take_flags(flags);
     memory.seen = State::parse(project.text(STATE_PATH).as_deref())?;
@@ -143,9 +155,9 @@ fn make_plan(flags: Vec<(&'static str, String)>, project: &Project<'_>) -> Resul
     let inputs = read::Inputs::read(project, &memory, &mut plan.reasons)?;
     if let Some(app) = inspect::app(&inputs, &mut plan.reasons) {
         let (outputs, commands) = render::all(&inputs, &app, &mut plan.reasons)?;
-        plan.commands = commands;
+        plan.commands = Some(commands);
         memory.keep(&plan.reasons);
-        plan.changes = changes::compare(project, outputs, memory);
+        plan.changes = changes::compare(project, outputs, memory, kept);
     }
     project.check_reads()?;
     Ok(plan)
@@ -188,6 +200,18 @@ pub fn fuzz(bytes: &[u8]) {
     let text = String::from_utf8_lossy(bytes);
     let _ = read::executable::flaw(bytes);
     let _ = read::script::words(&text);
+    if let Ok(Some(kamal)) = read::kamal::Kamal::parse(&text) {
+        let _ = (kamal.env(), kamal.roles());
+    }
+    for path in [
+        "Gemfile",
+        "mix.exs",
+        "go.mod",
+        "pyproject.toml",
+        "manage.py",
+    ] {
+        let _ = read::dependencies::names(path, &text);
+    }
     let _ = (Memory::parse(Some(&text)), State::parse(Some(&text)));
     let _ = read::dockerfile::Dockerfile::parse("Dockerfile", &text);
     let _ = read::compose::Service::parse("compose.yml", &text);

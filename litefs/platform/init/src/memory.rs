@@ -18,6 +18,8 @@ pub(crate) const NO_DIGEST: &str = "none";
 pub(crate) struct Memory {
     #[serde(rename = "files")]
     pub(crate) digests: BTreeMap<String, String>,
+    /// See `merge`. It lacks the files of 0.6.0.
+    pub(crate) outlines: BTreeMap<String, String>,
     pub(crate) first_deploy: Vec<String>,
     flags: BTreeMap<String, Fact>,
     /// It has a file of its own.
@@ -78,9 +80,12 @@ impl Memory {
     }
 }
 
-/// Returns the FNV-1a hash of a file. Of an executable it takes the length and the first MiB.
-pub(crate) fn digest(bytes: &[u8]) -> String {
+/// Returns the FNV-1a hash of the first MiB.
+pub(crate) fn hash(bytes: &[u8]) -> u64 {
     let step = |hash: u64, byte: &u8| (hash ^ u64::from(*byte)).wrapping_mul(0x100_0000_01b3);
-    let hash = bytes.iter().take(1 << 20).fold(0xcbf2_9ce4_8422_2325, step);
-    format!("{}-{hash:016x}", bytes.len())
+    bytes.iter().take(1 << 20).fold(0xcbf2_9ce4_8422_2325, step)
+}
+
+pub(crate) fn digest(bytes: &[u8]) -> String {
+    format!("{}-{:016x}", bytes.len(), hash(bytes))
 }

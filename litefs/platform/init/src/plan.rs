@@ -115,7 +115,7 @@ pub(crate) struct Commands {
 pub(crate) struct Plan {
     pub(crate) reasons: Reasons,
     pub(crate) changes: Vec<Change>,
-    pub(crate) commands: Commands,
+    pub(crate) commands: Option<Commands>,
     /// This run or an earlier one has had `--backup`, perhaps with `none`.
     pub(crate) has_chosen_backup: bool,
 }

@@ -20,6 +20,7 @@ pub(crate) enum Outcome {
     DryRun,
     NotConfirmed,
     Incomplete,
+    Conflict,
 }
 
 impl Outcome {
@@ -27,7 +28,7 @@ impl Outcome {
         match self {
             Self::Written | Self::UpToDate | Self::DryRun => 0,
             Self::NotConfirmed => 1,
-            Self::Incomplete => 2,
+            Self::Incomplete | Self::Conflict => 2,
         }
     }
 
@@ -44,6 +45,10 @@ impl Outcome {
                 "incomplete",
                 "Nothing was written. Each line with a ? says what is missing.",
             ),
+            Self::Conflict => (
+                "conflict",
+                "Nothing was written. Each file with a conflict says what to do.",
+            ),
         }
     }
 }
@@ -55,12 +60,22 @@ fn action_and_reason(change: &Change) -> (&'static str, String) {
         Action::Unchanged => ("unchanged", reason),
         Action::Update => ("update", reason),
         Action::Keep => ("keep", "you have edited it".to_owned()),
+        Action::Merge => ("merge", format!("{reason}; your edits stay")),
         Action::Conflict => (
             "conflict",
-            format!("you have edited it: merge {path}.new into it"),
+            format!(
+                "you have edited it. Make the changes below by hand, and then add `--keep {}`",
+                quote::shell(path)
+            ),
         ),
         Action::Edit => ("edit", format!("{reason}; yours is copied to {BACKUPS}")),
+        Action::Remove => ("remove", reason),
     }
+}
+
+fn difference(change: &Change) -> Option<String> {
+    let text = || String::from_utf8_lossy(&change.output.content).into_owned();
+    (change.action == Action::Conflict).then(text)
 }
 
 /// Breaks `text` into lines. All but the first begin with `indent` spaces. Text between backticks
@@ -107,6 +122,11 @@ pub(crate) fn plan(plan: &Plan) -> String {
         let (action, reason) = action_and_reason(change);
         out += &row(action, &change.output.path, &reason);
     }
+    for (change, text) in (plan.changes.iter()).filter_map(|it| Some((it, difference(it)?))) {
+        let line = |line: &str| format!("  {}\n", line.replace(char::is_control, " "));
+        out += &format!("\nChanges for {}\n", change.output.path);
+        out.extend(text.lines().map(line));
+    }
     let warnings = plan.reasons.all_warnings();
     if !warnings.is_empty() {
         out += "\nBefore you deploy\n";
@@ -119,12 +139,11 @@ pub(crate) fn plan(plan: &Plan) -> String {
 
 pub(crate) fn ending(plan: &Plan, outcome: Outcome, dir: &Path) -> String {
     let mut out = format!("\n{}\n", outcome.name_and_sentence().1);
-    if matches!(outcome, Outcome::Written | Outcome::UpToDate) {
+    if let (Outcome::Written | Outcome::UpToDate, Some(commands)) = (outcome, &plan.commands) {
         if dir != Path::new(".") {
             let dir = quote::shell(&dir.to_string_lossy());
             out += &format!("Run the commands below in {dir}.\n");
         }
-        let commands = &plan.commands;
         out.push('\n');
         for (title, command) in [
             ("Deploy", &commands.deploy),
@@ -145,14 +164,18 @@ pub(crate) fn ending(plan: &Plan, outcome: Outcome, dir: &Path) -> String {
 pub(crate) fn json(plan: &Plan, outcome: Outcome) -> String {
     let file = |change: &Change| {
         let (action, reason) = action_and_reason(change);
-        json!({"path": change.output.path, "action": action, "reason": reason})
+        let mut row = json!({"path": change.output.path, "action": action, "reason": reason});
+        if let Some(text) = difference(change) {
+            row["difference"] = text.into();
+        }
+        row
     };
     let all = json!({
         "outcome": outcome.name_and_sentence().0,
         "plan": plan.reasons.lines,
         "files": plan.changes.iter().map(file).collect::<Vec<_>>(),
         "warnings": plan.reasons.all_warnings(),
-        "commands": (outcome != Outcome::Incomplete).then_some(&plan.commands),
+        "commands": plan.commands.as_ref().filter(|_| outcome.exit_code() != 2),
     });
     format!("{all:#}\n")
 }

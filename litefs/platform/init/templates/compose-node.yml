@@ -3,3 +3,4 @@
     environment: {<<: *environment, LITEFS_NODE: @node@}
     ports: ["@ports@"]
     volumes: [@volume@]
+    restart: unless-stopped

@@ -16,7 +16,6 @@ x-node: &node
   cap_add: [SYS_ADMIN, LINUX_IMMUTABLE, SYS_PTRACE]
   security_opt: ["apparmor=unconfined"] # the default profile forbids mounts
   secrets: [litefs]
-  restart: unless-stopped
   stop_grace_period: @grace@s # time for the primary to hand its role over, and for jobs to end
   healthcheck:
     test: @test@

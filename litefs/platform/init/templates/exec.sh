@@ -2,7 +2,7 @@
 # Written by `litefs init`. litefs.yml starts the program through this script.
 # It runs its arguments as the program's user, because litefs itself needs root.
 set -eu
-user=@user@@migrate@
+user=@user@
 [ -n "$user" ] || exec "$@"
 
 uid=${user%%:*} gid=0 home=/ groups=--clear-groups

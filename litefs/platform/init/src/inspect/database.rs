@@ -6,8 +6,8 @@
 use super::{MOUNT, Program, mentions, own_value};
 use crate::plan::{Fact, Reasons};
 use crate::quote;
-use crate::read::Inputs;
-use crate::read::source::Mention;
+use crate::read::source::{Location, Mention};
+use crate::read::{Inputs, Variable};
 
 const REMEDY: &str = "`litefs dev` finds it. Or give --database PATH, or --database-env NAME";
 
@@ -38,6 +38,18 @@ pub(super) fn find(
     if let Some(own) = &inputs.config {
         let name = own_value(inputs, "proxy", "db").unwrap_or_else(|| "as it is".to_owned());
         reasons.say("database", name, &format!("{} is yours", own.path));
+        let mount = own_value(inputs, "fuse", "dir").unwrap_or_else(|| MOUNT.to_owned());
+        for Variable { name, value, file } in inputs.variables() {
+            let path =
+                Location::recognise(&value).map(|it| super::uploads::whole(inputs, &it.path));
+            if let Some(path) = path.filter(|it| it.is_absolute() && !it.starts_with(&mount)) {
+                reasons.warn(format!(
+                    "{name} in {file} names {}, which is outside {mount}. Unless that is a link, \
+                     each node has a database of its own there.",
+                    path.display()
+                ));
+            }
+        }
         return all;
     }
     let (guesses, seen) = (

@@ -219,8 +219,8 @@ fn of_framework(inputs: &Inputs<'_>) -> Found {
         let of_variable = variable.map(|it| mention("file:app.db", Some(&it), SCHEMA));
         of_variable.or_else(|| url.and_then(of_url))
     } else {
-        let is_laravel =
-            inputs.framework.name == "Laravel" && example.contains("DB_CONNECTION=sqlite");
+        let is_laravel = inputs.framework.name == "Laravel"
+            && (example.replace([' ', '"', '\''], "")).contains("DB_CONNECTION=sqlite");
         let path = "database/database.sqlite";
         is_laravel.then(|| mention(path, Some("DB_DATABASE"), "sqlite in .env.example"))
     };

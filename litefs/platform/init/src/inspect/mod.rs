@@ -9,6 +9,7 @@ mod mentions;
 mod placement;
 mod ports;
 mod program;
+mod queues;
 mod sleep;
 mod start;
 pub(crate) mod uploads;
@@ -70,6 +71,9 @@ pub(crate) fn app(inputs: &Inputs<'_>, reasons: &mut Reasons) -> Option<App> {
         }
         None => program::find(inputs, reasons),
     };
+    program
+        .iter()
+        .for_each(|it| queues::check(inputs, it, reasons));
     let ports = ports::find(inputs, program.as_ref(), reasons);
     let mut databases = database::find(inputs, program.as_ref(), reasons);
     let imports = reasons
@@ -106,7 +110,9 @@ pub(crate) fn app(inputs: &Inputs<'_>, reasons: &mut Reasons) -> Option<App> {
     let mut env = databases.env.clone();
     let mut deploy = None;
     if let (Some(program), Some(ports)) = (&program, ports) {
-        env.extend(program::variables(inputs, program, ports.program, reasons));
+        let mut more = program::variables(inputs, program, ports.program, reasons);
+        more.retain(|(name, _)| env.iter().all(|it| it.0 != *name));
+        env.extend(more);
         deploy = Some(deploy::find(
             inputs,
             program,
@@ -148,7 +154,7 @@ pub(crate) fn draft(inputs: &Inputs<'_>, reasons: &mut Reasons) -> crate::Draft 
 }
 
 /// Returns a key of the project's own litefs.yml, with the program's variables filled in.
-fn own_value(inputs: &Inputs<'_>, section: &str, key: &str) -> Option<String> {
+pub(crate) fn own_value(inputs: &Inputs<'_>, section: &str, key: &str) -> Option<String> {
     let variables = inputs.variables().into_iter();
     let env: Vec<_> = variables.map(|it| (it.name, it.value)).collect();
     let value = inputs.config.as_ref()?.get(section, key)?;
@@ -222,20 +228,32 @@ fn regions(inputs: &Inputs<'_>, reasons: &mut Reasons) -> Vec<String> {
     regions
 }
 
-/// Notes a gap unless the target builds the last stage of a Dockerfile.
+/// Notes a gap unless the target builds a stage of a Dockerfile.
 fn check_image(inputs: &Inputs<'_>, reasons: &mut Reasons) {
     let of_fly = |key| inputs.fly.as_ref()?.string(&["build", key]);
-    let stage = of_fly("build_target").or(of_fly("build-target"));
-    let remedy = match &inputs.dockerfile {
+    let remedy = match (&inputs.dockerfile, inputs.stage()) {
         _ if !inputs.target.has_image() => return,
         _ if of_fly("image").or(of_fly("builder")).is_some() => {
             "litefs needs a Dockerfile: remove `image` and `builder` from [build] in fly.toml"
         }
-        None => "none was found: write one, name it with --dockerfile, or use --target systemd",
-        Some(file) if stage.is_some_and(|it| it != file.stage.name) => {
-            "litefs goes into the last stage: remove `build-target` from fly.toml"
+        (None, _) => {
+            "none was found: write one, name it with --dockerfile, or use --target systemd"
         }
-        Some(file) => return reasons.say("dockerfile", &file.path, "litefs joins its last stage"),
+        (Some(file), None) => {
+            return reasons.say("dockerfile", &file.path, "litefs joins its last stage");
+        }
+        (Some(file), Some(stage)) => {
+            reasons.say("dockerfile", &file.path, "litefs joins the stage below");
+            if stage.value.eq_ignore_ascii_case(&file.stage.name) {
+                return drop(reasons.settle("stage", stage));
+            }
+            let Fact { value, reason, .. } = stage;
+            let problem = format!(
+                "{reason} names the stage {value}, which {} lacks",
+                file.path
+            );
+            return reasons.lack("stage", format!("{problem}: name it with --stage"));
+        }
     };
     reasons.lack("dockerfile", remedy);
 }

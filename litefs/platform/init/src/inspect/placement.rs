@@ -38,8 +38,7 @@ pub(crate) const UNKNOWN: &str = "it may keep state in memory, so one copy runs.
     try `litefs dev --runs-on all`, and then give --runs-on all";
 /// With one of these, Socket.IO shares its rooms between processes.
 const ADAPTERS: &str = "@socket.io/redis-adapter @socket.io/redis-streams-adapter \
-    @socket.io/postgres-adapter @socket.io/mongo-adapter socket.io-redis channels-redis \
-    channels_redis";
+    @socket.io/postgres-adapter @socket.io/mongo-adapter socket.io-redis channels-redis";
 /// A framework's WebSockets, whose handlers write.
 const SOCKETS: [(&str, &str); 2] = [("phoenix_live_view", "/live/*"), ("rails", "/cable")];
 

@@ -5,7 +5,7 @@ use crate::plan::{Fact, Reasons};
 use crate::quote;
 use crate::read::config::OwnConfig;
 use crate::read::dockerfile::Dockerfile;
-use crate::read::{Inputs, source, words};
+use crate::read::{Inputs, kamal, source, words};
 
 /// The key under which a run remembers the `PORT` that it has set.
 const WRITTEN_PORT: &str = "written-port";
@@ -34,6 +34,14 @@ pub(super) fn keep_own(inputs: &Inputs<'_>, own: &OwnConfig, reasons: &mut Reaso
     let image = inputs.dockerfile.as_ref().filter(|it| !it.has_litefs);
     if image.is_some() && !own.has("exec") {
         let remedy = format!("add `exec` to {path}, or move that file away to get a new one");
+        return reasons.lack("command", remedy);
+    }
+    if let Some(file) = image.filter(|it| it.block.is_none() && inputs.flag("config").is_none()) {
+        let remedy = format!(
+            "{} starts no litefs, so {path} may never have run. If its `exec` is to start the \
+             program, give `--config {path}`. Otherwise move that file away",
+            file.path
+        );
         return reasons.lack("command", remedy);
     }
     reasons.say("command", "as it is", &format!("{path} is yours"));
@@ -88,6 +96,7 @@ pub(super) fn find(inputs: &Inputs<'_>, reasons: &mut Reasons) -> Option<Program
     let migration = flag
         .or(leading)
         .or(release.map(|line| Fact::moved(line, "release_command in fly.toml")))
+        .or_else(|| workers::migration(inputs))
         .or_else(|| procfile(inputs, "release"))
         // A release of Elixir lacks the `mix` of development.
         .or(seen(inputs.memory.seen.setup.as_ref()).filter(|_| !is_release))
@@ -128,6 +137,13 @@ fn command(inputs: &Inputs<'_>) -> Option<Fact> {
         let file = inputs.dockerfile.as_ref()?;
         let (entrypoint, cmd) = inputs.fly.as_ref().map(|it| it.start()).unwrap_or_default();
         let is_moved = entrypoint.is_some() || cmd.is_some();
+        let of_kamal = || {
+            Some(words::of_shell_line(
+                &inputs.kamal.as_ref()?.command()?,
+                &[],
+            ))
+        };
+        let cmd = cmd.or_else(of_kamal);
         let words = match entrypoint {
             Some(entrypoint) => [entrypoint, cmd.unwrap_or_default()].concat(),
             None => file.command(cmd),
@@ -240,7 +256,29 @@ pub(super) fn variables(
         }
         ((*name).to_owned(), (*value).to_owned())
     };
-    needed.map(show).collect()
+    let mut all = Vec::from_iter(needed.map(show));
+    all.extend(of_kamal(inputs, reasons));
+    all
+}
+
+/// No other platform reads Kamal's file.
+fn of_kamal(inputs: &Inputs<'_>, reasons: &mut Reasons) -> Vec<(String, String)> {
+    let Some(file) = &inputs.kamal else {
+        return Vec::new();
+    };
+    let secrets = file.secrets().join(", ");
+    if !secrets.is_empty() {
+        reasons.warn(format!(
+            "Give the nodes these variables of {}: {secrets}.",
+            kamal::PATH
+        ));
+    }
+    let mut all = file.env();
+    all.retain(|(name, _)| inputs.variable(name).is_some());
+    for (name, value) in &all {
+        reasons.say("variable", format!("{name}={value}"), kamal::PATH);
+    }
+    all
 }
 
 fn user(inputs: &Inputs<'_>, reasons: &mut Reasons) -> Option<String> {

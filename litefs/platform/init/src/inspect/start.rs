@@ -130,7 +130,7 @@ pub(super) fn mend(
 }
 
 /// Returns the start scripts that the commands name, also through package.json or another script.
-fn scripts(inputs: &Inputs<'_>, program: &Program) -> Vec<File> {
+pub(super) fn scripts(inputs: &Inputs<'_>, program: &Program) -> Vec<File> {
     let workers = program.workers.iter().map(|worker| &worker.command);
     let commands = workers.chain([&program.command]).chain(&program.migration);
     let mut texts = Vec::from_iter(commands.map(|command| command.join(" ")));

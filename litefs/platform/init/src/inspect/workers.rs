@@ -1,10 +1,10 @@
 //! Finds the programs that run beside the web server, on the primary.
 
 use crate::args::is_worker_name;
-use crate::memory::digest;
 use crate::plan::{Fact, Reasons};
 use crate::quote;
-use crate::read::{Inputs, words};
+use crate::read::compose::{self, Service};
+use crate::read::{Inputs, kamal, words};
 
 /// Under this name, later runs find the groups that have left fly.toml.
 const MOVED: &str = "process-groups";
@@ -24,7 +24,7 @@ pub(crate) struct Worker {
     pub(crate) command: Vec<String>,
 }
 
-/// Returns the workers of the flag, of Fly's process groups, or else of the Procfile.
+/// Returns the workers of the flag, of the platform's file, or else of the Procfile.
 pub(super) fn find(inputs: &Inputs<'_>, web: &[String], reasons: &mut Reasons) -> Vec<Worker> {
     let flag = inputs.flag("worker");
     if flag.as_ref().is_some_and(|flag| flag.value == "none") {
@@ -38,6 +38,8 @@ pub(super) fn find(inputs: &Inputs<'_>, web: &[String], reasons: &mut Reasons) -
         reasons.kept.push((MOVED, Fact::new(all, &first.reason)));
     }
     let mut found = [inputs.list("worker"), moved].concat();
+    found.extend(of_services(inputs, &found, reasons));
+    found.extend(of_roles(inputs));
     if found.is_empty() {
         found = of_procfile(inputs, web, reasons);
     }
@@ -61,12 +63,6 @@ fn of_groups(inputs: &Inputs<'_>) -> Vec<Fact> {
     let (Some(fly), Some(image)) = (&inputs.fly, &inputs.dockerfile) else {
         return Vec::new();
     };
-    // An edited litefs.yml stays as it is, so it would not get the worker.
-    let written = inputs.memory.digests.get("litefs.yml");
-    let found = inputs.project.text("litefs.yml");
-    if found.is_some_and(|text| written != Some(&digest(text.as_bytes()))) {
-        return Vec::new();
-    }
     let of_group = |group: &str| {
         let line = quote::shell_line(&image.command(Some(fly.command_of(group)?)));
         let fact = Fact::new(format!("{group}: {line}"), "a process group in fly.toml");
@@ -78,25 +74,162 @@ fn of_groups(inputs: &Inputs<'_>) -> Vec<Fact> {
         .collect()
 }
 
+/// Returns the line of a worker whose name comes from another tool.
+fn entry(name: &str, command: &[String], reason: String) -> Fact {
+    let line = quote::shell_line(command);
+    Fact::new(format!("{}: {line}", worker_name(name)), reason)
+}
+
+fn worker_name(name: &str) -> String {
+    let plain = |c: char| {
+        if c.is_ascii_alphanumeric() || c == '_' {
+            c
+        } else {
+            '-'
+        }
+    };
+    name.chars().take(40).map(plain).collect()
+}
+
+/// `import-worker` is none, and `db-seed` is one.
+fn is_one_off(name: &str) -> bool {
+    let last = name.rsplit(['-', '_']).next().unwrap_or_default();
+    ONE_OFF.split(' ').any(|it| it.eq_ignore_ascii_case(last))
+}
+
+/// Returns the command of a service beside the program's, with the variables that only it has.
+/// Returns nothing if Compose takes a part of that from its own environment.
+fn command_of(inputs: &Inputs<'_>, web: &Service, own: &Service) -> Option<Vec<String>> {
+    let (cmd, shared) = (own.words("command"), web.environment());
+    let command = match own.words("entrypoint") {
+        Some(entrypoint) => [entrypoint, cmd.unwrap_or_default()].concat(),
+        None => inputs.dockerfile.as_ref()?.command(cmd),
+    };
+    let mut words = Vec::new();
+    for (name, value) in own.environment() {
+        if shared.get(&name) != Some(&value) {
+            let value = compose::plain(&value)?;
+            words.push(format!("{}={value}", name.as_str()?));
+        }
+    }
+    let env = Vec::from_iter((!words.is_empty()).then(|| "env".to_owned()));
+    let has_same_files =
+        [&web.keys["env_file"], &yaml_serde::Value::Null].contains(&&own.keys["env_file"]);
+    has_same_files.then(|| [env, words, command].concat())
+}
+
+/// Returns the command of a service that ends before the program's starts.
+pub(super) fn migration(inputs: &Inputs<'_>) -> Option<Fact> {
+    let web = inputs.service.as_ref()?;
+    let is_before =
+        |it: &&Service| web.follows(it) || is_one_off(&it.name) && it.name.contains("migrat");
+    let before = Vec::from_iter(web.siblings.iter().filter(is_before));
+    let line = |it: &&Service| Some(quote::shell_line(&command_of(inputs, web, it)?));
+    let lines = before.iter().map(line).collect::<Option<Vec<_>>>()?;
+    let reason = format!("the service {} in {}", before.first()?.name, web.path);
+    Some(Fact::new(lines.join(" && "), reason))
+}
+
+fn of_services(inputs: &Inputs<'_>, named: &[Fact], reasons: &mut Reasons) -> Vec<Fact> {
+    let Some(web) = &inputs.service else {
+        return Vec::new();
+    };
+    let mut found = Vec::new();
+    for own in &web.siblings {
+        let (name, path) = (&own.name, &own.path);
+        if named
+            .iter()
+            .any(|it| it.value.starts_with(&(worker_name(name) + ":")))
+        {
+            continue;
+        }
+        let is_once = web.follows(own) || is_one_off(name);
+        match command_of(inputs, web, own) {
+            None if is_once && inputs.flag("migrate").is_some() => {}
+            None => reasons.lack(
+                "worker",
+                format!(
+                    "the service {name} in {path} has variables of its own, whose values are not \
+                     in that file. Give them to {} too, or give {}",
+                    web.name,
+                    if is_once {
+                        "--migrate CMD".to_owned()
+                    } else {
+                        format!("`--worker '{}: CMD'`", worker_name(name))
+                    }
+                ),
+            ),
+            // Without a command or variables of its own, it is another copy of the program.
+            Some(words)
+                if is_once || !own.has_start() && words.first().is_none_or(|it| it != "env") => {}
+            Some(words) => found.push(entry(name, &words, format!("a service in {path}"))),
+        }
+    }
+    found
+}
+
+fn of_roles(inputs: &Inputs<'_>) -> Vec<Fact> {
+    let of_role = |(name, line): (String, String)| {
+        let cmd = words::of_shell_line(&line, &[]);
+        let image = inputs.dockerfile.as_ref();
+        let command = image.map_or(cmd.clone(), |it| it.command(Some(cmd)));
+        entry(&name, &command, kamal::PATH.to_owned())
+    };
+    let roles = inputs.kamal.iter().flat_map(kamal::Kamal::roles);
+    roles.map(of_role).collect()
+}
+
+pub(super) fn runner(command: &[String]) -> Option<&'static str> {
+    (RUNNERS.into_iter()).find(|runner| command.iter().any(|word| word.contains(runner)))
+}
+
+/// A command other than the Procfile's `web` may start the other lines by itself.
 fn of_procfile(inputs: &Inputs<'_>, web: &[String], reasons: &mut Reasons) -> Vec<Fact> {
     let text = inputs.project.text("Procfile").unwrap_or_default();
-    let entries = text.lines().filter_map(|line| line.split_once(':'));
-    let is_worker = |(name, line): &(&str, &str)| {
-        let is_one_off = |word: &str| ONE_OFF.split(' ').any(|it| it.eq_ignore_ascii_case(word));
-        // `import-worker` is one, and `db-seed` is none.
-        let is_one_off = name.rsplit(['-', '_']).next().is_some_and(is_one_off);
-        is_worker_name(name) && !is_one_off && !line.contains("--watch") && !line.trim().is_empty()
+    let entries = Vec::from_iter(text.lines().filter_map(|line| line.split_once(':')));
+    let is_worker = |(name, line): &&(&str, &str)| {
+        is_worker_name(name)
+            && !is_one_off(name)
+            && !line.contains("--watch")
+            && !line.trim().is_empty()
     };
     let fact =
-        |(name, line): (&str, &str)| Fact::new(format!("{name}: {}", line.trim()), "Procfile");
-    let found = Vec::from_iter(entries.filter(is_worker).map(fact));
-    let runner = (RUNNERS.iter()).find(|runner| web.iter().any(|word| word.contains(*runner)));
-    let Some(runner) = runner.filter(|_| !found.is_empty()) else {
-        return found;
+        |(name, line): &(&str, &str)| Fact::new(format!("{name}: {}", line.trim()), "Procfile");
+    let mut found = Vec::from_iter(entries.iter().filter(is_worker).map(fact));
+    let file_names = |line: &str| {
+        let words = words::of_script(line).into_iter();
+        Vec::from_iter(words.filter_map(|word| Some(word.rsplit('/').next()?.to_owned())))
     };
-    reasons.warn(format!(
-        "{runner} starts the Procfile's workers on every node, so each job may run several times. \
-         Name the web server alone with --command, and litefs starts them on the primary."
-    ));
-    Vec::new()
+    let own = file_names(&web.join(" "));
+    let is_web = |(name, line): &(&str, &str)| {
+        let words = file_names(line);
+        let mut program = words.iter().take_while(|it| !it.starts_with('-'));
+        *name == "web" && program.all(|word| own.contains(word))
+    };
+    let earlier = inputs.earlier();
+    match (runner(web), earlier["exec"].as_sequence()) {
+        _ if found.is_empty() => {}
+        (Some(runner), _) => {
+            reasons.warn(format!(
+                "{runner} starts the Procfile's workers on every node, so each job may run several \
+                 times. Name the web server alone with --command, and litefs starts them on the \
+                 primary."
+            ));
+            found.clear();
+        }
+        _ if inputs.flag("command").is_some() || entries.iter().any(is_web) => {}
+        (_, Some(exec)) if exec.iter().any(|it| it["background"] == true) => {}
+        _ => {
+            let flags = found
+                .drain(..)
+                .map(|it| format!("--worker {}", quote::shell(&it.value)));
+            let remedy = format!(
+                "the command is not the Procfile's `web`, and may start its other lines by itself. \
+                 If so, give `--worker none`. Otherwise give `{}`",
+                Vec::from_iter(flags).join(" ")
+            );
+            reasons.lack("worker", remedy);
+        }
+    }
+    found
 }

@@ -11,36 +11,76 @@ pub(crate) struct Service {
     pub(crate) path: String,
     pub(crate) name: String,
     pub(crate) keys: Value,
-    /// The names of the file's other services.
+    /// The other services with the same image that take no requests.
+    pub(crate) siblings: Vec<Service>,
+    /// The names of the remaining services.
     pub(crate) others: Vec<String>,
 }
 
 impl Service {
-    /// Returns the first service that is built from the top of the project.
+    /// Returns the service that is built from the top of the project, and takes requests.
     pub(crate) fn parse(path: &str, text: &str) -> Result<Option<Self>, Error> {
         let syntax = |error| Error::syntax(path, error);
         let mut file: Value = yaml_serde::from_str(text).map_err(syntax)?;
         file.apply_merge().map_err(syntax)?;
         let services = file["services"].as_mapping().into_iter().flatten();
-        let mut services: Vec<_> = services.map(|(name, keys)| (scalar(name), keys)).collect();
-        let is_project = |build: &Value| {
-            let context = build.as_str().or(build["context"].as_str());
-            !build.is_null() && matches!(context, None | Some("." | "./"))
+        let mut services = Vec::from_iter(services.map(|(name, keys)| Self {
+            path: path.to_owned(),
+            name: scalar(name).unwrap_or_default(),
+            keys: keys.clone(),
+            siblings: Vec::new(),
+            others: Vec::new(),
+        }));
+        let built = services.iter().enumerate().filter(|it| it.1.is_project());
+        let best = built.min_by_key(|(_, it)| (it.is_optional(), !it.listens(), it.has_start()));
+        let Some(mut web) = best.map(|it| it.0).map(|index| services.remove(index)) else {
+            return Ok(None);
         };
-        let index = services.iter().position(|it| is_project(&it.1["build"]));
-        Ok(index.map(|index| {
-            let (name, keys) = services.remove(index);
-            Self {
-                path: path.to_owned(),
-                name: name.unwrap_or_default(),
-                keys: keys.clone(),
-                others: services.into_iter().filter_map(|it| it.0).collect(),
+        for other in services {
+            let (theirs, own) = (&other.keys["image"], &web.keys["image"]);
+            let has_same_image = match other.is_project() {
+                true => (other.dockerfile(), other.stage()) == (web.dockerfile(), web.stage()),
+                false => !own.is_null() && theirs == own,
+            };
+            match has_same_image && !other.listens() && !other.is_optional() {
+                true => web.siblings.push(other),
+                false => web.others.push(other.name),
             }
-        }))
+        }
+        Ok(Some(web))
+    }
+
+    fn is_project(&self) -> bool {
+        let build = &self.keys["build"];
+        let context = build.as_str().or(build["context"].as_str());
+        !build.is_null() && matches!(context, None | Some("." | "./"))
+    }
+
+    /// A plain `up` starts no service that has a profile.
+    fn is_optional(&self) -> bool {
+        !self.keys["profiles"].is_null()
+    }
+
+    fn listens(&self) -> bool {
+        !self.keys["ports"].is_null() || !self.keys["expose"].is_null()
+    }
+
+    pub(crate) fn has_start(&self) -> bool {
+        !self.keys["command"].is_null() || !self.keys["entrypoint"].is_null()
+    }
+
+    /// Returns whether this service starts only once another has ended.
+    pub(crate) fn follows(&self, other: &Service) -> bool {
+        self.keys["depends_on"][&other.name]["condition"] == "service_completed_successfully"
+    }
+
+    pub(crate) fn stage(&self) -> Option<String> {
+        text(&self.keys["build"]["target"])
     }
 
     pub(crate) fn dockerfile(&self) -> Option<String> {
-        scalar(&self.keys["build"]["dockerfile"])
+        let path = scalar(&self.keys["build"]["dockerfile"])?;
+        Some(path).filter(|it| it.trim_start_matches("./") != "Dockerfile")
     }
 
     /// Returns the key `environment` as a mapping, whichever form it has.
@@ -111,6 +151,12 @@ pub(crate) fn scalar(value: &Value) -> Option<String> {
         Value::Number(number) => Some(number.to_string()),
         _ => None,
     }
+}
+
+/// Returns a value that takes nothing from Compose's own environment.
+pub(crate) fn plain(value: &Value) -> Option<String> {
+    let given = scalar(value).or(value.as_bool().map(|flag| flag.to_string()))?;
+    (!given.replace("$$", "").contains('$')).then(|| given.replace("$$", "$"))
 }
 
 /// Returns a value as the container sees it, if no variable is set.

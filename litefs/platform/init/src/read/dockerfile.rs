@@ -1,4 +1,4 @@
-//! Reads what the last stage of a Dockerfile runs. Settings of a base image are not visible.
+//! Reads what a stage of a Dockerfile runs. Settings of a base image are not visible.
 
 use super::words;
 
@@ -41,7 +41,9 @@ pub(crate) struct Dockerfile {
     /// The text before and after init's block.
     pub(crate) around: (String, String),
     pub(crate) block: Option<String>,
+    /// The stage that is built.
     pub(crate) stage: Stage,
+    pub(crate) has_later_stages: bool,
     /// Files named litefs.yml that it copies.
     pub(crate) configs: Vec<String>,
     /// An instruction outside the block installs or starts litefs.
@@ -50,6 +52,11 @@ pub(crate) struct Dockerfile {
 
 impl Dockerfile {
     pub(crate) fn parse(path: &str, text: &str) -> Self {
+        Self::parse_up_to(path, text, None)
+    }
+
+    /// Reads up to the end of the stage `name`, or else to the end.
+    pub(crate) fn parse_up_to(path: &str, text: &str, name: Option<&str>) -> Self {
         let text = format!("{}\n", text.strip_suffix('\n').unwrap_or(text));
         let mut file = Self {
             path: path.to_owned(),
@@ -73,6 +80,10 @@ impl Dockerfile {
             let (keyword, rest) = (keyword.to_ascii_uppercase(), rest.trim());
             file.has_litefs |= rest.contains("bin/litefs") || rest.contains("litefs mount");
             match keyword.as_str() {
+                "FROM" if name.is_some_and(|it| it.eq_ignore_ascii_case(&file.stage.name)) => {
+                    file.has_later_stages = true;
+                    break;
+                }
                 "FROM" => {
                     earlier.push(std::mem::take(&mut file.stage));
                     file.stage = Stage::after(&earlier, rest, escape);

@@ -4,11 +4,11 @@ use std::collections::BTreeSet;
 
 use serde_json::Value;
 
-use super::source;
+use super::dependencies;
 use crate::plan::{Fact, Reasons};
 use crate::project::Project;
 
-/// Files that list dependencies, with their language. package.json is read as JSON, and is last:
+/// Files that list dependencies, with their language. package.json counts only without them:
 /// projects of all languages have one for their assets.
 const MANIFESTS: [(&str, &str); 9] = [
     ("Gemfile", "Ruby"),
@@ -44,7 +44,7 @@ pub(crate) struct Framework {
     pub(crate) port: Option<u16>,
     /// The manifests that the project has.
     files: Vec<&'static str>,
-    /// The words of the manifests, in lowercase.
+    /// The names in the manifests, in lowercase.
     dependencies: BTreeSet<String>,
     /// package.json, if Node runs the program.
     package: Value,
@@ -57,10 +57,7 @@ impl Framework {
             let Some(text) = project.text(path) else {
                 continue;
             };
-            let is_used = |line: &&str| !source::is_comment(line) && !line.ends_with("// indirect");
-            let is_gap = |c: char| !c.is_alphanumeric() && !"-_./@".contains(c);
-            let words = text.lines().filter(is_used).flat_map(|it| it.split(is_gap));
-            found.dependencies.extend(words.map(str::to_lowercase));
+            found.dependencies.extend(dependencies::names(path, &text));
             if files.is_empty() {
                 found.name = language;
             }
@@ -68,8 +65,7 @@ impl Framework {
         }
         if let (true, Some(text)) = (files.is_empty(), project.text("package.json")) {
             found.package = serde_json::from_str(&text).unwrap_or_default();
-            let listed = found.package["dependencies"].as_object().into_iter();
-            found.dependencies = listed.flat_map(|it| it.keys().cloned()).collect();
+            (found.dependencies).extend(dependencies::names("package.json", &text));
             (found.name, files) = ("Node", vec!["package.json"]);
         }
         found.language = found.name;

@@ -2,10 +2,12 @@
 
 pub(crate) mod compose;
 pub(crate) mod config;
+pub(crate) mod dependencies;
 pub(crate) mod dockerfile;
 pub(crate) mod executable;
 pub(crate) mod fly;
 mod framework;
+pub(crate) mod kamal;
 pub(crate) mod script;
 pub(crate) mod source;
 pub(crate) mod words;
@@ -22,6 +24,7 @@ use config::OwnConfig;
 use dockerfile::Dockerfile;
 use fly::FlyToml;
 use framework::Framework;
+use kamal::Kamal;
 
 const DOCKERFILES: [&str; 7] = [
     "Dockerfile",
@@ -59,6 +62,8 @@ pub(crate) struct Inputs<'a> {
     pub(crate) fly: Option<FlyToml>,
     /// Only for Compose.
     pub(crate) service: Option<Service>,
+    /// Only without a file of the target.
+    pub(crate) kamal: Option<Kamal>,
     pub(crate) config: Option<OwnConfig>,
     pub(crate) framework: Framework,
     pub(crate) sources: Vec<Source>,
@@ -80,6 +85,7 @@ impl<'a> Inputs<'a> {
             dockerfile: None,
             fly: None,
             service: None,
+            kamal: None,
             config: None,
             framework: Framework::default(),
             sources: project.sources(),
@@ -91,6 +97,13 @@ impl<'a> Inputs<'a> {
             let text = project.text(path).unwrap_or_default();
             project.check_yaml_size(path, &text)?;
             inputs.service = Service::parse(path, &text)?;
+        }
+        // `rails new` writes that file for every project. A fly.toml of init does not replace it.
+        let is_own = |fly: &FlyToml| !fly.0.to_string().starts_with(config::HEADER);
+        let has_platform = inputs.fly.as_ref().is_some_and(is_own) || inputs.service.is_some();
+        if let (false, Some(text)) = (has_platform, project.text(kamal::PATH)) {
+            project.check_yaml_size(kamal::PATH, &text)?;
+            inputs.kamal = Kamal::parse(&text)?;
         }
         if target.has_image() {
             inputs.dockerfile = inputs.read_dockerfile()?;
@@ -118,7 +131,7 @@ impl<'a> Inputs<'a> {
             .unwrap_or_default()
     }
 
-    /// Returns the text of a generated file that the user has edited. This run keeps that file.
+    /// Returns the text of a generated file that the user has edited.
     pub(crate) fn edited(&self, path: &str) -> Option<String> {
         let written = self.memory.digests.get(path)?;
         self.project
@@ -132,6 +145,7 @@ impl<'a> Inputs<'a> {
         let files = [
             self.fly.as_ref().map(|fly| ("fly.toml", fly.env())),
             service.map(|it| (it.path.as_str(), it.env())),
+            self.kamal.as_ref().map(|it| (kamal::PATH, it.env())),
             image.map(|it| (it.path.as_str(), it.stage.env.clone())),
         ];
         let mut all: Vec<Variable> = Vec::new();
@@ -161,7 +175,8 @@ impl<'a> Inputs<'a> {
         let of_fly = || self.fly.as_ref()?.string(&["build", "dockerfile"]);
         let named = (self.flag("dockerfile").map(|flag| flag.value))
             .or_else(|| Some(of_fly()?.trim_start_matches('/').to_owned()))
-            .or_else(|| self.service.as_ref()?.dockerfile());
+            .or_else(|| self.service.as_ref()?.dockerfile())
+            .or_else(|| self.kamal.as_ref()?.of_builder("dockerfile"));
         let Some(path) = named.as_deref().or(self.project.first(&DOCKERFILES)) else {
             return Ok(None);
         };
@@ -172,8 +187,31 @@ impl<'a> Inputs<'a> {
                 problem,
                 "name a shorter one with --dockerfile",
             )),
-            None => Ok(Some(Dockerfile::parse(path, &text))),
+            None => {
+                let stage = self.stage().map(|it| it.value);
+                Ok(Some(Dockerfile::parse_up_to(path, &text, stage.as_deref())))
+            }
         }
+    }
+
+    /// Returns the stage that the platform builds, if it names one.
+    pub(crate) fn stage(&self) -> Option<Fact> {
+        let of_fly = |key| self.fly.as_ref()?.string(&["build", key]);
+        let of_fly = of_fly("build_target").or(of_fly("build-target"));
+        let of_service = || {
+            let service = self.service.as_ref()?;
+            Some(Fact::new(service.stage()?, &service.path))
+        };
+        let of_kamal = || {
+            Some(Fact::new(
+                self.kamal.as_ref()?.of_builder("target")?,
+                kamal::PATH,
+            ))
+        };
+        (self.flag("stage"))
+            .or(of_fly.map(|name| Fact::moved(name, "fly.toml")))
+            .or_else(of_service)
+            .or_else(of_kamal)
     }
 
     fn read_config(&self) -> Result<Option<OwnConfig>, Error> {

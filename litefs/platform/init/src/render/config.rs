@@ -4,7 +4,7 @@ use super::{Context, INSTALLED_SCRIPT};
 use crate::Error;
 use crate::args::Target;
 use crate::changes::{Output, Share};
-use crate::inspect::{Sleep, backup};
+use crate::inspect::{Sleep, backup, own_value};
 use crate::plan::Reasons;
 use crate::quote::{self, yaml_unexpanded as text};
 use crate::read::config::{HEADER, OwnConfig};
@@ -230,20 +230,17 @@ fn lease(cx: &Context<'_>) -> String {
         Target::Compose => ("${LITEFS_NODE}", "", first),
         Target::Systemd => ("${HOSTNAME}", "", first),
     };
-    let addr = cx
-        .inputs
-        .config
-        .as_ref()
-        .and_then(|own| own.get("http", "addr"));
-    let port = addr
-        .as_deref()
-        .and_then(|addr| addr.rsplit(':').next())
-        .unwrap_or("20202");
+    let addr = own_value(cx.inputs, "http", "addr").unwrap_or_default();
+    // The port may be a variable that only the platform sets.
+    let port = addr.rsplit_once(':').map_or("20202", |it| it.1);
     let url = |host: &str| quote::yaml(&format!("http://{host}:{port}"));
     let mut out = format!("lease:\n  type: raft\n  hostname: \"{node}\"\n");
-    if cx.inputs.target == Target::Fly {
-        out += "  region: \"${FLY_REGION}\"\n  home: \"${PRIMARY_REGION}\"\n";
-    }
+    let (region, home) = match cx.inputs.target {
+        Target::Fly => ("${FLY_REGION}", Some("${PRIMARY_REGION}")),
+        _ => (node, cx.app.regions.first().map(String::as_str)),
+    };
+    out += &format!("  region: \"{region}\"\n");
+    out.extend(home.map(|home| format!("  home: {}\n", quote::yaml(home))));
     out += "  layout: near # three near nodes vote, and the others stand by\n";
     out += &format!(
         "  advertise-url: {}\n  peers:\n",

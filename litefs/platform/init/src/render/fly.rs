@@ -40,7 +40,10 @@ pub(super) fn deployment(cx: &Context<'_>, reasons: &mut Reasons) -> Result<Depl
     let reason = "volume, port, health check, time to stop; Fly itself stops no Machine";
     let output = Output::new("fly.toml", new.to_string(), reason);
     let moves_group = old.groups().iter().any(|group| is_worker(cx, &old, group));
-    let is_needed = moves_group || old.web_services().any(|it| bypasses(cx, &it.1));
+    let names_stage = ["build-target", "build_target"].map(|key| old.item(&["build", key]));
+    let is_needed = moves_group
+        || names_stage.iter().any(Option::is_some)
+        || old.web_services().any(|it| bypasses(cx, &it.1));
     let output = output.with_share(
         match is_needed || cx.inputs.fly.is_some() && old.volume().is_none() {
             true => Share::NeededSettings(settings),
@@ -65,6 +68,12 @@ fn edit(cx: &Context<'_>, old: &FlyToml, new: &mut DocumentMut) -> Option<()> {
     );
     if cx.dockerfile_path() != "Dockerfile" || old.item(&["build", "dockerfile"]).is_some() {
         set(table(top, "build")?, "dockerfile", cx.dockerfile_path());
+    }
+    if let Some(build) = top.get_mut("build").and_then(Item::as_table_like_mut) {
+        // The last stage has litefs.
+        for key in ["build-target", "build_target"] {
+            build.remove(key);
+        }
     }
     for (name, value) in &app.env {
         set(table(top, "env")?, name, value.as_str());
@@ -344,15 +353,16 @@ fn commands(cx: &Context<'_>, old: &FlyToml, reasons: &Reasons) -> Commands {
         Some(_) => later,
         // A new cluster waits for each Machine, and autostop may have stopped the first.
         None => format!(
-            "{deploy} --ha=false && fly machine start $(fly machine list -q) && {scale} --yes    \
-             # later: {later}"
+            "{deploy} --ha=false && fly machine start $(fly machine list -q) && \
+             fly ssh console -C '{}' && {scale} --yes    # later: {later}",
+            cx.health_command(ROLLOUT_PATIENCE)
         ),
     });
     Commands {
         deploy: steps.join(" && "),
         rollback: format!("{wake}{deploy} --image IMAGE    # from fly releases --image"),
-        doctor: "fly ssh console -C 'litefs doctor'".to_owned(),
-        admin: format!("fly ssh console --pty -C '{}'", cx.admin_command()),
-        add_region: format!("{} --region NEW", count(1)),
+        doctor: format!("{wake}fly ssh console -C 'litefs doctor'"),
+        admin: format!("{wake}fly ssh console --pty -C '{}'", cx.admin_command()),
+        add_region: format!("{wake}{} --region NEW", count(1)),
     }
 }

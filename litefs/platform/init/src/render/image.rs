@@ -36,9 +36,13 @@ pub(super) fn files(
         let remedy = "give it a path without spaces, quotes and `$`";
         return Err(Error::file(config, "a Dockerfile cannot name it", remedy));
     }
+    let from = match file.has_later_stages {
+        true => format!("FROM {}\n", file.stage.name),
+        false => String::new(),
+    };
     let mut wanted = format!(
         "{BEGIN}# Keep this block last. After a change above it, run `litefs init` again.\n\
-         COPY {source} {INSTALLED}\nCOPY {config} /etc/litefs.yml\n"
+         {from}COPY {source} {INSTALLED}\nCOPY {config} /etc/litefs.yml\n"
     );
     if !keeps_start(cx) {
         wanted += &start(cx);

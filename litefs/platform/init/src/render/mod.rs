@@ -18,16 +18,10 @@ use crate::read::Inputs;
 use crate::read::config::HEADER;
 use crate::{Error, quote};
 
-const SECRET: &str = "litefs.secret";
-const BINARY: &str = ".litefs/litefs";
+pub(crate) const SECRET: &str = "litefs.secret";
+pub(crate) const BINARY: &str = ".litefs/litefs";
 const SCRIPT: &str = ".litefs/exec.sh";
 const INSTALLED_SCRIPT: &str = "/etc/litefs-exec.sh";
-/// A litefs.yml of version 0.4.0 migrates through the script, which then needs these lines.
-const MIGRATE_FLAG: &str = r#"
-if [ "$1" = --migrate ]; then
-  shift
-  exec litefs run --promote --wait 10m -- sh "$0" "$@"
-fi"#;
 /// How long a rollout waits for one node, which may have to migrate.
 const ROLLOUT_PATIENCE: &str = "15m";
 /// A shell makes of this a tag that no earlier deploy has used.
@@ -53,9 +47,10 @@ pub(crate) fn all(
     outputs.push(config::file(&cx, reasons)?);
     outputs.extend(cx.script());
     outputs.extend(app.deploy.iter().flat_map(|deploy| deploy.mended.clone()));
-    if cx.migrates_by_script() {
-        reasons.warn(format!("litefs.yml still has `{INSTALLED_SCRIPT} --migrate`, so each start takes the primary's \
-             role and migrates. Take `migrate: true` and the section `deploy` from litefs.yml.new."));
+    if cx.config_keeps(&format!("{INSTALLED_SCRIPT} --migrate")) {
+        let problem = format!("{INSTALLED_SCRIPT} has no `--migrate`");
+        let remedy = "take that word out, and give its entry `migrate: true`";
+        return Err(Error::file("litefs.yml", problem, remedy));
     }
     if let Some(dockerfile) = &inputs.dockerfile {
         outputs.extend(image::files(&cx, dockerfile, reasons)?);
@@ -114,21 +109,12 @@ impl Context<'_> {
         self.inputs.target == Target::Compose && self.app.safety.backup.is_some()
     }
 
-    fn migrates_by_script(&self) -> bool {
-        self.config_keeps(&format!("{INSTALLED_SCRIPT} --migrate"))
-    }
-
     /// Returns the script that changes the user, if litefs.yml needs it.
     fn script(&self) -> Option<Output> {
         let program = self.app.program.as_ref()?;
         let user = quote::shell(program.user.as_deref().unwrap_or_default());
-        let migrate = if self.migrates_by_script() {
-            MIGRATE_FLAG
-        } else {
-            ""
-        };
         let mount = quote::shell(&self.app.mount);
-        let values = [("user", &*user), ("migrate", migrate), ("mount", &*mount)];
+        let values = [("user", &*user), ("mount", &*mount)];
         let text = quote::fill(include_str!("../../templates/exec.sh"), &values);
         let is_needed = program.user.is_some() || self.config_keeps(INSTALLED_SCRIPT);
         is_needed.then(|| Output::new(SCRIPT, text, "sets the program's user"))

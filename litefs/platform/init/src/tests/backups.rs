@@ -90,7 +90,7 @@ fn a_terminal_is_asked_once_for_the_bucket() {
 fn the_flag_replaces_the_backup_of_litefs_cloud() {
     let own = "exec: app\nproxy: {target: 'localhost:81'}\nbackup:\n  type: litefs-cloud\n";
     let dir = Dir::with(&[NODE[0], ("litefs.yml", own)]);
-    dir.init("--backup s3://b/app");
+    dir.init("--backup s3://b/app --config litefs.yml");
     dir.assert_has("litefs.yml", &["backup: {url: \"s3://b/app\""]);
     assert!(!dir.read("litefs.yml").contains("cloud"));
 }

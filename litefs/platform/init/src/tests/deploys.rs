@@ -153,7 +153,10 @@ fn the_check_is_the_users_own_or_the_frameworks() {
         ),
         (
             &[
-                ("composer.json", "\"laravel/framework\""),
+                (
+                    "composer.json",
+                    r#"{"require": {"laravel/framework": "12"}}"#,
+                ),
                 ("bootstrap/app.php", "    health: '/ok',"),
             ],
             "/ok",
@@ -255,21 +258,14 @@ fn an_image_is_stamped_last_and_a_machine_hashes_only_its_own_code() {
 }
 
 #[test]
-fn an_edited_file_that_migrates_through_the_script_keeps_the_script() {
+fn an_edited_file_that_migrates_through_the_script_is_refused() {
     let dir = Dir::with(&NODE);
     dir.init("--migrate up");
-    assert!(!dir.path(".litefs/exec.sh").exists());
     dir.replace(
         "litefs.yml",
         "\"up\"",
         "\"sh /etc/litefs-exec.sh --migrate up\"",
     );
-    for _ in 0..2 {
-        assert!(dir.init("").says("Take `migrate: true`"));
-        dir.assert_has("Dockerfile", &["COPY .litefs/exec.sh /etc/litefs-exec.sh"]);
-        dir.assert_has(
-            ".litefs/exec.sh",
-            &["user=''\nif [ \"$1\" = --migrate ]", "run --promote"],
-        );
-    }
+    let refusal = dir.converse("--yes", None).unwrap_err().to_string();
+    assert!(refusal.contains("`migrate: true`"), "{refusal}");
 }

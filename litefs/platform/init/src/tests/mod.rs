@@ -2,6 +2,7 @@
 
 mod backups;
 mod deploys;
+mod edits;
 mod parsers;
 mod platforms;
 mod projects;
@@ -9,6 +10,7 @@ mod runs;
 mod starts;
 mod state;
 mod uploads;
+mod workers;
 
 use std::fs;
 

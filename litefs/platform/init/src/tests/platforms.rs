@@ -36,10 +36,7 @@ fn a_later_group_runs_in_exactly_one_place() {
         }
         dir.init("");
         let has_it = |path| dir.read(path).contains("jobs");
-        assert_eq!(
-            (has_it("fly.toml"), has_it("litefs.yml")),
-            (is_edited, !is_edited)
-        );
+        assert!(!has_it("fly.toml") && has_it("litefs.yml"));
     }
 }
 
@@ -78,7 +75,7 @@ fn a_fly_toml_is_read_in_every_spelling_that_flyctl_accepts() {
         assert_eq!(written["kill_timeout"].to_string().trim(), want);
     }
     let dir = Dir::with(&[NODE[0], ("fly.toml", "[build]\nbuild_target = 'other'\n")]);
-    assert!(dir.init("").says("remove `build-target`"));
+    assert!(dir.init("").says("names the stage other"));
 }
 
 #[test]
@@ -216,7 +213,7 @@ fn a_workflow_deploys_in_order_and_is_told_what_a_clone_lacks() {
     assert_eq!(dir.init("").0["outcome"], "up-to-date");
     let project = crate::Project::open(&dir.path(""), &Fake).unwrap();
     let binary = ("binary", dir.path("litefs").display().to_string());
-    let plan = crate::make_plan(vec![binary], &project).unwrap();
+    let plan = crate::make_plan(vec![binary], &[], &project).unwrap();
     let mut told = plan.reasons.warnings;
     told.retain(|warning| warning.contains("`git add -f .litefs/litefs`"));
     assert!(told.len() == 1 && told[0].contains(path), "{told:?}");

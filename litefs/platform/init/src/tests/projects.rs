@@ -52,7 +52,10 @@ fn each_framework_reveals_its_database_and_its_migration() {
         ),
         (
             &[
-                ("composer.json", "\"laravel/framework\""),
+                (
+                    "composer.json",
+                    r#"{"require": {"laravel/framework": "12"}}"#,
+                ),
                 (".env.example", "DB_CONNECTION=sqlite"),
             ],
             "ENV DB_DATABASE=/litefs/database.sqlite",

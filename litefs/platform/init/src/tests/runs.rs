@@ -117,7 +117,11 @@ fn a_projects_own_file_gets_a_durability_that_loses_nothing_unless_it_names_one(
     ] {
         let dir = Dir::with(&NODE);
         dir.write("litefs.yml", format!("exec: app\n{keys}"));
-        assert_eq!(dir.init("").0["outcome"], "written", "{keys}");
+        assert_eq!(
+            dir.init("--config litefs.yml").0["outcome"],
+            "written",
+            "{keys}"
+        );
         let text = dir.read("litefs.yml");
         assert!(text.contains(&format!("durability: {level}")), "{text}");
         assert_eq!(dir.init("").0["outcome"], "up-to-date", "{keys}");
@@ -186,9 +190,8 @@ fn edits_survive_later_runs() {
         dir.init("").files("keep"),
         "litefs.yml, Dockerfile, fly.toml"
     );
-    assert_eq!(dir.init("--port 4000").files("conflict"), "litefs.yml");
-    dir.assert_has("litefs.yml", &["# Mine", "localhost:3000"]);
-    dir.assert_has("litefs.yml.new", &["localhost:4000"]);
+    assert_eq!(dir.init("--port 4000").files("merge"), "litefs.yml");
+    dir.assert_has("litefs.yml", &["# Mine", "localhost:4000"]);
 }
 
 #[test]
@@ -260,10 +263,27 @@ fn a_file_that_cannot_be_used_is_named() {
 }
 
 #[test]
+fn a_litefs_yml_that_the_image_never_ran_counts_only_if_it_is_named() {
+    let own = "exec: app\nhttp: {addr: '${API}'}\n";
+    let image = format!("{}ENV API=:20101\n", NODE[0].1);
+    let dir = Dir::with(&[("Dockerfile", &image), ("litefs.yml", own)]);
+    let plan = dir.init("");
+    assert!(plan.value("command") == "?" && plan.says("`--config litefs.yml`"));
+    assert!(
+        dir.init("--config litefs.yml")
+            .says("/data/shop.db, which is outside /litefs")
+    );
+    dir.assert_has("litefs.yml", &["node1:20101"]);
+}
+
+#[test]
 fn a_project_whose_cluster_has_a_secret_gets_no_new_one() {
     let own = "security: {secret-env: S}\nlease: {type: raft}\nexec: app\n";
     let dir = Dir::with(&[NODE[0], ("litefs.yml", own)]);
-    assert!(dir.init("").says("litefs.secret is missing"));
+    assert!(
+        dir.init("--config litefs.yml")
+            .says("litefs.secret is missing")
+    );
     assert!(!dir.path("litefs.secret").exists());
 
     let clone = Dir::with(&NODE);
@@ -279,7 +299,7 @@ fn every_run_after_a_move_from_litefs_starts_the_former_primary_first() {
     let own = "http: {addr: ':20101'}\nlease: {type: consul, databases: [a.db]}\nexec: app\n";
     let dir = Dir::with(&[NODE[0], ("litefs.yml", own)]);
     for _ in 0..2 {
-        let report = dir.init("--target fly");
+        let report = dir.init("--target fly --config litefs.yml");
         assert!(report.says("--only-machines FORMER_PRIMARY") && report.says("lease.databases"));
     }
     dir.assert_has("litefs.yml", &[".internal:20101"]);

@@ -209,7 +209,10 @@ fn a_database_that_production_has_elsewhere_keeps_one_path() {
     }
     let seen = r#"{"command": "bin/rails s", "databases": ["db/development.sqlite3"]}"#;
     let settings = "adapter: sqlite3\nproduction:\n  database: db/production.sqlite3\n";
-    let rails = [("Gemfile", "rails"), ("config/database.yml", settings)];
+    let rails = [
+        ("Gemfile", "gem 'rails'"),
+        ("config/database.yml", settings),
+    ];
     let dir = Dir::with(&[(STATE_PATH, seen), rails[0], rails[1]]);
     assert_eq!(dir.init("").value("database"), "/litefs/production.sqlite3");
 }

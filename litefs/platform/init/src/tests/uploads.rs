@@ -16,7 +16,13 @@ fn a_framework_or_a_volume_names_the_uploads() {
         (&[("config/storage.yml", "")], "storage"),
         (&[("uploads/views.py", "")], ""),
         (&[("app.js", "multer({ dest: '/tmp' })")], ""),
-        (&[("composer.json", "\"laravel/framework\"")], "storage/app"),
+        (
+            &[(
+                "composer.json",
+                r#"{"require": {"laravel/framework": "12"}}"#,
+            )],
+            "storage/app",
+        ),
         (&[("public/uploads/.keep", "")], "public/uploads"),
         (
             &[(
