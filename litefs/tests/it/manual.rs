@@ -181,6 +181,11 @@ fn the_uploads_of_a_project_reach_every_region() {
 }
 
 #[test]
+fn dev_takes_the_database_of_a_directory_outside_the_project() {
+    follow("dev_absolute", &["python3", "curl"]);
+}
+
+#[test]
 fn files_are_restored_as_the_manual_says() {
     follow("files", &[]);
 }

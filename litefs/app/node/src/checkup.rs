@@ -162,12 +162,15 @@ impl Checker {
         let in_mount = Vec::from_iter(databases.clone().copied());
         let databases = databases.filter(|db| !db.name().is_files());
         let sampled = databases.clone().take(SAMPLED_COUNT);
-        let in_rollback_mode = sampled.filter(|db| self.ports.node.is_primary() && has_journal(db));
+        let sampled = sampled.filter(|_| self.ports.node.is_primary());
+        let in_rollback_mode = sampled.clone().filter(|db| has_journal(db));
+        let with_long_wal = sampled.filter(|db| has_long_wal(db));
         let diverged =
             (all.iter()).filter(|db| litefs_store::diverged::count(&db.paths().meta) > 0);
         let seen = self.front.observations();
         let usage = Usage {
             in_rollback_mode: in_rollback_mode.map(|db| db.name().clone()).collect(),
+            with_long_wal: with_long_wal.map(|db| db.name().clone()).collect(),
             diverged: diverged.map(|db| db.name().clone()).collect(),
             is_program_silent: seen
                 .unheard_target
@@ -254,6 +257,12 @@ impl Checker {
         }
         findings
     }
+}
+
+fn has_long_wal(db: &Db) -> bool {
+    let at = db.published();
+    let len = u64::from(at.page_count) * u64::from(at.page_size);
+    litefs_doctor::usage::is_long_wal(files::current_len(&db.paths().wal), len)
 }
 
 /// Returns whether a database is in a rollback mode. Byte 18 of its header is 1 then, and 2 in WAL

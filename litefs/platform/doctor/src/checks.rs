@@ -98,6 +98,8 @@ checks! {
     ROLLBACK_JOURNAL "rollback-journal" Warning
         "In the mount, WAL mode commits several times faster. Its readers on replicas never hold \
          replication up.";
+    LONG_WAL "long-wal" Warning
+        "Without checkpoints, a WAL grows until the disk is full, and reads get slower.";
     NO_DATABASE "no-database" Warning
         "Only databases in the mount are replicated, so litefs protects nothing of this program.";
     NO_RELEASE_ID "no-release-id" Danger

@@ -11,6 +11,8 @@ use litefs_rpc::pages::is_words;
 pub struct Usage {
     /// On the primary: those of the recently written databases that have a rollback journal.
     pub in_rollback_mode: Vec<DbName>,
+    /// The recently written databases whose WAL [is long](is_long_wal).
+    pub with_long_wal: Vec<DbName>,
     /// The databases with diverged transactions on this node.
     pub diverged: Vec<DbName>,
     /// The program should listen at `proxy.target` by now, and does not.
@@ -21,6 +23,13 @@ pub struct Usage {
     pub failed_write: Option<(Option<DbName>, Option<String>)>,
     /// The proxy refuses clients of other machines, because only loopback reaches the program.
     pub has_only_loopback: bool,
+}
+
+/// Returns whether a WAL is far longer than its database. SQLite's own checkpoints keep it near
+/// 1,000 pages (`SQLITE_DEFAULT_WAL_AUTOCHECKPOINT`), and one transaction has each page once.
+#[must_use]
+pub fn is_long_wal(wal_len: u64, database_len: u64) -> bool {
+    wal_len > (64 << 20) + 2 * database_len
 }
 
 pub fn check(config: &Resolved, usage: &Usage) -> Vec<Finding> {
@@ -40,6 +49,13 @@ pub fn check(config: &Resolved, usage: &Usage) -> Vec<Finding> {
             ),
         )
     });
+    let long_wal = (!usage.with_long_wal.is_empty()).then(|| {
+        checks::LONG_WAL.found(
+            format!("the WAL of {} is far longer than its database", names(&usage.with_long_wal)),
+            "If the program sets `wal_autocheckpoint=0`, as for Litestream, take that out. Otherwise \
+             end its long read transactions. `PRAGMA wal_checkpoint(TRUNCATE)` gives the room back.",
+        )
+    });
     let diverged = (!usage.diverged.is_empty()).then(|| {
         checks::DIVERGED.found(
             format!("a failover has left commits of {} behind", names(&usage.diverged)),
@@ -49,7 +65,9 @@ pub fn check(config: &Resolved, usage: &Usage) -> Vec<Finding> {
     let of_proxy = config.proxy.iter().flat_map(|proxy| proxied(proxy, usage));
     let failed = (usage.failed_write.as_ref())
         .map(|(db, program)| super::writes::failed(config, db.as_ref(), program.as_deref()));
-    let found = [rollback, diverged, failed].into_iter().chain(of_proxy);
+    let found = [rollback, long_wal, diverged, failed]
+        .into_iter()
+        .chain(of_proxy);
     found.flatten().collect()
 }
 

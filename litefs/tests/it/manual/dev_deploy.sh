@@ -68,3 +68,5 @@ echo d >&3
 says '^Deployed'
 has e a,c,d,e
 stop 0
+litefs init --remove --yes
+[ ! -e litefs.yml ] && [ -e litefs.secret ]

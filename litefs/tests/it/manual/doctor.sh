@@ -42,6 +42,16 @@ eval "$fix"
 has ''
 prints '^doctor +no findings' litefs status
 prints 'node1.*: no findings' litefs doctor
+python3 -c '
+import sqlite3, time
+db = sqlite3.connect("mnt2/app.db", timeout=30, isolation_level=None)
+db.executescript("pragma wal_autocheckpoint=0; pragma synchronous=off; insert into notes values (0)")
+for no in range(80): db.execute("update notes set text = ?", [bytes([no]) * 1000000])
+time.sleep(999)' &
+has long-wal
+kill $!
+sql mnt2/app.db 'delete from notes; pragma wal_checkpoint(truncate)'
+has ''
 
 eventually curl -sf http://127.0.0.1:8081/litefs/health
 stop 1 || true

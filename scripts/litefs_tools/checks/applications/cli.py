@@ -26,7 +26,7 @@ from .visit import Twins, Visit
 
 HEAD = ["application", "language", "flags", "uploads"]
 # The manual leaves these out: only its page of benchmarks has times.
-TIMES = ["most extra round trips", "pause at the kill"]
+TIMES = ["most extra round trips", "pause at the kill", "all requests at the primary"]
 MOST_ROUND_TRIPS = 2
 MANUAL = TOP / "docs/develop/applications.md"
 
@@ -87,9 +87,9 @@ def check(
     uploads = "kept" if result.upload_count else "none"
     extra = max(it.extra() for it in best.values())
     title = f"{type(application).__name__} {application.version}"
-    rows.append(
-        [title, application.language, line, uploads, f"{extra:.1f}", f"{result.pause:.1f} s"]
-    )
+    at_home = f"{len(best)} in {sum(it.near for it in best.values()):.2f} s"
+    times = [f"{extra:.1f}", f"{result.pause:.1f} s", at_home]
+    rows.append([title, application.language, line, uploads, *times])
     if slow:
         head = f"over {MOST_ROUND_TRIPS} extra round trips"
         raise Failure("\n  ".join([head, *slow]))

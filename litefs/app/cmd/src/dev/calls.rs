@@ -27,6 +27,8 @@ use litefs_rpc::behaviour::DEV_WRITES;
 
 /// This variable has the port of production, or 0, and that of the region.
 pub(super) const PORTS: &str = "LITEFS_DEV_PORTS";
+/// The variable with [`Region::views`], as JSON.
+pub(super) const VIEWS: &str = "LITEFS_DEV_VIEWS";
 /// This file beside the FIFO lists the ports that the program has asked for.
 const ASKED_PORTS: &str = "asked-ports";
 /// This one has the paths below the mount that programs have written, with a NUL after each.
@@ -90,9 +92,10 @@ const FILE_CALLS: &[(libc::c_long, usize, bool, bool)] = &[
 
 struct Region {
     writes: File,
-    /// The node's directory, and its mount with a final slash.
+    /// The node's directory.
     home: PathBuf,
-    mount: Vec<u8>,
+    /// Each directory at which programs see a part of the mount, and the name of that part.
+    views: Vec<(PathBuf, PathBuf)>,
     from: u16,
     to: u16,
 }
@@ -107,13 +110,7 @@ pub(crate) fn follow() -> anyhow::Result<()> {
     let region = Region {
         writes: writes.try_clone()?,
         home: PathBuf::from(fifo).with_file_name(""),
-        mount: [
-            std::env::var_os("LITEFS_DIR")
-                .unwrap_or_default()
-                .into_vec(),
-            b"/".into(),
-        ]
-        .concat(),
+        views: serde_json::from_str(&std::env::var(VIEWS)?)?,
         from: from.parse()?,
         to: to.parse()?,
     };
@@ -216,10 +213,14 @@ fn serve(listener: &OwnedFd, region: &Region) {
             // Such a write is atomic (pipe(7)). It cannot fail, because this process is a reader.
             let _ = (&region.writes).write_all(&[&path[..], &[0]].concat());
             // SQLite follows links before it opens a file (`unixFullPathname` in os_unix.c).
-            if let Some(name) = path.strip_prefix(&region.mount[..])
-                && listed.insert(name.to_vec())
+            let path = PathBuf::from(std::ffi::OsString::from_vec(path));
+            let name_of =
+                |(dir, name): &(_, PathBuf)| Some(name.join(path.strip_prefix(dir).ok()?));
+            if let Some(name) = region.views.iter().find_map(name_of)
+                && listed.insert(name.clone())
             {
-                append(&region.home.join(WRITTEN), &[name, &[0]].concat());
+                let name = name.into_os_string().into_vec();
+                append(&region.home.join(WRITTEN), &[&name[..], &[0]].concat());
             }
         }
         let mut response = libc::seccomp_notif_resp {

@@ -259,7 +259,9 @@ impl Cluster {
         if original.is_dir() && covered::is_possible() {
             self.plan.program.covered.push(link.clone());
             let has_run = self.nodes[0].home.join("data").exists();
-            self.moved.extend(has_run.then(|| (link.clone(), original)));
+            let is_taken = has_run || self.plan.setup.is_none() && !self.plan.program.migrates();
+            self.moved
+                .extend(is_taken.then(|| (link.clone(), original)));
         } else {
             ensure!(
                 !original.exists(),
@@ -735,6 +737,10 @@ impl Cluster {
         calls::reset(&node.home)?;
         let ports = format!("{} {}", fixed.unwrap_or(0), node.ports.program);
         command.env(DEV_WRITES, fifo).env(calls::PORTS, ports);
+        let covered = self.plan.program.covered.iter();
+        let views = covered.map(|(path, name)| (moves::original(path), name.as_str()));
+        let views = Vec::from_iter(views.chain([(node.process.mount().to_owned(), "")]));
+        command.env(calls::VIEWS, serde_json::to_string(&views)?);
         command.args(["--probe-db", super::probes::DB]);
         // Python would hold its output back, because a pipe is no terminal.
         command.env("PYTHONUNBUFFERED", "1");

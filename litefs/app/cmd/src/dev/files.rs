@@ -11,7 +11,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::io;
-use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, symlink};
+use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, PermissionsExt as _, symlink};
 use std::path::{Component, Path, PathBuf};
 use std::time::SystemTime;
 
@@ -32,7 +32,9 @@ const SIGNS_OF_PACKAGES: [&str; 3] = ["pyvenv.cfg", "conda-meta", "CACHEDIR.TAG"
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 enum Entry {
-    Dir,
+    Dir {
+        mode: u32,
+    },
     File {
         len: u64,
         mode: u32,
@@ -218,12 +220,12 @@ impl Tree<'_> {
                 Entry::Package { modified }
             }
             // In a container it may be a volume.
-            _ if path.ends_with("node_modules") => Entry::Dir,
+            _ if path.ends_with("node_modules") => Entry::Dir { mode: file.mode() },
             _ if holds_packages(&whole) || file.dev() != self.device => Entry::Link(whole),
-            _ => Entry::Dir,
+            _ => Entry::Dir { mode: file.mode() },
         };
         let mut below = match entry {
-            Entry::Dir => names(self.top, path),
+            Entry::Dir { .. } => names(self.top, path),
             _ => Vec::new(),
         };
         // Tools write these, and each region gets its own.
@@ -337,8 +339,7 @@ fn pass_on(
         let done = match entry {
             Entry::File { modified, .. } => copy_file(from, copy, path, *modified)
                 .map(|is_edited| edited.extend(is_edited.then(|| path.clone()))),
-            Entry::Dir if to.symlink_metadata().is_ok_and(|it| it.is_dir()) => Ok(()),
-            Entry::Dir => remove(&to).and_then(|()| fs::create_dir(&to)),
+            Entry::Dir { mode } => make_dir(&to, *mode),
             Entry::Package { .. } => remove(&to).and_then(|()| mirror(&packages.join(path), &to)),
             Entry::Link(target) => remove(&to).and_then(|()| symlink(copy.join(target), &to)),
         };
@@ -349,6 +350,14 @@ fn pass_on(
         }
     }
     Ok(edited)
+}
+
+/// The owner keeps all rights, because later edits go there too.
+fn make_dir(path: &Path, mode: u32) -> io::Result<()> {
+    if !path.symlink_metadata().is_ok_and(|it| it.is_dir()) {
+        remove(path).and_then(|()| fs::create_dir(path))?;
+    }
+    fs::set_permissions(path, fs::Permissions::from_mode(mode | 0o700))
 }
 
 /// Makes a directory with hard links to all below another, or else with copies.

@@ -91,6 +91,13 @@ fn differences(program: &Program, plan: &[Line]) -> Option<String> {
             "The databases begin empty, and `{line}` runs once for each release."
         )),
     }
+    let workers = plan.iter().filter(|it| it.topic == "worker");
+    lines.extend(workers.map(|Line { value, reason, .. }| match value {
+        Some(worker) => {
+            format!("The primary also runs the worker `{worker}`, which has not run here.")
+        }
+        None => format!("`litefs init` stops, because {reason}."),
+    }));
     for path in plan
         .iter()
         .filter(|it| it.topic == "unused")
