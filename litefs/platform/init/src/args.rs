@@ -63,6 +63,10 @@ pub struct Args {
     #[arg(long, value_parser = clap::value_parser!(u16).range(1..))]
     #[arg(help_heading = "The program")]
     port: Option<u16>,
+    /// Directory of the image that holds the program's state. By default it is the project's volume.
+    /// May be repeated; or "none".
+    #[arg(long, value_name = "DIR", help_heading = "The program", value_parser = line)]
+    volume: Vec<String>,
     /// Path or URL by which the program opens a database. It adds to the others. May be repeated;
     /// "none" drops the others.
     #[arg(long, value_name = "PATH", help_heading = "The program", value_parser = line)]
@@ -152,6 +156,7 @@ impl Args {
             ("sleep", self.sleep.clone()),
             ("command", self.command.clone()),
             ("port", self.port.map(|port| port.to_string())),
+            ("volume", list(&self.volume)),
             ("database", list(&self.database)),
             ("database-env", self.database_env.clone()),
             ("files", list(&self.files)),

@@ -214,7 +214,9 @@ pub fn fuzz(bytes: &[u8]) {
     }
     let _ = (Memory::parse(Some(&text)), State::parse(Some(&text)));
     let _ = read::dockerfile::Dockerfile::parse("Dockerfile", &text);
-    let _ = read::compose::Service::parse("compose.yml", &text);
+    if let Ok(Some(service)) = read::compose::Service::parse("compose.yml", &text) {
+        let _ = read::mounts::of(&service.keys);
+    }
     if let Ok(fly) = read::fly::FlyToml::parse(&text) {
         let _ = (fly.port(), fly.env(), fly.volume(), fly.start());
     }

@@ -56,7 +56,7 @@ pub(crate) fn plan(project: &Project<'_>) -> Result<Plan, Error> {
         .say("secret", format!("{SECRET} stays"), reason);
     plan.reasons.warn(
         "This moves no data. Without litefs, the program does not find the data of a cluster: \
-         get plain files first.",
+         get plain files first, with `litefs leave`.",
     );
     project.check_reads()?;
     Ok(plan)

@@ -487,6 +487,10 @@ impl Cluster {
         let (url, nodes) = (self.nodes[0].url().to_string(), self.nodes_dir());
         let mut steps = vec!["true".to_owned()];
         let (mount, program) = (self.nodes[0].process.mount(), &self.plan.program);
+        for place in (program.places.iter()).filter(|it| program.is_outside(it)) {
+            let dir = mount.join(litefs_init::mount_name(place));
+            steps.push(plan::line(["mkdir", "-p", &dir.to_string_lossy()]));
+        }
         steps.extend(moves::steps(
             program,
             &self.moved,

@@ -80,7 +80,14 @@ fn differences(program: &Program, plan: &[Line]) -> Option<String> {
         ("all", true) => lines.push("Each node runs a copy of the program.".to_owned()),
         _ => {}
     }
+    lines.extend(fact("state").map(|(places, _)| {
+        format!("litefs replicates {places} whole. The program gets none of this run's variables.")
+    }));
     match fact("migrate")?.0 {
+        "none" if fact("state").is_some() => {}
+        line if fact("state").is_some() => {
+            lines.push(format!("`{line}` runs once for each release."))
+        }
         "none" if !program.imports.is_empty() => lines.push(
             "The databases begin empty, and no migration is known. Unless the program makes its \
              tables, run litefs dev with `--setup MIGRATION`, or deploy and use `litefs import`."

@@ -204,6 +204,7 @@ impl Plan {
         if let Some(paths) = self.files["paths"].as_array() {
             let paths = Vec::from_iter(paths.iter().filter_map(Value::as_str)).join(", ");
             let text = match paths.as_str() {
+                "**" if self.file.is_some() => "all in the mount".to_owned(),
                 "**" => "all in the mount, except logs, caches and queues at its top".to_owned(),
                 _ => paths,
             };
@@ -534,6 +535,9 @@ fn files(project: &Project, program: &Program) -> Value {
         all => serde_json::from_value(all.clone()).unwrap_or_default(),
     };
     let (mut paths, mut except): (Vec<String>, _) = (list("paths"), list("except"));
+    if paths.is_empty() && !project.settings["places"].is_null() {
+        return json!({"paths": ["**"], "except": except});
+    }
     if project.file.is_none() {
         paths.push("**".to_owned());
         except.extend(litefs_init::local_files(""));
@@ -654,6 +658,21 @@ mod tests {
             Start::Usual,
         );
         config::parse(&text, &overrides, &Env::new([], "box".into())).unwrap()
+    }
+
+    #[test]
+    fn places_lead_into_the_mount_by_a_link_or_in_the_commands() {
+        let file = "places: [/opt/a, /app/storage]\nexec: app /opt/a/x.db /opt/ab /app/b";
+        let plan = plan(&[], Some(file)).unwrap();
+        assert_eq!(
+            plan.program.dirs,
+            [("storage".into(), "app/storage".into())]
+        );
+        let words = ["app", "/my dir/$HOME/opt/a/x.db", "/opt/ab", "/work/b"];
+        assert_eq!(resolved(&plan).exec[0].argv, words);
+        let variable = ("A_HOME".to_owned(), "/my dir/$HOME/opt/a".to_owned());
+        assert!(plan.program.variables(site()).contains(&variable));
+        assert_eq!(plan.files["paths"], json!(["**"]));
     }
 
     #[test]

@@ -5,7 +5,8 @@
 //! | `fuse.dir` | its mount |
 //! | the image's `WORKDIR` | its copy of the project |
 //! | the port of `proxy.target` | its own, in the command or else by `calls` |
-//! | an entry `litefs link` | a link in its copy |
+//! | an entry `litefs link`, or a place | a link in its copy |
+//! | a place in a command or a variable | its directory in the mount |
 //! | the script of `litefs init` | none: the user stays, and its `--migrate` becomes `migrate: true` |
 
 use std::path::{Component, Path, PathBuf};
@@ -39,6 +40,7 @@ pub(super) struct Program {
     port: Option<u16>,
     mount: String,
     work_dir: String,
+    pub(super) places: Vec<String>,
     variables: Vec<(String, String)>,
     /// The databases, and the other paths that lead into the mount.
     pub(super) links: Vec<Link>,
@@ -107,6 +109,7 @@ impl Program {
             },
             mount: mount.trim_end_matches('/').to_owned(),
             work_dir: image.work_dir.clone(),
+            places: serde_json::from_value(settings["places"].clone()).unwrap_or_default(),
             variables: Vec::new(),
             links: Vec::new(),
             dirs: Vec::new(),
@@ -138,6 +141,13 @@ impl Program {
         }
         for (words, _) in &link_entries {
             program.take_link(words);
+        }
+        for place in program.places.clone() {
+            let name = litefs_init::mount_name(&place);
+            match inside(&place, &program.work_dir) {
+                Some(path) => program.add_dir(path, name.as_ref()),
+                None => program.unlinked.push(place),
+            }
         }
         program.take_state(project, args.setup.as_deref().unwrap_or_default());
         if args.setup.is_none() && !program.migrates() {
@@ -395,11 +405,16 @@ impl Program {
     fn takes(&self, name: &str, value: &str) -> bool {
         let without = |dir: &str| moved(value, &[(dir, Path::new("x"))]);
         let is_path = |part: &str| part.starts_with('/') && !part.starts_with("//");
-        without(&self.mount) != value
+        (self.places.iter().chain([&self.mount])).any(|dir| without(dir) != value)
             || self.is_from_file
                 && !["PORT", "PATH"].contains(&name)
                 && std::env::var_os(name).is_none()
                 && !without(&self.work_dir).split([':', '=', ' ']).any(is_path)
+    }
+
+    /// Returns whether a path of production has no link in the copies.
+    pub(super) fn is_outside(&self, path: &String) -> bool {
+        self.unlinked.contains(path)
     }
 
     pub(super) fn exists(&self) -> bool {
@@ -467,13 +482,18 @@ impl Program {
         } else {
             ""
         };
+        let in_mount = |place: &String| site.mount.join(litefs_init::mount_name(place));
+        let places = Vec::from_iter(self.places.iter().map(|it| (it, in_mount(it))));
+        let places = places.iter().filter(|it| it.0.starts_with('/'));
         let dirs = [
             (&*cluster.to_string_lossy(), cluster),
             (&self.mount, site.mount),
             (&project.to_string_lossy(), site.work),
             (work_dir, site.work),
         ];
-        moved(text, &dirs)
+        let (own, others) = dirs.split_at(3);
+        let places = Vec::from_iter(places.map(|it| (it.0.as_str(), it.1.as_path())));
+        moved(text, &[own, &places, others].concat())
     }
 
     /// Returns those of the user's variables that name the project, as a region gets them.

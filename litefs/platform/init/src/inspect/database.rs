@@ -3,7 +3,10 @@
 //! A variable that holds the path gets a new value. A fixed path becomes a symbolic link into the
 //! mount: SQLite follows it, and keeps the WAL and the journal beside the link's target.
 
-use super::{MOUNT, Program, mentions, own_value};
+use std::path::PathBuf;
+
+use super::uploads::whole;
+use super::{MOUNT, Places, Program, mentions, own_value};
 use crate::plan::{Fact, Reasons};
 use crate::quote;
 use crate::read::source::{Location, Mention};
@@ -32,6 +35,7 @@ pub fn planned_databases(config: &str) -> Vec<String> {
 pub(super) fn find(
     inputs: &Inputs<'_>,
     program: Option<&Program>,
+    places: &Places,
     reasons: &mut Reasons,
 ) -> Databases {
     let mut all = Databases::default();
@@ -39,18 +43,11 @@ pub(super) fn find(
         let name = own_value(inputs, "proxy", "db").unwrap_or_else(|| "as it is".to_owned());
         reasons.say("database", name, &format!("{} is yours", own.path));
         let mount = own_value(inputs, "fuse", "dir").unwrap_or_else(|| MOUNT.to_owned());
-        for Variable { name, value, file } in inputs.variables() {
-            let path =
-                Location::recognise(&value).map(|it| super::uploads::whole(inputs, &it.path));
-            if let Some(path) = path.filter(|it| it.is_absolute() && !it.starts_with(&mount)) {
-                reasons.warn(format!(
-                    "{name} in {file} names {}, which is outside {mount}. Unless that is a link, \
-                     each node has a database of its own there.",
-                    path.display()
-                ));
-            }
-        }
+        warn_of_variables(inputs, &[mount], &all, reasons);
         return all;
+    }
+    if !places.is_empty() {
+        return beside(inputs, places, reasons);
     }
     let (guesses, seen) = (
         mentions::guess(inputs, program, reasons),
@@ -126,6 +123,41 @@ pub(super) fn find(
     all
 }
 
+/// Returns the databases that a flag or `litefs dev` names outside the places. The variables of
+/// `litefs dev` would lead the program away from its volume.
+fn beside(inputs: &Inputs<'_>, places: &Places, reasons: &mut Reasons) -> Databases {
+    let mut all = Databases::default();
+    let guesses = mentions::guess(inputs, None, &mut Reasons::default());
+    for fact in mentions::known(inputs, &guesses) {
+        if !places.has(&whole(inputs, &fact.value.location.path)) {
+            place(inputs, &fact, &mut all, reasons)
+                .unwrap_or_else(|it| reasons.lack("database", it));
+        }
+    }
+    let dirs = [&places.paths[..], &[MOUNT.to_owned()]].concat();
+    warn_of_variables(inputs, &dirs, &all, reasons);
+    all
+}
+
+/// Names each variable whose database lies in none of the replicated directories.
+fn warn_of_variables(inputs: &Inputs<'_>, dirs: &[String], all: &Databases, reasons: &mut Reasons) {
+    for Variable { name, value, file } in inputs.variables() {
+        let path = Location::recognise(&value).map(|it| whole(inputs, &it.path));
+        let is_outside =
+            |it: &PathBuf| it.is_absolute() && !dirs.iter().any(|dir| it.starts_with(dir));
+        if let Some(path) =
+            path.filter(|it| is_outside(it) && all.env.iter().all(|it| it.0 != name))
+        {
+            reasons.warn(format!(
+                "{name} in {file} names {}, which is outside {}. Unless that is a link, each node \
+                 has a database of its own there.",
+                path.display(),
+                dirs[0]
+            ));
+        }
+    }
+}
+
 /// Gives a database its place in the mount, or says why it can have none.
 fn place(
     inputs: &Inputs<'_>,
@@ -158,7 +190,7 @@ fn place(
     }
     let new = format!("{MOUNT}/{name}");
     let volume = inputs.fly.as_ref().and_then(|fly| fly.volume());
-    let whole = super::uploads::whole(inputs, path);
+    let whole = whole(inputs, path);
     let is_on_volume = volume.is_some_and(|volume| whole.starts_with(volume));
     let how = match &value.variable {
         Some(variable) => {

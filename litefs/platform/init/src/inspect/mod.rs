@@ -7,6 +7,7 @@ mod durability;
 mod forwarding;
 mod mentions;
 mod placement;
+mod places;
 mod ports;
 mod program;
 mod queues;
@@ -21,6 +22,7 @@ use crate::quote;
 use crate::read::{Inputs, words};
 pub(crate) use database::Databases;
 pub(crate) use placement::{Placement, UNKNOWN};
+pub(crate) use places::Places;
 pub(crate) use ports::Ports;
 pub(crate) use program::Program;
 pub(crate) use sleep::Sleep;
@@ -40,6 +42,7 @@ pub(crate) struct App {
     /// Nothing without `program`.
     pub(crate) deploy: Option<deploy::Deploy>,
     pub(crate) ports: Ports,
+    pub(crate) places: Places,
     pub(crate) databases: Databases,
     pub(crate) file_dirs: Vec<uploads::Dir>,
     /// Variables that the program needs in addition.
@@ -48,6 +51,14 @@ pub(crate) struct App {
     pub(crate) safety: Safety,
     pub(crate) mount: String,
     pub(crate) data_dir: String,
+}
+
+impl App {
+    /// Returns where each node has its volume.
+    pub(crate) fn volume_dir(&self) -> &str {
+        let first = self.places.adopted.first();
+        first.map_or(&self.data_dir, |it| &it.dir)
+    }
 }
 
 /// What keeps commits from being lost. Each is nothing if litefs.yml keeps what it has.
@@ -75,7 +86,8 @@ pub(crate) fn app(inputs: &Inputs<'_>, reasons: &mut Reasons) -> Option<App> {
         .iter()
         .for_each(|it| queues::check(inputs, it, reasons));
     let ports = ports::find(inputs, program.as_ref(), reasons);
-    let mut databases = database::find(inputs, program.as_ref(), reasons);
+    let places = places::find(inputs, &regions, reasons);
+    let mut databases = database::find(inputs, program.as_ref(), &places, reasons);
     let imports = reasons
         .first_deploy
         .iter()
@@ -83,8 +95,8 @@ pub(crate) fn app(inputs: &Inputs<'_>, reasons: &mut Reasons) -> Option<App> {
     if imports && program.as_ref().is_some_and(|it| it.migration.is_some()) {
         reasons.warn_of_first_deploy("after an import, run `litefs deploy` to migrate that data.");
     }
-    let file_dirs = uploads::find(inputs, reasons);
-    uploads::warn_of_the_rest(inputs, &file_dirs, &databases, reasons);
+    let file_dirs = uploads::find(inputs, &places, reasons);
+    uploads::warn_of_the_rest(inputs, &file_dirs, &databases, &places, reasons);
     let mut placement = placement::find(inputs, program.as_ref(), reasons);
     let durability = durability::choose(inputs, &regions, reasons);
     if inputs
@@ -97,13 +109,14 @@ pub(crate) fn app(inputs: &Inputs<'_>, reasons: &mut Reasons) -> Option<App> {
         reasons.say("voters", "three near nodes", price);
     }
     let is_once = placement.is_primary_only;
-    let mend = |program| start::mend(inputs, program, is_once, &mut databases, reasons);
+    let mend = |program| start::mend(inputs, program, is_once, (&mut databases, &places), reasons);
     let mended = program.as_mut().map(mend).unwrap_or_default();
     // Fly and Kubernetes get three machines in any case. The files have a database of their own.
     let has_three = regions.len() >= 3 || matches!(inputs.target, Target::Fly | Target::Kubernetes);
     let is_async =
         |line: &Line| line.topic == "durability" && line.value.as_deref() == Some("async");
-    let count = databases.names.len() + usize::from(!file_dirs.is_empty());
+    let has_files = !file_dirs.is_empty() || !places.is_empty();
+    let count = databases.names.len() + places.paths.len() + usize::from(has_files);
     let count = (has_three && !reasons.lines.iter().any(is_async)).then_some(count);
     let backup = backup::choose(inputs, &name, count, reasons);
     placement.sleep = sleep::choose(inputs, program.as_ref(), ports, reasons);
@@ -133,15 +146,18 @@ pub(crate) fn app(inputs: &Inputs<'_>, reasons: &mut Reasons) -> Option<App> {
         placement,
         safety: Safety { durability, backup },
         mount: own_value(inputs, "fuse", "dir").unwrap_or_else(|| MOUNT.to_owned()),
-        data_dir: data_dir(inputs),
+        data_dir: data_dir(inputs, &places),
+        places,
     };
     (!reasons.has_gaps()).then_some(app)
 }
 
 /// Returns the part of the plan that does not depend on the command.
 pub(crate) fn draft(inputs: &Inputs<'_>, reasons: &mut Reasons) -> crate::Draft {
-    let Databases { env, links, .. } = database::find(inputs, None, reasons);
-    let dirs = uploads::find(inputs, reasons).into_iter();
+    // Outside its image, a program may keep its state elsewhere than on the volume.
+    let none = Places::default();
+    let Databases { env, links, .. } = database::find(inputs, None, &none, reasons);
+    let dirs = uploads::find(inputs, &none, reasons).into_iter();
     crate::Draft {
         directories: dirs.map(|it| it.path).collect(),
         databases: links.into_iter().map(|it| it.1).collect(),
@@ -161,7 +177,10 @@ pub(crate) fn own_value(inputs: &Inputs<'_>, section: &str, key: &str) -> Option
     Some(words::expand(&value, &env))
 }
 
-fn data_dir(inputs: &Inputs<'_>) -> String {
+fn data_dir(inputs: &Inputs<'_>, places: &Places) -> String {
+    if let Some(first) = places.adopted.first() {
+        return format!("{}/.litefs", first.dir);
+    }
     if inputs.config.is_some() {
         return own_value(inputs, "data", "dir").unwrap_or_else(|| DATA_DIR.to_owned());
     }

@@ -5,7 +5,7 @@
 //!
 //! | a script names a database | init |
 //! |---|---|
-//! | in the mount, by one of its links, or beside a call of litefs | does nothing |
+//! | in the mount or a place, by a link, or beside a call of litefs | does nothing |
 //! | on a line that removes or moves it | stops |
 //! | by its former path, or directly on a volume | writes the path in the mount there |
 //! | in the working directory | makes that path a link too |
@@ -15,7 +15,7 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use super::uploads::whole;
-use super::{Databases, MOUNT, Program};
+use super::{Databases, MOUNT, Places, Program};
 use crate::changes::{Output, Share};
 use crate::plan::Reasons;
 use crate::read::script::{self, Word};
@@ -45,18 +45,19 @@ pub(super) fn mend(
     inputs: &Inputs<'_>,
     program: &mut Program,
     is_primary_only: bool,
-    databases: &mut Databases,
+    (databases, places): (&mut Databases, &Places),
     reasons: &mut Reasons,
 ) -> Vec<Output> {
-    let (places, mut changed) = (Places::of(inputs), Vec::new());
+    let (former, mut changed) = (Former::of(inputs, places), Vec::new());
     let scripts = scripts(inputs, program);
     for (path, text) in &scripts {
-        match places.mend_script(text, databases) {
+        match former.mend_script(text, databases) {
             Ok(new) if new == *text => {}
             Ok(new) => changed.push((path.clone(), new)),
             Err(problem) => reasons.lack("script", format!("{path}:{problem}")),
         }
-        if text.to_lowercase().contains("seed") {
+        if text.to_lowercase().contains("seed") && !(is_primary_only && databases.names.is_empty())
+        {
             reasons.warn(format!(
                 "{path} runs at each start and failover. It may seed only if the database in \
                  {MOUNT} is new. If the migration creates that first, seed with an admin command."
@@ -69,7 +70,7 @@ pub(super) fn mend(
         let Some(text) = command.iter_mut().skip_while(|word| *word != "-c").nth(1) else {
             continue;
         };
-        match places.mend_script(text, databases) {
+        match former.mend_script(text, databases) {
             Ok(new) if new == *text => {}
             Ok(new) => {
                 reasons.say(
@@ -104,6 +105,7 @@ pub(super) fn mend(
     let users = Vec::from_iter(starters.into_iter().chain(task).chain(config));
     // Several Litestreams must not write to one replica (litestream.io/tips).
     match config.filter(|_| is_primary_only && task.is_none()) {
+        _ if is_primary_only && !places.is_empty() && databases.names.is_empty() => {}
         Some(path) => changed.extend(mend_litestream(inputs, path, databases, reasons)),
         None if users.is_empty() => {}
         None => {
@@ -178,15 +180,16 @@ fn name_of(path: &str) -> &str {
 }
 
 /// Where the project has kept its databases without litefs.
-struct Places<'a> {
+struct Former<'a> {
     inputs: &'a Inputs<'a>,
+    places: &'a Places,
     volumes: Vec<PathBuf>,
     former: Vec<PathBuf>,
     env: Vec<(String, String)>,
 }
 
-impl<'a> Places<'a> {
-    fn of(inputs: &'a Inputs<'a>) -> Self {
+impl<'a> Former<'a> {
+    fn of(inputs: &'a Inputs<'a>, places: &'a Places) -> Self {
         let volumes = (inputs.dockerfile.iter()).flat_map(|file| file.stage.volumes.clone());
         let volumes = volumes.chain(inputs.fly.as_ref().and_then(|fly| fly.volume()));
         let env = Vec::from_iter(inputs.variables().into_iter().map(|it| (it.name, it.value)));
@@ -196,6 +199,7 @@ impl<'a> Places<'a> {
             .chain(inputs.memory.seen.databases.iter().cloned());
         Self {
             inputs,
+            places,
             volumes: Vec::from_iter(volumes.chain([USUAL_VOLUME.into()]).map(PathBuf::from)),
             former: Vec::from_iter(former.map(|it| whole(inputs, &Location::split(&it).path))),
             env,
@@ -232,6 +236,7 @@ impl<'a> Places<'a> {
                 bare = Some(word);
             }
             if path.starts_with(MOUNT)
+                || self.places.has(&path) && names.is_empty()
                 || links.iter().any(is_link)
                 || self.inputs.memory.seen.local.iter().any(is_local)
             {

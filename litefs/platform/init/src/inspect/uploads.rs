@@ -5,9 +5,9 @@
 
 use std::path::{Component, Path};
 
-use super::{DATA_DIR, Databases, MOUNT, data_dir};
+use super::{DATA_DIR, Databases, MOUNT, Places, data_dir};
 use crate::plan::{Fact, Reasons};
-use crate::read::Inputs;
+use crate::read::{Inputs, mounts};
 use crate::{left_outside, quote};
 
 /// Where the memory has the directories of earlier runs.
@@ -20,7 +20,7 @@ const LOCAL_ENDINGS: [&str; 4] = ["lock", "log", "pid", "sock"];
 /// A directory whose name has one of these holds only uploads, which users may give any name.
 const UPLOAD_WORDS: &str = "upload media files attach images storage/app";
 /// These belong to the machine.
-const SYSTEM_DIRS: &str = "/bin /boot /dev /etc /home /lib /opt /proc /root /run /sbin /sys /tmp \
+pub(super) const SYSTEM_DIRS: &str = "/bin /boot /dev /etc /home /lib /opt /proc /root /run /sbin /sys /tmp \
     /usr /usr/bin /usr/lib /usr/local /var/cache /var/log /var/run /var/tmp ~";
 /// A path in the project or a dependency, and the directory that it stands for.
 const USUAL: [(&str, &str); 8] = [
@@ -95,7 +95,7 @@ pub fn local_files(name: &str) -> Vec<String> {
     all.map(below).collect()
 }
 
-pub(super) fn find(inputs: &Inputs<'_>, reasons: &mut Reasons) -> Vec<Dir> {
+pub(super) fn find(inputs: &Inputs<'_>, places: &Places, reasons: &mut Reasons) -> Vec<Dir> {
     let mut found = [inputs.list("file"), inputs.list("files")].concat();
     if inputs.config.is_some() {
         if !found.is_empty() {
@@ -115,14 +115,15 @@ pub(super) fn find(inputs: &Inputs<'_>, reasons: &mut Reasons) -> Vec<Dir> {
     if !is_chosen {
         found.extend(seen(&inputs.memory.seen.directories));
         found.extend(single.clone());
-        found.extend(signs(inputs));
+        found.extend(signs(inputs).into_iter().filter(|_| places.is_empty()));
         found.extend(inputs.list(REMEMBERED));
     }
+    found.retain(|it| !places.has(&whole(inputs, &it.value)));
     found.sort_by_key(|it| whole(inputs, &it.value));
     let (mut dirs, mut refused) = (Vec::<Dir>::new(), Vec::new());
     for Fact { value, reason, .. } in found {
         let has_it = |dir: &Dir| whole(inputs, &value).starts_with(whole(inputs, &dir.path));
-        match place(inputs, &value) {
+        match place(inputs, places, &value) {
             Ok(_) if dirs.iter().any(has_it) => {}
             Ok((path, name)) => {
                 let is_file = single.iter().any(|it| it.value == value);
@@ -135,7 +136,9 @@ pub(super) fn find(inputs: &Inputs<'_>, reasons: &mut Reasons) -> Vec<Dir> {
                 let (mut except, used) = (local_files(&name), &inputs.memory.seen.left_out);
                 // A name that the program does not use by itself can only be a visitor's.
                 let is_used = |it: &str| used.contains(&it.replacen(&name, &value, 1));
-                except.retain(|it| !is_file && (reason != crate::SEEN || is_used(it)));
+                except.retain(|it| {
+                    !is_file && places.is_empty() && (reason != crate::SEEN || is_used(it))
+                });
                 if !except.is_empty() {
                     how += ". By a guess, `files.except` leaves out logs, locks and caches there";
                 }
@@ -158,7 +161,7 @@ pub(super) fn find(inputs: &Inputs<'_>, reasons: &mut Reasons) -> Vec<Dir> {
             ));
         }
     }
-    if dirs.is_empty() && !is_chosen {
+    if dirs.is_empty() && !is_chosen && places.is_empty() {
         let how = "no uploads are replicated. `litefs dev` finds those that the program stores";
         reasons.say("files", "none", how);
     }
@@ -177,11 +180,16 @@ pub(super) fn warn_of_the_rest(
     inputs: &Inputs<'_>,
     dirs: &[Dir],
     databases: &Databases,
+    places: &Places,
     reasons: &mut Reasons,
 ) {
     let seen = &inputs.memory.seen;
     let links = databases.links.iter().map(|link| &link.1);
-    let settled = dirs.iter().map(|dir| &dir.path).chain(links);
+    let settled = dirs
+        .iter()
+        .map(|dir| &dir.path)
+        .chain(links)
+        .chain(&places.paths);
     let settled = Vec::from_iter(settled.chain(&seen.local).map(|path| whole(inputs, path)));
     for path in &seen.outside {
         if !(settled.iter()).any(|top| whole(inputs, path).starts_with(top)) {
@@ -196,16 +204,22 @@ pub(super) fn whole(inputs: &Inputs<'_>, path: &str) -> std::path::PathBuf {
 }
 
 /// Returns a directory with its place in the mount, or why it can have none.
-fn place(inputs: &Inputs<'_>, path: &str) -> Result<(String, String), String> {
+fn place(inputs: &Inputs<'_>, places: &Places, path: &str) -> Result<(String, String), String> {
     let parts = Path::new(path).components();
     let path: std::path::PathBuf = parts.filter(|it| *it != Component::CurDir).collect();
     let (text, top) = (path.display().to_string(), whole(inputs, ""));
     let all = whole(inputs, &text);
-    let name = [Path::new(MOUNT), &top, Path::new("/")].into_iter();
+    // The name of a place is its whole path, and /app/data must not meet that of /data.
+    let short = if places.is_empty() || text.starts_with('~') {
+        &top
+    } else {
+        Path::new("/")
+    };
+    let name = [Path::new(MOUNT), short, Path::new("/")].into_iter();
     let name = (name.filter_map(|it| all.strip_prefix(it).ok())).find(|it| it.is_relative());
     let name = mount_name(&name.unwrap_or(&all).to_string_lossy());
-    let has_own = [&*data_dir(inputs), DATA_DIR, MOUNT].map(|it| Path::new(it).starts_with(&all));
-    if has_own.contains(&true)
+    let own = [data_dir(inputs, places), DATA_DIR.into(), MOUNT.into()];
+    if (own.iter().chain(&places.paths)).any(|it| Path::new(it).starts_with(&all))
         || SYSTEM_DIRS.split(' ').any(|it| it == text)
         || top.starts_with(&all)
     {
@@ -248,8 +262,9 @@ fn signs(inputs: &Inputs<'_>) -> Vec<Fact> {
         }
     }
     if let Some(service) = &inputs.service {
-        for dir in service.named_volumes() {
-            add(&dir, &format!("a volume in {}", service.path));
+        let all = mounts::of(&service.keys).into_iter();
+        for mount in all.filter(|it| !mounts::is_of_host(&it.source)) {
+            add(&mount.target, &format!("a volume in {}", service.path));
         }
     }
     if let Some(dir) = inputs.fly.as_ref().and_then(|fly| fly.volume()) {

@@ -11,6 +11,8 @@ pub(crate) struct Service {
     pub(crate) path: String,
     pub(crate) name: String,
     pub(crate) keys: Value,
+    /// The whole file. Only the program's service has it.
+    pub(crate) file: Value,
     /// The other services with the same image that take no requests.
     pub(crate) siblings: Vec<Service>,
     /// The names of the remaining services.
@@ -28,6 +30,7 @@ impl Service {
             path: path.to_owned(),
             name: scalar(name).unwrap_or_default(),
             keys: keys.clone(),
+            file: Value::Null,
             siblings: Vec::new(),
             others: Vec::new(),
         }));
@@ -47,7 +50,7 @@ impl Service {
                 false => web.others.push(other.name),
             }
         }
-        Ok(Some(web))
+        Ok(Some(Self { file, ..web }))
     }
 
     fn is_project(&self) -> bool {
@@ -100,17 +103,6 @@ impl Service {
         self.environment().into_iter().filter_map(entry).collect()
     }
 
-    /// Returns the container's side of each volume that is no path of the host.
-    pub(crate) fn named_volumes(&self) -> Vec<String> {
-        let target = |entry: &Value| match text(entry) {
-            Some(short) if short.starts_with(['.', '/', '~']) => None,
-            Some(short) => short.split(':').nth(1).map(str::to_owned),
-            None => text(&entry["target"]).filter(|_| entry["type"] == "volume"),
-        };
-        let entries = self.keys["volumes"].as_sequence().into_iter().flatten();
-        entries.filter_map(target).collect()
-    }
-
     /// Returns the container's side of the first published port.
     pub(crate) fn port(&self) -> Option<u16> {
         let first = &self.keys["ports"][0];
@@ -160,7 +152,7 @@ pub(crate) fn plain(value: &Value) -> Option<String> {
 }
 
 /// Returns a value as the container sees it, if no variable is set.
-fn text(value: &Value) -> Option<String> {
+pub(super) fn text(value: &Value) -> Option<String> {
     let value = scalar(value)?;
     let parts: Vec<String> = value.split("$$").map(|it| words::expand(it, &[])).collect();
     Some(parts.join("$"))

@@ -129,9 +129,13 @@ impl FlyToml {
     /// Returns the directory at which the nodes' volume is mounted.
     pub(crate) fn volume(&self) -> Option<String> {
         let mounts = tables(self.0.get("mounts"));
-        let mount = mounts.iter().find(|it| self.is_for(it, self.web_group()))?;
-        let dir = mount.get("destination")?.as_str()?;
+        let dir = mounts[self.volume_index()?].get("destination")?.as_str()?;
         Some(dir.trim_end_matches('/').to_owned())
+    }
+
+    pub(crate) fn volume_index(&self) -> Option<usize> {
+        let mounts = tables(self.0.get("mounts"));
+        (mounts.iter()).position(|it| self.is_for(it, self.web_group()))
     }
 
     /// A section that names no group belongs to `app`, or else to the first in the alphabet.

@@ -32,6 +32,11 @@ impl Kamal {
         Ok(Some(Self(keys)))
     }
 
+    /// The entries are those of `docker run --volume`.
+    pub(crate) fn mounts(&self) -> Vec<super::mounts::Mount> {
+        super::mounts::of(&self.0)
+    }
+
     pub(crate) fn of_builder(&self, key: &str) -> Option<String> {
         known(&self.0["builder"][key])
     }

@@ -8,6 +8,7 @@ pub(crate) mod executable;
 pub(crate) mod fly;
 mod framework;
 pub(crate) mod kamal;
+pub(crate) mod mounts;
 pub(crate) mod script;
 pub(crate) mod source;
 pub(crate) mod words;

@@ -9,6 +9,7 @@ use crate::inspect::deploy::{COMPOSE_FILE as PATH, grace_of_service};
 use crate::plan::{Commands, Reasons};
 use crate::quote::{self, yaml, yaml_unexpanded};
 use crate::read::compose::scalar;
+use crate::read::mounts::is_of_host;
 
 const FIRST_HOST_PORT: usize = 8080;
 
@@ -16,7 +17,7 @@ pub(super) fn deployment(cx: &Context<'_>, reasons: &mut Reasons) -> Deployment 
     let (app, service) = (cx.app, cx.inputs.service.as_ref());
     let host = service.and_then(|it| it.host_address());
     let host = host.map(|address| address + ":").unwrap_or_default();
-    let (mut services, mut volumes) = (String::new(), String::new());
+    let (mut services, mut volumes) = (String::new(), Vec::new());
     for (node, host_port) in app.regions.iter().zip(FIRST_HOST_PORT..) {
         let values = [
             ("node", &*yaml(node)),
@@ -24,16 +25,12 @@ pub(super) fn deployment(cx: &Context<'_>, reasons: &mut Reasons) -> Deployment 
                 "ports",
                 &format!("{host}{host_port}:{}", app.ports.public()),
             ),
-            (
-                "volume",
-                &yaml_unexpanded(&format!("{node}:{}", app.data_dir)),
-            ),
+            ("volume", &mounts(cx, node, &mut volumes)),
         ];
         services += &quote::fill(include_str!("../../templates/compose-node.yml"), &values);
         if host_port == FIRST_HOST_PORT {
             services += "    build: *build\n";
         }
-        volumes += &format!("  {}: {{}}\n", yaml(node));
     }
     let keys = service.map_or(&Value::Null, |it| &it.keys);
     let args = match &keys["build"]["args"] {
@@ -62,7 +59,7 @@ pub(super) fn deployment(cx: &Context<'_>, reasons: &mut Reasons) -> Deployment 
         ("test", &format!("[{test}]")),
         ("patience", ROLLOUT_PATIENCE),
         ("services", &services),
-        ("volumes", &volumes),
+        ("volumes", &volumes.concat()),
         ("secret", SECRET),
     ];
     let text = quote::fill(include_str!("../../templates/compose.yml"), &values);
@@ -70,8 +67,19 @@ pub(super) fn deployment(cx: &Context<'_>, reasons: &mut Reasons) -> Deployment 
         let (path, name) = (&service.path, &service.name);
         reasons.warn(format!(
             "The image now starts litefs, so run {PATH} in place of `{name}` in {path}. It has \
-             that service's variables and build arguments, but not its volumes or its command."
+             that service's variables and build arguments, but not its command."
         ));
+        for source in app.places.adopted.iter().map(|it| &it.source) {
+            let create = format!(
+                " If it has never run, begin with `docker volume create {}`.",
+                quote::shell(source)
+            );
+            reasons.warn_of_first_deploy(&format!(
+                "the command stops `{name}`, and litefs takes the data of {source} over. That needs \
+                 free room for twice the data. The originals stay there, in before-litefs.{}",
+                if is_of_host(source) { "" } else { &create }
+            ));
+        }
         if !service.others.is_empty() {
             let others = service.others.join(", ");
             reasons.warn(format!(
@@ -82,6 +90,34 @@ pub(super) fn deployment(cx: &Context<'_>, reasons: &mut Reasons) -> Deployment 
     let last_port = FIRST_HOST_PORT + app.regions.len().saturating_sub(1);
     let reason = format!("a service for each node, on ports {FIRST_HOST_PORT} to {last_port}");
     (vec![Output::new(PATH, text, &reason)], commands(cx))
+}
+
+/// Returns a node's `volumes`, and adds to the file's. The first node has the service's former ones.
+/// They are external, so a wrong name is an error and no empty volume.
+fn mounts(cx: &Context<'_>, node: &str, declared: &mut Vec<String>) -> String {
+    let (app, mut all) = (cx.app, Vec::new());
+    let is_holder = app.places.holder.as_deref() == Some(node);
+    let mut add = |source: &str, target: &str, is_own: bool| {
+        let keys = if is_own { "{}" } else { "{external: true}" };
+        let line = format!("  {}: {keys}\n", yaml(source));
+        declared.extend(Some(line).filter(|it| !is_of_host(source) && !declared.contains(it)));
+        all.push(yaml(&format!("{source}:{}", target.replace('$', "$$"))));
+    };
+    if app.places.adopted.is_empty() {
+        add(node, app.volume_dir(), true);
+    }
+    for (adopted, no) in app.places.adopted.iter().zip(1..) {
+        match no {
+            _ if is_holder => add(&adopted.source, &adopted.dir, false),
+            1 => add(node, &adopted.dir, true),
+            _ => add(&format!("{node}-{no}"), &adopted.dir, true),
+        }
+    }
+    for mount in &app.places.mounts {
+        let options = if mount.is_read_only { ":ro" } else { "" };
+        add(&mount.source, &format!("{}{options}", mount.target), false);
+    }
+    all.join(", ")
 }
 
 fn image(cx: &Context<'_>) -> String {
@@ -105,9 +141,22 @@ fn commands(cx: &Context<'_>) -> Commands {
         "{compose} up -d --no-recreate && (for node in {nodes}; do {compose} up -d $node && \
          {compose} exec -T $node {health} || exit; done)"
     );
+    let service = cx.inputs.service.as_ref();
+    let stop = service
+        .filter(|_| !cx.app.places.adopted.is_empty())
+        .map(|web| {
+            let names = Vec::from_iter(
+                [web]
+                    .into_iter()
+                    .chain(&web.siblings)
+                    .map(|it| it.name.clone()),
+            );
+            format!("docker compose stop {} && ", quote::shell_line(&names))
+        });
+    let stop = stop.unwrap_or_default();
     Commands {
         deploy: format!(
-            "{keep} && {compose} build && docker tag {image} {image}:{NEW_TAG} && {roll}"
+            "{keep} && {compose} build && docker tag {image} {image}:{NEW_TAG} && {stop}{roll}"
         ),
         rollback: format!(
             "docker tag {image}:previous {image} && {roll}    # further back: a tag from docker \

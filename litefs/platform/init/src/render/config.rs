@@ -65,6 +65,7 @@ fn new(cx: &Context<'_>) -> String {
         };
         more += &format!("write-forwarding: {kind} # the program may write on {place}\n");
     }
+    more += &places(cx);
     more += &files(cx);
     more += app.safety.backup.as_deref().unwrap_or_default();
     more += &deploy(cx);
@@ -114,6 +115,22 @@ fn deploy(cx: &Context<'_>) -> String {
     )
 }
 
+fn places(cx: &Context<'_>) -> String {
+    let places = &cx.app.places;
+    let paths = Vec::from_iter(places.paths.iter().map(|it| text(it))).join(", ");
+    let volumes =
+        (places.adopted.iter()).map(|it| format!("{}: {}", text(&it.place), text(&it.dir)));
+    let volumes = Vec::from_iter(volumes).join(", ");
+    let mut out = String::new();
+    if !paths.is_empty() {
+        out += &format!("places: [{paths}] # all nodes and the backup get these directories\n");
+    }
+    if !volumes.is_empty() {
+        out += &format!("adopt: {{{volumes}}} # where their volumes are mounted now\n");
+    }
+    out
+}
+
 fn files(cx: &Context<'_>) -> String {
     let all = cx.app.file_dirs.iter();
     let except = all.clone().flat_map(|it| it.except.clone());
@@ -123,7 +140,8 @@ fn files(cx: &Context<'_>) -> String {
     let paths = list(paths.collect());
     let except = list(except.collect());
     let mut out = String::new();
-    if !paths.is_empty() {
+    // With places, all of the mount is replicated.
+    if !paths.is_empty() && cx.app.places.is_empty() {
         out += &format!("files: # all nodes and the backup get these\n  paths: [{paths}]\n");
     }
     if !except.is_empty() {

@@ -41,7 +41,10 @@ pub(super) fn deployment(cx: &Context<'_>, reasons: &mut Reasons) -> Result<Depl
     let output = Output::new("fly.toml", new.to_string(), reason);
     let moves_group = old.groups().iter().any(|group| is_worker(cx, &old, group));
     let names_stage = ["build-target", "build_target"].map(|key| old.item(&["build", key]));
-    let is_needed = moves_group
+    let moves_volume =
+        !app.places.adopted.is_empty() && old.volume().is_none_or(|it| it != app.volume_dir());
+    let is_needed = moves_volume
+        || moves_group
         || names_stage.iter().any(Option::is_some)
         || old.web_services().any(|it| bypasses(cx, &it.1));
     let output = output.with_share(
@@ -101,6 +104,14 @@ fn edit(cx: &Context<'_>, old: &FlyToml, new: &mut DocumentMut) -> Option<()> {
             others if others.is_empty() => Item::Table(mount),
             others => list(others.into_iter().chain([mount])),
         };
+    } else if !app.places.adopted.is_empty() {
+        // flyctl keeps a volume whose path changes (`launchInputForUpdate` in internal/command/deploy).
+        let mounts = top.get_mut("mounts")?;
+        let mount = match mounts.is_table_like() {
+            true => mounts,
+            false => mounts.get_mut(old.volume_index()?)?,
+        };
+        set(mount.as_table_like_mut()?, "destination", app.volume_dir());
     }
     let deploy = table(top, "deploy")?;
     set(deploy, "strategy", "rolling");
@@ -285,6 +296,12 @@ fn warn(cx: &Context<'_>, old: &FlyToml, reasons: &mut Reasons) {
              A Machine without a volume has to be replaced: run `fly volumes create litefs` first.",
         );
     }
+    if !app.places.adopted.is_empty() {
+        reasons.warn_of_first_deploy(
+            "litefs takes the volume's data over by itself. That needs free room for twice the \
+             data. The originals stay on the volume, in before-litefs.",
+        );
+    }
     if let (Some((name, _)), Some(_)) = (app.databases.env.first(), &cx.inputs.fly) {
         reasons.warn(format!(
             "A Fly secret named {name} would win over fly.toml: unset it."
@@ -309,9 +326,26 @@ fn warn(cx: &Context<'_>, old: &FlyToml, reasons: &mut Reasons) {
         ));
     }
     let is_on_volume = |volume| std::path::Path::new(&app.data_dir).starts_with(volume);
-    if !old.volume().is_none_or(is_on_volume) {
+    if !old.volume().is_none_or(is_on_volume) && app.places.adopted.is_empty() {
         reasons.warn(format!("data.dir, {}, is not on the volume.", app.data_dir));
     }
+}
+
+/// Returns the steps until the first Machine serves. Autostop may have stopped it.
+fn first_machine(cx: &Context<'_>, deploy: &str) -> String {
+    let start = "fly machine start $(fly machine list -q)";
+    let wait = format!(
+        "fly ssh console -C '{}'",
+        cx.health_command(ROLLOUT_PATIENCE)
+    );
+    if cx.app.places.adopted.is_empty() {
+        return format!("{deploy} --ha=false && {start} && {wait}");
+    }
+    // An empty volume waits for one with data. An app that had no Machine has no other volume.
+    format!(
+        "old=$(fly machine list -q) && {deploy} --ha=false --detach && {start} && \
+         ([ -n \"$old\" ] || fly ssh console -C 'litefs adopt --nothing' || true) && {wait}"
+    )
 }
 
 fn commands(cx: &Context<'_>, old: &FlyToml, reasons: &Reasons) -> Commands {
@@ -351,11 +385,9 @@ fn commands(cx: &Context<'_>, old: &FlyToml, reasons: &Reasons) -> Commands {
              {deploy}    # later: {later}"
         ),
         Some(_) => later,
-        // A new cluster waits for each Machine, and autostop may have stopped the first.
         None => format!(
-            "{deploy} --ha=false && fly machine start $(fly machine list -q) && \
-             fly ssh console -C '{}' && {scale} --yes    # later: {later}",
-            cx.health_command(ROLLOUT_PATIENCE)
+            "{} && {scale} --yes    # later: {later}",
+            first_machine(cx, &deploy)
         ),
     });
     Commands {

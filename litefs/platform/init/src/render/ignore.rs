@@ -11,7 +11,17 @@ pub(super) fn files(cx: &Context<'_>) -> Vec<Output> {
         Output::new(path, text, reason).with_share(Share::Additions)
     };
     let env = cx.has_env_file().then_some(ENV_FILE);
-    let secrets = || [BACKUPS].into_iter().chain(env).chain([SECRET]);
+    // A node keeps its own files there from now on.
+    let volumes = cx.app.places.adopted.iter();
+    let volumes =
+        volumes.filter_map(|it| Some(it.source.strip_prefix("./")?.trim_end_matches('/')));
+    let secrets = || {
+        [BACKUPS]
+            .into_iter()
+            .chain(env)
+            .chain(volumes.clone())
+            .chain([SECRET])
+    };
     let for_git = [BINARY].into_iter().chain(secrets());
     let for_git = Vec::from_iter(for_git.map(|path| format!("/{path}")));
     let mut all = vec![file(".gitignore", &for_git, "keeps the secret out of git")];

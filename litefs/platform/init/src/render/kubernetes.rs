@@ -76,7 +76,7 @@ pub(super) fn deployment(cx: &Context<'_>, reasons: &mut Reasons) -> Deployment 
         ("pull", if is_pushed { "Always" } else { "Never" }),
         ("replicas", "3"),
         ("storage", "3Gi"),
-        ("data", &yaml(&app.data_dir)),
+        ("data", &yaml(app.volume_dir())),
         ("env", &env_lines),
         ("env_list", &env.join(", ")),
     ];

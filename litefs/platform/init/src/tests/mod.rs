@@ -10,6 +10,7 @@ mod runs;
 mod starts;
 mod state;
 mod uploads;
+mod volumes;
 mod workers;
 
 use std::fs;
@@ -27,6 +28,11 @@ const NODE: [(&str, &str); 2] = [
     ),
     ("package.json", r#"{"dependencies": {"express": "5"}}"#),
 ];
+
+const WITHOUT_PLACES: (&str, &str) = (
+    ".litefs/init.json",
+    r#"{"flags": {"volume": {"value": "none", "reason": "--volume"}}}"#,
+);
 
 #[derive(clap::Parser)]
 struct Cli {

@@ -61,7 +61,11 @@ fn a_fly_toml_is_read_in_every_spelling_that_flyctl_accepts() {
         [[services]]\ninternal_port = 22\n\
         [[services]]\ninternal_port = '4000'\n[[services.ports]]\nhandlers = ['tls', 'http']\n");
     assert_eq!(report.value("port"), "4000");
-    dir.assert_has("litefs.yml", &["/disk/litefs"]);
+    dir.assert_has("litefs.yml", &["places: [\"/disk\"]"]);
+    assert_eq!(
+        written["mounts"][0]["destination"].as_str(),
+        Some("/var/lib/litefs")
+    );
     assert_eq!(written["kill_timeout"].as_str(), Some("5m0s"));
     assert_eq!(
         written["services"][0]["internal_port"].as_integer(),

@@ -169,7 +169,7 @@ fn a_fly_toml_keeps_its_comments_and_what_it_loses_is_remembered() {
     let fly = "# mine\napp = 'shop'\n[deploy]\nrelease_command = 'up now'\n[processes]\n\
         web = 'serve all'\n[[mounts]]\nsource = 'v'\ndestination = '/data'\n[http_service]\n\
         internal_port = 5000 # here\nchecks = [{path = '/up'}]\n";
-    let dir = Dir::with(&[NODE[0], ("fly.toml", fly)]);
+    let dir = Dir::with(&[NODE[0], ("fly.toml", fly), super::WITHOUT_PLACES]);
     dir.init("");
     let parts = [
         "# mine\napp = 'shop'",

@@ -9,7 +9,11 @@ const LITESTREAM: &str = "dbs:\n  - path: /data/shop.db\n    replicas:\n      \
 
 fn with_script(line: &str) -> Dir {
     let script = format!("#!/bin/sh\n{line}\nexec \"$@\"\n");
-    Dir::with(&[("Dockerfile", IMAGE), ("docker/go", &script)])
+    Dir::with(&[
+        ("Dockerfile", IMAGE),
+        ("docker/go", &script),
+        WITHOUT_PLACES,
+    ])
 }
 
 #[test]

@@ -3,7 +3,7 @@
 use super::*;
 
 fn with(files: &[(&str, &str)]) -> Dir {
-    let dir = Dir::with(&NODE);
+    let dir = Dir::with(&[NODE[0], NODE[1], WITHOUT_PLACES]);
     dir.replace("Dockerfile", "ENV", "WORKDIR /app\nENV");
     files.iter().for_each(|(path, text)| dir.write(path, text));
     dir

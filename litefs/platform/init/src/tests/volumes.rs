@@ -1,0 +1,164 @@
+//! A declared volume is replicated whole, and its data arrives by itself.
+
+use super::{Dir, NODE};
+
+const FLY: &str = "app = 'shop'\n[env]\nDB = 'Data Source=/data/shop.db'\n\
+                   [[mounts]]\nsource = 'store' # mine\ndestination = '/data/'\n";
+
+fn compose(volumes: &str, more: &str) -> Dir {
+    let dir = Dir::with(&[NODE[0], NODE[1], ("src/app.js", ""), ("site.conf", "")]);
+    let web = format!("web: {{build: ., ports: ['80:3000'], volumes: [{volumes}]}}");
+    dir.write(
+        "compose.yml",
+        format!("name: My.Shop\nservices:\n  {web}\n{more}"),
+    );
+    dir
+}
+
+#[test]
+fn the_volume_of_fly_moves_and_the_program_keeps_its_variables_and_scripts() {
+    let script = "#!/bin/sh\n[ -e /data/.seeded ] || seed /data/shop.db\nexec node shop.js\n";
+    let dir = Dir::with(&[
+        NODE[0],
+        ("fly.toml", FLY),
+        ("start.sh", script),
+        ("uploads/a", ""),
+    ]);
+    dir.replace("Dockerfile", "node shop.js", "./start.sh");
+    dir.write(
+        crate::STATE_PATH,
+        r#"{"variables": {"DATABASE_PATH": "/litefs/app.db"}}"#,
+    );
+    for outcome in ["written", "up-to-date"] {
+        let plan = dir.init("");
+        assert_eq!(plan.0["outcome"], outcome);
+        assert_eq!(
+            [
+                plan.value("state"),
+                plan.value("database"),
+                plan.value("files")
+            ],
+            ["/data", "", ""]
+        );
+        assert!(plan.says("adopt --nothing") && !plan.says("litefs import"));
+    }
+    let keys = [
+        "dir: \"/var/lib/litefs/.litefs\"",
+        "adopt: {\"/data\": \"/var/lib/litefs\"}",
+    ];
+    dir.assert_has("litefs.yml", &keys);
+    dir.assert_has(
+        "fly.toml",
+        &[
+            "# mine\ndestination = \"/var/lib/litefs\"",
+            "=/data/shop.db'",
+        ],
+    );
+    assert!(
+        !dir.read("Dockerfile").contains("ENV DATABASE_PATH") && dir.read("start.sh") == script
+    );
+    // Another target does not make it forget the volume.
+    dir.init("--target kubernetes");
+    assert!(!dir.read("litefs.yml").contains("adopt"));
+    dir.init("--target fly");
+    dir.assert_has("litefs.yml", &keys);
+    std::fs::remove_file(dir.path(".litefs/init.json")).unwrap();
+    assert!(dir.init("--port 1").says("restore that file"));
+}
+
+#[test]
+fn a_project_that_was_set_up_without_places_keeps_its_names() {
+    let dir = Dir::with(&[NODE[0], ("fly.toml", FLY)]);
+    dir.replace("fly.toml", "Data Source=", "");
+    dir.init("--volume none");
+    dir.replace(".litefs/init.json", "\"volume\"", "\"forgotten\"");
+    let before = dir.read("litefs.yml");
+    assert!(before.contains("dir: \"/data/litefs\"") && !before.contains("places"));
+    dir.init("");
+    assert_eq!(dir.read("litefs.yml"), before);
+    assert_eq!(dir.init("--volume /data").value("volume"), "?");
+}
+
+#[test]
+fn the_first_node_of_compose_gets_the_volumes_once_the_service_has_stopped() {
+    let volumes = "'db:/data', '${MEDIA:-./media}:/media/', 'logs:/logs', './src:/app/src', \
+                   './site.conf:/etc/site.conf:ro', '/app/node_modules'";
+    let dir = compose(
+        volumes,
+        "  jobs: {build: ., command: jobs, volumes: ['db:/data']}\n",
+    );
+    assert!(
+        dir.init("")
+            .says("`--volume /data --volume /media --volume /logs`")
+    );
+    let plan = dir.init("--volume /data --volume /media --regions a,b,c");
+    assert!(plan.says("docker compose stop web jobs && docker compose -f compose.litefs.yml up"));
+    assert!(plan.says("/logs is not replicated") && plan.says("docker volume create myshop_db"));
+    let parts = [
+        "LITEFS_NODE: \"a\"}\n    ports: [\"808",
+        "[\"myshop_db:/var/lib/litefs\", \"${MEDIA:-./media}:/var/lib/litefs-2\", \"./site.conf:/etc/site.conf:ro\"]",
+        "[\"b:/var/lib/litefs\", \"b-2:/var/lib/litefs-2\", \"./site.conf",
+        "\"myshop_db\": {external: true}\n",
+    ];
+    dir.assert_has("compose.litefs.yml", &parts);
+    dir.init("--regions b,a,c");
+    dir.assert_has("compose.litefs.yml", &parts);
+    assert_eq!(dir.init("--regions b,c,d").value("regions"), "b, c, d, ?");
+}
+
+#[test]
+fn a_directory_of_the_project_stays_out_of_the_image_and_other_state_gets_a_name_of_its_own() {
+    let dir = compose("'./store:/data'", "");
+    dir.replace("Dockerfile", "EXPOSE", "WORKDIR /app\nEXPOSE");
+    let plan = dir.init("--files data --files /data/pictures");
+    assert_eq!(plan.value("files"), "/litefs/app/data");
+    dir.assert_has(".dockerignore", &["\nstore\n"]);
+    assert!(!dir.read("litefs.yml").contains("files:"));
+}
+
+#[test]
+fn a_volume_that_cannot_be_a_place_is_a_stop() {
+    for (volumes, more, flags, said) in [
+        (
+            "'db:/data'",
+            "  web2: {image: nginx, volumes: ['db:/srv:ro']}\n",
+            "",
+            "web2 mounts db too",
+        ),
+        (
+            "'db:/data', './site.conf:/data/a'",
+            "",
+            "",
+            "would hide /data/a",
+        ),
+        (
+            "'db:/data', './a.db:/srv/a.db'",
+            "",
+            "",
+            "mount its directory",
+        ),
+        ("'db:/var/lib'", "", "", "the machine's files"),
+        ("", "", "--volume data", "no plain path"),
+    ] {
+        let plan = compose(volumes, more).init(flags);
+        assert!(plan.value("volume") == "?" && plan.says(said), "{}", plan.0);
+    }
+}
+
+#[test]
+fn a_volume_whose_data_is_out_of_reach_starts_empty_and_says_so() {
+    let kamal = (
+        "config/deploy.yml",
+        "service: a\nvolumes: ['a_storage:/data']\n",
+    );
+    let image = format!("{}VOLUME /data\n", NODE[0].1);
+    for files in [&[NODE[0], kamal][..], &[("Dockerfile", &image)]] {
+        let dir = Dir::with(files);
+        assert!(dir.init("").says("/data starts empty"));
+        dir.assert_has(
+            "litefs.yml",
+            &["places: [\"/data\"]", "dir: \"/var/lib/litefs\" "],
+        );
+        assert_eq!(dir.init("").0["outcome"], "up-to-date");
+    }
+}
