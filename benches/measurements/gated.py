@@ -1,13 +1,17 @@
 """Many clients write through the proxy, with each durability in turn."""
 
 import socket
+import sys
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
+from dataclasses import replace
+from itertools import product
 from statistics import median
 
 from litefs_tools.harness import report
 from litefs_tools.harness.errors import Failure
+from litefs_tools.harness.paths import TOP
 from litefs_tools.harness.processes import scratch
 
 from .clients import (
@@ -31,14 +35,15 @@ from .sites import PROXY, Layout, Program, running
 
 FAR = Layout("far", ["iad", "fra", "sin"])
 LEVELS = ["gated", "quorum", "async"]
+SERVERS = {"threads": "threads", "processes": "four processes", "one": "one thread"}
 TITLES = {"far": "a majority 95 ms away", "loopback": "on one machine"}
 
 
 @contextmanager
-def across_regions(options: Options, level: str) -> Iterator[LoadTarget]:
+def across_regions(options: Options, level: str, words: Sequence[object] = ()) -> Iterator[LoadTarget]:
     # A page that is not known yet would run on the primary.
     proxy = {"local": ["/", "/large"]}
-    program = Program(command("{db}", "{port}"), SCHEMA, proxy, level, PRELOADED)
+    program = Program(words or command("{db}", "{port}"), SCHEMA, proxy, level, PRELOADED)
     with running(options, FAR, program) as site:
 
         def connect(index: int) -> socket.socket:
@@ -103,7 +108,25 @@ def measure(options: Options, title: str, is_far: bool) -> None:
         report.row(name, *(cell(values[level]) for level in LEVELS))
 
 
+def servers(options: Options) -> None:
+    """Shows what the waits for calls cost a server that makes none, beside another version."""
+    versions = {"litefs": options.litefs, **({"other": options.other} if options.other else {})}
+    found: dict[tuple[str, str], list[float]] = defaultdict(list)
+    for _, kind, name in product(range(options.rounds), SERVERS, versions):
+        words = [sys.executable, TOP / "benches/servers.py", kind, "{db}", "{port}"]
+        with across_regions(replace(options, litefs=versions[name]), "gated", words) as load_target:
+            writers = together(load_target, Clients(PRIMARY, WRITE, 16))
+        if writers.errors:
+            raise Failure(f"{name}: {writers.errors} requests have failed")
+        found[kind, name].append(writers.rate)
+    report.table("Commits a second of 16 clients, a majority 95 ms away", "Python with", *versions)
+    for kind, title in SERVERS.items():
+        report.row(title, *(cell(found[kind, name]) for name in versions))
+
+
 def run(options: Options) -> None:
+    if "servers" in options.rows:
+        servers(options)
     for row, title in TITLES.items():
         try:
             if row in options.rows:
