@@ -15,6 +15,10 @@ impl litefs_init::Product for Litefs {
         config::decode_text(bytes).map_err(|error| chain(&error))
     }
 
+    fn is_database(&self, path: &std::path::Path) -> bool {
+        litefs_base::files::is_database(path)
+    }
+
     fn check_yaml_size(&self, text: &str) -> Result<(), String> {
         config::check_yaml_size(text).map_err(|error| chain(&error))
     }

@@ -49,6 +49,8 @@ pub trait Product {
     fn new_secret(&self) -> std::io::Result<String>;
     /// Decodes a text file in UTF-8 or UTF-16, and drops its byte order mark.
     fn decode(&self, bytes: &[u8]) -> Result<String, String>;
+    /// Returns whether a file begins as a SQLite database does.
+    fn is_database(&self, path: &std::path::Path) -> bool;
     /// Refuses YAML that would take too long to parse.
     fn check_yaml_size(&self, text: &str) -> Result<(), String>;
     /// Parses a litefs.yml as a node with the variables `env` would.

@@ -129,6 +129,32 @@ impl<'a> Project<'a> {
         sources
     }
 
+    /// Returns some files below a directory, without hidden ones.
+    pub(crate) fn files_below(&self, dir: &str) -> Vec<PathBuf> {
+        let (mut files, mut dirs) = (Vec::new(), VecDeque::from([PathBuf::from(dir)]));
+        let mut room = MAX_SOURCES;
+        while let Some(dir) = dirs.pop_front() {
+            let entries = fs::read_dir(self.dir.join(&dir)).into_iter().flatten();
+            for entry in entries.flatten().take(room) {
+                room -= 1;
+                match entry.file_type() {
+                    _ if entry.file_name().as_encoded_bytes().starts_with(b".") => {}
+                    Ok(kind) if kind.is_dir() => dirs.push_back(dir.join(entry.file_name())),
+                    Ok(kind) if kind.is_file() => files.push(dir.join(entry.file_name())),
+                    _ => {}
+                }
+            }
+        }
+        files.sort();
+        files
+    }
+
+    pub(crate) fn databases_below(&self, dir: &str) -> Vec<PathBuf> {
+        let mut files = self.files_below(dir);
+        files.retain(|path| self.product.is_database(&self.dir.join(path)));
+        files
+    }
+
     fn decode(&self, bytes: &[u8]) -> String {
         let lossy = |_| String::from_utf8_lossy(bytes).into_owned();
         let text = self.product.decode(bytes).unwrap_or_else(lossy);

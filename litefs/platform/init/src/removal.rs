@@ -84,7 +84,8 @@ fn undo(project: &Project<'_>, memory: &Memory, path: &str) -> Option<Change> {
             .lines()
             .take(2)
             .any(|it| it.contains("Written by `litefs init`"));
-        let is_generated = has_header || memory.outlines.contains_key(path);
+        let is_generated =
+            has_header || memory.digests.get(path) == Some(&memory::digest(text.as_bytes()));
         return is_generated.then(|| removal(path, Share::Text));
     };
     let end = if project.has_crlf(path) { "\r\n" } else { "\n" };

@@ -134,6 +134,32 @@ fn beside(inputs: &Inputs<'_>, places: &Places, reasons: &mut Reasons) -> Databa
                 .unwrap_or_else(|it| reasons.lack("database", it));
         }
     }
+    // A guess is only a doubt here. Its text may have more than a path.
+    let is_in_place = |Fact { value, .. }: &Fact<Mention>| {
+        let path = whole(inputs, &value.location.path).display().to_string();
+        places
+            .paths
+            .iter()
+            .any(|place| path.contains(&format!("{place}/")))
+    };
+    let is_settled = !places.is_new
+        || !all.names.is_empty()
+        || inputs.flag("database").is_some()
+        || guesses.iter().any(is_in_place);
+    if let Some(guess) = guesses.iter().find(|it| it.value.is_certain && !is_settled) {
+        let (path, places) = (
+            quote::shell(&guess.value.location.path),
+            places.paths.join(", "),
+        );
+        reasons.lack(
+            "database",
+            format!(
+                "{path} ({}) is outside {places}. If production uses it, give `--database {path}`. \
+             Otherwise give `--database none`",
+                guess.reason
+            ),
+        );
+    }
     let dirs = [&places.paths[..], &[MOUNT.to_owned()]].concat();
     warn_of_variables(inputs, &dirs, &all, reasons);
     all

@@ -14,6 +14,7 @@ mod queues;
 mod sleep;
 mod start;
 pub(crate) mod uploads;
+mod volumes;
 pub(crate) mod workers;
 
 use crate::args::Target;
@@ -263,6 +264,20 @@ fn check_image(inputs: &Inputs<'_>, reasons: &mut Reasons) {
         }
         (Some(file), Some(stage)) => {
             reasons.say("dockerfile", &file.path, "litefs joins the stage below");
+            let is_last = |block: &String| !block.contains("\nFROM ");
+            if file.has_later_stages
+                && file.block.as_ref().is_some_and(is_last)
+                && inputs.flag("stage").is_none()
+            {
+                let problem = format!(
+                    "{} names {}, and litefs is in the last stage",
+                    stage.reason, stage.value
+                );
+                return reasons.lack(
+                    "stage",
+                    format!("{problem}: name the right one with --stage"),
+                );
+            }
             if stage.value.eq_ignore_ascii_case(&file.stage.name) {
                 return drop(reasons.settle("stage", stage));
             }

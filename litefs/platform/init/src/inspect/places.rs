@@ -8,13 +8,13 @@ use std::path::Path;
 
 use super::deploy::COMPOSE_FILE;
 use super::uploads::{SYSTEM_DIRS, mount_name, whole};
+use super::volumes::{self, Declared, Kind};
 use super::{DATA_DIR, MOUNT};
 use crate::args::Target;
 use crate::plan::{Fact, Reasons};
+use crate::read::Inputs;
 use crate::read::config::HEADER;
-use crate::read::mounts::{self, Mount};
-use crate::read::source::Location;
-use crate::read::{Inputs, kamal};
+use crate::read::mounts::Mount;
 use crate::{memory, quote};
 
 /// Each line has a place. It may go on with a target and its volume, all between tabs.
@@ -24,6 +24,8 @@ const HOLDER: &str = "node-with-the-volumes";
 #[derive(Debug, Default)]
 pub(crate) struct Places {
     pub(crate) paths: Vec<String>,
+    /// No earlier run has had places.
+    pub(crate) is_new: bool,
     pub(crate) adopted: Vec<Adopted>,
     /// The node of Compose that has those volumes. Another order of the regions must not move them.
     pub(crate) holder: Option<String>,
@@ -51,13 +53,6 @@ impl Places {
     }
 }
 
-/// A volume in one of the project's files. It has no source if its data is out of reach.
-struct Declared {
-    path: String,
-    source: Option<String>,
-    file: String,
-}
-
 pub(super) fn find(inputs: &Inputs<'_>, regions: &[String], reasons: &mut Reasons) -> Places {
     let mut lines = Vec::from_iter(inputs.list(REMEMBERED).into_iter().map(|it| it.value));
     let named = Vec::from_iter(inputs.list("volume").into_iter().map(|it| it.value));
@@ -70,7 +65,7 @@ pub(super) fn find(inputs: &Inputs<'_>, regions: &[String], reasons: &mut Reason
     } else {
         COMPOSE_FILE
     };
-    let mut declared = declared(inputs);
+    let mut declared = volumes::declared(inputs);
     declared.retain(|it| !is_litefs(&it.path) && !inputs.memory.digests.contains_key(own_file));
     let place_of = |line: &String| line.split('\t').next().unwrap_or_default().to_owned();
     let mut paths = Vec::from_iter(lines.iter().map(place_of));
@@ -82,16 +77,8 @@ pub(super) fn find(inputs: &Inputs<'_>, regions: &[String], reasons: &mut Reason
     );
     if paths.is_empty() {
         paths.extend(declared.iter().map(|it| it.path.clone()));
-        if paths.len() > 1 {
-            let flags = paths
-                .iter()
-                .map(|it| format!("--volume {}", quote::shell(it)));
-            let flags = Vec::from_iter(flags).join(" ");
-            let remedy = format!("name those that hold the program's state, as in `{flags}`");
-            reasons.lack(
-                "volume",
-                format!("{} has several: {remedy}", declared[0].file),
-            );
+        if paths.len() > 1 || declared.iter().any(|it| it.kind != Kind::State) {
+            ask(&declared, reasons);
             return Places {
                 paths,
                 ..Places::default()
@@ -104,6 +91,13 @@ pub(super) fn find(inputs: &Inputs<'_>, regions: &[String], reasons: &mut Reason
             continue;
         }
         let own = declared.iter().find(|it| it.path == path);
+        if let Some(own) = own.filter(|it| it.kind == Kind::WithCode) {
+            let problem = format!("{} mounts source code at {path}", own.file);
+            reasons.lack(
+                "volume",
+                format!("{problem}: give the state a directory of its own"),
+            );
+        }
         let source = own.and_then(|it| it.source.as_ref());
         let of_target = format!("{path}\t{}\t", inputs.target.name());
         let line = source.map_or(path.clone(), |source| format!("{of_target}{source}"));
@@ -142,8 +136,9 @@ pub(super) fn find(inputs: &Inputs<'_>, regions: &[String], reasons: &mut Reason
         reasons
             .kept
             .push((REMEMBERED, Fact::new(lines.join("\n"), reason)));
-        check_services(inputs, &mut places, reasons);
     }
+    places.mounts = volumes::check(inputs, &places, reasons);
+    places.is_new = inputs.flag(REMEMBERED).is_none();
     if inputs.target == Target::Compose && !places.adopted.is_empty() {
         let first = regions
             .first()
@@ -165,6 +160,24 @@ pub(super) fn find(inputs: &Inputs<'_>, regions: &[String], reasons: &mut Reason
         }
     }
     places
+}
+
+fn ask(declared: &[Declared], reasons: &mut Reasons) {
+    let paths = Vec::from_iter(declared.iter().map(|it| it.path.as_str())).join(", ");
+    let plain = declared.iter().filter(|it| it.kind != Kind::WithCode);
+    let flags = Vec::from_iter(plain.map(|it| format!("--volume {}", quote::shell(&it.path))));
+    let remedy = match &flags[..] {
+        [] => "That is source code. Give the state a volume of its own".to_owned(),
+        _ => format!(
+            "Name those that hold the program's state, as in `{}`",
+            flags.join(" ")
+        ),
+    };
+    let file = &declared[0].file;
+    reasons.lack(
+        "volume",
+        format!("{file} mounts {paths}. {remedy}, or give `--volume none`"),
+    );
 }
 
 fn is_litefs(path: &str) -> bool {
@@ -197,67 +210,6 @@ fn may_begin(inputs: &Inputs<'_>, named: &[&str], reasons: &mut Reasons) -> bool
     false
 }
 
-/// Returns the volumes of the first file that has some.
-fn declared(inputs: &Inputs<'_>) -> Vec<Declared> {
-    let one = |path: &str, source, file: &str| Declared {
-        path: path.trim_end_matches('/').to_owned(),
-        source,
-        file: file.to_owned(),
-    };
-    let of_fly = inputs
-        .fly
-        .as_ref()
-        .and_then(crate::read::fly::FlyToml::volume);
-    let mut all = Vec::from_iter(of_fly.map(|it| one(&it, Some("the volume".into()), "fly.toml")));
-    if let Some(service) = &inputs.service {
-        let own = mounts::of(&service.keys)
-            .into_iter()
-            .filter(|it| kind(inputs, it) == Kind::State);
-        let source = |it: &Mount| mounts::whole_source(inputs.project, service, &it.source);
-        all.extend(own.map(|it| one(&it.target, Some(source(&it)), &service.path)));
-    }
-    let of_kamal = inputs.kamal.iter().flat_map(kamal::Kamal::mounts);
-    let of_kamal = of_kamal.filter(|it| kind(inputs, it) == Kind::State);
-    all.extend(of_kamal.map(|it| one(&it.target, None, kamal::PATH)));
-    if let Some(file) = inputs.dockerfile.as_ref().filter(|_| all.is_empty()) {
-        let paths = file.stage.volumes.iter().map(|it| whole(inputs, it));
-        let paths = paths.filter(|it| !SYSTEM_DIRS.split(' ').any(|dir| it == Path::new(dir)));
-        all.extend(paths.map(|it| one(&it.to_string_lossy(), None, &file.path)));
-    }
-    all
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Kind {
-    State,
-    /// It brings the project's source into a container, for development.
-    Code,
-    /// The program only reads it, or it is no directory.
-    Fixed,
-}
-
-fn kind(inputs: &Inputs<'_>, mount: &Mount) -> Kind {
-    let source = Some(&mount.source).filter(|it| mounts::is_of_host(it));
-    let dir = source.and_then(|it| {
-        crate::project::inside(it.trim_start_matches('.').trim_start_matches('/'))
-            .filter(|_| it.starts_with('.'))
-    });
-    let mut code = inputs.sources.iter().filter(|it| !it.path.ends_with("ini"));
-    let is_file = |source: &String| match inputs.project.dir.join(source).metadata() {
-        Ok(found) => !found.is_dir(),
-        Err(_) => Path::new(&mount.target).extension().is_some(),
-    };
-    if dir.is_some_and(|dir| dir.is_empty() || code.any(|it| Path::new(&it.path).starts_with(dir)))
-        || mount.target.ends_with("/node_modules")
-    {
-        Kind::Code
-    } else if mount.is_read_only || source.is_some_and(is_file) {
-        Kind::Fixed
-    } else {
-        Kind::State
-    }
-}
-
 fn add(
     inputs: &Inputs<'_>,
     places: &mut Places,
@@ -266,10 +218,7 @@ fn add(
     reasons: &mut Reasons,
 ) {
     let has = |inner: &Path| inner.starts_with(&path);
-    let has_code = inputs
-        .sources
-        .iter()
-        .any(|it| has(&whole(inputs, &it.path)));
+    let has_code = has(&whole(inputs, "")) && !inputs.sources.is_empty();
     let is_system = SYSTEM_DIRS
         .split(' ')
         .chain([DATA_DIR, MOUNT])
@@ -302,46 +251,4 @@ fn add(
         )),
     }
     places.paths.push(path);
-}
-
-/// Takes the service's other mounts. No container but a node can reach a place.
-fn check_services(inputs: &Inputs<'_>, places: &mut Places, reasons: &mut Reasons) {
-    let Some(service) = &inputs.service else {
-        return;
-    };
-    let (own, file) = (mounts::of(&service.keys), &service.path);
-    for name in &service.others {
-        let keys = &service.file["services"][name];
-        let is_place = |theirs: &Mount| {
-            (own.iter()).any(|it| it.source == theirs.source && places.paths.contains(&it.target))
-        };
-        if let Some(shared) = mounts::of(keys)
-            .iter()
-            .find(|it| is_place(it) && keys["profiles"].is_null())
-        {
-            let problem = format!(
-                "the service {name} mounts {} too, which gets no new data",
-                shared.source
-            );
-            reasons.lack("volume", format!("{problem}. Take that mount out of {file}. --worker runs a program beside the data"));
-        }
-    }
-    for mount in own.into_iter().filter(|it| kind(inputs, it) == Kind::Fixed) {
-        let target = &mount.target;
-        if places.has(target.as_ref()) {
-            reasons.lack(
-                "volume",
-                format!(
-                    "the replicated directory would hide {target}: mount that elsewhere in {file}"
-                ),
-            );
-        } else if !mount.is_read_only && Location::recognise(target).is_some() {
-            reasons.lack(
-                "volume",
-                format!("{target} is a database, and a single file: mount its directory in {file}"),
-            );
-        }
-        let source = mounts::whole_source(inputs.project, service, &mount.source);
-        places.mounts.push(Mount { source, ..mount });
-    }
 }

@@ -37,7 +37,12 @@ pub(super) fn check(inputs: &Inputs<'_>, program: &Program, reasons: &mut Reason
             .into_iter()
             .map(|it| it.1),
     );
-    signs.extend(inputs.variables().into_iter().map(|it| it.name));
+    let switches = [crate::read::kamal::JOBS_IN_PUMA, "GOOD_JOB_EXECUTION_MODE"];
+    signs.extend(
+        switches
+            .into_iter()
+            .filter(|it| inputs.variable(it).is_some()),
+    );
     // `rails new` makes this line depend on a variable.
     let puma = inputs.project.text("config/puma.rb").unwrap_or_default();
     signs.extend(

@@ -236,7 +236,7 @@ impl<'a> Former<'a> {
                 bare = Some(word);
             }
             if path.starts_with(MOUNT)
-                || self.places.has(&path) && names.is_empty()
+                || self.places.has(&path) && databases.env.is_empty()
                 || links.iter().any(is_link)
                 || self.inputs.memory.seen.local.iter().any(is_local)
             {

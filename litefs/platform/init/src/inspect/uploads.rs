@@ -198,7 +198,7 @@ pub(super) fn warn_of_the_rest(
     }
 }
 
-pub(super) fn whole(inputs: &Inputs<'_>, path: &str) -> std::path::PathBuf {
+pub(crate) fn whole(inputs: &Inputs<'_>, path: &str) -> std::path::PathBuf {
     let workdir = inputs.dockerfile.as_ref().map(|it| &*it.stage.workdir);
     Path::new(workdir.unwrap_or_default()).join(path.trim_start_matches("./"))
 }

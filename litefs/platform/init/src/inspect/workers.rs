@@ -38,8 +38,10 @@ pub(super) fn find(inputs: &Inputs<'_>, web: &[String], reasons: &mut Reasons) -
         reasons.kept.push((MOVED, Fact::new(all, &first.reason)));
     }
     let mut found = [inputs.list("worker"), moved].concat();
-    found.extend(of_services(inputs, &found, reasons));
-    found.extend(of_roles(inputs));
+    if flag.is_none() {
+        found.extend(of_services(inputs, reasons));
+        found.extend(of_roles(inputs));
+    }
     if found.is_empty() {
         found = of_procfile(inputs, web, reasons);
     }
@@ -100,6 +102,8 @@ fn is_one_off(name: &str) -> bool {
 /// Returns the command of a service beside the program's, with the variables that only it has.
 /// Returns nothing if Compose takes a part of that from its own environment.
 fn command_of(inputs: &Inputs<'_>, web: &Service, own: &Service) -> Option<Vec<String>> {
+    let start = serde_json::to_string(&[&own.keys["entrypoint"], &own.keys["command"]]).ok()?;
+    compose::plain(&start.into())?;
     let (cmd, shared) = (own.words("command"), web.environment());
     let command = match own.words("entrypoint") {
         Some(entrypoint) => [entrypoint, cmd.unwrap_or_default()].concat(),
@@ -118,50 +122,52 @@ fn command_of(inputs: &Inputs<'_>, web: &Service, own: &Service) -> Option<Vec<S
     has_same_files.then(|| [env, words, command].concat())
 }
 
-/// Returns the command of a service that ends before the program's starts.
-pub(super) fn migration(inputs: &Inputs<'_>) -> Option<Fact> {
+/// Returns the command of the services that migrate before the program's starts. Any other such
+/// service is a gap.
+pub(super) fn migration(inputs: &Inputs<'_>, reasons: &mut Reasons) -> Option<Fact> {
     let web = inputs.service.as_ref()?;
     let is_before =
         |it: &&Service| web.follows(it) || is_one_off(&it.name) && it.name.contains("migrat");
     let before = Vec::from_iter(web.siblings.iter().filter(is_before));
-    let line = |it: &&Service| Some(quote::shell_line(&command_of(inputs, web, it)?));
-    let lines = before.iter().map(line).collect::<Option<Vec<_>>>()?;
-    let reason = format!("the service {} in {}", before.first()?.name, web.path);
-    Some(Fact::new(lines.join(" && "), reason))
+    let line = |it: &&Service| {
+        let line = quote::shell_line(&command_of(inputs, web, it)?);
+        let has = |sign: &&str| line.contains(sign) || it.name.contains(sign);
+        ["migrat", "db:prepare", "alembic"]
+            .iter()
+            .any(has)
+            .then_some(line)
+    };
+    let names = Vec::from_iter(before.iter().map(|it| it.name.as_str())).join(", ");
+    let reason = format!("{names} in {}", web.path);
+    let Some(lines) = before.iter().map(line).collect::<Option<Vec<_>>>() else {
+        let remedy = "give what must run once for each release with --migrate, or `--migrate none`";
+        reasons.lack(
+            "migrate",
+            format!("the program waits for {reason}: {remedy}"),
+        );
+        return None;
+    };
+    (!lines.is_empty()).then(|| Fact::new(lines.join(" && "), reason))
 }
 
-fn of_services(inputs: &Inputs<'_>, named: &[Fact], reasons: &mut Reasons) -> Vec<Fact> {
+fn of_services(inputs: &Inputs<'_>, reasons: &mut Reasons) -> Vec<Fact> {
     let Some(web) = &inputs.service else {
         return Vec::new();
     };
     let mut found = Vec::new();
-    for own in &web.siblings {
+    for own in (web.siblings.iter()).filter(|it| !web.follows(it) && !is_one_off(&it.name)) {
         let (name, path) = (&own.name, &own.path);
-        if named
-            .iter()
-            .any(|it| it.value.starts_with(&(worker_name(name) + ":")))
-        {
-            continue;
-        }
-        let is_once = web.follows(own) || is_one_off(name);
         match command_of(inputs, web, own) {
-            None if is_once && inputs.flag("migrate").is_some() => {}
             None => reasons.lack(
                 "worker",
                 format!(
                     "the service {name} in {path} has variables of its own, whose values are not \
-                     in that file. Give them to {} too, or give {}",
-                    web.name,
-                    if is_once {
-                        "--migrate CMD".to_owned()
-                    } else {
-                        format!("`--worker '{}: CMD'`", worker_name(name))
-                    }
+                     in that file. Name each worker, as in `--worker '{}: CMD'`",
+                    worker_name(name)
                 ),
             ),
             // Without a command or variables of its own, it is another copy of the program.
-            Some(words)
-                if is_once || !own.has_start() && words.first().is_none_or(|it| it != "env") => {}
+            Some(words) if !own.has_start() && words.first().is_none_or(|it| it != "env") => {}
             Some(words) => found.push(entry(name, &words, format!("a service in {path}"))),
         }
     }

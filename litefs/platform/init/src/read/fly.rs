@@ -133,6 +133,12 @@ impl FlyToml {
         Some(dir.trim_end_matches('/').to_owned())
     }
 
+    pub(crate) fn other_group_with_volume(&self) -> Option<String> {
+        let mount = tables(self.0.get("mounts")).swap_remove(self.volume_index()?);
+        let mut groups = names(mount.get("processes")).into_iter();
+        groups.find(|it| *it != self.web_group()).map(str::to_owned)
+    }
+
     pub(crate) fn volume_index(&self) -> Option<usize> {
         let mounts = tables(self.0.get("mounts"));
         (mounts.iter()).position(|it| self.is_for(it, self.web_group()))

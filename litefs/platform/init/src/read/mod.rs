@@ -104,7 +104,14 @@ impl<'a> Inputs<'a> {
         let has_platform = inputs.fly.as_ref().is_some_and(is_own) || inputs.service.is_some();
         if let (false, Some(text)) = (has_platform, project.text(kamal::PATH)) {
             project.check_yaml_size(kamal::PATH, &text)?;
-            inputs.kamal = Kamal::parse(&text)?;
+            inputs.kamal = Kamal::parse(&text).unwrap_or_else(|_| {
+                let remedy = "Give its volume, workers and variables yourself";
+                reasons.warn(format!(
+                    "{} is no YAML until its ERB has run. {remedy}.",
+                    kamal::PATH
+                ));
+                None
+            });
         }
         if target.has_image() {
             inputs.dockerfile = inputs.read_dockerfile()?;

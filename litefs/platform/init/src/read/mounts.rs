@@ -1,5 +1,7 @@
 //! Reads the volumes of a Compose service ("volumes" in the Compose Specification).
 
+use std::path::{Component, Path, PathBuf};
+
 use yaml_serde::Value;
 
 use super::compose::{Service, scalar, text};
@@ -18,14 +20,35 @@ pub(crate) fn is_of_host(source: &str) -> bool {
     source.starts_with(['.', '/', '~', '$'])
 }
 
+/// Returns the path of a source on the host, if no variable is set. The project's is empty.
+pub(crate) fn host_path(source: &str) -> Option<String> {
+    let path = source.replace("${PWD}", ".").replace("$PWD", ".");
+    let path = text(&path.into()).filter(|it| is_of_host(it))?;
+    let parts = Path::new(&path).components();
+    let path = PathBuf::from_iter(parts.filter(|it| *it != Component::CurDir));
+    // Only Compose knows where these lead.
+    let is_known = !path.to_string_lossy().starts_with(['~', '$']);
+    Some(
+        Path::new(if is_known { "" } else { "/" })
+            .join(path)
+            .display()
+            .to_string(),
+    )
+}
+
 pub(crate) fn of(keys: &Value) -> Vec<Mount> {
     let short = |entry: &Value| {
-        let (whole, expanded) = (scalar(entry)?, text(entry)?);
-        let mut parts = expanded.split(':').skip(1);
-        let (target, options) = (parts.next()?, parts.next().unwrap_or_default());
-        let source = &whole[..whole.rfind(&format!(":{target}"))?];
-        let is_read_only = options.split(',').any(|it| it == "ro");
-        Some((source.to_owned(), target.to_owned(), is_read_only))
+        let (whole, mut is_in_braces) = (scalar(entry)?, false);
+        let is_gap = |c| {
+            is_in_braces = c == '{' || is_in_braces && c != '}';
+            c == ':' && !is_in_braces
+        };
+        let mut parts = whole.split(is_gap);
+        let (source, target) = (parts.next()?, text(&parts.next()?.into())?);
+        let is_read_only = parts
+            .next()
+            .is_some_and(|all| all.split(',').any(|it| it == "ro"));
+        Some((source.to_owned(), target, is_read_only))
     };
     let long = |it: &Value| {
         Some((

@@ -342,9 +342,12 @@ fn first_machine(cx: &Context<'_>, deploy: &str) -> String {
         return format!("{deploy} --ha=false && {start} && {wait}");
     }
     // An empty volume waits for one with data. An app that had no Machine has no other volume.
+    // With --detach, flyctl does not wait for the Machine's start either.
+    let begin = "fly ssh console -C 'litefs adopt --nothing'";
     format!(
-        "old=$(fly machine list -q) && {deploy} --ha=false --detach && {start} && \
-         ([ -n \"$old\" ] || fly ssh console -C 'litefs adopt --nothing' || true) && {wait}"
+        "old=$(fly machine list -q) && if [ -n \"$old\" ]; then {deploy} --ha=false && {start}; \
+         else {deploy} --ha=false --detach && for try in $(seq 24); do {begin} && break; sleep 5; \
+         done; fi && {wait}"
     )
 }
 

@@ -3,6 +3,9 @@
 use super::{BINARY, Context, SCRIPT, SECRET};
 use crate::changes::{BACKUPS, Output, Share};
 use crate::inspect::backup::ENV_FILE;
+use crate::inspect::uploads::whole;
+use crate::project::inside;
+use crate::read::mounts;
 
 pub(super) fn files(cx: &Context<'_>) -> Vec<Output> {
     let project = cx.inputs.project;
@@ -12,14 +15,14 @@ pub(super) fn files(cx: &Context<'_>) -> Vec<Output> {
     };
     let env = cx.has_env_file().then_some(ENV_FILE);
     // A node keeps its own files there from now on.
-    let volumes = cx.app.places.adopted.iter();
-    let volumes =
-        volumes.filter_map(|it| Some(it.source.strip_prefix("./")?.trim_end_matches('/')));
+    let volumes = (cx.app.places.adopted.iter()).filter_map(|it| mounts::host_path(&it.source));
+    let volumes = Vec::from_iter(volumes.filter(|it| inside(it).is_some()));
     let secrets = || {
+        let volumes = volumes.iter().map(String::as_str);
         [BACKUPS]
             .into_iter()
             .chain(env)
-            .chain(volumes.clone())
+            .chain(volumes)
             .chain([SECRET])
     };
     let for_git = [BINARY].into_iter().chain(secrets());
@@ -36,17 +39,37 @@ pub(super) fn files(cx: &Context<'_>) -> Vec<Output> {
         &format!("{dir}/.dockerignore"),
         &of_fly.unwrap_or_default(),
     ]
-    .map(|path| crate::project::inside(path.trim_start_matches('/')).map(str::to_owned));
+    .map(|path| inside(path.trim_start_matches('/')).map(str::to_owned));
     let mut paths: Vec<String> = others.into_iter().flatten().collect();
     paths.retain(|path| project.first(&[path]).is_some());
     paths.push(".dockerignore".to_owned());
     paths.sort();
     paths.dedup();
     let needed = [cx.config_path(), BINARY, SCRIPT].map(|path| format!("!{path}"));
-    let lines = Vec::from_iter(needed.into_iter().chain(secrets().map(str::to_owned)));
+    let lines = Vec::from_iter(
+        needed
+            .into_iter()
+            .chain(own_databases(cx))
+            .chain(secrets().map(str::to_owned)),
+    );
     let reason = "keeps the secret out of images";
     all.extend(paths.iter().map(|path| file(path, &lines, reason)));
     all
+}
+
+/// Returns patterns for the developer's databases that a build would copy into a place. A node
+/// refuses to hide them.
+fn own_databases(cx: &Context<'_>) -> Vec<String> {
+    let top = whole(cx.inputs, "");
+    let in_project = |place: &String| {
+        let dir = std::path::Path::new(place).strip_prefix(&top).ok()?;
+        Some(cx.inputs.project.databases_below(inside(dir.to_str()?)?))
+    };
+    let all = cx.app.places.paths.iter().filter_map(in_project).flatten();
+    let all =
+        all.flat_map(|path| ["", "-wal", "-shm"].map(|end| format!("{}{end}", path.display())));
+    all.filter(|line| !line.contains(char::is_control))
+        .collect()
 }
 
 /// Appends the lines unless the text has them all, and the last one after every exception.

@@ -90,7 +90,11 @@ fn remove_names_a_file_whose_edits_another_clone_has_made() {
     dir.init("");
     std::fs::remove_dir_all(dir.path(".litefs/backup")).unwrap();
     dir.init("--regions fra");
+    dir.write("Dockerfile", NODE[0].1);
     let before = dir.read("fly.toml");
     assert!(dir.init("--remove").says("out of fly.toml by hand"));
-    assert_eq!(dir.read("fly.toml"), before);
+    assert_eq!(
+        [dir.read("fly.toml"), dir.read("Dockerfile")],
+        [&before, NODE[0].1]
+    );
 }

@@ -58,6 +58,10 @@ impl Product for Fake {
         String::from_utf8(text).map_err(|error| error.to_string())
     }
 
+    fn is_database(&self, path: &std::path::Path) -> bool {
+        fs::read(path).unwrap().starts_with(b"SQLite format 3")
+    }
+
     fn check_yaml_size(&self, _: &str) -> Result<(), String> {
         Ok(())
     }

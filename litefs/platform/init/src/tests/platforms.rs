@@ -55,13 +55,13 @@ fn the_nodes_get_a_volume_although_another_group_has_one() {
 #[test]
 fn a_fly_toml_is_read_in_every_spelling_that_flyctl_accepts() {
     let (dir, report, written) = fly("app = 'shop'\nprocesses = []\n\
-        mount = [{source = 'data', destination = '/disk/'}]\n\
+        mount = [{source = 'data', destination = '/data/'}]\n\
         [build]\ndockerfile = '/Dockerfile'\n[[env]]\nDEBUG = false\n\
         [experimental]\nkill_timeout = '5m0s'\n\
         [[services]]\ninternal_port = 22\n\
         [[services]]\ninternal_port = '4000'\n[[services.ports]]\nhandlers = ['tls', 'http']\n");
     assert_eq!(report.value("port"), "4000");
-    dir.assert_has("litefs.yml", &["places: [\"/disk\"]"]);
+    dir.assert_has("litefs.yml", &["places: [\"/data\"]"]);
     assert_eq!(
         written["mounts"][0]["destination"].as_str(),
         Some("/var/lib/litefs")

@@ -6,7 +6,13 @@ const FLY: &str = "app = 'shop'\n[env]\nDB = 'Data Source=/data/shop.db'\n\
                    [[mounts]]\nsource = 'store' # mine\ndestination = '/data/'\n";
 
 fn compose(volumes: &str, more: &str) -> Dir {
-    let dir = Dir::with(&[NODE[0], NODE[1], ("src/app.js", ""), ("site.conf", "")]);
+    let dir = Dir::with(&[
+        NODE[0],
+        NODE[1],
+        ("src/app.js", ""),
+        ("site.conf", ""),
+        ("pages/a.html", ""),
+    ]);
     let web = format!("web: {{build: ., ports: ['80:3000'], volumes: [{volumes}]}}");
     dir.write(
         "compose.yml",
@@ -27,7 +33,7 @@ fn the_volume_of_fly_moves_and_the_program_keeps_its_variables_and_scripts() {
     dir.replace("Dockerfile", "node shop.js", "./start.sh");
     dir.write(
         crate::STATE_PATH,
-        r#"{"variables": {"DATABASE_PATH": "/litefs/app.db"}}"#,
+        r#"{"variables": {"DATABASE_PATH": "/litefs/app.db"}, "databases": ["shop.db"]}"#,
     );
     for outcome in ["written", "up-to-date"] {
         let plan = dir.init("");
@@ -38,9 +44,9 @@ fn the_volume_of_fly_moves_and_the_program_keeps_its_variables_and_scripts() {
                 plan.value("database"),
                 plan.value("files")
             ],
-            ["/data", "", ""]
+            ["/data", "/litefs/shop.db", ""]
         );
-        assert!(plan.says("adopt --nothing") && !plan.says("litefs import"));
+        assert!(plan.says("adopt --nothing"));
     }
     let keys = [
         "dir: \"/var/lib/litefs/.litefs\"",
@@ -139,10 +145,41 @@ fn a_volume_that_cannot_be_a_place_is_a_stop() {
         ),
         ("'db:/var/lib'", "", "", "the machine's files"),
         ("", "", "--volume data", "no plain path"),
+        ("'./a.db:/srv/a.db'", "", "", "mount its directory"),
+        (
+            "'./d/:/data'",
+            "  web2: {image: nginx, volumes: ['./d/media:/srv']}\n",
+            "",
+            "web2 mounts",
+        ),
+        ("'./src:/app/src'", "", "", "That is source code"),
+        (
+            "'./src:/app/src'",
+            "",
+            "--volume /app/src",
+            "mounts source code",
+        ),
+        ("'./pages:/app/pages'", "", "", "`--volume /app/pages`"),
+        (
+            "'db:/data'",
+            "  job: {build: ., volumes: ['${OUT:?a:b}:/out']}\n",
+            "",
+            "--volume /out`",
+        ),
     ] {
         let plan = compose(volumes, more).init(flags);
         assert!(plan.value("volume") == "?" && plan.says(said), "{}", plan.0);
     }
+}
+
+#[test]
+fn a_database_beside_the_volume_is_a_question_and_one_below_it_stays_out_of_the_image() {
+    let dir = compose("'media:/app/media'", "");
+    dir.replace("Dockerfile", "EXPOSE", "WORKDIR /app\nEXPOSE");
+    dir.write("media/dev", "SQLite format 3");
+    assert!(dir.init("").says("`--database /data/shop.db`"));
+    assert_eq!(dir.init("--database none").0["outcome"], "written");
+    dir.assert_has(".dockerignore", &["\nmedia/dev\n"]);
 }
 
 #[test]

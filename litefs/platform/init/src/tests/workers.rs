@@ -22,7 +22,7 @@ fn services_with_the_programs_image_become_workers_and_the_migration() {
         "services:
   mail.out: {build: ., command: node mail.js, environment: {A: web, B: $$b}}
   by-role: {image: shop, environment: {ROLE: jobs}}
-  prepare: {build: ., command: node up.js}
+  prepare: {build: ., command: node migrate.js}
   tool: {build: ., command: sh, profiles: [tools]}
   redis: {image: redis}
   web:
@@ -38,7 +38,7 @@ fn services_with_the_programs_image_become_workers_and_the_migration() {
         plan.value("worker"),
         "mail-out: env 'B=$b' node mail.js, by-role: env ROLE=jobs node shop.js"
     );
-    assert_eq!(plan.value("migrate"), "node up.js");
+    assert_eq!(plan.value("migrate"), "node migrate.js");
     assert!(plan.says("compose.litefs.yml: tool, redis."));
     dir.replace("compose.yml", "$$b", "$FROM_OUTSIDE");
     assert!(
@@ -46,7 +46,9 @@ fn services_with_the_programs_image_become_workers_and_the_migration() {
             .says("mail.out in compose.yml has variables of its own")
     );
     let plan = dir.init("--worker 'mail-out: node mail.js'");
-    assert_eq!(plan.0["outcome"], "written");
+    assert_eq!(plan.value("worker"), "mail-out: node mail.js");
+    dir.replace("compose.yml", "node migrate.js", "node assets.js");
+    assert!(dir.init("").says("the program waits for prepare"));
 }
 
 #[test]
@@ -73,7 +75,9 @@ fn kamal_gives_roles_and_variables_and_leaves_the_reads_local() {
 
 #[test]
 fn a_job_queue_that_nothing_runs_is_a_stop() {
-    let plan = Dir::with(&RAILS).init("");
+    let dir = Dir::with(&RAILS);
+    dir.write("fly.toml", "[env]\nSOLID_QUEUE_THREADS = '1'\n");
+    let plan = dir.init("");
     assert!(plan.value("worker") == "?" && plan.says("--worker 'jobs: bin/jobs'"));
     for (flags, path, text) in [
         ("--worker none", "a", ""),
@@ -123,4 +127,12 @@ fn the_stage_that_the_platform_builds_gets_litefs() {
         assert!(!dir.read(path).contains("build-target"));
         assert_eq!(dir.init("--stage other").value("stage"), "?");
     }
+    // A deployed project does not change its stage unasked.
+    let dir = Dir::with(&[("Dockerfile", stages)]);
+    dir.init("");
+    dir.write(
+        "compose.yml",
+        "services: {a: {build: {context: ., target: live}}}",
+    );
+    assert_eq!(dir.init("").value("stage"), "?");
 }
