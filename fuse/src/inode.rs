@@ -162,6 +162,7 @@ pub(crate) struct Inodes {
     patched: Mutex<Vec<BackingKey>>,
     patch_ended: Condvar,
     pub(crate) barriers: Arc<crate::barrier::Barriers>,
+    pub(crate) written: crate::openers::Written,
 }
 
 #[derive(Debug)]
@@ -195,6 +196,7 @@ impl Inodes {
             patched: Mutex::default(),
             patch_ended: Condvar::new(),
             barriers: Arc::default(),
+            written: <_>::default(),
         }
     }
 

@@ -52,7 +52,7 @@ pub use mount::{
     parse_mountinfo,
 };
 pub use notify::{Invalidator, KnownFile};
-pub use openers::Opener;
+pub use openers::{Opener, WrittenFile};
 pub use passthrough::probe as probe_passthrough;
 pub use volume::{
     Caller, Change, Doubt, Fields, Finish, Flow, Library, LockHolder, LockHooks, LockKind,

@@ -2,11 +2,14 @@
 //!
 //! A replaced file is a new inode, and locks stay with the old one. So the volume asks here first.
 
+use std::collections::HashSet;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
+use crate::inode::Node;
 use crate::mirror::locks::flocks_of;
 use crate::notify::{Invalidator, KnownFile};
 use crate::volume::LockRange;
@@ -24,6 +27,36 @@ pub struct Opener {
     pub at: Instant,
     /// Whether the handle can write, and no program has closed it yet.
     pub is_writer: bool,
+    /// The access mode of a watched handle. A mapping or a child can write after the close.
+    pub(crate) watched_mode: Option<i32>,
+}
+
+/// A file with a watched handle that the kernel has not released.
+#[derive(Debug, Clone)]
+pub struct WrittenFile {
+    /// The file.
+    pub file: KnownFile,
+    /// The time of the earliest such open.
+    pub since: Instant,
+    /// Whether such a handle also reads, as a shared mapping needs it (mmap(2)).
+    pub may_be_mapped: bool,
+}
+
+/// The inodes that have had a watched handle since the last look.
+#[derive(Debug, Default)]
+pub(crate) struct Written {
+    /// Order: before the table of inodes, and before `Node::open`.
+    inos: Mutex<HashSet<u64>>,
+    /// Those whose mapping would outlast the handle, each with its opener. A leaf lock.
+    mappable: Mutex<HashSet<(u64, u32)>>,
+}
+
+impl Written {
+    /// Call it once the node has the handle, and without the node's lock.
+    pub(crate) fn add(&self, ino: u64, may_map: Option<u32>) {
+        self.inos.lock().insert(ino);
+        (self.mappable.lock()).extend(may_map.map(|process| (ino, process)));
+    }
 }
 
 /// The opens that have reached a replaced file, and were answered with ESTALE. A leaf lock.
@@ -53,6 +86,12 @@ impl KnownFile {
     #[must_use]
     pub fn ino(&self) -> u64 {
         self.node.ino
+    }
+
+    /// Returns the inode number of the backing file.
+    #[must_use]
+    pub fn backing_ino(&self) -> Option<u64> {
+        self.node.key.map(|key| key.ino)
     }
 
     /// Returns the opens whose handles the kernel has not released yet.
@@ -88,6 +127,37 @@ impl Invalidator {
         all.filter(|node| !node.open.lock().openers.is_empty())
             .map(|node| KnownFile::new(node, self.inodes.clone()))
             .collect()
+    }
+
+    /// Returns the watched files that programs can still write.
+    #[must_use]
+    pub fn written_files(&self) -> Vec<WrittenFile> {
+        let describe = |node: Arc<Node>| {
+            let mut watched = node.open.lock().openers.clone();
+            watched.retain(|it| it.watched_mode.is_some());
+            Some(WrittenFile {
+                since: watched.iter().map(|it| it.at).min()?,
+                may_be_mapped: (watched.iter()).any(|it| it.watched_mode == Some(libc::O_RDWR)),
+                file: KnownFile::new(node, self.inodes.clone()),
+            })
+        };
+        let mut all = Vec::new();
+        self.inodes.written.inos.lock().retain(|ino| {
+            let file = self.inodes.get(*ino).and_then(describe);
+            file.map(|it| all.push(it)).is_some()
+        });
+        all
+    }
+
+    /// Returns the watched files that processes have opened since the last call, and that they can
+    /// map beyond the release of that handle. That takes passthrough.
+    #[must_use]
+    pub fn take_mappable(&self) -> Vec<(KnownFile, u32)> {
+        let all = std::mem::take(&mut *self.inodes.written.mappable.lock());
+        let known = |ino| Some(KnownFile::new(self.inodes.get(ino)?, self.inodes.clone()));
+        (all.into_iter()
+            .filter_map(|(ino, process)| Some((known(ino)?, process))))
+        .collect()
     }
 
     /// Returns whether a file has a lock that the mount serves. The kernel has all others.

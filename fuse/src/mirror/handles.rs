@@ -296,16 +296,23 @@ impl<V: Volume> Shared<V> {
             thread: request.caller.pid,
             at: Instant::now(),
             is_writer: is_watched,
+            watched_mode: is_watched.then_some(request.flags & libc::O_ACCMODE),
         }));
         let needs_flush = is_watched || self.user_space_locks;
         flags.set(
             FopenFlags::FOPEN_NOFLUSH,
             self.watches_files && !needs_flush,
         );
+        let backing = state.backing.clone();
+        drop(state);
+        if is_watched {
+            let may_map = backing.is_some() && request.flags & libc::O_ACCMODE == libc::O_RDWR;
+            (self.inodes.written).add(node.ino, writer.filter(|_| may_map));
+        }
         Ok(Opened {
             handle,
             flags,
-            backing: state.backing.clone(),
+            backing,
         })
     }
 

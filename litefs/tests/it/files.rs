@@ -9,6 +9,7 @@ mod halves;
 mod locks;
 mod modes;
 mod one_directory;
+mod open;
 mod order;
 mod random;
 mod room;
@@ -106,9 +107,11 @@ fn assert_same_files(source: &Node, node: &Node) {
 
 /// Returns the contents of the files that a node has moved aside under a name, oldest first.
 fn kept(node: &Node, name: &str) -> Vec<Vec<u8>> {
-    let dirs = fs::read_dir(node.data().join("lost-files"))
-        .into_iter()
-        .flatten();
+    kept_in(node, "lost-files", name)
+}
+
+fn kept_in(node: &Node, dir: &str, name: &str) -> Vec<Vec<u8>> {
+    let dirs = fs::read_dir(node.data().join(dir)).into_iter().flatten();
     let mut paths = Vec::from_iter(dirs.map(|dir| dir.unwrap().path().join(name)));
     paths.sort();
     paths.iter().flat_map(fs::read).collect()

@@ -150,6 +150,16 @@ impl PrimaryPrograms {
                 self.holds_requests.send_replace(false);
                 continue;
             }
+            if epoch != *running_in
+                && let Some(files) = ports.node.placed_files()
+            {
+                // A panic is in the log.
+                let _ = tokio::task::spawn_blocking(move || files.await_open_files()).await;
+                if role.has_changed().unwrap_or(false) || rights.has_changed().unwrap_or(false) {
+                    rights.mark_unchanged();
+                    continue;
+                }
+            }
             if epoch.is_some() {
                 processes.start();
             }

@@ -20,6 +20,8 @@ pub trait PlacedFiles: Send + Sync {
     fn forget_position(&self, is_being_replaced: bool);
     /// Learns that this node begins an epoch. Removals whose rows are lost do not count.
     fn begin_epoch(&self);
+    /// Waits until programs on a new primary see the files that were open on the last one.
+    fn await_open_files(&self);
     /// Learns that this node gives up commits of another database. Does not block.
     fn note_lost_rows(&self);
     /// Returns whether the primary of an epoch may lack a file that a program here has just closed.

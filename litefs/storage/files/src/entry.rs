@@ -44,6 +44,21 @@ impl Piece {
     pub(crate) fn is_hole(self) -> bool {
         self.id == HOLE_ID
     }
+
+    /// Returns whether its id is only its index, because its upload has no number yet.
+    pub(crate) fn is_provisional(self) -> bool {
+        self.id >> INDEX_BITS == 0
+    }
+}
+
+/// Reads the column `contents` of a file.
+pub(crate) fn pieces_in(contents: &[u8]) -> Vec<Piece> {
+    let piece = |[id, checksum]: &[[u8; 8]; 2]| Piece {
+        id: i64::from_be_bytes(*id),
+        checksum: u64::from_be_bytes(*checksum),
+    };
+    let (numbers, _) = contents.as_chunks::<8>();
+    numbers.as_chunks::<2>().0.iter().map(piece).collect()
 }
 
 /// Returns whether a file system has no data for a whole piece (`SEEK_DATA` in lseek(2)).
@@ -273,12 +288,7 @@ impl Named {
             if entry.attributes.kind().is_symlink() {
                 entry.target = contents.bytes().to_vec();
             } else {
-                let (numbers, _) = contents.bytes().as_chunks::<8>();
-                let piece = |[id, checksum]: &[[u8; 8]; 2]| Piece {
-                    id: i64::from_be_bytes(*id),
-                    checksum: u64::from_be_bytes(*checksum),
-                };
-                entry.pieces = numbers.as_chunks::<2>().0.iter().map(piece).collect();
+                entry.pieces = pieces_in(contents.bytes());
             }
             let removal = match needs {
                 Value::Null => None,

@@ -274,8 +274,10 @@ impl Files {
             if is_last {
                 self.state.lock().own.locks.updated.remove(&path);
                 self.note_rewrite(&path);
+                crate::unclosed::note(self, &path, false);
             }
-            let is_new = (is_last || synced.is_ok()) && self.state.lock().own.created.remove(&path);
+            let is_new =
+                (is_last || synced.is_ok()) && self.state.lock().own.open.created.remove(&path);
             // A refusal must not delete the only copy of what the file had before this open.
             let is_only_copy =
                 || !is_new && (!self.is_known(&path) || self.state.lock().is_unstored(&path));
@@ -371,6 +373,7 @@ impl Files {
             self.leave_to_maintenance(&paths, "the node is starting");
             return Ok(());
         }
+        crate::inheritance::take(self);
         let act = &mut || act().map_err(|it| std::io::Error::from_raw_os_error(it.code()).into());
         let done = match change {
             Change::Open(request, mode) => writer

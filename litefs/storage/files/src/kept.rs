@@ -4,8 +4,8 @@
 //! <data>/lost-files/files-<ms since 1970>/<path in the mount>
 //! ```
 //!
-//! `undone-files` has the versions of a failed migration in the same way. They are listed, but
-//! raise no alarm.
+//! `undone-files` has the versions of a failed migration in the same way, and `unclosed-files` the
+//! files that were open at a kill. Both are listed, but raise no alarm.
 
 use std::fs;
 use std::io;
@@ -16,6 +16,7 @@ use litefs_base::clock::wall_ms;
 
 const DIR: &str = "lost-files";
 const UNDONE_DIR: &str = "undone-files";
+const UNCLOSED_DIR: &str = "unclosed-files";
 const PREFIX: &str = "files-";
 /// Files that are moved within this time share a directory.
 const TOGETHER_MS: i64 = 60_000;
@@ -53,6 +54,11 @@ impl Keeper {
 
     pub(crate) fn of_undone(data_dir: &Path) -> Keeper {
         let dir = data_dir.join(UNDONE_DIR);
+        Keeper { dir, began_ms: 0 }
+    }
+
+    pub(crate) fn of_unclosed(data_dir: &Path) -> Keeper {
+        let dir = data_dir.join(UNCLOSED_DIR);
         Keeper { dir, began_ms: 0 }
     }
 
@@ -110,7 +116,7 @@ pub(crate) fn has_room(data_dir: &Path, len: u64) -> bool {
 /// Lists the files that a node has moved aside, oldest first. It reads all their names.
 #[must_use]
 pub fn list(data_dir: &Path) -> Vec<Kept> {
-    let dirs = [DIR, UNDONE_DIR]
+    let dirs = [DIR, UNDONE_DIR, UNCLOSED_DIR]
         .map(|dir| fs::read_dir(data_dir.join(dir)))
         .into_iter()
         .flatten()
@@ -158,7 +164,7 @@ pub fn list(data_dir: &Path) -> Vec<Kept> {
 /// # Errors
 /// The disk fails.
 pub fn discard(data_dir: &Path, id: &str) -> io::Result<bool> {
-    let dirs = [DIR, UNDONE_DIR].map(|dir| data_dir.join(dir).join(id));
+    let dirs = [DIR, UNDONE_DIR, UNCLOSED_DIR].map(|dir| data_dir.join(dir).join(id));
     match (dirs.iter()).find(|dir| when_of(id).is_some() && dir.is_dir()) {
         Some(dir) => fs::remove_dir_all(dir).map(|()| true),
         None => Ok(false),

@@ -14,6 +14,7 @@
 //! | `earlier` | holds such a call until this node shows all earlier changes |
 //! | `locks` | keeps the inode of a locked file, and finds updates that are lost under a lock |
 //! | `record`, `upload`, `writing`, `batch` | write a program's change into the table |
+//! | `drafts`, `draft_rows`, `mappings`, `inheritance`, `unclosed` | keep the files that stay open through a kill |
 //! | `overlap` | settles a file that two nodes have written at once |
 //! | `room` | refuses files that would fill a volume |
 //! | `place`, `staging` | make the real files follow the table |
@@ -45,22 +46,28 @@
 //! - INV-FILES-11: a call that takes, moves or removes a name returns only once this node shows
 //!   all changes before it. Otherwise it fails, or the log says so.
 //! - INV-FILES-12: another node's version does not replace a file that a program here has locked.
+//! - INV-FILES-13: a file that stays open on the primary reaches the table within five seconds of
+//!   a write. No node shows that version before the next primary has taken over.
 //!
 //! This crate knows `db` and `store`, but no connection.
 
 mod abandoned;
 mod batch;
 mod claims;
+mod draft_rows;
+mod drafts;
 mod earlier;
 mod entry;
 mod error;
 mod extract;
 mod halves;
 mod hooks;
+mod inheritance;
 pub mod kept;
 mod local;
 mod locks;
 mod maintenance;
+mod mappings;
 mod naming;
 mod newest;
 mod opening;
@@ -77,6 +84,7 @@ mod staging;
 mod state;
 mod table;
 mod tree;
+mod unclosed;
 mod upload;
 mod writing;
 
@@ -177,6 +185,8 @@ pub struct Files {
     desk: batch::Desk,
     /// A leaf lock.
     keeper: Mutex<kept::Keeper>,
+    /// A leaf lock.
+    unclosed_keeper: Mutex<kept::Keeper>,
     survey: std::sync::OnceLock<Survey>,
     sql_helper_pid: Arc<AtomicU32>,
     /// Held while the placer changes a real name. Order: after the locks of databases, which its
@@ -191,6 +201,7 @@ pub struct Files {
     place: Condvar,
     invalidator: Condvar,
     maintenance: Condvar,
+    drafter: Condvar,
     threads: Mutex<Vec<JoinHandle<()>>>,
 }
 
@@ -214,10 +225,14 @@ impl Files {
         let state = State::load(&local, settings.trust)?;
         let sql_helper_pid = Arc::<AtomicU32>::default();
         let tree = Tree::open(&node.dirs.files)?;
+        if settings.trust != Trust::CleanEnd {
+            tree.remove_endpoints(&settings.section);
+        }
         let files = Arc::new_cyclic(|files| Files {
             tree,
             asking: Mutex::default(),
             keeper: Mutex::new(kept::Keeper::new(&settings.data_dir)),
+            unclosed_keeper: Mutex::new(kept::Keeper::of_unclosed(&settings.data_dir)),
             survey: std::sync::OnceLock::new(),
             desk: batch::Desk::new(SqlHelper::new(
                 node.dirs.real_mount.join(FILES_DB),
@@ -237,6 +252,7 @@ impl Files {
             place: Condvar::new(),
             invalidator: Condvar::new(),
             maintenance: Condvar::new(),
+            drafter: Condvar::new(),
             threads: Mutex::default(),
         });
         let _ = (files.node.hooks.files).set(Arc::<Files>::downgrade(&files));
@@ -258,11 +274,12 @@ impl Files {
             );
         }
         let named = |name: &str| std::thread::Builder::new().name(name.into());
-        let ([first, second, third], mut threads) =
-            ([self; 3].map(Arc::clone), self.threads.lock());
+        let ([first, second, third, fourth], mut threads) =
+            ([self; 4].map(Arc::clone), self.threads.lock());
         threads.push(named("files-place").spawn(move || place::run(&first))?);
         threads.push(named("files-upkeep").spawn(move || maintenance::run(&second, &agreement))?);
         threads.push(named("files-herald").spawn(move || place::invalidator::run(&third))?);
+        threads.push(named("files-drafts").spawn(move || drafts::run(&fourth))?);
         Ok(())
     }
 
@@ -277,6 +294,7 @@ impl Files {
             &self.place,
             &self.invalidator,
             &self.maintenance,
+            &self.drafter,
         ] {
             waiting.notify_all();
         }
@@ -321,6 +339,7 @@ impl Files {
             .wait_while_until(&mut state, |it| it.is_starting && !it.is_stopping, until);
         if !state.is_starting || state.is_stopping || state.faults.failure.is_some() {
             drop(state);
+            self.await_open_files();
             let _ = self.store.await_files(patience);
             return true;
         }
@@ -451,7 +470,12 @@ impl PlacedFiles for Files {
     }
 
     fn forget_position(&self, is_being_replaced: bool) {
-        self.state.lock().forget_position(is_being_replaced);
+        let (is_primary, mut state) = (self.node.is_primary(), self.state.lock());
+        state.forget_position(is_being_replaced);
+        if is_primary {
+            // An imported table has the drafts of its time.
+            state.own.open.expect_drafts();
+        }
         self.place.notify_one();
     }
 
@@ -482,8 +506,22 @@ impl PlacedFiles for Files {
             state.revived.insert(path, needs);
         }
         state.epoch_began = Instant::now();
+        state.own.open.expect_drafts();
         state.work.has_chores = true;
         self.maintenance.notify_one();
+    }
+
+    fn await_open_files(&self) {
+        inheritance::take(self);
+        let inherited = self
+            .state
+            .lock()
+            .own
+            .open
+            .inherited
+            .filter(|_| self.node.is_primary());
+        // The status names a file that cannot be placed.
+        inherited.inspect(|txid| _ = self.wait_for(*txid, writing::CLOSE_PATIENCE));
     }
 
     fn note_lost_rows(&self) {

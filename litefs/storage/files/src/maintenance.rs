@@ -7,6 +7,7 @@ use litefs_ltx::Txid;
 
 use crate::entry::{INDEX_BITS, Named, Needs};
 use crate::error::{Error, Result};
+use crate::inheritance::{self, Inheritance};
 use crate::record::Reading;
 use crate::sql::Value;
 use crate::state::{Check, ID, JOINING, SECTION, SHARING, Unstored};
@@ -61,7 +62,9 @@ pub(crate) fn run(files: &Files, agreement: &Agreement) {
         );
         state.work.has_chores = false;
         let is_new = state.epoch_began.elapsed() < PROMOTION;
-        let awaits_writes = state.is_starting || !state.revived.is_empty();
+        let awaits_writes = state.is_starting
+            || !state.revived.is_empty()
+            || state.own.open.inheritance == Inheritance::Due;
         if state.is_stopping {
             return;
         }
@@ -73,6 +76,7 @@ pub(crate) fn run(files: &Files, agreement: &Agreement) {
             PAUSE
         };
         files.forget_outdated();
+        inheritance::take(files);
         let chores = [
             if takes_writes {
                 maintenance.adopt_section(agreement)

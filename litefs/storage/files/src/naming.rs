@@ -248,6 +248,9 @@ impl<'a> Call<'a> {
             _ => files.store.at(second).is_some(),
         };
         let is_unstored = files.state.lock().is_unstored(first);
+        // A rotated log must keep the row whose pieces its draft shares.
+        let has_base_of_draft = had.as_ref().is_some_and(|it| !it.pieces.is_empty())
+            && files.state.lock().own.open.drafted.has(first);
         let put = |real| -> Result<Plan<'a>> {
             let (entry, upload) =
                 writer.store((&files.tree.existing(first)?.open()?, real), &[], 0)?;
@@ -271,7 +274,9 @@ impl<'a> Call<'a> {
             }
             // The close stores it.
             (Change::Rename(..), Some(_))
-                if files.is_being_written(first) && !files.is_stored(first, first)? =>
+                if files.is_being_written(first)
+                    && !files.is_stored(first, first)?
+                    && !has_base_of_draft =>
             {
                 Plan::Remove(writer.needs(first), file)
             }
@@ -346,6 +351,7 @@ impl<'a> Call<'a> {
             Plan::Remove(rows, unfinished) => {
                 if let Some(attributes) = unfinished {
                     table.reserve(second, *attributes, files.node.node_id)?;
+                    writer.rename_drafts(table, first, second)?;
                 }
                 writer.remove_in(table, first, rows, true)?
             }

@@ -67,7 +67,9 @@ impl Files {
         }
         // In these cases the real name is the newer one, or is not the table's to decide.
         let state = self.state.lock();
-        let is_newer = state.is_unstored(path) || state.revived.contains_key(path);
+        let is_newer = state.is_unstored(path)
+            || state.revived.contains_key(path)
+            || (live.as_ref()).is_some_and(|it| state.own.open.drafted.is_origin_of(path, it));
         drop(state);
         let is_replicated = self.covers(path) || new.into_iter().chain(old).any(|it| it.is_dir());
         if !is_replicated || is_newer || self.is_database(path) {

@@ -14,7 +14,7 @@ use litefs_fuse::OpenRequest;
 use rustix::io::Errno;
 
 use crate::Files;
-use crate::entry::Attributes;
+use crate::entry::{Attributes, Entry};
 use crate::error::{Error, Result};
 use crate::locks::Locks;
 use crate::newest::Need;
@@ -60,13 +60,16 @@ impl Writer<'_> {
             }
             Err(_) if is_exclusive && real.is_none() => self.release(path),
             Ok(()) if real.is_none() => {
-                let created = &mut files.state.lock().own.created;
+                let created = &mut files.state.lock().own.open.created;
                 if created.len() >= MAX_CREATED_COUNT {
                     created.clear();
                 }
                 created.insert(path.to_owned());
             }
             _ => {}
+        }
+        if opened.is_ok() && request.writable {
+            crate::unclosed::note(files, path, true);
         }
         opened
     }
@@ -139,7 +142,7 @@ impl Files {
         Errno::STALE.into()
     }
 
-    /// Notes whether all writers of a stored file only append, so that a close reads only its end.
+    /// Notes whether all writers of a stored or new file only append, so that a close reads only its end.
     fn note_writer(&self, request: &OpenRequest<'_>, real: Option<Attributes>) -> Result<()> {
         let (path, how) = (request.path, libc::O_ACCMODE | libc::O_APPEND);
         // A handle that also reads can have a mapping, which outlives its close.
@@ -151,12 +154,15 @@ impl Files {
             return Ok(());
         }
         self.note_rewrite(path);
+        let is_known = |real: Option<Attributes>, had: Option<Entry>| match real.zip(had.as_ref()) {
+            Some((real, had)) => real.has_stamp_of(&had.attributes),
+            None => real.is_none() && had.is_none(),
+        };
         if appends
             && !self.kernel().is_some_and(may_be_mapped)
-            && (real.zip(self.local.get(path)?))
-                .is_some_and(|(real, had)| real.has_stamp_of(&had.attributes))
+            && is_known(real, self.local.get(path)?)
         {
-            self.state.lock().own.appended.insert(path.to_owned());
+            self.state.lock().own.open.appended.insert(path.to_owned());
         }
         Ok(())
     }
@@ -167,6 +173,7 @@ impl Files {
         self.state
             .lock()
             .own
+            .open
             .appended
             .retain(|it| !it.starts_with(path));
     }

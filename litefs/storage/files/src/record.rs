@@ -6,7 +6,7 @@ use std::fs::File;
 use std::path::Path;
 
 use crate::MAX_FILE_COUNT;
-use crate::entry::{Attributes, Entry, Named, Needs};
+use crate::entry::{Attributes, Entry, Named, Needs, Piece};
 use crate::error::{Error, Result};
 use crate::local::Note;
 use crate::locks::Locks;
@@ -70,7 +70,10 @@ impl Writer<'_> {
             return self.put(path, had.as_ref(), &entry, &Upload::new(files));
         }
         let opened = open.is_none().then(|| spot.open());
+        let is_drafted = files.state.lock().own.open.drafted.has(path);
         let is_same = |had: &&Entry| match reading {
+            // A mapping may have been written without a new time.
+            _ if is_drafted => false,
             Reading::Always => false,
             Reading::IfStamped => had.attributes.has_stamp_of(&real),
             Reading::IfResized => {
@@ -95,8 +98,12 @@ impl Writer<'_> {
             files.hand_over(path);
             return (files.node.is_primary().then_some(())).ok_or(Error::DatabaseOnReplica);
         }
-        let known = had.as_ref().map_or(&[][..], |had| &had.pieces);
-        let is_appended = files.state.lock().own.appended.contains(path);
+        let sent = match is_drafted {
+            true => self.drafted_pieces(path)?,
+            false => None,
+        };
+        let known = (sent.as_deref().or(had.as_ref().map(|it| &*it.pieces))).unwrap_or_default();
+        let is_appended = files.state.lock().own.open.appended.contains(path);
         let trusted_count = usize::from(is_appended) * known.len().saturating_sub(1);
         let store = |known| {
             let (entry, upload) = self.store((file, real), known, trusted_count)?;
@@ -115,6 +122,17 @@ impl Writer<'_> {
         stored
     }
 
+    /// Returns the pieces of this node's last draft, which a new primary may have made the file.
+    fn drafted_pieces(self, path: &Path) -> Result<Option<Vec<Piece>>> {
+        let (live, draft) = (self.files).read(|it| Ok((it.live(path)?, it.draft(path)?)))?;
+        let drafted = &self.files.state.lock().own.open.drafted;
+        let is_own = |entry: &Entry| drafted.is_origin_of(path, entry);
+        Ok(match draft.filter(|it| is_own(&it.entry)) {
+            Some(draft) => Some(draft.pieces().to_vec()),
+            None => live.filter(is_own).map(|it| it.pieces),
+        })
+    }
+
     fn put(
         self,
         path: &Path,
@@ -122,7 +140,7 @@ impl Writer<'_> {
         entry: &Entry,
         upload: &Upload<'_>,
     ) -> Result<()> {
-        if had == Some(entry) {
+        if had == Some(entry) && !self.files.state.lock().own.open.drafted.has(path) {
             return Ok(());
         }
         let (notes, txid) = self.commit(Scope::Names, |table| {
@@ -146,6 +164,17 @@ impl Writer<'_> {
     ) -> Result<Vec<Note>> {
         let old = table.get(path)?;
         let live = old.clone().and_then(Named::live);
+        let is_own = |live: &&Entry| {
+            self.files
+                .state
+                .lock()
+                .own
+                .open
+                .drafted
+                .is_origin_of(path, live)
+        };
+        let own = live.as_ref().filter(is_own).cloned();
+        let had = own.as_ref().or(had);
         let is_update = || self.author == Author::Close && Locks(self.files).is_update(path);
         let (attributes, loser) = match judge(had, entry, live.as_ref(), is_update) {
             _ if self.author == Author::Maintenance && live.as_ref() != had => {
@@ -184,7 +213,7 @@ impl Writer<'_> {
     }
 
     /// Adds the directories above a path that the table lacks.
-    fn put_parents(self, table: &mut Session<'_>, path: &Path) -> Result<Vec<Note>> {
+    pub(crate) fn put_parents(self, table: &mut Session<'_>, path: &Path) -> Result<Vec<Note>> {
         let mut added = Vec::new();
         for dir in path
             .ancestors()
@@ -246,6 +275,9 @@ impl Writer<'_> {
         is_gone: bool,
     ) -> Result<Vec<Note>> {
         table.release(path);
+        if self.files.state.lock().own.open.drafted.has(path) {
+            table.discard_draft(path)?;
+        }
         if let Some(live) = table.live(path)? {
             if is_gone {
                 self.files.check_rows_survive(rows, &live, self.began)?;
@@ -301,11 +333,25 @@ impl Writer<'_> {
         }
         table.discard_below(to)?;
         table.rename(from, to);
+        self.rename_drafts(table, from, to)?;
         // In this order, other nodes still have the file that they can link to.
         table.note_change(to, moved.attributes.is_dir());
         table.note_change(from, moved.attributes.is_dir());
         notes.push(Note::Rename(from.to_owned(), to.to_owned()));
         Ok(notes)
+    }
+
+    pub(crate) fn rename_drafts(
+        self,
+        table: &mut Session<'_>,
+        from: &Path,
+        to: &Path,
+    ) -> Result<()> {
+        let has_any = [from, to].map(|it| self.files.state.lock().own.open.drafted.has_below(it));
+        match has_any {
+            [false, false] => Ok(()),
+            _ => table.rename_drafts(from, to),
+        }
     }
 
     /// Records a path and all below it. `each` records one of them.

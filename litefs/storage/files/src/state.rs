@@ -11,8 +11,10 @@ use crate::Status;
 use crate::entry::Needs;
 use crate::error::Result;
 use crate::halves::Halves;
+use crate::inheritance::Inheritance;
 use crate::local::Local;
 use crate::table::Cursor;
+use crate::unclosed::Unclosed;
 use litefs_base::{DbPattern, FilePatterns};
 use litefs_db::Trust;
 
@@ -141,13 +143,31 @@ pub(crate) struct Own {
     /// Databases that a program writes over. An upload may be a database, and the next one not.
     pub(crate) overwritten: BTreeSet<PathBuf>,
     pub(crate) halves: Halves,
-    /// Files to which programs have only appended since they were stored.
-    pub(crate) appended: BTreeSet<PathBuf>,
-    /// Open files that are new, and of which nothing is stored yet.
-    pub(crate) created: BTreeSet<PathBuf>,
+    pub(crate) open: OpenFiles,
     pub(crate) retries: crate::retries::Retries,
     pub(crate) outdated: Vec<crate::overlap::Outdated>,
     pub(crate) locks: crate::locks::Notes,
+}
+
+/// The files that programs have open for writing, here or on the last primary.
+#[derive(Debug, Default)]
+pub(crate) struct OpenFiles {
+    /// Those to which programs have only appended since they were stored.
+    pub(crate) appended: BTreeSet<PathBuf>,
+    /// Those that are new, and of which nothing is stored yet.
+    pub(crate) created: BTreeSet<PathBuf>,
+    pub(crate) drafted: crate::drafts::Drafted,
+    pub(crate) unclosed: Unclosed,
+    pub(crate) inheritance: Inheritance,
+    /// The position of the table after that step.
+    pub(crate) inherited: Option<Txid>,
+}
+
+impl OpenFiles {
+    /// Learns that the table may have drafts of another primary.
+    pub(crate) fn expect_drafts(&mut self) {
+        (self.inheritance, self.inherited) = (Inheritance::Due, None);
+    }
 }
 
 impl Own {
@@ -218,6 +238,10 @@ impl State {
             faults: Faults::default(),
             own: Own {
                 change: local.read(|table| table.cursor(OWN))?,
+                open: OpenFiles {
+                    unclosed: Unclosed::load(local)?,
+                    ..OpenFiles::default()
+                },
                 ..Own::default()
             },
         })
@@ -277,9 +301,10 @@ impl State {
         };
         let moved = Vec::from_iter(self.faults.unstored.iter().filter_map(moved));
         self.faults.unstored.extend(moved);
-        self.own.created.remove(to);
-        if self.own.created.remove(from) {
-            self.own.created.insert(to.to_owned());
+        self.own.open.drafted.follow_rename(from, to);
+        self.own.open.created.remove(to);
+        if self.own.open.created.remove(from) {
+            self.own.open.created.insert(to.to_owned());
         }
     }
 

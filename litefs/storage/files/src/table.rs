@@ -47,7 +47,7 @@ pub(crate) struct Changed {
 }
 
 /// Returns two values between which all paths below a directory lie.
-fn bounds(dir: &Path) -> [Value; 2] {
+pub(crate) fn bounds(dir: &Path) -> [Value; 2] {
     let with = |end: u8| Value::Bytes([dir.as_os_str().as_bytes(), &[end]].concat());
     match dir.as_os_str().is_empty() {
         true => [Value::Bytes(Vec::new()), Value::Bytes(vec![0xff; 256])],

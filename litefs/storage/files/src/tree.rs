@@ -7,11 +7,12 @@ use std::os::fd::{AsFd, AsRawFd, OwnedFd};
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
-use rustix::fs::{self, AtFlags, Gid, Mode, OFlags, Timespec, Timestamps, Uid};
+use rustix::fs::{self, AtFlags, FileType, Gid, Mode, OFlags, Timespec, Timestamps, Uid};
 use rustix::io::Errno;
 
 use crate::entry::{Attributes, Entry};
 use crate::error::Result;
+use litefs_base::FilePatterns;
 
 const NO_LINK: OFlags = OFlags::NOFOLLOW.union(OFlags::CLOEXEC);
 
@@ -75,6 +76,30 @@ impl Tree {
         dir: &Path,
         visit: &mut dyn FnMut(&Path) -> Result<bool>,
     ) -> Result<()> {
+        self.walk_with_types(dir, &mut |path, _| visit(path))
+    }
+
+    /// Removes the sockets and pipes of killed programs, which would keep the next from `bind`. A
+    /// new primary would lack them too. No program can use one through a later mount: the kernel
+    /// finds both by their inodes (`unix_find_socket_byinode` in net/unix/af_unix.c).
+    pub(crate) fn remove_endpoints(&self, patterns: &FilePatterns) {
+        let walked = self.walk_with_types(Path::new(""), &mut |path, kind| {
+            if matches!(kind, FileType::Socket | FileType::Fifo) && patterns.covers(path) {
+                self.existing(path)?.remove(false)?;
+                tracing::info!(file = %path.display(), "removed a socket or a pipe of the last run");
+            }
+            Ok(kind.is_dir() && !patterns.excepts(path))
+        });
+        if let Err(error) = walked {
+            tracing::warn!(%error, "cannot remove the sockets and pipes of the last run: if a program cannot listen, remove its socket");
+        }
+    }
+
+    fn walk_with_types(
+        &self,
+        dir: &Path,
+        visit: &mut dyn FnMut(&Path, FileType) -> Result<bool>,
+    ) -> Result<()> {
         let mut left = vec![dir.to_owned()];
         while let Some(dir) = left.pop() {
             let Some(found) = self.dir(&dir)? else {
@@ -84,18 +109,16 @@ impl Tree {
             let mut names = Vec::new();
             for entry in fs::Dir::new(fs::openat(found, ".", how, Mode::empty())?)? {
                 let entry = entry?;
-                let may_be_dir = matches!(
-                    entry.file_type(),
-                    fs::FileType::Directory | fs::FileType::Unknown
-                );
-                names.push((
-                    PathBuf::from(OsStr::from_bytes(entry.file_name().to_bytes())),
-                    may_be_dir,
-                ));
+                let name = PathBuf::from(OsStr::from_bytes(entry.file_name().to_bytes()));
+                names.push((name, entry.file_type()));
             }
-            for (name, may_be_dir) in names.into_iter().filter(|(it, _)| it.file_name().is_some()) {
+            for (name, mut kind) in names.into_iter().filter(|(it, _)| it.file_name().is_some()) {
                 let path = dir.join(name);
-                if visit(&path)? && may_be_dir {
+                // Some file systems list no types (readdir(3)).
+                if kind == FileType::Unknown {
+                    kind = self.look(&path)?.map_or(kind, |it| it.kind());
+                }
+                if visit(&path, kind)? && kind.is_dir() {
                     left.push(path);
                 }
             }

@@ -39,6 +39,8 @@ pub(crate) struct Upload<'a> {
     /// The indices and the bytes of the pieces for the next commit.
     batch: Vec<(i64, Vec<u8>)>,
     far_turn: Option<parking_lot::MutexGuard<'a, ()>>,
+    /// It finishes the draft of an earlier primary.
+    is_inherited: bool,
 }
 
 impl<'a> Upload<'a> {
@@ -51,7 +53,24 @@ impl<'a> Upload<'a> {
             sent_count: 0,
             batch: Vec::new(),
             far_turn: None,
+            is_inherited: false,
         }
+    }
+
+    /// Begins the upload that finishes the draft of an earlier primary.
+    pub(crate) fn of_draft(files: &'a Files, tail: Option<(Piece, Vec<u8>)>) -> Upload<'a> {
+        let mut upload = Upload::new(files);
+        upload
+            .batch
+            .extend(tail.map(|(piece, bytes)| (piece.id, bytes)));
+        upload.is_inherited = true;
+        upload
+    }
+
+    /// Takes the bytes of a file's last piece out of the upload, if they are new.
+    pub(crate) fn take_tail(&mut self, entry: &Entry) -> Option<Vec<u8>> {
+        let last = entry.pieces.last()?;
+        Some(self.batch.pop_if(|(id, _)| *id == last.id)?.1)
     }
 
     /// Queues the batch, and returns the upload's number.
@@ -106,19 +125,11 @@ impl<'a> Upload<'a> {
         old: Option<&Named>,
         mut entry: Entry,
     ) -> Result<Entry> {
-        let mut unused =
-            HashSet::<Piece>::from_iter(old.iter().flat_map(|it| &it.entry.pieces).copied());
-        if !(entry.pieces.iter()).all(|it| is_provisional(it) || it.is_hole() || unused.remove(it))
-        {
-            return Err(Error::Changed);
+        let mut held = old.map(|it| it.entry.pieces.clone()).unwrap_or_default();
+        if self.is_inherited || self.files.state.lock().own.open.drafted.has(path) {
+            held.extend(table.take_draft(path)?);
         }
-        if entry.pieces.iter().any(|it| it.is_hole()) {
-            table.add_hole()?;
-        }
-        let no = self.finish(table)?;
-        for piece in entry.pieces.iter_mut().filter(|it| is_provisional(it)) {
-            piece.id |= no << INDEX_BITS;
-        }
+        let unused = self.number(table, held, &mut entry.pieces)?;
         if old.is_some_and(|old| old.entry.attributes.is_dir()) && !entry.attributes.is_dir() {
             table.discard_below(path)?;
         }
@@ -126,6 +137,28 @@ impl<'a> Upload<'a> {
         table.put(path, &entry);
         table.note_change(path, false);
         Ok(entry)
+    }
+
+    /// Queues the new pieces, and gives them their final ids. All others must be among `held`.
+    /// Returns the rest of those.
+    pub(crate) fn number(
+        &self,
+        table: &mut Session<'_>,
+        held: impl IntoIterator<Item = Piece>,
+        pieces: &mut [Piece],
+    ) -> Result<HashSet<Piece>> {
+        let mut unused = HashSet::from_iter(held);
+        if !(pieces.iter()).all(|it| it.is_provisional() || it.is_hole() || unused.remove(it)) {
+            return Err(Error::Changed);
+        }
+        if pieces.iter().any(|it| it.is_hole()) {
+            table.add_hole()?;
+        }
+        let no = self.finish(table)?;
+        for piece in pieces.iter_mut().filter(|it| it.is_provisional()) {
+            piece.id |= no << INDEX_BITS;
+        }
+        Ok(unused)
     }
 
     /// Queues the last pieces, and returns the upload's number.
@@ -156,8 +189,9 @@ fn provisional_id(index: usize) -> i64 {
     i64::try_from(index).unwrap_or(0)
 }
 
-fn is_provisional(piece: &Piece) -> bool {
-    piece.id >> INDEX_BITS == 0
+/// Returns the bytes of a file of `len` bytes that are no holes.
+pub(crate) fn allocated_len(file: &File, len: u64) -> Result<u64> {
+    Ok(len.min(file.metadata()?.blocks() * 512))
 }
 
 impl<'a> Writer<'a> {
@@ -172,7 +206,7 @@ impl<'a> Writer<'a> {
         if real.len > MAX_FILE_LEN {
             return Err(Error::TooLarge);
         }
-        let allocated = real.len.min(file.metadata()?.blocks() * 512);
+        let allocated = allocated_len(file, real.len)?;
         let known_len = known.iter().filter(|it| !it.is_hole()).count() * PIECE_LEN;
         self.upload(
             real,

@@ -4,7 +4,7 @@ use std::fs::{self, File};
 use std::io::Write;
 use std::os::fd::IntoRawFd;
 
-use super::{DB, assert_same_files, bytes, has_kept_any, kept, options, pair, write};
+use super::{DB, assert_same_files, bytes, has_kept_any, kept, kept_in, options, pair, write};
 use crate::cli_cluster::succeeds;
 use crate::harness::{Cluster, Node, Options, wait_for};
 use crate::old_kernels::OFF;
@@ -41,7 +41,7 @@ fn files_survive_a_kill_of_the_primary_and_no_node_shows_an_unfinished_one() {
     assert_same_files(new, old);
     assert_eq!(fs::read(old.path("up/changed")).unwrap(), b"before");
     assert!(!old.path("up/part").exists());
-    assert_eq!(kept(old, "up/part"), [b"half"]);
+    assert_eq!(kept_in(old, "unclosed-files", "up/part"), [b"half"]);
     assert!(succeeds(old, &["lost", "list"]).contains("up/part"));
 }
 

@@ -236,7 +236,9 @@ impl<'a> Placer<'a> {
         }
         // A program's close will replace the table's version.
         let is_pinned = files.state.lock().own.retries.is_pinned(path);
+        let is_own_draft = |it| files.state.lock().own.open.drafted.is_origin_of(path, it);
         if is_pinned
+            || wanted.as_ref().is_some_and(is_own_draft)
             || files.is_unfinished(path, had.as_ref())?
                 && (files.node.is_primary() || files.node.role.forwards_writes)
         {
@@ -443,7 +445,13 @@ impl<'a> Placer<'a> {
                 };
             }
         }
-        let kept = touch(files, path, || Ok(files.keeper.lock().place_for(path)?))?;
+        let was_open =
+            !self.keeps_copies && files.state.lock().own.open.unclosed.left.contains(path);
+        let keeper = match was_open {
+            true => &files.unclosed_keeper,
+            false => &files.keeper,
+        };
+        let kept = touch(files, path, || Ok(keeper.lock().place_for(path)?))?;
         if real.is_dir() {
             // Its files go with it, and must be placed again if the directory returns.
             files.local.write(|table| table.delete_below(path))?;
@@ -454,7 +462,9 @@ impl<'a> Placer<'a> {
         if !is_linked {
             self.replacing(path, || spot.give(&kept))?;
         }
-        if is_news("keep a file", "") {
+        if was_open {
+            tracing::info!(file = %path.display(), kept = %kept.display(), "a file was open when this node ended, and is moved aside with its last writes");
+        } else if is_news("keep a file", "") {
             tracing::warn!(file = %path.display(), kept = %kept.display(), "a file differs from the cluster's, and is moved aside; see `litefs lost list`");
         }
         Ok(is_linked)
