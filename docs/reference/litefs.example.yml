@@ -38,6 +38,8 @@ lease:
 
 # write-forwarding: sqlite-preload # faster than the default with a proxy, sqlite
 
+# places: ["/data"] # directories of the program that are replicated whole, at their own paths
+
 # files:
 #   paths: ["uploads/**"] # ordinary files in the mount that are replicated
 

@@ -162,6 +162,8 @@ pub(crate) struct Inodes {
     patched: Mutex<Vec<BackingKey>>,
     patch_ended: Condvar,
     pub(crate) barriers: Arc<crate::barrier::Barriers>,
+    /// The directories that bind mounts show. A leaf lock.
+    pub(crate) bound: Mutex<Vec<PathBuf>>,
     pub(crate) written: crate::openers::Written,
 }
 
@@ -196,6 +198,7 @@ impl Inodes {
             patched: Mutex::default(),
             patch_ended: Condvar::new(),
             barriers: Arc::default(),
+            bound: Mutex::default(),
             written: <_>::default(),
         }
     }
@@ -353,6 +356,11 @@ impl Inodes {
     /// Returns whether a program is writing any watched file.
     pub(crate) fn has_writers(&self) -> bool {
         (self.all().iter()).any(|node| !node.open.lock().writers.is_empty())
+    }
+
+    /// Returns whether a bind mount shows this directory, or one below it.
+    pub(crate) fn is_bound(&self, path: &Path) -> bool {
+        self.bound.lock().iter().any(|dir| dir.starts_with(path))
     }
 
     pub(crate) fn all(&self) -> Vec<Arc<Node>> {

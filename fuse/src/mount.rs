@@ -39,6 +39,8 @@ pub struct MountOptions {
 pub struct Mounted {
     session: Option<BackgroundSession>,
     mount_point: PathBuf,
+    /// Where directories of the mount appear too.
+    binds: Vec<PathBuf>,
     invalidator: Invalidator,
     passthrough: bool,
 }
@@ -89,6 +91,7 @@ pub fn mount<V: Volume>(volume: Arc<V>, options: &MountOptions) -> io::Result<Mo
     Ok(Mounted {
         session: Some(crate::scheduling::with_short_slice(|| session.spawn())?),
         mount_point: options.mount_point.clone(),
+        binds: Vec::new(),
         invalidator,
         passthrough,
     })
@@ -124,6 +127,18 @@ impl Mounted {
         self.passthrough
     }
 
+    /// Shows a directory of the mount at another path too, until the mount ends. Programs can then
+    /// neither remove nor rename it, if the volume watches files.
+    ///
+    /// # Errors
+    /// That of mount(2), which needs `CAP_SYS_ADMIN`.
+    pub fn bind(&mut self, dir: &Path, at: &Path) -> io::Result<()> {
+        self.invalidator.inodes.bound.lock().push(dir.to_owned());
+        rustix::mount::mount_bind(self.mount_point.join(dir), at)?;
+        self.binds.push(at.to_owned());
+        Ok(())
+    }
+
     /// Unmounts; a mount that is still in use is detached, so that it goes with its last user.
     /// Returns whether it was unused.
     ///
@@ -154,6 +169,18 @@ impl Mounted {
             );
             Ok(false)
         };
+        let mut is_unused = true;
+        for bind in &self.binds {
+            match umount(bind, UnmountFlags::empty()).map_err(|e| (e.raw_os_error(), e)) {
+                Err((Some(libc::EBUSY), _)) if !may_detach => return leave(),
+                Err((Some(libc::EBUSY), _)) => {
+                    umount(bind, UnmountFlags::DETACH)?;
+                    is_unused = false;
+                }
+                Ok(()) | Err((Some(libc::EINVAL | libc::ENOENT), _)) => {}
+                Err((_, e)) => return Err(e),
+            }
+        }
         match umount(&self.mount_point, UnmountFlags::empty()) {
             Ok(()) => {}
             Err(e) if e.raw_os_error() == Some(libc::EBUSY) && !may_detach => {
@@ -178,7 +205,7 @@ impl Mounted {
             Err(e) if e.raw_os_error() == Some(libc::EINVAL) => {} // another process unmounted it
             Err(e) => return Err(e),
         }
-        Ok(true)
+        Ok(is_unused)
     }
 }
 

@@ -234,10 +234,20 @@ impl Invalidator {
         let Some(parent) = self.find(path.parent().unwrap_or(Path::new(""))) else {
             return;
         };
-        self.kernel.forget_name(parent, name);
+        // In a directory whose name is forgotten, getcwd(2) fails (`d_unlinked` in fs/d_path.c). No
+        // lookup through a bind mount would mend that.
+        if !self.is_bound(path) {
+            self.kernel.forget_name(parent, name);
+        }
         // That keeps the directory's cached listing if the name was never looked up
         // (`fuse_reverse_inval_entry` in fs/fuse/dir.c).
         self.kernel.forget_pages(parent, 0, 0);
+    }
+
+    /// Returns whether a bind mount needs this directory. It must keep its name and its inode.
+    #[must_use]
+    pub fn is_bound(&self, path: &Path) -> bool {
+        self.inodes.is_bound(path)
     }
 
     /// Forgets the listing of the directory that has a path. This does not wait for the directory.

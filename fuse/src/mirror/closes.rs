@@ -77,6 +77,17 @@ impl<V: Volume> Shared<V> {
         if !self.watches_files {
             return act();
         }
+        let is_bound = |path| self.inodes.is_bound(path);
+        match *change {
+            // As for a mount point (rmdir(2), rename(2)).
+            Change::Remove(path) if is_bound(path) => return Err(fuser::Errno::EBUSY),
+            Change::Rename(from, to) | Change::Exchange(from, to)
+                if is_bound(from) || is_bound(to) =>
+            {
+                return Err(fuser::Errno::EBUSY);
+            }
+            _ => {}
+        }
         let (mut act, mut result) = (Some(act), None);
         self.volume.changing(change, caller, &mut || {
             result = act.take().map(|act| act()).transpose()?;

@@ -436,7 +436,11 @@ impl Drop for Node {
     fn drop(&mut self) {
         self.stop();
         self.thaw();
-        let _ = litefs_fuse::clean_stale_mount(&self.dir.join("mnt"));
+        let table = fs::read_to_string("/proc/self/mountinfo").unwrap_or_default();
+        for mount in litefs_fuse::parse_mountinfo(&table).filter(|it| it.at.starts_with(&self.dir))
+        {
+            let _ = litefs_fuse::clean_stale_mount(&mount.at);
+        }
         if std::thread::panicking() {
             eprintln!("--- log of {}\n{}", self.dir.display(), self.log());
         }

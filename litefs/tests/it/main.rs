@@ -59,6 +59,7 @@ mod nodes;
 mod old_kernels;
 mod permissions;
 mod placement;
+mod places;
 mod power;
 mod preload;
 mod programs;

@@ -12,7 +12,7 @@ use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, symlink};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, bail, ensure};
-use rustix::mount::{UnmountFlags, mount_bind, unmount};
+use rustix::mount::{MountPropagationFlags, UnmountFlags, mount_bind, mount_change, unmount};
 
 use litefs_base::files::{if_found, is_database, with_suffix};
 
@@ -38,9 +38,22 @@ pub(super) struct Args {
     /// Only copy, as `litefs dev` does from the user's own directory.
     #[arg(long, hide = true)]
     only_copy: bool,
+    /// Only copy, from the directory that the node has covered as one of its places.
+    #[arg(long, hide = true)]
+    covered: bool,
 }
 
 pub(super) fn run(args: &Args) -> anyhow::Result<i32> {
+    if args.covered {
+        let copied = uncover(&args.path).and_then(|()| fill(&args.path, &args.target, false));
+        let context = || {
+            format!(
+                "give the image's files in {} to the mount",
+                args.path.display()
+            )
+        };
+        return copied.map(|_| 0).with_context(context);
+    }
     let whole = |path: &Path| std::path::absolute(path).map(|it| it.components().collect());
     for path in patterns::matches(&patterns::with_home(&args.path)?) {
         let (path, target): (PathBuf, PathBuf) = (whole(&path)?, whole(&args.target)?);
@@ -51,6 +64,20 @@ pub(super) fn run(args: &Args) -> anyhow::Result<i32> {
         done.with_context(|| format!("link {} to {}", path.display(), target.display()))?;
     }
     Ok(0)
+}
+
+/// Removes the bind mount at a path, for this process alone (mount_namespaces(7)).
+fn uncover(path: &Path) -> anyhow::Result<()> {
+    // SAFETY: the call takes a number, and leaves the descriptors as they are.
+    if unsafe { libc::unshare(libc::CLONE_NEWNS) } != 0 {
+        return Err(std::io::Error::last_os_error()).context("make a mount namespace");
+    }
+    mount_change(
+        "/",
+        MountPropagationFlags::PRIVATE | MountPropagationFlags::REC,
+    )
+    .and_then(|()| unmount(path, UnmountFlags::DETACH))
+    .context("look below the mount")
 }
 
 fn link(path: &Path, target: &Path, is_file: bool) -> anyhow::Result<()> {

@@ -209,9 +209,10 @@ impl Checker {
         let ignored = self.config.log.ignored_checks.clone();
         let exported_ms = self.ports.data_dir.exported_ms();
         let is_database = |file: &std::path::Path| {
-            let mounts = [&self.config.fuse.dir, &self.ports.node.dirs.real_mount];
-            let mut names = mounts.iter().filter_map(|dir| file.strip_prefix(dir).ok());
-            names.any(|name| (databases.clone()).any(|db| name.as_os_str() == db.name().as_str()))
+            let name = self.ports.node.dirs.below_mount(file);
+            name.is_some_and(|name| {
+                (databases.clone()).any(|db| name.as_os_str() == db.name().as_str())
+            })
         };
         let kind = match self.refusals.has_library() {
             true => "sqlite-preload",

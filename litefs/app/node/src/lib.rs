@@ -13,6 +13,7 @@ mod api;
 mod ask;
 mod backups;
 mod bare_dir;
+mod binds;
 mod calls;
 mod checkup;
 mod disk_watch;
@@ -70,6 +71,7 @@ pub fn run(mut config: Resolved) -> anyhow::Result<i32> {
     let secrets = unsafe { security::read(&config) }?;
     litefs_base::memory::tune_allocator();
     litefs_deploy::node::name_release(&mut config);
+    binds::add_givers(&mut config);
     let has_programs = !config.exec.is_empty();
     let drop_privileges = move || {
         if let Err(error) = privileges::drop_unneeded(has_programs) {

@@ -3,9 +3,10 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use anyhow::bail;
+use anyhow::{bail, ensure};
 
 use litefs_base::files::is_database;
+use litefs_base::mounts::Place;
 use litefs_base::shell::word;
 use litefs_config::{ConfigError, Resolved, Role};
 use litefs_store::data_dir::DataDir;
@@ -38,6 +39,43 @@ pub(crate) fn check_mount_point(config: &Resolved, data_dir: &DataDir) -> anyhow
         names.join(", "),
         dir.display(),
         word(name),
+    )
+}
+
+/// Fails if the bind mount of a place would hide a database or another mount. A dead mount hides
+/// them too, so call it again once that is gone.
+pub(crate) fn check_place(place: &Place, data_dir: &DataDir) -> anyhow::Result<()> {
+    let (dir, shown) = (&place.path, place.path.display());
+    if DataDir::describe_mount(dir, 0).is_some() {
+        return Ok(());
+    }
+    ensure!(
+        dir.symlink_metadata().ok().is_none_or(|it| it.is_dir()),
+        "the place {shown} is a file or a link: name a directory in `places`"
+    );
+    let is_below = |path: &Path| path.starts_with(dir) && path != dir;
+    ensure!(
+        !std::env::current_dir().is_ok_and(|it| is_below(&it)),
+        "the working directory lies within the place {shown}, and the mount may lack it: start \
+         litefs in {shown}, or outside it"
+    );
+    let table = fs::read_to_string("/proc/self/mountinfo").unwrap_or_default();
+    if let Some(inner) = litefs_fuse::parse_mountinfo(&table).find(|it| is_below(&it.at)) {
+        bail!(
+            "the place {shown} would hide the mount at {}: mount that elsewhere, and link to it",
+            inner.at.display()
+        );
+    }
+    let is_hidden = |name: &PathBuf| !data_dir.files().join(&place.name).join(name).exists();
+    let Some(name) = databases_below(dir).into_iter().find(is_hidden) else {
+        return Ok(());
+    };
+    bail!(
+        "the place {shown} would hide the database {}, and programs would begin empty. Move it \
+         out, and bring it in with `litefs import --name {}`. If the cluster has the data \
+         already, moving is enough",
+        name.display(),
+        word(place.name.join(&name)),
     )
 }
 

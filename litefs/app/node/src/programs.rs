@@ -111,6 +111,12 @@ async fn supervise(
         () = first_sync::until_programs_may_start(config, joined) => {}
         () = signals.until_stop() => return Ok(0),
     }
+    if config.exec.is_empty() {
+        tokio::select! {
+            given = super::binds::give(config) => given?,
+            () = signals.until_stop() => return Ok(0),
+        }
+    }
     front.programs_start().await;
     super::announcer::ready(ports);
     if config.exec.is_empty() {

@@ -1,7 +1,7 @@
 //! Mounts, as the kernel lists them in `/proc`.
 
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use litefs_fuse::parse_mountinfo;
 use serde::{Deserialize, Serialize};
@@ -10,6 +10,26 @@ use crate::ProcessStat;
 
 /// Set from the start of `do_exit` (include/linux/sched.h).
 const PF_EXITING: u64 = 4;
+
+/// A directory of the programs, which shows a directory of the mount: an entry of `places`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Place {
+    /// Where programs find it. The path is absolute, and has no links.
+    pub path: PathBuf,
+    /// Its path in the mount.
+    pub name: PathBuf,
+}
+
+impl Place {
+    /// Returns the path in the mount that a program's path means, if it leads into one of these.
+    #[must_use]
+    pub fn name_of(places: &[Place], path: &Path) -> Option<PathBuf> {
+        places.iter().find_map(|place| {
+            let rest = path.strip_prefix(&place.path).ok()?;
+            Some(place.name.iter().chain(rest).collect())
+        })
+    }
+}
 
 /// A mount as the kernel names it in `/proc`, while the machine runs.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -20,6 +40,9 @@ pub struct MountRecord {
     pub mount_id: u64,
     /// `major:minor`, the same for clones of the mount in other namespaces.
     pub device: String,
+    /// The directory of the mount that a bind mount shows. It is empty for the whole mount.
+    #[serde(default)]
+    pub root: PathBuf,
     /// Process that served it.
     #[serde(default)]
     pub daemon: i32,
@@ -44,6 +67,7 @@ impl MountRecord {
             boot_id,
             mount_id: mount.id,
             device: mount.device.to_owned(),
+            root: mount.root.iter().skip(1).collect(),
             daemon,
             is_cut_off: false,
         })

@@ -31,6 +31,7 @@ pub(crate) struct File {
     pub(crate) durability: Option<String>,
     pub(crate) calls_wait: Option<Flag>,
     pub(crate) write_forwarding: Option<String>,
+    pub(crate) places: Option<Vec<String>>,
     pub(crate) files: Option<Files>,
     pub(crate) log: Option<Log>,
     pub(crate) otlp: Option<Otlp>,

@@ -63,6 +63,7 @@ pub const KEYS: &[&str] = &[
     "durability",
     "calls-wait",
     "write-forwarding",
+    "places",
     "files.paths",
     "files.except",
     "log.format",

@@ -28,6 +28,7 @@ mod layout;
 mod otlp;
 mod pasted;
 mod path_pattern;
+mod places;
 mod proxy;
 mod replica_wal;
 mod resolved;
@@ -109,6 +110,7 @@ pub fn load(
         source: source.into(),
     })?;
     config.security.locate(&path);
+    places::check_secret_beside(&config)?;
     Ok(config)
 }
 

@@ -132,6 +132,8 @@ pub struct Fuse {
     pub skip_unmount: bool,
     /// Section `files`: the ordinary files of the mount that are replicated.
     pub files: Option<litefs_base::FilePatterns>,
+    /// The key `places`.
+    pub places: Vec<litefs_base::mounts::Place>,
 }
 
 /// `fuse.passthrough`.
@@ -313,8 +315,15 @@ impl Resolved {
         super::sleep::apply(file.sleep.unwrap_or_default(), has_hold, &mut resolved)?;
         resolved.log.otlp = super::Otlp::from_file(file.otlp.unwrap_or_default())?;
         resolved.log.webhook = super::webhook::from_file(file.incidents.unwrap_or_default())?;
-        resolved.fuse.files = super::files::from_file(file.files.unwrap_or_default())?
-            .filter(|_| resolved.lease.role != Role::Witness);
+        let (places, mut files) = (
+            file.places.unwrap_or_default(),
+            file.files.unwrap_or_default(),
+        );
+        if !places.is_empty() {
+            files.paths.get_or_insert_with(|| vec!["**".to_owned()]);
+        }
+        resolved.fuse.files =
+            super::files::from_file(files)?.filter(|_| resolved.lease.role != Role::Witness);
         if resolved.fuse.files.is_some() {
             resolved.lease.databases = resolved.lease.databases.with_files();
         }
@@ -328,6 +337,8 @@ impl Resolved {
             resolved.exec.clear();
             resolved.proxy = None;
             resolved.fuse.dir = resolved.data.dir.join("no-mount");
+        } else {
+            super::places::apply(&places, &mut resolved)?;
         }
         Ok(resolved)
     }
@@ -440,6 +451,7 @@ impl Fuse {
             threads,
             skip_unmount: overrides.skip_unmount,
             files: None,
+            places: Vec::new(),
         })
     }
 }
@@ -843,7 +855,7 @@ fn check_dirs_are_apart(fuse: &Path, data: &Path) -> Result<(), ConfigError> {
 ///
 /// The directory itself is not looked at, since a mount left there by a dead process may not
 /// answer.
-fn place(dir: &Path) -> PathBuf {
+pub(super) fn place(dir: &Path) -> PathBuf {
     let dir = without_dots(dir);
     let real = dir.ancestors().skip(1).find_map(|parent| {
         let missing = dir.strip_prefix(parent).ok()?;

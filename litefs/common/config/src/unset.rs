@@ -9,7 +9,7 @@ use super::env::expand_with;
 use super::{ConfigError, Env};
 
 /// A variable in these keys needs a value. Elsewhere a missing one is empty, as in LiteFS.
-const GUARDED: [&str; 10] = [
+const GUARDED: [&str; 11] = [
     "backup.url",
     "data.dir",
     "data.encryption-key-file",
@@ -17,6 +17,7 @@ const GUARDED: [&str; 10] = [
     "fuse.dir",
     "lease.peers",
     "lease.type",
+    "places",
     "security.secret-env",
     "security.secret-file",
     "security.tokens-file",
@@ -55,7 +56,9 @@ pub(super) fn check(text: &str, env: &Env) -> Result<(), ConfigError> {
 
 /// Returns the value of a key, or of its section if a variable stands for all of that.
 fn value_at<'a>(document: &'a Value, key: &str) -> Option<&'a Value> {
-    let (section, name) = key.split_once('.')?;
+    let Some((section, name)) = key.split_once('.') else {
+        return document.get(key);
+    };
     let section = document.get(section)?;
     section.get(name).or(section.is_string().then_some(section))
 }
@@ -123,7 +126,8 @@ mod tests {
             quote in "['\"]?",
             style in prop::sample::select(&["S: {K: V}", "S:\n  K: V", "S:\r\n  K:\r\n  - V"][..]),
         ) {
-            let (section, word) = key.split_once('.').unwrap();
+            let (section, word) = key.split_once('.').unwrap_or((key, ""));
+            let style = if word.is_empty() { "S:\n- V" } else { style };
             let value = format!("{quote}{before}${{{name}}}{after}{quote}");
             let text = style.replace('S', section).replace('K', word).replace('V', &value);
             let error = check(&text, &env()).unwrap_err().to_string();

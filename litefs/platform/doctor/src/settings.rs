@@ -158,10 +158,10 @@ fn database_outside(config: &Resolved, around: &Surroundings) -> Option<Finding>
         .collect();
     let (mount, path) = (&config.fuse.dir, paths.first()?);
     // A program may have a cache or a GeoIP table beside its replicated database.
-    if paths
-        .iter()
-        .any(|path| (around.target_of)(path).starts_with(mount))
-    {
+    let places = config.fuse.places.iter().map(|place| &place.path);
+    let is_inside =
+        |path: std::path::PathBuf| places.clone().chain([mount]).any(|it| path.starts_with(it));
+    if paths.iter().any(|path| is_inside((around.target_of)(path))) {
         return None;
     }
     let inside = mount.join(path.file_name()?);

@@ -174,6 +174,9 @@ fn start(
     copy: &File,
 ) -> io::Result<(std::process::Child, Taps)> {
     let (program, args) = command.split_first().ok_or(io::ErrorKind::InvalidInput)?;
+    // The node may have mounted over the working directory, and a process stays in the one below
+    // (mount(2)). Without a path to it, there is no other directory to enter.
+    let _ = std::env::current_dir().and_then(std::env::set_current_dir);
     let mut command = Command::new(program);
     command.args(args);
     let taps = Taps::attach(&mut command, name, copy)?;

@@ -1,7 +1,7 @@
 //! What all databases of a node share: its directories, its role, its mount, and its callbacks.
 
 use std::collections::HashSet;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
@@ -116,6 +116,18 @@ pub struct NodeDirs {
     pub mount: PathBuf,
     /// The mount point without symbolic links.
     pub real_mount: PathBuf,
+    /// The further paths that lead into the mount.
+    pub places: Vec<litefs_base::mounts::Place>,
+}
+
+impl NodeDirs {
+    /// Returns the path in the mount that a program's path means. It follows no link.
+    #[must_use]
+    pub fn below_mount(&self, path: &Path) -> Option<PathBuf> {
+        let mut mounts = [&self.mount, &self.real_mount].into_iter();
+        (mounts.find_map(|mount| path.strip_prefix(mount).ok().map(Path::to_owned)))
+            .or_else(|| litefs_base::mounts::Place::name_of(&self.places, path))
+    }
 }
 
 /// The role of a node. Requests of the mount read it without a lock.
@@ -274,6 +286,7 @@ impl NodeContext {
                 files,
                 metas,
                 real_mount: mount.clone(),
+                places: Vec::new(),
                 mount,
             },
             role: NodeRole::default(),

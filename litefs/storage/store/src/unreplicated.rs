@@ -305,8 +305,7 @@ impl Walk<'_> {
 
     fn target_outside(&self, link: &Path) -> Option<PathBuf> {
         let dirs = &self.store.node.dirs;
-        let is_outside =
-            |path: &PathBuf| !path.starts_with(&dirs.real_mount) && !path.starts_with(&dirs.mount);
+        let is_outside = |path: &PathBuf| dirs.below_mount(path).is_none();
         // Resolved as text first, so that a link within the mount causes no request.
         let mut target = dirs.real_mount.join(link.parent()?);
         for part in fs::read_link(dirs.files.join(link)).ok()?.components() {

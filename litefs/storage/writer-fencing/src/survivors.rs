@@ -200,8 +200,29 @@ pub fn find(mounts: &[MountRecord], mount_point: &Path) -> Vec<Survivor> {
     found
 }
 
-/// Mount ids of the mounts in question, by mount namespace.
-type Namespaces = HashMap<PathBuf, BTreeSet<u64>>;
+/// The mounts in question by their ids, for each mount namespace.
+type Namespaces = HashMap<PathBuf, HashMap<u64, View>>;
+
+/// One appearance of a former mount, or of a directory in it.
+struct View {
+    /// That directory, relative to the mount.
+    root: PathBuf,
+    /// Its mount point. A mount that was detached is its own root.
+    at: Option<PathBuf>,
+}
+
+impl View {
+    /// Returns the path in the mount of a descriptor's target.
+    fn path_of(&self, target: &Path, mount_point: &Path) -> PathBuf {
+        let mut tops = self
+            .at
+            .as_deref()
+            .into_iter()
+            .chain([mount_point, "/".as_ref()]);
+        let rest = tops.find_map(|top| target.strip_prefix(top).ok());
+        self.root.iter().chain(rest.unwrap_or(target)).collect()
+    }
+}
 
 fn files_of(
     pid: i32,
@@ -213,9 +234,13 @@ fn files_of(
     let Ok(namespace) = fs::read_link(proc.join("ns/mnt")) else {
         return Vec::new();
     };
-    let ids = namespaces
-        .entry(namespace)
-        .or_insert_with(|| ids_in(&proc, mounts));
+    // A table has its paths from its process's root, and a link in `fd` from the reader's
+    // (proc_pid_mountinfo(5)). A thread of the kernel may have another root.
+    let ids = namespaces.entry(namespace).or_insert_with_key(|namespace| {
+        let own = Path::new("/proc/self");
+        let is_own = fs::read_link(own.join("ns/mnt")).is_ok_and(|it| it == *namespace);
+        ids_in(if is_own { own } else { &proc }, mounts)
+    });
     let mut found = Vec::new();
     for entry in fs::read_dir(proc.join("fd"))
         .into_iter()
@@ -234,15 +259,10 @@ fn files_of(
             .lines()
             .find_map(|l| l.strip_prefix("mnt_id:"))
             .and_then(|id| id.trim().parse().ok());
-        if id.is_some_and(|id| ids.contains(&id))
+        if let Some(view) = id.and_then(|id| ids.get(&id))
             && let Some(fd) = descriptor_number(&entry)
         {
-            // A mount that was detached is its own root.
-            let path = target
-                .strip_prefix(mount_point)
-                .or_else(|_| target.strip_prefix("/"))
-                .unwrap_or(&target)
-                .to_owned();
+            let path = view.path_of(&target, mount_point);
             found.push(Survivor {
                 pid,
                 program: program_of(pid),
@@ -256,14 +276,19 @@ fn files_of(
 
 /// Returns the ids by which a process knows the mounts: a detached one keeps its id, but is in no
 /// table.
-fn ids_in(proc: &Path, mounts: &[MountRecord]) -> BTreeSet<u64> {
+fn ids_in(proc: &Path, mounts: &[MountRecord]) -> HashMap<u64, View> {
     let table = fs::read_to_string(proc.join("mountinfo")).unwrap_or_default();
-    let mut ids: BTreeSet<u64> = mounts.iter().map(|m| m.mount_id).collect();
+    let view = |root, at| View { root, at };
+    let detached = mounts
+        .iter()
+        .map(|m| (m.mount_id, view(m.root.clone(), None)));
+    let mut ids = HashMap::from_iter(detached);
     for mount in parse_mountinfo(&table) {
         let is_one =
             mount.kind.starts_with("fuse") && mounts.iter().any(|m| m.device == mount.device);
         if is_one {
-            ids.insert(mount.id);
+            let root = mount.root.iter().skip(1).collect();
+            ids.insert(mount.id, view(root, Some(mount.at)));
         } else {
             // The number was given out again.
             ids.remove(&mount.id);

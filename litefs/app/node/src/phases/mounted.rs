@@ -24,8 +24,9 @@ pub(crate) struct Mounted {
     pub(super) watcher: Arc<Watcher>,
     /// A witness has no mount.
     mount: Option<litefs_fuse::Mounted>,
-    /// Former mounts that are still in use, and then this one.
+    /// Former mounts that are still in use, and then this one with its bind mounts.
     mounts: Vec<MountRecord>,
+    former_count: usize,
     pub(super) connection: Option<u32>,
     watching: Option<Running>,
 }
@@ -68,8 +69,9 @@ impl Mounted {
             let _ = node.mount.guards_wals.set(());
         }
         let mount = || {
+            crate::binds::prepare(config, data_dir)?;
             let _ = node.mount.bare.set(clear_mount_point(config)?);
-            let mounted = litefs_fuse::mount(
+            let mut mounted = litefs_fuse::mount(
                 Arc::new(volume),
                 &litefs_fuse::MountOptions {
                     mount_point: config.fuse.dir.clone(),
@@ -81,6 +83,7 @@ impl Mounted {
                 },
             )
             .inspect_err(|_| release_bare(node))?;
+            crate::binds::bind(config, &mut mounted).inspect_err(|_| release_bare(node))?;
             anyhow::Ok(mounted)
         };
         let mount = (config.lease.role != Role::Witness)
@@ -90,7 +93,9 @@ impl Mounted {
         let daemon = i32::try_from(std::process::id()).unwrap_or(0);
         let own = DataDir::describe_mount(&config.fuse.dir, daemon);
         let connection = own.as_ref().and_then(MountRecord::connection);
+        let (former_count, binds) = (mounts.len(), config.fuse.places.iter());
         mounts.extend(own);
+        mounts.extend(binds.filter_map(|place| DataDir::describe_mount(&place.path, daemon)));
         Ok(Mounted {
             locks,
             calls,
@@ -98,6 +103,7 @@ impl Mounted {
             watcher,
             mount,
             mounts,
+            former_count,
             connection,
             watching: None,
         })
@@ -142,7 +148,7 @@ impl Mounted {
         if let Some(mounted) = self.mount
             && mounted.unmount(!is_in_use).context("unmount")?
         {
-            self.mounts.pop();
+            self.mounts.truncate(self.former_count);
             data_dir.set_mounts(&self.mounts)?;
         } else if let Some(connection) = self.connection {
             let writers = LastWriters::of(node, &data_dir.fenced(), self.connection);

@@ -222,6 +222,7 @@ fn make_context(
     if let Ok(real_mount) = real_mount {
         plain.dirs.real_mount = real_mount;
     }
+    plain.dirs.places.clone_from(&config.fuse.places);
     if config.lease.election.deploy.is_some() {
         (plain.hooks.savepoint).open(data_dir.deploy().join("savepoint"));
     }

@@ -59,6 +59,7 @@ pub(super) fn digest(sources: &[PathBuf], config: &Resolved) -> io::Result<u64> 
         vec![config.fuse.dir.clone(), config.data.dir.clone()],
         String::new(),
     );
+    data_dirs.extend(config.fuse.places.iter().map(|place| place.path.clone()));
     for command in &config.exec {
         match &command.argv[..] {
             [litefs, link, path, _] if Path::new(litefs).ends_with("litefs") && link == "link" => {

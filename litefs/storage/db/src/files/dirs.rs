@@ -18,6 +18,12 @@ fn is_made(dir: &Path) -> bool {
     rustix::fs::lgetxattr(dir, MADE, &mut [0u8; 1]).is_ok()
 }
 
+/// Keeps a directory from being removed with its last database.
+pub fn keep(dir: &Path) {
+    // Most have no mark.
+    let _ = rustix::fs::lremovexattr(dir, MADE);
+}
+
 impl DbFiles {
     /// Fails if the database file, a parent directory, or the WAL, wal-index or journal is a
     /// symlink, pipe or device. Programs can create such files at these paths while the database is

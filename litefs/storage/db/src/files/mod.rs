@@ -16,7 +16,7 @@
 
 mod cache;
 pub(super) mod content;
-pub(super) mod dirs;
+pub mod dirs;
 mod fold;
 pub mod inspect;
 pub(super) mod locks;

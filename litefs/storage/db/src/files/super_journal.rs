@@ -129,7 +129,7 @@ impl NodeContext {
             return SuperJournal::There(Some(there));
         }
         match name.parent() {
-            _ if self.below_mount(name).is_some() => SuperJournal::Gone,
+            _ if self.dirs.below_mount(name).is_some() => SuperJournal::Gone,
             _ if name.exists() => SuperJournal::There(None),
             Some(dir) if dir.is_dir() => SuperJournal::NotSeen,
             _ => SuperJournal::Unknown,
@@ -153,7 +153,7 @@ impl NodeContext {
     /// Returns the paths in the mount that a program's `name` may mean, the likeliest first.
     /// `beside` is another file of that program.
     fn places_of(&self, name: &Path, beside: &Path) -> Vec<PathBuf> {
-        if let Some(relative) = self.below_mount(name) {
+        if let Some(relative) = self.dirs.below_mount(name) {
             return vec![relative];
         }
         let parts: Vec<Component<'_>> = name.components().skip(1).collect();
@@ -162,12 +162,6 @@ impl NodeContext {
             (0..parts.len()).map(|i| dir.join(parts[i..].iter().collect::<PathBuf>()))
         })
         .collect()
-    }
-
-    fn below_mount(&self, name: &Path) -> Option<PathBuf> {
-        // SQLite resolves links.
-        let mut mounts = [&self.dirs.mount, &self.dirs.real_mount].into_iter();
-        mounts.find_map(|mount| name.strip_prefix(mount).ok().map(Path::to_owned))
     }
 }
 

@@ -291,6 +291,14 @@ impl<'a> Placer<'a> {
 
     fn change(&mut self, job: &Job<'_>) -> Result<Stale> {
         let (files, path) = (self.files, job.path);
+        if files.kernel().is_some_and(|kernel| kernel.is_bound(path)) {
+            // A place stays, also if an undo or a restore goes back to a time without it.
+            match job.wanted {
+                None => return Ok(Stale::Nothing),
+                Some(wanted) if wanted.attributes.is_dir() => {}
+                Some(_) => return Err(rustix::io::Errno::ISDIR.into()),
+            }
+        }
         let mut spot = files.tree.spot(path)?;
         if let (None, Some(_), Some(parent)) = (&spot, job.wanted, path.parent()) {
             self.place(parent, Check::Stamps)?;

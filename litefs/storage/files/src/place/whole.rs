@@ -18,7 +18,8 @@ impl Placer<'_> {
     /// Places a directory in one step, unless the present one has anything that must stay.
     pub(super) fn place_whole(&mut self, root: &Path) -> Result<()> {
         let files = self.files;
-        let Some(spot) = files.tree.spot(root)? else {
+        let is_bound = files.kernel().is_some_and(|kernel| kernel.is_bound(root));
+        let Some(spot) = files.tree.spot(root)?.filter(|_| !is_bound) else {
             return Ok(());
         };
         // A close below it may wait for a primary, whose takeover waits for the placer.
