@@ -39,6 +39,7 @@ lease:
 # write-forwarding: sqlite-preload # faster than the default with a proxy, sqlite
 
 # places: ["/data"] # directories of the program that are replicated whole, at their own paths
+# adopt: {"/data": "/var/lib/litefs"} # its old volume, with data.dir at /var/lib/litefs/.litefs
 
 # files:
 #   paths: ["uploads/**"] # ordinary files in the mount that are replicated

@@ -4,6 +4,7 @@
 #![expect(clippy::unwrap_used, reason = "a helper of a test may fail the test")]
 
 mod addresses;
+mod adoption;
 mod api;
 mod apps;
 mod backups;

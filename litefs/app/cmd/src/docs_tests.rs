@@ -344,6 +344,9 @@ fn every_command_in_the_manual_is_run_with_its_flags_by_an_integration_test() {
     // `it::cli_cluster` runs these, which start clusters of their own.
     run.push(shape("litefs bench failover --kills --handoffs"));
     run.push(shape("litefs bench start --starts --mib --dir"));
+    // `it::adoption` runs these.
+    run.push(shape("litefs adopt --nothing --config"));
+    run.push(shape("litefs leave --as-before --config"));
     // `it::releases` runs these.
     run.push(shape("litefs deploy --url --json"));
     run.push(shape(

@@ -19,6 +19,8 @@ const EXAMPLES: &[(&str, &[&str])] = &[
     ("mount", &["mount -- myapp --database /litefs/app.db"]),
     ("run", &["run --promote -- python3 manage.py migrate"]),
     ("link", &["link media /litefs/media"]),
+    ("adopt", &["adopt --nothing"]),
+    ("leave", &["leave", "leave --as-before"]),
     ("stamp", &["stamp"]),
     ("health", &["health", "health --port 8081 --wait 15m"]),
     ("export", &["export --name app.db /backup/app.db"]),
@@ -75,7 +77,7 @@ const GROUPS: &[(&str, &[&str])] = &[
     ("Begin", &["dev", "init", "doctor"]),
     ("Run a node and its programs", &["mount", "run", "link", "stamp", "wait", "changes"]),
     ("Watch", &["status", "health", "dashboard", "pages", "incidents", "cost"]),
-    ("Copy and restore data", &["import", "export", "backup", "restore", "branch", "verify", "lost"]),
+    ("Copy and restore data", &["import", "export", "backup", "restore", "branch", "verify", "lost", "adopt", "leave"]),
     ("Change the cluster", &["cluster", "handoff", "promote", "deploy", "drain", "secret", "token"]),
     ("Other", &["bench", "version", "completions"]),
 ];

@@ -5,6 +5,7 @@
 //!
 //! This crate reaches a node only by HTTP, and gets the function that runs one from `main`.
 
+mod adopt;
 mod backup;
 mod bench;
 mod changes;
@@ -28,6 +29,7 @@ mod import;
 mod incidents;
 mod init;
 mod keep;
+mod leave;
 mod link;
 mod local_cluster;
 pub mod logging;
@@ -77,6 +79,8 @@ enum Command {
     Mount(mount::Args),
     Run(run::Args),
     Link(link::Args),
+    Adopt(adopt::Args),
+    Leave(leave::Args),
     Export(export::Args),
     Import(import::Args),
     Backup(backup::Args),
@@ -159,6 +163,8 @@ pub fn main(args: impl IntoIterator<Item = OsString>, node: RunNode) -> i32 {
         Command::Doctor(args) => doctor::run(&args),
         Command::Run(args) => run::run(&args),
         Command::Link(args) => link::run(&args),
+        Command::Adopt(args) => adopt::run(&args),
+        Command::Leave(args) => leave::run(&args),
         Command::Export(args) => block_on(export::run(&args)),
         Command::Import(args) => block_on(import::run(&args)),
         Command::Backup(args) => backup::run(&args),

@@ -30,6 +30,7 @@ mod locks;
 mod logs;
 mod maintenance;
 mod metrics;
+mod originals;
 mod output_watch;
 mod phases;
 mod places;
@@ -162,6 +163,10 @@ async fn run_joined(
         }
         joined.run(config)?;
         tokio::spawn(announcer::serve_manager(joined.roles.ports.clone()));
+        tokio::spawn(originals::retire(
+            config.clone(),
+            joined.roles.ports.clone(),
+        ));
         let lock = claimed.programs_lock.take();
         programs::run(config, signals, joined, &serving, lock).await
     };

@@ -71,9 +71,9 @@ pub(crate) fn check_place(place: &Place, data_dir: &DataDir) -> anyhow::Result<(
         return Ok(());
     };
     bail!(
-        "the place {shown} would hide the database {}, and programs would begin empty. Move it \
-         out, and bring it in with `litefs import --name {}`. If the cluster has the data \
-         already, moving is enough",
+        "the place {shown} would hide the database {}, and programs would begin empty. If this is \
+         your volume, mount it elsewhere, and name it under `adopt`. Otherwise move the database \
+         out, and bring it in with `litefs import --name {}`",
         name.display(),
         word(place.name.join(&name)),
     )

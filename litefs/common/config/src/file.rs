@@ -32,6 +32,7 @@ pub(crate) struct File {
     pub(crate) calls_wait: Option<Flag>,
     pub(crate) write_forwarding: Option<String>,
     pub(crate) places: Option<Vec<String>>,
+    pub(crate) adopt: Option<std::collections::BTreeMap<String, String>>,
     pub(crate) files: Option<Files>,
     pub(crate) log: Option<Log>,
     pub(crate) otlp: Option<Otlp>,

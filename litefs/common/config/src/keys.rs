@@ -64,6 +64,7 @@ pub const KEYS: &[&str] = &[
     "calls-wait",
     "write-forwarding",
     "places",
+    "adopt",
     "files.paths",
     "files.except",
     "log.format",

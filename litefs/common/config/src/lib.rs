@@ -10,6 +10,7 @@
 //! This crate knows `base`, and the types of settings in `types`.
 
 mod addr;
+mod adopt;
 mod aliases;
 mod backup;
 mod consistency;
@@ -43,6 +44,7 @@ use std::path::{Path, PathBuf};
 
 pub use self::backup::{BACKUP_VARIABLES, Backup, Restore};
 pub use addr::{AddrError, ListenAddr, NodeUrl};
+pub use adopt::{OWN_PREFIX, Volume};
 pub use consistency::{Consistency, ConsistencyError};
 pub use deploy::Deploy;
 pub use durability::{DURABILITY_REMEDY, DurabilityError, parse_durability, show_durability};

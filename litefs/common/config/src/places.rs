@@ -44,7 +44,7 @@ pub(super) fn check_secret_beside(config: &Resolved) -> Result<(), ConfigError> 
         return Ok(());
     };
     let (path, places) = (real(path), config.fuse.places.iter().map(|it| &it.path));
-    let mut dirs = places;
+    let mut dirs = places.chain(config.data.volumes.iter().map(|it| &it.dir));
     match dirs.find(|dir| path.starts_with(dir)) {
         Some(dir) => Err(ConfigError::setting(
             "places",

@@ -109,6 +109,8 @@ pub struct Data {
     pub memory_bytes: Option<u64>,
     /// Section `backup`.
     pub backup: Option<super::Backup>,
+    /// The key `adopt`.
+    pub volumes: Vec<super::Volume>,
 }
 
 /// Section `fuse`.
@@ -339,6 +341,7 @@ impl Resolved {
             resolved.fuse.dir = resolved.data.dir.join("no-mount");
         } else {
             super::places::apply(&places, &mut resolved)?;
+            super::adopt::apply(&file.adopt.unwrap_or_default(), &mut resolved)?;
         }
         Ok(resolved)
     }
@@ -412,6 +415,7 @@ impl Data {
             retain_without_replicas: flag(file.retain_without_replicas, false),
             segment_size_bytes,
             backup: None,
+            volumes: Vec::new(),
             memory_bytes: memory.map(|size| memory_bytes(size.0)).transpose()?,
         })
     }

@@ -14,7 +14,7 @@ use crate::following::Follower;
 use crate::gating::confirmer::check_all_know_gated;
 use crate::handoff::Handoff;
 use crate::identity::{Identity, are_twins, check_is_no_copy};
-use crate::membership::bootstrap::{adopted, progress};
+use crate::membership::bootstrap::{adopted, adopts_nothing, progress};
 use crate::membership::recovery::recover;
 use crate::peers::Peers;
 use crate::ports::Ports;
@@ -304,6 +304,7 @@ impl Endpoints {
             illness: self.ports.condition().illness(),
             is_draining: self.ports.condition().is_draining(),
             adopted: adopted(&self.ports),
+            adopts_nothing: !self.cluster.is_initialized() && adopts_nothing(&self.ports),
             txid_sum: Some(progress(&self.ports).1),
             process: Some(self.identity.process()),
             newcomers: self.voters.newcomers().into_iter().map(show_id).collect(),

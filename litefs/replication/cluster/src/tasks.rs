@@ -38,7 +38,7 @@ use crate::handoff::{Handoff, give_away, placement};
 use crate::home::Keeper;
 use crate::identity::Identity;
 use crate::lease_guard::LeaseGuard;
-use crate::membership::{Members, Times, neighbours};
+use crate::membership::{FileSettings, Members, Times, neighbours};
 use crate::peers::Peers;
 use crate::ports::StoreSource;
 use crate::roles::{Call, Roles};
@@ -243,10 +243,9 @@ impl Elected {
         if election.is_witness() {
             spawn(witness::keep_notes(election.clone()));
         }
-        let file_durability = self.config.file_durability();
-        let times = Times::new(Instant::now());
+        let (file, times) = (FileSettings::new(&self.config), Times::new(Instant::now()));
         let members = part! { Members: election ports node identity follower joining voters handoff
-        peers; file_durability, resolver: Resolver::default(), times };
+        peers; file, resolver: Resolver::default(), times };
         spawn(members.run());
         Ok(Guard { calls, thread })
     }

@@ -79,6 +79,9 @@ pub struct Overview {
     /// The databases that it has from LiteFS 0.5, until it has met its first primary.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub adopted: Vec<DbPosition>,
+    /// Whether `litefs adopt --nothing` has run on it. Only a node that is no member tells.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub adopts_nothing: bool,
     /// The sum of the TXIDs of its databases. Release 0d54981 does not tell.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub txid_sum: Option<u64>,

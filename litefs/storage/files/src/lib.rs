@@ -23,6 +23,7 @@
 //! | `maintenance` | begins the table, retries changes, and frees space |
 //! | `table`, `entry`, `sql`, `sql_helper`, `local` | the two tables, and the ways to them |
 //! | `tree`, `claims`, `kept` | the real files |
+//! | `first_table` | makes both tables of existing files, before a node's first start |
 //! | `past`, `restore`, `extract` | bring a past state into the cluster, or into a directory |
 //!
 //! Invariants:
@@ -60,6 +61,7 @@ mod earlier;
 mod entry;
 mod error;
 mod extract;
+mod first_table;
 mod halves;
 mod hooks;
 mod inheritance;
@@ -99,6 +101,7 @@ use parking_lot::{Condvar, Mutex};
 
 pub use self::error::Error;
 pub use self::extract::{Extracted, check_output, extract};
+pub use self::first_table::make_first_table;
 pub use self::local::remove as forget_placed;
 pub use self::past::Past;
 pub use self::restore::undo_files;

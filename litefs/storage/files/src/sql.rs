@@ -148,6 +148,11 @@ impl<'a> Session<'a> {
         self.sql.run(&std::mem::take(&mut self.queued))
     }
 
+    /// Runs the queued statements, which frees their memory.
+    pub(crate) fn flush(&mut self) -> Result<()> {
+        self.sql.run(&std::mem::take(&mut self.queued)).map(drop)
+    }
+
     /// Returns the first value of a query, if that is a number.
     pub(crate) fn int(&mut self, text: &str, values: impl Into<Vec<Value>>) -> Result<Option<i64>> {
         let rows = self.rows(text, values)?;

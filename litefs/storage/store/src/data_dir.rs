@@ -25,6 +25,9 @@ pub mod steps {
     }
 }
 
+/// The file by which `litefs adopt --nothing` lets a new cluster begin without a volume's data.
+pub const ADOPTS_NOTHING: &str = "adopts-nothing";
+
 /// How long to wait for a daemon that was killed to release the directory.
 const LOCK_WAIT: Duration = Duration::from_secs(1);
 /// The same, once that daemon is known to be dead. Its guard has its descriptors until it wakes.

@@ -1,14 +1,18 @@
-//! The port through which storage reaches a backup, and the way in for a restored database.
+//! The port through which storage reaches a backup, and the way in for a restored or adopted database.
 
 use std::fs::File;
 use std::path::Path;
 use std::sync::Arc;
 
-use litefs_ltx::{PageSize, Pos};
+use litefs_ltx::{PageSize, Pos, Txid};
 
 use super::{Store, make_meta, steps};
+use crate::data_dir::DataDir;
 use litefs_base::DbName;
+use litefs_base::clock::wall_ms;
+use litefs_base::disk::RealDisk;
 use litefs_db::files::owner;
+use litefs_db::log::{LogOptions, ltx_meta};
 use litefs_db::page_checksums::PageChecksums;
 use litefs_db::{Db, DbError, Trust};
 
@@ -43,6 +47,33 @@ pub struct RestoredState {
     pub page_count: u32,
     /// The mode, the user and the group of the database, if the backup has them.
     pub permissions: Option<(u32, (u32, u32))>,
+}
+
+/// Begins the history of a whole database file, in a data directory that no node has open.
+///
+/// # Errors
+/// The disk fails.
+pub fn begin_database(
+    data_dir: &DataDir,
+    name: &DbName,
+    (page_size, page_count): (PageSize, u32),
+) -> Result<(), DbError> {
+    let path = data_dir.files().join(name.as_str());
+    let sums = File::open(&path).and_then(|it| PageChecksums::scan(&it, page_size, page_count, 1));
+    let sums = sums.map_err(DbError::io("read", &path))?;
+    let pos = Pos {
+        txid: Txid::ZERO.next(),
+        post_apply_checksum: sums.total(),
+    };
+    let meta = make_meta(&RealDisk, &data_dir.metas(), name)?;
+    Db::begin_at(
+        name,
+        &meta,
+        pos,
+        wall_ms(),
+        &sums,
+        LogOptions::new(ltx_meta),
+    )
 }
 
 impl Store {

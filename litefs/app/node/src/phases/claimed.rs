@@ -39,6 +39,7 @@ impl Claimed {
         config: &Resolved,
         signals: &mut Signals,
     ) -> anyhow::Result<Option<Claimed>> {
+        litefs_adoption::adopt(config)?;
         let data_dir = open_data_dir(config)?;
         for mount in data_dir.mounts() {
             mount.abort_if_dead();

@@ -13,6 +13,7 @@ use crate::inheritance;
 use crate::ports::Ports;
 use litefs_protocol::beginning::{Adopted, Beginner, Newcomer, beginner, first_voter_count};
 use litefs_rpc::cluster::{DbPosition, NamedPeer, Overview, show_id};
+use litefs_store::data_dir::ADOPTS_NOTHING;
 
 /// How long a node that finds no other listens before it begins a cluster. It may be a member's
 /// machine with a new disk, and then that cluster calls it.
@@ -20,10 +21,22 @@ const LISTEN: Duration = Duration::from_secs(1);
 /// How long such a call keeps it waiting.
 const CALLED: Duration = Duration::from_secs(10);
 
+/// Whether a node without data may begin a cluster (INV-BEGIN-4).
+///
+/// INV-BEGIN-4: with the key `adopt`, an empty node begins none while a node that it does not know
+/// may have a volume's data. Only a backup or `litefs adopt --nothing` ends that wait.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum EmptyStart {
+    Allowed,
+    NeedsOrder,
+    /// It has found no backup either, and does not ask the store again.
+    Waits,
+}
+
 impl Members {
     /// Begins a cluster, if that is this node's to do (INV-BEGIN-1).
-    pub(crate) async fn begin(&self, overviews: Vec<Answer>) -> anyhow::Result<()> {
-        let election = &self.election;
+    pub(crate) async fn begin(&mut self, overviews: Vec<Answer>) -> anyhow::Result<()> {
+        let election = &self.election.clone();
         if overviews.is_empty() && self.times.started_at.elapsed() < LISTEN {
             return Ok(());
         }
@@ -47,6 +60,11 @@ impl Members {
             names: Some(peers.iter().map(|peer| peer.node.id.clone()).collect()),
         };
         let found = self.find_all(&me, peers).await?;
+        let waits = self.file.empty_start != EmptyStart::Allowed
+            && (own.databases, own.has_cluster_id) == (0, false)
+            && !adopts_nothing(&self.ports)
+            && !found.values().any(|other| other.adopts_nothing);
+        let asks_backup = !waits || self.file.empty_start != EmptyStart::Waits;
         let mut all: BTreeMap<String, Newcomer> = found
             .iter()
             .map(|(id, o)| (id.clone(), newcomer(o)))
@@ -60,13 +78,21 @@ impl Members {
                  no cluster, and waits for an invitation of that primary"
             ),
             // Filling takes long, so the next look asks the other nodes again.
-            Beginner::This if self.fill_from_backup(found.values()).await? => Ok(()),
+            Beginner::This if asks_backup && self.fill_from_backup(found.values()).await? => Ok(()),
+            Beginner::This if waits => {
+                self.file.empty_start = EmptyStart::Waits;
+                anyhow::bail!(
+                    "waiting for the node whose volume has the data (`adopt`), because all nodes so \
+                     far are empty: start it. If the application is new, run `litefs adopt \
+                     --nothing` on one node"
+                )
+            }
             Beginner::This => {
                 let candidate_count = all.values().filter(|node| node.is_candidate).count();
                 let witness_count = found.values().filter(|node| node.is_witness).count();
                 let voter_count = first_voter_count(candidate_count, witness_count);
                 let seen = seen.unwrap_or_default();
-                begin_cluster(election, seen, voter_count, self.file_durability).await
+                begin_cluster(election, seen, voter_count, self.file.durability).await
             }
             Beginner::Other(_) => Ok(()),
             Beginner::Behind { node, db } => anyhow::bail!(
@@ -199,6 +225,10 @@ pub(super) async fn skip_epochs(election: &Election, seen: u64) -> anyhow::Resul
     Ok(election.cluster.reform(reform).await?)
 }
 
+pub(crate) fn adopts_nothing(ports: &Ports) -> bool {
+    ports.data_dir.file(ADOPTS_NOTHING).exists()
+}
+
 /// Returns how far a node's databases have come: its accepted epoch, and the sum of their TXIDs.
 pub(crate) fn progress(ports: &Ports) -> (u64, u64) {
     let txids = ports.store.all().into_iter().map(|db| db.pos().txid.0);
@@ -206,7 +236,8 @@ pub(crate) fn progress(ports: &Ports) -> (u64, u64) {
     (accepted, txids.fold(0, u64::saturating_add))
 }
 
-/// Lists the databases of a node that has never seen an epoch. They came from LiteFS 0.5.
+/// Lists the databases of a node that has never seen an epoch. They came from LiteFS 0.5, or from
+/// a volume.
 pub(crate) fn adopted(ports: &Ports) -> Vec<DbPosition> {
     if ports.newest_epoch() > 0 {
         return Vec::new();

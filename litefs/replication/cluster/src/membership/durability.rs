@@ -31,7 +31,7 @@ fn is_safe(durability: Durability) -> bool {
 impl Members {
     /// Switches to the durability of the files, if they have changed. Only the primary calls this.
     pub(super) async fn follow_files(&mut self) -> anyhow::Result<()> {
-        let (cluster, file) = (self.election.cluster.clone(), self.file_durability);
+        let (cluster, file) = (self.election.cluster.clone(), self.file.durability);
         let view = self.election.view_with_addresses();
         if view.state.file_durability == Some(file)
             || !view.is_current
@@ -77,7 +77,7 @@ impl Members {
 
     /// Lists the voters that are not known to ask for this node's durability.
     async fn find_dissent(&self, view: &View) -> Vec<Dissent> {
-        let own = &show_durability(self.file_durability);
+        let own = &show_durability(self.file.durability);
         let lease = self.election.cluster.timing().lease;
         let others = view.voters.iter().filter(|(id, _)| **id != view.node_id);
         let asked = others.map(|(id, member)| async move {

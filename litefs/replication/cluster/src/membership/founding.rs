@@ -23,7 +23,7 @@ impl Members {
         if !self.node.is_founding() {
             return Ok(());
         }
-        let (view, first) = (election.cluster.view(), self.file_durability);
+        let (view, first) = (election.cluster.view(), self.file.durability);
         if view.state.durability == Durability::Async && first != Durability::Async {
             // The last run ended before it had set the durability.
             let (db, value) = (None, Some(first));

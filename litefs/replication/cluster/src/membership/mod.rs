@@ -67,11 +67,28 @@ pub(crate) struct Members {
     pub(crate) joining: Arc<Joining>,
     pub(crate) voters: Arc<Voters>,
     pub(crate) handoff: Arc<Handoff>,
-    /// The durability that litefs.yml asks for.
-    pub(crate) file_durability: Durability,
+    pub(crate) file: FileSettings,
     pub(crate) peers: Vec<NodeUrl>,
     pub(crate) resolver: Resolver,
     pub(crate) times: Times,
+}
+
+/// What litefs.yml asks of a cluster.
+pub(crate) struct FileSettings {
+    durability: Durability,
+    empty_start: bootstrap::EmptyStart,
+}
+
+impl FileSettings {
+    pub(crate) fn new(config: &litefs_config::Resolved) -> FileSettings {
+        FileSettings {
+            durability: config.file_durability(),
+            empty_start: match config.may_miss_a_volume() {
+                true => bootstrap::EmptyStart::NeedsOrder,
+                false => bootstrap::EmptyStart::Allowed,
+            },
+        }
+    }
 }
 
 /// The moments that the loop remembers.

@@ -28,7 +28,7 @@ use litefs_base::complaint::is_news;
 use litefs_db::PlacedFiles as _;
 
 /// The keys of the cursor in the local table.
-const CURSOR: [&str; 2] = ["cursor", "token"];
+pub(crate) const CURSOR: [&str; 2] = ["cursor", "token"];
 /// The pause before a name is tried again that a program was changing.
 const BUSY_PAUSE: Duration = Duration::from_millis(100);
 const FAILURE_PAUSE: Duration = Duration::from_millis(250);
