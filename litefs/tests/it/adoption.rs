@@ -267,6 +267,31 @@ fn a_node_that_leaves_has_the_newest_data_or_the_originals_and_does_not_start_ag
 }
 
 #[test]
+fn an_adopted_volume_gets_nothing_of_the_first_image_and_never_begins_empty_afterwards() {
+    let dir = litefs_testkit::fixture!();
+    let mut node = with_volume(alone(dir.path(), Options::default()));
+    fill(&volume(&node));
+    fs::create_dir_all(at(&node, "db")).unwrap();
+    fs::write(at(&node, "db/first-run"), "").unwrap();
+    let built = Connection::open(at(&node, "built.db")).unwrap();
+    built.execute_batch("CREATE TABLE t(x)").unwrap();
+    node.launch();
+    until_retired(&node);
+    let mark = node.path(".litefs-given/var/state/.litefs-adopted");
+    wait_for("the notes", || !mark.exists());
+    node.stop();
+    fs::write(at(&node, "of-the-next-image"), "").unwrap();
+    node.launch();
+    wait_for("the new file", || at(&node, "of-the-next-image").exists());
+    assert!(!at(&node, "db/first-run").exists() && !at(&node, "built.db").exists());
+    node.stop();
+    fs::rename(volume(&node).join(".litefs"), node.dir.join("away")).unwrap();
+    assert!(refusal(&mut node).contains("a cluster has adopted the data"));
+    command(&node, &["adopt", "--nothing"]).unwrap();
+    node.launch();
+}
+
+#[test]
 fn empty_nodes_that_may_not_know_all_machines_wait_for_the_volume() {
     let dir = litefs_testkit::fixture!();
     let mut cluster = electors(dir.path(), 2);

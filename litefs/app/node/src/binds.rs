@@ -26,7 +26,7 @@ pub(crate) fn prepare(config: &Resolved, data_dir: &DataDir) -> anyhow::Result<(
     for place in &config.fuse.places {
         let context = || format!("prepare the place {}", place.path.display());
         litefs_fuse::clean_stale_mount(&place.path).with_context(context)?;
-        crate::places::check_place(place, data_dir)?;
+        crate::places::check_place(config, place, data_dir)?;
         let make = || {
             fs::create_dir_all(&place.path)?;
             if work_dir.as_ref().is_ok_and(|dir| *dir == place.path) {

@@ -44,7 +44,11 @@ pub(crate) fn check_mount_point(config: &Resolved, data_dir: &DataDir) -> anyhow
 
 /// Fails if the bind mount of a place would hide a database or another mount. A dead mount hides
 /// them too, so call it again once that is gone.
-pub(crate) fn check_place(place: &Place, data_dir: &DataDir) -> anyhow::Result<()> {
+pub(crate) fn check_place(
+    config: &Resolved,
+    place: &Place,
+    data_dir: &DataDir,
+) -> anyhow::Result<()> {
     let (dir, shown) = (&place.path, place.path.display());
     if DataDir::describe_mount(dir, 0).is_some() {
         return Ok(());
@@ -65,6 +69,11 @@ pub(crate) fn check_place(place: &Place, data_dir: &DataDir) -> anyhow::Result<(
             "the place {shown} would hide the mount at {}: mount that elsewhere, and link to it",
             inner.at.display()
         );
+    }
+    // The volume has hidden the image's databases too.
+    let is_adopted = config.data.volumes.iter().any(|it| it.name == place.name);
+    if is_adopted && litefs_fuse::parse_mountinfo(&table).all(|it| it.at != *dir) {
+        return Ok(());
     }
     let is_hidden = |name: &PathBuf| !data_dir.files().join(&place.name).join(name).exists();
     let Some(name) = databases_below(dir).into_iter().find(is_hidden) else {

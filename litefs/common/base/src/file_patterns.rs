@@ -10,6 +10,8 @@ pub const FILES_DIR: &str = ".litefs-files";
 /// The hidden directory in which `litefs link` notes each path that an image has given. A note is
 /// replicated if its path is.
 pub const GIVEN_DIR: &str = ".litefs-given";
+/// Among the notes of a directory there, this name says that it is an adopted volume.
+pub const GIVES_NOTHING: &str = ".litefs-adopted";
 /// The hidden database that carries the files.
 pub const FILES_DB: &str = ".litefs-files/files.db";
 /// Names in the mount's root that mean something to one node only.

@@ -38,7 +38,7 @@ pub use changes::{ChangeHub, Changes};
 pub use db_filter::{DatabaseFilter, DbPattern};
 pub use db_name::{DbName, DbNameError, MAX_DB_NAME_LEN};
 pub use error_text::chain;
-pub use file_patterns::{FILES_DB, FILES_DIR, FilePatterns, GIVEN_DIR};
+pub use file_patterns::{FILES_DB, FILES_DIR, FilePatterns, GIVEN_DIR, GIVES_NOTHING};
 pub use listed_locks::ListedLock;
 pub use litefs_disk as disk;
 pub use permissions::{Directory, Permissions};

@@ -4,8 +4,8 @@
 //! starts over.
 
 use std::collections::BTreeSet;
-use std::fs::{self, File};
-use std::os::unix::fs::{FileExt as _, MetadataExt as _};
+use std::fs::{self, DirBuilder, File};
+use std::os::unix::fs::{DirBuilderExt as _, FileExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, bail, ensure};
@@ -17,7 +17,7 @@ use crate::survey::{Survey, digest, survey};
 use litefs_base::files::{if_found, with_suffix};
 use litefs_base::room::Room;
 use litefs_base::shell::word;
-use litefs_base::{DbName, FILES_DB};
+use litefs_base::{DbName, FILES_DB, GIVEN_DIR, GIVES_NOTHING};
 use litefs_config::{Resolved, Role, Volume};
 use litefs_db::files::owner;
 use litefs_files::{MAX_FILE_COUNT, MAX_FILE_LEN};
@@ -44,6 +44,7 @@ pub fn adopt(config: &Resolved) -> anyhow::Result<()> {
     lock.lock()
         .context("wait for another start on this volume")?;
     let held = find_held(config)?;
+    check_past(config)?;
     let Some(first) = held.first() else {
         return Ok(());
     };
@@ -118,6 +119,29 @@ fn find_held(config: &Resolved) -> anyhow::Result<Vec<Held<'_>>> {
         }
     }
     Ok(held)
+}
+
+/// Fails if a volume has given its data to a cluster of which the node knows nothing any more. Empty
+/// nodes would begin an empty one (INV-VOLUME-2).
+fn check_past(config: &Resolved) -> anyhow::Result<()> {
+    let dir = &config.data.dir;
+    let retired = config
+        .data
+        .volumes
+        .iter()
+        .find(|it| originals::are_retired(it));
+    match retired.filter(|_| !is_used(dir) && !dir.join(ADOPTS_NOTHING).exists()) {
+        None => Ok(()),
+        Some(volume) => bail!(
+            "a cluster has adopted the data of {top}, and {} is gone. To join that cluster or to \
+             restore its backup, run `litefs adopt --nothing` with this volume. To begin again from \
+             the originals, move all in {top}/{BEFORE} over the links in {top}, and remove {BEFORE} \
+             and {}",
+            word(dir),
+            originals::MARKER,
+            top = word(&volume.dir),
+        ),
+    }
 }
 
 /// Returns whether a data directory has been part of a cluster.
@@ -196,6 +220,8 @@ fn build(config: &Resolved, held: &[Held<'_>], new: &Path) -> anyhow::Result<()>
                 databases.insert(name);
             }
         }
+        let notes = files.join(GIVEN_DIR).join(&volume.name);
+        (DirBuilder::new().recursive(true).mode(0o700)).create(notes.join(GIVES_NOTHING))?;
         let names = it.found.databases.iter().filter(|it| it.to_str().is_some());
         let adopted = Adopted {
             digest: it.digest,

@@ -85,6 +85,8 @@ struct Look {
     settled: Option<Attributes>,
     /// Until then, only the file's end is read.
     rests_until: Option<Instant>,
+    /// The last round has not sent all that it should.
+    is_behind: bool,
 }
 
 struct Drafter<'a> {
@@ -146,11 +148,16 @@ impl<'a> Drafter<'a> {
             files: written,
             unmapped,
         } = self.mappings.look(files);
-        unclosed::renew(files, &noted, &written.keys().cloned().collect());
         // A deploy would take these commits for a program's.
         let may_write = inheritance::retry(files)
             && files.node.takes_writes()
             && !files.store.admission.is_watching();
+        let is_behind = |(path, open): &(&PathBuf, &WrittenFile)| {
+            let look = self.looks.get(&((*path).clone(), open.file.ino()));
+            !may_write || look.is_some_and(|it| it.is_behind)
+        };
+        let kept_up = written.iter().filter(|it| !is_behind(it));
+        unclosed::renew(files, &noted, &kept_up.map(|it| it.0.clone()).collect());
         for (path, was_seen) in unmapped.iter().filter(|_| files.node.is_primary()) {
             *self.unmapped.entry(path.clone()).or_default() |= was_seen;
         }
@@ -170,6 +177,7 @@ impl<'a> Drafter<'a> {
             if open.since.elapsed() >= YOUNG
                 && let Err(error) = self.send_if_changed(path, open, &mut look)
             {
+                look.is_behind |= !matches!(error, Error::Changed);
                 complain(path, &error);
             }
             self.looks.insert(key, look);
@@ -215,6 +223,9 @@ impl<'a> Drafter<'a> {
         }
         let (live, draft) = files.read(|table| Ok((table.live(path)?, table.draft(path)?)))?;
         if !self.has_seen(path, live.as_ref())? {
+            if !std::mem::replace(&mut look.is_behind, true) {
+                tracing::warn!(file = %path.display(), "another node has changed a file that is open here, so a failover would lose its changes until its close; give each node its own log");
+            }
             return Ok(false);
         }
         let draft = draft.filter(|it| it.builds_on(live.as_ref()));
@@ -237,7 +248,8 @@ impl<'a> Drafter<'a> {
         if !rests {
             look.rests_until = Some(began + Duration::from_millis(len * 1000 / READ_RATE));
         }
-        self.has_more |= len < real.len;
+        look.is_behind = len < real.len;
+        self.has_more |= look.is_behind;
         Ok(len == real.len && (is_appended || !rests))
     }
 

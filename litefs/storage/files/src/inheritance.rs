@@ -106,6 +106,14 @@ fn name(files: &Files, table: &mut Session<'_>, path: &Path) -> Result<bool> {
         Upload::of_draft(files, table.tail(path, &draft)?),
         draft.entry.attributes,
     );
+    // A program was writing the file anew, so the row may have its only whole version.
+    if let Some(whole) = live.as_ref().filter(|it| it.attributes.len > own.len) {
+        if !crate::kept::has_room(&files.settings.data_dir, whole.stored_len()) {
+            return Ok(false);
+        }
+        let kept = files.unclosed_keeper.lock().place_for(path)?;
+        files.copy_out(table, whole, &kept)?;
+    }
     // The row has each change of the mode and the owner at once.
     let attributes = Attributes {
         len: own.len,

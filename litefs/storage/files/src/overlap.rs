@@ -105,13 +105,24 @@ impl Files {
         path: &Path,
         loser: &Entry,
     ) -> Result<()> {
-        let (kept, tmp) = (
-            self.place_for_loser(path, loser.stored_len())?,
-            &self.settings.tmp,
-        );
-        let staged = match loser.attributes.kind().is_symlink() {
-            true => Staged::symlink(tmp, loser)?,
-            false => Partial::new(tmp)?.finish(loser, |piece| table.piece(piece))?,
+        self.copy_out(
+            table,
+            loser,
+            &self.place_for_loser(path, loser.stored_len())?,
+        )
+    }
+
+    /// Writes a version of the table to a path outside the mount.
+    pub(crate) fn copy_out(
+        &self,
+        table: &mut Session<'_>,
+        version: &Entry,
+        kept: &Path,
+    ) -> Result<()> {
+        let tmp = &self.settings.tmp;
+        let staged = match version.attributes.kind().is_symlink() {
+            true => Staged::symlink(tmp, version)?,
+            false => Partial::new(tmp)?.finish(version, |piece| table.piece(piece))?,
         };
         rustix::fs::rename(staged.path(), kept)?;
         self.tree.sync()

@@ -1,4 +1,4 @@
-//! Notes in the local table which files are open for writing.
+//! Notes in the local table which files are open for writing, while their drafts keep up.
 //!
 //! After a kill, such a file differs from the cluster's, although no close has promised its last
 //! bytes. The note is the proof of that, so the placer keeps the file without an alarm. A note that

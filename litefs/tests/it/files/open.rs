@@ -201,6 +201,36 @@ fn an_open_file_follows_its_renames_and_stays_removed() {
 }
 
 #[test]
+fn the_whole_version_of_a_file_that_was_being_written_anew_is_kept() {
+    let dir = litefs_testkit::fixture!();
+    let (mut old, mut new) = pair(dir.path(), &options(""));
+    write(&old, "up/export", bytes(1, 600_000));
+    let mut file = File::create(old.path("up/export")).unwrap();
+    file.write_all(b"begun").unwrap();
+    outlast_the_promise();
+    fail_over(&mut old, &mut new);
+    wait_for("the draft", || read(&new, "up/export") == b"begun");
+    let mut kept = fs::read_dir(new.data().join("unclosed-files")).unwrap();
+    let copy = kept.next().unwrap().unwrap().path().join("up/export");
+    assert!(fs::read(copy).unwrap() == bytes(1, 600_000));
+}
+
+#[test]
+fn an_open_file_that_was_never_sent_raises_the_alarm_after_a_kill() {
+    let dir = litefs_testkit::fixture!();
+    let (primary, mut replica) = pair(dir.path(), &options("write-forwarding: sqlite"));
+    write(&primary, "up/log", "stored");
+    assert_same_files(&primary, &replica);
+    let mut log = to_append(&replica, "up/log");
+    log.write_all(b", and hours of lines").unwrap();
+    outlast_the_promise();
+    replica.kill();
+    drop(log);
+    replica.launch();
+    wait_for("the kept file", || has_kept_any(&replica));
+}
+
+#[test]
 fn an_open_file_does_not_replace_what_another_node_has_stored_since() {
     let dir = litefs_testkit::fixture!();
     let (mut old, mut new) = pair(dir.path(), &options("write-forwarding: sqlite"));

@@ -9,6 +9,9 @@
 //! | is missing | is missing | the image's |
 //! | is of another version | is that version | the image's |
 //! | otherwise | | nothing |
+//!
+//! An adopted volume has hidden the image's files, or has had them and lost them on purpose. So the
+//! first image only leaves its notes there.
 
 use std::fs::{self, DirBuilder, File, Metadata};
 use std::io::{self, ErrorKind, Read as _};
@@ -18,8 +21,8 @@ use std::path::{Path, PathBuf};
 
 use rustix::fs::{CWD, RenameFlags, renameat_with};
 
-use litefs_base::GIVEN_DIR;
 use litefs_base::files::{if_found, is_database};
+use litefs_base::{GIVEN_DIR, GIVES_NOTHING};
 
 /// Gives a file, or all below a directory, to `target`, whose parent exists.
 pub(super) fn give(from: &Path, target: &Path) -> io::Result<()> {
@@ -31,12 +34,29 @@ pub(super) fn give(from: &Path, target: &Path) -> io::Result<()> {
         .join(GIVEN_DIR)
         .join(target.strip_prefix(mount).unwrap_or(target));
     match from.metadata()? {
+        _ if notes.join(GIVES_NOTHING).exists() => {
+            note_below(from, &notes)?;
+            if_found(fs::remove_dir(notes.join(GIVES_NOTHING))).map(drop)
+        }
         about if about.is_dir() => {
             make_dir(&about, target).and_then(|()| give_below(from, target, &notes))
         }
         _ if is_of_database(from) => Ok(()),
         about => give_file(from, &about, target, &notes),
     }
+}
+
+fn note_below(from: &Path, notes: &Path) -> io::Result<()> {
+    for entry in fs::read_dir(from)? {
+        let entry = entry?;
+        let (kind, note) = (entry.file_type()?, notes.join(entry.file_name()));
+        if kind.is_dir() {
+            write_note(&note, None).and_then(|()| note_below(&entry.path(), &note))?;
+        } else if kind.is_symlink() || kind.is_file() {
+            write_note(&note, checksum(&entry.path())?.as_deref())?;
+        }
+    }
+    Ok(())
 }
 
 fn give_below(from: &Path, to: &Path, notes: &Path) -> io::Result<()> {

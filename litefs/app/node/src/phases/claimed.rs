@@ -58,7 +58,7 @@ impl Claimed {
         crate::places::check_data_dir(config)?;
         crate::places::check_mount_point(config, &data_dir)?;
         for place in &config.fuse.places {
-            crate::places::check_place(place, &data_dir)?;
+            crate::places::check_place(config, place, &data_dir)?;
         }
         let outlived = cut_off_survivors(config, &data_dir, former, signals).await?;
         Ok(outlived.map(|outlived| Claimed {
