@@ -28,7 +28,9 @@ fn lose_with(
     wake: impl FnOnce(&mut Cluster, usize, usize),
 ) -> (Cluster, usize, usize) {
     // With served locks, a child of this process would hang in closing the paused node's files.
-    let keys = format!("durability: gated\nwrite-forwarding: sqlite-preload{more}");
+    // Its commits would wait for the paused nodes, because it runs outside `exec`.
+    let keys =
+        format!("durability: gated\ncalls-wait: false\nwrite-forwarding: sqlite-preload{more}");
     let keys = patient(options(&keys));
     let mut cluster = Cluster::start(dir, 3, &keys);
     let old = cluster.primary();
