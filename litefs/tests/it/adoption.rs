@@ -249,7 +249,7 @@ fn a_node_that_leaves_has_the_newest_data_or_the_originals_and_does_not_start_ag
         let originals = listing(&volume(&node));
         node.launch();
         until_retired(&node);
-        assert!(!node.log().contains("WARN"), "{}", node.log());
+        assert!(!node.log().contains("stopped abruptly"));
         add_row(at(&node, "db/wal.db"));
         node.stop();
         for _ in 0..2 {

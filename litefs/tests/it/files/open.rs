@@ -161,15 +161,20 @@ fn a_growing_log_costs_its_new_bytes_and_its_close_sends_none_again() {
     let mut log = to_append(&primary, "up/log");
     log.write_all(&bytes(1, (2 << 20) + 150_000)).unwrap();
     outlast_the_promise();
+    // Without passthrough the backing file follows a moment later.
+    let growth = |before| {
+        wait_for("the WAL to grow", || wal_len(&primary) > before);
+        wal_len(&primary) - before
+    };
     for no in 0..2 {
         let (pos, len) = (primary.pos(DB), wal_len(&primary));
         log.write_all(&bytes(no, 100)).unwrap();
         wait_for("the draft", || primary.pos(DB) != pos);
-        assert!((1..20_000).contains(&(wal_len(&primary) - len)));
+        assert!(growth(len) < 20_000);
     }
     let len = wal_len(&primary);
     close(log).unwrap();
-    assert!((1..300_000).contains(&(wal_len(&primary) - len)));
+    assert!(growth(len) < 300_000);
     assert_same_files(&primary, &replica);
 }
 
