@@ -97,7 +97,7 @@ impl DbFiles {
     pub fn set_permissions(&self, permissions: Permissions, has_file: bool) -> Result<(), DbError> {
         let report = |path: &Path, error: &dyn std::error::Error| {
             tracing::error!(
-                path = %path.display(), %error,
+                path = %path.display(), error = litefs_base::chain(error),
                 "cannot give it the primary's mode and owner: run chmod and chown on this node"
             );
         };
