@@ -40,7 +40,9 @@ TITLES = {"far": "a majority 95 ms away", "loopback": "on one machine"}
 
 
 @contextmanager
-def across_regions(options: Options, level: str, words: Sequence[object] = ()) -> Iterator[LoadTarget]:
+def across_regions(
+    options: Options, level: str, words: Sequence[object] = ()
+) -> Iterator[LoadTarget]:
     # A page that is not known yet would run on the primary.
     proxy = {"local": ["/", "/large"]}
     program = Program(words or command("{db}", "{port}"), SCHEMA, proxy, level, PRELOADED)

@@ -16,8 +16,8 @@ use std::path::Path;
 
 use crate::Error;
 use crate::memory::{self, Memory, digest};
+use crate::merge;
 use crate::project::Project;
-use crate::{merge, removal};
 
 pub(crate) const BACKUPS: &str = ".litefs/backup";
 
@@ -245,11 +245,33 @@ pub(crate) fn apply(dir: &Path, changes: &[Change]) -> Result<(), Error> {
             continue;
         }
         if *action == Action::Edit && !matches!(output.share, Share::Block { .. }) {
-            removal::note_edit(dir, output, *is_known).map_err(to_backups())?;
+            note_edit(dir, output, *is_known).map_err(to_backups())?;
         }
         write(&path, output).map_err(Error::io("write", &path))?;
     }
     Ok(())
+}
+
+/// Returns the paths of a user's file without init's edits, and as init has left it.
+pub(crate) fn versions(path: &str) -> [String; 2] {
+    ["without", "with"].map(|version| format!("{BACKUPS}/{version}-edits/{path}"))
+}
+
+/// Notes how a file of the user is about to change, for `init --remove`.
+fn note_edit(dir: &Path, output: &Output, is_known: bool) -> std::io::Result<()> {
+    let [without, with] = versions(&output.path).map(|path| dir.join(path));
+    let found = fs::read(dir.join(&output.path))?;
+    let own = match (fs::read(&without), fs::read(&with)) {
+        (Ok(without), Ok(with)) => diffy::merge_bytes(&with, &found, &without).ok(),
+        // The record of an earlier edit is in another clone, or 0.6.0 has made that edit.
+        _ => (!is_known).then_some(found),
+    };
+    let Some(own) = own else {
+        return fs::remove_file(with).or(Ok(()));
+    };
+    let copy = |content: &[u8]| Output::new("", content, "").with_share(Share::Secret);
+    write(&without, &copy(&own))?;
+    write(&with, &copy(&output.content))
 }
 
 /// Copies a file to a name in [`BACKUPS`] that no earlier copy has.
@@ -266,7 +288,7 @@ fn back_up(dir: &Path, path: &str) -> std::io::Result<()> {
 }
 
 /// Replaces a file in one step, so that a full disk leaves it as it was. A link keeps its target.
-pub(crate) fn write(path: &Path, output: &Output) -> std::io::Result<()> {
+fn write(path: &Path, output: &Output) -> std::io::Result<()> {
     fs::create_dir_all(path.parent().unwrap_or(path))?;
     let create = |path: &Path, mode| {
         let mut file = OpenOptions::new()

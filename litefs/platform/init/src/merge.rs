@@ -6,7 +6,7 @@
 use std::collections::HashMap;
 
 use crate::memory::hash;
-use crate::read::config::OwnConfig;
+use crate::quote::mask_braces;
 
 /// Stands for a line that neither side has any more.
 const GONE: &str = "(a line that you have changed too)\n";
@@ -38,7 +38,8 @@ pub(crate) fn merge(
     let line = |key| lines.get(key).copied().unwrap_or(GONE);
     let base = String::from_iter(outline.split_whitespace().map(line));
     // Both sides may add one key, at different places.
-    let is_yaml = |text: &str| OwnConfig::parse(path, text).is_ok();
+    let is_yaml =
+        |text: &str| yaml_serde::from_str::<yaml_serde::Value>(&mask_braces(text)).is_ok();
     let is_sound = |text: &String| !path.ends_with("ml") || is_yaml(text) || !is_yaml(wanted);
     (diffy::merge(&base, &found, wanted).ok())
         .filter(is_sound)

@@ -2,6 +2,25 @@
 
 use std::fmt::Write as _;
 
+const OPEN: char = '\u{e000}';
+const CLOSE: char = '\u{e001}';
+
+pub(crate) fn unmask_braces(text: &str) -> String {
+    text.replace(OPEN, "{").replace(CLOSE, "}")
+}
+
+/// In a flow mapping, the braces of `${NAME}` would be YAML's own.
+pub(crate) fn mask_braces(text: &str) -> String {
+    let mut parts = text.split("${");
+    let first = parts.next().unwrap_or_default().to_owned();
+    parts.fold(first, |masked, part| match part.split_once('}') {
+        Some((inner, rest)) if !inner.contains('\n') => {
+            masked + &format!("${OPEN}{inner}{CLOSE}{rest}")
+        }
+        _ => masked + "${" + part,
+    })
+}
+
 /// Returns a YAML string in double quotes, on one line.
 pub(crate) fn yaml(text: &str) -> String {
     let mut out = String::from('"');

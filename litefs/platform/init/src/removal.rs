@@ -2,38 +2,13 @@
 //!
 //! The secret stays, because a backup may need it. So do the lines that keep it out of Git.
 
-use std::path::Path;
-use std::{fs, io};
-
 use crate::Error;
-use crate::changes::{self, Action, BACKUPS, Change, Output, Share};
+use crate::changes::{Action, BACKUPS, Change, Output, Share, versions};
 use crate::memory::{self, Memory};
 use crate::plan::Plan;
 use crate::project::{Project, inside};
 use crate::read::dockerfile::Dockerfile;
 use crate::render::{BINARY, SECRET};
-
-/// Returns the paths of a user's file without init's edits, and as init has left it.
-fn versions(path: &str) -> [String; 2] {
-    ["without", "with"].map(|version| format!("{BACKUPS}/{version}-edits/{path}"))
-}
-
-/// Notes how a file of the user is about to change.
-pub(crate) fn note_edit(dir: &Path, output: &Output, is_known: bool) -> io::Result<()> {
-    let [without, with] = versions(&output.path).map(|path| dir.join(path));
-    let found = fs::read(dir.join(&output.path))?;
-    let own = match (fs::read(&without), fs::read(&with)) {
-        (Ok(without), Ok(with)) => diffy::merge_bytes(&with, &found, &without).ok(),
-        // The record of an earlier edit is in another clone, or 0.6.0 has made that edit.
-        _ => (!is_known).then_some(found),
-    };
-    let Some(own) = own else {
-        return fs::remove_file(with).or(Ok(()));
-    };
-    let copy = |content: &[u8]| Output::new("", content, "").with_share(Share::Secret);
-    changes::write(&without, &copy(&own))?;
-    changes::write(&with, &copy(&output.content))
-}
 
 pub(crate) fn plan(project: &Project<'_>) -> Result<Plan, Error> {
     let remedy = "name the directory in which `litefs init` has run";

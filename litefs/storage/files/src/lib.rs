@@ -360,7 +360,7 @@ impl Files {
         let state = self.state.lock();
         let (placed, first) = (state.placed, state.waiting.values().next().cloned());
         drop(state);
-        placed >= txid && !first.is_some_and(|needs| self.has_rows(&needs))
+        placed >= txid && !first.is_some_and(|needs| place::has_rows(self, &needs))
     }
 
     /// Returns whether the cluster replicates a path, or leaves it out on purpose.
@@ -426,16 +426,6 @@ impl Files {
             .ok_or(Error::Stopping)
     }
 
-    /// Returns whether programs here see the rows that came before a removal (INV-FILES-3).
-    fn has_rows(&self, needs: &entry::Needs) -> bool {
-        needs.iter().all(|(name, txid)| match self.store.get(name) {
-            Some(db) if db.pos().txid.0 >= *txid => true,
-            _ => name.parse().ok().is_none_or(|name| {
-                self.store.ended(&name).is_some() || !self.settings.follows.matches(&name)
-            }),
-        })
-    }
-
     /// Notes why this node's section is not in force.
     fn refuse(&self, why: &str) {
         let mut state = self.state.lock();
@@ -489,7 +479,7 @@ impl PlacedFiles for Files {
             self.store
                 .get(name)
                 .is_some_and(|db| db.logged_pos().txid.0 >= *txid)
-                || self.has_rows(&vec![(name.clone(), *txid)])
+                || place::has_rows(self, &vec![(name.clone(), *txid)])
         };
         let lost = waiting
             .into_iter()

@@ -50,15 +50,21 @@ pub(crate) struct App {
     pub(crate) env: Vec<(String, String)>,
     pub(crate) placement: Placement,
     pub(crate) safety: Safety,
+    pub(crate) dirs: Dirs,
+}
+
+/// `fuse.dir` and `data.dir`.
+#[derive(Debug)]
+pub(crate) struct Dirs {
     pub(crate) mount: String,
-    pub(crate) data_dir: String,
+    pub(crate) data: String,
 }
 
 impl App {
     /// Returns where each node has its volume.
     pub(crate) fn volume_dir(&self) -> &str {
         let first = self.places.adopted.first();
-        first.map_or(&self.data_dir, |it| &it.dir)
+        first.map_or(&self.dirs.data, |it| &it.dir)
     }
 }
 
@@ -146,8 +152,10 @@ pub(crate) fn app(inputs: &Inputs<'_>, reasons: &mut Reasons) -> Option<App> {
         env,
         placement,
         safety: Safety { durability, backup },
-        mount: own_value(inputs, "fuse", "dir").unwrap_or_else(|| MOUNT.to_owned()),
-        data_dir: data_dir(inputs, &places),
+        dirs: Dirs {
+            mount: own_value(inputs, "fuse", "dir").unwrap_or_else(|| MOUNT.to_owned()),
+            data: data_dir(inputs, &places),
+        },
         places,
     };
     (!reasons.has_gaps()).then_some(app)

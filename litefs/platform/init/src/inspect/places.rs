@@ -140,26 +140,24 @@ pub(super) fn find(inputs: &Inputs<'_>, regions: &[String], reasons: &mut Reason
     places.mounts = volumes::check(inputs, &places, reasons);
     places.is_new = inputs.flag(REMEMBERED).is_none();
     if inputs.target == Target::Compose && !places.adopted.is_empty() {
-        let first = regions
-            .first()
-            .map(|it| Fact::new(it.clone(), "the first region"));
-        reasons
-            .kept
-            .extend(inputs.flag(HOLDER).or(first).map(|it| (HOLDER, it)));
-        places.holder = (inputs.flag(HOLDER).map(|it| it.value)).or(regions.first().cloned());
-        // Nodes that are all empty would begin a cluster without it.
-        if let Some(node) = places
-            .holder
-            .as_ref()
-            .filter(|it| !regions.iter().take(3).any(|own| own == *it))
-        {
-            reasons.lack(
-                "regions",
-                format!("{node} has the former volume: keep it among the first three of --regions"),
-            );
-        }
+        places.holder = holder(inputs, regions, reasons);
     }
     places
+}
+
+fn holder(inputs: &Inputs<'_>, regions: &[String], reasons: &mut Reasons) -> Option<String> {
+    let first = || Some(Fact::new(regions.first()?.clone(), "the first region"));
+    let fact = inputs.flag(HOLDER).or_else(first)?;
+    let node = fact.value.clone();
+    reasons.kept.push((HOLDER, fact));
+    // Nodes that are all empty would begin a cluster without it.
+    if !regions.iter().take(3).any(|own| *own == node) {
+        reasons.lack(
+            "regions",
+            format!("{node} has the former volume: keep it among the first three of --regions"),
+        );
+    }
+    Some(node)
 }
 
 fn ask(declared: &[Declared], reasons: &mut Reasons) {

@@ -323,7 +323,7 @@ fn mend_litestream(
             .into_iter()
             .flatten()
             .map(|db| compose::scalar(&db["path"]));
-        Vec::from_iter(named.map(|it| crate::read::config::unmask_braces(&it.unwrap_or_default())))
+        Vec::from_iter(named.map(|it| crate::quote::unmask_braces(&it.unwrap_or_default())))
     };
     let is_in_mount =
         |given: &String| words::expand(given, &databases.env).starts_with(&format!("{MOUNT}/"));

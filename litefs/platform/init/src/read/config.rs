@@ -7,6 +7,7 @@ use yaml_serde::Value;
 
 use super::compose::scalar;
 use crate::Error;
+use crate::quote::{mask_braces, unmask_braces};
 
 /// The beginning of a litefs.yml that init has written.
 pub(crate) const HEADER: &str = "# Written by `litefs init`.";
@@ -22,7 +23,6 @@ pub(crate) struct OwnConfig {
 
 impl OwnConfig {
     pub(crate) fn parse(path: &str, text: &str) -> Result<Self, Error> {
-        // In a flow mapping, the braces of `${NAME}` would be YAML's own.
         let masked = mask_braces(text);
         Ok(Self {
             path: path.to_owned(),
@@ -78,22 +78,4 @@ impl OwnConfig {
             ..self.clone()
         }
     }
-}
-
-const OPEN: char = '\u{e000}';
-const CLOSE: char = '\u{e001}';
-
-pub(crate) fn unmask_braces(text: &str) -> String {
-    text.replace(OPEN, "{").replace(CLOSE, "}")
-}
-
-fn mask_braces(text: &str) -> String {
-    let mut parts = text.split("${");
-    let first = parts.next().unwrap_or_default().to_owned();
-    parts.fold(first, |masked, part| match part.split_once('}') {
-        Some((inner, rest)) if !inner.contains('\n') => {
-            masked + &format!("${OPEN}{inner}{CLOSE}{rest}")
-        }
-        _ => masked + "${" + part,
-    })
 }

@@ -77,8 +77,8 @@ fn new(cx: &Context<'_>) -> String {
         include_str!("../../templates/litefs.yml"),
         &[
             ("header", HEADER),
-            ("data", &text(&app.data_dir)),
-            ("mount", &text(&app.mount)),
+            ("data", &text(&app.dirs.data)),
+            ("mount", &text(&app.dirs.mount)),
             ("allow_other", &allows_other.to_string()),
             ("security", security(cx.inputs.target)),
             ("lease", &lease(cx)),
@@ -304,7 +304,7 @@ fn exec(cx: &Context<'_>) -> String {
         let built = (!cx.inputs.target.has_image()).then_some("_build/*/rel/*/");
         let release = crate::in_release(&mix, &path).map(|it| built.unwrap_or("").to_owned() + &it);
         let link = format!("litefs link {}", if dir.is_file { "--file " } else { "" });
-        let target = format!("{}/{}", cx.app.mount, dir.name);
+        let target = format!("{}/{}", cx.app.dirs.mount, dir.name);
         for path in [path].into_iter().chain(release).filter(|it| *it != target) {
             links += &entry(&link, &[path, target.clone()], if_starting);
         }

@@ -96,7 +96,7 @@ fn edit(cx: &Context<'_>, old: &FlyToml, new: &mut DocumentMut) -> Option<()> {
         remove_group(top, group);
     }
     if old.volume().is_none() {
-        let mut mount = Table::from_iter([("source", "litefs"), ("destination", &app.data_dir)]);
+        let mut mount = Table::from_iter([("source", "litefs"), ("destination", &app.dirs.data)]);
         if !old.groups().is_empty() {
             set(&mut mount, "processes", Value::from_iter([old.web_group()]));
         }
@@ -325,9 +325,12 @@ fn warn(cx: &Context<'_>, old: &FlyToml, reasons: &mut Reasons) {
              Remove the group, and name its program with --worker."
         ));
     }
-    let is_on_volume = |volume| std::path::Path::new(&app.data_dir).starts_with(volume);
+    let is_on_volume = |volume| std::path::Path::new(&app.dirs.data).starts_with(volume);
     if !old.volume().is_none_or(is_on_volume) && app.places.adopted.is_empty() {
-        reasons.warn(format!("data.dir, {}, is not on the volume.", app.data_dir));
+        reasons.warn(format!(
+            "data.dir, {}, is not on the volume.",
+            app.dirs.data
+        ));
     }
 }
 

@@ -113,7 +113,7 @@ impl Context<'_> {
     fn script(&self) -> Option<Output> {
         let program = self.app.program.as_ref()?;
         let user = quote::shell(program.user.as_deref().unwrap_or_default());
-        let mount = quote::shell(&self.app.mount);
+        let mount = quote::shell(&self.app.dirs.mount);
         let values = [("user", &*user), ("mount", &*mount)];
         let text = quote::fill(include_str!("../../templates/exec.sh"), &values);
         let is_needed = program.user.is_some() || self.config_keeps(INSTALLED_SCRIPT);

@@ -355,7 +355,7 @@ impl Follower<'_> {
         due.extend(
             waiting
                 .into_iter()
-                .filter(|(_, needs)| files.has_rows(needs))
+                .filter(|(_, needs)| has_rows(files, needs))
                 .map(|it| it.0),
         );
         if self.retried_at.elapsed() >= UNPLACED_PAUSE {
@@ -456,4 +456,16 @@ pub(crate) fn verify(files: &Files) -> Result<Verified> {
     state.work.is_due = true;
     files.place.notify_one();
     Ok(verified)
+}
+
+/// Returns whether programs here see the rows that came before a removal (INV-FILES-3).
+pub(crate) fn has_rows(files: &Files, needs: &crate::entry::Needs) -> bool {
+    needs
+        .iter()
+        .all(|(name, txid)| match files.store.get(name) {
+            Some(db) if db.pos().txid.0 >= *txid => true,
+            _ => name.parse().ok().is_none_or(|name| {
+                files.store.ended(&name).is_some() || !files.settings.follows.matches(&name)
+            }),
+        })
 }

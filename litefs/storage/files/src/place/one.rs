@@ -194,7 +194,8 @@ impl<'a> Placer<'a> {
             return is_current.then_some(None).ok_or(Error::Changed);
         };
         // The rows may be waiting for the directory that a request holds.
-        let has_rows = (removal.as_ref()).map(|needs| self.is_in_request || files.has_rows(needs));
+        let has_rows = (removal.as_ref())
+            .map(|needs| self.is_in_request || crate::place::has_rows(files, needs));
         let mut state = files.state.lock();
         state.waiting.remove(path);
         match removal {
@@ -205,7 +206,7 @@ impl<'a> Placer<'a> {
                 drop(state);
                 // The rows may have come since the look, and found nothing that waits for them.
                 let needs = files.state.lock().waiting.get(path).cloned();
-                if needs.is_some_and(|needs| files.has_rows(&needs)) {
+                if needs.is_some_and(|needs| crate::place::has_rows(files, &needs)) {
                     files.state.lock().work.is_due = true;
                 }
             }
