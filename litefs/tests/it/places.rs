@@ -217,3 +217,18 @@ fn a_place_that_would_hide_a_database_or_a_mount_is_refused() {
     db.execute_batch("CREATE TABLE t(x)").unwrap();
     assert!(refusal(&mut node).contains("would hide the database old.db"));
 }
+
+#[test]
+fn a_link_is_bound_again_after_its_directory_was_removed() {
+    let dir = tempfile::tempdir().unwrap();
+    let script = r#"
+        mkdir media mount && mount --bind media media
+        "$0" link media mount/media && rm -r mount/media
+        "$0" link media mount/media && echo new >media/file && cat mount/media/file"#;
+    let output = std::process::Command::new("unshare")
+        .args(["-rm", "sh", "-ec", script, env!("CARGO_BIN_EXE_litefs")])
+        .current_dir(dir.path())
+        .output()
+        .unwrap();
+    assert_eq!(output.stdout, b"new\n", "{output:?}");
+}

@@ -80,13 +80,21 @@ fn uncover(path: &Path) -> anyhow::Result<()> {
     .context("look below the mount")
 }
 
+/// Returns whether a path shows the mount of a node that has ended, or a directory that an undo has
+/// removed. Linux marks the root of the latter (`dentry_path` in `fs/d_path.c`).
+fn is_dead_bind(path: &Path) -> bool {
+    let table = fs::read_to_string("/proc/self/mountinfo").unwrap_or_default();
+    let top = litefs_fuse::parse_mountinfo(&table).filter(|it| it.at == path);
+    (top.last()).is_some_and(|it| it.root.to_string_lossy().ends_with("//deleted"))
+        || (path.metadata()).is_err_and(|error| error.kind() == ErrorKind::NotConnected)
+}
+
 fn link(path: &Path, target: &Path, is_file: bool) -> anyhow::Result<()> {
     ensure!(
         !target.starts_with(path) && !path.starts_with(target),
         "one contains the other; name a directory outside the mount, and one inside"
     );
-    // The bind mount of a node that has ended.
-    if (path.metadata()).is_err_and(|error| error.kind() == ErrorKind::NotConnected) {
+    if is_dead_bind(path) {
         unmount(path, UnmountFlags::DETACH).context("remove the old bind mount")?;
     }
     let id = |path: &Path| path.metadata().ok().map(|it| (it.dev(), it.ino()));

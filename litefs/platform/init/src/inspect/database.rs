@@ -196,6 +196,11 @@ fn place(
         let problem = format!("drivers read the `%` in {} differently", old.path);
         return Err(format!("{problem}: {REMEDY}"));
     };
+    // Such as .NET's `Data Source=/data/shop.db`, or the options of a JVM.
+    if path.contains('=') {
+        let remedy = "give its directory with --volume, or the file with --database";
+        return Err(format!("`{path}` is more than a path: {remedy}"));
+    }
     let in_mount = path.strip_prefix(&format!("{MOUNT}/"));
     let name = in_mount
         .or(path.rsplit('/').next())

@@ -207,11 +207,13 @@ fn of_procfile(inputs: &Inputs<'_>, web: &[String], reasons: &mut Reasons) -> Ve
         Vec::from_iter(words.filter_map(|word| Some(word.rsplit('/').next()?.to_owned())))
     };
     let own = file_names(&web.join(" "));
-    let is_web = |(name, line): &(&str, &str)| {
+    let is_own = |(_, line): &(&str, &str)| {
         let words = file_names(line);
         let mut program = words.iter().take_while(|it| !it.starts_with('-'));
-        *name == "web" && program.all(|word| own.contains(word))
+        program.all(|word| own.contains(word))
     };
+    // Without that line, the Procfile has no server for the command to start.
+    let is_server = (entries.iter().find(|it| it.0 == "web")).is_none_or(is_own);
     let earlier = inputs.earlier();
     match (runner(web), earlier["exec"].as_sequence()) {
         _ if found.is_empty() => {}
@@ -223,7 +225,7 @@ fn of_procfile(inputs: &Inputs<'_>, web: &[String], reasons: &mut Reasons) -> Ve
             ));
             found.clear();
         }
-        _ if inputs.flag("command").is_some() || entries.iter().any(is_web) => {}
+        _ if inputs.flag("command").is_some() || is_server => {}
         (_, Some(exec)) if exec.iter().any(|it| it["background"] == true) => {}
         _ => {
             let flags = found

@@ -199,3 +199,19 @@ fn a_volume_whose_data_is_out_of_reach_starts_empty_and_says_so() {
         assert_eq!(dir.init("").0["outcome"], "up-to-date");
     }
 }
+
+#[test]
+fn a_connection_string_is_never_rewritten() {
+    let image = "FROM aspnet\nENV SHOP=\"Data Source=/data/shop.db\"\nEXPOSE 5000\nCMD shop\n";
+    assert_eq!(
+        Dir::with(&[("Dockerfile", image)])
+            .init("")
+            .value("database"),
+        "?"
+    );
+    for flag in ["--volume /data", "--database /data/shop.db"] {
+        let dir = Dir::with(&[("Dockerfile", image)]);
+        assert_eq!(dir.init(flag).0["outcome"], "written", "{flag}");
+        assert_eq!(dir.read("Dockerfile").matches("SHOP=").count(), 1, "{flag}");
+    }
+}

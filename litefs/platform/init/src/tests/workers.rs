@@ -106,6 +106,13 @@ fn a_procfile_counts_only_beside_its_own_web_command() {
 }
 
 #[test]
+fn a_procfile_without_a_server_has_only_workers() {
+    let dir = Dir::with(&NODE);
+    dir.write("Procfile", "jobs: node jobs.js\n");
+    assert_eq!(dir.init("").value("worker"), "jobs: node jobs.js");
+}
+
+#[test]
 fn the_stage_that_the_platform_builds_gets_litefs() {
     let stages = "FROM node AS base\nENV DATABASE_PATH=/data/a.db\nEXPOSE 3000\n\
                   FROM base AS Live\nCMD node a.js\nFROM base\nCMD nodemon\n";
