@@ -63,20 +63,28 @@ pub(super) fn deployment(cx: &Context<'_>, reasons: &mut Reasons) -> Deployment 
         ("secret", SECRET),
     ];
     let text = quote::fill(include_str!("../../templates/compose.yml"), &values);
+    let last_port = FIRST_HOST_PORT + app.regions.len().saturating_sub(1);
     if let Some(service) = service {
         let (path, name) = (&service.path, &service.name);
         reasons.warn(format!(
             "The image now starts litefs, so run {PATH} in place of `{name}` in {path}. It has \
              that service's variables and build arguments, but not its command."
         ));
+        if !service.keys["ports"].is_null() {
+            reasons.warn_of_first_deploy(&format!(
+                "the ports {FIRST_HOST_PORT} to {last_port} replace those that `{name}` publishes. \
+                 Point your reverse proxy at them, or edit `ports` in {PATH}."
+            ));
+        }
         for source in app.places.adopted.iter().map(|it| &it.source) {
             let create = format!(
                 " If it has never run, begin with `docker volume create {}`.",
                 quote::shell(source)
             );
             reasons.warn_of_first_deploy(&format!(
-                "the command stops `{name}`, and litefs takes the data of {source} over. That needs \
-                 free room for twice the data. The originals stay there, in before-litefs.{}",
+                "the command stops `{name}` and its workers, and litefs takes the data of {source} \
+                 over. That needs free room for twice the data. The originals stay there, in \
+                 before-litefs.{}",
                 if is_of_host(source) { "" } else { &create }
             ));
         }
@@ -87,7 +95,6 @@ pub(super) fn deployment(cx: &Context<'_>, reasons: &mut Reasons) -> Deployment 
             ));
         }
     }
-    let last_port = FIRST_HOST_PORT + app.regions.len().saturating_sub(1);
     let reason = format!("a service for each node, on ports {FIRST_HOST_PORT} to {last_port}");
     (vec![Output::new(PATH, text, &reason)], commands(cx))
 }

@@ -100,6 +100,7 @@ fn the_first_node_of_compose_gets_the_volumes_once_the_service_has_stopped() {
     let plan = dir.init("--volume /data --volume /media --regions a,b,c");
     assert!(plan.says("docker compose stop web jobs && docker compose -f compose.litefs.yml up"));
     assert!(plan.says("/logs is not replicated") && plan.says("docker volume create myshop_db"));
+    assert!(plan.says("ports 8080 to 8082 replace those that `web` publishes"));
     let parts = [
         "LITEFS_NODE: \"a\"}\n    ports: [\"808",
         "[\"myshop_db:/var/lib/litefs\", \"${MEDIA:-./media}:/var/lib/litefs-2\", \"./site.conf:/etc/site.conf:ro\"]",
