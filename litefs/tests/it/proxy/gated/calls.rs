@@ -68,9 +68,12 @@ impl Caller {
     fn start(node: &Node, outside: &Outside, [kind, name, rest @ ..]: [&str; 5]) -> Caller {
         let table = "CREATE TABLE IF NOT EXISTS t(v)";
         node.open(name).execute_batch(table).unwrap();
-        let connect = || UnixStream::connect(socket(node, kind));
-        wait_for("the launcher", || Path::new(&socket(node, kind)).exists());
-        let (mut unix, path) = (connect().unwrap(), node.path(name));
+        let mut unix = None;
+        wait_for("the launcher", || {
+            unix = UnixStream::connect(socket(node, kind)).ok();
+            unix.is_some()
+        });
+        let (mut unix, path) = (unix.unwrap(), node.path(name));
         let (rest, port) = (rest.join("\t"), outside.port);
         writeln!(unix, "{}\t{rest}\t{port}", path.display()).unwrap();
         let mut caller = Caller(BufReader::new(unix));
