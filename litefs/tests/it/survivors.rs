@@ -518,3 +518,17 @@ fn a_guard_that_comes_late_does_not_end_the_next_mount() {
     wait_for("the guard to end", || !is_guard(&guard));
     insert(&node.open("a.db")).unwrap();
 }
+
+/// Linux gives the numbers of a mount that has ended to the next one.
+#[test]
+fn the_programs_of_another_node_with_the_former_mounts_numbers_are_left_alone() {
+    let (dir, other_dir) = (litefs_testkit::fixture!(), tempfile::tempdir().unwrap());
+    let [mut node, other] = [dir.path(), other_dir.path()].map(|it| Node::primary(it, ""));
+    drop(create(&node, "a.db", "wal"));
+    let db = create(&other, "a.db", "wal");
+    node.kill();
+    std::fs::copy(other.data().join("mounts"), node.data().join("mounts")).unwrap();
+    node.launch();
+    assert!(!node.log().contains("ERROR"), "{}", node.log());
+    insert(&db).unwrap();
+}

@@ -35,6 +35,9 @@ use parking_lot::Mutex;
 use litefs_base::files::{is_database, with_suffix};
 use litefs_base::mounts::MountRecord;
 
+/// See statfs(2).
+const FUSE_SUPER_MAGIC: rustix::fs::FsWord = 0x6573_5546;
+
 /// A program that has a file of a former mount open.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Survivor {
@@ -170,14 +173,22 @@ fn process_of(thread: u32) -> Option<i32> {
     line.trim().parse().ok()
 }
 
-/// Keeps those whose file is of a database.
+/// Keeps those whose file is of a database, in a mount that has no daemon.
 #[must_use]
 pub fn of_databases(found: Vec<Survivor>, files: &Path) -> Vec<Survivor> {
     let is_one = |s: &Survivor| {
         let main = files.join(main_of(&s.path));
-        is_database(&main) || with_suffix(&main, "-wal").exists()
+        (is_database(&main) || with_suffix(&main, "-wal").exists()) && !is_served(s)
     };
     found.into_iter().filter(is_one).collect()
+}
+
+/// Returns whether a daemon answers for the file. Then the former mount's numbers have gone to
+/// another node of this machine. Linux caches no `statfs`, and gives zeros to a process that may not
+/// ask (`fuse_statfs` in `fs/fuse/inode.c`).
+fn is_served(program: &Survivor) -> bool {
+    rustix::fs::statfs(format!("/proc/{}/fd/{}", program.pid, program.fd))
+        .is_ok_and(|it| it.f_type == FUSE_SUPER_MAGIC && it.f_namelen > 0)
 }
 
 /// Finds programs with files of former mounts open.
