@@ -191,7 +191,9 @@ fn a_process_whose_commit_is_damaged_ends_before_its_call() {
     let mut said = String::new();
     caller.0.read_to_string(&mut said).unwrap();
     assert!(said.contains("has lost commits"), "{said}");
-    assert!(said.ends_with("ended with -9\n"), "{said}");
+    // Its end lets the node restart its programs, and the launcher may end before it has reported.
+    let rest = said.split_once("repeat its work\n").map(|it| it.1);
+    assert!(matches!(rest, Some("" | "ended with -9\n")), "{said}");
     assert_eq!(outside.texts.try_recv().ok(), None);
 }
 
