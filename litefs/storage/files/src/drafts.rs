@@ -33,7 +33,7 @@ const PAUSE: Duration = Duration::from_secs(2);
 /// A file that was opened so lately is left to its close. A time so recent proves nothing: the
 /// kernel sets it before it copies the bytes (`file_modified` in fs/inode.c).
 const YOUNG: Duration = Duration::from_secs(1);
-/// One draft adds at most so many bytes, so that a large upload holds up neither a log nor its close.
+/// The most bytes that one draft adds. A large upload must not hold up a log, or its own close.
 const STEP_LEN: u64 = 16 << 20;
 /// The bytes of a file that are searched for changes in a second. Its end is read in each round.
 const READ_RATE: u64 = 32 << 20;
@@ -78,7 +78,7 @@ impl Drafted {
     }
 }
 
-/// What the last round has learned of an open file.
+/// The state of an open file at the last round.
 #[derive(Debug, Clone, Copy, Default)]
 struct Look {
     /// While the file has these attributes, the table has all its bytes.

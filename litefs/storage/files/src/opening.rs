@@ -142,7 +142,7 @@ impl Files {
         Errno::STALE.into()
     }
 
-    /// Notes whether all writers of a stored or new file only append, so that a close reads only its end.
+    /// Notes whether all writers of a stored or new file only append. A close then reads its end.
     fn note_writer(&self, request: &OpenRequest<'_>, real: Option<Attributes>) -> Result<()> {
         let (path, how) = (request.path, libc::O_ACCMODE | libc::O_APPEND);
         // A handle that also reads can have a mapping, which outlives its close.

@@ -1,4 +1,4 @@
-//! The port through which storage reaches a backup, and the way in for a restored or adopted database.
+//! The port through which storage reaches a backup, and takes in a restored or adopted database.
 
 use std::fs::File;
 use std::path::Path;

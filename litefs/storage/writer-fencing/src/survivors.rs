@@ -184,8 +184,8 @@ pub fn of_databases(found: Vec<Survivor>, files: &Path) -> Vec<Survivor> {
 }
 
 /// Returns whether a daemon answers for the file. Then the former mount's numbers have gone to
-/// another node of this machine. Linux caches no `statfs`, and gives zeros to a process that may not
-/// ask (`fuse_statfs` in `fs/fuse/inode.c`).
+/// another node of this machine. Linux caches no `statfs`, and gives zeros to a process that may
+/// not ask (`fuse_statfs` in `fs/fuse/inode.c`).
 fn is_served(program: &Survivor) -> bool {
     rustix::fs::statfs(format!("/proc/{}/fd/{}", program.pid, program.fd))
         .is_ok_and(|it| it.f_type == FUSE_SUPER_MAGIC && it.f_namelen > 0)

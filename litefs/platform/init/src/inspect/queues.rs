@@ -4,7 +4,7 @@ use super::Program;
 use crate::plan::Reasons;
 use crate::read::Inputs;
 
-/// A dependency, the words by which a start or a variable shows that it runs, and its usual command.
+/// A dependency, the signs in a start or a variable that it runs, and its usual command.
 const QUEUES: [(&str, &str, &str); 11] = [
     ("solid_queue", "solid_queue bin/jobs", "bin/jobs"),
     ("sidekiq", "sidekiq", "bundle exec sidekiq"),

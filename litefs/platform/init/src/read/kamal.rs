@@ -1,4 +1,4 @@
-//! Reads Kamal's configuration (lib/kamal/configuration/docs in basecamp/kamal). It is never changed.
+//! Reads Kamal's configuration (lib/kamal/configuration/docs in basecamp/kamal). It only reads.
 
 use yaml_serde::Value;
 

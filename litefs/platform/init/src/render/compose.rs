@@ -99,7 +99,7 @@ pub(super) fn deployment(cx: &Context<'_>, reasons: &mut Reasons) -> Deployment 
     (vec![Output::new(PATH, text, &reason)], commands(cx))
 }
 
-/// Returns a node's `volumes`, and adds to the file's. The first node has the service's former ones.
+/// Returns a node's `volumes`, and adds to the file's. The first node has the former volumes.
 /// They are external, so a wrong name is an error and no empty volume.
 fn mounts(cx: &Context<'_>, node: &str, declared: &mut Vec<String>) -> String {
     let (app, mut all) = (cx.app, Vec::new());

@@ -105,7 +105,7 @@ fn edit(cx: &Context<'_>, old: &FlyToml, new: &mut DocumentMut) -> Option<()> {
             others => list(others.into_iter().chain([mount])),
         };
     } else if !app.places.adopted.is_empty() {
-        // flyctl keeps a volume whose path changes (`launchInputForUpdate` in internal/command/deploy).
+        // flyctl keeps a volume whose path changes (its `launchInputForUpdate`).
         let mounts = top.get_mut("mounts")?;
         let mount = match mounts.is_table_like() {
             true => mounts,

@@ -1,8 +1,8 @@
 //! Recognises a WAL whose damage is only in the padding of its last commit.
 //!
-//! Without `POWERSAFE_OVERWRITE`, SQLite repeats a commit frame up to the end of its sector. It syncs
-//! before it writes the rest of the last copy (`walFrames` and `walWriteToLog` in wal.c). A VFS that
-//! buffers writes can lose that rest, as in SQLite's walcrash4.test. The commit is whole all the same.
+//! Without `POWERSAFE_OVERWRITE`, SQLite repeats a commit frame up to the end of its sector. It
+//! syncs before it writes the rest of the last copy (`walFrames` and `walWriteToLog` in wal.c). A
+//! VFS that buffers writes can lose that rest, as in SQLite's walcrash4.test. The commit is whole.
 
 use std::fs::File;
 use std::io;
