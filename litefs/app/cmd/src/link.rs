@@ -84,7 +84,10 @@ fn uncover(path: &Path) -> anyhow::Result<()> {
 /// removed. Linux marks the root of the latter (`dentry_path` in `fs/d_path.c`).
 fn is_dead_bind(path: &Path) -> bool {
     let table = fs::read_to_string("/proc/self/mountinfo").unwrap_or_default();
-    let top = litefs_fuse::parse_mountinfo(&table).filter(|it| it.at == path);
+    // The table has no links in its paths.
+    let dir = path.parent().and_then(|it| it.canonicalize().ok());
+    let real = dir.zip(path.file_name()).map(|(dir, name)| dir.join(name));
+    let top = litefs_fuse::parse_mountinfo(&table).filter(|it| Some(&it.at) == real.as_ref());
     (top.last()).is_some_and(|it| it.root.to_string_lossy().ends_with("//deleted"))
         || (path.metadata()).is_err_and(|error| error.kind() == ErrorKind::NotConnected)
 }

@@ -197,8 +197,27 @@ async fn decide(args: &Args) -> anyhow::Result<(Decision, Option<Upgraded>)> {
         eprintln!("litefs: the primary's role may move while the program runs: {why}");
         None
     });
+    if args.promote {
+        wait_for_links(&client, args.wait).await?;
+    }
     args.say("node is ready, starting the program");
     Ok((Decision::Exec, hold))
+}
+
+/// Waits until the program's paths lead into the mount. A link with `if-primary` is made only
+/// after a promotion, and a write before that would stay on this node.
+async fn wait_for_links(client: &Client, limit: Duration) -> anyhow::Result<()> {
+    let began = Instant::now();
+    while wait_until_ready(client, limit).await?.lacks_links {
+        if began.elapsed() > limit {
+            bail!(
+                "-promote: an entry `litefs link` has not succeeded within {limit:?}: see `litefs status`"
+            );
+        }
+        #[expect(clippy::disallowed_methods, reason = "polls a node")]
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+    Ok(())
 }
 
 /// Asks the node to keep the primary's role. A fixed primary has no such route, and needs none.

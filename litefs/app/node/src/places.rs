@@ -42,6 +42,24 @@ pub(crate) fn check_mount_point(config: &Resolved, data_dir: &DataDir) -> anyhow
     )
 }
 
+/// Fails if a new node's `data.dir` has a database of the user, as a former volume does.
+pub(crate) fn check_volume(config: &Resolved, data_dir: &DataDir) -> anyhow::Result<()> {
+    let entries = |dir: &Path| fs::read_dir(dir).into_iter().flatten().flatten();
+    let is_new = entries(&data_dir.files()).next().is_none() && !data_dir.raft().exists();
+    let mut paths = entries(&config.data.dir).map(|it| it.path());
+    match paths.find(|it| {
+        is_new && it.is_file() && !it.ends_with(litefs_files::PLACED_FILE) && is_database(it)
+    }) {
+        None => Ok(()),
+        Some(path) => bail!(
+            "{} lies in data.dir, and this new node would begin empty beside it. If this is your \
+             volume, set data.dir to its subdirectory .litefs, and name it under `adopt`. Otherwise \
+             move the database out, and bring it in with `litefs import`",
+            path.display()
+        ),
+    }
+}
+
 /// Fails if the bind mount of a place would hide a database or another mount. A dead mount hides
 /// them too, so call it again once that is gone.
 pub(crate) fn check_place(

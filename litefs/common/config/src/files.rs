@@ -7,13 +7,20 @@ use super::{ConfigError, file};
 /// Each write in the mount is compared with all of them.
 const MAX_PATTERN_COUNT: usize = 100;
 
-/// Returns `None` for a section without patterns, as for a missing one.
-pub(crate) fn from_file(file: file::Files) -> Result<Option<FilePatterns>, ConfigError> {
-    let paths = patterns("files.paths", file.paths.unwrap_or_default())?;
+/// Returns `None` if no file is replicated.
+///
+/// With a proxy or places, the default is the whole mount. Elsewhere, replicas usually lack write
+/// forwarding, and their programs could then not even open a database before the primary has made it.
+pub(crate) fn from_file(
+    file: file::Files,
+    has_program: bool,
+) -> Result<Option<FilePatterns>, ConfigError> {
     let except = patterns("files.except", file.except.unwrap_or_default())?;
+    let usual = || Vec::from_iter((has_program || !except.is_empty()).then(|| "**".to_owned()));
+    let paths = patterns("files.paths", file.paths.unwrap_or_else(usual))?;
     if paths.is_empty() && !except.is_empty() {
-        let remedy = "name the files to replicate, such as [\"uploads/**\"]";
-        return Err(ConfigError::setting("files.paths", "it is missing", remedy));
+        let remedy = "remove it, or files.except";
+        return Err(ConfigError::setting("files.paths", "it is empty", remedy));
     }
     Ok((!paths.is_empty()).then_some(FilePatterns { paths, except }))
 }
@@ -40,19 +47,24 @@ mod tests {
 
     fn section(text: &str) -> Result<Option<FilePatterns>, String> {
         let file = file::File::parse(&format!("files: {{{text}}}")).map_err(|e| e.to_string())?;
-        from_file(file.files.unwrap_or_default()).map_err(|e| e.to_string())
+        from_file(file.files.unwrap_or_default(), true).map_err(|e| e.to_string())
     }
 
     #[test]
     fn a_directory_may_be_written_as_in_a_shell() {
         assert_eq!(section("paths: [./media/]"), section("paths: [media]"));
         assert!(section("paths: [media]").unwrap().is_some());
+        assert_eq!(section(""), section("paths: ['**']"));
         assert_eq!(section("paths: []"), Ok(None));
     }
 
     #[test]
     fn a_path_outside_the_mount_is_refused() {
-        for text in ["paths: [/data/media]", "paths: [../a]", "except: [cache]"] {
+        for text in [
+            "paths: [/data/media]",
+            "paths: [../a]",
+            "paths: [], except: [a]",
+        ] {
             assert!(section(text).unwrap_err().contains("files.paths"), "{text}");
         }
     }

@@ -115,6 +115,8 @@ mod tests {
         let files = fuse.files.unwrap();
         assert!(files.covers("other".as_ref()) && !files.covers("b/cache/a".as_ref()));
         assert_eq!(load("places: []").unwrap().fuse.files, None);
+        let site = load("proxy: {addr: ':80', target: 'localhost:81'}").unwrap();
+        assert!(site.fuse.files.unwrap().covers("upload".as_ref()));
     }
 
     #[test]

@@ -317,15 +317,10 @@ impl Resolved {
         super::sleep::apply(file.sleep.unwrap_or_default(), has_hold, &mut resolved)?;
         resolved.log.otlp = super::Otlp::from_file(file.otlp.unwrap_or_default())?;
         resolved.log.webhook = super::webhook::from_file(file.incidents.unwrap_or_default())?;
-        let (places, mut files) = (
-            file.places.unwrap_or_default(),
-            file.files.unwrap_or_default(),
-        );
-        if !places.is_empty() {
-            files.paths.get_or_insert_with(|| vec!["**".to_owned()]);
-        }
-        resolved.fuse.files =
-            super::files::from_file(files)?.filter(|_| resolved.lease.role != Role::Witness);
+        let places = file.places.unwrap_or_default();
+        let has_program = resolved.proxy.is_some() || !places.is_empty();
+        resolved.fuse.files = super::files::from_file(file.files.unwrap_or_default(), has_program)?
+            .filter(|_| resolved.lease.role != Role::Witness);
         if resolved.fuse.files.is_some() {
             resolved.lease.databases = resolved.lease.databases.with_files();
         }

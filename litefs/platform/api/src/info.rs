@@ -29,6 +29,9 @@ pub struct NodeInfo {
     /// The directory below which the node keeps that library.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub preload_parent: Option<std::path::PathBuf>,
+    /// Whether an entry `litefs link` at the top of `exec` has yet to succeed.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub lacks_links: bool,
 }
 
 /// The primary, as another node knows it.
@@ -68,6 +71,7 @@ mod tests {
             ready: false,
             preloads: false,
             preload_parent: None,
+            lacks_links: false,
         };
         let json = serde_json::to_string(&info).unwrap();
         let want = concat!(

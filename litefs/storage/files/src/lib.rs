@@ -102,7 +102,7 @@ use parking_lot::{Condvar, Mutex};
 pub use self::error::Error;
 pub use self::extract::{Extracted, check_output, extract};
 pub use self::first_table::make_first_table;
-pub use self::local::remove as forget_placed;
+pub use self::local::{FILE as PLACED_FILE, remove as forget_placed};
 pub use self::past::Past;
 pub use self::restore::undo_files;
 pub use self::sql_helper::run_sql_helper;

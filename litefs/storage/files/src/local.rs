@@ -14,7 +14,8 @@ use crate::sql::{self, Session};
 use crate::table::{NAMES, SETTINGS, VERSION};
 
 /// Its name in the data directory.
-const FILE: &str = "placed.db";
+/// Its name in `data.dir`.
+pub const FILE: &str = "placed.db";
 
 const SCHEMA: [&str; 7] = [
     NAMES,

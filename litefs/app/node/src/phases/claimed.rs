@@ -57,6 +57,7 @@ impl Claimed {
         crate::places::check_witness(config, &data_dir)?;
         crate::places::check_data_dir(config)?;
         crate::places::check_mount_point(config, &data_dir)?;
+        crate::places::check_volume(config, &data_dir)?;
         for place in &config.fuse.places {
             crate::places::check_place(config, place, &data_dir)?;
         }

@@ -214,7 +214,7 @@ impl Places {
             name.ancestors()
                 .filter(|it| !(it.is_absolute() && self.has_root(it)))
         };
-        let is_temporary = |it: &Path| is_among(it.file_name(), "tmp .tmp temp .temp");
+        let is_temporary = |it: &Path| is_among(it.file_name(), "tmp .tmp");
         let has_logs = |it: &Path| is_among(it.file_name(), "log logs");
         let is_derived = |it: &Path| {
             is_disposable(it) && !is_temporary(it) && !has_logs(it) && it != Path::new("~")
