@@ -3,7 +3,7 @@
 A browser writes with PUT and DELETE, which the proxy of litefs sends to the primary. Each copy
 learns from its own node which rows changed, reads them, and sends them to its browsers.
 
-usage: litefs dev -- python3 board.py
+usage: litefs dev --runs-on all -- python3 board.py
 """
 
 import asyncio

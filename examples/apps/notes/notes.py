@@ -1,6 +1,6 @@
 """A page of notes for `litefs dev`. It knows nothing of litefs, and needs no package.
 
-usage: litefs dev -- python3 notes.py
+usage: litefs dev --runs-on all -- python3 notes.py
 """
 
 import os

@@ -63,8 +63,8 @@ pub struct Args {
     #[arg(long, value_parser = clap::value_parser!(u16).range(1..))]
     #[arg(help_heading = "The program")]
     port: Option<u16>,
-    /// Directory of the image that holds the program's state. By default it is the project's volume.
-    /// May be repeated; or "none".
+    /// Directory of the image that holds the program's state, if the project declares no volume or
+    /// several. May be repeated; or "none".
     #[arg(long, value_name = "DIR", help_heading = "The program", value_parser = line)]
     volume: Vec<String>,
     /// Path or URL by which the program opens a database. It adds to the others. May be repeated;
@@ -74,8 +74,8 @@ pub struct Args {
     /// Variable from which the program takes the path of its first database.
     #[arg(long, value_name = "NAME", help_heading = "The program", value_parser = variable)]
     database_env: Option<String>,
-    /// Directory in which the program keeps uploads or other files. It adds to those that are
-    /// found. May be repeated; "none" drops the others.
+    /// Further directory with uploads or databases. It adds to the others. May be repeated; "none"
+    /// drops the others.
     #[arg(long, value_name = "DIR", help_heading = "The program", value_parser = line)]
     files: Vec<String>,
     /// Single file that the program writes, such as a key. May be repeated.
@@ -205,7 +205,8 @@ pub(crate) fn is_worker_name(text: &str) -> bool {
     (1..=40).contains(&text.len()) && text.chars().all(is_allowed)
 }
 
-fn worker(text: &str) -> Result<String, String> {
+/// Checks the value of `--worker`.
+pub fn worker(text: &str) -> Result<String, String> {
     let (name, rest) = text.split_once(':').unwrap_or_default();
     let is_entry = is_worker_name(name) && command(rest).is_ok();
     let remedy = "write it as a line of a Procfile, such as 'jobs: bin/jobs'";

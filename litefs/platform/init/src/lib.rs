@@ -8,10 +8,11 @@
 //! | compare | `changes`, `merge` | decides what happens to each file, and does it after the question |
 //!
 //! Only `changes` writes. `memory` holds what a later run needs to know about this one. `removal`
-//! takes the edits out again.
+//! takes the edits out again. `draft` gives the plan to `litefs dev`.
 
 mod args;
 mod changes;
+mod draft;
 mod error;
 mod inspect;
 mod memory;
@@ -29,19 +30,20 @@ mod tests;
 
 use std::io::{IsTerminal as _, Write};
 
-pub use args::Args;
+pub use args::{Args, worker as check_worker};
 use changes::Action;
+pub use draft::{Draft, draft};
 pub use error::Error;
 use inspect::backup;
 pub use inspect::database::planned_databases;
-pub use inspect::uploads::{in_release, is_single_file, local_files, mount_name};
+pub use inspect::paths::{in_release, is_single_file, mount_name};
 use memory::Memory;
-pub use plan::Line;
 use plan::Plan;
 use project::Project;
+pub use read::words::of_shell_line;
 use report::Outcome;
 use state::SEEN;
-pub use state::{Draft, STATE_PATH, State, left_outside};
+pub use state::{STATE_PATH, State, left_outside};
 
 /// What this crate needs from litefs.
 pub trait Product {
@@ -155,7 +157,8 @@ fn make_plan(
     }
     plan.reasons.first_deploy.clone_from(&memory.first_deploy);
     let inputs = read::Inputs::read(project, &memory, &mut plan.reasons)?;
-    if let Some(app) = inspect::app(&inputs, &mut plan.reasons) {
+    let app = inspect::app(&inputs, &mut plan.reasons);
+    if !plan.reasons.has_gaps() {
         let (outputs, commands) = render::all(&inputs, &app, &mut plan.reasons)?;
         plan.commands = Some(commands);
         memory.keep(&plan.reasons);
@@ -165,43 +168,12 @@ fn make_plan(
     Ok(plan)
 }
 
-/// Returns the working directory and the variables of a Dockerfile's last stage, for `litefs dev`.
-/// They lack what `litefs init` has added.
-#[must_use]
-pub fn image_settings(dockerfile: &str) -> (String, Vec<(String, String)>) {
-    let text = Some(dockerfile).filter(|text| read::dockerfile::excess(text).is_none());
-    let stage = read::dockerfile::Dockerfile::parse("Dockerfile", text.unwrap_or_default()).stage;
-    (stage.workdir, stage.env)
-}
-
-/// Returns the guesses of a first run, for `litefs dev`.
-pub fn draft(dir: &std::path::Path, product: &dyn Product) -> Result<Draft, Error> {
-    let (memory, mut reasons) = (Memory::default(), plan::Reasons::default());
-    let project = Project::open(dir, product)?;
-    let inputs = read::Inputs::read(&project, &memory, &mut reasons)?;
-    Ok(inspect::draft(&inputs, &mut reasons))
-}
-
-/// Returns the plan of a first run after `litefs dev` has seen this.
-pub fn forecast(
-    dir: &std::path::Path,
-    product: &dyn Product,
-    seen: State,
-) -> Result<Vec<Line>, Error> {
-    let (mut memory, mut reasons) = (Memory::default(), plan::Reasons::default());
-    memory.seen = seen;
-    let project = Project::open(dir, product)?;
-    let inputs = read::Inputs::read(&project, &memory, &mut reasons)?;
-    inspect::app(&inputs, &mut reasons);
-    Ok(reasons.lines)
-}
-
 /// Runs the parsers of this crate on any bytes.
 #[doc(hidden)]
 pub fn fuzz(bytes: &[u8]) {
     let text = String::from_utf8_lossy(bytes);
     let _ = read::executable::flaw(bytes);
-    let _ = read::script::words(&text);
+    let _ = read::installed::Installed::parse(&text);
     if let Ok(Some(kamal)) = read::kamal::Kamal::parse(&text) {
         let _ = (kamal.env(), kamal.roles());
     }
@@ -215,8 +187,10 @@ pub fn fuzz(bytes: &[u8]) {
         let _ = read::dependencies::names(path, &text);
     }
     let _ = (Memory::parse(Some(&text)), State::parse(Some(&text)));
-    let _ = read::dockerfile::Dockerfile::parse("Dockerfile", &text);
-    if let Ok(Some(service)) = read::compose::Service::parse("compose.yml", &text) {
+    let image = read::dockerfile::Dockerfile::parse("Dockerfile", &text);
+    if let Ok(Some(service)) =
+        read::compose::Service::parse("compose.yml", &text, Some(&image.stage))
+    {
         let _ = read::mounts::of(&service.keys);
     }
     if let Ok(fly) = read::fly::FlyToml::parse(&text) {
@@ -226,12 +200,8 @@ pub fn fuzz(bytes: &[u8]) {
         let _ = config.with_section("lease", "lease: {type: raft}\n");
     }
     for line in text.lines() {
-        let _ = read::source::database(line, "src");
-        let _ = read::source::port(line);
-        let _ = (
-            read::source::appended_variable(line),
-            in_release(line, "priv/"),
-        );
+        let _ = read::location::Location::recognise(line).map(|it| it.file());
+        let _ = in_release(line, "priv/");
         let _ = read::words::of_shell_line(line, &[]);
         let _ = read::words::of_script(line);
     }

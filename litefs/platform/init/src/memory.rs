@@ -35,23 +35,11 @@ impl Memory {
 
     /// Adds this run's flags. Each replaces the remembered flag that it contradicts.
     pub(crate) fn take_flags(&mut self, flags: Vec<(&'static str, String)>) {
-        let has_variable = flags.iter().any(|it| it.0 == "database-env");
-        for (flag, mut value) in flags {
-            if flag == "database" && !value.lines().any(|it| it == "none") {
-                // The first line belongs to the variable, even if it is empty.
-                let old = self.flag(flag).map(|it| it.value).unwrap_or_default();
-                let is_replaced = has_variable && self.flags.contains_key("database-env");
-                let mut all = Vec::from_iter(old.split('\n').skip(is_replaced.into()));
-                let name = |path: &str| path.rsplit(['/', ':']).next().map(str::to_owned);
-                for (index, new) in value.lines().enumerate() {
-                    let is_same = |it: &&str| *it == new || has_variable && name(it) == name(new);
-                    let same = all.iter().position(is_same);
-                    let at = same.inspect(|at| _ = all.remove(*at)).unwrap_or(all.len());
-                    all.insert(if has_variable { index.min(at) } else { at }, new);
-                }
-                all.retain(|it| !it.is_empty() || self.flags.contains_key("database-env"));
-                value = all.join("\n");
-            }
+        // The variable belongs to the first path. What they have named is remembered by itself.
+        if flags.iter().any(|it| it.0 == "database") {
+            self.flags.remove("database-env");
+        }
+        for (flag, value) in flags {
             let is_new = self.flags.get(flag).is_none_or(|old| old.value != value);
             let contradicted = match flag {
                 "image" => "binary",

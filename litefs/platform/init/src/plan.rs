@@ -33,13 +33,12 @@ impl<T> Fact<T> {
 
 /// One line of the plan. A line without a value is a gap, and its reason names the remedy.
 #[derive(Debug, Serialize)]
-pub struct Line {
+pub(crate) struct Line {
     /// What it is about, such as `command`.
-    pub topic: &'static str,
+    pub(crate) topic: &'static str,
     /// Nothing for a gap.
-    pub value: Option<String>,
-    /// Where the value comes from.
-    pub reason: String,
+    pub(crate) value: Option<String>,
+    pub(crate) reason: String,
 }
 
 /// Everything that the plan says before its files.

@@ -20,12 +20,6 @@ const SKIPPED_DIRS: &str = "node_modules vendor target deps _build build dist ve
     static assets tmp test tests spec e2e __tests__ testdata fixtures examples docs scripts";
 const SKIPPED_NAMES: [&str; 6] = ["test.", "test_", "tests.", ".spec.", ".min.", "dev."];
 
-/// A file of source code.
-pub(crate) struct Source {
-    pub(crate) path: String,
-    pub(crate) text: String,
-}
-
 /// The project's directory. All paths are relative to it.
 pub(crate) struct Project<'a> {
     pub(crate) dir: PathBuf,
@@ -102,8 +96,8 @@ impl<'a> Project<'a> {
         self.failure.take().map_or(Ok(()), Err)
     }
 
-    /// Returns the program's own source files, those nearest to the top first.
-    pub(crate) fn sources(&self) -> Vec<Source> {
+    /// Returns the paths of the program's own source files, those nearest to the top first.
+    pub(crate) fn sources(&self) -> Vec<String> {
         let (mut sources, mut dirs) = (Vec::new(), VecDeque::from([String::new()]));
         for _ in 0..MAX_DIRS {
             let Some(dir) = dirs.pop_front() else { break };
@@ -115,14 +109,10 @@ impl<'a> Project<'a> {
                 let Ok(about) = entry.metadata() else {
                     continue;
                 };
-                let is_small = about.len() <= MAX_SOURCE_LEN && sources.len() < MAX_SOURCES;
                 if about.is_dir() && !name.starts_with('.') && !is_among(&name, SKIPPED_DIRS) {
                     dirs.push_back(format!("{dir}{name}/"));
-                } else if about.is_file() && is_small && is_source(&name) {
-                    sources.push(Source {
-                        path: format!("{dir}{name}"),
-                        text: self.decode(&fs::read(entry.path()).unwrap_or_default()),
-                    });
+                } else if is_source(&name) && sources.len() < MAX_SOURCES {
+                    sources.push(format!("{dir}{name}"));
                 }
             }
         }

@@ -8,8 +8,8 @@ use crate::Error;
 
 /// The file in which `litefs dev` keeps what it has seen. The user commits it.
 pub const STATE_PATH: &str = ".litefs/state.json";
-/// A file without a version has the first: it lacks the keys from `command` on.
-const VERSION: u32 = 2;
+/// A file without a version has the first.
+const VERSION: u32 = 3;
 pub(crate) const SEEN: &str = "`litefs dev` has seen it";
 
 /// The content of [`STATE_PATH`]. A path is relative to the project, absolute, or begins with `~/`.
@@ -26,22 +26,20 @@ pub struct State {
     pub files: Vec<String>,
     /// Patterns for the names of the databases among those directories and files.
     pub databases_in_paths: Vec<String>,
-    /// The patterns of logs, locks and caches that the program has used in those directories.
-    pub left_out: Vec<String>,
     /// Paths of which each node may have its own.
     pub local: Vec<String>,
     /// The port of a program that ignores `PORT`.
     pub port: Option<u16>,
-    /// The program runs on the primary only.
-    pub primary_only: bool,
+    /// The user's choice: `all` or `primary`.
+    pub runs_on: Option<String>,
+    /// The lines of `--worker`.
+    pub workers: Vec<String>,
     /// The command line that has served a page, with the paths of production.
     pub command: Option<String>,
     /// The line of `--setup`, likewise.
     pub setup: Option<String>,
     /// The variables by which the program has found its databases and its tools.
     pub variables: BTreeMap<String, String>,
-    /// Guessed databases that the program has not opened, although it has opened another.
-    pub unused: Vec<String>,
     /// Whether all programs had the library of `sqlite-preload`, if that was tried.
     pub takes_library: Option<bool>,
     /// Paths with state that were still outside the mount at the end of a run.
@@ -62,12 +60,19 @@ impl State {
     /// Reads the file's text, if there is one.
     pub fn parse(text: Option<&str>) -> Result<State, Error> {
         let (text, refuse) = (text.unwrap_or("{}"), |it| Error::syntax(STATE_PATH, it));
-        let any: serde_json::Value = serde_json::from_str(text).map_err(refuse)?;
+        let mut any: serde_json::Value = serde_json::from_str(text).map_err(refuse)?;
         if any["version"].as_u64() > Some(VERSION.into()) {
             let problem = "a newer litefs has written it";
             return Err(Error::file(STATE_PATH, problem, "use that version"));
         }
-        let state = serde_json::from_str(text).map_err(refuse)?;
+        // Versions 1 and 2 have a switch for the placement, and two lists that corrected guesses.
+        if let Some(keys) = any.as_object_mut() {
+            keys.retain(|key, _| !["left-out", "unused"].contains(&key.as_str()));
+            if keys.remove("primary-only") == Some(true.into()) {
+                keys.insert("runs-on".to_owned(), "primary".into());
+            }
+        }
+        let state = serde_json::from_value(any).map_err(refuse)?;
         Ok(State {
             version: 0,
             ..state
@@ -80,23 +85,4 @@ impl State {
         state.version = VERSION;
         Ok(serde_json::to_string_pretty(&state)? + "\n")
     }
-}
-
-/// What `litefs init` guesses of a project.
-#[derive(Debug, Default)]
-pub struct Draft {
-    /// The directories of uploads.
-    pub directories: Vec<String>,
-    /// The databases with a fixed path.
-    pub databases: Vec<String>,
-    /// The variables of the other databases, with values below `/litefs`.
-    pub variables: Vec<(String, String)>,
-    /// The paths of those guesses that a run can refute, also of doubtful ones.
-    pub refutable: Vec<String>,
-    /// The program's port.
-    pub port: Option<u16>,
-    /// The value of `write-forwarding`.
-    pub write_forwarding: Option<String>,
-    /// Why the program must run on the primary only.
-    pub why_once: Option<String>,
 }

@@ -15,7 +15,7 @@ mkfifo keys
 exec 3<>keys
 
 sql old.db "create table notes(id integer primary key, text, region); insert into notes values(1, 'imported', '')"
-"${as_user[@]}" litefs dev --dir kept --regions fra,ams,syd --durability async --import old.db \
+"${as_user[@]}" litefs dev --dir kept --regions fra,ams,syd --runs-on all --durability async --import old.db \
   --setup 'sqlite3 {db} "create table migrated(x)"' -- python3 notes.py <keys >out &
 started 0
 says '^Ready'
@@ -44,7 +44,7 @@ says 'The data stays in'
 
 # The next run has the data. Without a flag, a program is gated.
 rm out
-"${as_user[@]}" litefs dev --dir kept --regions fra,ams,syd --public -- python3 notes.py <keys >out &
+"${as_user[@]}" litefs dev --dir kept --regions fra,ams,syd --runs-on all --public -- python3 notes.py <keys >out &
 started 0
 says '^Ready'
 eventually prints 'hello' curl -sf http://localhost:8081

@@ -7,6 +7,7 @@ sqlite3 store/shop 'pragma journal_mode = wal; create table notes(text)'
 echo cover >store/cover.jpg
 cd project || exit
 printf 'web: python3 app.py %s\ndigest: python3 digest.py\n' "$store" >Procfile
+echo 'import time; print("digest runs"); time.sleep(600)' >digest.py
 cat >app.py <<'PY'
 import http.server, os, sqlite3, sys
 class App(http.server.BaseHTTPRequestHandler):
@@ -26,5 +27,5 @@ eventually prints '^1$' sql "../cluster/ams$store/shop" 'select count(*) from no
 prints '^0$' sql "$store/shop" 'select count(*) from notes'
 stop 0
 grep 'is ready to deploy' ../out
-grep 'digest: python3 digest.py' ../out
+[ "$(grep 'digest runs' ../out)" = 'fra | digest runs' ]
 prints "database +/litefs$store/" litefs init --dry-run --target systemd

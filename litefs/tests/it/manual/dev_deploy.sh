@@ -31,7 +31,7 @@ mkfifo ../keys
 exec 3<>../keys
 
 echo 200 a >release
-dev --setup 'sh migrate.sh' -- python3 app.py
+dev --runs-on all --setup 'sh migrate.sh' -- python3 app.py
 has a a
 litefs health --wait 30s
 litefs health

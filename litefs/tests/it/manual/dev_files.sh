@@ -13,7 +13,7 @@ class App(http.server.BaseHTTPRequestHandler):
         self.do_GET()
 http.server.ThreadingHTTPServer(("127.0.0.1", int(os.environ["PORT"])), App).serve_forever()
 PY
-litefs init --yes --target systemd --database site.db --command 'python3 app.py' --port 8000 --files pictures
+litefs init --yes --target systemd --database site.db --command 'python3 app.py' --port 8000 --files pictures --files uploads
 litefs dev --runs-on all --regions fra,ams,lhr --dir ../cluster --files more --set 'proxy.local=["/uploads/*"]' >../out &
 started 0
 eventually grep '^Ready' ../out

@@ -46,7 +46,7 @@ is_named() { curl -sf http://localhost:8080 && grep 'uses the database /.*/elsew
 eventually is_named
 stop 0
 
-litefs dev --regions fra,ams,lhr --link site.db --write-forwarding off -- \
+litefs dev --regions fra,ams,lhr --runs-on all --link site.db --write-forwarding off -- \
   env 'OWN_PORT={port}' python3 app.py writes >../out 2>&1 &
 started 0
 says 'program-fails-on-replicas'

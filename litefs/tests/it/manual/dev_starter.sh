@@ -6,7 +6,6 @@ cat >app.py <<'PY'
 import http.server, os, sqlite3
 url = os.environ.get("STORE_URL") or open(".env").readline().strip().split("=")[1]
 key = open("cookie_secret").read().strip()
-def archive(): return sqlite3.connect("never.db")
 class App(http.server.BaseHTTPRequestHandler):
     def do_GET(self):
         with sqlite3.connect(url, uri=True, timeout=10) as db:
@@ -48,13 +47,12 @@ prints '^sesame 2$' curl -sf -X POST http://localhost:8081
 echo q >&3
 ended 0
 says '^The program is ready to deploy'
-for difference in 'One copy' 'no migration is known' 'never.db is not replicated' COPY_URL; do says "$difference"; done
+for difference in '^  one copy' 'no migration is known' COPY_URL; do says "$difference"; done
 [ "$(grep -c 'start again' ../out)" = 0 ]
 [ "$(cksum data/*)" = "$before" ]
 
 litefs init --yes --regions a,b,c --backup s3://bucket/shop >../out
 [ "$(grep -c guess ../out)" = 0 ]
-for part in 'python3 app.py' s3://bucket/shop localhost:5173 'databases: ["store"]' 'link --file cookie_secret'; do grep -F "$part" litefs.yml; done
+for part in 'python3 app.py' s3://bucket/shop localhost:5173 'link data /litefs/data' 'link --file cookie_secret'; do grep -F "$part" litefs.yml; done
 [ "$(cat litefs.yml .litefs/state.json | grep -cE 'deploy_key|sesame')" = 0 ]
 grep -F 'STORE_URL=file:data/store' .litefs/litefs.conf
-grep -F 'link /litefs/store data/store' .litefs/install.sh

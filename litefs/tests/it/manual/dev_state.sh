@@ -54,7 +54,7 @@ says '^The program is ready to deploy'
 [ ! -e .version ]
 
 litefs init --yes --command 'python3 app.py'
-for part in 'link --file .version' "link '~/.local/share/shop'" "link $own/data" localhost:7000 '"jobs", "app.db", "home/.local/share/shop/**"'; do
+for part in 'link --file .version' "link '~/.local/share/shop'" "link $own/data" localhost:7000 '"app.db", "jobs", "home/.local/share/shop/**"'; do
   grep -F "$part" litefs.yml
 done
-grep -F 'except: ["home/.local/share/shop/*.pid"]' litefs.yml
+[ "$(grep -c except litefs.yml)" = 0 ]

@@ -93,6 +93,7 @@ def running(
         flags += ["--setup", application.setup] if application.setup else []
         lines = [it for it in application.lines if setup.has_line and it not in setup.left_out]
         flags += shlex.split(" ".join(lines))
+        flags += [] if "--if-primary" in lines else ["--runs-on", "all"]
         flags += [] if setup.has_passthrough else ["--set", 'fuse.passthrough="off"']
         command = [*user, str(litefs), "dev", *flags, "--", "./start"]
         try:

@@ -5,6 +5,7 @@ import shutil
 from pathlib import Path
 
 from litefs_tools.checks.rollouts.apps import Release, django_files, django_packages
+from litefs_tools.checks.rollouts.site import PATHS
 from litefs_tools.harness.commands import run
 from litefs_tools.harness.errors import expect
 from litefs_tools.harness.processes import Process
@@ -34,7 +35,7 @@ class Project:
                 path.write_text(release.fill(text))
 
     def init(self, litefs: Path, *flags: str) -> None:
-        printed = run(litefs, "init", "--yes", *flags, cwd=self.folder)
+        printed = run(litefs, "init", "--yes", *PATHS, *flags, cwd=self.folder)
         self.log.write_text(printed)
         self.commands = json.loads(run(litefs, "init", "--json", cwd=self.folder))["commands"]
         deploy = " ".join(self.commands["deploy"].split())

@@ -196,7 +196,7 @@ impl Cluster {
             if !program.imports.contains(link) && !is_named(&link.1) {
                 let path = plan::quote(&link.0.to_string_lossy());
                 say(format_args!(
-                    "{path} begins empty, as in production. `--import {path}` brings yours in."
+                    "{path} begins empty, as in production. `--link {path} --import {path}` brings yours in."
                 ));
             }
         }
@@ -259,7 +259,7 @@ impl Cluster {
         if original.is_dir() && covered::is_possible() {
             self.plan.program.covered.push(link.clone());
             let has_run = self.nodes[0].home.join("data").exists();
-            let is_taken = has_run || self.plan.setup.is_none() && !self.plan.program.migrates();
+            let is_taken = has_run || self.plan.program.has_own_data;
             self.moved
                 .extend(is_taken.then(|| (link.clone(), original)));
         } else {
@@ -267,7 +267,7 @@ impl Cluster {
                 !original.exists(),
                 "all regions would write your own {}. Only a whole directory can be linked there \
                  (--files DIR), with root or user namespaces. Or let the program use $LITEFS_DIR. \
-                 Remove this path from the flags and from {}; --local PATH drops a guess",
+                 Remove this path from the flags and from {}",
                 original.display(),
                 litefs_init::STATE_PATH
             );
@@ -487,8 +487,9 @@ impl Cluster {
         let (url, nodes) = (self.nodes[0].url().to_string(), self.nodes_dir());
         let mut steps = vec!["true".to_owned()];
         let (mount, program) = (self.nodes[0].process.mount(), &self.plan.program);
-        for place in (program.places.iter()).filter(|it| program.is_outside(it)) {
-            let dir = mount.join(litefs_init::mount_name(place));
+        let names = program.places.iter().map(|it| litefs_init::mount_name(it));
+        for name in names.filter(|name| program.dirs.iter().all(|it| it.1 != *name)) {
+            let dir = mount.join(name);
             steps.push(plan::line(["mkdir", "-p", &dir.to_string_lossy()]));
         }
         steps.extend(moves::steps(

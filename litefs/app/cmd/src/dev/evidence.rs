@@ -6,7 +6,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
-use std::time::SystemTime;
 
 use litefs_init::State;
 use rustix::fs::inotify::{self, CreateFlags, WatchFlags};
@@ -24,15 +23,12 @@ use litefs_api::status::{Detail, NodeRow, Status};
 const MOUNT: &str = "/litefs";
 /// The rest of systemd's `PATH` (systemd.exec(5), "Environment Variables Set or Propagated").
 const SYSTEM_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
-/// A directory is judged by so many names below it.
-const MAX_NAME_COUNT: usize = 2000;
 
 #[derive(Default)]
 pub(super) struct Evidence {
-    /// The position of each database before the program's turn, and the time of that. Without a
-    /// response then, the next status counts.
+    /// The position of each database before the program's turn. Without a response then, the next
+    /// status counts.
     before: Option<BTreeMap<String, String>>,
-    since: Option<SystemTime>,
     /// The databases of the mount that a program has opened for writing.
     opened: BTreeSet<String>,
     /// The project's keys that no program has opened yet, each with an inotify(7) for its copies.
@@ -64,8 +60,6 @@ impl Evidence {
     /// Lets only later commits count.
     pub(super) fn begin(&mut self, nodes: &[Node]) {
         self.before = ask(nodes, Detail::Databases).as_ref().map(positions);
-        let now = std::time::Duration::from_millis(litefs_base::clock::wall_ms().unsigned_abs());
-        self.since = Some(SystemTime::UNIX_EPOCH + now);
     }
 
     pub(super) fn watch_keys(&mut self, keys: &[String], copies: &[PathBuf]) {
@@ -131,7 +125,6 @@ pub(super) fn note(cluster: &mut Cluster, status: &Status, project: &Project) {
         add(&mut state.files, &key);
     }
     note_databases(&mut state, cluster, project);
-    note_directories(&mut state, cluster);
     let has_library = |row: &NodeRow| row.write_forwarding.as_deref() == Some("sqlite-preload");
     if status.nodes.iter().any(has_library) && cluster.evidence.has_commit {
         let mut findings = status.findings.iter().flatten();
@@ -146,47 +139,35 @@ pub(super) fn note(cluster: &mut Cluster, status: &Status, project: &Project) {
 
 fn note_databases(state: &mut State, cluster: &Cluster, project: &Project) {
     let (program, opened) = (&cluster.plan.program, &cluster.evidence.opened);
-    let guessed = |variable: &str| project.draft.variables.iter().any(|it| it.0 == variable);
-    for name in opened {
+    let is_in_place = |name: &&String| {
+        let mut places = program.places.iter();
+        places.any(|it| Path::new(name).starts_with(litefs_init::mount_name(it)))
+    };
+    for name in opened.iter().filter(|it| !is_in_place(it)) {
         let link = program.links.iter().find(|it| it.1 == *name);
         let dir = (program.dirs.iter()).find(|it| Path::new(name).starts_with(&it.1));
-        let mut set = program.variables_naming(name);
-        if name == cluster.plan.db.as_str()
-            && (guessed("DATABASE_PATH") || link.or(dir).is_none() && set.is_empty())
-        {
-            set.push(("DATABASE_PATH".into(), format!("{MOUNT}/{name}")));
+        let Some((path, top)) = link.or(dir) else {
+            state
+                .variables
+                .extend([match name == cluster.plan.db.as_str() {
+                    true => ("DATABASE_PATH".into(), format!("{MOUNT}/{name}")),
+                    false => ("LITEFS_DIR".into(), MOUNT.into()),
+                }]);
+            continue;
+        };
+        let list = match link {
+            Some(_) => &mut state.databases,
+            None if program.files.contains(path) => &mut state.files,
+            None => &mut state.directories,
+        };
+        add(list, &path.to_string_lossy());
+        if link.is_none() {
+            add(
+                &mut state.databases_in_paths,
+                &(top.clone() + if top == name { "" } else { "/**" }),
+            );
         }
-        match (link.or(dir).map(|it| &it.0), name.split_once('/')) {
-            (Some(path), _) => {
-                let list = match link {
-                    Some(_) => &mut state.databases,
-                    None if program.files.contains(path) => &mut state.files,
-                    None => &mut state.directories,
-                };
-                add(list, &path.to_string_lossy());
-                set.splice(..0, own_variables(name, project));
-            }
-            (None, top) => {
-                let pattern = top.map_or(name.clone(), |(dir, _)| format!("{dir}/**"));
-                add(&mut state.databases_in_paths, &pattern);
-                set.extend(set.is_empty().then(|| ("LITEFS_DIR".into(), MOUNT.into())));
-            }
-        }
-        state.variables.extend(set);
-    }
-    let is_used = |path: &str| {
-        let mut known = state.directories.iter().chain(&state.files);
-        opened.contains(last_name(path))
-            || state
-                .databases
-                .iter()
-                .any(|it| last_name(it) == last_name(path))
-            || known.any(|it| Path::new(path).starts_with(it))
-    };
-    if !opened.is_empty() && cluster.evidence.has_commit {
-        let guesses = project.draft.refutable.iter();
-        let unused = BTreeSet::from_iter(guesses.filter(|it| !is_used(it)).cloned());
-        state.unused = Vec::from_iter(unused);
+        state.variables.extend(own_variables(name, project));
     }
 }
 
@@ -226,38 +207,6 @@ pub(super) fn may_have_secret(text: &str) -> bool {
     };
     let has_login = |word: &str| word.split_once("://").is_some_and(|it| it.1.contains('@'));
     (text.split([' ', '?', '&', ';', '\'', '"'])).any(|word| is_setting(word) || has_login(word))
-}
-
-/// A guessed directory counts once it has a new file.
-fn note_directories(state: &mut State, cluster: &Cluster) {
-    let (program, Some(since)) = (&cluster.plan.program, cluster.evidence.since) else {
-        return;
-    };
-    let mount = cluster.nodes[0].process.mount();
-    for (path, name) in (program.dirs.iter()).filter(|it| !program.files.contains(&it.0)) {
-        let path = path.to_string_lossy();
-        if program.guessed_dirs.iter().any(|it| *it == path)
-            && !state.directories.iter().any(|it| *it == path)
-            && has_file_after(&mount.join(name), since)
-        {
-            state.directories.push(path.into_owned());
-        }
-    }
-}
-
-fn has_file_after(top: &Path, since: SystemTime) -> bool {
-    let (mut dirs, mut room) = (vec![top.to_owned()], MAX_NAME_COUNT);
-    while let Some(dir) = dirs.pop() {
-        for entry in (dir.read_dir().into_iter().flatten().map_while(Result::ok)).take(room) {
-            room -= 1;
-            match entry.metadata() {
-                Ok(it) if it.is_dir() => dirs.push(entry.path()),
-                Ok(it) if it.modified().is_ok_and(|time| time > since) => return true,
-                _ => {}
-            }
-        }
-    }
-    false
 }
 
 fn note_commands(state: &mut State, cluster: &Cluster, project: &Project) {

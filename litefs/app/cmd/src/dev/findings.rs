@@ -25,7 +25,12 @@ const OF_DRILLS: [&str; 4] = [
 ];
 const OF_STATE: [&str; 2] = ["database-outside-mount", "files-on-one-node"];
 /// These warnings forbid a deploy, as dangers do.
-const GRAVE: [&str; 3] = ["no-database", "store-on-each-node", "writes-not-watched"];
+const GRAVE: [&str; 4] = [
+    "failing-worker",
+    "no-database",
+    "store-on-each-node",
+    "writes-not-watched",
+];
 /// The first lines or the line of a key say these already, or they pass by themselves.
 const UNSAID: [&str; 9] = [
     "async-loss",
@@ -110,7 +115,7 @@ impl Findings {
                 _ => finding.problem.replace(|c: char| c.is_ascii_digit(), ""),
             };
             finding.fix = match (state, &*finding.id) {
-                (Some((place, files, _)), _) => self.fix_for(place, files, status, cluster),
+                (Some((place, files, _)), _) => self.fix_for(place, files, cluster),
                 (_, "database-outside-mount" | "no-database") => {
                     "Let the program open $DATABASE_PATH, or put {db} into its command.".to_owned()
                 }
@@ -140,18 +145,10 @@ impl Findings {
         lines
     }
 
-    fn fix_for(
-        &mut self,
-        place: &str,
-        files: &Written,
-        status: &Status,
-        cluster: &Cluster,
-    ) -> String {
+    fn fix_for(&mut self, place: &str, files: &Written, cluster: &Cluster) -> String {
         let (plan, path) = (&cluster.plan.program, std::path::Path::new(place));
         let is_planned = plan.outer_links().iter().any(|it| path.starts_with(&it.0));
-        let is_twin = plan.has_twin(path, |name| {
-            status.databases.iter().any(|it| it.name == name)
-        });
+        let is_twin = plan.has_twin(path, |name| cluster.evidence.is_used(name));
         if is_twin && !place.contains('/') {
             return "Another database has that name in the mount. Rename one of them.".to_owned();
         }
@@ -221,8 +218,13 @@ impl Findings {
     }
 
     /// Says whether the program is ready to deploy. `doubt` is a further reason against it, and
-    /// `lack` what the program has yet to show.
-    pub(super) fn conclusion(&self, doubt: Option<String>, lack: Option<&str>) -> String {
+    /// `lack` what the program has yet to show. `limits` names the parts of the plan that have not run.
+    pub(super) fn conclusion(
+        &self,
+        doubt: Option<String>,
+        lack: Option<&str>,
+        limits: &str,
+    ) -> String {
         let is_grave = |it: &&Finding| {
             (it.severity == Severity::Danger || GRAVE.contains(&&*it.id))
                 && !OF_DRILLS.contains(&&*it.id)
@@ -246,10 +248,9 @@ impl Findings {
                 "The program is untested: {lack}. Run it again, open a page, and save something. \
                  If that fails, read the program's output."
             ),
-            (true, None) => {
-                "The program is ready to deploy, as far as you have used it. Next: `litefs init`."
-                    .to_owned()
-            }
+            (true, None) => format!(
+                "The program is ready to deploy, as far as you have used it.{limits} Next: `litefs init`."
+            ),
             (false, _) => format!(
                 "Still open:\n{reasons}The program is NOT ready to deploy.{}",
                 next.unwrap_or_default()
@@ -307,10 +308,10 @@ mod tests {
         assert!(text.contains("`--write-forwarding x`"), "{text}");
         assert!(all.replace(found, true).is_empty());
         assert!(all.replace(BTreeMap::new(), false).is_empty());
-        assert!(all.footer().len() == 2 && all.conclusion(None, None).contains("NOT ready"));
+        assert!(all.footer().len() == 2 && all.conclusion(None, None, "").contains("NOT ready"));
         assert!(all.replace(BTreeMap::new(), true)[0].starts_with("No longer"));
-        assert!(all.footer().is_empty() && all.conclusion(None, None).contains("is ready"));
-        assert!(!all.conclusion(None, Some("no page")).contains("ready"));
+        assert!(all.footer().is_empty() && all.conclusion(None, None, "").contains("is ready"));
+        assert!(!all.conclusion(None, Some("no page"), "").contains("ready"));
     }
 
     #[test]

@@ -31,8 +31,8 @@ const DOTENV_FILES: [&str; 3] = [".env", ".env.development", ".env.local"];
 #[derive(Debug, Default, Clone)]
 pub(super) struct Found {
     pub(super) databases: Vec<String>,
-    /// The directories of those, if they have further files and no code. pyDAL, for one, keeps the
-    /// record of its migrations there, and only reads it in a project that is up to date.
+    /// The directories of those, if they have no code. They move whole: production may have other
+    /// files there.
     pub(super) directories: Vec<String>,
     pub(super) keys: Vec<String>,
     /// Vite is installed.
@@ -62,16 +62,7 @@ impl Found {
         found.databases.truncate(MAX_COUNT);
         found.keys.truncate(MAX_COUNT);
         for (dir, _) in found.databases.iter().filter_map(|it| it.rsplit_once('/')) {
-            let below = all
-                .iter()
-                .map(|it| &it.0)
-                .filter(|it| Path::new(it).starts_with(dir));
-            let is_of_database =
-                |path: &&String| found.databases.iter().any(|it| path.starts_with(it));
-            let mut others = below
-                .filter(|it| !is_of_database(it) && !last_name(it).starts_with('.'))
-                .peekable();
-            if others.peek().is_some() && !others.any(|it| is_code(it)) {
+            if !(all.iter()).any(|it| Path::new(&it.0).starts_with(dir) && is_code(&it.0)) {
                 found.directories.push(dir.to_owned());
             }
         }

@@ -134,7 +134,17 @@ pub(super) fn with_flags(mut state: State, args: &Args) -> Result<State, ConfigE
         add(&mut state.local, &path);
     }
     state.port = args.program_port.or(state.port);
-    state.primary_only = args.is_primary_only().unwrap_or(state.primary_only);
+    let placement = |is_once| if is_once { "primary" } else { "all" }.to_owned();
+    state.runs_on = args.is_primary_only().map(placement).or(state.runs_on);
+    for (name, _) in args.worker.iter().filter_map(|it| it.split_once(':')) {
+        state
+            .workers
+            .retain(|it| it.split(':').next() != Some(name));
+    }
+    let is_noted = |it: &&String| *it != "none" && !super::evidence::may_have_secret(it);
+    state
+        .workers
+        .extend(args.worker.iter().filter(is_noted).cloned());
     Ok(state)
 }
 

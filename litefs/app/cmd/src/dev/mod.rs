@@ -6,8 +6,8 @@
 //! ```
 //! | module | job |
 //! |---|---|
-//! | `project` | reads litefs.yml, and what `litefs init` has put into the image |
-//! | `plan`, `program` | turn that and the flags into each node's settings and programs |
+//! | `project` | reads litefs.yml, and the plan of `litefs init` |
+//! | `plan`, `entries`, `program` | turn that and the flags into each node's settings and programs |
 //! | `found` | finds the databases and keys that the project has already |
 //! | `calls` | shows the nodes what a program writes, and gives it its region's port |
 //! | `ports` | finds the port of a program that ignores `PORT` |
@@ -20,7 +20,7 @@
 //! | `keys`, `drills` | reads the user's keys, and carries them out |
 //! | `probes`, `outcome` | writes and reads during a drill; says what became of that |
 //! | `release`, `rehearsal` | names the release; deploys the working directory |
-//! | `findings`, `left_out`, `screen` | show what the nodes find out about the program |
+//! | `findings`, `screen` | show what the nodes find out about the program |
 //! | `local` | tells other commands of this cluster |
 //!
 //! It needs no privilege beyond FUSE: the nodes are ordinary processes on loopback.
@@ -30,6 +30,7 @@ mod cluster;
 pub(crate) mod covered;
 mod directory;
 mod drills;
+mod entries;
 mod evidence;
 mod files;
 mod findings;
@@ -37,7 +38,6 @@ mod found;
 mod homes;
 mod keys;
 mod learned;
-mod left_out;
 mod moves;
 mod outcome;
 mod outlook;
@@ -74,10 +74,10 @@ use screen::say;
 /// How often the nodes are looked at while no key is pressed.
 const LOOK: Duration = Duration::from_millis(250);
 
-/// Run a cluster across regions on this machine, with a copy of your program in each.
+/// Run your program in a cluster across regions, on this machine.
 ///
 /// Each region gets a node, a mount, a proxy and a copy of this directory, with the real delays
-/// between them. It runs what litefs.yml names, or CMD, and says what would go wrong in production.
+/// between them. It runs the plan of `litefs init`, and says what would go wrong in production.
 /// Keys kill the primary, cut a region off, slow it down, hand the role over, or rehearse a deploy.
 /// One moves the state that the program has written elsewhere into the mount.
 ///
@@ -107,18 +107,21 @@ pub(super) struct Args {
     /// The name of the program's database. The default is that of litefs.yml, or app.db.
     #[arg(long, value_name = "NAME", overrides_with = "db")]
     db: Option<DbName>,
-    /// Begin with a copy of this database. Without --setup or a migration, the regions also get
-    /// copies of the project's own databases.
+    /// Begin with a copy of this database, as the one of --db.
     #[arg(long, value_name = "FILE")]
     import: Option<PathBuf>,
-    /// Run this shell command on the primary before the program, such as a migration. A rehearsed
-    /// deploy runs it again.
+    /// Run this shell command on the primary before the program, as its migration; or "none". The
+    /// databases then begin empty. A rehearsed deploy runs it again.
     #[arg(long, value_name = "LINE")]
     setup: Option<String>,
-    /// Run the program on the primary only, because it keeps documents in memory.
+    /// A program that runs beside it, on the primary. May be repeated; "none" runs no worker.
+    #[arg(long, value_name = "NAME: CMD", value_parser = litefs_init::check_worker)]
+    worker: Vec<String>,
+    /// The same as --runs-on primary.
     #[arg(long)]
     if_primary: bool,
-    /// The regions that run the program, whatever litefs.yml or an earlier run says.
+    /// The regions that run the program. With all, reads are local, and the copies share no memory.
+    /// The default is that of litefs.yml, or the choice of `litefs init`.
     #[arg(long, value_parser = ["all", "primary"], conflicts_with = "if_primary")]
     runs_on: Option<String>,
     /// The port of a program that ignores $PORT, if litefs dev finds the wrong one. Each region gets
@@ -155,12 +158,16 @@ pub(super) struct Args {
     /// exists.
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
-    /// The program, in place of exec of litefs.yml. Without either, there are only the mounts.
+    /// The server, in place of that of litefs.yml. Without either, there are only the mounts.
     #[arg(last = true, value_name = "CMD")]
     command: Vec<String>,
 }
 
 impl Args {
+    fn setup(&self) -> Option<&String> {
+        self.setup.as_ref().filter(|it| *it != "none")
+    }
+
     fn is_primary_only(&self) -> Option<bool> {
         (self.runs_on.as_ref().map(|it| it == "primary")).or(self.if_primary.then_some(true))
     }
@@ -171,18 +178,19 @@ fn parse_region(name: &str) -> Result<Region, String> {
 }
 
 pub(super) fn run(args: &Args) -> anyhow::Result<i32> {
-    let mut project = Project::read(args.config.as_deref())?;
+    let state = learned::read()?;
+    let mut seen = learned::with_flags(state.clone(), args)?;
+    seen.command = seen
+        .command
+        .or(Some(plan::line(&args.command)).filter(|it| !it.is_empty()));
+    let mut project = Project::read(args.config.as_deref(), project::draft(seen))?;
     let here = std::env::current_dir().unwrap_or_default();
     if files::can_copy(args, &here) && (project.file.is_some() || !args.command.is_empty()) {
         project.found = found::Found::read(&here);
         let imported = (args.import.as_ref()).and_then(|it| it.canonicalize().ok());
         (project.found.databases).retain(|it| Some(here.join(it)) != imported);
-        if project.file.is_none() {
-            // `litefs init` reports a file that it cannot read.
-            project.draft = litefs_init::draft(&here, &crate::init::Litefs).unwrap_or_default();
-        }
     }
-    project.state = learned::read()?;
+    project.state = state;
     project.mix = std::fs::read_to_string("mix.exs").ok();
     let mut plan = Plan::new(args, &project)?;
     if let Some((problem, fix)) = litefs_doctor::host::mount_obstacle() {
@@ -232,10 +240,18 @@ fn advise_command(plan: &Plan, project: &Project) {
         Some(_) => "--setup 'mix ecto.migrate' -- mix phx.server",
         None => "--setup MIGRATION -- SERVER",
     };
-    if plan.program.is_from_file && !is_interrupted() {
-        say(format_args!(
+    let program = &plan.program;
+    let advice = match program.is_from_file {
+        true => format!(
             "If only your image has the commands of litefs.yml, name others: `litefs dev {example}`"
-        ));
+        ),
+        false => {
+            "If the migration needs another command here, give `--setup LINE`, or `--setup none`."
+                .to_owned()
+        }
+    };
+    if (program.is_from_file || program.migrates()) && !is_interrupted() {
+        say(advice);
     }
 }
 
@@ -334,7 +350,6 @@ fn conclude(
 ) -> Vec<String> {
     let unchecked = (!check_now(cluster, project, findings))
         .then(|| "No node has responded to the last check.".to_owned());
-    left_out::warning(cluster).into_iter().for_each(say);
     let doubt = has_doubt.then(|| cluster.port_hint()).flatten();
     let lack = cluster.evidence.lack(cluster.plan.has_proxy());
     let places = findings.places_outside();
@@ -346,7 +361,9 @@ fn conclude(
     let mut lines = outlook::lines(cluster, project);
     let earlier = (cluster.plan.program.state.outside.iter()).filter(|it| !places.contains(it));
     lines.extend(earlier.map(|it| format!("WARNING: {}", litefs_init::left_outside(it))));
-    lines.push(findings.conclusion(doubt.or(unchecked), lack));
+    let left_out = cluster.plan.program.left_out.iter();
+    let left_out = String::from_iter(left_out.map(|it| format!(" `{it}` has not run here.")));
+    lines.push(findings.conclusion(doubt.or(unchecked), lack, &left_out));
     lines
 }
 
@@ -366,16 +383,16 @@ fn show(status: &Status, cluster: &mut Cluster, project: &Project, findings: &mu
     findings.update(status, cluster).iter().for_each(say);
     let before = cluster.plan.program.state.clone();
     evidence::note(cluster, status, project);
-    let names = status.databases.iter().map(|db| &db.name);
-    (cluster.plan.program).note_databases(names.filter(|it| cluster.evidence.is_used(it)));
-    left_out::note(cluster);
     if cluster.plan.program.state != before {
         remember(cluster);
     }
 }
 
+/// A directory that the regions share is no project.
 fn remember(cluster: &Cluster) {
-    if let Err(error) = learned::save(&cluster.plan.program.state) {
+    if cluster.has_copies()
+        && let Err(error) = learned::save(&cluster.plan.program.state)
+    {
         say(format_args!(
             "WARNING: `litefs init` will not know the program's state: {error:#}"
         ));

@@ -5,11 +5,11 @@ use std::path::Path;
 use litefs_wan::Region;
 use serde_json::{Map, Value, json};
 
-use super::Args;
 use super::found::last_name;
 use super::program::{LITEFS, MIGRATED, Program, STARTED};
 use super::project::Project;
 use super::release::{Release, Start};
+use super::{Args, learned};
 use crate::doctor::paragraph;
 use crate::local_cluster::BACKUP_HINT;
 use litefs_base::DbName;
@@ -159,7 +159,7 @@ impl Plan {
                 Some(section) => Some(section.clone()),
                 None => (!program.is_from_file || program.migrates()).then(Map::new),
             },
-            setup: args.setup.clone(),
+            setup: args.setup().cloned(),
             files: files(project, &program),
             promotes: program.is_from_file && is_true(&file["lease"]["promote"]),
             layout: file["lease"]["layout"]
@@ -203,12 +203,7 @@ impl Plan {
         });
         if let Some(paths) = self.files["paths"].as_array() {
             let paths = Vec::from_iter(paths.iter().filter_map(Value::as_str)).join(", ");
-            let text = match paths.as_str() {
-                "**" if self.file.is_some() => "all in the mount".to_owned(),
-                "**" => "all in the mount, except logs, caches and queues at its top".to_owned(),
-                _ => paths,
-            };
-            lines.push(("replicates files", text));
+            lines.extend((paths != "**").then_some(("replicates files", paths)));
         }
         if self.skips_backup {
             lines.push(("backup", format!("none. {BACKUP_HINT}.")));
@@ -478,94 +473,54 @@ impl Plan {
 
 /// Returns the kind that `litefs init` would choose.
 fn usual_forwarding(project: &Project) -> &str {
-    match project.state.takes_library {
-        Some(true) => "sqlite-preload",
-        Some(false) => "sqlite",
-        None => project
-            .draft
-            .write_forwarding
-            .as_deref()
-            .unwrap_or("sqlite"),
-    }
+    Some(project.draft.write_forwarding.as_str())
+        .filter(|it| !it.is_empty())
+        .unwrap_or("sqlite")
 }
 
-/// Returns the database that `--import` and `DATABASE_PATH` mean, if it has a link or a variable.
-/// A program that opens `DATABASE_PATH` must not find its second database there.
+/// Returns the database that `--import` and `DATABASE_PATH` mean, if it has a link. A program that
+/// opens `DATABASE_PATH` must not find its second database there.
 fn linked_database(args: &Args, project: &Project, program: &Program) -> Option<String> {
-    let variables = &project.draft.variables;
-    let reads_it = variables.iter().any(|it| it.0 == "DATABASE_PATH")
-        || args.command.iter().any(|it| it.contains("{db}"));
-    if reads_it {
-        return database_of_variable(project, program);
+    const NAME: &str = "DATABASE_PATH";
+    if let Some(value) = (program.state.variables.get(NAME)).or(project.found.variables.get(NAME)) {
+        let mut own = project.found.databases.iter();
+        return program.name_of(own.find(|it| last_name(it) == last_name(value))?.as_ref());
     }
     let is_meant =
-        args.import.is_some() || !args.link.is_empty() || !project.image.links.is_empty();
-    let of_variable = || variables.first()?.1.split('?').next()?.rsplit('/').next();
-    let linked = program.links.first().map(|(_, name)| name.as_str());
-    linked
-        .or_else(of_variable)
-        .filter(|_| is_meant)
-        .map(Into::into)
+        args.import.is_some() || !args.link.is_empty() || !project.draft.links.is_empty();
+    let is_named = args.command.iter().any(|it| it.contains("{db}"));
+    let mut links = program.links.iter().filter(|_| is_meant && !is_named);
+    Some(
+        links
+            .find(|it| !program.unproven.contains(&it.0))?
+            .1
+            .clone(),
+    )
 }
 
-/// Returns the project's own database that a program opens when it lacks `DATABASE_PATH`: that of
-/// an earlier run, of the user's own value, or of the default in its source.
-fn database_of_variable(project: &Project, program: &Program) -> Option<String> {
-    const NAME: &str = "DATABASE_PATH";
-    let draft = &project.draft;
-    let guessed = draft.variables.iter().find(|it| it.0 == NAME);
-    let known = (program.state.variables.get(NAME)).or(project.found.variables.get(NAME));
-    // The default may stand on another line, where it is no certain path.
-    let doubtful = (draft.refutable.iter()).filter(|it| !draft.databases.contains(it));
-    let names = match known {
-        Some(value) => vec![value],
-        None => Vec::from_iter(guessed.map(|it| &it.1).into_iter().chain(doubtful)),
-    };
-    names.into_iter().find_map(|value| {
-        let mut own = project.found.databases.iter();
-        program.name_of(own.find(|it| last_name(it) == last_name(value))?.as_ref())
-    })
-}
-
-/// Returns the project's `files`, with the directories that it lacks. Without a litefs.yml, the
-/// whole mount is replicated.
+/// Returns the project's `files`, with the paths of this run's flags.
 fn files(project: &Project, program: &Program) -> Value {
     let list = |key: &str| match &project.settings["files"][key] {
-        Value::String(one) => vec![one.clone()],
-        all => serde_json::from_value(all.clone()).unwrap_or_default(),
+        Value::String(one) => Some(vec![one.clone()]),
+        all => serde_json::from_value::<Vec<String>>(all.clone()).ok(),
     };
-    let (mut paths, mut except): (Vec<String>, _) = (list("paths"), list("except"));
-    if paths.is_empty() && !project.settings["places"].is_null() {
-        return json!({"paths": ["**"], "except": except});
-    }
-    if project.file.is_none() {
-        paths.push("**".to_owned());
-        except.extend(litefs_init::local_files(""));
-    }
+    let (mut paths, mut except) = (list("paths"), list("except").unwrap_or_default());
     for (path, name) in &program.dirs {
-        let below = if program.files.contains(path) {
-            ""
-        } else {
-            "/**"
-        };
-        let pattern = format!("{name}{below}");
-        if !paths.contains(&pattern) {
-            paths.extend(project.file.is_some().then_some(pattern));
-            except.extend(litefs_init::local_files(name));
+        let is_file = program.files.contains(path);
+        let pattern = format!("{name}{}", if is_file { "" } else { "/**" });
+        paths.iter_mut().for_each(|all| learned::add(all, &pattern));
+        let below = program
+            .state
+            .local
+            .iter()
+            .filter_map(|it| Path::new(it).strip_prefix(path).ok());
+        for rest in below.filter(|it| *it != Path::new("")) {
+            learned::add(&mut except, &format!("{name}/{}", rest.display()));
         }
     }
-    // A path with state may lie below one that nodes usually keep for themselves.
-    except.retain(|pattern| {
-        let dir = pattern.trim_end_matches("/**");
-        !program
-            .dirs
-            .iter()
-            .any(|it| Path::new(&it.1).starts_with(dir))
-    });
-    match paths.is_empty() {
-        true => Value::Null,
-        false => json!({"paths": paths, "except": except}),
-    }
+    let is_whole = project.file.is_none() || !program.dirs.is_empty();
+    let paths = paths.or(is_whole.then(|| vec!["**".to_owned()]));
+    json!({"paths": paths, "except": except})
 }
 
 /// Reads the value of `--set`.
@@ -604,11 +559,7 @@ pub(super) fn line(words: impl IntoIterator<Item = impl AsRef<str>>) -> String {
 mod tests {
     use clap::Parser as _;
 
-    use super::super::project::Image;
     use super::*;
-
-    const DOCKERFILE: &str =
-        "FROM x\nWORKDIR /app\nENV A_URL=file:/litefs/a.db A_HOME=/opt/a A_MODE=b";
 
     fn args(words: &[&str]) -> Args {
         #[derive(clap::Parser)]
@@ -621,8 +572,19 @@ mod tests {
 
     fn plan(words: &[&str], project: Option<&str>) -> Result<Plan, ConfigError> {
         let parse = |text| {
-            let has = |path: &str| (path == "Dockerfile").then(|| DOCKERFILE.to_owned());
-            Project::parse(Path::new("litefs.yml"), text, Image::read(has), Vec::new())
+            let variables = [
+                ("A_URL", "file:/litefs/a.db"),
+                ("A_HOME", "/opt/a"),
+                ("A_MODE", "b"),
+            ];
+            let draft = litefs_init::Draft {
+                work_dir: "/app".to_owned(),
+                variables: variables
+                    .map(|it| (it.0.to_owned(), it.1.to_owned()))
+                    .into(),
+                ..Default::default()
+            };
+            Project::parse(Path::new("litefs.yml"), text, draft, Vec::new())
         };
         let project = project.map(parse).transpose()?.unwrap_or_default();
         Plan::new(&args(words), &project)
@@ -672,7 +634,6 @@ mod tests {
         assert_eq!(resolved(&plan).exec[0].argv, words);
         let variable = ("A_HOME".to_owned(), "/my dir/$HOME/opt/a".to_owned());
         assert!(plan.program.variables(site()).contains(&variable));
-        assert_eq!(plan.files["paths"], json!(["**"]));
     }
 
     #[test]
@@ -761,7 +722,7 @@ mod tests {
     #[test]
     fn the_programs_of_a_file_get_the_regions_paths_and_port_and_keep_their_keys() {
         let project = "proxy: {addr: ':80', target: 'localhost:8000', db: a.db}\nexec:\n\
-            - {cmd: sh /etc/litefs-exec.sh --migrate /app/migrate, if-candidate: true}\n\
+            - {cmd: sh /etc/litefs-exec.sh /app/migrate, if-candidate: true, migrate: true}\n\
             - {cmd: litefs run --promote -- seed}\n\
             - {cmd: 'web -b :8000 /litefs/a.db'}";
         let fixed = plan(&[], Some(&project.replace(" -b :8000", ""))).unwrap();
@@ -835,13 +796,13 @@ mod tests {
     }
 
     #[test]
-    fn files_are_replicated_as_the_project_says_and_without_its_file_in_the_whole_mount() {
+    fn files_are_replicated_as_the_project_says_and_where_a_flag_names_them() {
         let linked =
             "files: {paths: [s/**]}\nexec: [{cmd: litefs link /app/store /litefs/s}, {cmd: a}]";
         for (words, project, paths) in [
             (&["--files", "up/", "--", "a"][..], None, json!(["**"])),
             (&[], Some("exec: a"), Value::Null),
-            (&["--files", "./up"], Some("exec: a"), json!(["up/**"])),
+            (&["--files", "./up"], Some(linked), json!(["s/**", "up/**"])),
             (&["--files", "store/a"], Some(linked), json!(["s/**"])),
         ] {
             let plan = plan(words, project).unwrap();

@@ -7,12 +7,13 @@
 //! | the port of `proxy.target` | its own, in the command or else by `calls` |
 //! | an entry `litefs link`, or a place | a link in its copy |
 //! | a place in a command or a variable | its directory in the mount |
-//! | the script of `litefs init` | none: the user stays, and its `--migrate` becomes `migrate: true` |
+//! | the script of `litefs init` | none: the user stays |
 
 use std::path::{Component, Path, PathBuf};
 
-use serde_json::{Value, json};
+use serde_json::Value;
 
+use super::entries::{self, Entry};
 use super::found::last_name;
 use super::plan::{Site, is_true, line};
 use super::project::Project;
@@ -20,7 +21,6 @@ use super::{Args, learned};
 use crate::link::patterns;
 use litefs_config::ConfigError;
 
-const INIT_SCRIPT: &str = "/etc/litefs-exec.sh";
 /// In the nodes' directory: a link to this executable, and the signs that the first node has
 /// migrated and has started its program.
 pub(super) const LITEFS: &str = "litefs";
@@ -31,10 +31,11 @@ const MAX_RESTART_COUNT: usize = 3;
 /// A link in each copy of the project, and the name of its target in the mount.
 pub(super) type Link = (PathBuf, String);
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Program {
-    /// The words of each entry of `exec`, and its keys. Unknown keys are passed on.
-    entries: Vec<(Vec<String>, Value)>,
+    entries: Vec<Entry>,
+    /// The commands of the plan that do not run.
+    pub(super) left_out: Vec<String>,
     pub(super) is_from_file: bool,
     /// The port, the mount and the working directory of production.
     port: Option<u16>,
@@ -51,9 +52,9 @@ pub(super) struct Program {
     pub(super) covered: Vec<Link>,
     /// What `litefs dev` has learned, with this run's flags.
     pub(super) state: litefs_init::State,
-    guesses: Vec<String>,
-    /// Those of `dirs` that only a guess has named.
-    pub(super) guessed_dirs: Vec<String>,
+    why_once: Option<String>,
+    /// The regions begin with the user's data, and not as empty as a new deployment.
+    pub(super) has_own_data: bool,
     /// The project's own databases with which a new cluster begins, and their names in the mount.
     pub(super) imports: Vec<Link>,
     /// The links of databases that only exist in the project. The program may not use them.
@@ -68,15 +69,12 @@ pub(super) struct Program {
 
 impl Program {
     pub(super) fn new(args: &Args, project: &Project) -> Result<Program, ConfigError> {
-        let (settings, image) = (&project.settings, &project.image);
-        let mut of_file = entries_of(&settings["exec"])?;
+        let (settings, draft) = (&project.settings, &project.draft);
+        let mut of_file = entries::of_file(&settings["exec"])?;
         // Such an entry could move a directory of the user's own.
         let is_link = |(words, _): &mut (Vec<String>, _)| matches!(&words[..], [litefs, link, .., _, _] if litefs.ends_with("litefs") && link == "link");
         let link_entries = Vec::from_iter(of_file.extract_if(.., is_link));
-        let (state, draft) = (
-            learned::with_flags(project.state.clone(), args)?,
-            &project.draft,
-        );
+        let state = learned::with_flags(project.state.clone(), args)?;
         let is_planned = (of_file.last()).map(|(_, keys)| is_true(&keys["if-primary"]));
         let further = project.own_ports.last().and_then(|it| it.further.first());
         // A page names scripts by their absolute paths, which another region's Vite refuses.
@@ -84,55 +82,46 @@ impl Program {
         let is_vite =
             project.found.has_vite && words.any(|it| ["dev", "develop", "vite"].contains(&it));
         let why_once = (draft.why_once.clone())
-            .or(is_vite.then(|| "Vite gives each copy's scripts other URLs".to_owned()))
+            .or(is_vite
+                .then(|| "Vite gives each copy's scripts other URLs; see --runs-on".to_owned()))
             .or(further.map(|port| format!("two copies cannot listen on port {port} here")));
-        let is_primary_only = (args.is_primary_only().or(is_planned))
-            .unwrap_or(state.primary_only || why_once.is_some());
+        let is_primary_only = (args.is_primary_only().or(is_planned)).unwrap_or(why_once.is_some());
         let pages = project.own_ports.iter().rev().find_map(|it| it.pages);
         let is_from_file = args.command.is_empty() && !of_file.is_empty();
-        let mut entries = match args.command.is_empty() {
-            true => of_file,
-            false => vec![(args.command.clone(), json!({}))],
-        };
-        if let Some((_, keys)) = entries.last_mut() {
-            keys["if-primary"] = is_primary_only.into();
+        let (mut entries, left_out) = entries::choose(args, project, of_file);
+        let count = entries.len();
+        for ((_, keys), no) in entries.iter_mut().zip(1..) {
+            if no == count || is_true(&keys["migrate"]) {
+                keys["if-primary"] = is_primary_only.into();
+            }
         }
         let target = settings["proxy"]["target"].as_str().unwrap_or_default();
         let mount = settings["fuse"]["dir"].as_str().unwrap_or("/litefs");
         let port = target.rsplit(':').next().and_then(|port| port.parse().ok());
         let mut program = Program {
             entries,
+            left_out,
             is_from_file,
             port: match is_from_file {
                 true => args.program_port.or(port),
                 false => pages.or(state.port).or(port).or(draft.port),
             },
             mount: mount.trim_end_matches('/').to_owned(),
-            work_dir: image.work_dir.clone(),
-            places: serde_json::from_value(settings["places"].clone()).unwrap_or_default(),
-            variables: Vec::new(),
-            links: Vec::new(),
-            dirs: Vec::new(),
-            files: Vec::new(),
-            covered: Vec::new(),
+            work_dir: draft.work_dir.clone(),
+            places: serde_json::from_value(settings["places"].clone())
+                .unwrap_or(draft.places.clone()),
             state,
-            guesses: Vec::new(),
-            guessed_dirs: Vec::new(),
-            imports: Vec::new(),
-            unproven: Vec::new(),
-            keys: Vec::new(),
+            why_once: why_once
+                .filter(|_| is_primary_only && is_planned.or(args.is_primary_only()).is_none()),
             may_find_ports: !args.command.is_empty()
                 && args.program_port.is_none()
                 && project.own_ports.len() < MAX_RESTART_COUNT,
-            unlinked: Vec::new(),
+            ..Program::default()
         };
-        if project.file.is_none() {
-            program.mount.clear();
-        }
-        let variables = image.variables.clone().into_iter();
+        let variables = draft.variables.clone().into_iter();
         program.variables =
             (variables.filter(|(name, value)| program.takes(name, value))).collect();
-        for (target, path) in &image.links {
+        for (target, path) in &draft.links {
             let name = Path::new(target).strip_prefix(&program.mount).ok();
             match inside(path, &program.work_dir).zip(name) {
                 Some((path, name)) => program.links.push((path, name.display().to_string())),
@@ -146,15 +135,16 @@ impl Program {
             let name = litefs_init::mount_name(&place);
             match inside(&place, &program.work_dir) {
                 Some(path) => program.add_dir(path, name.as_ref()),
-                None => program.unlinked.push(place),
+                None => program
+                    .unlinked
+                    .extend(Some(place).filter(|it| Path::new(it).exists())),
             }
         }
         program.take_state(project, args.setup.as_deref().unwrap_or_default());
-        if args.setup.is_none() && !program.migrates() {
+        program.has_own_data = args.setup().is_none() && !(is_from_file && program.migrates());
+        if program.has_own_data {
             program.take_imports(project);
         }
-        let why = why_once.iter().filter(|_| is_primary_only);
-        (program.guesses).extend(why.map(|why| format!("{why}, so one copy runs; see --runs-on")));
         Ok(program)
     }
 
@@ -175,10 +165,10 @@ impl Program {
         }
     }
 
-    /// Takes what `litefs dev` has learned, the project's databases, and the guesses of `init`.
+    /// Takes what `litefs dev` has learned, and the project's databases.
     fn take_state(&mut self, project: &Project, setup: &str) {
-        let (state, draft) = (self.state.clone(), &project.draft);
-        let guessed = |paths: &[String]| {
+        let state = self.state.clone();
+        let shared = |paths: &[String]| {
             Vec::from_iter(
                 paths
                     .iter()
@@ -186,18 +176,14 @@ impl Program {
                     .cloned(),
             )
         };
-        let (databases, directories) = (guessed(&draft.databases), guessed(&draft.directories));
         state.databases.iter().for_each(|it| _ = self.add_link(it));
         self.files.extend(state.files.iter().map(PathBuf::from));
-        for path in [&state.directories, &state.files, &directories]
-            .into_iter()
-            .flatten()
-        {
+        for path in state.directories.iter().chain(&state.files) {
             self.unlinked.retain(|it| it != path);
             self.add_dir(path.into(), litefs_init::mount_name(path).as_ref());
         }
         // With a litefs.yml, a node must report a database that production would not replicate.
-        let found = guessed(&project.found.databases);
+        let found = shared(&project.found.databases);
         // A link would hide the databases that a setup copies into the mount.
         let is_copied = ["{dir}", "{db}", "litefs import"].map(|it| setup.contains(it));
         let takes_found = project.file.is_none() && !is_copied.contains(&true);
@@ -218,28 +204,10 @@ impl Program {
                 self.unproven.push(own);
             }
         }
-        let mut databases = databases;
-        databases.retain(|it| {
-            self.in_mount(it.as_ref())
-                .is_none_or(|_| !found.contains(it))
-        });
-        databases.retain(|it| self.add_link(it));
-        let all = [&databases[..], &directories].concat().join(", ");
-        self.guessed_dirs = directories;
-        self.keys = guessed(&project.found.keys);
-        (self.guesses).extend(
-            (!all.is_empty())
-                .then(|| format!("the program writes {all}; --local PATH leaves one out")),
-        );
-        let mut variables = draft.variables.clone();
-        // A program that has its database needs no variable to find it.
-        variables.retain(|(name, _)| name != "DATABASE_PATH" && found.is_empty());
-        variables
-            .iter_mut()
-            .for_each(|it| it.1 = moved(&it.1, &[("/litefs", Path::new("{dir}"))]));
+        self.keys = shared(&project.found.keys);
         if let Some(mix) = &project.mix {
             // The releases of all regions would take one name on this machine.
-            variables.push(("RELEASE_DISTRIBUTION".to_owned(), "none".to_owned()));
+            (self.variables).push(("RELEASE_DISTRIBUTION".to_owned(), "none".to_owned()));
             for (path, name) in self.dirs.clone() {
                 let below = litefs_init::in_release(mix, &path.to_string_lossy());
                 let built =
@@ -247,8 +215,6 @@ impl Program {
                 (self.dirs).extend(built.into_iter().flatten().map(|it| (it, name.clone())));
             }
         }
-        variables.retain(|(name, _)| std::env::var_os(name).is_none());
-        self.variables.extend(variables);
     }
 
     /// Returns false if another link has the database's name.
@@ -276,7 +242,7 @@ impl Program {
                         .next()?
                         .split_once(&format!("{}/", self.mount))?;
                     let is_it = path.ends_with(named(variable).unwrap_or(last_name(name)));
-                    (is_it && !self.mount.is_empty()).then(|| name.into())
+                    is_it.then(|| name.into())
                 })
             };
             if let Some(name) = self.name_of(&path).or_else(of_variable)
@@ -309,13 +275,6 @@ impl Program {
         }
     }
 
-    /// Returns the variables that name a database of the mount, with their values in production.
-    pub(super) fn variables_naming(&self, name: &str) -> Vec<(String, String)> {
-        let all = (self.variables.iter())
-            .filter(|it| it.1.contains("{dir}/") && last_name(&it.1) == name);
-        Vec::from_iter(all.map(|it| (it.0.clone(), it.1.replace("{dir}", "/litefs"))))
-    }
-
     /// Returns the words of the server.
     pub(super) fn command(&self) -> &[String] {
         self.entries.last().map_or(&[], |it| &it.0)
@@ -329,20 +288,6 @@ impl Program {
         }
         self.port
             .filter(|_| !words.iter().any(|it| it.contains("{port}")))
-    }
-
-    /// Notes which of the linked paths hold these databases of the mount.
-    pub(super) fn note_databases<'a>(&mut self, names: impl Iterator<Item = &'a String>) {
-        for name in names {
-            if let Some((_, top)) = self
-                .dirs
-                .iter()
-                .find(|it| Path::new(name).starts_with(&it.1))
-            {
-                let below = if top == name { "" } else { "/**" };
-                learned::add(&mut self.state.databases_in_paths, &format!("{top}{below}"));
-            }
-        }
     }
 
     /// Returns the words that come before each command of a region.
@@ -373,11 +318,13 @@ impl Program {
         self.dirs.iter().find_map(below)
     }
 
-    /// Returns whether the link of another database has the last name of `path`. A guess gives
-    /// way, unless the program uses it.
+    /// Returns whether the link of another database has the last name of `path`. One that only
+    /// lies in the project gives way, unless the program uses it.
     pub(super) fn has_twin(&self, path: &Path, is_used: impl Fn(&str) -> bool) -> bool {
         self.links.iter().any(|(other, name)| {
-            other != path && path.ends_with(name) && (!self.mount.is_empty() || is_used(name))
+            other != path
+                && path.ends_with(name)
+                && (!self.unproven.contains(other) || is_used(name))
         })
     }
 
@@ -410,11 +357,6 @@ impl Program {
                 && !["PORT", "PATH"].contains(&name)
                 && std::env::var_os(name).is_none()
                 && !without(&self.work_dir).split([':', '=', ' ']).any(is_path)
-    }
-
-    /// Returns whether a path of production has no link in the copies.
-    pub(super) fn is_outside(&self, path: &String) -> bool {
-        self.unlinked.contains(path)
     }
 
     pub(super) fn exists(&self) -> bool {
@@ -461,7 +403,8 @@ impl Program {
                 format!("{} to {name} in the mount", path.display()),
             ));
         }
-        lines.extend(self.guesses.iter().map(|text| ("guesses", text.clone())));
+        lines.extend(self.left_out.iter().map(|it| ("leaves out", it.clone())));
+        lines.extend(self.why_once.iter().map(|it| ("one copy", it.clone())));
         let names = Vec::from_iter(self.variables.iter().map(|(name, _)| name.as_str()));
         lines.extend((!names.is_empty()).then(|| ("sets", names.join(", "))));
         for path in &self.unlinked {
@@ -507,13 +450,8 @@ impl Program {
     }
 
     pub(super) fn variables(&self, site: Site<'_>) -> Vec<(String, String)> {
-        let localise = |(name, value): &(String, String)| {
-            (
-                name.clone(),
-                self.localise(site, value)
-                    .replace("{dir}", &site.mount.to_string_lossy()),
-            )
-        };
+        let localise =
+            |(name, value): &(String, String)| (name.clone(), self.localise(site, value));
         self.variables.iter().map(localise).collect()
     }
 
@@ -538,30 +476,6 @@ impl Program {
             keys
         };
         self.entries.iter().enumerate().map(entry).collect()
-    }
-}
-
-/// Reads `exec` in each of its forms. The nodes' parser has accepted it.
-fn entries_of(exec: &Value) -> Result<Vec<(Vec<String>, Value)>, ConfigError> {
-    let entry = |entry: &Value| {
-        let cmd = entry.as_str().or(entry["cmd"].as_str()).unwrap_or_default();
-        let refuse = || ConfigError::setting("exec", "an entry has an unclosed quote", "close it");
-        let mut keys = Value::Object(entry.as_object().cloned().unwrap_or_default());
-        let mut words = shlex::split(cmd).ok_or_else(refuse)?;
-        if let Some(at) = words.windows(2).position(|it| it[1] == INIT_SCRIPT) {
-            words.drain(at..at + 2);
-            if words.get(at).is_some_and(|it| it == "--migrate") {
-                words.remove(at);
-                keys["migrate"] = true.into();
-            }
-        }
-        Ok((words, keys))
-    };
-    match exec {
-        Value::Array(entries) => entries.iter().map(entry).collect(),
-        Value::String(cmd) if cmd.trim().is_empty() => Ok(Vec::new()),
-        Value::Null => Ok(Vec::new()),
-        one => Ok(vec![entry(one)?]),
     }
 }
 

@@ -1,11 +1,12 @@
-//! Reads what the project deploys: its litefs.yml, and the links and variables of its image.
+//! Reads what the project deploys: its litefs.yml, and the plan of `litefs init`.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use serde_json::Value;
 
 use litefs_config::{self as config, ConfigError, Env};
+use litefs_init::{Draft, State};
 
 /// While the file is read, these values stand for the variables that differ by region. A
 /// placeholder such as `{db}` would change the meaning of the YAML.
@@ -26,10 +27,8 @@ pub(super) struct Project {
     pub(super) databases: Vec<String>,
     /// The variables that `exec` uses, and that have no value here.
     pub(super) unset: Vec<String>,
-    pub(super) image: Image,
-    /// Without a file: what `litefs init` would guess.
-    pub(super) draft: litefs_init::Draft,
-    pub(super) state: litefs_init::State,
+    pub(super) draft: Draft,
+    pub(super) state: State,
     pub(super) found: super::found::Found,
     /// What earlier starts of this run have shown.
     pub(super) own_ports: Vec<super::ports::OwnPorts>,
@@ -37,39 +36,40 @@ pub(super) struct Project {
     pub(super) mix: Option<String>,
 }
 
-/// What the program finds in production.
-#[derive(Debug, Default)]
-pub(super) struct Image {
-    /// The place of the project's directory. Empty if it is not known.
-    pub(super) work_dir: String,
-    pub(super) variables: BTreeMap<String, String>,
-    /// Each link's target in the mount, and its own path.
-    pub(super) links: Vec<(String, String)>,
+/// Returns the plan of `litefs init` for this directory.
+pub(super) fn draft(seen: State) -> Draft {
+    litefs_init::draft(".".as_ref(), &crate::init::Litefs, seen).unwrap_or_else(|error| Draft {
+        why_once: Some("`litefs init` cannot read the project".to_owned()),
+        gaps: vec![format!("project: {error}")],
+        ..Draft::default()
+    })
 }
 
 impl Project {
-    pub(super) fn read(named: Option<&Path>) -> Result<Project, ConfigError> {
+    pub(super) fn read(named: Option<&Path>, draft: Draft) -> Result<Project, ConfigError> {
         let here = Some(Path::new("litefs.yml")).filter(|path| path.exists());
         let Some(path) = named.or(here) else {
-            return Ok(Project::default());
+            return Ok(Project {
+                draft,
+                ..Project::default()
+            });
         };
-        let image = Image::read(|path| config::read(Path::new(path)).ok());
         let own = std::env::vars_os()
             .filter_map(|(name, value)| name.into_string().ok().zip(value.into_string().ok()));
-        Project::parse(path, &config::read(path)?, image, own.collect())
+        Project::parse(path, &config::read(path)?, draft, own.collect())
     }
 
     /// `own` are the variables of this process.
     pub(super) fn parse(
         path: &Path,
         text: &str,
-        image: Image,
+        draft: Draft,
         own: Vec<(String, String)>,
     ) -> Result<Project, ConfigError> {
-        let mut known = image.variables.clone();
+        let mut known = draft.variables.clone();
         known.extend(own);
         for (name, value, _) in STAND_INS {
-            let value = image.variables.get(name).map_or(value, String::as_str);
+            let value = draft.variables.get(name).map_or(value, String::as_str);
             known.insert(name.to_owned(), value.to_owned());
         }
         let env = |more: Option<&str>| {
@@ -95,7 +95,7 @@ impl Project {
             settings,
             databases: litefs_init::planned_databases(text),
             unset,
-            image,
+            draft,
             ..Project::default()
         })
     }
@@ -122,53 +122,6 @@ fn put_placeholders(value: &mut Value) {
     }
 }
 
-impl Image {
-    /// Reads the files that `litefs init` has written, with the user's edits: the Dockerfile, or
-    /// the script and the drop-in for systemd.
-    pub(super) fn read(text_of: impl Fn(&str) -> Option<String>) -> Image {
-        let memory = text_of(".litefs/init.json").unwrap_or_default();
-        let memory: Value = serde_json::from_str(&memory).unwrap_or_default();
-        let written = (memory["files"].as_object().into_iter()).flat_map(|files| files.keys());
-        let has_block = |text: &String| text.contains("# litefs init: begin");
-        let texts = written.filter(|path| !path.starts_with(".litefs/"));
-        let dockerfile = texts.filter_map(|path| text_of(path)).find(has_block);
-        let install = text_of(".litefs/install.sh").filter(|_| dockerfile.is_none());
-        let mut image = Image::default();
-        let added = match install {
-            Some(script) => script + &text_of(".litefs/litefs.conf").unwrap_or_default(),
-            None => {
-                let text = dockerfile.or_else(|| text_of("Dockerfile"));
-                let text = text.unwrap_or_default().replace("\r\n", "\n");
-                let (work_dir, variables) = litefs_init::image_settings(&text);
-                image.work_dir = work_dir.trim_end_matches('/').to_owned();
-                image.variables.extend(variables);
-                let block = text.split_once("# litefs init: begin");
-                block.unwrap_or_default().1.to_owned()
-            }
-        };
-        added.lines().for_each(|line| image.take(line));
-        image
-    }
-
-    fn take(&mut self, line: &str) {
-        let line = match line.strip_prefix("Environment=") {
-            Some(pair) => format!("ENV {}", pair.replace("%%", "%")),
-            None => line.to_owned(),
-        };
-        let words = shlex::split(&line).unwrap_or_default();
-        match Vec::from_iter(words.iter().map(String::as_str))[..] {
-            ["RUN", "ln", "-sf", "--", target, path] | ["link", target, path] => {
-                self.links.push((target.to_owned(), path.to_owned()));
-            }
-            ["ENV", pair] => {
-                let pair = pair.split_once('=');
-                (self.variables).extend(pair.map(|(name, value)| (name.into(), value.into())));
-            }
-            _ => {}
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -178,31 +131,11 @@ mod tests {
         let text = "lease: {hostname: '${FLY_MACHINE_ID}'}\n\
             exec: app --key=$KEY --home $HOME -p $PORT ${DATABASE_PATH}";
         let own = vec![("HOME".to_owned(), "/h".to_owned())];
-        let project = Project::parse(Path::new("x"), text, Image::default(), own).unwrap();
+        let project = Project::parse(Path::new("x"), text, Draft::default(), own).unwrap();
         assert_eq!(project.unset, ["KEY"]);
         assert_eq!(
             project.settings["exec"],
             "app --key= --home /h -p {port} {db}"
         );
-    }
-
-    #[test]
-    fn links_and_variables_are_read_from_what_init_writes_for_each_target() {
-        for target in ["compose", "systemd"] {
-            let dir = tempfile::tempdir().unwrap();
-            let dockerfile = "FROM python\nWORKDIR /app\n";
-            std::fs::write(dir.path().join("Dockerfile"), dockerfile).unwrap();
-            let line = format!(
-                "litefs init {} --yes --target {target} --image litefs --port 8000 \
-                 --command 'sh -c \"app $PORT\"' --database 'my data/site.db'",
-                dir.path().display()
-            );
-            let words = shlex::split(&line).unwrap().into_iter().map(Into::into);
-            assert_eq!(crate::main(words, |_| unreachable!()), 0);
-            let image = Image::read(|path| std::fs::read_to_string(dir.path().join(path)).ok());
-            let link = ("/litefs/site.db".to_owned(), "my data/site.db".to_owned());
-            assert_eq!(image.links, [link], "{target}");
-            assert_eq!(image.variables["PORT"], "8000", "{target}");
-        }
     }
 }

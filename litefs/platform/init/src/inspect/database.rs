@@ -1,18 +1,22 @@
-//! Decides how each database gets into the mount without a change to the program.
+//! Leads the databases that lie in no replicated directory into the mount.
 //!
-//! A variable that holds the path gets a new value. A fixed path becomes a symbolic link into the
-//! mount: SQLite follows it, and keeps the WAL and the journal beside the link's target.
+//! Only a flag, `litefs dev` or an earlier run names one. A variable that holds the path gets a new
+//! value. A fixed path becomes a symbolic link: SQLite follows it, and keeps the WAL and the journal
+//! beside the link's target.
 
-use std::path::PathBuf;
+use std::path::Path;
 
-use super::uploads::whole;
-use super::{MOUNT, Places, Program, mentions, own_value};
+use super::paths::{Dir, whole};
+use super::{MOUNT, Places, Program, own_value};
+use crate::SEEN;
 use crate::plan::{Fact, Reasons};
 use crate::quote;
-use crate::read::source::{Location, Mention};
-use crate::read::{Inputs, Variable};
+use crate::read::location::Location;
+use crate::read::{Inputs, installed::Installed, words};
 
-const REMEDY: &str = "`litefs dev` finds it. Or give --database PATH, or --database-env NAME";
+/// Each line has a link's target and path, or a variable's name and value, around a tab.
+const LINKS: &str = "links-into-the-mount";
+const VARIABLES: &str = "variables-into-the-mount";
 
 /// The program's databases in the mount.
 #[derive(Debug, Default)]
@@ -35,230 +39,296 @@ pub fn planned_databases(config: &str) -> Vec<String> {
 pub(super) fn find(
     inputs: &Inputs<'_>,
     program: Option<&Program>,
-    places: &Places,
+    (places, dirs): (&Places, &[Dir]),
     reasons: &mut Reasons,
 ) -> Databases {
-    let mut all = Databases::default();
     if let Some(own) = &inputs.config {
         let name = own_value(inputs, "proxy", "db").unwrap_or_else(|| "as it is".to_owned());
         reasons.say("database", name, &format!("{} is yours", own.path));
         let mount = own_value(inputs, "fuse", "dir").unwrap_or_else(|| MOUNT.to_owned());
-        warn_of_variables(inputs, &[mount], &all, reasons);
-        return all;
+        let is_replicated = |path: &Path| path.is_relative() || path.starts_with(&mount);
+        doubt(inputs, None, &Databases::default(), is_replicated, reasons);
+        return Databases::default();
     }
-    if !places.is_empty() {
-        return beside(inputs, places, reasons);
-    }
-    let (guesses, seen) = (
-        mentions::guess(inputs, program, reasons),
-        &inputs.memory.seen,
-    );
-    let mut found = mentions::known(inputs, &guesses);
-    for fact in &found {
-        place(inputs, fact, &mut all, reasons).unwrap_or_else(|it| reasons.lack("database", it));
-    }
-    let mut patterns = seen.databases_in_paths.clone();
-    patterns.retain(|it| mentions::is_also_deployed(inputs, &guesses, it));
-    let is_known = !found.is_empty() || !patterns.is_empty();
-    let earlier = planned_databases(&inputs.project.text("litefs.yml").unwrap_or_default());
-    let earlier = Vec::from_iter(earlier.iter().map(String::as_str));
-    let is_chosen = inputs.list("database").iter().any(|it| it.value == "none");
-    for fact in guesses.into_iter().take(if is_chosen { 0 } else { 8 }) {
-        let (new, name) = (&fact.value, fact.value.location.name());
-        let is_same = |Fact { value: old, .. }: &Fact<Mention>| {
-            old.variable == new.variable
-                && (old.variable.is_some() || old.location.path == new.location.path)
-                || old.location.name() == name && (is_known || !new.is_certain)
-        };
-        if found.iter().any(is_same) || seen.local.contains(&new.location.path) {
-            continue;
+    let (mut all, seen) = (earlier(inputs, reasons), &inputs.memory.seen);
+    let is_in_dir = |path: &Path| {
+        places.has(path) || (dirs.iter()).any(|it| path.starts_with(whole(inputs, &it.path)))
+    };
+    for (variable, Fact { value, reason, .. }) in named(inputs, places) {
+        if variable.is_some() || !is_in_dir(&whole(inputs, &value.path)) {
+            (all.add(inputs, variable, &value, &reason, reasons))
+                .unwrap_or_else(|why| reasons.lack("database", why));
         }
-        let is_twin = |it: &Fact<Mention>| it.value.location.path == new.location.path;
-        all.names
-            .retain(|it| it != name || !found.iter().any(is_twin));
-        // A link would hide the data of a project that is deployed without it.
-        let placed = match is_known && !earlier.is_empty() && !earlier.contains(&name) {
-            true => Err(format!("it is {}. {REMEDY}", fact.reason)),
-            false => place(inputs, &fact, &mut all, reasons),
-        };
-        match placed {
-            Err(why) if is_known || !new.is_certain && !all.names.is_empty() => {
-                reasons.warn(format!("{name} gets no link of its own: {why}."));
-            }
-            placed => placed.unwrap_or_else(|why| reasons.lack("database", why)),
-        }
-        found.push(fact);
     }
-    patterns.retain(|it| !all.names.contains(it));
-    for pattern in patterns {
-        reasons.say("database", format!("{MOUNT}/{pattern}"), crate::SEEN);
-        let step = match pattern.contains('*') {
-            true => format!("the databases {pattern} start empty. `litefs import` brings yours."),
-            false => starts_empty(&pattern, "FILE"),
-        };
-        reasons.warn_of_first_deploy(&step);
-        all.names.push(pattern);
-    }
-    for (name, value) in &seen.variables {
+    // These variables would lead the program away from its volume.
+    for (name, value) in seen.variables.iter().filter(|_| places.is_empty()) {
         let is_set = (inputs.variable(name))
             .is_some_and(|it| it.file != "fly.toml" || it.value != *value)
             || all.env.iter().any(|it| it.0 == *name);
         // An image has its own tools.
         if !(is_set || name == "PATH" && inputs.target.has_image()) {
-            reasons.say("variable", format!("{name}={value}"), crate::SEEN);
+            reasons.say("variable", format!("{name}={value}"), SEEN);
             all.env.push((name.clone(), value.clone()));
         }
     }
-    for name in earlier
-        .iter()
-        .filter(|it| !all.names.iter().any(|name| name == *it))
-    {
-        reasons.warn(format!(
-            "This plan drops the database {name}. --database keeps it."
-        ));
-    }
-    if found.is_empty() && !is_known {
-        reasons.lack("database", format!("none was found: {REMEDY}"));
-    }
-    all
-}
-
-/// Returns the databases that a flag or `litefs dev` names outside the places. The variables of
-/// `litefs dev` would lead the program away from its volume.
-fn beside(inputs: &Inputs<'_>, places: &Places, reasons: &mut Reasons) -> Databases {
-    let mut all = Databases::default();
-    let guesses = mentions::guess(inputs, None, &mut Reasons::default());
-    for fact in mentions::known(inputs, &guesses) {
-        if !places.has(&whole(inputs, &fact.value.location.path)) {
-            place(inputs, &fact, &mut all, reasons)
-                .unwrap_or_else(|it| reasons.lack("database", it));
+    let is_replicated = |path: &Path| {
+        // Only the program knows where a relative path begins.
+        let may_be = !places.is_empty() || all.names.iter().any(|it| path.ends_with(it));
+        let all_of_it = whole(inputs, &path.to_string_lossy());
+        path.is_relative() && may_be
+            || path.starts_with(MOUNT)
+            || is_in_dir(&all_of_it)
+            || all.links.iter().any(|it| whole(inputs, &it.1) == all_of_it)
+    };
+    let has_doubt = doubt(inputs, program, &all, is_replicated, reasons);
+    let values = inputs.variables().into_iter().map(|it| it.value);
+    let names_mount = (values.chain(all.env.iter().map(|it| it.1.clone())))
+        .chain(program.iter().flat_map(|it| it.command.clone()))
+        .any(|it| it.contains(MOUNT));
+    for dir in dirs {
+        let own = super::paths::mount_name(&dir.path);
+        if (seen.databases_in_paths.iter()).any(|it| it.trim_end_matches("/**") == own) {
+            let pattern = dir.name.clone() + if dir.is_file { "" } else { "/**" };
+            reasons.say("database", format!("{MOUNT}/{pattern}"), SEEN);
+            if !inputs.is_set_up() {
+                reasons.warn_of_first_deploy(&format!(
+                    "the databases {pattern} start empty. `litefs import` brings yours."
+                ));
+            }
+            all.names.push(pattern);
         }
     }
-    // A guess is only a doubt here. Its text may have more than a path.
-    let is_in_place = |Fact { value, .. }: &Fact<Mention>| {
-        let path = whole(inputs, &value.location.path).display().to_string();
-        places
-            .paths
-            .iter()
-            .any(|place| path.contains(&format!("{place}/")))
-    };
-    let is_settled = !places.is_new
-        || !all.names.is_empty()
-        || inputs.flag("database").is_some()
-        || guesses.iter().any(is_in_place);
-    if let Some(guess) = guesses.iter().find(|it| it.value.is_certain && !is_settled) {
-        let (path, places) = (
-            quote::shell(&guess.value.location.path),
-            places.paths.join(", "),
+    let is_known = !(all.names.is_empty() && places.is_empty())
+        || inputs.flag("database").or(inputs.flag("files")).is_some()
+        || inputs.is_set_up()
+        || names_mount;
+    if !is_known && !has_doubt {
+        let remedy = format!(
+            "the project declares no volume. Run `litefs dev`, which finds the state. Or give its \
+             directory with {} DIR, or a database with --database PATH",
+            inputs.directory_flag()
         );
-        reasons.lack(
-            "database",
-            format!(
-                "{path} ({}) is outside {places}. If production uses it, give `--database {path}`. \
-             Otherwise give `--database none`",
-                guess.reason
-            ),
-        );
+        reasons.lack("state", remedy);
     }
-    let dirs = [&places.paths[..], &[MOUNT.to_owned()]].concat();
-    warn_of_variables(inputs, &dirs, &all, reasons);
+    let variables = all.env.iter().filter(|it| it.1.contains(MOUNT));
+    let lists = [all.links.iter().collect(), Vec::from_iter(variables)];
+    for (key, pairs) in [LINKS, VARIABLES].into_iter().zip(lists) {
+        let lines = Vec::from_iter(pairs.iter().map(|(a, b)| format!("{a}\t{b}")));
+        (reasons.kept).push((key, Fact::new(lines.join("\n"), "an earlier run")));
+    }
     all
 }
 
-/// Names each variable whose database lies in none of the replicated directories.
-fn warn_of_variables(inputs: &Inputs<'_>, dirs: &[String], all: &Databases, reasons: &mut Reasons) {
-    for Variable { name, value, file } in inputs.variables() {
-        let path = Location::recognise(&value).map(|it| whole(inputs, &it.path));
-        let is_outside =
-            |it: &PathBuf| it.is_absolute() && !dirs.iter().any(|dir| it.starts_with(dir));
-        if let Some(path) =
-            path.filter(|it| is_outside(it) && all.env.iter().all(|it| it.0 != name))
+/// Returns what earlier runs have led into the mount. 0.6.0 has left that only in its files.
+fn earlier(inputs: &Inputs<'_>, reasons: &mut Reasons) -> Databases {
+    let Installed { links, mut env } = Installed::read(inputs);
+    env.retain(|it| it.1.contains(MOUNT));
+    let pairs = |key, installed| match inputs.flag(key) {
+        Some(Fact { value, .. }) => (value.lines().filter_map(|it| it.split_once('\t')))
+            .map(|(a, b)| (a.to_owned(), b.to_owned()))
+            .collect(),
+        None => installed,
+    };
+    let mut all = Databases {
+        names: Vec::new(),
+        env: pairs(VARIABLES, env),
+        links: pairs(LINKS, links),
+    };
+    if inputs.list("database").iter().any(|it| it.value == "none") {
+        return Databases::default();
+    }
+    let of_variables = all.env.iter().filter_map(|(name, value)| {
+        Some((Location::split(value).file()?, format!("{name} names it")))
+    });
+    let of_links = (all.links.iter()).map(|it| (it.0.clone(), format!("{} leads there", it.1)));
+    for (path, how) in of_variables.chain(of_links) {
+        if let Some(name) = path.strip_prefix(&format!("{MOUNT}/"))
+            && all.names.iter().all(|it| it != name)
         {
-            reasons.warn(format!(
-                "{name} in {file} names {}, which is outside {}. Unless that is a link, each node \
-                 has a database of its own there.",
-                path.display(),
-                dirs[0]
-            ));
+            reasons.say("database", &path, &format!("an earlier run; {how}"));
+            all.names.push(name.to_owned());
         }
     }
+    all
 }
 
-/// Gives a database its place in the mount, or says why it can have none.
-fn place(
+/// Returns the databases of the flags and of `litefs dev`, each with its variable.
+fn named(inputs: &Inputs<'_>, places: &Places) -> Vec<(Option<String>, Fact<Location>)> {
+    let (flags, seen) = (inputs.list("database"), &inputs.memory.seen);
+    let mut paths = flags.iter().map(|it| &*it.value).filter(|it| *it != "none");
+    let fact = |text: &str, reason| Fact::new(Location::split(text), reason);
+    let own = |name: &str| Some(inputs.variable(name)?.value).filter(|it| !it.is_empty());
+    let mut all = Vec::new();
+    if let Some(Fact { value: name, .. }) = inputs.flag("database-env") {
+        let given = paths.next().filter(|it| !it.is_empty()).map(str::to_owned);
+        let mut earlier = Installed::read(inputs).env.into_iter();
+        let text = given.or(earlier.find(|it| it.0 == name).map(|it| it.1));
+        let text = text.or(own(&name)).unwrap_or_else(|| "app.db".to_owned());
+        all.push((Some(name), fact(&text, "--database-env")));
+    }
+    all.extend(paths.map(|path| (None, fact(path, "--database"))));
+    let into_mount = format!("{MOUNT}/");
+    for (name, value) in (seen.variables.iter()).filter(|it| it.1.contains(&into_mount)) {
+        if places.is_empty() && all.iter().all(|it| it.0.as_ref() != Some(name)) {
+            let text = own(name).unwrap_or_else(|| value.clone());
+            all.push((Some(name.clone()), fact(&text, SEEN)));
+        }
+    }
+    // These have another file for each environment.
+    let has_own = ["Rails", "Phoenix"].contains(&inputs.framework.name);
+    let is_deployed = |it: &&String| {
+        !(has_own
+            && ["development.", "_dev."]
+                .iter()
+                .any(|part| it.contains(part)))
+    };
+    for path in seen.databases.iter().filter(is_deployed) {
+        let is_it = |(variable, it): &(Option<_>, Fact<Location>)| match variable {
+            Some(_) => Path::new(path).ends_with(it.value.name()),
+            // Without an image, the working directory is not known.
+            None if inputs.dockerfile.is_none() && it.value.path.starts_with('/') => {
+                Path::new(&it.value.path).ends_with(path)
+            }
+            None => false,
+        };
+        if !all.iter().any(is_it) {
+            all.push((None, fact(path, SEEN)));
+        }
+    }
+    all
+}
+
+/// Names each database of the variables and the command that is not replicated. Returns whether
+/// that is a gap.
+fn doubt(
     inputs: &Inputs<'_>,
-    fact: &Fact<Mention>,
-    all: &mut Databases,
+    program: Option<&Program>,
+    all: &Databases,
+    is_replicated: impl Fn(&Path) -> bool,
     reasons: &mut Reasons,
-) -> Result<(), String> {
-    let (Fact { value, reason, .. }, old) = (fact, &fact.value.location);
-    let Some(path) = &old.file() else {
-        let problem = format!("drivers read the `%` in {} differently", old.path);
-        return Err(format!("{problem}: {REMEDY}"));
-    };
-    // Such as .NET's `Data Source=/data/shop.db`, or the options of a JVM.
-    if path.contains('=') {
-        let remedy = "give its directory with --volume, or the file with --database";
-        return Err(format!("`{path}` is more than a path: {remedy}"));
-    }
-    let in_mount = path.strip_prefix(&format!("{MOUNT}/"));
-    let name = in_mount
-        .or(path.rsplit('/').next())
-        .unwrap_or_default()
-        .to_owned();
-    if !value.is_certain || name.is_empty() {
-        let problem = format!("{reason} names {path}, which may not be the whole path");
-        let accept = format!("If it is, give `--database {}`", quote::shell(path));
-        return Err(match old.is_pattern() {
-            true => format!("{reason} builds its path while the program runs: {REMEDY}"),
-            false => format!("{problem}. {accept}. Otherwise {REMEDY}"),
-        });
-    }
-    if all.names.contains(&name) {
-        return Err(format!(
-            "{path} and another are named alike: name its directory with --files instead"
-        ));
-    }
-    let new = format!("{MOUNT}/{name}");
-    let volume = inputs.fly.as_ref().and_then(|fly| fly.volume());
-    let whole = whole(inputs, path);
-    let is_on_volume = volume.is_some_and(|volume| whole.starts_with(volume));
-    let how = match &value.variable {
-        Some(variable) => {
-            let value = old.with_file(&new);
-            let how = format!("{variable} is set to {value}");
-            all.env.push((variable.clone(), value));
-            how
+) -> bool {
+    let is_open =
+        inputs.config.is_none() && !inputs.is_set_up() && inputs.flag("database").is_none();
+    let mut variables = inputs.variables();
+    variables.retain(|own| all.env.iter().all(|it| it.0 != own.name));
+    let of_variables =
+        (variables.into_iter()).map(|it| (format!("{} in {}", it.name, it.file), it.value));
+    let line = program.map(|it| it.command.join(" ")).unwrap_or_default();
+    let of_command = words::of_script(&line)
+        .into_iter()
+        .map(|it| ("the command".to_owned(), it));
+    for (origin, text) in of_variables.chain(of_command) {
+        // It may follow `--db=`, or .NET's `Data Source=`.
+        let found = Location::recognise(&text).filter(|it| !it.path.contains('$'));
+        let Some(path) = found.as_ref().and_then(|it| it.path.rsplit('=').next()) else {
+            continue;
+        };
+        let problem = format!("{origin} names {path}, which is not replicated");
+        match (is_replicated(path.as_ref()), is_open) {
+            (true, _) => {}
+            (false, false) => reasons.warn(format!(
+                "{problem}. Unless that is a link, each node has a database of its own there."
+            )),
+            (false, true) => {
+                let whole_path = whole(inputs, path);
+                let dir = whole_path
+                    .parent()
+                    .filter(|it| it.is_absolute() && !whole(inputs, "").starts_with(it));
+                let of_dir = dir.map_or(String::new(), |dir| {
+                    let (flag, dir) = (inputs.directory_flag(), dir.to_string_lossy());
+                    format!("`{flag} {}` for its whole directory, ", quote::shell(&dir))
+                });
+                let path = quote::shell(path);
+                let remedy = format!(
+                    "Give {of_dir}`--database {path}` for that file alone, or `--database none`"
+                );
+                reasons.lack("database", format!("{problem}. {remedy}"));
+                return true;
+            }
         }
-        None if in_mount.is_some() => "it is in the mount".to_owned(),
-        None if is_on_volume || !inputs.has_shell() => {
-            let remedy = "let the program read a variable, and name it with --database-env";
-            let why = if is_on_volume {
-                "the volume would hide it"
-            } else {
-                "the image has no shell"
-            };
-            let problem = format!("{path} cannot become a link, because {why}");
-            return Err(format!("{problem}: {remedy}"));
-        }
-        None => {
-            all.links.push((new.clone(), path.clone()));
-            format!("{path} becomes a link to it")
-        }
-    };
-    reasons.say("database", &new, &format!("{reason}; {how}"));
-    if in_mount.is_none() {
-        let old = if is_on_volume { path } else { "FILE" };
-        reasons.warn_of_first_deploy(&starts_empty(&name, old));
     }
-    all.names.push(name);
-    Ok(())
+    false
 }
 
-fn starts_empty(name: &str, old: &str) -> String {
-    let (word, old) = (quote::shell(name), quote::shell(old));
-    format!(
-        "{name} starts empty. If you have data, run `litefs import --name {word} {old}` on a node \
-         before users come."
-    )
+impl Databases {
+    /// Gives a database its name in the mount, or says why it can have none.
+    fn add(
+        &mut self,
+        inputs: &Inputs<'_>,
+        variable: Option<String>,
+        old: &Location,
+        reason: &str,
+        reasons: &mut Reasons,
+    ) -> Result<(), String> {
+        let remedy = format!("give its directory with {}", inputs.directory_flag());
+        // A variable may hold .NET's `Data Source=/data/shop.db`, or the options of a JVM.
+        let is_path = |it: &String| variable.is_none() || !it.contains(['=', ':', '$']);
+        let Some(path) = old
+            .file()
+            .filter(|it| is_path(it) && !old.name().is_empty())
+        else {
+            return Err(format!("`{}` is no plain path: {remedy}", old.path));
+        };
+        let in_mount = path.strip_prefix(&format!("{MOUNT}/"));
+        let name = in_mount.or(path.rsplit('/').next()).unwrap_or_default();
+        let (new, all) = (format!("{MOUNT}/{name}"), whole(inputs, &path));
+        let is_linked = self.links.iter().any(|it| whole(inputs, &it.1) == all);
+        let earlier = self
+            .env
+            .iter()
+            .position(|it| Some(&it.0) == variable.as_ref());
+        let value = old.with_file(&new);
+        // What `litefs dev` has seen must not move a database that is deployed.
+        let is_kept = earlier.is_some_and(|at| self.env[at].1 == value || reason == SEEN);
+        let has_name = self.names.iter().any(|it| it == name);
+        if is_kept || variable.is_none() && (is_linked || has_name && in_mount.is_some()) {
+            return Ok(());
+        }
+        if has_name && !is_linked && in_mount.is_none() && earlier.is_none() {
+            // `litefs dev` has another path for the database of a variable.
+            let is_of_variable = self.links.iter().all(|it| it.0 != new);
+            return match reason == SEEN && is_of_variable {
+                true => Ok(()),
+                false => Err(format!("{path} and another are named alike: {remedy}")),
+            };
+        }
+        let volume = inputs.fly.as_ref().and_then(|fly| fly.volume());
+        let is_on_volume = volume.is_some_and(|volume| all.starts_with(volume));
+        let how = match variable {
+            Some(variable) => {
+                if let Some((_, former)) = earlier.map(|at| self.env.remove(at)) {
+                    reasons.warn(format!("{variable} no longer names {former}."));
+                }
+                let how = format!("{variable} is set to {value}");
+                self.env.push((variable, value));
+                how
+            }
+            None if in_mount.is_some() => "it is in the mount".to_owned(),
+            None if is_on_volume || !inputs.has_shell() => {
+                let why = match is_on_volume {
+                    true => "the volume would hide it",
+                    false => "the image has no shell",
+                };
+                return Err(format!(
+                    "{path} cannot become a link, because {why}: {remedy}, or its variable with \
+                     --database-env"
+                ));
+            }
+            None => {
+                self.links.push((new.clone(), path.clone()));
+                format!("{path} becomes a link to it")
+            }
+        };
+        reasons.say("database", &new, &format!("{reason}; {how}"));
+        if !has_name {
+            let (word, file) = (quote::shell(name), quote::shell(&path));
+            reasons.warn_of_first_deploy(&format!(
+                "{name} starts empty. If you have data, run `litefs import --name {word} {}` on a \
+                 node before users come.",
+                if is_on_volume { &file } else { "FILE" }
+            ));
+            self.names.push(name.to_owned());
+        }
+        Ok(())
+    }
 }

@@ -2,15 +2,15 @@
 
 use super::Program;
 use crate::args::Target;
-use crate::changes::Output;
 use crate::plan::{Fact, Reasons};
-use crate::read::{Inputs, compose, source, words};
+use crate::read::{Inputs, compose, words};
 
 /// The generated files that have the time to stop.
 pub(crate) const COMPOSE_FILE: &str = "compose.litefs.yml";
 pub(crate) const MANIFESTS: &str = "deploy/litefs.k8s.yml";
 const CHART_OBJECTS: &str = "deploy/litefs-chart/templates/litefs.yaml";
 pub(crate) const DROP_IN: &str = ".litefs/litefs.conf";
+pub(crate) const INSTALL: &str = ".litefs/install.sh";
 
 /// The platforms' files give a node at least this time to stop.
 pub(crate) const STOP_SECONDS: u64 = 60;
@@ -24,15 +24,12 @@ pub(crate) struct Deploy {
     pub(crate) stop_seconds: u64,
     /// The working directory has the program's code.
     pub(crate) has_sources: bool,
-    /// The start scripts and the litestream.yml that get the paths in the mount.
-    pub(crate) mended: Vec<Output>,
 }
 
 pub(super) fn find(
     inputs: &Inputs<'_>,
     program: &Program,
     port: u16,
-    mended: Vec<Output>,
     reasons: &mut Reasons,
 ) -> Deploy {
     let is_plain = |c: char| c.is_ascii_alphanumeric() || "/:.-_~?=&%+,".contains(c);
@@ -60,7 +57,6 @@ pub(super) fn find(
         check: check.value,
         stop_seconds: stop_seconds(inputs).unwrap_or(STOP_SECONDS).max(1),
         has_sources,
-        mended,
     }
 }
 
@@ -137,15 +133,19 @@ fn usual_check(inputs: &Inputs<'_>) -> Option<Fact> {
         let text = inputs.project.text(path)?;
         let line = text
             .lines()
-            .find(|it| it.contains(sign) && !source::is_comment(it))?;
+            .find(|it| it.contains(sign) && !it.trim_start().starts_with(['#', '/']))?;
         Some(Fact::new(page(line.split(['"', '\'']).nth(1)?, &[]), path))
     };
     match inputs.framework.name {
         "Rails" => route("config/routes.rb", "rails/health#show"),
         "Laravel" => route("bootstrap/app.php", "  health:"),
         // Django responds to any other host with 400, before it reaches the program's code.
-        "Django" => inputs.sources.iter().find_map(|file| {
-            let (_, list) = file.text.split_once("\nALLOWED_HOSTS = [")?;
+        "Django" => inputs.sources.iter().find_map(|path| {
+            let text = inputs
+                .project
+                .small_text(path)
+                .filter(|_| path.contains("settings"))?;
+            let (_, list) = text.split_once("\nALLOWED_HOSTS = [")?;
             let host = list
                 .trim_start()
                 .strip_prefix(['"', '\''])?
@@ -154,7 +154,7 @@ fn usual_check(inputs: &Inputs<'_>) -> Option<Fact> {
             let host = Some(host.trim_start_matches('.')).filter(|it| it.contains('.'))?;
             Some(Fact::new(
                 format!("https://{host}/"),
-                format!("ALLOWED_HOSTS in {}", file.path),
+                format!("ALLOWED_HOSTS in {path}"),
             ))
         }),
         _ => None,

@@ -13,7 +13,7 @@ const CGO_DRIVERS: [&str; 3] = [
     "crawshaw.io/sqlite",
 ];
 
-pub(super) fn choose(inputs: &Inputs<'_>) -> Fact {
+pub(crate) fn choose(inputs: &Inputs<'_>) -> Fact {
     let framework = &inputs.framework;
     let lacks_cgo = framework.language == "Go" && !CGO_DRIVERS.iter().any(|it| framework.uses(it));
     // `litefs dev` runs another build than the Dockerfile's.

@@ -4,16 +4,15 @@ pub(crate) mod backup;
 pub(crate) mod database;
 pub(crate) mod deploy;
 mod durability;
-mod forwarding;
-mod mentions;
+pub(crate) mod forwarding;
+mod litestream;
+pub(crate) mod paths;
 mod placement;
 mod places;
 mod ports;
 mod program;
 mod queues;
 mod sleep;
-mod start;
-pub(crate) mod uploads;
 mod volumes;
 pub(crate) mod workers;
 
@@ -45,7 +44,9 @@ pub(crate) struct App {
     pub(crate) ports: Ports,
     pub(crate) places: Places,
     pub(crate) databases: Databases,
-    pub(crate) file_dirs: Vec<uploads::Dir>,
+    pub(crate) file_dirs: Vec<paths::Dir>,
+    /// The patterns of `files.except`.
+    pub(crate) local: Vec<String>,
     /// Variables that the program needs in addition.
     pub(crate) env: Vec<(String, String)>,
     pub(crate) placement: Placement,
@@ -76,13 +77,13 @@ pub(crate) struct Safety {
     pub(crate) backup: Option<String>,
 }
 
-/// Returns nothing if `reasons` has a gap.
-pub(crate) fn app(inputs: &Inputs<'_>, reasons: &mut Reasons) -> Option<App> {
+/// The result is incomplete if `reasons` has a gap.
+pub(crate) fn app(inputs: &Inputs<'_>, reasons: &mut Reasons) -> App {
     let name = reasons.settle("name", name(inputs));
     let regions = regions(inputs, reasons);
     check_image(inputs, reasons);
     inputs.framework.show(reasons);
-    let mut program = match &inputs.config {
+    let program = match &inputs.config {
         Some(own) => {
             program::keep_own(inputs, own, reasons);
             None
@@ -94,7 +95,8 @@ pub(crate) fn app(inputs: &Inputs<'_>, reasons: &mut Reasons) -> Option<App> {
         .for_each(|it| queues::check(inputs, it, reasons));
     let ports = ports::find(inputs, program.as_ref(), reasons);
     let places = places::find(inputs, &regions, reasons);
-    let mut databases = database::find(inputs, program.as_ref(), &places, reasons);
+    let file_dirs = paths::find(inputs, &places, reasons);
+    let databases = database::find(inputs, program.as_ref(), (&places, &file_dirs), reasons);
     let imports = reasons
         .first_deploy
         .iter()
@@ -102,8 +104,8 @@ pub(crate) fn app(inputs: &Inputs<'_>, reasons: &mut Reasons) -> Option<App> {
     if imports && program.as_ref().is_some_and(|it| it.migration.is_some()) {
         reasons.warn_of_first_deploy("after an import, run `litefs deploy` to migrate that data.");
     }
-    let file_dirs = uploads::find(inputs, &places, reasons);
-    uploads::warn_of_the_rest(inputs, &file_dirs, &databases, &places, reasons);
+    let local = paths::local(inputs, &places, &file_dirs, reasons);
+    paths::warn_of_the_rest(inputs, &file_dirs, &databases, &places, reasons);
     let mut placement = placement::find(inputs, program.as_ref(), reasons);
     let durability = durability::choose(inputs, &regions, reasons);
     if inputs
@@ -115,15 +117,21 @@ pub(crate) fn app(inputs: &Inputs<'_>, reasons: &mut Reasons) -> Option<App> {
             "others stand by. A commit is on two disks; two voters lost at once stop writes";
         reasons.say("voters", "three near nodes", price);
     }
-    let is_once = placement.is_primary_only;
-    let mend = |program| start::mend(inputs, program, is_once, (&mut databases, &places), reasons);
-    let mended = program.as_mut().map(mend).unwrap_or_default();
+    if let Some(program) = &program {
+        litestream::check(
+            inputs,
+            program,
+            placement.is_primary_only,
+            &databases,
+            reasons,
+        );
+    }
     // Fly and Kubernetes get three machines in any case. The files have a database of their own.
     let has_three = regions.len() >= 3 || matches!(inputs.target, Target::Fly | Target::Kubernetes);
     let is_async =
         |line: &Line| line.topic == "durability" && line.value.as_deref() == Some("async");
-    let has_files = !file_dirs.is_empty() || !places.is_empty();
-    let count = databases.names.len() + places.paths.len() + usize::from(has_files);
+    let count = (databases.names.len() + places.paths.len()).max(1)
+        + usize::from(!file_dirs.is_empty() || !places.is_empty());
     let count = (has_three && !reasons.lines.iter().any(is_async)).then_some(count);
     let backup = backup::choose(inputs, &name, count, reasons);
     placement.sleep = sleep::choose(inputs, program.as_ref(), ports, reasons);
@@ -133,22 +141,17 @@ pub(crate) fn app(inputs: &Inputs<'_>, reasons: &mut Reasons) -> Option<App> {
         let mut more = program::variables(inputs, program, ports.program, reasons);
         more.retain(|(name, _)| env.iter().all(|it| it.0 != *name));
         env.extend(more);
-        deploy = Some(deploy::find(
-            inputs,
-            program,
-            ports.program,
-            mended,
-            reasons,
-        ));
+        deploy = Some(deploy::find(inputs, program, ports.program, reasons));
     }
-    let app = App {
+    App {
         name,
         regions,
         program,
         deploy,
-        ports: ports?,
+        ports: ports.unwrap_or_default(),
         databases,
         file_dirs,
+        local,
         env,
         placement,
         safety: Safety { durability, backup },
@@ -157,24 +160,6 @@ pub(crate) fn app(inputs: &Inputs<'_>, reasons: &mut Reasons) -> Option<App> {
             data: data_dir(inputs, &places),
         },
         places,
-    };
-    (!reasons.has_gaps()).then_some(app)
-}
-
-/// Returns the part of the plan that does not depend on the command.
-pub(crate) fn draft(inputs: &Inputs<'_>, reasons: &mut Reasons) -> crate::Draft {
-    // Outside its image, a program may keep its state elsewhere than on the volume.
-    let none = Places::default();
-    let Databases { env, links, .. } = database::find(inputs, None, &none, reasons);
-    let dirs = uploads::find(inputs, &none, reasons).into_iter();
-    crate::Draft {
-        directories: dirs.map(|it| it.path).collect(),
-        databases: links.into_iter().map(|it| it.1).collect(),
-        variables: env,
-        refutable: mentions::refutable(inputs),
-        port: ports::port(inputs, None).map(|it| it.value),
-        write_forwarding: Some(forwarding::choose(inputs).value),
-        why_once: placement::why_once(inputs),
     }
 }
 

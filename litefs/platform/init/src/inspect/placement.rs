@@ -35,7 +35,7 @@ const ONCE: [(&str, &str); 5] = [
 const SHARE_NOTHING: [&str; 4] = ["Django", "Laravel", "PHP", "Rails"];
 /// The reason of a plan that has no evidence.
 pub(crate) const UNKNOWN: &str = "it may keep state in memory, so one copy runs. For local reads, \
-    try `litefs dev --runs-on all`, and then give --runs-on all";
+    try `litefs dev --runs-on all`, or give --runs-on all";
 /// With one of these, Socket.IO shares its rooms between processes.
 const ADAPTERS: &str = "@socket.io/redis-adapter @socket.io/redis-streams-adapter \
     @socket.io/postgres-adapter @socket.io/mongo-adapter socket.io-redis channels-redis";
@@ -68,11 +68,21 @@ pub(super) fn find(
     };
     let earlier = inputs.earlier();
     let earlier = earlier["exec"].as_sequence().and_then(|it| it.last());
-    let tried = (inputs.memory.seen.primary_only).then(|| "`litefs dev` had --if-primary".into());
-    let (is_once, why) = match (earlier.map(|it| it["if-primary"] == true), tried.or(once)) {
+    let knows_migration = program.migration.is_some() || inputs.flag("migrate").is_some();
+    let chosen = inputs.memory.seen.runs_on.as_deref();
+    let why_chosen = chosen.map(|it| format!("`litefs dev` had --runs-on {it}"));
+    let once = why_chosen
+        .clone()
+        .or(once)
+        .filter(|_| chosen != Some("all"));
+    let (is_once, why) = match (earlier.map(|it| it["if-primary"] == true), once) {
         (Some(false), Some(why)) => (false, format!("an earlier run, although {why}")),
         (_, Some(why)) => (true, why),
         (Some(is_once), _) => (is_once, "an earlier run".to_owned()),
+        _ if chosen.is_some() => (false, why_chosen.unwrap_or_default()),
+        _ if program.is_script() => (true, "its start script may run jobs".to_owned()),
+        // Its start may migrate, and the copies would race.
+        _ if !knows_migration => (true, String::new()),
         _ if has_processes(inputs, program) => (false, "it has several processes".to_owned()),
         _ if SHARE_NOTHING.contains(&inputs.framework.name) => {
             (false, format!("usual for {}", inputs.framework.name))
@@ -128,6 +138,12 @@ pub(super) fn find(
         ),
         kind => reasons.say("writes", "on any node", &format!("{kind}: {reason}")),
     }
+    if !knows_migration {
+        reasons.warn(
+            "No migration is known. A program that migrates as it starts does so on all nodes at \
+             once: give that step with --migrate, or give `--migrate none`.",
+        );
+    }
     warn_of_sessions(inputs, reasons);
     if inputs.framework.uses("solid_cache") {
         reasons.warn("Solid Cache writes during reads. Give each node a cache of its own instead.");
@@ -172,7 +188,7 @@ fn has_processes(inputs: &Inputs<'_>, program: &Program) -> bool {
         && count.and_then(|it| it.parse().ok()) > Some(1_u32)
 }
 
-pub(super) fn why_once(inputs: &Inputs<'_>) -> Option<String> {
+fn why_once(inputs: &Inputs<'_>) -> Option<String> {
     reasons_for_once(inputs).into_iter().next()
 }
 
@@ -195,9 +211,8 @@ fn reasons_for_once(inputs: &Inputs<'_>) -> Vec<String> {
         Some(format!("{name} runs jobs inside the program"))
     };
     let of_uwsgi = || {
-        let has_daemon = |text: &str| text.lines().any(|it| it.starts_with("attach-daemon"));
-        let file = inputs.sources.iter().find(|it| has_daemon(&it.text))?;
-        Some(format!("{} starts jobs beside the program", file.path))
+        let path = inputs.daemons().pop()?.reason;
+        Some(format!("{path} starts jobs beside the program"))
     };
     let of_rows = ONCE.iter().filter_map(of_row);
     Vec::from_iter(of_rows.chain(of_queue()).chain(of_uwsgi()))

@@ -1,5 +1,5 @@
-//! Takes the volumes that a project declares as its *places*: litefs replicates them whole, at their
-//! own paths. No path or variable of such a project is guessed or changed.
+//! Takes the volumes that a project declares as its *places*: litefs replicates them whole, at
+//! their own paths. The program keeps its paths and variables.
 //!
 //! The places are remembered, because fly.toml no longer has the path afterwards. A project that was
 //! set up without places never gets any: its data has other names in the mount.
@@ -7,13 +7,12 @@
 use std::path::Path;
 
 use super::deploy::COMPOSE_FILE;
-use super::uploads::{SYSTEM_DIRS, mount_name, whole};
+use super::paths::{SYSTEM_DIRS, mount_name, whole};
 use super::volumes::{self, Declared, Kind};
 use super::{DATA_DIR, MOUNT};
 use crate::args::Target;
 use crate::plan::{Fact, Reasons};
 use crate::read::Inputs;
-use crate::read::config::HEADER;
 use crate::read::mounts::Mount;
 use crate::{memory, quote};
 
@@ -186,11 +185,9 @@ fn is_litefs(path: &str) -> bool {
 
 /// Returns whether a project without places may get some.
 fn may_begin(inputs: &Inputs<'_>, named: &[&str], reasons: &mut Reasons) -> bool {
-    let is_set_up = inputs.memory.digests.contains_key("litefs.yml")
-        || (inputs.project.text("litefs.yml")).is_some_and(|text| text.starts_with(HEADER));
     let why_not = match &inputs.config {
         Some(own) => format!("{} is yours: write `places` there", own.path),
-        None if !inputs.earlier()["places"].is_null() => {
+        None if !inputs.earlier()["places"].is_null() && inputs.memory.digests.is_empty() => {
             let remedy = format!(
                 "litefs.yml has places, and {} lacks them: restore that file",
                 memory::PATH
@@ -198,7 +195,9 @@ fn may_begin(inputs: &Inputs<'_>, named: &[&str], reasons: &mut Reasons) -> bool
             reasons.lack("volume", remedy);
             return false;
         }
-        None if is_set_up => "the data of this project has other names: give --files".to_owned(),
+        None if inputs.is_set_up() => {
+            "the data of this project has other names: give --files".to_owned()
+        }
         None if !inputs.target.has_image() => "a machine has no volume: give --files".to_owned(),
         None => return !named.contains(&"none"),
     };

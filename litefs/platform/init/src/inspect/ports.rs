@@ -2,10 +2,10 @@
 
 use super::{Program, own_value};
 use crate::plan::{Fact, Reasons};
-use crate::read::{Inputs, source, words};
+use crate::read::{Inputs, words};
 
 /// Where requests arrive.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Default, Clone, Copy)]
 pub(crate) struct Ports {
     pub(crate) program: u16,
     /// Nothing if the project's own litefs.yml has no proxy.
@@ -56,7 +56,7 @@ pub(super) fn find(
     Some(Ports { program, proxy })
 }
 
-pub(super) fn port(inputs: &Inputs<'_>, program: Option<&Program>) -> Option<Fact<u16>> {
+fn port(inputs: &Inputs<'_>, program: Option<&Program>) -> Option<Fact<u16>> {
     let of_fly = || {
         Some(Fact::moved(
             inputs.fly.as_ref()?.port()?,
@@ -91,13 +91,6 @@ pub(super) fn port(inputs: &Inputs<'_>, program: Option<&Program>) -> Option<Fac
             format!("ports in {}", service.path),
         ))
     };
-    let of_source = || {
-        inputs.sources.iter().find_map(|file| {
-            let mut lines = file.text.lines().zip(1..);
-            let (port, line_no) = lines.find_map(|(it, no)| Some((source::port(it)?, no)))?;
-            Some(Fact::new(port, format!("{}:{line_no}", file.path)))
-        })
-    };
     let usual = format!(
         "assumed, as usual for {}; see --port",
         inputs.framework.name
@@ -116,7 +109,6 @@ pub(super) fn port(inputs: &Inputs<'_>, program: Option<&Program>) -> Option<Fac
         .or_else(of_expose)
         .or_else(of_service)
         .or(of_dev.clone().filter(|_| is_same))
-        .or_else(of_source)
         .or(inputs.framework.port.map(|port| Fact::new(port, usual)))
         .or(of_dev)
         .or(any.map(|_| Fact::new(8000, "the command takes any from $PORT")))

@@ -5,7 +5,7 @@ use crate::plan::{Fact, Reasons};
 use crate::quote;
 use crate::read::config::OwnConfig;
 use crate::read::dockerfile::Dockerfile;
-use crate::read::{Inputs, kamal, source, words};
+use crate::read::{Inputs, kamal, words};
 
 /// The key under which a run remembers the `PORT` that it has set.
 const WRITTEN_PORT: &str = "written-port";
@@ -20,7 +20,28 @@ pub(crate) struct Program {
     pub(crate) user: Option<String>,
 }
 
+/// A command with one of these words names its web server.
+const SERVERS: &str = "corn daphne frankenphp granian puma rails runserver serve uwsgi waitress";
+const SCRIPTS: &str = ".sh boot entrypoint entrypoint.js setup.js supervisord";
+
+/// Returns whether a command leaves it to a script what runs. That may migrate, and start jobs.
+fn is_script(command: &[String]) -> bool {
+    let words = Vec::from_iter(command.iter().flat_map(|it| it.split(' ')));
+    let has = |ends: &str| (ends.split(' ')).any(|end| words.iter().any(|it| it.ends_with(end)));
+    has(SCRIPTS) && !has(SERVERS) && !words.contains(&"server")
+}
+
+/// Returns whether a command or its name shows that it migrates.
+pub(super) fn migrates(text: &str) -> bool {
+    let signs = ["migrat", "db:prepare", "alembic"];
+    signs.iter().any(|it| text.to_lowercase().contains(it))
+}
+
 impl Program {
+    pub(super) fn is_script(&self) -> bool {
+        is_script(&self.command)
+    }
+
     pub(super) fn names_port(&self) -> bool {
         let line = self.command.join(" ").replace("${", "$");
         let is_of_name = |c: char| c.is_alphanumeric() || c == '_';
@@ -58,10 +79,11 @@ pub(super) fn keep_own(inputs: &Inputs<'_>, own: &OwnConfig, reasons: &mut Reaso
 
 pub(super) fn find(inputs: &Inputs<'_>, reasons: &mut Reasons) -> Option<Program> {
     let Some(command) = command(inputs) else {
-        reasons.lack(
-            "command",
-            "run `litefs dev -- CMD` first, or give --command CMD",
-        );
+        let remedy = match inputs.dockerfile {
+            Some(_) => "give --command CMD. init cannot see the start of a base image",
+            None => "run `litefs dev -- CMD` first, or give --command CMD",
+        };
+        reasons.lack("command", remedy);
         return None;
     };
     let flag = inputs.flag("migrate");
@@ -92,15 +114,32 @@ pub(super) fn find(inputs: &Inputs<'_>, reasons: &mut Reasons) -> Option<Program
     }
     let release = inputs.fly.as_ref();
     let release = release.and_then(|fly| fly.string(&["deploy", "release_command"]));
+    if let Some(line) = release
+        .as_ref()
+        .filter(|it| flag.is_none() && !migrates(it))
+    {
+        let remedy = format!(
+            "release_command in fly.toml may be no migration. If it is to run once for each \
+             release, give `--migrate {}`. `--migrate none` leaves it to Fly, without your data",
+            quote::shell(line)
+        );
+        reasons.lack("migrate", remedy);
+    }
+    let earlier = inputs.earlier();
+    let mut earlier = earlier["exec"].as_sequence().into_iter().flatten();
+    let is_usual = !is_script(&command) || earlier.any(|it| it["migrate"] == true);
     let is_release = inputs.project.has("rel/overlays/bin/migrate");
     let migration = flag
         .or(leading)
         .or(release.map(|line| Fact::moved(line, "release_command in fly.toml")))
         .or_else(|| workers::migration(inputs, reasons))
-        .or_else(|| procfile(inputs, "release"))
+        .or(procfile(inputs, "release").filter(|_| is_usual))
         // A release of Elixir lacks the `mix` of development.
         .or(seen(inputs.memory.seen.setup.as_ref()).filter(|_| !is_release))
-        .or_else(|| inputs.framework.migration(inputs.project))
+        .or(inputs
+            .framework
+            .migration(inputs.project)
+            .filter(|_| is_usual))
         .unwrap_or_else(|| Fact::new("none".to_owned(), "none was found; see --migrate"));
     let migration = Some(reasons.settle("migrate", migration)).filter(|line| line != "none");
     Some(Program {
@@ -118,14 +157,13 @@ fn split_migration(command: &Fact) -> Option<(Fact, Fact)> {
         _ => return None,
     };
     let (first, rest) = script.split_once("&&")?;
-    let migrates = first.contains("migrat") || first.contains("db:prepare");
     // Anything else may set something up for the rest.
     let is_plain = |c: char| c.is_alphanumeric() || " ./:_-".contains(c);
     let part = |line: &str| Fact {
         value: line.trim().to_owned(),
         ..command.clone()
     };
-    (migrates && first.chars().all(is_plain) && !rest.trim().is_empty())
+    (migrates(first) && first.chars().all(is_plain) && !rest.trim().is_empty())
         .then(|| (part(first), part(rest)))
 }
 
@@ -135,7 +173,23 @@ fn command(inputs: &Inputs<'_>) -> Option<Fact> {
     let of_dev = seen(inputs.memory.seen.command.as_ref());
     let of_image = || {
         let file = inputs.dockerfile.as_ref()?;
-        let (entrypoint, cmd) = inputs.fly.as_ref().map(|it| it.start()).unwrap_or_default();
+        // Without the project's code in it, a service is that of production.
+        let service = inputs
+            .service
+            .as_ref()
+            .filter(|it| !it.has_project() && !inputs.is_set_up());
+        let (origin, (entrypoint, cmd)) = match (&inputs.fly, service) {
+            (Some(fly), _) => ("fly.toml", fly.start()),
+            (_, Some(it)) => (&*it.path, (it.words("entrypoint"), it.words("command"))),
+            _ => Default::default(),
+        };
+        // The entry point of a published image is not visible.
+        let is_hidden = service.is_some_and(|it| !it.is_project()) && file.command(None).is_empty();
+        // Compose may take a part of the command from its own variables.
+        let is_unknown = service.is_some_and(|it| it.has_start()) && cmd.is_none();
+        if entrypoint.is_none() && (is_hidden || is_unknown) {
+            return None;
+        }
         let is_moved = entrypoint.is_some() || cmd.is_some();
         let of_kamal = || {
             Some(words::of_shell_line(
@@ -155,13 +209,13 @@ fn command(inputs: &Inputs<'_>) -> Option<Fact> {
         }
         let line = quote::shell_line(&words);
         Some(match is_moved {
-            true => Fact::moved(line, "fly.toml"),
+            true => Fact::moved(line, origin),
             false => Fact::new(line, format!("ENTRYPOINT and CMD in {}", file.path)),
         })
     };
-    // A Compose file's command is often one for development, so the image comes first.
+    // A command for development counts only if the image has none.
     let of_service = || {
-        let service = inputs.service.as_ref()?;
+        let service = inputs.service.as_ref().filter(|it| it.is_project())?;
         let words = [service.words("entrypoint"), service.words("command")];
         let words: Vec<String> = words.into_iter().flatten().flatten().collect();
         (!words.is_empty()).then(|| Fact::new(quote::shell_line(&words), &service.path))
@@ -184,14 +238,15 @@ fn procfile(inputs: &Inputs<'_>, process: &str) -> Option<Fact> {
     Some(Fact::new(line.trim().to_owned(), reason))
 }
 
-/// Returns whether the command or the source code reads `PORT`, or has had it under `litefs dev`.
-fn reads_port(inputs: &Inputs<'_>, program: &Program) -> bool {
-    let reads_it = |line: &str| {
-        let mut names = line.split([',', ' ']).filter_map(source::variable);
-        line.contains("PORT") && !source::is_comment(line) && names.any(|name| name == "PORT")
-    };
-    let mut lines = inputs.sources.iter().flat_map(|file| file.text.lines());
-    program.names_port() || inputs.memory.seen.command.is_some() || lines.any(reads_it)
+/// Returns whether the program may need `PORT`. An image that names its port does not.
+fn reads_port(inputs: &Inputs<'_>, program: &Program, port: u16) -> bool {
+    let is_exposed = (inputs.dockerfile.iter()).any(|it| it.stage.ports.contains(&port));
+    let is_of_platform =
+        (inputs.fly.is_some() || inputs.service.is_some()) && inputs.flag("port").is_none();
+    program.names_port()
+        || inputs.memory.seen.command.is_some()
+        || inputs.flag(WRITTEN_PORT).is_some()
+        || !is_exposed && !is_of_platform && !inputs.is_set_up()
 }
 
 /// Returns the variables that the program needs and the project does not set.
@@ -201,8 +256,7 @@ pub(super) fn variables(
     port: u16,
     reasons: &mut Reasons,
 ) -> Vec<(String, String)> {
-    let port = port.to_string();
-    let reads_port = reads_port(inputs, program);
+    let (reads_port, port) = (reads_port(inputs, program, port), port.to_string());
     // A value that an earlier run has written into fly.toml follows the port.
     let is_written = (inputs.variable("PORT").zip(inputs.flag(WRITTEN_PORT)))
         .is_some_and(|(set, written)| set.file == "fly.toml" && set.value == written.value);
@@ -222,7 +276,7 @@ pub(super) fn variables(
             inputs.framework.name == "Rails",
             "RAILS_ENV",
             "production",
-            "its databases are those above",
+            "a deployed site needs it",
         ),
         (
             inputs.framework.uses("next"),

@@ -32,11 +32,6 @@ pub(super) fn check(inputs: &Inputs<'_>, program: &Program, reasons: &mut Reason
         return;
     }
     let mut signs = program.command.join(" ");
-    signs.extend(
-        super::start::scripts(inputs, program)
-            .into_iter()
-            .map(|it| it.1),
-    );
     let switches = [crate::read::kamal::JOBS_IN_PUMA, "GOOD_JOB_EXECUTION_MODE"];
     signs.extend(
         switches
@@ -49,13 +44,7 @@ pub(super) fn check(inputs: &Inputs<'_>, program: &Program, reasons: &mut Reason
         puma.lines()
             .filter(|it| it.starts_with("plugin") && !it.contains("ENV")),
     );
-    let is_daemon = |line: &&str| line.starts_with("attach-daemon");
-    signs.extend(
-        inputs
-            .sources
-            .iter()
-            .flat_map(|it| it.text.lines().filter(is_daemon)),
-    );
+    signs.extend(inputs.daemons().into_iter().map(|it| it.value));
     if super::workers::runner(&program.command).is_some() {
         signs.extend(inputs.project.text("Procfile"));
     }
@@ -71,9 +60,10 @@ pub(super) fn check(inputs: &Inputs<'_>, program: &Program, reasons: &mut Reason
             && has_jobs(name)
             && !words.split(' ').any(|it| signs.contains(it))
         {
-            let remedy = format!("give `--worker 'jobs: {command}'`, or `--worker none`");
-            let problem =
-                format!("{name} has a job queue, and no start that init has read runs it");
+            let remedy = format!(
+                "give `--worker 'jobs: {command}'`, or `--worker none` if your start runs it"
+            );
+            let problem = format!("{name} has a job queue, and no command names it");
             return reasons.lack("worker", format!("{problem}: {remedy}"));
         }
     }

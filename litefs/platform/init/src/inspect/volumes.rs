@@ -3,12 +3,12 @@
 use std::path::Path;
 
 use super::Places;
-use super::uploads::{SYSTEM_DIRS, whole};
+use super::paths::{SYSTEM_DIRS, whole};
 use crate::plan::Reasons;
 use crate::project::inside;
 use crate::read::fly::FlyToml;
+use crate::read::location::Location;
 use crate::read::mounts::{self, Mount};
-use crate::read::source::Location;
 use crate::read::{Inputs, kamal};
 
 /// A volume in one of the project's files.
@@ -78,17 +78,15 @@ fn kind(inputs: &Inputs<'_>, mount: &Mount) -> Kind {
         Ok(found) => !found.is_dir(),
         Err(_) => Path::new(&mount.target).extension().is_some(),
     };
-    let mut code = inputs.sources.iter().filter(|it| !it.path.ends_with("ini"));
+    let mut code = inputs.sources.iter().filter(|it| !it.ends_with("ini"));
     match path.as_deref().and_then(inside) {
         Some("") => Kind::Project,
         _ if mount.target.ends_with("/node_modules") => Kind::Project,
         _ if path.as_ref().is_some_and(is_file) => Kind::Fixed,
-        Some(dir) if code.any(|it| Path::new(&it.path).starts_with(dir)) => {
-            match mount.is_read_only {
-                true => Kind::Project,
-                false => Kind::WithCode,
-            }
-        }
+        Some(dir) if code.any(|it| Path::new(it).starts_with(dir)) => match mount.is_read_only {
+            true => Kind::Project,
+            false => Kind::WithCode,
+        },
         _ if mount.is_read_only => Kind::Fixed,
         Some(dir)
             if project.databases_below(dir).is_empty() && !project.files_below(dir).is_empty() =>

@@ -1,5 +1,6 @@
 //! Finds the programs that run beside the web server, on the primary.
 
+use super::program::migrates;
 use crate::args::is_worker_name;
 use crate::plan::{Fact, Reasons};
 use crate::quote;
@@ -41,6 +42,8 @@ pub(super) fn find(inputs: &Inputs<'_>, web: &[String], reasons: &mut Reasons) -
     if flag.is_none() {
         found.extend(of_services(inputs, reasons));
         found.extend(of_roles(inputs));
+        let seen = inputs.memory.seen.workers.iter();
+        found.extend(seen.map(|line| Fact::new(line.clone(), crate::SEEN)));
     }
     if found.is_empty() {
         found = of_procfile(inputs, web, reasons);
@@ -131,11 +134,7 @@ pub(super) fn migration(inputs: &Inputs<'_>, reasons: &mut Reasons) -> Option<Fa
     let before = Vec::from_iter(web.siblings.iter().filter(is_before));
     let line = |it: &&Service| {
         let line = quote::shell_line(&command_of(inputs, web, it)?);
-        let has = |sign: &&str| line.contains(sign) || it.name.contains(sign);
-        ["migrat", "db:prepare", "alembic"]
-            .iter()
-            .any(has)
-            .then_some(line)
+        (migrates(&line) || migrates(&it.name)).then_some(line)
     };
     let names = Vec::from_iter(before.iter().map(|it| it.name.as_str())).join(", ");
     let reason = format!("{names} in {}", web.path);

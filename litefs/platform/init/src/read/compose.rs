@@ -2,7 +2,8 @@
 
 use yaml_serde::{Mapping, Value};
 
-use super::words;
+use super::dockerfile::Stage;
+use super::{mounts, words};
 use crate::Error;
 
 /// A service. Its strings are as Compose reads them: `$` begins a variable.
@@ -20,8 +21,13 @@ pub(crate) struct Service {
 }
 
 impl Service {
-    /// Returns the service that is built from the top of the project, and takes requests.
-    pub(crate) fn parse(path: &str, text: &str) -> Result<Option<Self>, Error> {
+    /// Returns the service that is built from the top of the project, and takes requests. With
+    /// `image`, it is the one that runs a published build of that.
+    pub(crate) fn parse(
+        path: &str,
+        text: &str,
+        image: Option<&Stage>,
+    ) -> Result<Option<Self>, Error> {
         let syntax = |error| Error::syntax(path, error);
         let mut file: Value = yaml_serde::from_str(text).map_err(syntax)?;
         file.apply_merge().map_err(syntax)?;
@@ -34,7 +40,9 @@ impl Service {
             siblings: Vec::new(),
             others: Vec::new(),
         }));
-        let built = services.iter().enumerate().filter(|it| it.1.is_project());
+        let is_alone = services.len() == 1;
+        let is_own = |it: &Service| image.map_or(it.is_project(), |image| it.runs(image, is_alone));
+        let built = services.iter().enumerate().filter(|it| is_own(it.1));
         let best = built.min_by_key(|(_, it)| (it.is_optional(), !it.listens(), it.has_start()));
         let Some(mut web) = best.map(|it| it.0).map(|index| services.remove(index)) else {
             return Ok(None);
@@ -53,7 +61,33 @@ impl Service {
         Ok(Some(Self { file, ..web }))
     }
 
-    fn is_project(&self) -> bool {
+    /// Returns whether the service has the base, a volume or a port of an image. A reverse proxy has
+    /// the usual ports too.
+    fn runs(&self, image: &Stage, is_alone: bool) -> bool {
+        let name = |image: &str| {
+            image
+                .rsplit('/')
+                .next()?
+                .split([':', '@'])
+                .next()
+                .map(str::to_owned)
+        };
+        let own = scalar(&self.keys["image"]).and_then(|it| name(&it));
+        let port = self.port().filter(|it| is_alone || ![80, 443].contains(it));
+        let has_volume =
+            (mounts::of(&self.keys).iter()).any(|it| image.volumes.contains(&it.target));
+        self.keys["build"].is_null()
+            && (own == name(&image.base)
+                || is_alone && has_volume
+                || port.is_some_and(|it| image.ports.contains(&it)))
+    }
+
+    /// Returns whether it mounts the whole project, as in development.
+    pub(crate) fn has_project(&self) -> bool {
+        (mounts::of(&self.keys).iter()).any(|it| [".", "./"].contains(&it.source.as_str()))
+    }
+
+    pub(crate) fn is_project(&self) -> bool {
         let build = &self.keys["build"];
         let context = build.as_str().or(build["context"].as_str());
         !build.is_null() && matches!(context, None | Some("." | "./"))

@@ -111,12 +111,6 @@ impl Dockerfile {
         }
     }
 
-    /// Returns the base image without its registry, owner, tag and digest.
-    pub(crate) fn image_name(&self) -> &str {
-        let name = self.stage.base.rsplit('/').next().unwrap_or_default();
-        name.split([':', '@']).next().unwrap_or_default()
-    }
-
     pub(crate) fn has_shell(&self) -> bool {
         let base = &self.stage.base;
         let is_bare = base == "scratch" || base.contains("distroless") || base.contains("/static");

@@ -7,10 +7,10 @@ pub(crate) mod dockerfile;
 pub(crate) mod executable;
 pub(crate) mod fly;
 mod framework;
+pub(crate) mod installed;
 pub(crate) mod kamal;
+pub(crate) mod location;
 pub(crate) mod mounts;
-pub(crate) mod script;
-pub(crate) mod source;
 pub(crate) mod words;
 
 use clap::ValueEnum as _;
@@ -19,7 +19,7 @@ use crate::Error;
 use crate::args::Target;
 use crate::memory::{Memory, NO_DIGEST, digest};
 use crate::plan::{Fact, Reasons};
-use crate::project::{Project, Source, inside};
+use crate::project::{Project, inside};
 use compose::Service;
 use config::OwnConfig;
 use dockerfile::Dockerfile;
@@ -42,6 +42,8 @@ const COMPOSE_FILES: [&str; 4] = [
     "docker-compose.yaml",
     "docker-compose.yml",
 ];
+/// Under this name, later runs find the service that runs a published image.
+const PUBLISHED: &str = "service-with-the-image";
 const CONFIGS: [&str; 3] = ["litefs.yml", "etc/litefs.yml", "config/litefs.yml"];
 
 /// A variable that the program gets, and the file that sets it.
@@ -67,7 +69,8 @@ pub(crate) struct Inputs<'a> {
     pub(crate) kamal: Option<Kamal>,
     pub(crate) config: Option<OwnConfig>,
     pub(crate) framework: Framework,
-    pub(crate) sources: Vec<Source>,
+    /// The paths of the program's source files.
+    pub(crate) sources: Vec<String>,
 }
 
 impl<'a> Inputs<'a> {
@@ -94,11 +97,7 @@ impl<'a> Inputs<'a> {
         if let (Target::Fly, Some(text)) = (target, project.text("fly.toml")) {
             inputs.fly = Some(FlyToml::parse(&text)?);
         }
-        if let (Target::Compose, Some(path)) = (target, project.first(&COMPOSE_FILES)) {
-            let text = project.text(path).unwrap_or_default();
-            project.check_yaml_size(path, &text)?;
-            inputs.service = Service::parse(path, &text)?;
-        }
+        inputs.service = inputs.read_service()?;
         // `rails new` writes that file for every project. A fly.toml of init does not replace it.
         let is_own = |fly: &FlyToml| !fly.0.to_string().starts_with(config::HEADER);
         let has_platform = inputs.fly.as_ref().is_some_and(is_own) || inputs.service.is_some();
@@ -115,6 +114,16 @@ impl<'a> Inputs<'a> {
         }
         if target.has_image() {
             inputs.dockerfile = inputs.read_dockerfile()?;
+        }
+        // An earlier run may have made its plan without such a service.
+        let may_be_published = !inputs.is_set_up() || inputs.flag(PUBLISHED).is_some();
+        if inputs.service.is_none() && inputs.kamal.is_none() && may_be_published {
+            inputs.service = inputs.read_service()?;
+            let name = inputs
+                .service
+                .iter()
+                .map(|it| Fact::new(it.name.clone(), &it.path));
+            reasons.kept.extend(name.map(|it| (PUBLISHED, it)));
         }
         inputs.config = inputs.read_config()?;
         inputs.framework = Framework::detect(project);
@@ -137,6 +146,31 @@ impl<'a> Inputs<'a> {
         OwnConfig::parse("", &text)
             .map(|it| it.keys)
             .unwrap_or_default()
+    }
+
+    /// Tells whether an earlier run has written litefs.yml.
+    pub(crate) fn is_set_up(&self) -> bool {
+        self.memory.digests.contains_key("litefs.yml")
+            || (self.project.text("litefs.yml")).is_some_and(|it| it.starts_with(config::HEADER))
+    }
+
+    /// Returns the flag that names a directory with state here.
+    pub(crate) fn directory_flag(&self) -> &'static str {
+        match self.target.has_image() && !self.is_set_up() {
+            true => "--volume",
+            false => "--files",
+        }
+    }
+
+    /// Returns the lines of the project's .ini files with which uWSGI starts further programs.
+    pub(crate) fn daemons(&self) -> Vec<Fact> {
+        let of_file = |path: &String| {
+            let text = self.project.small_text(path).unwrap_or_default();
+            let lines = text.lines().filter(|it| it.starts_with("attach-daemon"));
+            Vec::from_iter(lines.map(|line| Fact::new(line.to_owned(), path)))
+        };
+        let files = self.sources.iter().filter(|it| it.ends_with("ini"));
+        files.flat_map(of_file).collect()
     }
 
     /// Returns the text of a generated file that the user has edited.
@@ -176,6 +210,16 @@ impl<'a> Inputs<'a> {
     /// Tells whether the program's system can run a shell script.
     pub(crate) fn has_shell(&self) -> bool {
         self.dockerfile.as_ref().is_none_or(Dockerfile::has_shell)
+    }
+
+    fn read_service(&self) -> Result<Option<Service>, Error> {
+        let path = self.project.first(&COMPOSE_FILES);
+        let Some(path) = path.filter(|_| self.target == Target::Compose) else {
+            return Ok(None);
+        };
+        let text = self.project.text(path).unwrap_or_default();
+        self.project.check_yaml_size(path, &text)?;
+        Service::parse(path, &text, self.dockerfile.as_ref().map(|it| &it.stage))
     }
 
     fn read_dockerfile(&self) -> Result<Option<Dockerfile>, Error> {

@@ -7,7 +7,8 @@ pub(crate) type Env = [(String, String)];
 ///
 /// A shell that stays between litefs and the program would keep SIGTERM for itself. `shell` is
 /// the Dockerfile's `SHELL`, or empty.
-pub(crate) fn of_shell_line(line: &str, shell: &[String]) -> Vec<String> {
+#[must_use]
+pub fn of_shell_line(line: &str, shell: &[String]) -> Vec<String> {
     let first = line.split_whitespace().next().unwrap_or_default();
     let is_builtin = ["exec", "cd", "set", "export", ".", "source"].contains(&first);
     let is_program = !is_builtin && !first.contains('=');

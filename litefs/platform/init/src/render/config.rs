@@ -117,7 +117,8 @@ fn deploy(cx: &Context<'_>) -> String {
 
 fn places(cx: &Context<'_>) -> String {
     let places = &cx.app.places;
-    let paths = Vec::from_iter(places.paths.iter().map(|it| text(it))).join(", ");
+    let dirs = cx.app.file_dirs.iter().filter_map(|it| it.place.as_ref());
+    let paths = Vec::from_iter(places.paths.iter().chain(dirs).map(|it| text(it))).join(", ");
     let volumes =
         (places.adopted.iter()).map(|it| format!("{}: {}", text(&it.place), text(&it.dir)));
     let volumes = Vec::from_iter(volumes).join(", ");
@@ -132,20 +133,11 @@ fn places(cx: &Context<'_>) -> String {
 }
 
 fn files(cx: &Context<'_>) -> String {
-    let all = cx.app.file_dirs.iter();
-    let except = all.clone().flat_map(|it| it.except.clone());
     let list =
         |patterns: Vec<String>| Vec::from_iter(patterns.iter().map(|it| text(it))).join(", ");
-    let paths = all.map(|it| it.name.clone() + if it.is_file { "" } else { "/**" });
-    let paths = list(paths.collect());
-    let except = list(except.collect());
-    let mut out = String::new();
-    // With places, all of the mount is replicated.
-    if !paths.is_empty() && cx.app.places.is_empty() {
-        out += &format!("files: # all nodes and the backup get these\n  paths: [{paths}]\n");
-    }
+    let (except, mut out) = (list(cx.app.local.clone()), String::new());
     if !except.is_empty() {
-        out += &format!("  # Each node has its own of these.\n  except: [{except}]\n");
+        out += &format!("files:\n  except: [{except}] # each node has its own of these\n");
     }
     let local = cx.inputs.memory.seen.local.iter();
     let local = list(local.map(|path| format!("state:{path}")).collect());
@@ -294,7 +286,7 @@ fn exec(cx: &Context<'_>) -> String {
     let mix = cx.inputs.project.text("mix.exs").unwrap_or_default();
     let user = program.user.iter().flat_map(|it| it.split(':')).next();
     let mut links = String::new();
-    for dir in &cx.app.file_dirs {
+    for dir in cx.app.file_dirs.iter().filter(|it| it.place.is_none()) {
         let path = match dir.path.split_at_checked(1) {
             // A relative path must not look like a flag.
             Some(("-", _)) => format!("./{}", dir.path),

@@ -120,7 +120,11 @@ fn edit(cx: &Context<'_>, old: &FlyToml, new: &mut DocumentMut) -> Option<()> {
         // flyctl waits this long for a Machine's checks (`WaitTimeout` in internal/appconfig).
         set(deploy, "wait_timeout", ROLLOUT_PATIENCE);
     }
-    if app.program.is_some() {
+    if app
+        .program
+        .as_ref()
+        .is_some_and(|it| it.migration.is_some())
+    {
         deploy.remove("release_command");
     }
     if !image::keeps_start(cx) {

@@ -3,7 +3,7 @@
 use super::{BINARY, Context, SCRIPT, SECRET};
 use crate::changes::{BACKUPS, Output, Share};
 use crate::inspect::backup::ENV_FILE;
-use crate::inspect::uploads::whole;
+use crate::inspect::paths::whole;
 use crate::project::inside;
 use crate::read::mounts;
 
@@ -62,10 +62,19 @@ pub(super) fn files(cx: &Context<'_>) -> Vec<Output> {
 fn own_databases(cx: &Context<'_>) -> Vec<String> {
     let top = whole(cx.inputs, "");
     let in_project = |place: &String| {
-        let dir = std::path::Path::new(place).strip_prefix(&top).ok()?;
+        let place = whole(cx.inputs, place);
+        let dir = place.strip_prefix(&top).ok()?;
         Some(cx.inputs.project.databases_below(inside(dir.to_str()?)?))
     };
-    let all = cx.app.places.paths.iter().filter_map(in_project).flatten();
+    let dirs = cx.app.file_dirs.iter().filter_map(|it| it.place.as_ref());
+    let all = cx
+        .app
+        .places
+        .paths
+        .iter()
+        .chain(dirs)
+        .filter_map(in_project)
+        .flatten();
     let all =
         all.flat_map(|path| ["", "-wal", "-shm"].map(|end| format!("{}{end}", path.display())));
     all.filter(|line| !line.contains(char::is_control))

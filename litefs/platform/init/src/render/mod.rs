@@ -46,7 +46,6 @@ pub(crate) fn all(
     outputs.extend(secret(&cx, reasons)?);
     outputs.push(config::file(&cx, reasons)?);
     outputs.extend(cx.script());
-    outputs.extend(app.deploy.iter().flat_map(|deploy| deploy.mended.clone()));
     if cx.config_keeps(&format!("{INSTALLED_SCRIPT} --migrate")) {
         let problem = format!("{INSTALLED_SCRIPT} has no `--migrate`");
         let remedy = "take that word out, and give its entry `migrate: true`";

@@ -28,7 +28,7 @@ fn a_new_region_and_new_files_join_the_users_edits() {
 fn a_conflict_writes_nothing_and_shows_the_change_until_the_user_keeps_the_file() {
     let forget_outlines = |dir: &Dir| dir.replace(".litefs/init.json", "\"outlines\"", "\"none\"");
     let same_line = |dir: &Dir| dir.replace("litefs.yml", "localhost:3000", "127.0.0.1:3000");
-    let same_key = |dir: &Dir| dir.replace("litefs.yml", "\ndata:", "\nfiles: {paths: [a]}\ndata:");
+    let same_key = |dir: &Dir| dir.replace("litefs.yml", "\ndata:", "\nplaces: [/b]\ndata:");
     for edit in [forget_outlines, same_line, same_key] {
         let dir = Dir::with(&NODE);
         dir.init("");
@@ -52,7 +52,7 @@ fn a_conflict_writes_nothing_and_shows_the_change_until_the_user_keeps_the_file(
 
 #[test]
 fn remove_gives_the_project_back_with_the_users_later_edits() {
-    let fly = "# mine\r\napp = 'shop'\r\n\r\n[deploy]\r\nrelease_command = 'node up.js'\r\n\r\n\
+    let fly = "# mine\r\napp = 'shop'\r\n\r\n[deploy]\r\nrelease_command = 'node migrate.js'\r\n\r\n\
                [http_service]\r\ninternal_port = 3000\r\n";
     for target in [
         "fly",

@@ -4,12 +4,12 @@ mod backups;
 mod deploys;
 mod edits;
 mod parsers;
+mod paths;
 mod platforms;
 mod projects;
 mod runs;
-mod starts;
 mod state;
-mod uploads;
+mod upgrade;
 mod volumes;
 mod workers;
 
@@ -23,7 +23,7 @@ use crate::{Args, Error, Product};
 const NODE: [(&str, &str); 2] = [
     (
         "Dockerfile",
-        "FROM node:22\nENV DATABASE_URL=file:/data/shop.db?mode=rwc\nEXPOSE 3000\n\
+        "FROM node:22\nENV DATABASE_URL=file:/litefs/shop.db?mode=rwc\nEXPOSE 3000\n\
          CMD node shop.js\n",
     ),
     ("package.json", r#"{"dependencies": {"express": "5"}}"#),

@@ -5,7 +5,7 @@ use proptest::test_runner::RngSeed;
 
 use crate::quote;
 use crate::read::dockerfile::Dockerfile;
-use crate::read::{executable, script, words};
+use crate::read::{executable, words};
 
 #[test]
 fn a_dockerfile_runs_what_docker_would_run() {
@@ -85,14 +85,6 @@ proptest! {
     ) {
         crate::fuzz(pieces.concat().as_bytes());
         crate::fuzz(&[b"\x7fELF\x02\x01............\x3e\0", &bytes[..]].concat());
-    }
-
-    #[test]
-    fn a_script_keeps_all_but_the_replaced_words(text in "(sqlite:|[-/ab.é$'#\n :]){0,30}") {
-        let words = script::words(&text);
-        let same = Vec::from_iter(words.iter().map(|it| (it.range.clone(), it.path.to_owned())));
-        prop_assert!(same.windows(2).all(|pair| pair[0].0.end < pair[1].0.start));
-        prop_assert_eq!(&script::replace(&text, &same), &text);
     }
 
     #[test]

@@ -7,7 +7,8 @@ const PLAIN: (&str, &str) = ("Dockerfile", "FROM debian\nEXPOSE 3000\nCMD [\"app
 #[test]
 fn a_variable_keeps_its_scheme_and_its_query() {
     let dir = Dir::with(&NODE);
-    dir.init("");
+    dir.replace("Dockerfile", "/litefs/", "/data/");
+    dir.init("--database-env DATABASE_URL");
     dir.assert_has(
         "Dockerfile",
         &["ENV DATABASE_URL='file:/litefs/shop.db?mode=rwc'"],
@@ -16,10 +17,7 @@ fn a_variable_keeps_its_scheme_and_its_query() {
 }
 
 #[test]
-fn rails_gets_links_its_user_and_a_migration() {
-    let databases = "test:\n  database: storage/test.sqlite3\nproduction:\n  primary:\n    \
-        database: <%= ENV.fetch(\"DB\") { \"storage/main.sqlite3\" } %>\n  queue:\n    \
-        database: storage/queue.sqlite3 # jobs\n";
+fn rails_gets_its_user_and_a_migration() {
     let dir = Dir::with(&[
         (
             "Dockerfile",
@@ -27,96 +25,128 @@ fn rails_gets_links_its_user_and_a_migration() {
         ),
         ("Gemfile", "gem 'rails'\n"),
         ("package.json", r#"{"dependencies": {"yjs": "13"}}"#),
-        ("config/database.yml", databases),
     ]);
-    assert_eq!(dir.init("").value("runs-on"), "all");
-    let link = "ln -sf -- /litefs/queue.sqlite3 storage/queue.sqlite3";
-    dir.assert_has(
-        "Dockerfile",
-        &[link, "ENV DB=/litefs/main.sqlite3", "USER 0:0"],
-    );
+    assert_eq!(dir.init("--files storage").value("runs-on"), "all");
+    dir.assert_has("Dockerfile", &["USER 0:0"]);
     let migration = "exec.sh bin/rails db:prepare\"\n    if-candidate: true";
     dir.assert_has("litefs.yml", &[migration, "exec.sh in rails s", "/cable"]);
     dir.assert_has(".litefs/exec.sh", &["user=1000:1000"]);
 }
 
 #[test]
-fn each_framework_reveals_its_database_and_its_migration() {
-    let prisma = "datasource db {\n  provider = \"sqlite\"\n  url = env(\"DB_URL\")\n}";
-    let django = "'ENGINE': 'django.db.backends.sqlite3',\n'NAME': BASE_DIR / 'db.sqlite3',";
-    let cases: [(&[_], _, _); 5] = [
+fn each_framework_reveals_its_migration() {
+    let laravel = r#"{"require": {"laravel/framework": "12"}}"#;
+    let cases: [(&[_], _); 5] = [
         (
-            &[("manage.py", "import django"), ("site/settings.py", django)],
-            "ln -sf -- /litefs/db.sqlite3 db.sqlite3",
+            &[("manage.py", "import django")],
             "python3 manage.py migrate --noinput",
         ),
-        (
-            &[
-                (
-                    "composer.json",
-                    r#"{"require": {"laravel/framework": "12"}}"#,
-                ),
-                (".env.example", "DB_CONNECTION=sqlite"),
-            ],
-            "ENV DB_DATABASE=/litefs/database.sqlite",
-            "php artisan migrate --force",
-        ),
+        (&[("composer.json", laravel)], "php artisan migrate --force"),
         (
             &[
                 ("mix.exs", "{:phoenix, \"~> 1\"}"),
-                ("config/runtime.exs", "System.get_env(\"DATABASE_PATH\") ||"),
                 ("rel/overlays/bin/migrate", ""),
             ],
-            "ENV DATABASE_PATH=/litefs/app.db",
             "bin/migrate",
         ),
         (
-            &[
-                ("package.json", r#"{"dependencies": {"next": "15"}}"#),
-                ("prisma/schema.prisma", prisma),
-                ("prisma/migrations/1.sql", ""),
-            ],
-            "ENV DB_URL=file:/litefs/app.db\nENV HOSTNAME=0.0.0.0",
+            &[NODE[1], ("prisma/migrations/1.sql", "")],
             "npx prisma migrate deploy",
         ),
-        (
-            &[
-                ("go.mod", ""),
-                ("main.go", "sql.Open(\"sqlite3\", \"./todo.db?_fk=1\")"),
-            ],
-            "ln -sf -- /litefs/todo.db todo.db",
-            "none",
-        ),
+        (&[("go.mod", "")], "none"),
     ];
-    for (files, line, migration) in cases {
+    for (files, migration) in cases {
         let dir = Dir::with(&[files, &[PLAIN]].concat());
-        assert_eq!(dir.init("").value("migrate"), migration);
-        dir.assert_has("Dockerfile", &[line]);
+        assert_eq!(dir.init("--volume /data").value("migrate"), migration);
     }
 }
 
 #[test]
-fn a_path_with_unknown_parts_is_not_guessed() {
-    for (path, text) in [
+fn a_start_script_runs_as_one_copy_and_keeps_its_migration() {
+    for (start, nodes, migration) in [
+        ("./entrypoint.sh", "primary", "none"),
+        ("supervisord -n", "primary", "none"),
         (
-            "main.go",
-            "sql.Open(\"sqlite\", filepath.Join(dir, \"a.db\"))",
-        ),
-        ("main.go", "name := fmt.Sprintf(\"data/%s.db\", mode)"),
-        ("main.py", "NAME = 'a.db'"),
-        ("main.py", "connect('x/a.db')\nconnect('x/b.db')"),
-        (
-            "main.js",
-            "new Database((process.env.HOME || '.') + '/a.db')",
-        ),
-        (
-            "config/database.yml",
-            "production:\n  database: t/%{tenant}/a.sqlite3",
+            "./entrypoint.sh gunicorn a",
+            "all",
+            "python3 manage.py migrate --noinput",
         ),
     ] {
-        let report = Dir::with(&[PLAIN, (path, text)]).init("");
-        assert!(report.value("database").starts_with('?'), "{text}");
+        let dir = Dir::with(&[PLAIN, ("manage.py", "import django")]);
+        let report = dir.init(&format!("--volume /data --command '{start}'"));
+        assert_eq!(
+            [report.value("runs-on"), report.value("migrate")],
+            [nodes, migration]
+        );
     }
+}
+
+#[test]
+fn no_path_and_no_variable_comes_from_source_code() {
+    let dir = Dir::with(&[
+        PLAIN,
+        ("manage.py", "import django"),
+        ("site/settings.py", "'NAME': BASE_DIR / 'db.sqlite3',"),
+        ("db.py", "connect(os.environ['DATABASE_PATH'])"),
+        ("uploads/a.png", ""),
+    ]);
+    let report = dir.init("");
+    assert!(report.value("state") == "?" && report.says("--volume DIR"));
+    let report = dir.init("--volume /data");
+    assert_eq!(report.0["outcome"], "written");
+    for part in [
+        "db.sqlite3",
+        "DATABASE_PATH",
+        "uploads are",
+        "/litefs/media",
+    ] {
+        assert!(!report.says(part), "{part}");
+    }
+}
+
+#[test]
+fn a_database_of_the_deployment_that_is_not_replicated_is_a_stop() {
+    for (line, flag) in [
+        ("ENV DB=file:/data/a.db", "--volume /data"),
+        ("ENV DB='Data Source=/data/a.db'", "--volume /data"),
+        ("CMD app --db=/app/a.db", "--database /app/a.db"),
+        ("CMD a sqlite:///x.db; b&&c", "--database x.db"),
+    ] {
+        let image = format!("{}WORKDIR /app\n{line}\n", PLAIN.1);
+        let seen = (crate::STATE_PATH, r#"{"databases": ["dev.db"]}"#);
+        let dir = Dir::with(&[("Dockerfile", &image), seen]);
+        let report = dir.init("");
+        assert!(
+            report.0["outcome"] == "incomplete" && report.says(&format!("`{flag}`")),
+            "{line}"
+        );
+        assert_eq!(dir.init(flag).0["outcome"], "written", "{line}");
+    }
+}
+
+#[test]
+fn a_litestream_that_would_not_copy_the_databases_from_one_node_is_a_stop() {
+    for (path, flags, outcome) in [
+        ("/data/a.db", "--volume /data", "written"),
+        ("/data/a.db", "--volume /data --runs-on all", "incomplete"),
+        ("/data/a.db", "--database /data/a.db", "incomplete"),
+        ("/litefs/a.db", "--database /data/a.db", "written"),
+    ] {
+        let dir = Dir::with(&[
+            PLAIN,
+            ("litestream.yml", &format!("dbs: [{{path: {path}}}]")),
+        ]);
+        assert_eq!(dir.init(flags).0["outcome"], outcome, "{path} {flags}");
+    }
+}
+
+#[test]
+fn a_release_command_that_may_be_no_migration_is_a_question() {
+    let fly = "[deploy]\nrelease_command = 'bin/notify'\n[http_service]\ninternal_port = 3000\n";
+    let dir = Dir::with(&[NODE[0], ("fly.toml", fly)]);
+    assert!(dir.init("").says("`--migrate bin/notify`"));
+    assert_eq!(dir.init("--migrate none").0["outcome"], "written");
+    dir.assert_has("fly.toml", &["release_command = 'bin/notify'"]);
 }
 
 #[test]
@@ -166,11 +196,11 @@ fn an_image_without_a_shell_gets_no_script() {
 
 #[test]
 fn a_fly_toml_keeps_its_comments_and_what_it_loses_is_remembered() {
-    let fly = "# mine\napp = 'shop'\n[deploy]\nrelease_command = 'up now'\n[processes]\n\
+    let fly = "# mine\napp = 'shop'\n[deploy]\nrelease_command = 'migrate now'\n[processes]\n\
         web = 'serve all'\n[[mounts]]\nsource = 'v'\ndestination = '/data'\n[http_service]\n\
         internal_port = 5000 # here\nchecks = [{path = '/up'}]\n";
     let dir = Dir::with(&[NODE[0], ("fly.toml", fly), super::WITHOUT_PLACES]);
-    dir.init("");
+    dir.init("--database-env DATABASE_URL --database /data/shop.db");
     let parts = [
         "# mine\napp = 'shop'",
         "8080 # here",
@@ -185,7 +215,7 @@ fn a_fly_toml_keeps_its_comments_and_what_it_loses_is_remembered() {
     let parts = [
         "/data/litefs",
         "localhost:5000",
-        "up now\"\n    if-primary: true\n    name: migrate\n    migrate: true",
+        "migrate now\"\n    if-primary: true\n    name: migrate\n    migrate: true",
         "\"serve all\"",
     ];
     dir.assert_has("litefs.yml", &parts);
@@ -196,7 +226,10 @@ fn a_compose_file_lends_its_variables_and_stays_as_it_is() {
     let compose = "services:\n  cache: {image: redis}\n  web:\n    build: .\n    \
         environment: [\"KEY=${KEY}\", DB=/data/a.db]\n    env_file: .env\n";
     let dir = Dir::with(&[PLAIN, ("compose.yml", compose)]);
-    assert!(dir.init("").says("compose.litefs.yml: cache"));
+    assert!(
+        dir.init("--database-env DB")
+            .says("compose.litefs.yml: cache")
+    );
     assert_eq!(dir.read("compose.yml"), compose);
     let parts = [
         "\"KEY\": \"${KEY}\"",
@@ -234,4 +267,12 @@ fn a_configuration_of_litefs_0_5_gets_an_election_and_keeps_the_rest() {
     );
     let again = dir.init("");
     assert!(again.0["outcome"] == "up-to-date" && again.says("rolling deploy fails"));
+}
+
+#[test]
+fn several_processes_are_evidence_only_beside_a_known_migration() {
+    for (flags, nodes) in [("", "primary"), ("--migrate none", "all")] {
+        let report = Dir::with(&NODE).init(&format!("--command 'gunicorn -w 4' {flags}"));
+        assert_eq!(report.value("runs-on"), nodes);
+    }
 }

@@ -49,16 +49,10 @@ fn a_second_run_without_flags_changes_nothing() {
 }
 
 #[test]
-fn a_program_that_reads_its_port_gets_it() {
-    for (line, is_read) in [
-        ("app.listen(process.env.PORT)", true),
-        ("serve(process.env.HOST, process.env.PORT)", true),
-        ("// app.listen(process.env.PORT)", false),
-        ("mail.connect(process.env.SMTP_PORT)", false),
-    ] {
+fn a_program_gets_a_port_that_its_image_does_not_name() {
+    for (port, is_read) in [(4000, true), (3000, false)] {
         let dir = Dir::with(&NODE);
-        dir.write("listen.js", line);
-        let first = dir.init("--target fly --port 4000");
+        let first = dir.init(&format!("--target fly --port {port}"));
         assert_eq!(first.value("variable").contains("PORT=4000"), is_read);
         assert_eq!(dir.init("").0["outcome"], "up-to-date");
         assert!(!dir.init("--port 5000").says("sets PORT"));
@@ -265,13 +259,13 @@ fn a_file_that_cannot_be_used_is_named() {
 #[test]
 fn a_litefs_yml_that_the_image_never_ran_counts_only_if_it_is_named() {
     let own = "exec: app\nhttp: {addr: '${API}'}\n";
-    let image = format!("{}ENV API=:20101\n", NODE[0].1);
+    let image = format!("{}ENV API=:20101 DB=/data/shop.db\n", NODE[0].1);
     let dir = Dir::with(&[("Dockerfile", &image), ("litefs.yml", own)]);
     let plan = dir.init("");
     assert!(plan.value("command") == "?" && plan.says("`--config litefs.yml`"));
     assert!(
         dir.init("--config litefs.yml")
-            .says("/data/shop.db, which is outside /litefs")
+            .says("/data/shop.db, which is not replicated")
     );
     dir.assert_has("litefs.yml", &["node1:20101"]);
 }
@@ -327,7 +321,7 @@ fn the_databases_of_an_earlier_run_are_known_from_its_file() {
     let of_0_6_0 = "proxy:\n  db: [\"a b.db\", \"t/*\"]\n";
     assert_eq!(crate::planned_databases(of_0_6_0), ["a b.db", "t/*"]);
     let dir = Dir::with(&NODE);
-    dir.init("");
+    dir.init("--database a.db");
     let file = dir.read("litefs.yml");
     assert_eq!(crate::planned_databases(&file).len(), 1, "{file}");
     assert!(!file.contains(" db:") && !file.contains("transparent"));
@@ -401,8 +395,9 @@ fn the_library_is_chosen_unless_the_program_may_be_static_or_go_without_cgo() {
         (("notes.txt", ""), "FROM debian", None, served),
         (("notes.txt", ""), "FROM debian", Some(true), library),
     ] {
-        let dockerfile =
-            format!("{image}\nENV DATABASE_URL=file:/data/shop.db\nEXPOSE 3000\nCMD [\"/shop\"]\n");
+        let dockerfile = format!(
+            "{image}\nENV DATABASE_URL=file:/litefs/shop.db\nEXPOSE 3000\nCMD [\"/shop\"]\n"
+        );
         let dir = Dir::with(&[("Dockerfile", &dockerfile), manifest]);
         if let Some(is_so) = is_seen {
             dir.write(crate::STATE_PATH, format!("{{\"takes-library\": {is_so}}}"));

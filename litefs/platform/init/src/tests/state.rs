@@ -1,4 +1,4 @@
-//! What `litefs dev` has seen, and how that adds up with flags and guesses.
+//! What `litefs dev` has seen, and how that adds up with flags.
 
 use super::*;
 use crate::STATE_PATH;
@@ -41,13 +41,42 @@ fn state_that_dev_has_left_outside_the_mount_is_named_until_it_is_replicated() {
 }
 
 #[test]
-fn a_directory_that_dev_has_seen_lacks_only_the_logs_that_its_program_writes() {
-    let seen = r#"{"directories": ["share", "~/.shop"], "databases": ["a.db"],
-        "left-out": ["~/.shop/logs/**"]}"#;
+fn only_the_user_leaves_files_of_a_directory_out() {
+    let seen = r#"{"directories": ["share"], "databases": ["a.db"], "local": ["share/cache"]}"#;
     let dir = Dir::with(&[PLAIN, (STATE_PATH, seen)]);
     dir.init("");
-    dir.assert_has("litefs.yml", &[r#"except: ["home/.shop/logs/**"]"#]);
+    dir.assert_has("litefs.yml", &[r#"except: ["share/cache"] "#]);
     assert_eq!(dir.init("").0["outcome"], "up-to-date");
+}
+
+#[test]
+fn the_plan_has_the_placement_and_the_workers_that_dev_has_run() {
+    let seen = r#"{"databases": ["a.db"], "runs-on": "all", "workers": ["jobs: work"]}"#;
+    let dir = Dir::with(&[PLAIN, (STATE_PATH, seen)]);
+    let state = crate::State::parse(Some(seen)).unwrap();
+    let draft = crate::draft(dir.0.path(), &Fake, state).unwrap();
+    assert!(draft.why_once.is_none() && draft.workers[0].1 == ["work"]);
+    let report = dir.init("");
+    assert_eq!(
+        [report.value("runs-on"), report.value("worker")],
+        ["all", "jobs: work"]
+    );
+}
+
+#[test]
+fn dev_gets_the_links_and_variables_of_each_target() {
+    for target in ["compose", "systemd"] {
+        let dir = Dir::with(&[("Dockerfile", "FROM python\nWORKDIR /app\n")]);
+        dir.init(&format!(
+            "--target {target} --port 8000 --command app --database 'my data/site.db'"
+        ));
+        let draft = crate::draft(dir.0.path(), &Fake, crate::State::default()).unwrap();
+        let link = ("/litefs/site.db".to_owned(), "my data/site.db".to_owned());
+        assert_eq!(
+            (draft.links, &*draft.variables["PORT"]),
+            (vec![link], "8000")
+        );
+    }
 }
 
 #[test]
@@ -59,15 +88,12 @@ fn a_command_that_takes_its_port_from_the_variable_needs_no_flag() {
 
 #[test]
 fn databases_add_up_until_the_user_drops_them() {
-    let dir = Dir::with(&[PLAIN, ("app.py", "sqlite3.connect('shop.db')")]);
-    assert!(dir.init("").says("a guess from app.py:1"));
+    let dir = Dir::with(&[PLAIN]);
     dir.init("--database a.db");
     let all = dir.init("--database b.db").value("database");
-    assert_eq!(all, "/litefs/a.db, /litefs/b.db, /litefs/shop.db");
+    assert_eq!(all, "/litefs/a.db, /litefs/b.db");
     let report = dir.init("--database none --database b.db");
-    assert!(
-        report.value("database") == "/litefs/b.db" && report.says("drops the database shop.db")
-    );
+    assert_eq!(report.value("database"), "/litefs/b.db");
 }
 
 #[test]
@@ -84,28 +110,9 @@ fn a_second_database_does_not_take_the_variable_of_the_first() {
 }
 
 #[test]
-fn a_variable_that_is_appended_to_a_directory_is_left_alone() {
-    let dir = Dir::with(&[
-        PLAIN,
-        (
-            "db.js",
-            "path.join(__dirname, env('STORE', '.tmp/data.db'))",
-        ),
-    ]);
-    assert_eq!(dir.init("").value("database"), "?");
-    dir.write(STATE_PATH, "{\"databases\": [\".tmp/data.db\"]}");
-    assert!(!dir.init("").says("STORE"));
-    dir.assert_has("Dockerfile", &["/litefs/data.db .tmp/data.db"]);
-}
-
-#[test]
 fn uploads_of_elixir_are_linked_in_a_release_of_any_version() {
-    let dir = Dir::with(&[
-        NODE[0],
-        ("mix.exs", "[app: :shop, version: \"1\"]"),
-        ("priv/static/uploads/.keep", ""),
-    ]);
-    dir.init("");
+    let dir = Dir::with(&[NODE[0], ("mix.exs", "[app: :shop, version: \"1\"]")]);
+    dir.init("--files priv/static/uploads");
     dir.assert_has(
         "litefs.yml",
         &["'lib/shop-*/priv/static/uploads' /litefs/priv/static/uploads"],
@@ -151,23 +158,25 @@ fn the_state_of_release_0944188_opens_and_a_newer_one_is_refused() {
         "databases-in-paths": [], "left-out": [], "local": [], "port": 7000, "primary-only": true}"#;
     let state = crate::State::parse(Some(old)).unwrap();
     assert_eq!((state.port, &*state.databases[0]), (Some(7000), "jobs"));
+    assert_eq!(state.runs_on.as_deref(), Some("primary"));
     let new = state.to_text().unwrap();
     assert_eq!(crate::State::parse(Some(&new)).unwrap(), state);
-    let newer = new.replace("\"version\": 2", "\"version\": 3, \"more\": 1");
+    let newer = new.replace("\"version\": 3", "\"version\": 4, \"more\": 1");
     let refusal = crate::State::parse(Some(&newer)).unwrap_err();
     assert!(refusal.to_string().contains("a newer litefs"));
 }
 
 const TRIED: (&str, &str) = (
     STATE_PATH,
-    r#"{"command": "npm run dev", "setup": "npm run db:push", "port": 5173,
+    r#"{"version": 2, "primary-only": false, "left-out": [],
+        "command": "npm run dev", "setup": "npm run db:push", "port": 5173,
         "databases": ["prisma/dev.db"], "unused": ["old.db"],
         "variables": {"DATABASE_URL": "file:./dev.db", "PATH": "tools:/bin"}}"#,
 );
 
 #[test]
-fn the_command_the_port_the_setup_and_the_variables_of_dev_count_and_a_refuted_guess_goes() {
-    let dir = Dir::with(&[TRIED, ("db.js", "new Database('old.db')")]);
+fn the_command_the_port_the_setup_and_the_variables_of_dev_count() {
+    let dir = Dir::with(&[TRIED]);
     let report = dir.init("");
     for (topic, value) in [
         ("command", "npm run dev"),
@@ -177,7 +186,6 @@ fn the_command_the_port_the_setup_and_the_variables_of_dev_count_and_a_refuted_g
     ] {
         assert_eq!(report.value(topic), value);
     }
-    assert!(report.value("unused") == "old.db" && !report.says("a guess"));
     let variables = ["DATABASE_URL=file:./dev.db", "PATH=tools:/bin"];
     dir.assert_has(".litefs/litefs.conf", &variables);
 }
@@ -196,60 +204,17 @@ fn a_command_for_production_beats_that_of_dev_and_has_its_own_port() {
 }
 
 #[test]
-fn a_database_that_production_has_elsewhere_keeps_one_path() {
-    for (variable, name) in [
-        ("DATABASE_URL=file:/data/shop.db", "/litefs/shop.db"),
-        ("STORE=/data/dev.db", "/litefs/dev.db"),
-    ] {
-        let image = format!("FROM node\nENV {variable}\n");
-        let dir = Dir::with(&[TRIED, ("Dockerfile", &image)]);
-        let report = dir.init("");
-        assert_eq!(report.value("database"), name);
-        assert!(!report.says("a guess") && !report.says("becomes a link"));
-    }
+fn a_variable_that_dev_has_seen_leads_the_database_of_production_into_the_mount() {
+    let seen = r#"{"variables": {"DATABASE_PATH": "/litefs/app.db"}}"#;
+    let image = format!("{}ENV DATABASE_PATH=/data/shop.db\n", PLAIN.1);
+    let dir = Dir::with(&[(STATE_PATH, seen), ("Dockerfile", &image)]);
+    assert_eq!(dir.init("").value("database"), "/litefs/shop.db");
+    assert_eq!(dir.init("").0["outcome"], "up-to-date");
+}
+
+#[test]
+fn the_database_of_rails_for_development_is_not_that_of_production() {
     let seen = r#"{"command": "bin/rails s", "databases": ["db/development.sqlite3"]}"#;
-    let settings = "adapter: sqlite3\nproduction:\n  database: db/production.sqlite3\n";
-    let rails = [
-        ("Gemfile", "gem 'rails'"),
-        ("config/database.yml", settings),
-    ];
-    let dir = Dir::with(&[(STATE_PATH, seen), rails[0], rails[1]]);
-    assert_eq!(dir.init("").value("database"), "/litefs/production.sqlite3");
-}
-
-#[test]
-fn an_operator_of_the_shell_is_no_part_of_a_databases_name() {
-    for script in [
-        "a sqlite:///x.db; b sqlite:///x.db&&c x.db",
-        "(a x.db)|b 'file:x.db?a=1&b=2' >log",
-    ] {
-        let command = crate::quote::shell(&format!("sh -c {}", crate::quote::shell(script)));
-        let report = Dir::with(&[PLAIN]).init(&format!("--command {command}"));
-        assert_eq!(report.value("database"), "/litefs/x.db", "{script}");
-    }
-}
-
-#[test]
-fn a_guess_does_not_read_as_a_fact_or_as_a_path() {
-    let source = "url = f\"sqlite:///{name}\"\nMEDIA_ROOT = BASE_DIR / 'var/pictures'\n";
-    let dir = Dir::with(&[PLAIN, ("app.py", source), ("requirements.txt", "django")]);
-    let report = dir.init("");
-    assert!(!report.says("--database '{name}'"));
-    assert!(report.says("any uploads there are") && !report.says("so uploads are"));
-}
-
-#[test]
-fn the_database_in_the_settings_that_productions_command_names_is_replicated() {
-    let image = "FROM python\nEXPOSE 80\nCMD serve -c conf/production.ini\n";
-    let settings = "# url = sqlite:///old.db\r\nurl = sqlite:///%(here)s/live.db\r\n";
-    let dir = Dir::with(&[
-        TRIED,
-        ("Dockerfile", image),
-        ("conf/production.ini", settings),
-    ]);
-    assert_eq!(
-        dir.init("").value("database"),
-        "/litefs/dev.db, /litefs/live.db"
-    );
-    dir.assert_has("Dockerfile", &["/litefs/live.db conf/live.db"]);
+    let dir = Dir::with(&[(STATE_PATH, seen), ("Gemfile", "gem 'rails'")]);
+    assert_eq!(dir.init("").value("state"), "?");
 }

@@ -76,7 +76,7 @@ fn the_volume_of_fly_moves_and_the_program_keeps_its_variables_and_scripts() {
 fn a_project_that_was_set_up_without_places_keeps_its_names() {
     let dir = Dir::with(&[NODE[0], ("fly.toml", FLY)]);
     dir.replace("fly.toml", "Data Source=", "");
-    dir.init("--volume none");
+    dir.init("--volume none --database none");
     dir.replace(".litefs/init.json", "\"volume\"", "\"forgotten\"");
     let before = dir.read("litefs.yml");
     assert!(before.contains("dir: \"/data/litefs\"") && !before.contains("places"));
@@ -176,7 +176,11 @@ fn a_volume_that_cannot_be_a_place_is_a_stop() {
 #[test]
 fn a_database_beside_the_volume_is_a_question_and_one_below_it_stays_out_of_the_image() {
     let dir = compose("'media:/app/media'", "");
-    dir.replace("Dockerfile", "EXPOSE", "WORKDIR /app\nEXPOSE");
+    dir.replace(
+        "Dockerfile",
+        "EXPOSE",
+        "WORKDIR /app\nENV DB=/data/shop.db\nEXPOSE",
+    );
     dir.write("media/dev", "SQLite format 3");
     assert!(dir.init("").says("`--database /data/shop.db`"));
     assert_eq!(dir.init("--database none").0["outcome"], "written");
@@ -214,5 +218,44 @@ fn a_connection_string_is_never_rewritten() {
         let dir = Dir::with(&[("Dockerfile", image)]);
         assert_eq!(dir.init(flag).0["outcome"], "written", "{flag}");
         assert_eq!(dir.read("Dockerfile").matches("SHOP=").count(), 1, "{flag}");
+    }
+}
+
+#[test]
+fn a_service_that_runs_the_published_image_gives_its_volume() {
+    let app = "app: {image: 'example/shop:2', ports: ['80:3000'], volumes: ['./d:/data']}";
+    let other = "mail: {image: mailpit, ports: ['8025:8025'], volumes: ['m:/data']}";
+    let image = ("Dockerfile", "FROM node\nEXPOSE 3000\nCMD node shop.js\n");
+    let dir = Dir::with(&[image, ("compose.yml", &format!("services: {{{other}}}"))]);
+    assert_eq!(dir.init("").value("state"), "?");
+    dir.write("compose.yml", format!("services: {{{other}, {app}}}"));
+    assert!(dir.init("").says("takes the data of ./d over"));
+    assert_eq!(dir.init("").0["outcome"], "up-to-date");
+}
+
+#[test]
+fn the_command_of_a_service_counts_unless_it_mounts_the_project() {
+    for (image, service, command) in [
+        (
+            "FROM a\nENTRYPOINT [\"shop\"]",
+            "build: ., volumes: ['d:/d']",
+            "shop serve",
+        ),
+        (
+            "FROM a\nCMD [\"shop\"]",
+            "build: ., volumes: ['d:/d', '.:/app']",
+            "shop",
+        ),
+        (
+            "FROM example/shop",
+            "image: 'example/shop:2', volumes: ['d:/d']",
+            "?",
+        ),
+    ] {
+        let file = format!("services: {{a: {{{service}, command: serve, ports: ['80:80']}}}}");
+        let dir = Dir::with(&[("Dockerfile", image), ("compose.yml", &file)]);
+        for _ in 0..2 {
+            assert_eq!(dir.init("").value("command"), command);
+        }
     }
 }

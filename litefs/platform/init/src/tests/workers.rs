@@ -8,10 +8,7 @@ const RAILS: [(&str, &str); 3] = [
         "Dockerfile",
         "FROM ruby\nENTRYPOINT [\"bin/enter\"]\nCMD [\"bin/rails\", \"server\"]\n",
     ),
-    (
-        "config/database.yml",
-        "production:\n  adapter: sqlite3\n  database: storage/a.sqlite3\n",
-    ),
+    (crate::STATE_PATH, r#"{"databases": ["storage/a.sqlite3"]}"#),
 ];
 
 #[test]
@@ -83,7 +80,6 @@ fn a_job_queue_that_nothing_runs_is_a_stop() {
         ("--worker none", "a", ""),
         ("--worker 'a: b'", "a", ""),
         ("", "config/puma.rb", "plugin :solid_queue\n"),
-        ("", "bin/enter", "#!/bin/sh\nbin/jobs &\nexec \"$@\"\n"),
         ("", "fly.toml", "[env]\nSOLID_QUEUE_IN_PUMA = 'true'\n"),
     ] {
         let dir = Dir::with(&RAILS);
@@ -114,7 +110,7 @@ fn a_procfile_without_a_server_has_only_workers() {
 
 #[test]
 fn the_stage_that_the_platform_builds_gets_litefs() {
-    let stages = "FROM node AS base\nENV DATABASE_PATH=/data/a.db\nEXPOSE 3000\n\
+    let stages = "FROM node AS base\nENV DATABASE_PATH=/litefs/a.db\nEXPOSE 3000\n\
                   FROM base AS Live\nCMD node a.js\nFROM base\nCMD nodemon\n";
     for (path, text) in [
         (

@@ -1,49 +1,22 @@
-//! Finds the directories in which the program keeps files, and gives each a place in the mount.
+//! Gives a name in the mount to each directory and file that a flag or `litefs dev` names.
 //!
-//! The program's settings stay as they are: `litefs link` makes each directory lead into the mount.
-//! A directory is remembered, because a later run may lack its sign, as in a clone without uploads.
+//! In an image, a directory is a place. `litefs link` leads the other paths into the mount. All are
+//! remembered, so no later run drops one in silence.
 
 use std::path::{Component, Path};
 
 use super::{DATA_DIR, Databases, MOUNT, Places, data_dir};
 use crate::plan::{Fact, Reasons};
-use crate::read::{Inputs, mounts};
+use crate::read::Inputs;
 use crate::{left_outside, quote};
 
 /// Where the memory has the directories of earlier runs.
 const REMEMBERED: &str = "files-in-the-mount";
 const SINGLE: &str = "single-files-in-the-mount";
-/// Names at the top of a directory that each node keeps for itself: they stay open, or are
-/// temporary. Deeper ones may be those of a user's upload.
-const LOCAL_DIRS: [&str; 6] = ["cache", "indexers", "log", "logs", "queues", "tmp"];
-const LOCAL_ENDINGS: [&str; 4] = ["lock", "log", "pid", "sock"];
-/// A directory whose name has one of these holds only uploads, which users may give any name.
-const UPLOAD_WORDS: &str = "upload media files attach images storage/app";
+const LOCAL: &str = "files-of-each-node";
 /// These belong to the machine.
 pub(super) const SYSTEM_DIRS: &str = "/bin /boot /dev /etc /home /lib /opt /proc /root /run /sbin /sys /tmp \
     /usr /usr/bin /usr/lib /usr/local /var/cache /var/log /var/run /var/tmp ~";
-/// A path in the project or a dependency, and the directory that it stands for.
-const USUAL: [(&str, &str); 8] = [
-    ("uploads", "uploads"),
-    ("public/uploads", "public/uploads"),
-    ("priv/static/uploads", "priv/static/uploads"),
-    ("static/uploads", "static/uploads"),
-    ("github.com/pocketbase/pocketbase", "pb_data"),
-    ("laravel/framework", "storage/app"),
-    ("config/storage.yml", "storage"),
-    ("django", "media"),
-];
-/// A base image, a part of its tag, and its directories. The first row that fits counts.
-const IMAGES: [(&str, &str, &[&str]); 8] = [
-    ("ghost", "", &["/var/lib/ghost/content"]),
-    ("gitea", "rootless", &["/var/lib/gitea"]),
-    ("gitea", "", &["/data/git", "/data/gitea"]),
-    ("forgejo", "rootless", &["/var/lib/gitea"]),
-    ("forgejo", "", &["/data/git", "/data/gitea"]),
-    ("kanboard", "", &["/var/www/app/data"]),
-    ("linkding", "", &["/etc/linkding/data"]),
-    ("synapse", "", &["/data/media_store"]),
-];
 
 /// A path of the program, and its path below the mount.
 #[derive(Debug)]
@@ -51,8 +24,8 @@ pub(crate) struct Dir {
     pub(crate) path: String,
     pub(crate) name: String,
     pub(crate) is_file: bool,
-    /// Its patterns for `files.except`.
-    pub(crate) except: Vec<String>,
+    /// Its entry in `places`. Without one it needs `litefs link`.
+    pub(crate) place: Option<String>,
 }
 
 /// Returns the path below the mount for one of the program.
@@ -83,18 +56,6 @@ pub fn in_release(mix_exs: &str, path: &str) -> Option<String> {
         .then(|| format!("lib/{app}-*/{path}"))
 }
 
-/// Returns the patterns of `files.except` for a directory of the mount, or for `""`: the mount.
-#[must_use]
-pub fn local_files(name: &str) -> Vec<String> {
-    if UPLOAD_WORDS.split(' ').any(|word| name.contains(word)) {
-        return Vec::new();
-    }
-    let dirs = LOCAL_DIRS.iter().map(|dir| format!("{dir}/**"));
-    let all = dirs.chain(LOCAL_ENDINGS.iter().map(|ending| format!("*.{ending}")));
-    let below = |pattern| Path::new(name).join(pattern).display().to_string();
-    all.map(below).collect()
-}
-
 pub(super) fn find(inputs: &Inputs<'_>, places: &Places, reasons: &mut Reasons) -> Vec<Dir> {
     let mut found = [inputs.list("file"), inputs.list("files")].concat();
     if inputs.config.is_some() {
@@ -115,55 +76,29 @@ pub(super) fn find(inputs: &Inputs<'_>, places: &Places, reasons: &mut Reasons) 
     if !is_chosen {
         found.extend(seen(&inputs.memory.seen.directories));
         found.extend(single.clone());
-        found.extend(signs(inputs).into_iter().filter(|_| places.is_empty()));
         found.extend(inputs.list(REMEMBERED));
     }
     found.retain(|it| !places.has(&whole(inputs, &it.value)));
     found.sort_by_key(|it| whole(inputs, &it.value));
-    let (mut dirs, mut refused) = (Vec::<Dir>::new(), Vec::new());
+    let mut dirs = Vec::<Dir>::new();
     for Fact { value, reason, .. } in found {
         let has_it = |dir: &Dir| whole(inputs, &value).starts_with(whole(inputs, &dir.path));
         match place(inputs, places, &value) {
             Ok(_) if dirs.iter().any(has_it) => {}
             Ok((path, name)) => {
                 let is_file = single.iter().any(|it| it.value == value);
-                let what = match is_file {
-                    true => "it is",
-                    false if reason.starts_with("a guess") => "any uploads there are",
-                    false => "uploads are",
-                };
-                let mut how = format!("{reason}; {path} leads there, so {what} replicated");
-                let (mut except, used) = (local_files(&name), &inputs.memory.seen.left_out);
-                // A name that the program does not use by itself can only be a visitor's.
-                let is_used = |it: &str| used.contains(&it.replacen(&name, &value, 1));
-                except.retain(|it| {
-                    !is_file && places.is_empty() && (reason != crate::SEEN || is_used(it))
-                });
-                if !except.is_empty() {
-                    how += ". By a guess, `files.except` leaves out logs, locks and caches there";
-                }
+                let how = format!("{reason}; {path} leads there, and is replicated whole");
                 reasons.say("files", format!("{MOUNT}/{name}"), &how);
+                let place = entry(inputs, &path, &name).filter(|_| !is_file);
                 dirs.push(Dir {
                     path,
                     name,
                     is_file,
-                    except,
+                    place,
                 });
             }
-            Err(why) => refused.push((value, reason, why)),
+            Err(why) => reasons.lack("files", format!("{value} ({reason}) is not fit: {why}")),
         }
-    }
-    for (value, reason, why) in refused {
-        let is_in_it = |dir: &Dir| whole(inputs, &dir.path).starts_with(&value);
-        if reason == "--files" || !dirs.iter().any(is_in_it) {
-            reasons.warn(format!(
-                "Files in {value} ({reason}) are not replicated: {why}."
-            ));
-        }
-    }
-    if dirs.is_empty() && !is_chosen && places.is_empty() {
-        let how = "no uploads are replicated. `litefs dev` finds those that the program stores";
-        reasons.say("files", "none", how);
     }
     for (key, is_file) in [(REMEMBERED, false), (SINGLE, true)] {
         let paths = dirs.iter().filter(|it| it.is_file == is_file);
@@ -175,7 +110,55 @@ pub(super) fn find(inputs: &Inputs<'_>, places: &Places, reasons: &mut Reasons) 
     dirs
 }
 
-/// Names the state that `litefs dev` has found, and that neither the user nor a guess has moved.
+/// Returns a directory's entry in `places`. A link of an earlier run stays a link.
+fn entry(inputs: &Inputs<'_>, path: &str, name: &str) -> Option<String> {
+    let (earlier, target) = (inputs.earlier(), format!("{MOUNT}/{name}"));
+    let commands = earlier["exec"].as_sequence().into_iter().flatten();
+    let mut commands = commands.filter_map(|it| shlex::split(it["cmd"].as_str()?));
+    let is_link = commands
+        .any(|it| it.starts_with(&["litefs".into(), "link".into()]) && it.last() == Some(&target))
+        || path.starts_with(['~'])
+        || path == target
+        || in_release(&inputs.project.text("mix.exs").unwrap_or_default(), path).is_some();
+    let from_root = format!("/{name}");
+    let is_absolute = whole(inputs, path) == Path::new(&from_root);
+    (inputs.target.has_image() && !is_link).then(|| {
+        if is_absolute {
+            from_root
+        } else {
+            name.to_owned()
+        }
+    })
+}
+
+/// Returns the patterns of `files.except`: the paths of `--local`, and those that 0.6.0 has written.
+pub(super) fn local(
+    inputs: &Inputs<'_>,
+    places: &Places,
+    dirs: &[Dir],
+    reasons: &mut Reasons,
+) -> Vec<String> {
+    let earlier = &inputs.earlier()["files"];
+    let mut all = Vec::from_iter(inputs.list(LOCAL).into_iter().map(|it| it.value));
+    if !earlier["paths"].is_null() && inputs.flag(LOCAL).is_none() {
+        all = yaml_serde::from_value(earlier["except"].clone()).unwrap_or_default();
+    }
+    (reasons.kept).push((LOCAL, Fact::new(all.join("\n"), "an earlier run")));
+    let tops = places.paths.iter().map(|it| (it, mount_name(it)));
+    for (top, name) in tops.chain(dirs.iter().map(|it| (&it.path, it.name.clone()))) {
+        let below = |path: &String| {
+            let rest = whole(inputs, path)
+                .strip_prefix(whole(inputs, top))
+                .ok()?
+                .to_owned();
+            (rest != Path::new("")).then(|| format!("{name}/{}", rest.display()))
+        };
+        all.extend(inputs.memory.seen.local.iter().filter_map(below));
+    }
+    all
+}
+
+/// Names the state that `litefs dev` has found, and that the user has not moved.
 pub(super) fn warn_of_the_rest(
     inputs: &Inputs<'_>,
     dirs: &[Dir],
@@ -233,43 +216,4 @@ fn place(inputs: &Inputs<'_>, places: &Places, path: &str) -> Result<(String, St
         true => Err("name it with --files, without `..`, `*`, `?`, `$` and `~`".to_owned()),
         false => Ok((text, name)),
     }
-}
-
-/// Guesses directories from the project's volumes and its framework, but none with code.
-fn signs(inputs: &Inputs<'_>) -> Vec<Fact> {
-    let mut found = Vec::new();
-    let mut add = |dir: &str, reason: &str| {
-        let is_local = |it| LOCAL_DIRS.contains(&it) || ["node_modules", "run"].contains(&it);
-        let mut code = inputs.sources.iter().filter(|it| !it.path.ends_with("ini"));
-        let has_code = code.any(|it| whole(inputs, &it.path).starts_with(whole(inputs, dir)));
-        if !has_code && !dir.split('/').any(is_local) && ![DATA_DIR, MOUNT].contains(&dir) {
-            found.push(Fact::new(dir.to_owned(), format!("a guess from {reason}")));
-        }
-    };
-    for (sign, dir) in USUAL {
-        if inputs.project.has(sign) || sign != dir && inputs.framework.uses(sign) {
-            add(dir, &format!("the project's {sign}"));
-        }
-    }
-    if let Some(file) = &inputs.dockerfile {
-        let fits =
-            |it: &&(&str, &str, _)| file.image_name() == it.0 && file.stage.base.contains(it.1);
-        for dir in IMAGES.iter().find(fits).map_or(&[][..], |it| it.2) {
-            add(dir, &format!("the image {}", file.image_name()));
-        }
-        for dir in &file.stage.volumes {
-            add(dir, &format!("VOLUME in {}", file.path));
-        }
-    }
-    if let Some(service) = &inputs.service {
-        let all = mounts::of(&service.keys).into_iter();
-        for mount in all.filter(|it| !mounts::is_of_host(&it.source)) {
-            add(&mount.target, &format!("a volume in {}", service.path));
-        }
-    }
-    if let Some(dir) = inputs.fly.as_ref().and_then(|fly| fly.volume()) {
-        add(&dir, "the volume in fly.toml");
-    }
-    found.retain(|it| !inputs.memory.seen.local.contains(&it.value));
-    found
 }
