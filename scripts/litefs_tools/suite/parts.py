@@ -141,6 +141,12 @@ def starters(run: Run) -> None:
 
 
 @part
+def packaged(run: Run) -> None:
+    """ntfy and Bugsink, from their own volume through `litefs init` to a second deploy."""
+    run.script("scripts/check-packaged", LITEFS)
+
+
+@part
 def instructions(run: Run) -> None:
     """The instruction counts of the hot paths, against a baseline."""
     run.script("scripts/bench", "instructions")

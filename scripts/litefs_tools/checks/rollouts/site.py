@@ -86,15 +86,30 @@ class Containers:
     def init(self, *flags: str) -> None:
         plan = run(self.engine.litefs, "init", "--yes", *flags, cwd=self.project)
         (self.logs / "init.txt").write_text(plan)
-        compose = conda("docker-compose", "5") / "docker-compose"
-        text = run(compose, f"--file={self.project}/compose.litefs.yml", "config", "--format=json")
-        self.services: dict[str, Any] = json.loads(text)["services"]
+        self.read_compose("compose.litefs.yml")
         self.nodes = [it for it in self.network.regions if it in self.services]
+
+    def read_compose(self, name: str) -> None:
+        compose = conda("docker-compose", "5") / "docker-compose"
+        text = run(compose, f"--file={self.project}/{name}", "config", "--format=json")
+        config = json.loads(text)
+        self.services: dict[str, Any] = config["services"]
+        self.named_volumes: dict[str, Any] = config.get("volumes", {})
+
+    def mount_flag(self, mount: dict[str, Any]) -> str:
+        """A node's first own volume is the directory `home / node`. Podman keeps the others."""
+        source = mount["source"]
+        if source in self.network.regions:
+            source = self.home / source
+            source.mkdir(0o700, exist_ok=True)
+        elif mount["type"] == "volume":
+            source = self.named_volumes[source]["name"]
+        return f"--volume={source}:{mount['target']}:{'ro' if mount.get('read_only') else 'rw'}"
 
     def start_image(self, node: str, image: str, title: str) -> None:
         """Starts a container with a fresh root. The title marks its start in the log."""
-        service, volume = self.services[node], self.home / node
-        volume.mkdir(0o700, exist_ok=True)
+        service = self.services[node]
+        secret = f"--volume={self.project}/litefs.secret:/run/secrets/litefs:ro"
         # As with Docker, each container has a new name that it can resolve.
         name = secrets.token_hex(6)
         command = [
@@ -104,10 +119,10 @@ class Containers:
             *[f"--add-host={host}:{address}" for host, address in self.network.addresses.items()],
             *[f"--hostname={name}", f"--add-host={name}:{self.network.addresses[node]}"],
             *service_flags(service),
-            f"--volume={volume}:{service['volumes'][0]['target']}",
-            f"--volume={self.project}/litefs.secret:/run/secrets/litefs:ro",
+            *map(self.mount_flag, service["volumes"]),
+            *([secret] if "secrets" in service else []),
             *[f"--volume={it}" for it in self.volumes],
-            *["--log-driver=k8s-file", image],
+            *["--log-driver=k8s-file", image, *(service.get("command") or [])],
         ]
         with (self.logs / f"{node}.log").open("a") as log:
             print(f"--- {title}", file=log, flush=True)
