@@ -9,8 +9,9 @@ const MAX_PATTERN_COUNT: usize = 100;
 
 /// Returns `None` if no file is replicated.
 ///
-/// With a proxy or places, the default is the whole mount. Elsewhere, replicas usually lack write
-/// forwarding, and their programs could then not even open a database before the primary has made it.
+/// The default is the whole mount if there are places, or a program behind the proxy that may write
+/// wherever it runs. On another replica, a program could then not even open a database before the
+/// primary has made it.
 pub(crate) fn from_file(
     file: file::Files,
     has_program: bool,

@@ -318,7 +318,8 @@ impl Resolved {
         resolved.log.otlp = super::Otlp::from_file(file.otlp.unwrap_or_default())?;
         resolved.log.webhook = super::webhook::from_file(file.incidents.unwrap_or_default())?;
         let places = file.places.unwrap_or_default();
-        let has_program = resolved.proxy.is_some() || !places.is_empty();
+        let may_write = |it: &super::Proxy| it.is_primary_only || resolved.write_forwarding.is_on();
+        let has_program = resolved.proxy.as_ref().is_some_and(may_write) || !places.is_empty();
         resolved.fuse.files = super::files::from_file(file.files.unwrap_or_default(), has_program)?
             .filter(|_| resolved.lease.role != Role::Witness);
         if resolved.fuse.files.is_some() {

@@ -56,6 +56,10 @@ impl Memory {
     pub(crate) fn keep(&mut self, reasons: &Reasons) {
         let owned = |(flag, fact): &(&str, Fact)| ((*flag).to_owned(), fact.clone());
         self.flags.extend(reasons.kept.iter().map(owned));
+        // `none` drops what the runs before this one have named.
+        if let Some(Fact { value, .. }) = self.flags.get_mut("database") {
+            *value = Vec::from_iter(value.lines().filter(|it| *it != "none")).join("\n");
+        }
         self.first_deploy.clone_from(&reasons.first_deploy);
     }
 

@@ -14,7 +14,6 @@ use crate::sql::{self, Session};
 use crate::table::{NAMES, SETTINGS, VERSION};
 
 /// Its name in the data directory.
-/// Its name in `data.dir`.
 pub const FILE: &str = "placed.db";
 
 const SCHEMA: [&str; 7] = [

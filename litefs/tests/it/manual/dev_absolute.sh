@@ -27,5 +27,5 @@ eventually prints '^1$' sql "../cluster/ams$store/shop" 'select count(*) from no
 prints '^0$' sql "$store/shop" 'select count(*) from notes'
 stop 0
 grep 'is ready to deploy' ../out
-[ "$(grep 'digest runs' ../out)" = 'fra | digest runs' ]
+[ "$(grep 'digest runs' ../out)" = 'fra | digest | digest runs' ]
 prints "database +/litefs$store/" litefs init --dry-run --target systemd

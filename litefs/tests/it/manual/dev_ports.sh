@@ -27,7 +27,7 @@ mkfifo ../keys
 exec 3<>../keys
 
 # The setup fails if it meets the data of an abandoned start.
-DEV_PID=$(realpath ../pid) litefs dev --regions fra,ams --dir ../kept --setup 'sqlite3 {db} "create table notes(x)"' \
+DEV_PID=$(realpath ../pid) litefs dev --regions fra,ams --runs-on all --dir ../kept --setup 'sqlite3 {db} "create table notes(x)"' \
   -- python3 app.py <../keys > >(tee ../out) &
 started 0
 dev=$!

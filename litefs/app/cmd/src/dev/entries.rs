@@ -72,10 +72,18 @@ pub(super) fn choose(
         all.retain(|it| it.1["name"] != name);
         all.push(worker(name, litefs_init::of_shell_line(text.trim(), &[])));
     }
+    // Without copies, a migration would change the user's own database. Litestream would write to
+    // the backup of production.
+    let has_copies = super::files::can_copy(args, &std::env::current_dir().unwrap_or_default());
+    let is_fit = |entry: &Entry| {
+        entry.0.first().is_some_and(|it| is_here(it))
+            && !entry.0.iter().any(|it| it.contains("litestream"))
+            && (has_copies || !is(entry, "migrate"))
+    };
     let is_left_out = |entry: &mut Entry| {
         is(entry, "background") && args.worker.iter().any(|it| it == "none")
             || is(entry, "migrate") && args.setup.as_deref() == Some("none")
-            || has_command && !entry.0.first().is_some_and(|it| is_here(it))
+            || has_command && !is_fit(entry)
     };
     let left_out = all
         .extract_if(.., is_left_out)

@@ -67,8 +67,10 @@ fn differences(program: &Program) -> Vec<String> {
              Procfile, or with --command."
         ));
     }
-    if draft.why_once.is_none() && program.is_primary_only() {
-        lines.push("Each node runs a copy of the program.".to_owned());
+    match (&draft.why_once, program.is_primary_only()) {
+        (None, true) => lines.push("Each node runs a copy of the program.".to_owned()),
+        (Some(why), false) => lines.push(format!("One copy runs: {why}.")),
+        _ => {}
     }
     if draft.places.is_empty() && draft.migration.is_none() && !program.imports.is_empty() {
         lines.push(

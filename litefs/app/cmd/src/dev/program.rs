@@ -81,11 +81,12 @@ impl Program {
         let mut words = args.command.iter().flat_map(|it| it.split([' ', ':', '/']));
         let is_vite =
             project.found.has_vite && words.any(|it| ["dev", "develop", "vite"].contains(&it));
-        let why_once = (draft.why_once.clone())
-            .or(is_vite
-                .then(|| "Vite gives each copy's scripts other URLs; see --runs-on".to_owned()))
-            .or(further.map(|port| format!("two copies cannot listen on port {port} here")));
-        let is_primary_only = (args.is_primary_only().or(is_planned)).unwrap_or(why_once.is_some());
+        let chosen = args.is_primary_only().or(is_planned);
+        let of_vite = || "Vite gives each copy's scripts other URLs; see --runs-on".to_owned();
+        let why_once = (draft.why_once.clone()).or(is_vite.then(of_vite));
+        let of_port = further.map(|port| format!("two copies cannot listen on port {port} here"));
+        let why_once = of_port.or(why_once.filter(|_| chosen.is_none()));
+        let is_primary_only = why_once.is_some() || chosen == Some(true);
         let pages = project.own_ports.iter().rev().find_map(|it| it.pages);
         let is_from_file = args.command.is_empty() && !of_file.is_empty();
         let (mut entries, left_out) = entries::choose(args, project, of_file);
@@ -111,8 +112,7 @@ impl Program {
             places: serde_json::from_value(settings["places"].clone())
                 .unwrap_or(draft.places.clone()),
             state,
-            why_once: why_once
-                .filter(|_| is_primary_only && is_planned.or(args.is_primary_only()).is_none()),
+            why_once,
             may_find_ports: !args.command.is_empty()
                 && args.program_port.is_none()
                 && project.own_ports.len() < MAX_RESTART_COUNT,

@@ -82,9 +82,8 @@ pub(super) fn find(
     };
     let has_doubt = doubt(inputs, program, &all, is_replicated, reasons);
     let values = inputs.variables().into_iter().map(|it| it.value);
-    let names_mount = (values.chain(all.env.iter().map(|it| it.1.clone())))
-        .chain(program.iter().flat_map(|it| it.command.clone()))
-        .any(|it| it.contains(MOUNT));
+    let values = values.chain(all.env.iter().map(|it| it.1.clone()));
+    let texts = Vec::from_iter(values.chain(program.iter().flat_map(|it| it.command.clone())));
     for dir in dirs {
         let own = super::paths::mount_name(&dir.path);
         if (seen.databases_in_paths.iter()).any(|it| it.trim_end_matches("/**") == own) {
@@ -98,17 +97,15 @@ pub(super) fn find(
             all.names.push(pattern);
         }
     }
-    let is_known = !(all.names.is_empty() && places.is_empty())
-        || inputs.flag("database").or(inputs.flag("files")).is_some()
-        || inputs.is_set_up()
-        || names_mount;
-    if !is_known && !has_doubt {
-        let remedy = format!(
-            "the project declares no volume. Run `litefs dev`, which finds the state. Or give its \
-             directory with {} DIR, or a database with --database PATH",
-            inputs.directory_flag()
-        );
-        reasons.lack("state", remedy);
+    let names = |path: &str| texts.iter().any(|it| it.contains(path));
+    let is_named = !all.names.is_empty()
+        || inputs.flag("database").is_some()
+        || names(MOUNT)
+        || places.paths.iter().any(|it| names(it));
+    if inputs.is_set_up() {
+        check_earlier(inputs, &all, names, reasons);
+    } else if !is_named && !has_doubt {
+        check_unnamed(inputs, places, is_in_dir, reasons);
     }
     let variables = all.env.iter().filter(|it| it.1.contains(MOUNT));
     let lists = [all.links.iter().collect(), Vec::from_iter(variables)];
@@ -117,6 +114,65 @@ pub(super) fn find(
         (reasons.kept).push((key, Fact::new(lines.join("\n"), "an earlier run")));
     }
     all
+}
+
+/// Stops if the files of 0.6.0 no longer say how the program finds one of its databases.
+fn check_earlier(
+    inputs: &Inputs<'_>,
+    all: &Databases,
+    names: impl Fn(&str) -> bool,
+    reasons: &mut Reasons,
+) {
+    let is_dropped = inputs.list("database").iter().any(|it| it.value == "none");
+    let mut lost = planned_databases(&inputs.project.text("litefs.yml").unwrap_or_default());
+    lost.retain(|name| {
+        let mut known = all
+            .names
+            .iter()
+            .chain(&inputs.memory.seen.databases_in_paths);
+        !(known.any(|it| it == name) || name.contains('*') || names(&format!("{MOUNT}/{name}")))
+    });
+    if !lost.is_empty() && !is_dropped && inputs.flag(LINKS).is_none() {
+        let remedy = "Give its path with --database, and its variable with --database-env";
+        let problem = format!(
+            "litefs.yml has {}, and no link or variable leads there",
+            lost.join(", ")
+        );
+        reasons.lack("database", format!("{problem}. {remedy}"));
+    }
+}
+
+/// Stops unless a replicated directory may have the database that nothing names.
+fn check_unnamed(
+    inputs: &Inputs<'_>,
+    places: &Places,
+    is_in_dir: impl Fn(&Path) -> bool,
+    reasons: &mut Reasons,
+) {
+    let files = inputs.project.databases_below("").into_iter();
+    let mut files = Vec::from_iter(files.map(|it| it.display().to_string()));
+    files.retain(|it| it.matches('/').count() < 2 && !it.contains("test"));
+    let is_adopted = |file: &str| {
+        (places.adopted.iter()).any(|it| Path::new(".").join(file).starts_with(&it.source))
+    };
+    let is_taken = |it: &String| is_in_dir(&whole(inputs, it)) || is_adopted(it);
+    if places.is_empty() && inputs.flag("files").is_none() {
+        let remedy = format!(
+            "the project declares no volume. Run `litefs dev`, which finds the state. Or give its \
+             directory with {} DIR, or a database with --database PATH",
+            inputs.directory_flag()
+        );
+        reasons.lack("state", remedy);
+    } else if let Some(file) = files.first().filter(|_| !files.iter().any(is_taken)) {
+        let file = quote::shell(file);
+        let remedy = format!(
+            "If production has it there, give `--database {file}`. Otherwise give `--database none`"
+        );
+        reasons.lack(
+            "database",
+            format!("{file} is in no replicated directory. {remedy}"),
+        );
+    }
 }
 
 /// Returns what earlier runs have led into the mount. 0.6.0 has left that only in its files.

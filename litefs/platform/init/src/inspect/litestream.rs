@@ -22,7 +22,10 @@ pub(super) fn check(
 ) {
     let (file, line) = (inputs.project.first(&FILES), program.command.join(" "));
     let is_started = line.contains("litestream");
-    let image = (inputs.dockerfile.iter()).find(|it| it.around.0.contains("litestream"));
+    let image = (inputs.dockerfile.iter().filter(|_| !inputs.is_set_up())).find(|file| {
+        let mut lines = file.around.0.lines();
+        lines.any(|it| !it.trim_start().starts_with('#') && it.contains("litestream"))
+    });
     let of_image = image.map(|it| it.path.as_str());
     let Some(user) = file.or(is_started.then_some("the command")).or(of_image) else {
         return;

@@ -24,7 +24,7 @@ pub(crate) use database::Databases;
 pub(crate) use placement::{Placement, UNKNOWN};
 pub(crate) use places::Places;
 pub(crate) use ports::Ports;
-pub(crate) use program::Program;
+pub(crate) use program::{Program, migrates};
 pub(crate) use sleep::Sleep;
 
 /// Where a litefs.yml of init keeps its mount, and where its data.

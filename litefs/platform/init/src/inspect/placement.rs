@@ -71,10 +71,7 @@ pub(super) fn find(
     let knows_migration = program.migration.is_some() || inputs.flag("migrate").is_some();
     let chosen = inputs.memory.seen.runs_on.as_deref();
     let why_chosen = chosen.map(|it| format!("`litefs dev` had --runs-on {it}"));
-    let once = why_chosen
-        .clone()
-        .or(once)
-        .filter(|_| chosen != Some("all"));
+    let once = (why_chosen.clone().filter(|_| chosen == Some("primary"))).or(once);
     let (is_once, why) = match (earlier.map(|it| it["if-primary"] == true), once) {
         (Some(false), Some(why)) => (false, format!("an earlier run, although {why}")),
         (_, Some(why)) => (true, why),

@@ -91,6 +91,10 @@ fn port(inputs: &Inputs<'_>, program: Option<&Program>) -> Option<Fact<u16>> {
             format!("ports in {}", service.path),
         ))
     };
+    let of_earlier = || {
+        let port = words::port(inputs.earlier()["proxy"]["target"].as_str()?)?;
+        Some(Fact::new(port, "an earlier run; see --port"))
+    };
     let usual = format!(
         "assumed, as usual for {}; see --port",
         inputs.framework.name
@@ -109,6 +113,7 @@ fn port(inputs: &Inputs<'_>, program: Option<&Program>) -> Option<Fact<u16>> {
         .or_else(of_expose)
         .or_else(of_service)
         .or(of_dev.clone().filter(|_| is_same))
+        .or_else(of_earlier)
         .or(inputs.framework.port.map(|port| Fact::new(port, usual)))
         .or(of_dev)
         .or(any.map(|_| Fact::new(8000, "the command takes any from $PORT")))

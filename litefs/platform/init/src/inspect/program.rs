@@ -32,7 +32,7 @@ fn is_script(command: &[String]) -> bool {
 }
 
 /// Returns whether a command or its name shows that it migrates.
-pub(super) fn migrates(text: &str) -> bool {
+pub(crate) fn migrates(text: &str) -> bool {
     let signs = ["migrat", "db:prepare", "alembic"];
     signs.iter().any(|it| text.to_lowercase().contains(it))
 }

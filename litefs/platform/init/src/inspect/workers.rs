@@ -42,12 +42,12 @@ pub(super) fn find(inputs: &Inputs<'_>, web: &[String], reasons: &mut Reasons) -
     if flag.is_none() {
         found.extend(of_services(inputs, reasons));
         found.extend(of_roles(inputs));
-        let seen = inputs.memory.seen.workers.iter();
-        found.extend(seen.map(|line| Fact::new(line.clone(), crate::SEEN)));
     }
     if found.is_empty() {
         found = of_procfile(inputs, web, reasons);
     }
+    let seen = inputs.memory.seen.workers.iter().filter(|_| flag.is_none());
+    found.splice(..0, seen.map(|line| Fact::new(line.clone(), crate::SEEN)));
     let mut workers = Vec::<Worker>::new();
     for fact in &found {
         let (name, line) = fact.value.split_once(':').unwrap_or_default();

@@ -7,6 +7,8 @@ use super::{Context, Deployment, ROLLOUT_PATIENCE, SECRET, image};
 use crate::changes::{Output, Share};
 use crate::inspect::Sleep;
 use crate::inspect::deploy::STOP_SECONDS;
+use crate::inspect::migrates;
+use crate::of_shell_line;
 use crate::plan::{Commands, Reasons};
 use crate::read::fly::{FlyToml, HEALTH_PATH, list, port_of, tables};
 use crate::{Error, quote};
@@ -120,11 +122,12 @@ fn edit(cx: &Context<'_>, old: &FlyToml, new: &mut DocumentMut) -> Option<()> {
         // flyctl waits this long for a Machine's checks (`WaitTimeout` in internal/appconfig).
         set(deploy, "wait_timeout", ROLLOUT_PATIENCE);
     }
-    if app
-        .program
-        .as_ref()
-        .is_some_and(|it| it.migration.is_some())
-    {
+    let release = old
+        .string(&["deploy", "release_command"])
+        .unwrap_or_default();
+    let is_moved =
+        |words: &Vec<String>| migrates(&release) || *words == of_shell_line(&release, &[]);
+    if (app.program.iter()).any(|it| it.migration.as_ref().is_some_and(is_moved)) {
         deploy.remove("release_command");
     }
     if !image::keeps_start(cx) {

@@ -64,3 +64,14 @@ fn a_directory_with_the_program_or_the_nodes_data_is_a_stop() {
         assert_eq!(report.value("files"), "?", "{path}");
     }
 }
+
+#[test]
+fn a_database_of_the_project_beside_its_uploads_is_a_question() {
+    let image = ("Dockerfile", "FROM a\nWORKDIR /app\nEXPOSE 80\nCMD app\n");
+    for flags in ["--files media", "--volume /app/media"] {
+        let dir = Dir::with(&[image, ("site.db", "SQLite format 3")]);
+        assert!(dir.init(flags).says("`--database site.db`"), "{flags}");
+        dir.write("media/main", "SQLite format 3");
+        assert_eq!(dir.init(flags).0["outcome"], "written", "{flags}");
+    }
+}

@@ -145,7 +145,7 @@ fn a_release_command_that_may_be_no_migration_is_a_question() {
     let fly = "[deploy]\nrelease_command = 'bin/notify'\n[http_service]\ninternal_port = 3000\n";
     let dir = Dir::with(&[NODE[0], ("fly.toml", fly)]);
     assert!(dir.init("").says("`--migrate bin/notify`"));
-    assert_eq!(dir.init("--migrate none").0["outcome"], "written");
+    assert_eq!(dir.init("--migrate up").0["outcome"], "written");
     dir.assert_has("fly.toml", &["release_command = 'bin/notify'"]);
 }
 

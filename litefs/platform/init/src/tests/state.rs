@@ -218,3 +218,27 @@ fn the_database_of_rails_for_development_is_not_that_of_production() {
     let dir = Dir::with(&[(STATE_PATH, seen), ("Gemfile", "gem 'rails'")]);
     assert_eq!(dir.init("").value("state"), "?");
 }
+
+#[test]
+fn a_trial_with_dev_drops_no_worker_and_runs_no_timer_twice() {
+    let dir = Dir::with(&[
+        NODE[0],
+        ("package.json", r#"{"dependencies": {"node-cron": "4"}}"#),
+        ("Procfile", "jobs: node jobs.js\n"),
+        (
+            STATE_PATH,
+            r#"{"runs-on": "all", "workers": ["mail: send"]}"#,
+        ),
+    ]);
+    let report = dir.init("");
+    assert_eq!(report.value("worker"), "mail: send, jobs: node jobs.js");
+    assert_eq!(report.value("runs-on"), "primary");
+}
+
+#[test]
+fn none_drops_only_what_came_before_it() {
+    let dir = Dir::with(&[PLAIN]);
+    dir.init("--database none --database a.db");
+    dir.init("--database-env DB");
+    dir.assert_has("Dockerfile", &["/litefs/a.db a.db", "DB=/litefs/a.db"]);
+}

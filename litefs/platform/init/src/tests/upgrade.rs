@@ -38,3 +38,15 @@ fn it_keeps_its_links_its_variables_its_migration_and_its_placement() {
         &["QUEUE_URL=sqlite:////litefs/queue.db"],
     );
 }
+
+#[test]
+fn it_keeps_its_port_and_stops_if_its_links_are_gone() {
+    let dir = Dir::with(&[
+        ("Dockerfile", "FROM python\nCMD app\n"),
+        ("litefs.yml", include_str!("e56eb5d/litefs.yml.txt")),
+        (".litefs/init.json", include_str!("e56eb5d/init.json.txt")),
+    ]);
+    let report = dir.init("");
+    assert_eq!(report.value("port"), "8000");
+    assert!(report.0["outcome"] == "incomplete" && report.says("litefs.yml has queue.db,"));
+}

@@ -139,7 +139,8 @@ fn an_import_waits_for_a_majority_and_holds_output_only_once_a_program_opens_it(
 #[test]
 fn a_removal_is_confirmed_by_a_replica_that_never_had_the_database() {
     let dir = litefs_testkit::fixture!();
-    let mut world = Gated::start(dir.path(), 3, "", "");
+    // Among replicated files, a copy becomes a database only at its first use.
+    let mut world = Gated::start(dir.path(), 3, "", "files: {paths: []}\n");
     let primary = world.cluster.primary();
     let others = world.cluster.others(primary);
     world.cluster.nodes[others[0]].stop();
