@@ -34,7 +34,7 @@ SHIPPED := target/$(shell uname -m)-unknown-linux-gnu/shipped/litefs
 BUILD = cargo build --profile $(PROFILE)
 export PATH := $(PATH):$(abspath target/tools/nextest/bin)
 SUITES := matrix defaults init regions gated forwarding uploads backups upgrade incidents platform sleep small sqlite
-PARTS := applications arm64 backup board calls commits conformance dashboard deploy kernels monitoring openapi platforms rollouts sleep starters traces
+PARTS := applications arm64 backup board calls commits conformance dashboard deploy kernels monitoring openapi packaged platforms rollouts sleep starters traces
 
 NEXTEST := $(if $(shell command -v cargo-nextest),,target/tools/nextest/bin/cargo-nextest)
 LITESTREAM := target/tools/bin/litestream
@@ -221,6 +221,11 @@ e2e-sleep: setup
 	@scripts/check-sleep $(BIN)/litefs
 
 # NAMES=all takes all eight.
+e2e-packaged: PACKAGES += podman runc iproute2
+e2e-packaged: setup
+	$(BUILD) -p litefs -p litefs-wan
+	@scripts/check-packaged $(BIN)/litefs $(NAMES)
+
 e2e-starters: PACKAGES += podman runc iproute2
 e2e-starters: setup
 	$(BUILD) -p litefs -p litefs-wan

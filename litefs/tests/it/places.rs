@@ -219,6 +219,47 @@ fn a_place_that_would_hide_a_database_or_a_mount_is_refused() {
 }
 
 #[test]
+fn a_new_node_does_not_begin_empty_beside_a_database_in_its_data_directory() {
+    let dir = litefs_testkit::fixture!();
+    let mut node = alone(dir.path(), Options::default());
+    fs::create_dir_all(node.data()).unwrap();
+    let db = Connection::open(node.data().join("shop.db")).unwrap();
+    db.execute_batch("CREATE TABLE t(x)").unwrap();
+    assert!(refusal(&mut node).contains("shop.db lies in data.dir"));
+}
+
+#[test]
+fn a_promoted_command_waits_for_the_links_of_the_primary() {
+    let dir = litefs_testkit::fixture!();
+    let (ports, binary) = (free_ports(2), env!("CARGO_BIN_EXE_litefs"));
+    let keys = format!(
+        "files: {{paths: [var]}}\nexec: [{{cmd: {binary} link var/state mnt/var/state, \
+         if-primary: true}}, {{cmd: sleep 600, if-primary: true}}]\n"
+    );
+    let node = |no| {
+        let options = Options {
+            keys: keys.clone(),
+            ..Options::default()
+        };
+        let node = with_image(Node::elector(dir.path(), no, &ports, options));
+        (0..200).for_each(|file| fs::write(at(&node, &format!("{no}-{file}")), "").unwrap());
+        node
+    };
+    let mut nodes = [node(0), node(1)];
+    nodes.iter_mut().for_each(Node::spawn);
+    nodes.iter_mut().for_each(Node::wait_until_ready);
+    for node in &nodes {
+        let new = at(node, "new").display().to_string();
+        let script = format!("echo x >>{new}");
+        let url = format!("--url=http://127.0.0.1:{}", node.port);
+        let mut command = std::process::Command::new(binary);
+        command.args(["run", &url, "--promote", "--", "sh", "-c", &script]);
+        assert!(command.status().unwrap().success());
+    }
+    assert_eq!(text(nodes[1].path("var/state/new")), "x\nx\n");
+}
+
+#[test]
 fn a_link_is_bound_again_after_its_directory_was_removed() {
     let dir = tempfile::tempdir().unwrap();
     let script = r#"

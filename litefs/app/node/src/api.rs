@@ -37,8 +37,6 @@ pub(super) struct Api {
     /// Whether this node may be elected; with a static lease, whether it is the primary.
     pub(super) is_candidate: bool,
     pub(super) mount: PathBuf,
-    /// The indexes of the entries `litefs link` at the top of `exec`.
-    pub(super) links: Vec<usize>,
     pub(super) replicas: Arc<Replicas>,
     pub(super) events: broadcast::Sender<Event>,
     pub(super) elected: Option<Arc<Elected>>,
@@ -384,13 +382,9 @@ impl Api {
         let has_begun = self.ports.node.mount.start.is_open();
         let is_primary = has_begun && self.is_primary();
         let entries = self.ports.condition().entries.list();
-        let is_done = |index: &usize| {
-            entries
-                .get(*index)
-                .is_some_and(|it| it.phase == litefs_base::entries::Phase::Done)
-        };
+        let mut links = entries.iter().filter(|it| it.name == crate::binds::LINK);
         NodeInfo {
-            lacks_links: !self.links.iter().all(is_done),
+            lacks_links: links.any(|it| it.phase != litefs_base::entries::Phase::Done),
             cluster_id: self.ports.cluster_id(),
             is_primary,
             candidate: self.is_candidate,

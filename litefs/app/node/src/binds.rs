@@ -20,8 +20,8 @@ use litefs_config::{ExecCommand, Resolved};
 use litefs_exec::{Programs, Supervisor};
 use litefs_store::data_dir::DataDir;
 
-/// The name of the entries that give the image's files.
-const GIVER: &str = "places";
+/// See [`name_links`].
+pub(crate) const LINK: &str = "litefs link";
 
 /// Removes the bind mounts of a killed daemon, and creates both ends of each place.
 pub(crate) fn prepare(config: &Resolved, data_dir: &DataDir) -> anyhow::Result<()> {
@@ -93,7 +93,7 @@ fn givers(config: &Resolved, if_primary: bool) -> Vec<ExecCommand> {
             config.fuse.dir.join(&place.name).into(),
         ],
         if_primary,
-        name: Some(GIVER.to_owned()),
+        name: Some("places".to_owned()),
         ..ExecCommand::default()
     };
     config.fuse.places.iter().map(giver).collect()
@@ -112,17 +112,13 @@ pub(crate) fn add_givers(config: &mut Resolved) {
     }
 }
 
-/// Returns the indexes of the entries `litefs link` before any other. None of them can wait for a
-/// command that waits for them.
-pub(crate) fn first_links(config: &Resolved) -> Vec<usize> {
-    let is_link = |it: &ExecCommand| matches!(&it.argv[..], [litefs, link, ..] if Path::new(litefs).ends_with("litefs") && link == "link");
-    let is_giver = |it: &ExecCommand| it.name.as_deref() == Some(GIVER);
-    let first = config
-        .exec
-        .iter()
-        .enumerate()
-        .take_while(|it| is_link(it.1) || is_giver(it.1));
-    first.filter(|it| !is_giver(it.1)).map(|it| it.0).collect()
+/// Names the entries `litefs link` before any other. `litefs run --promote` waits for them, and none
+/// of them can wait for that command.
+pub(crate) fn name_links(config: &mut Resolved) {
+    let is_link = |it: &&mut ExecCommand| matches!(&it.argv[..], [litefs, link, ..] if Path::new(litefs).ends_with("litefs") && link == "link");
+    for entry in config.exec.iter_mut().take_while(is_link) {
+        entry.name.get_or_insert_with(|| LINK.to_owned());
+    }
 }
 
 /// Runs them on a node without `exec`.

@@ -72,6 +72,7 @@ pub fn run(mut config: Resolved) -> anyhow::Result<i32> {
     let secrets = unsafe { security::read(&config) }?;
     litefs_base::memory::tune_allocator();
     litefs_deploy::node::name_release(&mut config);
+    binds::name_links(&mut config);
     binds::add_givers(&mut config);
     let has_programs = !config.exec.is_empty();
     let drop_privileges = move || {

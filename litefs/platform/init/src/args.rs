@@ -63,8 +63,8 @@ pub struct Args {
     #[arg(long, value_parser = clap::value_parser!(u16).range(1..))]
     #[arg(help_heading = "The program")]
     port: Option<u16>,
-    /// Directory of the image that holds the program's state, if the project declares no volume or
-    /// several. May be repeated; or "none".
+    /// Directory of the image that holds the program's state, in place of the project's
+    /// volumes. May be repeated; or "none".
     #[arg(long, value_name = "DIR", help_heading = "The program", value_parser = line)]
     volume: Vec<String>,
     /// Path or URL by which the program opens a database. It adds to the others. May be repeated;

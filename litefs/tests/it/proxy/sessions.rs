@@ -48,11 +48,9 @@ fn a_client_reads_its_writes_on_a_replica_that_is_late() {
         relay.close();
         let added = ask(primary.proxy, "POST", "/add", "", "more");
         let txid = added.cookie().unwrap();
-        let of_db = txid
-            .split_once("app.db:")
-            .unwrap_or_else(|| panic!("{txid}"))
-            .1;
-        let txid = of_db.split('/').next().unwrap().to_owned();
+        // The position of the files comes first.
+        let of_db = txid.rsplit('~').next().unwrap();
+        let txid = of_db.split([':', '/']).nth(1).unwrap().to_owned();
         let headers = match as_cookie {
             true => with(&txid),
             false => format!("Litefs-Position: {txid}\r\n"),

@@ -361,9 +361,8 @@ fn conclude(
     let mut lines = outlook::lines(cluster, project);
     let earlier = (cluster.plan.program.state.outside.iter()).filter(|it| !places.contains(it));
     lines.extend(earlier.map(|it| format!("WARNING: {}", litefs_init::left_outside(it))));
-    let left_out = cluster.plan.program.left_out.iter();
-    let left_out = String::from_iter(left_out.map(|it| format!(" `{it}` has not run here.")));
-    lines.push(findings.conclusion(doubt.or(unchecked), lack, &left_out));
+    let limits = cluster.plan.program.limits();
+    lines.push(findings.conclusion(doubt.or(unchecked), lack, &limits));
     lines
 }
 

@@ -35,7 +35,7 @@ pub(super) type Link = (PathBuf, String);
 pub(super) struct Program {
     entries: Vec<Entry>,
     /// The commands of the plan that do not run.
-    pub(super) left_out: Vec<String>,
+    left_out: Vec<String>,
     pub(super) is_from_file: bool,
     /// The port, the mount and the working directory of production.
     port: Option<u16>,
@@ -357,6 +357,15 @@ impl Program {
                 && !["PORT", "PATH"].contains(&name)
                 && std::env::var_os(name).is_none()
                 && !without(&self.work_dir).split([':', '=', ' ']).any(is_path)
+    }
+
+    /// Returns a sentence for each command of the plan that does not run.
+    pub(super) fn limits(&self) -> String {
+        String::from_iter(
+            self.left_out
+                .iter()
+                .map(|it| format!(" `{it}` has not run here.")),
+        )
     }
 
     pub(super) fn exists(&self) -> bool {

@@ -136,7 +136,6 @@ fn api(
         hostname: ports.node.hostname.clone(),
         is_candidate: config.is_candidate(),
         mount: config.fuse.dir.clone(),
-        links: crate::binds::first_links(config),
         replicas: joined.replicas.clone(),
         events: joined.events.clone(),
         elected: joined.elected.clone(),

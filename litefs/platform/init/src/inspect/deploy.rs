@@ -3,14 +3,13 @@
 use super::Program;
 use crate::args::Target;
 use crate::plan::{Fact, Reasons};
+use crate::read::installed::DROP_IN;
 use crate::read::{Inputs, compose, words};
 
 /// The generated files that have the time to stop.
 pub(crate) const COMPOSE_FILE: &str = "compose.litefs.yml";
 pub(crate) const MANIFESTS: &str = "deploy/litefs.k8s.yml";
 const CHART_OBJECTS: &str = "deploy/litefs-chart/templates/litefs.yaml";
-pub(crate) const DROP_IN: &str = ".litefs/litefs.conf";
-pub(crate) const INSTALL: &str = ".litefs/install.sh";
 
 /// The platforms' files give a node at least this time to stop.
 pub(crate) const STOP_SECONDS: u64 = 60;

@@ -45,8 +45,6 @@ pub(crate) struct App {
     pub(crate) places: Places,
     pub(crate) databases: Databases,
     pub(crate) file_dirs: Vec<paths::Dir>,
-    /// The patterns of `files.except`.
-    pub(crate) local: Vec<String>,
     /// Variables that the program needs in addition.
     pub(crate) env: Vec<(String, String)>,
     pub(crate) placement: Placement,
@@ -94,7 +92,7 @@ pub(crate) fn app(inputs: &Inputs<'_>, reasons: &mut Reasons) -> App {
         .iter()
         .for_each(|it| queues::check(inputs, it, reasons));
     let ports = ports::find(inputs, program.as_ref(), reasons);
-    let places = places::find(inputs, &regions, reasons);
+    let mut places = places::find(inputs, &regions, reasons);
     let file_dirs = paths::find(inputs, &places, reasons);
     let databases = database::find(inputs, program.as_ref(), (&places, &file_dirs), reasons);
     let imports = reasons
@@ -104,7 +102,7 @@ pub(crate) fn app(inputs: &Inputs<'_>, reasons: &mut Reasons) -> App {
     if imports && program.as_ref().is_some_and(|it| it.migration.is_some()) {
         reasons.warn_of_first_deploy("after an import, run `litefs deploy` to migrate that data.");
     }
-    let local = paths::local(inputs, &places, &file_dirs, reasons);
+    places.local = paths::local(inputs, &places, &file_dirs, reasons);
     paths::warn_of_the_rest(inputs, &file_dirs, &databases, &places, reasons);
     let mut placement = placement::find(inputs, program.as_ref(), reasons);
     let durability = durability::choose(inputs, &regions, reasons);
@@ -151,7 +149,6 @@ pub(crate) fn app(inputs: &Inputs<'_>, reasons: &mut Reasons) -> App {
         ports: ports.unwrap_or_default(),
         databases,
         file_dirs,
-        local,
         env,
         placement,
         safety: Safety { durability, backup },

@@ -23,13 +23,13 @@ const HOLDER: &str = "node-with-the-volumes";
 #[derive(Debug, Default)]
 pub(crate) struct Places {
     pub(crate) paths: Vec<String>,
-    /// No earlier run has had places.
-    pub(crate) is_new: bool,
     pub(crate) adopted: Vec<Adopted>,
     /// The node of Compose that has those volumes. Another order of the regions must not move them.
     pub(crate) holder: Option<String>,
     /// The files and read-only directories that each node of Compose mounts as the service did.
     pub(crate) mounts: Vec<Mount>,
+    /// The patterns of `files.except`.
+    pub(crate) local: Vec<String>,
 }
 
 /// A volume that may have the data of a place.
@@ -76,7 +76,7 @@ pub(super) fn find(inputs: &Inputs<'_>, regions: &[String], reasons: &mut Reason
     );
     if paths.is_empty() {
         paths.extend(declared.iter().map(|it| it.path.clone()));
-        if paths.len() > 1 || declared.iter().any(|it| it.kind != Kind::State) {
+        if declared.iter().any(|it| it.kind != Kind::State) {
             ask(&declared, reasons);
             return Places {
                 paths,
@@ -137,7 +137,6 @@ pub(super) fn find(inputs: &Inputs<'_>, regions: &[String], reasons: &mut Reason
             .push((REMEMBERED, Fact::new(lines.join("\n"), reason)));
     }
     places.mounts = volumes::check(inputs, &places, reasons);
-    places.is_new = inputs.flag(REMEMBERED).is_none();
     if inputs.target == Target::Compose && !places.adopted.is_empty() {
         places.holder = holder(inputs, regions, reasons);
     }

@@ -133,7 +133,7 @@ pub(super) fn find(inputs: &Inputs<'_>, reasons: &mut Reasons) -> Option<Program
         .or(leading)
         .or(release.map(|line| Fact::moved(line, "release_command in fly.toml")))
         .or_else(|| workers::migration(inputs, reasons))
-        .or(procfile(inputs, "release").filter(|_| is_usual))
+        .or_else(|| procfile(inputs, "release"))
         // A release of Elixir lacks the `mix` of development.
         .or(seen(inputs.memory.seen.setup.as_ref()).filter(|_| !is_release))
         .or(inputs

@@ -82,9 +82,10 @@ impl Service {
                 || port.is_some_and(|it| image.ports.contains(&it)))
     }
 
-    /// Returns whether it mounts the whole project, as in development.
+    /// Returns whether it builds the project and mounts all of it, as in development.
     pub(crate) fn has_project(&self) -> bool {
-        (mounts::of(&self.keys).iter()).any(|it| [".", "./"].contains(&it.source.as_str()))
+        self.is_project()
+            && (mounts::of(&self.keys).iter()).any(|it| [".", "./"].contains(&it.source.as_str()))
     }
 
     pub(crate) fn is_project(&self) -> bool {

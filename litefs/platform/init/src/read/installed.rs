@@ -1,7 +1,9 @@
 //! Reads the links and variables that an earlier run has written, with the user's edits.
 
 use super::Inputs;
-use crate::inspect::deploy::{DROP_IN, INSTALL};
+
+pub(crate) const DROP_IN: &str = ".litefs/litefs.conf";
+pub(crate) const INSTALL: &str = ".litefs/install.sh";
 
 /// What the Dockerfile's block has, or else the script and the drop-in for systemd.
 #[derive(Debug, Default)]

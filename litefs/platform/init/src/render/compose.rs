@@ -68,7 +68,7 @@ pub(super) fn deployment(cx: &Context<'_>, reasons: &mut Reasons) -> Deployment 
         let (path, name) = (&service.path, &service.name);
         reasons.warn(format!(
             "The image now starts litefs, so run {PATH} in place of `{name}` in {path}. It has \
-             that service's variables and build arguments, but not its command."
+             that service's variables and build arguments."
         ));
         if !service.keys["ports"].is_null() {
             reasons.warn_of_first_deploy(&format!(
@@ -76,16 +76,24 @@ pub(super) fn deployment(cx: &Context<'_>, reasons: &mut Reasons) -> Deployment 
                  Point your reverse proxy at them, or edit `ports` in {PATH}."
             ));
         }
-        for source in app.places.adopted.iter().map(|it| &it.source) {
-            let create = format!(
-                " If it has never run, begin with `docker volume create {}`.",
-                quote::shell(source)
+        let sources = Vec::from_iter(app.places.adopted.iter().map(|it| it.source.as_str()));
+        if !sources.is_empty() {
+            let named = sources.iter().filter(|it| !is_of_host(it));
+            let create = Vec::from_iter(
+                named.map(|it| format!("docker volume create {}", quote::shell(it))),
             );
+            let create = (!create.is_empty()).then(|| {
+                format!(
+                    " If it has never run, begin with `{}`.",
+                    create.join(" && ")
+                )
+            });
             reasons.warn_of_first_deploy(&format!(
-                "the command stops `{name}` and its workers, and litefs takes the data of {source} \
-                 over. That needs free room for twice the data. The originals stay there, in \
+                "the command stops `{name}` and its workers, and litefs takes the data of {} over. \
+                 That needs free room for twice the data. The originals stay there, in \
                  before-litefs.{}",
-                if is_of_host(source) { "" } else { &create }
+                sources.join(" and "),
+                create.unwrap_or_default()
             ));
         }
         if !service.others.is_empty() {

@@ -135,7 +135,7 @@ fn places(cx: &Context<'_>) -> String {
 fn files(cx: &Context<'_>) -> String {
     let list =
         |patterns: Vec<String>| Vec::from_iter(patterns.iter().map(|it| text(it))).join(", ");
-    let (except, mut out) = (list(cx.app.local.clone()), String::new());
+    let (except, mut out) = (list(cx.app.places.local.clone()), String::new());
     if !except.is_empty() {
         out += &format!("files:\n  except: [{except}] # each node has its own of these\n");
     }

@@ -2,9 +2,9 @@
 
 use super::{Context, Deployment, INSTALLED_SCRIPT, ROLLOUT_PATIENCE, SCRIPT, SECRET};
 use crate::changes::Output;
-use crate::inspect::deploy::{DROP_IN, INSTALL};
 use crate::plan::{Commands, Reasons};
 use crate::quote::{self, shell};
+use crate::read::installed::{DROP_IN, INSTALL};
 
 pub(super) fn deployment(cx: &Context<'_>, reasons: &mut Reasons) -> Deployment {
     let app = cx.app;

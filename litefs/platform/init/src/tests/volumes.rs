@@ -161,12 +161,6 @@ fn a_volume_that_cannot_be_a_place_is_a_stop() {
             "mounts source code",
         ),
         ("'./pages:/app/pages'", "", "", "`--volume /app/pages`"),
-        (
-            "'db:/data'",
-            "  job: {build: ., volumes: ['${OUT:?a:b}:/out']}\n",
-            "",
-            "--volume /out`",
-        ),
     ] {
         let plan = compose(volumes, more).init(flags);
         assert!(plan.value("volume") == "?" && plan.says(said), "{}", plan.0);
@@ -258,4 +252,12 @@ fn the_command_of_a_service_counts_unless_it_mounts_the_project() {
             assert_eq!(dir.init("").value("command"), command);
         }
     }
+}
+
+#[test]
+fn all_volumes_of_the_program_and_its_workers_are_taken() {
+    let job = "  job: {build: ., command: a, volumes: ['${OUT:?a:b}:/out']}\n";
+    let plan = compose("'db:/data', 'books:/books'", job).init("");
+    assert_eq!(plan.value("state"), "/data, /books, /out");
+    assert_eq!(plan.0["outcome"], "written");
 }
