@@ -80,6 +80,7 @@ pub(super) fn find(
             || is_in_dir(&all_of_it)
             || all.links.iter().any(|it| whole(inputs, &it.1) == all_of_it)
     };
+    warn_of_scripts(inputs, program, &all, reasons);
     let has_doubt = doubt(inputs, program, &all, is_replicated, reasons);
     let values = inputs.variables().into_iter().map(|it| it.value);
     let values = values.chain(all.env.iter().map(|it| it.1.clone()));
@@ -114,6 +115,39 @@ pub(super) fn find(
         (reasons.kept).push((key, Fact::new(lines.join("\n"), "an earlier run")));
     }
     all
+}
+
+/// Names each start script that has a path of its own for the database of a variable. One from `fly
+/// launch` seeds whenever its file is missing (@flydotio/dockerfile, docker-entrypoint.ejs).
+fn warn_of_scripts(
+    inputs: &Inputs<'_>,
+    program: Option<&Program>,
+    all: &Databases,
+    reasons: &mut Reasons,
+) {
+    let words = program.iter().flat_map(|it| &it.command);
+    let names = words.filter_map(|word| word.rsplit('/').next());
+    for script in names.filter(|name| ["entry", "setup", ".sh"].iter().any(|it| name.contains(it)))
+    {
+        let paths = ["", "bin/", "docker/"].map(|dir| format!("{dir}{script}"));
+        let text = String::from_iter(paths.iter().filter_map(|it| inputs.project.small_text(it)));
+        for (variable, value) in all
+            .env
+            .iter()
+            .filter(|it| it.1.contains(&format!("{MOUNT}/")))
+        {
+            let name = Location::split(value).name().to_owned();
+            let is_own = |line: &str| {
+                line.contains(&name) && !line.contains(variable) && !line.contains(MOUNT)
+            };
+            if text.lines().any(is_own) {
+                reasons.warn(format!(
+                    "{script} has its own path for {name}, which {variable} now puts into {MOUNT}. \
+                     Let it use that variable: it may otherwise seed at each start."
+                ));
+            }
+        }
+    }
 }
 
 /// Stops if the files of 0.6.0 no longer say how the program finds one of its databases.

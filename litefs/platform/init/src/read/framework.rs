@@ -23,7 +23,7 @@ const MANIFESTS: [(&str, &str); 9] = [
 ];
 
 /// A dependency, the framework that it stands for, and that framework's port.
-const FRAMEWORKS: [(&str, &str, Option<u16>); 10] = [
+const FRAMEWORKS: [(&str, &str, Option<u16>); 11] = [
     ("rails", "Rails", Some(3000)),
     ("django", "Django", Some(8000)),
     ("laravel/framework", "Laravel", Some(8000)),
@@ -32,6 +32,7 @@ const FRAMEWORKS: [(&str, &str, Option<u16>); 10] = [
     ("@remix-run/serve", "Remix", Some(3000)),
     ("@react-router/serve", "React Router", Some(3000)),
     ("@hocuspocus/server", "Hocuspocus", None),
+    ("express", "Express", Some(3000)),
     ("fastapi", "FastAPI", Some(8000)),
     ("flask", "Flask", None),
 ];

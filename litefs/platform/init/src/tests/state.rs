@@ -242,3 +242,15 @@ fn none_drops_only_what_came_before_it() {
     dir.init("--database-env DB");
     dir.assert_has("Dockerfile", &["/litefs/a.db a.db", "DB=/litefs/a.db"]);
 }
+
+#[test]
+fn a_start_script_with_its_own_path_for_a_moved_database_is_named() {
+    for (line, is_named) in [
+        ("[ -e /data/a.db ] || seed", true),
+        ("seed ${DB:-a.db}", false),
+    ] {
+        let dir = Dir::with(&[PLAIN, ("start.sh", line)]);
+        let report = dir.init("--command 'sh start.sh' --database-env DB --database a.db");
+        assert_eq!(report.says("start.sh has its own path"), is_named);
+    }
+}
