@@ -12,7 +12,7 @@ x-node: &node
   image: @image@
   pull_policy: never
   env_file: @env_file@
-  devices: ["/dev/fuse"]
+@own@  devices: ["/dev/fuse"]
   cap_add: [SYS_ADMIN, LINUX_IMMUTABLE, SYS_PTRACE]
   security_opt: ["apparmor=unconfined"] # the default profile forbids mounts
   secrets: [litefs]

@@ -105,7 +105,7 @@ pub(super) fn find(
         || places.paths.iter().any(|it| names(it));
     if inputs.is_set_up() {
         check_earlier(inputs, &all, names, reasons);
-    } else if !is_named && !has_doubt {
+    } else if !is_named && !has_doubt && reasons.lines.iter().all(|it| it.topic != "volume") {
         check_unnamed(inputs, places, is_in_dir, reasons);
     }
     let variables = all.env.iter().filter(|it| it.1.contains(MOUNT));

@@ -7,7 +7,7 @@
 use std::path::Path;
 
 use super::deploy::COMPOSE_FILE;
-use super::paths::{SYSTEM_DIRS, mount_name, whole};
+use super::paths::{mount_name, whole};
 use super::volumes::{self, Declared, Kind};
 use super::{DATA_DIR, MOUNT};
 use crate::args::Target;
@@ -18,6 +18,9 @@ use crate::{memory, quote};
 
 /// Each line has a place. It may go on with a target and its volume, all between tabs.
 const REMEMBERED: &str = "places";
+/// A node needs these while its mount is not there.
+const NEEDED_DIRS: &str =
+    "/bin /dev /etc /lib /proc /run /sbin /sys /tmp /usr/bin /usr/lib /usr/local/bin /var/run";
 const HOLDER: &str = "node-with-the-volumes";
 
 #[derive(Debug, Default)]
@@ -215,10 +218,8 @@ fn add(
 ) {
     let has = |inner: &Path| inner.starts_with(&path);
     let has_code = has(&whole(inputs, "")) && !inputs.sources.is_empty();
-    let is_system = SYSTEM_DIRS
-        .split(' ')
-        .chain([DATA_DIR, MOUNT])
-        .any(|it| has(it.as_ref()));
+    let mut needed = NEEDED_DIRS.split(' ').chain([DATA_DIR, MOUNT]);
+    let is_system = needed.any(|it| has(it.as_ref()));
     if !path.starts_with('/')
         || path.contains(['$', '\t'])
         || has_code
@@ -228,7 +229,7 @@ fn add(
         let problem = format!("{path} has the program or the machine's files, or is no plain path");
         reasons.lack(
             "volume",
-            format!("{problem}: name the state's directory with --volume, or give `--volume none`"),
+            format!("{problem}: give the state another directory, choose among the volumes with --volume, or give `--volume none`"),
         );
     }
     match source {

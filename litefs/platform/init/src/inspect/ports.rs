@@ -1,8 +1,15 @@
 //! Finds the program's port, and a free one for the proxy.
 
+use std::collections::BTreeSet;
+
 use super::{Program, own_value};
 use crate::plan::{Fact, Reasons};
 use crate::read::{Inputs, words};
+
+/// SSH, mail, DNS, TLS and litefs itself, and the usual stand-ins for SSH and mail.
+const NOT_HTTP: [u16; 13] = [
+    22, 25, 53, 110, 143, 443, 465, 587, 993, 1025, 1110, 2222, 20202,
+];
 
 /// Where requests arrive.
 #[derive(Debug, Default, Clone, Copy)]
@@ -31,10 +38,10 @@ pub(super) fn find(
         return Some(Ports { program, proxy });
     }
     let Some(fact) = port(inputs, program) else {
-        reasons.lack(
-            "port",
-            "say where the program serves HTTP, with --port PORT",
-        );
+        let all = Vec::from_iter(declared(inputs).iter().map(|it| it.value.to_string()));
+        let among = (!all.is_empty()).then(|| format!(". The project names {}", all.join(" and ")));
+        let remedy = "say where the program serves HTTP, with --port PORT".to_owned();
+        reasons.lack("port", remedy + &among.unwrap_or_default());
         return None;
     };
     let program = reasons.settle("port", fact);
@@ -70,26 +77,10 @@ fn port(inputs: &Inputs<'_>, program: Option<&Program>) -> Option<Fact<u16>> {
         }
         Some(Fact::new(port_of_command(&line)?, "the command"))
     };
-    let of_expose = || {
-        let file = inputs.dockerfile.as_ref()?;
-        let port = file
-            .stage
-            .ports
-            .iter()
-            .find(|it| ![443, 20202].contains(it))?;
-        Some(Fact::new(*port, format!("EXPOSE in {}", file.path)))
-    };
     let of_variable = || {
         let port = inputs.variable("PORT")?;
         let reason = format!("PORT in {}", port.file);
         Some(Fact::new(port.value.parse().ok()?, reason))
-    };
-    let of_service = || {
-        let service = inputs.service.as_ref()?;
-        Some(Fact::new(
-            service.port()?,
-            format!("ports in {}", service.path),
-        ))
     };
     let of_earlier = || {
         let port = words::port(inputs.earlier()["proxy"]["target"].as_str()?)?;
@@ -105,18 +96,52 @@ fn port(inputs: &Inputs<'_>, program: Option<&Program>) -> Option<Fact<u16>> {
     // A server for development may have another port than the command of production.
     let tried = (seen.command.as_ref()).map(|it| words::of_shell_line(it, &[]));
     let is_same = tried.zip(program).is_none_or(|(a, b)| a == b.command);
-    let flag = inputs.flag("port");
+    let assumed = (inputs.framework.port.map(|port| Fact::new(port, usual)))
+        .or(of_dev.clone())
+        .or(any.map(|_| Fact::new(8000, "the command takes any from $PORT")));
+    let (mut declared, flag) = (declared(inputs), inputs.flag("port"));
+    let has_several = declared.len() > 1;
     flag.and_then(|flag| Some(Fact::new(flag.value.parse().ok()?, flag.reason)))
         .or_else(of_fly)
         .or_else(of_command)
         .or_else(of_variable)
-        .or_else(of_expose)
-        .or_else(of_service)
+        .or(declared.pop().filter(|_| !has_several))
         .or(of_dev.clone().filter(|_| is_same))
         .or_else(of_earlier)
-        .or(inputs.framework.port.map(|port| Fact::new(port, usual)))
-        .or(of_dev)
-        .or(any.map(|_| Fact::new(8000, "the command takes any from $PORT")))
+        .or(assumed.filter(|_| !has_several))
+}
+
+/// Returns the ports of the service, or else of the image, that may serve HTTP.
+fn declared(inputs: &Inputs<'_>) -> Vec<Fact<u16>> {
+    let of_service = inputs
+        .service
+        .iter()
+        .map(|it| (it.ports(), format!("ports in {}", it.path)));
+    let of_image = (inputs.dockerfile.iter())
+        .map(|it| (it.stage.ports.clone(), format!("EXPOSE in {}", it.path)));
+    let facts = |(ports, reason): (Vec<u16>, String)| {
+        let ports = BTreeSet::from_iter(ports)
+            .into_iter()
+            .filter(|it| !NOT_HTTP.contains(it));
+        Vec::from_iter(ports.map(|it| Fact::new(it, &reason)))
+    };
+    let mut lists = Vec::from_iter(of_service.chain(of_image).map(facts));
+    // A running cluster keeps its port while the project still names it.
+    let earlier = words::port(
+        inputs.earlier()["proxy"]["target"]
+            .as_str()
+            .unwrap_or_default(),
+    );
+    let kept = lists
+        .iter()
+        .flatten()
+        .find(|it| Some(it.value) == earlier)
+        .cloned();
+    lists.retain(|it| !it.is_empty());
+    kept.map_or_else(
+        || lists.into_iter().next().unwrap_or_default(),
+        |it| vec![it],
+    )
 }
 
 /// Finds `--port 3000`, `-p 3000`, `--bind=0.0.0.0:3000` and the like.

@@ -5,7 +5,7 @@ use crate::plan::{Fact, Reasons};
 use crate::quote;
 use crate::read::config::OwnConfig;
 use crate::read::dockerfile::Dockerfile;
-use crate::read::{Inputs, kamal, words};
+use crate::read::{Inputs, compose, kamal, words};
 
 /// The key under which a run remembers the `PORT` that it has set.
 const WRITTEN_PORT: &str = "written-port";
@@ -342,7 +342,12 @@ fn user(inputs: &Inputs<'_>, reasons: &mut Reasons) -> Option<String> {
         Some(Fact::new(file.stage.user.clone()?, reason))
     };
     let root = || Fact::new("root".to_owned(), "no other was found; see --user");
-    let fact = inputs.flag("user").or_else(of_image).unwrap_or_else(root);
+    let of_service = || {
+        let service = inputs.service.as_ref().filter(|_| !inputs.is_set_up())?;
+        let reason = format!("user in {}; litefs itself runs as root", service.path);
+        Some(Fact::moved(compose::scalar(&service.keys["user"])?, reason))
+    };
+    let fact = (inputs.flag("user").or_else(of_service).or_else(of_image)).unwrap_or_else(root);
     let user = &fact.value;
     if matches!(user.split(':').next(), Some("root" | "0")) {
         reasons.settle("user", fact);

@@ -73,13 +73,14 @@ impl Service {
                 .map(str::to_owned)
         };
         let own = scalar(&self.keys["image"]).and_then(|it| name(&it));
-        let port = self.port().filter(|it| is_alone || ![80, 443].contains(it));
+        let mut ports = self.ports();
+        ports.retain(|it| is_alone || ![80, 443].contains(it));
         let has_volume =
             (mounts::of(&self.keys).iter()).any(|it| image.volumes.contains(&it.target));
         self.keys["build"].is_null()
             && (own == name(&image.base)
                 || is_alone && has_volume
-                || port.is_some_and(|it| image.ports.contains(&it)))
+                || ports.iter().any(|it| image.ports.contains(it)))
     }
 
     /// Returns whether it builds the project and mounts all of it, as in development.
@@ -138,10 +139,10 @@ impl Service {
         self.environment().into_iter().filter_map(entry).collect()
     }
 
-    /// Returns the container's side of the first published port.
-    pub(crate) fn port(&self) -> Option<u16> {
-        let first = &self.keys["ports"][0];
-        words::port(&text(first).or_else(|| text(&first["target"]))?)
+    /// Returns the container's side of each published port.
+    pub(crate) fn ports(&self) -> Vec<u16> {
+        let all = self.keys["ports"].as_sequence().into_iter().flatten();
+        Vec::from_iter(all.filter_map(|it| words::port(&text(it).or_else(|| text(&it["target"]))?)))
     }
 
     /// Returns the address of the host to which the first published port is confined.

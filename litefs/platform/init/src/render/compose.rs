@@ -8,10 +8,15 @@ use crate::inspect::backup::ENV_FILE;
 use crate::inspect::deploy::{COMPOSE_FILE as PATH, grace_of_service};
 use crate::plan::{Commands, Reasons};
 use crate::quote::{self, yaml, yaml_unexpanded};
-use crate::read::compose::scalar;
+use crate::read::compose::{Service, scalar};
 use crate::read::mounts::is_of_host;
 
 const FIRST_HOST_PORT: usize = 8080;
+/// Each node gets these keys of the project's service as they are.
+const COPIED_KEYS: &str = "dns extra_hosts platform shm_size sysctls tmpfs ulimits";
+/// The nodes' file has its own form of these.
+const REPLACED_KEYS: &str = "build command container_name entrypoint env_file environment expose \
+    healthcheck image init ports pull_policy restart stop_grace_period user volumes";
 
 pub(super) fn deployment(cx: &Context<'_>, reasons: &mut Reasons) -> Deployment {
     let (app, service) = (cx.app, cx.inputs.service.as_ref());
@@ -54,6 +59,7 @@ pub(super) fn deployment(cx: &Context<'_>, reasons: &mut Reasons) -> Deployment 
         ("environment", &environment(cx)),
         ("image", &yaml(&image(cx))),
         ("args", &args),
+        ("own", &own_keys(cx, keys, reasons)),
         ("env_file", &env_file),
         ("grace", &grace_of_service(cx.inputs).to_string()),
         ("test", &format!("[{test}]")),
@@ -105,6 +111,29 @@ pub(super) fn deployment(cx: &Context<'_>, reasons: &mut Reasons) -> Deployment 
     }
     let reason = format!("a service for each node, on ports {FIRST_HOST_PORT} to {last_port}");
     (vec![Output::new(PATH, text, &reason)], commands(cx))
+}
+
+/// Returns the lines that the nodes copy from the project's service, and names the other keys.
+fn own_keys(cx: &Context<'_>, keys: &Value, reasons: &mut Reasons) -> String {
+    let (mut lines, mut dropped) = (String::new(), Vec::new());
+    for (key, value) in keys.as_mapping().into_iter().flatten() {
+        let key = key.as_str().unwrap_or_default();
+        let is_in = |all: &str| all.split_whitespace().any(|it| it == key);
+        match is_in(COPIED_KEYS) {
+            true => lines += &format!("  {key}: {}\n", flow(value)),
+            false => dropped.extend((!is_in(REPLACED_KEYS)).then_some(key.to_owned())),
+        }
+    }
+    let ports = cx.inputs.service.iter().flat_map(Service::ports);
+    let ports = ports.filter(|it| *it != cx.app.ports.program);
+    dropped.extend(ports.map(|it| format!("the port {it}")));
+    if !dropped.is_empty() {
+        let dropped = dropped.join(", ");
+        reasons.warn(format!(
+            "{PATH} lacks this of your service: {dropped}. Add what the nodes need."
+        ));
+    }
+    lines
 }
 
 /// Returns a node's `volumes`, and adds to the file's. The first node has the former volumes.

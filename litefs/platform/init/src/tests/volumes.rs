@@ -261,3 +261,31 @@ fn all_volumes_of_the_program_and_its_workers_are_taken() {
     assert_eq!(plan.value("state"), "/data, /books, /out");
     assert_eq!(plan.0["outcome"], "written");
 }
+
+#[test]
+fn of_several_ports_only_one_may_serve_http() {
+    for (exposed, published, port) in [
+        ("1025/tcp 1110 8025/tcp", "", "8025"),
+        ("8000 9090", "", "?"),
+        ("8000 9090", "'80:9090', '25:25'", "9090"),
+    ] {
+        let image = format!("FROM a\nEXPOSE {exposed}\nCMD app\n");
+        let file =
+            format!("services: {{a: {{build: ., ports: [{published}], volumes: ['d:/d']}}}}");
+        let dir = Dir::with(&[("Dockerfile", &image), ("compose.yml", &file)]);
+        assert_eq!(dir.init("").value("port"), port);
+    }
+}
+
+#[test]
+fn each_key_of_the_service_is_taken_or_named() {
+    let keys = "user: '7:7', sysctls: {a.b: 0}, networks: [x], ports: ['80:3000', '25:25']";
+    let file = format!("services: {{a: {{build: ., volumes: ['d:/var/tmp'], {keys}}}}}");
+    let dir = Dir::with(&[NODE[0], ("compose.yml", &file)]);
+    assert!(
+        dir.init("")
+            .says("lacks this of your service: networks, the port 25.")
+    );
+    dir.assert_has("compose.litefs.yml", &["  sysctls: {\"a.b\":0}\n"]);
+    assert_eq!(dir.init("").value("user"), "7:7");
+}
