@@ -179,8 +179,8 @@ def start(litefs: Path, regions: str, durability: str) -> Iterator[Board]:
     with contextlib.ExitStack() as stack:
         top = stack.enter_context(scratch())
         flags = [*regions.split(), "--port", 0, "--durability", durability, "--dir", top / "dev"]
-        flags += ["--set", 'proxy.local=["/live"]']
-        command = [litefs, "dev", "--runs-on=all", *flags, "--", PYTHON, TOP / "examples/apps/board/board.py"]
+        flags += ["--runs-on=all", "--set", 'proxy.local=["/live"]']
+        command = [litefs, "dev", *flags, "--", PYTHON, TOP / "examples/apps/board/board.py"]
         dev = stack.enter_context(running_dev(command, top / "log", top / "dev"))
         addresses = {name: f"http://127.0.0.1:{it.port}" for name, it in dev.regions().items()}
         chromium, pages = stack.enter_context(sync_playwright()).chromium, []

@@ -264,15 +264,12 @@ fn named(inputs: &Inputs<'_>, places: &Places) -> Vec<(Option<String>, Fact<Loca
             all.push((Some(name.clone()), fact(&text, SEEN)));
         }
     }
-    // These have another file for each environment.
-    let has_own = ["Rails", "Phoenix"].contains(&inputs.framework.name);
-    let is_deployed = |it: &&String| {
-        !(has_own
-            && ["development.", "_dev."]
-                .iter()
-                .any(|part| it.contains(part)))
-    };
-    for path in seen.databases.iter().filter(is_deployed) {
+    for path in seen
+        .databases
+        .iter()
+        .filter_map(|it| in_production(inputs, it))
+    {
+        let path = &path;
         let is_it = |(variable, it): &(Option<_>, Fact<Location>)| match variable {
             Some(_) => Path::new(path).ends_with(it.value.name()),
             // Without an image, the working directory is not known.
@@ -286,6 +283,23 @@ fn named(inputs: &Inputs<'_>, places: &Places) -> Vec<(Option<String>, Fact<Loca
         }
     }
     all
+}
+
+/// Returns the path in production of a database that `litefs dev` has seen. Rails and Phoenix have
+/// another file for each environment. The usual one of Rails counts if the project has no other.
+fn in_production(inputs: &Inputs<'_>, path: &str) -> Option<String> {
+    let settings = inputs
+        .project
+        .text("config/database.yml")
+        .unwrap_or_default();
+    match inputs.framework.name {
+        "Rails" if path.contains("development.") => {
+            Some(path.replace("development.", "production."))
+                .filter(|it| settings.contains(it) && !settings.contains("production_"))
+        }
+        "Phoenix" if path.contains("_dev.") => None,
+        _ => Some(path.to_owned()),
+    }
 }
 
 /// Names each database of the variables and the command that is not replicated. Returns whether

@@ -217,6 +217,11 @@ fn the_database_of_rails_for_development_is_not_that_of_production() {
     let seen = r#"{"command": "bin/rails s", "databases": ["db/development.sqlite3"]}"#;
     let dir = Dir::with(&[(STATE_PATH, seen), ("Gemfile", "gem 'rails'")]);
     assert_eq!(dir.init("").value("state"), "?");
+    dir.write(
+        "config/database.yml",
+        "production: {database: db/production.sqlite3}",
+    );
+    assert_eq!(dir.init("").value("database"), "/litefs/production.sqlite3");
 }
 
 #[test]
