@@ -27,7 +27,7 @@ pub struct Draft {
     pub migration: Option<Vec<String>>,
     /// The name and the words of each worker.
     pub workers: Vec<(String, Vec<String>)>,
-    /// The program's port.
+    /// The program's port, if the project or its framework names one.
     pub port: Option<u16>,
     /// The value of `write-forwarding`, if the program runs on all nodes.
     pub write_forwarding: String,
@@ -76,6 +76,7 @@ pub fn draft(dir: &Path, product: &dyn Product, seen: State) -> Result<Draft, Er
     for line in reasons.lines {
         match (line.topic, line.value.as_deref()) {
             (_, None) => draft.gaps.push(format!("{}: {}", line.topic, line.reason)),
+            ("port", _) if line.reason == inspect::ANY_PORT => draft.port = None,
             ("runs-on", Some("primary")) => draft.why_once = Some(line.reason),
             _ => {}
         }

@@ -23,7 +23,7 @@ use crate::read::{Inputs, words};
 pub(crate) use database::Databases;
 pub(crate) use placement::{Placement, UNKNOWN};
 pub(crate) use places::Places;
-pub(crate) use ports::Ports;
+pub(crate) use ports::{ANY_PORT, Ports};
 pub(crate) use program::{Program, migrates};
 pub(crate) use sleep::Sleep;
 

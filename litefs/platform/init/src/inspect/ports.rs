@@ -11,6 +11,9 @@ const NOT_HTTP: [u16; 13] = [
     22, 25, 53, 110, 143, 443, 465, 587, 993, 1025, 1110, 2222, 20202,
 ];
 
+/// The reason of a port that init has chosen freely.
+pub(crate) const ANY_PORT: &str = "the command takes any from $PORT";
+
 /// Where requests arrive.
 #[derive(Debug, Default, Clone, Copy)]
 pub(crate) struct Ports {
@@ -98,7 +101,7 @@ fn port(inputs: &Inputs<'_>, program: Option<&Program>) -> Option<Fact<u16>> {
     let is_same = tried.zip(program).is_none_or(|(a, b)| a == b.command);
     let assumed = (inputs.framework.port.map(|port| Fact::new(port, usual)))
         .or(of_dev.clone())
-        .or(any.map(|_| Fact::new(8000, "the command takes any from $PORT")));
+        .or(any.map(|_| Fact::new(8000, ANY_PORT)));
     let (mut declared, flag) = (declared(inputs), inputs.flag("port"));
     let has_several = declared.len() > 1;
     flag.and_then(|flag| Some(Fact::new(flag.value.parse().ok()?, flag.reason)))

@@ -259,3 +259,10 @@ fn a_start_script_with_its_own_path_for_a_moved_database_is_named() {
         assert_eq!(report.says("start.sh has its own path"), is_named);
     }
 }
+
+#[test]
+fn dev_gets_no_port_that_the_program_may_not_have() {
+    let state = crate::State::parse(Some(r#"{"command": "app"}"#)).unwrap();
+    let draft = crate::draft(Dir::with(&[]).0.path(), &Fake, state).unwrap();
+    assert_eq!(draft.port, None);
+}
