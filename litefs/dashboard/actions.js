@@ -115,8 +115,11 @@ export function backUp(state, status) {
     ".",
   );
   confirmThen(state, "Back up now", effect, async () => {
+    /** @type {{ databases: { name: string }[] }} */
     const { databases } = await (await post("v1/backup/now")).json();
-    return `The backup has every commit of ${count(databases.length, "database")}.`;
+    const own = databases.filter(({ name }) => !name.startsWith(".litefs-files/"));
+    const files = own.length < databases.length ? ", and the files" : "";
+    return `The backup has every commit of ${count(own.length, "database")}${files}.`;
   });
 }
 

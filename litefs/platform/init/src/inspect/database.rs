@@ -366,7 +366,7 @@ impl Databases {
     ) -> Result<(), String> {
         let remedy = format!("give its directory with {}", inputs.directory_flag());
         // A variable may hold .NET's `Data Source=/data/shop.db`, or the options of a JVM.
-        let is_path = |it: &String| variable.is_none() || !it.contains(['=', ':', '$']);
+        let is_path = |it: &String| variable.is_none() || !it.contains(['=', ':']);
         let Some(path) = old
             .file()
             .filter(|it| is_path(it) && !old.name().is_empty())
