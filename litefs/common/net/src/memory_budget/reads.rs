@@ -161,13 +161,23 @@ impl AsyncRead for Limited {
     }
 }
 
+/// Discards what a closed server no longer takes. It may have responded before the request's end
+/// (RFC 9112, 9.5), and hyper drops that response at a failed write. The reads show the close.
+fn unless_closed(written: io::Result<usize>, len: impl Fn() -> usize) -> io::Result<usize> {
+    written.or_else(|error| match error.kind() {
+        io::ErrorKind::BrokenPipe | io::ErrorKind::ConnectionReset => Ok(len()),
+        _ => Err(error),
+    })
+}
+
 impl AsyncWrite for Limited {
     fn poll_write(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
         buf: &[u8],
     ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.0).poll_write(cx, buf)
+        let written = Pin::new(&mut self.0).poll_write(cx, buf);
+        written.map(|it| unless_closed(it, || buf.len()))
     }
 
     fn poll_write_vectored(
@@ -175,7 +185,8 @@ impl AsyncWrite for Limited {
         cx: &mut Context<'_>,
         bufs: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.0).poll_write_vectored(cx, bufs)
+        let written = Pin::new(&mut self.0).poll_write_vectored(cx, bufs);
+        written.map(|it| unless_closed(it, || bufs.iter().map(|buf| buf.len()).sum()))
     }
 
     fn is_write_vectored(&self) -> bool {

@@ -171,3 +171,25 @@ fn a_connection_that_has_carried_a_login_of_its_own_serves_no_further_request() 
         assert_ne!(port_of(&site, "GET / HTTP/1.1"), login);
     }
 }
+
+#[test]
+fn a_response_arrives_although_the_program_has_closed_before_the_end_of_the_request() {
+    let site = site(
+        |_| {},
+        |_, mut tcp| {
+            // With unread bytes, the close is a reset.
+            tcp.peek(&mut [0]).unwrap();
+            let head = "HTTP/1.1 200 OK\r\nConnection: close\r\nContent-Length: 4";
+            tcp.write_all(format!("{head}\r\n\r\ndone").as_bytes())
+                .unwrap();
+        },
+    );
+    for _ in 0..200 {
+        let mut tcp = site.connect("POST / HTTP/1.1\r\nTransfer-Encoding: chunked");
+        tcp.set_nodelay(true).unwrap();
+        (0..100).for_each(|_| tcp.write_all(b"1\r\nx\r\n").unwrap());
+        tcp.write_all(b"0\r\n\r\n").unwrap();
+        let response = std::io::read_to_string(tcp).unwrap();
+        assert!(response.ends_with("\r\n\r\ndone"), "{response}");
+    }
+}
