@@ -35,7 +35,7 @@ impl Memory {
 
     /// Adds this run's flags. Each replaces the remembered flag that it contradicts.
     pub(crate) fn take_flags(&mut self, flags: Vec<(&'static str, String)>) {
-        // The variable belongs to the first path. What they have named is remembered by itself.
+        // An earlier `--database-env` belongs to the earlier paths. Its variable has its own entry.
         if flags.iter().any(|it| it.0 == "database") {
             self.flags.remove("database-env");
         }

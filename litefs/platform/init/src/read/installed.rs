@@ -5,7 +5,7 @@ use super::Inputs;
 pub(crate) const DROP_IN: &str = ".litefs/litefs.conf";
 pub(crate) const INSTALL: &str = ".litefs/install.sh";
 
-/// What the Dockerfile's block has, or else the script and the drop-in for systemd.
+/// The links and variables in the Dockerfile's block, or else in the files for systemd.
 #[derive(Debug, Default)]
 pub(crate) struct Installed {
     /// Each link's target in the mount, and its own path.
