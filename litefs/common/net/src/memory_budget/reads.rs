@@ -110,13 +110,33 @@ impl LimitedConnector {
 }
 
 /// Such a connection.
-pub struct Limited(Stream, ReadLimit, Option<KernelBuffer>);
+pub struct Limited {
+    stream: Stream,
+    limit: ReadLimit,
+    buffer: Option<KernelBuffer>,
+    /// A write has taken the socket's error, so a read would take the reset for an orderly end
+    /// (`sock_error` in `tcp_sendmsg_locked`, net/ipv4/tcp.c).
+    was_reset: bool,
+}
 
 impl Limited {
     /// Returns the claim that pays for its larger buffers.
     #[must_use]
     pub fn claim(&self) -> Arc<Claim> {
-        self.1.claim.clone()
+        self.limit.claim.clone()
+    }
+
+    /// Discards what a closed server no longer takes. It may have responded before the request's
+    /// end (RFC 9112, 9.5), and hyper drops that response at a failed write. The reads show the
+    /// close.
+    fn unless_closed(&mut self, written: io::Result<usize>, len: usize) -> io::Result<usize> {
+        written.or_else(|error| {
+            self.was_reset |= error.kind() == io::ErrorKind::ConnectionReset;
+            match error.kind() {
+                io::ErrorKind::BrokenPipe | io::ErrorKind::ConnectionReset => Ok(len),
+                _ => Err(error),
+            }
+        })
     }
 }
 
@@ -138,7 +158,12 @@ impl Service<Uri> for LimitedConnector {
                 Stream::Plain(tcp) if grows_buffer => Some(KernelBuffer::of(tcp, claim.clone())?),
                 _ => None,
             };
-            Ok(TokioIo::new(Limited(stream, ReadLimit::new(claim), buffer)))
+            Ok(TokioIo::new(Limited {
+                stream,
+                limit: ReadLimit::new(claim),
+                buffer,
+                was_reset: false,
+            }))
         })
     }
 }
@@ -149,25 +174,21 @@ impl AsyncRead for Limited {
         cx: &mut Context<'_>,
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        let (Limited(stream, limit, buffer), before) = (self.get_mut(), buf.filled().len());
-        let polled = limit.poll_read(Pin::new(&mut *stream), cx, buf);
-        if let (Some(buffer), Stream::Plain(tcp)) = (buffer, stream) {
+        let (this, before) = (self.get_mut(), buf.filled().len());
+        let polled = this.limit.poll_read(Pin::new(&mut this.stream), cx, buf);
+        let len = buf.filled().len() - before;
+        if let (Some(buffer), Stream::Plain(tcp)) = (&mut this.buffer, &mut this.stream) {
             match polled {
-                Poll::Ready(_) => buffer.count_read(buf.filled().len() - before),
+                Poll::Ready(_) => buffer.count_read(len),
                 Poll::Pending => buffer.note_empty(tcp),
             }
         }
-        polled
+        ready!(polled)?;
+        Poll::Ready(match this.was_reset && len == 0 && buf.remaining() > 0 {
+            true => Err(io::ErrorKind::ConnectionReset.into()),
+            false => Ok(()),
+        })
     }
-}
-
-/// Discards what a closed server no longer takes. It may have responded before the request's end
-/// (RFC 9112, 9.5), and hyper drops that response at a failed write. The reads show the close.
-fn unless_closed(written: io::Result<usize>, len: impl Fn() -> usize) -> io::Result<usize> {
-    written.or_else(|error| match error.kind() {
-        io::ErrorKind::BrokenPipe | io::ErrorKind::ConnectionReset => Ok(len()),
-        _ => Err(error),
-    })
 }
 
 impl AsyncWrite for Limited {
@@ -176,8 +197,8 @@ impl AsyncWrite for Limited {
         cx: &mut Context<'_>,
         buf: &[u8],
     ) -> Poll<io::Result<usize>> {
-        let written = Pin::new(&mut self.0).poll_write(cx, buf);
-        written.map(|it| unless_closed(it, || buf.len()))
+        let written = Pin::new(&mut self.stream).poll_write(cx, buf);
+        written.map(|written| self.unless_closed(written, buf.len()))
     }
 
     fn poll_write_vectored(
@@ -185,8 +206,9 @@ impl AsyncWrite for Limited {
         cx: &mut Context<'_>,
         bufs: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        let written = Pin::new(&mut self.0).poll_write_vectored(cx, bufs);
-        written.map(|it| unless_closed(it, || bufs.iter().map(|buf| buf.len()).sum()))
+        let written = Pin::new(&mut self.stream).poll_write_vectored(cx, bufs);
+        let len = bufs.iter().map(|buf| buf.len()).sum();
+        written.map(|written| self.unless_closed(written, len))
     }
 
     fn is_write_vectored(&self) -> bool {
@@ -194,16 +216,49 @@ impl AsyncWrite for Limited {
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.0).poll_flush(cx)
+        Pin::new(&mut self.stream).poll_flush(cx)
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.0).poll_shutdown(cx)
+        Pin::new(&mut self.stream).poll_shutdown(cx)
     }
 }
 
 impl Connection for Limited {
     fn connected(&self) -> Connected {
-        self.0.connected()
+        self.stream.connected()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::Write as _;
+
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, Interest};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_reset_that_a_write_has_met_is_no_orderly_end_of_the_response() {
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let tcp = tokio::net::TcpStream::connect(listener.local_addr().unwrap());
+        let (mut tcp, mut server) = (tcp.await.unwrap(), listener.accept().unwrap().0);
+        tcp.write_all(b"unread").await.unwrap();
+        server.peek(&mut [0]).unwrap();
+        server.write_all(b"half").unwrap();
+        // With unread bytes, the close is a reset.
+        drop(server);
+        tcp.ready(Interest::ERROR).await.unwrap();
+        let mut limited = Limited {
+            stream: Stream::Plain(tcp.into()),
+            limit: ReadLimit::new(Arc::new(MemoryBudget::new(1 << 20, 0)).claim()),
+            buffer: None,
+            was_reset: false,
+        };
+        limited.write_all(b"more").await.unwrap();
+        let mut response = Vec::new();
+        let error = limited.read_to_end(&mut response).await.unwrap_err();
+        assert_eq!(error.kind(), io::ErrorKind::ConnectionReset);
+        assert_eq!(response, b"half");
     }
 }
